@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn being_neighbours_is_mutual_and_reaches_everybody() {
+    fn the_neighbour_graph_is_symmetric_and_connected() {
         for count in [1, 2, 3, 5, 17, 100, 250] {
             let all = ids(count);
             let graph: BTreeMap<_, _> =

@@ -66,7 +66,7 @@ mod tests {
     const LASTS: Duration = Duration::from_secs(10);
 
     #[test]
-    fn late_signs_of_life_do_not_count_and_a_new_start_does() {
+    fn late_heartbeats_do_not_clear_a_suspicion_but_a_restart_does() {
         let (now, mut suspicions) = (Instant::now(), Suspicions::default());
         suspicions.bury(NODE, 5, now, LASTS);
         assert!(suspicions.is_buried(NODE, 5, now) && suspicions.is_buried(NODE, 4, now));
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn a_suspicion_ends_by_itself_or_when_the_node_speaks() {
+    fn a_suspicion_expires_or_is_cleared_when_the_node_responds() {
         let (now, mut suspicions) = (Instant::now(), Suspicions::default());
         suspicions.suspect(NODE, now, LASTS);
         assert!(suspicions.is_suspected(NODE, now + Duration::from_secs(9)));

@@ -509,7 +509,7 @@ fn golden_traces_are_read() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_caller_takes_the_golden_answers() {
+async fn a_caller_accepts_the_golden_replies() {
     let (caller, _) = caller().await;
     for told in ["reply_value", "acknowledge"] {
         let bytes = golden::vector("runtime", told);
@@ -519,7 +519,7 @@ async fn a_caller_takes_the_golden_answers() {
 }
 
 #[tokio::test]
-async fn a_send_by_the_short_way_has_the_golden_bytes() {
+async fn a_fast_path_send_has_the_golden_bytes() {
     let (caller, [.., sent]) = caller().await;
     assert!(caller.send_usual(1, &Codec::MessagePack.encode(&("hi",)).unwrap()));
     assert_eq!(caller.written().await, sent);

@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_peer_that_asks_and_does_not_read_is_closed() {
+    async fn a_client_that_does_not_read_its_response_is_disconnected() {
         let (stream, mut peer) = connection().await;
         peer.write_all(&REQUEST.repeat(100)).await.unwrap();
         let patience = Duration::from_millis(200);

@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_the_published_generator() {
+    fn the_output_matches_the_reference_generator() {
         // The first outputs for the seed 1234567, as published with the reference implementation.
         let random = Random::seeded(1_234_567);
         let first = [(); 3].map(|()| random.next());

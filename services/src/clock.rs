@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reading_says_the_same_twice() {
+    fn a_clock_reading_is_stable() {
         let time = Timestamp::from_millisecond(1_738_324_800_000).unwrap();
         let reading = Reading::at(time, "lobby");
         assert_eq!(reading.utc, "2025-01-31T12:00:00.000Z");

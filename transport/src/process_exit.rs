@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_what_the_system_proves_counts() {
+    async fn only_an_exit_confirmed_by_the_system_counts() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = Address::tcp(listener.local_addr().unwrap());
         drop(listener);

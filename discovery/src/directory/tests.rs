@@ -81,7 +81,7 @@ fn check(steps: Vec<Step>, wanted: &[(u8, (u64, u64))]) {
 }
 
 #[test]
-fn a_node_is_in_view_once_it_has_a_record_and_shows_life() {
+fn an_announced_node_is_listed_once_it_is_seen_alive() {
     check(vec![Record(ready(1, (1, 1)))], &[]);
     check(vec![Alive(&[1])], &[]);
     check(vec![Record(ready(1, (1, 1))), Alive(&[1])], &[(1, (1, 1))]);
@@ -89,7 +89,7 @@ fn a_node_is_in_view_once_it_has_a_record_and_shows_life() {
 }
 
 #[test]
-fn this_node_is_in_view_without_a_sign_of_life() {
+fn the_local_node_is_listed_without_a_heartbeat() {
     check(vec![Record(ready(0, (1, 1)))], &[(0, (1, 1))]);
     check(vec![Record(ready(0, (1, 1))), Alive(&[]), Forgotten(0)], &[(0, (1, 1))]);
     check(vec![Record(record(0, (1, 1), NodeState::Gone))], &[]);
@@ -105,13 +105,13 @@ fn the_newest_record_counts_whatever_the_order_of_arrival() {
 }
 
 #[test]
-fn silence_takes_a_node_out_of_view_and_a_sign_of_life_brings_it_back() {
+fn an_unresponsive_node_is_unlisted_until_it_responds_again() {
     check(vec![Record(ready(1, (1, 1))), Alive(&[1]), Alive(&[])], &[]);
     check(vec![Record(ready(1, (1, 1))), Alive(&[1]), Alive(&[]), Alive(&[1])], &[(1, (1, 1))]);
 }
 
 #[test]
-fn who_left_stays_away_until_a_newer_run() {
+fn a_departed_node_returns_only_as_a_newer_incarnation() {
     let left = || vec![Alive(&[1]), Record(ready(1, (1, 1))), Record(record(1, (1, 2), NodeState::Gone))];
     check(left(), &[]);
     let mut late = left();
@@ -123,7 +123,7 @@ fn who_left_stays_away_until_a_newer_run() {
 }
 
 #[test]
-fn who_shows_life_is_not_forgotten() {
+fn a_live_node_is_not_forgotten() {
     check(vec![Record(ready(1, (1, 1))), Alive(&[1]), Forgotten(1)], &[(1, (1, 1))]);
     // Once a node is forgotten, an older run of it may be accepted again.
     check(
@@ -179,7 +179,7 @@ fn the_version_grows_with_every_change_and_only_then() {
 }
 
 #[tokio::test]
-async fn a_watch_tells_each_node_once_however_much_happened() {
+async fn a_watch_coalesces_changes_per_node() {
     let directory = directory(vec![Record(ready(1, (1, 1))), Record(ready(2, (1, 1))), Alive(&[1, 2])]);
     let mut watch = directory.watch();
     assert_eq!(watch.next().await, [Change::Joined(ready(1, (1, 1))), Change::Joined(ready(2, (1, 1)))]);
@@ -196,7 +196,7 @@ async fn a_watch_tells_each_node_once_however_much_happened() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_watch_stays_silent_when_all_is_as_before() {
+async fn a_watch_reports_nothing_without_a_net_change() {
     let directory = directory(vec![Record(ready(1, (1, 1))), Alive(&[1])]);
     let mut watch = directory.watch();
     watch.next().await;

@@ -116,7 +116,7 @@ async fn the_first_generation_is_the_incarnation_and_the_own_record_is_in_the_di
 }
 
 #[tokio::test]
-async fn a_change_is_announced_once_and_no_change_is_not() {
+async fn only_changes_are_announced_and_only_once() {
     let (map, stand_in) = started().await;
     map.announce(|own| own.state = NodeState::Ready).unwrap();
     map.announce(|own| own.state = NodeState::Ready).unwrap();
@@ -125,7 +125,7 @@ async fn a_change_is_announced_once_and_no_change_is_not() {
 }
 
 #[tokio::test]
-async fn what_is_too_large_takes_no_version() {
+async fn an_oversized_record_does_not_consume_a_version() {
     let (map, stand_in) = started().await;
     let name = "x".repeat(RECORD_BYTES_MAX);
     let huge = ServiceRecord { name, version: String::new(), weight: 1, fingerprint: 0 };
@@ -136,7 +136,7 @@ async fn what_is_too_large_takes_no_version() {
 }
 
 #[tokio::test]
-async fn a_restart_goes_above_all_generations_that_were_seen_and_greets_who_is_known() {
+async fn a_restart_exceeds_all_seen_generations_and_greets_known_nodes() {
     let (map, stand_in) = started().await;
     let peer = NodeId::from_bytes([9; 16]);
     let mut record = (**map.directory().snapshot().nodes().next().unwrap()).clone();
@@ -154,7 +154,7 @@ async fn a_restart_goes_above_all_generations_that_were_seen_and_greets_who_is_k
 }
 
 #[tokio::test(start_paused = true)]
-async fn leaving_says_so_then_stops_and_is_for_good() {
+async fn leaving_is_announced_stops_gossip_and_is_permanent() {
     let (map, stand_in) = started().await;
     let mut watch = map.directory().watch();
     watch.next().await;
@@ -169,7 +169,7 @@ async fn leaving_says_so_then_stops_and_is_for_good() {
 }
 
 #[tokio::test]
-async fn a_suspicion_is_counted_and_passed_on_and_kills_nobody_by_itself() {
+async fn a_suspicion_is_counted_and_forwarded_but_declares_no_node_dead() {
     let (map, stand_in) = started().await;
     let own = map.directory().snapshot().nodes().next().unwrap().id;
     map.suspect(own);

@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_filter_target_reaches_what_is_behind_the_signature() {
+    fn the_filter_target_gets_past_the_signature_check() {
         let corpus = concat!(env!("CARGO_MANIFEST_DIR"), "/../fuzz/corpus/discovery_gossip_filter");
         let bytes = std::fs::read(format!("{corpus}/syn_ack_peer")).unwrap();
         let passed = filter_twice(&bytes).unwrap();

@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn news_travels_at_once_and_what_comes_soon_after_travels_together() {
+    async fn the_first_update_is_sent_immediately_and_later_ones_are_batched() {
         let identity = Identity::issued_by(&Authority::ephemeral("test").unwrap());
         let nodes: Vec<_> =
             (0..4).map(|number| identity.credentials(&format!("n{number}")).unwrap()).collect();

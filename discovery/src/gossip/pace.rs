@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_mesh_slows_down_at_rest_and_speeds_up_with_a_change() {
+    fn a_large_mesh_slows_down_when_idle_and_speeds_up_on_a_change() {
         let (peer, interval, start) =
             (NodeId::from_bytes([9; 16]), Duration::from_millis(500), Instant::now());
         let in_ten_seconds = |pace: &mut Pace, nodes, from: Instant| {

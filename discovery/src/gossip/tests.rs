@@ -46,7 +46,7 @@ impl Fixture {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_loop_that_breaks_says_so_and_runs_again() {
+async fn a_failed_loop_reports_its_error_and_can_restart() {
     let fixture = fixture();
     fixture.gossip.start(fixture.seal(1, 1)).await;
     fixture.gossip.run.lock().as_ref().unwrap().handle.abort();
@@ -59,7 +59,7 @@ async fn a_loop_that_breaks_says_so_and_runs_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn chitchats_version_is_the_records() {
+async fn the_chitchat_version_equals_the_record_version() {
     let fixture = fixture();
     fixture.gossip.start(fixture.seal(1, 5)).await;
     assert_eq!(fixture.own_version().await, 5);
@@ -69,7 +69,7 @@ async fn chitchats_version_is_the_records() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_newer_run_of_ours_ends_this_one() {
+async fn a_newer_incarnation_of_this_node_stops_gossip() {
     let fixture = fixture();
     fixture.gossip.start(fixture.seal(10, 1)).await;
     let former = push_message(&fixture.seal(500, 1));
@@ -79,7 +79,7 @@ async fn a_newer_run_of_ours_ends_this_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stop_is_in_order_and_wakes_whoever_waits() {
+async fn a_stop_is_graceful_and_wakes_waiters() {
     let fixture = fixture();
     fixture.gossip.start(fixture.seal(1, 1)).await;
     let (stopped, ()) = tokio::join!(fixture.gossip.stopped(), fixture.gossip.stop());
@@ -88,7 +88,7 @@ async fn a_stop_is_in_order_and_wakes_whoever_waits() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_run_in_place_of_a_living_one_wakes_nobody() {
+async fn replacing_a_live_run_wakes_no_waiter() {
     let fixture = fixture();
     fixture.gossip.start(fixture.seal(1, 1)).await;
     let restart = async {

@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_machine_target_reaches_what_is_behind_the_signature() {
+    fn the_machine_target_gets_past_the_signature_check() {
         let corpus = concat!(env!("CARGO_MANIFEST_DIR"), "/../fuzz/corpus/discovery_pulse_machine");
         let bytes = std::fs::read(format!("{corpus}/news_of_the_peer")).unwrap();
         let Ok(Message::Records(mut records)) = Message::decode(bytes.into()) else { panic!("records") };

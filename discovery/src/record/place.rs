@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_socket_has_a_number_of_its_own_whatever_its_path() {
+    fn each_socket_has_a_unique_id_regardless_of_its_path() {
         let folder = tempfile::tempdir().unwrap();
         let path = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
         let _one = UnixListener::bind(path("one")).unwrap();
@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_no_socket_has_none() {
+    fn a_regular_file_has_no_socket_id() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("file");
         fs::write(&path, "").unwrap();

@@ -32,7 +32,7 @@ fn announcement() -> Announcement {
 }
 
 #[test]
-fn a_record_survives_its_way() {
+fn a_record_round_trips() {
     let credentials = credentials();
     let sealed = Sealed::seal(&credentials, ORDER, &announcement()).unwrap();
     let record = open(&sealed.text, &credentials, UnixTime::now()).unwrap();
@@ -159,7 +159,7 @@ fn another_message_signed_by_the_same_key_is_no_record() {
 }
 
 #[test]
-fn what_makes_no_sense_is_refused() {
+fn invalid_records_are_rejected() {
     let credentials = credentials();
     for text in ["", "?", "AAAA", "AAAA\n"] {
         assert!(open(text, &credentials, UnixTime::now()).is_err(), "{text:?}");
@@ -169,7 +169,7 @@ fn what_makes_no_sense_is_refused() {
 }
 
 #[test]
-fn the_limit_is_for_all_of_a_sealed_record() {
+fn the_size_limit_covers_the_whole_sealed_record() {
     let credentials = credentials();
     let mut announcement = announcement();
     let fits = |announcement: &Announcement| Sealed::seal(&credentials, ORDER, announcement);
@@ -188,7 +188,7 @@ fn the_limit_is_for_all_of_a_sealed_record() {
 }
 
 #[test]
-fn an_address_of_a_scheme_from_the_future_is_left_out() {
+fn an_address_with_an_unknown_scheme_is_skipped() {
     let record = wire::Record {
         state: wire::State::Ready.into(),
         addresses: vec!["warp://10".into(), "memory://lobby".into()],
@@ -228,7 +228,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn any_record_survives_its_way(announcement in any_announcement(), numbers: [u64; 3]) {
+    fn any_record_round_trips(announcement in any_announcement(), numbers: [u64; 3]) {
         let (credentials, now) = golden_node();
         let [incarnation, generation, version] = numbers;
         let order = Order { incarnation, generation, version };

@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_server_on_a_link_is_left_to_the_system() {
+    fn a_link_local_name_server_is_left_to_the_system_resolver() {
         let needs = |server: &str| needs_an_interface(&only(server.parse().unwrap()));
         assert!(needs("[fe80::1]:53"));
         assert!(!needs("[2001:db8::1]:53") && !needs("127.0.0.53:53"));

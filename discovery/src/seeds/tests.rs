@@ -14,7 +14,7 @@ fn addresses(texts: &[&str]) -> Vec<Address> {
 }
 
 #[tokio::test]
-async fn a_list_is_itself_in_order_and_without_repetition() {
+async fn a_seed_list_keeps_its_order_and_drops_duplicates() {
     let list = addresses(&["quic://b:2", "quic://a:1", "quic://b:2"]);
     assert_eq!(
         SeedSource::Addresses(list).resolve().await.unwrap(),
@@ -23,7 +23,7 @@ async fn a_list_is_itself_in_order_and_without_repetition() {
 }
 
 #[tokio::test]
-async fn files_of_all_nodes_are_read_and_nonsense_in_them_is_not() {
+async fn all_address_files_are_read_and_invalid_entries_are_skipped() {
     let data = tempfile::tempdir().unwrap();
     let source = SeedSource::Files(data.path().to_owned());
     assert_eq!(source.resolve().await.unwrap(), []);
@@ -41,7 +41,7 @@ async fn files_of_all_nodes_are_read_and_nonsense_in_them_is_not() {
 }
 
 #[tokio::test]
-async fn a_data_directory_that_is_none_is_an_error() {
+async fn an_invalid_data_directory_is_an_error() {
     let file = tempfile::tempdir().unwrap();
     fs::write(file.path().join("nodes"), "").unwrap();
     let error = SeedSource::Files(file.path().to_owned()).resolve().await.unwrap_err();
@@ -94,7 +94,7 @@ async fn dns_gives_the_addresses_of_both_families() {
 }
 
 #[tokio::test]
-async fn a_name_that_dns_does_not_know_is_a_mesh_without_nodes() {
+async fn an_unknown_dns_name_yields_no_seeds() {
     let mut tasks = JoinSet::new();
     let server = Some(dns_server(&mut tasks).await);
     let source = SeedSource::Dns { host: "nobody.test.".into(), port: 4433, server };

@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn an_instance_that_leaves_moves_its_own_keys_alone() {
+    fn only_the_keys_of_a_leaving_instance_move() {
         for weights in [&[1, 1, 1, 1, 1], &[3, 1, 4, 1, 5]] {
             let all = candidates(weights);
             for gone in 0..all.len() {

@@ -406,7 +406,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_stream_ends_when_its_sender_says_so() {
+    async fn a_stream_ends_when_its_sender_finishes_it() {
         let (sender, mut receiver) = stream(2);
         sender.send(1).await.unwrap();
         sender.send(2).await.unwrap();
@@ -423,7 +423,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_sender_that_is_dropped_has_cut_the_stream() {
+    async fn dropping_the_sender_aborts_the_stream() {
         let (sender, mut receiver) = stream(2);
         let other = sender.clone();
         sender.send(1).await.unwrap();
@@ -450,7 +450,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_sender_learns_that_nobody_receives() {
+    async fn a_sender_detects_a_dropped_receiver() {
         let (sender, receiver) = stream(1);
         sender.send(1).await.unwrap();
         let (waiting, ()) = tokio::join!(sender.send(2), async {
@@ -462,7 +462,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn streams_are_joined_as_streams_and_sinks_are() {
+    async fn streams_work_with_the_stream_and_sink_traits() {
         let (sender, receiver) = stream(1);
         let forwarded = Receiver::of(0..100).map(|item| item * 2).forward(sender);
         let (count, items) = tokio::join!(forwarded, receiver.collect());

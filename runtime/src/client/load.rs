@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn one_slow_call_ends_being_quick_and_a_late_one_does_not_begin_it() {
+    fn one_slow_call_clears_the_quick_state_and_a_late_call_does_not_set_it() {
         let load = Load::default();
         read(&load, &[(0, QUICK)]);
         read(&load, &[(0, QUICK), (0, SLOW), (1, LATE), (2, QUICK), (2, LATE)]);

@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn calls_earn_their_share_whatever_it_is() {
+    async fn calls_earn_retries_at_any_configured_ratio() {
         for share in [0.0, 0.001, 0.05, 0.1, 0.2, 0.7, 1.0, 3.0, 500.0] {
             let (earned, due) = (retries_of(&RetryBudget::new(0, share), 8192) as f32, share * 8192.0);
             assert!((earned - due).abs() <= due * 0.0001 + 1.0, "{earned} for {share}, which is {due}");
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn some_are_there_without_calls() {
+    async fn a_minimum_of_retries_is_available_without_calls() {
         for share in [0.0, 0.2, 500.0] {
             assert_eq!(retries_of(&RetryBudget::new(3, share), 0), 30, "{share}");
         }

@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn calls_one_after_the_other_never_pause() {
+    async fn sequential_calls_never_pause() {
         let channels = channels();
         for channel in channels.iter().cycle().take(4) {
             channel.note_chosen();

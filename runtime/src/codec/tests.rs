@@ -70,7 +70,7 @@ type Value = (String, Vec<u64>, Option<(i64, bool)>, BTreeMap<String, Vec<u8>>);
 
 proptest! {
     #[test]
-    fn values_survive_their_bytes_and_are_nothing_when_cut(
+    fn values_round_trip_and_are_rejected_if_truncated(
         text in ".{0,9}",
         numbers in collection::vec(num::u64::ANY, 0..5),
         maybe: Option<(i64, bool)>,
@@ -121,7 +121,7 @@ enum Choice {
 }
 
 #[test]
-fn garbage_is_refused_by_name() {
+fn garbage_is_rejected_with_a_reason() {
     for codec in Codec::ALL {
         assert!(codec.decode::<Before>(b"\xc1garbage").is_err());
         assert!(codec.decode::<Before>(b"").is_err());
@@ -145,7 +145,7 @@ struct Limit(Option<u32>);
 struct Peano(Option<Box<Self>>);
 
 #[test]
-fn an_option_around_nothing_is_no_none() {
+fn some_of_an_empty_value_is_distinct_from_none() {
     arrives([None, Some(None), Some(Some(5_u32))]);
     arrives([None, Some(())]);
     arrives([None, Some(Unit)]);
@@ -200,7 +200,7 @@ struct Flat {
 }
 
 #[test]
-fn what_goes_through_the_buffers_of_serde_arrives() {
+fn values_that_serde_buffers_round_trip() {
     let ip = IpAddr::from([0, 0, 0, 0, 0, 0, 0, 1]);
     arrives(Untagged::Ip(ip));
     arrives(Untagged::Socket((ip, 80).into()));
@@ -219,7 +219,7 @@ fn what_goes_through_the_buffers_of_serde_arrives() {
 }
 
 #[test]
-fn all_numbers_and_keys_arrive() {
+fn all_numbers_and_keys_round_trip() {
     arrives([0, 1, u64::MAX.into(), u128::from(u64::MAX) + 1, u128::MAX]);
     arrives([0, -1, i64::MIN.into(), i128::from(i64::MIN) - 1, i128::MIN, u64::MAX.into(), i128::MAX]);
     arrives([f64::INFINITY, -0.0, f64::MIN_POSITIVE, PI]);
@@ -262,7 +262,7 @@ impl de::Visitor<'_> for ReadRaw {
 }
 
 #[test]
-fn a_sequence_of_bytes_costs_a_byte_for_each_and_may_become_bytes() {
+fn a_byte_sequence_uses_one_byte_per_element_and_decodes_as_bytes() {
     let bytes = vec![255_u8; 100_000];
     let encoded = Codec::Exact.encode(&bytes).unwrap();
     assert!(encoded.len() < bytes.len() + 10, "{} bytes", encoded.len());
@@ -310,7 +310,7 @@ struct Flattened {
 }
 
 #[test]
-fn what_nobody_could_read_is_refused_by_its_type() {
+fn undecodable_values_are_rejected_with_their_type_name() {
     arrives(Owner { id: 5 });
     for id in [5, u128::MAX] {
         let refused = Codec::Exact.encode_value(&Flattened { own: 1, owner: Owner { id } }).unwrap_err();
@@ -365,7 +365,7 @@ where
 }
 
 #[test]
-fn deep_values_arrive_or_are_an_error_and_never_end_the_process() {
+fn deep_values_round_trip_or_fail_without_aborting() {
     let deep = |levels| {
         move || (0..levels).fold(Deep { below: None }, |below, _| Deep { below: Some(Box::new(below)) })
     };
@@ -404,7 +404,7 @@ enum Whatever {
 const MANY_SOMES: [u8; 4] = [0xd5, 1, 0x10, 0];
 
 #[test]
-fn a_few_bytes_neither_take_much_memory_nor_end_the_process() {
+fn small_inputs_cannot_exhaust_memory_or_abort() {
     // The stack that may be left on a normal thread when a message is decoded.
     let used = thread::Builder::new().stack_size(512 << 10).spawn(|| {
         let open: Open = Codec::Exact.decode(&[&[0x81, 0xa1, b'x'][..], &MANY_SOMES].concat()).unwrap();

@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_is_for_names_of_this_host_alone() {
+    fn pages_are_served_only_for_local_host_names() {
         for (host, expected) in [
             ("127.0.0.1:4242", 200),
             ("localhost:4242", 200),
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_question_comes_from_our_pages_and_is_json() {
+    fn a_query_must_be_same_origin_json() {
         let host = ("host", "127.0.0.1:4242");
         let json = ("content-type", "application/json; charset=utf-8");
         let judged =

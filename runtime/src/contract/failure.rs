@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_travels() {
+    fn a_failure_round_trips() {
         let failure = Failure::not_executed(Reason::Overloaded, "the queue is full").of("a.B", "c");
         let bytes = rmp_serde::to_vec_named(&failure).unwrap();
         assert_eq!(rmp_serde::from_slice::<Failure>(&bytes).unwrap(), failure);

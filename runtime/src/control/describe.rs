@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_does_not_know_the_question_is_called_older() {
+    fn a_node_without_the_describe_query_is_reported_as_older() {
         #[derive(Debug, serde::Deserialize)]
         #[serde(rename_all = "snake_case")]
         enum OlderQuery {

@@ -19,7 +19,7 @@ fn of(page: &EventPage) -> Vec<String> {
 }
 
 #[test]
-fn an_event_is_flat_in_json_and_a_sentence_for_people() {
+fn an_event_is_flat_json_and_displays_as_a_sentence() {
     let event =
         MeshEvent::SessionDown { peer: "attic".to_owned(), why: "the peer stopped responding".to_owned() };
     let happened = Happened { seq: 7, unix_ms: 5, node: "cellar".to_owned(), left_out: 0, event };

@@ -114,7 +114,7 @@ mod tests {
     use crate::time::wall_clock::WallClock;
 
     #[test]
-    fn a_life_has_a_higher_number_than_the_last_one_also_when_the_clock_went_back() {
+    fn the_incarnation_increases_even_if_the_clock_went_back() {
         let root = tempfile::tempdir().unwrap();
         let data = DataDir::open(root.path(), "lobby").unwrap();
         let now = WallClock::default().now_ms();
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_runs_does_not_keep_its_key_from_others() {
+    fn a_running_node_does_not_block_access_to_its_key() {
         let root = tempfile::tempdir().unwrap();
         let identity = qmesh_transport::Identity::dev(root.path()).unwrap();
         let _running = DataDir::open(root.path(), "lobby").unwrap();
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_runs_once() {
+    fn a_node_cannot_run_twice_concurrently() {
         let root = tempfile::tempdir().unwrap();
         let first = DataDir::open(root.path(), "lobby").unwrap();
         let second = DataDir::open(root.path(), "lobby").unwrap_err().to_string();

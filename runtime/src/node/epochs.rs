@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn epochs_pass_what_was_heard_and_do_not_outrun_the_time() {
+    fn epochs_exceed_all_observed_epochs_and_do_not_outrun_the_clock() {
         let mut epochs = Epochs::new(NodeId::from_bytes([7; 16]));
         for _ in 0..10_000 {
             let epoch = epochs.next(NOW_MS, 0);

@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_address_is_followed_by_that_of_its_interface() {
+    fn a_lost_address_is_replaced_by_its_interfaces_new_address() {
         let before = host("eth=10.0.0.5 bridge=172.17.0.1");
         for (now, address, expected) in [
             ("bridge=172.17.0.1 eth=10.0.0.9", "10.0.0.5:1", Some("10.0.0.9:1")),

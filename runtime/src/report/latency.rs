@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_duration_is_below_the_end_of_its_bucket_and_not_below_the_one_before() {
+    fn every_duration_is_within_the_limits_of_its_bucket() {
         let near = (0..40).flat_map(|power| [(1_u64 << power) - 1, 1 << power, (1 << power) + 1, 3 << power]);
         for us in (0..100_000).chain(near.filter(|us| *us < Latency::upper_us(BUCKETS - 1))) {
             let bucket = Latency::bucket(us);
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn an_upper_end_is_what_the_documentation_says_and_at_most_an_eighth_too_high() {
+    fn a_bucket_limit_matches_the_documentation_and_is_at_most_an_eighth_too_high() {
         for bucket in 8..BUCKETS {
             assert_eq!(Latency::upper_us(bucket), (9 + u64::from(bucket % 8)) << (bucket / 8 - 1));
             let (low, high) = (Latency::upper_us(bucket - 1), Latency::upper_us(bucket));
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_add_up_and_differ() {
+    fn counts_can_be_added_and_subtracted() {
         let mut counts = vec![(1, 5), (7, 1)];
         Latency::add(&mut counts, &[(0, 1), (7, 2), (9, 3)]);
         assert_eq!(counts, [(0, 1), (1, 5), (7, 3), (9, 3)]);

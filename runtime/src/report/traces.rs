@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn of_several_calls_in_a_trace_the_failed_one_is_shown() {
+    fn a_trace_with_several_calls_shows_the_failed_call() {
         let [mut slow, failed] = ["ok", "refused"].map(|status| report(7, "client", ["a", "b"], status));
         slow.duration_us = 1_000_000;
         assert_eq!(TraceRow::merge([slow, failed.clone()])[0].call, failed);

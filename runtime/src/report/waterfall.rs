@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_goes_on_after_its_caller_gave_up_has_no_wrong_clock() {
+    fn a_handler_that_outlives_its_caller_is_not_clock_skew() {
         let mut caller = span("1", None, "asked", "client", (1000, 400));
         caller.status = "deadline_exceeded".to_owned();
         let waterfall = Waterfall::new(&[caller, span("2", Some("1"), "far", "server", (1100, 900))]);

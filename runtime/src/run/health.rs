@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn what_keeps_callers_away_is_named() {
+    fn the_reasons_for_not_being_ready_are_listed() {
         let well = node("running", "running", "restarting");
         assert!(reasons_not_ready("ready", &well).is_empty(), "peers come and go");
         assert_eq!(reasons_not_ready("draining", &well), ["the node is draining"]);

@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn the_congestion_controller_is_that_of_the_preset_unless_one_is_named() {
+    fn the_congestion_controller_defaults_to_the_preset() {
         for (typed, controller) in [
             ("serve", CongestionControl::Cubic),
             ("serve --preset=wan", CongestionControl::Bbr),
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_ends_a_session_as_soon_as_the_preset_says() {
+    fn the_session_idle_timeout_follows_the_preset() {
         let elsewhere = "--listen=quic://10.0.0.1:4433";
         for (typed, secs) in [
             (vec![], 1),
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn the_local_network_is_that_of_the_first_private_address_that_others_share() {
+    fn the_local_network_comes_from_the_first_shared_private_address() {
         let interface = |ip: [u8; 4], is_up: bool| Interface {
             name: "eth".to_owned(),
             addr: IfAddr::V4(Ifv4Addr {

@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_is_that_of_the_zone_and_says_its_offset() {
+    fn a_time_is_local_and_shows_its_offset() {
         let at = Timestamp::from_millisecond(1_764_137_525_250).unwrap();
         for (zone, text) in [
             ("UTC0", "2025-11-26 06:12:05.250Z"),

@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cause_is_told_once() {
+    fn a_cause_is_shown_once() {
         #[derive(Debug, thiserror::Error)]
         #[error("{0}")]
         struct Outer(&'static str, #[source] io::Error);
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn the_text_says_what_to_do_even_after_it_became_another_error() {
+    fn the_hint_survives_conversion_to_another_error() {
         let error: Box<dyn Error + Send + Sync> =
             ProgramError::usage("the port is wrong").hint("write a number").into();
         assert_eq!(error.to_string(), "the port is wrong\nwrite a number");

@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn secrets_are_hidden_wherever_they_stand() {
+    fn secrets_are_redacted_in_any_position() {
         for (key, value, shown) in [
             ("shop.db_password", "x", HIDDEN),
             ("shop.api-key", "x", HIDDEN),
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_secret_is_shown() {
+    fn non_secret_values_are_shown() {
         for (key, value) in [
             ("shop.site", "http://example.com/@me:you"),
             ("shop.store", "postgres://ada@db/shop"),
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn no_text_makes_it_fail_and_no_password_is_left() {
+    fn redaction_never_panics_and_leaves_no_password() {
         let text = "([a-z]{1,3}://|[a-z:/@=&;, ]{0,4}|é|password=){0,6}";
         qmesh_test_support::seeded::run(&text, |text| {
             let shown = hide_within(&format!("a://me:HUSH@b,{text} c://me:HUSH@b"));

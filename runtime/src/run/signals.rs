@@ -242,7 +242,7 @@ mod tests {
 
     /// `timeout` signals its child and then the child's group.
     #[test]
-    fn a_signal_that_comes_twice_at_once_is_one() {
+    fn an_immediately_repeated_signal_counts_once() {
         let first = Received { signal: TERMINATE, at: Instant::now() };
         let after = |signal, millis| Received { signal, at: first.at + Duration::from_millis(millis) };
         assert!(!first.repeats(None));

@@ -86,7 +86,7 @@ mod tests {
     const MOVED: &str = "put(items: Receiver<u8>, b: (u8,u8), a: u8) -> u8";
 
     #[test]
-    fn every_other_difference_has_no_order() {
+    fn other_signature_differences_yield_no_reordering() {
         assert!(ArgumentOrder::of(MOVED, &METHOD).is_some());
         for (from, to) in [
             ("-> u8", "-> u16"),

@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_gets_no_flag_that_is_set_or_that_an_earlier_handler_holds() {
+    fn a_flag_is_not_reused_while_it_is_set_or_held_by_an_earlier_handler() {
         let mut table = CallTable::default();
         let held = table.enter(0, 1).unwrap();
         table.leave(0);

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_quick_service_with_room_gets_runs_that_are_longer_than_a_batch() {
+    fn runs_exceed_a_batch_only_for_a_quick_service_with_free_capacity() {
         assert_eq!(SendRun::long_count_max(4096, 4096, 0), 256);
         assert_eq!(SendRun::long_count_max(512, 512, 100), 128, "a quarter of the queue");
         assert_eq!(SendRun::long_count_max(1024, 70, 100), 70, "the free slots");
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_has_enough_sends_and_not_too_many_and_the_usual_head() {
+    fn a_run_has_a_minimum_and_maximum_length_and_the_default_head() {
         let count = |frames: &[u8], max| SendRun::at_front_of(frames, max).map(|run| run.count);
         assert_eq!(count(&frames(70, kind::ONE_WAY, &[0; 255]), 64), Some(64));
         assert_eq!(count(&frames(70, kind::ONE_WAY, &[0]), RUN_MIN - 1), None);

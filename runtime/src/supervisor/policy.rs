@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_child_is_given_up_past_its_intensity() {
+    fn a_child_is_not_restarted_beyond_the_restart_intensity() {
         let policy = RestartPolicy { intensity: 3, ..RestartPolicy::default() };
         let (mut history, now) = (RestartHistory::default(), Instant::now());
         let pauses: Vec<_> = (0..4).map(|_| policy.decide(&mut history, now)).collect();
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn the_pause_has_a_ceiling() {
+    fn the_backoff_is_capped() {
         let policy = RestartPolicy::forever();
         let (mut history, now) = (RestartHistory::default(), Instant::now());
         let last = (0..1000).map(|_| policy.decide(&mut history, now)).last().flatten();

@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_runs_on_a_shard_starts_others_there() {
+    async fn tasks_spawned_from_a_shard_stay_on_it() {
         let shards = Shards::start("qmesh-shard", 2).unwrap();
         let nested = async { (name(), Executor::here().start(async { name() }).await.unwrap()) };
         let first = shards.next();
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_end_drops_what_runs() {
+    async fn stopping_drops_running_tasks() {
         let shards = Shards::start("qmesh-shard", 1).unwrap();
         let held = std::sync::Arc::new(());
         let (weak, forever) = (std::sync::Arc::downgrade(&held), std::future::pending::<()>());
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_run_that_is_dropped_or_panics_is_so_there_too() {
+    async fn drops_and_panics_propagate_across_shards() {
         let shards = Shards::start("qmesh-shard", 1).unwrap();
         let (held, gone) = tokio::sync::oneshot::channel::<()>();
         let place = shards.next();

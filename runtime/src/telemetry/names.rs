@@ -196,7 +196,7 @@ mod tests {
     use crate::report::TraceFilter;
 
     #[test]
-    fn calls_can_be_chosen_by_each_way_to_end() {
+    fn calls_can_be_filtered_by_each_outcome() {
         let outcomes: BTreeSet<_> = TraceFilter::OUTCOMES.iter().collect();
         assert_eq!(outcomes.len(), STATUSES + 1, "each status, and the failed ones together");
         for status in [Status::Ok, Status::ServiceError, Status::Failed(Reason::Other)] {

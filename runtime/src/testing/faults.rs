@@ -218,7 +218,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_draws_one_plan_and_others_draw_others() {
+    fn the_seed_determines_the_plan() {
         let draw = |seed| FaultPlan::draw(seed, 5, 20, Duration::from_secs(30));
         assert_eq!(draw(7), draw(7));
         assert_ne!(draw(7), draw(8));

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_duration_keeps_what_matters_of_it() {
+    fn a_duration_keeps_its_significant_digits() {
         for (us, text) in [
             (0, "0s"),
             (999, "999µs"),

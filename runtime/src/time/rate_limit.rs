@@ -60,7 +60,7 @@ mod tests {
     const EVERY: Duration = Duration::from_secs(1);
 
     #[tokio::test(start_paused = true)]
-    async fn a_flood_is_told_of_in_a_burst_and_then_once_in_a_while_with_its_count() {
+    async fn a_flood_is_reported_in_a_burst_and_then_periodically_with_a_count() {
         let (pace, now) = (RateLimit::new(3, EVERY), Instant::now());
         let passed: Vec<_> = (0..1000).filter_map(|_| pace.pass(now)).collect();
         assert_eq!(passed, [0, 0, 0]);

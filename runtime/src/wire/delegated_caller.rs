@@ -20,7 +20,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_guest_has_a_name_and_an_id() {
+    fn a_delegated_caller_has_a_name_and_an_id() {
         let guest =
             |id: &[u8], name: &str| from_wire(DelegatedCaller { id: id.to_vec(), name: name.to_owned() });
         let ops = guest(&[7; 16], "ops").unwrap();

@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_numbers_are_an_unknown_outcome_for_another_reason() {
+    fn unknown_codes_decode_as_an_unknown_outcome_with_reason_other() {
         let strange = WireFailure { outcome: 99, reason: 99, detail: "new".into(), code: 99 };
         assert_eq!(from_wire(strange), Failure::unknown(Reason::Other, "new"));
     }

@@ -191,12 +191,12 @@ mod tests {
     }
 
     #[test]
-    fn the_usual_says_nothing() {
+    fn the_default_head_is_empty() {
         assert_eq!(bytes(&Head::USUAL).to_vec(), [10]);
     }
 
     #[test]
-    fn what_is_rare_survives() {
+    fn optional_fields_round_trip() {
         let allowance = Allowance { hops: 3, retries: 0 };
         let head = Head::new(allowance, labels("tenant", "blue"));
         let mut buffer = bytes(&head);
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_head_that_is_too_long_or_cut_breaks_the_protocol() {
+    fn an_oversized_or_truncated_head_is_a_protocol_violation() {
         let long = "x".repeat(Limits::default().metadata_bytes_max + 4096);
         let buffer = bytes(&Head::new(Allowance::USUAL, labels("k", &long)));
         let malformed = Err(FrameError::Malformed(kind::CALL));

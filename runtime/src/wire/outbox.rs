@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn all_that_gathered_is_taken_at_once() {
+    async fn all_queued_frames_are_taken_at_once() {
         let outbox = Outbox::new(1024);
         assert_eq!(put(&outbox, b"one"), Ok(0));
         assert_eq!(put(&outbox, b"two"), Ok(3));
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_queued_is_still_taken_after_the_end() {
+    async fn queued_frames_are_still_taken_after_the_end() {
         let outbox = Outbox::new(1024);
         put(&outbox, b"last").unwrap();
         outbox.end();
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn closing_tells_how_much_was_taken() {
+    async fn closing_reports_how_much_was_taken() {
         let outbox = Outbox::new(1024);
         put(&outbox, b"taken").unwrap();
         outbox.take().await.unwrap();
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn whoever_waits_for_room_gets_it_when_the_writer_takes() {
+    async fn a_blocked_sender_resumes_when_the_writer_drains_the_queue() {
         let outbox = std::sync::Arc::new(Outbox::new(4));
         put(&outbox, b"12345").unwrap();
         assert!(outbox.is_full());

@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cheaper_path_wins_whoever_dialled_it() {
+    fn a_cheaper_path_wins_regardless_of_which_node_dialled() {
         let tcp = Rank { path: PathKind::Tcp, ..FIRST };
         for dial in [Dial::Ours(2), Dial::Theirs(9)] {
             let quic = Rank { dial, ..FIRST };
@@ -150,7 +150,7 @@ mod tests {
 
     /// The peer may notice later that the cheaper session is broken.
     #[test]
-    fn a_session_that_was_lost_gives_way_to_a_dearer_path() {
+    fn a_lost_session_is_replaced_even_by_a_costlier_path() {
         let lost = LostDials { ours: 0, theirs: 1 };
         let next = Rank { path: PathKind::Tcp, dial: Dial::Theirs(7), lost: lost.seen_by_peer(), ..FIRST };
         assert!(FIRST.gives_way_to(&next, true));

@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_full_when_the_largest_answer_does_not_fit() {
+    fn the_budget_is_full_when_the_largest_response_does_not_fit() {
         let unread = unread(100);
         unread.add(90);
         assert!(!unread.is_full() && unread.fits(10) && !unread.fits(11));
@@ -140,14 +140,14 @@ mod tests {
     }
 
     #[test]
-    fn however_small_it_is_one_answer_may_wait_while_another_is_made() {
+    fn the_smallest_budget_allows_one_unread_response_and_one_in_progress() {
         let unread = unread(1);
         unread.add(10);
         assert!(!unread.is_full() && unread.fits(10));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_waits_for_room_goes_on_when_the_peer_has_read() {
+    async fn a_blocked_call_resumes_when_the_peer_reads() {
         let unread = std::sync::Arc::new(unread(100));
         unread.add(100);
         let waiting = crate::task::spawn({

@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn white_space_around_a_word_came_with_a_copy() {
+    fn pasted_whitespace_around_an_argument_is_trimmed() {
         let typed = |words: &[&str]| {
             let plain = normalize(words.iter().map(OsString::from).collect());
             plain.into_iter().map(|word| word.into_string().unwrap()).collect::<Vec<_>>()
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn help_for_a_wrong_word_tells_the_truth() {
+    fn hints_for_an_invalid_argument_are_accurate() {
         for (words, told) in [
             (&["ca", "issue", "--nope"] as &[&str], "Usage: qmesh ca issue [OPTIONS] <NAME>"),
             (&["-o", "json", "trac", "--nope"], "Usage: qmesh trace [OPTIONS] [ID]"),
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn who_reads_json_gets_it_also_for_wrong_words() {
+    fn usage_errors_are_json_when_json_output_is_requested() {
         for words in
             [&["-o", "JSON"] as &[&str], &["--output=json", "x"], &["x", "-ojson"], &["--output", "json"]]
         {

@@ -290,7 +290,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_node_answers_for_another_one() {
+    fn a_different_node_is_never_mistaken_for_the_requested_one() {
         let known = ["rack-1-12", "lobby"].map(|name| {
             let id = format!("{name}0123").replace('-', "");
             let node = json!({

@@ -246,7 +246,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_call_that_never_ran_and_never_will_is_wrong_usage() {
+    fn only_a_permanently_invalid_call_is_a_usage_error() {
         for (outcome, reason, exit, hint) in [
             (Outcome::NotExecuted, Reason::BadArguments, Exit::Usage, "correct the call"),
             // A bad stream item: the service may have processed earlier items.

@@ -228,7 +228,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_of_others_can_only_colour_a_terminal() {
+    fn untrusted_text_keeps_only_colour_escape_sequences() {
         assert_eq!(harmless(&json_text(&"a\u{7f}\u{9b}").unwrap()), r#""a\u007f\u009b""#);
         assert_eq!(harmless("a\tb\nc"), "a\tb\nc");
         assert_eq!(harmless("\u{1b}[1;31mred\u{1b}[0m"), "\u{1b}[1;31mred\u{1b}[0m");
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn colours_are_for_those_who_want_them() {
+    fn colours_are_used_only_when_enabled() {
         assert_eq!(styled("x", "1", false), "x");
         assert_eq!(styled("x", "1", true), "\u{1b}[1mx\u{1b}[0m");
     }

@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_header_ends_its_name_at_the_first_sign() {
+    fn a_header_name_ends_at_the_first_separator() {
         for typed in ["url=a=b:c", " url : a=b:c"] {
             assert_eq!(parse_header(typed), Ok(Header { name: "url".to_owned(), value: "a=b:c".to_owned() }));
         }

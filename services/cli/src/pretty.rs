@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_what_serde_would_print_and_keeps_all_digits() {
+    fn the_output_matches_serde_and_keeps_all_digits() {
         for text in [
             r#"{"a":[1,2.50,{"b":null}],"c":{},"d":[],"e":"{\"x\": [1,\\"}"#,
             r#" [ [ ] , { } , "\\" , true ] "#,

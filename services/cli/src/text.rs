@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_shown_where_others_look_for_it() {
+    fn a_node_is_shown_with_the_address_that_peers_use() {
         let shown = |texts: &[&str]| {
             addresses(&texts.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>()).join(" ")
         };

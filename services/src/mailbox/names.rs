@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_says_its_owner_and_whether_it_means_the_dead_letters() {
+    fn a_name_identifies_its_owner_and_whether_it_is_for_dead_letters() {
         let name = Name::parse("billing/refunds.dead").unwrap();
         assert_eq!((name.mailbox, name.side, name.owner()), ("billing/refunds", Side::Dead, "billing"));
         for wrong in ["", ".dead", "a.dead.dead", "a b", "/a", "ü", &"a".repeat(129)] {

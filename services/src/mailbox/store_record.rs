@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_of_format_1_opens_and_any_other_text_says_what_to_do() {
+    fn a_format_1_record_opens_and_other_content_gets_an_actionable_error() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join(FILE);
         assert_eq!(read(&path).unwrap(), None);

@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn an_envelope_of_qight_is_checked_and_comes_back_as_it_was_sent() {
+    fn a_qight_envelope_is_verified_and_round_trips() {
         let sent = [b"SEND", &vector()[..]].concat();
         let Some(Command::Send(envelope)) = Command::parse(&sent) else { panic!("it is an envelope") };
         assert!(envelope.is_genuine());

@@ -244,7 +244,7 @@ async fn postgres_passes_the_suite() {
 }
 
 #[tokio::test]
-async fn a_file_that_is_none_of_ours_stays_as_it_is() {
+async fn a_foreign_file_is_left_unchanged() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, "somebody's notes").unwrap();
     let error = Embedded::file(file.path()).open(None).await.unwrap_err().to_string();

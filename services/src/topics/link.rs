@@ -392,7 +392,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_old_node_is_not_told_what_would_end_its_stream() {
+    fn an_old_node_is_not_sent_messages_that_would_end_its_stream() {
         let (sender, withheld) = (qmesh::stream(1).0, BTreeSet::new());
         let mut old = ChangeStream {
             node: "bob".into(),

@@ -239,13 +239,13 @@ mod tests {
     }
 
     #[test]
-    fn equal_exposers_have_their_turns() {
+    fn equal_exposers_are_used_round_robin() {
         let picked: Vec<_> = (0..6).filter_map(|turn| pick(&[ONE; 3], turn)).collect();
         assert_eq!(picked, [0, 2, 1, 0, 2, 1]);
     }
 
     #[test]
-    fn an_exposer_that_is_asked_for_comes_first_and_then_the_nearest() {
+    fn a_requested_exposer_comes_first_and_then_the_nearest() {
         let near = Candidate { is_own: true, connections: 9, ..ONE };
         let asked_for = Candidate { is_first: true, connections: 99, ..ONE };
         assert_eq!(pick(&[ONE, near, asked_for], 0), Some(2));

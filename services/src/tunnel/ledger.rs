@@ -188,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_connections_carry_is_counted_also_after_their_end() {
+    fn traffic_is_still_counted_after_a_connection_closes() {
         let ledger = Arc::<Ledger>::default();
         let first = ledger.begin("node/app".to_owned(), Some("10.0.0.7:50000".to_owned()));
         let second = ledger.begin("node/app".to_owned(), None);

@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_has_the_addresses_and_who_calls() {
+    fn a_header_has_the_addresses_and_the_caller() {
         let told = of_client(origin("10.1.2.3:258", "127.0.0.1:5432"), "spiffe://m/node/a");
         let facts = [&[10, 1, 2, 3, 127, 0, 0, 1, 1, 2, 21, 56][..], &[0xD0, 0, 17], b"spiffe://m/node/a"];
         let expected = [&b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x20"[..], &facts.concat()].concat();
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_of_both_kinds_are_told_as_ipv6() {
+    fn mixed_address_families_are_sent_as_ipv6() {
         let told = of_client(origin("[2001:db8::1]:1", "127.0.0.1:2"), "");
         assert_eq!(told[12..16], [0x21, 0x21, 0, 39]);
         assert_eq!(told[32..48], [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff, 127, 0, 0, 1]);
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_without_an_address_has_a_name_all_the_same() {
+    fn a_client_without_an_address_still_has_a_name() {
         assert_eq!(of_client(Origin::default(), "x")[12..], [0x21, 0, 0, 4, 0xD0, 0, 1, b'x']);
         assert_eq!(of_check()[12..], [0x20, 0, 0, 0]);
     }

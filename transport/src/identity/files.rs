@@ -205,7 +205,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn what_root_writes_belongs_to_the_owner_of_its_folder() {
+    fn files_written_by_root_belong_to_the_owner_of_their_directory() {
         let dir = tempfile::tempdir().unwrap();
         let (data, user, group) = (dir.path().join("data"), 61_234, 61_235);
         fs::create_dir(&data).unwrap();

@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_learns_whether_it_may_ask_again_and_older_ones_see_a_sentence() {
+    fn a_refusal_states_whether_to_retry_and_older_hosts_get_its_text() {
         for answer in [JoinAnswer::Refused("no".to_owned()), JoinAnswer::NotNow("not now".to_owned())] {
             assert_eq!(JoinAnswer::decode(&answer.encode()), Some(answer));
         }

@@ -118,7 +118,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn any_legal_names_make_an_id_and_no_other_text_is_one(
+        fn exactly_the_valid_names_form_an_id(
             mesh in "[a-z0-9][a-z0-9_.-]{0,62}",
             name in "[a-z0-9][a-z0-9_.-]{0,62}",
             position: proptest::sample::Index,

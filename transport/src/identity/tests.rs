@@ -49,7 +49,7 @@ fn a_node_id_is_the_hash_of_the_key_whatever_the_certificate() {
 }
 
 #[test]
-fn strangers_are_refused_with_what_is_wrong() {
+fn untrusted_peers_are_rejected_with_the_reason() {
     let ours = authority();
     let judging = credentials_from_to(&ours, -1, 1);
     let refuse = |other: &Credentials| judge(&judging, other).unwrap_err();
@@ -166,7 +166,7 @@ fn replaced_pem_files_are_taken_over() {
 }
 
 #[test]
-fn meshes_of_one_name_are_told_apart_by_their_authorities() {
+fn meshes_with_the_same_name_are_distinguished_by_their_authorities() {
     let [one, other] = [(); 2].map(|()| Authority::ephemeral("dev").unwrap());
     let realms =
         |authority: &Authority| authority.issue("lobby", Role::Node).unwrap().credentials().unwrap().realms();
@@ -191,7 +191,7 @@ fn concurrent_first_starts_agree_on_one_authority() {
 
 #[cfg(unix)]
 #[test]
-fn secrets_are_for_their_owner_alone() {
+fn secrets_are_readable_only_by_their_owner() {
     use std::os::unix::fs::PermissionsExt;
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
@@ -246,7 +246,7 @@ fn issued_files_make_an_identity_and_keep_their_key() {
 
 /// Programs match on the error kind, so it must not depend on whether the input came from a file.
 #[test]
-fn files_that_do_not_fit_are_told_apart_by_the_kind_of_error() {
+fn mismatched_files_have_distinct_error_kinds() {
     let (dir, other_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let [certificate, key, ca] = authority().issue("a", Role::Node).unwrap().write(dir.path()).unwrap();
     let [_, other_key, other_ca] =

@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_setting_that_makes_no_sense_is_named() {
+    fn an_invalid_setting_is_named() {
         MemoryConfig::default().validate().unwrap();
         let config = MemoryConfig { window: 0, ..MemoryConfig::default() };
         assert_eq!(config.validate().unwrap_err().field, "window");

@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_is_read_as_a_whole_and_no_longer_than_it_may_be() {
+    fn a_message_is_read_whole_and_its_length_is_limited() {
         let mut bytes = BytesMut::new();
         put_message(&mut bytes, b"question");
         assert_eq!(get_message(&bytes, 8), Ok(Some(&b"question"[..])));

@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lowest_priority_has_a_turn_now_and_then() {
+    fn the_lowest_priority_is_not_starved() {
         let mut schedule = Schedule::default();
         schedule.add(0, 0);
         schedule.add(2, -10);

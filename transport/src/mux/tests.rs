@@ -92,7 +92,7 @@ fn data_sent(mux: &mut Mux, limit: usize) -> Vec<(u64, u64)> {
 // === windows ===
 
 #[test]
-fn a_channel_that_fills_the_send_buffer_keeps_no_other_out() {
+fn a_channel_that_fills_the_send_buffer_starves_no_other() {
     let mux = &mut pair(LARGE).dialer;
     let (bulk, control) = (open(mux).unwrap(), open(mux).unwrap());
     assert!(write(mux, bulk, vec![0; 1 << 20]).is_empty());
@@ -173,7 +173,7 @@ fn a_stalled_reader_blocks_no_other_channel() {
 }
 
 #[test]
-fn a_writer_that_waits_for_the_session_is_woken_when_there_is_room() {
+fn a_writer_blocked_on_the_session_is_woken_when_capacity_is_free() {
     let mut dialer = Mux::new(SideRole::Dialer, LARGE, LARGE, 100_000);
     let [first, second] = [(); 2].map(|()| open(&mut dialer).unwrap());
     assert_eq!(write(&mut dialer, first, vec![0; 100_500]).len(), 500);
@@ -229,7 +229,7 @@ fn the_peers_channels_are_accepted_in_the_order_of_their_opening() {
 }
 
 #[test]
-fn a_channel_that_is_over_makes_room_for_another_and_leaves_nothing() {
+fn a_closed_channel_frees_its_slot_and_leaks_nothing() {
     let mut pair = pair(SMALL);
     let (id, _other) = (open(&mut pair.dialer).unwrap(), open(&mut pair.dialer).unwrap());
     assert_eq!(open(&mut pair.dialer), None);
@@ -295,7 +295,7 @@ fn a_stream_is_delivered_when_the_peer_has_answered() {
 }
 
 #[test]
-fn a_reader_that_stops_takes_back_what_was_not_sent() {
+fn stopping_the_reader_discards_unsent_data() {
     let mut pair = pair(LARGE);
     let id = open(&mut pair.dialer).unwrap();
     write(&mut pair.dialer, id, "!");
@@ -400,7 +400,7 @@ proptest::proptest! {
     /// For any input from the peer, a side either accepts it or closes the session, and never buffers more
     /// than its limits.
     #[test]
-    fn no_peer_breaks_a_side(frames in proptest::collection::vec((1..12_u8, 0..6_u8, 0..10_u8), 0..64)) {
+    fn arbitrary_peer_input_preserves_the_invariants(frames in proptest::collection::vec((1..12_u8, 0..6_u8, 0..10_u8), 0..64)) {
         let mut acceptor = pair(SMALL).acceptor;
         for (kind, channel, length) in frames {
             acceptor.receive(&[kind, channel, length]);

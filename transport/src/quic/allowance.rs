@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn half_of_what_is_allowed_doubles_it_up_to_the_limit() {
+    fn using_half_of_the_allowance_doubles_it_up_to_the_limit() {
         let allowance = Arc::new(Allowance::new(100));
         let raised: Vec<_> = (1..=100).filter_map(|open| Some((open, allowance.raise_limit()?))).collect();
         assert_eq!(raised, [(32, 100)]);

@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_setting_that_makes_no_sense_is_named() {
+    fn an_invalid_setting_is_named() {
         let check = |change: fn(&mut QuicConfig), field: &str| {
             let mut config = QuicConfig::default();
             change(&mut config);

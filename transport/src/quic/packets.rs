@@ -212,7 +212,7 @@ mod tests {
     /// A UDP socket's buffer never fills on loopback, so this uses a Unix socket, whose buffer stays full
     /// until the peer reads.
     #[tokio::test]
-    async fn senders_wait_while_the_buffer_is_full_and_one_that_has_ended_holds_up_no_other() {
+    async fn senders_wait_on_a_full_buffer_and_a_dropped_sender_blocks_no_other() {
         let (sender, receiver) = UnixDatagram::pair().unwrap();
         sender.set_nonblocking(true).unwrap();
         receiver.set_nonblocking(true).unwrap();

@@ -92,7 +92,7 @@ async fn gopher_pipe_gets_a_heartbeat_reply_and_an_error_for_calls() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_says_nothing_or_little_is_disconnected_after_five_seconds() {
+async fn a_peer_that_sends_too_little_is_disconnected_after_five_seconds() {
     let mut port = Port::new();
     let slowly = |mut peer: DuplexStream, bytes: &'static [u8]| async move {
         let started = Instant::now();
@@ -113,7 +113,7 @@ async fn a_peer_that_says_nothing_or_little_is_disconnected_after_five_seconds()
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_connection_too_many_ends_the_oldest() {
+async fn exceeding_the_connection_limit_closes_the_oldest() {
     let mut port = Port::new();
     let mut peers: Vec<_> = (0..=UNDECIDED_MAX).map(|_| port.connect()).collect();
     let started = Instant::now();
@@ -129,7 +129,7 @@ async fn one_connection_too_many_ends_the_oldest() {
 }
 
 #[tokio::test]
-async fn a_node_comes_through_with_all_that_it_sent() {
+async fn a_node_connection_is_passed_on_with_all_its_bytes() {
     let mut port = Port::new();
     let config = port.dialer("attic").dialer(PROTOCOL, None).unwrap().config;
     let mut hello = Vec::new();
@@ -149,7 +149,7 @@ async fn a_node_comes_through_with_all_that_it_sent() {
 }
 
 #[tokio::test]
-async fn a_node_comes_through_inside_of_websocket_messages() {
+async fn a_node_connection_is_passed_on_inside_websocket_messages() {
     let mut port = Port::new();
     let config = port.dialer("attic").dialer(PROTOCOL, None).unwrap().config;
     let (peer, web) = (port.connect(), Web::new(&WebConfig::default()).unwrap());
@@ -178,7 +178,7 @@ impl ResolvesClientCert for Nobody {
 }
 
 #[tokio::test]
-async fn a_program_learns_who_speaks_its_protocol_if_the_peer_proves_it() {
+async fn a_custom_protocol_gets_the_identity_of_an_authenticated_peer() {
     let mut port = Port::new();
     let mut visitors = port.dispatcher.protocols.read().add(Protocol::alpn("chat/1")).unwrap();
     for has_certificate in [true, false] {
@@ -205,7 +205,7 @@ async fn a_program_learns_who_speaks_its_protocol_if_the_peer_proves_it() {
 }
 
 #[tokio::test]
-async fn a_program_gets_what_begins_like_its_protocol_until_it_ends() {
+async fn a_custom_protocol_gets_matching_connections_until_it_is_removed() {
     let mut port = Port::new();
     let mut visitors = port.dispatcher.protocols.read().add(Protocol::first_bytes("SSH-")).unwrap();
     let mut pages = port.dispatcher.protocols.read().add(Protocol::http()).unwrap();

@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_setting_that_makes_no_sense_is_named() {
+    fn an_invalid_setting_is_named() {
         let check = |change: fn(&mut StreamConfig), field: &str| {
             let mut config = StreamConfig::default();
             change(&mut config);

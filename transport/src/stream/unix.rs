@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_dead_socket_is_replaced_a_living_one_and_other_files_are_not() {
+    async fn a_stale_socket_is_replaced_but_a_live_socket_or_other_file_is_not() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("node.sock");
         let ListeningSocket { listener, file } = listen(&path, 8).unwrap();

@@ -86,7 +86,7 @@ fn check_rejected(passed: &FilterResult, rejection: Rejection) {
 }
 
 #[test]
-fn an_honest_record_passes_and_applies_to_whatever_is_known() {
+fn a_valid_record_passes_and_applies_to_any_known_state() {
     let mut fixture = fixture();
     let sealed = seal(&fixture.credentials("peer"), 5, 3);
     let passed = fixture.ack(about(&sealed));
@@ -143,7 +143,7 @@ fn a_record_by_another_authority_is_rejected() {
 }
 
 #[test]
-fn the_past_told_again_changes_nothing_and_is_no_lie() {
+fn replayed_old_state_is_ignored_but_not_rejected() {
     let mut fixture = fixture();
     let peer = fixture.credentials("peer");
     fixture.ack(about(&seal(&peer, 5, 3)));
@@ -183,7 +183,7 @@ fn a_flood_of_bad_records_is_cut_short() {
 }
 
 #[test]
-fn a_digest_tells_only_of_nodes_that_are_proven_or_speak_for_themselves() {
+fn a_digest_keeps_only_verified_nodes_and_its_sender() {
     let mut fixture = fixture();
     let peer = fixture.credentials("peer");
     let report = || syn(vec![entry(peer.id(), 5, 9)]);
@@ -207,7 +207,7 @@ fn a_record_proves_the_node_in_the_same_message() {
 }
 
 #[test]
-fn a_former_run_is_not_taken_up_again() {
+fn an_earlier_incarnation_is_not_accepted_again() {
     let mut fixture = fixture();
     let peer = fixture.credentials("peer");
     fixture.ack(about(&seal(&peer, 5, 3)));
@@ -216,7 +216,7 @@ fn a_former_run_is_not_taken_up_again() {
 }
 
 #[test]
-fn a_run_of_ours_is_believed_only_with_our_signature() {
+fn an_incarnation_of_this_node_requires_its_signature() {
     let mut fixture = fixture();
     let me = fixture.credentials("me");
     let passed = fixture.pass(syn(vec![entry(me.id(), 900, 9)]));
@@ -234,7 +234,7 @@ fn a_run_of_ours_is_believed_only_with_our_signature() {
 }
 
 #[test]
-fn what_others_tell_of_our_heartbeat_is_passed_on_and_noted() {
+fn our_heartbeat_as_reported_by_peers_is_forwarded_and_recorded() {
     let mut fixture = fixture();
     let me = fixture.credentials("me").id();
     let passed = fixture.pass(syn(vec![entry(me, OWN_GENERATION, 77)]));
@@ -243,7 +243,7 @@ fn what_others_tell_of_our_heartbeat_is_passed_on_and_noted() {
 }
 
 #[test]
-fn a_heartbeat_is_judged_by_the_age_of_its_run() {
+fn a_heartbeat_is_checked_against_the_age_of_its_incarnation() {
     let wall = UnixTime::since_unix_epoch(Duration::from_hours(24 * 365 * 50));
     let now = wall.as_secs() * 1_000;
     let day = 24 * 3_600 * 1_000;
@@ -258,7 +258,7 @@ fn a_heartbeat_is_judged_by_the_age_of_its_run() {
 }
 
 #[test]
-fn only_growth_is_a_sign_of_life() {
+fn only_an_increasing_heartbeat_proves_liveness() {
     let mut fixture = fixture();
     let sealed = seal(&fixture.credentials("peer"), 5, 3);
     let peer = sealed.record.id;
@@ -273,7 +273,7 @@ fn only_growth_is_a_sign_of_life() {
 }
 
 #[test]
-fn what_a_node_says_of_itself_is_a_sign_of_life_the_first_time_too() {
+fn a_senders_own_first_heartbeat_proves_liveness() {
     let mut fixture = fixture();
     let peer = fixture.credentials("peer").id();
     let mut hear = |heartbeat| {
@@ -302,7 +302,7 @@ fn a_peer_shows_which_of_our_records_it_has() {
 }
 
 #[test]
-fn what_chitchat_forgets_is_forgotten_at_the_second_look() {
+fn a_node_that_chitchat_forgets_is_removed_at_the_second_check() {
     let mut fixture = fixture();
     let sealed = seal(&fixture.credentials("peer"), 5, 3);
     let id = sealed.record.id;
@@ -327,7 +327,7 @@ fn a_forgotten_node_may_come_back_with_a_lower_generation() {
 }
 
 #[test]
-fn the_mesh_has_room_for_so_many_and_no_more() {
+fn the_number_of_nodes_is_limited() {
     let mut fixture = fixture();
     for number in 0..9 {
         let peer = fixture.credentials(&format!("peer-{number}"));

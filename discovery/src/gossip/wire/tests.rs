@@ -67,7 +67,7 @@ fn the_bytes_of_gossip_are_the_golden_ones() {
 }
 
 #[test]
-fn what_is_written_is_read_alike_here_and_by_chitchat() {
+fn encoded_messages_decode_the_same_here_and_in_chitchat() {
     for message in messages() {
         let bytes = message.encode();
         assert_eq!(
@@ -102,7 +102,7 @@ fn compressed_blocks_are_read() {
 }
 
 #[test]
-fn inflation_ends_at_the_limit() {
+fn decompression_stops_at_the_limit() {
     let frame = zstd::bulk::compress(&[0; BLOCK_BYTES_MAX], 0).unwrap();
     let mut bytes = vec![0x53, 0xb0, 0, 2];
     for _ in 0..INFLATED_BYTES_MAX / BLOCK_BYTES_MAX + 1 {
@@ -148,7 +148,7 @@ fn a_block_that_inflates_beyond_its_own_limit_is_malformed() {
 }
 
 #[test]
-fn every_cut_is_malformed() {
+fn every_truncation_is_malformed() {
     for message in messages() {
         let bytes = message.encode();
         for length in 0..bytes.len().min(300) {
@@ -214,7 +214,7 @@ fn any_message() -> impl Strategy<Value = Message> {
 
 proptest! {
     #[test]
-    fn any_message_survives_its_bytes_and_is_nothing_when_cut(message in any_message()) {
+    fn any_message_round_trips_and_is_rejected_if_truncated(message in any_message()) {
         let bytes = message.encode();
         prop_assert_eq!(Message::decode(&bytes), Ok(message));
         for cut in 0..bytes.len() {

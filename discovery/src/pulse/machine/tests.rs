@@ -189,7 +189,7 @@ impl World {
 }
 
 #[test]
-fn a_newcomer_is_known_everywhere_within_a_few_messages() {
+fn a_joining_node_is_known_everywhere_within_a_few_messages() {
     let mut world = World::of(60);
     world.join("late", 1);
     let ids = world.ids.clone();
@@ -198,7 +198,7 @@ fn a_newcomer_is_known_everywhere_within_a_few_messages() {
 }
 
 #[test]
-fn the_dead_leave_all_directories_within_two_seconds_and_at_about_the_same_time() {
+fn dead_nodes_leave_all_directories_within_two_seconds_at_about_the_same_time() {
     let mut world = World::of(60);
     world.kill(world.ids[7]);
     let ids = world.ids.clone();
@@ -214,7 +214,7 @@ fn the_dead_leave_all_directories_within_two_seconds_and_at_about_the_same_time(
 }
 
 #[test]
-fn half_of_all_may_die_at_once() {
+fn half_of_the_nodes_may_die_at_once() {
     let mut world = World::of(60);
     for _ in 0..30 {
         world.kill(world.ids[0]);
@@ -224,7 +224,7 @@ fn half_of_all_may_die_at_once() {
 }
 
 #[test]
-fn a_pause_shorter_than_the_least_silence_is_no_death() {
+fn a_pause_below_the_minimum_timeout_is_tolerated() {
     let mut world = World::of(100);
     let paused = world.ids[11];
     world.puppet(paused);
@@ -238,7 +238,7 @@ fn a_pause_shorter_than_the_least_silence_is_no_death() {
 }
 
 #[test]
-fn who_has_slept_takes_nobodys_silence_for_death() {
+fn a_resumed_node_does_not_declare_its_peers_dead() {
     let mut world = World::of(10);
     let ids = world.ids.clone();
     // Pause all nodes at once, like a halted machine: no message is in flight, and no tick comes.
@@ -254,7 +254,7 @@ fn who_has_slept_takes_nobodys_silence_for_death() {
 }
 
 #[test]
-fn a_change_is_told_at_once_and_many_in_a_row_are_told_together() {
+fn a_change_is_sent_immediately_and_a_burst_is_batched() {
     let mut world = World::of(40);
     let author = world.ids[5];
     let before = world.bytes;
@@ -277,7 +277,7 @@ fn a_change_is_told_at_once_and_many_in_a_row_are_told_together() {
 }
 
 #[test]
-fn who_has_left_is_nobodys_neighbour_and_forgotten_in_the_end() {
+fn a_departed_node_is_not_a_neighbour_and_is_eventually_forgotten() {
     let mut world = World::of(10);
     let leaver = world.ids[4];
     let gone = world.seal("node-4", 1, 2, NodeState::Gone);
@@ -293,7 +293,7 @@ fn who_has_left_is_nobodys_neighbour_and_forgotten_in_the_end() {
 }
 
 #[test]
-fn an_earlier_run_learns_of_a_later_one_and_which_it_was() {
+fn an_earlier_incarnation_learns_which_one_replaced_it() {
     let mut world = World::of(4);
     let id = world.ids[1];
     world.kill(id);

@@ -66,7 +66,7 @@ fn reached(all: &[Members], from: NodeId, silent: NodeId) -> (usize, usize) {
 }
 
 #[test]
-fn neighbours_are_mutual_and_everybody_has_up_to_four() {
+fn neighbours_are_mutual_and_each_node_has_up_to_four() {
     for count in [1, 2, 3, 5, 10, 60, 200] {
         let all = meshes(count);
         let neighbours: BTreeMap<_, _> =
@@ -79,7 +79,7 @@ fn neighbours_are_mutual_and_everybody_has_up_to_four() {
 }
 
 #[test]
-fn one_that_hands_nothing_on_separates_nobody_and_the_way_is_short() {
+fn one_non_forwarding_node_causes_no_partition_and_paths_are_short() {
     for count in [3_u8, 4, 8, 30, 200] {
         let all = meshes(count);
         for (from, silent) in [(0, 1), (1, 2), (2, 0)] {
@@ -91,7 +91,7 @@ fn one_that_hands_nothing_on_separates_nobody_and_the_way_is_short() {
 }
 
 #[test]
-fn nodes_that_know_the_same_make_the_same_buckets() {
+fn equal_membership_gives_equal_buckets() {
     let (now, all) = (Instant::now(), meshes(100));
     let unit = Unit::new(Duration::from_secs(1), limits().silence);
     assert_eq!((all[0].split(), meshes(200)[0].split(), meshes(20)[0].split()), (1, 2, 0));
@@ -106,7 +106,7 @@ fn nodes_that_know_the_same_make_the_same_buckets() {
 }
 
 #[test]
-fn an_age_reaches_the_node_whose_place_it_has() {
+fn an_age_applies_to_the_node_at_its_position() {
     let mut members = meshes(100).remove(0);
     let later = Instant::now() + Duration::from_secs(2);
     let living: Vec<_> = members.living().map(|(id, _)| *id).collect();
@@ -120,7 +120,7 @@ fn an_age_reaches_the_node_whose_place_it_has() {
 }
 
 #[test]
-fn a_version_changes_the_state_of_its_bucket_and_a_generation_who_is_in_it() {
+fn a_version_changes_the_bucket_state_and_a_generation_its_membership() {
     let now = Instant::now();
     let unit = Unit::new(Duration::from_secs(1), limits().silence);
     let mut members = meshes(40).remove(0);
@@ -134,7 +134,7 @@ fn a_version_changes_the_state_of_its_bucket_and_a_generation_who_is_in_it() {
 }
 
 #[test]
-fn the_latest_sign_of_life_counts_and_the_dead_are_forgotten_in_the_end() {
+fn the_latest_heartbeat_counts_and_dead_nodes_are_eventually_forgotten() {
     let (now, own, other) = (Instant::now(), NodeId::of_public_key(&[0]), NodeId::of_public_key(&[1]));
     let second = Duration::from_secs(1);
     let mut members = Members::new(own, limits());
@@ -158,7 +158,7 @@ fn the_latest_sign_of_life_counts_and_the_dead_are_forgotten_in_the_end() {
 }
 
 #[test]
-fn what_was_known_to_run_before_keeps_its_signs_of_life_in_a_new_run() {
+fn known_live_nodes_keep_their_liveness_across_a_restart() {
     let (now, other) = (Instant::now(), NodeId::of_public_key(&[1]));
     let mut members = meshes(2).remove(0);
     members.keep(sealed(other, 9, 1), now);

@@ -33,7 +33,7 @@ fn the_bytes_of_pulses_are_the_golden_ones() {
 }
 
 #[test]
-fn what_is_cut_or_has_something_behind_it_is_malformed() {
+fn truncated_messages_and_trailing_bytes_are_malformed() {
     for (name, message) in golden_messages() {
         let bytes = message.encode();
         for length in 0..bytes.len() {
@@ -60,7 +60,7 @@ fn buckets_that_do_not_exist_or_come_twice_are_malformed() {
 }
 
 #[test]
-fn an_age_never_grows_younger_by_being_told() {
+fn forwarding_never_reduces_an_age() {
     let unit = Unit::new(Duration::from_millis(200), Duration::from_millis(1_800));
     let mut age = Duration::ZERO;
     for hop in 1..300 {
@@ -85,7 +85,7 @@ fn units_hold_every_age_that_matters() {
 }
 
 #[test]
-fn what_has_no_room_is_left_out_and_that_is_told() {
+fn overflow_is_omitted_and_the_message_is_marked_as_truncated() {
     let entry = Entry { id: id(), generation: 1, version: 1, age: Age::NOW };
     let text: Arc<str> = "x".repeat(5_000).into();
     let record = SentRecord { entry, text };

@@ -20,7 +20,7 @@ fn node(port: u16, mesh: &str, number: u8) -> Mdns {
 
 /// Runs in real time, because the daemons are threads with real clocks.
 #[tokio::test]
-async fn nodes_of_one_mesh_find_each_other_and_no_others_and_notice_who_stops() {
+async fn nodes_discover_only_their_own_mesh_and_notice_departures() {
     let (lobby, cellar, stranger) =
         (node(23_531, "test", 1), node(23_531, "test", 2), node(23_531, "other", 3));
     let limit = Duration::from_secs(10);
@@ -42,7 +42,7 @@ fn the_network_learns_a_hash_of_the_mesh() {
 }
 
 #[test]
-fn without_a_socket_address_nothing_is_told() {
+fn nothing_is_announced_without_a_socket_address() {
     let mdns = node(23_532, "test", 1);
     mdns.announce(&[Address::memory("lobby")]).unwrap();
     assert_eq!(mdns.found().unwrap(), []);

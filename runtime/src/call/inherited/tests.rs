@@ -14,13 +14,13 @@ fn handler(retries: u32) -> Inherited {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_first_attempt_by_default_is_the_usual_one() {
+async fn a_first_attempt_gets_the_usual_allowance_by_default() {
     let mut terms = begin(None, None).unwrap();
     assert_eq!(terms.grant(), Allowance::USUAL);
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_an_attempt_did_not_spend_comes_back() {
+async fn unused_retries_are_returned() {
     let mut terms = begin(None, Some(8)).unwrap();
     assert_eq!(terms.grant().retries, 4);
     terms.settle(Some(1));
@@ -36,7 +36,7 @@ async fn what_an_attempt_did_not_spend_comes_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_of_a_handler_share_what_it_was_given() {
+async fn calls_of_a_handler_share_its_inherited_budget() {
     let mut handler = handler(8);
     let mut calls = handler.enter(|| {
         let (mut one, mut other) = (begin(None, None).unwrap(), begin(None, None).unwrap());
@@ -75,7 +75,7 @@ async fn time_and_hops_run_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_handler_has_time_to_say_why_its_calls_failed() {
+async fn nested_calls_time_out_before_their_handler_does() {
     let now = Instant::now();
     let left = |millis| {
         let deadline = now + Duration::from_millis(millis);
@@ -98,7 +98,7 @@ async fn a_poll_that_panics_leaves_nothing_behind() {
 
 /// In a chain of five services, every attempt of every call fails without a reply.
 #[tokio::test(start_paused = true)]
-async fn repeats_are_not_multiplied() {
+async fn retries_are_not_multiplied() {
     fn call(depth: u32, handler: &mut Inherited, executions: &mut u32) {
         let mut terms = handler.enter(|| begin(None, None).unwrap());
         loop {

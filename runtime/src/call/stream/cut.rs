@@ -49,7 +49,7 @@ mod tests {
     use crate::call::{Cancel, Failure, Reason};
 
     #[tokio::test]
-    async fn a_cut_reaches_both_ends_also_while_items_are_ready() {
+    async fn an_abort_reaches_both_ends_even_while_items_are_ready() {
         let (sender, receiver) = stream(8);
         let (is_cut, cut) = (Arc::new(AtomicBool::new(false)), Arc::new(Cancel::default()));
         let (asked, waited) = (Arc::clone(&is_cut), Arc::clone(&cut));
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stream_that_nobody_cuts_ends_as_ever() {
+    async fn a_stream_that_is_not_aborted_ends_normally() {
         let (sender, receiver) = stream(2);
         sender.send(1).await.unwrap();
         sender.finish();

@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn outliers_are_ejected_also_if_they_are_flaky_or_many_or_the_others_fail_some_calls() {
+    fn outliers_are_ejected_even_if_flaky_numerous_or_among_imperfect_instances() {
         assert_eq!(ejected_of(&[1.0, 0.0, 0.0], 80), [0]);
         assert_eq!(ejected_of(&[0.5, 0.0, 0.0], 1000), [0]);
         assert_eq!(ejected_of(&[1.0, 1.0, 0.0], 200), [0, 1]);

@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_retired_channel_ends_with_its_last_reply_also_if_the_caller_has_given_up() {
+    async fn a_retired_channel_closes_after_its_last_reply_even_for_an_abandoned_call() {
         let caller = caller_for(9);
         drop(start(&caller, 10_000));
         let mut watching = pin!(caller.watch_deadlines());

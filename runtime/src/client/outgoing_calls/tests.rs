@@ -76,7 +76,7 @@ fn first_turn(caller: &Arc<ChannelCaller>, count: u64) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_turn_has_half_of_the_calls_within_its_bounds() {
+async fn a_turn_takes_half_of_the_calls_within_its_limits() {
     assert_eq!([10, 20, 64, 400].map(|count| first_turn(&caller_for(400), count)), [10, 16, 32, 128]);
 }
 
@@ -89,7 +89,7 @@ async fn a_group_of_quick_calls_is_answered_in_one_turn() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reply_that_waits_for_its_turn_does_not_lose_to_its_deadline() {
+async fn a_reply_that_is_waiting_for_its_turn_does_not_time_out() {
     let caller = caller();
     caller.note_chosen();
     let mut call = start(&caller).unwrap();
@@ -119,7 +119,7 @@ async fn replies_find_their_calls_in_any_order() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reply_to_a_call_that_nobody_made_breaks_the_protocol() {
+async fn a_reply_to_an_unknown_call_is_a_protocol_violation() {
     let caller = caller();
     assert_eq!(answer(&caller, 0), Err(FrameError::Malformed(kind::REPLY)));
     let call = start(&caller).unwrap();
@@ -129,7 +129,7 @@ async fn a_reply_to_a_call_that_nobody_made_breaks_the_protocol() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_id_is_not_used_anew_before_its_reply_has_come() {
+async fn an_id_is_not_reused_before_its_reply_arrives() {
     let caller = caller();
     drop(start(&caller).unwrap());
     assert_eq!(next_id(&caller), 1, "0 is abandoned, not free");
@@ -152,7 +152,7 @@ async fn a_late_call_fails_and_keeps_its_id_until_its_reply_has_come() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_answer_that_nobody_fetches_holds_no_id_and_is_no_other_call_s() {
+async fn an_unclaimed_reply_frees_its_id_and_reaches_no_other_call() {
     let caller = caller();
     let mut unfetched = Vec::new();
     for _ in 0..5 {
@@ -170,7 +170,7 @@ async fn an_answer_that_nobody_fetches_holds_no_id_and_is_no_other_call_s() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_past_a_bound_are_not_sent() {
+async fn calls_beyond_a_limit_are_not_sent() {
     let caller = caller();
     let _held = (start(&caller).unwrap(), start(&caller).unwrap());
     let full = start(&caller).unwrap_err();
@@ -180,7 +180,7 @@ async fn calls_past_a_bound_are_not_sent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_end_tells_what_was_sent_from_what_was_not() {
+async fn closing_distinguishes_sent_from_unsent_calls() {
     let caller = caller();
     let sent = start(&caller).unwrap();
     caller.outbox.take().await.unwrap();

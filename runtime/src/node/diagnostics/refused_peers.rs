@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_refusal_is_news_once_for_each_reason_and_a_shut_out_node_is_known() {
+    async fn a_refusal_is_reported_once_per_reason_and_a_shut_out_node_is_detected() {
         let (peers, address) = (RefusedPeers::default(), Address::memory("a"));
         let record = |why| peers.record(&address, refused(why));
         assert_eq!(record("it expired, and here it is 23:59:59 UTC"), Novelty::First);
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn many_who_knock_leave_room_for_one_more() {
+    async fn many_refused_peers_do_not_prevent_tracking_another() {
         let peers = RefusedPeers::default();
         for number in 0..REFUSED_PEERS_MAX * 2 {
             tokio::time::advance(Duration::from_millis(1)).await;

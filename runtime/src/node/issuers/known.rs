@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn the_members_that_were_met_last_are_remembered() {
+    async fn the_most_recently_seen_members_are_remembered() {
         let known = KnownIssuers::default();
         let id = |number: u8| NodeId::from_bytes([number; 16]);
         for number in 0..20 {

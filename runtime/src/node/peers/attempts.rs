@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_blocked_path_costs_a_quarter_of_a_second() {
+    async fn a_blocked_path_delays_the_dial_by_250_ms() {
         let paths =
             [("quic://a:1", Path::Blocked), ("tcp://a:1", Path::Opens(3)), ("ws://a/", Path::Opens(1))];
         let (result, ms, dialled) = dial(&paths).await;
@@ -165,19 +165,19 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_path_that_fails_costs_nothing_more() {
+    async fn a_failed_path_adds_no_delay() {
         let (result, ms, _) = dial(&[("quic://a:1", Path::Fails(2)), ("tcp://a:1", Path::Opens(3))]).await;
         assert_eq!((result.session.unwrap().as_str(), ms), ("tcp://a:1", 5));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_path_still_wins_over_a_blocked_one_that_is_dearer() {
+    async fn a_slow_path_wins_over_a_blocked_costlier_path() {
         let (result, ms, _) = dial(&[("quic://a:1", Path::Opens(400)), ("tcp://a:1", Path::Blocked)]).await;
         assert_eq!((result.session.unwrap().as_str(), ms), ("quic://a:1", 400));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_refusal_is_the_answer_of_the_host() {
+    async fn a_refusal_is_final_for_the_host() {
         let paths =
             [("quic://a:1", Path::Refuses(2)), ("tcp://a:1", Path::Opens(3)), ("quic://b:1", Path::Fails(1))];
         let (result, ms, dialled) = dial(&paths).await;

@@ -267,7 +267,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_that_gossip_otherwise_are_refused_by_name_and_command_lines_are_not() {
+    fn a_different_gossip_protocol_is_rejected_for_nodes_but_not_for_clients() {
         let identity = Identity::issued_by(&Authority::ephemeral("test").unwrap());
         let (one, other) = (identity.credentials("one").unwrap(), identity.credentials("other").unwrap());
         let timeout = Duration::ZERO;

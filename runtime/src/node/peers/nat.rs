@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_message_is_admitted_once_and_a_flood_is_cut_off() {
+    async fn a_message_is_admitted_once_and_a_flood_is_rate_limited() {
         let (seen, now) = (SeenMessages::default(), Instant::now());
         assert!(seen.admit(0, now) && !seen.admit(0, now));
         assert_eq!((1..5000).filter(|number| seen.admit(*number, now)).count(), 1023);

@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_blocked_path_is_dialled_last_until_it_has_rested() {
+    async fn a_blocked_path_is_dialled_last_until_its_backoff_expires() {
         let (mut paths, start) = (Paths::default(), Instant::now());
         let announced = addresses(&["tcp://a:1", "quic://a:1", "quic://b:1"]);
         assert_eq!(paths.order(&announced, start), addresses(&["quic://a:1", "quic://b:1", "tcp://a:1"]));
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_pauses_between_attempts_grow_to_half_a_minute() {
+    async fn the_backoff_grows_to_30_seconds() {
         let (mut paths, mut now) = (Paths::default(), Instant::now());
         let announced = addresses(&["quic://a:1", "tcp://a:1"]);
         let mut pauses = Vec::new();
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_path_that_falls_silent_again_and_again_rests() {
+    async fn a_flapping_path_is_backed_off() {
         let (mut paths, now) = (Paths::default(), Instant::now());
         let announced = addresses(&["quic://a:1", "tcp://a:1"]);
         paths.note_lost(PathKind::Quic, Duration::from_secs(3), "silent", now, 1.0);

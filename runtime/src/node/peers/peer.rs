@@ -473,7 +473,7 @@ mod tests {
 
     /// Otherwise a start that fails midway would count as *not sent* while frames are in flight.
     #[tokio::test(start_paused = true)]
-    async fn a_stream_leaves_only_when_its_caller_knows_that_it_runs() {
+    async fn a_stream_is_sent_only_once_its_caller_knows_that_it_runs() {
         let identity = Identity::issued_by(&Authority::ephemeral("tests").unwrap());
         let peer = Peer::new(identity.credentials("peer").unwrap().id());
         let supervisor = SupervisorRef::root("node", Arc::new(Tree::default())).await.unwrap();

@@ -325,7 +325,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_many_addresses_each_has_its_turn() {
+    fn many_seed_addresses_are_dialled_in_rotation() {
         let all: Vec<_> = (0..100).map(|number| Address::memory(format!("{number:03}"))).collect();
         let rounds: Vec<_> = (0..4).map(|round| addresses_of_round(all.clone(), round)).collect();
         assert!(rounds.iter().all(|round| round.len() == DIALS_MAX));
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reason_that_tells_the_time_is_told_once() {
+    fn a_reason_with_a_changing_timestamp_is_reported_once() {
         let silent = SilentSeeds::default();
         let record = |why: &str, miss| {
             let why = DialFailure { why: why.to_owned(), miss };

@@ -51,7 +51,7 @@ fn two_services_of_two_nodes_wait_for_each_other() {
 }
 
 #[test]
-fn three_services_wait_in_a_circle_and_hold_up_others() {
+fn three_services_wait_in_a_cycle_and_block_others() {
     let nodes = [
         node("n", &["a! > b@m", "d > a@n", "e! > d@n"]),
         node("m", &["b! > c@k"]),
@@ -65,13 +65,13 @@ fn three_services_wait_in_a_circle_and_hold_up_others() {
 }
 
 #[test]
-fn circles_that_do_not_touch_are_told_apart() {
+fn disjoint_cycles_are_reported_separately() {
     let nodes = [node("n", &["a! > b@n", "b! > a@n", "c! > c@n"])];
     assert_eq!(found(&nodes), [("a@n > b@n".to_owned(), 0), ("c@n".to_owned(), 0)]);
 }
 
 #[test]
-fn a_handler_that_lets_others_in_is_no_deadlock() {
+fn a_non_exclusive_handler_is_not_a_deadlock() {
     let nodes = [node("n", &["a! > b@m"]), node("m", &["b > a@n"])];
     assert_eq!(found(&nodes), [], "the call of `a` may be served beside it");
     let nodes = [node("n", &["a > b@m"]), node("m", &["b > a@n"])];
@@ -79,7 +79,7 @@ fn a_handler_that_lets_others_in_is_no_deadlock() {
 }
 
 #[test]
-fn a_handler_that_serves_the_very_call_need_not_be_exclusive() {
+fn the_handler_that_serves_the_awaited_call_need_not_be_exclusive() {
     let mut nodes = [node("n", &["a! > b@m"]), node("m", &["b > a@n"])];
     for node in &mut nodes {
         node.waiting[0].trace = Some("7".to_owned());

@@ -103,7 +103,7 @@ fn no_response_at_all_suggests_a_missing_node_or_a_firewall() {
 }
 
 #[test]
-fn a_session_that_would_take_a_better_path_says_why_it_does_not() {
+fn a_session_on_a_worse_path_reports_the_reason() {
     let mesh = seen(|all| {
         let session = &mut all.get_mut("attic").unwrap()["sessions"][1];
         session["path"] = json!("tcp");
@@ -163,7 +163,7 @@ fn a_dead_node_is_reported_until_any_node_sees_it() {
 }
 
 #[test]
-fn a_service_that_is_called_and_that_nobody_offers_is_named() {
+fn a_called_service_without_instances_is_reported() {
     let calls = seen(|all| {
         ["attic", "hall"]
             .iter()
@@ -327,7 +327,7 @@ fn a_node_that_dies_between_two_rounds_is_found() {
 }
 
 #[test]
-fn a_dead_node_is_no_finding_if_any_node_knows_that_this_run_was_replaced() {
+fn a_dead_node_is_not_reported_if_any_node_knows_a_newer_incarnation() {
     let replaced = |incarnation: u64| {
         seen(|all| {
             all.get_mut("attic").unwrap()["gone"] = json!([{

@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_is_one_of_this_host_alone_unless_an_address_is_named() {
+    fn a_bare_port_means_loopback() {
         let parsed = |text: &str| text.parse::<HttpAddress>().map(|address| address.0.to_string());
         for (typed, read) in [
             ("9464", "127.0.0.1:9464"),

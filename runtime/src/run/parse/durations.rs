@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_taken_as_people_write_them() {
+    fn common_duration_spellings_are_accepted() {
         for (text, ms) in [
             ("5", 5000),
             ("0.5", 500),
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn any_text_is_a_time_or_refused_and_each_time_is_read_as_it_is_written() {
+    fn any_string_parses_or_is_rejected_and_durations_round_trip() {
         qmesh_test_support::seeded::run(&"[0-9 ,.a-zA-Z:-]{0,12}", |text| {
             let _refused = (parse_seconds(&text), parse_milliseconds(&text));
         });

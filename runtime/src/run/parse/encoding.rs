@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn any_bytes_are_a_text_or_refused_by_name() {
+    fn any_bytes_decode_or_are_rejected_with_a_reason() {
         qmesh_test_support::seeded::run(&any::<Vec<u8>>(), |bytes| {
             if let Err(error) = read(&bytes[..]) {
                 assert!(error.to_string().starts_with("the text is "), "{error}");

@@ -84,7 +84,7 @@ mod tests {
     const SERVICES: [&str; 4] = ["clock.Clock", "echo.Echo", "shop.Stock1", "shop.Stock2"];
 
     #[test]
-    fn what_people_mean_is_found() {
+    fn the_intended_name_is_suggested() {
         for (typed, meant) in [
             ("echo.Echo", Match::Same("echo.Echo")),
             ("echo.echo", Match::Same("echo.Echo")),
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stands_between_numbers_tells_names_apart() {
+    fn separators_between_numbers_distinguish_names() {
         for (typed, known) in [("shop.V11", "shop.V1_1"), ("rack-11-2", "rack-1-12"), ("a 1 1", "a11")] {
             assert_eq!(find(typed, [known]), Match::None, "{typed}");
         }
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn any_text_comes_to_a_legal_name_or_none() {
+    fn any_string_yields_a_valid_name_or_none() {
         qmesh_test_support::seeded::run(&any::<String>(), |typed| {
             if let Ok(name) = to_node_name(&typed) {
                 assert_eq!(to_node_name(&name), Ok(name.clone()), "{typed:?}");

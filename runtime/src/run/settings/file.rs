@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_told_with_its_line() {
+    fn errors_report_their_line() {
         for (text, parts) in [
             (
                 "name = \"a\"\nlistn = \"x\"\n",
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn any_text_is_settings_or_refused_with_a_line() {
+    fn any_string_parses_or_is_rejected_with_a_line_number() {
         let text = "([a-z]{1,4} ?= ?[\"0-9a-z\\[\\],. ]{0,6}\n|\\[[a-z.]{0,4}\\]\n|[^a]){0,6}";
         qmesh_test_support::seeded::run(&text, |text| {
             if let Err(error) = SettingsFile::parse(Path::new("x"), &text) {

@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_told_with_its_place() {
+    fn errors_report_their_location() {
         let http = "[shop]\nhttp = \"127.0.0.1:1\"\n";
         for (text, told) in [
             (http.replace(":1", ""), "qmesh.toml, line 2: shop.http: invalid socket address"),

@@ -209,7 +209,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_life_has_its_own_end() {
+    fn each_activation_has_its_own_stop_reason() {
         let (activations, key) = (Activations::default(), Arc::<str>::from("ada"));
         assert!(matches!(activations.state("ada", None), ActivationStatus::NotThere));
         activations.begin(&key, Activity::default());
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn an_orderly_end_is_never_taken_for_a_failure_because_of_others() {
+    fn a_graceful_stop_is_never_reported_as_another_activations_failure() {
         let (activations, failure) = (Activations::default(), || Err("it panicked".to_owned()));
         let (failed, orderly) = (live(&activations, failure()), live(&activations, Ok(())));
         for _ in 0..2 * FAILURES_MAX {

@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn ends_that_have_failed_take_no_places_of_others() {
+    fn failed_passivations_do_not_take_the_slots_of_others() {
         let (mut endings, now) = (Endings::default(), Instant::now());
         for number in 0..1000 {
             endings.add_again(key(number), now);
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn an_end_that_takes_too_long_loses_its_place() {
+    fn a_slow_passivation_loses_its_slot() {
         let (mut endings, now) = (Endings::default(), Instant::now());
         for number in 0..=ENDINGS_MAX {
             endings.add(key(number));
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claimed_key_does_not_wait_for_the_places_of_others() {
+    fn a_claimed_key_does_not_wait_for_a_shared_slot() {
         let (mut endings, now) = (Endings::default(), Instant::now());
         (0..1000).for_each(|number| endings.add(key(number)));
         assert_eq!(begin(&mut endings, now).len(), ENDINGS_MAX);
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entity_waits_once() {
+    fn an_entity_is_queued_once() {
         let (mut endings, now) = (Endings::default(), Instant::now());
         for _ in 0..3 {
             endings.add_again(key(0), now);
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn an_end_that_has_failed_is_tried_again_in_time() {
+    fn a_failed_passivation_is_retried_on_time() {
         let (mut endings, now) = (Endings::default(), Instant::now());
         let later = now + Duration::from_secs(1);
         endings.add_again(key(0), later);

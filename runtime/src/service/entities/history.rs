@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_listed_counts_as_forgotten_until_the_asker_arrived() {
+    fn unlisted_keys_count_as_forgotten_until_the_requester_joined() {
         let (mut history, asker) = (History::default(), NodeId::from_bytes([1; 16]));
         (1..=10_000_u64).for_each(|epoch| history.add(epoch.to_string().into(), epoch));
         assert_eq!(history.takeovers(asker, &BTreeMap::new(), 20_000, |_| true).forgotten, 0);

@@ -17,7 +17,7 @@ fn broken() -> [(String, String); 1] {
 }
 
 #[test]
-fn what_is_asked_for_is_recorded_whatever_the_sampler_says() {
+fn requested_traces_are_recorded_regardless_of_the_sampler() {
     let asked = NodeSampler(Sampler::ParentBased(Box::new(Sampler::AlwaysOff)));
     let sample = |parent: Context| {
         asked.should_sample(Some(&parent), 7.into(), "", &SpanKind::Client, &[], &[]).decision
@@ -27,7 +27,7 @@ fn what_is_asked_for_is_recorded_whatever_the_sampler_says() {
 }
 
 #[test]
-fn a_program_says_its_name_its_version_and_which_instance_it_is() {
+fn the_resource_has_the_programs_name_version_and_instance() {
     let shop = ProgramInfo { name: "shop", version: Some("1.2.3") };
     let said = |resource: &Resource, key| resource.get(&Key::new(key)).map(|value| value.to_string());
     let (one, other) = (shop.resource(None), shop.resource(Some("till".to_owned())));
@@ -40,13 +40,13 @@ fn a_program_says_its_name_its_version_and_which_instance_it_is() {
 }
 
 #[test]
-fn an_instance_is_a_uuid_of_chance() {
+fn an_instance_id_is_a_random_uuid() {
     assert_eq!(instance([0; 2]), "00000000-0000-4000-8000-000000000000");
     assert_eq!(instance([u64::MAX; 2]), "ffffffff-ffff-4fff-bfff-ffffffffffff");
 }
 
 #[test]
-fn telemetry_ends_in_a_runtime_of_one_thread_and_while_that_is_blocked() {
+fn telemetry_shuts_down_on_a_single_threaded_runtime_even_if_it_is_blocked() {
     let runtime = Builder::new_current_thread().enable_all().build().unwrap();
     let began = Instant::now();
     let ended = runtime.block_on(async {

@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn it_gives_a_seconds_worth_at_once_and_then_its_rate() {
+    async fn the_bucket_allows_a_one_second_burst_and_then_its_rate() {
         for per_second in [1, 50, 1000] {
             let bucket = Bucket::new(per_second);
             let taken = |asks: u32| (0..asks).filter(|_| bucket.take()).count();
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn whoever_asks_seldom_is_given_what_is_due_within_sixteen_asks() {
+    async fn an_infrequent_caller_gets_a_due_token_within_sixteen_requests() {
         let bucket = Bucket::new(1);
         assert!(bucket.take() && !bucket.take());
         advance(Duration::from_secs(60)).await;

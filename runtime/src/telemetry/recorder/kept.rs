@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_span_is_cut_to_what_it_may_hold() {
+    fn a_span_is_truncated_to_its_size_limit() {
         let attributes = (0..100).map(|at| KeyValue::new(format!("key-{at:02}"), "ä".repeat(50)));
         let span = KeptSpan {
             id: SpanId::from(1),

@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_notable_stays_with_all_of_its_spans_after_any_number_of_others() {
+    fn a_notable_trace_keeps_all_its_spans_despite_later_traces() {
         let mut store = TraceStore::default();
         store.add(1.into(), span(false), false);
         store.add(2.into(), span(true), true);
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn notable_ones_are_bounded_too_and_the_last_to_be_heard_of_stay() {
+    fn notable_traces_are_limited_and_the_most_recent_are_retained() {
         let mut store = TraceStore::default();
         for slow in 0..10_000_u128 {
             store.add(slow.into(), span(true), true);

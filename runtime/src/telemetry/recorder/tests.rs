@@ -27,7 +27,7 @@ fn call(recorder: &Recorder, above: Option<TracePosition>, attributes: Vec<KeyVa
 }
 
 #[test]
-fn what_a_person_called_outlives_any_number_of_others() {
+fn a_trace_of_a_manual_call_is_retained_despite_later_traces() {
     let recorder = recorder();
     let by_hand = call(&recorder, None, vec![KeyValue::new(names::GUEST, "client/cli")]);
     let by_program = call(&recorder, None, Vec::new());
@@ -43,7 +43,7 @@ fn what_a_person_called_outlives_any_number_of_others() {
 }
 
 #[test]
-fn a_call_that_ended_well_names_the_node_that_answered() {
+fn a_successful_call_names_the_node_that_responded() {
     let recorder = recorder();
     let whole = call(&recorder, None, Vec::new());
     for peer in ["lost", "far"] {

@@ -56,7 +56,7 @@ fn baggage_travels_with_and_without_a_span() {
 }
 
 #[test]
-fn what_has_no_room_in_a_head_stays_behind() {
+fn context_that_does_not_fit_in_the_head_is_omitted() {
     let entries = (0..40).map(|at| KeyValueMetadata::new(format!("key-{at:02}"), "x".repeat(40), ""));
     let sent = Context::new()
         .with_remote_span_context(span(1, "vendor=x"))
@@ -87,7 +87,7 @@ fn what_has_no_room_in_a_head_stays_behind() {
 }
 
 #[test]
-fn what_is_no_trace_is_as_if_nothing_had_been_said() {
+fn an_invalid_trace_context_is_ignored() {
     for ids in [vec![1], vec![0; IDS], vec![1; IDS - 1], [[0; 16].as_slice(), &[1; 9]].concat()] {
         let mut head = CallHead { trace: Some(ids), ..CallHead::default() };
         assert!(Trace::take(&mut head).is_undecided());
@@ -103,7 +103,7 @@ const MARK: TracePosition =
     TracePosition { trace: TraceId::from_bytes([5; 16]), span: SpanId::from_bytes([6; 8]), is_here: true };
 
 #[test]
-fn a_kept_trace_travels_beside_what_is_decided_of_sampling() {
+fn a_retained_trace_propagates_alongside_the_sampling_decision() {
     let undecided = Context::new();
     let unsampled = Context::new().with_value(Unsampled);
     let valid = Context::new().with_remote_span_context(span(0, ""));
@@ -120,7 +120,7 @@ fn a_kept_trace_travels_beside_what_is_decided_of_sampling() {
 }
 
 #[test]
-fn what_is_sampled_is_kept_by_the_same_ids_and_says_nothing_more() {
+fn a_sampled_trace_is_retained_under_the_same_ids_without_extra_fields() {
     let context = Context::new().with_remote_span_context(span(1, ""));
     let mark = TracePosition::sampled(&context).unwrap();
     let mut head = CallHead::default();
@@ -131,7 +131,7 @@ fn what_is_sampled_is_kept_by_the_same_ids_and_says_nothing_more() {
 }
 
 #[test]
-fn what_are_no_ids_of_a_kept_trace_is_as_if_nothing_had_been_said() {
+fn invalid_ids_of_a_retained_trace_are_ignored() {
     for ids in [vec![], vec![1; 23], vec![0; 24], [[0; 16].as_slice(), &[1; 8]].concat()] {
         let mut head = CallHead { kept: Some(ids), ..CallHead::default() };
         assert!(Trace::take(&mut head).is_undecided());

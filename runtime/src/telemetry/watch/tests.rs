@@ -25,7 +25,7 @@ async fn second_of(watch: &Arc<Watch>, calls: u32) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn up_to_a_thousand_calls_a_second_are_measured_each() {
+async fn every_call_is_measured_up_to_a_thousand_per_second() {
     let (watch, tasks) = watch();
     watch.look(&tasks);
     second_of(&watch, 900).await;
@@ -34,7 +34,7 @@ async fn up_to_a_thousand_calls_a_second_are_measured_each() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_more_calls_some_stand_for_all() {
+async fn higher_call_rates_are_sampled() {
     let (watch, tasks) = watch();
     watch.look(&tasks);
     for _ in 0..4 {
@@ -55,7 +55,7 @@ async fn of_more_calls_some_stand_for_all() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_load_that_repeats_itself_shows_all_its_sides() {
+async fn sampling_covers_every_part_of_a_periodic_load() {
     let (watch, tasks) = watch();
     watch.look(&tasks);
     for call in 0..256_000_u32 {
@@ -72,7 +72,7 @@ async fn a_load_that_repeats_itself_shows_all_its_sides() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_is_measured_once_nobody_looks() {
+async fn measurement_stops_without_a_watcher() {
     let (watch, tasks) = watch();
     second_of(&watch, 10).await;
     assert!(!watch.is_open() && watch.read().flows.is_empty());
@@ -86,7 +86,7 @@ async fn nothing_is_measured_once_nobody_looks() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn flows_without_a_place_are_one_further_flow() {
+async fn flows_beyond_the_limit_are_merged_into_one() {
     let (watch, tasks) = watch();
     watch.look(&tasks);
     for method in 0..1030 {
@@ -120,7 +120,7 @@ async fn ask(watch: &Arc<Watch>, tasks: &Tasks, after: u64) -> Tap {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_tap_says_what_it_missed() {
+async fn a_tap_reports_missed_calls() {
     let (watch, tasks) = watch();
     let began = Instant::now();
     assert_eq!(ask(&watch, &tasks, 0).await, Tap::default());
@@ -143,7 +143,7 @@ async fn a_tap_says_what_it_missed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn so_many_services_are_tapped_at_a_time() {
+async fn the_number_of_tapped_services_is_limited() {
     let (watch, tasks) = watch();
     let tap = async |service: usize| {
         let service = service.to_string();

@@ -40,7 +40,7 @@ async fn outcomes_and_handlers_must_agree() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_has_an_end_and_in_time() {
+async fn every_call_must_finish_in_time() {
     let ledger = Ledger::default();
     let late = ledger.start(CallKind::Idempotent, LIMIT);
     let dropped = ledger.start(CallKind::Once, LIMIT);

@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn streams_that_nobody_reads_leave_a_large_window_to_one_that_is_read() {
+    fn unread_streams_leave_a_large_window_for_an_active_stream() {
         let mut ledger = Ledger { budget: Some(BUDGET), ..Ledger::default() };
         assert!((1..=4096).all(|stalled| fill(&mut ledger, stalled) >= OWN_WINDOW_BYTES));
         for _round_trip in 0..8 {
@@ -129,7 +129,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_reports_make_streams_exceed_the_budget(steps in vec((0..3, 0..8_u64, 0..BUDGET), 0..60)) {
+        fn streams_stay_within_the_budget_for_any_reports(steps in vec((0..3, 0..8_u64, 0..BUDGET), 0..60)) {
             let mut ledger = Ledger { budget: Some(BUDGET), ..Ledger::default() };
             for (step, channel, bytes) in steps {
                 match step {

@@ -32,7 +32,7 @@ fn the_bytes_of_frames_never_change() {
 }
 
 #[test]
-fn frames_are_read_however_they_are_cut() {
+fn frames_are_read_however_they_are_split() {
     let bytes = two_frames();
     let whole = vec![(kind::CALL, b"\xac\x02hi".to_vec()), (kind::CANCEL, vec![7])];
     for piece in 1..=bytes.len() {
@@ -66,7 +66,7 @@ async fn frames_before_one_that_is_too_large_are_read_first() {
 }
 
 #[test]
-fn varints_survive_and_endless_ones_are_refused() {
+fn varints_round_trip_and_unterminated_ones_are_rejected() {
     for value in [0, 1, 127, 128, 300, 0x3fff, 0x4000, u64::from(u32::MAX), u64::MAX] {
         let mut bytes = BytesMut::new();
         put_varint(&mut bytes, value);
@@ -89,7 +89,7 @@ fn written(frames: &[(u8, Vec<u8>)]) -> BytesMut {
 
 proptest! {
     #[test]
-    fn any_cutting_gives_the_frames_that_were_written(
+    fn any_split_yields_the_frames_that_were_written(
         frames in vec((any::<u8>(), vec(any::<u8>(), 0..50)), 0..20),
         pieces in vec(1_usize..40, 1..10),
     ) {
@@ -97,7 +97,7 @@ proptest! {
     }
 
     #[test]
-    fn frames_with_equal_headers_are_read_however_they_are_cut(
+    fn frames_with_equal_headers_are_read_however_they_are_split(
         frames in vec((0_u8..2, vec(0_u8..2, 0..3)), 0..60),
         pieces in vec(1_usize..100, 1..10),
     ) {
@@ -105,7 +105,7 @@ proptest! {
     }
 
     #[test]
-    fn a_cut_or_a_length_too_large_ends_what_is_read_there_and_not_before(
+    fn frames_are_read_up_to_a_truncation_or_an_oversized_length(
         frames in vec((any::<u8>(), vec(any::<u8>(), 0..50)), 0..10),
         last in (any::<u8>(), 51_u32..),
         keep in any::<prop::sample::Index>(),

@@ -138,7 +138,7 @@ fn survives<M: Message + Default + Clone + PartialEq + Debug>(message: &M) {
 
 proptest! {
     #[test]
-    fn messages_survive_their_bytes(
+    fn messages_round_trip(
         hello in hello(),
         control in control(),
         open in open(),

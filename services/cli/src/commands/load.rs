@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn rates_and_failures_are_told_in_words() {
+    fn rates_and_failures_are_described_in_words() {
         for (rate, told) in
             [("0.5", "0.5 calls"), ("1", "1 call"), ("3", "3 calls"), ("100000", "100000 calls")]
         {
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_are_counted_by_what_is_known_of_them() {
+    fn failures_are_counted_by_outcome() {
         let said = serde_json::json!({
             "outcome": "NotExecuted", "reason": "Overloaded", "detail": "full", "service": "a.B", "method": "c",
             "endpoint": null

@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn where_all_refuse_there_is_nothing_to_wait_for() {
+    fn a_tap_does_not_wait_if_all_nodes_reject_it() {
         let mut position = Position::default();
         assert!(position.take([("a".to_owned(), refused(Reason::Refused))].into()).is_err());
         assert!(position.take([("a".to_owned(), refused(Reason::Overloaded))].into()).is_ok());

@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_address_is_skipped() {
+    fn invalid_addresses_are_skipped() {
         let data_dir = tempfile::tempdir().unwrap();
         for (node, text) in [("a", "quic://127.0.0.1:1\nquic://127.0.0.1:2\n"), ("b", "half writ"), ("c", "")]
         {

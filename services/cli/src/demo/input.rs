@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_text_keep_their_lines() {
+    fn invalid_utf8_keeps_its_lines() {
         let input = cut(&b"\xff\xfe \x00\n".repeat(150), None).unwrap();
         assert_eq!(input.count().lines, 150);
     }
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_shown_is_refused_with_the_reason() {
+    fn unsuitable_input_is_rejected_with_the_reason() {
         let check = |text: &[u8], batch, expected: &str| {
             let error = cut(text, batch).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");

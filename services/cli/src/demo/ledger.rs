@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_begun_and_not_answered_is_in_flight_whatever_is_heard_first() {
+    fn unanswered_calls_are_in_flight_regardless_of_event_order() {
         let mut ledger = Ledger::default();
         assert_eq!(ledger.in_flight_at("a"), 0);
         ledger.begins("a".into(), 1);

@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_appended_is_read_in_order_repetitions_included() {
+    fn appended_batches_are_read_in_order_including_duplicates() {
         let data = tempfile::tempdir().unwrap();
         let record = Record::create(data.path(), "words-1").unwrap();
         for batch in [7, 3, 7] {

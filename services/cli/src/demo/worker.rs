@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn calls_wait_as_told_on_average() {
+    fn calls_take_the_configured_time_on_average() {
         let pace = Duration::from_millis(100);
         let sum: Duration = (0..101).map(|batch| call_time(pace, batch)).sum();
         assert_eq!(sum, pace * 101);
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn signs_are_read_as_they_are_written() {
+    fn worker_messages_round_trip() {
         for message in [Message::Listens("quic://127.0.0.1:4433".parse().unwrap()), Message::Begins(7)] {
             assert_eq!(message.to_string().parse::<Message>().unwrap(), message);
         }

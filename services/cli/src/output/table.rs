@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_terminal_of_unknown_size_is_written_to_as_a_file_is() {
+    fn a_terminal_of_unknown_size_is_treated_as_a_file() {
         let rendered = nodes().render(false, None);
         let rows: Vec<_> = rendered.lines().collect();
         assert_eq!(rows.len(), 3, "{rendered}");
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn on_a_narrow_terminal_columns_go_and_words_stay_whole() {
+    fn a_narrow_terminal_drops_columns_and_keeps_words_whole() {
         let words = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
         let all = words(&nodes().render(false, None));
         for room in [30, 40, 60, 79, 80, 120] {
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_branch_of_a_tree_is_not_broken_and_what_never_fits_is_left_to_the_terminal() {
+    fn tree_branches_and_oversized_cells_are_not_wrapped() {
         let tree = table(&["ACTOR", "WHY"], &[&["├─ connection/b", "it panicked twice"]]);
         let narrow = tree.render(false, Some(26));
         let lines: Vec<_> = narrow.lines().map(str::split_whitespace).map(Vec::from_iter).collect();

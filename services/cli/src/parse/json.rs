@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_is_read_as_the_same_and_no_bytes_break_the_reader() {
+    fn values_round_trip_and_the_reader_handles_arbitrary_bytes() {
         let value = (any::<(String, i64, Option<bool>)>(), proptest::collection::vec(any::<String>(), 0..4));
         seeded::run(&proptest::collection::vec(value, 0..5), |written| {
             let written: Vec<Value> = written.into_iter().map(|value| json!({ "value": value })).collect();

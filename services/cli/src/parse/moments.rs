@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_are_taken_as_people_write_them() {
+    fn common_time_spellings_are_accepted() {
         let now: Zoned = "2026-03-02T14:30:00+01:00[+01:00]".parse().unwrap();
         for (text, moment) in [
             ("10m", "2026-03-02T13:20:00Z"),
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn any_text_is_a_moment_or_refused() {
+    fn any_string_parses_as_a_time_or_is_rejected() {
         seeded::run(&"[0-9 ,.a-zA-Z:-]{0,12}", |text| drop(parse_moment(&text)));
     }
 }

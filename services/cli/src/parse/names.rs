@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_names_what_was_typed_or_nobody() {
+    fn a_certificate_name_is_used_as_typed_or_rejected() {
         let named = |typed| parse_exact(typed).map(|name| name.as_str().to_owned());
         assert_eq!(named(" Ops-1.local "), Ok("ops-1.local".to_owned()));
         for (typed, told) in [
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn what_there_is_not_is_refused_with_what_there_is() {
+    fn an_unknown_name_is_rejected_with_the_known_names() {
         let known = BTreeSet::from(["alpha".to_owned(), "beta".to_owned()]);
         assert_eq!(resolve("node", "BETA", &known).unwrap(), "beta");
         let told = resolve("node", "alhpa", &known).unwrap_err();

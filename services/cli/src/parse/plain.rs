@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_left_out_means_this_host_and_tcp() {
+    fn the_defaults_are_loopback_and_tcp() {
         for (typed, read) in [
             ("5432", "tcp://127.0.0.1:5432"),
             (" tcp://db.example:5432 ", "tcp://db.example:5432"),

@@ -47,7 +47,7 @@ fn a_password_keeps_all_its_characters() {
 }
 
 #[test]
-fn variables_give_what_the_text_leaves_out() {
+fn environment_variables_supply_missing_parameters() {
     let variables = [
         ("PGHOST", "a,b"),
         ("PGPORT", "7"),
@@ -110,7 +110,7 @@ fn a_mistake_is_explained_without_the_password() {
 }
 
 #[test]
-fn a_variable_that_would_be_a_check_is_not_ignored() {
+fn an_unsupported_security_variable_is_not_ignored() {
     for variable in
         ["PGSERVICE", "PGSSLCRL", "PGREQUIREAUTH", "PGREQUIRESSL", "PGREQUIREPEER", "PGGSSENCMODE"]
     {

@@ -217,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_publisher_that_fills_the_queue_leaves_room_for_others() {
+    fn a_publisher_that_fills_the_queue_leaves_capacity_for_others() {
         let (mut follower, payload) = (Follower::new("bob", 1, 1), vec![0; 64 << 10]);
         let parts = Parts { topic: "a", reply_to: "", headers: &[], payload: &payload };
         let mut taken = |origin| {

@@ -127,7 +127,7 @@ async fn quic_has_the_bytes_of_qtalks_binding() {
 }
 
 #[tokio::test]
-async fn over_quic_a_dropped_reader_holds_nobody_up_and_a_cut_write_does_not_look_whole() {
+async fn over_quic_a_dropped_reader_blocks_nothing_and_a_truncated_write_is_detected() {
     let mut listener = listen("quic://127.0.0.1:0", ListenOptions::default()).await;
     let (dialer, address) = (Dialer::new(), listener.address().clone());
     let (ours, theirs) = tokio::join!(dialer.dial(&address), next(&mut listener));
@@ -192,7 +192,7 @@ async fn each_message_is_one_websocket_message_and_text_ends_the_session() {
 }
 
 #[tokio::test]
-async fn a_silent_peer_loses_its_handshake() {
+async fn the_handshake_with_an_unresponsive_peer_times_out() {
     for scheme in ["ws", "tls"] {
         let mut listener = listen(&format!("{scheme}://127.0.0.1:0"), certificate().0).await;
         let _silent = TcpStream::connect(listener.address().host_port().unwrap().to_string()).await.unwrap();

@@ -82,7 +82,7 @@ fn the_shapes_of_serde_pass_both_codecs() {
 }
 
 #[test]
-fn nothing_is_written_as_null_and_bytes_as_go_writes_them() {
+fn unit_is_written_as_null_and_bytes_as_in_go() {
     let value = ((), None::<u8>, Value::Null, Bytes::from_static(&[1, 2]));
     assert_eq!(Codec::Json.encode(&value).unwrap(), r#"[null,null,null,"AQI="]"#);
     assert_eq!(hex(&Codec::Cbor.encode(&value).unwrap()), "84f6f6f6420102");
@@ -137,7 +137,7 @@ fn the_nil_of_go_is_an_empty_list_map_or_string_of_bytes() {
 }
 
 #[test]
-fn what_is_not_one_value_is_malformed() {
+fn anything_but_exactly_one_value_is_malformed() {
     let of_cbor = [
         "", "18", "6268", "61ff", "8201", "9f01", "0102", "ff", "1c", "1f", "f0", "c2", "5f6161ff", "bf01ff",
     ];

@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_go_in_a_circle_and_skip_those_in_use() {
+    fn ids_wrap_around_and_skip_those_in_use() {
         let mut ids = Ids { passed: u32::MAX.into() };
         assert!(!ids.was_given(ChannelId(u32::MAX)));
         assert_eq!(ids.next(|id| id.0 < 2), ChannelId(u32::MAX));

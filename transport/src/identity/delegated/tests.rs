@@ -71,7 +71,7 @@ fn a_host_whose_authority_has_expired_keeps_its_certificate_and_leaves_renewal_t
 }
 
 #[test]
-fn an_authority_near_its_end_leaves_a_longer_certificate_to_the_mesh() {
+fn an_expiring_authority_leaves_longer_certificates_to_the_mesh() {
     let dir = tempfile::tempdir().unwrap();
     let _authorities = delegated(dir.path(), 355);
     let identity = Identity::open(dir.path().join("attic")).unwrap();

@@ -41,7 +41,7 @@ fn a_revocation_applies_only_to_certificates_issued_before_it() {
 }
 
 #[test]
-fn the_beginning_of_a_certificate_does_not_matter() {
+fn the_not_before_time_does_not_affect_revocation() {
     let authority = Authority::ephemeral("dev").unwrap();
     let list = authority.revoke("lobby", Role::Node).unwrap();
     let long_ago = SystemTime::UNIX_EPOCH;
@@ -116,7 +116,7 @@ fn lines_of_newer_versions_are_skipped() {
 }
 
 #[test]
-fn a_list_is_kept_beside_the_authority_and_a_damaged_one_locks_nobody_out() {
+fn a_list_is_stored_beside_the_authority_and_damage_causes_no_lockout() {
     let dir = tempfile::tempdir().unwrap();
     let home = dir.path().join("authority");
     let authority = Authority::init(&home, "dev").unwrap();
@@ -137,7 +137,7 @@ fn a_list_is_kept_beside_the_authority_and_a_damaged_one_locks_nobody_out() {
 }
 
 #[test]
-fn an_identity_does_not_renew_what_was_revoked() {
+fn an_identity_does_not_renew_a_revoked_certificate() {
     let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::ephemeral("dev").unwrap());
     let in_files = Identity::dev(dir.path()).unwrap();
     let authority_in_files = Authority::open(&in_files.authority_dir().unwrap()).unwrap();
@@ -155,7 +155,7 @@ fn an_identity_does_not_renew_what_was_revoked() {
 }
 
 #[test]
-fn what_a_revoked_host_has_issued_is_refused_too() {
+fn certificates_issued_by_a_revoked_host_are_rejected_too() {
     let dir = tempfile::tempdir().unwrap();
     let root = Authority::init(&dir.path().join("root"), "dev").unwrap();
     let below = root.delegate("cellar", &dir.path().join("cellar")).unwrap();
@@ -260,7 +260,7 @@ fn a_node_forgets_no_revocation_because_of_a_newer_list() {
 // === lists that cannot be read ===
 
 #[test]
-fn nothing_is_issued_again_while_nobody_knows_what_was_revoked_and_no_list_is_lost() {
+fn nothing_is_reissued_while_revocations_are_unknown_and_no_list_is_lost() {
     let dir = tempfile::tempdir().unwrap();
     let identity = Identity::dev(dir.path()).unwrap();
     let home = identity.authority_dir().unwrap();
@@ -323,7 +323,7 @@ fn a_renewed_certificate_is_revoked_with_the_authority_that_issued_the_first_one
 }
 
 #[test]
-fn an_authority_renews_what_it_has_issued_and_the_rest_only_near_its_end() {
+fn an_authority_renews_its_own_certificates_and_others_only_near_expiry() {
     let dir = tempfile::tempdir().unwrap();
     let home = dir.path().join("root");
     let root = Authority::init(&home, "dev").unwrap();

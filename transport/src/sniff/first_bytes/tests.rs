@@ -43,7 +43,7 @@ fn tls_protocols_are_detected_at_the_last_byte_of_the_client_hello() {
 }
 
 #[test]
-fn an_offer_in_two_records_is_read() {
+fn a_client_hello_in_two_records_is_read() {
     let hello = hello(&["qmesh/1"]);
     let (version, message) = (&hello[..3], &hello[5..]);
     let (one, other) = message.split_at(100);
@@ -56,7 +56,7 @@ fn an_offer_in_two_records_is_read() {
 }
 
 #[test]
-fn a_tls_record_that_is_too_long_or_no_offer_waits_for_nothing() {
+fn an_oversized_or_non_client_hello_tls_record_is_classified_immediately() {
     assert_eq!(read_slowly(&[0x16, 3, 1, 0x40, 0], &[]), (5, DetectedProtocol::Unknown));
     assert_eq!(read_slowly(&[0x16, 3, 1, 0, 4, 2, 0, 0, 0, 9], &[]), (9, DetectedProtocol::Tls(Vec::new())));
 }

@@ -71,7 +71,7 @@ async fn overheard(dialer: Option<u32>, acceptor: Option<u32>) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn only_processes_that_see_each_other_go_on_without_encryption() {
+async fn only_processes_that_see_each_other_skip_encryption() {
     let own = Some(std::process::id());
     for (dialer, acceptor, secrets) in
         [(own, own, 2), (own, Some(1), 0), (Some(1), own, 0), (own, None, 0), (None, own, 0), (None, None, 0)]

@@ -52,7 +52,7 @@ async fn an_idle_connection_is_pinged() {
 }
 
 #[tokio::test]
-async fn text_is_refused_and_a_message_that_is_too_long() {
+async fn text_and_oversized_messages_are_rejected() {
     for (message, kind) in [
         (Message::text("hello"), io::ErrorKind::InvalidData),
         (Message::binary(vec![0; INCOMING_BYTES_MAX + 1]), io::ErrorKind::Other),

@@ -10,7 +10,7 @@ fn pulse(unit: Unit, buckets: Vec<Bucket>) -> Bytes {
 }
 
 #[test]
-fn a_liar_keeps_the_dead_in_view_no_longer_than_it_lies() {
+fn a_liar_keeps_dead_nodes_listed_only_while_it_lies() {
     let mut world = World::of(8);
     let (liar, dead, viewer) = (world.ids[0], world.ids[3], world.ids[5]);
     world.kill(dead);
@@ -27,7 +27,7 @@ fn a_liar_keeps_the_dead_in_view_no_longer_than_it_lies() {
 }
 
 #[test]
-fn no_lie_about_ages_kills() {
+fn false_ages_cannot_declare_a_node_dead() {
     let mut world = World::of(8);
     let ids = world.ids.clone();
     let liar = ids[2];
@@ -51,7 +51,7 @@ fn no_lie_about_ages_kills() {
 }
 
 #[test]
-fn a_member_that_hands_nothing_on_silences_nobody() {
+fn a_member_that_forwards_nothing_isolates_no_node() {
     let mut world = World::of(12);
     let ids = world.ids.clone();
     for silent in ids.iter().copied() {
@@ -93,7 +93,7 @@ fn send_record(
 }
 
 #[test]
-fn only_what_its_owner_signed_is_believed() {
+fn only_records_signed_by_their_owner_are_accepted() {
     let mut world = World::of(4);
     let [viewer, liar, victim, _] = world.ids[..] else { panic!("four nodes") };
     let genuine = world.seal("node-2", 1, 5, NodeState::Gone).text;
@@ -110,7 +110,7 @@ fn only_what_its_owner_signed_is_believed() {
 }
 
 #[test]
-fn strangers_that_nobody_hears_take_no_place() {
+fn nodes_that_were_never_seen_alive_take_no_slot() {
     let mut world = World::of(4);
     let (viewer, liar) = (world.ids[0], world.ids[1]);
     let stranger = world.seal("stranger", 1, 1, NodeState::Ready);
@@ -123,7 +123,7 @@ fn strangers_that_nobody_hears_take_no_place() {
 }
 
 #[test]
-fn a_full_mesh_takes_no_further_node_and_says_so() {
+fn a_full_mesh_rejects_further_nodes_and_reports_it() {
     let mut world = World::new();
     world.config.nodes_max = 3;
     for number in 0..3 {
@@ -152,7 +152,7 @@ fn records_that_do_not_verify_cost_seventeen_signatures_at_most() {
 }
 
 #[test]
-fn a_peer_that_asks_without_end_is_answered_at_a_pace() {
+fn responses_to_a_flood_of_requests_are_rate_limited() {
     let mut world = World::of(30);
     let (viewer, liar) = (world.ids[0], world.ids[1]);
     world.puppet(liar);
@@ -176,7 +176,7 @@ fn a_peer_that_asks_without_end_is_answered_at_a_pace() {
 }
 
 #[test]
-fn what_makes_no_sense_is_counted_and_changes_nothing() {
+fn invalid_messages_are_counted_and_ignored() {
     let mut world = World::of(3);
     let (viewer, liar) = (world.ids[0], world.ids[1]);
     for bytes in [&b""[..], &[0], &[9, 0, 0, 0, 1], b"GET / HTTP/1.1\r\n"] {
@@ -188,7 +188,7 @@ fn what_makes_no_sense_is_counted_and_changes_nothing() {
 }
 
 #[test]
-fn an_answer_that_claims_to_be_cut_is_answered_at_a_pace() {
+fn responses_marked_as_truncated_are_followed_up_at_a_limited_rate() {
     let mut world = World::of(30);
     let (viewer, liar) = (world.ids[0], world.ids[1]);
     world.puppet(liar);
@@ -205,7 +205,7 @@ fn an_answer_that_claims_to_be_cut_is_answered_at_a_pace() {
 }
 
 #[test]
-fn a_member_that_announces_without_end_costs_each_node_three_records_an_interval_and_neighbour() {
+fn an_announcement_flood_is_limited_to_three_records_per_interval_and_neighbour() {
     let mut world = World::of(30);
     let liar = world.ids[1];
     let before = world.bytes;
@@ -223,7 +223,7 @@ fn a_member_that_announces_without_end_costs_each_node_three_records_an_interval
 }
 
 #[test]
-fn a_liar_that_revives_the_dead_over_and_over_makes_nobody_talk_much_more() {
+fn repeatedly_reviving_dead_nodes_adds_little_traffic() {
     let mut world = World::of(30);
     let (liar, dead) = (world.ids[0], world.ids[3]);
     let before = world.bytes;

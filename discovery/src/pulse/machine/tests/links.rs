@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_cut_mesh_heals_by_itself_while_it_remembers() {
+fn a_partition_heals_while_its_nodes_remember_each_other() {
     let mut world = World::of(20);
     let ids = world.ids.clone();
     let (left, right) = ids.split_at(9);
@@ -17,7 +17,7 @@ fn a_cut_mesh_heals_by_itself_while_it_remembers() {
 }
 
 #[test]
-fn a_node_lives_as_long_as_one_other_hears_it() {
+fn a_node_stays_alive_while_one_peer_receives_its_messages() {
     let mut world = World::of(5);
     let (remote, gate) = (world.ids[4], world.ids[2]);
     let ids = world.ids.clone();
@@ -32,7 +32,7 @@ fn a_node_lives_as_long_as_one_other_hears_it() {
 }
 
 #[test]
-fn one_in_twenty_messages_lost_kills_nobody_and_the_dead_are_known_as_soon() {
+fn five_percent_loss_causes_no_false_deaths_and_does_not_delay_detection() {
     let mut world = World::of(60);
     world.loss = 5;
     for _ in 0..600 {
@@ -45,7 +45,7 @@ fn one_in_twenty_messages_lost_kills_nobody_and_the_dead_are_known_as_soon() {
 }
 
 #[test]
-fn who_speaks_and_hears_nobody_is_seen_and_sees_nobody_until_it_hears_again() {
+fn a_node_that_cannot_receive_stays_listed_but_sees_no_peers_until_it_recovers() {
     let mut world = World::of(10);
     let (ids, deaf) = (world.ids.clone(), world.ids[6]);
     world.deaf.insert(deaf);
@@ -60,7 +60,7 @@ fn who_speaks_and_hears_nobody_is_seen_and_sees_nobody_until_it_hears_again() {
 }
 
 #[test]
-fn who_hears_and_is_not_heard_is_dead_to_the_others_until_it_is_heard_again() {
+fn a_node_that_cannot_send_is_declared_dead_until_it_recovers() {
     let mut world = World::of(10);
     let (ids, mute) = (world.ids.clone(), world.ids[6]);
     world.mute.insert(mute);

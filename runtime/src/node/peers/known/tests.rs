@@ -19,7 +19,7 @@ fn round(known: &mut KnownPeers, now_ms: u64) -> Vec<NodeId> {
 }
 
 #[test]
-fn a_silent_peer_is_dialled_for_ever_and_one_that_left_for_a_day() {
+fn an_unresponsive_peer_is_redialled_forever_and_a_departed_peer_for_a_day() {
     let mut known = knowing(3);
     known.note_missing(id(1), false, 0);
     known.note_missing(id(2), true, 0);
@@ -59,7 +59,7 @@ fn a_damaged_or_newer_text_is_an_error() {
 }
 
 #[test]
-fn a_refusal_costs_one_address_and_the_peer_with_its_last() {
+fn a_refusal_removes_one_address_and_a_peer_without_addresses_is_removed() {
     let (mut known, [old, new]) = (knowing(1), ["old", "new"].map(Address::memory));
     known.note_present(id(1), "moved", &[old.clone(), new.clone()]);
     known.note_missing(id(1), false, 0);

@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_dialler_leaves_room_for_others() {
+    fn one_dialler_cannot_use_all_relay_capacity() {
         let usage = Arc::<RelayUsage>::default();
         let admit = |dialler| usage.admit(NodeId::from_bytes([dialler; 16]), 1024);
         let mut permits: Vec<_> = std::iter::from_fn(|| admit(1)).collect();

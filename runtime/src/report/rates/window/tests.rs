@@ -51,7 +51,7 @@ fn between(before: &Answers, after: &Answers) -> MeshRates {
 }
 
 #[test]
-fn rates_are_what_came_between_two_answers() {
+fn rates_are_computed_between_two_responses() {
     let shop = |clock, calls, failed| {
         let mut answer = traffic(
             "b",
@@ -137,7 +137,7 @@ fn rates_are_over_the_last_five_seconds() {
 }
 
 #[test]
-fn frequent_questions_change_no_rate_and_keep_few_answers() {
+fn frequent_queries_change_no_rate_and_retain_few_responses() {
     let mut window = Window::new();
     // Ten calls per second, queried forty times per second.
     let rates = (0..800).map(|at| window.add(caller(10_000_000 + at * 25_000, at / 4)).calls.rate);
@@ -147,7 +147,7 @@ fn frequent_questions_change_no_rate_and_keep_few_answers() {
 }
 
 #[test]
-fn a_first_answer_has_rates_where_the_node_has_just_begun_to_count() {
+fn a_first_response_has_rates_if_the_node_just_started_counting() {
     assert_eq!(Window::new().add(caller(3_000_000, 10)).calls.rate, 5.0);
     let at_once = Window::new().add(caller(1_000_010, 10));
     assert_eq!((at_once.calls.rate, at_once.seconds), (0.0, 0.0));

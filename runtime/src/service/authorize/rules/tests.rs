@@ -18,7 +18,7 @@ fn allows(rules: &Rules, caller: &Caller, service: &str, method: &str) -> bool {
 }
 
 #[test]
-fn what_no_rule_allows_is_denied() {
+fn calls_are_denied_by_default() {
     assert!(!allows(&Rules::new(), &caller("a"), "shop.Cart", "list"));
     let rules = Rules::new().allow(["node/billing-*"], ["shop.Cart/list", "shop.*/count"]).unwrap();
     let billing = caller("billing-1");
@@ -34,7 +34,7 @@ fn what_no_rule_allows_is_denied() {
 }
 
 #[test]
-fn what_a_rule_denies_is_denied_whatever_comes_first() {
+fn a_deny_rule_wins_regardless_of_order() {
     let allow = |rules: Rules| rules.allow(["*"], ["*"]).unwrap();
     let deny = |rules: Rules| rules.deny(["node/b"], ["shop.Cart/empty"]).unwrap();
     for rules in [allow(deny(Rules::new())), deny(allow(Rules::new()))] {
@@ -45,7 +45,7 @@ fn what_a_rule_denies_is_denied_whatever_comes_first() {
 }
 
 #[test]
-fn a_node_and_a_client_of_one_name_are_two() {
+fn a_node_and_a_client_with_the_same_name_are_distinct() {
     let rules = Rules::new().allow(["client/ops"], ["*"]).unwrap();
     assert!(allows(&rules, &client("ops"), "a.B", "c"));
     assert!(!allows(&rules, &caller("ops"), "a.B", "c"));
@@ -81,7 +81,7 @@ fn a_star_stands_for_any_characters() {
 }
 
 #[test]
-fn a_pattern_that_could_never_match_is_no_pattern() {
+fn a_pattern_that_can_never_match_is_rejected() {
     for bad in
         ["", "billing", "node/", "node/Billing", "queen/a", "id/abc", "node/a/b", "spiffe://attic/node/a"]
     {
@@ -128,7 +128,7 @@ fn rules_can_be_tried_without_a_caller() {
 }
 
 #[test]
-fn a_denial_with_a_typing_error_is_told() {
+fn a_deny_rule_with_a_typo_is_reported() {
     let served = [
         ServedMethods { service: "echo.Echo", methods: vec!["say", "fail"] },
         ServedMethods { service: "clock.Clock", methods: vec!["now"] },
@@ -157,7 +157,7 @@ fn a_denial_with_a_typing_error_is_told() {
 
 #[cfg(feature = "run")]
 #[test]
-fn the_program_and_the_settings_replace_their_own_rules_alone() {
+fn the_program_and_the_settings_replace_only_their_own_rules() {
     use super::super::{NodeRules, RuleSets, RulesOf};
 
     let only = |method: &str| [Rules::new().allow(["*"], [&*format!("shop.Cart/{method}")]).unwrap()];

@@ -187,7 +187,7 @@ fn node(number: usize) -> NodeId {
 }
 
 #[test]
-fn a_change_that_moves_no_key_costs_no_look_at_the_keys() {
+fn a_change_that_moves_no_key_does_not_scan_the_keys() {
     let (mut mesh, key) = (Mesh::new(), Arc::<str>::from("ada"));
     let owner = mesh.tables[0].owner(&key).unwrap();
     let at = (0..3).find(|number| node(*number) == owner).unwrap();

@@ -31,7 +31,7 @@ fn leaves(said: &[(&str, &str)]) -> [bool; 2] {
 }
 
 #[test]
-fn a_signal_leaves_if_it_is_told_where_to_or_asked_for() {
+fn a_signal_is_exported_if_it_has_an_endpoint_or_is_enabled() {
     assert_eq!(leaves(&[]), [false, false]);
     assert_eq!(leaves(&[ENDPOINT]), [true, true]);
     assert_eq!(leaves(&[ENDPOINT, ("OTEL_METRICS_EXPORTER", "None")]), [true, false]);
@@ -44,7 +44,7 @@ fn a_signal_leaves_if_it_is_told_where_to_or_asked_for() {
 }
 
 #[test]
-fn exporters_of_others_are_left_to_them() {
+fn unsupported_exporters_are_ignored() {
     let traces = |exporter| {
         let (sent, ignored) = sent(&[ENDPOINT, ("OTEL_TRACES_EXPORTER", exporter)]);
         assert_eq!(ignored, ["OTEL_TRACES_EXPORTER"], "{exporter}");
@@ -60,7 +60,7 @@ fn exporters_of_others_are_left_to_them() {
 }
 
 #[test]
-fn the_protocol_of_a_signal_overrides_that_of_all() {
+fn a_per_signal_protocol_overrides_the_general_one() {
     let general = ("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf");
     let (to, ignored) = sent(&[ENDPOINT, general]);
     assert_eq!((to, ignored), ([None, None], vec![general.0.to_owned()]), "told once");
@@ -72,7 +72,7 @@ fn the_protocol_of_a_signal_overrides_that_of_all() {
 }
 
 #[test]
-fn an_endpoint_without_a_scheme_is_on_this_host_or_said_to_take_plain_text() {
+fn an_endpoint_without_a_scheme_must_be_local_or_marked_insecure() {
     let traces = |endpoint, insecure| {
         let insecure = ("OTEL_EXPORTER_OTLP_INSECURE", insecure);
         let (to, ignored) = sent(&[("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", endpoint), insecure]);
@@ -92,7 +92,7 @@ fn an_endpoint_without_a_scheme_is_on_this_host_or_said_to_take_plain_text() {
 }
 
 #[test]
-fn an_endpoint_that_is_left_alone_is_told_without_its_secrets() {
+fn an_ignored_endpoint_is_reported_without_its_secrets() {
     let mut variables =
         variables(&[(ENDPOINT.0, "https://me:secret@vendor.example:443/v1/secret?key=secret")]);
     assert_eq!(variables.target("TRACES"), None);
@@ -121,7 +121,7 @@ fn samplers_are_understood() {
 }
 
 #[test]
-fn numbers_that_the_sdk_could_not_live_with_are_left_alone() {
+fn numbers_that_the_sdk_cannot_handle_are_ignored() {
     let batches = |value: &str| {
         let names = ["OTEL_BSP_MAX_QUEUE_SIZE", "OTEL_BSP_MAX_EXPORT_BATCH_SIZE", "OTEL_BSP_SCHEDULE_DELAY"];
         let mut variables = variables(&names.map(|name| (name, value)));
@@ -141,7 +141,7 @@ fn numbers_that_the_sdk_could_not_live_with_are_left_alone() {
 }
 
 #[test]
-fn propagators_and_switches_of_others_are_told_and_left_alone() {
+fn unsupported_propagators_and_switches_are_reported_and_ignored() {
     let told = |name, value| {
         let mut variables = variables(&[(name, value)]);
         variables.check_propagators();

@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_shell_or_an_editor_made_of_json_is_named() {
+    fn json_mangled_by_a_shell_or_an_editor_is_diagnosed() {
         for (arrived, part) in [
             ("'{text:hello}'", "passes it on"),
             ("{text:hello}", "removed them"),

@@ -68,7 +68,7 @@ mod tests {
     use qmesh_test_support::seeded;
 
     #[test]
-    fn parameters_are_told_apart() {
+    fn parameters_are_split_correctly() {
         let signature =
             "put(items: Receiver<(u8, String)>, to: HashMap<String, [u8; 4]>, most: Option<u64>) -> (u8, u8)";
         let found: Vec<_> = parameters(signature)

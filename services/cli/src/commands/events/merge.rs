@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn events_come_by_time_and_those_of_one_node_in_their_order() {
+    fn events_are_merged_by_time_and_keep_their_per_node_order() {
         let mut merge = Merge::new();
         let mut news = merge.take(BTreeMap::from([
             ("a".to_owned(), answer(&[happened("a", 7, 20), happened("a", 8, 20)], 0)),
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn the_more_nodes_the_fewer_events_of_each_at_a_time() {
+    fn the_per_node_batch_shrinks_as_nodes_are_added() {
         let share = |nodes| Merge { nodes, ..Merge::default() }.share();
         assert_eq!([0, 3, 100, 1000].map(share), [128, 128, 81, 16]);
     }

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bar_is_where_its_time_is() {
+    fn a_bar_is_positioned_by_its_time() {
         assert_eq!(bar(0, 100, 100, 10), "██████████");
         assert_eq!(bar(50, 25, 100, 10), "     ██   ");
         assert_eq!(bar(100, 0, 100, 10), "         ▏");
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_long_is_cut() {
+    fn long_text_is_truncated() {
         assert_eq!((fitted("abc", 5), fitted("abcdef", 5)), ("abc  ".to_owned(), "abcd…".to_owned()));
     }
 }

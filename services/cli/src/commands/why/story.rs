@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_that_only_the_serving_node_kept_is_its_report() {
+    fn a_call_retained_only_by_the_serving_node_is_explained_from_its_span() {
         let spans = [
             span(
                 "2",

@@ -89,7 +89,7 @@ fn services(look: &ViewState, snapshot: &MeshRates) -> Vec<String> {
 }
 
 #[test]
-fn services_come_by_their_rate_and_otherwise_where_that_is_wanted() {
+fn services_are_sorted_by_rate_or_by_the_chosen_column() {
     let (mut look, shop) = (ViewState::new(), shop());
     assert_eq!(services(&look, &shop), ["shop.Stock", "shop.Cart", "idle.Idle"]);
     press(&mut look, "r", &shop);
@@ -127,7 +127,7 @@ fn numbers_are_compared_by_two_digits() {
 }
 
 #[test]
-fn a_filter_is_typed_and_forgotten() {
+fn a_filter_can_be_entered_and_cleared() {
     let (mut look, shop) = (ViewState::new(), shop());
     press(&mut look, "/STOCKq", &shop);
     assert_eq!(look.filter, "STOCKq", "letters are no commands meanwhile");
@@ -140,7 +140,7 @@ fn a_filter_is_typed_and_forgotten() {
 }
 
 #[test]
-fn a_row_is_looked_into_and_left() {
+fn a_row_can_be_opened_and_closed() {
     let (mut look, shop) = (ViewState::new(), shop());
     press(&mut look, "↓\n", &shop);
     assert_eq!(look.inside, Some(Detail::Service("shop.Cart".to_owned())));
@@ -151,14 +151,14 @@ fn a_row_is_looked_into_and_left() {
 }
 
 #[test]
-fn what_is_selected_stays_so_when_rows_move() {
+fn the_selection_follows_its_row_when_rows_move() {
     let (mut look, shop) = (ViewState::new(), shop());
     press(&mut look, "↓r\n", &shop);
     assert_eq!(look.inside, Some(Detail::Service("shop.Cart".to_owned())));
 }
 
 #[test]
-fn it_ends_by_two_keys_and_shows_its_keys() {
+fn two_keys_quit_and_the_help_lists_the_keys() {
     let (mut look, shop) = (ViewState::new(), shop());
     assert_eq!(press(&mut look, "?", &shop), KeyAction::Stay);
     assert!(look.shows_help);
@@ -170,14 +170,14 @@ fn it_ends_by_two_keys_and_shows_its_keys() {
 }
 
 #[test]
-fn nothing_to_look_at_is_no_reason_to_panic() {
+fn an_empty_mesh_does_not_panic() {
     let (mut look, none) = (ViewState::new(), MeshRates::default());
     press(&mut look, "↓↑\n\t\n3\nsr G", &none);
     assert_eq!(look.inside, None);
 }
 
 #[test]
-fn the_trend_has_the_last_rates_of_services_that_are_there() {
+fn the_trend_has_the_latest_rates_of_existing_services() {
     let (mut look, shop) = (ViewState::new(), shop());
     for _ in 0..30 {
         look.saw(&shop);

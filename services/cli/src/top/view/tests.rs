@@ -108,7 +108,7 @@ fn a_node_shows_what_it_serves_and_its_sessions() {
 }
 
 #[test]
-fn a_deadlock_is_told_on_top() {
+fn a_deadlock_is_shown_at_the_top() {
     let mut snapshot = shop();
     let wait = |from: &str, service: &str| {
         json!({
@@ -130,14 +130,14 @@ fn a_deadlock_is_told_on_top() {
 }
 
 #[test]
-fn a_trend_ends_with_the_newest_and_is_as_high_as_the_highest() {
+fn a_trend_ends_with_the_newest_value_and_scales_to_the_highest() {
     assert_eq!(trend(&[0.0, 1.0, 4.0, 8.0]), "▁▂▅█");
     assert_eq!(trend(&[0.0, 0.0]), "▁▁");
     assert_eq!(trend(&[]), "");
 }
 
 #[test]
-fn trouble_and_a_pause_are_told_on_top() {
+fn errors_and_the_paused_state_are_shown_at_the_top() {
     let mut look = ViewState::new();
     look.missed("a gave no answer".to_owned());
     look.is_paused = true;
@@ -162,7 +162,7 @@ fn without_colours_a_row_is_inverted_as_a_whole() {
 }
 
 #[test]
-fn findings_stand_above_the_tables_and_their_advice_is_a_key_away() {
+fn findings_are_above_the_tables_and_a_key_shows_their_advice() {
     let finding = r#"{"severity": "error", "kind": "gone", "about": "b", "what": "b stopped responding", "advice": "restart b"}"#;
     let mut look = ViewState::new();
     look.diagnosed(Ok(vec![serde_json::from_str(finding).unwrap(); 4]));

@@ -37,7 +37,7 @@ fn refusal(records: &[Value]) -> String {
 }
 
 #[test]
-fn every_flipped_bit_and_every_cut_is_refused() {
+fn every_flipped_bit_and_every_truncation_is_rejected() {
     let backup = sound();
     assert_eq!(read(&backup).unwrap(), Contents { mailboxes: 2, messages: 3, ..Contents::default() });
     for bit in 0..backup.len() * 8 {

@@ -26,7 +26,7 @@ async fn settle() {
 }
 
 #[tokio::test]
-async fn what_is_no_call_gets_an_error_that_says_why() {
+async fn an_invalid_call_gets_an_error_with_the_reason() {
     let (session, _responder) = serving(PeerConfig::default(), upper());
     for (bytes, why) in [
         (vec![0xff; 4], "a frame of 4294967295 bytes is longer than the limit of 4096"),
@@ -60,7 +60,7 @@ async fn a_call_that_trickles_in_ends_at_the_timeout() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn unfinished_frames_fill_their_room_and_no_more() {
+async fn incomplete_frames_stay_within_their_budget() {
     let config = PeerConfig { held_bytes_max: 100_000, ..PeerConfig::default() };
     let (session, _responder) = serving(config, upper());
     // A claimed length alone uses no budget.
@@ -82,7 +82,7 @@ async fn unfinished_frames_fill_their_room_and_no_more() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_frame_that_waits_to_be_passed_on_keeps_its_room() {
+async fn a_frame_that_is_waiting_to_be_forwarded_keeps_its_budget() {
     let room = Room::new(usize::MAX);
     let config = PeerConfig { shared_room: Some(room.clone()), ..PeerConfig::default() };
     let echo = Handlers::new().raw("Echo", |call| async {
@@ -104,14 +104,14 @@ async fn a_frame_that_waits_to_be_passed_on_keeps_its_room() {
 }
 
 #[tokio::test]
-async fn a_long_error_of_a_handler_is_cut() {
+async fn a_long_handler_error_is_truncated() {
     let handlers = Handlers::new().raw("Fail", |_| async { Err("€".repeat(100_000).into()) });
     let (caller, _responder) = peers(PeerConfig::default(), handlers);
     assert!(remote_error(caller.call::<()>("Fail", &()).await) == "€".repeat(5461) + "…");
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_within_the_reserve_pass_when_another_session_has_filled_the_shared_room() {
+async fn calls_within_the_reserve_pass_when_another_session_exhausts_the_shared_budget() {
     let room = Room::new(60_004);
     let config = PeerConfig { shared_room: Some(room.clone()), ..PeerConfig::default() };
     let (greedy, _responder) = serving(config.clone(), upper());
@@ -164,7 +164,7 @@ async fn a_caller_that_does_not_take_its_answer_loses_it() {
 }
 
 #[tokio::test]
-async fn a_caller_hears_why_its_arguments_were_too_long() {
+async fn a_caller_is_notified_that_its_arguments_were_too_long() {
     let (caller, _responder) = peers(PeerConfig { frame_bytes_max: 1000, ..PeerConfig::default() }, upper());
     let refusal = remote_error(caller.call_frame("svc.Upper", vec![b'1'; 8 << 20].into()).await);
     assert!(refusal.contains("longer than the limit of 1000"), "{refusal}");

@@ -147,7 +147,7 @@ async fn a_callback_is_called_while_its_call_is_open_and_is_gone_when_dropped() 
 }
 
 #[tokio::test]
-async fn a_peer_calls_in_the_dialect_that_it_heard_unless_it_has_its_own() {
+async fn a_peer_adopts_the_received_dialect_unless_one_is_configured() {
     for (own, expected) in [(None, Dialect::Short), (Some(Dialect::Selector), Dialect::Selector)] {
         let (session, peer) = serving(PeerConfig { dialect: own, ..PeerConfig::default() }, upper());
         let tell = Handlers::new().raw("", |call| async move {

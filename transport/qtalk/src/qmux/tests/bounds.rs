@@ -78,7 +78,7 @@ fn an_announced_length_costs_nothing() {
 }
 
 #[test]
-fn a_peer_that_provokes_replies_and_reads_none_is_first_not_read_and_then_dropped() {
+fn a_peer_that_reads_no_replies_gets_backpressure_and_is_then_dropped() {
     let mut machine = Machine::fresh();
     let flood = hex(OPEN_7).repeat(5000);
     let held = held_by(|| {

@@ -81,7 +81,7 @@ async fn a_closed_session_keeps_its_stream_while_the_peer_still_reads_but_not_fo
 }
 
 #[tokio::test(start_paused = true)]
-async fn close_gives_up_on_a_peer_that_does_not_read_and_says_so() {
+async fn close_times_out_with_an_error_if_the_peer_does_not_read() {
     let (session, mut channel, _peer) = accepted(OPEN_7).await;
     channel.write(vec![0; 10_000].into()).await.unwrap();
     sleep(LONG).await;
@@ -93,7 +93,7 @@ async fn close_gives_up_on_a_peer_that_does_not_read_and_says_so() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_channel_that_the_end_of_the_session_cuts_off_does_not_look_complete() {
+async fn a_channel_truncated_by_the_session_end_does_not_look_complete() {
     let (left, right) = pair(Config::default());
     let (mut near, mut far) = channel(&left, &right).await;
     near.write("half".into()).await.unwrap();
@@ -106,7 +106,7 @@ async fn a_channel_that_the_end_of_the_session_cuts_off_does_not_look_complete()
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_peer_sent_before_it_left_is_accepted_and_read_although_writes_fail() {
+async fn data_from_a_departed_peer_is_read_although_writes_fail() {
     let (ours, mut peer) = duplex(1 << 20);
     let session = Session::new(ours, Config::default());
     let data = hex("68 00000000 00000002 7a7a");
@@ -131,7 +131,7 @@ async fn a_failed_write_ends_the_session_after_the_last_input() {
 
 /// In Go, only one caller of `Accept` is notified of the end, and a broken stream makes a server panic.
 #[tokio::test(start_paused = true)]
-async fn a_violation_closes_the_stream_without_a_message_and_everybody_hears_of_it() {
+async fn a_violation_closes_the_stream_without_a_message_and_fails_all_handles() {
     let (session, channel, mut peer) = accepted("64 00000007 00000000 01000000").await;
     let (mut reader, mut writer) = channel.split();
     let closed = writer.closed();

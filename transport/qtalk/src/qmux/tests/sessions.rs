@@ -98,7 +98,7 @@ async fn both_sides_call_each_other_over_tcp_on_two_threads() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_channel_that_nobody_reads_stops_only_its_writer_and_loses_nothing() {
+async fn an_unread_channel_blocks_only_its_writer_and_loses_nothing() {
     let (left, right) = pair(Config::default());
     let (mut writer, mut reader) = channel(&left, &right).await;
     let mut writing = pin!(async move { writer.write(vec![7; 16 << 20].into()).await });
@@ -251,7 +251,7 @@ impl Sink<Bytes> for Queues {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_item_that_is_sent_is_one_message_however_the_peer_cuts_its_own() {
+async fn each_sent_item_is_one_message_however_the_peer_splits_its_own() {
     let ((to_session, input), (output, mut from_session)) = (mpsc::channel(9), mpsc::channel(9));
     let session = Session::over_messages(Queues(input, output), Config::default());
     for item in ["64 00000007", "", "40000000 01000000 68 00000000 00000002 7a", "7a 69 00000000"] {

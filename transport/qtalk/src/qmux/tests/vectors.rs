@@ -30,7 +30,7 @@ fn each_message_is_written_as_its_vector() {
 }
 
 #[test]
-fn the_vectors_are_read_wherever_the_stream_is_cut() {
+fn the_vectors_are_read_wherever_the_stream_is_split() {
     let stream = hex(&VECTORS.map(|(_, _, vector)| vector).concat());
     for cut in 1..=stream.len() {
         let (mut decoder, mut messages, mut payload) = (Decoder::default(), Vec::new(), Vec::<u8>::new());
