@@ -110,10 +110,10 @@ impl Node {
         DynamicClient::new(Arc::clone(self.inner()), service)
     }
 
-    /// Calls a method by name with JSON arguments, for tools that do not have the contract. The name is as in
-    /// the trait, or in CamelCase, and the arguments are an object keyed by parameter name. For streaming
-    /// methods and more options, use [`dynamic`](Self::dynamic). The service reports whether the call may be
-    /// retried after an unknown outcome.
+    /// A shortcut for one unary call through [`dynamic`](Self::dynamic), which also has streams and more options.
+    ///
+    /// The method is named as in the trait or in CamelCase. The arguments are a JSON object keyed by parameter
+    /// name. If the outcome is unknown, the call is retried only if the service declares the method idempotent.
     ///
     /// # Errors
     /// The service's own error as JSON, or the failure of the call.

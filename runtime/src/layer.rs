@@ -1,4 +1,4 @@
-//! `tower` layers in front of the calls of a client or of a service: the types that a layer sees.
+//! `tower` middleware for clients and services: the request, response and layer types.
 
 mod stack;
 

@@ -4,11 +4,11 @@
 //! or on any other:
 //!
 //! ```
-//! use qmesh::{Authority, MemoryNetwork, prelude::*};
+//! use qmesh::{identity::Authority, net::MemoryNetwork, prelude::*};
 //!
 //! #[qmesh::service(name = "guests.Book")]
 //! pub trait Book {
-//!     /// Adds a line and says how many there are.
+//!     /// Adds a line and returns the number of lines.
 //!     async fn sign(&mut self, cx: &Context, text: String) -> usize;
 //!     /// All lines.
 //!     #[idempotent]
@@ -51,82 +51,46 @@
 //!
 //! # The main types
 //!
-//! - A [`Node`] is one member of a mesh. [`Node::builder`] sets its identity ([`Identity`]), its addresses, the nodes that
-//!   it asks first ([`SeedSource`]), and its services. The node supervises everything that it runs; [`Node::tree`] shows it.
-//! - A **contract** is a trait with the attribute [`macro@service`]. The attribute makes a server (`BookServer`), which
+//! - A [`Node`] is one member of a mesh. [`Node::builder`] sets its [`Identity`], its addresses, its seeds and its services.
+//!   The node supervises everything that it runs.
+//! - A **contract** is a trait with the [`macro@service`] attribute. The attribute generates a server (`BookServer`), which
 //!   takes a factory for the service's state, and a client (`BookClient`).
-//! - A **service** is an actor with a bounded queue. A `&mut self` method runs alone; `&self` methods run at the same time.
-//!   Calls begin in the order in which they were admitted. After a panic the factory makes a new state
-//!   ([`RestartPolicy`]); the queue is kept.
-//! - A [`Context`] tells a handler who calls, until when, and whether the caller still waits.
-//! - A [`Call`] is a builder until it is awaited. It waits for an endpoint, chooses one by load, and is repeated if that is
-//!   safe. Within one node the arguments are moved, not encoded.
-//! - A **stream** ([`stream()`]) is a bounded sequence of items. A method can take a [`Receiver`], return one, or both.
-//! - A client [by key](ServiceClient::by_key) calls the instance that owns the key. A service may have an entity for each
-//!   key ([`Server::per_key`]): a state and a queue of its own.
-//! - A [`Remote`] is a reference to one service, entity or [callback](Node::callback). It travels in messages.
-//! - A [`Failure`] says what is known of the execution: its [`Outcome`] is *not sent*, *not executed* or *unknown*.
-//! - The [`Directory`] is what this node knows of all others: immutable snapshots, and watches.
-//! - [`Config`] has every setting and limit, with presets for one host, one network and many networks.
-//! - [`Server::authorize`] and [`Rules`] decide who may call what. Without them, every member of the mesh may call
-//!   everything.
-//! - [`Node::events`] reports what happens: nodes that join and leave, restarted services, refused calls ([`MeshEvent`]).
-//! - `qmesh::run` is `main` in a few lines: it reads the settings, starts the node and ends it on a signal.
-//! - A [`ControlClient`] asks a node about the mesh without being a member of it.
+//! - A **service** is an actor with a bounded queue. A `&mut self` method runs exclusively; `&self` methods run concurrently.
+//!   Calls start in admission order. After a panic the factory builds a new state ([`RestartPolicy`]), and the queue survives.
+//! - A [`Context`] gives a handler the caller's identity, the deadline and the cancellation signal.
+//! - A [`Call`] is a builder until it is awaited. It waits for an instance, picks one by load, and retries when that is
+//!   safe. Within one node, arguments are moved instead of encoded.
+//! - A [`Failure`] has an [`Outcome`]: *not sent*, *not executed* or *unknown*.
+//! - A **stream** ([`stream()`]) is a sequence of items with backpressure. A method can take a [`Receiver`], return one, or both.
+//! - A client [by key](ServiceClient::by_key) calls the instance that owns the key. With [`Server::per_key`], each key is an
+//!   **entity** with its own state and queue.
+//! - A [`Remote`] is a serializable reference to one instance, entity or [callback](Node::callback).
+//! - [`Node::dynamic`] calls a service by name with JSON, and [`NodeRef::raw`] with encoded bytes. Neither needs the contract.
+//! - [`Server::authorize`] and [`Rules`] restrict callers. Without them, every member of the mesh may call everything.
+//! - [`Config`] holds every setting and limit, with presets for one host, a LAN and a WAN.
+//! - `qmesh::run` is a ready-made `main`: it reads the settings, starts the node, and drains it on a signal.
+//!
+//! The modules hold the less common types, by topic: [`identity`], [`directory`], [`net`], [`layer`], [`diagnostics`] and others.
 //!
 //! # Features
 //!
-//! Those above `run` are on by default. What needs a feature says so. A program that turns off what it does
-//! not need builds sooner.
-//!
-//! | feature | without it |
-//! |---|---|
-//! | `node` | there is only what contracts name, for crates that hold contracts: the attribute, [`Failure`], [`CallError`], [`Remote`], and the names of clients, [`Context`], [`Sender`] and [`Receiver`] |
-//! | `aws-lc` | take `ring` for the cryptography |
-//! | `chitchat` | gossip is by pulses, and a mesh that gossips by chitchat refuses the node |
-//! | `dns` | the system's resolver looks up the seeds' host names |
-//! | `opentelemetry` | the program has no tracer and no meter for [`Telemetry`]; nodes keep traces and pass them on all the same |
-//! | `mdns` | nodes do not find each other in the local network |
-//! | `run` | the program has a `main` of its own |
-//! | `telemetry` | traces and metrics leave the process only by a provider that the program has |
-//! | `console` | there are no pages for a browser |
-//! | `testing` | there is no module `testing` |
-//! | `uuid`, `chrono`, `rust_decimal` | [`Describe`] does not know the types of that crate |
+//! The default features give a complete node. `run`, `telemetry`, `console` and `testing` are opt-in, and a crate that only
+//! defines contracts turns the defaults off. `docs/reference/features.md` in the repository lists them all.
 //!
 //! # What qmesh does not do
 //!
 //! - It is not a broker: a call goes from node to node, and is stored nowhere.
 //! - It does not promise *exactly once*: a call whose outcome is unknown may have run.
-//! - It keeps no order between calls of a client that spreads them over several endpoints.
-//! - It reads no environment variables, and installs no subscriber, no crypto provider and no signal handler, unless the
-//!   program leaves that to `qmesh::run`.
-//!
-//! # The folders of this crate
-//!
-//! They are listed in the order in which a call travels. Each uses only those above it, and a test checks that.
-//!
-//! | folder | what is in it |
-//! |---|---|
-//! | `contract` | what contracts name: failures, and the proof that a type can travel |
-//! | `config`, `random`, `time`, `task` | settings; random numbers that a seed can replay; rate limits and the clock; tasks |
-//! | `call` | what a call is for both sides: metadata, streams, and what a handler's own calls inherit |
-//! | `codec` | arguments and answers as bytes |
-//! | `description` | a contract as data, for programs that were not compiled with it |
-//! | `events`, `supervisor`, `report` | events of the mesh; restarts; what a node reports of itself, as plain data |
-//! | `telemetry`, `layer` | traces and metrics; `tower` layers in front of either side |
-//! | `wire` | the bytes of a channel, and the session that carries it |
-//! | `service` | the serving side: contract, queue, actor, answers, who may call |
-//! | `node` | one member of a mesh: its state, its peers and sessions, its shutdown |
-//! | `client` | the calling side: which endpoint, which channel, whether to retry |
-//! | `control`, `http`, `console` | questions about the mesh, from command lines and browsers |
-//! | `builder`, `handle` | how a program starts a node, and its handle |
-//! | `run` | `main` in a few lines: settings, signals, logs |
-//! | `testing` | a whole mesh within `cargo test` |
+//! - It does not order the calls of a client that balances them over several instances.
+//! - It reads no environment variables, and installs no subscriber, crypto provider or signal handler, unless the program
+//!   uses `qmesh::run`.
 
-// A contract in `fuzzing` names this crate as any other crate's does.
+// The contract in `fuzzing` refers to this crate by name, as generated code always does.
 #[cfg(any(test, feature = "__fuzzing"))]
 extern crate self as qmesh;
 
+#[cfg(feature = "node")]
+mod api;
 #[cfg(feature = "node")]
 mod builder;
 #[cfg(feature = "node")]
@@ -159,13 +123,15 @@ mod http;
 #[doc(hidden)]
 pub mod instructions;
 #[cfg(feature = "node")]
-mod layer;
+pub mod layer;
 #[cfg(feature = "node")]
 mod node;
 #[cfg(feature = "node")]
 mod random;
 #[cfg(feature = "node")]
 mod report;
+#[cfg(feature = "node")]
+mod root_aliases;
 #[cfg(feature = "run")]
 mod run;
 #[cfg(feature = "node")]
@@ -192,110 +158,36 @@ pub use qmesh_macros::{Describe, service};
 pub use schemars;
 
 #[cfg(feature = "node")]
+pub use qmesh_transport::{Address, Identity};
+
+#[cfg(feature = "opentelemetry")]
+pub use crate::api::metrics;
+#[cfg(feature = "run")]
+pub use crate::run::{Program, ProgramError, ProgramResult, run, run_with};
+#[cfg(feature = "node")]
 pub use crate::{
+    api::{calls, codecs, diagnostics, directory, identity, net, outside, raw, server, trace},
     builder::{NodeBuilder, StartError},
     call::{
         Caller, Metadata,
-        notes::AnswerMetadataError,
-        stream::{Receiver, Sender, TrySendError, stream},
+        stream::{Receiver, Sender, stream},
     },
-    client::{
-        Call, Candidate, DynamicCall, DynamicClient, DynamicError, FromNode, Monitor, OneWay, ServiceClient,
-        ServiceError, StreamAnswer, StreamCall,
-    },
-    codec::{AddedCodec, Codec, CodecError, CustomCodec, Json},
+    client::{Call, DynamicClient, OneWay, ServiceClient, StreamCall},
+    codec::{Codec, Json},
     config::{Config, ConfigError, Limits},
-    control::client::{ControlClient, ControlError, EventsAnswer, StreamTimes},
-    events::{Events, Happened, MeshEvent, Severity},
     handle::{Node, callback::Callback, node_ref::NodeRef},
-    layer::{CallLayer, Next, Request, Response},
-    node::{CallbackError, DataDirError},
-    report::{
-        About, ActorRow, Certainty, Deadlock, Diagnosis, Ejection, EndReason, Ended, FailingCalls, Finding,
-        Flow, Latency, MethodInfo, Monitored, NodeInfo, RefusedInfo, ServiceInfo, ServiceLoad, SessionLoad,
-        SpanInfo, Tap, TapRequest, Tapped, TraceFilter, TraceInfo, TraceRow, Traffic, UnreachableInfo,
-        UnsavedEntities, Waiting, Waterfall, WaterfallRow, deadlocks, rates,
-    },
-    service::{
-        ChangeSignal, Context, Job, JobResult, Readiness, Server, WarmUp,
-        authorize::{Decision, RuleError, Rules, Verdict},
-    },
-    supervisor::{ActorInfo, ActorState, RestartPolicy},
-    telemetry::{
-        Sampling, Telemetry,
-        counters::{Counts, OneWayCounts},
-    },
+    service::{Context, Server, authorize::Rules},
+    supervisor::RestartPolicy,
+    telemetry::Telemetry,
     time::duration::HumanDuration,
 };
-#[cfg(feature = "console")]
-pub use console::{Console, ConsoleError, OpenConsole};
-#[cfg(feature = "mdns")]
-pub use qmesh_discovery::Mdns;
-#[cfg(feature = "node")]
-pub use qmesh_discovery::{
-    Change, Directory, NodeRecord, NodeState, Protocol as GossipProtocol, SeedError, SeedSource,
-    ServiceRecord, Snapshot, Watch,
-};
-/// For the command line.
+
+// Released programs import these names from the root. The documentation lists them in their modules.
 #[cfg(feature = "node")]
 #[doc(hidden)]
-pub use qmesh_transport::Utf8Reader;
-#[cfg(feature = "node")]
-pub use qmesh_transport::{
-    Address, Authority, CertificateRefused, CongestionControl, Credentials, DialError, Identity,
-    IdentityError, Invitation, InvitationError, IssueOptions, Issuer, JoinError, MemoryNetwork, NodeId,
-    PeerIdentity, PrivateKey, Protocol, ProtocolError, QuicConfig, RevocationError, RevocationList,
-    RevokedOwner, Role, Visitor, VisitorStream, Visitors,
-};
-#[cfg(feature = "websocket")]
-pub use qmesh_transport::{HttpProxy, ParseProxyError, WebCertificate, WebConfig};
-#[cfg(feature = "run")]
-pub use run::{Program, ProgramError, ProgramResult, run, run_with};
-#[cfg(feature = "telemetry")]
-pub use telemetry::{Export, ExportError, Metrics, Unreadable};
+pub use crate::root_aliases::*;
 
-/// Calls and services without a Rust contract, whose values are bytes in a codec: for gateways.
-#[cfg(feature = "node")]
-pub mod raw {
-    pub use crate::{
-        call::{
-            notes::AnswerMetadata,
-            raw::{OwnError, RawAnswer, RawBody, RawError},
-        },
-        client::{RawClient, RawRequest},
-        handle::served::{ServeError, Served},
-        service::{RawCall, RawContract, RawServer, RawServerError, RawService},
-    };
-}
-
-/// Traces that began outside of the mesh, or that travel with a message.
-#[cfg(feature = "node")]
-pub mod trace {
-    pub use crate::telemetry::{MessageOperation, MessageSpan, OperationType, TraceParent, Within, within};
-}
-
-/// Metrics of a service's own: see [`NodeRef::observe`].
-#[cfg(feature = "opentelemetry")]
-pub mod metrics {
-    pub use crate::telemetry::observe::{Metric, MetricKind, Reading};
-}
-
-/// Ports for programs outside of the mesh, which speak protocols of their own.
-#[cfg(feature = "node")]
-pub mod outside {
-    #[cfg(feature = "websocket")]
-    pub use qmesh_transport::outside::WebConnector;
-    pub use qmesh_transport::outside::{
-        PortCertificate, PortTls, QuicArrival, QuicConnection, QuicEnd, QuicPort, QuicReader, QuicStream,
-        QuicVisitor, QuicWriter, SecuredStream, accept_https, gopher_pipe,
-    };
-    #[cfg(feature = "websocket")]
-    pub use qmesh_transport::outside::{WebSocket, WebSocketMessage};
-
-    pub use crate::handle::drain_hold::DrainHold;
-}
-
-/// What most programs import: `use qmesh::prelude::*;`.
+/// The usual imports: `use qmesh::prelude::*;`.
 pub mod prelude {
     #[cfg(feature = "node")]
     pub use crate::{Address, Config, Identity, Node, ServiceClient};
@@ -303,8 +195,7 @@ pub mod prelude {
     pub use serde::{Deserialize, Serialize};
 }
 
-/// What the command line `qmesh` shares with `qmesh::run`. Not for use by hand: it changes without
-/// notice.
+/// Internals shared by the `qmesh` command and `qmesh::run`. Not a stable API.
 #[cfg(feature = "run")]
 #[doc(hidden)]
 pub mod __cli {
@@ -314,7 +205,7 @@ pub mod __cli {
     };
 }
 
-/// What `#[qmesh::service]` writes against. Not for use by hand: it changes without notice.
+/// Internals used by the code that `#[qmesh::service]` generates. Not a stable API.
 #[doc(hidden)]
 pub mod __private {
     pub use crate::{
@@ -351,10 +242,9 @@ pub mod __private {
     };
 }
 
-/// Keeps what `#[qmesh::service]` writes for clients and servers, if this crate has the feature `node`.
+/// Emits the generated clients and servers only if this crate has the `node` feature.
 ///
-/// The attribute cannot ask for that: `cfg` in what it writes means the features of the crate that has
-/// the contract.
+/// Generated code cannot use `cfg` for that, since it would test the features of the crate that defines the contract.
 #[cfg(feature = "node")]
 #[doc(hidden)]
 #[macro_export]
@@ -368,7 +258,7 @@ macro_rules! __with_node {
     ($($item:tt)*) => {};
 }
 
-/// Keeps what `#[qmesh::service]` writes instead, if this crate lacks the feature `node`.
+/// Emits the generated fallback only if this crate lacks the `node` feature.
 #[cfg(not(feature = "node"))]
 #[doc(hidden)]
 #[macro_export]

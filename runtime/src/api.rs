@@ -1,0 +1,125 @@
+//! The public API by topic. The crate root lists the names that most programs need, and these modules the rest.
+
+/// Certificates and keys: who a node is, and who may join the mesh.
+///
+/// An [`Authority`](crate::identity::Authority) is the mesh's certificate authority (CA). [`Identity`](crate::Identity) selects the
+/// certificate that a node presents.
+pub mod identity {
+    pub use qmesh_transport::{
+        Authority, CertificateRefused, Credentials, IdentityError, Invitation, InvitationError, IssueOptions,
+        Issuer, JoinError, NodeId, PeerIdentity, PrivateKey, RevocationError, RevocationList, RevokedOwner,
+        Role,
+    };
+
+    pub use crate::node::DataDirError;
+}
+
+/// Membership: the nodes and services that gossip has discovered, and the seeds that it starts from.
+pub mod directory {
+    #[cfg(feature = "mdns")]
+    pub use qmesh_discovery::Mdns;
+    pub use qmesh_discovery::{
+        Change, Directory, NodeRecord, NodeState, Protocol as GossipProtocol, SeedError, SeedSource,
+        ServiceRecord, Snapshot, Watch,
+    };
+}
+
+/// Transports: settings for QUIC and WebSocket, an in-memory network, and custom protocols on a node's port.
+pub mod net {
+    pub use qmesh_transport::{
+        CongestionControl, DialError, MemoryNetwork, Protocol, ProtocolError, QuicConfig, Visitor,
+        VisitorStream, Visitors,
+    };
+    #[cfg(feature = "websocket")]
+    pub use qmesh_transport::{HttpProxy, ParseProxyError, WebCertificate, WebConfig};
+}
+
+/// Supporting types for callers: dynamic calls, streams, instance selection and monitors.
+pub mod calls {
+    pub use crate::{
+        call::stream::TrySendError,
+        client::{Candidate, DynamicCall, DynamicError, FromNode, Monitor, ServiceError, StreamAnswer},
+        report::{EndReason, Ended, Monitored},
+    };
+}
+
+/// Supporting types for services: lifecycle hooks, readiness, authorization and change notification.
+pub mod server {
+    pub use crate::{
+        call::notes::AnswerMetadataError,
+        node::CallbackError,
+        service::{
+            ChangeSignal, Job, JobResult, Readiness, WarmUp,
+            authorize::{Decision, RuleError, Verdict},
+        },
+    };
+}
+
+/// Custom codecs, in addition to the built-in ones of [`Codec`](crate::Codec).
+pub mod codecs {
+    pub use crate::codec::{AddedCodec, CodecError, CustomCodec};
+}
+
+/// Observability: events, reports, findings, traces, the console and telemetry export.
+///
+/// These are the data behind `qmesh doctor`, `qmesh top` and the console. A
+/// [`ControlClient`](crate::diagnostics::ControlClient) fetches them from a running node without joining the mesh.
+pub mod diagnostics {
+    #[cfg(feature = "console")]
+    pub use crate::console::{Console, ConsoleError, OpenConsole};
+    #[cfg(feature = "telemetry")]
+    pub use crate::telemetry::{Export, ExportError, Metrics, Unreadable};
+    pub use crate::{
+        control::client::{ControlClient, ControlError, EventsAnswer, StreamTimes},
+        events::{Events, Happened, MeshEvent, Severity},
+        report::{
+            About, ActorRow, Certainty, Deadlock, Diagnosis, Ejection, FailingCalls, Finding, Flow, Latency,
+            MethodInfo, NodeInfo, RefusedInfo, ServiceInfo, ServiceLoad, SessionLoad, SpanInfo, Tap,
+            TapRequest, Tapped, TraceFilter, TraceInfo, TraceRow, Traffic, UnreachableInfo, UnsavedEntities,
+            Waiting, Waterfall, WaterfallRow, deadlocks, rates,
+        },
+        supervisor::{ActorInfo, ActorState},
+        telemetry::{
+            Sampling,
+            counters::{Counts, OneWayCounts},
+        },
+    };
+}
+
+/// Calls and services without a Rust contract, whose values are encoded bytes. Gateways use these.
+pub mod raw {
+    pub use crate::{
+        call::{
+            notes::AnswerMetadata,
+            raw::{OwnError, RawAnswer, RawBody, RawError},
+        },
+        client::{RawClient, RawRequest},
+        handle::served::{ServeError, Served},
+        service::{RawCall, RawContract, RawServer, RawServerError, RawService},
+    };
+}
+
+/// Trace context from outside the mesh, and spans for messages.
+pub mod trace {
+    pub use crate::telemetry::{MessageOperation, MessageSpan, OperationType, TraceParent, Within, within};
+}
+
+/// Custom metrics of a service. See [`NodeRef::observe`](crate::NodeRef::observe).
+#[cfg(feature = "opentelemetry")]
+pub mod metrics {
+    pub use crate::telemetry::observe::{Metric, MetricKind, Reading};
+}
+
+/// Listeners for external clients that speak other protocols.
+pub mod outside {
+    #[cfg(feature = "websocket")]
+    pub use qmesh_transport::outside::WebConnector;
+    pub use qmesh_transport::outside::{
+        PortCertificate, PortTls, QuicArrival, QuicConnection, QuicEnd, QuicPort, QuicReader, QuicStream,
+        QuicVisitor, QuicWriter, SecuredStream, accept_https, gopher_pipe,
+    };
+    #[cfg(feature = "websocket")]
+    pub use qmesh_transport::outside::{WebSocket, WebSocketMessage};
+
+    pub use crate::handle::drain_hold::DrainHold;
+}
