@@ -5,7 +5,7 @@
 
 Each page runs from top to bottom in one shell, in an empty directory, and in namespaces of its own whose only interface is
 loopback. That needs root. The commands are the lines of `sh` blocks, and the lines behind `$ ` in `console` blocks. A command that
-ends with `&` must still run, or have succeeded, when the page ends. The command after it is retried until it succeeds.
+ends with `&` must still run, or have succeeded, when the page ends. For 30 s after it, while it may be starting, failed commands are retried.
 
 HTML comments, which readers do not see, add what a page takes for granted:
 
@@ -42,17 +42,17 @@ __run() {
         [ "$SECONDS" -lt "$__retry_until" ] || { echo "failed: $1"; exit 1; }
         sleep 0.3
     done
-    __retry_until=0
+    __last=run
 }
 __start() {
     printf '$ %s\n' "$1"
     eval "$1"
     __started+=("$! $1")
-    __retry_until=$((SECONDS + 30))
+    __retry_until=$((SECONDS + 30)) __last=start
 }
 __finish() {
     # A last command that rejects its arguments needs a moment to do so.
-    [ "$__retry_until" -eq 0 ] || sleep 2
+    [ "$__last" = run ] || sleep 2
     for __job in "${__started[@]}"; do
         kill -0 "${__job%% *}" 2>/dev/null || wait "${__job%% *}" || [ $? -gt 128 ] || { echo "failed: ${__job#* }"; exit 1; }
     done
