@@ -27,6 +27,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 PARTS = ("start", "guides", "interop", "operate", "reference")
+MANUAL = [ROOT / "README.md", ROOT / "docs/README.md", *(page for part in PARTS for page in sorted((ROOT / "docs" / part).glob("*.md")))]
 PAGE_SECONDS = 150
 PAGES_AT_ONCE = 3
 
@@ -118,8 +119,7 @@ def run(page: Path, built: Path) -> bool:
 
 def main() -> None:
     built = Path(sys.argv[1]).resolve()
-    manual = [ROOT / "README.md", *(page for part in PARTS for page in sorted((ROOT / "docs" / part).glob("*.md")))]
-    pages = [Path(page).resolve() for page in sys.argv[2:]] or manual
+    pages = [Path(page).resolve() for page in sys.argv[2:]] or MANUAL
     with ThreadPoolExecutor(PAGES_AT_ONCE) as pool:
         passed = list(pool.map(lambda page: run(page, built), pages))
     if not all(passed):

@@ -17,6 +17,8 @@
 //! - [`stranger`]: a peer with valid credentials that can send any bytes
 
 mod background;
+#[cfg(doctest)]
+mod manual;
 mod process;
 mod stalls;
 mod tally;
