@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use qmesh::{ActorState, RestartPolicy, prelude::*};
+use qmesh::{RestartPolicy, diagnostics::ActorState, prelude::*};
 
 /// Divides numbers, and counts its divisions.
 #[qmesh::service(name = "supervision.Divider")]

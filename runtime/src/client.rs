@@ -170,7 +170,7 @@ pub trait ServiceClient: Sized {
     /// # #[qmesh::service(name = "docs.Stock")]
     /// # trait Stock { async fn levels(&self) -> Vec<u32>; }
     /// # async fn look(stock: StockClient) {
-    /// use qmesh::{FromNode, ServiceClient};
+    /// use qmesh::{ServiceClient, calls::FromNode};
     ///
     /// for FromNode { node, answer } in stock.each(|one| async move { one.levels().await }).await {
     ///     match answer {

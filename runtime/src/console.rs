@@ -38,7 +38,7 @@ const TOKEN_BYTES_MIN: usize = 16;
 /// ```no_run
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let node: qmesh::Node = unimplemented!();
-/// let console = qmesh::Console::at(([127, 0, 0, 1], 0).into()).serve(&node)?;
+/// let console = qmesh::diagnostics::Console::at(([127, 0, 0, 1], 0).into()).serve(&node)?;
 /// println!("{}", console.url());
 /// # Ok(())
 /// # }

@@ -177,7 +177,7 @@ impl Node {
     ///
     /// ```
     /// use std::sync::{Arc, atomic::{AtomicBool, Ordering::Relaxed}};
-    /// use qmesh::{Decision, Node};
+    /// use qmesh::{Node, server::Decision};
     ///
     /// # async fn start(identity: qmesh::Identity) -> Result<(), qmesh::StartError> {
     /// let is_open = Arc::new(AtomicBool::new(true));
@@ -275,8 +275,8 @@ impl Node {
     /// calls for ten seconds after each query.
     ///
     /// ```
-    /// # async fn next(node: &qmesh::Node, last: &qmesh::Tap) -> Result<qmesh::Tap, qmesh::Failure> {
-    /// let wanted = qmesh::TapRequest { service: "shop.Cart".to_owned(), after: last.next, ..Default::default() };
+    /// # async fn next(node: &qmesh::Node, last: &qmesh::diagnostics::Tap) -> Result<qmesh::diagnostics::Tap, qmesh::Failure> {
+    /// let wanted = qmesh::diagnostics::TapRequest { service: "shop.Cart".to_owned(), after: last.next, ..Default::default() };
     /// node.tap_with(wanted).await
     /// # }
     /// ```

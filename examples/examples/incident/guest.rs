@@ -3,7 +3,9 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
-use qmesh::{ControlClient, Deadlock, Happened, MeshEvent, SpanInfo, TraceFilter, TraceInfo, deadlocks};
+use qmesh::diagnostics::{
+    ControlClient, Deadlock, Happened, MeshEvent, SpanInfo, TraceFilter, TraceInfo, deadlocks,
+};
 use tokio::time::{Instant, sleep};
 
 /// Timeout for each search.

@@ -14,7 +14,10 @@ mod shop;
 use std::{collections::BTreeMap, env};
 
 use anyhow::{Context as _, Result, ensure};
-use qmesh::{Console, ControlClient, MeshEvent, prelude::*};
+use qmesh::{
+    diagnostics::{Console, ControlClient, MeshEvent},
+    prelude::*,
+};
 
 use crate::{guest::Guest, nodes::Shop, shop::OrdersClient};
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use qmesh::{SeedSource, prelude::*};
+use qmesh::{directory::SeedSource, prelude::*};
 use tokio::{task::JoinHandle, time::sleep};
 
 use crate::{

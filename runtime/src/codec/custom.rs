@@ -28,7 +28,7 @@ pub type CodecError = Box<dyn Error + Send + Sync>;
 /// [`with_codec`](crate::ServiceClient::with_codec).
 ///
 /// ```
-/// use qmesh::{Codec, CodecError, CustomCodec};
+/// use qmesh::{Codec, codecs::{CodecError, CustomCodec}};
 /// use serde::{Serialize, de::DeserializeSeed};
 ///
 /// struct PrettyJson;

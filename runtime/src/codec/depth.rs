@@ -83,11 +83,33 @@ impl Depth {
 /// Runs `work` with enough stack.
 #[inline(never)]
 pub(super) fn with_enough_stack<T>(work: impl FnOnce() -> T) -> T {
-    stacker::maybe_grow(STACK_LEFT_MIN, STACK, work)
+    erased(work, grow_if_needed)
 }
 
 /// Runs `work` that may need much more stack than usual.
 #[cold]
 pub(super) fn with_large_stack<T>(work: impl FnOnce() -> T) -> T {
-    stacker::grow(LARGE_STACK, work)
+    erased(work, grow_large)
+}
+
+#[inline(never)]
+fn grow_if_needed(work: &mut dyn FnMut()) {
+    stacker::maybe_grow(STACK_LEFT_MIN, STACK, work);
+}
+
+#[inline(never)]
+fn grow_large(work: &mut dyn FnMut()) {
+    stacker::grow(LARGE_STACK, work);
+}
+
+/// Passes `work` to `run` as a trait object, so that `stacker` is not compiled again for every type that is encoded.
+fn erased<T>(work: impl FnOnce() -> T, run: fn(&mut dyn FnMut())) -> T {
+    let (mut work, mut result) = (Some(work), None);
+    run(&mut || {
+        if let Some(work) = work.take() {
+            result = Some(work());
+        }
+    });
+    let Some(result) = result else { unreachable!("`stacker` runs the work once") };
+    result
 }

@@ -255,7 +255,7 @@ impl ControlClient {
     /// window.
     ///
     /// ```no_run
-    /// # async fn watch(mut client: qmesh::ControlClient) -> Result<(), qmesh::ControlError> {
+    /// # async fn watch(mut client: qmesh::diagnostics::ControlClient) -> Result<(), qmesh::diagnostics::ControlError> {
     /// let mut window = qmesh::rates::Window::new();
     /// loop {
     ///     for service in client.rates(&mut window).await?.services {
@@ -318,7 +318,7 @@ impl ControlClient {
     /// parameter name.
     ///
     /// ```no_run
-    /// # async fn say(mut client: qmesh::ControlClient, text: &str) -> Result<(), Box<dyn std::error::Error>> {
+    /// # async fn say(mut client: qmesh::diagnostics::ControlClient, text: &str) -> Result<(), Box<dyn std::error::Error>> {
     /// let arguments = serde_json::from_str(text)?;
     /// let answer = client.call("chat.Chat", "say", arguments, std::time::Duration::from_secs(5)).await??;
     /// println!("{answer}");

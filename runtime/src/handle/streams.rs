@@ -12,7 +12,7 @@ impl Node {
     /// `wss`). The protocol of a connection is detected from its TLS ALPN name or its first bytes.
     ///
     /// ```
-    /// use qmesh::{Node, Protocol, ProtocolError};
+    /// use qmesh::{Node, net::{Protocol, ProtocolError}};
     ///
     /// async fn chat(node: &Node) -> Result<(), ProtocolError> {
     ///     let mut visitors = node.speak(Protocol::alpn("chat/1"))?;

@@ -98,8 +98,8 @@ impl Export {
     /// it also provides [`Metrics`].
     ///
     /// ```no_run
-    /// # fn main() -> Result<(), qmesh::ExportError> {
-    /// let export = qmesh::Export::of_program("shop", env!("CARGO_PKG_VERSION"), std::env::vars_os(), false)?;
+    /// # fn main() -> Result<(), qmesh::diagnostics::ExportError> {
+    /// let export = qmesh::diagnostics::Export::of_program("shop", env!("CARGO_PKG_VERSION"), std::env::vars_os(), false)?;
     /// # Ok(()) }
     /// ```
     ///

@@ -26,7 +26,7 @@ use crate::{
 /// Arguments are a JSON object with one field per non-stream parameter.
 ///
 /// ```
-/// # use qmesh::{DynamicError, Node};
+/// # use qmesh::{Node, calls::DynamicError};
 /// # async fn call(node: &Node) -> Result<(), DynamicError> {
 /// use serde_json::json;
 ///

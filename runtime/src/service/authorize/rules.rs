@@ -24,7 +24,7 @@ use crate::{call::Caller, service::authorize::Decision};
 ///
 /// ```
 /// use qmesh::Rules;
-/// # fn main() -> Result<(), qmesh::RuleError> {
+/// # fn main() -> Result<(), qmesh::server::RuleError> {
 /// let rules = Rules::new()
 ///     .allow(["node/billing-*", "client/ops"], ["shop.Cart/*"])?
 ///     .deny(["node/billing-7"], ["shop.Cart/empty"])?;
