@@ -1,4 +1,4 @@
-//! The flags of a gateway, and of who gets in at any port for callers from outside.
+//! Command-line flags for the gateway, and for authenticating external clients at any listener.
 
 use std::{
     fmt::Display,
@@ -20,23 +20,24 @@ use crate::{
     protocols::qtalk::ListenAddress,
 };
 
-/// The file of field numbers that is read if no other is named.
+/// The default file of Protobuf field numbers.
 const LOCK_FILE: &str = "contracts.lock";
 
-/// Whether a node has a gateway, and its settings.
+/// Command-line flags that enable and configure a gateway.
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Gateway")]
 pub struct GatewayArgs {
-    /// Serve the mesh's services by gRPC, HTTP with JSON, GraphQL and WebSocket: PORT on 127.0.0.1, or IP:PORT.
-    /// The port speaks TLS, and to this host also plaintext.
+    /// Serve the mesh's services over gRPC, HTTP with JSON, GraphQL and WebSocket: PORT on 127.0.0.1, or
+    /// IP:PORT. The port uses TLS, and also accepts plaintext from this host.
     #[arg(long, env = "QMESH_GATEWAY", value_name = "ADDRESS", value_parser = parse_address)]
     pub gateway: Option<SocketAddr>,
-    /// Allow calls through the gateway: 'shop.Cart/*' to every caller with a name, 'client/billing=shop.Cart/total'
-    /// to one. May be repeated (default: what the rules of --authorize allow).
+    /// Allow calls through the gateway: 'shop.Cart/*' for every authenticated caller,
+    /// 'client/billing=shop.Cart/total' for one. May be repeated (default: what the rules of --authorize
+    /// allow).
     #[arg(long, env = "QMESH_GATEWAY_ALLOW", value_name = "[CALLERS=]CALLS", value_delimiter = ',')]
     gateway_allow: Vec<String>,
-    /// The certificate of the gateway, as PEM (default: the node's, which browsers do not take). A renewed file
-    /// applies within seconds.
+    /// The gateway's certificate, as PEM (default: the node's, which browsers reject). A renewed file applies
+    /// within seconds.
     #[arg(long, env = "QMESH_GATEWAY_CERT", value_name = "FILE", value_parser = paths::parser())]
     gateway_cert: Option<PathBuf>,
     /// The private key of that certificate, as PEM (default: the file of the certificate).
@@ -46,32 +47,32 @@ pub struct GatewayArgs {
     /// Let the pages of this origin use the gateway (CORS), for example `https://shop.example`. May be repeated.
     #[arg(long, env = "QMESH_GATEWAY_ORIGIN", value_name = "ORIGIN", value_delimiter = ',')]
     gateway_origin: Vec<String>,
-    /// Take plaintext requests for this host name, as a proxy on this host sends them. May be repeated.
+    /// Accept plaintext requests for this host name, for a proxy on this host. May be repeated.
     #[arg(long, env = "QMESH_GATEWAY_HOST", value_name = "HOST", value_delimiter = ',')]
     gateway_host: Vec<String>,
-    /// The file with the field numbers of Protobuf (default: contracts.lock, if it is there).
+    /// The file of Protobuf field numbers (default: contracts.lock, if it exists).
     #[arg(long, env = "QMESH_GATEWAY_CONTRACTS", value_name = "FILE", value_parser = paths::parser())]
     gateway_contracts: Option<PathBuf>,
     /// Serve the mesh's services to qtalk peers: tcp://, tls://, ws://, wss:// or quic:// with HOST:PORT,
-    /// unix:///PATH, or stdio:. Add ?codec=cbor for CBOR, and ?as=NAME to let peers without proof in as
+    /// unix:///PATH, or stdio:. Add ?codec=cbor for CBOR, and ?as=NAME to admit peers without credentials as
     /// client/NAME. May be repeated. The --gateway-… flags apply.
     #[arg(long, env = "QMESH_QTALK", value_name = "ADDRESS", value_delimiter = ',')]
     qtalk: Vec<ListenAddress>,
-    /// Let qtalk peers publish services under these names: 'tools.*' for every peer with a name,
+    /// Let qtalk peers publish services under these names: 'tools.*' for every authenticated peer,
     /// 'client/ci=tools.*' for one. May be repeated (default: none).
     #[arg(long, env = "QMESH_QTALK_PUBLISH", value_name = "[CALLERS=]NAMES", value_delimiter = ',')]
     #[arg(requires = "qtalk")]
     qtalk_publish: Vec<String>,
-    /// Serve the mesh's services to Go programs that use GopherPipe: PORT on 127.0.0.1, or IP:PORT. The port speaks
-    /// TLS, and to this host also plaintext. The --gateway-… flags apply.
+    /// Serve the mesh's services to Go programs that use GopherPipe: PORT on 127.0.0.1, or IP:PORT. The port
+    /// uses TLS, and also accepts plaintext from this host. The --gateway-… flags apply.
     #[arg(long, env = "QMESH_GOPHERPIPE", value_name = "ADDRESS[?as=NAME]", value_parser = parse_gopherpipe)]
     gopherpipe: Option<PortAddress>,
-    /// Who gets in.
+    /// Authentication flags.
     #[command(flatten)]
     pub callers: CallerArgs,
 }
 
-/// Who gets in at the ports for callers from outside of the mesh.
+/// Command-line flags for authenticating external clients.
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Callers from outside of the mesh")]
 pub struct CallerArgs {
@@ -81,22 +82,21 @@ pub struct CallerArgs {
     /// A file with a key set (JWKS). The bearer of a JWT that one of its keys has signed is client/SUB.
     #[arg(long, value_name = "FILE", requires_all = ["jwt_issuer", "jwt_audience"], value_parser = paths::parser())]
     jwt_keys: Option<PathBuf>,
-    /// The issuer that a JWT has to name.
+    /// The required issuer of a JWT.
     #[arg(long, value_name = "ISSUER", requires = "jwt_keys")]
     jwt_issuer: Option<String>,
-    /// The audience that a JWT has to name.
+    /// The required audience of a JWT.
     #[arg(long, value_name = "AUDIENCE", requires = "jwt_keys")]
     jwt_audience: Option<String>,
-    /// Let clients in that have neither a certificate of the mesh nor a token, as client/NAME, for example
-    /// anonymous.
+    /// Admit clients that have neither a mesh certificate nor a token as client/NAME, for example anonymous.
     #[arg(long, value_name = "NAME")]
     without_proof: Option<String>,
 }
 
-/// A port of 127.0.0.1, or an address with its port.
+/// Parses `PORT` (on 127.0.0.1) or `IP:PORT`.
 ///
 /// # Errors
-/// The text is neither.
+/// The string has neither form.
 pub fn parse_address(typed: &str) -> Result<SocketAddr, String> {
     let port = typed.strip_prefix("localhost:").unwrap_or(typed).parse::<u16>();
     let address = port.map(|port| (Ipv4Addr::LOCALHOST, port).into()).or_else(|_no_port| typed.parse());
@@ -112,15 +112,15 @@ fn read(path: &Path) -> Result<String, ProgramError> {
 }
 
 impl GatewayArgs {
-    /// The ports that the flags ask for.
+    /// Returns the addresses that the flags specify.
     #[must_use]
     pub fn addresses(&self) -> Vec<PortAddress> {
         let qtalk = self.qtalk.iter().cloned().map(PortAddress::Qtalk);
         self.gateway.map(PortAddress::Http).into_iter().chain(qtalk).chain(self.gopherpipe.clone()).collect()
     }
 
-    /// Opens the gateway, if the flags ask for a port. Shuts the node down if that fails, since its peers would
-    /// otherwise report that it died.
+    /// Opens the gateway, if the flags specify a port. On failure, shuts the node down so that its peers do
+    /// not declare it dead.
     ///
     /// # Errors
     /// A flag or a file is wrong, no rule allows anything, or the port cannot be opened.
@@ -169,7 +169,7 @@ impl GatewayArgs {
         })
     }
 
-    /// Refuses a listener at which no peer could get a name.
+    /// Rejects a listener at which no peer could authenticate.
     fn check_qtalk(&self, trusts_loopback: bool) -> Result<(), ProgramError> {
         if self.qtalk.iter().filter(|settings| settings.address == Address::Stdio).count() > 1 {
             return Err(ProgramError::usage("--qtalk stdio: is given twice").hint("leave one out"));
@@ -231,7 +231,7 @@ pub fn parse_rules(flag: &str, values: &[String]) -> Result<Rules, ProgramError>
     rules.map_err(|why| ProgramError::usage(format!("{flag}: {why}")))
 }
 
-/// The two sides of `[CALLERS=]WHAT`. Without callers, the rule is for every caller with a name.
+/// Splits `[CALLERS=]WHAT`. Without `CALLERS`, the rule applies to every authenticated caller.
 fn split_rule(rule: &str) -> (&str, &str) {
     let (callers, what) = rule.split_once('=').unwrap_or(("*", rule));
     (callers.trim(), what.trim())
@@ -244,10 +244,10 @@ fn parse_gopherpipe(text: &str) -> Result<PortAddress, String> {
 }
 
 impl CallerArgs {
-    /// Reads the files.
+    /// Loads the token and key files.
     ///
     /// # Errors
-    /// A file or a name is wrong.
+    /// A file or a name is invalid.
     pub fn read(&self) -> Result<Callers, ProgramError> {
         let mut callers = Callers::new();
         if let Some(path) = &self.tokens {
@@ -264,7 +264,7 @@ impl CallerArgs {
         }
     }
 
-    /// Whether only the owners of certificates of the mesh get in.
+    /// Returns whether a mesh certificate is the only way to authenticate.
     #[must_use]
     pub const fn need_certificates(&self) -> bool {
         self.tokens.is_none() && self.jwt_keys.is_none() && self.without_proof.is_none()

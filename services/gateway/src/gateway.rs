@@ -1,4 +1,4 @@
-//! The settings of a gateway, and how its port opens.
+//! The gateway builder.
 
 use std::{io, net::SocketAddr, path::PathBuf, sync::Arc};
 
@@ -27,10 +27,10 @@ use crate::{
     protocols::qtalk::publish::Publisher,
 };
 
-/// The settings of a port on which programs outside of the mesh call its services.
+/// A builder for a gateway, through which external clients call the mesh's services.
 ///
-/// **A call that no rule allows is refused.** The rules are those of [`authorize_by`](Self::authorize_by), or
-/// else those of the node. The policies of the node and of the service have to allow the call, too.
+/// **A call that no rule allows is rejected.** The rules come from [`authorize_by`](Self::authorize_by), or
+/// else from the node. The node's and the service's policies must also allow the call.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct Gateway {
@@ -45,7 +45,7 @@ pub struct Gateway {
 }
 
 impl Gateway {
-    /// A gateway that admits these callers. A caller gives its token as `Authorization: Bearer TOKEN`.
+    /// Creates a gateway that admits `callers`. A caller sends its token as `Authorization: Bearer TOKEN`.
     pub fn new(callers: Callers) -> Self {
         Self {
             callers,
@@ -59,14 +59,14 @@ impl Gateway {
         }
     }
 
-    /// Sets who may call what through this port. The rules replace earlier ones.
+    /// Sets the authorization rules for this port, replacing any earlier rules.
     pub fn authorize_by(mut self, rules: Rules) -> Self {
         self.access.rules = Some(rules);
         self
     }
 
-    /// Lets qtalk peers publish services. `callers` is a pattern as in [`Rules`], and `names` is one for the names of
-    /// services, such as `tools.*`. Without this, no peer may publish.
+    /// Lets qtalk peers publish services. `callers` is a pattern as in [`Rules`], and `names` is a pattern
+    /// for service names, such as `tools.*`. By default, no peer may publish.
     ///
     /// # Errors
     /// A pattern is not valid.
@@ -75,26 +75,27 @@ impl Gateway {
         Ok(self)
     }
 
-    /// For development: a caller on this host that has no proof is `client/anonymous`, and needs no rule of the
-    /// gateway. Callers on other hosts need proof then.
+    /// Trusts local callers, for development. A caller on this host without credentials is
+    /// `client/anonymous`, and needs no gateway rule. Callers on other hosts then need credentials.
     pub const fn trust_loopback(mut self) -> Self {
         self.access.trusts_loopback = true;
         self
     }
 
-    /// Presents this certificate instead of the node's, which browsers and most clients of gRPC do not take.
+    /// Presents this certificate instead of the node's, which browsers and most gRPC clients reject.
     pub fn tls(mut self, certificate: PortCertificate) -> Self {
         self.certificate = Source::Fixed(certificate);
         self
     }
 
-    /// As [`tls`](Self::tls), from two PEM files. The port takes a renewed certificate within seconds.
+    /// Like [`tls`](Self::tls), but reads two PEM files. The port reloads a renewed certificate within
+    /// seconds.
     pub fn tls_files(mut self, chain: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
         self.certificate = Source::Files { chain: chain.into(), key: key.into() };
         self
     }
 
-    /// Takes the field numbers of Protobuf from a `contracts.lock`.
+    /// Uses the Protobuf field numbers from a `contracts.lock`.
     pub fn contracts(mut self, lock: Lock) -> Self {
         self.lock = lock;
         self
@@ -106,15 +107,15 @@ impl Gateway {
         self
     }
 
-    /// Takes plaintext requests for a host name, as a proxy on this host sends them. Otherwise, such requests
-    /// have to name `localhost`, an IP address, or the host of an allowed origin.
+    /// Accepts plaintext requests for a host name, for a proxy on this host. By default, such requests must
+    /// name `localhost`, an IP address, or the host of an allowed origin.
     pub fn allow_host(mut self, host: impl Into<String>) -> Self {
         self.hosts.push(host.into());
         self
     }
 
-    /// Serves a file at a path such as `/index.html`, so that a page and its calls have one origin. **Anybody who
-    /// reaches the port can read the file**, without a name.
+    /// Serves a file at a path such as `/index.html`, so that a page and its calls have the same origin.
+    /// **Anyone who can reach the port can read the file** without authenticating.
     pub fn file(
         mut self,
         path: impl Into<String>,
@@ -125,23 +126,23 @@ impl Gateway {
         self
     }
 
-    /// Sets the bounds.
+    /// Sets the limits.
     pub const fn limits(mut self, limits: Limits) -> Self {
         self.limits = limits;
         self
     }
 
-    /// Opens the port. It speaks TLS, and to callers on loopback also plaintext. When the node shuts down, the
-    /// port closes, and the node waits for the requests that are under way.
+    /// Opens the port. It uses TLS, and also accepts plaintext on loopback. When the node shuts down, the
+    /// port closes and the node waits for requests in flight.
     ///
     /// # Errors
-    /// A setting is wrong, the files of the certificate cannot be read, or the system refuses the address.
+    /// A setting is invalid, the certificate files cannot be read, or the address cannot be bound.
     pub async fn listen(self, node: impl Into<NodeRef>, address: SocketAddr) -> io::Result<Port> {
         Ok(Port::new(self.open(node, [PortAddress::Http(address)]).await?))
     }
 
-    /// As [`listen`](Self::listen), for any number of ports and protocols. They share the callers, the rules,
-    /// the certificate and the metrics.
+    /// Like [`listen`](Self::listen), for any number of ports and protocols. They share the callers, rules,
+    /// certificate and metrics.
     ///
     /// # Errors
     /// As [`listen`](Self::listen). No port stays open then.
@@ -168,7 +169,7 @@ impl Gateway {
     }
 
     /// # Errors
-    /// A setting is wrong.
+    /// A setting is invalid.
     pub(crate) fn into_shared(mut self, node: NodeRef) -> Result<Arc<Shared>, String> {
         self.limits.validate()?;
         if self.access.trusts_loopback {

@@ -1,5 +1,4 @@
-//! A service of a gRPC server as an endpoint of the mesh. The server's reflection says which methods the
-//! service has.
+//! Imports a gRPC server's service as a mesh endpoint. Its methods are discovered through server reflection.
 //!
 //! ```no_run
 //! # async fn start(builder: qmesh::NodeBuilder) -> Result<(), Box<dyn std::error::Error>> {
@@ -35,10 +34,10 @@ pub use self::{
     target::{ParseTargetError, Target},
 };
 
-/// How often a server is asked whether it answers, unless the import says otherwise.
+/// Default health check interval.
 const CHECK_EVERY: Duration = Duration::from_secs(10);
 
-/// How a service of a gRPC server is reached.
+/// A builder that imports a gRPC server's service into the mesh.
 #[derive(Clone, Debug)]
 pub struct Import {
     target: Target,
@@ -47,14 +46,14 @@ pub struct Import {
     check_every: Duration,
 }
 
-/// Why a service cannot be imported.
+/// An error from importing a service.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ImportError {
-    /// The text has no certificate of an authority.
+    /// The PEM contains no usable CA certificate.
     #[error("the certificates of the authorities cannot be used")]
     Authorities(#[source] io::Error),
-    /// Authorities were given for a server without TLS.
+    /// CA certificates were given for a server without TLS.
     #[error("grpc:// has no TLS, so it needs no authority: write grpcs://")]
     AuthoritiesWithoutTls,
     /// The file of the token cannot be read, or has no token.
@@ -62,27 +61,27 @@ pub enum ImportError {
     Token {
         /// The file.
         path: PathBuf,
-        /// What is wrong with the file.
+        /// The underlying error.
         source: io::Error,
     },
     /// The server cannot be reached, or does not speak gRPC.
     #[error("{0}")]
     Unreachable(String),
-    /// The server has neither version of reflection.
+    /// The server supports neither version of reflection.
     #[error("the server has no reflection: add grpc.reflection.v1 or v1alpha to it")]
     NoReflection,
-    /// The server's reflection has answered with an error, since it wants a token, for example.
+    /// Server reflection returned an error, for example because it requires a token.
     #[error("the server's reflection answers {}: {}", .0.code, .0.message.escape_debug())]
     Refused(qmesh::Status),
     /// The server has no service of that name.
     #[error("the server has no service {service}; it has {}", known.join(", ").escape_debug())]
     UnknownService {
-        /// The name that was asked for.
+        /// The requested service name.
         service: String,
         /// The services that the server lists.
         known: Vec<String>,
     },
-    /// The files that the server describes its service with are wrong, or too large.
+    /// The service's file descriptors are invalid or too large.
     #[error("the server's description of the service cannot be used: {0}")]
     Descriptors(String),
     /// The mesh cannot serve these methods.
@@ -91,37 +90,37 @@ pub enum ImportError {
 }
 
 impl Import {
-    /// The import of this service. A `grpcs` server has to present a certificate of a public authority.
+    /// Creates an import of `target`. By default, a `grpcs` server must present a certificate from a public
+    /// CA.
     #[must_use]
     pub const fn of(target: Target) -> Self {
         Self { target, authorities: None, token_file: None, check_every: CHECK_EVERY }
     }
 
-    /// Trusts these authorities, as PEM, and no public ones.
+    /// Trusts these CA certificates, as PEM, instead of the public CAs.
     #[must_use]
     pub fn authorities(mut self, pem: impl Into<String>) -> Self {
         self.authorities = Some(pem.into());
         self
     }
 
-    /// Sends the text of this file as a bearer token with each call. The file is read again at each check,
-    /// so a token can be replaced.
+    /// Sends the file's contents as a bearer token with each call. The file is reloaded at each health check,
+    /// so the token can be rotated.
     #[must_use]
     pub fn token_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.token_file = Some(path.into());
         self
     }
 
-    /// How often the server is asked whether it answers (default 10 s). The end of the connection is
-    /// noticed at once.
+    /// Sets the health check interval (default 10 s). A closed connection is detected immediately.
     #[must_use]
     pub const fn check_every(mut self, period: Duration) -> Self {
         self.check_every = period;
         self
     }
 
-    /// Asks the server for the methods, and returns what a node serves under `name`. The endpoint speaks the
-    /// codecs Protobuf and JSON, and is in the directory while the server answers.
+    /// Discovers the methods, and returns a server that a node can serve under `name`. The endpoint supports
+    /// the Protobuf and JSON codecs, and stays in the directory while the gRPC server is healthy.
     ///
     /// # Errors
     /// [`ImportError`]. Nothing stays open.
@@ -138,7 +137,7 @@ impl Import {
             link.read_token().await.map_err(|source| ImportError::Token { path: path.to_owned(), source })?;
         }
         let found = reflection::find(&link, self.target.service()).await?;
-        // The node dials again, in its own runtime.
+        // The node reconnects on its own runtime.
         link.hang_up().await;
         let service = ImportedService::new(Arc::clone(&link), &found, self.check_every);
         let codecs = [Codec::Protobuf, Codec::Json];

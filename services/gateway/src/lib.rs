@@ -1,4 +1,4 @@
-//! The services of a mesh for gRPC, HTTP with JSON, GraphQL and browsers, on one port.
+//! Serves a mesh's services over gRPC, HTTP with JSON, GraphQL and WebSocket, on one port.
 //!
 //! ```no_run
 //! use qmesh::Rules;
@@ -49,7 +49,7 @@ pub use crate::{
 #[cfg(feature = "run")]
 pub use run::{run, run_with};
 
-/// What the command line `qmesh` shares with [`run`]. Not for use by hand: it changes without notice.
+/// Internals that the `qmesh` CLI shares with [`run`]. Not a stable API.
 #[cfg(feature = "run")]
 #[doc(hidden)]
 pub mod __cli {

@@ -23,11 +23,11 @@ use crate::{
     },
 };
 
-/// How often a draining port looks whether its WebSockets have ended.
+/// Interval at which a draining port checks whether its WebSockets have closed.
 const DRAIN_CHECK: Duration = Duration::from_millis(10);
 
-/// The open port of a gateway. Dropping it closes the port and all its connections at once. Keep it until
-/// [`Node::shutdown`](qmesh::Node::shutdown) has returned, and requests that are under way can finish.
+/// A gateway's open port. Dropping it immediately closes the port and all its connections. Keep it until
+/// [`Node::shutdown`](qmesh::Node::shutdown) returns, so that requests in flight can finish.
 #[derive(Debug)]
 #[must_use = "the port is closed when this is dropped"]
 pub struct Port {
@@ -35,7 +35,7 @@ pub struct Port {
     _ports: Ports,
 }
 
-/// As [`Port`], for the ports that [`Gateway::open`](crate::Gateway::open) has opened.
+/// The ports opened by [`Gateway::open`](crate::Gateway::open). Behaves like [`Port`].
 #[derive(Debug)]
 #[must_use = "the ports are closed when this is dropped"]
 pub struct Ports {
@@ -60,7 +60,7 @@ impl Port {
         Self { address, _ports: ports }
     }
 
-    /// The address, with the port that the system has chosen.
+    /// Returns the bound address, including an OS-assigned port.
     #[must_use]
     pub const fn address(&self) -> SocketAddr {
         self.address
@@ -86,7 +86,7 @@ impl Ports {
         })
     }
 
-    /// The addresses in the order in which they were given, with the ports that the system has chosen.
+    /// Returns the bound addresses in the order given, including OS-assigned ports.
     #[must_use]
     pub fn addresses(&self) -> &[PortAddress] {
         &self.addresses
@@ -101,7 +101,7 @@ impl Ports {
     }
 }
 
-/// Opens one port, and writes into `address` what the system has chosen.
+/// Binds one port, and updates `address` with the bound address.
 async fn bind(address: &mut PortAddress, shared: Arc<Shared>, frontend: &Frontend) -> io::Result<Arrivals> {
     let (certificate, origins) = (Arc::clone(&frontend.certificate), Arc::clone(&frontend.origins));
     match address {
@@ -155,7 +155,7 @@ async fn serve(ports: Vec<Arrivals>, shared: Arc<Shared>, certificate: Arc<Certi
         }
         shared.drain_begun.cancel();
         hold.cut().await;
-        // The streams tell their callers. The node ends this task if they take too long.
+        // The streams report the error to their callers. The node aborts this task if they take too long.
         shared.streams_cut.cancel();
         pending().await
     };

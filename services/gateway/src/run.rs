@@ -1,4 +1,4 @@
-//! `main` in one line, for a program whose node may have a gateway.
+//! A one-line `main` for a program whose node may have a gateway.
 
 use std::{future::pending, process::ExitCode, sync::Arc};
 
@@ -6,8 +6,8 @@ use qmesh::{__cli::run_with_flags, NodeBuilder, Program, ProgramResult};
 
 use crate::{args::GatewayArgs, port::PortAddress};
 
-/// As [`qmesh::run`], and the program has `--gateway`, `--qtalk` and `--gopherpipe` with the other flags of
-/// `qmesh gateway`:
+/// Like [`qmesh::run`], but adds `--gateway`, `--qtalk`, `--gopherpipe` and the other flags of `qmesh
+/// gateway`:
 ///
 /// ```no_run
 /// fn main() -> std::process::ExitCode {
@@ -24,7 +24,7 @@ pub fn run(serve: impl FnOnce(NodeBuilder) -> NodeBuilder) -> ExitCode {
     })
 }
 
-/// As [`qmesh::run_with`], with the flags of [`run`]. The ports open when the program has started its node:
+/// Like [`qmesh::run_with`], with the flags of [`run`]. The ports open once the program has started its node:
 ///
 /// ```no_run
 /// # #[derive(serde::Deserialize)] struct Shop { service: String }
@@ -55,7 +55,7 @@ pub fn run_with(work: impl AsyncFnOnce(Program) -> ProgramResult) -> ExitCode {
             let name = if matches!(address, PortAddress::Http(_)) { "gateway" } else { address.protocol() };
             tracing::info!(target: "qmesh::run", "{name}: {address}");
         }
-        // The ports outlast the work, so that their calls finish while the node drains.
+        // The ports outlive the work, so that their calls finish while the node drains.
         let kept = Arc::clone(&ports);
         node.spawn(async move {
             let _open = kept;

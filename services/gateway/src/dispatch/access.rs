@@ -9,12 +9,12 @@ use tokio::net::TcpStream;
 
 use crate::dispatch::status::Status;
 
-/// The name of callers without proof on loopback.
+/// The name of loopback callers without credentials.
 pub(crate) const ANONYMOUS: &str = "anonymous";
 /// Interval at which streams and WebSockets are authorized again. An expired token or certificate, a
 /// revocation or a changed rule then fails them with `PERMISSION_DENIED`.
 pub(crate) const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// The first byte of a handshake of TLS. No request of HTTP begins with it.
+/// The first byte of a TLS handshake. No HTTP request starts with it.
 const TLS_HANDSHAKE: u8 = 0x16;
 /// Silence after which a connection with open requests is pinged. It is closed if the ping goes unanswered.
 pub(crate) const PING_EVERY: Duration = Duration::from_secs(60);
@@ -26,7 +26,7 @@ pub(crate) const CERTIFIED_AGE_MAX: Duration = Duration::from_hours(1);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Access {
     pub(crate) rules: Option<Rules>,
-    /// Who may publish which services. Only the names of the services count.
+    /// Rules for publishing services. They match on the service name only.
     pub(crate) publishing: Rules,
     pub(crate) trusts_loopback: bool,
 }
@@ -34,14 +34,14 @@ pub(crate) struct Access {
 /// The other end of a connection.
 #[derive(Debug)]
 pub(crate) struct Peer {
-    /// Whether both ends have an address of loopback.
+    /// Whether both ends have a loopback address.
     pub(crate) is_on_loopback: bool,
-    /// Its verified certificate of the mesh.
+    /// The peer's verified mesh certificate.
     pub(crate) certificate: Option<PeerIdentity>,
     pub(crate) is_plaintext: bool,
 }
 
-/// What a request shows of its caller. It has no `Debug`, since it has a token.
+/// A request's credentials. Does not implement `Debug`, because it contains a token.
 #[derive(Clone)]
 pub(crate) struct RequestAuth {
     pub(crate) peer: Arc<Peer>,
@@ -49,8 +49,8 @@ pub(crate) struct RequestAuth {
 }
 
 impl Peer {
-    /// Waits for the first byte, which tells TLS from plaintext, and leaves it unread. `None` is a probe that only
-    /// looks whether the port is open. Cancel safe.
+    /// Peeks at the first byte to distinguish TLS from plaintext. Returns `None` for a port probe that sends
+    /// nothing. Cancel safe.
     pub(crate) async fn greet(stream: &TcpStream, remote: SocketAddr) -> io::Result<Option<Self>> {
         stream.set_nodelay(true)?;
         SockRef::from(stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(PING_EVERY))?;
@@ -67,7 +67,7 @@ impl Peer {
     }
 }
 
-/// A port on `[::]` sees the addresses of IPv4 as mapped ones.
+/// A socket bound to `[::]` sees IPv4 peers as IPv4-mapped addresses.
 const fn is_loopback(address: SocketAddr) -> bool {
     address.ip().to_canonical().is_loopback()
 }
@@ -80,7 +80,7 @@ impl RequestAuth {
     }
 }
 
-/// The refusal of a call that no rule allows.
+/// The error for a call that no rule allows.
 pub(crate) fn forbidden(caller: &Caller, service: &str, method: &str) -> Status {
     let text = format!("no rule of the gateway lets {caller} call {service}/{method}");
     Status::refusal(Code::PermissionDenied, text)

@@ -1,9 +1,9 @@
-//! What to tell a caller who asks for a method of qmesh's own services that works from Rust only.
+//! Hints for callers of built-in service methods that only work from Rust.
 
 const MAILBOX: &str = "mailbox.Mailbox";
 const TOPICS: &str = "topics.Topics";
 
-/// Where to go instead. `None` for the services of users, who can derive `Describe`.
+/// Suggests an alternative. Returns `None` for user services, which can derive `Describe`.
 pub(crate) fn advice(service: &str, method: &str) -> Option<&'static str> {
     Some(match (service, method) {
         (MAILBOX, "send" | "send_many" | "send_large") => {

@@ -1,4 +1,4 @@
-//! A call from outside: checks the rules, converts the values, calls the service, and counts.
+//! An external call: checks the rules, converts the values, calls the service, and updates the counters.
 
 mod streams;
 
@@ -24,32 +24,32 @@ use crate::dispatch::{
     status::Status,
 };
 
-/// Arguments up to this size are bounded by the number of calls alone. So large calls cannot keep small ones out.
+/// Arguments up to this size count only against the call limit, so that large calls cannot starve small ones.
 const FREE_ARGUMENT_BYTES: usize = 16 << 10;
 
-/// What a caller sends, in the form of its way in.
+/// A caller's request, in its protocol's encoding.
 #[derive(Default)]
 pub(crate) struct OutsideCall {
     pub(crate) arguments: Bytes,
     pub(crate) upload: Option<Receiver<Bytes>>,
-    /// The time until the answer. `None` stands for the node's timeout of calls.
+    /// The response timeout. `None` uses the node's call timeout.
     pub(crate) timeout: Option<Duration>,
     pub(crate) metadata: Vec<(String, String)>,
     pub(crate) traceparent: Option<String>,
     pub(crate) tracestate: Option<String>,
     pub(crate) key: Option<String>,
-    /// When the caller's token or certificate expires. The streams of the call end then.
+    /// Expiry time of the caller's token or certificate. The call's streams fail at that time.
     pub(crate) until: Option<SystemTime>,
 }
 
-/// Counts the end of a call. A call that is dropped before its end was cancelled.
+/// Counts a finished call. A call that is dropped early counts as cancelled.
 struct Counted<'a> {
     counters: &'a Counters,
     code: Option<Code>,
 }
 
 impl OutsideCall {
-    /// A call with the metadata, the trace and the key that these headers have.
+    /// Creates a call with the metadata, trace context and key from `headers`.
     ///
     /// # Errors
     /// A value is not UTF-8.
@@ -68,11 +68,11 @@ impl OutsideCall {
     }
 }
 
-/// Makes a call for `caller`. Arguments, items and the answer are in `form`. Dropping the future or the
-/// items cancels the call.
+/// Calls a method on behalf of `caller`. Arguments, items and the response are encoded in `form`. Dropping
+/// the future or the response stream cancels the call.
 ///
 /// # Errors
-/// The call is refused or fails, or the service answers with its own error.
+/// The call is rejected or fails, or the service returns its own error.
 pub(crate) async fn call(
     shared: &Arc<Shared>,
     caller: &Caller,
@@ -93,7 +93,7 @@ pub(crate) async fn call(
         Err(status) => Err(status),
     };
     match &answer {
-        // The items count the call when they end.
+        // The response stream counts the call when it finishes.
         Ok(RawAnswer { body: RawBody::Items(_), .. }) => std::mem::forget(counted),
         ended => counted.code = ended.as_ref().err().map(|status| status.code),
     }
@@ -112,7 +112,7 @@ fn request(
     let contract = &service.contract;
     shared.check_proof(caller, call.until)?;
     shared.check_rules(caller, contract.name(), &method.name)?;
-    // The node would wait for an endpoint until the call's time is over.
+    // Otherwise the node would wait for an endpoint until the call times out.
     if !shared.catalog.is_offered(service) {
         shared.node.note_unserved(contract.name());
         let text = format!("no node serves {} at present", contract.name());
@@ -136,7 +136,7 @@ fn request(
     })
 }
 
-/// Counts the converted arguments of a call towards the bound of all bodies.
+/// Counts a call's converted arguments against the total body size limit.
 fn take_arguments(shared: &Shared, request: &RawRequest) -> Result<Option<Taken>, Status> {
     let (bytes, bytes_max) = (request.arguments.len(), shared.limits.bodies_bytes_max);
     if bytes <= FREE_ARGUMENT_BYTES {
@@ -165,7 +165,7 @@ async fn call_plain(
     converted(&service.contract, method, form, answer)
 }
 
-/// Converts the value or the error of an answer. Items stay as they are.
+/// Converts a response's value or error. Stream items are left unchanged.
 fn converted(
     contract: &Contract,
     method: &Method,
@@ -173,7 +173,7 @@ fn converted(
     answer: Result<RawAnswer, RawError>,
 ) -> Result<RawAnswer, Status> {
     let mut answer = answer.map_err(|error| {
-        // An error of a newer contract may not fit. Its text and its code still say what happened.
+        // An error from a newer contract may fail to convert. Its message and code are still reported.
         let value = match &error {
             RawError::Service(own) => {
                 contract.from_mesh(method, Part::Error, Form::Json, own.value.clone()).ok()
@@ -188,7 +188,7 @@ fn converted(
     Ok(answer)
 }
 
-/// Converts an answer, or one of its items.
+/// Converts a response or a stream item.
 fn to_outside(contract: &Contract, method: &Method, form: Form, value: Bytes) -> Result<Bytes, Failure> {
     contract.from_mesh(method, Part::Answer, form, value).map_err(|why| {
         Failure::new(

@@ -23,28 +23,28 @@ const DESCRIPTION_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Maximum callers for which a service caches routes and channels. Beyond it, the cache is cleared.
 const CLIENTS_MAX: usize = 1024;
 
-/// The services that the gateway knows.
+/// The gateway's cache of service contracts.
 pub(crate) struct Catalog {
     node: NodeRef,
     lock: Lock,
-    /// For requests, which take no lock.
+    /// The latest snapshot, which requests read without locking.
     newest: ArcSwap<Services>,
     changes: watch::Sender<Arc<Services>>,
     progress: watch::Sender<Progress>,
 }
 
-/// How far the catalog has come.
+/// The catalog's loading state.
 #[derive(Debug, Default)]
 struct Progress {
-    /// Whether all services of the directory were asked for their contracts once.
+    /// Whether every service in the directory has been queried for its contract once.
     is_settled: bool,
-    /// Whether the node has had the time to find the other nodes.
+    /// Whether the node has had time to discover its peers.
     knows_mesh: bool,
-    /// Why services of the directory cannot be served, by their names.
+    /// Errors of the services that cannot be served, by service name.
     failures: BTreeMap<String, String>,
 }
 
-/// The services at one moment. A service stays for some minutes after its last endpoint.
+/// A snapshot of the services. A service remains for a few minutes after its last endpoint is gone.
 #[derive(Default)]
 pub(crate) struct Services {
     by_name: BTreeMap<String, Arc<Service>>,
@@ -72,23 +72,23 @@ impl Catalog {
         self.newest.load_full()
     }
 
-    /// Tells when a contract has come, changed or gone.
+    /// Subscribes to added, changed and removed contracts.
     pub(crate) fn watch(&self) -> watch::Receiver<Arc<Services>> {
         self.changes.subscribe()
     }
 
-    /// Keeps the catalog up to date, for ever.
+    /// Keeps the catalog up to date. Never returns.
     pub(crate) async fn follow(&self) {
         Follower::new(self, &self.node).run().await;
     }
 
-    /// Waits a moment for the contracts of the services that the directory has now.
+    /// Waits briefly for the contracts of the services currently in the directory.
     pub(crate) async fn settled(&self) {
         let mut progress = self.progress.subscribe();
         let _late = timeout(DESCRIPTION_WAIT_MAX, progress.wait_for(|progress| progress.is_settled)).await;
     }
 
-    /// The service of this name. Waits a moment if its contract may be on the way.
+    /// Looks up a service. Waits briefly if its contract may still be loading.
     ///
     /// # Errors
     /// As [`missing`](Self::missing).
@@ -111,7 +111,7 @@ impl Catalog {
         self.snapshot().get(name).cloned().ok_or_else(|| self.missing(name))
     }
 
-    /// Why the catalog has no service of this name: it is *unavailable* if it may still come, else unknown.
+    /// The error for a missing service: *unavailable* if it may still appear, otherwise unknown.
     fn missing(&self, name: &str) -> Status {
         let progress = self.progress.borrow();
         if let Some(why) = progress.failures.get(name) {
@@ -124,7 +124,7 @@ impl Catalog {
         }
     }
 
-    /// Whether a node serves the service now.
+    /// Whether any node currently serves the service.
     pub(crate) fn is_offered(&self, service: &Service) -> bool {
         self.has_endpoint(service.contract.name())
     }
@@ -149,12 +149,12 @@ impl Services {
         self.by_name.get(name)
     }
 
-    /// In the order of their names.
+    /// Iterates in name order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<Service>> {
         self.by_name.values()
     }
 
-    /// Grows whenever a contract comes, changes or goes.
+    /// Increases whenever a contract is added, changed or removed.
     pub(crate) const fn version(&self) -> u64 {
         self.version
     }
@@ -165,7 +165,7 @@ impl Service {
         Self { contract, clients: RwLock::default() }
     }
 
-    /// The client that calls for this caller.
+    /// Returns the client that makes calls on behalf of `caller`.
     pub(crate) fn client(&self, node: &NodeRef, caller: &Caller) -> Arc<RawClient> {
         // One key may have certificates for several names.
         let is_same = |known: &Caller| known.name() == caller.name() && known.role() == caller.role();

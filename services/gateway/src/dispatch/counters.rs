@@ -1,4 +1,4 @@
-//! What a gateway counts: for its bounds, and for its metrics.
+//! Usage counters for a gateway's limits and metrics.
 
 use std::sync::{
     Arc,
@@ -8,8 +8,8 @@ use std::sync::{
 use qmesh::Code;
 use qmesh_ingress::Shares;
 
-/// The callbacks of all sessions of a gateway: half of those that a node may have. One caller gets half of
-/// what the others leave. A call that passes more is rejected.
+/// Maximum callbacks across a gateway's sessions: half of the node's limit. One caller may use half of what
+/// other callers leave free. A call that passes more is rejected.
 pub(crate) const PEER_CALLBACKS_MAX: usize = 1024;
 
 /// The counters of one gateway.
@@ -25,17 +25,17 @@ pub(crate) struct Counters {
     pub(crate) streams: Level,
     pub(crate) body_bytes: Level,
     pub(crate) session_bytes: Level,
-    /// By the number of their code. 0 is success.
+    /// Indexed by status code. 0 is success.
     pub(super) ended_calls: [AtomicU64; 17],
     pub(super) refused_requests: AtomicU64,
     pub(super) broken_connections: AtomicU64,
 }
 
-/// How much of something is in use.
+/// Current usage of a resource.
 #[derive(Debug, Default)]
 pub(crate) struct Level(Arc<AtomicUsize>);
 
-/// A part of a [`Level`], until it is dropped.
+/// A reservation in a [`Level`], released on drop.
 #[derive(Debug)]
 pub(crate) struct Taken {
     level: Arc<AtomicUsize>,
@@ -43,7 +43,7 @@ pub(crate) struct Taken {
 }
 
 impl Counters {
-    /// Counts a call that has ended with this code, or with success.
+    /// Counts a finished call by status code. `None` is success.
     pub(crate) fn count_call(&self, code: Option<Code>) {
         self.ended_calls[code.map_or(0, |code| code.number() as usize)].fetch_add(1, Relaxed);
     }
@@ -58,7 +58,7 @@ impl Counters {
 }
 
 impl Level {
-    /// Takes an amount, unless the level would rise above `most`.
+    /// Reserves `amount`, unless the level would exceed `most`.
     pub(crate) fn take(&self, amount: usize, most: usize) -> Option<Taken> {
         let mut taken = Taken { level: Arc::clone(&self.0), amount: 0 };
         taken.add(amount, most).then_some(taken)
@@ -70,7 +70,7 @@ impl Level {
 }
 
 impl Taken {
-    /// Takes more. Returns whether the level is still at or below `most`.
+    /// Grows the reservation. Returns whether the level is still at or below `most`.
     pub(crate) fn add(&mut self, amount: usize, most: usize) -> bool {
         self.amount += amount;
         self.level.fetch_add(amount, Relaxed) + amount <= most

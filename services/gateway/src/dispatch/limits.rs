@@ -1,48 +1,47 @@
-//! The bounds of a gateway that a program can set.
+//! A gateway's configurable limits.
 
 use std::time::Duration;
 
-/// The bounds of a gateway. Change the fields of [`Limits::default`].
+/// Resource limits of a gateway. Start from [`Limits::default`] and change its fields.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Limits {
-    /// How many connections each port has at a time. Further ones wait. Default: 1024.
+    /// Maximum concurrent connections per port. Further connections wait. Default: 1024.
     pub connections: usize,
-    /// How many WebSockets the port has beside those. Further ones are refused. Default: 4096.
+    /// Maximum WebSockets, in addition to `connections`. Further upgrades are rejected. Default: 4096.
     pub websockets: usize,
-    /// How many requests one connection of HTTP/2 has at a time, and how many calls one session of qtalk has.
-    /// Further requests wait, and further calls are refused. Default: 256.
+    /// Maximum concurrent requests per HTTP/2 connection, and calls per qtalk session. Further requests wait,
+    /// and further calls are rejected. Default: 256.
     pub requests_per_connection: u32,
-    /// How many calls without streams are under way. Further ones are refused. Default: 8192.
+    /// Maximum unary calls in flight. Further calls are rejected. Default: 8192.
     pub calls: usize,
-    /// How many calls with streams are under way. Further ones are refused. Default: 8192.
+    /// Maximum streaming calls in flight. Further calls are rejected. Default: 8192.
     pub streams: usize,
-    /// The size of the arguments of a call, and of one item that a caller sends. Default: 4 MiB.
+    /// Maximum size of a call's arguments, and of one item that a caller sends. Default: 4 MiB.
     pub message_bytes_max: usize,
-    /// The size of all bodies that are being read, and of the arguments above 16 KiB of all calls under way.
-    /// Further requests are refused. Default: 256 MiB.
+    /// Maximum total size of bodies being read and of in-flight arguments above 16 KiB. Further requests are
+    /// rejected. Default: 256 MiB.
     pub bodies_bytes_max: usize,
-    /// The size of what the sessions of browsers hold: all of it while they wait after a cut, and otherwise what
-    /// each holds above 2 MiB. One caller may take as much as it leaves free. The session that does not fit
-    /// ends. Default: 512 MiB.
+    /// Maximum total bytes that browser sessions buffer. A disconnected session counts in full, and a
+    /// connected session counts above 2 MiB. One caller may use as much as it leaves free. A session that
+    /// exceeds the limit is closed. Default: 512 MiB.
     pub sessions_bytes_max: usize,
-    /// The longest timeout that a caller gets, and the longest time for which an upload may hold up other calls.
-    /// Default: 10 min.
+    /// Maximum call timeout, and maximum time that an upload may block other calls. Default: 10 min.
     pub call_time: Duration,
-    /// How long a new connection may take for its first byte and for TLS. Default: 10 s.
+    /// Timeout for a new connection's first byte and TLS handshake. Default: 10 s.
     pub handshake_time: Duration,
-    /// How long a body of JSON may take. Default: 30 s.
+    /// Timeout for reading a JSON body. Default: 30 s.
     pub body_time: Duration,
-    /// How long a connection may have no request, take for the head of one, or read nothing of what waits for
-    /// it. Also how long an upload that holds up other calls may be silent. Default: 60 s.
+    /// Timeout for a connection that has no request, is sending a request head, or has stopped reading. Also
+    /// the idle timeout of an upload that blocks other calls. Default: 60 s.
     pub idle_time: Duration,
-    /// How many calls one operation of GraphQL may make. Default: 32.
+    /// Maximum calls per GraphQL operation. Default: 32.
     pub graphql_calls: usize,
-    /// How deep its fields may nest, but for those of introspection. Default: 12.
+    /// Maximum nesting depth of GraphQL fields, excluding introspection. Default: 12.
     pub graphql_depth: usize,
-    /// How many fields, fragments and directives a document has, with its fragments expanded. Default: 1000.
+    /// Maximum fields, fragments and directives in a document, after expanding fragments. Default: 1000.
     pub graphql_selections: usize,
-    /// The length of a document of GraphQL. Default: 64 KiB.
+    /// Maximum size of a GraphQL document. Default: 64 KiB.
     pub graphql_document_bytes_max: usize,
 }
 
@@ -70,7 +69,7 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Says which bound would let nobody in, or cannot be added to the time.
+    /// Rejects limits that would admit no caller or overflow a deadline.
     pub(crate) fn validate(&self) -> Result<(), String> {
         let counts = [
             ("connections", self.connections),

@@ -1,12 +1,12 @@
-//! Which headers are the metadata of a call, in both directions.
+//! Maps between HTTP headers and call metadata.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use qmesh::Code;
 
 use crate::dispatch::status::Status;
 
-/// Whether a header, in lower case, is between the caller and the service. The others have secrets, or
-/// belong to HTTP, to a browser, or to a way in.
+/// Whether a lowercase header is forwarded between caller and service. Other headers contain secrets, or
+/// belong to HTTP, the browser or a gateway protocol.
 pub(crate) fn is_metadata(name: &str) -> bool {
     let first_word = name.split_once('-').map_or(name, |(first, _)| first);
     let is_of_family =
@@ -40,11 +40,11 @@ pub(crate) fn is_metadata(name: &str) -> bool {
             | "x-grpc-web"
             | "x-user-agent"
     );
-    // nginx takes `x-accel-…` in a response as orders.
+    // nginx interprets `x-accel-…` response headers as commands.
     !is_of_family && !is_of_http && !name.starts_with("access-control-") && !name.starts_with("x-accel-")
 }
 
-/// The text of a header. The values of a repeated header are joined by commas.
+/// Returns a header's value. Repeated values are joined with commas.
 ///
 /// # Errors
 /// A value is not UTF-8.
@@ -58,10 +58,11 @@ pub(crate) fn text_of(headers: &HeaderMap, name: &HeaderName) -> Result<String, 
     Ok(text)
 }
 
-/// Adds what a service has set to the headers of a response, with a prefix before each name.
+/// Adds a service's response metadata to `headers`, with `prefix` before each name.
 pub(crate) fn add_to(headers: &mut HeaderMap, prefix: &str, entries: &[(String, String)]) {
     for (name, value) in entries.iter().filter(|(name, _)| is_metadata(name)) {
-        // The service's node has checked both. A node that lies loses its entry.
+        // The service's node has validated the name and value. Invalid entries from a faulty node are
+        // dropped.
         if let (Ok(name), Ok(value)) =
             (HeaderName::try_from(format!("{prefix}{name}")), HeaderValue::try_from(value))
         {

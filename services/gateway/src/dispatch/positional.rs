@@ -1,4 +1,4 @@
-//! Calls as Go makes them: finds the method that a name means, and gives names to arguments that have only places.
+//! Go-style calls: resolves method names, and maps positional arguments to named parameters.
 
 use std::sync::Arc;
 
@@ -10,21 +10,21 @@ use serde_json::value::RawValue;
 
 use crate::dispatch::{asked::Asked, built_in, catalog::Service, shared::Shared, status::Status};
 
-/// How a description spells the type of a parameter that takes all arguments, as a list.
+/// The type name, in a description, of a variadic parameter that receives all arguments as a list.
 const ALL_ARGUMENTS: &str = "..";
 
 /// A method that a caller may call.
 pub(crate) struct Found {
     pub(crate) service: Arc<Service>,
-    /// Its place among the methods of the contract.
+    /// The method's index in the contract.
     index: usize,
 }
 
 /// Finds a method by any of its names, such as `GetURL` for `get_url`, and checks the rules.
 ///
 /// # Errors
-/// No rule allows the call, whether the method exists or not. Or else the service is unavailable, or with
-/// `Code::Unimplemented`, there is no such method.
+/// No rule allows the call, whether or not the method exists. Otherwise, the service is unavailable or the
+/// method does not exist (`Code::Unimplemented`).
 pub(crate) async fn find(
     shared: &Shared,
     caller: &Caller,
@@ -57,8 +57,8 @@ impl Found {
         &self.service.contract.methods()[self.index]
     }
 
-    /// The arguments as an object of `Form::Json`. Optional parameters at the end may be left out. For a method
-    /// from a `.proto` file, one object is the whole request.
+    /// Converts the arguments to a `Form::Json` object. Trailing optional parameters may be omitted. For a
+    /// method from a `.proto` file, a single object is the whole request.
     ///
     /// # Errors
     /// There are too many arguments, or too few.

@@ -1,13 +1,13 @@
-//! Shares the bound of all sessions among the callers.
+//! Divides the session memory limit among callers.
 //!
-//! The sessions of one caller may take as much as they leave free. So one caller gets half of the bound at most,
-//! the next one half of the rest, and there is room for a caller that has little.
+//! A caller's sessions may use as much as they leave free. The first caller gets at most half of the limit
+//! and the next gets half of the rest, so capacity remains for small callers.
 
 use std::sync::Arc;
 
 use crate::dispatch::{counters::Taken, shared::Shared};
 
-/// One session's part of the bound, until it is dropped.
+/// One session's memory reservation, released on drop.
 pub(crate) struct Quota {
     shared: Arc<Shared>,
     caller: String,
@@ -20,7 +20,7 @@ impl Quota {
         Self { shared: Arc::clone(shared), caller, bytes: 0, taken: None }
     }
 
-    /// Returns whether the session may hold this much. It may always keep what it has.
+    /// Resizes the reservation, and returns whether it fits. A session may always keep its current size.
     pub(crate) fn resize(&mut self, bytes: usize) -> bool {
         if bytes == self.bytes {
             return true;

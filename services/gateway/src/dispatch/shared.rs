@@ -27,31 +27,32 @@ pub(crate) struct Shared {
     pub(crate) counters: Counters,
     /// The bytes that the sessions of each caller hold, by caller name.
     pub(crate) shares: Mutex<HashMap<String, usize>>,
-    /// Cancelled when the node begins to drain.
+    /// Cancelled when the node starts draining.
     pub(crate) drain_begun: CancellationToken,
     /// Cancelled when the drain timeout has passed.
     pub(crate) streams_cut: CancellationToken,
-    /// Cancelled when the port is gone.
+    /// Cancelled when the port is closed.
     pub(crate) closed: CancellationToken,
     /// Cancelled when the session on standard input has ended.
     pub(crate) input_ended: CancellationToken,
 }
 
 impl Shared {
-    /// Resolves when the node begins to drain. The node then waits for all requests and WebSockets, so those
-    /// without an end of their own have to finish. Cancel safe.
+    /// Resolves when the node starts draining. The node then waits for all requests and WebSockets, so
+    /// open-ended ones must stop. Cancel safe.
     pub(crate) async fn draining(&self) {
         self.drain_begun.cancelled().await;
     }
 
-    /// Names a caller: by its certificate, or else by `token`, or else by its bearer token, or else by the rule.
+    /// Authenticates a caller by the first that applies: its certificate, `token`, its bearer token, or the
+    /// rule for callers without credentials.
     ///
     /// # Errors
-    /// The caller has no name.
+    /// Authentication failed.
     pub(crate) fn name(&self, auth: &RequestAuth, token: Option<&str>) -> Result<Named, Status> {
         let (certificate, token) = (auth.peer.certificate.as_ref(), token.or_else(|| auth.bearer()));
         let named = self.callers.name(certificate, token).and_then(|named| {
-            // The name has all rights then.
+            // With `trusts_loopback`, the anonymous caller has all permissions.
             let is_kept =
                 self.access.trusts_loopback && is_anonymous(&named.caller) && !auth.peer.is_on_loopback;
             if is_kept { Err(Unnamed::NoProof) } else { Ok(named) }
@@ -65,10 +66,10 @@ impl Shared {
         checked.inspect_err(|_| self.counters.count_refused_request())
     }
 
-    /// Who callers without proof are at a port whose own rule gives them `name`.
+    /// The identity of callers without credentials, at a port that assigns them `name`.
     ///
     /// # Errors
-    /// No caller can have that name there.
+    /// The name is not valid for this port.
     pub(crate) fn port_rule(&self, name: Option<&str>, is_loopback: bool) -> io::Result<Option<Named>> {
         let Some(name) = name else { return Ok(None) };
         let wrong = |why: String| io::Error::new(io::ErrorKind::InvalidInput, why);
@@ -83,7 +84,7 @@ impl Shared {
         Ok(Some(named))
     }
 
-    /// Whether the caller may call the method. The policies of the service decide later, at the service.
+    /// Whether the caller may call the method. The service checks its own policies later.
     pub(crate) fn allows(&self, caller: &Caller, service: &Service, method: &Method) -> bool {
         self.allows_named(caller, service.contract.name(), &method.name)
     }
@@ -115,13 +116,13 @@ impl Shared {
     }
 
     /// # Errors
-    /// The caller's proof has expired at `until`, or its certificate is revoked.
+    /// The caller's credentials expired at `until`, or its certificate is revoked.
     pub(crate) fn check_proof(&self, caller: &Caller, until: Option<SystemTime>) -> Result<(), Status> {
         check_proof(&self.node, caller, until)
             .map_err(|why| Status::refusal(Code::Unauthenticated, why.to_string()))
     }
 
-    /// Resolves when the caller's proof has expired, or its certificate is revoked. Cancel safe.
+    /// Resolves when the caller's credentials expire or its certificate is revoked. Cancel safe.
     pub(crate) async fn lapse(&self, named: &Named) -> Status {
         loop {
             if let Err(status) = self.check_proof(&named.caller, named.until) {

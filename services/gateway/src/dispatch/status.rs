@@ -1,4 +1,4 @@
-//! Why a call from outside has no answer. This is the one place that maps failures to codes.
+//! Errors of external calls. This is the only place that maps failures to status codes.
 
 use bytes::Bytes;
 use qmesh::{
@@ -8,17 +8,17 @@ use qmesh::{
 
 /// The reason of a service's own error.
 const SERVICE_ERROR: &str = "service_error";
-/// The reason of a call that met a bound, and may be repeated after a pause.
+/// The reason of a call that hit a limit, and may be retried after a delay.
 pub(crate) const OVERLOADED: &str = "overloaded";
 
-/// The end of a call without an answer.
+/// The error status of a call.
 #[derive(Clone, Debug)]
 pub(crate) struct Status {
     pub(crate) code: Code,
     pub(crate) text: String,
     /// `None` for the service's own error.
     pub(crate) outcome: Option<Outcome>,
-    /// As in the metrics: `deadline_exceeded`.
+    /// The reason as labelled in metrics, such as `deadline_exceeded`.
     pub(crate) reason: &'static str,
     /// The service's own error, in `Form::Json`.
     pub(crate) error: Option<Bytes>,
@@ -26,7 +26,7 @@ pub(crate) struct Status {
 }
 
 impl Status {
-    /// The gateway itself refuses: the call is *not sent*.
+    /// A rejection by the gateway itself: the call is *not sent*.
     pub(crate) fn refusal(code: Code, text: impl Into<String>) -> Self {
         let reason = match code {
             Code::Cancelled => "cancelled",
@@ -41,7 +41,7 @@ impl Status {
         Self::new(code, text.into(), Some(Outcome::NotSent), reason)
     }
 
-    /// A refusal because a bound of the gateway is reached.
+    /// A rejection because a gateway limit is reached.
     pub(crate) fn overloaded(text: impl Into<String>) -> Self {
         Self { reason: OVERLOADED, ..Self::refusal(Code::Unavailable, text) }
     }
@@ -50,11 +50,12 @@ impl Status {
         Self { code, text, outcome, reason, error: None, metadata: AnswerMetadata::default() }
     }
 
-    /// The text for a caller whose errors are only texts. It begins with the outcome, unless it is the service's
-    /// own error.
+    /// The message for protocols whose errors are plain strings. It starts with the outcome, unless it is the
+    /// service's own error.
     pub(crate) fn sentence(&self) -> String {
         let Some(outcome) = self.outcome else {
-            // A service may pass on the failure of its own call, and a peer must not take that for its own outcome.
+            // A service may propagate the failure of a nested call. The peer must not mistake that for the
+            // outcome of its own call.
             let misleads = ["not sent", "not executed", "the call was not"]
                 .iter()
                 .any(|start| self.text.starts_with(start));
@@ -64,12 +65,12 @@ impl Status {
                 self.text.clone()
             };
         };
-        // The text of a failure has the outcome behind the name of the method.
+        // A failure's message has the outcome after the method name.
         format!("{outcome}: {}", self.text.replacen(&format!("{outcome}: "), "", 1))
     }
 }
 
-/// UNAVAILABLE invites clients to repeat a call. So only a call that did not run gets that code.
+/// UNAVAILABLE tells clients to retry, so only a call that did not run gets that code.
 const fn code_of(reason: Reason, outcome: Outcome) -> Code {
     match (reason, outcome) {
         (Reason::DeadlineExceeded | Reason::Idle, _) => Code::DeadlineExceeded,
@@ -126,7 +127,7 @@ impl From<Failure> for Status {
             return Self::new(code, failure.detail().to_owned(), None, SERVICE_ERROR);
         }
         let (reason, outcome) = (failure.reason(), failure.outcome());
-        // The text of a panic is for the log of the service, and may have anything in it.
+        // A panic message may contain anything, so it stays in the service's log.
         let text = match reason {
             Reason::Panicked => format!("{outcome}: the handler panicked"),
             _ => failure.to_string(),
@@ -136,7 +137,7 @@ impl From<Failure> for Status {
 }
 
 impl From<RawError> for Status {
-    /// Leaves out the value of the service's own error, which only its contract can convert.
+    /// Omits the value of the service's own error, because converting it requires the contract.
     fn from(error: RawError) -> Self {
         match error {
             RawError::Failed(failure) => failure.into(),

@@ -22,7 +22,7 @@ pub(crate) type BoxError = Box<dyn Error + Send + Sync>;
 /// The body of any response.
 pub(crate) type Body = UnsyncBoxBody<Bytes, BoxError>;
 
-/// A body that is there at once.
+/// Creates a body from bytes in memory.
 pub(crate) fn full(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
 }
@@ -42,8 +42,8 @@ pub(crate) fn empty(status: StatusCode) -> Response<Body> {
     response
 }
 
-/// Reads the body of a request that is refused. Otherwise the stream or the connection is reset while the client
-/// still sends, and clients such as curl report the reset instead of the refusal.
+/// Reads and discards the body of a rejected request. Otherwise the stream or connection is reset while the
+/// client is still sending, and clients such as curl report the reset instead of the error.
 pub(crate) async fn discard(body: Incoming) {
     let mut body = Limited::new(body, DISCARDED_BYTES_MAX);
     let _late = timeout(DISCARD_TIME_MAX, async { while let Some(Ok(_)) = body.frame().await {} }).await;
@@ -52,7 +52,7 @@ pub(crate) async fn discard(body: Incoming) {
 /// Reads a whole body.
 ///
 /// # Errors
-/// The body is too large, comes too slowly or breaks off, or the gateway reads too many bodies.
+/// The body is too large, too slow or truncated, or the total body size limit is reached.
 pub(crate) async fn read(shared: &Shared, body: Incoming, bytes_max: usize) -> Result<Bytes, Status> {
     let read = timeout(shared.limits.body_time, collect(shared, body, bytes_max)).await;
     read.unwrap_or_else(|_late| {

@@ -6,13 +6,13 @@ use parking_lot::RwLock;
 use qmesh::outside::PortCertificate;
 use tokio::{fs, time::sleep};
 
-/// How often the files are read again.
+/// Interval at which the files are reloaded.
 const READ_EVERY: Duration = Duration::from_secs(2);
 
-/// Where the certificate comes from.
+/// The source of the certificate.
 #[derive(Clone, Debug)]
 pub(crate) enum Source {
-    /// The node has it, and renews it.
+    /// The node's certificate, which the node renews.
     Mesh,
     Fixed(PortCertificate),
     Files {
@@ -37,7 +37,8 @@ impl Certificate {
         self.current.read().clone()
     }
 
-    /// Takes over what the files say, for ever. Keeps the certificate while the files are not valid.
+    /// Reloads the files periodically, and never returns. Keeps the current certificate while the files are
+    /// invalid.
     pub(crate) async fn follow(&self) {
         if !matches!(self.source, Source::Files { .. }) {
             return pending().await;
@@ -52,7 +53,7 @@ impl Certificate {
                 }
                 Err(error) => {
                     failures += 1;
-                    // The first failure may have fallen between the renewal of one file and of the other.
+                    // A single failure can occur when only one of the two files has been renewed yet.
                     if failures == 2 {
                         tracing::warn!(target: "qmesh::gateway", %error, "the gateway keeps its old certificate");
                     }

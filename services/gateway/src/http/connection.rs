@@ -1,4 +1,4 @@
-//! One connection, from its first byte to its end: TLS or plaintext, then HTTP/1.1 or HTTP/2.
+//! Serves one connection: TLS or plaintext, then HTTP/1.1 or HTTP/2.
 
 mod requests;
 mod stall;
@@ -54,11 +54,11 @@ const NO_PLAINTEXT: &[u8] =
     b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\nconnection: close\r\n\r\n\
     This port speaks TLS to other hosts: use https://\n";
 
-/// What the requests of a connection share.
+/// State shared by the requests of a connection.
 struct Served {
     router: Arc<Router>,
     peer: Arc<Peer>,
-    /// Whether a request has come since the last look.
+    /// Whether a request has arrived since the last idle check.
     was_used: AtomicBool,
     is_http1: AtomicBool,
 }
@@ -108,7 +108,7 @@ async fn greet(
 async fn refuse_plaintext(stream: &mut TcpStream) -> io::Result<()> {
     stream.write_all(NO_PLAINTEXT).await?;
     stream.shutdown().await?;
-    // Unread bytes would make the system reset the connection, and the answer would be lost.
+    // Closing with unread bytes would reset the connection and lose the response.
     tokio::io::copy(&mut stream.take(HEAD_BYTES_MAX as u64), &mut tokio::io::sink()).await?;
     Ok(())
 }
@@ -119,7 +119,7 @@ async fn speak(
     peer: Peer,
 ) -> Result<(), BoxError> {
     let shared = &router.shared;
-    // A client whose certificate is renewed has to connect again to show it.
+    // A client must reconnect to present a renewed certificate.
     let stale_at = peer.certificate.as_ref().map(|certificate| {
         let left = certificate.valid_until().map(|until| until.duration_since(shared.node.now()));
         Instant::now()
@@ -153,7 +153,7 @@ async fn speak(
             ended = driven => return ended.or_else(|error| if is_closing || is_pause(&error) { Ok(()) } else { Err(error) }),
             () = &mut draining, if !is_closing => true,
             () = &mut look => {
-                // hyper itself limits the pauses of HTTP/1.
+                // hyper enforces the HTTP/1 idle timeout itself.
                 let is_used = served.was_used.swap(false, Relaxed) || served.is_http1.load(Relaxed);
                 let is_idle = !is_used && requests.are_done();
                 if is_idle && is_closing {
@@ -165,13 +165,13 @@ async fn speak(
         if closes && !std::mem::replace(&mut is_closing, true) {
             connection.as_mut().graceful_shutdown();
         }
-        // The last answers may still wait in the buffers of HTTP/2.
+        // The last responses may still be in the HTTP/2 buffers.
         served.was_used.fetch_or(!requests.are_done(), Relaxed);
         look.as_mut().reset(if is_closing { Instant::now() + GOODBYE_MAX } else { next_look() });
     }
 }
 
-/// Whether hyper has ended a connection because its peer was silent.
+/// Whether hyper closed the connection because the peer was idle.
 fn is_pause(error: &BoxError) -> bool {
     error.downcast_ref().is_some_and(hyper::Error::is_timeout)
 }

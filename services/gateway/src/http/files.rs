@@ -1,4 +1,4 @@
-//! Files that the port serves beside the services, so that a page and its calls can have one origin.
+//! Static files, served alongside the services so that a page and its calls can have the same origin.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ impl Files {
         self.0.insert(path, File { media_type, content });
     }
 
-    /// Says which file no request could get.
+    /// Rejects files with an invalid path or media type.
     pub(crate) fn validate(&self) -> Result<(), String> {
         for (path, File { media_type, .. }) in &self.0 {
             let is_path =

@@ -1,4 +1,4 @@
-//! Keeps the pages of other sites out, by `Host` and `Origin`, and answers those that are allowed (CORS).
+//! Blocks cross-site requests by `Host` and `Origin`, and implements CORS for allowed origins.
 
 use std::net::IpAddr;
 
@@ -22,21 +22,21 @@ use crate::{
 pub(crate) const OPENAPI_PATH: &str = "/openapi.json";
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 const SEC_FETCH_DEST: HeaderName = HeaderName::from_static("sec-fetch-dest");
-/// The star covers the metadata of services.
+/// The wildcard covers service metadata.
 const EXPOSED: &str = "grpc-status, grpc-message, grpc-status-details-bin, grpc-retry-pushback-ms, grpc-encoding, \
                        connect-content-encoding, content-encoding, retry-after, *";
 
 /// The origins whose pages may use the port, and the hosts that plaintext requests may name.
 #[derive(Debug)]
 pub(crate) struct Origins {
-    /// As browsers write them.
+    /// Normalized to the form that browsers send.
     origins: Vec<String>,
     hosts: Vec<String>,
 }
 
 impl Origins {
     /// # Errors
-    /// A text is no origin, or no host name.
+    /// An origin or host name is invalid.
     pub(crate) fn new(origins: &[String], hosts: &[String]) -> Result<Self, String> {
         let mut allowed = Self { origins: Vec::new(), hosts: Vec::new() };
         for text in origins {
@@ -61,10 +61,10 @@ impl Origins {
         Ok(allowed)
     }
 
-    /// Checks where a request comes from. Returns its origin, if that is another one, and allowed.
+    /// Checks a request's host and origin. Returns the origin of an allowed cross-origin request.
     ///
     /// # Errors
-    /// A page of another site may have made the request.
+    /// The request may be a cross-site request.
     pub(crate) fn check<B>(
         &self,
         request: &Request<B>,
@@ -74,7 +74,8 @@ impl Origins {
         let in_header = || headers.get(HOST).and_then(|host| host.to_str().ok());
         let authority =
             request.uri().authority().map(Authority::as_str).or_else(in_header).unwrap_or_default();
-        // A site can point its own name at 127.0.0.1. With TLS, the browser would refuse the certificate.
+        // DNS rebinding: a site can point its own name at 127.0.0.1. With TLS, the browser would reject the
+        // certificate.
         if is_plaintext && !self.is_own_host(authority) {
             return Err(refused(format!(
                 "this port takes plaintext only for localhost and IP addresses, not for `{authority}`; \
@@ -85,9 +86,9 @@ impl Origins {
         if self.origins.iter().any(|allowed| origin == allowed) {
             return Ok(Some(origin.clone()));
         }
-        // Go's dialer of WebSockets ends the origin with a slash.
+        // Go's WebSocket dialer appends a slash to the origin.
         let origin = origin.to_str().unwrap_or_default().trim_end_matches('/');
-        // A proxy on this host may have taken the TLS off.
+        // A proxy on this host may have terminated TLS.
         let is_own = origin.split_once("://").is_some_and(|(scheme, host)| {
             (scheme == "https" || (scheme == "http" && is_plaintext))
                 && host.eq_ignore_ascii_case(without_default_port(scheme, authority))
@@ -136,7 +137,7 @@ fn refused(text: String) -> Status {
     Status::refusal(Code::PermissionDenied, text)
 }
 
-/// The answer to a browser that asks whether an allowed origin may make a request, if this is such a question.
+/// Returns the response to a CORS preflight request, or `None` for other requests.
 pub(crate) fn preflight<B>(request: &Request<B>) -> Option<Response<Body>> {
     if request.method() != Method::OPTIONS || !request.headers().contains_key(ACCESS_CONTROL_REQUEST_METHOD) {
         return None;
@@ -144,7 +145,7 @@ pub(crate) fn preflight<B>(request: &Request<B>) -> Option<Response<Body>> {
     let mut response = body::empty(StatusCode::NO_CONTENT);
     let headers = response.headers_mut();
     headers.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, POST"));
-    // Any header may be metadata. So those of gRPC-Web and Connect need no list.
+    // Any header may be metadata, so the gRPC-Web and Connect headers need no separate list.
     if let Some(wanted) = request.headers().get(ACCESS_CONTROL_REQUEST_HEADERS) {
         headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, wanted.clone());
     }

@@ -32,12 +32,12 @@ struct Problem<'a> {
 }
 
 impl Status {
-    /// The response of HTTP.
+    /// Builds the HTTP response.
     pub(crate) fn problem(&self) -> Response<Body> {
         self.problem_as(self.http_status())
     }
 
-    /// As [`problem`](Self::problem), where HTTP has a more exact status.
+    /// Like [`problem`](Self::problem), with a more specific HTTP status.
     pub(crate) fn problem_as(&self, status: StatusCode) -> Response<Body> {
         let mut response = body::typed(status, "application/problem+json", body::full(self.details(status)));
         let headers = response.headers_mut();
@@ -72,7 +72,7 @@ impl Status {
         match self.code {
             Code::Unimplemented if self.outcome.is_some() => StatusCode::NOT_FOUND,
             Code::ResourceExhausted if has_not_run => StatusCode::PAYLOAD_TOO_LARGE,
-            // Clients repeat after 429, and this call may have run.
+            // Clients retry after 429, and this call may have run.
             Code::ResourceExhausted if self.outcome.is_some() => StatusCode::INTERNAL_SERVER_ERROR,
             Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
             Code::Cancelled => StatusCode::from_u16(499).expect("it has three digits"),

@@ -1,4 +1,4 @@
-//! Checks each request, and hands it to its way in.
+//! Checks each request, and routes it to its protocol.
 
 use std::sync::Arc;
 
@@ -25,10 +25,10 @@ use crate::{
     },
 };
 
-/// Names under which clients put tokens into URLs.
+/// Query parameters that clients commonly use for tokens.
 const TOKEN_PARAMETERS: [&str; 3] = ["access_token", "authorization", "token"];
 
-/// All ways in.
+/// The handlers of all HTTP protocols.
 pub(crate) struct Router {
     pub(crate) shared: Arc<Shared>,
     origins: Arc<Origins>,
@@ -82,7 +82,7 @@ impl Router {
         response
     }
 
-    /// Each way in is boxed, so that a request does not carry the state of all of them.
+    /// Each protocol's future is boxed, so that a request does not carry the state of all protocols.
     async fn serve(&self, auth: RequestAuth, request: Request<Incoming>) -> Response<Body> {
         if request.uri().path() == graphql::PATH {
             return Box::pin(self.graphql.serve(auth, request)).await;
@@ -96,7 +96,7 @@ impl Router {
         Box::pin(self.json.serve(auth, request)).await
     }
 
-    /// Returns the origin that CORS has to name.
+    /// Returns the origin for the CORS response headers.
     fn check(&self, peer: &Peer, request: &Request<Incoming>) -> Result<Option<HeaderValue>, Status> {
         let origin = self.origins.check(request, peer.is_plaintext)?;
         let mut parameters = form_urlencoded::parse(request.uri().query().unwrap_or_default().as_bytes());

@@ -1,4 +1,4 @@
-//! Upgrades a request of HTTP/1.1 to a WebSocket.
+//! Upgrades an HTTP/1.1 request to a WebSocket.
 
 use std::sync::Arc;
 
@@ -34,9 +34,9 @@ pub(crate) fn offers<B>(request: &Request<B>, protocol: &str) -> bool {
     words(request.headers(), &SEC_WEBSOCKET_PROTOCOL).any(|word| word == protocol)
 }
 
-/// Answers the handshake, and gives the WebSocket to `run` on a task that ends with the port. The answer names
-/// the subprotocol if the client [`offers`] it. `run` has to lift the socket's bound for reading once the caller
-/// has a name.
+/// Completes the handshake, and passes the WebSocket to `run` on a task that stops with the port. The
+/// response names the subprotocol if the client [`offers`] it. `run` must lift the socket's read limit once
+/// the caller is authenticated.
 pub(crate) fn upgrade<F: Future<Output = ()> + Send + 'static>(
     shared: &Arc<Shared>,
     mut request: Request<Incoming>,
@@ -78,7 +78,7 @@ pub(crate) fn upgrade<F: Future<Output = ()> + Send + 'static>(
     response
 }
 
-/// The answer to the key of a valid handshake.
+/// Computes `Sec-WebSocket-Accept` for a valid handshake.
 fn accept_key(request: &Request<Incoming>) -> Option<HeaderValue> {
     let headers = request.headers();
     let key = headers.get(SEC_WEBSOCKET_KEY)?.as_bytes();
@@ -91,7 +91,7 @@ fn accept_key(request: &Request<Incoming>) -> Option<HeaderValue> {
     HeaderValue::try_from(WebSocket::accept_key(key)).ok().filter(|_| is_valid)
 }
 
-/// The entries of a header that is a list.
+/// Splits a list-valued header.
 fn words<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> + use<'a> {
     let values = headers.get_all(name.clone()).into_iter().filter_map(|value| value.to_str().ok());
     values.flat_map(|value| value.split(',')).map(str::trim)

@@ -22,25 +22,25 @@ use tonic::body::Body;
 
 use super::Target;
 
-/// After this time of silence, TCP asks whether the server's host is still there. gRPC servers end
-/// connections that send the pings of HTTP/2 this often.
+/// Idle time before TCP keepalive probes start. HTTP/2 pings are not used, because gRPC servers close
+/// connections that ping this often.
 const KEEPALIVE: Duration = Duration::from_secs(10);
 
-/// An open connection. Dropping it ends its tasks, and so all of its calls.
+/// An open connection. Dropping it aborts its tasks and all of its calls.
 #[derive(Debug)]
 pub(super) struct Connection {
     sender: SendRequest<Body>,
-    /// Set when the connection takes no further calls. Calls under way may go on.
+    /// Cancelled when the connection stops accepting calls. Calls in flight may continue.
     closed: CancellationToken,
     _tasks: Arc<Mutex<JoinSet<()>>>,
 }
 
-/// Gives the tasks of hyper to their connection.
+/// Spawns hyper's tasks into the connection's task set.
 #[derive(Clone, Debug)]
 struct Executor(Weak<Mutex<JoinSet<()>>>);
 
 impl Connection {
-    /// Dials the server. There is no time limit.
+    /// Connects to the server, without a timeout.
     pub(super) async fn open(target: &Target, tls: Option<&WebConnector>) -> io::Result<Self> {
         // A resolver may give any address for `localhost`.
         let is_allowed = |addr: &SocketAddr| tls.is_some() || addr.ip().is_loopback();
@@ -75,12 +75,12 @@ impl Connection {
         self.sender.clone()
     }
 
-    /// Whether the connection takes no further calls.
+    /// Whether the connection has stopped accepting calls.
     pub(super) fn is_closed(&self) -> bool {
         self.sender.is_closed() || self.closed.is_cancelled()
     }
 
-    /// Resolves when the connection takes no further calls. Cancel safe.
+    /// Resolves when the connection stops accepting calls. Cancel safe.
     pub(super) async fn closed(&self) {
         self.closed.cancelled().await;
     }

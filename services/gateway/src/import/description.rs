@@ -1,5 +1,5 @@
-//! The description of an imported service. Its signatures are those that `qmesh-build` writes for the same
-//! file, so that a generated client can call the service.
+//! Describes an imported service. The signatures match what `qmesh-build` generates for the same file, so
+//! that a generated client can call the service.
 
 use heck::{ToSnakeCase as _, ToUpperCamelCase as _};
 use prost_reflect::{MessageDescriptor, MethodDescriptor, ServiceDescriptor};
@@ -8,7 +8,7 @@ use qmesh::description::{
     Description, MethodDescription, ParameterDescription, ProtobufOrigin, TypeDescription,
 };
 
-/// The description of a service that the mesh knows by `name`.
+/// Builds the description of a service whose mesh name is `name`.
 pub(super) fn of(name: &str, service: &ServiceDescriptor) -> Description {
     let origin = ProtobufOrigin {
         service: service.full_name().to_owned(),
@@ -48,7 +48,7 @@ fn describe(method: &MethodDescriptor) -> MethodDescription {
     }
 }
 
-/// Whether a call of the method may change what the server answers to others.
+/// Whether the method may have side effects.
 pub(super) fn may_change(method: &MethodDescriptor) -> bool {
     level(method) != IdempotencyLevel::NoSideEffects
 }
@@ -58,7 +58,7 @@ fn level(method: &MethodDescriptor) -> IdempotencyLevel {
     options.map_or(IdempotencyLevel::IdempotencyUnknown, MethodOptions::idempotency_level)
 }
 
-/// A message has no schema: the files describe it.
+/// A message has no schema, because the file descriptors describe it.
 fn ty(message: &MessageDescriptor) -> TypeDescription {
     TypeDescription { rust: message.name().to_upper_camel_case(), schema: None }
 }

@@ -1,5 +1,5 @@
-//! One gRPC call over HTTP/2, with messages as bytes. It tells a status that the server has sent from a
-//! call that broke.
+//! One gRPC call over HTTP/2, with messages as bytes. Distinguishes a status from the server from a transport
+//! failure.
 
 use std::{
     error::Error,
@@ -27,25 +27,25 @@ use super::{Target, connection::Connection};
 /// *unknown: too large*.
 const IMPORTED_BYTES_MAX: usize = 16 << 20;
 
-/// The details of a status. They are not passed on, and tonic panics if they are no Base64.
+/// The status details header. It is not forwarded, and tonic panics if it is not valid Base64.
 const DETAILS: &str = "grpc-status-details-bin";
 
-/// Messages that are encoded already, and stay so.
+/// A pass-through codec for encoded messages.
 #[derive(Clone, Copy, Debug)]
 struct Verbatim;
 
-/// What a server sends for a call, from its headers on.
+/// A server's response to a call, starting with the headers.
 #[derive(Debug)]
 pub(super) struct Reply {
     headers: HeaderMap,
     messages: Streaming<Bytes>,
     /// Set once the server has ended the call.
     trailers: Arc<OnceLock<HeaderMap>>,
-    /// Lives as long as its calls.
+    /// Keeps the connection alive during the call.
     _connection: Arc<Connection>,
 }
 
-/// What comes next in a reply.
+/// The next event of a reply.
 #[derive(Debug)]
 pub(super) enum Next {
     Message(Bytes),
@@ -61,8 +61,8 @@ pub(super) struct Ending {
     pub(super) trailers: HeaderMap,
 }
 
-/// The request for a call of the method at `path`. If `messages` is cut, the call is reset, so that the
-/// server never takes a part for the whole.
+/// Builds the request for the method at `path`. If `messages` is aborted, the call is reset, so that the
+/// server never mistakes a truncated stream for a complete one.
 pub(super) fn request(
     target: &Target,
     path: &str,
@@ -84,7 +84,7 @@ pub(super) fn request(
     Ok(request)
 }
 
-/// The failure of a call that the server may have got.
+/// The failure of a call that the server may have received.
 pub(super) fn broken(error: &dyn Error) -> Failure {
     let causes = std::iter::successors(Some(error), |error| (*error).source());
     let why = causes.last().map(ToString::to_string).unwrap_or_default();
@@ -104,10 +104,10 @@ fn bad_reply(why: &str) -> Failure {
 }
 
 impl Reply {
-    /// Begins to read a response.
+    /// Starts reading a response.
     ///
     /// # Errors
-    /// The response is not one of gRPC, but that of a proxy, for example: *unknown*.
+    /// *Unknown* if the response is not gRPC, for example a proxy's error page.
     pub(super) fn read(response: Response<Incoming>, connection: Arc<Connection>) -> Result<Self, Failure> {
         let (head, body) = response.into_parts();
         let (mut headers, trailers) = (head.headers, Arc::new(OnceLock::new()));
@@ -133,7 +133,7 @@ impl Reply {
     /// The next message, or the end.
     ///
     /// # Errors
-    /// The call broke before the server had ended it: *unknown*.
+    /// *Unknown* if the call failed before the server sent a status.
     pub(super) async fn next(&mut self) -> Result<Next, Failure> {
         let error = match self.messages.message().await {
             Ok(Some(message)) => return Ok(Next::Message(message)),
@@ -155,10 +155,10 @@ impl Reply {
         })
     }
 
-    /// Reads the one message and the end.
+    /// Reads a single message and the status.
     ///
     /// # Errors
-    /// As [`next`](Self::next), and if the server says `OK` after no message, or sends several.
+    /// As [`next`](Self::next), and if the server returns `OK` without a message, or sends several.
     pub(super) async fn single(mut self) -> Result<Ending, Failure> {
         let mut first = None;
         let result = loop {

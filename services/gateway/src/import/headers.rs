@@ -1,5 +1,5 @@
-//! What travels beside the messages of an imported call: metadata, the deadline and the trace to the server,
-//! and headers and trailers back.
+//! The headers of an imported call: metadata, deadline and trace context in the request, and headers and
+//! trailers in the response.
 
 use std::time::Duration;
 
@@ -9,8 +9,8 @@ use qmesh::{
     raw::{AnswerMetadata, RawCall},
 };
 
-/// Headers that belong to one HTTP connection or request, and so are not passed on. Nor is any header
-/// that begins with `grpc-`.
+/// Headers that belong to one HTTP connection or request, and are not forwarded. Headers that start with
+/// `grpc-` are not forwarded either.
 const RESERVED: [&str; 14] = [
     "accept-encoding",
     "connection",
@@ -33,7 +33,7 @@ const TIMEOUT_DIGITS_END: u128 = 100_000_000;
 /// The headers of a call.
 ///
 /// # Errors
-/// A value of the metadata cannot be a header: *not executed*.
+/// *Not executed* if a metadata value is not a valid header value.
 pub(super) fn of_call(
     metadata: &Metadata,
     call: &RawCall,
@@ -57,7 +57,7 @@ pub(super) fn of_call(
     Ok(headers)
 }
 
-/// The headers and trailers of a reply that a caller gets.
+/// Selects the response headers and trailers to forward to the caller.
 pub(super) fn of_reply(headers: &HeaderMap, trailers: &HeaderMap) -> AnswerMetadata {
     let entries = |all: &HeaderMap| {
         let passed = all.iter().filter(|(name, _)| !is_reserved(name.as_str()));
@@ -70,7 +70,7 @@ fn is_reserved(key: &str) -> bool {
     key.starts_with("grpc-") || RESERVED.contains(&key)
 }
 
-/// The value of `grpc-timeout`, rounded up: the caller's own deadline comes first.
+/// Formats `grpc-timeout`, rounded up so that the caller's own deadline expires first.
 fn timeout(remaining: Duration) -> String {
     match remaining.as_millis() + 1 {
         millis @ ..TIMEOUT_DIGITS_END => format!("{millis}m"),

@@ -1,5 +1,5 @@
-//! The messages of an imported service in the codec of a call: as they are in Protobuf, or converted from
-//! and to Protobuf's JSON.
+//! Converts an imported service's messages to and from the call's codec. Protobuf passes through, and JSON
+//! uses Protobuf's JSON mapping.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -29,7 +29,7 @@ impl Converter {
         Self { json: (codec == Codec::Json).then(message) }
     }
 
-    /// The request that the arguments of a call hold. The error says what is wrong with the arguments.
+    /// Extracts the request message from a call's arguments. The error explains why they are invalid.
     pub(super) fn request(&self, arguments: Bytes) -> Result<Bytes, String> {
         if self.json.is_none() {
             return Ok(arguments);
@@ -41,7 +41,7 @@ impl Converter {
         )
     }
 
-    /// A message of the caller, in Protobuf.
+    /// Converts a caller's message to Protobuf.
     pub(super) fn for_server(&self, message: Bytes) -> Result<Bytes, String> {
         let Some(descriptor) = &self.json else { return Ok(message) };
         let mut json = serde_json::Deserializer::from_slice(&message);
@@ -51,8 +51,8 @@ impl Converter {
             .map_err(|error| format!("no {}: {error}", descriptor.full_name()))
     }
 
-    /// A message of the server, in the caller's codec. As in the JSON of other services, fields have their
-    /// names of the file, none is left out, and 64-bit integers are numbers.
+    /// Converts a server's message to the caller's codec. As in the JSON of other services, fields keep their
+    /// `.proto` names, none is omitted, and 64-bit integers are numbers.
     pub(super) fn for_caller(&self, message: Bytes) -> Result<Bytes, String> {
         let Some(descriptor) = &self.json else { return Ok(message) };
         let wrong = |error: &dyn std::fmt::Display| format!("no {}: {error}", descriptor.full_name());

@@ -1,4 +1,4 @@
-//! The way to one gRPC server: its present connection, the token, and the check whether it answers.
+//! The client for one gRPC server: its current connection, token and health check.
 
 use std::{
     io,
@@ -28,16 +28,16 @@ use super::{
 
 /// Timeout for connecting to the server, and for a health check. After it, the endpoint is withdrawn.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
-/// The pause before a server that does not answer is asked again.
+/// Delay before an unresponsive server is checked again.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
-/// The shortest pause between two checks, so that a server that closes each connection is not flooded.
+/// Minimum delay between checks, so that a server that closes every connection is not flooded.
 const CHECK_PAUSE: Duration = Duration::from_millis(100);
 /// Maximum length of the bearer token. A longer one is rejected.
 const TOKEN_BYTES_MAX: u64 = 16 * 1024;
 /// `ServingStatus.NOT_SERVING` of gRPC's health service.
 const NOT_SERVING: i32 = 2;
 
-/// The way to a server.
+/// The client for one gRPC server.
 #[derive(Debug)]
 pub(super) struct Link {
     target: Target,
@@ -45,7 +45,7 @@ pub(super) struct Link {
     token_file: Option<PathBuf>,
     /// The value of the header `authorization`, which is marked as sensitive.
     authorization: ArcSwapOption<HeaderValue>,
-    /// Locked while a call dials: the other calls wait for that connection.
+    /// Locked while a call connects, so that other calls wait for the same connection.
     connection: Mutex<Option<Arc<Connection>>>,
 }
 
@@ -65,7 +65,7 @@ impl Link {
         self.token_file.as_deref()
     }
 
-    /// Reads the token, if there is a file. After an error, the token is as before.
+    /// Loads the token file, if any. On error, the previous token is kept.
     pub(super) async fn read_token(&self) -> io::Result<()> {
         let Some(path) = &self.token_file else { return Ok(()) };
         let mut text = String::new();
@@ -100,9 +100,10 @@ impl Link {
     /// Sends a request, and waits for the headers of the reply.
     ///
     /// # Errors
-    /// *Not executed* if no byte of the request has left. Otherwise *unknown*.
+    /// *Not executed* if no part of the request was sent. Otherwise *unknown*.
     pub(super) async fn send(&self, mut request: Request<Body>) -> Result<Reply, Failure> {
-        // A connection shows only at its next request that the server wants no more. A new one is tried once.
+        // A connection that the server is closing only fails at its next request, so retry once on a new
+        // connection.
         for _ in 0..2 {
             let connection = self.connection().await?;
             match connection.sender().try_send_request(request).await {
@@ -116,7 +117,7 @@ impl Link {
         Err(self.unreachable("it closes its connections"))
     }
 
-    /// The open connection, which is dialled if there is none.
+    /// Returns the open connection, connecting if necessary.
     ///
     /// # Errors
     /// The server cannot be reached: *not executed*.
@@ -133,19 +134,19 @@ impl Link {
         }
     }
 
-    /// Lets the next call dial anew. Calls under way keep their connection.
+    /// Makes the next call reconnect. Calls in flight keep their connection.
     pub(super) async fn hang_up(&self) {
         *self.connection.lock().await = None;
     }
 
-    /// Resolves when the server answers.
+    /// Resolves when a health check succeeds.
     pub(super) async fn wait_until_it_answers(&self) {
         while self.check().await.is_err() {
             sleep(RETRY_AFTER).await;
         }
     }
 
-    /// Keeps the endpoint in the directory while the server answers, and out of it otherwise.
+    /// Keeps the endpoint in the directory only while the server is healthy.
     pub(super) async fn watch(&self, readiness: Readiness, check_every: Duration) {
         let (mut has_answered, mut has_token) = (true, true);
         loop {
@@ -169,7 +170,7 @@ impl Link {
         }
     }
 
-    /// Asks the server's health service. A server that has none says so, and that is an answer, too.
+    /// Queries the server's health service. A server that responds that it has none counts as healthy.
     async fn check(&self) -> Result<Arc<Connection>, Failure> {
         let asking = async {
             let request =

@@ -1,4 +1,4 @@
-//! Asks a gRPC server for the files that describe one of its services.
+//! Fetches a service's file descriptors through gRPC server reflection.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use super::{ImportError, link::Link};
 
-/// The method of reflection in its two versions, which have the same messages.
+/// The paths of both reflection versions, which use the same messages.
 const VERSIONS: [&str; 2] = [
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
     "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
@@ -88,11 +88,11 @@ struct Reflection<'a> {
 #[derive(Default)]
 struct Gathered {
     files: BTreeMap<String, Bytes>,
-    /// The files that those import.
+    /// The names of the files that `files` import.
     imports: BTreeSet<String>,
 }
 
-/// The service of that name, in a pool with all files that it needs.
+/// Fetches a service's descriptor, in a pool with all of its dependencies.
 pub(super) async fn find(link: &Link, service: &str) -> Result<ServiceDescriptor, ImportError> {
     let asking = async {
         for path in VERSIONS {
@@ -177,14 +177,14 @@ impl Gathered {
                 return Err(wrong(&limits));
             }
             let file = FileDescriptorProto::decode(&encoded[..]).map_err(|error| wrong(&error))?;
-            // Copied, since a part would keep the whole answer alive.
+            // Copy, because a slice would keep the whole response alive.
             self.files.insert(file.name().to_owned(), Bytes::copy_from_slice(&encoded));
             self.imports.extend(file.dependency);
         }
         Ok(())
     }
 
-    /// A file that another one imports, and that the server has not sent yet.
+    /// Returns an imported file that the server has not sent yet.
     fn missing(&self) -> Option<String> {
         self.imports.iter().find(|name| !self.files.contains_key(*name)).cloned()
     }

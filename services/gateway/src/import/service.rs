@@ -1,4 +1,4 @@
-//! The endpoint of an imported service, which makes a gRPC call for each call of the mesh.
+//! The endpoint of an imported service, which forwards each mesh call as a gRPC call.
 
 use std::{future::ready, sync::Arc, time::Duration};
 
@@ -36,8 +36,8 @@ struct ImportedMethod {
     descriptor: MethodDescriptor,
 }
 
-/// Tells watchers of the changes that a stream makes. The server works on the call after the handler has
-/// returned the stream, so each message and the end may follow a change.
+/// Notifies watchers of a stream's changes. The server keeps working after the handler has returned the
+/// stream, so each message and the end of the stream may follow a change.
 #[derive(Debug)]
 struct StreamChanges(Option<ChangeSignal>);
 
@@ -50,17 +50,17 @@ impl ImportedService {
         Self { link, methods: service.methods().map(method).collect(), check_every }
     }
 
-    /// Begins to watch the server, for as long as the service runs.
+    /// Starts the health checks, which run until the service stops.
     #[expect(clippy::unused_async, reason = "a job of a service is async")]
     pub(super) async fn watch(&mut self, cx: &Context) {
         let (link, readiness, check_every) = (Arc::clone(&self.link), cx.readiness(), self.check_every);
         cx.spawn(async move { link.watch(readiness, check_every).await });
     }
 
-    /// The stream with which the server answers.
+    /// Returns the server's response stream.
     ///
-    /// A server may hold its headers back until it has a first message, for which it may need messages of
-    /// the caller. So the stream is returned before the server has answered, and a status ends it.
+    /// A server may delay its headers until its first message, which may depend on the caller's messages. The
+    /// stream is therefore returned before the server responds, and an error status fails the stream.
     async fn download(
         &self,
         request: Request<Body>,
@@ -114,14 +114,14 @@ fn for_caller(answers: &Converter, message: Bytes) -> Result<Bytes, Failure> {
     answers.for_caller(message).map_err(unreadable)
 }
 
-/// The server's `UNAVAILABLE`. In the mesh that code promises that the call did not run, but a proxy or a
-/// server also sends it for calls that have run.
+/// Maps the server's `UNAVAILABLE`. In the mesh, that code guarantees that the call did not run, but proxies
+/// and servers also send it for calls that did.
 fn unavailable(status: &Status) -> Failure {
     let detail = format!("the gRPC server answered UNAVAILABLE: {}", status.message);
     Failure::new(Outcome::Unknown, Reason::ConnectionLost, detail)
 }
 
-/// A status of the server, as the service's own error.
+/// Converts a server's status to a service error.
 fn own_error(status: Status, codec: Codec, metadata: AnswerMetadata) -> RawError {
     match codec.encode(&status) {
         Ok(value) => {
@@ -137,7 +137,7 @@ impl RawService for ImportedService {
     async fn call(&self, cx: &Context, call: RawCall) -> Result<RawAnswer, RawError> {
         let (ImportedMethod { path, descriptor }, codec) = (&self.methods[call.method], call.codec);
         let has_download = descriptor.is_server_streaming();
-        // The deadline of a call is that of its answer, and the items of a stream come later.
+        // The deadline covers only the response, not the stream items that follow it.
         let headers = headers::of_call(cx.metadata(), &call, cx.remaining().filter(|_| !has_download))?;
         let messages = messages(call, Converter::new(codec, || descriptor.input()))?;
         let request = self.link.request(path, headers, messages)?;
@@ -147,7 +147,7 @@ impl RawService for ImportedService {
             return Ok(RawBody::Items(self.download(request, answers, changes).await?).into());
         }
         let ending = self.link.send(request).and_then(Reply::single).await.map_err(|failure| {
-            // Some servers reset a call whose time is over, and send no status.
+            // Some servers reset an expired call without sending a status.
             if cx.remaining() == Some(Duration::ZERO) {
                 Failure::new(failure.outcome(), Reason::DeadlineExceeded, "no answer before the deadline")
             } else {

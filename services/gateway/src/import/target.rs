@@ -4,8 +4,8 @@ use std::{fmt, net::IpAddr, str::FromStr};
 
 use http::{Uri, uri::Authority};
 
-/// A service of a gRPC server: `grpcs://HOST:PORT/orders.v1.Orders`, or `grpc://` without TLS for a server
-/// on this host. Without a port, `grpcs` means 443.
+/// The URL of a gRPC service: `grpcs://HOST:PORT/orders.v1.Orders`, or `grpc://` without TLS for a server on
+/// this host. The default port of `grpcs` is 443.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
     has_tls: bool,
@@ -14,23 +14,23 @@ pub struct Target {
     service: String,
 }
 
-/// Why a text is no [`Target`].
+/// An error from parsing a [`Target`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ParseTargetError {
-    /// The text is no URL of the two schemes.
+    /// The string is not a `grpcs` or `grpc` URL.
     #[error("write grpcs://HOST:PORT/SERVICE, or grpc://localhost:PORT/SERVICE without TLS")]
     Form,
     /// The URL has a user or a password.
     #[error("a URL shows in logs, so it takes no user or password: put a token into a file")]
     Credentials,
-    /// The port is missing, or is no port.
+    /// The port is missing or invalid.
     #[error("the port must be a number from 1 to 65535")]
     Port,
     /// The path is not the name of a service.
     #[error("the path must be the full name of a service, such as /orders.v1.Orders")]
     Service,
-    /// Plaintext would leave this host.
+    /// The URL uses plaintext for a remote host.
     #[error("grpc:// has no TLS, so it is for localhost alone: write grpcs://")]
     Plaintext,
 }

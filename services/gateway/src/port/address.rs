@@ -4,7 +4,7 @@ use std::{fmt, net::SocketAddr};
 
 use crate::protocols::qtalk::ListenAddress;
 
-/// A protocol, and where it is served. It displays as the address that a caller dials.
+/// A protocol and its listen address. Displays as the address that a client connects to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PortAddress {
@@ -12,11 +12,11 @@ pub enum PortAddress {
     Http(SocketAddr),
     /// The calls of [qtalk peers](crate::protocols::qtalk).
     Qtalk(ListenAddress),
-    /// GopherPipe's unary calls. The port speaks TLS, and to callers on loopback also plaintext.
+    /// GopherPipe's unary calls. The port uses TLS, and also accepts plaintext on loopback.
     GopherPipe {
-        /// Where the port listens.
+        /// The listen address.
         socket: SocketAddr,
-        /// The rule of this port: a caller without a certificate is `client/NAME`. `None` stands for the rule of the
+        /// Admits callers without a certificate as `client/NAME` on this port. `None` uses the rule of the
         /// gateway's [`Callers`](crate::Callers).
         peer_name: Option<String>,
     },
@@ -33,7 +33,7 @@ impl PortAddress {
         }
     }
 
-    /// Whether the port has a rule of its own for callers without proof.
+    /// Whether the port has its own rule for callers without credentials.
     #[cfg(feature = "run")]
     pub(crate) const fn has_rule(&self) -> bool {
         match self {

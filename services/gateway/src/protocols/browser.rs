@@ -1,7 +1,7 @@
 //! WebSocket with binary frames, for browsers: the handshake, and the sessions that a client can resume.
 //!
-//! In reading order: `frame` is the bytes, `value` gives answers their types, `session` decides, `calls` runs
-//! the calls in the mesh, `link` is one connection, and `driver` is the task of a session.
+//! In reading order: `frame` is the wire format, `value` encodes typed responses, `session` is the state
+//! machine, `calls` runs the calls in the mesh, `link` is one connection, and `driver` is a session's task.
 
 mod calls;
 mod driver;
@@ -25,7 +25,7 @@ use tokio::{sync::mpsc, time::timeout};
 use self::{
     driver::Driver,
     frame::{FrameError, Hello, Outgoing, SessionId},
-    link::{Farewell, Link},
+    link::{CloseReason, Link},
 };
 use crate::{
     dispatch::{access::RequestAuth, quota::Quota, shared::Shared, status::Status},
@@ -35,20 +35,20 @@ use crate::{
     },
 };
 
-/// Where clients connect.
+/// The path of the WebSocket endpoint.
 pub(crate) const PATH: &str = "/qmesh/socket";
 const SUBPROTOCOL: &str = "qmesh.v1";
-/// How long a client has to take the last frames, and to confirm the close.
+/// Time for a client to read the last frames and confirm the close.
 const CLOSING_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// The way in for browsers.
+/// The handler of the browser protocol.
 #[derive(Clone)]
 pub(crate) struct Browser {
     shared: Arc<Shared>,
     sessions: Arc<Mutex<HashMap<SessionId, Entry>>>,
 }
 
-/// A session, as a new connection finds it.
+/// A session table entry, through which a new connection resumes the session.
 struct Entry {
     /// The name of the caller. Its token or certificate may change.
     caller: String,
@@ -84,16 +84,16 @@ impl Browser {
             () = self.shared.draining() => Err(Status::refusal(Code::Unavailable, "the gateway stops")),
             greeted = self.greet(&auth, &mut socket) => greeted,
         };
-        let (mut socket, refusal, Farewell { code, reason }) = match greeted {
+        let (mut socket, refusal, CloseReason { code, reason }) = match greeted {
             Ok((hello, named)) => {
                 let (link, returned) = Link::new(socket, hello, named);
                 self.attach(link).await;
-                let Ok((socket, farewell)) = returned.await else { return };
-                (socket, None, farewell)
+                let Ok((socket, close_reason)) = returned.await else { return };
+                (socket, None, close_reason)
             }
             Err(status) => {
                 let refused = Outgoing::Refused { error: value::error(&status, None) };
-                (socket, Some(refused.encode()), Farewell::refused())
+                (socket, Some(refused.encode()), CloseReason::refused())
             }
         };
         let close = async {
@@ -108,7 +108,7 @@ impl Browser {
         let _gone_or_late = timeout(CLOSING_TIME_MAX, close).await;
     }
 
-    /// Reads the first frame, and names the caller.
+    /// Reads the first frame, and authenticates the caller.
     async fn greet(&self, auth: &RequestAuth, socket: &mut WebSocket) -> Result<(Hello, Named), Status> {
         let first = async {
             loop {
@@ -139,8 +139,8 @@ impl Browser {
         Ok((hello, named))
     }
 
-    /// Hands a connection to the session that it names, or else to a new one. The session of another caller
-    /// looks like one that is gone.
+    /// Attaches a connection to the requested session, or else to a new session. Another caller's session is
+    /// treated as expired.
     async fn attach(&self, mut link: Link) {
         let caller = link.named.caller.to_string();
         let known = link.hello.session.and_then(|id| {
@@ -154,7 +154,7 @@ impl Browser {
             let Err(mpsc::error::SendError(unsent)) = links.send(link).await else { return };
             link = unsent;
         }
-        // The generator of the thread is one for secrets.
+        // The thread-local generator is cryptographically secure.
         let id: SessionId = rand::random();
         let (links, later_links) = mpsc::channel(1);
         let quota = Quota::new(&self.shared, caller.clone());

@@ -1,11 +1,11 @@
-//! The part of CBOR (RFC 8949) that frames and their values are written in.
+//! The subset of CBOR (RFC 8949) used for frames and their values.
 //!
-//! The part has definite lengths, texts as the keys of maps, floats of 64 bits, and no tags but those of
-//! big integers. A big integer is what JavaScript reads as `bigint`.
+//! The subset has definite lengths, string map keys, 64-bit floats, and no tags except for big integers.
+//! JavaScript decodes a big integer as `bigint`.
 
 use data_encoding::BASE64;
 
-/// How deep lists and maps may be nested in a value from a client. A deeper value fails its call.
+/// Maximum nesting depth of lists and maps in a client's value. A deeper value fails its call.
 const DEPTH_MAX: usize = 64;
 
 const UNSIGNED: u8 = 0;
@@ -30,7 +30,7 @@ pub(crate) struct Reader<'a>(&'a [u8]);
 #[derive(Debug, Default)]
 pub(crate) struct Writer(Vec<u8>);
 
-/// Why bytes cannot be read.
+/// A CBOR decoding error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Malformed {
     #[error("the bytes end in the middle of an item")]
@@ -218,8 +218,8 @@ impl Writer {
         }
     }
 
-    /// Writes a big integer from its decimal digits. Returns `None`, and writes nothing, if the digits are
-    /// no integer of 128 bits at most.
+    /// Writes a big integer from its decimal digits. Returns `None` and writes nothing unless the digits are
+    /// an integer of at most 128 bits.
     pub(crate) fn big_integer(&mut self, digits: &str) -> Option<&mut Self> {
         let (tag, magnitude) = match digits.parse::<i128>() {
             Ok(value @ ..0) => (TAG_NEGATIVE, value.unsigned_abs() - 1),
@@ -249,23 +249,23 @@ impl Writer {
         self.head(TEXT, text.len() as u64).encoded(text.as_bytes())
     }
 
-    /// Begins a list. Its items follow.
+    /// Starts a list. Its items follow.
     pub(crate) fn list(&mut self, items: usize) -> &mut Self {
         self.head(LIST, items as u64)
     }
 
-    /// Begins a map. A text and a value follow for each entry.
+    /// Starts a map. A string key and a value follow for each entry.
     pub(crate) fn map(&mut self, entries: usize) -> &mut Self {
         self.head(MAP, entries as u64)
     }
 
-    /// Appends bytes that are CBOR already.
+    /// Appends already encoded CBOR.
     pub(crate) fn encoded(&mut self, bytes: &[u8]) -> &mut Self {
         self.0.extend_from_slice(bytes);
         self
     }
 
-    /// Takes what was written.
+    /// Returns the encoded bytes.
     pub(crate) fn finish(&mut self) -> bytes::Bytes {
         std::mem::take(&mut self.0).into()
     }

@@ -1,10 +1,10 @@
 //! GopherPipe's unary calls: the port for Go programs that speak `TCP_LITE` and gob.
 //!
 //! # Modules, in reading order
-//! - this one, `frames`: a connection from its first byte to its end, and its frames
-//! - `call`, `envelope`: one call, from its payload to the payload of its answer
+//! - this module, `frames`: connection handling and framing
+//! - `call`, `envelope`: one call, from request payload to response payload
 //! - `gob`: Go's `encoding/gob`
-//! - `arguments`, `answer`, `names`: between gob and the JSON of a contract
+//! - `arguments`, `answer`, `names`: conversion between gob and a contract's JSON
 
 mod answer;
 mod arguments;
@@ -48,16 +48,17 @@ const NO_PLAINTEXT: &str = "this port speaks TLS to other hosts: use tls.Dial";
 const NO_NAME: &str = "the caller has no name: present a certificate of the mesh, or let the owner of the port \
                        name callers with ?as=NAME or --without-proof NAME";
 
-/// A connection whose caller has a name.
+/// An authenticated connection.
 struct Connection<'a, S> {
     shared: &'a Arc<Shared>,
     named: Named,
     frames: Frames<S>,
-    /// What the frame that is being read or written takes of the bound of all sessions.
+    /// Session memory reserved for the frame being read or written.
     quota: Quota,
 }
 
-/// Serves a connection until it ends. `rule` names a caller without a certificate, if the port has a rule of its own.
+/// Serves a connection until it closes. `rule` is the port's own identity for callers without a certificate,
+/// if any.
 pub(crate) async fn serve(
     shared: Arc<Shared>,
     certificate: Arc<Certificate>,
@@ -81,7 +82,7 @@ async fn greet(
 ) -> Result<(), FrameError> {
     let time = shared.limits.handshake_time;
     let is_on_loopback = Peer::is_on_loopback(&stream, remote)?;
-    // A program on this host may dial long before its first call. TLS begins at once.
+    // A local program may connect long before its first call. A TLS handshake starts immediately.
     let late = async { if is_on_loopback { crowded(shared, time).await } else { sleep(time).await } };
     let greeted = tokio::select! {
         biased;
@@ -105,8 +106,9 @@ async fn greet(
     Box::pin(speak(shared, secured.stream, peer, rule)).await
 }
 
-/// Resolves after a multiple of `time`, when more than half of the connections are in use. GopherPipe's client
-/// sends no heartbeats and never dials again, so a silent connection stays while others have room.
+/// Checks every `time`, and resolves once more than half of the connection slots are in use. GopherPipe's
+/// client sends no heartbeats and never reconnects, so an idle connection is kept while there is spare
+/// capacity.
 async fn crowded(shared: &Shared, time: Duration) {
     loop {
         sleep(time).await;
@@ -150,7 +152,7 @@ fn name(shared: &Shared, peer: Peer, rule: Option<Named>) -> Result<Named, Statu
     if let Some(named) = rule.filter(|_| !has_certificate) {
         return Ok(named);
     }
-    // The envelope has no place for the token that the usual text asks for.
+    // The usual message asks for a token, but the envelope cannot carry one.
     let explain =
         |status| if has_certificate { status } else { Status::refusal(Code::Unauthenticated, NO_NAME) };
     shared.name(&RequestAuth { peer: Arc::new(peer), authorization: None }, None).map_err(explain)
@@ -159,11 +161,11 @@ fn name(shared: &Shared, peer: Peer, rule: Option<Named>) -> Result<Named, Statu
 // === impl Connection ===
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
-    /// Answers one frame after the other, until one side has had enough.
+    /// Responds to frames in order, until either side closes.
     async fn serve(&mut self) -> Result<(), FrameError> {
         let (shared, began) = (self.shared, Instant::now());
         loop {
-            // Frames that were read ahead would otherwise keep the thread.
+            // Buffered frames would otherwise monopolize the thread.
             consume_budget().await;
             let header = tokio::select! {
                 biased;
@@ -176,7 +178,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             match header.kind {
                 Kind::Close => return Ok(()),
                 Kind::Data => self.answer(header).await?,
-                // GopherPipe's client would take any answer for that of its next call.
+                // GopherPipe's client would mistake any reply for the response to its next call.
                 Kind::Heartbeat | Kind::Error | Kind::Register | Kind::LookUp => {
                     self.frames.discard(header).await?
                 }

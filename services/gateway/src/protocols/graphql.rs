@@ -2,10 +2,10 @@
 //!
 //! # Modules, in the order in which a request meets them
 //! - `web`: GraphQL over HTTP. `socket`, `protocol`, `events`: `graphql-transport-ws`
-//! - `parameters`, `error`: what a client sends, and what it is told if that fails
+//! - `parameters`, `error`: request parameters and error responses
 //! - `cache`, `view`: the schema of a caller
-//! - `cost`, `checker`, `plan`, `prepared`: a document is counted, validated and planned, once
-//! - `variables`, `input`, `operation`, `output`: each request has its arguments, calls and response
+//! - `cost`, `checker`, `plan`, `prepared`: cost analysis, validation and planning, once per document
+//! - `variables`, `input`, `operation`, `output`: the arguments, calls and response of each request
 //! - `watches`, `live`: live queries
 
 mod cache;
@@ -43,10 +43,10 @@ use crate::{
 
 pub(crate) const PATH: &str = "/graphql";
 
-/// The way in for GraphQL.
+/// The GraphQL handler.
 pub(crate) struct GraphQl(Arc<Engine>);
 
-/// What all requests of GraphQL share.
+/// State shared by all GraphQL requests.
 struct Engine {
     shared: Arc<Shared>,
     cache: Mutex<Cache>,

@@ -1,7 +1,7 @@
 //! gRPC, gRPC-Web and Connect, for methods that are known only at run time.
 //!
-//! `connectrpc` reads and writes the three protocols. This file names the caller and finds the method before a
-//! byte of the body is read; `dispatch` makes the call.
+//! `connectrpc` implements the three protocols. This file authenticates the caller and looks up the method
+//! before any of the body is read; `dispatch` makes the call.
 
 mod dispatch;
 mod error;
@@ -35,7 +35,7 @@ use crate::{
     http::body::{self, Body, discard},
 };
 
-/// The way in for gRPC, gRPC-Web and Connect.
+/// The handler for gRPC, gRPC-Web and Connect.
 pub(crate) struct Grpc {
     protocols: ConnectRpcService<Dispatch>,
 }
@@ -52,8 +52,8 @@ impl Grpc {
         Self { protocols }
     }
 
-    /// Whether a request is of one of the three protocols. Connect's JSON differs from that of HTTP with JSON
-    /// only by a header.
+    /// Whether a request uses one of the three protocols. Only a header distinguishes Connect's JSON from
+    /// plain HTTP with JSON.
     pub(crate) fn takes<B>(request: &Request<B>) -> bool {
         let headers = request.headers();
         let content_type = headers.get(CONTENT_TYPE).map_or(&[][..], HeaderValue::as_bytes);
@@ -64,7 +64,7 @@ impl Grpc {
             || (request.method() == Method::GET && query.any(|parameter| parameter == "connect=v1"))
     }
 
-    /// Answers one request. Dropping the future, or the body of the response, cancels the call.
+    /// Serves one request. Dropping the future or the response body cancels the call.
     pub(crate) async fn serve(&self, auth: RequestAuth, request: Request<Incoming>) -> Response<Body> {
         let (mut head, body) = request.into_parts();
         let is_text = web_text::unwrap_headers(&mut head.headers);
@@ -90,13 +90,13 @@ impl Grpc {
             Err(refusal) => ConnectError::from(refusal).into_http_response(&head.headers),
         };
         if is_get {
-            // The answer depends on a caller whom a cache may not see.
+            // The response depends on the caller's identity, which a cache may not see.
             response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
         }
         finish(response, is_text).await
     }
 
-    /// The response to a request that the router refuses, in the protocol of the request.
+    /// Renders the router's rejection in the request's protocol.
     pub(crate) async fn refuse(status: Status, request: Request<Incoming>) -> Response<Body> {
         let (mut head, body) = request.into_parts();
         discard(body).await;
@@ -105,13 +105,13 @@ impl Grpc {
         finish(response, is_text).await
     }
 
-    /// Names the caller, finds the method, and checks the rules. Where services share the name in `uri`, the
-    /// name becomes that in the mesh, by which `connectrpc` finds the same method.
+    /// Authenticates the caller, looks up the method, and checks the rules. If several services share the
+    /// name in `uri`, rewrites it to the mesh name so that `connectrpc` finds the same method.
     async fn admit(&self, auth: &RequestAuth, uri: &mut Uri) -> Result<Admitted, Status> {
         let Dispatch { shared, routes } = self.protocols.dispatcher();
         let path = uri.path().strip_prefix('/').unwrap_or_else(|| uri.path());
         let route = routes.find(path);
-        // The probes of Kubernetes and of load balancers have no token. They learn of no service.
+        // Kubernetes and load balancer probes have no token. They get no information about services.
         if matches!(route, Some(Route::HealthCheck)) && auth.authorization.is_none() {
             let has_name = shared.callers.name(auth.peer.certificate.as_ref(), None).is_ok();
             let named = has_name.then(|| shared.name(auth, None).ok()).flatten();
@@ -142,7 +142,7 @@ impl Grpc {
         Ok(Admitted { route, named: Some(named) })
     }
 
-    /// Reads the body of a request that has one message, within the gateway's bounds of time and memory.
+    /// Reads the body of a single-message request, within the gateway's time and memory limits.
     async fn read(
         &self,
         body: Incoming,
@@ -170,7 +170,7 @@ async fn finish(mut response: Response<ConnectRpcBody>, is_text: bool) -> Respon
         return Box::pin(error::early(response)).await;
     }
     if matches!(response.body(), ConnectRpcBody::Streaming(_)) {
-        // nginx would keep the items until its buffer is full.
+        // nginx would otherwise hold the items until its buffer is full.
         response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
     }
     let response = response.map(|body| body.map_err(|never| match never {}).boxed_unsync());

@@ -38,7 +38,7 @@ const JSON_LINES: &str = "application/jsonl";
 /// An older name of JSON lines.
 const NDJSON: &str = "application/x-ndjson";
 
-/// The way in for HTTP with JSON.
+/// The handler for HTTP with JSON.
 pub(crate) struct Json {
     shared: Arc<Shared>,
 }
@@ -62,7 +62,7 @@ impl Json {
         response
     }
 
-    /// Takes the body if the request is worth reading.
+    /// Consumes the body only once the request has passed its checks.
     async fn answer(
         &self,
         auth: &RequestAuth,
@@ -82,7 +82,7 @@ impl Json {
         let asked = Asked { shared: &self.shared, caller: &named.caller, service, method };
         let service = self.shared.catalog.service(service).await.map_err(|why| asked.missing(why))?;
         let method = self.method(&named.caller, &service, method).map_err(|why| asked.missing(why))?;
-        // No body is kept for a caller that may not call.
+        // Check the rules first, so that no body is buffered for an unauthorized caller.
         asked.check(&service, method)?;
         if head.method != http::Method::POST {
             return Ok(wrong_http_method("POST"));
@@ -148,7 +148,7 @@ impl Json {
         })
     }
 
-    /// The document of what this caller may call now.
+    /// The OpenAPI document for the methods that this caller may currently call.
     fn openapi(&self, caller: &Caller) -> Response<Body> {
         let (shared, services) = (&self.shared, self.shared.catalog.snapshot());
         let allows = |contract: &Contract, method: &Method| {

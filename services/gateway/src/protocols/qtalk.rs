@@ -1,10 +1,10 @@
 //! Listeners at which qtalk peers call the services of the mesh.
 //!
-//! [`Gateway::open`](crate::Gateway::open) opens a listener at a [`ListenAddress`]. The page `docs/protocol/qtalk.md` says how
-//! calls, values and streams look to a peer.
+//! [`Gateway::open`](crate::Gateway::open) opens a listener at a [`ListenAddress`]. `docs/protocol/qtalk.md`
+//! describes calls, values and streams from a peer's point of view.
 //!
-//! In reading order: `address` is where a listener is, `session` is one peer, `exchange` is one call, and `streams`
-//! is what follows `Continue`. `arguments` and `values` convert what the frames hold. `offers`,
+//! In reading order: `address` is a listener's address, `session` is one peer, `exchange` is one call, and
+//! `streams` handles the streams after `Continue`. `arguments` and `values` convert frame contents. `offers`,
 //! [`publish`] and `callbacks` are the other direction, in which the mesh calls a peer.
 
 mod address;
@@ -38,23 +38,23 @@ use crate::{
 /// Maximum unread bytes per session, in addition to 8 KiB per channel. Beyond it, the peer waits. A session
 /// may have twice as many channels as `requests_per_connection`.
 const SESSION_WINDOW_BYTES_MAX: u32 = 2 << 20;
-/// How long a peer has to read the last answers of its session.
+/// Time for a peer to read the last responses of its session.
 const FAREWELL_MAX: Duration = Duration::from_secs(2);
 
-/// What the sessions of one listener share.
+/// State shared by the sessions of one listener.
 struct Listening {
     shared: Arc<Shared>,
     certificate: Arc<Certificate>,
     publisher: Publisher,
     settings: ListenAddress,
-    /// The name of peers without proof, if the listener has a rule of its own.
+    /// The identity of peers without credentials, if the listener has its own rule.
     without_proof: Option<Named>,
     sessions: Level,
-    /// Bounds the large frames that peers send.
+    /// The memory budget for large frames from peers.
     room: Room,
 }
 
-/// Opens a listener, and writes into `settings` the port that the system has chosen.
+/// Opens a listener, and updates `settings` with the bound port.
 pub(crate) async fn bind(
     settings: &mut ListenAddress,
     shared: Arc<Shared>,
@@ -86,7 +86,7 @@ pub(crate) async fn bind(
     };
     let next = |(listener, listening): (Arc<Mutex<Listener>>, Arc<Listening>)| async move {
         let arrival = listener.lock().await.accept().await?;
-        // The sessions of QUIC end with their listener, and a drain has to let them finish.
+        // QUIC sessions close with their listener, so keep it alive while they drain.
         let kept = matches!(listening.settings.address, Address::Quic(_)).then(|| Arc::clone(&listener));
         let served = session::serve(Arc::clone(&listening), arrival).map(move |()| drop(kept));
         Some((served.boxed(), (listener, listening)))
@@ -96,7 +96,7 @@ pub(crate) async fn bind(
 
 fn config(limits: &Limits) -> Config {
     let mut config = Config::default();
-    // A call that is one too many needs a channel to hear why.
+    // A call beyond the limit still needs a channel to receive its error.
     config.channels_max = (limits.requests_per_connection as usize).saturating_mul(2);
     config.accept_queue_max = config.channels_max;
     config.shared_window_bytes = SESSION_WINDOW_BYTES_MAX;
@@ -104,7 +104,7 @@ fn config(limits: &Limits) -> Config {
     config
 }
 
-/// Keeps the pages of other sites out, as the port for HTTP does.
+/// Blocks cross-site requests, as the HTTP port does.
 fn check_origin(shared: &Arc<Shared>, origins: Arc<Origins>) -> UpgradeCheck {
     let shared = Arc::clone(shared);
     Arc::new(move |request, is_plaintext| {
@@ -117,7 +117,7 @@ fn check_origin(shared: &Arc<Shared>, origins: Arc<Origins>) -> UpgradeCheck {
 }
 
 impl ListenAddress {
-    /// Whether a peer can show a certificate or a token at this address.
+    /// Whether a peer can present a certificate or a token at this address.
     pub(crate) const fn carries_proof(&self) -> bool {
         !matches!(self.address, Address::Tcp(_) | Address::Unix(_) | Address::Stdio)
     }

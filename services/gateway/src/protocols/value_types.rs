@@ -1,18 +1,18 @@
-//! Finds the type that each part of a value in `Form::Json` has. A part that does not fit is `Type::Any`.
+//! Infers the type of each part of a `Form::Json` value. A part that does not match is `Type::Any`.
 
 use data_encoding::BASE64;
 use qmesh_schema::types::{Record, Shape, Tagging, Type, Types, Variant};
 use serde_json::{Map, Value};
 
-/// How many untagged enums may stand directly inside of each other. Such a type can contain itself.
+/// Maximum direct nesting of untagged enums, which can be recursive.
 const UNTAGGED_LEVELS: usize = 8;
 
-/// The type that a value of `ty` has, behind options and untagged enums.
+/// Resolves `ty` through options and untagged enums to the value's concrete type.
 pub(crate) fn type_of<'a>(types: &'a Types, ty: &'a Type, value: &Value) -> &'a Type {
     settle(types, ty, value, UNTAGGED_LEVELS).unwrap_or(ty)
 }
 
-/// Looks through options and untagged enums, to the type that the value has. `None` if no variant fits.
+/// Resolves options and untagged enums to the value's concrete type. `None` if no variant matches.
 fn settle<'a>(types: &'a Types, ty: &'a Type, value: &Value, levels: usize) -> Option<&'a Type> {
     match (ty, shape(types, ty)) {
         (Type::Optional(_), _) if value.is_null() => Some(&Type::Unit),
@@ -28,7 +28,7 @@ fn settle<'a>(types: &'a Types, ty: &'a Type, value: &Value, levels: usize) -> O
     }
 }
 
-/// Whether a value is one of a settled type.
+/// Whether a value matches a resolved type.
 fn fits(types: &Types, ty: &Type, value: &Value) -> bool {
     let items_fit = |items: &[Value]| {
         items.iter().enumerate().all(|(index, item)| part_fits(types, item_type(ty, index), item))

@@ -1,4 +1,4 @@
-//! Who gets in, and what the rules let a caller see and call.
+//! Authentication, and the rules that limit what a caller can see and call.
 
 use http::StatusCode;
 use http_body_util::Full;
@@ -50,7 +50,7 @@ async fn a_token_names_its_caller_and_a_wrong_one_does_not_fall_back() {
 
 #[tokio::test]
 async fn without_a_rule_nothing_can_be_called_or_seen() {
-    // A policy that is a function may be meant to keep single members out.
+    // A policy function may only be meant to exclude individual members.
     let front = |node: qmesh::NodeBuilder| node.authorize(|_, _, _| Decision::Allow);
     let mesh = Fixture::start_with(Gateway::new(callers()), front, with_cart).await;
     assert_eq!(mesh.post("/shop.Cart/Total", "{}").await.status, StatusCode::UNAUTHORIZED);
@@ -130,7 +130,7 @@ async fn pages_of_other_sites_are_kept_out() {
         (&[("origin", "https://other.example")], 403),
         (&[("origin", "null")], 403),
         (&[("origin", "http://127.0.0.1:1")], 403),
-        // The site has pointed its name at 127.0.0.1.
+        // DNS rebinding: the site has pointed its name at 127.0.0.1.
         (&[("host", "other.example"), ("origin", "http://other.example")], 403),
         (&[("host", "localhost.other.example")], 403),
         (&[("host", "127.0.0.1.other.example")], 403),

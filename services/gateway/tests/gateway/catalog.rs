@@ -1,4 +1,4 @@
-//! Services that come, change and go.
+//! Services that are added, changed and removed.
 
 use http::StatusCode;
 use qmesh_schema::Lock;
@@ -52,7 +52,7 @@ async fn a_service_is_unknown_then_served_then_unavailable_then_served_again() {
     assert_eq!(total().await.status, StatusCode::NOT_FOUND);
 
     let shop = mesh.join("shop", with_cart).await;
-    // From the moment at which the directory has the service.
+    // Calls must succeed as soon as the service is in the directory.
     eventually("it is announced", async || {
         !mesh.front.directory().snapshot().endpoints("shop.Cart").is_empty()
     })

@@ -1,4 +1,4 @@
-//! How callers from outside name the key of an entity.
+//! How external clients specify an entity's key.
 
 use serde_json::json;
 

@@ -1,4 +1,4 @@
-//! A mesh with a gateway, and a small client of HTTP.
+//! A mesh with a gateway, and a small HTTP client.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -19,7 +19,7 @@ use tokio::{net::TcpStream, time::timeout};
 
 use crate::{basket::Basket, contract::CartServer};
 
-/// How long each step may take. It is long, since the machine may be busy.
+/// Timeout for each step. It is long, because the machine may be busy.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Two nodes: `front` has the gateway, and `back` the services.
@@ -50,7 +50,7 @@ pub(crate) fn with_cart(node: NodeBuilder) -> NodeBuilder {
     node.serve(CartServer::new(Basket::default))
 }
 
-/// Waits until something holds.
+/// Waits until a condition holds.
 pub(crate) async fn eventually(what: &str, holds: impl AsyncFn() -> bool) {
     wait::eventually(PATIENCE, what, holds).await;
 }
@@ -66,7 +66,7 @@ impl Fixture {
         Self::start_with(gateway, |front| front, serve).await
     }
 
-    /// As [`start`](Self::start), and `front` changes the node of the gateway.
+    /// Like [`start`](Self::start), and `front` configures the gateway's node.
     pub(crate) async fn start_with(
         gateway: Gateway,
         front: impl FnOnce(NodeBuilder) -> NodeBuilder,
@@ -88,7 +88,7 @@ impl Fixture {
         Self { front, back, port, identity, network }
     }
 
-    /// Starts a further node of the mesh.
+    /// Starts another node in the mesh.
     pub(crate) async fn join(&self, name: &str, serve: impl FnOnce(NodeBuilder) -> NodeBuilder) -> Node {
         let node = builder(name, &self.identity, &self.network).seed(self.front.addresses()[0].clone());
         Box::pin(serve(node).start()).await.unwrap()
@@ -103,7 +103,7 @@ impl Fixture {
         self.post_with(path, &[], json).await
     }
 
-    /// As [`post`](Self::post), with further headers. They may name another content type.
+    /// Like [`post`](Self::post), with extra headers, which may override the content type.
     pub(crate) async fn post_with(&self, path: &str, headers: &[(&str, &str)], body: &str) -> Answer {
         self.send(post(path, headers, Full::new(Bytes::from(body.to_owned())))).await
     }
@@ -119,7 +119,7 @@ impl Fixture {
         Answer::read(self.http1(request).await).await
     }
 
-    /// Sends a request on a new connection of HTTP/1.1, and returns when the head of the response is there.
+    /// Sends a request on a new HTTP/1.1 connection, and returns once the response head arrives.
     pub(crate) async fn http1<B: SendBody>(&self, mut request: Request<B>) -> Response<Incoming> {
         let (mut sender, connection) = http1::handshake(self.connect().await).await.unwrap();
         TokioExecutor::new().execute(connection.with_upgrades());
@@ -127,7 +127,7 @@ impl Fixture {
         timeout(PATIENCE, sender.send_request(request)).await.unwrap().unwrap()
     }
 
-    /// As [`http1`](Self::http1), by HTTP/2.
+    /// Like [`http1`](Self::http1), over HTTP/2.
     pub(crate) async fn http2<B: SendBody>(&self, mut request: Request<B>) -> Response<Incoming> {
         let (mut sender, connection) =
             http2::handshake(TokioExecutor::new(), self.connect().await).await.unwrap();
@@ -185,7 +185,7 @@ impl Answer {
         serde_json::from_slice(&self.body).unwrap_or_else(|_| panic!("no JSON: {self:?}"))
     }
 
-    /// The value of a header or a trailer, or nothing.
+    /// The value of a header or trailer, or an empty string.
     pub(crate) fn header(&self, name: &str) -> &str {
         self.headers.get(name).or_else(|| self.trailers.get(name)).map_or("", |value| value.to_str().unwrap())
     }

@@ -1,4 +1,5 @@
-//! The port for GopherPipe, with the bytes of real clients. `tests/gopherpipe` has Go itself check the values.
+//! The GopherPipe port, tested with bytes from real clients. `tests/gopherpipe` checks the values with Go
+//! itself.
 
 mod client;
 mod limits;
@@ -18,7 +19,7 @@ const TRUE: &[u8] = &[3, 2, 0, 1];
 #[qmesh::service(name = "chat.Chat")]
 trait Chat {
     async fn login(&self, user: String) -> bool;
-    /// A text of the length that `length` spells.
+    /// Returns a string whose length is the number in `length`.
     async fn long_text(&self, length: String) -> String;
 }
 
@@ -81,7 +82,7 @@ async fn the_call_of_the_real_client_gets_the_answer_of_the_real_server() {
 }
 
 #[tokio::test]
-async fn answers_keep_their_order_and_an_error_costs_only_its_call() {
+async fn responses_keep_their_order_and_an_error_fails_only_its_call() {
     let signals = Signals::new();
     let stage = Stage::start(open_gateway(), |node| with_chat(signals.serve()(node))).await;
     let mut client = stage.connect().await;
@@ -128,7 +129,7 @@ async fn a_short_name_has_to_mean_one_service_that_the_caller_may_call() {
     let mut client = client::connect(&ruled).await;
     client.send(&login(1)).await;
     assert_eq!(client.frame().await, logged_in(1));
-    // What is hidden looks like what is not there.
+    // A hidden service is indistinguishable from a missing one.
     for (service, method) in [("other.ChatService", "Login"), ("Nobody", "Login"), ("Chat", "LongText")] {
         client.send(&call(service, method, 2, &text("1"))).await;
         client.hears(&format!("not sent: no rule of the gateway lets client/gopher call {service}/")).await;
@@ -136,7 +137,7 @@ async fn a_short_name_has_to_mean_one_service_that_the_caller_may_call() {
 }
 
 #[tokio::test]
-async fn nobody_gets_in_without_a_name_and_a_rule() {
+async fn a_call_needs_authentication_and_a_rule() {
     let everything = Rules::new().allow(["*"], ["*"]).unwrap();
     let stage = Stage::start(Gateway::new(Callers::new()).authorize_by(everything), with_chat).await;
     let mut client = stage.connect().await;
@@ -160,7 +161,7 @@ async fn a_caller_that_goes_away_cancels_its_call() {
         client.send(&call("Probe", "Wait", 1, b"").repeat(1 + further)).await;
         signals.begun().await;
         drop(client);
-        // The node's timeout of calls would end the call, too, but with another code.
+        // The node's call timeout would also end the call, but with a different code.
         let cancelled = async || stage.metric("calls_ended_total", "CANCELLED") == 1 + u64::from(further > 0);
         eventually("the call is cancelled", cancelled).await;
         signals.dropped().await;

@@ -1,4 +1,4 @@
-//! GraphQL through a gateway. `tests/gateway/graphql_clients.py` tries it with clients that others wrote.
+//! GraphQL through a gateway. `tests/gateway/graphql_clients.py` tests it with third-party clients.
 
 mod board;
 mod limits;

@@ -1,4 +1,4 @@
-//! gRPC, gRPC-Web and Connect on the wire. The scripts in `tests/gateway` have clients that others wrote.
+//! gRPC, gRPC-Web and Connect on the wire. The scripts in `tests/gateway` use third-party clients.
 
 mod client;
 mod codes;

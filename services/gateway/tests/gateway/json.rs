@@ -30,7 +30,7 @@ async fn values_come_back_as_they_were_sent() {
         (added.status, added.text(), added.header("content-type")),
         (StatusCode::OK, "1", "application/json")
     );
-    // A number of 64 bits may also come as a number.
+    // A 64-bit integer is also accepted as a JSON number.
     assert_eq!(mesh.post("/shop.Cart/Item", r#"{"id":18446744073709551615}"#).await.json(), sent);
     let total = Answer::read(mesh.http2(post("/shop.Cart/Total", &[], Full::<Bytes>::default())).await).await;
     assert_eq!(total.text(), r#""-9007199254740993""#);

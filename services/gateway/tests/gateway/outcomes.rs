@@ -1,4 +1,4 @@
-//! What a caller learns of a call that has no answer, and what travels beside the arguments.
+//! The outcomes of failed calls, and the propagation of metadata and traces.
 
 use http::StatusCode;
 use serde_json::{Value, json};
@@ -36,7 +36,7 @@ async fn a_timeout_is_a_deadline_and_cancels_the_handler() {
 }
 
 #[tokio::test]
-async fn a_panic_is_unknown_and_keeps_its_text_to_itself() {
+async fn a_panic_is_unknown_and_hides_its_message() {
     let mesh = Fixture::start(open_gateway(), Signals::new().serve()).await;
     let answer = mesh.post("/tests.Probe/Panic", "{}").await;
     assert_eq!(facts(&answer), json!([500, "UNKNOWN", "unknown"]));
@@ -46,7 +46,7 @@ async fn a_panic_is_unknown_and_keeps_its_text_to_itself() {
 #[tokio::test]
 async fn a_stream_that_has_begun_never_ends_as_unavailable() {
     let signals = Signals::new();
-    // On the gateway's own node, the failure comes as the handler has made it.
+    // On the gateway's own node, the handler's failure arrives unchanged.
     let mesh = Fixture::start_with(open_gateway(), signals.serve(), |node| node).await;
     let answer = mesh.post("/tests.Probe/Relay", "{}").await;
     let last: Value = serde_json::from_str(answer.text().lines().nth(1).unwrap()).unwrap();

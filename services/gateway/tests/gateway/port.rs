@@ -1,4 +1,4 @@
-//! The bounds of a port, and its end.
+//! A port's limits and shutdown.
 
 use std::time::Duration;
 
@@ -109,7 +109,7 @@ async fn bodies_are_bounded_in_size_in_sum_and_in_time() {
     assert_eq!(mesh.post("/shop.Cart/Total", &long).await.status, StatusCode::PAYLOAD_TOO_LARGE);
     let line = mesh.post_with("/shop.Cart/AddMany", &[("content-type", "application/jsonl")], &long).await;
     assert_eq!(line.json()["reason"], "too_large");
-    // These bodies name no length, and have no end.
+    // These bodies declare no length, and never end.
     for (bytes, reason) in [(101, "too_large"), (51, "overloaded"), (1, "deadline_exceeded")] {
         let (sender, frames) = qmesh::stream(1);
         sender.send(Frame::data(Bytes::from(" ".repeat(bytes)))).await.unwrap();

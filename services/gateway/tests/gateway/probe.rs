@@ -1,4 +1,4 @@
-//! A service whose calls end as a test wants.
+//! A service whose calls finish under the test's control.
 
 use std::{future::pending, sync::Arc};
 
@@ -16,13 +16,13 @@ pub(crate) trait Probe {
     async fn panic(&self);
     /// The metadata as `key=value`, and the id of the trace.
     async fn seen(&self, cx: &Context) -> Vec<String>;
-    /// A stream that fails as one does whose source is a call that was not sent.
+    /// A stream that fails as if its source were a call that was not sent.
     async fn relay(&self) -> Receiver<u32>;
-    /// A stream without an end. Its items have this length, or never come.
+    /// An endless stream of items of this length. With `None`, no item arrives.
     async fn endless(&self, length: Option<u32>) -> Receiver<String>;
 }
 
-/// What a test shares with the service.
+/// State shared between a test and the service.
 #[derive(Clone)]
 pub(crate) struct Signals {
     begun: Arc<Semaphore>,

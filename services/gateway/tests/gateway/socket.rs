@@ -1,4 +1,4 @@
-//! The WebSocket for browsers, by a client that writes its frames by hand. `tests/gateway/js` has the real client.
+//! The browser WebSocket, tested with handwritten frames. `tests/gateway/js` uses the real client.
 
 use std::{sync::Arc, time::Duration};
 
@@ -32,7 +32,7 @@ pub trait Gate {
     async fn medium(&self) -> String;
 }
 
-/// Each call that is under way holds a clone of the inner `Arc`.
+/// Each call in flight holds a clone of the inner `Arc`.
 #[derive(Clone, Debug)]
 #[expect(clippy::redundant_allocation, reason = "the count of the inner one is that of the calls")]
 struct Keeper(Arc<Arc<Semaphore>>);
@@ -69,7 +69,7 @@ async fn start() -> (Fixture, Keeper) {
     });
     let mut limits = Limits::default();
     limits.message_bytes_max = 100;
-    // One session of each caller can wait.
+    // Enough for one parked session per caller.
     limits.sessions_bytes_max = 200_000;
     let callers = Callers::new().tokens(&format!("ada {ADA}\nbob {BOB}")).unwrap();
     let gateway = Gateway::new(callers).authorize_by(Rules::new().allow(["client/ada"], ["*"]).unwrap());
@@ -96,7 +96,7 @@ fn long_head(length: u64) -> Vec<u8> {
     [&[0x80 | BINARY, 0xff][..], &length.to_be_bytes(), &[0; 4]].concat()
 }
 
-/// Lets time pass on the clock of the gateway.
+/// Advances the gateway's clock.
 async fn pass(seconds: u64) {
     tokio::time::pause();
     tokio::time::sleep(Duration::from_secs(seconds)).await;
@@ -125,7 +125,7 @@ impl Client {
         Self(stream)
     }
 
-    /// Returns the session that the welcome names, too.
+    /// Also returns the session id from the welcome.
     async fn greet(fixture: &Fixture, hello: &[u8]) -> (Self, Vec<u8>) {
         let mut client = Self::connect(fixture).await;
         client.send(BINARY, hello).await;
@@ -140,7 +140,7 @@ impl Client {
         self.0.write_all(&[&head, bytes].concat()).await.unwrap();
     }
 
-    /// The next message but pings and acknowledgements, which has to have this opcode.
+    /// Reads the next message, skipping pings and acknowledgements, and asserts its opcode.
     async fn read(&mut self, opcode: u8) -> Vec<u8> {
         loop {
             let [first, length] = timeout(PATIENCE, self.0.read_u16()).await.unwrap().unwrap().to_be_bytes();
@@ -158,7 +158,7 @@ impl Client {
         }
     }
 
-    /// Returns when the gateway has seen the cut.
+    /// Disconnects, and returns once the gateway has noticed.
     async fn cut(mut self) {
         self.0.shutdown().await.unwrap();
         drop(self.0.read_to_end(&mut Vec::new()).await);
@@ -267,7 +267,7 @@ async fn an_answer_may_be_far_larger_than_a_call_and_take_longer_than_a_silence(
     let (fixture, keeper) = start().await;
     let (mut ada, _session) = Client::greet(&fixture, &hello(ADA, None, 1)).await;
     ada.send(BINARY, &call(1, "medium")).await;
-    // The answer leaves the gateway at once, as it does for a proxy before a slow link.
+    // The response leaves the gateway immediately, as it would to a proxy in front of a slow link.
     assert!(ada.read(BINARY).await.len() > 512 << 10);
     pass(90).await;
     keeper.0.add_permits(1);

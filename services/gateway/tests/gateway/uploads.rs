@@ -1,4 +1,4 @@
-//! Uploads that hold up the other calls of a service.
+//! Uploads that block a service's other calls.
 
 use std::time::Duration;
 
@@ -71,7 +71,7 @@ fn upload(path: &str, lines: Receiver<Frame<Bytes>>) -> Request<StreamBody<Recei
     post(path, &[("content-type", "application/jsonl")], StreamBody::new(lines))
 }
 
-/// An upload without an end has to fail for this reason, and to leave the service free.
+/// Asserts that an endless upload fails for `reason` and unblocks the service.
 async fn ends_as(mesh: &Fixture, reason: &str) {
     for path in ["/tests.Tally/Add", "/tests.Tally/Peek"] {
         let (sender, lines) = qmesh::stream(1);
@@ -93,7 +93,7 @@ async fn an_upload_ends_at_the_longest_time_of_a_call() {
 }
 
 #[tokio::test]
-async fn an_upload_to_the_node_of_the_gateway_ends_then_too() {
+async fn an_upload_to_the_gateways_own_node_also_times_out() {
     let mut limits = Limits::default();
     limits.call_time = SHORT;
     let front = |node: qmesh::NodeBuilder| node.serve(TallyServer::new(|| Sums));

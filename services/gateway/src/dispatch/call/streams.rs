@@ -1,4 +1,5 @@
-//! A call with streams: converts its items, and ends it when its caller loses the right to it or holds up others.
+//! A streaming call: converts its items, and aborts it if the caller is no longer authorized or blocks other
+//! calls.
 
 use std::{
     pin::Pin,
@@ -22,7 +23,7 @@ use crate::dispatch::{
     access::CHECK_EVERY, catalog::Service, counters::Taken, limits::Limits, shared::Shared, status::Status,
 };
 
-/// What the streams of one call need.
+/// State shared by the streams of one call.
 pub(super) struct Streams {
     pub(super) shared: Arc<Shared>,
     pub(super) caller: Caller,
@@ -32,13 +33,13 @@ pub(super) struct Streams {
     pub(super) form: Form,
 }
 
-/// Why the caller's items broke off. The caller has to hear this, whatever the handler makes of it.
+/// The reason an upload failed. It is reported to the caller regardless of the handler's result.
 type UploadFailure = Arc<OnceLock<Failure>>;
 
-/// The items of an answer.
+/// A response stream.
 struct Download {
     call: Arc<Streams>,
-    /// `None` after the end, so that a caller who keeps this does not keep the call.
+    /// `None` once finished, so that holding the stream does not keep the call alive.
     running: Option<Running>,
     upload_failure: UploadFailure,
 }
@@ -79,15 +80,15 @@ impl Streams {
         answer
     }
 
-    /// Whether other calls may wait while the handler reads the upload. A `&mut self` method runs alone, so it
-    /// also waits for the handlers with `&self`.
+    /// Whether the handler may block other calls while it reads the upload. A `&mut self` method runs
+    /// exclusively, so it also waits for `&self` handlers.
     fn holds_up_others(&self) -> bool {
         self.method.upload
             && self.service.contract.description().methods.iter().any(|method| method.exclusive)
     }
 
-    /// Breaks an upload off if it is silent or goes on for too long before the handler has answered. Cancelling
-    /// the call would not do, since a handler with `&mut self` goes on then.
+    /// Aborts an upload that is idle or runs too long before the handler responds. Cancelling the call is not
+    /// enough, because a `&mut self` handler would keep running.
     fn timed(&self, items: Receiver<Bytes>, answered: CancellationToken) -> Receiver<Bytes> {
         let Limits { idle_time, call_time, .. } = self.shared.limits;
         let deadline = Instant::now() + call_time;
@@ -128,7 +129,7 @@ impl Streams {
         })
     }
 
-    /// Resolves when the streams have to end.
+    /// Resolves when the streams must be aborted.
     async fn lapse(self: Arc<Self>) -> Failure {
         let Self { shared, caller, until, service, method, .. } = &*self;
         while shared.streams_cut.run_until_cancelled(sleep(CHECK_EVERY)).await.is_some() {
@@ -144,8 +145,8 @@ impl Streams {
     }
 }
 
-/// The call of a stream has begun. A stream may still end with the failure of a call that its handler made,
-/// and that was not sent.
+/// Marks a failure as occurring after the call started. A stream can fail with a *not sent* error from a
+/// nested call that its handler made.
 fn under_way(failure: Failure) -> Failure {
     if failure.outcome() == Outcome::Unknown || failure.code().is_some() {
         return failure;

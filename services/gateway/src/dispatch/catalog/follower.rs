@@ -1,8 +1,8 @@
-//! Follows the directory, and asks for the contracts of its services.
+//! Watches the directory and fetches the contracts of its services.
 //!
-//! The node asks the endpoint that started last: in a rolling upgrade it has the new contract, and after a
-//! rollback the old one. Each change of the endpoints leads to a question, since their fingerprints do not
-//! change with the fields of a type.
+//! The node queries the most recently started endpoint, which has the new contract during a rolling upgrade
+//! and the old contract after a rollback. Every endpoint change triggers a query, because fingerprints do not
+//! cover the fields of a type.
 
 use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
 
@@ -15,26 +15,26 @@ use super::{Catalog, Progress, Service};
 
 /// Maximum services in the catalog. Further ones are `UNAVAILABLE`.
 const SERVICES_MAX: usize = 4096;
-/// How many services are asked at a time.
+/// Maximum concurrent contract queries.
 const QUESTIONS_MAX: usize = 8;
 /// Time that a service stays in the catalog after its last endpoint. Until then calls fail with
 /// `UNAVAILABLE`, and afterwards with `UNIMPLEMENTED`.
 const GONE_MAX: Duration = Duration::from_mins(5);
-/// The pause after a question that has failed. It doubles with each failure.
+/// Initial backoff after a failed query. It doubles with each failure.
 const PAUSE: Duration = Duration::from_millis(250);
-/// The longest pause. A service with several endpoints is asked again after this time.
+/// Maximum backoff. Also the interval at which a service with several endpoints is queried again.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// After this many failures in a row, the log hears of them.
+/// Number of consecutive failures after which a warning is logged.
 const WARN_AFTER: u32 = 4;
 
-/// The one owner of what is known about each service.
+/// Owns the state of every tracked service.
 pub(super) struct Follower<'a> {
     catalog: &'a Catalog,
     node: &'a NodeRef,
     entries: BTreeMap<String, Entry>,
     questions: FuturesUnordered<BoxFuture<'a, Answer>>,
     knows_mesh: bool,
-    /// Whether the catalog has other contracts than the entries.
+    /// Whether the entries have changed since the catalog was last updated.
     is_changed: bool,
 }
 
@@ -42,21 +42,21 @@ pub(super) struct Follower<'a> {
 struct Entry {
     service: Option<Arc<Service>>,
     endpoints: Vec<Endpoint>,
-    /// Whether to ask for the contract, when that is due.
+    /// Whether the contract must be fetched again at `due`.
     is_outdated: bool,
     is_asked: bool,
     failures: u32,
     failure: Option<String>,
-    /// When to ask again or, without endpoints, when to forget the service.
+    /// Time of the next query or, if there are no endpoints, of the service's removal.
     due: Option<Instant>,
 }
 
-/// One run of a service on one node.
+/// One instance of a service on one node.
 #[derive(PartialEq)]
 struct Endpoint {
     incarnation: u64,
     node: NodeId,
-    /// A node that drains may still give its contract, so its end is a change, too.
+    /// A draining node may still serve its contract, so its exit also counts as a change.
     state: NodeState,
     fingerprint: u64,
 }
@@ -80,7 +80,7 @@ impl<'a> Follower<'a> {
             let now = Instant::now();
             self.forget_and_ask(now);
             self.publish();
-            // What is due already waits for a question to end.
+            // Overdue entries wait for a running query to finish.
             let due = self.entries.values().filter_map(|entry| entry.due).filter(|due| *due > now).min();
             tokio::select! {
                 biased;
@@ -157,12 +157,12 @@ impl<'a> Follower<'a> {
         match taken {
             Ok(()) => {
                 (entry.failure, entry.failures) = (None, 0);
-                // An older endpoint may have answered for the newest one, which was out of reach.
+                // An older endpoint may have responded because the newest was unreachable.
                 if entry.endpoints.len() > 1 && !entry.is_outdated {
                     (entry.is_outdated, entry.due) = (true, Some(Instant::now() + PAUSE_MAX));
                 }
             }
-            // The endpoints have changed meanwhile.
+            // The endpoints changed during the query.
             Err(_) if entry.is_outdated || entry.endpoints.is_empty() => {}
             Err(why) => {
                 let pause = PAUSE.saturating_mul(2_u32.saturating_pow(entry.failures)).min(PAUSE_MAX);

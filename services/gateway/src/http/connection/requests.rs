@@ -1,5 +1,5 @@
-//! The requests of a connection of HTTP/2. They run on the task of their connection, so that they end with
-//! it, and so that many answers leave in one write.
+//! The requests of an HTTP/2 connection. They run on the connection's task, so that they are dropped with it
+//! and many responses share one write.
 
 use std::{
     collections::VecDeque,
@@ -10,21 +10,21 @@ use std::{
 use futures_util::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use parking_lot::Mutex;
 
-/// How many requests begin before the service and the connection have their turn. So the first answers leave
-/// while later requests begin, and client and gateway work at the same time.
+/// Number of requests to start before yielding to the service and the connection. Early responses are then
+/// sent while later requests start, so client and gateway work in parallel.
 const BEGUN_AT_ONCE: usize = 16;
-/// How many requests wait for a later turn. Further ones begin at once: the limit of HTTP/2 does not count
-/// requests that the client has reset.
+/// Maximum requests queued for a later poll. Further requests start immediately, because HTTP/2's stream
+/// limit does not count requests that the client has reset.
 const WAITING_MAX: usize = 256;
 
-/// The requests that are under way.
+/// The requests in flight.
 #[derive(Default)]
 pub(super) struct Requests {
     new: Spawner,
     running: FuturesUnordered<BoxFuture<'static, ()>>,
 }
 
-/// Takes the requests from hyper, while the connection is polled.
+/// Receives requests from hyper while the connection is polled.
 #[derive(Clone, Default)]
 pub(super) struct Spawner(Arc<Mutex<VecDeque<BoxFuture<'static, ()>>>>);
 
@@ -33,7 +33,7 @@ impl Requests {
         self.new.clone()
     }
 
-    /// Begins the next requests. Call this after each poll of the connection.
+    /// Starts the next requests. Call this after each poll of the connection.
     pub(super) fn begin(&mut self, cx: &mut Context<'_>) {
         let mut new = self.new.0.lock();
         let count = new.len().saturating_sub(WAITING_MAX).max(BEGUN_AT_ONCE).min(new.len());
@@ -42,12 +42,12 @@ impl Requests {
         drop(new);
         self.drive(cx);
         if has_more {
-            // After `drive`, so that the services that it has woken run first.
+            // Wake after `drive`, so that the services it woke run first.
             cx.waker().wake_by_ref();
         }
     }
 
-    /// Lets each request that has begun go as far as it can.
+    /// Polls the started requests.
     pub(super) fn drive(&mut self, cx: &mut Context<'_>) {
         while self.running.poll_next_unpin(cx) == Poll::Ready(Some(())) {}
     }

@@ -1,4 +1,4 @@
-//! Ends a connection whose peer has stopped reading.
+//! Closes a connection whose peer has stopped reading.
 
 use std::{
     io::{self, IoSlice},
@@ -16,7 +16,7 @@ use tokio::{
 pub(super) struct StallLimit<S> {
     stream: S,
     limit: Duration,
-    /// Set while a write waits.
+    /// Set while a write is blocked.
     stalled: Option<Pin<Box<Sleep>>>,
 }
 
@@ -33,7 +33,7 @@ impl<S: Unpin> StallLimit<S> {
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the peer does not read")))
     }
 
-    /// Only bytes that were taken are progress: a flush of TCP is always ready.
+    /// Only written bytes count as progress, because a TCP flush is always ready.
     fn written(&mut self, cx: &mut Context<'_>, polled: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         if polled.is_ready() {
             self.stalled = None;

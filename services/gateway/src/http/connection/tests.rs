@@ -1,4 +1,4 @@
-//! What a connection from another host may do. The tests stay on loopback, and only claim another address.
+//! Tests of connections from other hosts. They run on loopback with a fake remote address.
 
 use qmesh::{Authority, Identity, MemoryNetwork, Node};
 use qmesh_ingress::Callers;

@@ -1,4 +1,4 @@
-//! The calls of one session in the mesh: starts them, and moves their items as far as the session allows.
+//! Runs one session's calls in the mesh, and forwards their items under the session's flow control.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -29,7 +29,7 @@ use crate::{
     protocols::cbor,
 };
 
-/// The calls that have not ended. Dropping this cancels them.
+/// The calls in flight. Dropping this cancels them.
 pub(super) struct Calls {
     shared: Arc<Shared>,
     running: BTreeMap<u64, Running>,
@@ -37,7 +37,7 @@ pub(super) struct Calls {
     is_draining: bool,
 }
 
-/// A call. Each of its streams is either here, or in a step that is under way.
+/// A call in flight. Each of its streams is either stored here or owned by a pending step.
 #[derive(Default)]
 struct Running {
     is_open: bool,
@@ -47,10 +47,10 @@ struct Running {
     feeding: Option<Cancel>,
 }
 
-/// Ends a step when it is dropped.
+/// Aborts a step on drop.
 struct Cancel(AbortHandle);
 
-/// Something that a call has waited for.
+/// A completed asynchronous operation of a call.
 pub(super) struct Step {
     id: u64,
     progress: Progress,
@@ -59,7 +59,7 @@ pub(super) struct Step {
 enum Progress {
     Opened(Receiver<Bytes>),
     Item(Bytes, Receiver<Bytes>),
-    /// The service has taken an item. Without the sender, the service takes no more.
+    /// The service has accepted an item. `None` means that it accepts no more.
     Fed(Option<Sender<Bytes>>),
     Ended(Ending),
 }
@@ -101,7 +101,7 @@ impl Calls {
         }
     }
 
-    /// The next step, or `None` if no step is under way. Cancel safe.
+    /// Waits for the next step to complete. Returns `None` if none is pending. Cancel safe.
     pub(super) async fn next(&mut self) -> Option<Step> {
         loop {
             if let Ok(step) = self.steps.next().await? {
@@ -110,7 +110,7 @@ impl Calls {
         }
     }
 
-    /// Tells the session what a step has brought.
+    /// Applies a completed step to the session.
     pub(super) fn take(&mut self, Step { id, progress }: Step, session: &mut Session) {
         let Some(call) = self.running.get_mut(&id) else { return };
         match progress {
@@ -138,7 +138,7 @@ impl Calls {
         self.take(Step { id, progress: failed(status) }, session);
     }
 
-    /// Ends the streams of services, which may have no end of their own. The other calls may finish.
+    /// Aborts response streams, which may be endless. Other calls may finish.
     pub(super) fn drain(&mut self, session: &mut Session) {
         self.is_draining = true;
         let status = Failure::new(Outcome::Unknown, Reason::Unavailable, "the gateway stops").into();
@@ -168,7 +168,7 @@ async fn begin(
     if shared.drain_begun.is_cancelled() {
         return Err(Status::refusal(Code::Unavailable, "the gateway stops"));
     }
-    // The call itself does not end with the token, since the client may resume with a new one.
+    // The call outlives the token, because the client may resume with a new token.
     shared.check_proof(&named.caller, named.until)?;
     let asked = Asked { shared, caller: &named.caller, service: &call.service, method: &call.method };
     let service = shared.catalog.service(&call.service).await.map_err(|why| asked.missing(why))?;
@@ -202,7 +202,7 @@ async fn begin(
     })
 }
 
-/// The method that a call names, if the call fits it.
+/// Looks up a call's method, and checks that the call matches it.
 fn method<'a>(asked: &Asked<'_>, service: &'a Service, call: &Call) -> Result<&'a Method, Status> {
     let (name, wrong) = (&call.method, |text: String| Err(Status::refusal(Code::InvalidArgument, text)));
     let Some(method) = service.contract.method(name) else {

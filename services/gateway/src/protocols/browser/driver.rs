@@ -1,4 +1,4 @@
-//! The task of one session: joins its state machine with the time, its connection and its calls.
+//! The task of one session: connects its state machine to the clock, the connection and the calls.
 
 use std::{
     future::{pending, poll_fn},
@@ -18,15 +18,15 @@ use super::{
     CLOSING_TIME_MAX,
     calls::{Calls, Step},
     frame::{Incoming, Outgoing, SessionId, Welcome},
-    link::{Farewell, Heard, Link},
+    link::{CloseReason, LinkEvent, Link},
     session::{CALLS_MAX, Due, Order, PARKED_TIME_MAX, PING_INTERVAL, Session},
 };
 use crate::dispatch::{quota::Quota, shared::Shared, status::Status};
 
-/// What a connected session may hold before it counts towards the bound of all sessions. So a few clients that
-/// do not read cannot end the sessions of those that do.
+/// Bytes that a connected session may buffer before it counts against the session memory limit. This keeps a
+/// few stalled clients from closing healthy sessions.
 const FREE_BYTES: usize = 2 * 1024 * 1024;
-/// What a waiting session counts as, beside its frames and items.
+/// Fixed overhead charged for a parked session, in addition to its frames and items.
 const PARKED_OVERHEAD_BYTES: usize = 64 * 1024;
 
 pub(super) struct Driver {
@@ -35,9 +35,9 @@ pub(super) struct Driver {
     session: Session,
     calls: Calls,
     link: Option<Link>,
-    /// Resolves when the proof of the link's caller has lapsed.
+    /// Resolves when the credentials of the link's caller expire or are revoked.
     lapse: BoxFuture<'static, Status>,
-    /// The session's part of the bound of all sessions.
+    /// The session's memory reservation.
     quota: Quota,
     is_draining: bool,
 }
@@ -48,7 +48,7 @@ enum Event {
     Lapse(Status),
     Time,
     Step(Step),
-    Heard(Heard),
+    FromLink(LinkEvent),
 }
 
 impl Driver {
@@ -67,12 +67,12 @@ impl Driver {
         driver
     }
 
-    /// Runs until the session is over. That cancels its calls.
+    /// Runs until the session closes, which cancels its calls.
     pub(super) async fn run(mut self, mut links: mpsc::Receiver<Link>) {
         while !(self.is_draining && (self.link.is_none() || self.calls.is_empty())) {
             self.calls.advance(&mut self.session);
             if !self.resize_quota() {
-                return self.unlink(Some(Farewell::full()));
+                return self.unlink(Some(CloseReason::full()));
             }
             let wake_at = self.session.wake_at();
             let exchange = |cx: &mut Context<'_>| match &mut self.link {
@@ -86,7 +86,7 @@ impl Driver {
                 status = &mut self.lapse => Event::Lapse(status),
                 () = sleep_until(wake_at) => Event::Time,
                 Some(step) = self.calls.next() => Event::Step(step),
-                heard = poll_fn(exchange) => Event::Heard(heard),
+                heard = poll_fn(exchange) => Event::FromLink(heard),
             };
             if self.handle(event).is_break() {
                 return;
@@ -95,13 +95,13 @@ impl Driver {
         if let Some(mut link) = self.link.take() {
             let _lost_or_late =
                 timeout(CLOSING_TIME_MAX, poll_fn(|cx| link.poll_write(cx, &mut self.session))).await;
-            link.close(Farewell::stopping());
+            link.close(CloseReason::stopping());
         }
     }
 
     fn handle(&mut self, event: Event) -> ControlFlow<()> {
         let now = Instant::now();
-        // A large frame may take long, so each of its bytes is a sign of life.
+        // A large frame may arrive slowly, so every byte counts as activity.
         if self.link.as_mut().is_some_and(Link::has_read_more) {
             self.session.hear(now);
         }
@@ -112,10 +112,11 @@ impl Driver {
             }
             Event::Link(link) => match self.session.resume(link.hello.attempt, link.hello.received, now) {
                 Ok(()) => self.welcome(*link),
-                Err(violation) => link.close(Farewell::broken(&violation)),
+                Err(violation) => link.close(CloseReason::broken(&violation)),
             },
-            // The calls go on, and their frames wait for a client with new proof.
-            Event::Lapse(status) => self.unlink(Some(Farewell::lapsed(&status.text))),
+            // The calls continue, and their frames are buffered until the client reconnects with new
+            // credentials.
+            Event::Lapse(status) => self.unlink(Some(CloseReason::lapsed(&status.text))),
             Event::Time => match self.session.tick(now) {
                 Some(Due::Deadline(id)) => {
                     self.fail(id, Reason::DeadlineExceeded, "the time of the call is over")
@@ -125,28 +126,28 @@ impl Driver {
                 None => {}
             },
             Event::Step(step) => self.calls.take(step, &mut self.session),
-            Event::Heard(Heard::Frame(frame)) => {
-                if let Err(farewell) = self.receive(&frame, now) {
-                    return self.handle(Event::Heard(Heard::Wrong(farewell)));
+            Event::FromLink(LinkEvent::Frame(frame)) => {
+                if let Err(close_reason) = self.receive(&frame, now) {
+                    return self.handle(Event::FromLink(LinkEvent::Wrong(close_reason)));
                 }
             }
-            Event::Heard(Heard::Cut) => self.unlink(None),
-            Event::Heard(Heard::Goodbye) => {
-                self.unlink(Some(Farewell::goodbye()));
+            Event::FromLink(LinkEvent::Cut) => self.unlink(None),
+            Event::FromLink(LinkEvent::Goodbye) => {
+                self.unlink(Some(CloseReason::goodbye()));
                 return Break(());
             }
-            Event::Heard(Heard::Wrong(farewell)) => {
+            Event::FromLink(LinkEvent::Wrong(close_reason)) => {
                 self.shared.counters.count_broken_connection();
-                self.unlink(Some(farewell));
+                self.unlink(Some(close_reason));
                 return Break(());
             }
         }
         Continue(())
     }
 
-    fn receive(&mut self, frame: &[u8], now: Instant) -> Result<(), Farewell> {
-        let frame = Incoming::decode(frame).map_err(|error| Farewell::broken(&error))?;
-        match self.session.receive(frame, now).map_err(|violation| Farewell::broken(&violation))? {
+    fn receive(&mut self, frame: &[u8], now: Instant) -> Result<(), CloseReason> {
+        let frame = Incoming::decode(frame).map_err(|error| CloseReason::broken(&error))?;
+        match self.session.receive(frame, now).map_err(|violation| CloseReason::broken(&violation))? {
             Some(Order::Begin(call)) => {
                 let link = self.link.as_ref().expect("frames come from a link");
                 self.calls.begin(*call, link.named.clone());
@@ -161,7 +162,7 @@ impl Driver {
         self.calls.fail(id, &Failure::new(Outcome::Unknown, reason, text).into(), &mut self.session);
     }
 
-    /// Takes a connection into use, and cuts the one before.
+    /// Switches to a new connection, and drops the previous one.
     fn welcome(&mut self, mut link: Link) {
         let welcome = Welcome {
             session: self.id,
@@ -177,16 +178,16 @@ impl Driver {
         self.link = Some(link);
     }
 
-    /// Closes the connection, or cuts it without a farewell.
-    fn unlink(&mut self, farewell: Option<Farewell>) {
-        if let (Some(link), Some(farewell)) = (self.link.take(), farewell) {
-            link.close(farewell);
+    /// Closes the connection, or drops it if there is no close reason.
+    fn unlink(&mut self, close_reason: Option<CloseReason>) {
+        if let (Some(link), Some(close_reason)) = (self.link.take(), close_reason) {
+            link.close(close_reason);
         }
         self.lapse = pending().boxed();
         self.session.park(Instant::now());
     }
 
-    /// Whether the gateway has room for what the session holds now.
+    /// Updates the memory reservation, and returns whether it fits.
     fn resize_quota(&mut self) -> bool {
         let bytes = match (self.session.held_bytes(), &self.link) {
             (held, Some(_)) => held.saturating_sub(FREE_BYTES),

@@ -1,7 +1,7 @@
 //! The frames between a client and the gateway, as docs/protocol/browser.md describes them.
 //!
-//! A frame is one binary message: its kind and its fields, as CBOR items one after the other. A value of a
-//! contract is always the last field, and stays encoded here: a wrong value fails its call, not the session.
+//! A frame is one binary message: its kind and its fields, as consecutive CBOR items. A contract value is
+//! always the last field and is not decoded here, so an invalid value fails only its call, not the session.
 
 use std::{fmt, time::Duration};
 
@@ -29,22 +29,22 @@ const OPEN: u64 = 10;
 const ANSWER: u64 = 11;
 const FAILED: u64 = 12;
 
-/// The secret name of a session.
+/// A session's secret id.
 pub(super) type SessionId = [u8; 16];
 
 /// The first frame of a client on each connection.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Hello {
     pub token: Option<String>,
-    /// The session that the client wants to go on with.
+    /// The session to resume.
     pub session: Option<SessionId>,
-    /// Grows with each connection of the client.
+    /// Increases with each of the client's connections.
     pub attempt: u64,
-    /// How many counted frames of that session the client has.
+    /// Number of counted frames that the client has received in that session.
     pub received: u64,
 }
 
-/// A later frame of a client. All but `Ping` and `Ack` are counted.
+/// A client frame after the hello. All except `Ping` and `Ack` are counted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Incoming {
     Ping,
@@ -56,16 +56,16 @@ pub(super) enum Incoming {
     End { id: u64 },
 }
 
-/// The frame that begins a call.
+/// The frame that starts a call.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Call {
     pub id: u64,
     pub service: String,
-    /// The name that the method has in JavaScript.
+    /// The method's JavaScript name.
     pub method: String,
     /// Whether the client sends a stream.
     pub upload: bool,
-    /// The first credit for the stream that the service may send.
+    /// Initial credit for the response stream.
     pub credit: u64,
     pub timeout: Option<Duration>,
     pub key: Option<String>,
@@ -74,7 +74,7 @@ pub(super) struct Call {
     pub arguments: Bytes,
 }
 
-/// A frame of the gateway. All from `Credit` on are counted.
+/// A gateway frame. `Credit` and all later variants are counted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Outgoing {
     Welcome(Welcome),
@@ -89,20 +89,20 @@ pub(super) enum Outgoing {
     Failed { id: u64, error: Bytes },
 }
 
-/// The answer to a [`Hello`]. The session was resumed if it is the session that the client has named.
+/// The reply to a [`Hello`]. The session was resumed if its id is the one that the client requested.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Welcome {
     pub session: SessionId,
-    /// How many counted frames of the session the gateway has.
+    /// Number of counted frames that the gateway has received in the session.
     pub received: u64,
     pub calls_max: usize,
     pub frame_bytes_max: usize,
     pub ping_interval: Duration,
-    /// How long the session waits after a cut.
+    /// How long the session can be resumed after a disconnect.
     pub parked_max: Duration,
 }
 
-/// Why a message is no frame.
+/// An error from decoding a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum FrameError {
     #[error("a frame is malformed: {0}")]
@@ -136,7 +136,7 @@ impl Hello {
         let session = reader.optional(|reader| {
             reader.bytes()?.try_into().or(Err(Malformed::Expected("a session of 16 bytes")))
         })?;
-        // A client that speaks later versions, too, may append their fields.
+        // A client that also supports later versions may append their fields.
         Ok(Self { token, session, attempt: reader.unsigned()?, received: reader.unsigned()? })
     }
 }

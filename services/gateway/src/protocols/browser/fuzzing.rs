@@ -8,11 +8,11 @@ use super::{
 };
 use crate::protocols::cbor;
 
-/// Reads the bytes as a hello and as a value, and then as frames with one byte of length each, which go through
-/// a session.
+/// Decodes the bytes as a hello and as a value, then feeds them to a session as frames with one-byte length
+/// prefixes.
 ///
 /// # Panics
-/// If a value becomes something that is no JSON.
+/// If a value converts to invalid JSON.
 pub fn gateway_socket(bytes: &[u8]) {
     drop(Hello::decode(bytes));
     convert(bytes);

@@ -1,4 +1,4 @@
-//! One connection of a session: reads the client's messages, and writes the session's frames meanwhile.
+//! One connection of a session: reads the client's messages while writing the session's frames.
 
 use std::{
     io,
@@ -13,36 +13,36 @@ use tokio::sync::oneshot;
 use super::{frame::Hello, session::Session};
 use crate::http::websocket::{Message, WebSocket};
 
-/// The code with which a client ends its session.
+/// The close code with which a client ends its session.
 const GOODBYE: u16 = 1000;
-/// The longest reason that a close frame has room for.
+/// Maximum length of the reason in a close frame.
 const REASON_BYTES: usize = 123;
 
-/// A connection whose caller has a name. Dropping it cuts the connection.
+/// An authenticated connection. Dropping it aborts the connection.
 pub(super) struct Link {
     pub hello: Hello,
     pub named: Named,
     /// Written before the frames of the session.
     pub welcome: Option<Bytes>,
     socket: WebSocket,
-    /// How many bytes had come at the last look.
+    /// Bytes received as of the last check.
     bytes_read: u64,
-    owner: oneshot::Sender<(WebSocket, Farewell)>,
+    owner: oneshot::Sender<(WebSocket, CloseReason)>,
 }
 
-/// What a connection has brought.
-pub(super) enum Heard {
+/// An event on a connection.
+pub(super) enum LinkEvent {
     Frame(Bytes),
-    /// The connection is lost, and the client may come back.
+    /// The connection is lost, and the client may reconnect.
     Cut,
     /// The client ends the session.
     Goodbye,
-    /// The client has sent what no client may send.
-    Wrong(Farewell),
+    /// The client violated the protocol.
+    Wrong(CloseReason),
 }
 
-/// Why the gateway closes a connection.
-pub(super) struct Farewell {
+/// The code and reason with which the gateway closes a connection.
+pub(super) struct CloseReason {
     pub code: u16,
     pub reason: String,
 }
@@ -50,45 +50,45 @@ pub(super) struct Farewell {
 // === impl Link ===
 
 impl Link {
-    /// The receiver gets the connection back if it has to be closed in order.
+    /// The receiver gets the connection back if it must be closed gracefully.
     pub(super) fn new(
         socket: WebSocket,
         hello: Hello,
         named: Named,
-    ) -> (Self, oneshot::Receiver<(WebSocket, Farewell)>) {
+    ) -> (Self, oneshot::Receiver<(WebSocket, CloseReason)>) {
         let (owner, returned) = oneshot::channel();
         (Self { hello, named, welcome: None, bytes_read: socket.bytes_read(), socket, owner }, returned)
     }
 
-    /// Has the connection closed by the task that accepted it, so that the session need not wait.
-    pub(super) fn close(self, farewell: Farewell) {
-        // That task is gone only if the port is.
-        drop(self.owner.send((self.socket, farewell)));
+    /// Returns the connection to the accepting task for closing, so that the session need not wait.
+    pub(super) fn close(self, close_reason: CloseReason) {
+        // That task only exits early if the port is closed.
+        drop(self.owner.send((self.socket, close_reason)));
     }
 
-    /// Whether bytes have come since this was last asked.
+    /// Whether bytes have arrived since the last call.
     pub(super) fn has_read_more(&mut self) -> bool {
         let before = std::mem::replace(&mut self.bytes_read, self.socket.bytes_read());
         before < self.bytes_read
     }
 
-    /// Waits for a message, and writes while there is none. So frames that are ready together share a write.
-    pub(super) fn poll_exchange(&mut self, cx: &mut Context<'_>, session: &mut Session) -> Poll<Heard> {
+    /// Polls for a message, and writes while there is none, so that ready frames share a write.
+    pub(super) fn poll_exchange(&mut self, cx: &mut Context<'_>, session: &mut Session) -> Poll<LinkEvent> {
         while let Poll::Ready(message) = self.socket.poll_next_unpin(cx) {
             return Poll::Ready(match message {
                 Some(Ok(Message::Ping(_) | Message::Pong(_))) => continue,
-                Some(Ok(Message::Binary(frame))) => Heard::Frame(frame),
-                Some(Ok(Message::Close { code: GOODBYE, .. })) => Heard::Goodbye,
-                Some(Ok(Message::Text(_))) => Heard::Wrong(Farewell::broken(&"frames are binary messages")),
+                Some(Ok(Message::Binary(frame))) => LinkEvent::Frame(frame),
+                Some(Ok(Message::Close { code: GOODBYE, .. })) => LinkEvent::Goodbye,
+                Some(Ok(Message::Text(_))) => LinkEvent::Wrong(CloseReason::broken(&"frames are binary messages")),
                 Some(Err(error)) if error.kind() == io::ErrorKind::FileTooLarge => {
-                    Heard::Wrong(Farewell::new(1009, "a frame is larger than the welcome allows"))
+                    LinkEvent::Wrong(CloseReason::new(1009, "a frame is larger than the welcome allows"))
                 }
-                Some(Ok(Message::Close { .. }) | Err(_)) | None => Heard::Cut,
+                Some(Ok(Message::Close { .. }) | Err(_)) | None => LinkEvent::Cut,
             });
         }
         match ready!(self.poll_write(cx, session)) {
             Ok(()) => Poll::Pending,
-            Err(_lost) => Poll::Ready(Heard::Cut),
+            Err(_lost) => Poll::Ready(LinkEvent::Cut),
         }
     }
 
@@ -104,9 +104,9 @@ impl Link {
     }
 }
 
-// === impl Farewell ===
+// === impl CloseReason ===
 
-impl Farewell {
+impl CloseReason {
     pub(super) fn goodbye() -> Self {
         Self::new(GOODBYE, "")
     }

@@ -1,9 +1,9 @@
-//! The gateway's side of a session with a client, as a pure state machine: frames and the time go in, frames
-//! and orders come out.
+//! The gateway's side of a client session, as a sans-I/O state machine: it takes frames and the time, and
+//! produces frames and commands.
 //!
-//! Each side counts the frames of calls that it has received, and keeps those that it has sent until the
-//! other side acknowledges them. After a cut, each side says its count and gets the rest. So every frame
-//! arrives once and in order, and the calls need not know of cuts.
+//! Each side counts the call frames that it receives, and buffers the frames that it sends until they are
+//! acknowledged. After a reconnect, each side reports its count and the other retransmits the rest. Every
+//! frame therefore arrives exactly once and in order, and reconnects are invisible to calls.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -15,26 +15,28 @@ use tokio::time::Instant;
 
 use super::frame::{Call, Incoming, Outgoing};
 
-/// How many calls a session may have. A call counts until the client has acknowledged its last frame. The
-/// client queues further calls.
+/// Maximum calls per session. A call counts until the client has acknowledged its last frame. The client
+/// queues further calls.
 pub(super) const CALLS_MAX: usize = 100;
 /// Time that a disconnected session can be resumed. After it, its calls are cancelled, and are *unknown* to
 /// the client.
 pub(super) const PARKED_TIME_MAX: Duration = Duration::from_secs(60);
-/// How often the gateway pings. Proxies cut silent connections, and hidden tabs have slow timers.
+/// Ping interval. The gateway pings because proxies drop idle connections and hidden tabs have throttled
+/// timers.
 pub(super) const PING_INTERVAL: Duration = Duration::from_secs(15);
-/// How long a client may be silent before its connection counts as cut.
+/// Idle time after which a client's connection is considered lost.
 const SILENCE_MAX: Duration = Duration::from_secs(45);
-/// A ping waits behind the frames before it. So a client may be silent one second longer for each this many bytes
-/// that it has not acknowledged.
+/// A ping queues behind earlier frames, so the idle timeout grows by one second per this many unacknowledged
+/// bytes.
 const SLOW_BYTES_PER_SECOND: usize = 8 * 1024;
-/// How many bytes may wait for an acknowledgement before the streams of a session pause.
+/// Maximum unacknowledged bytes before a session's streams pause.
 const BACKLOG_BYTES_MAX: usize = 1024 * 1024;
 /// The credit of each stream that a client sends.
 const UPLOAD_BYTES_MAX: u64 = 256 * 1024;
-/// What an item or a frame costs beside its bytes, so that empty items are bounded, too.
+/// Fixed overhead charged per item or frame, so that empty items are also limited.
 const OVERHEAD_BYTES: usize = 64;
-/// How long after its deadline a call is ended here. The mesh ends it before, and knows the outcome better.
+/// Time after a call's deadline at which the session fails it. The mesh normally fails it first, with a more
+/// precise outcome.
 const DEADLINE_GRACE: Duration = Duration::from_millis(200);
 
 /// The state of a session.
@@ -45,7 +47,7 @@ pub(super) struct Session {
     attempt: u64,
     calls: BTreeMap<u64, Open>,
     last_id: u64,
-    /// How many counted frames have come.
+    /// Number of counted frames received.
     received: u64,
     is_ack_due: bool,
     is_ping_due: bool,
@@ -58,11 +60,11 @@ enum Link {
     Parked { since: Instant },
 }
 
-/// A call that has not ended.
+/// A call in flight.
 #[derive(Debug)]
 struct Open {
     deadline: Option<Instant>,
-    /// What the service's stream may still send. The last item may overdraw it.
+    /// Remaining credit of the response stream. The last item may overdraw it.
     credit: i64,
     upload: Option<Upload>,
 }
@@ -70,9 +72,9 @@ struct Open {
 #[derive(Debug)]
 struct Upload {
     items: VecDeque<Bytes>,
-    /// What the client may still send. The last item may overdraw it.
+    /// The client's remaining credit. The last item may overdraw it.
     credit: i64,
-    /// The cost of the items that the service has taken since the last grant.
+    /// Credit for the items that the service has consumed since the last grant.
     owed: u64,
     has_ended: bool,
 }
@@ -83,7 +85,7 @@ struct Backlog {
     frames: VecDeque<Kept>,
     /// How many frames came before `frames`.
     acknowledged: u64,
-    /// How many of `frames` were written to the present connection.
+    /// Number of `frames` written to the current connection.
     written: usize,
     bytes: usize,
     /// How many of `frames` are the last of their call.
@@ -96,22 +98,23 @@ struct Kept {
     is_last: bool,
 }
 
-/// What a frame asks of the driver.
+/// A command for the driver, caused by a frame.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Order {
     Begin(Box<Call>),
-    /// The driver has to drop the call, and to [`end`](Session::end) it.
+    /// The driver must drop the call and [`end`](Session::end) it.
     Cancel(u64),
 }
 
-/// What the time asks of the driver.
+/// A timer event for the driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Due {
-    /// The deadline of a call has passed. The driver has to drop the call, and to [`end`](Session::end) it.
+    /// A call's deadline has passed. The driver must drop the call and [`end`](Session::end) it.
     Deadline(u64),
-    /// The client is silent. The driver has to drop the connection, and to [`park`](Session::park).
+    /// The client is unresponsive. The driver must drop the connection and [`park`](Session::park) the
+    /// session.
     Silence,
-    /// The client has not come back. The session is over.
+    /// The client did not reconnect in time. The session has expired.
     Expiry,
 }
 
@@ -131,7 +134,7 @@ pub(super) enum Ending {
     Failed(Bytes),
 }
 
-/// A rule of the protocol that a client has broken.
+/// A protocol violation by the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Violation {
     #[error("the id of a call has to be greater than all ids before")]
@@ -171,8 +174,8 @@ impl Session {
         }
     }
 
-    /// Moves the session to a new connection of a client that has `received` frames. The driver must read
-    /// nothing more from the old connection. After an error, the session is as it was.
+    /// Resumes the session on a new connection, whose client has `received` frames. The driver must stop
+    /// reading the old connection. On error, the session is unchanged.
     pub(super) fn resume(&mut self, attempt: u64, received: u64, now: Instant) -> Result<(), Violation> {
         if attempt <= self.attempt {
             return Err(Violation::OldAttempt);
@@ -185,12 +188,12 @@ impl Session {
         Ok(())
     }
 
-    /// Notes that the connection is lost. The calls go on.
+    /// Records that the connection is lost. The calls continue.
     pub(super) fn park(&mut self, now: Instant) {
         self.link = Link::Parked { since: now };
     }
 
-    /// How many counted frames have come.
+    /// Returns the number of counted frames received.
     pub(super) fn received(&self) -> u64 {
         self.received
     }
@@ -198,7 +201,7 @@ impl Session {
     /// The bytes of the frames and items that the session holds.
     pub(super) fn held_bytes(&self) -> usize {
         let uploads = self.calls.values().filter_map(|call| call.upload.as_ref());
-        // What was granted, and is neither left nor taken, waits.
+        // Buffered bytes are the granted credit that is neither unused nor consumed by the service.
         let waiting = |upload: &Upload| {
             let waiting = UPLOAD_BYTES_MAX.saturating_sub_signed(upload.credit).saturating_sub(upload.owed);
             usize::try_from(waiting).unwrap_or(usize::MAX)
@@ -206,14 +209,14 @@ impl Session {
         self.backlog.bytes + uploads.map(waiting).sum::<usize>()
     }
 
-    /// Notes a sign of life of the client.
+    /// Records activity from the client.
     pub(super) fn hear(&mut self, now: Instant) {
         if let Link::Connected { heard, .. } = &mut self.link {
             *heard = now;
         }
     }
 
-    /// Takes a frame of the client. After an error, the session is over.
+    /// Handles a client frame. An error is fatal to the session.
     pub(super) fn receive(&mut self, frame: Incoming, now: Instant) -> Result<Option<Order>, Violation> {
         self.hear(now);
         self.is_ack_due |= !matches!(frame, Incoming::Ack { .. });
@@ -262,7 +265,7 @@ impl Session {
         item.map(Piece::Item).or_else(|| upload.has_ended.then_some(Piece::End))
     }
 
-    /// Tells the client that the service has answered with a stream.
+    /// Notifies the client that the service responded with a stream.
     pub(super) fn open(&mut self, id: u64) {
         if self.calls.contains_key(&id) {
             self.backlog.push(&Outgoing::Open { id }, false);
@@ -307,21 +310,21 @@ impl Session {
         Some(frame)
     }
 
-    /// When [`tick`](Self::tick) has something to do.
+    /// Returns the next time at which to call [`tick`](Self::tick).
     pub(super) fn wake_at(&self) -> Instant {
         let link = match self.link {
-            Link::Connected { heard, pinged } => (heard + self.patience()).min(pinged + PING_INTERVAL),
+            Link::Connected { heard, pinged } => (heard + self.idle_timeout()).min(pinged + PING_INTERVAL),
             Link::Parked { since } => since + PARKED_TIME_MAX,
         };
         self.calls.values().filter_map(|call| call.deadline).fold(link, Instant::min)
     }
 
-    /// Returns one thing that is due.
+    /// Returns one expired timer event.
     pub(super) fn tick(&mut self, now: Instant) -> Option<Due> {
-        let patience = self.patience();
+        let idle_timeout = self.idle_timeout();
         match &mut self.link {
             Link::Parked { since } if now >= *since + PARKED_TIME_MAX => return Some(Due::Expiry),
-            Link::Connected { heard, .. } if now >= *heard + patience => return Some(Due::Silence),
+            Link::Connected { heard, .. } if now >= *heard + idle_timeout => return Some(Due::Silence),
             Link::Connected { pinged, .. } if now >= *pinged + PING_INTERVAL => {
                 *pinged = now;
                 self.is_ping_due = true;
@@ -332,8 +335,8 @@ impl Session {
         late.map(|(id, _)| Due::Deadline(*id))
     }
 
-    /// How long the client may be silent.
-    fn patience(&self) -> Duration {
+    /// The client's current idle timeout.
+    fn idle_timeout(&self) -> Duration {
         SILENCE_MAX + Duration::from_secs((self.backlog.bytes / SLOW_BYTES_PER_SECOND) as u64)
     }
 
@@ -356,7 +359,7 @@ impl Session {
         Ok(())
     }
 
-    /// The call, unless it has ended: the client's frames may cross the last frame of the gateway.
+    /// Returns the call, or `None` if it has finished: client frames may race with the gateway's last frame.
     fn call(&mut self, id: u64) -> Result<Option<&mut Open>, Violation> {
         if id > self.last_id { Err(Violation::UnknownId) } else { Ok(self.calls.get_mut(&id)) }
     }
@@ -381,7 +384,7 @@ impl Backlog {
         self.frames.push_back(Kept { frame, is_last });
     }
 
-    /// Forgets the frames that the client has. The client can have only the first `sent` of `frames`.
+    /// Drops acknowledged frames. The client can only acknowledge the first `sent` of `frames`.
     fn acknowledge(&mut self, received: u64, sent: usize) -> Result<(), Violation> {
         let count = received.checked_sub(self.acknowledged).and_then(|count| usize::try_from(count).ok());
         let count = count.filter(|count| *count <= sent).ok_or(Violation::WrongCount)?;

@@ -1,5 +1,5 @@
-//! Answers and errors as CBOR. The types of the contract say which strings of their JSON are wide integers or
-//! bytes, so that a client needs no generated code to make `bigint` and `Uint8Array` of them.
+//! Encodes responses and errors as CBOR. The contract's types determine which JSON strings are wide integers
+//! or bytes, so that a client decodes them as `bigint` and `Uint8Array` without generated code.
 
 use bytes::Bytes;
 use data_encoding::BASE64;
@@ -15,10 +15,10 @@ use crate::{
     },
 };
 
-/// The integers that a number of JavaScript holds exactly.
+/// The integers that a JavaScript number represents exactly.
 const SAFE_INTEGERS: std::ops::RangeInclusive<i64> = 1 - (1 << 53)..=(1 << 53) - 1;
 
-/// Converts an answer or an item from `Form::Json`.
+/// Converts a response or an item from `Form::Json`.
 pub(super) fn answer(types: &Types, ty: &Type, json: &[u8]) -> Result<Bytes, Failure> {
     let value = serde_json::from_slice(json).map_err(|why| {
         Failure::new(Outcome::Unknown, Reason::BadReply, format!("the answer is no JSON: {why}"))
@@ -28,7 +28,7 @@ pub(super) fn answer(types: &Types, ty: &Type, json: &[u8]) -> Result<Bytes, Fai
     Ok(out.finish())
 }
 
-/// The error of a frame. `own` is the type of the service's own error.
+/// Encodes a frame's error. `own` is the service's error type.
 pub(super) fn error(status: &Status, own: Option<(&Types, &Type)>) -> Bytes {
     let outcome = match status.outcome {
         Some(Outcome::NotSent) => "notSent",
@@ -36,7 +36,7 @@ pub(super) fn error(status: &Status, own: Option<(&Types, &Type)>) -> Bytes {
         Some(Outcome::Unknown) => "unknown",
         None => "answered",
     };
-    // Without the value, the code and the text still say what happened.
+    // If the value cannot be converted, the code and message are still reported.
     let value = own.zip(status.error.as_ref()).and_then(|((types, ty), json)| answer(types, ty, json).ok());
     let mut out = Writer::default();
     out.map(3 + usize::from(value.is_some()));
@@ -52,7 +52,7 @@ pub(super) fn error(status: &Status, own: Option<(&Types, &Type)>) -> Bytes {
     out.finish()
 }
 
-/// Writes a value. What does not fit its type is written as it is.
+/// Writes a value. A value that does not match its type is written unchanged.
 fn write(out: &mut Writer, types: &Types, ty: &Type, value: &Value) {
     match (type_of(types, ty, value), value) {
         (Type::Integer(integer), Value::String(digits)) if integer.is_wide() => {
@@ -66,7 +66,7 @@ fn write(out: &mut Writer, types: &Types, ty: &Type, value: &Value) {
                 Err(_) => out.text(text),
             };
         }
-        // The JSON of Protobuf has "NaN" and "Infinity".
+        // Protobuf's JSON uses "NaN" and "Infinity".
         (Type::Float | Type::Double, _) if let Some(float) = float(value) => {
             out.float(float);
         }

@@ -1,7 +1,7 @@
-//! Turns the answer of a call from JSON into gob.
+//! Converts a call's response from JSON to gob.
 //!
-//! Go's decoder finds a field by its exact name, and silently drops a field that it does not find. Programs
-//! spell `user_id` as `UserID` or as `UserId`, so such a field travels under both names.
+//! Go's decoder matches fields by exact name, and silently drops unmatched fields. Programs spell `user_id`
+//! as `UserID` or `UserId`, so such a field is sent under both names.
 
 mod layout;
 
@@ -18,17 +18,17 @@ use serde_json::value::RawValue;
 use self::layout::{Layout, Place, in_field, is_byte};
 use super::gob::{self, Writer};
 
-/// How often each byte of an answer may be read. Each level reads it once, each spelling of a field does, and
-/// so does each variant of an untagged enum that is tried. Beyond it, the caller gets an Error frame, and the
-/// outcome is *unknown*.
+/// Maximum reads of each byte of a response. It is read once per nesting level, per field spelling, and per
+/// attempted variant of an untagged enum. Beyond it, the caller gets an Error frame, and the outcome is
+/// *unknown*.
 const ANSWER_READS_MAX: usize = 256;
-/// The work that each answer may cause beside that.
+/// Additional fixed work budget per response.
 const FREE_WORK: usize = 1 << 20;
 
 type Written = Result<(), ValueError>;
 type Members<'j> = BTreeMap<String, &'j RawValue>;
 
-/// One answer on its way. Each `json` is the text of one valid value.
+/// The state of one response conversion. Each `json` argument is one valid JSON value.
 struct Conversion<'a> {
     types: &'a Types,
     places: &'a BTreeMap<&'a str, Vec<Place>>,
@@ -36,12 +36,12 @@ struct Conversion<'a> {
     bytes_max: usize,
     work_left: usize,
     spelling: Spelling,
-    /// Whether a variant of an untagged enum is being tried. The value has to fit exactly then.
+    /// Whether a variant of an untagged enum is being tried, which requires an exact match.
     is_trial: bool,
 }
 
-/// Under which names fields travel. Inside of a field with two names, each copy keeps to its own spelling. So an
-/// answer grows to twice its size at most.
+/// The spelling of field names. Inside a field with two names, each copy uses only its own spelling, so a
+/// response at most doubles in size.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Spelling {
     Both,
@@ -49,10 +49,10 @@ enum Spelling {
     Plain,
 }
 
-/// The stream of gob for an answer that `Contract::from_mesh` has written as `Form::Json`.
+/// Encodes a gob stream from a response that `Contract::from_mesh` wrote as `Form::Json`.
 ///
 /// # Errors
-/// The answer does not fit its type, or its value has more than `bytes_max` bytes as gob.
+/// The response does not match its type, or its gob value exceeds `bytes_max`.
 pub(super) fn to_gob(types: &Types, ty: &Type, json: &[u8], bytes_max: usize) -> Result<Vec<u8>, ValueError> {
     let json: &RawValue = serde_json::from_slice(json).map_err(|why| ValueError::new(why.to_string()))?;
     let layout = Layout::new(types, ty);
@@ -78,10 +78,10 @@ impl Conversion<'_> {
         match ty {
             Type::Unit => parse::<()>(json).map(|()| self.gob.uint(0))?,
             Type::Bool => self.gob.uint(parse::<bool>(json)?.into()),
-            // `Form::Json` has wide integers as strings, and no others.
+            // `Form::Json` encodes only wide integers as strings.
             Type::Integer(integer) if integer.is_wide() => self.integer(*integer, parse(json)?)?,
             Type::Integer(integer) => self.integer(*integer, json)?,
-            // Go refuses a float32 whose digits, read as 64 bits, are a little too large.
+            // Go rejects a float32 whose digits, parsed as 64 bits, are slightly out of range.
             Type::Float => self.gob.float(self.float::<f32>(json)?.into()),
             Type::Double => self.gob.float(self.float(json)?),
             Type::String(_) => self.gob.bytes(parse::<String>(json)?.as_bytes()),
@@ -99,7 +99,7 @@ impl Conversion<'_> {
             Type::Map(key, value) => self.map(*key, value, json)?,
             Type::Named(name) => match layout::shape(self.types, name) {
                 Shape::Record(record) => self.record(name, record, parse(json)?)?,
-                // Protobuf has a number for a constant that the contract does not know.
+                // Protobuf uses a number for an enum constant that is not in the contract.
                 Shape::Enum(_) if !self.is_trial && !json.starts_with('"') => self.gob.bytes(json.as_bytes()),
                 Shape::Enum(variants) => {
                     self.gob.bytes(variants[position(variants, &parse::<String>(json)?)?].name.as_bytes());
@@ -209,7 +209,7 @@ impl Conversion<'_> {
         self.variant(&variants[index], places[index], payload)
     }
 
-    /// The first variant that fits is meant.
+    /// Uses the first variant that matches.
     fn untagged(&mut self, variants: &[Variant], places: &[Place], json: &str) -> Written {
         let (start, spelling, was_trial) = (self.gob.0.len(), self.spelling, self.is_trial);
         let mut tried = Ok(());
@@ -248,7 +248,7 @@ impl Conversion<'_> {
         Ok(())
     }
 
-    /// Omits `None`, and a zero as Go does. `Some(0)` travels, so that Go sets its pointer.
+    /// Omits `None` and, as Go does, zero values. `Some(0)` is sent, so that Go sets its pointer.
     fn field(&mut self, next: &mut usize, number: usize, ty: &Type, json: &str) -> Written {
         if matches!(ty, Type::Optional(_)) && json == "null" {
             return Ok(());

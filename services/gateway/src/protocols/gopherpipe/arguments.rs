@@ -1,7 +1,7 @@
-//! Turns the argument of a call from gob into the JSON of the method's parameters.
+//! Converts a call's argument from gob to the JSON of the method's parameters.
 //!
-//! This module decides which kinds of values fit each other. `Contract::to_mesh` checks ranges, lengths and
-//! the names of constants afterwards, as for every caller.
+//! This module decides which kinds of values are compatible. `Contract::to_mesh` then checks ranges, lengths
+//! and constant names, as for every caller.
 
 mod json;
 mod matching;
@@ -21,15 +21,15 @@ use super::{
     names::{self, VARIANT},
 };
 
-/// How many bytes of JSON one byte of gob may become. A field that gob omits costs its sender nothing. Beyond
-/// it, the caller gets an Error frame.
+/// Maximum bytes of JSON per byte of gob, because omitted fields take no space in gob. Beyond it, the caller
+/// gets an Error frame.
 const GOB_GROWTH_MAX: usize = 64;
-/// The JSON that each argument may become beside that.
+/// Additional fixed JSON budget per argument.
 const FREE_JSON_BYTES: usize = 256 << 10;
 
 type Converted = Result<(), ValueError>;
 
-/// What a method takes.
+/// A method's parameters.
 #[derive(Clone, Copy)]
 pub(super) enum Takes<'a> {
     Parameters(&'a Record),
@@ -37,7 +37,7 @@ pub(super) enum Takes<'a> {
     List(&'a Field),
 }
 
-/// One argument on its way.
+/// The state of one argument conversion.
 struct Conversion<'a> {
     types: &'a Types,
     gob: Decoder<'a>,
@@ -45,10 +45,10 @@ struct Conversion<'a> {
     matcher: Matcher,
 }
 
-/// The object with the parameters. An empty `body` is no argument.
+/// Returns the parameters as a JSON object. An empty `body` means no argument.
 ///
 /// # Errors
-/// The body is no gob, does not fit the parameters, or becomes more than `bytes_max` bytes.
+/// The body is not valid gob, does not match the parameters, or converts to more than `bytes_max` bytes.
 pub(super) fn to_json(
     types: &Types,
     takes: Takes<'_>,

@@ -1,4 +1,4 @@
-//! One call: finds its method, converts its argument, and puts the answer into an envelope.
+//! One call: looks up its method, converts its argument, and wraps the response in an envelope.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -22,7 +22,7 @@ use crate::dispatch::{
     status::Status,
 };
 
-/// A call that is ready to be made. It does not keep its payload.
+/// A call that is ready to run. It does not retain its payload.
 struct Prepared {
     found: Found,
     arguments: Vec<u8>,
@@ -31,10 +31,11 @@ struct Prepared {
     call_id: u64,
 }
 
-/// The payload of the answer to the call in `payload`. `quota` holds the one, and then the other.
+/// Runs the call in `payload`, and returns the response payload. `quota` covers first the request, then the
+/// response.
 ///
 /// # Errors
-/// The call is refused or fails, or the service answers with its own error.
+/// The call is rejected or fails, or the service returns its own error.
 pub(super) async fn answer(
     shared: &Arc<Shared>,
     named: &Named,
@@ -68,14 +69,14 @@ pub(super) async fn answer(
     Ok(payload)
 }
 
-/// Counts a call that ends before `dispatch::call` could count it.
+/// Counts a call that is rejected before it reaches `dispatch::call`.
 pub(super) fn refused(shared: &Shared, status: Status) -> Status {
     shared.counters.count_call(Some(status.code));
     status
 }
 
-/// GopherPipe's own client does not show the text of an error. The log has no text either, since a text may quote
-/// an argument.
+/// Logs a failure, because GopherPipe's own client does not show error messages. The message is omitted,
+/// because it may quote an argument.
 fn log(method: &str, status: &Status) {
     let (code, reason) = (status.code.name(), status.reason);
     tracing::debug!(target: "qmesh::gateway", method, code, reason, "a call of GopherPipe has failed");
@@ -101,7 +102,7 @@ async fn prepare(shared: &Shared, caller: &Caller, payload: Vec<u8>) -> Result<P
             Err(Status::refusal(Code::InvalidArgument, text))
         }
     };
-    // `find` has counted what the rules refuse.
+    // `find` has already counted calls that the rules reject.
     let count =
         |status: Status| if status.code == Code::PermissionDenied { status } else { refused(shared, status) };
     let found = found.map_err(count)?;
@@ -120,14 +121,15 @@ async fn prepare(shared: &Shared, caller: &Caller, payload: Vec<u8>) -> Result<P
     Ok(Prepared { found, arguments, service: service.to_owned(), method: method.to_owned(), call_id })
 }
 
-/// The services that a name without a dot can mean: that of this name, or else each one whose last part is the
-/// name, or the name without `Service` at its end. Services that the rules hide from the caller do not count.
+/// Resolves a name without a dot. An exact match wins. Otherwise, returns every service whose last segment is
+/// the name, with or without its `Service` suffix. Services that the rules hide from the caller are ignored.
 fn meant(shared: &Shared, caller: &Caller, name: &str, method: &str) -> Vec<String> {
     if name.contains('.') {
         return Vec::new();
     }
     let (directory, catalog) = (shared.node.directory().snapshot(), shared.catalog.snapshot());
-    // The catalog keeps a service for some minutes, so its restart does not hand its calls to a namesake.
+    // The catalog retains a service for a few minutes, so a restart does not redirect its calls to a
+    // similarly named service.
     let known = directory.service_names().chain(catalog.iter().map(|service| service.contract.name()));
     let is_meant = |known: &&str| {
         let last = known.rsplit('.').next();

@@ -1,12 +1,12 @@
-//! The envelope of GopherPipe, which a call and its answer travel in.
+//! GopherPipe's envelope, which wraps every request and response.
 
 use super::gob::{self, Fields, GoField, GoType, GoTypes, GobError, Stream, TypeId, Writer};
 
-/// The type of a call with one argument and one answer.
+/// The `RPCType` of a unary call.
 pub(super) const UNARY: u64 = 1;
 /// Maximum length of a service or method name. A longer one gets an Error frame.
 const GO_NAME_BYTES_MAX: usize = 512;
-/// The id of the envelope's type in answers. Any free id would do.
+/// The envelope's type id in responses. Any unused id would work.
 const ENVELOPE: TypeId = TypeId(67);
 const FIELDS: [(&str, TypeId); 5] = [
     ("RPCType", TypeId::UINT),
@@ -16,18 +16,18 @@ const FIELDS: [(&str, TypeId); 5] = [
     ("Body", TypeId::BYTES),
 ];
 
-/// A call or an answer.
+/// A request or response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Envelope<'a> {
     pub(super) call_type: u64,
     pub(super) service: &'a str,
     pub(super) method: &'a str,
     pub(super) call_id: u64,
-    /// A stream of gob of its own, with the argument or the answer.
+    /// A nested gob stream with the argument or the result.
     pub(super) body: &'a [u8],
 }
 
-/// A payload that is no envelope.
+/// An error from decoding an envelope.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum EnvelopeError {
     #[error(transparent)]

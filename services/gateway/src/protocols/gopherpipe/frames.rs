@@ -1,4 +1,4 @@
-//! Reads and writes the frames of one connection, within bounds of time and of memory.
+//! Reads and writes the frames of one connection, with time and memory limits.
 
 use std::{future::pending, io, time::Duration};
 
@@ -14,23 +14,23 @@ use tokio::{
 
 use crate::dispatch::{limits::Limits, quota::Quota, status::Status};
 
-/// How much of the next frames is read while a call runs, to see whether its caller is still there. Beyond
-/// it, a disconnect is detected only after the call.
+/// Maximum bytes read ahead during a call, to detect a disconnect. Beyond it, a disconnect is detected only
+/// after the call.
 const READ_AHEAD_BYTES_MAX: usize = 16 << 10;
-/// Frames up to this size are bounded by the number of connections alone. So large calls cannot keep small
-/// ones out. The larger frames of one caller may use half of what other sessions leave of
-/// `sessions_bytes_max`. Beyond that, the caller gets an Error frame, which for a reply means *unknown*.
+/// Frames up to this size count only against the connection limit, so that large calls cannot starve small
+/// ones. One caller's larger frames may use half of what other sessions leave of `sessions_bytes_max`. Beyond
+/// that, the caller gets an Error frame, which for a reply means *unknown*.
 const FREE_FRAME_BYTES: usize = 16 << 10;
 /// Maximum length of the message in an Error frame. Longer messages are truncated.
 const SENTENCE_BYTES_MAX: usize = 4 << 10;
-/// How long calls go on after the caller has stopped sending, and how long the caller has to read the last
-/// frame. The connection is then closed, and the call is cancelled.
+/// Grace period for calls after the caller has stopped sending, and for the caller to read the last frame.
+/// The connection is then closed, and the call is cancelled.
 const PARTING_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// The frames of one connection.
 pub(super) struct Frames<S> {
     stream: S,
-    /// What has been read and not yet used.
+    /// Bytes read but not yet consumed.
     ahead: BytesMut,
     /// When the peer stopped sending.
     ended_at: Option<Instant>,
@@ -39,7 +39,7 @@ pub(super) struct Frames<S> {
     write_time: Duration,
 }
 
-/// Why a connection cannot go on.
+/// A fatal connection error.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FrameError {
     #[error(transparent)]
@@ -52,7 +52,7 @@ pub(super) enum FrameError {
     Late(HumanDuration),
 }
 
-/// Lets `quota` hold a frame of this size. Returns whether it may.
+/// Resizes `quota` for a frame of this size. Returns whether it fits.
 pub(super) fn hold(quota: &mut Quota, bytes: usize) -> bool {
     quota.resize(if bytes > FREE_FRAME_BYTES { bytes } else { 0 })
 }
@@ -69,7 +69,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
         }
     }
 
-    /// The header of the next frame, or `None` if the peer has ended. Cancel safe.
+    /// Reads the next frame's header, or `None` at end of stream. Cancel safe.
     pub(super) async fn header(&mut self) -> Result<Option<Header>, FrameError> {
         loop {
             if let Some(bytes) = self.ahead.first_chunk::<HEADER_BYTES>().copied() {
@@ -82,8 +82,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
         }
     }
 
-    /// The payload behind a header. Memory is taken as the bytes come. A payload that is refused is read and
-    /// thrown away, so that the connection can go on.
+    /// Reads the payload after a header, allocating as the bytes arrive. A rejected payload is read and
+    /// discarded, so that the connection stays usable.
     pub(super) async fn payload(
         &mut self,
         header: Header,
@@ -121,8 +121,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
         self.read(header, |_| {}).await
     }
 
-    /// Resolves when the peer has gone. A peer that has only stopped sending looks the same, and so gets a moment
-    /// for its answers. Cancel safe.
+    /// Resolves when the peer has disconnected. A half-close looks the same, so the peer gets a grace period
+    /// for its responses. Cancel safe.
     pub(super) async fn gone(&mut self) -> io::Error {
         while self.ahead.len() < READ_AHEAD_BYTES_MAX {
             if let Some(ended_at) = self.ended_at {
@@ -150,21 +150,21 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
         self.write(kind, &text.as_bytes()[..text.floor_char_boundary(SENTENCE_BYTES_MAX)]).await
     }
 
-    /// Writes the last frame, if the peer has not ended before, and still listens.
+    /// Writes a final frame, unless the peer has already closed.
     pub(super) async fn end(mut self, kind: Kind, text: &str) {
         let parting = async {
             if kind == Kind::Error || self.ended_at.is_none() {
                 self.write_text(kind, text).await?;
             }
             self.stream.shutdown().await?;
-            // Unread bytes would make the system reset the connection, and the last frames would be lost.
+            // Closing with unread bytes would reset the connection and lose the last frames.
             let mut unread = (&mut self.stream).take(PAYLOAD_BYTES_MAX.into());
             tokio::io::copy(&mut unread, &mut tokio::io::sink()).await
         };
         let _gone_or_late = timeout(PARTING_TIME_MAX, parting).await;
     }
 
-    /// Hands the payload behind a header to `each`, in parts.
+    /// Passes the payload after a header to `each`, in chunks.
     async fn read(&mut self, header: Header, mut each: impl FnMut(&[u8])) -> Result<(), FrameError> {
         let (time, mut left) = (self.read_time, header.payload_bytes as usize);
         let end = Instant::now() + time;
@@ -190,7 +190,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
         self.ahead.reserve(READ_AHEAD_BYTES_MAX - self.ahead.len());
         match self.stream.read_buf(&mut self.ahead).await {
             Ok(1..) => return Ok(true),
-            // Frames have lengths, so an end of TLS without its last record cannot cut one unnoticed.
+            // Frames are length-prefixed, so truncation is detected even without TLS `close_notify`.
             Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => return Err(error),
             Ok(0) | Err(_) => self.ended_at.get_or_insert_with(Instant::now),
         };

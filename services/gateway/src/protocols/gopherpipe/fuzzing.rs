@@ -14,10 +14,10 @@ use super::{
     gob::Stream,
 };
 
-/// The JSON that an argument may become here.
+/// Maximum size of an argument as JSON in this target.
 const JSON_BYTES: usize = 64 << 10;
 
-/// Has each kind of type.
+/// Covers every kind of type.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, Describe)]
 pub(super) struct Tree {
     pub(super) id: u64,
@@ -63,7 +63,7 @@ pub(super) enum Label {
     Text(String),
 }
 
-/// Each method but the last answers with its argument.
+/// Every method except the last echoes its argument.
 #[qmesh::service(name = "t")]
 trait Mirror {
     async fn tree(&self, value: Tree) -> Tree;
@@ -76,11 +76,11 @@ pub(super) static MIRROR: LazyLock<Contract> = LazyLock::new(|| {
     Contract::new(Description::of::<MirrorContract>(), &Lock::default()).expect("the contract is valid")
 });
 
-/// Reads the bytes as an envelope, and as the argument of each method. So does it with the body of the envelope.
+/// Decodes the bytes as an envelope and as each method's argument, then repeats with the envelope's body.
 ///
 /// # Panics
-/// An envelope changes when it is written and read, an argument becomes something that is no JSON, or a value that
-/// the contract takes cannot be an answer.
+/// An envelope does not round-trip, an argument converts to invalid JSON, or a value that the contract
+/// accepts cannot be encoded as a response.
 pub fn gateway_gob(bytes: &[u8]) {
     convert(bytes);
     let Ok(stream) = Stream::open(bytes) else { return };

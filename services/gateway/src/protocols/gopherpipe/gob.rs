@@ -1,7 +1,7 @@
-//! Go's `encoding/gob`: the types that a stream defines, and what can be wrong with a stream.
+//! Go's `encoding/gob`: type definitions and decoding errors.
 //!
-//! A stream is a row of messages, each behind its length. The first messages define types, and the last
-//! message has one value. The sender chooses the ids of its types.
+//! A stream is a sequence of length-prefixed messages. The first messages define types, and the last contains
+//! one value. The sender chooses the type ids.
 
 mod decoder;
 mod encoder;
@@ -21,11 +21,11 @@ const GOB_DEPTH_MAX: usize = 100;
 /// Maximum size of all type definitions in one gob stream. Beyond it, the caller gets an Error frame.
 const GOB_DEFINITIONS_BYTES_MAX: usize = 64 << 10;
 
-/// The number of a type in one stream.
+/// A type's id within one stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct TypeId(pub(super) i64);
 
-/// A type as gob knows it. Gob has no pointers, and no widths of numbers.
+/// A gob type. Gob has no pointers and no numeric widths.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum GoType {
     Bool,
@@ -68,7 +68,7 @@ pub(super) struct GoField {
 #[derive(Debug, Default)]
 pub(super) struct GoTypes(BTreeMap<TypeId, GoType>);
 
-/// Bytes that are no gob, or that exceed a bound.
+/// The input is invalid gob, or exceeds a limit.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum GobError {
     #[error("the gob ends too early")]
@@ -100,7 +100,7 @@ impl TypeId {
     pub(super) const STRING: Self = Self(6);
     const COMPLEX: Self = Self(7);
     const INTERFACE: Self = Self(8);
-    /// Go keeps the ids below this one for itself.
+    /// Go reserves all lower ids.
     pub(super) const FIRST_FREE: Self = Self(64);
 }
 
@@ -130,7 +130,7 @@ impl GoTypes {
 
 // === impl GoType, GoField, GobError ===
 
-/// The type in a sentence.
+/// Describes the type for error messages.
 impl fmt::Display for GoType {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {

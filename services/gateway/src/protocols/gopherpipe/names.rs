@@ -1,11 +1,11 @@
-//! The names that the fields of a contract have in Go.
+//! The Go names of a contract's fields.
 
 use std::collections::BTreeSet;
 
 use heck::ToSnakeCase as _;
 use qmesh_schema::types::{Record, Variant};
 
-/// The first field of the struct of an enum. It has the name of the variant.
+/// The first field of an enum's struct, which holds the variant name.
 pub(super) const VARIANT: &str = "Variant";
 /// The fields of the struct of an `Option`.
 pub(super) const OPTION_FIELDS: [&str; 2] = ["Valid", "Value"];
@@ -20,13 +20,13 @@ const INITIALISMS: [&str; 36] = [
 /// An exported name.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct GoName {
-    /// As Go's style has it: `UserID`.
+    /// The idiomatic Go spelling: `UserID`.
     pub(super) styled: String,
-    /// As generated code has it, if that differs: `UserId`.
+    /// The spelling in generated code, if different: `UserId`.
     pub(super) plain: Option<String>,
 }
 
-/// What two spellings of a name have in common.
+/// Normalizes a name, so that its spellings compare equal.
 pub(super) fn key(name: &str) -> String {
     name.chars().filter(|letter| *letter != '_').flat_map(char::to_lowercase).collect()
 }
@@ -41,7 +41,7 @@ pub(super) fn of_variants(variants: &[Variant]) -> Vec<GoName> {
     distinct(variants.iter().map(|variant| variant.name.as_str()), [key(VARIANT)].into())
 }
 
-/// A name whose key is taken gets a number at its end.
+/// Appends a number to any name whose key is already taken.
 fn distinct<'a>(names: impl Iterator<Item = &'a str>, mut taken: BTreeSet<String>) -> Vec<GoName> {
     let exported = |(index, name): (usize, &str)| {
         let (mut styled, mut plain) = (String::new(), String::new());

@@ -1,5 +1,5 @@
-//! Envelopes and values by themselves, and what a connection from another host may do. The tests stay on
-//! loopback, and only claim another address.
+//! Tests of envelopes, values, and connections from other hosts. They run on loopback with a fake remote
+//! address.
 
 use std::collections::BTreeMap;
 
@@ -44,7 +44,7 @@ fn to_json(method: &str, body: &[u8]) -> Result<String, String> {
     json.map(|json| String::from_utf8(json).unwrap()).map_err(|why| why.to_string())
 }
 
-/// The gob of a tree as an answer.
+/// Encodes a tree as a gob response.
 fn to_gob(tree: &Tree, bytes_max: usize) -> Result<Vec<u8>, String> {
     let method = MIRROR.method("tree").unwrap();
     let json = MIRROR.from_mesh(method, Part::Answer, Form::Json, serde_json::to_vec(tree).unwrap().into());

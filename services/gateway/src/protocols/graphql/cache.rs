@@ -1,4 +1,4 @@
-//! Keeps the schemas of callers and their prepared operations, until the catalog changes.
+//! Caches callers' schemas and prepared operations until the catalog changes.
 
 use std::{
     num::NonZero,
@@ -20,15 +20,15 @@ use crate::dispatch::{access::CHECK_EVERY, shared::Shared};
 const CALLERS_MAX: usize = 4096;
 /// Maximum cached schemas, one per set of permissions. The oldest is evicted, and rebuilt on demand.
 const VIEWS_MAX: usize = 64;
-/// The most that prepared operations weigh together: the bytes of their documents, and a weight for each of
-/// their selections. The least recently used operation is evicted.
+/// Maximum total weight of prepared operations: the bytes of their documents, plus a weight per selection.
+/// The least recently used operation is evicted.
 const DOCUMENTS_WEIGHT_MAX: usize = 2 << 20;
-/// What an operation, and each of its selections, weighs beside its text.
+/// Fixed weight of an operation and of each selection, in addition to the document's size.
 const SELECTION_WEIGHT: usize = 32;
 
-/// When a part is full, it forgets what was used longest ago.
+/// Each part evicts its least recently used entry when full.
 pub(super) struct Cache {
-    /// The version of the catalog that the views were made from.
+    /// The catalog version that the views were built from.
     version: Option<u64>,
     views_made: u64,
     callers: LruCache<(NodeId, String), Seen>,
@@ -37,16 +37,16 @@ pub(super) struct Cache {
     weight: usize,
 }
 
-/// What a prepared operation was made from.
+/// The cache key of a prepared operation.
 #[derive(PartialEq, Eq, Hash)]
 pub(super) struct Document {
-    /// The number of the view.
+    /// The view's id.
     pub(super) view: u64,
     pub(super) text: String,
     pub(super) operation_name: Option<String>,
 }
 
-/// The view of a caller. The rules may change at any time, so the view holds for a short time.
+/// A caller's cached view. It expires quickly, because the rules may change at any time.
 struct Seen {
     view: Weak<View>,
     until: Instant,

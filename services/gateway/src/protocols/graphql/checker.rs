@@ -1,8 +1,8 @@
-//! A schema as async-graphql has it, for validation and introspection.
+//! An async-graphql schema, used for validation and introspection.
 //!
-//! async-graphql runs no calls. Its executor for dynamic schemas runs a field twice that a
-//! mutation names twice, leaves out a field that failed, orders the answer by time of arrival, and
-//! validates each request anew.
+//! async-graphql does not execute calls. Its executor for dynamic schemas runs a mutation field twice if it
+//! is named twice, omits failed fields, orders the response by completion time, and revalidates every
+//! request.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use super::{cost::NESTING_MAX, error::Refusal};
 
 pub(super) struct Checker(dynamic::Schema);
 
-/// Ends each request after its validation, unless the request asks for introspection.
+/// Stops each request after validation, unless it is an introspection.
 struct Stop;
 
 /// Marks a request that asks for introspection.
@@ -52,7 +52,7 @@ impl Checker {
         builder.finish().map(Self)
     }
 
-    /// Validates a document that has been counted, and whose variables have known types.
+    /// Validates a document that is within the cost limits, and whose variables have known types.
     pub(super) async fn validate(
         &self,
         document: &ExecutableDocument,
@@ -61,7 +61,7 @@ impl Checker {
         self.execute(request(document, name)).await.map(drop)
     }
 
-    /// Answers the fields `__schema` and `__type` of a valid query. Other fields are null.
+    /// Resolves the fields `__schema` and `__type` of a valid query. Other fields are null.
     pub(super) async fn introspect(
         &self,
         document: &ExecutableDocument,
@@ -84,7 +84,7 @@ fn request(document: &ExecutableDocument, name: Option<&str>) -> Request {
     request
 }
 
-/// Gives a description to any part of a dynamic schema. These parts share no trait.
+/// Sets the description of any part of a dynamic schema. A macro, because the parts share no trait.
 macro_rules! described {
     ($part:expr, $docs:expr) => {
         if $docs.is_empty() { $part } else { $part.description(&$docs) }

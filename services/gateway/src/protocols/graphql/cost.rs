@@ -1,4 +1,4 @@
-//! Parses a document within the limits, and counts what it would cost. Nothing has run by then.
+//! Parses a document and checks its cost against the limits, before anything runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,25 +16,25 @@ use async_graphql_value::Value;
 use super::error::Error;
 use crate::dispatch::limits::Limits;
 
-/// How deep brackets may nest in a document, and fields and fragments once the fragments are expanded. The
-/// parser and all walks over a document are recursive. Deeper documents are rejected.
+/// Maximum nesting of brackets in a document, and of fields and fragments after expansion. The parser and all
+/// walks over a document are recursive. Deeper documents are rejected.
 pub(super) const NESTING_MAX: usize = 48;
-/// The most different aliases of one field in an operation. An operation with more is rejected.
+/// Maximum distinct aliases of one field in an operation. An operation with more is rejected.
 const ALIASES_MAX: usize = 16;
-/// The longest alias. An answer repeats the alias for each item of a list. Longer aliases are rejected.
+/// Maximum alias length. A response repeats the alias for each list item. Longer aliases are rejected.
 const ALIAS_BYTES_MAX: usize = 128;
-/// The most aliases in all introspections of an operation. Each can repeat the whole schema, and an
-/// introspection is complete before its length is known. Fragments count as expanded. An operation with more
-/// is rejected.
+/// Maximum aliases in an operation's introspections, after expanding fragments. Each alias can repeat the
+/// whole schema, and an introspection's size is only known once it is built. An operation with more is
+/// rejected.
 const INTROSPECTION_ALIASES_MAX: usize = 16;
-/// How deep an introspection may nest the lists that lead from a type to other types. Each such list
-/// multiplies the answer. Deeper introspections are rejected.
+/// Maximum nesting, in an introspection, of the lists that lead from a type to other types. Each such list
+/// multiplies the response. Deeper introspections are rejected.
 const TYPE_LISTS_MAX: usize = 2;
 
 /// A document that is within the limits.
 pub(super) struct Counted {
     pub(super) document: ExecutableDocument,
-    /// Its fields, fragments and directives.
+    /// Number of fields, fragments and directives.
     pub(super) selections: usize,
 }
 
@@ -44,9 +44,9 @@ struct Count<'a> {
     selections: usize,
     values: usize,
     used: BTreeSet<&'a Name>,
-    /// The fragments around the selection that is being counted.
+    /// The fragments that enclose the current selection.
     around: Vec<&'a Name>,
-    /// The keys of the answer that stand for calls, in this operation.
+    /// The response keys that require a call, in this operation.
     calls: BTreeSet<&'a Name>,
     /// The aliases of each field, in this operation.
     aliases: BTreeMap<&'a Name, BTreeSet<&'a Name>>,
@@ -54,20 +54,20 @@ struct Count<'a> {
     introspection_aliases: usize,
 }
 
-/// Where a selection stands.
+/// A selection's position in the document.
 #[derive(Clone, Copy, Default)]
 struct Place {
-    /// The fields and fragments around it.
+    /// Number of enclosing fields and fragments.
     nesting: usize,
-    /// The fields around it.
+    /// Number of enclosing fields.
     depth: usize,
-    /// It stands at the root of a subscription.
+    /// Whether the selection is at the root of a subscription.
     may_be_live: bool,
-    /// It is part of an introspection, inside of so many lists of types.
+    /// Inside an introspection, the number of enclosing type lists.
     type_lists: Option<usize>,
 }
 
-/// Fragments count as often as they are used, and whatever `@skip` and `@include` say.
+/// Fragments count once per use, regardless of `@skip` and `@include`.
 pub(super) fn parse(text: &str, limits: &Limits) -> Result<Counted, Error> {
     if text.len() > limits.graphql_document_bytes_max {
         let (length, limit) = (text.len(), limits.graphql_document_bytes_max);
@@ -81,8 +81,8 @@ pub(super) fn parse(text: &str, limits: &Limits) -> Result<Counted, Error> {
     Ok(Counted { document, selections })
 }
 
-/// Refuses a text that would take the parser too deep. Strings and comments end where the parser
-/// ends them, and the parser does not go on behind a string that has no end.
+/// Rejects input that would make the parser recurse too deeply. Strings and comments are delimited as in the
+/// parser, which stops at an unterminated string.
 fn check_brackets(mut text: &[u8]) -> Result<(), Error> {
     let mut open = 0_usize;
     loop {
@@ -91,7 +91,7 @@ fn check_brackets(mut text: &[u8]) -> Result<(), Error> {
             [b'#', rest @ ..] => {
                 &rest[rest.iter().position(|byte| b"\r\n".contains(byte)).unwrap_or(rest.len())..]
             }
-            // The parser would read the beginning of a block without an end as two strings.
+            // The parser would read the start of an unterminated block string as two strings.
             [b'"', b'"', b'"', rest @ ..] => {
                 behind_block(rest).ok_or_else(|| Error::invalid(r#"a block string has no closing """"#))?
             }
@@ -156,7 +156,7 @@ impl<'a> Count<'a> {
             let may_be_live = operation.node.ty == OperationType::Subscription;
             count.set(&operation.node.selection_set.node, Place { may_be_live, ..Place::default() })?;
         }
-        // Such a fragment has not been counted, so it must not get to validation.
+        // An unused fragment has not been counted, so it must not reach validation.
         let unused = document.fragments.iter().filter(|(name, _)| !count.used.contains(name));
         match unused.min_by_key(|(_, fragment)| fragment.pos) {
             Some((name, fragment)) => {
@@ -247,7 +247,8 @@ impl<'a> Count<'a> {
         }
     }
 
-    /// A document without fragments has fewer values than bytes. Fragments must not lead past that.
+    /// A document without fragments has fewer values than bytes. Fragment expansion must not exceed that
+    /// limit.
     fn arguments(&mut self, arguments: &[(Positioned<Name>, Positioned<Value>)]) -> Result<(), Error> {
         for (_, value) in arguments {
             self.values += values_in(&value.node);

@@ -1,4 +1,4 @@
-//! Errors as GraphQL sends them, with the code and the outcome in their extensions.
+//! GraphQL errors, with the code and outcome in their extensions.
 
 use async_graphql::{Pos, ServerError};
 use qmesh::{Code, Outcome};
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::dispatch::status::{Status, outcome_name};
 
-/// The most errors that say why a document is not valid.
+/// Maximum validation errors reported for a document.
 const ERRORS_MAX: usize = 16;
 
 /// An entry of `errors`.
@@ -24,7 +24,7 @@ pub(super) struct Error {
 #[derive(Clone, Debug, Serialize)]
 struct Extensions {
     code: &'static str,
-    /// `None` if the method has run: the error is the service's own, or its answer cannot be sent.
+    /// `None` if the method has run: the service returned an error, or its response cannot be sent.
     #[serde(skip_serializing_if = "Option::is_none")]
     outcome: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -34,7 +34,7 @@ struct Extensions {
     error: Option<Value>,
 }
 
-/// Why nothing of a request has run: at least one error.
+/// A request that was rejected before anything ran. Contains at least one error.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Refusal {
     pub(super) errors: Vec<Error>,
@@ -43,17 +43,17 @@ pub(super) struct Refusal {
 // === impl Error ===
 
 impl Error {
-    /// The request is wrong.
+    /// The request is invalid.
     pub(super) fn invalid(message: impl Into<String>) -> Self {
         Self::new(Code::InvalidArgument, Some(Outcome::NotSent), message.into())
     }
 
-    /// The request is past a limit.
+    /// The request exceeds a limit.
     pub(super) fn too_much(message: impl Into<String>) -> Self {
         Self::new(Code::ResourceExhausted, Some(Outcome::NotSent), message.into())
     }
 
-    /// A method has answered, but the answer cannot be sent.
+    /// A method has returned, but its result cannot be sent.
     pub(super) fn of_answer(code: Code, message: impl Into<String>) -> Self {
         Self::new(code, None, message.into())
     }
@@ -64,13 +64,13 @@ impl Error {
         Self { message, locations: Vec::new(), path: Vec::new(), extensions }
     }
 
-    /// Adds a place in the document.
+    /// Adds a location in the document.
     pub(super) fn at(mut self, place: Pos) -> Self {
         self.locations.push(place);
         self
     }
 
-    /// Sets the place in the answer.
+    /// Sets the path in the response.
     pub(super) fn in_answer(self, path: Vec<Value>) -> Self {
         Self { path, ..self }
     }

@@ -19,11 +19,11 @@ use super::{
 };
 use crate::dispatch::{counters::Taken, status::Status};
 
-/// The events of an operation. Whoever polls them stops at the first error or `Complete`.
+/// Streams an operation's events. The consumer must stop at the first error or `Complete`.
 ///
-/// The operation goes on only while the stream is polled, so nothing piles up for a client that
-/// does not read. When `ending` is cancelled, queries and mutations come to their end. Subscriptions
-/// end without a last event then, so that clients subscribe again on their next socket.
+/// The operation only advances while the stream is polled, which applies backpressure. When `ending` is
+/// cancelled, queries and mutations run to completion. Subscriptions stop without a final event, so that
+/// clients resubscribe on their next socket.
 pub(super) fn events(
     engine: Arc<Engine>,
     asker: Arc<Asker>,
@@ -51,8 +51,8 @@ pub(super) fn events(
     begun.flatten_stream().boxed()
 }
 
-/// A subscription that failed for an expired proof would be over for the client, so such an event
-/// ends the socket instead.
+/// A client would not retry a subscription that failed because its credentials expired, so that failure
+/// closes the socket instead.
 fn until_ending(
     events: impl Stream<Item = Event> + Send + 'static,
     asker: Arc<Asker>,

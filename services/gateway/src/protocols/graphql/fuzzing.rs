@@ -1,4 +1,4 @@
-//! Fuzz targets for what GraphQL reads and counts.
+//! Fuzz targets for GraphQL parsing and cost analysis.
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
@@ -39,7 +39,7 @@ enum Kind {
     Branch { count: i32 },
 }
 
-/// Each method answers with its argument.
+/// Each method echoes its argument.
 #[qmesh::service(name = "t")]
 trait Trees {
     async fn get(&self, tree: Tree) -> Tree;
@@ -54,8 +54,8 @@ static TREES: LazyLock<(Contract, Schema, Checker)> = LazyLock::new(|| {
     (contract, schema, checker)
 });
 
-/// A document, then a zero byte and variables. No plan is larger than its count, the contract takes
-/// all arguments that GraphQL takes, and they come back as a response without errors.
+/// The input is a document, a zero byte and variables. Checks that no plan exceeds its counted cost, that the
+/// contract accepts all arguments that GraphQL accepts, and that they round-trip without errors.
 pub fn gateway_graphql_document(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let (document, variables) = text.split_once('\0').unwrap_or((&text, "{}"));
@@ -79,7 +79,7 @@ fn answer(document: &str, variables: &str) -> Result<(), Refusal> {
     assert!(calls.clone().count() <= limits.graphql_calls);
     for call in calls {
         let json = Input { schema, variables: &values }.arguments(call)?.json;
-        // Past the depth that JSON may have, the call would be refused.
+        // The call would be rejected for exceeding JSON's depth limit.
         let Ok(arguments) = serde_json::from_slice::<Value>(&json) else { continue };
         contract.to_mesh(&contract.methods()[0], Part::Arguments, Form::Json, json).expect("it fits");
         let answer = Ok(Bytes::from(arguments["tree"].to_string()));
@@ -99,7 +99,8 @@ fn depth(plan: &[Selected]) -> usize {
     plan.iter().map(|selected| 1 + depth(&selected.inside)).max().unwrap_or(0)
 }
 
-/// The header `Accept`, the query of a URL, and a body. Both ways to send a document agree.
+/// The input is an `Accept` header, a URL query and a body. Checks that both ways of sending a document
+/// agree.
 ///
 /// # Panics
 /// They differ.
@@ -116,8 +117,8 @@ pub fn gateway_graphql_request(bytes: &[u8]) {
     }
 }
 
-/// The messages of a client, one on each line. Nothing starts before the caller is admitted, no
-/// two operations have one id, and all that the server sends is JSON.
+/// The input is client messages, one per line. Checks that nothing starts before authentication, that
+/// operation ids are unique, and that the server sends only JSON.
 ///
 /// # Panics
 /// One of these rules is broken.

@@ -1,4 +1,4 @@
-//! Checks values of GraphQL against their types, and turns them into the JSON of arguments.
+//! Type-checks GraphQL values, and converts them to JSON arguments.
 
 use async_graphql_value::Value;
 use bytes::Bytes;
@@ -16,7 +16,7 @@ pub(super) struct Input<'a> {
     pub(super) variables: &'a Values,
 }
 
-/// What a method is called with, in `Form::Json`.
+/// A method's arguments, in `Form::Json`.
 #[derive(Default)]
 pub(super) struct Arguments {
     pub(super) json: Bytes,
@@ -44,7 +44,7 @@ impl Input<'_> {
         Ok(Arguments { json: bytes(&object), upload, key })
     }
 
-    /// `None` stands for a value that is left out, here and in the JSON.
+    /// `None` is an omitted value, in both the input and the result.
     pub(super) fn read(&self, value: Option<&Value>, ty: &Type) -> Result<Option<Json>, ValueError> {
         match (self.substituted(value), ty) {
             (Some(Value::Null), Type::Optional(_)) => Ok(Some(Json::Null)),
@@ -81,7 +81,7 @@ impl Input<'_> {
         }
     }
 
-    /// A single value stands for a list of that value.
+    /// A single value is coerced to a one-item list.
     fn list(&self, value: &Value, ty: &Type) -> Result<Vec<Json>, ValueError> {
         let items = if let Value::List(items) = value { &items[..] } else { std::slice::from_ref(value) };
         let item = |(index, item)| self.read(Some(item), ty).map_err(|error| error.at(index));
@@ -143,7 +143,7 @@ fn read_scalar(value: &Value, scalar: Scalar) -> Option<Json> {
     }
 }
 
-/// A number that has been read as a float has lost digits, and does not parse.
+/// A number that was read as a float has lost precision, and fails to parse.
 fn digits<T: std::str::FromStr + ToString>(value: &Value) -> Option<Json> {
     let integer = match value {
         Value::String(text) => text.parse::<T>(),

@@ -1,4 +1,4 @@
-//! A live query: runs a part again when its service has changed, and tells of answers that differ.
+//! A live query: reruns a part when its service changes, and sends the response if it differs.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -19,21 +19,21 @@ use super::{
 };
 use crate::dispatch::status::Status;
 
-/// The least time from one run to the next. Changes in between lead to one run.
+/// Minimum interval between runs. Changes within it are coalesced into one run.
 const RUN_EVERY: Duration = Duration::from_millis(100);
-/// The first pause before a part runs again whose call has failed for a reason that may pass.
+/// Initial backoff before a part is rerun after a transient failure.
 const RETRY_FIRST: Duration = Duration::from_secs(1);
-/// The longest such pause. The pause doubles with each failure.
+/// Maximum backoff. The backoff doubles with each failure.
 const RETRY_MAX: Duration = Duration::from_secs(30);
 
 pub(super) struct Live {
-    /// By the name of the service.
+    /// Keyed by service name.
     watchers: BTreeMap<String, Watcher>,
-    /// The latest answer of each part.
+    /// The latest result of each part.
     answers: Vec<Answer>,
     last_run: Option<Instant>,
     retry: Duration,
-    /// The hash of the response that the client has.
+    /// The hash of the last response sent.
     sent: Option<u128>,
 }
 
@@ -46,7 +46,7 @@ impl Live {
         Self { watchers, answers, last_run: None, retry: RETRY_FIRST, sent: None }
     }
 
-    /// The next response that differs from the one before.
+    /// Waits for the next response that differs from the previous one.
     pub(super) async fn next(&mut self, operation: &Operation, asker: &Asker) -> Result<Vec<u8>, Status> {
         loop {
             self.wait().await?;
@@ -97,7 +97,7 @@ impl Live {
     }
 }
 
-/// Whether a call has failed for a reason that may pass without any change of its service.
+/// Whether a failure is transient, and may clear without a change in the service.
 fn may_pass(answer: &Answer) -> bool {
     answer.as_ref().is_err_and(|status| {
         let passing = [Code::Unavailable, Code::Unknown, Code::DeadlineExceeded, Code::ResourceExhausted];

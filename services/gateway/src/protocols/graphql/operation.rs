@@ -1,4 +1,4 @@
-//! An operation that has passed all checks, and the calls that answer it.
+//! A validated operation, and the calls that execute it.
 
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ use crate::dispatch::{
     status::Status,
 };
 
-/// Who asks, and what each call of the request takes along.
+/// The caller, and the context passed to each call of the request.
 pub(super) struct Asker {
     pub(super) shared: Arc<Shared>,
     pub(super) named: Named,
@@ -46,7 +46,7 @@ pub(super) struct Operation {
     view: Arc<View>,
     pub(super) kind: OperationType,
     plan: Arc<[Selected]>,
-    /// What answers each part.
+    /// The source of each part's result.
     parts: Vec<Part>,
 }
 
@@ -63,7 +63,7 @@ enum Part {
 // === impl Asker ===
 
 impl Asker {
-    /// `labels` is what the headers of the request say.
+    /// `labels` comes from the request headers.
     pub(super) fn new(shared: &Arc<Shared>, named: Named, labels: OutsideCall) -> Self {
         let OutsideCall { metadata, traceparent, tracestate, key, .. } = labels;
         Self { shared: Arc::clone(shared), named, metadata, traceparent, tracestate, key }
@@ -91,7 +91,7 @@ impl Asker {
 // === impl Operation ===
 
 impl Operation {
-    /// Checks all of a request, its arguments too. No method is called.
+    /// Validates a request, including its arguments, without calling any method.
     pub(super) async fn new(
         cache: &Mutex<Cache>,
         asker: &Asker,
@@ -131,7 +131,7 @@ impl Operation {
         Ok(Self { view, kind: prepared.kind, plan, parts })
     }
 
-    /// Runs a query or a mutation, and gives the response.
+    /// Runs a query or a mutation, and returns the response.
     pub(super) async fn run(&self, asker: &Asker) -> Vec<u8> {
         let parts = 0..self.parts.len();
         let mut answers = Vec::new();
@@ -145,7 +145,7 @@ impl Operation {
         self.response(&answers)
     }
 
-    /// Runs one part that is no stream.
+    /// Runs one non-streaming part.
     pub(super) async fn answer(&self, part: usize, asker: &Asker) -> Answer {
         match self.call(part, asker).await? {
             RawBody::Value(json) => Ok(json),
@@ -166,7 +166,7 @@ impl Operation {
             .body)
     }
 
-    /// The response with an answer for each part.
+    /// Builds the response from each part's result.
     pub(super) fn response(&self, answers: &[Answer]) -> Vec<u8> {
         output::response(self.schema(), self.live(), prepared::parts(&self.plan, self.schema()), answers)
     }
@@ -184,7 +184,7 @@ impl Operation {
         })
     }
 
-    /// The error for a subscription that has broken off.
+    /// The error for a subscription that failed midstream.
     pub(super) fn broken(&self, status: &Status) -> Refusal {
         let in_field =
             |error: Error, field: &Selected| error.at(field.at).in_answer(vec![field.key.as_str().into()]);

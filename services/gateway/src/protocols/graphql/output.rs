@@ -1,4 +1,4 @@
-//! Writes a response of GraphQL: what a plan selects from the JSON that methods have answered.
+//! Writes a GraphQL response by applying a plan's selections to the methods' JSON results.
 
 use std::sync::Arc;
 
@@ -14,21 +14,20 @@ use super::{
 };
 use crate::dispatch::status::Status;
 
-/// The length of a response at which no further value is added. Aliases multiply an answer. The root field
-/// then becomes null, with an error.
+/// Maximum response size, because aliases can multiply a result. Beyond it, the root field becomes null, with
+/// an error.
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
-/// The most errors for values that do not fit their types, in one response. Further such values become null
-/// without an error.
+/// Maximum type mismatch errors per response. Further mismatched values become null without an error.
 const MISFITS_MAX: usize = 16;
 
-/// The JSON for a field at the root, or why its call failed.
+/// The JSON of a root field, or its call's error.
 pub(super) type Answer = Result<Bytes, Arc<Status>>;
 
 struct Output<'a> {
     schema: &'a Schema,
     json: Vec<u8>,
     errors: Vec<Error>,
-    /// Where the value stands that is being written.
+    /// The path of the value being written.
     path: Vec<Step<'a>>,
     misfits: usize,
 }
@@ -38,15 +37,15 @@ enum Step<'a> {
     Index(usize),
 }
 
-/// Why a value has not been written.
+/// The reason a value was not written.
 enum Gap {
-    /// The value does not fit its type. The nearest nullable value around it becomes null.
+    /// The value does not match its type. The nearest enclosing nullable value becomes null.
     Misfit,
     /// The response is full. The field at the root becomes null.
     Full,
 }
 
-/// The response with an answer for each part. `live` is the field around the parts of a live query.
+/// Builds the response from each part's result. `live` is the field that encloses the parts of a live query.
 pub(super) fn response(
     schema: &Schema,
     live: Option<&Selected>,
@@ -184,7 +183,7 @@ impl<'a> Output<'a> {
         if self.json.len() > RESPONSE_BYTES_MAX { Err(Gap::Full) } else { Ok(()) }
     }
 
-    /// Begins a field. A name of GraphQL needs no escapes.
+    /// Starts a field. GraphQL names need no escaping.
     fn key(&mut self, index: usize, selected: &'a Selected) {
         self.put(if index == 0 { "\"" } else { ",\"" });
         self.put(&selected.key);
@@ -228,7 +227,7 @@ impl<'a> Output<'a> {
     }
 }
 
-/// The contract has checked the ranges. A float that is not finite comes as no number.
+/// The contract has checked the ranges. A non-finite float does not arrive as a number.
 fn is_of(scalar: Scalar, value: &Json) -> bool {
     match scalar {
         Scalar::Json | Scalar::Unit | Scalar::Empty => true,

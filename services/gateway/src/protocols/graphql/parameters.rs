@@ -1,4 +1,4 @@
-//! The parameters of a request of GraphQL, from JSON or from the query of a URL.
+//! Parses GraphQL request parameters from JSON or a URL query.
 
 use std::collections::BTreeMap;
 
@@ -7,14 +7,14 @@ use serde::{Deserialize, de::IgnoredAny};
 
 use super::error::Error;
 
-/// What a client asks for.
+/// The parameters of a GraphQL request.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Parameters {
     pub(super) query: String,
     pub(super) operation_name: Option<String>,
     pub(super) variables: Option<BTreeMap<Name, Value>>,
-    /// Read only to refuse what is no object.
+    /// Parsed only to reject non-objects.
     #[serde(rename = "extensions")]
     _extensions: Option<BTreeMap<String, IgnoredAny>>,
 }

@@ -11,11 +11,11 @@ use super::error::Error;
 
 pub(super) type Arguments = Vec<(Positioned<Name>, Positioned<Value>)>;
 
-/// One key of an object in the answer.
+/// One key of an object in the response.
 pub(super) struct Selected {
     pub(super) key: Name,
     pub(super) at: Pos,
-    /// The place of the object's type in the schema.
+    /// The index of the object's type in the schema.
     pub(super) parent: usize,
     pub(super) target: Target,
     pub(super) arguments: Arguments,
@@ -28,15 +28,15 @@ pub(super) enum Target {
     TypeName,
     /// `__schema` or `__type`.
     Introspection,
-    /// The place of a field in its type.
+    /// The index of a field in its type.
     Field(usize),
 }
 
-/// Makes plans from a document that has been counted and validated.
+/// Builds plans from a counted and validated document.
 pub(super) struct Planner<'a> {
     pub(super) schema: &'a Schema,
     pub(super) document: &'a ExecutableDocument,
-    /// Says whether `@skip` or `@include` keeps its selection.
+    /// Evaluates `@skip` or `@include`, and returns whether to keep the selection.
     pub(super) keeps: &'a mut dyn FnMut(&Directive) -> bool,
 }
 
@@ -60,7 +60,7 @@ impl Selected {
 // === impl Planner ===
 
 impl<'a> Planner<'a> {
-    /// The fields that some selection sets select together from the type at `parent`.
+    /// Merges the fields that several selection sets select from the type at `parent`.
     pub(super) fn select(
         &mut self,
         parent: usize,
@@ -106,7 +106,7 @@ impl<'a> Planner<'a> {
     fn merge(&mut self, parent: usize, group: &[&'a Positioned<Field>]) -> Result<Selected, Error> {
         let Positioned { node: first, pos: at } = group[0];
         let (key, name) = (first.response_key().node.clone(), first.name.node.as_str());
-        // async-graphql compares neither fields of different fragments nor those of merged objects.
+        // async-graphql does not check for conflicts across fragments or merged objects.
         if let Some(other) = group[1..].iter().find(|other| !are_alike(first, &other.node)) {
             let text = format!("`{key}` stands for different fields or arguments: give one of them an alias");
             return Err(Error::invalid(text).at(*at).at(other.pos));

@@ -1,4 +1,4 @@
-//! An operation that has been counted, validated and planned: all that no variable changes.
+//! A counted, validated and planned operation: everything that is independent of variables.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ pub(super) struct Prepared {
     pub(super) name: Option<String>,
     pub(super) kind: OperationType,
     pub(super) variables: Variables,
-    /// The place of the operation's root type in the schema.
+    /// The index of the operation's root type in the schema.
     root: usize,
     /// The plan, unless `@skip` or `@include` make it depend on the request.
     fixed: Option<Arc<[Selected]>>,
@@ -72,7 +72,7 @@ impl Prepared {
         Ok(Self { document, name: name.map(str::to_owned), kind, variables, root, fixed })
     }
 
-    /// The fields at the root, for these values of the variables.
+    /// Returns the root fields for these variable values.
     pub(super) fn plan(&self, values: &Values, schema: &Schema) -> Result<Arc<[Selected]>, Error> {
         if let Some(fixed) = &self.fixed {
             return Ok(Arc::clone(fixed));
@@ -89,7 +89,7 @@ impl Prepared {
     }
 }
 
-/// The operation that a request means.
+/// Selects the requested operation.
 pub(super) fn operation<'a>(
     document: &'a ExecutableDocument,
     name: Option<&str>,
@@ -106,7 +106,7 @@ pub(super) fn operation<'a>(
     found.map(|(_, operation)| operation).ok_or_else(unknown)
 }
 
-/// The fields that stand for calls: those of a live query, or else those at the root.
+/// Returns the fields that map to calls: the children of a live query, or else the root fields.
 pub(super) fn parts<'a>(plan: &'a [Selected], schema: &Schema) -> &'a [Selected] {
     match plan {
         [live] if live.is(&Source::Live, schema) => &live.inside,

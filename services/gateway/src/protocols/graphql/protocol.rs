@@ -1,4 +1,4 @@
-//! The server's side of `graphql-transport-ws`, as a state machine without a socket or a clock.
+//! The server side of `graphql-transport-ws`, as a sans-I/O state machine.
 
 use std::collections::BTreeMap;
 
@@ -13,23 +13,23 @@ use super::{
 
 /// The name of the subprotocol.
 pub(super) const PROTOCOL: &str = "graphql-transport-ws";
-/// The most operations that run at a time on one socket. A further operation gets an error.
+/// Maximum concurrent operations per socket. A further operation gets an error.
 pub(super) const OPERATIONS_MAX: usize = 100;
-/// The longest id of an operation. A longer id closes the socket with 4400.
+/// Maximum length of an operation id. A longer id closes the socket with 4400.
 const ID_BYTES_MAX: usize = 256;
 
-/// What the server knows of one socket.
+/// The protocol state of one socket.
 #[derive(Default)]
 pub(super) struct Machine {
     is_initialised: bool,
     running: BTreeMap<String, AbortHandle>,
 }
 
-/// What the server has to do about a message.
+/// The action that a message requires from the server.
 pub(super) enum Step {
     Nothing,
     Send(String),
-    /// Name the caller, and then send [`acknowledgement`] or close.
+    /// Authenticate the caller, then send [`acknowledgement`] or close.
     Admit {
         token: Option<String>,
     },
@@ -41,16 +41,16 @@ pub(super) enum Step {
     },
 }
 
-/// What an operation has to say.
+/// An event from an operation.
 pub(super) enum Event {
     /// A response in JSON.
     Next(Vec<u8>),
-    /// The operation has not begun, or has broken off.
+    /// The operation was rejected, or failed midstream.
     Error(Refusal),
     Complete,
 }
 
-/// Why the server closes a socket.
+/// The reason the server closes a socket.
 #[derive(Debug, PartialEq, thiserror::Error)]
 pub(super) enum Close {
     #[error("The gateway is stopping")]
@@ -114,7 +114,7 @@ impl Machine {
             "pong" => Ok(Step::Nothing),
             "subscribe" => self.subscribe(id?, payload.unwrap_or_default()),
             "complete" => {
-                // The operation may have ended by itself in the meantime.
+                // The operation may already have finished.
                 self.running.remove(&id?).inspect(AbortHandle::abort);
                 Ok(Step::Nothing)
             }
@@ -122,7 +122,7 @@ impl Machine {
         }
     }
 
-    /// The message for an event of an operation that has not been stopped.
+    /// Encodes an event of an operation that has not been stopped.
     pub(super) fn tell(&mut self, id: &str, event: Event) -> String {
         if !matches!(event, Event::Next(_)) {
             self.running.remove(id).inspect(AbortHandle::abort);
@@ -173,7 +173,7 @@ fn token(payload: &str) -> Result<Option<String>, Close> {
         let (scheme, token) = header.split_once(' ')?;
         scheme.eq_ignore_ascii_case("bearer").then(|| token.trim().to_owned())
     };
-    // A token of another form must not make its bearer anonymous.
+    // A malformed token must not fall back to anonymous access.
     match (under("token"), under("authorization")) {
         (Some(token), _) => token.map(|token| Some(token.to_owned())).ok_or(Close::Forbidden),
         (None, Some(header)) => header.and_then(bearer).map(Some).ok_or(Close::Forbidden),
@@ -190,7 +190,7 @@ impl Close {
             Self::TooLong => 1009,
             Self::BadMessage(_) => 4400,
             Self::NotInitialised => 4401,
-            // Clients connect again after 4403, and can bring a new token then.
+            // Clients reconnect after 4403, and can then present a new token.
             Self::Forbidden | Self::Expired => 4403,
             Self::WrongProtocol => 4406,
             Self::InitialisedLate => 4408,

@@ -1,4 +1,4 @@
-//! Drives `graphql-transport-ws` on one WebSocket: the clock, the operations, and the writing.
+//! Drives `graphql-transport-ws` on one WebSocket: timers, operations and writes.
 
 use std::{io, pin::pin, sync::Arc, time::Duration};
 
@@ -29,10 +29,10 @@ use crate::{
 
 /// Timeout for `connection_init`. After it, the socket is closed with 4408.
 const INITIALISATION_MAX: Duration = Duration::from_secs(5);
-/// How often a client gets a ping. Proxies cut a socket that is silent for a minute. An unanswered ping
-/// closes the socket with 1001 after the same time.
+/// Ping interval. Proxies drop a socket that is idle for a minute. An unanswered ping closes the socket with
+/// 1001 after the same time.
 const PING_EVERY: Duration = Duration::from_secs(25);
-/// How long a client has to answer the frame that closes.
+/// Time for a client to reply to the close frame.
 const CLOSING_MAX: Duration = Duration::from_secs(2);
 
 struct Socket {
@@ -41,21 +41,21 @@ struct Socket {
     engine: Arc<Engine>,
 }
 
-/// Why a conversation has ended.
+/// The reason the socket's loop ended.
 enum End {
     /// The client has closed the socket, or the connection is broken.
     Gone,
     Close(Close),
 }
 
-/// What a socket gives when it is read.
+/// The result of reading from a socket.
 type Received = Option<io::Result<Message>>;
-/// Running operations, with their ids on their events.
+/// The events of all running operations, tagged with their ids.
 type Operations = SelectAll<BoxStream<'static, (Arc<str>, Event)>>;
 
 pub(super) fn open(engine: &Arc<Engine>, auth: RequestAuth, request: Request<Incoming>) -> Response<Body> {
     let labels = match OutsideCall::from_headers(request.headers()) {
-        // The operations of a socket are no part of the trace that opened it.
+        // A socket's operations are not part of the trace that opened it.
         Ok(labels) => OutsideCall { traceparent: None, tracestate: None, ..labels },
         Err(status) => return status.problem(),
     };
@@ -103,8 +103,8 @@ impl Socket {
         }
     }
 
-    /// Returns when the gateway stops or the caller's proof has lapsed, and no operation is left. A
-    /// client sends each operation again that has not ended, so a mutation has to end before the close.
+    /// Returns once the gateway is stopping or the caller's credentials are no longer valid, and no operation
+    /// is left. Clients resend unfinished operations, so a mutation must finish before the socket closes.
     async fn converse(&mut self, asker: &Arc<Asker>) -> Result<(), End> {
         let mut operations = Operations::new();
         let mut pings = interval_at(Instant::now() + PING_EVERY, PING_EVERY);
@@ -118,7 +118,7 @@ impl Socket {
                 message = self.socket.next() => self.obey(message, asker, &ending, &mut operations).await?,
                 event = operations.next(), if !is_idle => self.tell(event).await?,
                 _ = pings.tick() => {
-                    // A pong waits behind a large frame, so every byte counts as an answer.
+                    // A pong can queue behind a large frame, so any received byte counts as a reply.
                     if std::mem::replace(&mut bytes_read, self.socket.bytes_read()) == bytes_read {
                         return Err(Close::Silent.into());
                     }
@@ -139,7 +139,7 @@ impl Socket {
     ) -> Result<(), End> {
         match self.receive(message)? {
             Step::Send(text) => return self.send(Message::Text(text)).await,
-            // After the close, the client asks again with its next token.
+            // After the close, the client retries with a new token.
             Step::Start { .. } if asker.check_proof().is_err() => ending.cancel(),
             Step::Start { id, parameters, stop } => {
                 let events = events(Arc::clone(&self.engine), Arc::clone(asker), parameters, ending.clone());
@@ -175,20 +175,20 @@ impl Socket {
         }
     }
 
-    /// Reads on after the frame that closes: unread bytes would reset the connection, and the
-    /// client could lose the code. Reading also answers a client that has closed.
+    /// Keeps reading after sending the close frame, because unread bytes would reset the connection and the
+    /// client could miss the code. Reading also replies to a client's close.
     async fn close(&mut self, end: End) {
         let is_too_long = matches!(end, End::Close(Close::TooLong));
         if let End::Close(close) = end {
             let _gone =
                 self.socket.send(Message::Close { code: close.code(), reason: close.to_string() }).await;
-            // The rest of such a message cannot be read, so the reset has to wait until `CLOSING_MAX`.
+            // The rest of an oversized message cannot be read, so delay the reset until `CLOSING_MAX`.
             if close == Close::TooLong {
                 std::future::pending::<()>().await;
             }
         }
         while let Some(Ok(_)) = self.socket.next().await {}
-        // The rest of such a message cannot be read, so the client gets time to read the code.
+        // The rest of an oversized message cannot be read, so give the client time to read the code.
         if is_too_long {
             tokio::time::sleep(CLOSING_MAX).await;
         }

@@ -1,4 +1,4 @@
-//! The variables of an operation: their types, where they may stand, and their values.
+//! An operation's variables: their types, uses and values.
 
 use std::collections::BTreeMap;
 
@@ -11,13 +11,13 @@ use qmesh_schema::graphql::{Kind, Schema, Type};
 
 use super::{error::Error, input::Input};
 
-/// The most bytes that variables may add to the arguments of an operation. A variable counts once for each
-/// place where it stands. An operation with more is rejected.
+/// Maximum bytes that variables may add to an operation's arguments. A variable counts once per use. An
+/// operation with more is rejected.
 const SUBSTITUTED_BYTES_MAX: usize = 8 << 20;
-/// What a value counts besides its text: even a zero takes that much memory.
+/// Fixed memory overhead charged per value, even for a zero.
 const VALUE_WEIGHT: usize = 32;
 
-/// The values of the variables that have one.
+/// The values of the bound variables.
 pub(super) type Values = BTreeMap<Name, Value>;
 
 /// The variables that an operation declares.
@@ -45,8 +45,8 @@ impl Variables {
         Ok(Self(variables))
     }
 
-    /// Notes the variables in a value of the document, and checks that each fits its place. The
-    /// place has no type inside of a value of `JSON`.
+    /// Records the variables used in a value, and checks each against the expected type. There is no expected
+    /// type inside a `JSON` value.
     pub(super) fn note(
         &mut self,
         value: &Value,
@@ -114,7 +114,7 @@ impl Variables {
     }
 }
 
-/// The error is the name that the schema does not have.
+/// The error is the unknown type name.
 fn resolve<'a>(ty: &'a types::Type, schema: &Schema) -> Result<Type, &'a Name> {
     let non_null = match &ty.base {
         BaseType::Named(name) => schema.input_type(name).ok_or(name)?,
@@ -132,7 +132,7 @@ fn fits(given: &Type, place: &Type, schema: &Schema) -> bool {
         }
 }
 
-/// About the memory that a value takes in the arguments.
+/// Estimates a value's memory use in the arguments.
 fn bytes_of(value: &ConstValue) -> usize {
     VALUE_WEIGHT
         + match value {

@@ -14,11 +14,11 @@ pub(super) type Rights = Vec<Vec<bool>>;
 
 /// A schema. Callers with the same rights share one.
 pub(super) struct View {
-    /// No other view of the gateway has this number.
+    /// An id that is unique within the gateway.
     pub(super) number: u64,
     pub(super) schema: Schema,
     pub(super) checker: Checker,
-    /// The services, in the places that the schema names.
+    /// The services, at the indexes that the schema refers to.
     pub(super) services: Vec<Arc<Service>>,
     /// The JSON for the field `services`.
     pub(super) names: Bytes,

@@ -24,12 +24,12 @@ struct Watch {
 #[derive(Clone)]
 enum State {
     Starting,
-    /// So many changes have been seen.
+    /// The number of changes seen.
     Counting(u64),
     Broken(Failure),
 }
 
-/// What one live query knows of the changes of one service.
+/// Tracks one service's changes for one live query.
 pub(super) struct Watcher {
     state: watch::Receiver<State>,
     /// The number of changes when the query last began to read the service.
@@ -90,8 +90,8 @@ impl Watcher {
         }
     }
 
-    /// Whether the service has to be read. Call this before reading: a change during the reading
-    /// then counts for the next time.
+    /// Returns whether the service must be read again. Call this before reading, so that a change during the
+    /// read triggers another run.
     pub(super) fn take(&mut self) -> bool {
         let State::Counting(count) = *self.state.borrow() else { return false };
         self.seen.replace(count) != Some(count)

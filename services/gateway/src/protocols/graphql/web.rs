@@ -1,4 +1,4 @@
-//! GraphQL over HTTP: media types, methods and status codes as its specification has them.
+//! GraphQL over HTTP: media types, methods and status codes, following its specification.
 
 use async_graphql::parser::types::OperationType;
 use http::{
@@ -27,12 +27,12 @@ pub(super) enum Media {
     GraphQlResponse,
 }
 
-/// Why a request gets no data.
+/// The reason a request returns no data.
 enum Failed {
-    /// The request is well-formed, but its document or its variables are refused.
+    /// The request is well-formed, but its document or variables are rejected.
     Document(Refusal),
     Request(StatusCode, Error),
-    /// The operation needs one of these methods of HTTP.
+    /// The operation requires one of these HTTP methods.
     Method(&'static str, Error),
     Gateway(Status),
 }
@@ -71,7 +71,7 @@ async fn answer(
     let parameters = match head.method {
         Method::GET => Parameters::from_url(head.uri.query().unwrap_or_default()),
         Method::POST => {
-            // Browsers send other media types to any site without asking it first.
+            // Browsers send other media types cross-site without a preflight.
             let Some(body) = unread.take_if(|_| is_json(&head.headers)) else {
                 let text = "send `Content-Type: application/json`, in UTF-8 and not compressed";
                 return Err(Failed::Request(StatusCode::UNSUPPORTED_MEDIA_TYPE, Error::invalid(text)));
@@ -118,8 +118,7 @@ fn parameter<'a>(media_type: &'a str, wanted: &str) -> Option<&'a str> {
 // === impl Media ===
 
 impl Media {
-    /// The media type that the values of `Accept` prefer. Only a client that names the newer type
-    /// gets it.
+    /// Picks the media type that `Accept` prefers. The newer type must be named explicitly.
     pub(super) fn accepted<'a>(values: impl Iterator<Item = &'a str>) -> Option<Self> {
         const NAMES: [&str; 4] =
             ["application/graphql-response+json", "application/json", "application/*", "*/*"];
@@ -135,7 +134,7 @@ impl Media {
                 weights[place] = parameter(range, "q").map_or(Some(1.0), |weight| weight.parse::<f32>().ok());
             }
         }
-        // The most specific range decides for JSON.
+        // The most specific range determines JSON's weight.
         let json = weights[1..].iter().flatten().next().copied().unwrap_or(0.0);
         match weights[0] {
             Some(newer) if newer > 0.0 && newer >= json => Some(Self::GraphQlResponse),
@@ -164,7 +163,7 @@ impl Failed {
                 response.headers_mut().insert(ALLOW, HeaderValue::from_static(allowed));
                 (response, error.into())
             }
-            // The status and the headers are those of all ways in.
+            // Uses the same status and headers as the other protocols.
             Self::Gateway(status) => (status.problem(), Error::from(&status).into()),
         };
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(media.name()));

@@ -1,4 +1,4 @@
-//! A request that `connectrpc` has read becomes a call in the mesh.
+//! Turns a request decoded by `connectrpc` into a mesh call.
 
 use std::{future::ready, sync::Arc, time::Duration};
 
@@ -29,10 +29,10 @@ use crate::dispatch::{
     status::Status,
 };
 
-/// The mesh gives up a sixteenth of the time before the client does, and this much at most. So the client
-/// learns the outcome.
+/// The mesh deadline is earlier than the client's by a sixteenth of the timeout, up to this maximum, so that
+/// the client receives the outcome.
 const EARLIER_MAX: Duration = Duration::from_millis(200);
-/// The header that says how the messages of a gRPC call are compressed. Handlers read it and may set it.
+/// The header that names a gRPC call's message compression. Handlers read it and may set it.
 const ENCODING: &str = "grpc-encoding";
 const GZIP: &str = "gzip";
 
@@ -42,11 +42,11 @@ pub(super) struct Dispatch {
     pub(super) routes: Routes,
 }
 
-/// What a request carries through `connectrpc`, as an extension.
+/// The request extension that carries the route and caller through `connectrpc`.
 #[derive(Clone)]
 pub(super) struct Admitted {
     pub(super) route: Route,
-    /// `None` for a check of health alone.
+    /// `None` only for a health check.
     pub(super) named: Option<Named>,
 }
 
@@ -59,7 +59,7 @@ struct Call {
     form: Form,
 }
 
-/// What the client sends.
+/// The client's request message or stream.
 enum Input {
     Message(Bytes),
     Messages(RequestStream),
@@ -75,7 +75,8 @@ impl Dispatch {
         Call { shared: Arc::clone(&self.shared), target, named, context, form }
     }
 
-    /// A stream of the gateway's own services. It counts among the streams, and ends when the caller's proof does.
+    /// Wraps a stream of the gateway's own services. It counts against the stream limit, and ends when the
+    /// caller's credentials expire or are revoked.
     fn own_stream(&self, named: Named, items: EncodedStream) -> ServiceResult<EncodedStream> {
         let shared = Arc::clone(&self.shared);
         let taken = shared.counters.streams.take(1, shared.limits.streams);
@@ -89,13 +90,13 @@ impl Dispatch {
     }
 }
 
-/// The route and the caller of a request, if the method has the shape in which `connectrpc` calls it.
+/// Returns a request's route and caller, if the method is of the kind that `connectrpc` invoked.
 fn admitted(context: &mut RequestContext, kind: MethodKind) -> Option<(Route, Option<Named>)> {
     let Admitted { route, named } = context.extensions_mut().remove()?;
     (route.shape().kind == kind).then_some((route, named))
 }
 
-/// A client has called a method with streams as a unary one, or the method has changed at this very moment.
+/// The error for a streaming method that was called as unary, or a method that has just changed.
 fn other_shape<T: Send + 'static>(path: &str) -> BoxFuture<'static, ServiceResult<T>> {
     let text = format!(
         "{path} has other streams than the request; Connect has the content type application/connect+proto for streams"
@@ -189,7 +190,7 @@ impl Dispatcher for Dispatch {
 // === impl Call ===
 
 impl Call {
-    /// Calls a method that answers with one value.
+    /// Calls a method that returns one value.
     async fn value(self, input: Input) -> ServiceResult<EncodedBody> {
         match self.make(input).await? {
             (RawBody::Value(value), response) => Ok(response.map_body(|()| value.into())),
@@ -197,14 +198,14 @@ impl Call {
         }
     }
 
-    /// Calls a method that answers with a stream.
+    /// Calls a method that returns a stream.
     async fn items(self, input: Input) -> ServiceResult<EncodedStream> {
         let (RawBody::Items(items), response) = self.make(input).await? else { return Err(wrong_answer()) };
         let items = items.map_ok(EncodedBody::from).map_err(|failure| Status::from(failure).into());
         Ok(response.map_body(|()| items.boxed()))
     }
 
-    /// Returns the answer, and a response with its metadata.
+    /// Returns the result, and a response with its metadata.
     async fn make(&self, input: Input) -> Result<(RawBody, Response<()>), Status> {
         let mut call = OutsideCall::from_headers(self.context.headers())?;
         let is_gzip = self.context.header(ENCODING).is_some_and(|encoding| encoding == GZIP);
@@ -228,7 +229,7 @@ impl Call {
         let mut response = Response::new(());
         response.compress = match metadata.headers.iter().find(|(name, _)| name == ENCODING) {
             Some((_, chosen)) => Some(chosen == GZIP),
-            // Most clients of gRPC say that they take gzip, and few want to pay for it.
+            // Most gRPC clients advertise gzip, but few want its CPU cost.
             None if !is_gzip && self.context.protocol() == Some(Protocol::Grpc) => Some(false),
             None => None,
         };
@@ -245,7 +246,7 @@ impl Call {
         Ok((body, response))
     }
 
-    /// The first message of a stream, for a method that has parameters beside its stream.
+    /// Reads the first message of a stream, for a method with parameters besides its stream.
     async fn arguments(&self, messages: &mut RequestStream) -> Result<Bytes, Status> {
         let missing =
             |code| Status::refusal(code, "the first message of the stream, with the `arguments`, is missing");
@@ -255,7 +256,8 @@ impl Call {
     }
 }
 
-/// Why the client's stream could not be read. It cuts the upload, which so never looks complete.
+/// Converts a read error on the client's stream. The failure aborts the upload, so that it never looks
+/// complete.
 fn unread(error: &ConnectError, outcome: Outcome) -> Failure {
     let reason =
         if error.code == ErrorCode::ResourceExhausted { Reason::TooLarge } else { Reason::BadArguments };

@@ -1,4 +1,4 @@
-//! A status as the error of gRPC and Connect.
+//! Converts a status to a gRPC or Connect error.
 
 use std::{collections::BTreeMap, ops::Range};
 
@@ -21,11 +21,11 @@ use crate::{
     http::body::Body,
 };
 
-/// The longest text of an error, and the longest JSON of a service's own error. Both travel in trailers, the
-/// text twice, and gRPC's clients refuse more than 8 KiB of trailers. A longer text is truncated, and longer
-/// JSON is omitted.
+/// Maximum length of an error message, and of the JSON of a service's own error. Both are sent in trailers,
+/// the message twice, and gRPC clients reject more than 8 KiB of trailers. A longer message is truncated, and
+/// longer JSON is omitted.
 const ERROR_BYTES_MAX: usize = 1024;
-/// How long a client waits before it repeats a call that met a bound, in milliseconds.
+/// Delay in milliseconds before a client retries a call that hit a limit.
 const PUSHBACK_MS: Range<u32> = 100..300;
 
 /// `google.rpc.ErrorInfo`.
@@ -44,9 +44,9 @@ pub(super) fn is_early(response: &Response<ConnectRpcBody>) -> bool {
     response.headers().contains_key("grpc-status")
 }
 
-/// `connectrpc` writes the status of an early failure twice: in the headers, and with its details in the trailers.
-/// Some clients then lose the details, and gRPC's clients retry no call that got headers. So the response becomes
-/// gRPC's "Trailers-Only", unless the handler has set headers.
+/// Converts an early failure to gRPC's "Trailers-Only" form, unless the handler has set headers. `connectrpc`
+/// writes the status twice: in the headers, and with details in the trailers. Some clients then lose the
+/// details, and gRPC clients never retry a call that received headers.
 pub(super) async fn early(response: Response<ConnectRpcBody>) -> Response<Body> {
     let (mut head, body) = response.into_parts();
     head.headers.remove("grpc-status");
@@ -59,7 +59,7 @@ pub(super) async fn early(response: Response<ConnectRpcBody>) -> Response<Body> 
     Response::from_parts(head, Body::default())
 }
 
-/// The file that declares [`ErrorInfo`]. Tools ask reflection for it, to show the outcome of a call.
+/// The file that declares [`ErrorInfo`]. Tools fetch it through reflection to show a call's outcome.
 pub(super) fn file() -> FileDescriptorProto {
     let text = |text: &str| Some(text.to_owned());
     let field = |(name, number)| FieldDescriptorProto {
@@ -123,7 +123,7 @@ impl From<Status> for ConnectError {
         if let Some(error) = status.error.filter(|error| error.len() <= ERROR_BYTES_MAX) {
             info.metadata.insert("error".to_owned(), String::from_utf8_lossy(&error).into_owned());
         }
-        // The value of a header has no space at its ends.
+        // A header value must not have leading or trailing spaces.
         let text = status.text[..status.text.floor_char_boundary(ERROR_BYTES_MAX)].trim_matches(' ');
         let code = ErrorCode::from_grpc_code(status.code.number()).unwrap_or(ErrorCode::Unknown);
         let mut error = Self::new(code, text).with_detail(info.detail());

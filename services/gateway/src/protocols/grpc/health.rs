@@ -1,4 +1,4 @@
-//! `grpc.health.v1.Health`: whether the gateway serves, and whether a service has an endpoint.
+//! `grpc.health.v1.Health`: reports whether the gateway is serving, and whether a service has an endpoint.
 
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ pub(super) fn limits() -> Limits {
         .with_max_request_body_size(REQUEST_BYTES_MAX + HEADER_SIZE)
 }
 
-/// Answers `Check`. A caller without a name may ask about the gateway alone.
+/// Handles `Check`. An unauthenticated caller may only query the gateway itself.
 pub(super) fn check(
     shared: &Shared,
     caller: Option<&Caller>,
@@ -51,7 +51,7 @@ pub(super) fn check(
     }
 }
 
-/// Answers `Watch`: the status now, and each change. The stream ends when the gateway drains.
+/// Handles `Watch`: sends the current status, then each change. The stream ends when the gateway drains.
 pub(super) fn watch(
     shared: Arc<Shared>,
     caller: Caller,
@@ -79,7 +79,7 @@ struct Watch {
 impl Watch {
     async fn next(&mut self) -> Option<ServingStatus> {
         loop {
-            // Asked first, so that the last status is told before the stream ends.
+            // Check this first, so that the final status is sent before the stream ends.
             let is_over = self.shared.drain_begun.is_cancelled();
             let status = health(&self.shared, Some(&self.caller), &self.service);
             if self.told.replace(status) != Some(status) {
@@ -97,8 +97,8 @@ impl Watch {
     }
 }
 
-/// The status of a service, or of the gateway if the name is empty. A service of which the caller may call no
-/// method is unknown. A name that may mean several services does not serve, since its calls are refused.
+/// The status of a service, or of the gateway if the name is empty. A service is unknown if the caller may
+/// call none of its methods. An ambiguous name is not serving, because its calls are rejected.
 fn health(shared: &Shared, caller: Option<&Caller>, name: &str) -> ServingStatus {
     let serving = |is_served: bool| {
         if is_served && !shared.drain_begun.is_cancelled() {
@@ -123,7 +123,7 @@ fn answer(status: ServingStatus, format: CodecFormat) -> Result<EncodedResponse,
     Response::new(answer).encode::<HealthCheckResponse>(format)
 }
 
-/// The file that describes the service, for reflection. `connectrpc-health` has the messages, but not this.
+/// The service's file descriptor, for reflection. `connectrpc-health` provides only the messages.
 pub(super) fn file() -> FileDescriptorProto {
     let text = |text: &str| Some(text.to_owned());
     let message = |name, field, kind: Type, type_name| DescriptorProto {

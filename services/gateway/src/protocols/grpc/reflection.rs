@@ -1,4 +1,4 @@
-//! Server reflection, v1 and v1alpha: the descriptors of what one caller may call.
+//! Server reflection, v1 and v1alpha, limited to the methods that the caller may call.
 
 mod visible;
 
@@ -18,7 +18,7 @@ use qmesh::{Caller, Code};
 use super::{error, health};
 use crate::dispatch::{catalog::Services, shared::Shared, status::Status};
 
-/// One stream of questions. Each answer is from the catalog of its moment.
+/// One reflection stream. Each response uses the current catalog.
 struct Reflection {
     shared: Arc<Shared>,
     caller: Caller,
@@ -28,14 +28,14 @@ struct Reflection {
     made: Option<Made>,
 }
 
-/// What answers, and what it was made of.
+/// A cached reflector, and the inputs it was built from.
 struct Made {
     version: u64,
     callable: BTreeSet<String>,
     router: Router,
 }
 
-/// Answers each question, until the client has no more or the gateway drains.
+/// Responds to each request, until the client's stream ends or the gateway drains.
 pub(super) fn answers(
     shared: Arc<Shared>,
     caller: Caller,
@@ -95,7 +95,7 @@ fn reflector(services: &Services, callable: &BTreeSet<String>) -> Result<Reflect
         if !described.methods().any(|method| callable.contains(method.full_name())) {
             continue;
         }
-        // Of two files with one name, the pool keeps the first. A client cannot hold both, either.
+        // If two files have the same name, the pool keeps the first. A client could not load both either.
         if let Err(error) =
             pool.add_file_descriptor_protos(described.parent_pool().file_descriptor_protos().cloned())
         {
@@ -103,7 +103,7 @@ fn reflector(services: &Services, callable: &BTreeSet<String>) -> Result<Reflect
             tracing::debug!(target: "qmesh::gateway", service, %error, "reflection leaves out a service whose names clash");
         }
     }
-    // Last, since a service may bring the whole file of that name.
+    // Added last, because a service may supply the complete file of that name.
     if pool.get_message_by_name("google.rpc.ErrorInfo").is_none()
         && let Err(error) = pool.add_file_descriptor_proto(error::file())
     {

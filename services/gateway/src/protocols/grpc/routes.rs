@@ -1,4 +1,4 @@
-//! Which method a path names.
+//! Maps request paths to methods.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -14,7 +14,7 @@ use crate::dispatch::{
     status::Status,
 };
 
-/// What serves a path.
+/// The handler of a path.
 #[derive(Clone)]
 pub(super) enum Route {
     Method(Target),
@@ -23,14 +23,14 @@ pub(super) enum Route {
     Reflection,
 }
 
-/// A method of a service of the mesh.
+/// A method of a mesh service.
 #[derive(Clone)]
 pub(super) struct Target {
     pub(super) service: Arc<Service>,
     index: usize,
 }
 
-/// The routes of the catalog. The first request after a change of the catalog makes them anew.
+/// The routes of the catalog, rebuilt by the first request after a catalog change.
 pub(super) struct Routes {
     shared: Arc<Shared>,
     table: ArcSwapOption<Table>,
@@ -66,7 +66,7 @@ impl Routes {
         route
     }
 
-    /// The route of a path that has none now. Waits a moment if its contract may be on the way.
+    /// Looks up a path that has no route yet. Waits briefly if its contract may still be loading.
     ///
     /// # Errors
     /// There is no such service or method.
@@ -86,11 +86,11 @@ impl Routes {
     }
 }
 
-/// The service that a caller means by a name: the one with this name in the mesh, or else one with this name in
-/// Protobuf, preferably with an endpoint. A service of which the caller may call no method does not count.
+/// Resolves a service name: first as a mesh name, then as a Protobuf name, preferring a service with an
+/// endpoint. Ignores a service if the caller may call none of its methods.
 ///
 /// # Errors
-/// Several services with an endpoint have this name in Protobuf.
+/// Several services with an endpoint share this Protobuf name.
 pub(super) fn meant<'a>(
     shared: &Shared,
     services: &'a Services,
@@ -117,7 +117,7 @@ pub(super) fn meant<'a>(
 }
 
 impl Table {
-    /// A service has its name in the mesh, and its name in Protobuf if no other service has that name.
+    /// Routes each service by its mesh name, and by its Protobuf name if that is unique.
     fn of(services: &Services) -> Self {
         let mut by_name = HashMap::<_, Vec<_>>::new();
         for service in services.iter() {
@@ -139,7 +139,7 @@ impl Table {
 }
 
 impl Route {
-    /// The shape of the method. Connect's `GET` is for methods that only read and may be repeated.
+    /// Describes the method for `connectrpc`. Connect's `GET` is allowed for read-only, idempotent methods.
     pub(super) fn shape(&self) -> MethodDescriptor {
         match self {
             Self::Method(target) => match target.method() {
@@ -156,7 +156,7 @@ impl Route {
         }
     }
 
-    /// Whether the client sends any number of messages.
+    /// Whether the method is client-streaming.
     pub(super) fn takes_stream(&self) -> bool {
         match self {
             Self::Method(target) => target.method().upload,

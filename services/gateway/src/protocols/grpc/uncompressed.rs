@@ -1,5 +1,5 @@
-//! A stream in which the handler keeps single items from being compressed. `connectrpc` compresses all items or
-//! none, so it writes none compressed, and this file compresses the others.
+//! Lets a handler exempt individual stream items from compression. `connectrpc` compresses all items or none,
+//! so its compression is disabled and this file compresses the remaining items.
 
 use std::collections::BTreeSet;
 
@@ -13,10 +13,11 @@ use http_body_util::BodyExt as _;
 
 use crate::http::body::Body;
 
-/// The header by which a handler lists the positions of those items, from 0 on. It does not reach the client.
+/// The header in which a handler lists the zero-based positions of exempt items. It is not sent to the
+/// client.
 pub(super) const HEADER: &str = "qmesh-uncompressed";
 
-/// Compresses the items that the header does not list. A list that cannot be read leaves all items as they are.
+/// Compresses the items that the header does not list. A malformed list leaves all items uncompressed.
 pub(super) fn compress_others(mut response: Response<Body>) -> Response<Body> {
     let headers = response.headers_mut();
     let Some(list) = headers.remove(HEADER) else { return response };

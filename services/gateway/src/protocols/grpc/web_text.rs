@@ -10,7 +10,7 @@ use crate::{dispatch::status::Status, http::body::Body};
 
 const TEXT: &str = "application/grpc-web-text";
 
-/// Gives a request in text the content type of its frames. Returns whether the request is in text.
+/// Rewrites a text request's content type to that of its frames. Returns whether the request is text.
 pub(super) fn unwrap_headers(headers: &mut HeaderMap) -> bool {
     let rest = headers.get(CONTENT_TYPE).and_then(|value| value.as_bytes().strip_prefix(TEXT.as_bytes()));
     let is_text = rest.is_some_and(|rest| matches!(rest, [] | [b';', ..]) || rest.starts_with(b"+proto"));
@@ -20,7 +20,7 @@ pub(super) fn unwrap_headers(headers: &mut HeaderMap) -> bool {
     is_text
 }
 
-/// The response in text. Each piece has its own padding, so that no item waits for the next.
+/// Encodes a response as text. Each chunk is padded separately, so that no item waits for the next.
 pub(super) fn wrap(mut response: Response<Body>) -> Response<Body> {
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc-web-text+proto"));
     response.map(|body| {
@@ -29,12 +29,12 @@ pub(super) fn wrap(mut response: Response<Body>) -> Response<Body> {
     })
 }
 
-/// The length of this many bytes as text.
+/// The base64 length of `bytes` bytes.
 pub(super) const fn length(bytes: usize) -> usize {
     bytes.div_ceil(3).saturating_mul(4)
 }
 
-/// The frames of a request.
+/// Decodes a request body into its frames.
 ///
 /// # Errors
 /// The body is not base64.

@@ -1,4 +1,5 @@
-//! The items of an answer, as server-sent events or JSON lines. The last event or line says how they ended.
+//! Streams response items as server-sent events or JSON lines. The last event or line reports how the stream
+//! ended.
 
 use std::time::Duration;
 
@@ -17,16 +18,16 @@ use crate::{
 };
 
 const EVENT_STREAM: &str = "text/event-stream";
-/// After this silence the stream sends something that is no item. Proxies close silent connections.
+/// Idle time after which the stream sends a keepalive, because proxies close idle connections.
 const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(15);
-/// Items that are there already are sent together, up to about this size.
+/// Ready items are batched up to about this size.
 const BATCH_BYTES: usize = 16 << 10;
 
-/// How items are told apart.
+/// The framing of stream items.
 #[derive(Clone, Copy)]
 pub(super) enum Framing {
     Events,
-    /// With the media type by which the caller knows them.
+    /// JSON lines, with the media type that the caller requested.
     Lines(&'static str),
 }
 
@@ -49,7 +50,7 @@ pub(super) fn response(framing: Framing, items: Receiver<Bytes>) -> Response<Bod
         Framing::Lines(media_type) => media_type,
     };
     let mut response = body::typed(StatusCode::OK, media_type, StreamBody::new(frames).boxed_unsync());
-    // nginx would keep the items until its buffer is full.
+    // nginx would otherwise hold the items until its buffer is full.
     response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
     response
 }
@@ -68,7 +69,7 @@ impl Framing {
         framing.unwrap_or(Self::Lines(JSON_LINES))
     }
 
-    /// A comment, or a space before the next line. Some readers of JSON lines refuse an empty line.
+    /// A comment, or a space before the next line. Some JSON lines parsers reject an empty line.
     const fn keep_alive(self) -> &'static [u8] {
         match self {
             Self::Events => b":\n\n",
@@ -76,7 +77,7 @@ impl Framing {
         }
     }
 
-    /// Writes an item or the end. Returns whether the stream goes on.
+    /// Writes an item or the end. Returns whether the stream continues.
     fn write(self, received: Result<Option<Bytes>, Failure>, out: &mut Vec<u8>) -> bool {
         let (name, json) = match received {
             Ok(Some(item)) => ("item", item),
@@ -92,7 +93,7 @@ impl Framing {
             Self::Lines(_) => (&["{\"", name, "\":"], "}\n"),
         };
         out.extend(before.iter().flat_map(|part| part.bytes()));
-        // In JSON, a line can only break where a space may stand.
+        // JSON only has line breaks where a space is equivalent.
         out.extend(json.iter().map(|&byte| if matches!(byte, b'\n' | b'\r') { b' ' } else { byte }));
         out.extend_from_slice(after.as_bytes());
         name == "item"

@@ -15,11 +15,11 @@ use tokio_util::{
 
 use crate::dispatch::{call::OutsideCall, limits::Limits, status::Status};
 
-/// Gives the lines of a body to a call. The first line has the arguments, if the method has parameters beside
-/// its stream.
+/// Streams the lines of a body to a call. The first line holds the arguments, if the method has parameters
+/// besides its stream.
 ///
 /// # Errors
-/// That line is missing, late or too long.
+/// The arguments line is missing, late or too long.
 pub(super) async fn read(
     limits: &Limits,
     method: &Method,

@@ -1,33 +1,33 @@
-//! The address of a listener, with the settings that qtalk has no handshake for.
+//! A listener's address, including the settings that qtalk cannot negotiate.
 
 use std::{fmt, str::FromStr};
 
 use qmesh_qtalk::{Address, AddressError, Codec};
 
-/// Where a listener for qtalk peers is, and how they write values: `tcp://127.0.0.1:7000?codec=cbor`.
+/// The address and settings of a qtalk listener, such as `tcp://127.0.0.1:7000?codec=cbor`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ListenAddress {
-    /// What peers dial.
+    /// The address that peers connect to.
     pub address: Address,
     /// `codec=json` or `codec=cbor`. Default: JSON.
     pub codec: Codec,
-    /// With `bytes=frames`, a stream of bytes has frames as other streams do, so that a peer learns of its failure.
-    /// Default: `bytes=raw`.
+    /// With `bytes=frames`, byte streams are framed like other streams, so that a peer can detect their
+    /// failure. Default: `bytes=raw`.
     pub frames_bytes: bool,
-    /// `as=NAME`, the rule of this listener: a peer that shows no proof is `client/NAME`. Default: the rule of the
-    /// gateway's [`Callers`](crate::Callers).
+    /// With `as=NAME`, this listener admits peers without credentials as `client/NAME`. Default: the rule of
+    /// the gateway's [`Callers`](crate::Callers).
     pub peer_name: Option<String>,
 }
 
-/// Why a text is no [`ListenAddress`].
+/// An error from parsing a [`ListenAddress`].
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ListenAddressError {
-    /// The part before the `?` is no address.
+    /// The part before the `?` is not a valid address.
     #[error(transparent)]
     Address(#[from] AddressError),
-    /// This part behind the `?` is no setting.
+    /// A setting after the `?` is invalid.
     #[error(
         "`{0}` is no setting of a listener: write codec=json, codec=cbor, bytes=raw, bytes=frames, or as=NAME with up to 63 of a-z, 0-9, `-`, `_` and `.`"
     )]

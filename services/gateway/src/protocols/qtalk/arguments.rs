@@ -1,4 +1,4 @@
-//! What a peer sends, as `Form::Json`: the frame of the arguments, and the items of an upload.
+//! Converts a peer's arguments and upload items to `Form::Json`.
 
 use bytes::Bytes;
 use qmesh::Code;
@@ -12,8 +12,9 @@ use crate::{
     protocols::value_types::{field_type, item_type},
 };
 
-/// The parameters of a call. The frame is an array of arguments, or null for none. Any other value is the only
-/// argument, but for an object that the first parameter cannot take: that object has the parameters by name.
+/// Converts a call's arguments. The frame is an array of arguments, or null for none. Any other value is the
+/// only argument, with one exception: an object that the first parameter cannot accept holds the parameters
+/// by name.
 pub(super) fn parameters(found: &Found, codec: Codec, frame: &Bytes) -> Result<Bytes, Status> {
     let malformed =
         |why| Status::refusal(Code::InvalidArgument, format!("the arguments are malformed: {why}"));
@@ -42,7 +43,7 @@ pub(super) fn parameters(found: &Found, codec: Codec, frame: &Bytes) -> Result<B
     }))
 }
 
-/// An item of an upload. The error says why the frame is no value.
+/// Converts an upload item. The error explains why the frame is invalid.
 pub(super) fn item(found: &Found, ty: &Type, codec: Codec, frame: &Bytes) -> Result<Bytes, String> {
     Ok(without_nil(to_json(codec, frame)?, |item| fill(found.service.contract.types(), ty, item)))
 }
@@ -55,7 +56,7 @@ fn takes_object(types: &Types, ty: &Type) -> bool {
     }
 }
 
-/// Rewrites JSON if `fill` changes something. What is no JSON stays, and the contract reports it.
+/// Re-encodes the JSON if `fill` changes it. Invalid JSON is left for the contract to report.
 fn without_nil(json: Bytes, fill: impl FnOnce(&mut Value) -> bool) -> Bytes {
     if !str::from_utf8(&json).is_ok_and(|text| text.contains("null")) {
         return json;
@@ -64,7 +65,7 @@ fn without_nil(json: Bytes, fill: impl FnOnce(&mut Value) -> bool) -> Bytes {
     if fill(&mut value) { value.to_string().into() } else { json }
 }
 
-/// Go writes an empty slice or map as null. Returns whether the value had such a null.
+/// Replaces the null that Go writes for an empty slice or map. Returns whether anything changed.
 fn fill(types: &Types, ty: &Type, value: &mut Value) -> bool {
     let empty = match (ty, &mut *value) {
         (Type::Optional(_), Value::Null) => return false,

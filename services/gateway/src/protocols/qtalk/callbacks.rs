@@ -1,4 +1,4 @@
-//! The functions that a peer passes as `{"$fnptr": id}`, as the references that a service takes as `Remote<…>`.
+//! Turns the functions that a peer passes as `{"$fnptr": id}` into `Remote<…>` references for a service.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -39,11 +39,11 @@ const CALLBACK_ID_BYTES_MAX: usize = 128;
 /// The key of the object that stands for a function.
 const POINTER: &str = "$fnptr";
 
-/// The callbacks of one session. They end when this is dropped.
+/// The callbacks of one session. Dropping this stops them.
 #[derive(Debug, Default)]
 pub(super) struct Callbacks(Mutex<BTreeMap<Function, Running>>);
 
-/// A function of the peer, as the service of one contract.
+/// A peer's function, exposed under one contract.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Function {
     id: String,
@@ -69,13 +69,13 @@ struct PeerCallback {
 
 struct CallbackMethod {
     method: PeerMethod,
-    /// Whether the contract returns `()`. A function of JavaScript often returns a value that nobody means.
+    /// Whether the contract returns `()`. JavaScript functions often return a value unintentionally.
     returns_nothing: bool,
 }
 
 impl Callbacks {
-    /// Replaces each function that stands where the method takes a `Remote` by a reference to a callback. The
-    /// arguments are an object of `Form::Json`. The session waits for each call of the function.
+    /// Replaces each function in a `Remote` position with a callback reference. The arguments are a
+    /// `Form::Json` object. The session waits for every call of the function.
     ///
     /// # Errors
     /// There are too many callbacks, or the service does not describe their contract.
@@ -89,9 +89,9 @@ impl Callbacks {
         if !str::from_utf8(&arguments).is_ok_and(|json| json.contains(POINTER)) {
             return Ok(arguments);
         }
-        // The arguments are read twice, since their tree is too large to wait with.
+        // The arguments are parsed twice, because their tree is too large to hold across an await.
         let mut functions = BTreeSet::new();
-        auth(found, &arguments, &mut |function, _| {
+        visit_arguments(found, &arguments, &mut |function, _| {
             if functions.len() <= SESSION_CALLBACKS_MAX {
                 functions.insert(function);
             }
@@ -108,7 +108,7 @@ impl Callbacks {
             );
             return Err(Status::refusal(Code::ResourceExhausted, text));
         }
-        // The callbacks of this call join those of the session only if all of them start.
+        // This call's callbacks are added to the session only if all of them start.
         let mut started = BTreeMap::new();
         for function in functions {
             let description = function.description(found.service.contract.description())?;
@@ -117,16 +117,16 @@ impl Callbacks {
             started.insert(function, callback);
         }
         running.append(&mut started);
-        let referring = auth(found, &arguments, &mut |function, place| {
+        let referring = visit_arguments(found, &arguments, &mut |function, place| {
             *place = running[&function].callback.remote().to_string().into();
         })?;
         Ok(referring.to_string().into())
     }
 
-    /// Ends the callbacks that the arguments of `qmesh.Release` name.
+    /// Stops the callbacks named in the arguments of `qmesh.Release`.
     ///
     /// # Errors
-    /// The text for the peer.
+    /// The error message for the peer.
     pub(super) async fn release(&self, arguments: &[u8]) -> Result<(), String> {
         let wrong =
             || "qmesh.Release takes the functions that are not needed any longer, or their ids".to_owned();
@@ -145,8 +145,8 @@ impl Callbacks {
     }
 }
 
-/// Reads the arguments, and gives `each` every function that stands where the method takes a reference.
-fn auth(
+/// Parses the arguments, and calls `each` for every function in a reference position.
+fn visit_arguments(
     found: &Found,
     arguments: &[u8],
     each: &mut dyn FnMut(Function, &mut Value),
@@ -195,7 +195,7 @@ fn id_of(value: &Value) -> Option<&str> {
 }
 
 impl Function {
-    /// The contract, as the service that takes the function describes it.
+    /// The callback's contract, as described by the service that receives the function.
     fn description(&self, called: &Description) -> Result<Description, Status> {
         if self.id.is_empty() || self.id.len() > CALLBACK_ID_BYTES_MAX {
             let text = format!("the id of a function has 1 to {CALLBACK_ID_BYTES_MAX} bytes");
@@ -226,7 +226,7 @@ impl Running {
 }
 
 impl PeerCallback {
-    /// The only method of a contract has the id as its selector. Several methods have `id.method`.
+    /// A contract's only method uses the id as its selector. With several methods, each uses `id.method`.
     fn new(id: &str, contract: &Description, peer: &Peer, calls: &TaskTracker) -> Self {
         let methods = contract.methods.iter().map(|method| {
             let selector =

@@ -1,4 +1,4 @@
-//! One call of a peer: finds its method, calls the service, and sends the answer.
+//! One call from a peer: looks up its method, calls the service, and sends the response.
 
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ pub(super) struct Exchange {
     pub(super) found: Found,
 }
 
-/// Answers a call, unless the peer cancels it first. The error says why the answer did not reach the peer.
+/// Serves a call, unless the peer cancels it first. Fails if the response could not be delivered.
 pub(super) async fn answer(served: Arc<Served>, call: Call) -> Result<(), HandlerError> {
     tokio::select! {
         biased;
@@ -73,7 +73,7 @@ async fn run(served: Arc<Served>, call: Call) -> Result<(), HandlerError> {
 }
 
 impl Exchange {
-    /// Finds the method, and converts the arguments. The error is the text for the peer.
+    /// Looks up the method, and converts the arguments. The error is the message for the peer.
     async fn begin(
         served: Arc<Served>,
         offers: &Offers,
@@ -119,7 +119,7 @@ impl Exchange {
         Box::pin(call::call(self.shared(), caller, &found.service, found.method(), Form::Json, call)).await
     }
 
-    /// The frames of an answer.
+    /// Encodes a response as frames.
     pub(super) fn return_values(&self, json: Bytes) -> Result<Vec<Bytes>, Failure> {
         let (types, method) = (self.found.service.contract.types(), self.found.method());
         if method.one_way {
@@ -128,7 +128,7 @@ impl Exchange {
         values::return_values(self.codec(), types, &method.answer, json)
     }
 
-    /// Counts bytes that wait for the peer, which may never read them.
+    /// Reserves memory for outgoing bytes, which the peer may never read.
     pub(super) fn quota_for(&self, bytes: usize) -> Result<Option<Quota>, Failure> {
         if bytes <= FREE_FRAME_BYTES {
             return Ok(None);

@@ -1,11 +1,11 @@
-//! What a peer offers to the mesh, and the two selectors with which the peer changes that.
+//! The services and callbacks that a peer offers to the mesh, and the two selectors that manage them.
 
 use bytes::Bytes;
 use qmesh_qtalk::Peer;
 
 use super::{callbacks::Callbacks, publish::request::Publications, session::Served, values::to_json};
 
-/// The services and the callbacks of one session. They end when this is dropped.
+/// The services and callbacks of one session. Dropping this stops them.
 #[derive(Debug, Default)]
 pub(super) struct Offers {
     publications: Publications,
@@ -13,8 +13,8 @@ pub(super) struct Offers {
 }
 
 impl Offers {
-    /// Runs a call of `qmesh.Publish` or `qmesh.Release`. `None` if the call has another selector. The error is
-    /// the text for the peer.
+    /// Handles `qmesh.Publish` or `qmesh.Release`, and returns `None` for other selectors. The error is the
+    /// message for the peer.
     pub(super) async fn change(
         &self,
         served: &Served,

@@ -1,4 +1,4 @@
-//! The functions of a qtalk peer as a service of the mesh, for as long as the peer's session lives.
+//! Publishes a qtalk peer's functions as a mesh service for the duration of its session.
 //!
 //! ```no_run
 //! use qmesh_gateway::qtalk::publish::{PeerMethod, Publisher};
@@ -43,13 +43,14 @@ use self::{
     pool::{Member, Pool},
 };
 
-/// The bytes that published services may take in the record of a node, which has 4 KiB for all services. One
-/// caller gets half of what the others leave. Each name counts 16 bytes extra. Further services are rejected.
+/// Maximum bytes of published services in a node's record, which has 4 KiB for all services. One caller may
+/// use half of what other callers leave free. Each name counts 16 bytes extra. Further services are rejected.
 const PUBLISHED_BYTES_MAX: usize = 2048;
-/// What a service takes in a record beside its name.
+/// A service's overhead in a record, in addition to its name.
 const RECORD_BYTES: usize = 16;
 
-/// Publishes peers at one node. Cheap to clone. Peers that share a name at a node need the same publisher.
+/// Publishes peers as services at one node. Cheap to clone. Peers that share a name at a node must use the
+/// same publisher.
 #[derive(Clone)]
 pub struct Publisher {
     node: NodeRef,
@@ -68,19 +69,20 @@ struct Published {
     description: Description,
     pool: Pool,
     served: Served,
-    /// Its place in the record, if a caller from outside has published it first.
+    /// The service's reservation in the record, if an external client published it first.
     _share: Option<Share>,
 }
 
-/// What a peer wants to publish.
+/// A peer's request to publish a service.
 struct Offer {
     description: Description,
     member: Arc<Member>,
-    /// The caller whose budget pays. None for the node's own program.
+    /// The caller whose budget is charged. `None` for the node's own program.
     caller: Option<String>,
 }
 
-/// A peer as an endpoint of a service. Dropping this withdraws the peer; the calls that run there come to their end.
+/// A handle to a peer that is published as an endpoint. Dropping it withdraws the peer; its calls in flight
+/// run to completion.
 #[derive(Debug)]
 #[must_use = "the peer is withdrawn when this is dropped"]
 pub struct Publication {
@@ -88,17 +90,17 @@ pub struct Publication {
     _withdraws: DropGuard,
 }
 
-/// Why a peer is not published.
+/// An error from publishing a peer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PublishError {
     /// The list of methods is empty.
     #[error("a service needs at least one method")]
     NoMethods,
-    /// A method is wrong.
+    /// A method is invalid.
     #[error(transparent)]
     Method(#[from] MethodError),
-    /// The name is wrong, or the methods do not fit together.
+    /// The name is invalid, or the methods conflict.
     #[error(transparent)]
     Description(#[from] RawServerError),
     /// Another peer has this name at this node, with other methods.
@@ -106,10 +108,10 @@ pub enum PublishError {
         "another peer publishes {0} at this node with other methods: end that peer first, or use another node"
     )]
     OtherMethods(String),
-    /// The node's record has no room for another published service, or the caller has its share of that room.
+    /// The node's record is full, or the caller has used its share of it.
     #[error("this node has as many published services as it can announce for this caller: use another node")]
     TooManyServices,
-    /// The caller has published too many different services, or all callers have.
+    /// Too many distinct services were published, by this caller or in total.
     #[error(
         "too many different services were published at this node: use known names and methods, or restart it"
     )]
@@ -117,22 +119,22 @@ pub enum PublishError {
     /// The peer's session has ended.
     #[error("the session of the peer has ended")]
     SessionEnded,
-    /// The node does not start the service.
+    /// The node failed to start the service.
     #[error(transparent)]
     Serve(#[from] ServeError),
 }
 
 impl Publisher {
-    /// A publisher that has no services yet.
+    /// Creates a publisher with no services.
     pub fn new(node: impl Into<NodeRef>) -> Self {
         Self { node: node.into(), state: Arc::default() }
     }
 
-    /// Makes `peer` an endpoint of the service `name`, and returns when the service is in this node's directory.
-    /// Nothing checks that the peer has the functions.
+    /// Makes `peer` an endpoint of the service `name`, and returns once the service is in this node's
+    /// directory. Does not check that the peer implements the functions.
     ///
-    /// Several peers may publish one name, with the same methods. Each call goes to the peer that has the fewest
-    /// calls under way. The service leaves the directory with its last peer.
+    /// Several peers may publish the same name with the same methods. Each call goes to the peer with the
+    /// fewest calls in flight. The service leaves the directory with its last peer.
     ///
     /// # Errors
     /// [`PublishError`].
@@ -148,7 +150,7 @@ impl Publisher {
         self.accept(Offer::new(name, methods.into_iter().collect(), peer, TaskTracker::new())?).await
     }
 
-    /// Starts the task that owns a publication, so that no cancellation leaves a service half started.
+    /// Spawns the task that owns a publication, so that cancellation cannot leave a service half started.
     async fn accept(&self, offer: Offer) -> Result<Publication, PublishError> {
         let (withdrawn, ended) = (CancellationToken::new(), CancellationToken::new());
         let publication = Publication { ended: ended.clone(), _withdraws: withdrawn.clone().drop_guard() };
@@ -156,7 +158,7 @@ impl Publisher {
         self.node.spawn(async move {
             let _ended = ended;
             let joined = publisher.join(&offer).await;
-            // Nobody listens after a cancellation, which has withdrawn the peer.
+            // Sending fails only after a cancellation, which has already withdrawn the peer.
             let _cancelled = tell.send(joined.clone());
             if joined.is_ok() {
                 withdrawn.run_until_cancelled(offer.member.peer().closed()).await;
@@ -172,7 +174,7 @@ impl Publisher {
         if member.peer().session().is_closed() {
             return Err(PublishError::SessionEnded);
         }
-        // A program that restarts with new methods may be back before its old session has left.
+        // A program that restarts with new methods may reconnect before its old session is cleaned up.
         state.stop_if_deserted(name).await;
         if let Some(published) = state.services.get(name) {
             if published.description != *description {
@@ -246,7 +248,7 @@ impl Offer {
 }
 
 impl Publication {
-    /// Resolves when the peer is no endpoint any longer, since its session or the node has ended.
+    /// Resolves when the peer stops being an endpoint, because its session ended or the node stopped.
     ///
     /// # Cancel safety
     /// Cancel safe.

@@ -1,4 +1,4 @@
-//! One peer, from its handshake to the end of its session: its name, its bounds, and the drain.
+//! One peer's session: handshake, authentication, limits and drain.
 
 use std::sync::{
     Arc, Weak,
@@ -20,24 +20,24 @@ use crate::dispatch::{
 /// Maximum frame size for an unauthenticated peer. A larger call is not read.
 const NAMELESS_FRAME_BYTES_MAX: usize = 16 << 10;
 
-/// When frames above 16 KiB have filled the listener's `bodies_bytes_max`, each session may still use one
-/// part in this many of it. Beyond that, the call fails. A session never holds more than four times
+/// When frames above 16 KiB have filled the listener's `bodies_bytes_max`, each session may still use that
+/// limit divided by this number. Beyond that, the call fails. A session never holds more than four times
 /// `message_bytes_max`.
 const RESERVE_DIVISOR: usize = 256;
 
-/// What the calls of one session share.
+/// State shared by the calls of one session.
 pub(super) struct Served {
     pub(super) listening: Arc<Listening>,
     pub(super) named: Named,
-    /// The calls under way. The drain waits for them.
+    /// The calls in flight. The drain waits for them.
     pub(super) calls: TaskTracker,
     /// Weak, since the offers hold the peer, whose handlers hold this state.
     pub(super) offers: Weak<Offers>,
-    /// Whether a call has come since the last look.
+    /// Whether a call has arrived since the last idle check.
     was_used: AtomicBool,
 }
 
-/// Ends a session when it is dropped, since the tasks of its calls would keep it open.
+/// Closes a session on drop, because its call tasks would otherwise keep it open.
 struct Ending(Session);
 
 /// Serves a peer until its session ends.
@@ -88,7 +88,7 @@ fn name(listening: &Listening, visitor: &Visitor) -> Result<Named, Status> {
     })
 }
 
-/// Tells a peer without a name why it does not get in. qtalk can only say that in the answer to a call.
+/// Reports an authentication failure to the peer. qtalk can only do so in the response to a call.
 async fn refuse(listening: &Listening, session: Session, why: Status) {
     let mut config = PeerConfig::new(listening.settings.codec);
     (config.frame_bytes_max, config.held_bytes_max) = (NAMELESS_FRAME_BYTES_MAX, NAMELESS_FRAME_BYTES_MAX);
@@ -131,7 +131,8 @@ async fn answer_calls(listening: Arc<Listening>, session: Session, named: Named)
     };
     let lapsed = async {
         let status = shared.lapse(&served.named).await;
-        // Streams notice the lapse by themselves, and tell their caller. New calls are refused meanwhile.
+        // Streams detect invalid credentials themselves, so give them time to report it. New calls are
+        // already rejected.
         sleep(2 * CHECK_EVERY).await;
         status.text
     };
@@ -157,8 +158,8 @@ fn config(listening: &Listening) -> PeerConfig {
 }
 
 impl Served {
-    /// Resolves when the session is idle while new peers wait for a place. qtalk has no pings, so an idle session
-    /// may stay as long as the listener has room. A peer with services or callbacks is never idle.
+    /// Resolves when the session is idle while new peers wait for a slot. qtalk has no pings, so an idle
+    /// session is kept while the listener has capacity. A peer with services or callbacks is never idle.
     async fn is_in_the_way(&self, offers: &Offers) {
         let limits = &self.listening.shared.limits;
         loop {

@@ -1,7 +1,8 @@
 //! A call with streams: `Continue`, and then items in both directions, as frames or as raw bytes.
 //!
-//! A peer of Go or JavaScript gets hold of the channel only after `Continue`. So it cannot send or end an upload
-//! before, and the gateway says `Continue` without the service's answer if that answer may wait for the upload.
+//! A Go or JavaScript peer can only use the channel after `Continue`, so it cannot send or end an upload
+//! earlier. If the service's response may depend on the upload, the gateway therefore sends `Continue`
+//! without waiting for it.
 
 use std::{future::pending, pin::pin, sync::Arc, time::Duration};
 
@@ -23,13 +24,13 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use super::{arguments, exchange::Exchange, values};
 use crate::dispatch::{call::OutsideCall, status::Status};
 
-/// How long `Continue` waits for a method with two streams to answer. Until then, its error is a plain error.
-/// A later error arrives as the last frame.
+/// How long `Continue` is delayed for the response of a bidirectional method. An error within that time is a
+/// plain error. A later error arrives as the last frame.
 const ANSWER_WAIT_MAX: Duration = Duration::from_millis(100);
 /// Like [`ANSWER_WAIT_MAX`], for methods that return raw bytes. These cannot carry an error, so a later error
 /// looks like an empty stream.
 const RAW_ANSWER_WAIT_MAX: Duration = Duration::from_secs(2);
-/// The raw bytes in one item of an upload.
+/// Maximum raw bytes per upload item.
 const RAW_ITEM_BYTES_MAX: usize = 32 << 10;
 
 /// The items that a peer sends.
@@ -39,11 +40,11 @@ struct Upload {
     /// Raw bytes that did not fit into the last item.
     rest: Bytes,
     cancelled: BoxFuture<'static, ()>,
-    /// An upload may go on after the download has ended.
+    /// An upload may continue after the download has ended.
     _under_way: TaskTrackerToken,
 }
 
-/// Why an answer did not reach the peer whole.
+/// The reason a response was not fully delivered.
 enum Cut {
     Call(Status),
     Peer(FrameError),
@@ -66,7 +67,7 @@ pub(super) async fn run(
             (false, _) => pending().await,
         }
     };
-    // The gateway's own refusals come at the first poll.
+    // The gateway's own rejections are ready at the first poll.
     let early = tokio::select! {
         biased;
         answer = &mut answer => Some(answer),
@@ -76,7 +77,7 @@ pub(super) async fn run(
         return Ok(call.fail(&status.sentence()).await?);
     }
     let (reader, mut writer) = call.proceed(exchange.codec().null()).await?;
-    // Without an upload, nobody takes the reader.
+    // Without an upload, the receiver is already dropped.
     drop(hand_over.send(reader));
     let answer = match early {
         Some(answer) => answer,
@@ -95,7 +96,8 @@ pub(super) async fn run(
     Ok(())
 }
 
-/// Sends the answer behind `Continue`. A stream has no time limit here: its end would look like a whole stream.
+/// Sends the response after `Continue`. Streams have no timeout here, because a timed-out stream would look
+/// complete.
 async fn send(
     exchange: &Exchange,
     answer: Result<RawAnswer, Status>,
@@ -133,14 +135,14 @@ fn raw_bytes(json: Bytes) -> Result<Bytes, Failure> {
 }
 
 impl Exchange {
-    /// Whether a stream of such items travels as raw bytes.
+    /// Whether a stream of this item type is sent as raw bytes.
     fn is_raw(&self, item: &Type) -> bool {
         *item == Type::Bytes && !self.served.listening.settings.frames_bytes
     }
 }
 
 impl Upload {
-    /// The items of the reader that `Continue` will bring.
+    /// Returns the upload's items, from the reader that becomes available after `Continue`.
     fn items(
         exchange: &Arc<Exchange>,
         reader: oneshot::Receiver<FrameReader>,
@@ -170,14 +172,14 @@ impl Upload {
                 Failure::new(Outcome::Unknown, Reason::BadArguments, format!("an item is malformed: {why}"))
             })?
         };
-        // A reader ends alike after EOF and after CLOSE, and only EOF says that the upload is whole.
+        // A reader ends the same way after EOF and CLOSE, but only EOF means that the upload is complete.
         if item.is_none() && (&mut self.cancelled).now_or_never().is_some() {
             return Err(broken("the peer has closed the channel"));
         }
         Ok(item)
     }
 
-    /// An upload may be silent between its items. An unfinished item holds room that other sessions need.
+    /// An upload may be idle between items, but a partial item holds memory that other sessions need.
     async fn next_frame(&mut self) -> Result<Option<Bytes>, Failure> {
         let (body_time, mut was_begun) = (self.exchange.shared().limits.body_time, false);
         loop {

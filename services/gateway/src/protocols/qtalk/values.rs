@@ -1,7 +1,7 @@
 //! Converts between the frames of a peer and `Form::Json`.
 //!
-//! `Form::Json` has wide integers and bytes as strings. Go reads an integer only from a number, and CBOR has
-//! strings of bytes. So the types of the contract say how each value is written.
+//! `Form::Json` encodes wide integers and bytes as strings. Go only decodes integers from numbers, and CBOR
+//! has byte strings, so the contract's types determine how each value is written.
 
 use bytes::Bytes;
 use data_encoding::BASE64;
@@ -25,11 +25,11 @@ struct Typed<'a> {
     value: &'a Value,
 }
 
-/// Digits, which serialize as a number if that has 64 bits at most.
+/// Digits that serialize as a number if they fit in 64 bits.
 struct Digits<'a>(&'a str);
 
-/// The value of a frame as JSON, without space around it. The error says why the frame is no CBOR. JSON passes
-/// unread.
+/// Converts a frame to JSON without surrounding whitespace. Fails on invalid CBOR. JSON passes through
+/// unparsed.
 pub(super) fn to_json(codec: Codec, frame: &Bytes) -> Result<Bytes, String> {
     if codec == Codec::Json {
         return Ok(frame.slice_ref(frame.trim_ascii()));
@@ -38,26 +38,26 @@ pub(super) fn to_json(codec: Codec, frame: &Bytes) -> Result<Bytes, String> {
     cbor::to_json(&plain).map(Bytes::from).map_err(|why| why.to_string())
 }
 
-/// The value of a frame as JSON. For the command line `qmesh`.
+/// Converts a frame to JSON. Used by the `qmesh` CLI.
 ///
 /// # Errors
-/// Says why the frame is no value.
+/// The frame is not a valid value.
 #[cfg(feature = "run")]
 pub fn json_of_frame(codec: Codec, frame: &Bytes) -> Result<qmesh::Json, String> {
     serde_json::from_slice(&to_json(codec, frame)?).map_err(|why| why.to_string())
 }
 
-/// The frame of a value without a type. For the command line `qmesh`.
+/// Converts an untyped value to a frame. Used by the `qmesh` CLI.
 ///
 /// # Errors
-/// Says why the value cannot be written.
+/// The value cannot be encoded.
 #[cfg(feature = "run")]
 pub fn frame_of_json(codec: Codec, json: &qmesh::Json) -> Result<Bytes, String> {
     to_frame(codec, &Types::default(), &Type::Any, json.to_string().into())
         .map_err(|why| why.detail().to_owned())
 }
 
-/// The frame of a value.
+/// Encodes a value as a frame.
 pub(super) fn to_frame(codec: Codec, types: &Types, ty: &Type, json: Bytes) -> Result<Bytes, Failure> {
     if codec == Codec::Json && matches!(ty, Type::Any | Type::String(_) | Type::Bytes) {
         return Ok(json);
@@ -65,7 +65,7 @@ pub(super) fn to_frame(codec: Codec, types: &Types, ty: &Type, json: Bytes) -> R
     Typed { codec, types, ty, value: &serde_json::from_slice(&json).map_err(unwritable)? }.frame()
 }
 
-/// The frames of an answer: one for each part of a tuple, as Go returns several values.
+/// Encodes a response as frames: one per tuple element, like Go's multiple return values.
 pub(super) fn return_values(
     codec: Codec,
     types: &Types,
@@ -103,7 +103,7 @@ impl Serialize for Typed<'_> {
             {
                 out.serialize_bytes(&bytes)
             }
-            // The JSON of Protobuf has "NaN" and "Infinity".
+            // Protobuf's JSON uses "NaN" and "Infinity".
             (Type::Float | Type::Double, Value::String(text)) if is_cbor && let Ok(float) = text.parse() => {
                 out.serialize_f64(float)
             }

@@ -31,7 +31,7 @@ pub(super) fn frame(kind: u8, payload: &[u8]) -> Vec<u8> {
     [&[kind][..], &u32::try_from(payload.len()).unwrap().to_be_bytes(), payload].concat()
 }
 
-/// The frame of a unary call, or of its answer.
+/// The frame of a unary request or response.
 pub(super) fn call(service: &str, method: &str, id: u8, body: &[u8]) -> Vec<u8> {
     call_as(1, service, method, id, body)
 }
@@ -110,7 +110,7 @@ impl Client {
         timeout(PATIENCE, read).await.unwrap()
     }
 
-    /// Checks that the next frame is an error with these words.
+    /// Asserts that the next frame is an error that contains `words`.
     pub(super) async fn hears(&mut self, words: &str) {
         let frame = self.frame().await;
         let sentence = String::from_utf8_lossy(&frame[5..]);

@@ -1,4 +1,4 @@
-//! The bounds of the port: a hostile connection costs bounded time and memory, and others go on.
+//! The port's limits: a hostile connection uses limited time and memory, and does not affect others.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ async fn limited(change: impl FnOnce(&mut Limits)) -> Stage {
 }
 
 #[tokio::test]
-async fn what_is_no_frame_ends_the_connection_before_any_payload() {
+async fn an_invalid_header_closes_the_connection_before_any_payload() {
     let stage = limited(|_| {}).await;
     for bytes in
         [&b"\x01\x00\xa0\x00\x01"[..], b"\x02\xff\xff\xff\xff", b"\x07\0\0\0\0", b"GET / HTTP/1.1\r\n\r\n"]
@@ -82,12 +82,12 @@ async fn a_slow_frame_a_slow_handshake_and_a_caller_that_does_not_read_are_cut_o
 }
 
 #[tokio::test]
-async fn silent_connections_stay_until_the_port_is_crowded() {
+async fn idle_connections_stay_open_until_slots_run_low() {
     let stage = limited(|it| (it.connections, it.handshake_time, it.idle_time) = (4, SHORT, SHORT)).await;
     let (mut early, mut pausing) = (stage.connect().await, stage.connect().await);
     pausing.send(&login(1)).await;
     assert_eq!(pausing.frame().await, logged_in(1));
-    // Both times pass several times.
+    // Wait for several multiples of both timeouts.
     sleep(3 * SHORT).await;
     for client in [&mut early, &mut pausing] {
         client.send(&login(2)).await;

@@ -1,4 +1,4 @@
-//! The service that the tests of GraphQL ask, and what a test sees of its inside.
+//! The service that the GraphQL tests query, and the internal state that they inspect.
 
 use std::{
     collections::BTreeMap,
@@ -98,11 +98,11 @@ pub(super) trait Board {
     async fn flood(&self) -> Receiver<String>;
 }
 
-/// What the instances of one test share with that test.
+/// State shared between a test and its service instances.
 pub(super) struct Inside {
-    /// The calls of the methods that do not write.
+    /// Number of calls to read-only methods.
     pub(super) reads: AtomicU64,
-    /// The items that `flood` has made.
+    /// Number of items that `flood` has produced.
     pub(super) flooded: Arc<AtomicU64>,
     pub(super) notes: Mutex<Vec<String>>,
     pub(super) gate: Semaphore,

@@ -1,4 +1,4 @@
-//! The limits of a request hold by default, and are counted before anything runs.
+//! Request limits apply by default, and are checked before anything runs.
 
 use qmesh_gateway::Limits;
 use serde_json::json;
@@ -17,7 +17,7 @@ fn deep(depth: usize) -> String {
     format!("{{ testBoard_tree(texts: [], bytes: 0) {{ {opened} text {closed} }} }}")
 }
 
-/// A query with 32 calls, half of which stand in a fragment, and with more fields.
+/// A query with 32 calls, half of them in a fragment, plus the fields in `more`.
 fn calls(more: &str) -> String {
     let own = repeated(16, |number| format!("a{number}: testBoard_total"));
     let spread = repeated(16, |number| format!("b{number}: testOther_total"));
@@ -121,7 +121,7 @@ async fn a_live_query_counts_as_a_stream_until_it_ends() {
 }
 
 #[tokio::test]
-async fn no_nesting_reaches_the_end_of_the_stack() {
+async fn deep_nesting_does_not_overflow_the_stack() {
     let stage = Stage::new().await;
     for (start, step) in [("", "{a"), ("{a(b:", "["), ("{a(b:", "{c:"), ("query($a:", "["), ("{", "...{")] {
         let query = format!("{start}{}", step.repeat(16_000));

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::fixture::eventually;
 
-/// Several times the pause between two runs. What has not happened by then is taken not to happen.
+/// Several times the interval between runs. An event that has not occurred by then is assumed not to occur.
 const QUIET: Duration = Duration::from_millis(400);
 
 async fn watch(stage: &Stage, fields: &str) -> Client {
@@ -24,7 +24,7 @@ async fn next(client: &mut Client) -> Value {
     client.next("q").await["data"]["live"].take()
 }
 
-/// Waits, and checks that the service has been read so often, and that nothing has been sent.
+/// Waits, then asserts that the service was read `reads` times and that nothing was sent.
 async fn is_quiet(stage: &Stage, client: &mut Client, reads: u64) {
     eventually("the service is read", async || stage.inside.reads() >= reads).await;
     sleep(QUIET).await;
@@ -44,11 +44,11 @@ async fn runs_once_for_each_change(stage: Stage) {
     }
     is_quiet(&stage, &mut client, 4).await;
 
-    // The answer is the same, so it is not sent.
+    // The response is unchanged, so it is not sent.
     board.add(0).await.unwrap();
     is_quiet(&stage, &mut client, 5).await;
 
-    // Neither a change of another service nor a call with `&self` is a change.
+    // Neither a change in another service nor a `&self` call triggers a run.
     stage.ask("mutation { testOther_add(amount: 1) }").await;
     board.add_shared(false).await.unwrap();
     is_quiet(&stage, &mut client, 5).await;

@@ -19,7 +19,7 @@ fn sample() -> Value {
 }
 
 #[tokio::test]
-async fn values_of_every_kind_come_back_as_they_went() {
+async fn values_of_every_kind_round_trip() {
     let stage = Stage::new().await;
     let mut expected = sample();
     expected["shapes"] = json!([

@@ -1,4 +1,4 @@
-//! The schema: its text, its names, and who sees what of it.
+//! The schema: its SDL, its names, and its visibility per caller.
 
 use qmesh::{Describe, Rules, description::Description};
 use qmesh_schema::{Contract, Lock};

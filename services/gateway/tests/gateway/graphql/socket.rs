@@ -1,4 +1,4 @@
-//! `graphql-transport-ws`: operations, bounds, and the codes with which a socket is closed.
+//! `graphql-transport-ws`: operations, limits and close codes.
 
 use std::{
     sync::{Arc, atomic::Ordering::SeqCst},
@@ -142,7 +142,7 @@ async fn an_operation_past_the_hundredth_is_refused_until_another_has_ended() {
 }
 
 #[tokio::test]
-async fn a_client_that_does_not_read_holds_the_service_back_and_its_end_ends_the_stream() {
+async fn a_stalled_client_applies_backpressure_and_its_disconnect_ends_the_stream() {
     let stage = Stage::on_one_node().await;
     let mut client = stage.client().await;
     client.subscribe("a", "subscription { testBoard_flood }").await;

@@ -66,7 +66,7 @@ fn with_boards(node: NodeBuilder, inside: &Arc<Inside>) -> NodeBuilder {
 // === impl Stage ===
 
 impl Stage {
-    /// The services are on another node than the gateway.
+    /// The services and the gateway run on different nodes.
     pub(super) async fn new() -> Self {
         Self::with(|gateway| gateway).await
     }
@@ -113,7 +113,7 @@ impl Stage {
         self.fixture.post_with("/graphql", headers, body).await
     }
 
-    /// Checks that a request is refused as a whole, with this code and with a text that has `named`.
+    /// Asserts that the whole request is rejected with `code` and a message that contains `named`.
     pub(super) async fn refuses(&self, query: &str, variables: Value, code: &str, named: &str) {
         let answer = self.ask_with(query, variables).await;
         let (error, shown) = (&answer["errors"][0], format!("{query:.200} gave {:.400}", answer.to_string()));
@@ -153,7 +153,7 @@ impl Stage {
 // === impl Client ===
 
 impl Client {
-    /// Sends a frame of text, with a mask of zeros.
+    /// Sends a text frame with a zero mask.
     pub(super) async fn send(&mut self, message: Value) {
         let text = message.to_string();
         let length = match u8::try_from(text.len()) {
@@ -190,12 +190,12 @@ impl Client {
         (first, payload)
     }
 
-    /// The next message has to be a response of this operation.
+    /// Asserts that the next message is a response for this operation.
     pub(super) async fn next(&mut self, id: &str) -> Value {
         self.payload("next", id).await
     }
 
-    /// The next message has to end this operation. Gives its first error.
+    /// Asserts that the next message fails this operation, and returns its first error.
     pub(super) async fn error(&mut self, id: &str) -> Value {
         self.payload("error", id).await[0].take()
     }
@@ -206,7 +206,7 @@ impl Client {
         message["payload"].take()
     }
 
-    /// Checks that no message comes before the answer to a ping.
+    /// Asserts that no message arrives before the reply to a ping.
     pub(super) async fn has_got_nothing(&mut self) {
         self.send(json!({"type": "ping"})).await;
         assert_eq!(self.receive().await, Ok(json!({"type": "pong"})));

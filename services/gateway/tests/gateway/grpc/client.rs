@@ -1,4 +1,4 @@
-//! A client of gRPC that shows what is on the wire. Its messages are JSON, which needs no field numbers.
+//! A gRPC client that exposes the wire format. Its messages are JSON, which needs no field numbers.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use crate::fixture::{Fixture, PATIENCE, post};
 
-/// A call whose headers have come.
+/// A call whose response headers have arrived.
 pub(super) struct Call {
     pub(super) headers: HeaderMap,
     pub(super) trailers: HeaderMap,
@@ -26,7 +26,7 @@ pub(super) struct Call {
     unread: BytesMut,
 }
 
-/// How a call has failed.
+/// A call's error status.
 #[derive(Debug)]
 pub(super) struct Error {
     pub(super) code: Code,
@@ -76,7 +76,7 @@ impl Call {
         Self::open(fixture, path, headers, Receiver::of([frame(&message)])).await
     }
 
-    /// Calls a method with these bytes. If they are cut, the client resets the call.
+    /// Calls a method with these bytes. If the stream is aborted, the client resets the call.
     pub(super) async fn open(
         fixture: &Fixture,
         path: &str,
@@ -120,7 +120,7 @@ impl Call {
         }
     }
 
-    /// The remaining messages of a call that has to succeed.
+    /// Reads the remaining messages, and asserts that the call succeeds.
     pub(super) async fn rest(&mut self) -> Vec<Value> {
         let mut messages = Vec::new();
         while let Some(message) = self.next().await {
@@ -131,7 +131,7 @@ impl Call {
         messages
     }
 
-    /// The error of a call that has to fail without a further message.
+    /// Asserts that the call fails without another message, and returns the error.
     pub(super) async fn error(&mut self) -> Error {
         assert_eq!(self.next().await, None);
         let status = if self.trailers.is_empty() { &self.headers } else { &self.trailers };

@@ -1,4 +1,4 @@
-//! The status of a call says whether the call may be repeated.
+//! A call's status indicates whether it may be retried.
 
 use qmesh::{Code, Rules};
 use qmesh_gateway::{Callers, Gateway, Limits};
@@ -61,7 +61,7 @@ async fn a_stream_that_breaks_is_never_unavailable() {
 }
 
 #[tokio::test]
-async fn a_panic_is_unknown_and_keeps_its_text_to_itself() {
+async fn a_panic_is_unknown_and_hides_its_message() {
     let (fixture, _) = Notes::start().await;
     let panicked = error(&fixture, "/test.Probe/Panic", json!({})).await;
     assert_eq!(panicked.verdict(), (Code::Unknown, "UNKNOWN"));
@@ -70,7 +70,7 @@ async fn a_panic_is_unknown_and_keeps_its_text_to_itself() {
 }
 
 #[tokio::test]
-async fn a_call_beyond_a_bound_is_unavailable_in_the_form_that_clients_repeat() {
+async fn a_call_beyond_a_limit_gets_a_retryable_unavailable() {
     let mut limits = Limits::default();
     limits.calls = 1;
     let (fixture, notes) = Notes::behind(open_gateway().limits(limits)).await;

@@ -1,4 +1,4 @@
-//! Two services of the mesh that have one name in Protobuf.
+//! Two mesh services with the same Protobuf name.
 
 use qmesh::{Code, Node, Rules};
 use qmesh_gateway::{Callers, Gateway};
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::client::Call;
 use crate::fixture::{Fixture, eventually};
 
-/// A part of a name in Protobuf cannot begin with a digit, so it gets a `_`.
+/// A segment of a Protobuf name cannot start with a digit, so it gets a `_`.
 const SHARED: &str = "test._1._2";
 const ADA: &str = "Bearer 0123456789abcdef";
 const BOB: &str = "Bearer 1123456789abcdef";

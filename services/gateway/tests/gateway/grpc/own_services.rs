@@ -121,7 +121,7 @@ async fn reflection_shows_no_error_of_a_hidden_method() {
 async fn a_probe_without_a_token_cannot_hold_a_large_body() {
     let fixture = guarded().await;
     let large = json!({"service": "s".repeat(2000)});
-    // The body never ends, so only its size can be the reason for an answer.
+    // The body never ends, so only its size can trigger a response.
     let (parts, body) = qmesh::stream(1);
     parts.send(frame(&large)).await.unwrap();
     assert_eq!(Call::open(&fixture, CHECK, &[], body).await.error().await.code, Code::ResourceExhausted);

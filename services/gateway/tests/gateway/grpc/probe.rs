@@ -1,4 +1,4 @@
-//! A service that tells the test what its handlers do.
+//! A service that reports its handlers' activity to the test.
 
 use std::{collections::BTreeMap, future::pending};
 
@@ -29,11 +29,11 @@ pub(crate) trait Probe {
     async fn tally(&self, texts: Receiver<String>) -> u32;
 }
 
-/// What the handlers have done.
+/// A log of handler events.
 #[derive(Clone, Default)]
 pub(super) struct Notes(watch::Sender<Vec<&'static str>>);
 
-/// Notes that it was dropped.
+/// Records when it is dropped.
 struct Held(Notes);
 
 impl Notes {

@@ -1,4 +1,4 @@
-//! Metadata, compression, and what gRPC-Web and Connect do in their own ways.
+//! Metadata, compression, and behaviour specific to gRPC-Web and Connect.
 
 use bytes::Bytes;
 use data_encoding::BASE64;

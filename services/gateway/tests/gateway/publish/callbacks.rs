@@ -121,7 +121,7 @@ async fn a_callback_works_from_a_third_node_until_its_session_ends() {
 }
 
 #[tokio::test]
-async fn the_methods_of_a_larger_contract_stand_behind_the_id() {
+async fn the_selectors_of_a_larger_contract_append_the_method_to_the_id() {
     let ((stage, _), (tell, mut told)) = (stage().await, mpsc::channel(2));
     let handlers = Handlers::new().raw("w1/", move |call: Call| {
         let tell = tell.clone();
@@ -154,7 +154,7 @@ async fn a_session_has_a_bound_on_its_callbacks_and_can_release_them() {
     keep(job(0..127)).await.unwrap();
     let refused = keep(job(127..129)).await.unwrap_err();
     assert!(refused.contains("at most 128 callbacks") && clerk.0.lock().len() == 127, "{refused}");
-    // The refused call has left nothing behind, and a known function costs nothing.
+    // The rejected call leaked nothing, and a known function does not count again.
     keep(job([200, 0])).await.unwrap();
 
     let other = stage.listeners.dial(Codec::Json, adders()).await;

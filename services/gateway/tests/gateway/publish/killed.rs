@@ -1,6 +1,6 @@
-//! A published peer is killed under load. What its callers learn is compared with what the peers ran.
+//! Kills a published peer under load, and compares the callers' outcomes with the calls that the peers ran.
 //!
-//! The peers are processes: this test binary, which then runs [`serve`] alone.
+//! Each peer is a child process of this test binary that only runs [`serve`].
 
 use std::{
     collections::BTreeMap,
@@ -29,12 +29,13 @@ use tokio::{
 use super::stage::{Listeners, Stage, dial, endpoints, publish};
 use crate::fixture::{PATIENCE, eventually, open_gateway};
 
-/// The variables that make the test binary a peer: where it dials, and the file of the calls that it runs.
+/// Environment variables that make the test binary a peer: the address to dial, and the file that logs its
+/// calls.
 const ADDRESS: &str = "TEST_PEER_ADDRESS";
 const LEDGER: &str = "TEST_PEER_LEDGER";
 const TEST: &str = "publish::killed::callers_of_a_killed_peer_fail_over_or_get_a_true_outcome";
 
-/// Calls with smaller ids never end at the first peer.
+/// Calls with smaller ids never finish at the first peer.
 const HELD: u64 = 4;
 /// The callers on each node.
 const CALLERS: usize = 4;
@@ -64,7 +65,7 @@ async fn callers_of_a_killed_peer_fail_over_or_get_a_true_outcome() {
     }
 }
 
-/// Writes the id of each call into the ledger, before it answers. Ends with its session.
+/// Writes each call's id to the ledger before responding. Returns when its session ends.
 async fn serve(address: &Address, ledger: &Path) {
     let (file, holds) = (Arc::new(File::create(ledger).unwrap()), ledger.ends_with("first"));
     let handlers = Handlers::new().function("run", move |_, (id,): (u64,)| {
@@ -121,7 +122,7 @@ async fn kill_under_load(second: Second) {
     let nodes = [&stage.mesh.front, &stage.mesh.back];
     let mut first = start_peer(&stage.listeners, &first_ledger);
     eventually("the peer is published", async || endpoints(nodes[1], "peer.Ledger") == 1).await;
-    // From each node, one call of each method is certainly under way at the kill.
+    // Ensures that each node has one call of each method in flight at the kill.
     let held = (0..HELD).map(|id| third.spawn(call(nodes[usize::from(id >= HELD / 2)].client(), id, second)));
     let held: Vec<_> = held.collect();
     eventually("the peer holds them", async || ran(&first_ledger).len() == held.len()).await;
@@ -135,7 +136,7 @@ async fn kill_under_load(second: Second) {
             while after_the_kill < 20 {
                 after_the_kill += u32::from(is_killed.load(SeqCst));
                 answers.push(call(client.clone(), next_id.fetch_add(1, SeqCst), second).await);
-                // A call that fails fast never waits, and would keep the thread.
+                // A call that fails fast never yields, and would monopolize the thread.
                 tokio::task::yield_now().await;
             }
             assert_eq!(answers.last().unwrap().1.is_ok(), second != Second::Missing, "{:?}", answers.last());

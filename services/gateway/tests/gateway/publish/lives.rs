@@ -1,4 +1,4 @@
-//! Who may publish what, how peers share a name, and how a published service ends.
+//! Publishing rules, peers that share a name, and the lifecycle of a published service.
 
 use std::{future::pending, sync::Arc, time::Duration};
 
@@ -78,7 +78,7 @@ async fn a_peer_comes_back_with_other_methods_and_old_clients_reach_it() {
     let methods = || json!([{"name": "also", "selector": "name"}, "name"]);
     assert!(publish(&new, "peer.Who", methods()).await.unwrap_err().contains("with other methods"));
     old.session().close();
-    // The client makes no call meanwhile, so it keeps its channel to the old service.
+    // The client is idle during the restart, so it keeps its channel to the old service.
     eventually("the name is free", async || publish(&new, "peer.Who", methods()).await.is_ok()).await;
     assert_eq!(
         new.call::<String>("peer.Who.Also", &[0; 0]).await.unwrap(),

@@ -27,7 +27,7 @@ impl Stage {
         Self { listeners: Listeners::open(gateway, &mesh.front).await, mesh }
     }
 
-    /// A peer that has published these methods, and that both nodes know of.
+    /// Connects a peer, publishes these methods, and waits until both nodes see them.
     pub(super) async fn published(
         &self,
         codec: Codec,
@@ -66,18 +66,18 @@ pub(super) async fn dial(address: &Address, codec: Codec, handlers: Handlers) ->
     Peer::new(Box::pin(Dialer::new().dial(address)).await.unwrap(), PeerConfig::new(codec), handlers)
 }
 
-/// Calls `qmesh.Publish`. The error is the text of the node.
+/// Calls `qmesh.Publish`. The error is the node's message.
 pub(super) async fn publish(peer: &Peer, name: &str, methods: Value) -> Result<(), String> {
     peer.call("qmesh.Publish", &(name, methods)).await.map_err(text)
 }
 
-/// The error text of a call that the other side has answered.
+/// Extracts the remote error message of a call.
 pub(super) fn text(error: CallError) -> String {
     let CallError::Remote(text) = error else { panic!("{error}") };
     text
 }
 
-/// How many nodes serve a service, as this node knows.
+/// The number of a service's endpoints in this node's directory.
 pub(super) fn endpoints(node: &Node, service: &str) -> usize {
     node.directory().snapshot().endpoints(service).len()
 }

@@ -1,4 +1,4 @@
-//! Who gets in, what a peer learns, and when a session ends.
+//! Authentication, visibility of services, and session shutdown.
 
 use std::time::Duration;
 
@@ -58,7 +58,7 @@ async fn the_rule_of_one_listener_opens_no_other() {
 }
 
 #[tokio::test]
-async fn a_peer_without_a_name_hears_why_and_loses_its_session() {
+async fn an_unauthenticated_peer_gets_an_error_and_loses_its_session() {
     let callers = Callers::new().tokens(&format!("billing {TOKEN}")).unwrap();
     let gateway = Gateway::new(callers).authorize_by(allow("*", &["*"]));
     let stage = Stage::start(gateway.clone(), &[WS, QUIC]).await;
@@ -105,7 +105,7 @@ async fn pages_of_other_sites_get_no_websocket() {
         (&own, "https://other.example".to_owned(), "403"),
         (&own, "http://127.0.0.1:1".to_owned(), "403"),
         (&own, "null".to_owned(), "403"),
-        // The site has pointed its name at 127.0.0.1.
+        // DNS rebinding: the site has pointed its name at 127.0.0.1.
         ("other.example", "http://other.example".to_owned(), "403"),
     ] {
         let request = format!(

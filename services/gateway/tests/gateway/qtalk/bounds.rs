@@ -1,4 +1,4 @@
-//! Peers that send nonsense, send too much, fall silent or do not read. Others call meanwhile.
+//! Peers that send garbage, send too much, stall or do not read, while other peers keep calling.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ async fn answer_to(peer: &Peer, bytes: &[u8]) -> String {
 }
 
 #[tokio::test]
-async fn what_is_no_qmux_costs_its_own_session() {
+async fn invalid_qmux_closes_only_its_own_session() {
     let stage = Stage::open(&[TCP]).await;
     let other = stage.peer().await;
     let huge_data = b"\x64\0\0\0\0\x40\0\0\0\x01\0\0\0\x68\0\0\0\0\xff\xff\xff\xff";
@@ -85,7 +85,7 @@ async fn deep_values_are_refused() {
 }
 
 #[tokio::test]
-async fn a_session_has_so_many_calls_and_the_gateway_so_many_streams() {
+async fn calls_per_session_and_streams_per_gateway_are_limited() {
     let stage = Stage::limited(|limits| (limits.requests_per_connection, limits.streams) = (2, 2)).await;
     let (greedy, other) = (stage.peer().await, stage.peer().await);
     let endless = || proceed(&greedy, "tests.Probe.Endless", Value::Null);
@@ -120,7 +120,8 @@ async fn large_frames_that_wait_are_bounded_in_sum_and_small_calls_pass() {
     let refusal =
         async |selector, arguments| call(&other, selector, arguments).await.err().unwrap_or_default();
 
-    // Arguments that never end. A call of the other peer may hold the room at the wrong moment, so each try has its own.
+    // Incomplete arguments. The other peer's call may hold the memory budget at the wrong moment, so each
+    // attempt sends new arguments.
     let hoarder = stage.peer().await;
     let unfinished = Bytes::from([SAY, &99_000_u32.to_be_bytes(), &[b' '; 90_000]].concat());
     let held = parking_lot::Mutex::new(Vec::new());
@@ -134,7 +135,7 @@ async fn large_frames_that_wait_are_bounded_in_sum_and_small_calls_pass() {
     assert_served(&other).await;
     drop(held);
 
-    // Answers that nobody reads.
+    // Responses that are never read.
     let mut config = Config::default();
     config.window_bytes_max = 1000;
     let deaf = stage.peer_at(0, Dialer::new().config(config)).await;

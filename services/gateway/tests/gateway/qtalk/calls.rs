@@ -113,7 +113,7 @@ async fn a_selector_names_a_method_in_each_spelling() {
 }
 
 #[tokio::test]
-async fn arguments_become_parameters_by_their_places() {
+async fn arguments_map_to_parameters_by_position() {
     let stage = Stage::open(&[TCP, CBOR]).await;
     let takes =
         "not sent: get_url(host: String, port: Option<u16>, path: Option<String>) takes 1 to 3 arguments";

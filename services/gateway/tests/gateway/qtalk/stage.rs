@@ -46,7 +46,7 @@ struct Parts {
     maybe: Option<Vec<u32>>,
 }
 
-/// What `recv` gave to `observe`.
+/// A result of `recv` in `observe`.
 type Observed = Result<Option<u32>, Failure>;
 
 struct Service(mpsc::Sender<Observed>);
@@ -116,7 +116,7 @@ pub(super) async fn in_time<T>(work: impl Future<Output = T>) -> T {
     timeout(PATIENCE, Box::pin(work)).await.expect("it takes too long")
 }
 
-/// The first value of the answer, or the text of its error.
+/// Returns the first value of the response, or its error message.
 pub(super) async fn call(peer: &Peer, selector: &str, arguments: Value) -> Result<Value, String> {
     in_time(peer.call(selector, &arguments)).await.map_err(|error| match error {
         CallError::Remote(text) => text,
@@ -131,7 +131,7 @@ pub(super) async fn proceed(peer: &Peer, selector: &str, arguments: Value) -> Re
     reply
 }
 
-/// All further frames, and the text of the failure that ends them.
+/// Reads the remaining frames, and the message of any final error.
 pub(super) async fn rest(reader: &mut FrameReader) -> (Vec<Value>, Option<String>) {
     let mut values = Vec::new();
     loop {

@@ -1,4 +1,4 @@
-//! What follows `Continue`: frames and raw bytes, their ends, and their failures.
+//! Streams after `Continue`: frames and raw bytes, completion and failure.
 
 use bytes::Bytes;
 use qmesh_qtalk::{Dialer, Reply};
@@ -63,7 +63,7 @@ async fn streams_of_bytes_are_raw_unless_the_address_asks_for_frames() {
     in_time(async { tokio::join!(write, reader.read_to_end(&mut returned)).1 }).await.unwrap();
     assert!(returned == sent, "{} bytes have come back", returned.len());
 
-    // Raw bytes have no place for a failure.
+    // A raw byte stream cannot carry an error.
     let (mut torn, mut bytes) = (proceed(&raw, "tests.Kinds.Torn", Value::Null).await, Vec::new());
     in_time(torn.reader.read_to_end(&mut bytes)).await.unwrap();
     assert_eq!(bytes, b"ab");
@@ -90,7 +90,7 @@ async fn a_failure_after_continue_is_a_last_frame_that_is_no_value() {
         upload.writer.send(item.into()).await.unwrap();
         assert_eq!(rest(&mut upload.reader).await, (vec![], Some(why.to_owned())));
     }
-    // What is known before `Continue` is a plain error.
+    // An error before `Continue` is a plain error.
     let wrong = call(&peer, "shop.Cart.Discount", json!(["ten"])).await.unwrap_err();
     assert!(wrong.starts_with("not sent: percent: expected an integer"), "{wrong}");
     let early = call(&peer, "echo.Echo.Count", json!(["one"])).await.unwrap_err();

@@ -67,7 +67,7 @@ fn post() -> Description {
     }
 }
 
-/// A map of CBOR, from its keys and its values in hex.
+/// Builds a CBOR map from keys and hex values.
 fn map(entries: &[(&str, &str)]) -> String {
     let entry =
         |(key, value): &(&str, &str)| format!("6{:x}{}{value}", key.len(), HEXLOWER.encode(key.as_bytes()));
@@ -98,7 +98,7 @@ async fn json_has_integers_as_numbers_and_takes_the_nil_of_go() {
 async fn cbor_has_strings_of_bytes_and_plain_integers_and_takes_what_javascript_writes() {
     let stage = Stage::open(&[CBOR]).await;
     let same = [("by_number", "a1074103"), ("digits", "623132"), ("list", "82201b7fffffffffffffff")];
-    // A `Uint8Array` has a tag, `undefined` is no null, and 2^40 is a float.
+    // A `Uint8Array` has a tag, `undefined` differs from null, and 2^40 is a float.
     let sent = [("bytes", "d840420102"), ("maybe", "f7"), ("wide", "fb4270000000000000"), ("widest", "05")];
     let sent = format!("81{}", map(&[&same[..], &sent].concat()));
     let sent = Bytes::from(HEXLOWER.decode(sent.as_bytes()).unwrap());

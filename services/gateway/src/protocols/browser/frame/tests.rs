@@ -1,4 +1,4 @@
-//! Frames and values against the vectors of the manual, and bytes that are neither.
+//! Tests frames and values against the documented vectors, and against malformed input.
 
 use data_encoding::HEXLOWER;
 use qmesh::{Code, Failure};

@@ -1,4 +1,4 @@
-//! The session against a model of a client, over a network that is cut at random, and each rule by itself.
+//! Tests the session against a model client with random disconnects, and each protocol rule separately.
 
 use proptest::{collection::vec, prelude::*};
 use qmesh_test_support::seeded;
@@ -20,7 +20,7 @@ enum Step {
     Write(usize),
     ToGateway(usize),
     ToClient(usize),
-    /// What is under way is lost. The gateway may not notice.
+    /// Frames in flight are lost. The gateway may not notice.
     Cut {
         is_noticed: bool,
     },
@@ -60,7 +60,7 @@ struct ServedCall {
     downloaded: u64,
 }
 
-/// An item that says where it belongs. Some are large, so that credit runs out.
+/// An item that encodes its call and index. Some are large, so that credit runs out.
 fn item(id: u64, index: u64) -> Bytes {
     let mut item = format!("{id}/{index}").into_bytes();
     item.resize(if index % 3 == 1 { 100_000 } else { 16 }, b' ');
@@ -199,7 +199,7 @@ impl World {
 }
 
 #[test]
-fn whatever_is_cut_each_call_runs_once_and_each_item_arrives_once_in_order() {
+fn calls_and_items_are_delivered_once_and_in_order_despite_disconnects() {
     let step = prop_oneof![
         1 => Just(Step::Call),
         4 => Just(Step::Upload),

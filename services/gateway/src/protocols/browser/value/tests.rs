@@ -1,4 +1,4 @@
-//! Wide integers and bytes are found in every kind of type, and texts that look like them stay texts.
+//! Wide integers and bytes are detected in every kind of type, and strings that resemble them stay strings.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The types that an answer has in Go. They follow from the contract alone, never from a value.
+//! The Go types of a response. They depend only on the contract, never on a value.
 
 use std::collections::BTreeMap;
 
@@ -9,12 +9,12 @@ use crate::protocols::gopherpipe::{
     names::{self, GoName, OPTION_FIELDS, VARIANT},
 };
 
-/// The types of one answer.
+/// The types of one response.
 pub(super) struct Layout<'a> {
     pub(super) go: GoTypes,
-    /// The type of the answer.
+    /// The response's root type.
     pub(super) ty: TypeId,
-    /// Where each field of a record, or the payload of each variant, stands in its struct.
+    /// The struct position of each record field or variant payload.
     pub(super) places: BTreeMap<&'a str, Vec<Place>>,
 }
 
@@ -30,7 +30,7 @@ struct Builder<'a> {
     types: &'a Types,
     go: GoTypes,
     ids: BTreeMap<&'a Type, TypeId>,
-    /// Named types wait here, so that a long chain of them needs no stack.
+    /// Queue of named types to define, which avoids recursion on long chains.
     waiting: Vec<(TypeId, &'a str)>,
 }
 
@@ -51,7 +51,7 @@ pub(super) fn shape<'a>(types: &'a Types, name: &str) -> &'a Shape {
     &types.get(name).expect("each name in a contract has a definition").shape
 }
 
-/// The type of a field. Go has a pointer for an `Option` there, and gob sends what the pointer points to.
+/// The type of a field. An `Option` field is a pointer in Go, and gob sends the pointee.
 pub(super) fn in_field(ty: &Type) -> &Type {
     if let Type::Optional(inner) = ty { inner } else { ty }
 }

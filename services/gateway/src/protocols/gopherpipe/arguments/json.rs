@@ -1,4 +1,4 @@
-//! JSON that is being written, and cannot outgrow its bound.
+//! A size-limited JSON writer.
 
 use std::io::{self, Write};
 
@@ -29,13 +29,13 @@ impl Json {
         serde_json::to_writer(&mut *self, value).map_err(|_full| self.too_large())
     }
 
-    /// Begins the next item of an array.
+    /// Starts the next array item.
     pub(super) fn item(&mut self) -> Converted {
         // No value ends in an opening bracket.
         if matches!(self.bytes.last(), Some(b'[' | b'{')) { Ok(()) } else { self.put(",") }
     }
 
-    /// Begins the next member of an object.
+    /// Starts the next object member.
     pub(super) fn key(&mut self, key: &str) -> Converted {
         self.item()?;
         self.value(key)?;
@@ -46,7 +46,7 @@ impl Json {
         self.bytes.len()
     }
 
-    /// Makes the members of the object that begins at `start` the last members of the object around it.
+    /// Flattens the object at `start` into the enclosing object.
     pub(super) fn join_object(&mut self, start: usize) {
         self.bytes[start] = if self.bytes[start..] == *b"{}" { b' ' } else { b',' };
     }

@@ -1,4 +1,4 @@
-//! Finds the fields of a contract in a struct of Go, once for each pair of types.
+//! Matches a contract's fields to a Go struct's fields, once per pair of types.
 
 use std::{collections::BTreeMap, rc::Rc};
 
@@ -12,23 +12,23 @@ use crate::protocols::gopherpipe::{
     names::{self, GoName},
 };
 
-/// How many names of fields one argument may have compared. A gob can pair each of its types with each type
-/// of the contract. Beyond it, the caller gets an Error frame.
+/// Maximum field name comparisons per argument, because a gob can pair each of its types with each contract
+/// type. Beyond it, the caller gets an Error frame.
 const GOB_MATCHES_MAX: usize = 100_000;
 
-/// The pairs of types that one argument has had.
+/// Caches the type pairs seen in one argument.
 #[derive(Default)]
 pub(super) struct Matcher {
-    /// By the id in Go, and the address of the contract's fields or variants.
+    /// Keyed by the Go type id and the address of the contract's fields or variants.
     known: BTreeMap<(TypeId, *const ()), Rc<Matching>>,
     compared: usize,
 }
 
-/// How a struct of Go fits the fields or the variants of a contract.
+/// The mapping between a Go struct and a contract's fields or variants.
 pub(super) struct Matching {
     /// For each field or variant of the contract, the number of its field in Go.
     pub(super) numbers: Vec<Option<usize>>,
-    /// For each number in Go that the contract has, the index there.
+    /// Maps each matched Go field number to its index in the contract.
     pub(super) indexes: BTreeMap<usize, usize>,
     /// The indexes of the required fields that Go's struct does not have.
     pub(super) lacking: Vec<usize>,
@@ -71,7 +71,7 @@ impl Matcher {
             return Ok(Rc::clone(known));
         }
         let matching = Rc::new(compare());
-        // A long name is the work of several short ones.
+        // A long name counts as several comparisons.
         self.compared +=
             1 + matching.numbers.len() + go.iter().map(|field| 1 + field.name.len() / 32).sum::<usize>();
         if self.compared > GOB_MATCHES_MAX {
@@ -100,7 +100,7 @@ impl Matching {
     }
 }
 
-/// The first names, for an error.
+/// Lists the first few names, for an error message.
 pub(super) fn listed(names: &[GoName]) -> String {
     let shown: Vec<_> = names.iter().take(12).map(|name| name.styled.as_str()).collect();
     shown.join(", ") + if shown.len() < names.len() { ", …" } else { "" }

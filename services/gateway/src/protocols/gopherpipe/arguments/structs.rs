@@ -1,4 +1,4 @@
-//! A struct of Go as a record, a tuple, an `Option`, an enum, or any JSON.
+//! Converts a Go struct to a record, a tuple, an `Option`, an enum, or untyped JSON.
 
 use qmesh_schema::{
     ValueError,
@@ -42,7 +42,8 @@ impl<'a> Conversion<'a> {
         are_parameters: bool,
     ) -> Converted {
         let matching = self.matcher.record(id, go, record)?;
-        // Gob ignores unknown fields, and takes missing ones as zero. Both together are a misspelled name.
+        // Gob ignores unknown fields, and treats missing fields as zero. Both at once indicate a misspelled
+        // name.
         let is_misspelled =
             !matching.lacking.is_empty() || (matching.indexes.is_empty() && !record.fields.is_empty());
         if let Some(unknown) = matching.unknown.filter(|_| are_parameters || record.closed || is_misspelled) {
@@ -113,7 +114,8 @@ impl<'a> Conversion<'a> {
         Ok(self.gob.end(fields)?)
     }
 
-    /// The name comes first, since a payload that is zero does not travel, and those of other variants may.
+    /// The variant name comes first, because gob omits a zero payload and may send the payloads of other
+    /// variants.
     fn union(
         &mut self,
         id: TypeId,

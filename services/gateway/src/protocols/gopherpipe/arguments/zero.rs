@@ -11,7 +11,8 @@ use crate::protocols::gopherpipe::gob::{GoType, TypeId};
 impl<'a> Conversion<'a> {
     /// Writes a field that was not sent. `go` is its type in Go, if Go's struct has the field.
     pub(super) fn zero_member(&mut self, go: Option<TypeId>, field: &'a Field) -> Converted {
-        // A nil pointer, or an enum without a name, leaves the choice to the service. But 0 and false are values.
+        // For a nil pointer or an empty enum name, the service applies its default. 0 and false are explicit
+        // values.
         if !field.required && (go.is_none() || matches!(field.ty, Type::Named(_) | Type::Tuple(_))) {
             return Ok(());
         }

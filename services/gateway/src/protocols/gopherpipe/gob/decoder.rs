@@ -1,13 +1,13 @@
-//! Reads a stream of gob: its types at once, and its value piece by piece.
+//! Decodes a gob stream: its types up front, and its value incrementally.
 //!
-//! No tree of values is built, and no byte is read more than a few times. So memory does not grow with the
-//! value, and time grows with its bytes alone.
+//! No value tree is built, and no byte is read more than a few times. Memory use is independent of the
+//! value's size, and time is linear in it.
 
 use super::{
     GOB_DEFINITIONS_BYTES_MAX, GOB_DEPTH_MAX, GoField, GoType, GoTypes, GobError, TypeId, reader::Reader,
 };
 
-/// A stream whose types are read.
+/// A stream whose type definitions have been read.
 pub(in crate::protocols::gopherpipe) struct Stream<'a> {
     pub(in crate::protocols::gopherpipe) types: GoTypes,
     /// The type of the value.
@@ -33,7 +33,7 @@ pub(in crate::protocols::gopherpipe) struct Fields<'a> {
 // === impl Stream ===
 
 impl<'a> Stream<'a> {
-    /// Reads all that comes before the value.
+    /// Reads everything before the value.
     pub(in crate::protocols::gopherpipe) fn open(bytes: &'a [u8]) -> Result<Self, GobError> {
         let (mut rest, mut types) = (Reader(bytes), GoTypes::default());
         loop {
@@ -41,7 +41,7 @@ impl<'a> Stream<'a> {
             let id = message.int()?;
             if id >= 0 {
                 let ty = TypeId(id);
-                // Any other value travels as the only field of a struct.
+                // A non-struct value is encoded as the only field of a struct.
                 if !matches!(types.get(ty)?, GoType::Struct { .. }) && message.uint()? != 0 {
                     return Err(GobError::Malformed("no zero stands before a single value"));
                 }
@@ -65,7 +65,8 @@ impl<'a> Stream<'a> {
 
 /// Reads Go's `wireType`: a struct that has one field for each kind of type, and sends one of them.
 fn definition(mut message: Reader<'_>) -> Result<GoType, GobError> {
-    /// The number of fields of an array, a slice, a struct, a map, and the three kinds that encode themselves.
+    /// Field counts of the definitions of an array, a slice, a struct, a map, and the three self-encoding
+    /// kinds.
     const FIELD_COUNTS: [usize; 7] = [3, 2, 2, 3, 1, 1, 1];
     const WRONG: GobError = GobError::Malformed("a definition does not have exactly one type");
     let kind = message.field(&mut 0, FIELD_COUNTS.len())?.ok_or(WRONG)?;
@@ -107,7 +108,7 @@ fn name_and_id(message: &mut Reader<'_>) -> Result<GoField, GobError> {
 // === impl Decoder ===
 
 impl<'a> Decoder<'a> {
-    /// Begins a value that may have others in it. [`leave`](Self::leave) ends the value.
+    /// Enters a nested value. Pair with [`leave`](Self::leave).
     pub(in crate::protocols::gopherpipe) const fn enter(&mut self) -> Result<(), GobError> {
         self.depth += 1;
         if self.depth > GOB_DEPTH_MAX { Err(GobError::TooDeep) } else { Ok(()) }
@@ -128,8 +129,7 @@ impl<'a> Decoder<'a> {
         }
     }
 
-    /// Skips the fields before the field `wanted`. Returns whether the value of that field comes now: gob omits
-    /// a field that has its zero value.
+    /// Skips to the field `wanted`, and returns whether it is present. Gob omits fields with a zero value.
     pub(in crate::protocols::gopherpipe) fn seek(
         &mut self,
         fields: &mut Fields<'a>,

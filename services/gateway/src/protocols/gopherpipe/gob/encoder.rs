@@ -1,12 +1,12 @@
-//! Writes a stream of gob.
+//! Encodes a gob stream.
 
 use super::{GoType, GoTypes, TypeId};
 
-/// A value that is being written. A struct is a row of [fields](Self::field), and a zero.
+/// A value being written. A struct is a sequence of [fields](Self::field), terminated by a zero.
 #[derive(Default)]
 pub(in crate::protocols::gopherpipe) struct Writer(pub(in crate::protocols::gopherpipe) Vec<u8>);
 
-/// The stream that has these types, and a value of the type `ty`.
+/// Encodes a stream with these type definitions and a value of type `ty`.
 pub(in crate::protocols::gopherpipe) fn encode(types: &GoTypes, ty: TypeId, value: &[u8]) -> Vec<u8> {
     let mut stream = Writer::default();
     for (id, defined) in &types.0 {
@@ -75,7 +75,7 @@ impl Writer {
         self.0.extend_from_slice(bytes);
     }
 
-    /// Begins the field `number` of a struct. `next` is the number behind that of the last field, and begins at 0.
+    /// Starts the struct field `number`. `next` is the previous field's number plus one, initially 0.
     pub(in crate::protocols::gopherpipe) fn field(&mut self, next: &mut usize, number: usize) -> &mut Self {
         self.count(number + 1 - std::mem::replace(next, number + 1));
         self

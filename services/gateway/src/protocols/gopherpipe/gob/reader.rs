@@ -1,8 +1,8 @@
-//! Reads the numbers and the strings of gob.
+//! Reads gob numbers and strings.
 
 use super::GobError;
 
-/// The bytes that are left. A copy reads ahead.
+/// The remaining input. Copy it to look ahead.
 #[derive(Clone, Copy)]
 pub(in crate::protocols::gopherpipe) struct Reader<'a>(pub(super) &'a [u8]);
 
@@ -20,7 +20,7 @@ impl<'a> Reader<'a> {
         Ok(self.take(length.into())?.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)))
     }
 
-    /// The lowest bit says whether the other bits are complemented.
+    /// The lowest bit indicates whether the other bits are complemented.
     pub(in crate::protocols::gopherpipe) fn int(&mut self) -> Result<i64, GobError> {
         let bits = self.uint()?;
         let rest = (bits >> 1).cast_signed();
@@ -31,8 +31,8 @@ impl<'a> Reader<'a> {
         Ok(f64::from_bits(self.uint()?.swap_bytes()))
     }
 
-    /// The number of items that follow. Each value of gob has at least one byte, even an empty struct, so no
-    /// true count exceeds the bytes that are left.
+    /// Reads an item count. Every gob value takes at least one byte, even an empty struct, so a valid count
+    /// never exceeds the remaining bytes.
     pub(in crate::protocols::gopherpipe) fn count(&mut self) -> Result<usize, GobError> {
         usize::try_from(self.uint()?).ok().filter(|count| *count <= self.0.len()).ok_or(GobError::Short)
     }
@@ -46,8 +46,8 @@ impl<'a> Reader<'a> {
         str::from_utf8(self.bytes()?).ok().ok_or(GobError::NotUtf8)
     }
 
-    /// The number of the next field that a struct of `count` fields sends, or `None` at the end of the struct.
-    /// `next` is the number behind that of the last field, and begins at 0.
+    /// Reads the next field number of a struct with `count` fields, or `None` at its end. `next` is the
+    /// previous field's number plus one, initially 0.
     pub(super) fn field(&mut self, next: &mut usize, count: usize) -> Result<Option<usize>, GobError> {
         let step = usize::try_from(self.uint()?).unwrap_or(usize::MAX);
         if step == 0 {

@@ -1,4 +1,4 @@
-//! Gob by itself: the bytes that Go writes, and streams that are made to do harm.
+//! Unit tests of gob, with bytes written by Go and with malicious streams.
 
 use data_encoding::HEXLOWER;
 use proptest::prelude::*;
@@ -32,7 +32,7 @@ fn numbers_have_the_bytes_that_gos_documentation_shows() {
 }
 
 #[test]
-fn numbers_and_strings_come_back() {
+fn numbers_and_strings_round_trip() {
     seeded::run(&any::<(u64, i64, u64, String, u8)>(), |(unsigned, signed, bits, text, shift)| {
         let (unsigned, signed) = (unsigned >> (shift % 64), signed >> (shift % 64));
         let mut writer = Writer::default();

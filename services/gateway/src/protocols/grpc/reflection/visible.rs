@@ -1,11 +1,11 @@
-//! Protobuf files without the methods that a caller may not call, and without the types that only those use.
+//! Prunes Protobuf files of methods that the caller may not call, and of types that only those methods use.
 
 use std::collections::BTreeSet;
 
 use prost_reflect::{DescriptorPool, Kind, MethodDescriptor};
 use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorProto, FileDescriptorSet};
 
-// The numbers of fields in descriptor.proto. The path of a comment consists of these and of indexes.
+// Field numbers in descriptor.proto. A comment's path consists of field numbers and indexes.
 const FILE_MESSAGES: i32 = 4;
 const FILE_ENUMS: i32 = 5;
 const FILE_SERVICES: i32 = 6;
@@ -34,7 +34,7 @@ pub(super) fn files(
     FileDescriptorSet { file: pool.file_descriptor_protos().map(pruned).collect() }
 }
 
-/// The full names of what the caller does not see.
+/// Returns the full names to hide from the caller.
 fn hidden(
     pool: &DescriptorPool,
     callable: &BTreeSet<String>,
@@ -49,8 +49,8 @@ fn hidden(
     let messages = pool.all_messages().map(|message| (message.parent_file(), Kind::Message(message)));
     let enums = pool.all_enums().map(|values| (values.parent_file(), Kind::Enum(values)));
     let all: Vec<_> = messages.chain(enums).collect();
-    // A type that no method uses may be sent in an `Any`. In a Rust contract it belongs to the error of a method,
-    // and errors travel as JSON.
+    // A type that no method uses may be sent in an `Any`. In a Rust contract, such a type belongs to a
+    // method's error, and errors are sent as JSON.
     let written = all.iter().filter(|(file, _)| !derived.contains(file.name())).map(|(_, kind)| kind.clone());
     let others = written.filter(|kind| name(kind).is_some_and(|name| !of_closed.contains(name)));
     let extended =
@@ -128,7 +128,7 @@ impl Pruning<'_> {
         });
     }
 
-    /// Changes the path of a comment to where its part is now. Returns false if the part was removed.
+    /// Updates a comment's path after pruning. Returns false if its part was removed.
     fn follow(&self, path: &mut [i32]) -> bool {
         let before = path.to_vec();
         for (index, list) in self.removed.iter().filter_map(|removed| removed.split_last()) {

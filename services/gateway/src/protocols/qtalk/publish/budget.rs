@@ -1,7 +1,7 @@
-//! How many different services the callers from outside may publish.
+//! Limits the number of distinct services that external clients may publish.
 //!
-//! A process never frees the table of methods of a description, and has room for 4 MiB of tables. So each caller
-//! has a share of that room, and all callers together leave half of the room to the node's own program.
+//! A process never frees a description's method table, and has a capacity of 4 MiB for tables. Each caller
+//! gets a share, and half of the capacity is reserved for the node's own program.
 
 use std::collections::{HashMap, HashSet};
 
@@ -13,22 +13,22 @@ use xxhash_rust::xxh3::Xxh3;
 const CALLER_DESCRIPTIONS_BYTES_MAX: usize = 128 << 10;
 /// Maximum size of the distinct descriptions of all callers. Further new descriptions are rejected.
 const DESCRIPTIONS_BYTES_MAX: usize = 2 << 20;
-/// What a table counts for a method beside its signature, rounded up.
+/// A method's overhead in a table, in addition to its signature, rounded up.
 const METHOD_BYTES: usize = 32;
 
-/// What the callers have published so far.
+/// Tracks the descriptions published so far.
 #[derive(Debug, Default)]
 pub(super) struct Budget {
     /// The hashes of the descriptions.
     known: HashSet<u128>,
-    /// By the names of the callers.
+    /// Keyed by caller name.
     spent: HashMap<String, usize>,
     spent_by_all: usize,
 }
 
 impl Budget {
-    /// Counts a description, and says whether the caller may publish it. A description that was published
-    /// before is free.
+    /// Charges a description to the caller, and returns whether it fits the budget. A previously published
+    /// description is free.
     pub(super) fn spend(&mut self, caller: &str, description: &Description) -> bool {
         let (mut hash, mut bytes) = (Xxh3::new(), description.service.len());
         hash.update(description.service.as_bytes());

@@ -1,4 +1,4 @@
-//! One call of the mesh as a call of a peer's function: its values, its streams, and what is known when it fails.
+//! Forwards one mesh call to a peer's function: its values, its streams, and its outcome on failure.
 
 use std::time::Duration;
 
@@ -29,20 +29,20 @@ const ONE_WAY_MAX: Duration = Duration::from_secs(60);
 /// Timeout for sending the frame that reports an aborted upload. After it, the channel is closed.
 const CUT_NOTICE_MAX: Duration = Duration::from_secs(1);
 
-/// The frames that a peer sends after Continue, while the caller's stream goes to the peer.
+/// Reads a peer's frames after Continue, while the caller's stream is sent to the peer.
 struct Frames {
     reader: FrameReader,
     /// None once the caller's stream is complete.
     uploading: Option<JoinHandle<Result<(), Failure>>>,
-    /// Cuts a stream that is not complete when the call ends.
+    /// Aborts an unfinished upload when the call ends.
     _ends_upload: DropGuard,
 }
 
 /// Calls the function of `method`. Dropping the future or the items closes the channel, and drops `hold`.
 ///
 /// # Errors
-/// The peer's error text is the service's own error. A failure is *not executed* only if nothing of the call was
-/// sent; then `call` is as it was, for another peer.
+/// The peer's error message becomes the service's own error. A failure is *not executed* only if nothing was
+/// sent; `call` is then unchanged and can be offered to another peer.
 pub(crate) async fn call(
     cx: &Context,
     peer: &Peer,
@@ -82,7 +82,7 @@ async fn exchange(
     }
     let upload = call.upload.take().filter(|_| continues);
     let ended = CancellationToken::new();
-    // A peer may take the end of its input for a cancel, so a writer without a stream stays open.
+    // A peer may treat end of input as a cancellation, so the writer stays open even without an upload.
     let (uploading, idle_writer) = match upload {
         Some(items) => (Some(cx.node_ref().spawn(send(items, writer, converter, ended.clone()))), None),
         None => (None, Some(writer)),
@@ -104,7 +104,7 @@ async fn exchange(
     Ok(RawBody::Value(converter.answer(&values).map_err(|why| unreadable(&why))?).into())
 }
 
-/// Sends the caller's stream. Its last frame is that of a failure, unless the stream is complete before `ended`.
+/// Sends the caller's stream. The last frame is an error frame, unless the stream completes before `ended`.
 async fn send(
     items: Receiver<Bytes>,
     mut writer: FrameWriter,
@@ -135,7 +135,7 @@ async fn send_items(
         let frame = converter.for_peer(item).map_err(wrong)?;
         match writer.send(frame).await {
             Ok(()) => {}
-            // The peer takes no more items, or is gone. The reader learns which.
+            // The peer has stopped accepting items, or disconnected. The reader detects which.
             Err(FrameError::Channel(_) | FrameError::Session(_)) => break,
             Err(error) => return Err(broken(&error)),
         }
@@ -158,7 +158,7 @@ impl Frames {
         self.reader.receive().await.map_err(|error| broken(&error))
     }
 
-    /// All frames until the end. Only the end shows how many values a function returns.
+    /// Reads all frames, because only the end of the stream shows how many values a function returns.
     async fn return_values(mut self, first: Option<Bytes>) -> Result<Vec<Bytes>, Failure> {
         let mut values = Vec::from_iter(first);
         while let Some(value) = self.next().await? {
@@ -176,7 +176,7 @@ impl Frames {
     }
 }
 
-/// What the caller learns of a call without an answer. No decision depends on the peer's text, so even `not found`
+/// Converts a failed call to the caller's error. The peer's message is never interpreted, so even `not found`
 /// is the service's own error.
 fn failed(error: CallError, peer: &Peer, converter: Converter) -> RawError {
     match error {
@@ -202,7 +202,7 @@ fn failed(error: CallError, peer: &Peer, converter: Converter) -> RawError {
     }
 }
 
-/// The failure of a call that the peer may have got.
+/// The failure of a call that the peer may have received.
 fn broken(error: &FrameError) -> Failure {
     let reason = match error {
         FrameError::Session(_) | FrameError::Channel(_) | FrameError::Missing(_) | FrameError::Cut => {

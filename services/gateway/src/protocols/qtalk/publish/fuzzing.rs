@@ -1,4 +1,4 @@
-//! The fuzz target of the methods that peers publish, and of the values that travel to them and back.
+//! The fuzz target for published methods and their value conversions.
 
 use bytes::Bytes;
 use qmesh_qtalk::Codec as PeerCodec;

@@ -14,12 +14,12 @@ const NAME_BYTES_MAX: usize = 64;
 /// Maximum named parameters per method. A method with more is rejected.
 const PARAMETERS_MAX: usize = 32;
 
-/// The name of the parameter that has all arguments of a method without named parameters.
+/// The name of the parameter that holds all arguments of a method without named parameters.
 pub(super) const ALL_ARGUMENTS: &str = "args";
 
-/// A function of a peer, as a method of a service.
+/// A peer's function, published as a service method.
 ///
-/// As text it reads `[NAME=]SELECTOR[(PARAMETER, …)][:FLAG]…`, with the flags `idempotent`, `download`, `upload`
+/// Parses from `[NAME=]SELECTOR[(PARAMETER, …)][:FLAG]…`, with the flags `idempotent`, `download`, `upload`
 /// and `both`.
 ///
 /// ```
@@ -40,11 +40,11 @@ pub struct PeerMethod {
     idempotent: bool,
 }
 
-/// Why a method cannot be published.
+/// An error in a method to be published.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum MethodError {
-    /// No method or parameter can have this name.
+    /// A method or parameter name is invalid.
     #[error(
         "{0:?} is no name of a method or a parameter: write up to {NAME_BYTES_MAX} letters, digits and `_`"
     )]
@@ -52,10 +52,10 @@ pub enum MethodError {
     /// The selector of this method is too long.
     #[error("the selector of `{0}` has more than {SELECTOR_BYTES_MAX} bytes")]
     Selector(String),
-    /// This method has too many parameters, or two of one name.
+    /// This method has too many parameters, or duplicate parameter names.
     #[error("`{0}` may have up to {PARAMETERS_MAX} parameters, each with a name of its own")]
     Parameters(String),
-    /// The text or the JSON is no method.
+    /// The string or JSON is not a valid method.
     #[error("{0}")]
     Syntax(String),
 }
@@ -80,15 +80,15 @@ enum Streams {
 }
 
 impl PeerMethod {
-    /// The function that the peer has under this selector. The method's name is the last part of the selector
-    /// in snake case: `svc.AddItem` becomes `add_item`. The method takes any arguments.
+    /// Creates a method for the peer's function at `selector`. Its name is the selector's last segment in
+    /// snake case: `svc.AddItem` becomes `add_item`. The method takes any arguments.
     pub fn new(selector: impl Into<String>) -> Self {
         let selector = selector.into();
         let name = mesh_name(selector.rsplit(['.', '/']).next().unwrap_or_default());
         Self { name, selector, parameters: None, upload: false, download: false, idempotent: false }
     }
 
-    /// Gives the method another name, which is written in snake case, too.
+    /// Renames the method. The name is converted to snake case.
     pub fn named(mut self, name: &str) -> Self {
         self.name = mesh_name(name);
         self
@@ -100,25 +100,28 @@ impl PeerMethod {
         self
     }
 
-    /// The method takes a stream: the peer answers with Continue, and reads frames until the half-close.
+    /// Declares that the method takes a stream: the peer responds with Continue, and reads frames until the
+    /// half-close.
     pub const fn upload(mut self) -> Self {
         self.upload = true;
         self
     }
 
-    /// The method returns a stream: the peer answers with Continue, and sends a frame for each item.
+    /// Declares that the method returns a stream: the peer responds with Continue, and sends one frame per
+    /// item.
     pub const fn download(mut self) -> Self {
         self.download = true;
         self
     }
 
-    /// A call may run twice, so it may be retried when its outcome is unknown. Calls with streams never are.
+    /// Declares that a call may safely run twice, so it may be retried after an unknown outcome. Streaming
+    /// calls are never retried.
     pub const fn idempotent(mut self) -> Self {
         self.idempotent = true;
         self
     }
 
-    /// The function under this selector, as a method of a contract.
+    /// Binds a contract's method to the function at `selector`.
     pub(crate) fn of(method: &MethodDescription, selector: String) -> Self {
         Self {
             name: method.name.clone(),
@@ -165,7 +168,7 @@ impl PeerMethod {
         Ok(())
     }
 
-    /// The method as an untyped one: see [`RawServer::new`](qmesh::raw::RawServer::new).
+    /// Describes the method as untyped: see [`RawServer::new`](qmesh::raw::RawServer::new).
     fn describe(&self) -> MethodDescription {
         let ty = |rust: &str, schema: Value| TypeDescription { rust: rust.to_owned(), schema: Some(schema) };
         let any = || ty("_", json!({}));
@@ -189,7 +192,7 @@ impl PeerMethod {
             download: self.download,
             one_way: false,
             idempotent: self.idempotent && !self.upload && !self.download,
-            // Nothing says that a function only reads.
+            // A peer cannot declare a function read-only.
             exclusive: true,
         }
     }
@@ -205,7 +208,7 @@ pub(super) fn description(service: &str, methods: &[PeerMethod]) -> Description 
     }
 }
 
-/// A name as Rust writes that of a method. A text that is no name stays as it is, and is refused later.
+/// Converts a name to snake case. An invalid name is left unchanged, and rejected later.
 fn mesh_name(name: &str) -> String {
     let has_capitals = name.contains(|character: char| character.is_ascii_uppercase());
     if is_name(name) && has_capitals { name.to_snake_case() } else { name.to_owned() }
@@ -217,7 +220,7 @@ fn is_name(text: &str) -> bool {
         && text.chars().all(|character| character.is_ascii_alphanumeric() || character == '_')
 }
 
-/// The start of a text of a peer, for an error.
+/// Truncates a peer's string for an error message.
 pub(super) fn excerpt(text: &str, bytes: usize) -> String {
     text[..text.floor_char_boundary(bytes)].to_owned()
 }

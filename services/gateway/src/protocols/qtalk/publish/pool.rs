@@ -1,4 +1,4 @@
-//! The peers that publish one service at this node, and which of them gets a call.
+//! Balances calls across the peers that publish one service at this node.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -15,7 +15,7 @@ use super::{PeerMethod, exchange};
 /// Maximum peers of one node that a call is offered to before it fails as *not executed*.
 const OFFERS_MAX: usize = 8;
 
-/// The handler of a published service. Clones are the same pool.
+/// The handler of a published service. Clones share the pool.
 #[derive(Clone, Default)]
 pub(super) struct Pool(Arc<Mutex<VecDeque<Arc<Member>>>>);
 
@@ -24,7 +24,7 @@ pub(super) struct Member {
     peer: Peer,
     /// In the order of the description.
     methods: Vec<PeerMethod>,
-    /// The calls of this service that run at the peer.
+    /// This service's calls in flight at the peer.
     load: TaskTracker,
     /// The calls that keep the peer's session open while the node drains.
     session_calls: TaskTracker,
@@ -53,12 +53,12 @@ impl Pool {
         self.0.lock().retain(|other| !Arc::ptr_eq(other, member));
     }
 
-    /// Whether no peer has a session any longer.
+    /// Whether every peer's session has ended.
     pub(super) fn is_deserted(&self) -> bool {
         !self.0.lock().iter().any(|member| member.is_alive())
     }
 
-    /// The peer with the fewest calls under way. Equal peers take turns.
+    /// Picks the peer with the fewest calls in flight. Ties are broken round-robin.
     fn pick(&self, tried: &[Arc<Member>]) -> Option<Arc<Member>> {
         let mut members = self.0.lock();
         let is_new = |member: &Arc<Member>| !tried.iter().any(|other| Arc::ptr_eq(other, member));

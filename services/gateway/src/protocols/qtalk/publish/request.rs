@@ -1,4 +1,4 @@
-//! The call `qmesh.Publish`, with which a peer of a listener publishes itself.
+//! Handles `qmesh.Publish`, with which a listener's peer publishes itself.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -19,15 +19,15 @@ const PUBLISH_BYTES_MAX: usize = 64 << 10;
 /// anyway.
 const CATALOG_WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// What one session has published, by the names of the services.
+/// One session's publications, by service name.
 #[derive(Debug, Default)]
 pub(crate) struct Publications(Mutex<BTreeMap<String, Publication>>);
 
 impl Publications {
-    /// Publishes what the arguments name. `calls` gets a token for each call that runs at the peer.
+    /// Publishes the service named in the arguments. `calls` tracks each call that runs at the peer.
     ///
     /// # Errors
-    /// The text for the peer.
+    /// The error message for the peer.
     pub(in crate::protocols::qtalk) async fn publish(
         &self,
         Listening { shared, publisher, .. }: &Listening,
@@ -63,7 +63,7 @@ impl Publications {
         }
         let offered = signatures(&offer.description);
         published.insert(name.clone(), publisher.accept(offer).await.map_err(|why| why.to_string())?);
-        // The gateway may still have the methods of an earlier peer, with another order of parameters.
+        // The catalog may still have an earlier peer's methods, with a different parameter order.
         let mut catalog = shared.catalog.watch();
         let known = catalog.wait_for(|services| {
             services.get(&name).is_some_and(|service| signatures(service.contract.description()) == offered)

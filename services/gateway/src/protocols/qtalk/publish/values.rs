@@ -1,5 +1,5 @@
-//! Values between the codec of a call in the mesh and the codec of a peer, without a type. Values are copied as
-//! they are read, so a conversion takes no more memory than its result.
+//! Transcodes untyped values between a mesh call's codec and a peer's codec. Transcoding streams, so it uses
+//! no more memory than its result.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use super::method::{ALL_ARGUMENTS, excerpt};
 /// The codecs that callers may use.
 pub(crate) const CODECS: [Codec; 3] = [Codec::Exact, Codec::MessagePack, Codec::Json];
 
-/// Converts the values of one call at one peer. Its errors say what is wrong with a value.
+/// Converts the values of one call at one peer. Its errors explain why a value is invalid.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Converter {
     pub(super) mesh: Codec,
@@ -29,13 +29,14 @@ struct ForPeer<const IS_CBOR: bool>(Bytes);
 struct ForMesh<const IS_JSON: bool>(Vec<u8>);
 
 impl Converter {
-    /// The arguments as an array. `parameters` has their order, unless the method takes any arguments.
+    /// Converts the arguments to an array, in the order of `parameters`. `None` means that the method takes
+    /// any arguments.
     pub(super) fn arguments(self, parameters: Option<&[String]>, arguments: Bytes) -> Result<Bytes, String> {
         // In MessagePack the arguments are an array already.
         self.for_peer(if self.mesh == Codec::Json { json_array(parameters, &arguments)? } else { arguments })
     }
 
-    /// A value of a caller as a frame.
+    /// Converts a caller's value to a frame.
     pub(super) fn for_peer(self, value: Bytes) -> Result<Bytes, String> {
         match (self.mesh, self.peer) {
             (Codec::Json, PeerCodec::Json) => self.peer.check(&value).map(|()| value).map_err(text),
@@ -48,7 +49,7 @@ impl Converter {
         }
     }
 
-    /// A frame as a value for the caller.
+    /// Converts a frame to a value for the caller.
     pub(super) fn for_mesh(self, frame: &Bytes) -> Result<Bytes, String> {
         match (self.mesh, self.peer) {
             (Codec::Json, PeerCodec::Json) => {
@@ -62,7 +63,7 @@ impl Converter {
         .map_err(text)
     }
 
-    /// The return values of a function as one value: several become an array.
+    /// Combines a function's return values into one value. Several become an array.
     pub(super) fn answer(self, frames: &[Bytes]) -> Result<Bytes, String> {
         if let [only] = frames {
             return self.for_mesh(only);
@@ -77,7 +78,7 @@ impl Converter {
     }
 }
 
-/// The array of arguments that came in JSON: as an object by the names of the parameters, or as an array.
+/// Builds the argument array from JSON: an object keyed by parameter name, or an array.
 fn json_array(parameters: Option<&[String]>, arguments: &[u8]) -> Result<Bytes, String> {
     let is_array = arguments.trim_ascii_start().starts_with(b"[");
     let values: Vec<&RawValue> = match parameters {
@@ -105,8 +106,8 @@ fn json_array(parameters: Option<&[String]>, arguments: &[u8]) -> Result<Bytes, 
     }
 }
 
-/// The array for a method without named parameters. The members of an object have no order, so an object may have
-/// one member at most.
+/// Builds the array for a method without named parameters. Object members are unordered, so at most one is
+/// allowed.
 fn any_arguments(given: &BTreeMap<String, &RawValue>) -> Result<Bytes, String> {
     let only = given.first_key_value().map(|(name, value)| (name.as_str(), value.get()));
     match (given.len(), only) {
@@ -132,8 +133,8 @@ impl<'de, const IS_CBOR: bool> Deserialize<'de> for ForPeer<IS_CBOR> {
 
 impl<'de, const IS_JSON: bool> Deserialize<'de> for ForMesh<IS_JSON> {
     fn deserialize<D: Deserializer<'de>>(value: D) -> Result<Self, D::Error> {
-        // `Codec::Exact` reads plain MessagePack, too. It would write some elements twice, which a transcoder
-        // cannot do.
+        // `Codec::Exact` also reads plain MessagePack. Its encoder serializes some elements twice, which a
+        // transcoder cannot do.
         let codec = if IS_JSON { Codec::Json } else { Codec::MessagePack };
         codec.encode(&Transcoder::new(value)).map(Self).map_err(D::Error::custom)
     }
