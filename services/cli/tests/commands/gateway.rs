@@ -90,7 +90,7 @@ async fn a_gateway_that_cannot_work_does_not_start_and_says_what_to_do() {
     for (words, hint) in [
         ("gateway 0", "--gateway-allow 'shop.Cart/*'"),
         ("gateway 0 --gateway-allow shop.Cart/AddItem", "without capitals"),
-        ("gateway 0 --gateway-allow * --gateway-origin shop.example", "is no origin"),
+        ("gateway 0 --gateway-allow * --gateway-origin shop.example", "is not an origin"),
         ("gateway 0 --gateway-allow * --gateway-cert text", "text: the key is not a PEM private key"),
         ("gateway 0 --gateway-allow * --gateway-contracts text", "text: "),
         ("gateway shop.example", "write a port, or IP:PORT"),

@@ -147,7 +147,7 @@ fn take_arguments(shared: &Shared, request: &RawRequest) -> Result<Option<Taken>
         return Err(Status::refusal(Code::ResourceExhausted, text));
     }
     let taken = shared.counters.body_bytes.take(bytes, bytes_max);
-    taken.map(Some).ok_or_else(|| Status::overloaded("the gateway has too many large calls under way"))
+    taken.map(Some).ok_or_else(|| Status::overloaded("the gateway has too many large calls in flight"))
 }
 
 async fn call_plain(
@@ -159,7 +159,7 @@ async fn call_plain(
     request: RawRequest,
 ) -> Result<RawAnswer, Status> {
     let taken = shared.counters.calls.take(1, shared.limits.calls);
-    let _taken = taken.ok_or_else(|| Status::overloaded("the gateway has too many calls under way"))?;
+    let _taken = taken.ok_or_else(|| Status::overloaded("the gateway has too many calls in flight"))?;
     let _arguments = take_arguments(shared, &request)?;
     let answer = service.client(&shared.node, caller).call(request).await;
     converted(&service.contract, method, form, answer)

@@ -20,7 +20,7 @@ pub(crate) fn export(shared: &Arc<Shared>) {
         let read = move || gateway.upgrade().map(|shared| read(&shared)).unwrap_or_default();
         shared.node.observe(&Metric { name, unit, kind, description }, read);
     };
-    observe("qmesh.gateway.connections", Gauge, "{connection}", "Open connections of HTTP.", |shared| {
+    observe("qmesh.gateway.connections", Gauge, "{connection}", "Open HTTP connections.", |shared| {
         reading(&shared.counters.connections)
     });
     observe(
@@ -43,24 +43,20 @@ pub(crate) fn export(shared: &Arc<Shared>) {
         "qmesh.gateway.gopherpipe.connections",
         Gauge,
         "{connection}",
-        "Open connections of GopherPipe.",
+        "Open GopherPipe connections.",
         |shared| reading(&shared.counters.gopherpipe_connections),
     );
     observe(
         "qmesh.gateway.requests.refused",
         Counter,
         "{request}",
-        "Requests without a name, or from other sites.",
+        "Unauthenticated or cross-site requests.",
         |shared| vec![Reading::alone(shared.counters.refused_requests.load(Relaxed))],
     );
-    observe(
-        "qmesh.gateway.calls.active",
-        Gauge,
-        "{call}",
-        "Calls without streams that are under way.",
-        |shared| reading(&shared.counters.calls),
-    );
-    observe("qmesh.gateway.streams", Gauge, "{call}", "Calls with streams that are under way.", |shared| {
+    observe("qmesh.gateway.calls.active", Gauge, "{call}", "Unary calls in flight.", |shared| {
+        reading(&shared.counters.calls)
+    });
+    observe("qmesh.gateway.streams", Gauge, "{call}", "Streaming calls in flight.", |shared| {
         reading(&shared.counters.streams)
     });
     observe(
@@ -74,7 +70,7 @@ pub(crate) fn export(shared: &Arc<Shared>) {
         "qmesh.gateway.sessions.held",
         Gauge,
         "By",
-        "What the sessions of browsers hold, as their bound counts it.",
+        "Bytes counted against the session memory limit.",
         |shared| reading(&shared.counters.session_bytes),
     );
     observe(

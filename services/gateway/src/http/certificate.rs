@@ -53,7 +53,7 @@ impl Certificate {
                 }
                 Err(error) => {
                     failures += 1;
-                    // A single failure can occur when only one of the two files has been renewed yet.
+                    // A single failure can occur when only one of the two files has been renewed so far.
                     if failures == 2 {
                         tracing::warn!(target: "qmesh::gateway", %error, "the gateway keeps its old certificate");
                     }

@@ -33,13 +33,13 @@ impl Files {
                 path.starts_with('/') && path.parse::<PathAndQuery>().is_ok_and(|read| read.path() == path);
             if !is_path || path.starts_with("/qmesh/") {
                 return Err(format!(
-                    "`{path}` is no path for a file: write one such as /index.html, outside of /qmesh/"
+                    "`{path}` is not a valid file path: write one such as /index.html, outside of /qmesh/"
                 ));
             }
             if !media_type.contains('/')
                 || !media_type.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic())
             {
-                return Err(format!("`{media_type}` is no media type: write one such as text/html"));
+                return Err(format!("`{media_type}` is not a media type: write one such as text/html"));
             }
         }
         Ok(())

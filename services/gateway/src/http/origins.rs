@@ -40,8 +40,9 @@ impl Origins {
     pub(crate) fn new(origins: &[String], hosts: &[String]) -> Result<Self, String> {
         let mut allowed = Self { origins: Vec::new(), hosts: Vec::new() };
         for text in origins {
-            let wrong =
-                || format!("`{text}` is no origin: write a scheme and one host, as in https://shop.example");
+            let wrong = || {
+                format!("`{text}` is not an origin: write a scheme and one host, as in https://shop.example")
+            };
             let uri = text.to_ascii_lowercase().parse::<Uri>().map_err(|_no_uri| wrong())?;
             let (Some(scheme), Some(authority)) = (uri.scheme_str(), uri.authority()) else {
                 return Err(wrong());
@@ -54,8 +55,8 @@ impl Origins {
         }
         for text in hosts {
             let host = text.parse::<Authority>().ok().filter(|_| !text.contains(['*', '@']));
-            let host =
-                host.ok_or_else(|| format!("`{text}` is no host name: write one, as in api.shop.example"))?;
+            let host = host
+                .ok_or_else(|| format!("`{text}` is not a host name: write one, as in api.shop.example"))?;
             allowed.hosts.push(host.host().to_owned());
         }
         Ok(allowed)

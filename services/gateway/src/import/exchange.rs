@@ -116,7 +116,7 @@ impl Reply {
         if headers.contains_key("grpc-status") {
             trailers.get_or_init(|| std::mem::take(&mut headers));
         } else if head.status != StatusCode::OK || !content_type.starts_with(b"application/grpc") {
-            return Err(bad_reply(&format!("it is no gRPC, and has the HTTP status {}", head.status)));
+            return Err(bad_reply(&format!("it is not gRPC, and has the HTTP status {}", head.status)));
         }
         let seen = Arc::clone(&trailers);
         let body = body.map_frame(move |mut frame| {

@@ -81,7 +81,7 @@ impl Browser {
     async fn connect(self, auth: RequestAuth, mut socket: WebSocket) {
         let greeted = tokio::select! {
             biased;
-            () = self.shared.draining() => Err(Status::refusal(Code::Unavailable, "the gateway stops")),
+            () = self.shared.draining() => Err(Status::refusal(Code::Unavailable, "the gateway is stopping")),
             greeted = self.greet(&auth, &mut socket) => greeted,
         };
         let (mut socket, refusal, CloseReason { code, reason }) = match greeted {

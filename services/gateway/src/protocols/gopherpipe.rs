@@ -69,7 +69,7 @@ pub(crate) async fn serve(
     let _counted = shared.counters.gopherpipe_connections.take(1, usize::MAX);
     if let Err(error) = Box::pin(greet(&shared, &certificate, rule, stream, remote)).await {
         shared.counters.count_broken_connection();
-        tracing::debug!(target: "qmesh::gateway", %remote, %error, "a connection of GopherPipe has failed");
+        tracing::debug!(target: "qmesh::gateway", %remote, %error, "a GopherPipe connection failed");
     }
 }
 

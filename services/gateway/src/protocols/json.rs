@@ -90,7 +90,7 @@ impl Json {
         if head.uri.query().is_some_and(|query| !query.is_empty()) {
             return Err(Status::refusal(
                 Code::InvalidArgument,
-                "the arguments belong into the body, not into the URL",
+                "the arguments belong in the body, not in the URL",
             ));
         }
         if let Err(status) =

@@ -64,7 +64,8 @@ pub(crate) async fn bind(
 ) -> io::Result<Arrivals> {
     let without_proof = shared.port_rule(settings.peer_name.as_deref(), settings.address.is_loopback())?;
     if !settings.carries_proof() && without_proof.is_none() && shared.callers.name(None, None).is_err() {
-        let text = "nobody could get in, since peers show no proof there: name them by `?as=NAME` or `Callers::without_proof`";
+        let text = "no peer could authenticate, because this transport carries no credentials: \
+                    name peers with `?as=NAME` or `Callers::without_proof`";
         return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
     }
     let options = ListenOptions {

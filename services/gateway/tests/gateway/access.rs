@@ -174,6 +174,6 @@ async fn cors_is_for_allowed_origins_alone() {
 
     for wrong in ["*", "shop.example", "https://*.shop.example", "https://shop.example/cart"] {
         let opened = open_gateway().allow_origin(wrong).listen(&mesh.front, ([127, 0, 0, 1], 0).into()).await;
-        assert!(opened.unwrap_err().to_string().contains("is no origin"), "{wrong}");
+        assert!(opened.unwrap_err().to_string().contains("is not an origin"), "{wrong}");
     }
 }

@@ -91,7 +91,7 @@ async fn responses_keep_their_order_and_an_error_fails_only_its_call() {
     let refused = [
         (frame(DATA, b"abc"), "not sent: the frame has no envelope: the gob ends too early"),
         (frame(DATA, b""), "not sent: the frame has no envelope: the gob ends too early"),
-        (frame(DATA, &text("alice")), "not sent: the frame has no envelope: it is no struct"),
+        (frame(DATA, &text("alice")), "not sent: the frame has no envelope: it is not a struct"),
         (call_as(3, "ChatService", "Login", 2, &text("alice")), "not sent: this port serves unary calls"),
         (call("ChatService", "Login", 3, TRUE), "not sent: user: expected String, found a bool"),
         (call("ChatService", "Logout", 4, TRUE), "not sent: chat.Chat has no method Logout"),

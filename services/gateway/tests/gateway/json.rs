@@ -69,7 +69,7 @@ async fn a_wrong_request_is_told_what_to_do() {
             "item.id",
         ),
         (mesh.post("/shop.Cart/AddItem", "{").await, 400, ""),
-        (mesh.post("/shop.Cart/Item?id=1", "{}").await, 400, "into the body"),
+        (mesh.post("/shop.Cart/Item?id=1", "{}").await, 400, "in the body"),
         (mesh.post_with("/shop.Cart/Total", &[("qmesh-timeout-ms", "5s")], "{}").await, 400, "milliseconds"),
         (mesh.post("/shop.Cart/Add", "{}").await, 404, "AddItem, RemoveItem"),
         (mesh.post("/shop.Cart/Audit", "{}").await, 404, "until Audit derives Describe"),

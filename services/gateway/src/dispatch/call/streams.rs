@@ -53,7 +53,7 @@ struct Running {
 impl Streams {
     pub(super) async fn call(self, mut request: RawRequest) -> Result<RawAnswer, Status> {
         let taken = self.shared.counters.streams.take(1, self.shared.limits.streams);
-        let taken = taken.ok_or_else(|| Status::overloaded("the gateway has too many streams under way"))?;
+        let taken = taken.ok_or_else(|| Status::overloaded("the gateway has too many streams in flight"))?;
         let taken = (taken, take_arguments(&self.shared, &request)?);
         let answered = CancellationToken::new();
         if self.holds_up_others() {
@@ -140,7 +140,7 @@ impl Streams {
                 return Failure::new(Outcome::Unknown, Reason::Refused, status.text);
             }
         }
-        let text = "the gateway stops, and its time limit for open streams has passed";
+        let text = "the gateway is stopping, and its time limit for open streams has passed";
         Failure::new(Outcome::Unknown, Reason::Unavailable, text)
     }
 }

@@ -141,7 +141,7 @@ impl Calls {
     /// Aborts response streams, which may be endless. Other calls may finish.
     pub(super) fn drain(&mut self, session: &mut Session) {
         self.is_draining = true;
-        let status = Failure::new(Outcome::Unknown, Reason::Unavailable, "the gateway stops").into();
+        let status = Failure::new(Outcome::Unknown, Reason::Unavailable, "the gateway is stopping").into();
         let open: Vec<_> = self.running.iter().filter(|(_, call)| call.is_open).map(|(id, _)| *id).collect();
         for id in open {
             self.fail(id, &status, session);
@@ -166,7 +166,7 @@ async fn begin(
     upload: Option<Receiver<Bytes>>,
 ) -> Result<Progress, Status> {
     if shared.drain_begun.is_cancelled() {
-        return Err(Status::refusal(Code::Unavailable, "the gateway stops"));
+        return Err(Status::refusal(Code::Unavailable, "the gateway is stopping"));
     }
     // The call outlives the token, because the client may resume with a new token.
     shared.check_proof(&named.caller, named.until)?;

@@ -18,7 +18,7 @@ use super::{
     CLOSING_TIME_MAX,
     calls::{Calls, Step},
     frame::{Incoming, Outgoing, SessionId, Welcome},
-    link::{CloseReason, LinkEvent, Link},
+    link::{CloseReason, Link, LinkEvent},
     session::{CALLS_MAX, Due, Order, PARKED_TIME_MAX, PING_INTERVAL, Session},
 };
 use crate::dispatch::{quota::Quota, shared::Shared, status::Status};

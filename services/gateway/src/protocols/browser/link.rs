@@ -79,7 +79,9 @@ impl Link {
                 Some(Ok(Message::Ping(_) | Message::Pong(_))) => continue,
                 Some(Ok(Message::Binary(frame))) => LinkEvent::Frame(frame),
                 Some(Ok(Message::Close { code: GOODBYE, .. })) => LinkEvent::Goodbye,
-                Some(Ok(Message::Text(_))) => LinkEvent::Wrong(CloseReason::broken(&"frames are binary messages")),
+                Some(Ok(Message::Text(_))) => {
+                    LinkEvent::Wrong(CloseReason::broken(&"frames are binary messages"))
+                }
                 Some(Err(error)) if error.kind() == io::ErrorKind::FileTooLarge => {
                     LinkEvent::Wrong(CloseReason::new(1009, "a frame is larger than the welcome allows"))
                 }
@@ -112,7 +114,7 @@ impl CloseReason {
     }
 
     pub(super) fn stopping() -> Self {
-        Self::new(1001, "the gateway stops")
+        Self::new(1001, "the gateway is stopping")
     }
 
     pub(super) fn broken(rule: &impl ToString) -> Self {

@@ -21,7 +21,7 @@ const SAFE_INTEGERS: std::ops::RangeInclusive<i64> = 1 - (1 << 53)..=(1 << 53) -
 /// Converts a response or an item from `Form::Json`.
 pub(super) fn answer(types: &Types, ty: &Type, json: &[u8]) -> Result<Bytes, Failure> {
     let value = serde_json::from_slice(json).map_err(|why| {
-        Failure::new(Outcome::Unknown, Reason::BadReply, format!("the answer is no JSON: {why}"))
+        Failure::new(Outcome::Unknown, Reason::BadReply, format!("the response is not JSON: {why}"))
     })?;
     let mut out = Writer::default();
     write(&mut out, types, ty, &value);

@@ -79,7 +79,7 @@ pub(super) fn refused(shared: &Shared, status: Status) -> Status {
 /// because it may quote an argument.
 fn log(method: &str, status: &Status) {
     let (code, reason) = (status.code.name(), status.reason);
-    tracing::debug!(target: "qmesh::gateway", method, code, reason, "a call of GopherPipe has failed");
+    tracing::debug!(target: "qmesh::gateway", method, code, reason, "a GopherPipe call failed");
 }
 
 async fn prepare(shared: &Shared, caller: &Caller, payload: Vec<u8>) -> Result<Prepared, Status> {

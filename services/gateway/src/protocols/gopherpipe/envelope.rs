@@ -32,7 +32,7 @@ pub(super) struct Envelope<'a> {
 pub(super) enum EnvelopeError {
     #[error(transparent)]
     Gob(#[from] GobError),
-    #[error("it is no struct with the fields RPCType, ServiceName, MethodName, CallID and Body")]
+    #[error("it is not a struct with the fields RPCType, ServiceName, MethodName, CallID and Body")]
     OtherValue,
     #[error("its field {0} has the wrong type")]
     WrongType(&'static str),

@@ -45,7 +45,7 @@ pub(super) enum FrameError {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(
-        "this is no frame of GopherPipe: a frame has a type from 1 to 6, and at most {PAYLOAD_BYTES_MAX} bytes"
+        "this is not a GopherPipe frame: a frame has a type from 1 to 6 and at most {PAYLOAD_BYTES_MAX} bytes"
     )]
     NoFrame,
     #[error("the frame did not arrive within {0}")]

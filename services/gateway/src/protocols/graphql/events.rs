@@ -37,7 +37,7 @@ pub(super) fn events(
         };
         if operation.live().is_some() {
             let Some(taken) = asker.shared.counters.streams.take(1, asker.shared.limits.streams) else {
-                let status = Status::overloaded("the gateway has too many streams under way");
+                let status = Status::overloaded("the gateway has too many streams in flight");
                 return stream::iter([Event::Error(operation.broken(&status))]).boxed();
             };
             let live = Live::new(&operation, &asker, &engine.watches);

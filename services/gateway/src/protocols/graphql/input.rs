@@ -154,7 +154,8 @@ fn digits<T: std::str::FromStr + ToString>(value: &Value) -> Option<Json> {
 }
 
 fn not_of(scalar: Scalar) -> ValueError {
-    let problem = format!("the value is no `{}`. {}", scalar.name(), scalar.docs().unwrap_or_default());
+    let problem =
+        format!("the value is not a valid `{}`. {}", scalar.name(), scalar.docs().unwrap_or_default());
     ValueError::new(problem.trim_end_matches([' ', '.']).to_owned())
 }
 

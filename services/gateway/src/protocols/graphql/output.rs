@@ -198,7 +198,8 @@ impl<'a> Output<'a> {
     fn misfit(&mut self, ty: &Type) -> Gap {
         self.misfits += 1;
         if self.misfits <= MISFITS_MAX {
-            let text = format!("the method has answered a value that is no `{}`", self.schema.written(ty));
+            let text =
+                format!("the method returned a value that is not a valid `{}`", self.schema.written(ty));
             self.report(Error::of_answer(Code::Internal, text));
         }
         Gap::Misfit

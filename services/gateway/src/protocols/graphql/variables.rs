@@ -36,7 +36,7 @@ impl Variables {
         for definition in &operation.variable_definitions {
             let (name, at) = (definition.node.name.node.clone(), definition.pos);
             let ty = resolve(&definition.node.var_type.node, schema).map_err(|unknown| {
-                Error::invalid(format!("`${name}` has the type `{unknown}`, which is no input type here"))
+                Error::invalid(format!("`${name}` has the type `{unknown}`, which is not an input type here"))
                     .at(at)
             })?;
             let default = definition.node.default_value.as_ref().map(|default| default.node.clone());

@@ -80,7 +80,7 @@ impl Dispatch {
     fn own_stream(&self, named: Named, items: EncodedStream) -> ServiceResult<EncodedStream> {
         let shared = Arc::clone(&self.shared);
         let taken = shared.counters.streams.take(1, shared.limits.streams);
-        let taken = taken.ok_or_else(|| Status::overloaded("the gateway has too many streams under way"))?;
+        let taken = taken.ok_or_else(|| Status::overloaded("the gateway has too many streams in flight"))?;
         let lapse = stream::once(async move {
             let _taken = taken;
             Some(Err(shared.lapse(&named).await.into()))

@@ -47,7 +47,9 @@ pub(super) fn answers(
     Box::pin(stream::unfold((reflection, questions), |(mut reflection, mut questions)| async move {
         let question = tokio::select! {
             question = questions.next() => question?,
-            () = reflection.shared.draining() => Err(Status::refusal(Code::Unavailable, "the gateway stops").into()),
+            () = reflection.shared.draining() => {
+                Err(Status::refusal(Code::Unavailable, "the gateway is stopping").into())
+            }
         };
         let answer = match question {
             Ok(question) => reflection.answer(question).await,

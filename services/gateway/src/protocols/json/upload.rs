@@ -45,7 +45,7 @@ pub(super) async fn read(
         let late =
             |_| Status::refusal(Code::DeadlineExceeded, "the first line, with the arguments, did not arrive");
         let first = timeout(limits.body_time, lines.next()).await.map_err(late)?;
-        let missing = || Status::refusal(Code::InvalidArgument, "the first line has to have the arguments");
+        let missing = || Status::refusal(Code::InvalidArgument, "the first line must contain the arguments");
         call.arguments = first.ok_or_else(missing)??;
     }
     call.upload = Some(Receiver::from_stream(lines));

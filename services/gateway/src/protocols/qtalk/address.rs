@@ -29,7 +29,7 @@ pub enum ListenAddressError {
     Address(#[from] AddressError),
     /// A setting after the `?` is invalid.
     #[error(
-        "`{0}` is no setting of a listener: write codec=json, codec=cbor, bytes=raw, bytes=frames, or as=NAME with up to 63 of a-z, 0-9, `-`, `_` and `.`"
+        "`{0}` is not a listener setting: write codec=json, codec=cbor, bytes=raw, bytes=frames, or as=NAME with up to 63 of a-z, 0-9, `-`, `_` and `.`"
     )]
     Setting(String),
 }

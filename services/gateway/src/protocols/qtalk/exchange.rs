@@ -84,7 +84,7 @@ impl Exchange {
         let (shared, named) = (&served.listening.shared, &served.named);
         let refused = |status: Status| status.sentence();
         if shared.drain_begun.is_cancelled() {
-            return Err(refused(Status::refusal(Code::Unavailable, "the gateway stops")));
+            return Err(refused(Status::refusal(Code::Unavailable, "the gateway is stopping")));
         }
         shared.check_proof(&named.caller, named.until).map_err(refused)?;
         let not_found =

@@ -139,7 +139,7 @@ async fn answer_calls(listening: Arc<Listening>, session: Session, named: Named)
     let why = tokio::select! {
         biased;
         error = peer.closed() => error.to_string(),
-        () = drained => "the gateway stops".to_owned(),
+        () = drained => "the gateway is stopping".to_owned(),
         why = lapsed => why,
         () = served.is_in_the_way(&offers) => "the listener is full, and the session is idle".to_owned(),
     };

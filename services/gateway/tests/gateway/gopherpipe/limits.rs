@@ -30,7 +30,7 @@ async fn an_invalid_header_closes_the_connection_before_any_payload() {
     {
         let mut client = stage.connect().await;
         client.send(bytes).await;
-        client.hears("not sent: this is no frame of GopherPipe").await;
+        client.hears("not sent: this is not a GopherPipe frame").await;
         assert_eq!(client.rest().await, b"");
     }
     eventually("they are counted", async || stage.metric(BROKEN, "") == 4).await;

@@ -70,7 +70,7 @@ async fn a_document_that_is_not_valid_is_refused_and_nothing_runs() {
         ("{ a: testBoard_total ... on Query { a: testBoard_isLarge } }", "give one of them an alias"),
         ("query($i: String!) { testBoard_total testBoard_find(id: $i) }", "where `UInt64!` is needed"),
         ("query($i: UInt64) { testBoard_total testBoard_find(id: $i) }", "where `UInt64!` is needed"),
-        ("query($i: Nothing = 1) { testBoard_total testBoard_find(id: $i) }", "no input type"),
+        ("query($i: Nothing = 1) { testBoard_total testBoard_find(id: $i) }", "not an input type"),
         ("query A { testBoard_total } query B { testBoard_total }", "operationName"),
         ("{ ...A } fragment A on Query { testBoard_total ...A }", "contains itself"),
         ("{ testBoard_total } fragment A on Query { ...A }", "no operation uses"),

@@ -128,7 +128,7 @@ async fn a_wrong_request_gets_a_text_that_says_what_is_wrong() {
         ("a b", json!(["name"]), "is not a valid service name"),
         ("a.B", json!("name"), "takes a name and a list of methods"),
         ("a.B", json!([]), "at least one method"),
-        ("a.B", json!(["a(b: u8)"]), "is no name of a method"),
+        ("a.B", json!(["a(b: u8)"]), "is not a valid method or parameter name"),
         ("a.B", json!(["AddItem", "add_item"]), "two methods named"),
         ("a.B", json!([{"name": "a", "parameters": []}]), "unknown field `parameters`"),
         ("a.B", json!([{"name": "a", "stream": "down"}]), "`download`"),

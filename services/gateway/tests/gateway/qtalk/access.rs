@@ -133,7 +133,7 @@ async fn a_drain_lets_calls_finish_refuses_new_ones_and_tells_streams_of_their_c
         in_time(idle.closed()).await;
         for peer in &waiting {
             let refused = call(peer, "shop.Cart.Total", Value::Null).await;
-            assert_eq!(refused.unwrap_err(), "not sent: the gateway stops");
+            assert_eq!(refused.unwrap_err(), "not sent: the gateway is stopping");
         }
         waiting.iter().for_each(|_| stage.signals.allow());
     };

@@ -94,7 +94,7 @@ async fn calls_per_session_and_streams_per_gateway_are_limited() {
     assert!(refused.contains("2 calls of this session are running"), "{refused}");
     assert_served(&other).await;
     let refused = call(&other, "shop.Cart.List", Value::Null).await.unwrap_err();
-    assert_eq!(refused, "not sent: the gateway has too many streams under way");
+    assert_eq!(refused, "not sent: the gateway has too many streams in flight");
     drop(open);
     eventually("there is room", async || call(&greedy, "shop.Cart.List", Value::Null).await.is_ok()).await;
 }

@@ -183,5 +183,5 @@ fn an_address_has_its_settings_behind_a_question_mark() {
     }
     assert_eq!("stdio:?codec=json&bytes=raw".parse::<ListenAddress>().unwrap(), Address::Stdio.into());
     let wrong = "stdio:?codec=xml".parse::<ListenAddress>().unwrap_err().to_string();
-    assert!(wrong.starts_with("`codec=xml` is no setting of a listener: write codec=json"), "{wrong}");
+    assert!(wrong.starts_with("`codec=xml` is not a listener setting: write codec=json"), "{wrong}");
 }

@@ -46,7 +46,7 @@ pub struct PeerMethod {
 pub enum MethodError {
     /// A method or parameter name is invalid.
     #[error(
-        "{0:?} is no name of a method or a parameter: write up to {NAME_BYTES_MAX} letters, digits and `_`"
+        "{0:?} is not a valid method or parameter name: write up to {NAME_BYTES_MAX} letters, digits and `_`"
     )]
     Name(String),
     /// The selector of this method is too long.
