@@ -27,7 +27,6 @@ const TRANSPORT: Crate = Crate {
         "identity/name",
         "address",
         "bind",
-        "process_exit",
         "identity",
         "join",
         // The interface of a transport.
@@ -47,6 +46,7 @@ const TRANSPORT: Crate = Crate {
         "quic",
         "stream",
         "stdio",
+        "process_exit",
         // Joining a mesh dials over those transports.
         "identity/join",
         "lib",
@@ -156,6 +156,9 @@ const RUNTIME: Crate = Crate {
         "console",
         "run",
         "testing",
+        // Re-exports.
+        "api",
+        "root_aliases",
         "lib",
     ],
     exceptions: &[

@@ -36,13 +36,19 @@ pub(crate) fn graph(files: &[&Source]) -> Graph {
     let named: Vec<_> = named.collect();
     let modules = named.iter().map(|(name, _)| (module_path(name), *name)).collect();
     let mut resolver = Resolver { modules, exports: BTreeMap::new() };
+    let mut globs = Vec::new();
     for (name, references) in &named {
         for reference in *references {
-            if let Some(alias) = &reference.exported_as {
-                let path = [module_path(name), reference.scope.clone(), vec![alias.clone()]].concat();
-                resolver.exports.insert(path, resolver.absolute(name, reference));
+            let Some(alias) = &reference.exported_as else { continue };
+            let module = [module_path(name), reference.scope.clone()].concat();
+            match resolver.absolute(name, reference) {
+                Some(target) if alias == "*" => globs.push((module, target)),
+                target => drop(resolver.exports.insert([module, vec![alias.clone()]].concat(), target)),
             }
         }
+    }
+    for (module, glob) in &globs {
+        resolver.expand(module, &glob[..glob.len() - 1]);
     }
     let is_product = |name: &str| !name.split('/').any(|part| HARNESSES.contains(&part));
     let edges = |(name, references): &(&str, &[Reference])| {
@@ -74,6 +80,15 @@ impl Resolver<'_> {
             }
         }
         Some(path)
+    }
+
+    /// Adds the re-exports of `source` to those of `module`, which has `pub use source::*`.
+    fn expand(&mut self, module: &[String], source: &[String]) {
+        for (path, target) in self.exports.clone() {
+            if let Some(name) = path.strip_prefix(source) {
+                self.exports.entry([module, name].concat()).or_insert(target);
+            }
+        }
     }
 
     /// The module that defines the item at a path, or `None` if the item is re-exported from another crate.
@@ -110,14 +125,15 @@ pub(crate) fn cycles(graph: &Graph) -> BTreeSet<BTreeSet<&String>> {
 #[test]
 fn imports_are_followed_through_reexports() {
     let files = [
-        ("lib", "pub use a::inner::Thing; pub use other::Foreign; pub struct Root;"),
+        ("lib", "pub use c::*; pub use other::Foreign; pub struct Root;"),
         ("a", "use self::inner::Thing; use crate::Foreign;"),
         ("a/inner", "use super::Parent;"),
         ("b", "use crate::Thing; fn f() -> crate::Root {}"),
+        ("c", "pub use crate::a::inner::Thing;"),
     ];
     let files = files.map(|(name, content)| Source::new(&format!("x/src/{name}.rs"), content.to_owned()));
     let graph = graph(&files.each_ref());
-    let expected = r#"{"a": {"a/inner"}, "a/inner": {"a"}, "b": {"a/inner", "lib"}, "lib": {}}"#;
+    let expected = r#"{"a": {"a/inner"}, "a/inner": {"a"}, "b": {"a/inner", "lib"}, "c": {}, "lib": {}}"#;
     assert_eq!(format!("{graph:?}"), expected);
     assert_eq!(format!("{:?}", cycles(&graph)), r#"{{"a", "a/inner"}}"#);
 }
