@@ -117,7 +117,7 @@ def first_error(qmesh: str, data: str, base: str) -> None:
     """The very first error of a service shows as a peak in the error panel."""
     known = f"count(qmesh_calls_started_total offset {WINDOW}s)"
     prometheus.wait(f"mesh of {WINDOW} s ago", lambda: prometheus.number(base, known), lambda nodes: nodes == NODES)
-    (panel,) = [text for _, board in boards() for title, text in queries(board) if title == "Errors of services, by method"]
+    (panel,) = [text for _, board in boards() for title, text in queries(board) if title == "Service errors, by method"]
     check(not prometheus.query(base, panel), "there are errors before the first")
     while fail(qmesh, data, [ERROR]):
         time.sleep(0.1)
