@@ -132,8 +132,8 @@ pub enum StartError {
     Part(String),
 }
 
-/// A node name that no other process on this host uses.
-struct Claimed {
+/// The credentials and the locked directory for a node name that no other process on this host uses.
+struct ClaimedName {
     credentials: Credentials,
     data_dir: Option<DataDir>,
 }
@@ -294,8 +294,8 @@ impl NodeBuilder {
         self.start_boxed().await
     }
 
-    /// An `async fn` is compiled in the crate that polls it. Boxing the future compiles the startup code
-    /// once, in this crate, instead of in every program.
+    /// Boxes the startup future. An `async fn` is compiled in the crate that polls it, so boxing compiles the
+    /// startup code once, in this crate, instead of in every program.
     fn start_boxed(self) -> BoxFuture<'static, Result<Node, StartError>> {
         Box::pin(self.assemble())
     }
@@ -304,7 +304,7 @@ impl NodeBuilder {
         self.config.validate()?;
         let identity = self.identity.take().ok_or_else(|| StartError::NoIdentity(self.name.clone()))?;
         let root = self.data_dir.take().or_else(|| identity.data_dir().map(PathBuf::from));
-        let Claimed { credentials, data_dir } = self.claim_name(&identity, root.as_deref())?;
+        let ClaimedName { credentials, data_dir } = self.claim_name(&identity, root.as_deref())?;
         let now = self.clock.now_ms();
         let incarnation = data_dir.as_ref().map_or(Ok(now), |data_dir| data_dir.next_incarnation(now))?;
         let shards = Shards::start("qmesh-shard", self.config.shards).map_err(StartError::Shards)?;
@@ -316,12 +316,12 @@ impl NodeBuilder {
         seeds.extend(root.map(SeedSource::Files));
         #[cfg(feature = "mdns")]
         seeds.extend(self.local_network(&credentials, &first.announced, &bound)?);
-        let outlet = Arc::new(GossipPort::default());
+        let gossip_port = Arc::new(GossipPort::default());
         let announcement = self.first_announcement(first.announced.clone());
         let config = self.config.clone();
-        let gopher_map = self.gopher_map(&credentials, incarnation, announcement, &outlet).await?;
-        let chronicle = Arc::new(EventLog::new(&self.name, self.clock.clone(), incarnation));
-        let tree = Arc::new(Tree::new(Arc::clone(&chronicle)));
+        let gopher_map = self.gopher_map(&credentials, incarnation, announcement, &gossip_port).await?;
+        let event_log = Arc::new(EventLog::new(&self.name, self.clock.clone(), incarnation));
+        let tree = Arc::new(Tree::new(Arc::clone(&event_log)));
         let supervisor = SupervisorRef::root(ROOT, Arc::clone(&tree)).await;
         let supervisor = supervisor.map_err(|error| StartError::Part(error.to_string()))?;
         let (peer_events, events) = mpsc::channel(peers::EVENTS);
@@ -343,7 +343,7 @@ impl NodeBuilder {
             revocations_dir,
             supervisor,
             tree,
-            events: chronicle,
+            events: event_log,
             peer_events,
             shards,
             policies: std::mem::take(&mut self.policies),
@@ -357,12 +357,12 @@ impl NodeBuilder {
         }));
         #[cfg(feature = "opentelemetry")]
         crate::node::observe(&inner);
-        outlet.connect(&inner);
+        gossip_port.connect(&inner);
         runtime_guard::watch(&inner);
         inner.read_stored_lists();
         // If a later step fails, dropping this handle stops the node.
         let node = Node::new(Arc::clone(&inner));
-        self.start_parts(&inner, listeners, events, seeds).await?;
+        self.start_components(&inner, listeners, events, seeds).await?;
         start(&inner, "renewal", ActorKind::Renewal, move |node| {
             Box::pin(renewal::run(node, identity.clone()))
         })
@@ -392,7 +392,7 @@ impl NodeBuilder {
     }
 
     /// Opens the node's own directory, which locks its name.
-    fn claim_name(&mut self, identity: &Identity, root: Option<&Path>) -> Result<Claimed, StartError> {
+    fn claim_name(&mut self, identity: &Identity, root: Option<&Path>) -> Result<ClaimedName, StartError> {
         let first = self.name.clone();
         let mut number = 1;
         loop {
@@ -402,20 +402,27 @@ impl NodeBuilder {
                     number += 1;
                     self.name = format!("{first}-{number}");
                 }
-                data_dir => return Ok(Claimed { credentials, data_dir: data_dir? }),
+                data_dir => return Ok(ClaimedName { credentials, data_dir: data_dir? }),
             }
         }
     }
 
+    /// Starts GopherMap, the component that keeps the directory of nodes up to date by gossip.
     fn gopher_map(
         &self,
         credentials: &Credentials,
         incarnation: u64,
         announcement: Announcement,
-        outlet: &Arc<GossipPort>,
+        gossip_port: &Arc<GossipPort>,
     ) -> impl Future<Output = Result<GopherMap, GossipError>> + Send + use<> {
         let (config, credentials) = (self.config.gossip.clone(), credentials.clone());
-        GopherMap::start(config, credentials, incarnation, announcement, Arc::<GossipPort>::clone(outlet))
+        GopherMap::start(
+            config,
+            credentials,
+            incarnation,
+            announcement,
+            Arc::<GossipPort>::clone(gossip_port),
+        )
     }
 
     /// Configures a simulated node with a random seed, its own wall clock, and the gossip protocol of the
@@ -427,7 +434,7 @@ impl NodeBuilder {
         self
     }
 
-    async fn start_parts(
+    async fn start_components(
         self,
         node: &Arc<NodeInner>,
         listeners: Vec<Arc<dyn Listener>>,
@@ -448,7 +455,7 @@ impl NodeBuilder {
         start(node, "revocations", ActorKind::Renewal, |node| Box::pin(revocations::run(node))).await?;
         for (number, listening) in listeners.into_iter().enumerate() {
             let name = match listening.local_address() {
-                // The socket path may be too long for an actor name.
+                // Number the Unix listeners, because a socket path may be too long for an actor name.
                 Address::Unix(_) => format!("listener/unix-{number}"),
                 address => format!("listener/{address}"),
             };

@@ -160,8 +160,8 @@ impl Config {
             (!self.seed_interval.is_zero(), "seed_interval", "more than 0"),
             (!self.redial.0.is_zero() && self.redial.0 <= self.redial.1, "redial", "more than 0, and rising"),
         ];
-        let wrong = checks.into_iter().find(|(fits, ..)| !fits);
-        wrong.map_or(Ok(()), |(_, setting, allowed)| Err(ConfigError { setting, allowed }))
+        let violated = checks.into_iter().find(|(fits, ..)| !fits);
+        violated.map_or(Ok(()), |(_, setting, allowed)| Err(ConfigError { setting, allowed }))
     }
 
     /// The preset for nodes on one host, and for tests. A killed peer is detected in just over a second.

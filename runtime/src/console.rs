@@ -63,7 +63,7 @@ pub struct Console {
 pub struct OpenConsole {
     address: SocketAddr,
     /// Stops the server on drop.
-    _ends: DropGuard,
+    _stop_on_drop: DropGuard,
     /// The server's thread. Dropped last.
     _thread: Shards,
 }
@@ -127,26 +127,26 @@ impl Console {
         if token.is_none() && !address.ip().is_loopback() {
             return Err(ConsoleError::NoToken(address));
         }
-        let bound = |source| ConsoleError::Bind { address, source };
-        let listener = TcpListener::bind(address).map_err(bound)?;
-        listener.set_nonblocking(true).map_err(bound)?;
-        let address = listener.local_addr().map_err(bound)?;
+        let bind_error = |source| ConsoleError::Bind { address, source };
+        let listener = TcpListener::bind(address).map_err(bind_error)?;
+        listener.set_nonblocking(true).map_err(bind_error)?;
+        let address = listener.local_addr().map_err(bind_error)?;
         let thread = Shards::start("qmesh-console", 1).map_err(ConsoleError::Thread)?;
-        let there = thread.next();
+        let executor = thread.next();
         // Register the socket with the runtime of the console's thread.
-        let listener = there.enter(|| tokio::net::TcpListener::from_std(listener)).map_err(bound)?;
+        let listener = executor.enter(|| tokio::net::TcpListener::from_std(listener)).map_err(bind_error)?;
         let guard = Guard { address, token };
-        let end = CancellationToken::new();
+        let shutdown = CancellationToken::new();
         let node = Arc::downgrade(node.inner());
         let server = Server {
             node,
-            place: Executor::current(),
+            node_executor: Executor::current(),
             guard,
             rates: Rates::default(),
             findings: Findings::default(),
         };
-        drop(there.start(server.run(listener, end.clone())));
-        Ok(OpenConsole { address, _ends: end.drop_guard(), _thread: thread })
+        drop(executor.start(server.run(listener, shutdown.clone())));
+        Ok(OpenConsole { address, _stop_on_drop: shutdown.drop_guard(), _thread: thread })
     }
 }
 
@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_debug_line_has_no_token_in_it() {
+    fn debug_output_omits_the_token() {
         let console = Console::at(([127, 0, 0, 1], 0).into()).token("a-secret-of-some-length");
         assert!(!format!("{console:?}").contains("secret"), "{console:?}");
     }

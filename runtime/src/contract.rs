@@ -1,7 +1,7 @@
 //! The types that contracts use. This is the only module available without the `node` feature.
 
 mod code;
-#[cfg_attr(not(feature = "node"), expect(dead_code, reason = "only a node makes failures of calls"))]
+#[cfg_attr(not(feature = "node"), expect(dead_code, reason = "only a node creates call failures"))]
 mod failure;
 #[cfg(not(feature = "node"))]
 mod names;

@@ -27,7 +27,7 @@ use crate::{
     config::{Config, Limits},
     contract::{Code, Status},
     control::{
-        query::{Answer, LifeQuestion, Query, RevisionQuestion, RunState},
+        query::{Answer, LifeQuery, Query, RevisionQuery, RunState},
         questions,
     },
     description::Description,
@@ -129,7 +129,7 @@ fn json(value: &impl Serialize) -> Vec<u8> {
 
 fn life_question() -> Query {
     let service = "guests.Book".to_owned();
-    Query::Life(LifeQuestion {
+    Query::Life(LifeQuery {
         service,
         incarnation: 7,
         key: None,
@@ -149,7 +149,7 @@ fn describe_answer() -> Answer {
 
 fn revision_question() -> Query {
     let service = "guests.Book".to_owned();
-    Query::Revision(RevisionQuestion { service, incarnation: 7, seen: Some(1), wait_ms: 30_000 })
+    Query::Revision(RevisionQuery { service, incarnation: 7, seen: Some(1), wait_ms: 30_000 })
 }
 
 fn life_answer() -> Answer {

@@ -22,9 +22,7 @@ use crate::{
     description::Description,
     events::Events,
     node::NodeInner,
-    report::{
-        NodeInfo, ServiceInfo, SpanInfo, Tap, TapQuestion, TapRequest, TraceFilter, TraceInfo, Traffic,
-    },
+    report::{NodeInfo, ServiceInfo, SpanInfo, Tap, TapQuery, TapRequest, TraceFilter, TraceInfo, Traffic},
     service::authorize::{Rules, RulesOf},
     supervisor::ActorInfo,
     telemetry::{Trace, counters::Counts},
@@ -289,8 +287,7 @@ impl Node {
     /// Cancel safe.
     pub async fn tap_with(&self, wanted: TapRequest) -> Result<Tap, Failure> {
         let TapRequest { service, after, max, payload, wait } = wanted;
-        let asked =
-            TapQuestion { service, after, max, wait_ms: millis(wait), payload, ..TapQuestion::default() };
+        let asked = TapQuery { service, after, max, wait_ms: millis(wait), payload, ..TapQuery::default() };
         traffic::tap(self.inner(), &asked).await
     }
 

@@ -21,13 +21,13 @@ use tokio::{
 };
 
 /// Timeout for the head of a request. After it, the connection is closed. Each connection serves one request.
-const HEAD_MAX: Duration = Duration::from_secs(5);
+const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the client to read the response. After it, the connection is closed.
-const ANSWER_MAX: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Backoff after a failed `accept`, for example because the process is out of file descriptors.
-const PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// The value of `Allow` where [`is_read`] is required.
+/// The value of the `Allow` header for routes that accept only the methods of [`is_read`].
 pub(crate) const READS: &str = "GET, HEAD";
 
 /// Whether the method is GET or HEAD. HEAD is handled like GET, and hyper omits the response body.
@@ -51,7 +51,7 @@ pub(crate) async fn serve<F>(
         tokio::select! {
             biased;
             stream = accept(listener), if connections.len() < connections_max => {
-                connections.push(answer(stream, &respond, ANSWER_MAX));
+                connections.push(serve_connection(stream, &respond, RESPONSE_TIMEOUT));
             }
             Some(()) = connections.next() => {}
         }
@@ -65,15 +65,18 @@ async fn accept(listener: &TcpListener) -> TcpStream {
             Ok((stream, _)) => return stream,
             Err(error) => {
                 tracing::warn!(target: "qmesh::runtime", %error, "cannot accept an HTTP connection");
-                sleep(PAUSE).await;
+                sleep(ACCEPT_BACKOFF).await;
             }
         }
     }
 }
 
 /// Serves one request, with a timeout for the client to read the response.
-async fn answer<F>(stream: TcpStream, respond: &impl Fn(Request<Incoming>) -> F, answer_max: Duration)
-where
+async fn serve_connection<F>(
+    stream: TcpStream,
+    respond: &impl Fn(Request<Incoming>) -> F,
+    response_timeout: Duration,
+) where
     F: Future<Output = Response<Full<Bytes>>>,
 {
     let answered = Notify::new();
@@ -85,12 +88,12 @@ where
     let mut http = http1::Builder::new();
     let connection = http
         .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_MAX)
+        .header_read_timeout(HEAD_TIMEOUT)
         .keep_alive(false)
         .serve_connection(TokioIo::new(stream), service_fn(respond));
     let unread = async {
         answered.notified().await;
-        sleep(answer_max).await;
+        sleep(response_timeout).await;
     };
     tokio::select! {
         biased;
@@ -112,10 +115,10 @@ mod tests {
 
     use super::*;
 
-    /// More than the buffers of both sockets can hold.
+    /// The response size, which is more than the buffers of both sockets can hold.
     const BYTES: usize = 64 << 20;
     const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nhost: a\r\n\r\n";
-    const LONG: Duration = Duration::from_secs(20);
+    const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
     fn respond(_request: Request<Incoming>) -> Ready<Response<Full<Bytes>>> {
         ready(Response::new(Full::new(Bytes::from(vec![b'.'; BYTES]))))
@@ -132,20 +135,24 @@ mod tests {
     async fn a_client_that_does_not_read_its_response_is_disconnected() {
         let (stream, mut peer) = connection().await;
         peer.write_all(&REQUEST.repeat(100)).await.unwrap();
-        let patience = Duration::from_millis(200);
+        let read_timeout = Duration::from_millis(200);
         let began = Instant::now();
-        timeout(LONG, answer(stream, &respond, patience)).await.expect("it is closed");
-        assert!(began.elapsed() >= patience, "its answer has its time");
+        timeout(TEST_TIMEOUT, serve_connection(stream, &respond, read_timeout))
+            .await
+            .expect("the server closes the connection");
+        assert!(began.elapsed() >= read_timeout, "the client gets the full timeout");
     }
 
     #[tokio::test]
-    async fn a_peer_that_reads_gets_all_of_one_answer() {
+    async fn a_client_that_reads_receives_one_complete_response() {
         let (stream, mut peer) = connection().await;
         peer.write_all(REQUEST).await.unwrap();
-        let mut told = Vec::new();
-        let both = async { tokio::join!(answer(stream, &respond, LONG), peer.read_to_end(&mut told)) };
-        timeout(LONG, both).await.expect("it ends with the answer").1.unwrap();
-        let head = String::from_utf8_lossy(&told[..told.len() - BYTES]);
+        let mut received = Vec::new();
+        let both = async {
+            tokio::join!(serve_connection(stream, &respond, TEST_TIMEOUT), peer.read_to_end(&mut received))
+        };
+        timeout(TEST_TIMEOUT, both).await.expect("the connection closes after the response").1.unwrap();
+        let head = String::from_utf8_lossy(&received[..received.len() - BYTES]);
         assert!(head.starts_with("HTTP/1.1 200") && head.contains("connection: close\r\n"), "{head}");
     }
 }

@@ -26,6 +26,6 @@ pub(crate) use latency::BUCKETS;
 pub use latency::Latency;
 pub use mesh::{MethodInfo, NodeInfo, ServiceInfo};
 pub use traces::{SpanInfo, TraceFilter, TraceInfo, TraceRow};
-pub(crate) use traffic::TapQuestion;
+pub(crate) use traffic::TapQuery;
 pub use traffic::{Flow, ServiceLoad, SessionLoad, Tap, TapRequest, Tapped, Traffic, Waiting};
 pub use waterfall::{Waterfall, WaterfallRow};

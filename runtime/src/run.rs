@@ -128,7 +128,7 @@ fn launch(add_flags: fn(Command) -> Command, work: impl AsyncFnOnce(Program) -> 
         Ok(runtime) => runtime,
         Err(error) => return problem::report(&error),
     };
-    let code = runtime.block_on(Box::pin(lifetime::live(read, logs, work)));
+    let code = runtime.block_on(Box::pin(lifetime::run_to_exit(read, logs, work)));
     // Do not wait for blocked threads, such as one that reads standard input.
     runtime.shutdown_background();
     code

@@ -17,7 +17,7 @@ mod messaging;
 #[cfg(feature = "opentelemetry")]
 mod meter;
 mod moment;
-#[cfg_attr(not(feature = "opentelemetry"), expect(dead_code, reason = "some names are those of exports"))]
+#[cfg_attr(not(feature = "opentelemetry"), expect(dead_code, reason = "only the exporters use some names"))]
 pub(crate) mod names;
 #[cfg(feature = "opentelemetry")]
 pub(crate) mod observe;
@@ -129,7 +129,7 @@ impl Telemetry {
         Self { tracer: None, ..self.clone() }
     }
 
-    /// The metrics of one side of a service, if calls are measured.
+    /// Returns the metrics for the client side or the server side of a service, if calls are measured.
     pub(crate) fn side(
         &self,
         service: &str,

@@ -103,11 +103,11 @@ fn without_wildcard(own: Address, interfaces: &Interfaces) -> Vec<Address> {
 /// Listens on TCP at the port of each UDP socket, unless a TCP address is configured. With `any_port`, falls
 /// back to another port.
 fn bind_tcp(bound: &mut Sockets, bind: &impl Fn(&Address) -> Result<Socket, BindError>, any_port: bool) {
-    let named: Vec<_> = bound.listeners.iter().map(|listener| listener.local_address()).collect();
-    if named.iter().any(|address| matches!(address, Address::Tcp { .. })) {
+    let listed: Vec<_> = bound.listeners.iter().map(|listener| listener.local_address()).collect();
+    if listed.iter().any(|address| matches!(address, Address::Tcp { .. })) {
         return;
     }
-    for address in named {
+    for address in listed {
         let Address::Quic { host, port } = address else { continue };
         let same = bind(&Address::Tcp { host: host.clone(), port });
         match same.or_else(|error| if any_port { bind(&Address::Tcp { host, port: 0 }) } else { Err(error) })
@@ -151,11 +151,11 @@ fn announced(listening: &[Address], advertised: Vec<Address>) -> Result<Vec<Addr
     if let Some(address) = unusable {
         return Err(StartError::NothingToAdvertise(address));
     }
-    let stands_for = |named: &Address, own: &Address| {
+    let replaces = |listed: &Address, own: &Address| {
         // A reverse proxy in front of the node terminates TLS for `wss`.
-        named.scheme() == own.scheme() || (named.scheme(), own.scheme()) == ("wss", "ws")
+        listed.scheme() == own.scheme() || (listed.scheme(), own.scheme()) == ("wss", "ws")
     };
-    let others = listening.iter().filter(|own| !advertised.iter().any(|named| stands_for(named, own)));
+    let others = listening.iter().filter(|own| !advertised.iter().any(|listed| replaces(listed, own)));
     let further: Vec<_> = others.flat_map(|own| as_advertised(own, listening, &advertised)).collect();
     let mut announced = advertised;
     for address in further {
@@ -169,10 +169,10 @@ fn announced(listening: &[Address], advertised: Vec<Address>) -> Result<Vec<Addr
 /// Returns `own` with its host replaced by each host that is advertised for another scheme.
 fn as_advertised(own: &Address, listening: &[Address], advertised: &[Address]) -> Vec<Address> {
     let Some((_, own_port)) = own.host_and_port() else { return vec![own.clone()] };
-    let hosts = advertised.iter().filter_map(|named| {
-        let (host, port) = named.host_and_port()?;
+    let hosts = advertised.iter().filter_map(|listed| {
+        let (host, port) = listed.host_and_port()?;
         let is_mapped = listening.iter().any(|other| {
-            other.scheme() == named.scheme()
+            other.scheme() == listed.scheme()
                 && other.host_and_port().is_some_and(|(_, port)| port == own_port)
         });
         Some(at(own, host, if is_mapped { port } else { own_port }))
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn each_socket_is_announced_where_others_reach_it() {
+    fn each_socket_is_announced_at_its_externally_reachable_address() {
         for (listening, advertised, expected) in [
             (&["quic://10.0.0.5:1", "unix:///a"][..], &[][..], &["quic://10.0.0.5:1", "unix:///a"][..]),
             (

@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// Maximum timeout of a call from the console, which occupies a request slot. Longer timeouts are clamped.
-const CALL_MAX: Duration = Duration::from_secs(600);
+const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(600);
 
 /// The traffic of all responding nodes, by name, and the deadlocks found in it.
 #[derive(Serialize)]
@@ -35,7 +35,7 @@ struct MeshTraffic {
 /// A response together with the human-readable strings that the CLI shows for it.
 #[derive(Serialize)]
 #[serde(rename_all = "snake_case")]
-enum Shown<'a> {
+enum DisplayAnswer<'a> {
     Events {
         events: Vec<Value>,
         missed: u64,
@@ -44,7 +44,7 @@ enum Shown<'a> {
     #[serde(untagged)]
     WithTexts(Value),
     #[serde(untagged)]
-    AsItIs(&'a Answer),
+    Unchanged(&'a Answer),
 }
 
 /// A JSON response, with the trace id if it is the reply to a call.
@@ -55,20 +55,21 @@ pub(super) struct JsonAnswer {
 
 /// Responds to a control query.
 pub(super) async fn answer(node: &Arc<NodeInner>, query: Query) -> JsonAnswer {
-    let guest = Caller::console(node.id());
+    let caller = Caller::console(node.id());
     let Query::Call { service, method, arguments, timeout_ms, poll, .. } = query else {
-        let answer = server::answer_to(node, &guest, query).await;
-        return Shown::of(&answer).map_or_else(|error| Err(error).into(), |shown| JsonAnswer::of(&shown));
+        let answer = server::answer_to(node, &caller, query).await;
+        return DisplayAnswer::of(&answer)
+            .map_or_else(|error| Err(error).into(), |shown| JsonAnswer::of(&shown));
     };
-    let timeout = query::timeout(timeout_ms).min(CALL_MAX);
+    let timeout = query::timeout(timeout_ms).min(CALL_TIMEOUT_MAX);
     let key = poll.as_deref();
     let call = JsonCall { service: &service, method: &method, arguments: &arguments, timeout, key };
     if poll.is_some() {
-        return JsonAnswer::of(&server::call(node, &guest, call, Trace::Undecided).await);
+        return JsonAnswer::of(&server::call(node, &caller, call, Trace::Undecided).await);
     }
     // The page shows the call's trace below the reply.
     let MarkedTrace { trace, id } = Trace::Undecided.into_kept(node.random());
-    JsonAnswer { trace: Some(id), ..JsonAnswer::of(&server::call(node, &guest, call, trace).await) }
+    JsonAnswer { trace: Some(id), ..JsonAnswer::of(&server::call(node, &caller, call, trace).await) }
 }
 
 /// Returns the raw traffic measurements of all nodes, for programs. Pages show [`rates`] instead.
@@ -86,8 +87,8 @@ pub(super) async fn tree(node: &Arc<NodeInner>, name: String) -> JsonAnswer {
 }
 
 /// Lists the retained calls that match the page's filter.
-pub(super) async fn trace_list(node: &Arc<NodeInner>, wanted: traces::Wanted) -> JsonAnswer {
-    JsonAnswer::with_texts(&traces::list(node, wanted).await)
+pub(super) async fn trace_list(node: &Arc<NodeInner>, filter: traces::ListFilter) -> JsonAnswer {
+    JsonAnswer::with_texts(&traces::list(node, filter).await)
 }
 
 /// Returns the retained traces whose id starts with `id`.
@@ -102,16 +103,17 @@ pub(super) async fn waterfalls(node: &Arc<NodeInner>, id: String) -> JsonAnswer 
     JsonAnswer::with_texts(&traces.values().map(|spans| Waterfall::new(spans)).collect::<Vec<_>>())
 }
 
-/// An event with its sentence and severity. `says` is the earlier name of `text`.
+/// Serializes an event with its message and severity. The message is also stored under `says`, the former
+/// name of `text`.
 fn described(happened: &Happened) -> serde_json::Result<Value> {
     let mut event = serde_json::to_value(happened.described())?;
     event["says"] = event["text"].clone();
     Ok(event)
 }
 
-// === impl Shown ===
+// === impl DisplayAnswer ===
 
-impl<'a> Shown<'a> {
+impl<'a> DisplayAnswer<'a> {
     fn of(answer: &'a Answer) -> serde_json::Result<Self> {
         Ok(match answer {
             Answer::Events { events, missed } => {
@@ -123,7 +125,7 @@ impl<'a> Shown<'a> {
                 let shown = answers.iter().map(|(node, answer)| Ok((&**node, Self::of(answer)?)));
                 Self::Everywhere(shown.collect::<serde_json::Result<_>>()?)
             }
-            other => Self::AsItIs(other),
+            other => Self::Unchanged(other),
         })
     }
 }
@@ -179,7 +181,7 @@ mod tests {
             ("b".to_owned(), Answer::Unknown("left out".to_owned())),
         ]);
         let answer = Answer::Everywhere(answers);
-        let shown = serde_json::to_value(Shown::of(&answer).unwrap()).unwrap();
+        let shown = serde_json::to_value(DisplayAnswer::of(&answer).unwrap()).unwrap();
         let event = json!({
             "seq": 1, "unix_ms": 2, "node": "a", "event": "died", "peer": "b", "text": "b died: it stopped responding",
             "says": "b died: it stopped responding", "severity": "warning",

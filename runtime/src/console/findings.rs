@@ -8,7 +8,7 @@ use tokio::{sync::Mutex, time::Instant};
 use crate::{call::Caller, control::diagnosis, node::NodeInner};
 
 /// How long cached findings are reused.
-const FRESH: Duration = Duration::from_secs(2);
+const CACHE_TTL: Duration = Duration::from_secs(2);
 
 /// The cached findings as JSON, with their timestamp.
 #[derive(Debug, Default)]
@@ -17,13 +17,13 @@ pub(super) struct Findings(Mutex<Option<(Instant, Bytes)>>);
 impl Findings {
     /// Returns the current findings as JSON.
     pub(super) async fn now(&self, node: &Arc<NodeInner>) -> serde_json::Result<Bytes> {
-        let mut last = self.0.lock().await;
-        if let Some((_, json)) = last.as_ref().filter(|(since, _)| since.elapsed() < FRESH) {
+        let mut cached = self.0.lock().await;
+        if let Some((_, json)) = cached.as_ref().filter(|(cached_at, _)| cached_at.elapsed() < CACHE_TTL) {
             return Ok(json.clone());
         }
         let diagnosis = diagnosis::through(node, Caller::console(node.id())).await;
         let json = Bytes::from(serde_json::to_vec(&diagnosis.findings)?);
-        *last = Some((Instant::now(), json.clone()));
+        *cached = Some((Instant::now(), json.clone()));
         Ok(json)
     }
 }

@@ -29,11 +29,13 @@ pub(super) struct Guard {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Refused(pub(super) StatusCode, pub(super) &'static str);
 
-/// Without a token, only the host name distinguishes the console's pages from other sites.
+/// The rejection message for an unknown `Host`. Without a token, only the host name distinguishes the
+/// console's pages from other sites.
 const UNKNOWN_HOST: &str = "this is not a name of the console's host; a console that is reached by another name, as behind a \
                            proxy, needs a token: --console-token-file FILE";
-/// The usual cause is not an attack but a proxy that puts its own name in `Host`.
-const FOREIGN: &str = "only the console's own pages may send requests; a proxy in front of it has to pass on the header Host as the \
+/// The rejection message for a cross-origin request. The usual cause is not an attack but a proxy that puts
+/// its own name in `Host`.
+const CROSS_ORIGIN: &str = "only the console's own pages may send requests; a proxy in front of it has to pass on the header Host as the \
                        browser sends it, in nginx: proxy_set_header Host $http_host;";
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 /// Names of this host that need no DNS lookup.
@@ -49,19 +51,19 @@ impl Guard {
     }
 
     /// Checks an API request.
-    pub(super) fn question(&self, headers: &HeaderMap) -> Result<(), Refused> {
+    pub(super) fn check_api_request(&self, headers: &HeaderMap) -> Result<(), Refused> {
         self.page(headers)?;
-        let foreign = Refused(StatusCode::FORBIDDEN, FOREIGN);
+        let cross_origin = Refused(StatusCode::FORBIDDEN, CROSS_ORIGIN);
         let host = text(headers, &HOST).unwrap_or_default();
         if let Some(origin) = headers.get(ORIGIN) {
             let origin = origin.to_str().unwrap_or_default();
             let origin = origin.strip_prefix("http://").or_else(|| origin.strip_prefix("https://"));
             if origin != Some(host) {
-                return Err(foreign);
+                return Err(cross_origin);
             }
         }
         if headers.get(FETCH_SITE).is_some_and(|site| site != "same-origin") {
-            return Err(foreign);
+            return Err(cross_origin);
         }
         if !text(headers, &CONTENT_TYPE).is_some_and(is_json) {
             return Err(Refused(
@@ -69,10 +71,10 @@ impl Guard {
                 "the content type must be application/json",
             ));
         }
-        self.knows_token(headers)
+        self.check_token(headers)
     }
 
-    fn knows_token(&self, headers: &HeaderMap) -> Result<(), Refused> {
+    fn check_token(&self, headers: &HeaderMap) -> Result<(), Refused> {
         let Some(Token(token)) = &self.token else { return Ok(()) };
         let given = text(headers, &AUTHORIZATION).and_then(|given| given.split_once(' '));
         let given = given.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("Bearer"));
@@ -87,15 +89,15 @@ impl Guard {
 
     /// Whether `host` is a loopback name or the listen address itself.
     fn is_own_host(&self, host: &str) -> bool {
-        let listens = match self.address.ip() {
+        let listen_ip = match self.address.ip() {
             IpAddr::V4(ip) => ip.to_string(),
             IpAddr::V6(ip) => format!("[{ip}]"),
         };
-        LOOPBACK.into_iter().chain([&*listens]).any(|name| self.is_at(host, name))
+        LOOPBACK.into_iter().chain([&*listen_ip]).any(|name| self.matches_host(host, name))
     }
 
     /// Whether `host` is `name` with the console's port. Browsers omit port 80.
-    fn is_at(&self, host: &str, name: &str) -> bool {
+    fn matches_host(&self, host: &str, name: &str) -> bool {
         let Some(rest) = host.get(..name.len()).filter(|start| start.eq_ignore_ascii_case(name)) else {
             return false;
         };
@@ -127,15 +129,15 @@ mod tests {
         Guard { address: ([127, 0, 0, 1], 4242).into(), token: token.map(|token| Token(token.into())) }
     }
 
-    fn head(fields: &[(&'static str, &str)]) -> HeaderMap {
+    fn header_map(fields: &[(&'static str, &str)]) -> HeaderMap {
         let field = |(name, value): &(&'static str, &str)| {
             (HeaderName::from_static(name), HeaderValue::from_str(value).unwrap())
         };
         fields.iter().map(field).collect()
     }
 
-    fn status(judged: Result<(), Refused>) -> u16 {
-        judged.map_or_else(|refused| refused.0.as_u16(), |()| 200)
+    fn status(verdict: Result<(), Refused>) -> u16 {
+        verdict.map_or_else(|refused| refused.0.as_u16(), |()| 200)
     }
 
     #[test]
@@ -154,14 +156,14 @@ mod tests {
             ("é:4242", 403),
             ("", 403),
         ] {
-            assert_eq!(status(guard(None).page(&head(&[("host", host)]))), expected, "{host}");
+            assert_eq!(status(guard(None).page(&header_map(&[("host", host)]))), expected, "{host}");
         }
-        assert_eq!(status(guard(None).page(&head(&[]))), 403, "without a name");
-        assert_eq!(status(guard(Some(SECRET)).page(&head(&[("host", "mesh.example")]))), 200);
+        assert_eq!(status(guard(None).page(&header_map(&[]))), 403, "the Host header is missing");
+        assert_eq!(status(guard(Some(SECRET)).page(&header_map(&[("host", "mesh.example")]))), 200);
     }
 
     #[test]
-    fn the_address_that_is_listened_on_is_a_name_of_this_host() {
+    fn the_listen_address_is_accepted_as_host() {
         for (address, host, expected) in [
             ("127.0.0.2:4242", "127.0.0.2:4242", 200),
             ("127.0.0.2:4242", "localhost:4242", 200),
@@ -171,7 +173,7 @@ mod tests {
             ("[::1]:4242", "[::1]:4242", 200),
         ] {
             let guard = Guard { address: address.parse().unwrap(), token: None };
-            assert_eq!(status(guard.page(&head(&[("host", host)]))), expected, "{host} on {address}");
+            assert_eq!(status(guard.page(&header_map(&[("host", host)]))), expected, "{host} on {address}");
         }
     }
 
@@ -179,53 +181,55 @@ mod tests {
     fn a_query_must_be_same_origin_json() {
         let host = ("host", "127.0.0.1:4242");
         let json = ("content-type", "application/json; charset=utf-8");
-        let judged =
-            |more: &[(&'static str, &str)]| status(guard(None).question(&head(&[&[host], more].concat())));
-        assert_eq!(judged(&[json]), 200, "from a program, which is no browser");
+        let verdict = |more: &[(&'static str, &str)]| {
+            status(guard(None).check_api_request(&header_map(&[&[host], more].concat())))
+        };
+        assert_eq!(verdict(&[json]), 200, "non-browser clients send no Origin");
         assert_eq!(
-            judged(&[json, ("origin", "http://127.0.0.1:4242"), ("sec-fetch-site", "same-origin")]),
+            verdict(&[json, ("origin", "http://127.0.0.1:4242"), ("sec-fetch-site", "same-origin")]),
             200
         );
         for origin in ["null", "http://evil.example", "http://127.0.0.1:4243", "http://localhost:4242", ""] {
-            assert_eq!(judged(&[json, ("origin", origin)]), 403, "{origin}");
+            assert_eq!(verdict(&[json, ("origin", origin)]), 403, "{origin}");
         }
         for site in ["cross-site", "same-site", "none"] {
-            assert_eq!(judged(&[json, ("sec-fetch-site", site)]), 403, "{site}");
+            assert_eq!(verdict(&[json, ("sec-fetch-site", site)]), 403, "{site}");
         }
         for kind in ["text/plain", "application/x-www-form-urlencoded", "application/jsonx", ""] {
-            assert_eq!(judged(&[("content-type", kind)]), 415, "{kind}");
+            assert_eq!(verdict(&[("content-type", kind)]), 415, "{kind}");
         }
-        assert_eq!(judged(&[]), 415, "without a type");
+        assert_eq!(verdict(&[]), 415, "the Content-Type header is missing");
     }
 
     /// By default, nginx sends the name in `proxy_pass` as `Host`.
     #[test]
     fn a_rejection_behind_a_proxy_explains_the_host_header() {
-        let asked = |host| {
+        let request_headers = |host| {
             let origin = ("origin", "https://mesh.example");
-            head(&[
+            header_map(&[
                 ("host", host),
                 origin,
                 ("content-type", "application/json"),
                 ("authorization", "Bearer a-token-of-some-length"),
             ])
         };
-        let Refused(status, why) = guard(Some(SECRET)).question(&asked("10.0.0.5:8080")).unwrap_err();
+        let Refused(status, why) =
+            guard(Some(SECRET)).check_api_request(&request_headers("10.0.0.5:8080")).unwrap_err();
         assert!(status == 403 && why.contains("proxy_set_header Host $http_host;"), "{why}");
-        assert_eq!(guard(Some(SECRET)).question(&asked("mesh.example")), Ok(()));
-        let Refused(status, why) = guard(None).page(&asked("mesh.example")).unwrap_err();
+        assert_eq!(guard(Some(SECRET)).check_api_request(&request_headers("mesh.example")), Ok(()));
+        let Refused(status, why) = guard(None).page(&request_headers("mesh.example")).unwrap_err();
         assert!(status == 403 && why.contains("--console-token-file"), "{why}");
     }
 
     #[test]
     fn the_whole_token_must_match() {
-        let judged = |authorization: Option<&str>| {
+        let verdict = |authorization: Option<&str>| {
             let mut fields = vec![("host", "mesh.example"), ("content-type", "application/json")];
             fields.extend(authorization.map(|given| ("authorization", given)));
-            status(guard(Some(SECRET)).question(&head(&fields)))
+            status(guard(Some(SECRET)).check_api_request(&header_map(&fields)))
         };
         for right in ["Bearer", "bearer", "BEARER", "Bearer "] {
-            assert_eq!(judged(Some(&format!("{right} {SECRET}"))), 200, "{right}");
+            assert_eq!(verdict(Some(&format!("{right} {SECRET}"))), 200, "{right}");
         }
         for wrong in [
             "Bearer a-token-of-some-lengt",
@@ -237,8 +241,8 @@ mod tests {
             "Bearera-token-of-some-length",
             SECRET,
         ] {
-            assert_eq!(judged(Some(wrong)), 401, "{wrong}");
+            assert_eq!(verdict(Some(wrong)), 401, "{wrong}");
         }
-        assert_eq!(judged(None), 401);
+        assert_eq!(verdict(None), 401);
     }
 }

@@ -73,7 +73,7 @@ mod tests {
 
     use super::*;
 
-    /// Type declarations are only for the type checker.
+    /// The file extension of type declarations, which only the type checker reads.
     const TYPES: &str = ".d.ts";
 
     /// Returns the names of the files in the page directory that browsers load.
@@ -91,22 +91,25 @@ mod tests {
             let page = find(&path).unwrap_or_else(|| panic!("{file} is not served"));
             for import in page.text.lines().filter_map(|line| line.split_once(" from \"./")) {
                 let (name, _) = import.1.split_once('"').unwrap();
-                let is_there = name.ends_with(TYPES) || find(&format!("/{name}")).is_some();
-                assert!(is_there, "{file} imports {name}");
+                let exists = name.ends_with(TYPES) || find(&format!("/{name}")).is_some();
+                assert!(exists, "{file} imports {name}");
             }
         }
         assert_eq!(PAGES.len(), files().len());
     }
 
-    /// The content security policy would block these in the browser, where only a user would notice.
+    /// The content security policy would block inline code and external resources in the browser, where only
+    /// a user would notice.
     #[test]
-    fn no_file_has_scripts_or_styles_in_line_or_loads_from_elsewhere() {
+    fn no_file_has_inline_code_or_external_resources() {
         for Page { path, text, .. } in PAGES {
-            for wrong in ["style=\"", "onclick=\"", "<script>", "<style", "innerHTML", "eval(", "https://"] {
-                assert!(!text.contains(wrong), "{path} has {wrong}");
+            for forbidden in
+                ["style=\"", "onclick=\"", "<script>", "<style", "innerHTML", "eval(", "https://"]
+            {
+                assert!(!text.contains(forbidden), "{path} has {forbidden}");
             }
             let names = text.matches("http://").count() - text.matches("http://www.w3.org/2000/svg").count();
-            assert_eq!(names, 0, "{path} names another site");
+            assert_eq!(names, 0, "{path} refers to another site");
         }
     }
 }

@@ -24,16 +24,16 @@ use crate::{
 };
 
 /// How long cached rates are reused.
-const FRESH: Duration = Duration::from_millis(500);
+const CACHE_TTL: Duration = Duration::from_millis(500);
 /// Idle time after which the nodes' cached responses are dropped. In a large mesh they use megabytes.
-const IDLE: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The latest responses of all nodes, and the rates computed from them.
 #[derive(Debug, Default)]
-pub(super) struct Rates(Mutex<Last>);
+pub(super) struct Rates(Mutex<Cache>);
 
 #[derive(Debug, Default)]
-struct Last {
+struct Cache {
     window: Window,
     /// The cached rates as JSON, with their timestamp.
     rates: Option<(Instant, Bytes)>,
@@ -42,28 +42,28 @@ struct Last {
 impl Rates {
     /// Returns the current rates as JSON.
     pub(super) async fn now(&self, node: &Arc<NodeInner>) -> serde_json::Result<Bytes> {
-        let mut last = self.0.lock().await;
-        if let Some((since, rates)) = &last.rates
-            && since.elapsed() < FRESH
+        let mut cache = self.0.lock().await;
+        if let Some((cached_at, rates)) = &cache.rates
+            && cached_at.elapsed() < CACHE_TTL
         {
             return Ok(rates.clone());
         }
         let answers = questions::everywhere(node, &Query::Traffic).await;
         let traffic = answers.into_iter().map(|(name, answer)| (name, traffic(answer))).collect();
         let answers = Answers { asked: node.name().to_owned(), nodes: node.node_infos(), traffic };
-        let rates = with_texts(&last.window.add(answers))?;
+        let rates = with_texts(&cache.window.add(answers))?;
         let rates = Bytes::from(serde_json::to_vec(&rates)?);
-        last.rates = Some((Instant::now(), rates.clone()));
+        cache.rates = Some((Instant::now(), rates.clone()));
         Ok(rates)
     }
 
     /// Clears the cache whenever it is idle. Never returns.
-    pub(super) async fn forget(&self) {
+    pub(super) async fn evict_when_idle(&self) {
         loop {
-            sleep(IDLE).await;
-            let mut last = self.0.lock().await;
-            if last.rates.as_ref().is_some_and(|(since, _)| since.elapsed() >= IDLE) {
-                *last = Last::default();
+            sleep(IDLE_TIMEOUT).await;
+            let mut cache = self.0.lock().await;
+            if cache.rates.as_ref().is_some_and(|(cached_at, _)| cached_at.elapsed() >= IDLE_TIMEOUT) {
+                *cache = Cache::default();
             }
         }
     }

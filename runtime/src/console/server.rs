@@ -27,9 +27,9 @@ use crate::{
 /// Maximum concurrent connections. Further connections wait. A browser opens up to six.
 const CONNECTIONS_MAX: usize = 64;
 /// Maximum API requests being read or handled concurrently. Further requests wait.
-const QUESTIONS_MAX: usize = 16;
+const API_REQUESTS_MAX: usize = 16;
 /// Timeout for receiving a request body. After it, the request is rejected.
-const BODY_MAX: Duration = Duration::from_secs(10);
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Security headers for every response: load only the console's own files, forbid framing, and disable
 /// caching.
@@ -52,48 +52,48 @@ const TRACE: HeaderName = HeaderName::from_static("x-qmesh-trace");
 
 const INVALID_QUERY: Refused = Refused(StatusCode::BAD_REQUEST, "the request is not a valid query");
 
-type Answered = Response<Full<Bytes>>;
+type HttpResponse = Response<Full<Bytes>>;
 
 /// The console's HTTP server.
 pub(super) struct Server {
     pub(super) node: Weak<NodeInner>,
     /// The node's executor. Tasks spawned for a query run there too.
-    pub(super) place: Executor,
+    pub(super) node_executor: Executor,
     pub(super) guard: Guard,
     pub(super) rates: Rates,
     pub(super) findings: Findings,
 }
 
 impl Server {
-    /// Serves requests until `end` is cancelled.
-    pub(super) async fn run(self, listener: TcpListener, end: CancellationToken) {
-        let questions = Semaphore::new(QUESTIONS_MAX);
-        self.show_at_the_node(Some(&super::url_of(self.guard.address)));
+    /// Serves requests until `shutdown` is cancelled.
+    pub(super) async fn run(self, listener: TcpListener, shutdown: CancellationToken) {
+        let api_slots = Semaphore::new(API_REQUESTS_MAX);
+        self.publish_url(Some(&super::url_of(self.guard.address)));
         tokio::select! {
             biased;
-            () = end.cancelled() => {}
-            () = http::serve(&listener, CONNECTIONS_MAX, |request| self.respond(request, &questions)) => {}
-            () = self.rates.forget() => {}
+            () = shutdown.cancelled() => {}
+            () = http::serve(&listener, CONNECTIONS_MAX, |request| self.respond(request, &api_slots)) => {}
+            () = self.rates.evict_when_idle() => {}
         }
-        self.show_at_the_node(None);
+        self.publish_url(None);
     }
 
     /// Publishes the console's URL on the node's own ports, because users also open those in a browser.
-    fn show_at_the_node(&self, url: Option<&str>) {
+    fn publish_url(&self, url: Option<&str>) {
         if let Some(node) = self.node.upgrade() {
             node.sockets().show_console(url);
         }
     }
 
-    async fn respond(&self, request: Request<Incoming>, questions: &Semaphore) -> Answered {
+    async fn respond(&self, request: Request<Incoming>, api_slots: &Semaphore) -> HttpResponse {
         let path = request.uri().path().to_owned();
-        let answered = if path.starts_with("/api/") {
-            self.ask(&path, request, questions).await
+        let result = if path.starts_with("/api/") {
+            self.handle_api(&path, request, api_slots).await
         } else {
             self.page(&path, &request)
         };
-        let mut response = answered.unwrap_or_else(|Refused(status, why)| {
-            let mut response = of_kind("text/plain; charset=utf-8", why);
+        let mut response = result.unwrap_or_else(|Refused(status, why)| {
+            let mut response = response_with_type("text/plain; charset=utf-8", why);
             *response.status_mut() = status;
             response
         });
@@ -110,54 +110,54 @@ impl Server {
         response
     }
 
-    fn page(&self, path: &str, request: &Request<Incoming>) -> Result<Answered, Refused> {
+    fn page(&self, path: &str, request: &Request<Incoming>) -> Result<HttpResponse, Refused> {
         self.guard.page(request.headers())?;
         if !http::is_read(request.method()) {
             return Err(Refused(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are allowed"));
         }
         let page = pages::find(path).ok_or(Refused(StatusCode::NOT_FOUND, "there is no such page"))?;
-        Ok(of_kind(page.kind, page.text))
+        Ok(response_with_type(page.kind, page.text))
     }
 
     /// Handles an API request, and returns the JSON response.
-    async fn ask(
+    async fn handle_api(
         &self,
         path: &str,
         request: Request<Incoming>,
-        questions: &Semaphore,
-    ) -> Result<Answered, Refused> {
+        api_slots: &Semaphore,
+    ) -> Result<HttpResponse, Refused> {
         if request.method() != Method::POST {
-            return Err(Refused(StatusCode::METHOD_NOT_ALLOWED, "POST alone"));
+            return Err(Refused(StatusCode::METHOD_NOT_ALLOWED, "only POST is allowed"));
         }
-        self.guard.question(request.headers())?;
+        self.guard.check_api_request(request.headers())?;
         let gone = Refused(StatusCode::SERVICE_UNAVAILABLE, "the node has stopped");
         let node = self.node.upgrade().filter(|node| !node.has_ended()).ok_or(gone)?;
-        let _permit = questions.acquire().await.map_err(|_closed| gone)?;
+        let _permit = api_slots.acquire().await.map_err(|_closed| gone)?;
         let body = read(request, question_bytes_max(&node.config().limits)).await?;
         let answer = match path {
             "/api/ask" => {
-                let query = serde_json::from_slice(&body).map_err(|_no_question| INVALID_QUERY)?;
-                self.place.within(Box::pin(answers::answer(&node, query))).await
+                let query = serde_json::from_slice(&body).map_err(|_invalid_query| INVALID_QUERY)?;
+                self.node_executor.within(Box::pin(answers::answer(&node, query))).await
             }
-            "/api/traffic" => self.place.within(Box::pin(answers::traffic(&node))).await,
-            "/api/rates" => self.place.within(Box::pin(self.rates.now(&node))).await.into(),
-            "/api/findings" => self.place.within(Box::pin(self.findings.now(&node))).await.into(),
+            "/api/traffic" => self.node_executor.within(Box::pin(answers::traffic(&node))).await,
+            "/api/rates" => self.node_executor.within(Box::pin(self.rates.now(&node))).await.into(),
+            "/api/findings" => self.node_executor.within(Box::pin(self.findings.now(&node))).await.into(),
             "/api/trace" => {
                 let id = serde_json::from_slice(&body).map_err(|_no_id| INVALID_QUERY)?;
-                self.place.within(Box::pin(answers::waterfalls(&node, id))).await
+                self.node_executor.within(Box::pin(answers::waterfalls(&node, id))).await
             }
             "/api/traces" => {
                 let wanted = serde_json::from_slice(&body).map_err(|_no_filter| INVALID_QUERY)?;
-                self.place.within(Box::pin(answers::trace_list(&node, wanted))).await
+                self.node_executor.within(Box::pin(answers::trace_list(&node, wanted))).await
             }
             "/api/tree" => {
                 let name = serde_json::from_slice(&body).map_err(|_no_name| INVALID_QUERY)?;
-                self.place.within(Box::pin(answers::tree(&node, name))).await
+                self.node_executor.within(Box::pin(answers::tree(&node, name))).await
             }
             _ => return Err(Refused(StatusCode::NOT_FOUND, "there is no such API route")),
         };
         let no_json = Refused(StatusCode::INTERNAL_SERVER_ERROR, "the response cannot be serialized");
-        let mut response = of_kind("application/json", answer.json.map_err(|_no_json| no_json)?);
+        let mut response = response_with_type("application/json", answer.json.map_err(|_no_json| no_json)?);
         if let Some(trace) = answer.trace.and_then(|trace| HeaderValue::from_str(&trace).ok()) {
             response.headers_mut().insert(TRACE, trace);
         }
@@ -171,12 +171,12 @@ async fn read(request: Request<Incoming>, bytes_max: usize) -> Result<Bytes, Ref
     if request.body().size_hint().lower() > bytes_max as u64 {
         return Err(too_large);
     }
-    let body = timeout(BODY_MAX, Limited::new(request, bytes_max).collect()).await;
+    let body = timeout(BODY_TIMEOUT, Limited::new(request, bytes_max).collect()).await;
     let late = Refused(StatusCode::REQUEST_TIMEOUT, "the request took too long to arrive");
     Ok(body.map_err(|_late| late)?.map_err(|_too_large| too_large)?.to_bytes())
 }
 
-fn of_kind(kind: &'static str, body: impl Into<Bytes>) -> Answered {
+fn response_with_type(kind: &'static str, body: impl Into<Bytes>) -> HttpResponse {
     let mut response = Response::new(Full::new(body.into()));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
     response

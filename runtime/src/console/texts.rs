@@ -10,8 +10,9 @@ use crate::{
     time::duration::HumanDuration,
 };
 
-/// The key of user-defined data, whose field names imply no unit.
-const FOREIGN: &str = "attributes";
+/// The key under which spans hold user-defined data. Its fields get no formatted strings, because their names
+/// imply no unit.
+const USER_DATA_KEY: &str = "attributes";
 
 /// A field with the human-readable form of another field.
 struct TextField {
@@ -35,7 +36,10 @@ fn add_texts(json: &mut Value) {
         Value::Array(items) => items.iter_mut().for_each(add_texts),
         Value::Object(fields) => {
             let texts: Vec<_> = fields.iter().filter_map(|(name, value)| text(name, value)).collect();
-            fields.iter_mut().filter(|(name, _)| *name != FOREIGN).for_each(|(_, value)| add_texts(value));
+            fields
+                .iter_mut()
+                .filter(|(name, _)| *name != USER_DATA_KEY)
+                .for_each(|(_, value)| add_texts(value));
             fields.extend(texts.into_iter().map(|field| (field.name, field.text)));
         }
         _ => {}

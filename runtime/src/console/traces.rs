@@ -15,11 +15,11 @@ use crate::{
 };
 
 /// Maximum traces requested from each node. The page shows when the list is truncated.
-const ASKED_MAX: u32 = 100;
+const TRACES_PER_NODE_MAX: u32 = 100;
 
 /// A page's filter for the trace list.
 #[derive(Debug, Deserialize)]
-pub(super) struct Wanted {
+pub(super) struct ListFilter {
     service: Option<String>,
     /// The outcome to select, or `None` for all.
     outcome: Option<String>,
@@ -30,16 +30,16 @@ pub(super) struct Wanted {
 
 /// The traces from all responding nodes.
 #[derive(Debug, Serialize)]
-pub(super) struct Listed {
+pub(super) struct TraceList {
     traces: Vec<TraceRow>,
     /// Whether a node may have more traces than are listed.
     has_more: bool,
 }
 
 /// Queries all nodes for their traces.
-pub(super) async fn list(node: &Arc<NodeInner>, wanted: Wanted) -> Listed {
-    let Wanted { service, outcome, min_ms, is_notable } = wanted;
-    let filter = TraceFilter { service, outcome, min_ms, max: ASKED_MAX };
+pub(super) async fn list(node: &Arc<NodeInner>, list_filter: ListFilter) -> TraceList {
+    let ListFilter { service, outcome, min_ms, is_notable } = list_filter;
+    let filter = TraceFilter { service, outcome, min_ms, max: TRACES_PER_NODE_MAX };
     let filters = if is_notable { filter.failed_or_slow().into() } else { vec![filter] };
     let queries: Vec<_> = filters.into_iter().map(Query::Traces).collect();
     let answers = join_all(queries.iter().map(|query| questions::everywhere(node, query))).await;
@@ -48,6 +48,6 @@ pub(super) async fn list(node: &Arc<NodeInner>, wanted: Wanted) -> Listed {
         .flat_map(|answers| answers.into_values())
         .filter_map(|answer| if let Answer::Traces(reports) = answer { Some(reports) } else { None })
         .collect();
-    let has_more = reports.iter().any(|reports| reports.len() as u64 >= u64::from(ASKED_MAX));
-    Listed { traces: TraceRow::merge(reports.into_iter().flatten()), has_more }
+    let has_more = reports.iter().any(|reports| reports.len() as u64 >= u64::from(TRACES_PER_NODE_MAX));
+    TraceList { traces: TraceRow::merge(reports.into_iter().flatten()), has_more }
 }

@@ -99,18 +99,18 @@ pub enum Reason {
     derive(schemars::JsonSchema),
     schemars(description = "A failed call and its execution status.")
 )]
-pub struct Failure(Box<Facts>);
+pub struct Failure(Box<FailureInner>);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "node", derive(schemars::JsonSchema), schemars(inline))]
-struct Facts {
+struct FailureInner {
     outcome: Outcome,
     reason: Reason,
     detail: String,
     service: String,
     method: String,
     endpoint: Option<String>,
-    /// Older nodes do not send it.
+    /// The call's trace id. Older nodes do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     trace: Option<String>,
     /// The handler that made the call. Older nodes do not send it.
@@ -139,7 +139,7 @@ pub enum CallError<E> {
 impl Failure {
     /// Creates a failure with a human-readable explanation.
     pub fn new(outcome: Outcome, reason: Reason, detail: impl Into<String>) -> Self {
-        Self(Box::new(Facts {
+        Self(Box::new(FailureInner {
             outcome,
             reason,
             detail: detail.into(),
@@ -312,9 +312,9 @@ impl<E> CallError<CallError<E>> {
     pub fn flatten(self) -> CallError<E> {
         match self {
             Self::Service(CallError::Service(error)) => CallError::Service(error),
-            Self::Service(CallError::Failed(behind)) => {
-                let failure = Failure::new(Outcome::Unknown, behind.reason(), behind.to_string());
-                CallError::Failed(failure.traced(behind.0.trace))
+            Self::Service(CallError::Failed(nested)) => {
+                let failure = Failure::new(Outcome::Unknown, nested.reason(), nested.to_string());
+                CallError::Failed(failure.traced(nested.0.trace))
             }
             Self::Failed(failure) => CallError::Failed(failure),
         }
@@ -334,30 +334,30 @@ impl fmt::Display for Outcome {
 }
 
 impl fmt::Display for Failure {
-    /// This failure may be embedded in its caller's error, so the message must not suggest that the caller
-    /// did not run.
+    /// Formats the failure. It may be embedded in its caller's error, so the message must not suggest that
+    /// the caller did not run.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Facts { outcome, detail, service, caller, code, .. } = &*self.0;
+        let FailureInner { outcome, detail, service, caller, code, .. } = &*self.0;
         let with_code = code.map(|code| format!("{code}: {}", detail.replace(char::is_control, " ")));
         let detail = with_code.as_ref().unwrap_or(detail);
-        let called = Called(&self.0);
+        let target = CallTarget(&self.0);
         match (caller, outcome) {
             _ if service.is_empty() => write!(f, "{outcome}: {detail}"),
-            (None, _) => write!(f, "{called}: {outcome}: {detail}"),
+            (None, _) => write!(f, "{target}: {outcome}: {detail}"),
             (Some(caller), Outcome::Unknown) => {
-                write!(f, "{caller} ran, but the outcome of its call of {called} is unknown: {detail}")
+                write!(f, "{caller} ran, but the outcome of its call of {target} is unknown: {detail}")
             }
-            (Some(caller), _) => write!(f, "{caller} ran, but its call of {called} was {outcome}: {detail}"),
+            (Some(caller), _) => write!(f, "{caller} ran, but its call of {target} was {outcome}: {detail}"),
         }
     }
 }
 
 /// Formats the called method and its node.
-struct Called<'a>(&'a Facts);
+struct CallTarget<'a>(&'a FailureInner);
 
-impl fmt::Display for Called<'_> {
+impl fmt::Display for CallTarget<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Facts { service, method, endpoint, .. } = self.0;
+        let FailureInner { service, method, endpoint, .. } = self.0;
         f.write_str(service)?;
         if !method.is_empty() {
             write!(f, "/{method}")?;
@@ -385,11 +385,11 @@ mod tests {
 
     #[test]
     fn a_flattened_error_reports_that_the_outer_service_ran() {
-        let behind = Failure::not_sent(Reason::NoEndpoint, "no node serves a.B").of("a.B", "c");
+        let nested = Failure::not_sent(Reason::NoEndpoint, "no node serves a.B").of("a.B", "c");
         let flat = |error: CallError<CallError<u8>>| error.flatten();
         assert_eq!(flat(CallError::Service(CallError::Service(7))), CallError::Service(7));
-        assert_eq!(flat(CallError::Failed(behind.clone())), CallError::Failed(behind.clone()));
-        let CallError::Failed(failure) = flat(CallError::Service(CallError::Failed(behind))) else {
+        assert_eq!(flat(CallError::Failed(nested.clone())), CallError::Failed(nested.clone()));
+        let CallError::Failed(failure) = flat(CallError::Service(CallError::Failed(nested))) else {
             panic!()
         };
         assert_eq!((failure.outcome(), failure.reason()), (Outcome::Unknown, Reason::NoEndpoint));
@@ -413,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn an_earlier_unknown_attempt_makes_the_whole_unknown() {
+    fn an_earlier_attempt_with_unknown_outcome_makes_the_call_unknown() {
         let earlier = Failure::unknown(Reason::ConnectionLost, "the peer stopped responding");
         let last = Failure::not_sent(Reason::DeadlineExceeded, "no time left").after(Some(&earlier));
         assert_eq!(last.outcome(), Outcome::Unknown);

@@ -35,7 +35,7 @@ const STACK_BYTES: usize = 512;
 pub(crate) struct ProtobufError(Box<str>);
 
 /// A visitor that decodes a message of type `M` from bytes.
-struct Encoded<M>(PhantomData<M>);
+struct MessageVisitor<M>(PhantomData<M>);
 
 /// Includes the modules that a build script generated under this name with `qmesh_build::Protos::write`, one
 /// for each Protobuf package.
@@ -98,12 +98,12 @@ pub(crate) fn write_encoded<S: Serializer>(message: &impl Message, serializer: S
 pub(crate) fn read_encoded<'de, M: Message + Default, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<M, D::Error> {
-    deserializer.deserialize_bytes(Encoded(PhantomData))
+    deserializer.deserialize_bytes(MessageVisitor(PhantomData))
 }
 
-// === impl Encoded ===
+// === impl MessageVisitor ===
 
-impl<M: Message + Default> de::Visitor<'_> for Encoded<M> {
+impl<M: Message + Default> de::Visitor<'_> for MessageVisitor<M> {
     type Value = M;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

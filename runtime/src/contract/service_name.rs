@@ -11,19 +11,22 @@ pub(crate) fn wrong_name(name: &str) -> Option<String> {
     let is_segment = |segment: &str| !segment.is_empty() && segment.chars().all(is_allowed);
     if !name.split('.').all(is_segment) {
         let grammar = "letters, digits and `_` in segments joined by `.`, as in `stock.eu`";
-        return Some(format!("`{}` is not a valid service name: a name is made of {grammar}", shown(name)));
+        return Some(format!(
+            "`{}` is not a valid service name: a name is made of {grammar}",
+            printable_prefix(name)
+        ));
     }
     let length = name.len();
     (length > NAME_CHARACTERS_MAX).then(|| {
         format!(
             "`{}…` is not a valid service name: it has {length} of {NAME_CHARACTERS_MAX} characters",
-            shown(name)
+            printable_prefix(name)
         )
     })
 }
 
 /// Returns the start of a name, without terminal control characters.
-fn shown(name: &str) -> String {
+fn printable_prefix(name: &str) -> String {
     name.chars().take(NAME_CHARACTERS_MAX).flat_map(char::escape_debug).collect()
 }
 

@@ -30,8 +30,8 @@ impl NodeInner {
         knows.sort_unstable();
         let mut unserved = self.diagnostics().unserved.list();
         unserved.retain(|service, _| snapshot.endpoints(service).is_empty());
-        // Handshakes that were queued during a pause can fail after a later handshake from the same address
-        // has succeeded.
+        // Omit rejections of addresses that now have a session. Handshakes that were queued during a pause
+        // can fail after a later handshake from the same address has succeeded.
         let mut refused = self.diagnostics().refused_peers.list();
         let connected: Vec<_> =
             self.links().iter().map(|link| link.session().remote_address().to_string()).collect();

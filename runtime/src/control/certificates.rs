@@ -55,11 +55,11 @@ pub(crate) async fn admit(
             (query, answer_return(node, certificates).await)
         }
     };
-    let own = match read(own) {
+    let own = match extract_certificate(own) {
         Err(refusal) if refusal.ask_others => refusal,
         answer => return answer.map_err(Refusal::into_reason),
     };
-    let search = Search { query, at_once: CONCURRENT_QUERIES, host: None };
+    let search = Search { query, concurrency: CONCURRENT_QUERIES, host: None };
     let check = |certificate: &str| check(node, certificate, request);
     let others = search.ask(node, &|_any| Some(0), &check).await;
     others.map_err(|others| {
@@ -82,7 +82,7 @@ pub(crate) async fn renew(node: &Arc<NodeInner>) -> Option<Result<String, String
         if is_signer { Some(0) } else { is_near_end.then_some(1) }
     };
     let host = peer.signing_host().map(str::to_owned);
-    let search = Search { query: Query::Renew, at_once: 1, host };
+    let search = Search { query: Query::Renew, concurrency: 1, host };
     let answered = search.ask(node, &rank, &|certificate| check(node, certificate, &request)).await;
     match answered {
         Ok(certificate) => Some(Ok(certificate)),
@@ -95,8 +95,8 @@ pub(crate) async fn renew(node: &Arc<NodeInner>) -> Option<Result<String, String
 pub(crate) async fn extend(node: &Arc<NodeInner>, certificate: String) -> Option<Result<String, String>> {
     let roots = node.credentials().authority_ids();
     let rank = |issuing: &Issuing| issuing.signer.filter(|signer| roots.contains(signer)).map(|_root| 0);
-    let search = Search { query: Query::Extend { certificate }, at_once: 1, host: None };
-    // The certificate is verified when it is stored.
+    let search = Search { query: Query::Extend { certificate }, concurrency: 1, host: None };
+    // Skip the check here, because the certificate is verified when it is stored.
     match search.ask(node, &rank, &|_certificate| Ok(())).await {
         Ok(certificate) => Some(Ok(certificate)),
         Err(refusal) => refusal.map(|refusal| Err(refusal.why)),
@@ -149,12 +149,12 @@ pub(crate) async fn answer_extension(
         return Refusal::permanent("only nodes have an authority").into();
     }
     let now = node.date();
-    let Some(issuer) = node.issuer().cloned() else { return nobody().into() };
+    let Some(issuer) = node.issuer().cloned() else { return no_issuer().into() };
     let extended = task::apart(move || issuer.authority().extend(&certificate, peer.name(), now));
     match extended.await {
         Some(Ok(certificate)) => Answer::Certificate(certificate),
         Some(Err(error)) => Refusal::of(error).into(),
-        None => nobody().into(),
+        None => no_issuer().into(),
     }
 }
 
@@ -164,8 +164,8 @@ async fn issue(
     renewed: bool,
     work: impl FnOnce(&Issuer) -> Result<Certified, Refusal> + Send + 'static,
 ) -> Answer {
-    let Some(issuer) = node.issuer().cloned() else { return nobody().into() };
-    match task::apart(move || work(&issuer)).await.unwrap_or_else(|| Err(nobody())) {
+    let Some(issuer) = node.issuer().cloned() else { return no_issuer().into() };
+    match task::apart(move || work(&issuer)).await.unwrap_or_else(|| Err(no_issuer())) {
         Ok(certified) => Answer::Certificate(report(node, certified, renewed)),
         Err(refusal) => refusal.into(),
     }
@@ -183,7 +183,7 @@ fn report(node: &NodeInner, certified: Certified, renewed: bool) -> String {
 struct Search {
     query: Query,
     /// Number of nodes queried concurrently.
-    at_once: usize,
+    concurrency: usize,
     /// The most likely issuer, if known.
     host: Option<String>,
 }
@@ -204,18 +204,18 @@ impl Search {
             issuers = node.issuer_links();
         }
         if !issuers.iter().any(|issuer| is_wanted(&issuer.issuing)) {
-            node.search_for_issuers(self.host.as_deref(), self.at_once).await;
+            node.search_for_issuers(self.host.as_deref(), self.concurrency).await;
             issuers = node.issuer_links();
         }
         let ranked = issuers
             .iter()
             .filter_map(|IssuerLink { link, issuing }| Some((rank(issuing)?, node.random().next(), link)));
         let mut ranked: Vec<_> = ranked.collect();
-        ranked.sort_unstable_by_key(|(rank, chance, _link)| (*rank, *chance));
+        ranked.sort_unstable_by_key(|(rank, tiebreak, _link)| (*rank, *tiebreak));
         let ranked = ranked.into_iter().take(ISSUERS_MAX);
-        let asking: Vec<BoxFuture<'_, _>> =
-            ranked.map(|(_, _, link)| ask_one(link, &self.query).boxed()).collect();
-        let mut answers = stream::iter(asking).buffer_unordered(self.at_once);
+        let requests: Vec<BoxFuture<'_, _>> =
+            ranked.map(|(_, _, link)| query_issuer(link, &self.query).boxed()).collect();
+        let mut answers = stream::iter(requests).buffer_unordered(self.concurrency);
         let (end, mut refused) = (Instant::now() + SEARCH_TIMEOUT, None::<Refusal>);
         while let Ok(Some(IssuerAnswer { link, answer })) = timeout_at(end, answers.next()).await {
             let of = |why: String| Refusal::of(format!("{}: {why}", link.session().peer().name()));
@@ -228,11 +228,11 @@ impl Search {
     }
 }
 
-async fn ask_one<'a>(link: &'a Link, query: &Query) -> IssuerAnswer<'a> {
+async fn query_issuer<'a>(link: &'a Link, query: &Query) -> IssuerAnswer<'a> {
     let answer = questions::ask_on(link, query, Instant::now() + ISSUER_TIMEOUT).await;
     let answer = answer.map_err(|failure| Refusal::of(failure.at(link.session().peer().name())));
     let answer = answer.and_then(|answer| serde_json::from_slice(&answer).map_err(Refusal::of));
-    IssuerAnswer { link, answer: answer.and_then(read) }
+    IssuerAnswer { link, answer: answer.and_then(extract_certificate) }
 }
 
 /// Verifies a certificate that another node returned for this request.
@@ -242,7 +242,7 @@ fn check(node: &NodeInner, certificate: &str, request: &CertificateRequest) -> R
 }
 
 /// Extracts the certificate from a response.
-fn read(answer: Answer) -> Result<String, Refusal> {
+fn extract_certificate(answer: Answer) -> Result<String, Refusal> {
     match answer {
         Answer::Certificate(certificate) => Ok(certificate),
         Answer::NoCertificate { why, ask_others, may_change } => Err(Refusal { why, ask_others, may_change }),
@@ -259,7 +259,7 @@ struct Refusal {
     may_change: bool,
 }
 
-fn nobody() -> Refusal {
+fn no_issuer() -> Refusal {
     Refusal::of(
         "no node that can issue certificates is in the mesh now: start one whose data directory holds the \
          authority, and ask again",
@@ -283,9 +283,9 @@ impl Refusal {
     /// result is retryable if either refusal is.
     fn or(self, other: Option<Self>) -> Self {
         let Some(other) = other else { return self };
-        let says_more = |refusal: &Self| (refusal.ask_others, refusal.may_change);
+        let vagueness = |refusal: &Self| (refusal.ask_others, refusal.may_change);
         let may_change = self.may_change || other.may_change;
-        let first = if says_more(&other) < says_more(&self) { other } else { self };
+        let first = if vagueness(&other) < vagueness(&self) { other } else { self };
         Self { may_change: may_change && first.ask_others, ..first }
     }
 

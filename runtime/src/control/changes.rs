@@ -20,18 +20,18 @@ use crate::{
         stream::{Receiver, Sender, stream},
     },
     control::{
-        query::{Answer, Query, RevisionQuestion},
+        query::{Answer, Query, RevisionQuery},
         questions,
     },
     node::{NodeInner, offers},
 };
 
 /// Maximum duration of one long poll for a change.
-const WAIT_MS: u64 = 30_000;
+const LONG_POLL_MS: u64 = 30_000;
 /// Delay after a change, which limits the query rate for a service that changes constantly.
-const CHANGE_PAUSE: Duration = Duration::from_millis(5);
+const CHANGE_DELAY: Duration = Duration::from_millis(5);
 /// Backoff before polling a node again after it failed to report its revision.
-const FAILURE_PAUSE: Duration = Duration::from_secs(1);
+const FAILURE_BACKOFF: Duration = Duration::from_secs(1);
 
 /// A watch on one service.
 struct Watch {
@@ -41,7 +41,7 @@ struct Watch {
 }
 
 /// Held for each initially known endpoint until its first query completes.
-type Starting = mpsc::Sender<()>;
+type StartupGuard = mpsc::Sender<()>;
 
 /// Returns a stream of a service's changes, once every currently known endpoint has been queried.
 ///
@@ -69,26 +69,26 @@ pub(crate) async fn watch(node: &Arc<NodeInner>, service: &str) -> Result<Receiv
 
 impl Watch {
     /// Tracks the endpoints as they join and leave.
-    async fn run(&self, starting: Starting) {
+    async fn run(&self, starting: StartupGuard) {
         let mut directory = self.node.directory().watch();
-        let mut following = FuturesUnordered::new();
-        let mut followed = BTreeMap::<NodeId, AbortHandle>::new();
+        let mut polls = FuturesUnordered::new();
+        let mut abort_handles = BTreeMap::<NodeId, AbortHandle>::new();
         let mut starting = Some(starting);
         // The first batch of changes lists all live nodes.
         let mut changes = directory.next().now_or_never().unwrap_or_default();
         loop {
-            for change in changes.into_iter().filter(|change| self.is_moved_by(change)) {
-                let had_endpoint = followed.remove(&change.record().id).map(|old| old.abort()).is_some();
+            for change in changes.into_iter().filter(|change| self.is_affected_by(change)) {
+                let had_endpoint = abort_handles.remove(&change.record().id).map(|old| old.abort()).is_some();
                 match change {
                     Change::Joined(record) | Change::Updated { after: record, .. }
                         if offers(&record, &self.service) =>
                     {
                         let id = record.id;
                         let (follow, abort) = abortable(self.follow(record, starting.clone()));
-                        followed.insert(id, abort);
-                        following.push(follow);
+                        abort_handles.insert(id, abort);
+                        polls.push(follow);
                     }
-                    _ if had_endpoint => self.tell(),
+                    _ if had_endpoint => self.notify(),
                     _ => {}
                 }
             }
@@ -96,13 +96,13 @@ impl Watch {
             changes = tokio::select! {
                 biased;
                 changes = directory.next() => changes,
-                Some(_aborted) = following.next() => Vec::new(),
+                Some(_aborted) = polls.next() => Vec::new(),
             };
         }
     }
 
     /// Whether this directory change may route reads of the service to a different state.
-    fn is_moved_by(&self, change: &Change) -> bool {
+    fn is_affected_by(&self, change: &Change) -> bool {
         let Change::Updated { before, after } = change else { return true };
         let endpoint = |record: &NodeRecord| {
             let offered = record.services.iter().find(|offered| offered.name == self.service)?;
@@ -113,29 +113,30 @@ impl Watch {
 
     /// Reports the changes of one endpoint. If the endpoint reports no revision, for example because it runs
     /// an older version, every attempt counts as a possible change.
-    async fn follow(&self, record: Arc<NodeRecord>, mut starting: Option<Starting>) {
+    async fn follow(&self, record: Arc<NodeRecord>, mut starting: Option<StartupGuard>) {
         let mut seen = None;
         loop {
             let (service, incarnation) = (self.service.clone(), record.incarnation);
-            let asked = RevisionQuestion { service, incarnation, seen, wait_ms: WAIT_MS };
-            let revision = match questions::ask_in_time(&self.node, &record, Query::Revision(asked)).await {
-                Ok(Answer::Revision(revision)) => Some(revision),
-                Ok(_) | Err(_) => None,
-            };
+            let request = RevisionQuery { service, incarnation, seen, wait_ms: LONG_POLL_MS };
+            let revision =
+                match questions::ask_with_timeout(&self.node, &record, Query::Revision(request)).await {
+                    Ok(Answer::Revision(revision)) => Some(revision),
+                    Ok(_) | Err(_) => None,
+                };
             let is_first = starting.take().is_some();
             if revision.is_none() {
-                sleep(FAILURE_PAUSE).await;
-                self.tell();
+                sleep(FAILURE_BACKOFF).await;
+                self.notify();
             } else if revision != seen && !is_first {
-                self.tell();
-                sleep(CHANGE_PAUSE).await;
+                self.notify();
+                sleep(CHANGE_DELAY).await;
             }
             seen = revision;
         }
     }
 
-    fn tell(&self) {
-        // A pending item also covers this change.
+    fn notify(&self) {
+        // Ignore a full channel, because the pending item also covers this change.
         let _merged = self.items.try_send(());
     }
 }

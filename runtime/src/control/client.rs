@@ -37,7 +37,7 @@ use crate::{
     },
     random::Random,
     report::{
-        MethodInfo, NodeInfo, ServiceInfo, SpanInfo, Tap, TapQuestion, TraceFilter, TraceInfo, Traffic,
+        MethodInfo, NodeInfo, ServiceInfo, SpanInfo, Tap, TapQuery, TraceFilter, TraceInfo, Traffic,
         rates::{Answers, MeshRates, Window},
     },
     supervisor::ActorInfo,
@@ -68,7 +68,7 @@ pub struct ControlClient {
     node: String,
     frames: Frames,
     writer: ChannelWriter,
-    questions: u64,
+    last_query_id: u64,
     sockets: Sockets,
     telemetry: Telemetry,
     key: Option<String>,
@@ -100,9 +100,9 @@ pub enum ControlError {
 }
 
 /// Timeout for a node's reply to a control query. After it, the command fails. A call adds its own timeout.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum tapped calls from one node in one reply.
-const TAPPED_AT_ONCE: u32 = 1000;
+const TAP_BATCH_MAX: u32 = 1000;
 /// Maximum time that a tap query to all nodes waits for a call. After it, the reply is empty.
 const TAP_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Maximum time to wait for the close message to be sent. Without that message, the node detects the
@@ -128,7 +128,7 @@ impl ControlClient {
         let no_session =
             |error: Option<DialError>| error.unwrap_or_else(|| DialError::Unreachable(address.clone()));
         let session = dialled.await.into_result().map_err(no_session)?;
-        let (incarnation, dial, timeout) = (0, 0, ANSWER_MAX);
+        let (incarnation, dial, timeout) = (0, 0, REPLY_TIMEOUT);
         let (gossip, issues) = (None, None);
         let lost = LostDials::default();
         let own = LocalHello { credentials: &credentials, incarnation, dial, lost, gossip, issues, timeout };
@@ -139,7 +139,7 @@ impl ControlClient {
         let telemetry = Telemetry::none();
         let (random, trace) = (Random::default(), Mutex::default());
         let key = None;
-        Ok(Self { session, node, frames, writer, questions: 0, sockets, telemetry, key, random, trace })
+        Ok(Self { session, node, frames, writer, last_query_id: 0, sockets, telemetry, key, random, trace })
     }
 
     /// Sets the telemetry of the calls (default: none).
@@ -164,7 +164,7 @@ impl ControlClient {
     /// # Errors
     /// [`ControlError::NoAnswer`].
     pub async fn nodes(&mut self) -> Result<Vec<NodeInfo>, ControlError> {
-        let answer = self.ask(&Query::Nodes, ANSWER_MAX).await?;
+        let answer = self.ask(&Query::Nodes, REPLY_TIMEOUT).await?;
         extract!(Nodes)(answer).map_err(|other| self.unexpected(&other))
     }
 
@@ -173,7 +173,7 @@ impl ControlClient {
     /// # Errors
     /// [`ControlError::NoAnswer`].
     pub async fn services(&mut self) -> Result<Vec<ServiceInfo>, ControlError> {
-        let answer = self.ask(&Query::Services, ANSWER_MAX).await?;
+        let answer = self.ask(&Query::Services, REPLY_TIMEOUT).await?;
         extract!(Services)(answer).map_err(|other| self.unexpected(&other))
     }
 
@@ -182,7 +182,7 @@ impl ControlClient {
     /// # Errors
     /// [`ControlError::NoAnswer`].
     pub async fn tree(&mut self) -> Result<Vec<ActorInfo>, ControlError> {
-        let answer = self.ask(&Query::Tree, ANSWER_MAX).await?;
+        let answer = self.ask(&Query::Tree, REPLY_TIMEOUT).await?;
         extract!(Tree)(answer).map_err(|other| self.unexpected(&other))
     }
 
@@ -194,7 +194,7 @@ impl ControlClient {
     /// respond or does not exist.
     pub async fn tree_of(&mut self, node: &str) -> Result<Result<Vec<ActorInfo>, Failure>, ControlError> {
         let query = Query::Of { node: node.to_owned(), query: Box::new(Query::Tree) };
-        let answer = self.ask(&query, ANSWER_MAX).await?;
+        let answer = self.ask(&query, REPLY_TIMEOUT).await?;
         self.extract(answer, extract!(Tree))
     }
 
@@ -203,7 +203,7 @@ impl ControlClient {
     /// # Errors
     /// [`ControlError::NoAnswer`].
     pub async fn trees(&mut self) -> Result<BTreeMap<String, Result<Vec<ActorInfo>, Failure>>, ControlError> {
-        self.everywhere(Query::Tree, ANSWER_MAX, extract!(Tree)).await
+        self.everywhere(Query::Tree, REPLY_TIMEOUT, extract!(Tree)).await
     }
 
     /// Returns each node's retained calls that match the filter, newest first. The map has a result or a
@@ -215,7 +215,7 @@ impl ControlClient {
         &mut self,
         filter: &TraceFilter,
     ) -> Result<BTreeMap<String, Result<Vec<TraceInfo>, Failure>>, ControlError> {
-        self.everywhere(Query::Traces(filter.clone()), ANSWER_MAX, extract!(Traces)).await
+        self.everywhere(Query::Traces(filter.clone()), REPLY_TIMEOUT, extract!(Traces)).await
     }
 
     /// Returns each node's retained spans of a trace. The id may be a prefix of the 32 hexadecimal digits,
@@ -227,7 +227,7 @@ impl ControlClient {
         &mut self,
         id: &str,
     ) -> Result<BTreeMap<String, Result<Vec<SpanInfo>, Failure>>, ControlError> {
-        self.everywhere(Query::Trace { trace: id.to_owned() }, ANSWER_MAX, extract!(Spans)).await
+        self.everywhere(Query::Trace { trace: id.to_owned() }, REPLY_TIMEOUT, extract!(Spans)).await
     }
 
     /// Returns the node's traffic. The node starts measuring at the first query, and stops ten seconds after
@@ -236,7 +236,7 @@ impl ControlClient {
     /// # Errors
     /// [`ControlError::NoAnswer`].
     pub async fn traffic(&mut self) -> Result<Traffic, ControlError> {
-        let answer = self.ask(&Query::Traffic, ANSWER_MAX).await?;
+        let answer = self.ask(&Query::Traffic, REPLY_TIMEOUT).await?;
         extract!(Traffic)(answer).map_err(|other| self.unexpected(&other))
     }
 
@@ -248,7 +248,7 @@ impl ControlClient {
     pub async fn traffic_everywhere(
         &mut self,
     ) -> Result<BTreeMap<String, Result<Traffic, Failure>>, ControlError> {
-        self.everywhere(Query::Traffic, ANSWER_MAX, extract!(Traffic)).await
+        self.everywhere(Query::Traffic, REPLY_TIMEOUT, extract!(Traffic)).await
     }
 
     /// Returns the call rates of the mesh. Queries all nodes for their traffic, and adds the responses to the
@@ -292,7 +292,7 @@ impl ControlClient {
         reply_timeout: Duration,
     ) -> Result<Result<Vec<MethodInfo>, Failure>, ControlError> {
         let query = Query::Methods { service: service.to_owned(), timeout_ms: millis(reply_timeout) };
-        match self.ask(&query, reply_timeout.saturating_add(ANSWER_MAX)).await? {
+        match self.ask(&query, reply_timeout.saturating_add(REPLY_TIMEOUT)).await? {
             Answer::Methods(methods) => Ok(Ok(methods)),
             Answer::Failed(failure) => Ok(Err(failure)),
             other => Err(self.unexpected(&other)),
@@ -310,7 +310,7 @@ impl ControlClient {
         reply_timeout: Duration,
     ) -> Result<Result<Description, Failure>, ControlError> {
         let query = Query::Describe { service: service.to_owned(), timeout_ms: millis(reply_timeout) };
-        let answer = self.ask(&query, reply_timeout.saturating_add(2 * ANSWER_MAX)).await?;
+        let answer = self.ask(&query, reply_timeout.saturating_add(2 * REPLY_TIMEOUT)).await?;
         Ok(describe::extract(answer).map_err(|failure| failure.of(service, "")))
     }
 
@@ -369,7 +369,7 @@ impl ControlClient {
             head: head.encode_to_vec(),
             poll: None,
         };
-        let answer = match self.ask(&query, reply_timeout.saturating_add(ANSWER_MAX)).await? {
+        let answer = match self.ask(&query, reply_timeout.saturating_add(REPLY_TIMEOUT)).await? {
             Answer::Value(value) => Ok(Ok(value)),
             Answer::ServiceError(error) => Ok(Err(ServiceError(error))),
             Answer::Failed(failure) => Err(failure),
@@ -399,8 +399,9 @@ impl ControlClient {
         reply_timeout: Duration,
     ) -> Result<BTreeMap<String, Result<Tap, Failure>>, ControlError> {
         let (service, wait_ms) = (service.to_owned(), millis(reply_timeout.min(TAP_WAIT_MAX)));
-        let asked = TapQuestion { service, after_of, max: TAPPED_AT_ONCE, wait_ms, payload, after: 0 };
-        self.everywhere(Query::Tap(asked), reply_timeout.saturating_add(ANSWER_MAX), extract!(Tapped)).await
+        let asked = TapQuery { service, after_of, max: TAP_BATCH_MAX, wait_ms, payload, after: 0 };
+        self.everywhere(Query::Tap(asked), reply_timeout.saturating_add(REPLY_TIMEOUT), extract!(Tapped))
+            .await
     }
 
     /// Starts the trace of a new call.
@@ -421,8 +422,9 @@ impl ControlClient {
     pub async fn close(self) {
         let sockets = self.sockets.clone();
         drop(self);
-        // A close message is not acknowledged. A socket becomes idle once no late packet can arrive.
-        let _left = timeout(CLOSE_TIMEOUT, sockets.wait_idle()).await;
+        // Wait for the sockets to become idle, because a close message is not acknowledged. A socket becomes
+        // idle once no late packet can arrive.
+        let _timed_out = timeout(CLOSE_TIMEOUT, sockets.wait_idle()).await;
     }
 
     /// Queries all nodes, and returns each result or failure by node name.
@@ -430,12 +432,13 @@ impl ControlClient {
         &mut self,
         query: Query,
         reply_timeout: Duration,
-        meant: fn(Answer) -> Result<T, Box<Answer>>,
+        extractor: fn(Answer) -> Result<T, Box<Answer>>,
     ) -> Result<BTreeMap<String, Result<T, Failure>>, ControlError> {
         match self.ask(&Query::Everywhere { query: Box::new(query) }, reply_timeout).await? {
-            Answer::Everywhere(answers) => {
-                answers.into_iter().map(|(node, answer)| Ok((node, self.extract(answer, meant)?))).collect()
-            }
+            Answer::Everywhere(answers) => answers
+                .into_iter()
+                .map(|(node, answer)| Ok((node, self.extract(answer, extractor)?)))
+                .collect(),
             other => Err(self.unexpected(&other)),
         }
     }
@@ -444,9 +447,9 @@ impl ControlClient {
     fn extract<T>(
         &self,
         answer: Answer,
-        meant: fn(Answer) -> Result<T, Box<Answer>>,
+        extractor: fn(Answer) -> Result<T, Box<Answer>>,
     ) -> Result<Result<T, Failure>, ControlError> {
-        let other = match meant(answer) {
+        let other = match extractor(answer) {
             Ok(value) => return Ok(Ok(value)),
             Err(other) => *other,
         };
@@ -464,8 +467,8 @@ impl ControlClient {
     }
 
     async fn exchange(&mut self, query: &Query) -> Result<Answer, String> {
-        self.questions += 1;
-        let id = self.questions;
+        self.last_query_id += 1;
+        let id = self.last_query_id;
         let query = serde_json::to_vec(query).map_err(|error| error.to_string())?;
         let request = Control { kind: Some(Kind::Request(Request { id, query: query.into() })) };
         let written = self.writer.write_all(framed::encode(kind::CONTROL, &request)).await;

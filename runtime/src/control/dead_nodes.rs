@@ -7,13 +7,13 @@ use tokio::time::Instant;
 use crate::{
     control::{
         query::{Answer, Query},
-        questions::{ANSWER_TIME, ask_on},
+        questions::{QUERY_TIMEOUT, ask_on},
     },
     node::NodeInner,
     task::{self, Following},
 };
 
-/// Maximum peers to query at startup. The first peers may also have just started.
+/// Maximum peers to query at startup. One is not enough, because the first peers may also have just started.
 const SOURCES_MAX: usize = 3;
 
 /// Spawns a task that queries the first peers that this node connects to. The task stops with the node.
@@ -22,18 +22,18 @@ pub(crate) fn fetch(node: &Arc<NodeInner>) {
 }
 
 async fn ask_peers(node: Weak<NodeInner>, mut changes: Following) {
-    let mut asked = Vec::new();
-    while asked.len() < SOURCES_MAX {
+    let mut queried = Vec::new();
+    while queried.len() < SOURCES_MAX {
         let Some(links) = node.upgrade().map(|node| node.links()) else { return };
         let next = links
             .into_iter()
-            .find(|link| link.knows.questions && !asked.contains(&link.session().peer().id()));
+            .find(|link| link.knows.questions && !queried.contains(&link.session().peer().id()));
         let Some(link) = next else {
             changes.changed().await;
             continue;
         };
-        asked.push(link.session().peer().id());
-        let answer = ask_on(&link, &Query::Dead, Instant::now() + ANSWER_TIME).await;
+        queried.push(link.session().peer().id());
+        let answer = ask_on(&link, &Query::Dead, Instant::now() + QUERY_TIMEOUT).await;
         match (answer.map(|json| serde_json::from_slice(&json)), node.upgrade()) {
             (Ok(Ok(Answer::Dead(list))), Some(node)) => {
                 list.into_iter().for_each(|dead| node.diagnostics().dead_nodes.lock().add(dead));

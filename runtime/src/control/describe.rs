@@ -28,13 +28,13 @@ pub(crate) async fn describe(
     service: &str,
     wait_max: Duration,
 ) -> Result<Description, Failure> {
-    let of_service = |failure: Failure| failure.of(service, "");
+    let add_service_name = |failure: Failure| failure.of(service, "");
     if node.service(service).is_none() && !node.snapshot().nodes().any(|record| offers(record, service)) {
         // Waits for an endpoint like a call, and fails with the same message.
-        client::methods(node, service, wait_max).await.map_err(of_service)?;
+        client::methods(node, service, wait_max).await.map_err(add_service_name)?;
     }
     if node.service(service).is_some() {
-        return extract(questions::description(node, service)).map_err(of_service);
+        return extract(questions::description(node, service)).map_err(add_service_name);
     }
     let snapshot = node.snapshot();
     let mut records: Vec<_> = snapshot.nodes().filter(|record| offers(record, service)).collect();
@@ -42,14 +42,14 @@ pub(crate) async fn describe(
     let mut failure = Failure::not_sent(Reason::NoEndpoint, format!("no node serves {service}"));
     for record in records.into_iter().take(DESCRIBERS_MAX) {
         let query = Query::Describe { service: service.to_owned(), timeout_ms: 0 };
-        match questions::ask_in_time(node, record, query).await.and_then(extract) {
+        match questions::ask_with_timeout(node, record, query).await.and_then(extract) {
             Ok(description) => return Ok(description),
             // Prefer a possibly transient failure to the error of an older node, which is less informative.
             Err(old) if old.reason() == Reason::Incompatible && failure.reason() != Reason::NoEndpoint => {}
             Err(other) => failure = other.at(&record.name),
         }
     }
-    Err(of_service(failure))
+    Err(add_service_name(failure))
 }
 
 /// Extracts the description from a node's response.
@@ -80,9 +80,9 @@ mod tests {
         enum OlderQuery {
             Nodes,
         }
-        let asked =
+        let encoded =
             serde_json::to_vec(&Query::Describe { service: "a.B".to_owned(), timeout_ms: 0 }).unwrap();
-        let why = serde_json::from_slice::<OlderQuery>(&asked).unwrap_err().to_string();
+        let why = serde_json::from_slice::<OlderQuery>(&encoded).unwrap_err().to_string();
         let failure = extract(Answer::Unknown(why)).unwrap_err();
         assert_eq!(failure.reason(), Reason::Incompatible);
         assert!(failure.detail().contains("update qmesh there"), "{failure}");

@@ -16,19 +16,19 @@ use crate::{
     node::NodeInner,
     report::{
         Diagnosis,
-        findings::{self, MailboxReport, Seen},
+        findings::{self, MailboxReport, MeshReports},
     },
     time::duration::millis,
 };
 
 /// Delay between two rounds of queries. Findings that disappear within it were transient.
-const PAUSE: Duration = Duration::from_secs(2);
+const ROUND_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum rounds of queries in a diagnosis. Only findings seen in two consecutive rounds are reported.
 const ROUNDS_MAX: usize = 3;
 /// The name of the mailbox service.
 const MAILBOXES: &str = "mailbox.Mailbox";
 /// Timeout for mailbox reports. After it, `doctor` reports that mailboxes were not checked.
-const MAILBOXES_MAX: Duration = Duration::from_secs(4);
+const MAILBOXES_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The node through which a diagnosis queries the mesh.
 pub(crate) trait Source {
@@ -52,26 +52,30 @@ pub(crate) async fn through(node: &Arc<NodeInner>, caller: Caller) -> Diagnosis 
 
 /// Diagnoses the mesh.
 pub(crate) async fn diagnose<S: Source>(source: &mut S) -> Result<Diagnosis, S::Error> {
-    let mut seen = look(source).await?;
-    let (mut suspected, mut findings) = (findings::find(&seen), Vec::new());
-    let first = Seen { abouts: seen.abouts.clone(), ..Seen::default() };
+    let mut mesh_reports = collect_reports(source).await?;
+    let (mut suspected, mut findings) = (findings::find(&mesh_reports), Vec::new());
+    let first = MeshReports { by_node: mesh_reports.by_node.clone(), ..MeshReports::default() };
     for _ in 1..ROUNDS_MAX {
         if suspected.is_empty() || !findings.is_empty() {
             break;
         }
-        sleep(PAUSE).await;
-        seen = look(source).await?.since(&first);
-        let found = findings::find(&seen);
-        findings = findings::lasting(&suspected, found.clone());
+        sleep(ROUND_INTERVAL).await;
+        mesh_reports = collect_reports(source).await?.since(&first);
+        let found = findings::find(&mesh_reports);
+        findings = findings::confirmed(&suspected, found.clone());
         suspected = found;
     }
-    Ok(Diagnosis { findings, nodes: seen.abouts, mailboxes_unchecked: seen.mailboxes_unchecked })
+    Ok(Diagnosis {
+        findings,
+        nodes: mesh_reports.by_node,
+        mailboxes_unchecked: mesh_reports.mailboxes_unchecked,
+    })
 }
 
-async fn look<S: Source>(source: &mut S) -> Result<Seen, S::Error> {
-    let (start, mut seen) = (Instant::now(), Seen::default());
+async fn collect_reports<S: Source>(source: &mut S) -> Result<MeshReports, S::Error> {
+    let (start, mut mesh_reports) = (Instant::now(), MeshReports::default());
     let mut answers = source.ask_all(Query::Probe).await?;
-    // Older versions neither support nor forward this query.
+    // Fall back to `About` for older versions, which neither support nor forward `Probe`.
     let is_unknown = |answer: &Answer| matches!(answer, Answer::Unknown(_));
     if answers.values().any(is_unknown) {
         answers.retain(|_, answer| !is_unknown(answer));
@@ -79,25 +83,25 @@ async fn look<S: Source>(source: &mut S) -> Result<Seen, S::Error> {
             answers.entry(node).or_insert(answer);
         }
     }
-    seen.took_ms = millis(start.elapsed());
+    mesh_reports.took_ms = millis(start.elapsed());
     for (node, answer) in answers {
         match answer {
-            Answer::About(about) => drop(seen.abouts.insert(node, *about)),
-            other => drop(seen.silent.insert(node, why_useless(other))),
+            Answer::About(about) => drop(mesh_reports.by_node.insert(node, *about)),
+            other => drop(mesh_reports.silent.insert(node, error_message(other))),
         }
     }
-    if seen
-        .abouts
+    if mesh_reports
+        .by_node
         .values()
         .flat_map(|about| &about.queues)
         .any(|queue| queue.service == MAILBOXES && queue.ready)
     {
         match mailbox_reports(source.ask_node(mailbox_overview()).await?) {
-            Ok(reports) => seen.mailboxes = reports,
-            Err(why) => seen.mailboxes_unchecked = Some(why),
+            Ok(reports) => mesh_reports.mailboxes = reports,
+            Err(why) => mesh_reports.mailboxes_unchecked = Some(why),
         }
     }
-    Ok(seen)
+    Ok(mesh_reports)
 }
 
 fn mailbox_overview() -> Query {
@@ -105,7 +109,7 @@ fn mailbox_overview() -> Query {
         service: MAILBOXES.to_owned(),
         method: "overview".to_owned(),
         arguments: Json::of(&json!({})).expect("an empty object is JSON"),
-        timeout_ms: millis(MAILBOXES_MAX),
+        timeout_ms: millis(MAILBOXES_TIMEOUT),
         head: Vec::new(),
         poll: None,
     }
@@ -114,11 +118,11 @@ fn mailbox_overview() -> Query {
 fn mailbox_reports(answer: Answer) -> Result<Vec<MailboxReport>, String> {
     match answer {
         Answer::Value(reports) => reports.read().map_err(|error| error.to_string()),
-        other => Err(why_useless(other)),
+        other => Err(error_message(other)),
     }
 }
 
-fn why_useless(answer: Answer) -> String {
+fn error_message(answer: Answer) -> String {
     match answer {
         Answer::Failed(failure) => failure.to_string(),
         Answer::ServiceError(error) => error.as_str().to_owned(),

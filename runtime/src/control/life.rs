@@ -7,33 +7,38 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::{
     contract::CallbackId,
-    control::query::{LifeQuestion, RunState},
+    control::query::{LifeQuery, RunState},
     events,
     node::{NodeInner, ROOT},
     service::{ActivationStatus, Activations},
 };
 
 /// Returns the state of the run. While the run continues, waits until the timeout for it to end.
-pub(super) async fn answer(node: &Arc<NodeInner>, asked: &LifeQuestion, wait_max: Duration) -> RunState {
+pub(super) async fn answer(node: &Arc<NodeInner>, request: &LifeQuery, wait_max: Duration) -> RunState {
     let deadline = Instant::now() + wait_max;
-    if let Some(key) = &asked.key
-        && asked.incarnation == node.incarnation()
-        && let Some(endpoint) = node.service(&asked.service)
+    if let Some(key) = &request.key
+        && request.incarnation == node.incarnation()
+        && let Some(endpoint) = node.service(&request.service)
         && let Some(activations) = endpoint.entities()
     {
-        return of_entity(activations, key, asked.run, deadline).await;
+        return entity_run_state(activations, key, request.run, deadline).await;
     }
     loop {
         let mut failures = node.tree().follow_failures();
-        let state = state(node, asked);
-        let goes_on = matches!(state, RunState::Runs { run } if Some(run) == asked.run);
-        if !goes_on || timeout_at(deadline, failures.changed()).await.is_err() {
+        let state = state(node, request);
+        let is_same_run = matches!(state, RunState::Runs { run } if Some(run) == request.run);
+        if !is_same_run || timeout_at(deadline, failures.changed()).await.is_err() {
             return state;
         }
     }
 }
 
-async fn of_entity(activations: &Activations, key: &str, run: Option<u64>, deadline: Instant) -> RunState {
+async fn entity_run_state(
+    activations: &Activations,
+    key: &str,
+    run: Option<u64>,
+    deadline: Instant,
+) -> RunState {
     loop {
         match activations.state(key, run) {
             ActivationStatus::Active { number, end } => {
@@ -48,10 +53,7 @@ async fn of_entity(activations: &Activations, key: &str, run: Option<u64>, deadl
     }
 }
 
-fn state(
-    node: &NodeInner,
-    LifeQuestion { service, incarnation, callback, run, .. }: &LifeQuestion,
-) -> RunState {
+fn state(node: &NodeInner, LifeQuery { service, incarnation, callback, run, .. }: &LifeQuery) -> RunState {
     if *incarnation != node.incarnation() {
         return RunState::Replaced;
     }

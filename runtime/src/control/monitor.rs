@@ -20,7 +20,7 @@ use tokio::time::sleep;
 use crate::{
     call::Reason,
     control::{
-        query::{Answer, LifeQuestion, Query, RunState},
+        query::{Answer, LifeQuery, Query, RunState},
         questions,
     },
     node::{NodeInner, Watched, offers},
@@ -28,18 +28,18 @@ use crate::{
 };
 
 /// Maximum duration of one long poll for the end of a run.
-const WAIT_MS: u64 = 30_000;
+const LONG_POLL_MS: u64 = 30_000;
 /// Backoff before polling a node again after it failed to respond.
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_BACKOFF: Duration = Duration::from_millis(500);
 
 /// Waits until the monitored target stops.
 pub(super) async fn run(node: Arc<NodeInner>, watched: Watched) -> Ended {
-    let what = watched.shown();
+    let target = watched.shown();
     let is_own = watched.instance.as_ref().is_some_and(|record| record.id == node.id());
     let ended = async {
         match &watched.instance {
-            Some(record) => instance_end(&node, &watched, record, what.clone()).await,
-            None => service_end(&node, &watched, what.clone()).await,
+            Some(record) => instance_end(&node, &watched, record, target.clone()).await,
+            None => service_end(&node, &watched, target.clone()).await,
         }
     };
     let mut changes = node.follow_changes();
@@ -51,33 +51,33 @@ pub(super) async fn run(node: Arc<NodeInner>, watched: Watched) -> Ended {
     tokio::select! {
         biased;
         () = own_end => if is_own {
-            Ended::proven(what.clone(), EndReason::Left)
+            Ended::proven(target.clone(), EndReason::Left)
         } else {
-            Ended::presumed(what.clone(), EndReason::Unwatched)
+            Ended::presumed(target.clone(), EndReason::Unwatched)
         },
         ended = ended => ended,
     }
 }
 
 /// Waits until no node offers the service.
-async fn service_end(node: &NodeInner, watched: &Watched, what: Monitored) -> Ended {
+async fn service_end(node: &NodeInner, watched: &Watched, target: Monitored) -> Ended {
     let mut watch = node.directory().watch();
     // The nodes that offer the service, and the nodes that offered it when they were declared dead.
-    let (mut there, mut silent) = (BTreeSet::new(), BTreeSet::new());
+    let (mut serving, mut declared_dead) = (BTreeSet::new(), BTreeSet::new());
     let mut why = EndReason::NotThere;
     loop {
         for change in watch.next().await {
             let id = change.record().id;
-            silent.remove(&id);
+            declared_dead.remove(&id);
             if !matches!(change, Change::Left(_) | Change::Died(_))
                 && offers(change.record(), &watched.service)
             {
-                there.insert(id);
-            } else if there.remove(&id) {
+                serving.insert(id);
+            } else if serving.remove(&id) {
                 why = match &change {
                     Change::Left(_) => EndReason::Left,
                     Change::Died(_) => {
-                        silent.insert(id);
+                        declared_dead.insert(id);
                         EndReason::Silent
                     }
                     Change::Updated { before, after } if before.incarnation != after.incarnation => {
@@ -87,10 +87,10 @@ async fn service_end(node: &NodeInner, watched: &Watched, what: Monitored) -> En
                 };
             }
         }
-        match (there.is_empty(), silent.is_empty()) {
+        match (serving.is_empty(), declared_dead.is_empty()) {
             (false, _) => watched.watches.cancel(),
-            (true, true) => return Ended::proven(what, why),
-            (true, false) => return Ended::presumed(what, EndReason::Silent),
+            (true, true) => return Ended::proven(target, why),
+            (true, false) => return Ended::presumed(target, EndReason::Silent),
         }
     }
 }
@@ -100,68 +100,68 @@ async fn instance_end(
     node: &Arc<NodeInner>,
     watched: &Watched,
     record: &NodeRecord,
-    what: Monitored,
+    target: Monitored,
 ) -> Ended {
     // Set if the node cannot report the end of its service, so that the directory must be used instead.
-    let is_silent_host = AtomicBool::new(false);
-    let mut by_directory = pin!(end_in_directory(node, watched, record, &is_silent_host));
+    let host_lacks_support = AtomicBool::new(false);
+    let mut by_directory = pin!(end_in_directory(node, watched, record, &host_lacks_support));
     let by_host = tokio::select! {
         biased;
-        ended = &mut by_directory => return ended.of(what),
+        ended = &mut by_directory => return ended.of(target),
         ended = end_at_host(node, watched, record) => ended,
     };
     if let Some(why) = by_host {
-        return Ended::proven(what, why);
+        return Ended::proven(target, why);
     }
-    is_silent_host.store(true, SeqCst);
-    // The service may have stopped before the switch to the directory.
+    host_lacks_support.store(true, SeqCst);
+    // Check the directory once now, because the service may have stopped before the flag was set.
     let snapshot = node.snapshot();
     if snapshot.node(record.id).is_some_and(|now| !offers(now, &watched.service)) {
-        return Ended::proven(what, EndReason::Withdrawn);
+        return Ended::proven(target, EndReason::Withdrawn);
     }
     watched.watches.cancel();
-    by_directory.await.of(what)
+    by_directory.await.of(target)
 }
 
 /// The directory's evidence that the target has stopped.
-enum InDirectory {
+enum DirectoryEvidence {
     Proven(EndReason),
     Presumed(EndReason),
 }
 
-impl InDirectory {
-    fn of(self, what: Monitored) -> Ended {
+impl DirectoryEvidence {
+    fn of(self, target: Monitored) -> Ended {
         match self {
-            Self::Proven(why) => Ended::proven(what, why),
-            Self::Presumed(why) => Ended::presumed(what, why),
+            Self::Proven(why) => Ended::proven(target, why),
+            Self::Presumed(why) => Ended::presumed(target, why),
         }
     }
 }
 
-/// Waits until the node's incarnation ends or, with `heeds_services`, until the node withdraws the service.
+/// Waits until the node's incarnation ends or, with `watch_services`, until the node withdraws the service.
 async fn end_in_directory(
     node: &NodeInner,
     watched: &Watched,
     record: &NodeRecord,
-    heeds_services: &AtomicBool,
-) -> InDirectory {
+    watch_services: &AtomicBool,
+) -> DirectoryEvidence {
     let mut watch = node.directory().watch();
     let mut is_known = false;
     loop {
         let changes = watch.next().await;
         let now = match changes.into_iter().find(|change| change.record().id == record.id) {
             // The first batch of changes lists all live nodes.
-            None if !is_known => return InDirectory::Proven(EndReason::NotThere),
+            None if !is_known => return DirectoryEvidence::Proven(EndReason::NotThere),
             None => continue,
-            Some(Change::Left(_)) => return InDirectory::Proven(EndReason::Left),
-            Some(Change::Died(_)) => return InDirectory::Presumed(EndReason::Silent),
+            Some(Change::Left(_)) => return DirectoryEvidence::Proven(EndReason::Left),
+            Some(Change::Died(_)) => return DirectoryEvidence::Presumed(EndReason::Silent),
             Some(Change::Joined(now) | Change::Updated { after: now, .. }) => now,
         };
         if now.incarnation != record.incarnation {
-            return InDirectory::Proven(EndReason::Replaced);
+            return DirectoryEvidence::Proven(EndReason::Replaced);
         }
-        if heeds_services.load(SeqCst) && !offers(&now, &watched.service) {
-            return InDirectory::Proven(EndReason::Withdrawn);
+        if watch_services.load(SeqCst) && !offers(&now, &watched.service) {
+            return DirectoryEvidence::Proven(EndReason::Withdrawn);
         }
         is_known = true;
     }
@@ -183,7 +183,7 @@ async fn end_at_host(node: &Arc<NodeInner>, watched: &Watched, record: &NodeReco
             Some(RunState::NotServed) if known.is_some() => return Some(EndReason::Withdrawn),
             Some(RunState::NotServed) => return Some(EndReason::NotThere),
             Some(RunState::Unknown) => return None,
-            None => sleep(PAUSE).await,
+            None => sleep(RETRY_BACKOFF).await,
         }
     }
 }
@@ -197,9 +197,9 @@ async fn ask(
 ) -> Option<RunState> {
     let (service, key) = (watched.service.to_string(), watched.key.as_ref().map(ToString::to_string));
     let callback = watched.callback.map(|id| id.0.to_be_bytes());
-    let asked =
-        LifeQuestion { service, incarnation: record.incarnation, key, callback, run, wait_ms: WAIT_MS };
-    match questions::ask_in_time(node, record, Query::Life(asked)).await {
+    let request =
+        LifeQuery { service, incarnation: record.incarnation, key, callback, run, wait_ms: LONG_POLL_MS };
+    match questions::ask_with_timeout(node, record, Query::Life(request)).await {
         Ok(Answer::Life(state)) => Some(state),
         Ok(_other) => Some(RunState::Unknown),
         Err(failure) if failure.reason() == Reason::Incompatible => Some(RunState::Unknown),

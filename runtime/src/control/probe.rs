@@ -14,9 +14,9 @@ use crate::{
 };
 
 /// Timeout for any data from a peer after a ping. After it, the pair is reported to have no path.
-const PING_MAX: Duration = Duration::from_secs(1);
+const PING_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval for polling the count of received bytes after a ping.
-const POLL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Returns the node's status report, including its unresponsive peers.
 pub(super) async fn about(node: &NodeInner) -> About {
@@ -31,21 +31,22 @@ pub(super) async fn about(node: &NodeInner) -> About {
     About { unresponsive, ..node.about() }
 }
 
-/// Any bytes count as a response, since a pong may wait behind the data on a saturated link.
+/// Pings a peer, and returns its name if it does not respond. Any bytes count as a response, since a pong may
+/// wait behind the data on a saturated link.
 async fn name_if_unresponsive(node: &NodeInner, record: &NodeRecord) -> Option<String> {
     let peer = node.known_peer(record.id)?;
     let received = || peer.current().map(|link| link.session().stats().bytes_received);
-    let (before, deadline) = (received(), Instant::now() + PING_MAX);
+    let (before, deadline) = (received(), Instant::now() + PING_TIMEOUT);
     if let Some(link) = peer.current() {
         send(&link.control, Kind::Ping(0));
     }
     loop {
         match received() {
-            // In a large mesh, most pairs need no session.
+            // A missing session is not a fault unless the node needs one. In a large mesh, most pairs do not.
             None if !peer.is_kept() && !peer.is_requested() => return None,
             Some(bytes) if Some(bytes) != before => return None,
             _ if Instant::now() >= deadline => return Some(record.name.clone()),
-            _ => sleep(POLL).await,
+            _ => sleep(POLL_INTERVAL).await,
         }
     }
 }

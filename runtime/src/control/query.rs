@@ -12,7 +12,7 @@ use crate::{
     events::Happened,
     node::diagnostics::dead_nodes::DeadNode,
     report::{
-        About, MethodInfo, NodeInfo, ServiceInfo, SpanInfo, Tap, TapQuestion, TraceFilter, TraceInfo, Traffic,
+        About, MethodInfo, NodeInfo, ServiceInfo, SpanInfo, Tap, TapQuery, TraceFilter, TraceInfo, Traffic,
     },
     supervisor::ActorInfo,
 };
@@ -69,11 +69,11 @@ pub(crate) enum Query {
         poll: Option<String>,
     },
     Traffic,
-    Tap(TapQuestion),
+    Tap(TapQuery),
     /// Long-polls for the end of a service's run.
-    Life(LifeQuestion),
+    Life(LifeQuery),
     /// Long-polls for a new revision of a service.
-    Revision(RevisionQuestion),
+    Revision(RevisionQuery),
     /// Lists the node's retained calls, newest first.
     Traces(TraceFilter),
     /// Returns the spans of all traces with this id prefix.
@@ -126,9 +126,9 @@ impl Query {
     pub(crate) fn wait_max(&self) -> Duration {
         let wait_ms = match self {
             Self::Events { wait_ms, .. } => *wait_ms,
-            Self::Tap(asked) => asked.wait_ms,
-            Self::Life(asked) => asked.wait_ms,
-            Self::Revision(asked) => asked.wait_ms,
+            Self::Tap(params) => params.wait_ms,
+            Self::Life(params) => params.wait_ms,
+            Self::Revision(params) => params.wait_ms,
             _ => 0,
         };
         Duration::from_millis(wait_ms).min(WAIT_MAX)
@@ -136,7 +136,7 @@ impl Query {
 
     /// Specializes a query to all nodes for one recipient. Per-node values are looked up by the node's full
     /// name, or by its plain name if that is unique.
-    pub(crate) fn of_node(&self, name: Option<&str>, full_name: &str) -> Self {
+    pub(crate) fn for_node(&self, name: Option<&str>, full_name: &str) -> Self {
         let read = |after: u64, after_of: &BTreeMap<String, u64>| {
             let read = |name| after_of.get(name).copied();
             read(full_name).max(name.and_then(read)).unwrap_or(after)
@@ -148,11 +148,11 @@ impl Query {
                 max: *max,
                 wait_ms: *wait_ms,
             },
-            Self::Tap(asked) => Self::Tap(TapQuestion {
-                service: asked.service.clone(),
-                after: read(asked.after, &asked.after_of),
+            Self::Tap(params) => Self::Tap(TapQuery {
+                service: params.service.clone(),
+                after: read(params.after, &params.after_of),
                 after_of: BTreeMap::new(),
-                ..*asked
+                ..*params
             }),
             other => other.clone(),
         }
@@ -161,7 +161,7 @@ impl Query {
 
 /// A query about one run of a service, which lasts from a start or restart to the next failure.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct LifeQuestion {
+pub(crate) struct LifeQuery {
     pub(crate) service: String,
     /// The incarnation of the target node.
     pub(crate) incarnation: u64,
@@ -180,7 +180,7 @@ pub(crate) struct LifeQuestion {
 
 /// A query for a service's revision, a number that changes whenever the service's state changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RevisionQuestion {
+pub(crate) struct RevisionQuery {
     pub(crate) service: String,
     /// The incarnation of the target node.
     pub(crate) incarnation: u64,
@@ -271,13 +271,13 @@ mod tests {
     fn a_nodes_cursor_is_found_despite_a_duplicate_name() {
         let after_of = BTreeMap::from([("a".to_owned(), 5), ("a (1)".to_owned(), 7), ("b".to_owned(), 9)]);
         let query = Query::Events { after: 0, after_of, max: 10, wait_ms: 0 };
-        let after = |name, full_name: &str| match query.of_node(name, full_name) {
+        let after = |name, full_name: &str| match query.for_node(name, full_name) {
             Query::Events { after, after_of, .. } if after_of.is_empty() => after,
             other => panic!("{other:?}"),
         };
-        assert_eq!(after(Some("b"), "b (2)"), 9, "it is the only one of its name");
-        assert_eq!(after(None, "b (2)"), 0, "`b` may have been another one");
-        assert_eq!((after(None, "a (1)"), after(Some("a"), "a (1)")), (7, 7), "the later of both");
+        assert_eq!(after(Some("b"), "b (2)"), 9, "a unique name matches without its id");
+        assert_eq!(after(None, "b (2)"), 0, "the cursor for `b` may belong to another node");
+        assert_eq!((after(None, "a (1)"), after(Some("a"), "a (1)")), (7, 7), "the later cursor wins");
         assert_eq!(after(Some("c"), "c (3)"), 0);
     }
 }

@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// Maximum nodes queried concurrently. The rest wait.
-const ASKED_MAX: usize = 128;
+const CONCURRENT_QUERIES_MAX: usize = 128;
 /// Maximum size of one node's reply. A larger reply is replaced by an error.
 const ANSWER_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Maximum size of all nodes' replies to one query. Further nodes are omitted and listed by name.
@@ -39,7 +39,7 @@ const ANSWERS_BYTES_MAX: usize = 4 * 1024 * 1024;
 const DESCRIPTION_BYTES_MAX: usize = 2_000_000;
 /// Timeout for one node's reply, and for all replies to a query, in addition to any long poll. Late nodes are
 /// reported by name.
-pub(super) const ANSWER_TIME: Duration = Duration::from_secs(2);
+pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A node's response, and the name under which it is listed.
 struct NamedAnswer {
@@ -50,7 +50,7 @@ struct NamedAnswer {
 /// Responds to a query about this node.
 pub(crate) async fn answer(node: &Arc<NodeInner>, query: Query) -> Answer {
     let wait_max = query.wait_max();
-    match query.of_node(Some(node.name()), &full_name(node.name(), node.id())) {
+    match query.for_node(Some(node.name()), &full_name(node.name(), node.id())) {
         Query::Nodes => Answer::Nodes(node.node_infos()),
         Query::Services => Answer::Services(node.service_infos()),
         Query::Tree => Answer::Tree(node.tree().list()),
@@ -140,7 +140,7 @@ pub(crate) async fn of(node: &Arc<NodeInner>, name: &str, query: Query) -> Answe
         let detail = format!("there is no node {name}; known are {}", known.join(", "));
         return Answer::Failed(Failure::not_sent(Reason::NoEndpoint, detail));
     };
-    let answer = ask_in_time(node, record, query).await;
+    let answer = ask_with_timeout(node, record, query).await;
     answer.unwrap_or_else(|failure| Answer::Failed(failure.at(&record.name)))
 }
 
@@ -148,12 +148,12 @@ pub(crate) async fn of(node: &Arc<NodeInner>, name: &str, query: Query) -> Answe
 ///
 /// # Errors
 /// The node did not respond in time.
-pub(super) async fn ask_in_time(
+pub(super) async fn ask_with_timeout(
     node: &Arc<NodeInner>,
     record: &NodeRecord,
     query: Query,
 ) -> Result<Answer, Failure> {
-    let deadline = Instant::now() + ANSWER_TIME + query.wait_max();
+    let deadline = Instant::now() + QUERY_TIMEOUT + query.wait_max();
     let answer = ask(node, record, query, deadline).await?;
     Ok(serde_json::from_slice(&answer).unwrap_or_else(|error| Answer::Unknown(error.to_string())))
 }
@@ -162,19 +162,19 @@ pub(super) async fn ask_in_time(
 pub(crate) async fn everywhere(node: &Arc<NodeInner>, query: &Query) -> BTreeMap<String, Answer> {
     let snapshot = node.snapshot();
     let snapshot = &*snapshot;
-    let deadline = Instant::now() + ANSWER_TIME + query.wait_max();
-    let asking: Vec<BoxFuture<'_, _>> =
+    let deadline = Instant::now() + QUERY_TIMEOUT + query.wait_max();
+    let querying: Vec<BoxFuture<'_, _>> =
         snapshot.nodes().map(|record| ask_by_name(node, snapshot, record, query, deadline).boxed()).collect();
-    let mut asked = stream::iter(asking).buffer_unordered(ASKED_MAX);
-    let (mut answers, mut room) = (BTreeMap::new(), ANSWERS_BYTES_MAX);
+    let mut asked = stream::iter(querying).buffer_unordered(CONCURRENT_QUERIES_MAX);
+    let (mut answers, mut bytes_left) = (BTreeMap::new(), ANSWERS_BYTES_MAX);
     while let Some(NamedAnswer { name, answer }) = asked.next().await {
         let answer = match answer {
             Err(failure) => Answer::Failed(failure),
-            Ok(answer) if answer.len() > room => {
+            Ok(answer) if answer.len() > bytes_left => {
                 Answer::Unknown(format!("left out: the answers have more than {ANSWERS_BYTES_MAX} bytes"))
             }
             Ok(answer) => {
-                room -= answer.len();
+                bytes_left -= answer.len();
                 serde_json::from_slice(&answer).unwrap_or_else(|error| Answer::Unknown(error.to_string()))
             }
         };
@@ -197,9 +197,9 @@ async fn ask_by_name(
     deadline: Instant,
 ) -> NamedAnswer {
     let full_name = full_name(&record.name, record.id);
-    let has_namesakes = snapshot.nodes().filter(|other| other.name == record.name).count() > 1;
-    let name = (!has_namesakes).then_some(record.name.as_str());
-    let answer = ask(node, record, query.of_node(name, &full_name), deadline).await;
+    let is_duplicate_name = snapshot.nodes().filter(|other| other.name == record.name).count() > 1;
+    let name = (!is_duplicate_name).then_some(record.name.as_str());
+    let answer = ask(node, record, query.for_node(name, &full_name), deadline).await;
     NamedAnswer {
         name: name.map_or(full_name, str::to_owned),
         answer: answer.map_err(|failure| failure.at(&record.name)),
@@ -228,7 +228,7 @@ async fn ask(
 
 /// Fetches a peer's certificate revocation lists.
 pub(crate) async fn fetch_lists(link: &Link) -> Result<Vec<String>, Failure> {
-    let answer = ask_on(link, &Query::Revocations, Instant::now() + ANSWER_TIME).await?;
+    let answer = ask_on(link, &Query::Revocations, Instant::now() + QUERY_TIMEOUT).await?;
     match serde_json::from_slice(&answer) {
         Ok(Answer::Revocations(lists)) => Ok(lists),
         _ => Err(Failure::unknown(Reason::Protocol, "the peer sent an unexpected response")),
@@ -241,7 +241,7 @@ pub(crate) async fn fetch_lists(link: &Link) -> Result<Vec<String>, Failure> {
 /// See [`ask`].
 pub(crate) async fn ask_on(link: &Link, query: &Query, deadline: Instant) -> Result<Bytes, Failure> {
     let lost = |why: &dyn std::fmt::Display| Failure::unknown(Reason::ConnectionLost, why.to_string());
-    let asking = async {
+    let querying = async {
         let Channel { reader, mut writer, .. } = link.session().open().await.map_err(|error| lost(&error))?;
         let question = serde_json::to_vec(query).map_err(|error| lost(&error))?;
         writer.write_all(framed(kind::QUESTION, &question)).await.map_err(|error| lost(&error))?;
@@ -253,7 +253,7 @@ pub(crate) async fn ask_on(link: &Link, query: &Query, deadline: Instant) -> Res
         }
     };
     let late = |_| Failure::unknown(Reason::DeadlineExceeded, "the node did not answer in time");
-    timeout_at(deadline, asking).await.map_err(late)?
+    timeout_at(deadline, querying).await.map_err(late)?
 }
 
 /// Responds to a peer's query about this node, unless the peer has too many queries in flight.
@@ -266,10 +266,10 @@ pub(crate) async fn asked(
     let query = serde_json::from_slice(&question);
     // A monitor polls for the whole lifetime of its target, so monitors have their own slots.
     let is_monitor = matches!(query, Ok(Query::Life(_) | Query::Revision(_)));
-    let (places, places_max) =
+    let (slots, slots_max) =
         if is_monitor { (&link.monitors, MONITORS_MAX) } else { (&link.questions, QUESTIONS_MAX) };
-    let Ok(right) = Arc::clone(places).try_acquire_owned() else {
-        let detail = format!("{places_max} queries are already in progress");
+    let Ok(permit) = Arc::clone(slots).try_acquire_owned() else {
+        let detail = format!("{slots_max} queries are already in progress");
         accept::refuse(node, &mut writer, &Failure::not_executed(Reason::Overloaded, detail)).await;
         return None;
     };
@@ -294,11 +294,11 @@ pub(crate) async fn asked(
             _ = writer.stopped(), if is_monitor => return Ok(()),
         };
         let answer = framed(kind::ANSWER, &encode(&answer, ANSWER_BYTES_MAX));
-        // The peer may be gone, or may not read the response.
-        if let Ok(Ok(())) = timeout(ANSWER_TIME, writer.write_all(answer)).await {
+        // Ignore write errors and timeouts: the peer may be gone, or may not read the response.
+        if let Ok(Ok(())) = timeout(QUERY_TIMEOUT, writer.write_all(answer)).await {
             drop(writer.finish());
         }
-        drop(right);
+        drop(permit);
         Ok(())
     }))
 }

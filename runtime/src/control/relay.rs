@@ -54,9 +54,9 @@ async fn relay(node: &Arc<NodeInner>, link: &Arc<Link>, channel: Channel) {
     let limits = &node.config().limits;
     match timeout(limits.opening_timeout, framed::read_request(&mut frames)).await {
         Ok(Ok(Some(request))) if names_reference(&request) || is_only_here(node, &request.service) => {
-            here(node, link, request, frames, writer).await;
+            serve_locally(node, link, request, frames, writer).await;
         }
-        Ok(Ok(Some(request))) => anywhere(node, link, request, frames, writer).await,
+        Ok(Ok(Some(request))) => route(node, link, request, frames, writer).await,
         // The channel was cancelled before its first frame.
         Ok(Ok(None) | Err(FrameError::Read(_))) => {}
         Ok(Err(_)) | Err(_) => {
@@ -77,15 +77,21 @@ fn is_only_here(node: &NodeInner, service: &str) -> bool {
         && node.snapshot().endpoints(service).iter().all(|one| one.id == node.id())
 }
 
-async fn here(node: &Arc<NodeInner>, link: &Arc<Link>, request: Open, frames: Frames, writer: ChannelWriter) {
+async fn serve_locally(
+    node: &Arc<NodeInner>,
+    link: &Arc<Link>,
+    request: Open,
+    frames: Frames,
+    writer: ChannelWriter,
+) {
     if let Some(serving) = accept::agree(node, link, Open { guest: None, ..request }, frames, writer).await {
-        // The error has already been counted against the control client.
+        // Ignore the result, because any error has already been counted against the control client.
         drop(serving.await);
     }
 }
 
 /// Picks an endpoint. If it is on another node, connects the two channels.
-async fn anywhere(
+async fn route(
     node: &Arc<NodeInner>,
     link: &Arc<Link>,
     request: Open,
@@ -115,16 +121,16 @@ async fn anywhere(
         // The control client cancelled the call.
         _ = writer.stopped() => return,
     };
-    // Keeps the session with the other node open until both channels have closed.
+    // `streams` keeps the session with the other node open until both channels have closed.
     let DedicatedChannel {
-        open: OpenChannel { opened, frames: mut far_frames, writer: mut far_writer, .. },
+        open: OpenChannel { opened, frames: mut remote_frames, writer: mut remote_writer, .. },
         streams,
         ..
     } = match opened {
         Ok(StreamEndpoint::Remote(channel)) => channel,
         Ok(StreamEndpoint::Local(_)) => {
             drop((attempts, drained));
-            return Box::pin(here(node, link, request, frames, writer)).await;
+            return Box::pin(serve_locally(node, link, request, frames, writer)).await;
         }
         Err(failure) => return accept::refuse(node, &mut writer, &failure).await,
     };
@@ -132,18 +138,18 @@ async fn anywhere(
     frames.set_share(link.large_frames(&node.config().limits));
     if writer.write_all(framed::encode(kind::OPENED, &opened)).await.is_ok() {
         let joined = async {
-            let (up, down) = (Throttle::new(&far_frames, None), Throttle::new(&frames, None));
+            let (up, down) = (Throttle::new(&remote_frames, None), Throttle::new(&frames, None));
             tokio::join!(
-                pass(&mut frames, &mut far_writer, up, None),
-                pass(&mut far_frames, &mut writer, down, Some(attempts))
+                forward(&mut frames, &mut remote_writer, up, None),
+                forward(&mut remote_frames, &mut writer, down, Some(attempts))
             );
         };
-        let is_cut = tokio::select! {
+        let is_drain_expired = tokio::select! {
             biased;
             () = joined => false,
             _why = drained.cut() => true,
         };
-        if is_cut {
+        if is_drain_expired {
             frames.stop(ResetCode::DRAINED);
             writer.reset(ResetCode::DRAINED);
         }
@@ -153,13 +159,13 @@ async fn anywhere(
 
 /// Forwards frames until either side closes, then closes the other side in the same way. The first frame
 /// completes the `unanswered` attempt.
-async fn pass(
+async fn forward(
     from: &mut Frames,
     to: &mut ChannelWriter,
     throttle: Throttle<'_>,
     unanswered: Option<CallAttempts>,
 ) {
-    if let Err(stopped) = pass_frames(from, to, throttle, unanswered).await {
+    if let Err(stopped) = forward_frames(from, to, throttle, unanswered).await {
         from.stop(match stopped {
             WriteError::Stopped(code) => code,
             _ => ResetCode::DROPPED,
@@ -167,7 +173,7 @@ async fn pass(
     }
 }
 
-async fn pass_frames(
+async fn forward_frames(
     from: &mut Frames,
     to: &mut ChannelWriter,
     throttle: Throttle<'_>,
@@ -202,7 +208,7 @@ async fn pass_frames(
         return Ok(());
     }
     throttle.settle(to).await;
-    // A closed session needs no half-close.
+    // `finish` fails if the session is closed, in which case no half-close is needed.
     if to.finish().is_ok() {
         to.delivered().await;
     }

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use crate::{
     call::{Failure, Reason},
     node::NodeInner,
-    report::{ServiceLoad, SessionLoad, Tap, TapQuestion, Traffic},
+    report::{ServiceLoad, SessionLoad, Tap, TapQuery, Traffic},
     service::Endpoint,
     time::duration::{micros, millis},
     wire::link::Link,
@@ -16,7 +16,7 @@ use crate::{
 /// Returns the node's traffic, and starts or extends the measurement.
 pub(crate) fn traffic(node: &NodeInner) -> Traffic {
     let measured = node.telemetry().watch().map(|watch| {
-        watch.look(node.tasks());
+        watch.extend_measurement(node.tasks());
         watch.read()
     });
     Traffic {
@@ -33,8 +33,8 @@ pub(crate) fn traffic(node: &NodeInner) -> Traffic {
 ///
 /// # Errors
 /// The node does not allow the requested tap.
-pub(crate) async fn tap(node: &NodeInner, asked: &TapQuestion) -> Result<Tap, Failure> {
-    if asked.payload && !node.config().tap_payloads {
+pub(crate) async fn tap(node: &NodeInner, request: &TapQuery) -> Result<Tap, Failure> {
+    if request.payload && !node.config().tap_payloads {
         let detail = format!(
             "{} shows no arguments: its configuration has to allow it (Config::tap_payloads)",
             node.name()
@@ -42,7 +42,7 @@ pub(crate) async fn tap(node: &NodeInner, asked: &TapQuestion) -> Result<Tap, Fa
         return Err(Failure::not_executed(Reason::Refused, detail));
     }
     match node.telemetry().watch() {
-        Some(watch) => watch.tap(asked, node.tasks()).await,
+        Some(watch) => watch.tap(request, node.tasks()).await,
         None => Ok(Tap::default()),
     }
 }
@@ -54,8 +54,8 @@ pub(crate) fn services(node: &NodeInner) -> Vec<ServiceLoad> {
     let load = |endpoint: Arc<dyn Endpoint>| {
         let (depth, oldest) = (endpoint.depth(), endpoint.oldest_wait(now));
         let (runs, waits) = match endpoint.blocking_call() {
-            Some(at_work) if at_work.runs => (Some(at_work), None),
-            at_work => (None, at_work),
+            Some(blocking) if blocking.runs => (Some(blocking), None),
+            blocking => (None, blocking),
         };
         ServiceLoad {
             service: endpoint.name().to_owned(),

@@ -26,9 +26,9 @@ pub(super) struct Names(BTreeMap<String, String>);
 /// The Rust type that a definition represents.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Origin<'a> {
-    /// Such as `Page`.
+    /// The type's name, such as `Page`.
     name: &'a str,
-    /// Such as `shop::Page<shop::cart::Item>`.
+    /// The type's full path, such as `shop::Page<shop::cart::Item>`.
     id: &'a str,
 }
 
@@ -53,13 +53,14 @@ impl Names {
             let is_own = |modules: usize, name: &String| {
                 let mut namesakes =
                     origins.iter().filter(|other| other.name == origin.name && **other != origin);
-                namesakes.all(|other| other.spelled(modules) != *name)
+                namesakes.all(|other| other.qualified_name(modules) != *name)
             };
-            let qualified = (0..=origin.id.matches("::").count())
-                .filter_map(|modules| Some(origin.spelled(modules)).filter(|name| is_own(modules, name)));
-            // For ids that differ only in their punctuation.
-            let numbered =
-                (1..=origins.len() + taken.len()).map(|number| format!("{}{number}", origin.spelled(0)));
+            let qualified = (0..=origin.id.matches("::").count()).filter_map(|modules| {
+                Some(origin.qualified_name(modules)).filter(|name| is_own(modules, name))
+            });
+            // Fall back to numbered names for ids that differ only in their punctuation.
+            let numbered = (1..=origins.len() + taken.len())
+                .map(|number| format!("{}{number}", origin.qualified_name(0)));
             let name = qualified.chain(numbered).find(|name| !taken.contains(name));
             let name = name.expect("there are more numbers than names");
             taken.insert(name.clone());
@@ -95,7 +96,7 @@ impl Names {
                 {
                     *reference = format!("{REFERENCE}{name}");
                 }
-                // The contract embedded for a `Remote` has its own definitions.
+                // Skip the contract embedded for a `Remote`, which has its own definitions.
                 let own = keywords.iter_mut().filter(|(keyword, _)| *keyword != CONTRACT);
                 own.for_each(|(_, value)| self.rewrite(value));
             }
@@ -110,7 +111,8 @@ impl<'a> Origin<'a> {
     fn of(defined_as: &str, schema: &'a Value) -> Option<Self> {
         let origin = schema.get(ORIGIN)?;
         let (name, id) = (origin.get(0)?.as_str()?, origin.get(1)?.as_str()?);
-        // A type without the derive inherits the origin of a type that it flattens.
+        // Check that the origin is the type's own: a type without the derive inherits the origin of a type
+        // that it flattens.
         let is_own = defined_as.strip_prefix(name)?.bytes().all(|byte| byte.is_ascii_digit());
         let is_plain = id.is_ascii() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
         (is_own && is_plain).then_some(Self { name, id })
@@ -118,7 +120,7 @@ impl<'a> Origin<'a> {
 
     /// Returns the name including type arguments, each qualified by `modules` path segments: `PageOfItem`
     /// with 0, `ShopPageOfCartItem` with 1.
-    fn spelled(self, modules: usize) -> String {
+    fn qualified_name(self, modules: usize) -> String {
         let (path, arguments) = self.id.split_once('<').unwrap_or((self.id, ""));
         let mut name = last_segments(path.rsplit_once("::").map_or("", |(module, _)| module), modules);
         name.push_str(self.name);

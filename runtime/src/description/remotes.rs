@@ -54,7 +54,7 @@ pub(crate) fn schema(name: &str, generator: &SchemaGenerator, describe: fn() -> 
         "format": format!("{REMOTE_FORMAT}{name}"),
     });
     if Level::of(generator) == Level::Outermost {
-        let contract = serde_json::to_value(describe()).expect("a description has a form in JSON");
+        let contract = serde_json::to_value(describe()).expect("a description serializes to JSON");
         schema.insert(CONTRACT.to_owned(), contract);
     }
     schema

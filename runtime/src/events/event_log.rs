@@ -12,30 +12,30 @@ use crate::{
 };
 
 /// Maximum events retained. A new event evicts the oldest, and readers that missed it are notified.
-const KEPT_MAX: usize = 1024;
+const EVENTS_MAX: usize = 1024;
 /// Sequence numbers reserved per millisecond of a node's incarnation number. No node emits this many events
 /// per millisecond, so sequence numbers increase across incarnations.
-const PER_INCARNATION: u64 = 1000;
+const SEQS_PER_INCARNATION: u64 = 1000;
 
 /// Burst size for each kind of event that peers can cause at will: rejected peers, broken channels and
 /// rejected gossip. Excess events are dropped, and counted in the next event.
 const FLOOD_BURST: u32 = 16;
 /// Refill interval for [`FLOOD_BURST`].
-const FLOOD_EVERY: Duration = Duration::from_secs(1);
+const FLOOD_REFILL_INTERVAL: Duration = Duration::from_secs(1);
 /// Burst size for session and dial events, which are frequent while a large mesh starts. Excess events are
 /// dropped, and counted in the next event.
 const SESSIONS_BURST: u32 = 512;
 /// Refill interval for [`SESSIONS_BURST`].
-const SESSIONS_EVERY: Duration = Duration::from_millis(50);
+const SESSIONS_REFILL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The newest [`KEPT_MAX`] events of a node.
+/// The newest [`EVENTS_MAX`] events of a node.
 #[derive(Debug)]
 pub(crate) struct EventLog {
     node: String,
     clock: WallClock,
     /// The sequence number before the first event.
     base: u64,
-    kept: Mutex<EventRing>,
+    buffer: Mutex<EventRing>,
     changes: Arc<Changes>,
     /// Rate limits for events about rejected peers, channels, gossip, certificates for other hosts, and
     /// sessions.
@@ -66,59 +66,59 @@ pub(crate) struct EventPage {
 
 impl EventLog {
     pub(crate) fn new(node: &str, clock: WallClock, incarnation: u64) -> Self {
-        let base = incarnation.saturating_mul(PER_INCARNATION);
-        let flood = || RateLimit::new(FLOOD_BURST, FLOOD_EVERY);
+        let base = incarnation.saturating_mul(SEQS_PER_INCARNATION);
+        let flood = || RateLimit::new(FLOOD_BURST, FLOOD_REFILL_INTERVAL);
         Self {
             node: node.to_owned(),
             clock,
             base,
-            kept: Mutex::new(EventRing { ring: VecDeque::new(), newest: base, has_ended: false }),
+            buffer: Mutex::new(EventRing { ring: VecDeque::new(), newest: base, has_ended: false }),
             changes: Arc::default(),
             refused_peers: flood(),
             broken_channels: flood(),
             rejected_records: flood(),
             certificates: flood(),
-            sessions: RateLimit::new(SESSIONS_BURST, SESSIONS_EVERY),
+            sessions: RateLimit::new(SESSIONS_BURST, SESSIONS_REFILL_INTERVAL),
         }
     }
 
     /// Adds an event.
     pub(crate) fn tell(&self, event: MeshEvent) {
-        self.tell_one(event, 0);
+        self.append(event, 0);
     }
 
     /// Adds an event unless it exceeds the rate limit.
-    pub(crate) fn tell_at(&self, pace: &RateLimit, event: impl FnOnce() -> MeshEvent) {
-        if let Some(left_out) = pace.pass(Instant::now()) {
-            self.tell_one(event(), left_out);
+    pub(crate) fn tell_at(&self, limit: &RateLimit, event: impl FnOnce() -> MeshEvent) {
+        if let Some(left_out) = limit.pass(Instant::now()) {
+            self.append(event(), left_out);
         }
     }
 
-    fn tell_one(&self, event: MeshEvent, left_out: u64) {
+    fn append(&self, event: MeshEvent, left_out: u64) {
         event.log(&self.node, (left_out > 0).then_some(left_out));
         let (unix_ms, node) = (self.clock.now_ms(), self.node.clone());
-        let mut kept = self.kept.lock();
-        kept.newest += 1;
-        let seq = kept.newest;
-        if kept.ring.len() == KEPT_MAX {
-            kept.ring.pop_front();
+        let mut buffer = self.buffer.lock();
+        buffer.newest += 1;
+        let seq = buffer.newest;
+        if buffer.ring.len() == EVENTS_MAX {
+            buffer.ring.pop_front();
         }
-        kept.ring.push_back(Happened { seq, unix_ms, node, left_out, event });
-        drop(kept);
+        buffer.ring.push_back(Happened { seq, unix_ms, node, left_out, event });
+        drop(buffer);
         self.changes.bump();
     }
 
     /// Returns up to `max` events after `seq`, oldest first. 0 reads from the beginning. So does a sequence
     /// number beyond the newest, which must come from an unknown earlier incarnation.
     pub(crate) fn after(&self, seq: u64, max: usize) -> EventPage {
-        let kept = self.kept.lock();
-        let oldest = kept.newest - kept.ring.len() as u64 + 1;
-        let is_known = (self.base..=kept.newest).contains(&seq);
+        let buffer = self.buffer.lock();
+        let oldest = buffer.newest - buffer.ring.len() as u64 + 1;
+        let is_known = (self.base..=buffer.newest).contains(&seq);
         let from = if is_known { seq + 1 } else { oldest };
         let missed = oldest.saturating_sub(from);
         let skipped = usize::try_from(from.saturating_sub(oldest)).unwrap_or(usize::MAX);
-        let events = kept.ring.iter().skip(skipped).take(max).cloned().collect();
-        EventPage { events, missed, is_last: kept.has_ended }
+        let events = buffer.ring.iter().skip(skipped).take(max).cloned().collect();
+        EventPage { events, missed, is_last: buffer.has_ended }
     }
 
     /// Like [`after`](Self::after), but if there is no event yet, waits until one arrives, the timeout
@@ -148,7 +148,7 @@ impl EventLog {
 
     /// Closes the log, and wakes waiting readers.
     pub(crate) fn end(&self) {
-        self.kept.lock().has_ended = true;
+        self.buffer.lock().has_ended = true;
         self.changes.bump();
     }
 }

@@ -14,7 +14,7 @@ fn left(peer: &str) -> MeshEvent {
     MeshEvent::Left { peer: peer.to_owned() }
 }
 
-fn of(page: &EventPage) -> Vec<String> {
+fn peers(page: &EventPage) -> Vec<String> {
     page.events.iter().map(|happened| happened.event.peer().unwrap_or_default().to_owned()).collect()
 }
 
@@ -34,7 +34,7 @@ fn an_event_is_flat_json_and_displays_as_a_sentence() {
 }
 
 #[test]
-fn an_event_of_a_newer_node_is_still_an_event() {
+fn an_event_of_a_newer_version_decodes_as_unknown() {
     let newer = json!({"seq": 8, "unix_ms": 5, "node": "cellar", "event": "moved", "to": "attic"});
     let happened: Happened = serde_json::from_value(newer).unwrap();
     assert_eq!((happened.seq, happened.event.kind()), (8, "unknown"));
@@ -42,8 +42,8 @@ fn an_event_of_a_newer_node_is_still_an_event() {
 
 #[test]
 fn strings_from_peers_are_truncated() {
-    let kept = why("ä".repeat(1000));
-    assert_eq!(kept.len(), WHY_BYTES_MAX);
+    let truncated = why("ä".repeat(1000));
+    assert_eq!(truncated.len(), WHY_BYTES_MAX);
 }
 
 #[tokio::test(start_paused = true)]
@@ -52,17 +52,17 @@ async fn the_newest_events_are_retained_and_missed_events_are_counted() {
     assert_eq!(log.after(0, 9).events, []);
     (0..3000).for_each(|number| log.tell(left(&number.to_string())));
     let page = log.after(0, 2);
-    assert_eq!((of(&page), page.missed), (vec!["1976".to_owned(), "1977".to_owned()], 0));
+    assert_eq!((peers(&page), page.missed), (vec!["1976".to_owned(), "1977".to_owned()], 0));
     let first = page.events[0].seq;
     assert_eq!(first, 3000 + 1977);
     // Readers that stopped at the 100th event, at the second newest, and in an earlier incarnation.
     let page = log.after(3000 + 100, 1);
-    assert_eq!((of(&page), page.missed), (vec!["1976".to_owned()], 1876));
+    assert_eq!((peers(&page), page.missed), (vec!["1976".to_owned()], 1876));
     let page = log.after(3000 + 2999, 10);
-    assert_eq!((of(&page), page.missed), (vec!["2999".to_owned()], 0));
+    assert_eq!((peers(&page), page.missed), (vec!["2999".to_owned()], 0));
     assert!(log.after(3000 + 3000, 10).events.is_empty());
-    for elsewhere in [2999, 99_999] {
-        assert_eq!(log.after(elsewhere, 1).events[0].seq, first);
+    for foreign_seq in [2999, 99_999] {
+        assert_eq!(log.after(foreign_seq, 1).events[0].seq, first);
     }
 }
 
@@ -72,7 +72,7 @@ async fn a_waiting_reader_wakes_for_the_next_event_and_on_close() {
     let wait_max = Duration::from_secs(1);
     assert!(log.after_or_wait(0, 9, wait_max).await.events.is_empty());
     let (page, ()) = tokio::join!(log.after_or_wait(0, 9, wait_max), async { log.tell(left("a")) });
-    assert_eq!(of(&page), ["a"]);
+    assert_eq!(peers(&page), ["a"]);
     let mut events = log.events();
     assert_eq!(events.next().await.unwrap().event, left("a"));
     assert!(events.next().now_or_never().is_none());

@@ -38,30 +38,33 @@ impl ActorRow {
     /// `channel/10`.
     #[must_use]
     pub fn tree(actors: Vec<ActorInfo>) -> Vec<Self> {
-        let mut below: BTreeMap<Option<String>, Vec<ActorInfo>> = BTreeMap::new();
+        let mut children_of: BTreeMap<Option<String>, Vec<ActorInfo>> = BTreeMap::new();
         let paths: HashSet<_> = actors.iter().map(|actor| actor.path.clone()).collect();
         for actor in actors {
-            below.entry(parent(&paths, &actor.path)).or_default().push(actor);
+            children_of.entry(parent(&paths, &actor.path)).or_default().push(actor);
         }
         let mut rows = Vec::new();
         // A stack of the rows still to visit.
-        let mut next = Self::below(None, &mut below);
+        let mut next = Self::children_of(None, &mut children_of);
         while let Some(row) = next.pop() {
-            next.extend(Self::below(Some(&row), &mut below));
+            next.extend(Self::children_of(Some(&row), &mut children_of));
             rows.push(row);
         }
         rows
     }
 
     /// Returns the children of a row, or the roots, in reverse order.
-    fn below(above: Option<&Self>, actors: &mut BTreeMap<Option<String>, Vec<ActorInfo>>) -> Vec<Self> {
-        let path = above.map(|above| above.actor.path.clone());
+    fn children_of(
+        ancestor: Option<&Self>,
+        actors: &mut BTreeMap<Option<String>, Vec<ActorInfo>>,
+    ) -> Vec<Self> {
+        let path = ancestor.map(|ancestor| ancestor.actor.path.clone());
         let mut children = actors.remove(&path).unwrap_or_default();
         children.sort_by_cached_key(|actor| Reverse(order(actor)));
         let prefix = path.map_or(0, |path| path.len() + 1);
         let row = |actor: ActorInfo| Self {
             name: actor.path.get(prefix..).unwrap_or_default().to_owned(),
-            depth: above.map_or(0, |above| above.depth + 1),
+            depth: ancestor.map_or(0, |ancestor| ancestor.depth + 1),
             doing: match (actor.entities, &actor.running) {
                 (Some(count), _) if actor.state == ActorState::Running => {
                     format!("running, entities: {count}")
@@ -83,8 +86,8 @@ fn order(actor: &ActorInfo) -> SiblingOrder {
 /// Returns the path of the parent actor. A path segment may itself contain slashes, as in
 /// `listener/quic://[::1]:4433`.
 fn parent(paths: &HashSet<String>, path: &str) -> Option<String> {
-    let above = path.rmatch_indices('/').map(|(at, _)| &path[..at]);
-    above.filter(|above| paths.contains(*above)).map(str::to_owned).next()
+    let ancestor = path.rmatch_indices('/').map(|(at, _)| &path[..at]);
+    ancestor.filter(|ancestor| paths.contains(*ancestor)).map(str::to_owned).next()
 }
 
 const fn doing(actor: &ActorInfo) -> &'static str {
@@ -118,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn each_actor_is_below_its_parent_also_where_names_hold_slashes() {
+    fn actors_are_nested_correctly_when_names_contain_slashes() {
         let actors = [
             "node/connection/b/channel/10",
             "node/service/shop.Cart",
@@ -145,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_without_a_session_dials() {
+    fn a_connection_without_a_session_is_shown_as_dialling() {
         let mut connection = actor("node/connection/b");
         connection.connected = Some(false);
         assert_eq!(ActorRow::tree(vec![connection])[0].doing, "dialling");

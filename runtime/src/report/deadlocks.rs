@@ -24,7 +24,7 @@ pub struct Deadlock {
 /// have overlapped.
 const WAITED_MS_MIN: u64 = 1000;
 /// Maximum waits per node in deadlock detection. The rest are ignored.
-const WAITS_OF_NODE: usize = 1024;
+const WAITS_PER_NODE_MAX: usize = 1024;
 /// Maximum waits of all nodes in deadlock detection. The rest are ignored.
 const WAITS_MAX: usize = 4096;
 
@@ -45,7 +45,7 @@ pub fn deadlocks<'a>(nodes: impl IntoIterator<Item = &'a Traffic>) -> Vec<Deadlo
         let before = stuck.len();
         stuck.retain(|wait| mesh.holder(*wait, &holders).is_some());
         if stuck.len() == before {
-            return mesh.circles(&stuck, &holders);
+            return mesh.cycles(&stuck, &holders);
         }
     }
 }
@@ -68,12 +68,12 @@ struct WaitGraph<'a> {
 /// The stuck handlers that block other calls.
 #[derive(Default)]
 struct Holders<'a> {
-    places: HashMap<ServiceId<'a>, Holder>,
+    by_service: HashMap<ServiceId<'a>, Holder>,
     /// The handler that is serving each call, by service, trace and method.
     serving: HashMap<(ServiceId<'a>, &'a str, &'a str), usize>,
 }
 
-/// The handler that blocks all other calls at a service.
+/// The stuck handlers of one service.
 #[derive(Default)]
 struct Holder {
     /// The first stuck handler of the service, and its first stuck `&mut self` handler.
@@ -94,8 +94,8 @@ impl<'a> WaitGraph<'a> {
                 );
             }
             let long = traffic.waiting.iter().filter(|waiting| waiting.for_ms >= WAITED_MS_MIN);
-            let room = WAITS_MAX.saturating_sub(mesh.waits.len()).min(WAITS_OF_NODE);
-            mesh.waits.extend(long.take(room).map(|waiting| (node, waiting)));
+            let capacity_left = WAITS_MAX.saturating_sub(mesh.waits.len()).min(WAITS_PER_NODE_MAX);
+            mesh.waits.extend(long.take(capacity_left).map(|waiting| (node, waiting)));
         }
         mesh
     }
@@ -104,15 +104,15 @@ impl<'a> WaitGraph<'a> {
         let mut holders = Holders::default();
         for wait in stuck.iter().copied() {
             let (node, waiting) = self.waits[wait];
-            let place = ServiceId { service: waiting.from.as_str(), node };
-            let holder = holders.places.entry(place).or_default();
+            let service_id = ServiceId { service: waiting.from.as_str(), node };
+            let holder = holders.by_service.entry(service_id).or_default();
             holder.any.get_or_insert(wait);
             if waiting.exclusive {
                 holder.exclusive.get_or_insert(wait);
             }
             holder.handlers.insert(waiting.handler_id);
             if let Some(trace) = &waiting.trace {
-                holders.serving.entry((place, trace, &waiting.handler)).or_insert(wait);
+                holders.serving.entry((service_id, trace, &waiting.handler)).or_insert(wait);
             }
         }
         holders
@@ -121,41 +121,42 @@ impl<'a> WaitGraph<'a> {
     /// Returns the wait that blocks a call, or `None` if the call can make progress.
     fn holder(&self, wait: usize, holders: &Holders<'a>) -> Option<usize> {
         let call = self.waits[wait].1;
-        let place = ServiceId { service: call.service.as_str(), node: call.node.as_str() };
-        let holder = holders.places.get(&place)?;
-        let (capacity, shared_are_waited_for) = self.limits.get(&place).copied().unwrap_or((u64::MAX, false));
-        if shared_are_waited_for || holder.handlers.len() as u64 >= capacity {
+        let service_id = ServiceId { service: call.service.as_str(), node: call.node.as_str() };
+        let holder = holders.by_service.get(&service_id)?;
+        let (capacity, is_exclusive_queued) =
+            self.limits.get(&service_id).copied().unwrap_or((u64::MAX, false));
+        if is_exclusive_queued || holder.handlers.len() as u64 >= capacity {
             return holder.any;
         }
-        let serves = |trace: &'a String| holders.serving.get(&(place, trace, &call.method)).copied();
+        let serves = |trace: &'a String| holders.serving.get(&(service_id, trace, &call.method)).copied();
         holder.exclusive.or_else(|| call.trace.as_ref().and_then(serves))
     }
 
     /// Returns each cycle once, with the number of other calls that it blocks.
-    fn circles(&self, stuck: &BTreeSet<usize>, holders: &Holders<'a>) -> Vec<Deadlock> {
+    fn cycles(&self, stuck: &BTreeSet<usize>, holders: &Holders<'a>) -> Vec<Deadlock> {
         // The cycle that each stuck call leads to. Every stuck call leads to a cycle.
-        let mut comes_to: HashMap<usize, usize> = HashMap::new();
-        let mut circles: Vec<(Vec<usize>, u64)> = Vec::new();
+        let mut cycle_of: HashMap<usize, usize> = HashMap::new();
+        let mut cycles: Vec<(Vec<usize>, u64)> = Vec::new();
         for start in stuck.iter().copied() {
-            let (mut way, mut places) = (Vec::new(), HashMap::new());
+            let (mut path, mut index) = (Vec::new(), HashMap::new());
             let mut at = start;
             let circle = loop {
-                if let Some(circle) = comes_to.get(&at) {
+                if let Some(circle) = cycle_of.get(&at) {
                     break *circle;
                 }
-                if let Some(begins) = places.insert(at, way.len()) {
-                    circles.push((way.split_off(begins), 0));
-                    let number = circles.len() - 1;
-                    comes_to.extend(circles[number].0.iter().map(|wait| (*wait, number)));
+                if let Some(cycle_start) = index.insert(at, path.len()) {
+                    cycles.push((path.split_off(cycle_start), 0));
+                    let number = cycles.len() - 1;
+                    cycle_of.extend(cycles[number].0.iter().map(|wait| (*wait, number)));
                     break number;
                 }
-                way.push(at);
+                path.push(at);
                 at = self.holder(at, holders).unwrap_or(at);
             };
-            circles[circle].1 += way.len() as u64;
-            comes_to.extend(way.into_iter().map(|wait| (wait, circle)));
+            cycles[circle].1 += path.len() as u64;
+            cycle_of.extend(path.into_iter().map(|wait| (wait, circle)));
         }
-        let deadlocks = circles.into_iter().map(|(mut circle, held_up)| {
+        let deadlocks = cycles.into_iter().map(|(mut circle, held_up)| {
             let first = circle.iter().enumerate().min_by_key(|(_, wait)| **wait).map_or(0, |(at, _)| at);
             circle.rotate_left(first);
             let for_ms = circle.iter().map(|wait| self.waits[*wait].1.for_ms).min().unwrap_or(0);

@@ -29,8 +29,8 @@ pub struct Diagnosis {
 
 /// The reports of all nodes.
 #[derive(Debug, Default)]
-pub(crate) struct Seen {
-    pub(crate) abouts: BTreeMap<String, About>,
+pub(crate) struct MeshReports {
+    pub(crate) by_node: BTreeMap<String, About>,
     /// The nodes that did not respond, with the reasons.
     pub(crate) silent: BTreeMap<String, String>,
     /// The time taken to collect the reports. Clocks may appear to differ by this much.
@@ -40,16 +40,16 @@ pub(crate) struct Seen {
     pub(crate) mailboxes_unchecked: Option<String>,
 }
 
-impl Seen {
+impl MeshReports {
     /// Whether a node is draining, in which case its closed sessions are not a fault.
     fn is_draining(&self, name: &str) -> bool {
-        self.abouts.values().flat_map(|about| &about.draining).any(|other| other == name)
+        self.by_node.values().flat_map(|about| &about.draining).any(|other| other == name)
     }
 
     /// Counts only the records rejected since the `earlier` reports.
     pub(crate) fn since(mut self, earlier: &Self) -> Self {
-        for (node, about) in &mut self.abouts {
-            let Some(before) = earlier.abouts.get(node) else { continue };
+        for (node, about) in &mut self.by_node {
+            let Some(before) = earlier.by_node.get(node) else { continue };
             about.rejected.retain(|reason, count| {
                 *count = count.saturating_sub(before.rejected.get(reason).copied().unwrap_or(0));
                 *count > 0
@@ -79,8 +79,8 @@ pub struct Finding {
 const NAMED_MAX: usize = 8;
 
 /// Returns all findings, errors first.
-pub(crate) fn find(seen: &Seen) -> Vec<Finding> {
-    let parts: &[fn(&Seen) -> Vec<Finding>] = &[
+pub(crate) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
+    let checks: &[fn(&MeshReports) -> Vec<Finding>] = &[
         calls::failing,
         calls::ejected,
         members::silent,
@@ -94,7 +94,7 @@ pub(crate) fn find(seen: &Seen) -> Vec<Finding> {
         paths::one_way,
         paths::blocked_paths,
         members::directories,
-        members::namesakes,
+        members::duplicate_names,
         certificates::certificates,
         certificates::issuers,
         revocations::find,
@@ -106,14 +106,15 @@ pub(crate) fn find(seen: &Seen) -> Vec<Finding> {
         services::unserved,
         members::rejections,
     ];
-    let mut found: Vec<_> = parts.iter().flat_map(|part| part(seen)).collect();
+    let mut found: Vec<_> = checks.iter().flat_map(|check| check(mesh_reports)).collect();
     found.sort_by_key(|finding| finding.severity != Severity::Error);
     found
 }
 
 /// Keeps the findings of the second round that were also present in the first.
-pub(crate) fn lasting(first: &[Finding], second: Vec<Finding>) -> Vec<Finding> {
-    // A node that was just killed or partitioned passes through each of these kinds.
+pub(crate) fn confirmed(first: &[Finding], second: Vec<Finding>) -> Vec<Finding> {
+    // Treat these kinds as one finding, because a node that was just killed or partitioned passes through
+    // each of them.
     let is_away =
         |finding: &Finding| matches!(finding.kind, "no_answer" | "no_path" | "unreachable" | "gone");
     let same = |one: &Finding, other: &Finding| {
@@ -121,8 +122,8 @@ pub(crate) fn lasting(first: &[Finding], second: Vec<Finding>) -> Vec<Finding> {
     };
     // These kinds count past failures, so they need no confirmation.
     let is_proven = |finding: &Finding| matches!(finding.kind, "failing_calls" | "restart_loop");
-    let lasts = |later: &Finding| is_proven(later) || first.iter().any(|earlier| same(earlier, later));
-    second.into_iter().filter(lasts).collect()
+    let is_confirmed = |later: &Finding| is_proven(later) || first.iter().any(|earlier| same(earlier, later));
+    second.into_iter().filter(is_confirmed).collect()
 }
 
 fn warning(

@@ -22,22 +22,24 @@ pub fn find<'a>(typed: &str, known: impl IntoIterator<Item = &'a str>) -> Match<
     if let Some(same) = known.iter().find(|name| **name == typed) {
         return Match::Same(same);
     }
-    let plain = fold(typed);
-    let mut alike = known.iter().filter(|name| fold(name) == plain);
+    let folded_input = fold(typed);
+    let mut alike = known.iter().filter(|name| fold(name) == folded_input);
     match (alike.next(), alike.next()) {
         (Some(one), None) => return Match::Same(one),
         (Some(one), Some(_)) => return Match::Close(one),
         (None, _) => {}
     }
-    // `Echo` for `echo.Echo`.
-    let ends_so = |name: &&&str| fold(name).strip_suffix(&plain).is_some_and(|before| before.ends_with('.'));
-    let mut longer = known.iter().filter(ends_so);
+    // Accept a unique suffix: `Echo` for `echo.Echo`.
+    let has_suffix =
+        |name: &&&str| fold(name).strip_suffix(&folded_input).is_some_and(|before| before.ends_with('.'));
+    let mut longer = known.iter().filter(has_suffix);
     if let (Some(name), None) = (longer.next(), longer.next()) {
         return Match::Close(name);
     }
-    let near = known.iter().map(|name| (strsim::osa_distance(&plain, &fold(name)), *name));
-    let near =
-        near.filter(|(steps, name)| *steps <= plain.len() / 6 + 1 && !are_different(&plain, &fold(name)));
+    let near = known.iter().map(|name| (strsim::osa_distance(&folded_input, &fold(name)), *name));
+    let near = near.filter(|(distance, name)| {
+        *distance <= folded_input.len() / 6 + 1 && !are_different(&folded_input, &fold(name))
+    });
     near.min().map_or(Match::None, |(_, name)| Match::Close(name))
 }
 

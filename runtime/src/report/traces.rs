@@ -126,7 +126,7 @@ impl TraceRow {
         let mut traces: BTreeMap<String, Vec<TraceInfo>> = BTreeMap::new();
         for report in reports {
             let known = traces.entry(report.trace.clone()).or_default();
-            // A call that is both failed and slow is returned by two queries.
+            // Skip duplicates: a call that is both failed and slow is returned by two queries.
             if !known.contains(&report) {
                 known.push(report);
             }
@@ -138,7 +138,8 @@ impl TraceRow {
 
     /// The row of one trace.
     fn of(mut reports: Vec<TraceInfo>) -> Option<Self> {
-        // A program can make several calls in one trace.
+        // A program can make several calls in one trace. Prefer the caller's report, then a failed call, then
+        // the slowest.
         reports.sort_by_key(|call| (!call.is_from_caller(), !call.has_failed(), Reverse(call.duration_us)));
         let mut nodes: Vec<String> = Vec::new();
         for name in reports.iter().flat_map(|call| [Some(&call.node), call.peer.as_ref()]).flatten() {

@@ -236,7 +236,7 @@ pub struct TapRequest {
 
 /// The query for a tap.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct TapQuestion {
+pub(crate) struct TapQuery {
     /// Empty for all services.
     pub(crate) service: String,
     /// The value of `next` from the last response.

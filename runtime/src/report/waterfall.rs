@@ -52,7 +52,7 @@ struct Placed<'a> {
 
 struct Tree<'a> {
     /// The spans by parent. The key is `None` if no node retained the parent.
-    below: BTreeMap<Option<&'a str>, Vec<&'a SpanInfo>>,
+    by_parent: BTreeMap<Option<&'a str>, Vec<&'a SpanInfo>>,
     placed: Vec<Placed<'a>>,
     clocks_differ: bool,
 }
@@ -65,12 +65,12 @@ impl Waterfall {
         let mut known = HashSet::new();
         let shown: Vec<_> = spans.iter().filter(|span| known.insert(&*span.span)).take(SPANS_MAX).collect();
         let known: HashSet<_> = shown.iter().map(|span| &*span.span).collect();
-        let mut tree = Tree { below: BTreeMap::new(), placed: Vec::new(), clocks_differ: false };
+        let mut tree = Tree { by_parent: BTreeMap::new(), placed: Vec::new(), clocks_differ: false };
         for span in shown {
             let parent = span.parent.as_deref().filter(|parent| known.contains(parent));
-            tree.below.entry(parent).or_default().push(span);
+            tree.by_parent.entry(parent).or_default().push(span);
         }
-        for children in tree.below.values_mut() {
+        for children in tree.by_parent.values_mut() {
             // If spans were lost, there are several roots. The first call of the trace is the root without a
             // parent.
             children.sort_by_key(|span| (span.parent.is_some(), span.unix_us));
@@ -84,20 +84,20 @@ impl Waterfall {
 
 impl<'a> Tree<'a> {
     fn children(&self, parent: Option<&str>) -> Vec<&'a SpanInfo> {
-        self.below.get(&parent).cloned().unwrap_or_default()
+        self.by_parent.get(&parent).cloned().unwrap_or_default()
     }
 
     /// Positions a span and its descendants. `shift` is how far its node's clock is behind the first node's
     /// clock.
-    fn place(&mut self, span: &'a SpanInfo, above: Option<Placed<'a>>, mut shift: i64) {
-        let depth = above.map_or(0, |above| above.depth + 1);
+    fn place(&mut self, span: &'a SpanInfo, ancestor: Option<Placed<'a>>, mut shift: i64) {
+        let depth = ancestor.map_or(0, |ancestor| ancestor.depth + 1);
         if depth > DEPTH_MAX {
             return;
         }
         let mut from = signed(span.unix_us).saturating_add(shift);
-        if let Some(above) = above.filter(|above| above.span.node != span.node) {
-            self.clocks_differ |= above.excludes(from);
-            let moved = above.place_of(span, from);
+        if let Some(ancestor) = ancestor.filter(|ancestor| ancestor.span.node != span.node) {
+            self.clocks_differ |= ancestor.excludes(from);
+            let moved = ancestor.corrected_start(span, from);
             shift = shift.saturating_add(moved - from);
             from = moved;
         }
@@ -149,19 +149,20 @@ impl Placed<'_> {
     /// Returns the start of another node's span by this span's clock. If the clocks must be skewed, the span
     /// is centred in this span. A span that appears to end after the reply arrived is shifted to end with
     /// this span.
-    fn place_of(&self, span: &SpanInfo, from: i64) -> i64 {
-        let room = signed(self.span.duration_us).saturating_sub(signed(span.duration_us)).max(0);
+    fn corrected_start(&self, span: &SpanInfo, from: i64) -> i64 {
+        let slack = signed(self.span.duration_us).saturating_sub(signed(span.duration_us)).max(0);
         if self.excludes(from) {
-            self.from.saturating_add(room / 2)
+            self.from.saturating_add(slack / 2)
         } else if self.is_answered() {
-            from.min(self.from.saturating_add(room))
+            from.min(self.from.saturating_add(slack))
         } else {
             from
         }
     }
 }
 
-/// Timestamps from other nodes are untrusted. Clamping to an eighth of the range keeps sums from overflowing.
+/// Converts a time to a signed number. Timestamps from other nodes are untrusted, so it is clamped to an
+/// eighth of the range, which keeps sums from overflowing.
 const fn signed(time: u64) -> i64 {
     const MOST: u64 = u64::MAX >> 3;
     (if time < MOST { time } else { MOST }).cast_signed()
@@ -193,7 +194,7 @@ mod tests {
         ]
     }
 
-    fn places(waterfall: &Waterfall) -> Vec<(&str, usize, u64)> {
+    fn positions(waterfall: &Waterfall) -> Vec<(&str, usize, u64)> {
         waterfall.rows.iter().map(|row| (&*row.span.span, row.depth, row.from_us)).collect()
     }
 
@@ -201,16 +202,16 @@ mod tests {
     fn spans_of_all_nodes_are_one_tree_in_the_order_of_time() {
         let waterfall = Waterfall::new(&a_call(0));
         let expected = [("1", 0, 0), ("2", 1, 10), ("3", 2, 20), ("4", 3, 20), ("5", 3, 40)];
-        assert_eq!((places(&waterfall), waterfall.took_us), (expected.to_vec(), 100));
+        assert_eq!((positions(&waterfall), waterfall.took_us), (expected.to_vec(), 100));
         assert!(!waterfall.clocks_differ && waterfall.left_out == 0);
     }
 
     #[test]
-    fn a_clock_that_is_ahead_changes_nothing_and_is_reported() {
+    fn clock_skew_is_corrected_and_reported() {
         let straight = Waterfall::new(&a_call(0));
         for ahead in [3_000_000, 100] {
             let waterfall = Waterfall::new(&a_call(ahead));
-            assert_eq!(places(&waterfall), places(&straight), "{ahead}");
+            assert_eq!(positions(&waterfall), positions(&straight), "{ahead}");
             assert!(waterfall.clocks_differ, "{ahead}");
         }
         // A small clock skew is indistinguishable from network delay.
@@ -225,7 +226,7 @@ mod tests {
         let mut caller = span("1", None, "asked", "client", (1000, 400));
         caller.status = "deadline_exceeded".to_owned();
         let waterfall = Waterfall::new(&[caller, span("2", Some("1"), "far", "server", (1100, 900))]);
-        assert_eq!((places(&waterfall)[1], waterfall.clocks_differ), (("2", 1, 100), false));
+        assert_eq!((positions(&waterfall)[1], waterfall.clocks_differ), (("2", 1, 100), false));
     }
 
     #[test]
@@ -240,10 +241,10 @@ mod tests {
         let waterfall = Waterfall::new(&circle);
         assert_eq!((waterfall.rows.len(), waterfall.left_out), (2, 3));
         let ids: Vec<_> = (0..100)
-            .map(|id: u64| (id.to_string(), id.checked_sub(1).map(|above| above.to_string())))
+            .map(|id: u64| (id.to_string(), id.checked_sub(1).map(|ancestor| ancestor.to_string())))
             .collect();
         let deep: Vec<_> =
-            ids.iter().map(|(id, above)| span(id, above.as_deref(), "a", "internal", (1, 1))).collect();
+            ids.iter().map(|(id, ancestor)| span(id, ancestor.as_deref(), "a", "internal", (1, 1))).collect();
         assert_eq!(Waterfall::new(&deep).rows.len(), DEPTH_MAX + 1);
         assert_eq!(Waterfall::new(&[]), Waterfall::default());
     }

@@ -23,8 +23,8 @@ pub struct ConsoleArgs {
     /// Serve the console at http://ADDRESS, to show the mesh in a browser. A port alone is only
     /// reachable from this host; without a value, a free port is chosen.
     #[arg(long, value_name = "ADDRESS", num_args = 0..=1, default_missing_value = "0")]
-    #[arg(value_parser = parse_place)]
-    console: Option<Place>,
+    #[arg(value_parser = parse_address)]
+    console: Option<ConsoleAddress>,
     /// A file with a token of at least 16 characters that browsers must present. Required behind a proxy, or
     /// if other hosts can reach the console (the token is then sent in plain text). A proxy must forward the
     /// browser's Host header (nginx: proxy_set_header Host $http_host;).
@@ -34,8 +34,8 @@ pub struct ConsoleArgs {
 
 /// Where the console is served. `console = false` overrides lower-priority sources.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Place {
-    Nowhere,
+enum ConsoleAddress {
+    Disabled,
     At(HttpAddress),
 }
 
@@ -43,12 +43,12 @@ enum Place {
 const ANY_PORT: HttpAddress = HttpAddress(SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0));
 
 /// Parses an address or a boolean. A number is a port.
-fn parse_place(text: &str) -> Result<Place, String> {
+fn parse_address(text: &str) -> Result<ConsoleAddress, String> {
     let is_number = text.trim().chars().all(|c| c.is_ascii_digit());
     match switches::parse(text) {
-        Ok(true) if !is_number => Ok(Place::At(ANY_PORT)),
-        Ok(false) if !is_number => Ok(Place::Nowhere),
-        _ => text.parse().map(Place::At),
+        Ok(true) if !is_number => Ok(ConsoleAddress::At(ANY_PORT)),
+        Ok(false) if !is_number => Ok(ConsoleAddress::Disabled),
+        _ => text.parse().map(ConsoleAddress::At),
     }
 }
 
@@ -59,11 +59,11 @@ impl ConsoleArgs {
     /// Fails if the address is in use, or requires a token.
     pub fn open(&self, node: &Node) -> Result<Option<OpenConsole>, ProgramError> {
         let address = match self.console {
-            Some(Place::At(HttpAddress(address))) => address,
+            Some(ConsoleAddress::At(HttpAddress(address))) => address,
             None if self.console_token_file.is_some() => {
                 return Err(ProgramError::usage("--console-token-file needs a console: add --console"));
             }
-            Some(Place::Nowhere) | None => return Ok(None),
+            Some(ConsoleAddress::Disabled) | None => return Ok(None),
         };
         let mut console = Console::at(address);
         if let Some(file) = &self.console_token_file {
@@ -78,7 +78,7 @@ impl ConsoleArgs {
     /// Enables the console on a free local port, unless the arguments already configure it.
     #[must_use]
     pub fn by_default(mut self) -> Self {
-        self.console.get_or_insert(Place::At(ANY_PORT));
+        self.console.get_or_insert(ConsoleAddress::At(ANY_PORT));
         self
     }
 }
@@ -98,12 +98,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_console_is_a_port_or_on_or_off() {
-        let port = |port| Ok(Place::At(HttpAddress(([127, 0, 0, 1], port).into())));
-        for (text, place) in [("8090", port(8090)), ("0", port(0)), ("1", port(1)), ("true", port(0))] {
-            assert_eq!(parse_place(text), place, "{text}");
+    fn the_console_flag_accepts_a_port_or_a_boolean() {
+        let port = |port| Ok(ConsoleAddress::At(HttpAddress(([127, 0, 0, 1], port).into())));
+        for (text, expected) in [("8090", port(8090)), ("0", port(0)), ("1", port(1)), ("true", port(0))] {
+            assert_eq!(parse_address(text), expected, "{text}");
         }
-        assert_eq!(parse_place("off"), Ok(Place::Nowhere));
-        assert!(parse_place("").is_err() && parse_place("maybe").is_err());
+        assert_eq!(parse_address("off"), Ok(ConsoleAddress::Disabled));
+        assert!(parse_address("").is_err() && parse_address("maybe").is_err());
     }
 }

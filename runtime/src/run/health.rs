@@ -4,25 +4,25 @@ use crate::supervisor::{ActorInfo, ActorState};
 
 /// The kinds of actors that every node needs. They are restarted indefinitely, unlike services, which can
 /// fail permanently.
-const NODE_PARTS: [&str; 6] = ["node", "gossip", "seeds", "peers", "renewal", "listener"];
+const CORE_ACTOR_KINDS: [&str; 6] = ["node", "gossip", "seeds", "peers", "renewal", "listener"];
 
 /// Whether the node itself is healthy, ignoring its services and peers.
 #[must_use]
 pub fn is_alive(tree: &[ActorInfo]) -> bool {
     tree.iter().any(|actor| actor.kind == "node")
-        && tree.iter().filter(|actor| is_node_part(actor)).all(is_running)
+        && tree.iter().filter(|actor| is_core_actor(actor)).all(is_running)
 }
 
 /// The reasons why the node or any of its services does not accept calls. Empty if all are ready.
 #[must_use]
 pub fn reasons_not_ready(state: &str, tree: &[ActorInfo]) -> Vec<String> {
-    let of_node = (state != "ready").then(|| format!("the node is {state}"));
-    let needed = tree.iter().filter(|actor| is_node_part(actor) || actor.kind == "service");
-    of_node.into_iter().chain(needed.filter(|actor| !is_running(actor)).map(describe)).collect()
+    let node_reason = (state != "ready").then(|| format!("the node is {state}"));
+    let needed = tree.iter().filter(|actor| is_core_actor(actor) || actor.kind == "service");
+    node_reason.into_iter().chain(needed.filter(|actor| !is_running(actor)).map(describe)).collect()
 }
 
-fn is_node_part(actor: &ActorInfo) -> bool {
-    NODE_PARTS.contains(&actor.kind.as_str())
+fn is_core_actor(actor: &ActorInfo) -> bool {
+    CORE_ACTOR_KINDS.contains(&actor.kind.as_str())
 }
 
 fn is_running(actor: &ActorInfo) -> bool {
@@ -48,11 +48,11 @@ mod tests {
 
     fn actor(path: &str, kind: &str, state: &str) -> ActorInfo {
         let why = (state == "failed").then_some("it panicked");
-        let said = json!({
+        let info = json!({
             "path": path, "kind": kind, "state": state, "restarts": 0, "since_ms": 0, "last_failure": why,
             "queue_depth": null, "oldest_ms": null
         });
-        serde_json::from_value(said).unwrap()
+        serde_json::from_value(info).unwrap()
     }
 
     fn node(gossip: &str, service: &str, connection: &str) -> Vec<ActorInfo> {
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_whose_parts_run_is_alive() {
+    fn a_node_is_alive_while_its_core_actors_run() {
         for (gossip, service, connection, alive) in [
             ("running", "running", "running", true),
             ("running", "failed", "restarting", true),
@@ -73,14 +73,17 @@ mod tests {
         ] {
             assert_eq!(is_alive(&node(gossip, service, connection)), alive, "{gossip} {service}");
         }
-        assert!(!is_alive(&[]), "a node that has ended");
+        assert!(!is_alive(&[]), "a stopped node is not alive");
     }
 
     #[test]
     fn the_reasons_for_not_being_ready_are_listed() {
-        let well = node("running", "running", "restarting");
-        assert!(reasons_not_ready("ready", &well).is_empty(), "peers come and go");
-        assert_eq!(reasons_not_ready("draining", &well), ["the node is draining"]);
+        let healthy = node("running", "running", "restarting");
+        assert!(
+            reasons_not_ready("ready", &healthy).is_empty(),
+            "a restarting connection does not affect readiness"
+        );
+        assert_eq!(reasons_not_ready("draining", &healthy), ["the node is draining"]);
         let given_up = reasons_not_ready("ready", &node("restarting", "failed", "running"));
         assert_eq!(
             given_up,

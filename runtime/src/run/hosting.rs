@@ -134,14 +134,15 @@ impl Plan<'_> {
     /// Returns [`StartError`] if the node fails to start. Nothing is left running.
     pub async fn start(&self, serve: impl FnOnce(NodeBuilder) -> NodeBuilder) -> Result<Node, StartError> {
         let node = serve(self.builder()).start().await.map_err(|error| match error {
-            // A node without a certificate of its own has its key in the data directory.
+            // Name the key file in the error. A node without a certificate of its own has its key in the data
+            // directory.
             StartError::Identity(error @ IdentityError::Pem(_)) if self.identity.data_dir().is_some() => {
                 let key = self.data_dir.join("nodes").join(self.name).join("key.pem");
                 StartError::Identity(identity::name_file(error, &key))
             }
             other => other,
         })?;
-        if self.hosting.seeds_are_elsewhere() && node.addresses().iter().all(Address::is_loopback) {
+        if self.hosting.has_remote_seed() && node.addresses().iter().all(Address::is_loopback) {
             tracing::warn!(
                 target: "qmesh::run",
                 "a seed is on another host, but this node can only be reached from this host; use \
@@ -241,7 +242,7 @@ impl Hosting {
         }
     }
 
-    fn seeds_are_elsewhere(&self) -> bool {
+    fn has_remote_seed(&self) -> bool {
         self.seed.iter().flatten().any(|seed| !seed.is_loopback())
     }
 }
@@ -273,36 +274,36 @@ mod tests {
     use super::*;
 
     #[derive(Parser)]
-    struct Typed {
+    struct TestArgs {
         #[command(flatten)]
         hosting: Hosting,
     }
 
     #[test]
     fn the_congestion_controller_defaults_to_the_preset() {
-        for (typed, controller) in [
+        for (args, controller) in [
             ("serve", CongestionControl::Cubic),
             ("serve --preset=wan", CongestionControl::Bbr),
             ("serve --congestion-control=bbr", CongestionControl::Bbr),
             ("serve --preset=wan --congestion-control=new-reno", CongestionControl::NewReno),
         ] {
-            let hosting = Typed::parse_from(typed.split(' ')).hosting;
-            assert_eq!(hosting.config().quic.congestion_control, controller, "{typed}");
+            let hosting = TestArgs::parse_from(args.split(' ')).hosting;
+            assert_eq!(hosting.config().quic.congestion_control, controller, "{args}");
         }
     }
 
     #[test]
     fn the_session_idle_timeout_follows_the_preset() {
         let elsewhere = "--listen=quic://10.0.0.1:4433";
-        for (typed, secs) in [
+        for (args, secs) in [
             (vec![], 1),
             (vec![elsewhere], 5),
             (vec![elsewhere, "--preset=local"], 1),
             (vec!["--preset=lan"], 5),
             (vec!["--preset=wan"], 30),
         ] {
-            let hosting = Typed::parse_from([&["serve"], &typed[..]].concat()).hosting;
-            assert_eq!(hosting.config().quic.idle_timeout, Duration::from_secs(secs), "{typed:?}");
+            let hosting = TestArgs::parse_from([&["serve"], &args[..]].concat()).hosting;
+            assert_eq!(hosting.config().quic.idle_timeout, Duration::from_secs(secs), "{args:?}");
         }
     }
 

@@ -108,9 +108,9 @@ impl IdentityArgs {
     /// Fails if a file is unreadable or invalid, or if a key is given without its certificate.
     pub fn certificate(&self) -> Result<Option<Certified>, ProgramError> {
         let Some(certificate) = &self.cert else {
-            let alone =
+            let orphan_flag =
                 self.key.as_ref().map(|_| "--key").or_else(|| self.authority.as_ref().map(|_| "--authority"));
-            return alone.map_or(Ok(None), |flag| {
+            return orphan_flag.map_or(Ok(None), |flag| {
                 let what = format!("{flag} belongs to a certificate, and no certificate is named");
                 Err(ProgramError::usage(what).hint("name the certificate: --cert FILE"))
             });

@@ -14,20 +14,20 @@ use crate::{
         Exporting, ProgramResult,
         logs::Logs,
         problem::{self, ProgramError},
-        program::{Program, Start, program_name},
+        program::{Program, StartParams, program_name},
         signals::{self, INTERRUPTED, Signals},
-        start::Read,
+        start::ParsedArgs,
     },
 };
 
 /// Runs the program and its node until the work finishes or a signal arrives, then shuts both down
 /// gracefully.
-pub(super) async fn live(
-    read: Read,
+pub(super) async fn run_to_exit(
+    read: ParsedArgs,
     logs: Logs,
     work: impl AsyncFnOnce(Program) -> ProgramResult,
 ) -> ExitCode {
-    let Read { mut args, settings } = read;
+    let ParsedArgs { mut args, settings } = read;
     settings.warn();
     let prepared = async {
         let signals = Signals::listen()?.with_reload()?;
@@ -39,10 +39,10 @@ pub(super) async fn live(
         Err(error) => return problem::report(&error),
     };
     args.hosting.metrics = exporting.address();
-    let program = Program::new(Start { args, settings, telemetry: exporting.telemetry(), logs });
-    let code = Box::pin(look_after(&program, signals, work(program.clone()))).await;
+    let program = Program::new(StartParams { args, settings, telemetry: exporting.telemetry(), logs });
+    let code = Box::pin(supervise(&program, signals, work(program.clone()))).await;
     if code == ExitCode::from(INTERRUPTED) {
-        // Leak it, because even dropping it would wait for the collector.
+        // Leak the export, because even dropping it would wait for the collector.
         std::mem::forget(exporting);
     } else {
         exporting.end().await;
@@ -50,7 +50,7 @@ pub(super) async fn live(
     code
 }
 
-async fn look_after(
+async fn supervise(
     program: &Program,
     mut signals: Signals,
     work: impl Future<Output = ProgramResult>,
@@ -61,23 +61,23 @@ async fn look_after(
         () = wait_for_signal(program, &mut signals) => None,
         ended = &mut work => Some(ended),
     };
-    let wants_to_finish = program.end();
-    let (left, mut code) = match ended {
+    let opted_in_to_drain = program.end();
+    let (remaining_work, mut code) = match ended {
         None => (Some(work), ExitCode::SUCCESS),
         Some(ended) => (None, report(ended)),
     };
     let Some(node) = program.node() else { return code };
-    if left.is_none() {
+    if remaining_work.is_none() {
         signals::announce_end("the program's own work has ended");
     }
     let end = async {
-        match left {
+        match remaining_work {
             None => node.shutdown().await,
-            Some(work) => code = report(finish(node, work, wants_to_finish).await),
+            Some(work) => code = report(finish(node, work, opted_in_to_drain).await),
         }
     };
-    let hurried = signals::end_or_abort(node, end, &mut signals).await;
-    if hurried == ExitCode::SUCCESS { code } else { hurried }
+    let shutdown_code = signals::end_or_abort(node, end, &mut signals).await;
+    if shutdown_code == ExitCode::SUCCESS { code } else { shutdown_code }
 }
 
 /// Drains the node while the work continues. Work that opted in to draining keeps the node in the mesh, up to
@@ -85,14 +85,14 @@ async fn look_after(
 async fn finish(
     node: &Node,
     work: Pin<&mut impl Future<Output = ProgramResult>>,
-    wants_to_finish: bool,
+    opted_in_to_drain: bool,
 ) -> ProgramResult {
-    let waits = wants_to_finish.then(|| node.inner().drain().track_work());
+    let drain_guard = opted_in_to_drain.then(|| node.inner().drain().track_work());
     let work = pin!(async {
-        let Some(waits) = waits else { return work.await };
-        match select(work, pin!(waits.cut())).await {
+        let Some(drain_guard) = drain_guard else { return work.await };
+        match select(work, pin!(drain_guard.cut())).await {
             Either::Left((ended, _)) => ended,
-            Either::Right(((), _cut)) => {
+            Either::Right(((), _expired)) => {
                 tracing::warn!(target: "qmesh::run", "the program's own work was aborted after the drain timeout");
                 Ok(())
             }
@@ -109,13 +109,13 @@ async fn finish(
 
 /// Waits for a shutdown signal, and reloads the settings on each SIGHUP.
 async fn wait_for_signal(program: &Program, signals: &mut Signals) {
-    let mut is_outdated = false;
+    let mut is_reload_pending = false;
     let mut reloader = tokio::select! {
         biased;
-        signal = signals.next_or_reload(|| is_outdated = true) => return signals::announce_end(signal),
+        signal = signals.next_or_reload(|| is_reload_pending = true) => return signals::announce_end(signal),
         reloader = program.reloader() => reloader,
     };
-    if is_outdated {
+    if is_reload_pending {
         reloader.reload();
     }
     let node = reloader.node.clone();

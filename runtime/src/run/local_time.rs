@@ -3,29 +3,29 @@
 
 use jiff::{Timestamp, tz::TimeZone};
 
-/// For events, which may be days old.
+/// The format for events, which may be days old.
 const DATE_AND_TIME: &str = "%Y-%m-%d %H:%M:%S%.3f";
-/// For calls as they are made.
+/// The format for calls that are shown as they are made.
 const TIME_OF_DAY: &str = "%H:%M:%S%.3f";
-/// For lists and logs, which need no milliseconds.
+/// The formats for lists and logs, which need no milliseconds.
 const SECOND_OF_DAY: &str = "%H:%M:%S";
 const SECOND_OF_ANOTHER_DAY: &str = "%Y-%m-%d %H:%M:%S";
 
 /// Formats a Unix time in milliseconds as date and time.
 pub fn date_and_time(unix_ms: u64) -> String {
-    format_here(unix_ms, DATE_AND_TIME)
+    format_local(unix_ms, DATE_AND_TIME)
 }
 
 /// Formats a Unix time in milliseconds as a time of day, to the millisecond.
 pub fn time_of_day(unix_ms: u64) -> String {
-    format_here(unix_ms, TIME_OF_DAY)
+    format_local(unix_ms, TIME_OF_DAY)
 }
 
 /// Formats a Unix time in milliseconds to the second. Includes the date unless it is today.
 pub fn second(unix_ms: u64) -> String {
     let zone = TimeZone::system();
     let is_today = timestamp(unix_ms).to_zoned(zone.clone()).date() == Timestamp::now().to_zoned(zone).date();
-    format_here(unix_ms, if is_today { SECOND_OF_DAY } else { SECOND_OF_ANOTHER_DAY })
+    format_local(unix_ms, if is_today { SECOND_OF_DAY } else { SECOND_OF_ANOTHER_DAY })
 }
 
 /// Formats the current time of day, to the second.
@@ -33,11 +33,12 @@ pub fn now() -> String {
     format(Timestamp::now(), TimeZone::system(), SECOND_OF_DAY)
 }
 
-fn format_here(unix_ms: u64, pattern: &str) -> String {
+fn format_local(unix_ms: u64, pattern: &str) -> String {
     format(timestamp(unix_ms), TimeZone::system(), pattern)
 }
 
-/// A time that is out of range becomes the Unix epoch, since other nodes may send any number.
+/// Converts a Unix time. A time that is out of range becomes the Unix epoch, since other nodes may send any
+/// number.
 fn timestamp(unix_ms: u64) -> Timestamp {
     let at = i64::try_from(unix_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
     at.unwrap_or_default()
@@ -68,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn another_day_is_named() {
+    fn the_date_is_shown_unless_it_is_today() {
         let now = u64::try_from(Timestamp::now().as_millisecond()).unwrap();
         // Near midnight, the day may change in between.
         assert!(!second(now).contains(' ') || self::now().starts_with("00:00"), "{}", second(now));

@@ -80,7 +80,8 @@ pub fn install(filter: &str, format: LogFormat, writer: BoxMakeWriter) -> Logs {
     let log = tracing_subscriber::fmt()
         .with_env_filter(EnvFilter::try_new(filter).unwrap_or_else(|_| EnvFilter::new(OF_A_NODE)))
         .with_writer(writer)
-        // The subscriber would report its own errors to standard error too, and panic if that fails.
+        // Turn off the subscriber's own error reports. It would write them to standard error too, and panic
+        // if that fails.
         .log_internal_errors(false);
     match format {
         LogFormat::Text => {
@@ -112,7 +113,7 @@ where
 pub fn parse_filter(text: &str) -> Result<String, String> {
     let wrong = |what: String| format!("{what}; write for example info, or warn,qmesh=debug");
     for part in text.split(',').map(str::trim).filter(|part| !part.contains(['=', ':', '['])) {
-        // A word that is not a level is parsed as a target, which would silence everything else.
+        // Reject a misspelled level. It would be parsed as a target, which would silence everything else.
         if let Match::Close(level) = names::find(part, LEVELS) {
             return Err(wrong(format!("`{part}` is not a log level; did you mean {level}?")));
         }
@@ -150,8 +151,8 @@ where
         mut writer: Writer<'_>,
         event: &Event<'_>,
     ) -> fmt::Result {
-        let about = event.metadata();
-        if !self.is_terminal || about.target() != events::TARGET || *about.level() != Level::INFO {
+        let metadata = event.metadata();
+        if !self.is_terminal || metadata.target() != events::TARGET || *metadata.level() != Level::INFO {
             return self.full.format_event(context, writer, event);
         }
         let now = local_time::now();
@@ -188,9 +189,9 @@ mod tests {
         for right in ["info", "INFO", " warn,qmesh=debug ", "off", "my_shop", "warn,shop::stock=trace"] {
             assert_eq!(parse_filter(right).as_deref(), Ok(right.trim()), "{right}");
         }
-        for (wrong, told) in [("inof", "did you mean info?"), ("warn,qmesh=lots", "for example info")] {
+        for (wrong, expected) in [("inof", "did you mean info?"), ("warn,qmesh=lots", "for example info")] {
             let error = parse_filter(wrong).unwrap_err();
-            assert!(error.contains(told), "{wrong}: {error}");
+            assert!(error.contains(expected), "{wrong}: {error}");
         }
     }
 }

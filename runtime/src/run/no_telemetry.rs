@@ -40,6 +40,6 @@ impl Exporting {
     }
 
     /// Returns immediately.
-    #[expect(clippy::unused_async, reason = "the export of the feature `telemetry` sends the rest")]
+    #[expect(clippy::unused_async, reason = "the export of the feature `telemetry` flushes here")]
     pub async fn end(self) {}
 }

@@ -40,16 +40,16 @@ use crate::{
 pub struct Program(Arc<Inner>);
 
 struct Inner {
-    start: Start,
-    started: SetOnce<Started>,
+    start: StartParams,
+    started: SetOnce<RunningNode>,
     /// Cancelled when shutdown starts.
     end: Arc<Cancel>,
     /// Whether the work has called `draining`.
-    asks_for_end: AtomicBool,
+    opted_in_to_drain: AtomicBool,
 }
 
 /// A program's startup parameters.
-pub(super) struct Start {
+pub(super) struct StartParams {
     pub(super) args: NodeArgs,
     pub(super) settings: Settings,
     pub(super) telemetry: Telemetry,
@@ -57,7 +57,7 @@ pub(super) struct Start {
 }
 
 /// A program's running node, and the resources tied to it.
-struct Started {
+struct RunningNode {
     node: Node,
     identity: Identity,
     /// The console stops when this is dropped.
@@ -65,12 +65,12 @@ struct Started {
 }
 
 impl Program {
-    pub(super) fn new(start: Start) -> Self {
+    pub(super) fn new(start: StartParams) -> Self {
         Self(Arc::new(Inner {
             start,
             started: SetOnce::new(),
             end: Arc::default(),
-            asks_for_end: AtomicBool::new(false),
+            opted_in_to_drain: AtomicBool::new(false),
         }))
     }
 
@@ -95,7 +95,7 @@ impl Program {
     /// Fails if a value is missing or invalid, or if the table has an unknown key. The error names the file,
     /// the line and the key.
     pub fn settings<T: DeserializeOwned>(&self, table: &str) -> Result<T, ProgramError> {
-        self.0.start.settings.of_program(table)
+        self.0.start.settings.program_settings(table)
     }
 
     /// Starts the program's node with the configured settings and the services that `serve` adds.
@@ -103,14 +103,14 @@ impl Program {
     /// # Errors
     /// Fails if a setting is invalid, if the node cannot start, or if the program has already started a node.
     pub async fn start(&self, serve: impl FnOnce(NodeBuilder) -> NodeBuilder) -> Result<Node, ProgramError> {
-        let one = || {
+        let already_started = || {
             ProgramError::failed("a program starts one node")
                 .hint("serve all services in one call of `Program::start`")
         };
         if self.0.started.initialized() {
-            return Err(one());
+            return Err(already_started());
         }
-        let Start { args, telemetry, .. } = &self.0.start;
+        let StartParams { args, telemetry, .. } = &self.0.start;
         let rules = args.authorize.as_deref().map(rules::read).transpose()?;
         let NodeIdentity { identity, name: certified } = args.identity.of_node()?;
         let mut hosting = args.hosting.clone();
@@ -134,8 +134,8 @@ impl Program {
         let node = plan.start(serve).await?;
         let console = args.console.open(&node)?;
         let (mesh, url) = (identity.mesh().to_owned(), console.as_ref().map(OpenConsole::url));
-        let started = Started { node: node.clone(), identity, _console: Mutex::new(console) };
-        self.0.started.set(started).map_err(|_another| one())?;
+        let started = RunningNode { node: node.clone(), identity, _console: Mutex::new(console) };
+        self.0.started.set(started).map_err(|_another| already_started())?;
         announce(&node, &mesh, url.as_deref(), args);
         Ok(node)
     }
@@ -148,7 +148,7 @@ impl Program {
     /// axum::serve(listener, pages).with_graceful_shutdown(program.draining()).await?;
     /// ```
     pub fn draining(&self) -> impl Future<Output = ()> + Send + 'static + use<> {
-        self.0.asks_for_end.store(true, Relaxed);
+        self.0.opted_in_to_drain.store(true, Relaxed);
         let end = Arc::clone(&self.0.end);
         async move { end.cancelled().await }
     }
@@ -167,7 +167,7 @@ impl Program {
     /// Signals shutdown to the work. Returns whether the work opted in to draining.
     pub(super) fn end(&self) -> bool {
         self.0.end.cancel();
-        self.0.asks_for_end.load(Relaxed)
+        self.0.opted_in_to_drain.load(Relaxed)
     }
 
     /// The node, if it has started.
@@ -177,8 +177,8 @@ impl Program {
 
     /// Waits until the node has started, and returns its settings reloader.
     pub(super) async fn reloader(&self) -> Reloader {
-        let Started { node, identity, .. } = self.0.started.wait().await;
-        let Start { settings, logs, .. } = &self.0.start;
+        let RunningNode { node, identity, .. } = self.0.started.wait().await;
+        let StartParams { settings, logs, .. } = &self.0.start;
         Reloader {
             settings: settings.clone(),
             node: node.clone(),
@@ -198,7 +198,8 @@ pub(super) fn program_name() -> String {
 
 /// Prints that the node is running, with its addresses.
 fn announce(node: &Node, mesh: &str, console: Option<&str>, args: &NodeArgs) {
-    // A consumer of JSON logs expects no other output in the stream.
+    // With JSON logs, log the text instead of printing it, because their consumer expects no other output in
+    // the stream.
     let say = |text: &str| match args.log_format {
         LogFormat::Text => terminal::say(text),
         LogFormat::Json => tracing::info!(target: "qmesh::run", "{text}"),

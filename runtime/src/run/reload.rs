@@ -34,8 +34,8 @@ impl Reloader {
     /// Reloads the settings, and applies those that can change at run time. If any setting is invalid,
     /// nothing changes.
     pub fn reload(&mut self) {
-        let tells = service_manager::is_ready(&self.node);
-        if tells {
+        let notifies_manager = service_manager::is_ready(&self.node);
+        if notifies_manager {
             service_manager::notify(State::Reloading);
         }
         match self.apply() {
@@ -50,14 +50,14 @@ impl Reloader {
                 tracing::error!(target: "qmesh::run", "SIGHUP: all settings stay as they are: {error}");
             }
         }
-        if tells {
+        if notifies_manager {
             service_manager::notify(State::Ready);
         }
     }
 
     /// Returns human-readable descriptions of the changes.
     fn apply(&mut self) -> Result<Vec<String>, ProgramError> {
-        let settings = self.settings.again()?;
+        let settings = self.settings.reread()?;
         let args = NodeArgs::from_arg_matches(&settings.matches)
             .map_err(|error| ProgramError::usage(error.to_string()))?;
         let rules = args.authorize.as_deref().map(rules::read).transpose()?;

@@ -39,25 +39,27 @@ fn names_secret(key: &str) -> bool {
 
 fn hide_in_urls(value: &str) -> String {
     let mut parts = value.split("://");
-    let mut shown = parts.next().unwrap_or_default().to_owned();
+    let mut redacted = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        shown.push_str("://");
-        // The scheme of the next URL may be at the end of this part. It contains no `@`.
+        redacted.push_str("://");
+        // Take the text up to the next white space. It may end with the scheme of the next URL, which is
+        // harmless because a scheme contains no `@`.
         let end = part.find(char::is_whitespace).unwrap_or(part.len());
-        let (place, rest) = part.split_at(end);
-        match place.rsplit_once('@').and_then(|(user, host)| Some((public_name(user)?, host))) {
-            Some((name, host)) => shown.extend([name, HIDDEN, "@", host]),
-            None => shown.push_str(place),
+        let (address, rest) = part.split_at(end);
+        match address.rsplit_once('@').and_then(|(user, host)| Some((public_name(user)?, host))) {
+            Some((name, host)) => redacted.extend([name, HIDDEN, "@", host]),
+            None => redacted.push_str(address),
         }
-        shown.push_str(rest);
+        redacted.push_str(rest);
     }
-    shown
+    redacted
 }
 
 /// The part of the user info (between `://` and `@`) that precedes the secret. `None` if there is no secret.
 fn public_name(user: &str) -> Option<&str> {
     match user.find([':', '/', '?', '#']) {
-        // A password may also contain any of these characters, although it should not.
+        // Everything after the `:` is secret, because a password may also contain `/`, `?` or `#`, although
+        // it should not.
         Some(at) if user[at..].starts_with(':') => Some(&user[..=at]),
         None if user.len() >= TOKEN_CHARS_MIN => Some(""),
         _ => None,
@@ -65,19 +67,19 @@ fn public_name(user: &str) -> Option<&str> {
 }
 
 fn hide_in_pairs(value: &str) -> String {
-    let (mut shown, mut rest) = (String::new(), value);
+    let (mut redacted, mut rest) = (String::new(), value);
     while let Some(at) = rest.find('=') {
         let (name, secret) = (&rest[..at], &rest[at + 1..]);
-        let is_of_name = |c: char| c.is_alphanumeric() || matches!(c, '_' | '-' | '.');
-        let name = name.trim_end().rsplit(|c: char| !is_of_name(c)).next().unwrap_or_default();
-        shown.push_str(&rest[..=at]);
+        let is_name_char = |c: char| c.is_alphanumeric() || matches!(c, '_' | '-' | '.');
+        let name = name.trim_end().rsplit(|c: char| !is_name_char(c)).next().unwrap_or_default();
+        redacted.push_str(&rest[..=at]);
         rest = secret;
         if names_secret(name) && !secret.is_empty() {
-            shown.push_str(HIDDEN);
+            redacted.push_str(HIDDEN);
             rest = &secret[secret_bytes(secret)..];
         }
     }
-    shown + rest
+    redacted + rest
 }
 
 /// The length of the secret at the start of a string, up to the next pair or URL.
@@ -96,7 +98,7 @@ mod tests {
 
     #[test]
     fn secrets_are_redacted_in_any_position() {
-        for (key, value, shown) in [
+        for (key, value, redacted) in [
             ("shop.db_password", "x", HIDDEN),
             ("shop.api-key", "x", HIDDEN),
             ("shop.store", "postgres://ada:x@db:1/shop", "postgres://ada:(hidden)@db:1/shop"),
@@ -117,7 +119,7 @@ mod tests {
             ("shop.store", "host=db password=one two user=ada", "host=db password=(hidden) user=ada"),
             ("shop.headers", "authorization=Bearer one,x-team=shop", "authorization=(hidden),x-team=shop"),
         ] {
-            assert_eq!(hide(key, value), shown, "{key}");
+            assert_eq!(hide(key, value), redacted, "{key}");
         }
     }
 
@@ -139,8 +141,8 @@ mod tests {
     fn redaction_never_panics_and_leaves_no_password() {
         let text = "([a-z]{1,3}://|[a-z:/@=&;, ]{0,4}|é|password=){0,6}";
         qmesh_test_support::seeded::run(&text, |text| {
-            let shown = hide_within(&format!("a://me:HUSH@b,{text} c://me:HUSH@b"));
-            assert!(!shown.contains("HUSH"), "{text:?}: {shown}");
+            let redacted = hide_within(&format!("a://me:HUSH@b,{text} c://me:HUSH@b"));
+            assert!(!redacted.contains("HUSH"), "{text:?}: {redacted}");
         });
     }
 }

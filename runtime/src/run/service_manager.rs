@@ -8,7 +8,7 @@ use tokio::time::{interval, sleep};
 use crate::{handle::Node, run::health};
 
 /// How often to check whether the node is ready.
-const CHECK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Notifications per watchdog timeout, chosen so that two may be lost.
 const NOTIFICATIONS: u32 = 3;
 
@@ -31,11 +31,11 @@ pub(super) async fn keep_notified(node: &Node) -> Infallible {
         return pending().await;
     }
     while !is_ready(node) {
-        sleep(CHECK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
     notify(State::Ready);
-    let Some(granted) = watchdog_timeout() else { return pending().await };
-    let mut ticks = interval((granted / NOTIFICATIONS).max(Duration::from_millis(1)));
+    let Some(watchdog) = watchdog_timeout() else { return pending().await };
+    let mut ticks = interval((watchdog / NOTIFICATIONS).max(Duration::from_millis(1)));
     loop {
         ticks.tick().await;
         if health::is_alive(&node.tree()) {

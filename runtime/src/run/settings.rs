@@ -24,7 +24,7 @@ use serde::de::DeserializeOwned;
 pub use self::setting::{Origin, SETTINGS, Setting};
 use self::{
     file::{OwnValue, SettingsFile},
-    given::{Given, with},
+    given::{ExternalValue, with},
 };
 use crate::run::problem::ProgramError;
 
@@ -43,7 +43,7 @@ pub struct Applied {
 #[derive(Clone, Debug)]
 pub struct Settings {
     command: Command,
-    words: Vec<OsString>,
+    argv: Vec<OsString>,
     file: Option<SettingsFile>,
     /// All settings, in the order of [`SETTINGS`].
     pub applied: Vec<Applied>,
@@ -73,7 +73,7 @@ pub enum Refused {
 
 /// The innermost subcommand that has settings: its definition and its parsed arguments.
 #[derive(Clone, Copy)]
-struct Typed<'a> {
+struct ActiveCommand<'a> {
     command: &'a Command,
     matches: &'a ArgMatches,
 }
@@ -83,21 +83,22 @@ impl Settings {
     ///
     /// # Errors
     /// Fails if an argument, a variable or the file is invalid.
-    pub fn read(command: Command, words: Vec<OsString>) -> Result<CommandLine, Refused> {
-        let matches = command.clone().try_get_matches_from(&words)?;
-        let Some(typed) = Typed::find(&command, &matches) else {
+    pub fn read(command: Command, argv: Vec<OsString>) -> Result<CommandLine, Refused> {
+        let matches = command.clone().try_get_matches_from(&argv)?;
+        let Some(active) = ActiveCommand::find(&command, &matches) else {
             return Ok(CommandLine { matches, settings: None });
         };
-        let named = typed.matches.get_one::<PathBuf>("config").filter(|path| !path.as_os_str().is_empty());
+        let named = active.matches.get_one::<PathBuf>("config").filter(|path| !path.as_os_str().is_empty());
         let file = SettingsFile::find(named.map(PathBuf::as_path))?;
-        let given = typed.given(file.as_ref())?;
-        let matches = command.clone().try_get_matches_from(with(&words, &given))?;
-        let Some(typed) = Typed::find(&command, &matches) else {
+        let given = active.given(file.as_ref())?;
+        let matches = command.clone().try_get_matches_from(with(&argv, &given))?;
+        let Some(active) = ActiveCommand::find(&command, &matches) else {
             return Ok(CommandLine { matches, settings: None });
         };
-        let applied = SETTINGS.iter().map(|setting| typed.applied(setting, &given)).collect();
-        let of_command = typed.matches.clone();
-        let settings = Self { command, words, file, applied, matches: of_command, tables: Arc::default() };
+        let applied = SETTINGS.iter().map(|setting| active.applied(setting, &given)).collect();
+        let command_matches = active.matches.clone();
+        let settings =
+            Self { command, argv, file, applied, matches: command_matches, tables: Arc::default() };
         Ok(CommandLine { matches, settings: Some(settings) })
     }
 
@@ -105,7 +106,7 @@ impl Settings {
     ///
     /// # Errors
     /// Fails if a value is missing or invalid, or if the table has an unknown key.
-    pub(super) fn of_program<T: DeserializeOwned>(&self, table: &str) -> Result<T, ProgramError> {
+    pub(super) fn program_settings<T: DeserializeOwned>(&self, table: &str) -> Result<T, ProgramError> {
         self.tables.lock().insert(table.to_owned());
         own::read(self.file.as_ref(), table)
     }
@@ -121,7 +122,7 @@ impl Settings {
     }
 
     /// The values in the program's tables, by key (`shop.http`), with overrides from the environment.
-    pub(super) fn of_tables(&self) -> Vec<OwnValue> {
+    pub(super) fn table_values(&self) -> Vec<OwnValue> {
         self.file.as_ref().map(SettingsFile::values).unwrap_or_default()
     }
 
@@ -130,8 +131,8 @@ impl Settings {
     /// # Errors
     /// Fails if the file is now invalid or missing. Without the file, a node would lose its authorization
     /// rules.
-    pub(super) fn again(&self) -> Result<Self, ProgramError> {
-        let read = Self::read(self.command.clone(), self.words.clone());
+    pub(super) fn reread(&self) -> Result<Self, ProgramError> {
+        let read = Self::read(self.command.clone(), self.argv.clone());
         let read = read.map_err(|refused| match refused {
             Refused::Settings(error) => error,
             Refused::Words(error) => ProgramError::usage(error.to_string()),
@@ -155,27 +156,27 @@ impl Settings {
         let tables = self.tables.lock();
         let is_read = |own: &OwnValue| tables.iter().any(|table| own.is_in(table));
         let values = |settings: &Self| -> BTreeSet<_> {
-            let own = settings.of_tables().into_iter().filter(is_read);
+            let own = settings.table_values().into_iter().filter(is_read);
             own.map(|own| (own.key, own.value)).collect()
         };
         values(self).symmetric_difference(&values(before)).map(|(key, _)| key.clone()).collect()
     }
 }
 
-// === impl Typed ===
+// === impl ActiveCommand ===
 
-impl<'a> Typed<'a> {
+impl<'a> ActiveCommand<'a> {
     fn find(command: &'a Command, matches: &'a ArgMatches) -> Option<Self> {
-        let below = matches.subcommand().and_then(|(name, matches)| {
+        let innermost = matches.subcommand().and_then(|(name, matches)| {
             let command = command.find_subcommand(name)?;
             Self::find(command, matches)
         });
         let has_settings = || command.get_arguments().any(|arg| arg.get_id() == "config");
-        below.or_else(|| has_settings().then_some(Self { command, matches }))
+        innermost.or_else(|| has_settings().then_some(Self { command, matches }))
     }
 
     /// The values from the environment and the file, for settings without a flag on the command line.
-    fn given(self, file: Option<&SettingsFile>) -> Result<Vec<Given>, ProgramError> {
+    fn given(self, file: Option<&SettingsFile>) -> Result<Vec<ExternalValue>, ProgramError> {
         let mut given = Vec::new();
         for setting in SETTINGS {
             let Some(arg) = self.arg(setting) else { continue };
@@ -198,7 +199,7 @@ impl<'a> Typed<'a> {
     }
 
     /// The effective value of a setting, after all sources have been parsed.
-    fn applied(self, setting: &'static Setting, given: &[Given]) -> Applied {
+    fn applied(self, setting: &'static Setting, given: &[ExternalValue]) -> Applied {
         let id = self.arg(setting).map(|arg| arg.get_id().as_str());
         let raw = id.and_then(|id| self.matches.get_raw(id)).into_iter().flatten();
         let values: Vec<_> = raw.map(OsStr::to_string_lossy).collect();

@@ -52,7 +52,7 @@ fn rows(settings: &Settings) -> Vec<Row> {
         variable: Some(applied.setting.variable()),
         restart: Some(!applied.setting.is_live),
     });
-    let of_program = settings.of_tables().into_iter().map(|own| Row {
+    let of_program = settings.table_values().into_iter().map(|own| Row {
         value: Some(secrets::hide(&own.key, &own.value)),
         variable: if let Origin::Variable(name) = &own.origin { Some(name.clone()) } else { None },
         from: own.origin.to_string(),

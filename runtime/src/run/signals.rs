@@ -30,7 +30,7 @@ const REPEATED_WITHIN: Duration = Duration::from_millis(500);
 /// system shutdown.
 #[derive(Debug)]
 pub struct Signals {
-    last: Option<Received>,
+    last: Option<ReceivedSignal>,
     /// Whether SIGHUP may mean that the terminal was closed.
     can_hang_up: bool,
     #[cfg(unix)]
@@ -101,14 +101,14 @@ pub(super) async fn end_or_abort(
 
 /// A signal and its arrival time.
 #[derive(Clone, Copy, Debug)]
-struct Received {
+struct ReceivedSignal {
     signal: &'static str,
     at: Instant,
 }
 
-// === impl Received ===
+// === impl ReceivedSignal ===
 
-impl Received {
+impl ReceivedSignal {
     /// Whether this is a duplicate of the previous signal.
     fn repeats(self, last: Option<Self>) -> bool {
         last.is_some_and(|last| last.signal == self.signal && self.at - last.at < REPEATED_WITHIN)
@@ -124,7 +124,7 @@ impl Signals {
     /// Cancel safe.
     pub async fn next(&mut self) -> &'static str {
         loop {
-            let received = Received { signal: self.any().await, at: Instant::now() };
+            let received = ReceivedSignal { signal: self.any().await, at: Instant::now() };
             if received.signal != HANGUP && !received.repeats(self.last) {
                 self.last = Some(received);
                 return received.signal;
@@ -142,7 +142,7 @@ impl Signals {
             match self.any().await {
                 HANGUP if !self.can_hang_up || terminal::is_controlled() => reload(),
                 signal => {
-                    self.last = Some(Received { signal, at: Instant::now() });
+                    self.last = Some(ReceivedSignal { signal, at: Instant::now() });
                     return signal;
                 }
             }
@@ -240,11 +240,11 @@ impl Signals {
 mod tests {
     use super::*;
 
-    /// `timeout` signals its child and then the child's group.
+    /// For example, the `timeout` command signals its child and then the child's group.
     #[test]
     fn an_immediately_repeated_signal_counts_once() {
-        let first = Received { signal: TERMINATE, at: Instant::now() };
-        let after = |signal, millis| Received { signal, at: first.at + Duration::from_millis(millis) };
+        let first = ReceivedSignal { signal: TERMINATE, at: Instant::now() };
+        let after = |signal, millis| ReceivedSignal { signal, at: first.at + Duration::from_millis(millis) };
         assert!(!first.repeats(None));
         assert!(after(TERMINATE, 499).repeats(Some(first)));
         assert!(!after(TERMINATE, 500).repeats(Some(first)));

@@ -13,7 +13,7 @@ use crate::run::{
 };
 
 /// A parsed command line that starts a node.
-pub(super) struct Read {
+pub(super) struct ParsedArgs {
     pub(super) args: NodeArgs,
     pub(super) settings: Settings,
 }
@@ -22,13 +22,13 @@ pub(super) struct Read {
 ///
 /// # Errors
 /// Returns the exit code after printing an error or the requested output.
-pub(super) fn read(add_flags: fn(Command) -> Command) -> Result<Read, ExitCode> {
+pub(super) fn read(add_flags: fn(Command) -> Command) -> Result<ParsedArgs, ExitCode> {
     let words = env::args_os().map(paths::trimmed).collect();
     let read = Settings::read(ProgramArgs::definition(add_flags), words).map_err(refuse)?;
     let args = ProgramArgs::from_arg_matches(&read.matches).map_err(|error| refuse(error.into()))?;
     let settings = read.settings.expect("each program has settings");
     let Some(ProgramCommand::Config { action: ConfigAction::Show { output } }) = args.command else {
-        return Ok(Read { args: args.node, settings });
+        return Ok(ParsedArgs { args: args.node, settings });
     };
     Err(match show::print(&settings, output == Format::Json) {
         Ok(()) => ExitCode::SUCCESS,
@@ -40,7 +40,7 @@ fn refuse(refused: Refused) -> ExitCode {
     match refused {
         Refused::Settings(error) => problem::report(&error),
         Refused::Words(error) => {
-            // The output may be closed.
+            // Ignore write errors, because the output may be closed.
             drop(error.print());
             u8::try_from(error.exit_code()).map_or(ExitCode::FAILURE, ExitCode::from)
         }

@@ -26,7 +26,7 @@ impl Exporting {
         version: Option<&str>,
         metrics: Option<HttpAddress>,
     ) -> Result<Self, ProgramError> {
-        // The SDK would log its own warnings about the same variables.
+        // Suppress logging here, because the SDK would log its own warnings about the same variables.
         let export = tracing::dispatcher::with_default(&tracing::Dispatch::none(), || {
             Export::of_process(name, version, std::env::vars_os(), metrics.is_some())
         });

@@ -30,9 +30,9 @@ pub fn wrap(text: &str, indent: usize, width: Option<u16>) -> String {
 
 fn wrap_line(line: &str, indent: usize, width: usize) -> String {
     let (mut wrapped, mut used) = (String::with_capacity(line.len()), 0);
-    for (place, word) in words(line, width - indent).into_iter().enumerate() {
+    for (index, word) in words(line, width - indent).into_iter().enumerate() {
         let length = columns(word);
-        if place == 0 || used + length <= width {
+        if index == 0 || used + length <= width {
             wrapped.push_str(word);
             used += length;
         } else {
@@ -47,12 +47,12 @@ fn wrap_line(line: &str, indent: usize, width: usize) -> String {
 }
 
 /// Splits a line into words, each with its leading spaces. Text in backticks counts as one word if it has at
-/// most `room` columns.
-fn words(line: &str, room: usize) -> Vec<&str> {
+/// most `columns_max` columns.
+fn words(line: &str, columns_max: usize) -> Vec<&str> {
     let (mut words, mut begin) = (Vec::new(), 0);
-    let (mut has_letters, mut is_quoted, mut is_kept) = (false, false, false);
+    let (mut has_letters, mut is_quoted, mut is_unbreakable) = (false, false, false);
     for (at, c) in line.char_indices() {
-        if c == ' ' && !is_kept {
+        if c == ' ' && !is_unbreakable {
             if has_letters {
                 words.push(&line[begin..at]);
                 (begin, has_letters) = (at, false);
@@ -63,7 +63,7 @@ fn words(line: &str, room: usize) -> Vec<&str> {
         if c == '`' {
             is_quoted = !is_quoted;
             let quote = line[at + 1..].split_once('`').map(|(quote, _)| columns(quote) + 2);
-            is_kept = is_quoted && quote.is_some_and(|length| length <= room);
+            is_unbreakable = is_quoted && quote.is_some_and(|length| length <= columns_max);
         }
     }
     words.push(&line[begin..]);

@@ -95,7 +95,7 @@ impl CallShape {
 /// The sampling decision for a call.
 pub(crate) enum TraceDecision {
     /// The call propagates its handler's context, and is not recorded.
-    AsBefore,
+    Inherited,
     /// There is no trace, and nothing else to propagate.
     Unsampled,
     /// The trace is propagated, but not recorded here.
@@ -104,7 +104,7 @@ pub(crate) enum TraceDecision {
     Recorded(SpanParent, bool),
 }
 
-/// The method to measure, by its number in the metrics of a side.
+/// The metrics of a service's client side, and the index of the called method in them.
 pub(crate) struct MeasuredMethod<'a> {
     pub(crate) metrics: &'a Arc<CallMetrics>,
     pub(crate) number: usize,
@@ -134,11 +134,11 @@ pub(crate) fn begin(
 /// Like [`begin`], for a call that this node makes on behalf of another caller.
 pub(crate) fn begin_below(
     telemetry: &Telemetry,
-    asked: Trace,
+    incoming: Trace,
     target: MethodName<'_>,
     side: Option<MeasuredMethod<'_>>,
 ) -> CallTrace {
-    match &asked {
+    match &incoming {
         Trace::Undecided => begin(telemetry, target, CallShape::Call, side, telemetry.keeping()),
         Trace::Of(trace) if telemetry.tracer().is_some() => {
             let _attached = trace.below.clone().into_context().attach();
@@ -147,29 +147,29 @@ pub(crate) fn begin_below(
         Trace::Unsampled | Trace::Of(_) => {
             let CallTrace { recorded, .. } =
                 begin(&telemetry.untraced(), target, CallShape::Call, side, KeepDecision::No);
-            CallTrace { trace: asked, recorded }
+            CallTrace { trace: incoming, recorded }
         }
     }
 }
 
 /// Makes the sampling decision for a call.
-pub(crate) fn judge(
+pub(crate) fn decide_sampling(
     tracer: &Tracer,
     context: &Context,
     kept: Option<TracePosition>,
     keeping: KeepDecision,
 ) -> TraceDecision {
-    let is_open = !is_decided(context);
-    let begins = is_open && tracer.samples();
+    let is_undecided = !is_decided(context);
+    let starts_sampled = is_undecided && tracer.samples();
     let is_sampled = || context.span().span_context().is_sampled();
-    let is_exported = tracer.exports() && (begins || is_sampled());
+    let is_exported = tracer.exports() && (starts_sampled || is_sampled());
     let is_kept =
         || kept.is_some() || keeping == KeepDecision::Begins || TracePosition::sampled(context).is_some();
     let below = |context| SpanParent { context, kept };
     if is_exported || (tracer.recorder().is_some() && is_kept()) {
-        let context = if begins {
+        let context = if starts_sampled {
             context.with_value(Decided)
-        } else if is_open && tracer.exports() {
+        } else if is_undecided && tracer.exports() {
             context.with_value(Unsampled)
         } else {
             context.clone()
@@ -177,9 +177,9 @@ pub(crate) fn judge(
         return TraceDecision::Recorded(below(context), is_exported);
     }
     if !tracer.exports() {
-        return TraceDecision::AsBefore;
+        return TraceDecision::Inherited;
     }
-    if !is_open {
+    if !is_undecided {
         return TraceDecision::Unrecorded(below(context.clone()));
     }
     if kept.is_some() || !context.baggage().is_empty() {
@@ -201,16 +201,16 @@ fn begin_span(
     let verdict = Context::map_current(|current| {
         // A trace that is retained from here on reuses the id that it already has elsewhere.
         let known = || TracePosition::of_span(current).filter(|_| keeping == KeepDecision::Begins);
-        judge(tracer, current, current.get().copied().or_else(known), keeping)
+        decide_sampling(tracer, current, current.get().copied().or_else(known), keeping)
     });
     match verdict {
-        TraceDecision::AsBefore => CallSpan { trace: Trace::inherited(), span: None },
+        TraceDecision::Inherited => CallSpan { trace: Trace::inherited(), span: None },
         TraceDecision::Unsampled => CallSpan { trace: Trace::Unsampled, span: None },
         TraceDecision::Unrecorded(below) => CallSpan { trace: Trace::of(below, None), span: None },
-        TraceDecision::Recorded(above, is_exported) => {
+        TraceDecision::Recorded(span_parent, is_exported) => {
             let kind = shape.kind(false);
             let method = names::method(service, method);
-            let span = tracer.start_call(method.clone(), kind, Moment::now(), &above, is_exported);
+            let span = tracer.start_call(method.clone(), kind, Moment::now(), &span_parent, is_exported);
             let tracer = Arc::clone(tracer);
             let attempts = Attempts { tracer, is_exported, method, count: AtomicU32::new(0) };
             CallSpan { trace: Trace::of(span.below().clone(), Some(attempts)), span: Some(Box::new(span)) }
@@ -248,8 +248,8 @@ impl Recorded {
     fn finish(&mut self, status: Result<Status, &Failure>) {
         if let Some((since, side, method)) = self.measured.take() {
             side.totals().end(names::end_of(status));
-            let told = status.unwrap_or_else(|failure| Status::Failed(failure.reason()));
-            side.took(method, told, since.elapsed());
+            let recorded_status = status.unwrap_or_else(|failure| Status::Failed(failure.reason()));
+            side.took(method, recorded_status, since.elapsed());
         }
         if let Some(called) = self.called.take() {
             called.end(status.unwrap_or_else(|failure| Status::Failed(failure.reason())), status.err());

@@ -40,7 +40,7 @@ pub struct Counts {
     /// Incoming sessions that were rejected because of a wrong certificate, mesh or protocol, or a handshake
     /// timeout.
     pub refused_sessions: u64,
-    /// One-way scloses to other nodes, counted when their channel ends.
+    /// One-way sends to other nodes, counted when their channel closes.
     #[serde(default)]
     pub one_way: OneWayCounts,
     /// Incoming channels that this node closed because the peer sent invalid data, or failed to send expected

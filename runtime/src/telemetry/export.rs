@@ -121,7 +121,7 @@ impl Export {
         variables: impl IntoIterator<Item = (OsString, OsString)>,
         metrics: bool,
     ) -> Result<Self, ExportError> {
-        // A variable that is not Unicode cannot be an OpenTelemetry variable.
+        // Skip variables that are not Unicode, which cannot be OpenTelemetry variables.
         let variables = variables.into_iter();
         let variables =
             variables.filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
@@ -222,7 +222,7 @@ impl Export {
         let traces = self.traces.map(|(provider, _)| apart(move || provider.shutdown()));
         let meters = self.meters.map(|provider| apart(move || provider.shutdown()));
         let (traces, meters) = join(OptionFuture::from(traces), OptionFuture::from(meters)).await;
-        let ended = |ended: Option<Option<OTelSdkResult>>| left(ended.flatten().unwrap_or(Ok(())));
+        let ended = |ended: Option<Option<OTelSdkResult>>| shutdown_result(ended.flatten().unwrap_or(Ok(())));
         ended(traces).and_then(|()| ended(meters))
     }
 
@@ -233,16 +233,16 @@ impl Export {
     pub fn shutdown(self) -> Result<(), ExportError> {
         let traces = self.traces.map_or(Ok(()), |(provider, _)| provider.shutdown());
         let meters = self.meters.map_or(Ok(()), |provider| provider.shutdown());
-        left(traces).and_then(|()| left(meters))
+        shutdown_result(traces).and_then(|()| shutdown_result(meters))
     }
 }
 
 impl ProgramInfo<'_> {
     /// The attributes of the sending program. Attributes set by the user take precedence.
     fn resource(self, service_name: Option<String>) -> Resource {
-        let said = EnvResourceDetector::new().detect();
-        let said = said.iter().filter(|(_, value)| !value.as_str().is_empty());
-        let said = said.map(|(key, value)| KeyValue::new(key.clone(), value.clone()));
+        let from_env = EnvResourceDetector::new().detect();
+        let from_env = from_env.iter().filter(|(_, value)| !value.as_str().is_empty());
+        let from_env = from_env.map(|(key, value)| KeyValue::new(key.clone(), value.clone()));
         Resource::builder_empty()
             .with_detector(Box::new(TelemetryResourceDetector))
             .with_service_name(self.name.to_owned())
@@ -251,7 +251,7 @@ impl ProgramInfo<'_> {
                 "service.instance.id",
                 instance([Random::default().next(), Random::default().next()]),
             ))
-            .with_attributes(said)
+            .with_attributes(from_env)
             .with_attributes(service_name.map(|name| KeyValue::new("service.name", name)))
             .build()
     }
@@ -264,7 +264,7 @@ fn instance([high, low]: [u64; 2]) -> String {
     [&id[..8], &id[8..12], &id[12..16], &id[16..20], &id[20..]].join("-")
 }
 
-fn left(ended: OTelSdkResult) -> Result<(), ExportError> {
+fn shutdown_result(ended: OTelSdkResult) -> Result<(), ExportError> {
     match ended {
         Ok(()) | Err(OTelSdkError::AlreadyShutdown) => Ok(()),
         Err(error) => Err(ExportError::Lost(error.to_string())),

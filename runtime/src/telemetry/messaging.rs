@@ -6,7 +6,7 @@ use crate::{
     call::Failure,
     telemetry::{
         Telemetry,
-        client::{TraceDecision, judge},
+        client::{TraceDecision, decide_sampling},
         moment::Moment,
         names::{self, Status},
         open_telemetry::{
@@ -84,9 +84,9 @@ impl<'a> MessageOperation<'a> {
             }
         };
         let recorded = telemetry.tracer().and_then(|tracer| {
-            match judge(tracer, &above.context, above.kept, KeepDecision::Inherits) {
+            match decide_sampling(tracer, &above.context, above.kept, KeepDecision::Inherits) {
                 TraceDecision::Recorded(above, is_exported) => Some((tracer, above, is_exported)),
-                TraceDecision::AsBefore | TraceDecision::Unsampled | TraceDecision::Unrecorded(_) => None,
+                TraceDecision::Inherited | TraceDecision::Unsampled | TraceDecision::Unrecorded(_) => None,
             }
         });
         let Some((tracer, above, is_exported)) = recorded else {
@@ -142,6 +142,6 @@ impl MessageSpan {
 
 impl Drop for MessageSpan {
     fn drop(&mut self) {
-        self.span.end_part(self.failed, Moment::now());
+        self.span.end_internal(self.failed, Moment::now());
     }
 }

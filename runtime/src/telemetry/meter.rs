@@ -1,7 +1,7 @@
 //! Call metrics: client and server latency by method and result, and the totals of the node's outgoing calls.
 //!
-//! Recording a call needs no lookup. Each side of a service has a handle per method and result, created on
-//! first use.
+//! Recording a call needs no lookup. The client side and the server side of a service each have a handle per
+//! method and result, created on first use.
 
 use std::{
     fmt,
@@ -135,7 +135,7 @@ impl CallTotals {
         self.ended[end].fetch_add(1, Relaxed);
     }
 
-    /// Reads the finished counts first, because a call may finish between the two reads.
+    /// Reads the totals. The finished counts are read first, because a call may finish between the two reads.
     pub(crate) fn read(&self) -> TotalsReading {
         let ended = std::array::from_fn(|end| self.ended[end].load(Relaxed));
         TotalsReading { ended, started: self.started.load(Relaxed) }

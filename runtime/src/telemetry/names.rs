@@ -198,7 +198,7 @@ mod tests {
     #[test]
     fn calls_can_be_filtered_by_each_outcome() {
         let outcomes: BTreeSet<_> = TraceFilter::OUTCOMES.iter().collect();
-        assert_eq!(outcomes.len(), STATUSES + 1, "each status, and the failed ones together");
+        assert_eq!(outcomes.len(), STATUSES + 1, "one filter per status, plus `failed`");
         for status in [Status::Ok, Status::ServiceError, Status::Failed(Reason::Other)] {
             assert!(outcomes.contains(&status.code()), "{status:?}");
         }

@@ -67,16 +67,17 @@ impl Meter {
         match kind {
             MetricKind::Counter => {
                 let counter = self.meter.u64_observable_counter(name).with_unit(unit);
-                let _known = counter.with_description(description).with_callback(count).build();
+                let _registered = counter.with_description(description).with_callback(count).build();
             }
             MetricKind::Gauge => {
                 let gauge = self.meter.u64_observable_gauge(name).with_unit(unit);
-                let _known = gauge.with_description(description).with_callback(count).build();
+                let _registered = gauge.with_description(description).with_callback(count).build();
             }
             MetricKind::Seconds => {
-                let seconds = move |instrument: &dyn AsyncInstrument<f64>| count(&Thousandths(instrument));
+                let seconds =
+                    move |instrument: &dyn AsyncInstrument<f64>| count(&MillisToSeconds(instrument));
                 let gauge = self.meter.f64_observable_gauge(name).with_unit(unit);
-                let _known = gauge.with_description(description).with_callback(seconds).build();
+                let _registered = gauge.with_description(description).with_callback(seconds).build();
             }
         }
     }
@@ -86,13 +87,13 @@ impl Meter {
     pub(crate) fn observe_totals(self: &Arc<Self>) {
         let (meter, node) = (Arc::clone(self), [KeyValue::new(names::NODE, self.node.clone())]);
         let counter = self.meter.u64_observable_counter("qmesh.calls.started").with_unit("{call}");
-        let _known = counter
+        let _registered = counter
             .with_description("Calls and one-way sends started by this node.")
             .with_callback(move |instrument| instrument.observe(meter.totals.read().started, &node))
             .build();
         let meter = Arc::clone(self);
         let counter = self.meter.u64_observable_counter("qmesh.calls.ended").with_unit("{call}");
-        let _known = counter
+        let _registered = counter
             .with_description("Completed calls, by outcome.")
             .with_callback(move |instrument| {
                 for (end, count) in names::ENDS.into_iter().zip(meter.totals.read().ended) {
@@ -105,9 +106,9 @@ impl Meter {
 }
 
 /// Converts milliseconds to seconds.
-struct Thousandths<'a>(&'a dyn AsyncInstrument<f64>);
+struct MillisToSeconds<'a>(&'a dyn AsyncInstrument<f64>);
 
-impl AsyncInstrument<u64> for Thousandths<'_> {
+impl AsyncInstrument<u64> for MillisToSeconds<'_> {
     fn observe(&self, millis: u64, labels: &[KeyValue]) {
         self.0.observe(millis as f64 / 1000.0, labels);
     }

@@ -230,7 +230,7 @@ mod tests {
     const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
 
     #[test]
-    fn headers_are_read_as_w3c_says() {
+    fn headers_are_parsed_according_to_the_w3c_specification() {
         let valid = format!("00-{TRACE}-b7ad6b7169203331-01");
         let later = |rest: &str| format!("cc-{TRACE}-b7ad6b7169203331-09{rest}");
         for header in [valid.clone(), format!(" {valid}\t"), later(""), later("-what-the-future-adds")] {
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn the_state_is_joined_or_left_out() {
+    fn tracestate_values_are_joined_and_invalid_ones_skipped() {
         let parent = || TraceParent::from(&format!("00-{TRACE}-b7ad6b7169203331-01"));
         let state = |parent: TraceParent| parent.0.unwrap().trace_state().header();
         assert_eq!(state(parent().tracestate(["a=1,b=2", "c=3"])), "a=1,b=2,c=3");

@@ -48,7 +48,7 @@ const ANSWER_TRACES_MAX: usize = 1024;
 pub(crate) struct Recorder {
     node: String,
     slow: Duration,
-    begins: Bucket,
+    new_traces: Bucket,
     failures: Bucket,
     ids: Random,
     store: Mutex<TraceStore>,
@@ -58,10 +58,10 @@ pub(crate) struct Recorder {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TracePosition {
     pub(crate) trace: TraceId,
-    /// Invalid if the trace has an id but no span yet.
+    /// The parent for the next span. Invalid if the trace has an id but no span yet.
     pub(crate) span: SpanId,
     /// Whether that span is stored on this node.
-    pub(crate) is_here: bool,
+    pub(crate) is_local: bool,
 }
 
 /// The decision whether to retain the trace of a new call.
@@ -77,7 +77,7 @@ pub(crate) enum KeepDecision {
 /// An open span that will be stored when it ends.
 #[derive(Debug)]
 pub(crate) struct OpenSpan {
-    pub(crate) mark: TracePosition,
+    pub(crate) position: TracePosition,
     pub(crate) span: KeptSpan,
 }
 
@@ -110,8 +110,8 @@ impl TracePosition {
     pub(crate) fn of_span(context: &Context) -> Option<Self> {
         let span = context.span();
         let span = span.span_context();
-        let mark = Self { trace: span.trace_id(), span: span.span_id(), is_here: false };
-        span.is_valid().then_some(mark)
+        let position = Self { trace: span.trace_id(), span: span.span_id(), is_local: false };
+        span.is_valid().then_some(position)
     }
 }
 
@@ -122,7 +122,7 @@ impl Recorder {
         (per_second > 0).then(|| Self {
             node: node.to_owned(),
             slow: config.slow_call,
-            begins: Bucket::new(per_second),
+            new_traces: Bucket::new(per_second),
             failures: Bucket::new(FAILURES_PER_SECOND),
             ids: Random::seeded(random.next()),
             store: Mutex::default(),
@@ -132,7 +132,7 @@ impl Recorder {
     /// Decides whether to retain the trace of a new call.
     #[inline]
     pub(crate) fn keeping(&self) -> KeepDecision {
-        if !inherited::is_in_handler() && self.begins.take() {
+        if !inherited::is_in_handler() && self.new_traces.take() {
             return KeepDecision::Begins;
         }
         match inherited::traced() {
@@ -142,19 +142,19 @@ impl Recorder {
     }
 
     /// The position of a new child span of `above`.
-    pub(crate) fn mark_below(&self, above: Option<TracePosition>) -> TracePosition {
+    pub(crate) fn child_position(&self, above: Option<TracePosition>) -> TracePosition {
         let trace = above.map_or_else(|| new_trace(&self.ids), |above| above.trace);
-        TracePosition { trace, span: self.new_span(), is_here: true }
+        TracePosition { trace, span: self.new_span(), is_local: true }
     }
 
     /// Stores a finished span.
     pub(crate) fn keep(&self, open: OpenSpan) {
-        let OpenSpan { mark, span } = open;
+        let OpenSpan { position, span } = open;
         // Calls from a control client are notable regardless of their result, because the CLI prints the
         // trace id for later lookup.
         let is_notable = span.is_root
             && (span.has_failed() || span.took >= self.slow || span.text(names::GUEST).is_some());
-        self.store.lock().add(mark.trace, span.bounded(), is_notable);
+        self.store.lock().add(position.trace, span.bounded(), is_notable);
     }
 
     /// Stores one span for a failed call whose trace was not retained, subject to a rate limit.
@@ -192,13 +192,13 @@ impl Recorder {
         let roots = store.traces().flat_map(|(trace, kept)| {
             kept.spans.iter().rev().filter(|span| span.is_root).map(move |span| (trace, kept, span))
         });
-        let wanted = roots.filter(|(.., span)| wants(filter, span));
+        let matching = roots.filter(|(.., span)| matches_filter(filter, span));
         let max = usize::try_from(filter.max).unwrap_or(usize::MAX).min(ANSWER_TRACES_MAX);
-        let told = wanted.take(max).map(|(trace, kept, span)| {
+        let infos = matching.take(max).map(|(trace, kept, span)| {
             let peer = span.text(names::PEER).or_else(|| last_peer(kept, span));
             TraceInfo { peer, ..span.summary(trace, &self.node) }
         });
-        told.collect()
+        infos.collect()
     }
 
     /// The spans of all traces whose id starts with `prefix`.
@@ -214,7 +214,7 @@ impl Recorder {
     }
 }
 
-fn wants(filter: &TraceFilter, span: &KeptSpan) -> bool {
+fn matches_filter(filter: &TraceFilter, span: &KeptSpan) -> bool {
     let ended = match filter.outcome.as_deref() {
         None => true,
         Some("failed") => span.has_failed(),

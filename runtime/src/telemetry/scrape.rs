@@ -60,7 +60,7 @@ impl Metrics {
     fn respond(&self, request: &Request<Incoming>) -> Response<Full<Bytes>> {
         let (status, text) = match request.uri().path() {
             "/metrics" if !http::is_read(request.method()) => {
-                (StatusCode::METHOD_NOT_ALLOWED, "GET and HEAD alone\n".to_owned())
+                (StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are allowed\n".to_owned())
             }
             "/metrics" => match self.text() {
                 Ok(text) => (StatusCode::OK, text),

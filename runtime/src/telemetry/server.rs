@@ -16,7 +16,7 @@ use crate::{
     },
     telemetry::{
         Telemetry,
-        client::{CallShape, TraceDecision, judge},
+        client::{CallShape, TraceDecision, decide_sampling},
         logged::LoggedHandler,
         meter::CallMetrics,
         moment::Moment,
@@ -126,7 +126,7 @@ impl Handling {
             Err(None) => return HandlerTrace { traced: call.undecided(), observer: None },
         };
         let (queued, now) = (Moment::of(call.queued_at), Moment::now());
-        let part = |name: &'static str, since| {
+        let start_child = |name: &'static str, since| {
             let span = NewSpan {
                 name: name.into(),
                 kind: SpanKind::Internal,
@@ -136,8 +136,8 @@ impl Handling {
             };
             tracer.start(span, server.below(), server.is_exported)
         };
-        part(names::QUEUE_SPAN, queued).end_part(None, now);
-        let handler = part(names::HANDLER_SPAN, now);
+        start_child(names::QUEUE_SPAN, queued).end_internal(None, now);
+        let handler = start_child(names::HANDLER_SPAN, now);
         let context = handler.below().clone().into_context();
         HandlerTrace {
             traced: Traced::Context,
@@ -166,17 +166,17 @@ impl Observer for Handling {
             // The reply handle was dropped unused, which was recorded at that time.
             HandlerEnd::Done | HandlerEnd::Dropped => Status::Failed(Reason::Cancelled),
         };
-        let over = self.answered.unwrap_or_else(Instant::now);
+        let ended_at = self.answered.unwrap_or_else(Instant::now);
         if let Some((since, side, method)) = &self.measured {
-            side.took(*method, status, over.saturating_duration_since(*since));
+            side.took(*method, status, ended_at.saturating_duration_since(*since));
         }
         if let Some(ServedFlow { since, flow }) = self.served {
-            flow.end(status, over.saturating_duration_since(since));
+            flow.end(status, ended_at.saturating_duration_since(since));
         }
         let Some((mut server, mut handler)) = self.spans else { return };
-        let over = Moment::of(over);
-        handler.end_part(matches!(status, Status::Failed(_)).then_some(status), over);
-        server.end(status, over);
+        let ended_at = Moment::of(ended_at);
+        handler.end_internal(matches!(status, Status::Failed(_)).then_some(status), ended_at);
+        server.end(status, ended_at);
     }
 }
 
@@ -192,7 +192,7 @@ impl QueuedCall<'_> {
         }
         match self.server_span() {
             Ok(ServerSpan { span: mut server, .. }) => server.end_failed(failure),
-            Err(_) => self.unkept(failure),
+            Err(_) => self.record_unretained_failure(failure),
         }
     }
 
@@ -213,7 +213,7 @@ impl QueuedCall<'_> {
     }
 
     /// Records the failure of a call that is not recorded otherwise.
-    fn unkept(&self, failure: &Failure) {
+    fn record_unretained_failure(&self, failure: &Failure) {
         let (_, method) = self.method;
         self.service.sink.failed(UnkeptFailure {
             method: MethodName { service: &self.service.service, method: method.name },
@@ -236,11 +236,13 @@ impl QueuedCall<'_> {
         };
         let verdict = match self.trace {
             Trace::Unsampled => return Err(None),
-            Trace::Undecided => judge(tracer, &Context::new(), None, KeepDecision::No),
-            Trace::Of(trace) => judge(tracer, &trace.below.context, trace.below.kept, KeepDecision::Inherits),
+            Trace::Undecided => decide_sampling(tracer, &Context::new(), None, KeepDecision::No),
+            Trace::Of(trace) => {
+                decide_sampling(tracer, &trace.below.context, trace.below.kept, KeepDecision::Inherits)
+            }
         };
-        let (above, is_exported) = match (verdict, self.trace) {
-            (TraceDecision::Recorded(above, is_exported), _) => (above, is_exported),
+        let (span_parent, is_exported) = match (verdict, self.trace) {
+            (TraceDecision::Recorded(span_parent, is_exported), _) => (span_parent, is_exported),
             (TraceDecision::Unrecorded(below), _) => return Err(Some(below)),
             (_, Trace::Of(trace)) => return Err(Some(trace.below.clone())),
             (_, Trace::Undecided | Trace::Unsampled) => return Err(None),
@@ -253,7 +255,7 @@ impl QueuedCall<'_> {
         let (_, method) = self.method;
         let name = names::method(&self.service.service, method.name);
         let mut server =
-            tracer.start_call(name, CallShape::of(method).kind(true), since, &above, is_exported);
+            tracer.start_call(name, CallShape::of(method).kind(true), since, &span_parent, is_exported);
         server.set(names::PEER, self.caller.name().to_owned());
         if let Some(guest) = self.guest() {
             server.set(names::GUEST, guest.to_string());

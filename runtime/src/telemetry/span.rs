@@ -27,6 +27,7 @@ pub(crate) struct SpanParent {
 /// An open span. It is lost if it is dropped before its end.
 #[derive(Debug)]
 pub(crate) struct Span {
+    /// This span as the parent of further spans.
     below: SpanParent,
     /// Whether this span is exported, and is therefore the context's span.
     pub(crate) is_exported: bool,
@@ -50,19 +51,19 @@ impl SpanParent {
     pub(crate) fn trace_id(&self) -> Option<String> {
         let span = self.context.span().span_context().clone();
         let own = span.is_valid() && (span.is_sampled() || self.kept.is_none());
-        let id = if own { Some(span.trace_id()) } else { self.kept.map(|mark| mark.trace) };
+        let id = if own { Some(span.trace_id()) } else { self.kept.map(|position| position.trace) };
         id.map(|id| id.to_string())
     }
 
     /// The position in the retained trace, if there is one.
-    pub(crate) fn mark(&self) -> Option<TracePosition> {
+    pub(crate) fn position(&self) -> Option<TracePosition> {
         self.kept.or_else(|| TracePosition::sampled(&self.context))
     }
 
     /// The parent as an OpenTelemetry context, to make it current.
     pub(crate) fn into_context(self) -> Context {
         match self.kept {
-            Some(mark) => self.context.with_value(mark),
+            Some(position) => self.context.with_value(position),
             None => self.context,
         }
     }
@@ -125,8 +126,8 @@ impl Span {
         self.keep(Some(status), Moment::now());
     }
 
-    /// Records the end of a part of a call at that time.
-    pub(crate) fn end_part(&mut self, failed: Option<Status>, at: Moment) {
+    /// Ends a span that is not itself a call, such as the queue or handler span, at the given time.
+    pub(crate) fn end_internal(&mut self, failed: Option<Status>, at: Moment) {
         if self.is_exported {
             let span = self.below.context.span();
             if let Some(status) = failed {

@@ -5,7 +5,7 @@ mod context;
 pub(crate) mod exported;
 mod ids;
 pub(crate) mod meter;
-#[expect(dead_code, reason = "values are matched as those of OpenTelemetry, which has more kinds")]
+#[expect(dead_code, reason = "mirrors the variants of OpenTelemetry's values, which callers match on")]
 mod values;
 
 pub(crate) use context::Context;

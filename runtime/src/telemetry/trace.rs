@@ -40,6 +40,7 @@ pub(crate) enum Trace {
 /// A position in a trace, and baggage.
 #[derive(Debug)]
 pub(crate) struct TraceContext {
+    /// The parent for the spans of the call.
     pub(crate) below: SpanParent,
     /// When the context arrived at this node.
     pub(crate) since: Moment,
@@ -84,17 +85,18 @@ pub(crate) struct Attempts {
 }
 
 /// The size of a trace id, a span id and the flags, in bytes.
-const IDS: usize = 16 + 8 + 1;
-/// The budget in bytes for a call's trace state and baggage, reduced by [`PER_METADATA`] for each metadata
-/// entry. A call's head may use this much in addition to its metadata, regardless of the peer's metadata
-/// limit.
+const IDS_BYTES: usize = 16 + 8 + 1;
+/// The budget in bytes for a call's trace state and baggage, reduced by [`METADATA_ENTRY_BYTES`] for each
+/// metadata entry. A call's head may use this much in addition to its metadata, regardless of the peer's
+/// metadata limit.
 const STATE_BYTES_MAX: usize = 1000;
 /// Additional bytes that may be taken from the unused part of the peer's metadata limit. The total covers the
 /// amount of baggage that W3C requires to be propagated.
 const SPARE_BYTES_MAX: usize = 8192;
-const PER_METADATA: usize = 10;
+/// The bytes of the budget that are reserved for encoding each metadata entry.
+const METADATA_ENTRY_BYTES: usize = 10;
 /// The maximum overhead of Protobuf per entry of the baggage.
-const PER_BAGGAGE: usize = 12;
+const BAGGAGE_ENTRY_BYTES: usize = 12;
 
 /// A trace that every node on its path is asked to retain.
 pub(crate) struct MarkedTrace {
@@ -156,14 +158,14 @@ impl Trace {
         match self {
             Self::Undecided => TraceHeader::default(),
             Self::Unsampled => TraceHeader { ids: Some(Vec::new()), ..TraceHeader::default() },
-            Self::Of(trace) => trace.header(room(metadata, metadata_bytes_max)),
+            Self::Of(trace) => trace.header(budget(metadata, metadata_bytes_max)),
         }
     }
 
     /// Marks the trace so that every node on its path retains it, and returns it with its id.
     pub(crate) fn into_kept(self, ids: &Random) -> MarkedTrace {
-        let mark = |context: &Context| {
-            let new = || TracePosition { trace: new_trace(ids), span: SpanId::INVALID, is_here: false };
+        let position = |context: &Context| {
+            let new = || TracePosition { trace: new_trace(ids), span: SpanId::INVALID, is_local: false };
             TracePosition::of(context).unwrap_or_else(new)
         };
         let context = match &self {
@@ -171,23 +173,23 @@ impl Trace {
             Self::Unsampled => Context::new().with_value(Unsampled),
             Self::Of(trace) => trace.below.context.clone(),
         };
-        let mark = mark(&context);
+        let position = position(&context);
         MarkedTrace {
-            trace: Self::of(SpanParent { context, kept: Some(mark) }, None),
-            id: mark.trace.to_string(),
+            trace: Self::of(SpanParent { context, kept: Some(position) }, None),
+            id: position.trace.to_string(),
         }
     }
 
     /// The trace of an incoming call. Unreadable parts are ignored.
     pub(crate) fn read(header: TraceHeader) -> Self {
         let TraceHeader { ids, state, baggage, kept } = header;
-        let kept = kept.and_then(|ids| mark_of(&ids));
+        let kept = kept.and_then(|ids| parse_position(&ids));
         let context = match ids {
-            None => return kept.map_or(Self::Undecided, Self::kept_alone),
+            None => return kept.map_or(Self::Undecided, Self::retained_only),
             Some(ids) if ids.is_empty() && baggage.is_empty() && kept.is_none() => return Self::Unsampled,
             Some(ids) if ids.is_empty() => Context::new().with_value(Unsampled),
-            Some(ids) => match span_of(&ids, &state) {
-                None => return kept.map_or(Self::Undecided, Self::kept_alone),
+            Some(ids) => match parse_span(&ids, &state) {
+                None => return kept.map_or(Self::Undecided, Self::retained_only),
                 Some(span) => Context::new().with_remote_span_context(span),
             },
         };
@@ -201,19 +203,22 @@ impl Trace {
     }
 
     /// A retained trace without a sampling decision.
-    fn kept_alone(mark: TracePosition) -> Self {
-        Self::of(SpanParent { context: Context::new(), kept: Some(mark) }, None)
+    fn retained_only(position: TracePosition) -> Self {
+        Self::of(SpanParent { context: Context::new(), kept: Some(position) }, None)
     }
 }
 
 impl TraceContext {
-    fn header(&self, room: usize) -> TraceHeader {
+    fn header(&self, budget: usize) -> TraceHeader {
         let context = &self.below.context;
-        let mut header = if is_decided(context) { header_of(context, room) } else { TraceHeader::default() };
+        let mut header =
+            if is_decided(context) { build_header(context, budget) } else { TraceHeader::default() };
         // A sampled trace is retained under the same ids, unless the header has separate ones.
-        let said = TracePosition::sampled(context).map(|mark| (mark.trace, mark.span));
-        if let Some(mark) = self.below.kept.filter(|mark| said != Some((mark.trace, mark.span))) {
-            header.kept = Some([&mark.trace.to_bytes()[..], &mark.span.to_bytes()].concat());
+        let sampled_ids = TracePosition::sampled(context).map(|position| (position.trace, position.span));
+        if let Some(position) =
+            self.below.kept.filter(|position| sampled_ids != Some((position.trace, position.span)))
+        {
+            header.kept = Some([&position.trace.to_bytes()[..], &position.span.to_bytes()].concat());
         }
         header
     }
@@ -227,24 +232,24 @@ pub(crate) fn is_decided(context: &Context) -> bool {
 }
 
 /// How many bytes of trace state and baggage fit beside the metadata.
-fn room(metadata: &BTreeMap<String, String>, metadata_bytes_max: u64) -> usize {
+fn budget(metadata: &BTreeMap<String, String>, metadata_bytes_max: u64) -> usize {
     let bytes: usize = metadata.iter().map(|(key, value)| key.len() + value.len()).sum();
     let spare = usize::try_from(metadata_bytes_max).unwrap_or(usize::MAX).saturating_sub(bytes);
-    (STATE_BYTES_MAX + spare.min(SPARE_BYTES_MAX)).saturating_sub(PER_METADATA * metadata.len())
+    (STATE_BYTES_MAX + spare.min(SPARE_BYTES_MAX)).saturating_sub(METADATA_ENTRY_BYTES * metadata.len())
 }
 
-fn header_of(context: &Context, mut room: usize) -> TraceHeader {
+fn build_header(context: &Context, mut budget: usize) -> TraceHeader {
     let mut header = TraceHeader::default();
     let span = context.span();
     let span = span.span_context();
-    let mut ids = Vec::with_capacity(IDS);
+    let mut ids = Vec::with_capacity(IDS_BYTES);
     if span.is_valid() {
         ids.extend_from_slice(&span.trace_id().to_bytes());
         ids.extend_from_slice(&span.span_id().to_bytes());
         ids.push(span.trace_flags().to_u8());
         let state = span.trace_state().header();
-        if let Some(left) = room.checked_sub(state.len()) {
-            (room, header.state) = (left, state);
+        if let Some(remaining) = budget.checked_sub(state.len()) {
+            (budget, header.state) = (remaining, state);
         }
     }
     header.ids = Some(ids);
@@ -253,9 +258,9 @@ fn header_of(context: &Context, mut room: usize) -> TraceHeader {
     baggage.sort_unstable_by(|(one, _), (other, _)| one.as_str().cmp(other.as_str()));
     for (key, (value, properties)) in baggage {
         let (key, value, properties) = (key.as_str(), value.as_str(), properties.as_str());
-        let length = key.len() + value.len() + properties.len() + PER_BAGGAGE;
-        let Some(left) = room.checked_sub(length) else { continue };
-        room = left;
+        let length = key.len() + value.len() + properties.len() + BAGGAGE_ENTRY_BYTES;
+        let Some(remaining) = budget.checked_sub(length) else { continue };
+        budget = remaining;
         let [key, value, properties] = [key, value, properties].map(str::to_owned);
         header.baggage.push(Baggage { key, value, properties });
     }
@@ -263,7 +268,7 @@ fn header_of(context: &Context, mut room: usize) -> TraceHeader {
 }
 
 /// Reads a span on another node. Bytes after the known ones are ignored.
-fn span_of(ids: &[u8], tracestate: &str) -> Option<SpanContext> {
+fn parse_span(ids: &[u8], tracestate: &str) -> Option<SpanContext> {
     let (trace, rest) = ids.split_first_chunk()?;
     let (span, rest) = rest.split_first_chunk()?;
     let flags = TraceFlags::new(*rest.first()?);
@@ -273,11 +278,11 @@ fn span_of(ids: &[u8], tracestate: &str) -> Option<SpanContext> {
 }
 
 /// Reads the position in a retained trace on another node. Bytes after the known ones are ignored.
-fn mark_of(ids: &[u8]) -> Option<TracePosition> {
+fn parse_position(ids: &[u8]) -> Option<TracePosition> {
     let (trace, rest) = ids.split_first_chunk()?;
     let (span, _) = rest.split_first_chunk()?;
     let (trace, span) = (TraceId::from_bytes(*trace), SpanId::from_bytes(*span));
-    (trace != TraceId::INVALID).then_some(TracePosition { trace, span, is_here: false })
+    (trace != TraceId::INVALID).then_some(TracePosition { trace, span, is_local: false })
 }
 
 #[cfg(test)]

@@ -53,9 +53,9 @@ pub(crate) struct Decided;
 pub(crate) struct NewSpan {
     pub(crate) name: Cow<'static, str>,
     pub(crate) kind: SpanKind,
-    #[cfg_attr(not(feature = "opentelemetry"), expect(dead_code, reason = "exported spans alone have them"))]
+    #[cfg_attr(not(feature = "opentelemetry"), expect(dead_code, reason = "only exported spans use this"))]
     pub(crate) attributes: Vec<KeyValue>,
-    #[cfg_attr(not(feature = "opentelemetry"), expect(dead_code, reason = "exported spans alone have them"))]
+    #[cfg_attr(not(feature = "opentelemetry"), expect(dead_code, reason = "only exported spans use this"))]
     pub(crate) links: Vec<SpanContext>,
     pub(crate) since: Moment,
 }
@@ -103,37 +103,42 @@ impl Tracer {
         }
     }
 
-    /// Starts a child span of `above`. It is exported if `is_exported` is set.
-    pub(crate) fn start(&self, new: NewSpan, above: &SpanParent, is_exported: bool) -> Span {
+    /// Starts a child span of `span_parent`. It is exported if `is_exported` is set.
+    pub(crate) fn start(&self, new: NewSpan, span_parent: &SpanParent, is_exported: bool) -> Span {
         let exported = self.exported.as_ref().filter(|_| is_exported);
-        let context =
-            exported.map_or_else(|| above.context.clone(), |exported| exported.start(&new, &above.context));
+        let context = exported.map_or_else(
+            || span_parent.context.clone(),
+            |exported| exported.start(&new, &span_parent.context),
+        );
         let NewSpan { name, kind, since, .. } = new;
         let is_exported = exported.is_some();
         let Some(recorder) = &self.recorder else {
-            return Span::new(SpanParent { context, kept: above.kept }, is_exported, None);
+            return Span::new(SpanParent { context, kept: span_parent.kept }, is_exported, None);
         };
-        let over = above.mark();
+        let parent_position = span_parent.position();
         // An exported trace has the same ids in the tracer and the recorder, unless it started elsewhere as a
         // retained-only trace.
-        let sampled = TracePosition::sampled(&context)
-            .filter(|own| is_exported && over.is_none_or(|over| over.trace == own.trace));
-        let mark =
-            sampled.map_or_else(|| recorder.mark_below(over), |own| TracePosition { is_here: true, ..own });
+        let sampled = TracePosition::sampled(&context).filter(|own| {
+            is_exported && parent_position.is_none_or(|parent_position| parent_position.trace == own.trace)
+        });
+        let position = sampled.map_or_else(
+            || recorder.child_position(parent_position),
+            |own| TracePosition { is_local: true, ..own },
+        );
         let span = KeptSpan {
-            id: mark.span,
-            parent: over.map_or(SpanId::INVALID, |over| over.span),
+            id: position.span,
+            parent: parent_position.map_or(SpanId::INVALID, |parent_position| parent_position.span),
             name,
             kind,
-            is_root: over.is_none_or(|over| !over.is_here),
+            is_root: parent_position.is_none_or(|parent_position| !parent_position.is_local),
             since,
             took: Duration::ZERO,
             status: None,
             detail: String::new(),
             attributes: Vec::new(),
         };
-        let kept = Some(RecorderSpan { recorder: Arc::clone(recorder), open: OpenSpan { mark, span } });
-        Span::new(SpanParent { context, kept: Some(mark) }, is_exported, kept)
+        let kept = Some(RecorderSpan { recorder: Arc::clone(recorder), open: OpenSpan { position, span } });
+        Span::new(SpanParent { context, kept: Some(position) }, is_exported, kept)
     }
 
     /// Starts the span of a call on either side, or of an attempt.
@@ -142,7 +147,7 @@ impl Tracer {
         method: String,
         kind: SpanKind,
         since: Moment,
-        above: &SpanParent,
+        span_parent: &SpanParent,
         is_exported: bool,
     ) -> Span {
         let mut attributes = Vec::new();
@@ -155,7 +160,7 @@ impl Tracer {
         }
         self.start(
             NewSpan { name: method.into(), kind, attributes, links: Vec::new(), since },
-            above,
+            span_parent,
             is_exported,
         )
     }

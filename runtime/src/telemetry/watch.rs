@@ -1,10 +1,10 @@
 //! Live traffic measurement, which is active only while a client is watching.
 //!
 //! Each traffic query extends the measurement by [`LEASE`]. While it is inactive, a call checks only one
-//! flag. While it is active, up to about [`EACH_MAX`] calls per second are measured individually. Above that
-//! rate, 1 in `weight` calls is sampled, and each sample counts `weight` times. Sampling is random, so that a
-//! periodic load is represented evenly. Calls that handlers wait for are always recorded, because any of them
-//! could be part of a deadlock.
+//! flag. While it is active, up to about [`UNSAMPLED_RATE_MAX`] calls per second are measured individually.
+//! Above that rate, 1 in `weight` calls is sampled, and each sample counts `weight` times. Sampling is
+//! random, so that a periodic load is represented evenly. Calls that handlers wait for are always recorded,
+//! because any of them could be part of a deadlock.
 
 mod called;
 mod flows;
@@ -38,7 +38,7 @@ use waits::Waits;
 use crate::{
     call::{Failure, inherited::Handler},
     random::Random,
-    report::{Tap, TapQuestion, Traffic},
+    report::{Tap, TapQuery, Traffic},
     task::{self, Tasks},
     time::duration::micros,
 };
@@ -46,15 +46,15 @@ use crate::{
 /// How long a node measures after the last query.
 const LEASE: Duration = Duration::from_secs(10);
 /// The rate in calls per second up to which every call is measured.
-const EACH_MAX: u64 = 1000;
-/// The weight of a sample above [`EACH_MAX`], until the rate is known.
-const WEIGHT: u64 = 16;
+const UNSAMPLED_RATE_MAX: u64 = 1000;
+/// The weight of a sample above [`UNSAMPLED_RATE_MAX`], until the rate is known.
+const INITIAL_WEIGHT: u64 = 16;
 /// The maximum weight of a sample.
 const WEIGHT_MAX: u64 = 1024;
 /// How often the rate is measured.
 const WINDOW: Duration = Duration::from_millis(100);
 /// After this time without a sample, the rate estimate is reset.
-const FORGET_AFTER: Duration = Duration::from_millis(500);
+const RESET_AFTER: Duration = Duration::from_millis(500);
 
 /// Flags in [`Watch::open`].
 const MEASURES: u8 = 1;
@@ -66,7 +66,7 @@ pub(crate) struct Watch {
     /// The active kinds of watching, as flags.
     open: AtomicU8,
     lease: Mutex<Lease>,
-    /// The origin of its timestamps.
+    /// The origin of the timestamps in traffic reports.
     epoch: Instant,
     sample_rate: SampleRate,
     flows: Flows,
@@ -151,11 +151,11 @@ impl Watch {
         }
         let weight = self.sample_rate.weight.load(Relaxed);
         if weight > 1 {
-            let (left, drawn_for) = SKIPS_LEFT.get();
+            let (skips, drawn_for) = SKIPS_LEFT.get();
             // The number was drawn for another weight and has no meaning now. Draw again.
-            let left = if drawn_for == weight { left } else { self.random.below(gap(weight)) };
-            if let Some(left) = left.checked_sub(1) {
-                SKIPS_LEFT.set((left, weight));
+            let skips = if drawn_for == weight { skips } else { self.random.below(gap(weight)) };
+            if let Some(skips) = skips.checked_sub(1) {
+                SKIPS_LEFT.set((skips, weight));
                 return None;
             }
             // On average one in `weight` calls is measured.
@@ -166,12 +166,12 @@ impl Watch {
     }
 
     /// Starts or extends the measurement. `tasks` are the node's tasks.
-    pub(crate) fn look(self: &Arc<Self>, tasks: &Tasks) {
-        self.hold(MEASURES, tasks);
+    pub(crate) fn extend_measurement(self: &Arc<Self>, tasks: &Tasks) {
+        self.extend_lease(MEASURES, tasks);
     }
 
     /// Starts or extends one kind of watching.
-    fn hold(self: &Arc<Self>, what: u8, tasks: &Tasks) {
+    fn extend_lease(self: &Arc<Self>, what: u8, tasks: &Tasks) {
         let now = Instant::now();
         let mut lease = self.lease.lock();
         for (_, until) in lease.until.iter_mut().filter(|(kind, _)| *kind == what) {
@@ -179,7 +179,7 @@ impl Watch {
         }
         let before = self.open.load(Acquire);
         if before & what != 0 {
-            self.sample_rate.forget(self.clock_us(now));
+            self.sample_rate.reset_if_stale(self.clock_us(now));
             return;
         }
         if what == MEASURES {
@@ -244,9 +244,9 @@ impl Watch {
     ///
     /// # Errors
     /// Fails if too many different services are being tapped.
-    pub(crate) async fn tap(self: &Arc<Self>, asked: &TapQuestion, tasks: &Tasks) -> Result<Tap, Failure> {
-        self.hold(TAPS, tasks);
-        self.taps.wait(asked).await
+    pub(crate) async fn tap(self: &Arc<Self>, query: &TapQuery, tasks: &Tasks) -> Result<Tap, Failure> {
+        self.extend_lease(TAPS, tasks);
+        self.taps.wait(query).await
     }
 
     /// Records a call that arrives at a service of this node from `from` on the named node, with its weight.
@@ -271,8 +271,8 @@ impl SampleRate {
     }
 
     /// Resets the rate estimate after a long time without a sample.
-    fn forget(&self, now_us: u64) {
-        if now_us.saturating_sub(self.since.load(Relaxed)) > micros(FORGET_AFTER) {
+    fn reset_if_stale(&self, now_us: u64) {
+        if now_us.saturating_sub(self.since.load(Relaxed)) > micros(RESET_AFTER) {
             self.restart(now_us);
         }
     }
@@ -281,9 +281,9 @@ impl SampleRate {
     fn counted(&self, weight: u64, now_us: u64) {
         let window = micros(WINDOW);
         let calls = self.calls.fetch_add(weight, Relaxed) + weight;
-        let allowed = EACH_MAX * window / 1_000_000;
+        let allowed = UNSAMPLED_RATE_MAX * window / 1_000_000;
         if weight == 1 && calls > allowed {
-            self.weight.store(WEIGHT, Relaxed);
+            self.weight.store(INITIAL_WEIGHT, Relaxed);
         }
         let since = self.since.load(Relaxed);
         let passed = now_us.saturating_sub(since);

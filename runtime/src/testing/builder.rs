@@ -12,7 +12,7 @@ use crate::{
     config::Config,
     testing::{
         Ledger, Log, Mesh, Site,
-        checks::{self, AGREEMENT_MAX},
+        checks::{self, CONVERGENCE_TIMEOUT},
         mesh::{Configure, Listen, NodeSlot},
     },
 };
@@ -124,13 +124,13 @@ impl MeshBuilder {
         let tasks_before = tokio::runtime::Handle::current().metrics().num_alive_tasks();
         let log = Log::current();
         log.note(format!("mesh of {} nodes, seed {}", self.nodes, self.seed));
-        self.ledger.tell(&log);
+        self.ledger.attach_log(&log);
         if self.listen.is_some() {
             self.ledger.allow_slack(REAL_TIME_SLACK);
         }
         let network = MemoryNetwork::new(self.seed);
         network.set_default_link(self.link);
-        let authority = Authority::ephemeral("tests").expect("an authority needs nothing but random numbers");
+        let authority = Authority::ephemeral("tests").expect("creating an in-memory CA cannot fail");
         let mut mesh = Mesh {
             seed: self.seed,
             seed_nodes: self.seed_nodes.min(self.nodes),
@@ -150,7 +150,7 @@ impl MeshBuilder {
         for number in 0..self.nodes {
             mesh.restart(number).await;
         }
-        mesh.agree(AGREEMENT_MAX).await;
+        mesh.agree(CONVERGENCE_TIMEOUT).await;
         mesh.watcher = Some(checks::watch(&mesh));
         mesh
     }

@@ -13,11 +13,11 @@ use crate::{
 };
 
 /// How long the nodes may take to converge, at the start and after all faults are repaired.
-pub(super) const AGREEMENT_MAX: Duration = Duration::from_secs(20);
+pub(super) const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often the queues are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long calls, channels and tasks may take to finish after the last caller has stopped.
-const SETTLED_MAX: Duration = Duration::from_secs(30);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The result of a test mesh's invariant checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -48,10 +48,10 @@ pub(super) fn watch(mesh: &Mesh) -> task::Owned {
 /// Checks that no service holds more calls than its queue allows.
 fn check_queues(node: &Node, ledger: &Ledger) {
     for endpoint in node.inner().endpoints() {
-        let (depth, bound) = (endpoint.depth(), endpoint.capacity());
-        if depth > bound {
+        let (depth, limit) = (endpoint.depth(), endpoint.capacity());
+        if depth > limit {
             let (node, service) = (node.name(), endpoint.name());
-            ledger.violate(format!("{service} on {node} holds {depth} calls, but its capacity is {bound}"));
+            ledger.violate(format!("{service} on {node} holds {depth} calls, but its capacity is {limit}"));
         }
     }
 }
@@ -92,7 +92,7 @@ impl Mesh {
     /// [`ledger`](Mesh::ledger). Stop all callers first.
     pub async fn finish(mut self) -> Report {
         (0..self.len()).for_each(|number| self.resume(number));
-        let mut violations = self.settle(SETTLED_MAX).await;
+        let mut violations = self.settle(SETTLE_TIMEOUT).await;
         self.watcher = None;
         let nodes = self.nodes();
         futures_util::future::join_all(nodes.iter().map(Node::shutdown)).await;
@@ -111,7 +111,7 @@ impl Mesh {
             violations.push(format!("one-way sends do not add up: {one_way:?}"));
         }
         let alive = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
-        if !within(SETTLED_MAX, || alive() <= self.tasks_before).await {
+        if !wait_until(SETTLE_TIMEOUT, || alive() <= self.tasks_before).await {
             violations.push(format!(
                 "{} tasks are still running, and {} ran before",
                 alive(),
@@ -129,19 +129,19 @@ impl Mesh {
     /// Panics if an invariant was violated. The message lists all violations.
     pub async fn shutdown(self) {
         let report = self.finish().await;
-        assert!(report.violations.is_empty(), "broken rules:\n  {}", report.violations.join("\n  "));
+        assert!(report.violations.is_empty(), "violated invariants:\n  {}", report.violations.join("\n  "));
     }
 
     /// Waits until nothing is in flight: all queues are empty, every call has a reply, and every send is
     /// acknowledged. Returns the work still in flight after `limit`.
     pub async fn settle(&self, limit: Duration) -> Vec<String> {
         let busy = || self.nodes().iter().flat_map(|node| node.inner().busy()).collect::<Vec<_>>();
-        let _late = within(limit, || busy().is_empty()).await;
+        let _late = wait_until(limit, || busy().is_empty()).await;
         busy()
     }
 }
 
-async fn within(limit: Duration, holds: impl Fn() -> bool) -> bool {
+async fn wait_until(limit: Duration, holds: impl Fn() -> bool) -> bool {
     let end = Instant::now() + limit;
     while !holds() {
         if Instant::now() >= end {

@@ -7,7 +7,7 @@ use qmesh_transport::Link;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::time::sleep;
 
-use crate::testing::{Mesh, Sickness, checks::AGREEMENT_MAX};
+use crate::testing::{Mesh, Sickness, checks::CONVERGENCE_TIMEOUT};
 
 /// A fault, or its repair. Nodes are given by number.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -73,10 +73,10 @@ impl FaultPlan {
             let at = duration.mul_f64(rng.random());
             // From milliseconds to many seconds, with the same probability for each order of
             // magnitude.
-            let for_so_long = Duration::from_micros(1 << rng.random_range(4..24_u32));
-            let (does, mends) = pair(&mut rng, nodes, kinds[steps.len() % kinds.len()]);
-            steps.push((at, does));
-            steps.extend(mends.map(|mends| ((at + for_so_long).min(duration), mends)));
+            let fault_duration = Duration::from_micros(1 << rng.random_range(4..24_u32));
+            let (action, repair) = fault_and_repair(&mut rng, nodes, kinds[steps.len() % kinds.len()]);
+            steps.push((at, action));
+            steps.extend(repair.map(|repair| ((at + fault_duration).min(duration), repair)));
         }
         steps.truncate(faults);
         steps.sort_by_key(|(at, _)| *at);
@@ -87,7 +87,7 @@ impl FaultPlan {
 const KINDS: u32 = 8;
 
 /// A fault of that kind, and its repair.
-fn pair(rng: &mut StdRng, nodes: usize, kind: u32) -> (Fault, Option<Fault>) {
+fn fault_and_repair(rng: &mut StdRng, nodes: usize, kind: u32) -> (Fault, Option<Fault>) {
     let one = rng.random_range(0..nodes);
     let other = (one + rng.random_range(1..nodes)) % nodes;
     let millis = |rng: &mut StdRng, most| Duration::from_millis(rng.random_range(0..most));
@@ -123,14 +123,14 @@ impl Mesh {
             Fault::Restart(number) => self.restart(number).await,
             Fault::Cut(one, other) => self.cut(one, other),
             Fault::CutOneWay(from, to) => self.cut_one_way(from, to),
-            Fault::Isolate(number) => self.each_other(number, |one, other| self.network.cut(one, other)),
-            Fault::Rejoin(number) => self.each_other(number, |one, other| self.network.heal(one, other)),
+            Fault::Isolate(number) => self.for_each_peer(number, |one, other| self.network.cut(one, other)),
+            Fault::Rejoin(number) => self.for_each_peer(number, |one, other| self.network.heal(one, other)),
             Fault::Heal(one, other) => self.network.heal(self.site(one).name(), self.site(other).name()),
             Fault::Link(one, other, link) => {
                 self.network.set_link(self.site(one).name(), self.site(other).name(), link);
             }
             Fault::Slow(number, by) => self.site(number).slow_down(by),
-            Fault::ClockJump(number, by_ms) => self.turn_clock(number, by_ms),
+            Fault::ClockJump(number, by_ms) => self.shift_clock(number, by_ms),
             Fault::Pause(number) => self.pause(number),
             Fault::Resume(number) => self.resume(number),
             Fault::Bandwidth(one, other, limit) => {
@@ -142,10 +142,10 @@ impl Mesh {
         }
     }
 
-    fn each_other(&self, number: usize, does: impl Fn(&str, &str)) {
+    fn for_each_peer(&self, number: usize, action: impl Fn(&str, &str)) {
         let one = self.site(number);
         for other in (0..self.len()).filter(|other| *other != number) {
-            does(one.name(), self.site(other).name());
+            action(one.name(), self.site(other).name());
         }
     }
 
@@ -209,7 +209,7 @@ impl Mesh {
                 self.restart(number).await;
             }
         }
-        self.agree(AGREEMENT_MAX).await
+        self.agree(CONVERGENCE_TIMEOUT).await
     }
 }
 

@@ -90,7 +90,7 @@ pub struct Sums {
 
 impl Ledger {
     /// Also writes every entry to a log.
-    pub(super) fn tell(&self, log: &Log) {
+    pub(super) fn attach_log(&self, log: &Log) {
         self.0.lock().log = Some(log.clone());
     }
 
@@ -101,7 +101,7 @@ impl Ledger {
         let id = state.entries.len() as u64;
         let entry = LedgerEntry { kind, started: Instant::now(), limit, began: 0, end: None };
         state.entries.insert(id, entry);
-        state.tell(|| format!("call {id} {kind:?}"));
+        state.log_entry(|| format!("call {id} {kind:?}"));
         Ticket { ledger: self.clone(), id }
     }
 
@@ -127,7 +127,7 @@ impl Ledger {
     /// Records that a handler started the call with this id.
     pub fn began(&self, id: u64) {
         let mut state = self.0.lock();
-        state.tell(|| format!("call {id} is handled"));
+        state.log_entry(|| format!("call {id} is handled"));
         match state.entries.get_mut(&id) {
             Some(entry) => entry.began += 1,
             None => state.violations.push(format!("call {id} was handled and never started")),
@@ -184,7 +184,7 @@ impl Ledger {
     pub fn violations(&self) -> Vec<String> {
         let state = self.0.lock();
         let broken = state.entries.iter().filter_map(|(id, entry)| {
-            let rule = entry.broken_rule()?;
+            let rule = entry.violated_rule()?;
             Some(format!(
                 "call {id} ({:?}, {:?}, began {} times): {rule}",
                 entry.kind, entry.end, entry.began
@@ -197,19 +197,20 @@ impl Ledger {
         let now = Instant::now();
         let mut state = self.0.lock();
         let slack = state.slack;
-        state.tell(|| format!("call {id} ends: {end:?}"));
+        state.log_entry(|| format!("call {id} ends: {end:?}"));
         let Some(entry) = state.entries.get_mut(&id) else { return };
         entry.end = Some(end);
         let took = now - entry.started;
         if took > entry.limit + LATE_MAX + slack {
-            let told = format!("call {id} ended {end:?} after {took:?}, and had {:?}", entry.limit);
-            state.violations.push(told);
+            let violation =
+                format!("call {id} ended {end:?} after {took:?}, but its limit was {:?}", entry.limit);
+            state.violations.push(violation);
         }
     }
 }
 
 impl LedgerState {
-    fn tell(&self, what: impl FnOnce() -> String) {
+    fn log_entry(&self, what: impl FnOnce() -> String) {
         if let Some(log) = &self.log {
             log.note(what());
         }
@@ -217,10 +218,10 @@ impl LedgerState {
 }
 
 impl LedgerEntry {
-    fn broken_rule(&self) -> Option<&'static str> {
+    fn violated_rule(&self) -> Option<&'static str> {
         let never_began = [Outcome::NotSent, Outcome::NotExecuted].map(CallEnd::Failed);
         match self.end {
-            None => Some("it has no end"),
+            None => Some("it never finished"),
             Some(CallEnd::Answered) if self.began == 0 && self.kind != CallKind::OneWay => {
                 Some("it was answered and not handled")
             }
@@ -255,7 +256,7 @@ impl Drop for Ticket {
         let open = state.entries.get_mut(&self.id).filter(|entry| entry.end.is_none());
         if let Some(entry) = open {
             entry.end = Some(CallEnd::Cancelled);
-            state.tell(|| format!("call {} is abandoned", self.id));
+            state.log_entry(|| format!("call {} is abandoned", self.id));
         }
     }
 }

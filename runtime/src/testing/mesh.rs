@@ -109,7 +109,7 @@ impl Mesh {
     /// Panics if the node does not exist or is not running.
     #[must_use]
     pub fn node(&self, number: usize) -> Node {
-        self.running(number).unwrap_or_else(|| panic!("node {number} does not run"))
+        self.running(number).unwrap_or_else(|| panic!("node {number} is not running"))
     }
 
     /// Returns the node with this number, if it is running.
@@ -246,7 +246,7 @@ impl Mesh {
         let starting = Arc::clone(&self.slots.lock()[number].starting);
         let _one_at_a_time = starting.lock().await;
         self.crash(number);
-        let (builder, name) = self.next_life(number);
+        let (builder, name) = self.next_incarnation(number);
         self.log.note(format!("start {name}"));
         let started = task::Process::simulated().run(builder.start()).await;
         let node = started.unwrap_or_else(|error| panic!("{name} failed to start: {error}"));
@@ -255,7 +255,7 @@ impl Mesh {
         slots[number].node = Some(node);
     }
 
-    fn next_life(&self, number: usize) -> (NodeBuilder, String) {
+    fn next_incarnation(&self, number: usize) -> (NodeBuilder, String) {
         let slots = self.slots.lock();
         let slot = &slots[number];
         let (site, restarts) = (slot.site.clone(), slot.incarnations.len() as u64);
@@ -276,7 +276,8 @@ impl Mesh {
             builder = builder.seed(seed);
         }
         let (offset, start) = (Arc::clone(&slot.clock_offset_ms), self.start);
-        // A later incarnation has a higher number, even if it starts in the same millisecond.
+        // Add the number of restarts to the clock, so that a later incarnation has a higher number even if it
+        // starts in the same millisecond.
         let clock = WallClock::of(move || {
             let elapsed = i64::try_from(start.elapsed().as_millis()).unwrap_or(i64::MAX);
             (START_MS + elapsed + offset.load(Relaxed)).unsigned_abs() + restarts
@@ -287,7 +288,7 @@ impl Mesh {
         ((self.furnish)(&site, builder).simulated(seed, clock, self.gossip), name)
     }
 
-    pub(super) fn turn_clock(&self, number: usize, by_ms: i64) {
+    pub(super) fn shift_clock(&self, number: usize, by_ms: i64) {
         self.slots.lock()[number].clock_offset_ms.fetch_add(by_ms, Relaxed);
     }
 }

@@ -18,15 +18,15 @@ const TAIL: usize = 40;
 /// Panics if `work` panics, or if the runtime cannot be created.
 pub fn simulate<F: Future>(work: F) -> (F::Output, Log) {
     let log = Log::new();
-    let output = under(&log, work);
+    let output = run_with_log(&log, work);
     (output, log)
 }
 
-fn under<F: Future>(log: &Log, work: F) -> F::Output {
+fn run_with_log<F: Future>(log: &Log, work: F) -> F::Output {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-    let runtime = runtime.expect("a runtime without I/O needs nothing that could be missing");
-    // With only one subscriber, `tracing` checks interest on the first thread that reaches a callsite, and
-    // caches a negative result for all threads. With two subscribers, it consults both.
+    let runtime = runtime.expect("building a runtime without I/O cannot fail");
+    // Register a second subscriber. With only one, `tracing` checks interest on the first thread that reaches
+    // a callsite, and caches a negative result for all threads. With two, it consults both.
     let _second = tracing::Dispatch::new(log.clone());
     tracing::subscriber::with_default(log.clone(), || {
         let output = runtime.block_on(work);
@@ -55,7 +55,7 @@ pub fn seeds(all: impl IntoIterator<Item = u64>, replay: Option<String>) -> Vec<
 pub fn each_seed<F: Future<Output = ()>>(seeds: impl IntoIterator<Item = u64>, test: impl Fn(u64) -> F) {
     for seed in seeds {
         let log = Log::new();
-        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| under(&log, test(seed)))) {
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| run_with_log(&log, test(seed)))) {
             let entries = log.entries();
             for entry in &entries[entries.len().saturating_sub(TAIL)..] {
                 eprintln!("{entry}");

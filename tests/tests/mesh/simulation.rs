@@ -119,7 +119,7 @@ async fn leaks_are_reported_at_shutdown() {
     let report = mesh.finish().await;
     let told = report.violations.join("; ");
     assert!(told.contains("1 tasks are still running, and 0 ran before"), "{told}");
-    assert!(told.contains("it has no end"), "{told}");
+    assert!(told.contains("it never finished"), "{told}");
     assert_eq!(report.lives_held, 1, "by the client");
     forgotten.abort();
     drop((client, ticket));

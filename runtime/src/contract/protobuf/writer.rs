@@ -8,8 +8,8 @@ use serde::{
 
 use super::ProtobufError;
 
-type Written = Result<(), ProtobufError>;
-type Refused = Impossible<(), ProtobufError>;
+type WriteResult = Result<(), ProtobufError>;
+type Unsupported = Impossible<(), ProtobufError>;
 
 /// Appends one message.
 #[derive(Debug)]
@@ -30,12 +30,12 @@ impl Serializer for Writer<'_> {
     type Ok = ();
     type Error = ProtobufError;
     type SerializeTupleStruct = Self;
-    type SerializeSeq = Refused;
-    type SerializeTuple = Refused;
-    type SerializeTupleVariant = Refused;
-    type SerializeMap = Refused;
-    type SerializeStruct = Refused;
-    type SerializeStructVariant = Refused;
+    type SerializeSeq = Unsupported;
+    type SerializeTuple = Unsupported;
+    type SerializeTupleVariant = Unsupported;
+    type SerializeMap = Unsupported;
+    type SerializeStruct = Unsupported;
+    type SerializeStructVariant = Unsupported;
 
     #[inline]
     fn is_human_readable(&self) -> bool {
@@ -43,12 +43,12 @@ impl Serializer for Writer<'_> {
     }
 
     #[inline]
-    fn serialize_bytes(self, message: &[u8]) -> Written {
+    fn serialize_bytes(self, message: &[u8]) -> WriteResult {
         self.0.extend_from_slice(message);
         Ok(())
     }
 
-    fn serialize_unit(self) -> Written {
+    fn serialize_unit(self) -> WriteResult {
         Ok(())
     }
 
@@ -78,12 +78,12 @@ impl Serializer for Writer<'_> {
         serialize_unit_variant(&'static str, u32, &'static str) -> ();
         serialize_newtype_struct<T>(&'static str, &T) -> ();
         serialize_newtype_variant<T>(&'static str, u32, &'static str, &T) -> ();
-        serialize_seq(Option<usize>) -> Refused;
-        serialize_tuple(usize) -> Refused;
-        serialize_tuple_variant(&'static str, u32, &'static str, usize) -> Refused;
-        serialize_map(Option<usize>) -> Refused;
-        serialize_struct(&'static str, usize) -> Refused;
-        serialize_struct_variant(&'static str, u32, &'static str, usize) -> Refused;
+        serialize_seq(Option<usize>) -> Unsupported;
+        serialize_tuple(usize) -> Unsupported;
+        serialize_tuple_variant(&'static str, u32, &'static str, usize) -> Unsupported;
+        serialize_map(Option<usize>) -> Unsupported;
+        serialize_struct(&'static str, usize) -> Unsupported;
+        serialize_struct_variant(&'static str, u32, &'static str, usize) -> Unsupported;
     }
 }
 
@@ -92,12 +92,12 @@ impl SerializeTupleStruct for Writer<'_> {
     type Error = ProtobufError;
 
     #[inline]
-    fn serialize_field<T: Serialize + ?Sized>(&mut self, request: &T) -> Written {
+    fn serialize_field<T: Serialize + ?Sized>(&mut self, request: &T) -> WriteResult {
         request.serialize(Writer(self.0))
     }
 
     #[inline]
-    fn end(self) -> Written {
+    fn end(self) -> WriteResult {
         Ok(())
     }
 }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     call::Failure,
     control::{
-        client::{ANSWER_MAX, ControlClient, ControlError},
+        client::{ControlClient, ControlError, REPLY_TIMEOUT},
         diagnosis::{self, Source},
         query::{Answer, Query},
     },
@@ -50,7 +50,7 @@ impl ControlClient {
             Answer::Forgotten(was_known) => Ok(was_known),
             other => Err(Box::new(other)),
         };
-        self.everywhere(Query::Forget { node: name.to_owned() }, ANSWER_MAX, forgotten).await
+        self.everywhere(Query::Forget { node: name.to_owned() }, REPLY_TIMEOUT, forgotten).await
     }
 
     /// Returns the node's status report, which is used to diagnose a mesh.
@@ -58,7 +58,7 @@ impl ControlClient {
     /// # Errors
     /// [`ControlError::NoAnswer`].
     pub async fn about(&mut self) -> Result<About, ControlError> {
-        let answer = self.ask(&Query::About, ANSWER_MAX).await?;
+        let answer = self.ask(&Query::About, REPLY_TIMEOUT).await?;
         self.extract(answer, about)?.map_err(|failure| self.failed(&failure))
     }
 
@@ -67,7 +67,7 @@ impl ControlClient {
     /// # Errors
     /// [`ControlError::NoAnswer`].
     pub async fn abouts(&mut self) -> Result<BTreeMap<String, Result<About, Failure>>, ControlError> {
-        self.everywhere(Query::About, ANSWER_MAX, about).await
+        self.everywhere(Query::About, REPLY_TIMEOUT, about).await
     }
 
     /// Returns up to `max` of the node's events after the given sequence number, oldest first. 0 selects all
@@ -83,7 +83,7 @@ impl ControlClient {
     ) -> Result<EventsAnswer, ControlError> {
         let after_of = BTreeMap::new();
         let query = Query::Events { after, after_of, max, wait_ms: millis(reply_timeout) };
-        let answer = self.ask(&query, reply_timeout.saturating_add(ANSWER_MAX)).await?;
+        let answer = self.ask(&query, reply_timeout.saturating_add(REPLY_TIMEOUT)).await?;
         self.extract(answer, events)?.map_err(|failure| self.failed(&failure))
     }
 
@@ -99,7 +99,7 @@ impl ControlClient {
         max: u32,
     ) -> Result<BTreeMap<String, Result<EventsAnswer, Failure>>, ControlError> {
         let query = Query::Events { after: 0, after_of: after.clone(), max, wait_ms: 0 };
-        self.everywhere(query, ANSWER_MAX, events).await
+        self.everywhere(query, REPLY_TIMEOUT, events).await
     }
 
     /// Returns the node's certificate revocation lists as strings. They are unverified: verify them with
@@ -108,7 +108,7 @@ impl ControlClient {
     /// # Errors
     /// [`ControlError::NoAnswer`], also from an older node without support for revocation lists.
     pub async fn revocations(&mut self) -> Result<Vec<String>, ControlError> {
-        let answer = self.ask(&Query::Revocations, ANSWER_MAX).await?;
+        let answer = self.ask(&Query::Revocations, REPLY_TIMEOUT).await?;
         self.extract(answer, revocations)?.map_err(|failure| self.failed(&failure))
     }
 
@@ -117,7 +117,7 @@ impl ControlClient {
     /// # Errors
     /// [`ControlError::NoAnswer`], also from an older node without support for revocation lists.
     pub async fn revoke(&mut self, list: &RevocationList) -> Result<(), ControlError> {
-        let answer = self.ask(&Query::Revoke { list: list.text().to_owned() }, ANSWER_MAX).await?;
+        let answer = self.ask(&Query::Revoke { list: list.text().to_owned() }, REPLY_TIMEOUT).await?;
         self.extract(answer, revocations)?.map(drop).map_err(|failure| self.failed(&failure))
     }
 
@@ -153,7 +153,7 @@ impl Source for ControlClient {
     type Error = ControlError;
 
     async fn ask_node(&mut self, query: Query) -> Result<Answer, ControlError> {
-        self.ask(&query, ANSWER_MAX).await
+        self.ask(&query, REPLY_TIMEOUT).await
     }
 
     async fn ask_all(&mut self, query: Query) -> Result<BTreeMap<String, Answer>, ControlError> {

@@ -138,7 +138,7 @@ impl ControlClient {
         let NamedStreamCall { mut running, answer } = streams.on_channel(open, head, &arguments)?;
         let answer = while_running(&mut running, answer.wait(|reply| reply.result)).await?;
         Ok(read_streams(answer)?.map(|answer| match answer {
-            StreamAnswer::Items(items) => StreamAnswer::Items(driven(running, items, idle)),
+            StreamAnswer::Items(items) => StreamAnswer::Items(driving_stream(running, items, idle)),
             value @ StreamAnswer::Value(_) => value,
         }))
     }
@@ -165,34 +165,34 @@ async fn while_running<T>(running: &mut BoxFuture<'static, ()>, awaited: impl Fu
         done = &mut awaited => return done,
         () = &mut *running => {}
     }
-    // `running` has already delivered its result.
+    // `running` has finished and delivered its result. Replace it, so that it is not polled again.
     *running = Box::pin(std::future::ready(()));
     awaited.await
 }
 
 /// Returns a stream of the received items that also drives the call when polled. It lasts until the call ends
 /// or the idle timeout expires.
-fn driven<T: Send + 'static>(
+fn driving_stream<T: Send + 'static>(
     mut running: BoxFuture<'static, ()>,
     mut items: Receiver<T>,
     idle: Option<IdleClock>,
 ) -> Receiver<T> {
-    let mut still = idle.clone().map(|idle| async move { idle.over().await }.boxed());
-    let (mut over, mut waits) = (false, false);
+    let mut idle_timeout = idle.clone().map(|idle| async move { idle.over().await }.boxed());
+    let (mut over, mut is_waiting) = (false, false);
     Receiver::from_stream(stream::poll_fn(move |cx| {
-        if !std::mem::replace(&mut waits, true) {
+        if !std::mem::replace(&mut is_waiting, true) {
             idle.as_ref().inspect(|idle| idle.moved());
         }
         over = over || running.as_mut().poll(cx).is_ready();
         let next = items.poll_recv(cx);
         // No item is ready, or the download has ended while the upload continues.
         if next.is_pending() || (matches!(next, Poll::Ready(Ok(None))) && !over) {
-            let Some(still) = &mut still else { return Poll::Pending };
-            let failure = ready!(still.as_mut().poll(cx));
+            let Some(idle_timeout) = &mut idle_timeout else { return Poll::Pending };
+            let failure = ready!(idle_timeout.as_mut().poll(cx));
             running = Box::pin(std::future::ready(()));
             return Poll::Ready(Some(Err(failure)));
         }
-        waits = false;
+        is_waiting = false;
         next.map(Result::transpose)
     }))
 }

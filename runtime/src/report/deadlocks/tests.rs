@@ -30,12 +30,12 @@ fn load(service: &str, capacity: u64, held_up: bool) -> ServiceLoad {
 
 /// Returns each cycle as `a@n > b@m`, with the number of calls that it blocks.
 fn found(nodes: &[Traffic]) -> Vec<(String, u64)> {
-    let told = deadlocks(nodes).into_iter().map(|deadlock| {
-        let places: Vec<_> =
+    let cycles = deadlocks(nodes).into_iter().map(|deadlock| {
+        let members: Vec<_> =
             deadlock.circle.iter().map(|(node, waiting)| format!("{}@{node}", waiting.from)).collect();
-        (places.join(" > "), deadlock.held_up)
+        (members.join(" > "), deadlock.held_up)
     });
-    told.collect()
+    cycles.collect()
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn three_services_wait_in_a_cycle_and_block_others() {
     assert_eq!(
         found(&nodes),
         [("a@n > b@m > c@k".to_owned(), 1)],
-        "`e` waits for a handler that lets others in"
+        "`e` is not blocked, because the handler of `d` is not exclusive"
     );
 }
 
@@ -73,7 +73,7 @@ fn disjoint_cycles_are_reported_separately() {
 #[test]
 fn a_non_exclusive_handler_is_not_a_deadlock() {
     let nodes = [node("n", &["a! > b@m"]), node("m", &["b > a@n"])];
-    assert_eq!(found(&nodes), [], "the call of `a` may be served beside it");
+    assert_eq!(found(&nodes), [], "`b` can serve the call from `a` concurrently");
     let nodes = [node("n", &["a > b@m"]), node("m", &["b > a@n"])];
     assert_eq!(found(&nodes), []);
 }
@@ -86,7 +86,7 @@ fn the_handler_that_serves_the_awaited_call_need_not_be_exclusive() {
     }
     assert_eq!(found(&nodes), [("a@n > b@m".to_owned(), 0)]);
     nodes[1].waiting[0].handler = "other".to_owned();
-    assert_eq!(found(&nodes), [], "it serves another method");
+    assert_eq!(found(&nodes), [], "the waiting handler serves another method");
 }
 
 #[test]
@@ -95,14 +95,14 @@ fn a_full_service_blocks_calls_once_all_its_handlers_wait() {
     nodes[1].services = vec![load("b", 2, false)];
     assert_eq!(found(&nodes), [("a@n > b@m".to_owned(), 1)]);
     nodes[1].services = vec![load("b", 3, false)];
-    assert_eq!(found(&nodes), [], "the third one may end");
+    assert_eq!(found(&nodes), [], "the third slot is free");
     nodes[1].services = vec![load("b", 2, false)];
     nodes[1].waiting[1].handler_id = nodes[1].waiting[0].handler_id;
     assert_eq!(found(&nodes), [], "one handler may make two calls at once");
 }
 
 #[test]
-fn shared_handlers_hold_up_all_others_once_an_exclusive_one_waits_for_them() {
+fn shared_handlers_block_all_calls_once_an_exclusive_call_is_queued() {
     let mut nodes = [node("n", &["a! > b@m"]), node("m", &["b > a@n"])];
     nodes[1].services = vec![load("b", 1024, true)];
     assert_eq!(found(&nodes), [("a@n > b@m".to_owned(), 0)]);

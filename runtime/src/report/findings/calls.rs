@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Finding, Seen, count, duration_ms, list, warning};
+use super::{Finding, MeshReports, count, duration_ms, list, warning};
 use crate::report::{Ejection, FailingCalls};
 
 /// One finding for each service, with all of its callers.
-pub(super) fn failing(seen: &Seen) -> Vec<Finding> {
+pub(super) fn failing(mesh_reports: &MeshReports) -> Vec<Finding> {
     let mut services: BTreeMap<&str, Vec<(&str, &FailingCalls)>> = BTreeMap::new();
-    for (caller, about) in &seen.abouts {
+    for (caller, about) in &mesh_reports.by_node {
         for calls in &about.failing {
             services.entry(&calls.service).or_default().push((caller, calls));
         }
@@ -28,10 +28,10 @@ pub(super) fn failing(seen: &Seen) -> Vec<Finding> {
 }
 
 /// One finding for each instance, with all callers that have ejected it.
-pub(super) fn ejected(seen: &Seen) -> Vec<Finding> {
+pub(super) fn ejected(mesh_reports: &MeshReports) -> Vec<Finding> {
     let mut instances: BTreeMap<String, Vec<(&str, &Ejection)>> = BTreeMap::new();
-    for (caller, about) in &seen.abouts {
-        for ejection in about.ejections.iter().filter(|ejection| !seen.is_draining(&ejection.node)) {
+    for (caller, about) in &mesh_reports.by_node {
+        for ejection in about.ejections.iter().filter(|ejection| !mesh_reports.is_draining(&ejection.node)) {
             let instance = format!("{} on {}", ejection.service, ejection.node);
             instances.entry(instance).or_default().push((caller, ejection));
         }

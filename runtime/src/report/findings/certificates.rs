@@ -2,30 +2,31 @@
 
 use std::collections::BTreeMap;
 
-use super::{Finding, Seen, duration_ms, warning};
+use super::{Finding, MeshReports, duration_ms, warning};
 
 pub(super) const DAY: u64 = 24 * 60 * 60;
-/// Days before expiry at which a certificate is reported. Replacing a CA takes longer, since every node needs
-/// a new certificate.
-const CERTIFICATE_DAYS: Deadline = Deadline { warning: 14, error: 3 };
-const AUTHORITY_DAYS: Deadline = Deadline { warning: 30, error: 7 };
-/// An intermediate CA issues shorter-lived certificates in its last 90 days.
-const ISSUER_DAYS: Deadline = Deadline { warning: 90, error: 14 };
+/// Days before expiry at which a certificate is reported. A CA is reported earlier, since replacing it means
+/// a new certificate for every node.
+const CERTIFICATE_DAYS: Thresholds = Thresholds { warning: 14, error: 3 };
+const AUTHORITY_DAYS: Thresholds = Thresholds { warning: 30, error: 7 };
+/// Days before expiry at which an intermediate CA is reported. It issues shorter-lived certificates in its
+/// last 90 days.
+const ISSUER_DAYS: Thresholds = Thresholds { warning: 90, error: 14 };
 /// Days before expiry at which certificates are reported if no node can renew them. They should have been
 /// renewed by then.
 const RENEWED_DAYS: u64 = 30;
 
 /// The days before expiry at which a finding becomes a warning, and an error.
 #[derive(Clone, Copy, Debug)]
-struct Deadline {
+struct Thresholds {
     warning: u64,
     error: u64,
 }
 
-pub(super) fn certificates(seen: &Seen) -> Vec<Finding> {
+pub(super) fn certificates(mesh_reports: &MeshReports) -> Vec<Finding> {
     let mut found = Vec::new();
     let mut authorities = BTreeMap::new();
-    for (node, about) in &seen.abouts {
+    for (node, about) in &mesh_reports.by_node {
         let now = about.unix_ms / 1000;
         let subject = format!("the certificate of {node}");
         let advice = "issue a new one with `qmesh ca issue`; a running node loads it within an hour";
@@ -48,34 +49,34 @@ struct Expiry<'a> {
     about: &'a str,
     now: u64,
     end: u64,
-    days: Deadline,
+    days: Thresholds,
 }
 
 impl Expiry<'_> {
     /// Returns a finding if the expiry is near.
     fn finding(&self, kind: &'static str, subject: &str, advice: &str) -> Option<Finding> {
-        let left = self.end.saturating_sub(self.now);
-        if left >= self.days.warning * DAY {
+        let secs_left = self.end.saturating_sub(self.now);
+        if secs_left >= self.days.warning * DAY {
             return None;
         }
-        let what = match left {
+        let what = match secs_left {
             0 => format!("{subject} has expired"),
-            _ => format!("{subject} expires in {}", duration_ms(left.saturating_mul(1000))),
+            _ => format!("{subject} expires in {}", duration_ms(secs_left.saturating_mul(1000))),
         };
         let finding = warning(kind, self.about, what, advice);
-        Some(if left < self.days.error * DAY { finding.error() } else { finding })
+        Some(if secs_left < self.days.error * DAY { finding.error() } else { finding })
     }
 }
 
 /// Finds intermediate CAs that expire soon, and certificates that no node can renew.
-pub(super) fn issuers(seen: &Seen) -> Vec<Finding> {
-    let (mut found, mut ending, mut nobody_issues) = (Vec::new(), Vec::new(), true);
-    for (node, about) in &seen.abouts {
+pub(super) fn issuers(mesh_reports: &MeshReports) -> Vec<Finding> {
+    let (mut found, mut expiring, mut has_no_issuer) = (Vec::new(), Vec::new(), true);
+    for (node, about) in &mesh_reports.by_node {
         let now = about.unix_ms / 1000;
         // Older versions do not report whether they can issue certificates.
-        nobody_issues &= about.issues_until.is_some_and(|end| end <= now);
+        has_no_issuer &= about.issues_until.is_some_and(|end| end <= now);
         if about.certificate_expires < now + RENEWED_DAYS * DAY {
-            ending.push(node.as_str());
+            expiring.push(node.as_str());
         }
         if let Some(end) = about.issues_until.filter(|end| *end > 0 && *end < about.authority_expires) {
             let subject = format!("the authority with which {node} issues certificates");
@@ -87,10 +88,10 @@ pub(super) fn issuers(seen: &Seen) -> Vec<Finding> {
             found.extend(expiry.finding("issuer", &subject, &advice));
         }
     }
-    if nobody_issues && !ending.is_empty() {
+    if has_no_issuer && !expiring.is_empty() {
         let what = format!(
-            "no node of the mesh can issue certificates, and those of {} expire within {RENEWED_DAYS} days",
-            ending.join(", ")
+            "no node of the mesh can issue certificates, and the certificates of {} expire within {RENEWED_DAYS} days",
+            expiring.join(", ")
         );
         let advice = "start a node whose data directory holds the authority, or give a host an authority of its own: \
                       qmesh ca delegate NAME; or renew each by hand: qmesh ca issue NAME --renew";

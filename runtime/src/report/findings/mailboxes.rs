@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use serde::Deserialize;
 
-use super::{Finding, Seen, count, warning};
+use super::{Finding, MeshReports, count, warning};
 use crate::HumanDuration;
 
 /// Duration of a store operation after which the store is reported as stalled.
@@ -36,14 +36,14 @@ struct MailboxRow {
     full: Option<String>,
 }
 
-pub(super) fn find(seen: &Seen) -> Vec<Finding> {
-    let reports = &seen.mailboxes;
+pub(super) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
+    let reports = &mesh_reports.mailboxes;
     let mut found = Vec::new();
     for report in reports {
-        found.extend(report.mailboxes.iter().flat_map(of_mailbox));
-        found.extend(of_instance(report));
+        found.extend(report.mailboxes.iter().flat_map(mailbox_findings));
+        found.extend(instance_findings(report));
     }
-    found.extend(of_stores(reports));
+    found.extend(store_mismatch(reports));
     let has_lost_store =
         |node: &str| reports.iter().any(|report| report.node == node && report.has_lost_store);
     let away: BTreeSet<_> = reports.iter().flat_map(|report| &report.away).collect();
@@ -54,7 +54,9 @@ pub(super) fn find(seen: &Seen) -> Vec<Finding> {
     found.into_iter().map(Finding::error).collect()
 }
 
-fn of_mailbox(MailboxRow { name, stuck, damaged, has_lost_settings, full }: &MailboxRow) -> Vec<Finding> {
+fn mailbox_findings(
+    MailboxRow { name, stuck, damaged, has_lost_settings, full }: &MailboxRow,
+) -> Vec<Finding> {
     let owner = name.split('/').next().unwrap_or(name);
     let mut found = Vec::new();
     if *stuck > 0 {
@@ -87,7 +89,7 @@ fn of_mailbox(MailboxRow { name, stuck, damaged, has_lost_settings, full }: &Mai
     found
 }
 
-fn of_instance(report: &MailboxReport) -> Vec<Finding> {
+fn instance_findings(report: &MailboxReport) -> Vec<Finding> {
     let node = &report.node;
     let mut found = Vec::new();
     if let Some(why) = &report.full {
@@ -117,7 +119,7 @@ fn of_instance(report: &MailboxReport) -> Vec<Finding> {
     found
 }
 
-fn of_stores(reports: &[MailboxReport]) -> Option<Finding> {
+fn store_mismatch(reports: &[MailboxReport]) -> Option<Finding> {
     let mut sharing = reports.iter().filter(|report| report.is_shared == Some(true));
     let (node, what) = if let Some(own) = reports.iter().find(|report| report.is_shared == Some(false)) {
         (

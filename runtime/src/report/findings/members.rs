@@ -2,41 +2,42 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Finding, Seen, duration_ms, warning};
+use super::{Finding, MeshReports, duration_ms, warning};
 use crate::report::{About, NodeInfo, RefusedInfo};
 
 /// Minimum clock skew that is reported.
 const SKEW_MS_MIN: u64 = 1000;
 /// Clock skew that is reported as an error. Certificate checks tolerate five minutes.
-const SKEW_MS_BAD: u64 = 60_000;
+const SKEW_MS_ERROR: u64 = 60_000;
 /// The rejection reason for a node's record when the directory is full.
 const NO_ROOM: &str = "no_room_for_another_node";
 
-pub(super) fn silent(seen: &Seen) -> Vec<Finding> {
+pub(super) fn silent(mesh_reports: &MeshReports) -> Vec<Finding> {
     let finding = |(node, why): (&String, &String)| {
         let what = format!("{node} is in the directory, but does not answer: {why}");
         let advice = "check that its process runs, and that the node that was asked can reach it";
         warning("no_answer", node, what, advice).error()
     };
-    seen.silent.iter().filter(|(node, _)| !seen.is_draining(node)).map(finding).collect()
+    mesh_reports.silent.iter().filter(|(node, _)| !mesh_reports.is_draining(node)).map(finding).collect()
 }
 
 /// Finds dead nodes that no other node has seen since.
-pub(super) fn gone(seen: &Seen) -> Vec<Finding> {
-    let living: BTreeSet<_> = seen.abouts.values().flat_map(|about| &about.knows).collect();
-    let mut missed: BTreeMap<&str, &NodeInfo> = BTreeMap::new();
-    for about in seen.abouts.values().filter(|about| about.reason_shut_out().is_none()) {
+pub(super) fn gone(mesh_reports: &MeshReports) -> Vec<Finding> {
+    let living: BTreeSet<_> = mesh_reports.by_node.values().flat_map(|about| &about.knows).collect();
+    let mut dead: BTreeMap<&str, &NodeInfo> = BTreeMap::new();
+    for about in mesh_reports.by_node.values().filter(|about| about.reason_shut_out().is_none()) {
         for node in about.gone.iter().filter(|node| !living.contains(&node.name)) {
-            let known = missed.entry(&node.name).or_insert(node);
+            let known = dead.entry(&node.name).or_insert(node);
             if (node.incarnation, node.gone_ms) > (known.incarnation, known.gone_ms) {
                 *known = node;
             }
         }
     }
-    // A partitioned node may have missed that another node left or was forgotten.
-    for departure in seen.abouts.values().flat_map(|about| &about.departures) {
-        if missed.get(&*departure.name).is_some_and(|node| node.incarnation <= departure.incarnation) {
-            missed.remove(&*departure.name);
+    // Drop the nodes that any report lists as departed. A partitioned node may have missed that another node
+    // left or was forgotten.
+    for departure in mesh_reports.by_node.values().flat_map(|about| &about.departures) {
+        if dead.get(&*departure.name).is_some_and(|node| node.incarnation <= departure.incarnation) {
+            dead.remove(&*departure.name);
         }
     }
     let finding = |(name, node): (&str, &NodeInfo)| {
@@ -50,11 +51,11 @@ pub(super) fn gone(seen: &Seen) -> Vec<Finding> {
         );
         warning("gone", name, what, advice)
     };
-    missed.into_iter().map(finding).collect()
+    dead.into_iter().map(finding).collect()
 }
 
 /// Finds nodes that belong to a multi-host mesh but see no other host.
-pub(super) fn alone(seen: &Seen) -> Vec<Finding> {
+pub(super) fn alone(mesh_reports: &MeshReports) -> Vec<Finding> {
     let finding = |(node, about): (&String, &About)| {
         let time = duration_ms(about.alone_ms.filter(|_| about.reason_shut_out().is_none())?);
         let what = match &about.missing[..] {
@@ -65,23 +66,23 @@ pub(super) fn alone(seen: &Seen) -> Vec<Finding> {
                       if a node is gone for good: `qmesh doctor --forget NAME`";
         Some(warning("alone", node, what, advice).error())
     };
-    seen.abouts.iter().filter_map(finding).collect()
+    mesh_reports.by_node.iter().filter_map(finding).collect()
 }
 
 /// Finds nodes that are excluded from the mesh for a known reason.
-pub(super) fn shut_out(seen: &Seen) -> Vec<Finding> {
+pub(super) fn shut_out(mesh_reports: &MeshReports) -> Vec<Finding> {
     let finding = |(node, about): (&String, &About)| {
         let what = format!("{node} is shut out: {}", about.reason_shut_out()?);
         let advice = "fix the reason: until then, the node neither calls nor serves other nodes";
         Some(warning("shut_out", node, what, advice).error())
     };
-    seen.abouts.iter().filter_map(finding).collect()
+    mesh_reports.by_node.iter().filter_map(finding).collect()
 }
 
 /// Finds nodes that are rejected repeatedly, each with all nodes that reject it.
-pub(super) fn refused(seen: &Seen) -> Vec<Finding> {
+pub(super) fn refused(mesh_reports: &MeshReports) -> Vec<Finding> {
     let mut all: BTreeMap<&str, (BTreeSet<&str>, &RefusedInfo)> = BTreeMap::new();
-    for (node, about) in &seen.abouts {
+    for (node, about) in &mesh_reports.by_node {
         for refused in &about.refused {
             all.entry(&refused.address).or_insert_with(|| (BTreeSet::new(), refused)).0.insert(node);
         }
@@ -103,33 +104,34 @@ pub(super) fn refused(seen: &Seen) -> Vec<Finding> {
     all.into_iter().map(finding).collect()
 }
 
-pub(super) fn clocks(seen: &Seen) -> Vec<Finding> {
-    let mut times: Vec<_> = seen.abouts.values().map(|about| about.unix_ms).collect();
+pub(super) fn clocks(mesh_reports: &MeshReports) -> Vec<Finding> {
+    let mut times: Vec<_> = mesh_reports.by_node.values().map(|about| about.unix_ms).collect();
     times.sort_unstable();
-    let Some(usual) = times.get(times.len().saturating_sub(1) / 2).copied() else { return Vec::new() };
+    let Some(median) = times.get(times.len().saturating_sub(1) / 2).copied() else { return Vec::new() };
     let mut found = Vec::new();
-    for (node, about) in &seen.abouts {
-        let skew = about.unix_ms.abs_diff(usual).saturating_sub(seen.took_ms);
+    for (node, about) in &mesh_reports.by_node {
+        let skew = about.unix_ms.abs_diff(median).saturating_sub(mesh_reports.took_ms);
         if skew < SKEW_MS_MIN {
             continue;
         }
-        let which = if about.unix_ms > usual { "ahead of" } else { "behind" };
+        let which = if about.unix_ms > median { "ahead of" } else { "behind" };
         let what = format!("the clock of {node} is {} {which} the clocks of most nodes", duration_ms(skew));
         let advice = "set the clock, for example by NTP: certificates are checked against it, and events carry its time";
         let finding = warning("clock", node, what, advice);
-        found.push(if skew >= SKEW_MS_BAD { finding.error() } else { finding });
+        found.push(if skew >= SKEW_MS_ERROR { finding.error() } else { finding });
     }
     found
 }
 
 /// Finds nodes that are missing from some directories.
-pub(super) fn directories(seen: &Seen) -> Vec<Finding> {
-    let known: BTreeSet<_> = seen.abouts.values().flat_map(|about| &about.knows).collect();
+pub(super) fn directories(mesh_reports: &MeshReports) -> Vec<Finding> {
+    let known: BTreeSet<_> = mesh_reports.by_node.values().flat_map(|about| &about.knows).collect();
     let mut found = Vec::new();
     for name in known {
-        let not_by: Vec<_> = seen.abouts.values().filter(|about| !about.knows.contains(name)).collect();
-        if !not_by.is_empty() && !seen.is_draining(name) {
-            let by: Vec<_> = not_by.iter().map(|about| about.node.as_str()).collect();
+        let unaware: Vec<_> =
+            mesh_reports.by_node.values().filter(|about| !about.knows.contains(name)).collect();
+        if !unaware.is_empty() && !mesh_reports.is_draining(name) {
+            let by: Vec<_> = unaware.iter().map(|about| about.node.as_str()).collect();
             let what =
                 format!("{name} is missing in the directory of {}; other nodes know it", by.join(", "));
             let advice = "if this lasts, the mesh is split: check sessions and seeds";
@@ -139,24 +141,24 @@ pub(super) fn directories(seen: &Seen) -> Vec<Finding> {
     found
 }
 
-pub(super) fn namesakes(seen: &Seen) -> Vec<Finding> {
+pub(super) fn duplicate_names(mesh_reports: &MeshReports) -> Vec<Finding> {
     let mut ids: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-    for about in seen.abouts.values() {
+    for about in mesh_reports.by_node.values() {
         ids.entry(&about.node).or_default().insert(&about.id);
     }
-    let twice = ids.into_iter().filter(|(_, ids)| ids.len() > 1);
+    let duplicates = ids.into_iter().filter(|(_, ids)| ids.len() > 1);
     let finding = |(name, ids): (&str, BTreeSet<&str>)| {
         let what = format!("{} nodes have the name {name}", ids.len());
         warning("namesakes", name, what, "give each node a name of its own, with a certificate for that name")
     };
-    twice.map(finding).collect()
+    duplicates.map(finding).collect()
 }
 
-pub(super) fn versions(seen: &Seen) -> Vec<Finding> {
+pub(super) fn versions(mesh_reports: &MeshReports) -> Vec<Finding> {
     let mut all: BTreeMap<String, Vec<&str>> = BTreeMap::new();
-    for (node, about) in &seen.abouts {
-        let speaks = format!("{} ({})", about.version, about.protocols.join(", "));
-        all.entry(speaks).or_default().push(node);
+    for (node, about) in &mesh_reports.by_node {
+        let version_label = format!("{} ({})", about.version, about.protocols.join(", "));
+        all.entry(version_label).or_default().push(node);
     }
     if all.len() < 2 {
         return Vec::new();
@@ -172,8 +174,8 @@ pub(super) fn versions(seen: &Seen) -> Vec<Finding> {
     )]
 }
 
-pub(super) fn rejections(seen: &Seen) -> Vec<Finding> {
-    let rejecting = seen.abouts.iter().filter(|(_, about)| !about.rejected.is_empty());
+pub(super) fn rejections(mesh_reports: &MeshReports) -> Vec<Finding> {
+    let rejecting = mesh_reports.by_node.iter().filter(|(_, about)| !about.rejected.is_empty());
     let finding = |(node, about): (&String, &About)| {
         let reasons = about.rejected.iter().map(|(reason, count)| format!("{count} times {reason}"));
         let reasons: Vec<_> = reasons.collect();

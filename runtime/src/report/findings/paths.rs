@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Finding, Seen, list, warning};
+use super::{Finding, MeshReports, list, warning};
 use crate::report::UnreachableInfo;
 
 /// Maximum addresses listed in a finding.
@@ -12,9 +12,9 @@ const NO_PATH: &str = "nothing comes back: check that it runs, that UDP or TCP p
                        advertises; or start a node that both sides reach with --relay";
 
 /// Finds live nodes that do not respond to pings, before a failed dial provides a reason.
-pub(super) fn unresponsive(seen: &Seen) -> Vec<Finding> {
+pub(super) fn unresponsive(mesh_reports: &MeshReports) -> Vec<Finding> {
     let mut targets: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for (node, about) in seen.abouts.iter().filter(|(_, about)| about.reason_shut_out().is_none()) {
+    for (node, about) in mesh_reports.by_node.iter().filter(|(_, about)| about.reason_shut_out().is_none()) {
         for peer in &about.unresponsive {
             if about.unreachable.iter().all(|one| one.peer.as_ref() != Some(peer)) {
                 targets.entry(peer).or_default().push(node);
@@ -30,24 +30,25 @@ pub(super) fn unresponsive(seen: &Seen) -> Vec<Finding> {
 
 /// Whether a dial fails only because of a graceful restart: the node is draining, has just left, or is back
 /// but has not been redialled.
-fn is_restarting(seen: &Seen, target: &UnreachableInfo) -> bool {
+fn is_restarting(mesh_reports: &MeshReports, target: &UnreachableInfo) -> bool {
     if let Some(peer) = &target.peer {
-        return seen.is_draining(peer);
+        return mesh_reports.is_draining(peer);
     }
-    let departures = seen.abouts.values().flat_map(|about| &about.departures);
+    let departures = mesh_reports.by_node.values().flat_map(|about| &about.departures);
     let mut addresses = departures.flat_map(|departure| &departure.addresses);
     target.refused != Some(true) && addresses.any(|address| target.addresses.contains(address))
 }
 
 /// Finds unreachable nodes and seeds, each with all nodes that dialled it.
-pub(super) fn unreachable(seen: &Seen) -> Vec<Finding> {
+pub(super) fn unreachable(mesh_reports: &MeshReports) -> Vec<Finding> {
     let mut found = Vec::new();
     let mut targets: BTreeMap<String, (BTreeSet<&str>, &UnreachableInfo)> = BTreeMap::new();
-    for (node, about) in &seen.abouts {
+    for (node, about) in &mesh_reports.by_node {
         if about.reason_shut_out().is_some() {
             continue;
         }
-        let unreachable: Vec<_> = about.unreachable.iter().filter(|one| !is_restarting(seen, one)).collect();
+        let unreachable: Vec<_> =
+            about.unreachable.iter().filter(|one| !is_restarting(mesh_reports, one)).collect();
         let all_silent = !unreachable.is_empty() && unreachable.iter().all(|one| one.silent);
         if about.sessions.is_empty() && all_silent {
             let dialled = unreachable.iter().flat_map(|one| &one.addresses);
@@ -91,11 +92,11 @@ pub(super) fn unreachable(seen: &Seen) -> Vec<Finding> {
 }
 
 /// Finds sessions that exist on only one side.
-pub(super) fn one_way(seen: &Seen) -> Vec<Finding> {
+pub(super) fn one_way(mesh_reports: &MeshReports) -> Vec<Finding> {
     let mut found = Vec::new();
-    for (node, about) in &seen.abouts {
+    for (node, about) in &mesh_reports.by_node {
         for session in &about.sessions {
-            let Some(peer) = seen.abouts.get(&session.peer) else { continue };
+            let Some(peer) = mesh_reports.by_node.get(&session.peer) else { continue };
             if peer.sessions.iter().all(|back| back.peer != *node) {
                 let (about, other) = (format!("{node} {}", session.peer), &session.peer);
                 let what = format!("{node} has a session with {other}, but {other} has none with {node}");
@@ -108,12 +109,13 @@ pub(super) fn one_way(seen: &Seen) -> Vec<Finding> {
 }
 
 /// Finds sessions that use a worse path than both nodes offer.
-pub(super) fn blocked_paths(seen: &Seen) -> Vec<Finding> {
+pub(super) fn blocked_paths(mesh_reports: &MeshReports) -> Vec<Finding> {
     let mut found = Vec::new();
-    for (node, about) in &seen.abouts {
-        // Relayed sessions are intended: an operator started the relay for nodes without a direct path.
+    for (node, about) in &mesh_reports.by_node {
+        // Skip relayed sessions, which are intended: an operator started the relay for nodes without a direct
+        // path.
         for session in about.sessions.iter().filter(|session| session.path != "relay") {
-            // Nodes of different users cannot share a Unix socket, which is expected.
+            // Skip Unix sockets, because nodes of different users cannot share one.
             for (path, why) in session.blocked.iter().filter(|(path, _)| *path != "unix") {
                 let (about, peer) = (format!("{node} {}", session.peer), &session.peer);
                 let what =

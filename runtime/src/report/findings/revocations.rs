@@ -2,17 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use super::{Finding, Seen, warning};
+use super::{Finding, MeshReports, warning};
 
 /// Finds nodes whose certificates were revoked, and nodes with missing or outdated revocation lists.
-pub(super) fn find(seen: &Seen) -> Vec<Finding> {
+pub(super) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
     let mut found = Vec::new();
     let mut newest: BTreeMap<&str, u64> = BTreeMap::new();
-    for (authority, number) in seen.abouts.values().filter_map(|about| about.revocations.as_ref()).flatten() {
+    for (authority, number) in
+        mesh_reports.by_node.values().filter_map(|about| about.revocations.as_ref()).flatten()
+    {
         let known = newest.entry(authority).or_default();
         *known = (*known).max(*number);
     }
-    for (node, about) in &seen.abouts {
+    for (node, about) in &mesh_reports.by_node {
         if about.revoked {
             let what = format!("the certificate of {node} was revoked: other nodes refuse it");
             let advice = "issue one with a new key, `qmesh ca issue NAME`, and restart the node with it";

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Finding, Seen, duration_ms, warning};
+use super::{Finding, MeshReports, duration_ms, warning};
 use crate::report::{About, RestartLoop, ServiceLoad, UnsavedEntities, names};
 
 /// Percentage of its capacity at which a queue is reported as nearly full.
@@ -10,9 +10,9 @@ const QUEUE_FULL: u64 = 80;
 /// Queueing delay at which a queue is reported.
 const OLDEST_MS: u64 = 1000;
 
-pub(super) fn restart_loops(seen: &Seen) -> Vec<Finding> {
+pub(super) fn restart_loops(mesh_reports: &MeshReports) -> Vec<Finding> {
     let mut found = Vec::new();
-    for (node, about) in &seen.abouts {
+    for (node, about) in &mesh_reports.by_node {
         for RestartLoop { actor, failures, why } in &about.restart_loops {
             let what = format!("{actor} on {node} is in a restart loop, after {failures} failures: {why}");
             let advice = "fix the cause, since each restart loses the state: `qmesh events --warnings` shows the \
@@ -23,9 +23,9 @@ pub(super) fn restart_loops(seen: &Seen) -> Vec<Finding> {
     found
 }
 
-pub(super) fn instances(seen: &Seen) -> Vec<Finding> {
+pub(super) fn instances(mesh_reports: &MeshReports) -> Vec<Finding> {
     let mut found = Vec::new();
-    for (node, about) in &seen.abouts {
+    for (node, about) in &mesh_reports.by_node {
         for (service, why) in &about.given_up {
             let what = format!("{service} on {node} failed too often and is no longer restarted: {why}");
             let advice =
@@ -63,8 +63,11 @@ fn advice_if_busy(queue: &ServiceLoad) -> String {
 }
 
 /// Finds entities whose state exists only in memory, because saving it failed.
-pub(super) fn unsaved(seen: &Seen) -> Vec<Finding> {
-    let all = seen.abouts.iter().flat_map(|(node, about)| about.unsaved.iter().map(move |one| (node, one)));
+pub(super) fn unsaved(mesh_reports: &MeshReports) -> Vec<Finding> {
+    let all = mesh_reports
+        .by_node
+        .iter()
+        .flat_map(|(node, about)| about.unsaved.iter().map(move |one| (node, one)));
     let finding = |(node, (service, unsaved)): (&String, (&String, &UnsavedEntities))| {
         let entities = if unsaved.count == 1 { "entity" } else { "entities" };
         let what = format!(
@@ -79,14 +82,14 @@ pub(super) fn unsaved(seen: &Seen) -> Vec<Finding> {
 }
 
 /// Finds services that are called, but that no node serves.
-pub(super) fn unserved(seen: &Seen) -> Vec<Finding> {
+pub(super) fn unserved(mesh_reports: &MeshReports) -> Vec<Finding> {
     let mut callers: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for (node, about) in &seen.abouts {
+    for (node, about) in &mesh_reports.by_node {
         for service in &about.unserved {
             callers.entry(service).or_default().extend(callers_on(node, service, about));
         }
     }
-    let served = seen.abouts.values().flat_map(|about| &about.queues);
+    let served = mesh_reports.by_node.values().flat_map(|about| &about.queues);
     let served: BTreeSet<_> = served.map(|queue| queue.service.as_str()).collect();
     let finding = |(service, callers): (&str, Vec<String>)| {
         let calls = if callers.len() == 1 { "calls" } else { "call" };

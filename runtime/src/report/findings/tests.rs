@@ -7,7 +7,7 @@ use super::{certificates::DAY, *};
 const NOW_MS: u64 = 1_800_000_000_000;
 
 /// Builds the report of a healthy node that has a session with every other node.
-fn well(node: &str, all: &[&str]) -> Value {
+fn healthy(node: &str, all: &[&str]) -> Value {
     let sessions = all
         .iter()
         .filter(|peer| **peer != node)
@@ -23,68 +23,72 @@ fn well(node: &str, all: &[&str]) -> Value {
 }
 
 /// Builds the reports of three healthy nodes, and applies `change` to them.
-fn seen(change: impl FnOnce(&mut BTreeMap<&str, Value>)) -> Seen {
+fn mesh_reports(change: impl FnOnce(&mut BTreeMap<&str, Value>)) -> MeshReports {
     let all = ["attic", "cellar", "hall"];
-    let mut abouts: BTreeMap<_, _> = all.iter().map(|node| (*node, well(node, &all))).collect();
-    change(&mut abouts);
+    let mut by_node: BTreeMap<_, _> = all.iter().map(|node| (*node, healthy(node, &all))).collect();
+    change(&mut by_node);
     let parse = |(node, about): (&str, Value)| (node.to_owned(), serde_json::from_value(about).unwrap());
-    Seen { abouts: abouts.into_iter().map(parse).collect(), took_ms: 100, ..Seen::default() }
+    MeshReports { by_node: by_node.into_iter().map(parse).collect(), took_ms: 100, ..MeshReports::default() }
 }
 
 /// Checks each finding's kind, whether it is an error, and its subject.
 #[track_caller]
-fn check(seen: &Seen, wanted: &[(&str, bool, &str)]) -> Vec<Finding> {
-    let found = find(seen);
+fn check(mesh_reports: &MeshReports, expected: &[(&str, bool, &str)]) -> Vec<Finding> {
+    let found = find(mesh_reports);
     let short: Vec<_> =
         found.iter().map(|one| (one.kind, one.severity == Severity::Error, one.about.as_str())).collect();
-    assert_eq!(short, wanted, "{found:#?}");
+    assert_eq!(short, expected, "{found:#?}");
     found
 }
 
 #[test]
 fn a_healthy_mesh_has_no_findings() {
-    check(&seen(|_| {}), &[]);
-    check(&Seen::default(), &[]);
+    check(&mesh_reports(|_| {}), &[]);
+    check(&MeshReports::default(), &[]);
 }
 
 #[test]
 fn nodes_that_accept_revoked_certificates_are_named() {
-    let mesh = seen(|all| {
+    let mesh = mesh_reports(|all| {
         all.get_mut("attic").unwrap()["revocations"] = json!({"authority": 8});
         all.get_mut("cellar").unwrap()["revocations"] = json!({"authority": 7});
     });
     let found = check(&mesh, &[("revocations", false, "cellar"), ("revocations", false, "hall")]);
     assert!(found[0].what.contains("older list") && found[1].what.contains("version"), "{found:#?}");
-    let mesh = seen(|all| all.get_mut("hall").unwrap()["revoked"] = json!(true));
+    let mesh = mesh_reports(|all| all.get_mut("hall").unwrap()["revoked"] = json!(true));
     check(&mesh, &[("revoked", true, "hall")]);
 }
 
 #[test]
 fn clock_skew_is_relative_to_the_majority_and_allows_for_query_time() {
     let skewed = |by: i64| {
-        seen(|all| all.get_mut("hall").unwrap()["unix_ms"] = json!(NOW_MS.checked_add_signed(by).unwrap()))
+        mesh_reports(|all| {
+            all.get_mut("hall").unwrap()["unix_ms"] = json!(NOW_MS.checked_add_signed(by).unwrap())
+        })
     };
     check(&skewed(900), &[]);
     let found = check(&skewed(-5100), &[("clock", false, "hall")]);
     assert_eq!(found[0].what, "the clock of hall is 5s behind the clocks of most nodes");
     check(&skewed(3_600_000), &[("clock", true, "hall")]);
-    check(&Seen { took_ms: 5000, ..skewed(-5100) }, &[]);
+    check(&MeshReports { took_ms: 5000, ..skewed(-5100) }, &[]);
 }
 
 #[test]
 fn an_unreachable_target_is_reported_once_with_all_diallers() {
-    let in_vain =
+    let failed_dials =
         json!([{"peer": "hall", "addresses": ["quic://10.0.0.3:4433"], "why": "no answer", "silent": true}]);
     let seed =
         json!({"peer": null, "addresses": ["quic://10.0.0.9:1"], "why": "refused us", "silent": false});
-    let cut = seen(|all| {
+    let partitioned = mesh_reports(|all| {
         for node in ["attic", "cellar"] {
-            all.get_mut(node).unwrap()["unreachable"] = in_vain.clone();
+            all.get_mut(node).unwrap()["unreachable"] = failed_dials.clone();
         }
         all.get_mut("attic").unwrap()["unreachable"].as_array_mut().unwrap().push(seed);
     });
-    let found =
-        check(&cut, &[("unreachable", false, "hall"), ("unreachable", false, "the seed quic://10.0.0.9:1")]);
+    let found = check(
+        &partitioned,
+        &[("unreachable", false, "hall"), ("unreachable", false, "the seed quic://10.0.0.9:1")],
+    );
     assert_eq!(found[0].what, "hall cannot be reached from attic, cellar: no answer");
     assert!(found[0].advice.contains("nothing comes back") && found[1].advice.contains("a node answers"));
 }
@@ -92,10 +96,10 @@ fn an_unreachable_target_is_reported_once_with_all_diallers() {
 #[test]
 fn no_response_at_all_suggests_a_missing_node_or_a_firewall() {
     let alone = |is_silent: bool| {
-        let mut about = well("attic", &["attic"]);
+        let mut about = healthy("attic", &["attic"]);
         about["unreachable"] =
             json!([{"peer": null, "addresses": ["quic://10.0.0.9:1"], "why": "no", "silent": is_silent}]);
-        seen(|all| *all = BTreeMap::from([("attic", about)]))
+        mesh_reports(|all| *all = BTreeMap::from([("attic", about)]))
     };
     let found = check(&alone(true), &[("udp_blocked", true, "attic")]);
     assert!(found[0].what.ends_with("no node runs there, or the network is blocked"), "{}", found[0].what);
@@ -104,7 +108,7 @@ fn no_response_at_all_suggests_a_missing_node_or_a_firewall() {
 
 #[test]
 fn a_session_on_a_worse_path_reports_the_reason() {
-    let mesh = seen(|all| {
+    let mesh = mesh_reports(|all| {
         let session = &mut all.get_mut("attic").unwrap()["sessions"][1];
         session["path"] = json!("tcp");
         session["blocked"] = json!({"quic": "quic://10.0.0.1:4433: no answer"});
@@ -122,22 +126,27 @@ fn a_node_that_all_peers_reject_is_reported_by_both_sides() {
         {"peer": null, "addresses": ["quic://10.0.0.1:1"], "why": "our certificate is expired there", "silent": false,
          "refused": true}
     ]);
-    let mut about = well("shed", &["shed"]);
+    let mut about = healthy("shed", &["shed"]);
     about["unreachable"] = refusal.clone();
-    let alone = seen(|all| *all = BTreeMap::from([("shed", about)]));
+    let alone = mesh_reports(|all| *all = BTreeMap::from([("shed", about)]));
     let found = check(&alone, &[("shut_out", true, "shed")]);
     assert_eq!(found[0].what, "shed is shut out: our certificate is expired there");
 
-    let joined = seen(|all| all.get_mut("hall").unwrap()["unreachable"] = refusal);
-    assert!(find(&joined).iter().all(|finding| finding.kind == "unreachable"), "others talk to it");
+    let joined = mesh_reports(|all| all.get_mut("hall").unwrap()["unreachable"] = refusal);
+    assert!(
+        find(&joined).iter().all(|finding| finding.kind == "unreachable"),
+        "a node with sessions is not shut out"
+    );
 
-    let knock = |same_key: bool| {
+    let rejection = |same_key: bool| {
         json!([{"address": "quic://10.0.0.4:1", "peer": same_key.then_some("shed"), "why": "it expired", "times": 9,
                 "same_key": same_key}])
     };
     let refused = |same_key| {
-        seen(|all| {
-            ["attic", "hall"].iter().for_each(|node| all.get_mut(node).unwrap()["refused"] = knock(same_key))
+        mesh_reports(|all| {
+            ["attic", "hall"]
+                .iter()
+                .for_each(|node| all.get_mut(node).unwrap()["refused"] = rejection(same_key))
         })
     };
     let found = check(&refused(false), &[("refused", false, "quic://10.0.0.4:1")]);
@@ -153,7 +162,7 @@ fn a_dead_node_is_reported_until_any_node_sees_it() {
         json!({"name": name, "id": "id", "state": "gone", "addresses": [], "services": ["clock.Clock"], "zone": null,
                "incarnation": 1, "connected": false, "round_trip_us": null, "gone_ms": ms})
     };
-    let missed = seen(|all| {
+    let missed = mesh_reports(|all| {
         all.get_mut("attic").unwrap()["gone"] = json!([gone("gamma", 14_000), gone("hall", 1)]);
         all.get_mut("hall").unwrap()["gone"] = json!([gone("gamma", 15_000)]);
     });
@@ -164,29 +173,29 @@ fn a_dead_node_is_reported_until_any_node_sees_it() {
 
 #[test]
 fn a_called_service_without_instances_is_reported() {
-    let calls = seen(|all| {
+    let calls = mesh_reports(|all| {
         ["attic", "hall"]
             .iter()
             .for_each(|node| all.get_mut(node).unwrap()["unserved"] = json!(["shop.Notifier"]));
     });
     let found = check(&calls, &[("unserved", false, "shop.Notifier")]);
     assert_eq!(found[0].what, "attic, hall call shop.Notifier, which no node serves");
-    let by_a_service = seen(|all| {
+    let by_a_service = mesh_reports(|all| {
         let hall = all.get_mut("hall").unwrap();
         hall["unserved"] = json!(["shop.Notifier"]);
         hall["unserved_callers"] = json!({"shop.Notifier": ["shop.Orders"]});
     });
     let found = check(&by_a_service, &[("unserved", false, "shop.Notifier")]);
     assert_eq!(found[0].what, "shop.Orders on hall calls shop.Notifier, which no node serves");
-    let mistyped = seen(|all| all.get_mut("hall").unwrap()["unserved"] = json!(["Echo"]));
+    let mistyped = mesh_reports(|all| all.get_mut("hall").unwrap()["unserved"] = json!(["Echo"]));
     let found = check(&mistyped, &[("unserved", false, "Echo")]);
-    let told = "hall calls Echo, which no node serves; did you mean echo.Echo?";
-    assert_eq!(found[0].what, told);
+    let messages = "hall calls Echo, which no node serves; did you mean echo.Echo?";
+    assert_eq!(found[0].what, messages);
 }
 
 #[test]
 fn entities_that_could_not_be_saved_are_named_with_the_reason() {
-    let full = seen(|all| {
+    let full = mesh_reports(|all| {
         all.get_mut("hall").unwrap()["unsaved"] =
             json!({"shop.Cart": {"count": 3, "why": "the disk is full"}});
     });
@@ -196,18 +205,19 @@ fn entities_that_could_not_be_saved_are_named_with_the_reason() {
 
 #[test]
 fn a_full_directory_does_not_blame_other_nodes() {
-    let full = seen(|all| all.get_mut("hall").unwrap()["rejected"] = json!({"no_room_for_another_node": 7}));
+    let full =
+        mesh_reports(|all| all.get_mut("hall").unwrap()["rejected"] = json!({"no_room_for_another_node": 7}));
     let found = check(&full, &[("rejected", false, "hall")]);
-    assert!(!found[0].advice.contains("lies"), "{}", found[0].advice);
+    assert!(!found[0].advice.contains("false data"), "{}", found[0].advice);
 }
 
 #[test]
 fn a_one_sided_session_indicates_a_one_way_partition() {
     let drop_first = |about: &mut Value| drop(about["sessions"].as_array_mut().unwrap().remove(0));
-    let cut = seen(|all| drop_first(all.get_mut("hall").unwrap()));
-    let found = check(&cut, &[("one_way", false, "attic hall")]);
+    let partitioned = mesh_reports(|all| drop_first(all.get_mut("hall").unwrap()));
+    let found = check(&partitioned, &[("one_way", false, "attic hall")]);
     assert_eq!(found[0].what, "attic has a session with hall, but hall has none with attic");
-    let both = seen(|all| {
+    let both = mesh_reports(|all| {
         drop_first(all.get_mut("hall").unwrap());
         all.get_mut("attic").unwrap()["sessions"].as_array_mut().unwrap().truncate(1);
     });
@@ -216,33 +226,33 @@ fn a_one_sided_session_indicates_a_one_way_partition() {
 
 #[test]
 fn directories_that_differ_are_reported() {
-    let split = seen(|all| all.get_mut("hall").unwrap()["knows"] = json!(["cellar", "hall"]));
+    let split = mesh_reports(|all| all.get_mut("hall").unwrap()["knows"] = json!(["cellar", "hall"]));
     let found = check(&split, &[("split", false, "attic")]);
     assert_eq!(found[0].what, "attic is missing in the directory of hall; other nodes know it");
 }
 
 #[test]
 fn expiring_certificates_are_reported_in_time() {
-    let left = |days: u64, of: &'static str| {
-        seen(|all| {
+    let expiring_in = |days: u64, of: &'static str| {
+        mesh_reports(|all| {
             for about in all.values_mut() {
                 about[of] = json!(NOW_MS / 1000 + days * DAY);
             }
         })
     };
     let of_all = |is_error| ["attic", "cellar", "hall"].map(|node| ("certificate", is_error, node));
-    check(&left(14, "certificate_expires"), &[]);
-    check(&left(13, "certificate_expires"), &of_all(false));
-    let found = check(&left(0, "certificate_expires"), &of_all(true));
+    check(&expiring_in(14, "certificate_expires"), &[]);
+    check(&expiring_in(13, "certificate_expires"), &of_all(false));
+    let found = check(&expiring_in(0, "certificate_expires"), &of_all(true));
     assert_eq!(found[0].what, "the certificate of attic has expired");
-    check(&left(29, "authority_expires"), &[("authority", false, "home")]);
-    check(&left(6, "authority_expires"), &[("authority", true, "home")]);
+    check(&expiring_in(29, "authority_expires"), &[("authority", false, "home")]);
+    check(&expiring_in(6, "authority_expires"), &[("authority", true, "home")]);
 }
 
 #[test]
 fn a_mesh_without_an_authority_is_reported_before_its_certificates_expire() {
     let issuing = |until: u64, days: u64| {
-        seen(|all| {
+        mesh_reports(|all| {
             for about in all.values_mut() {
                 about["issues_until"] = json!(0);
                 about["certificate_expires"] = json!(NOW_MS / 1000 + days * DAY);
@@ -253,7 +263,7 @@ fn a_mesh_without_an_authority_is_reported_before_its_certificates_expire() {
     let far = NOW_MS / 1000 + 600 * DAY;
     check(&issuing(0, 31), &[]);
     let found = check(&issuing(0, 29), &[("no_issuer", false, "certificates")]);
-    assert!(found[0].what.contains("those of attic, cellar, hall end"), "{}", found[0].what);
+    assert!(found[0].what.contains("the certificates of attic, cellar, hall expire"), "{}", found[0].what);
     check(&issuing(far, 29), &[]);
     let found = check(&issuing(NOW_MS / 1000 + 29 * DAY, 60), &[("issuer", false, "cellar")]);
     assert!(found[0].advice.ends_with("qmesh ca delegate cellar"), "{}", found[0].advice);
@@ -261,7 +271,7 @@ fn a_mesh_without_an_authority_is_reported_before_its_certificates_expire() {
 
 #[test]
 fn versions_queues_services_bad_gossip_and_silent_nodes_are_reported() {
-    let mut sick = seen(|all| {
+    let mut unhealthy = mesh_reports(|all| {
         let hall = all.get_mut("hall").unwrap();
         hall["version"] = json!("0.2.0");
         hall["queues"][0]["depth"] = json!(1024);
@@ -272,9 +282,9 @@ fn versions_queues_services_bad_gossip_and_silent_nodes_are_reported() {
         attic["id"] = json!("id-cellar-2");
         attic["node"] = json!("cellar");
     });
-    sick.silent.insert("shed".to_owned(), "not sent: unreachable".to_owned());
+    unhealthy.silent.insert("shed".to_owned(), "not sent: unreachable".to_owned());
     let found = check(
-        &sick,
+        &unhealthy,
         &[
             ("no_answer", true, "shed"),
             ("given_up", true, "chat.Chat on hall"),
@@ -285,51 +295,51 @@ fn versions_queues_services_bad_gossip_and_silent_nodes_are_reported() {
             ("rejected", false, "hall"),
         ],
     );
-    let told: Vec<_> = found.iter().map(|one| one.what.as_str()).collect();
+    let messages: Vec<_> = found.iter().map(|one| one.what.as_str()).collect();
     assert!(
-        told.contains(
+        messages.contains(
             &"nodes have different versions: 0.1.0 (qmesh/1): attic, cellar; 0.2.0 (qmesh/1): hall"
         ),
-        "{told:#?}"
+        "{messages:#?}"
     );
     assert!(
-        told.contains(&"hall has rejected gossip of other nodes: 7 times malformed_message"),
-        "{told:#?}"
+        messages.contains(&"hall has rejected gossip of other nodes: 7 times malformed_message"),
+        "{messages:#?}"
     );
 }
 
 #[test]
 fn a_handler_that_all_others_wait_for_is_named() {
-    let sick = seen(|all| {
+    let unhealthy = mesh_reports(|all| {
         let queue = &mut all.get_mut("hall").unwrap()["queues"][0];
         (queue["oldest_ms"], queue["running"], queue["running_ms"]) =
             (json!(4000), json!("place"), json!(4100));
     });
-    let found = check(&sick, &[("queue", false, "echo.Echo on hall")]);
+    let found = check(&unhealthy, &[("queue", false, "echo.Echo on hall")]);
     assert!(found[0].advice.starts_with("all calls wait for `place`"), "{found:#?}");
-    assert!(!found[0].advice.contains("further nodes"), "{found:#?}");
+    assert!(!found[0].advice.contains("more nodes"), "{found:#?}");
 }
 
 #[test]
 fn transient_findings_are_dropped() {
-    let (passing, staying) =
+    let (transient, persistent) =
         (warning("split", "attic", "", ""), warning("queue", "echo.Echo on hall", "1", ""));
-    let later = Finding { what: "2".to_owned(), ..staying.clone() };
+    let later = Finding { what: "2".to_owned(), ..persistent.clone() };
     let news = warning("clock", "hall", "", "");
-    assert_eq!(lasting(&[passing, staying], vec![later.clone(), news]), [later]);
+    assert_eq!(confirmed(&[transient, persistent], vec![later.clone(), news]), [later]);
 }
 
 #[test]
 fn a_node_that_dies_between_two_rounds_is_found() {
     let (silent, gone) = (warning("no_answer", "attic", "", ""), warning("gone", "attic", "", ""));
     let other = warning("gone", "hall", "", "");
-    assert_eq!(lasting(&[silent], vec![gone.clone(), other]), [gone]);
+    assert_eq!(confirmed(&[silent], vec![gone.clone(), other]), [gone]);
 }
 
 #[test]
 fn a_dead_node_is_not_reported_if_any_node_knows_a_newer_incarnation() {
     let replaced = |incarnation: u64| {
-        seen(|all| {
+        mesh_reports(|all| {
             all.get_mut("attic").unwrap()["gone"] = json!([{
                 "name": "shed", "id": "id", "state": "gone", "addresses": [], "services": [], "zone": null,
                 "incarnation": 2, "connected": false, "round_trip_us": null, "gone_ms": 1
@@ -344,7 +354,10 @@ fn a_dead_node_is_not_reported_if_any_node_knows_a_newer_incarnation() {
 
 #[test]
 fn each_mailbox_problem_is_reported_once() {
-    let with = |reports: Value| Seen { mailboxes: serde_json::from_value(reports).unwrap(), ..seen(|_| {}) };
+    let with = |reports: Value| MeshReports {
+        mailboxes: serde_json::from_value(reports).unwrap(),
+        ..mesh_reports(|_| {})
+    };
     let shared = |node: &str, store: &str| json!({"node": node, "is_shared": true, "store": store, "store_wait_ms": 9});
     check(&with(json!([shared("attic", "1"), shared("hall", "1")])), &[]);
     check(

@@ -10,10 +10,10 @@ use crate::report::{
 };
 
 /// A node's measurements within the window.
-pub(super) struct Measured<'a> {
+pub(super) struct NodeMeasurement<'a> {
     pub(super) node: &'a str,
     pub(super) newest: &'a Traffic,
-    /// 0 if the node has not measured for long enough.
+    /// The length of the measurement. 0 if the node has not measured for long enough.
     pub(super) seconds: f64,
     /// Whether `newest` is the response to the latest query.
     pub(super) has_answered: bool,
@@ -26,7 +26,7 @@ pub(super) struct Measured<'a> {
 /// A flow, and its increase within the window.
 pub(super) struct FlowDelta<'a> {
     pub(super) flow: &'a Flow,
-    pub(super) by: Flow,
+    pub(super) increase: Flow,
 }
 
 /// The sum of several flows.
@@ -52,16 +52,17 @@ struct BothSides {
 pub(super) fn rates(
     asked: String,
     known: &[NodeInfo],
-    measured: &[Measured<'_>],
+    measured: &[NodeMeasurement<'_>],
     silent: &BTreeMap<String, String>,
 ) -> MeshRates {
     let mut all = BothSides::default();
     for node in measured {
-        node.served.iter().for_each(|grown| all.served.add(grown, node.seconds));
-        node.made.iter().for_each(|grown| all.called.add(grown, node.seconds));
+        node.served.iter().for_each(|delta| all.served.add(delta, node.seconds));
+        node.made.iter().for_each(|delta| all.called.add(delta, node.seconds));
     }
     let served = all.served.calls();
-    // An older response may list calls that have since finished.
+    // Search only the latest responses for deadlocks, because an older response may list calls that have
+    // since finished.
     let current = measured.iter().filter(|node| node.has_answered).map(|node| node.newest);
     MeshRates {
         asked,
@@ -77,18 +78,18 @@ pub(super) fn rates(
     }
 }
 
-fn services(measured: &[Measured<'_>]) -> Vec<ServiceRow> {
+fn services(measured: &[NodeMeasurement<'_>]) -> Vec<ServiceRow> {
     let mut rows: BTreeMap<&str, ServiceRow> = BTreeMap::new();
     let mut services: BTreeMap<&str, BothSides> = BTreeMap::new();
     let mut methods: BTreeMap<(&str, &str), BothSides> = BTreeMap::new();
     let mut callers: BTreeMap<(&str, &str, &str), Sum> = BTreeMap::new();
     let mut ejections: BTreeMap<(&str, &str), Vec<String>> = BTreeMap::new();
-    for Measured { node, newest, .. } in measured {
+    for NodeMeasurement { node, newest, .. } in measured {
         for ejection in &newest.ejections {
             ejections.entry((&ejection.service, &ejection.node)).or_default().push((*node).to_owned());
         }
     }
-    for Measured { node, newest, seconds, made, served, .. } in measured {
+    for NodeMeasurement { node, newest, seconds, made, served, .. } in measured {
         for load in &newest.services {
             let row = rows.entry(&load.service).or_default();
             row.depth += load.depth;
@@ -97,16 +98,16 @@ fn services(measured: &[Measured<'_>]) -> Vec<ServiceRow> {
             let ejected_by = ejections.remove(&(load.service.as_str(), *node)).unwrap_or_default();
             row.endpoints.push(EndpointRow { node: (*node).to_owned(), load: load.clone(), ejected_by });
         }
-        for grown in served {
-            let flow = grown.flow;
-            services.entry(&flow.service).or_default().served.add(grown, *seconds);
-            methods.entry((&flow.service, &flow.method)).or_default().served.add(grown, *seconds);
+        for delta in served {
+            let flow = delta.flow;
+            services.entry(&flow.service).or_default().served.add(delta, *seconds);
+            methods.entry((&flow.service, &flow.method)).or_default().served.add(delta, *seconds);
         }
-        for grown in made {
-            let flow = grown.flow;
-            services.entry(&flow.service).or_default().called.add(grown, *seconds);
-            methods.entry((&flow.service, &flow.method)).or_default().called.add(grown, *seconds);
-            callers.entry((&flow.service, &flow.from, node)).or_default().add(grown, *seconds);
+        for delta in made {
+            let flow = delta.flow;
+            services.entry(&flow.service).or_default().called.add(delta, *seconds);
+            methods.entry((&flow.service, &flow.method)).or_default().called.add(delta, *seconds);
+            callers.entry((&flow.service, &flow.from, node)).or_default().add(delta, *seconds);
         }
     }
     for (service, BothSides { served, called }) in services {
@@ -127,7 +128,11 @@ fn services(measured: &[Measured<'_>]) -> Vec<ServiceRow> {
 }
 
 /// Builds a row for each node that is listed, has responded, or has failed to respond.
-fn nodes(known: &[NodeInfo], measured: &[Measured<'_>], silent: &BTreeMap<String, String>) -> Vec<NodeRow> {
+fn nodes(
+    known: &[NodeInfo],
+    measured: &[NodeMeasurement<'_>],
+    silent: &BTreeMap<String, String>,
+) -> Vec<NodeRow> {
     let known: BTreeMap<_, _> = known.iter().map(|node| (&*node.name, node)).collect();
     let measured: BTreeMap<_, _> = measured.iter().map(|node| (node.node, node)).collect();
     let names: BTreeSet<_> =
@@ -141,16 +146,16 @@ fn nodes(known: &[NodeInfo], measured: &[Measured<'_>], silent: &BTreeMap<String
     names.into_iter().map(row).collect()
 }
 
-fn node(measured: &Measured<'_>) -> NodeRow {
-    let Measured { newest, seconds, made, served, .. } = measured;
+fn node(measured: &NodeMeasurement<'_>) -> NodeRow {
+    let NodeMeasurement { newest, seconds, made, served, .. } = measured;
     let sum = |flows: &[FlowDelta<'_>]| {
         let mut sum = Sum::default();
-        flows.iter().for_each(|grown| sum.add(grown, *seconds));
+        flows.iter().for_each(|delta| sum.add(delta, *seconds));
         sum.calls()
     };
-    let row = |grown: &FlowDelta<'_>| {
-        let (flow, mut sum) = (grown.flow, Sum::default());
-        sum.add(grown, *seconds);
+    let row = |delta: &FlowDelta<'_>| {
+        let (flow, mut sum) = (delta.flow, Sum::default());
+        sum.add(delta, *seconds);
         FlowRow {
             from: flow.from.clone(),
             node: flow.node.clone(),
@@ -175,13 +180,13 @@ fn node(measured: &Measured<'_>) -> NodeRow {
     }
 }
 
-fn edges(measured: &[Measured<'_>]) -> Vec<EdgeRow> {
+fn edges(measured: &[NodeMeasurement<'_>]) -> Vec<EdgeRow> {
     let mut sums: BTreeMap<(&str, &str, &str, &str), Sum> = BTreeMap::new();
-    for Measured { node, seconds, made, .. } in measured {
-        for grown in made {
-            let flow = grown.flow;
+    for NodeMeasurement { node, seconds, made, .. } in measured {
+        for delta in made {
+            let flow = delta.flow;
             let key = (&*flow.from, *node, &*flow.service, &*flow.node);
-            sums.entry(key).or_default().add(grown, *seconds);
+            sums.entry(key).or_default().add(delta, *seconds);
         }
     }
     let rows = sums.into_iter().map(|((from, from_node, service, node), sum)| EdgeRow {
@@ -194,11 +199,11 @@ fn edges(measured: &[Measured<'_>]) -> Vec<EdgeRow> {
     rows.collect()
 }
 
-fn pairs(measured: &[Measured<'_>]) -> Vec<PairRow> {
+fn pairs(measured: &[NodeMeasurement<'_>]) -> Vec<PairRow> {
     let mut sums: BTreeMap<(&str, &str), Sum> = BTreeMap::new();
-    for Measured { node, seconds, made, .. } in measured {
-        for grown in made {
-            sums.entry((node, &grown.flow.node)).or_default().add(grown, *seconds);
+    for NodeMeasurement { node, seconds, made, .. } in measured {
+        for delta in made {
+            sums.entry((node, &delta.flow.node)).or_default().add(delta, *seconds);
         }
     }
     let rows = sums.into_iter().map(|((from_node, node), sum)| PairRow {
@@ -212,16 +217,16 @@ fn pairs(measured: &[Measured<'_>]) -> Vec<PairRow> {
 // === impl Sum ===
 
 impl Sum {
-    fn add(&mut self, FlowDelta { by, .. }: &FlowDelta<'_>, seconds: f64) {
-        self.in_flight += by.in_flight;
+    fn add(&mut self, FlowDelta { increase, .. }: &FlowDelta<'_>, seconds: f64) {
+        self.in_flight += increase.in_flight;
         if seconds == 0.0 {
             return;
         }
-        self.rate += by.calls as f64 / seconds;
-        for (status, count) in &by.failed {
+        self.rate += increase.calls as f64 / seconds;
+        for (status, count) in &increase.failed {
             *self.failed.entry(status.clone()).or_default() += *count as f64 / seconds;
         }
-        Latency::add(&mut self.latency, &by.latency);
+        Latency::add(&mut self.latency, &increase.latency);
     }
 
     fn calls(self) -> Calls {

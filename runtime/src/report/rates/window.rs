@@ -8,7 +8,7 @@ use crate::{
         Flow, NodeInfo, Traffic,
         rates::{
             rows::MeshRates,
-            sums::{self, FlowDelta, Measured},
+            sums::{self, FlowDelta, NodeMeasurement},
         },
     },
 };
@@ -96,7 +96,7 @@ impl Samples {
             self.answers.clear();
         }
         let clock_us = traffic.clock_us;
-        // Responses to concurrent queries may arrive out of order.
+        // Ignore a stale response: responses to concurrent queries may arrive out of order.
         if self.answers.back().is_some_and(|newest| newest.clock_us >= clock_us) {
             return;
         }
@@ -118,29 +118,29 @@ impl Samples {
         self.missed <= MISSED_MAX
     }
 
-    fn measured<'a>(&'a self, node: &'a str, has_answered: bool) -> Option<Measured<'a>> {
+    fn measured<'a>(&'a self, node: &'a str, has_answered: bool) -> Option<NodeMeasurement<'a>> {
         let newest = self.answers.back()?;
         let first = self.answers.front().filter(|_| self.answers.len() > 1);
         let us = newest.clock_us.saturating_sub(first.map_or(newest.since_us, |first| first.clock_us));
         // A single response yields rates only if the node started measuring recently.
         let is_enough = us >= MEASURED_US_MIN && (first.is_some() || us <= WINDOW_US);
         let seconds = if is_enough { us as f64 / 1_000_000.0 } else { 0.0 };
-        Some(Measured {
+        Some(NodeMeasurement {
             node,
             newest,
             seconds,
             has_answered,
-            made: grown(first.map(|first| &*first.flows), &newest.flows),
-            served: grown(first.map(|first| &*first.served), &newest.served),
+            made: flow_deltas(first.map(|first| &*first.flows), &newest.flows),
+            served: flow_deltas(first.map(|first| &*first.served), &newest.served),
         })
     }
 }
 
 /// Returns each flow of a response with its increase since an earlier response.
-fn grown<'a>(then: Option<&'a [Flow]>, now: &'a [Flow]) -> Vec<FlowDelta<'a>> {
+fn flow_deltas<'a>(then: Option<&'a [Flow]>, now: &'a [Flow]) -> Vec<FlowDelta<'a>> {
     let key = |flow: &'a Flow| (&*flow.from, &*flow.node, &*flow.service, &*flow.method);
     let then: HashMap<_, _> = then.unwrap_or_default().iter().map(|flow| (key(flow), flow)).collect();
-    now.iter().map(|flow| FlowDelta { flow, by: flow.since(then.get(&key(flow)).copied()) }).collect()
+    now.iter().map(|flow| FlowDelta { flow, increase: flow.since(then.get(&key(flow)).copied()) }).collect()
 }
 
 #[cfg(test)]

@@ -80,12 +80,12 @@ impl FromStr for HttpAddress {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let text = text.trim();
         let scheme = text.get(..7).filter(|scheme| scheme.eq_ignore_ascii_case("http://"));
-        let place = scheme.map_or(text, |scheme| &text[scheme.len()..]);
-        let place = place.strip_suffix('/').unwrap_or(place);
-        if let Ok(port) = place.strip_prefix(':').unwrap_or(place).parse::<u16>() {
+        let authority = scheme.map_or(text, |scheme| &text[scheme.len()..]);
+        let authority = authority.strip_suffix('/').unwrap_or(authority);
+        if let Ok(port) = authority.strip_prefix(':').unwrap_or(authority).parse::<u16>() {
             return Ok(Self(([127, 0, 0, 1], port).into()));
         }
-        let address = if place.contains("//") { None } else { place.parse::<Address>().ok() };
+        let address = if authority.contains("//") { None } else { authority.parse::<Address>().ok() };
         address.and_then(|address| address.listening_socket()).map(Self).ok_or_else(|| {
             "write a port, for example 9464, or an IP address of this host with a port, for example 0.0.0.0:9464"
                 .to_owned()
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn the_url_that_a_node_shows_is_read_again() {
+    fn a_printed_url_parses_back() {
         let address = HttpAddress(([127, 0, 0, 1], 9464).into());
         assert_eq!(parse_metrics(&address.url("metrics")), Ok(address));
         assert_eq!(address.url("").parse(), Ok(address));

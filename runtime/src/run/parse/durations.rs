@@ -57,12 +57,12 @@ fn replace_commas(text: &str) -> Result<String, String> {
     let mut plain = String::with_capacity(text.len());
     let mut rest = text;
     while let Some((before, after)) = rest.split_once(',') {
-        let places = after.chars().take_while(|c| is_digit(*c)).count();
+        let decimals = after.chars().take_while(|c| is_digit(*c)).count();
         let whole = before.rsplit(|c| !is_digit(c)).next().unwrap_or_default();
-        if places == 3 && !whole.trim_start_matches('0').is_empty() {
+        if decimals == 3 && !whole.trim_start_matches('0').is_empty() {
             return Err("a comma before three digits is ambiguous: write 1000ms or 1.5s".to_owned());
         }
-        plain.extend([before, if places == 0 { "," } else { "." }]);
+        plain.extend([before, if decimals == 0 { "," } else { "." }]);
         rest = after;
     }
     Ok(plain + rest)

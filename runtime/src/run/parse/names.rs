@@ -85,7 +85,7 @@ mod tests {
 
     #[test]
     fn the_intended_name_is_suggested() {
-        for (typed, meant) in [
+        for (typed, expected) in [
             ("echo.Echo", Match::Same("echo.Echo")),
             ("echo.echo", Match::Same("echo.Echo")),
             (" ECHO.ECHO", Match::Same("echo.Echo")),
@@ -100,12 +100,16 @@ mod tests {
             ("bank.Account", Match::None),
             ("", Match::None),
         ] {
-            assert_eq!(find(typed, SERVICES), meant, "{typed}");
+            assert_eq!(find(typed, SERVICES), expected, "{typed}");
         }
         assert_eq!(find("deadline exceeded", ["ok", "deadline_exceeded"]), Match::Same("deadline_exceeded"));
-        assert_eq!(find("Store", ["book.Store", "shoe.Store"]), Match::None, "either may be meant");
-        assert_eq!(find("a.C", ["a.B"]), Match::None, "all short names are close");
-        assert_eq!(find("AB", ["a-b", "ab"]), Match::Close("a-b"), "which one is not said");
+        assert_eq!(
+            find("Store", ["book.Store", "shoe.Store"]),
+            Match::None,
+            "an ambiguous suffix has no match"
+        );
+        assert_eq!(find("a.C", ["a.B"]), Match::None, "short names get no suggestion");
+        assert_eq!(find("AB", ["a-b", "ab"]), Match::Close("a-b"), "an ambiguous match is only a suggestion");
     }
 
     #[test]
@@ -119,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_gives_its_name_to_a_node() {
+    fn a_host_name_is_converted_to_a_node_name() {
         for (typed, name) in [
             ("lobby", "lobby"),
             ("MacBook-Pro.local", "macbook-pro.local"),

@@ -59,9 +59,9 @@ pub(super) enum Value {
     Text(String),
     Integer(i128),
     Float(f64),
-    Switch(bool),
+    Bool(bool),
     /// A date or a time.
-    Moment(String),
+    Datetime(String),
     List(Vec<Entry>),
     Table(BTreeMap<String, Entry>),
 }
@@ -100,15 +100,15 @@ impl SettingsFile {
             let line = line(text, &error.span().unwrap_or_default());
             let what = format!("{}, line {line}: {}", path.display(), error.message());
             let written = text.lines().nth(line - 1).unwrap_or_default().trim();
-            let copied = written.chars().find(|c| TYPOGRAPHIC.contains(c)).map(|sign| {
+            let paste_hint = written.chars().find(|c| TYPOGRAPHIC.contains(c)).map(|sign| {
                 format!("U+{:04X} probably came from copy and paste: retype this line", u32::from(sign))
             });
             let form = || "write KEY = VALUE, with strings in straight quotes: name = \"lobby\"".to_owned();
-            // The value may be a password.
+            // Quote only the key, because the value may be a password.
             let key = written.split_once('=').map_or("", |(key, _value)| key).chars();
             let key: String = key.filter(|c| !c.is_control()).collect();
             let key = if key.is_empty() { key } else { format!("{key}= …\n") };
-            ProgramError::usage(what).hint(format!("{key}{}", copied.unwrap_or_else(form)))
+            ProgramError::usage(what).hint(format!("{key}{}", paste_hint.unwrap_or_else(form)))
         })?;
         let mut file = Self { path: path.to_owned(), settings: BTreeMap::new(), tables: BTreeMap::new() };
         let mut entries: Vec<_> = entries(text, root.into_inner()).into_iter().collect();
@@ -125,8 +125,8 @@ impl SettingsFile {
             Err(ProgramError::usage(format!("{}, line {line}: {what}", file.path.display())))
         };
         let is_table = entry.value.is_table();
-        let meant = names::find(&key, Setting::keys());
-        match (meant, Setting::of(meant)) {
+        let matched = names::find(&key, Setting::keys());
+        match (matched, Setting::of(matched)) {
             (Match::Same(_), Some(setting)) if is_table => {
                 wrong(self, format!("`{key}` is a setting, not a table: write {} = …", setting.key))
             }
@@ -138,7 +138,7 @@ impl SettingsFile {
                 self.tables.insert(key, entry);
                 Ok(())
             }
-            _ => wrong(self, format!("there is no setting `{key}`{}", names::did_you_mean(meant)))
+            _ => wrong(self, format!("there is no setting `{key}`{}", names::did_you_mean(matched)))
                 .map_err(|error| error.hint(format!("the settings are {}", names::join(Setting::keys())))),
         }
     }
@@ -197,8 +197,8 @@ fn convert(text: &str, value: DeValue<'_>) -> Value {
             let parsed = number.as_str().parse();
             parsed.map_or_else(|_| Value::Text(number.to_string()), Value::Float)
         }
-        DeValue::Boolean(value) => Value::Switch(value),
-        DeValue::Datetime(moment) => Value::Moment(moment.to_string()),
+        DeValue::Boolean(value) => Value::Bool(value),
+        DeValue::Datetime(moment) => Value::Datetime(moment.to_string()),
         DeValue::Array(items) => {
             let item = |item: Spanned<DeValue<'_>>| Entry {
                 line: line(text, &item.span()),
@@ -233,10 +233,10 @@ impl Value {
 impl fmt::Display for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Text(text) | Self::Moment(text) => f.write_str(text),
+            Self::Text(text) | Self::Datetime(text) => f.write_str(text),
             Self::Integer(number) => number.fmt(f),
             Self::Float(number) => number.fmt(f),
-            Self::Switch(is_on) => is_on.fmt(f),
+            Self::Bool(is_on) => is_on.fmt(f),
             Self::List(items) => {
                 let items: Vec<_> = items.iter().map(|item| item.value.to_string()).collect();
                 f.write_str(&items.join(", "))

@@ -21,21 +21,21 @@ use crate::run::{parse::paths, problem::ProgramError};
 const RUST_LOG: &str = "RUST_LOG";
 
 /// A setting's value from the environment or the file.
-pub(super) struct Given {
+pub(super) struct ExternalValue {
     pub(super) setting: &'static Setting,
     pub(super) values: Vec<OsString>,
     pub(super) origin: Origin,
 }
 
 /// Adds the given values to the arguments, before any `--` separator.
-pub(super) fn with(words: &[OsString], given: &[Given]) -> Vec<OsString> {
-    let end = words.iter().position(|word| word == "--").unwrap_or(words.len());
-    let (before, after) = words.split_at(end);
+pub(super) fn with(argv: &[OsString], given: &[ExternalValue]) -> Vec<OsString> {
+    let end = argv.iter().position(|argument| argument == "--").unwrap_or(argv.len());
+    let (before, after) = argv.split_at(end);
     let flags = given.iter().flat_map(|given| {
         given.values.iter().map(|value| {
-            let mut word = OsString::from(format!("--{}=", given.setting.flag()));
-            word.push(value);
-            word
+            let mut argument = OsString::from(format!("--{}=", given.setting.flag()));
+            argument.push(value);
+            argument
         })
     });
     before.iter().cloned().chain(flags).chain(after.iter().cloned()).collect()
@@ -46,17 +46,20 @@ impl Setting {
     ///
     /// # Errors
     /// Fails if the value is invalid.
-    pub(super) fn read_variable(&'static self, arg: &Arg) -> Result<Option<Given>, ProgramError> {
+    pub(super) fn read_variable(&'static self, arg: &Arg) -> Result<Option<ExternalValue>, ProgramError> {
         let own = self.variable();
         let Some(value) = read_variable(&own) else {
-            // Other programs also read this variable, so an invalid value is ignored as meant for them.
+            // Fall back to `RUST_LOG`. Other programs also read that variable, so an invalid value is
+            // ignored.
             let value = (self.key == "log").then(|| read_variable(RUST_LOG)).flatten();
             let value = value.filter(|value| check(arg, value).is_ok());
             let origin = Origin::Variable(RUST_LOG.to_owned());
-            return Ok(value.map(|value| Given { setting: self, values: vec![value], origin }));
+            return Ok(value.map(|value| ExternalValue { setting: self, values: vec![value], origin }));
         };
         match check(arg, &value) {
-            Ok(()) => Ok(Some(Given { setting: self, values: vec![value], origin: Origin::Variable(own) })),
+            Ok(()) => {
+                Ok(Some(ExternalValue { setting: self, values: vec![value], origin: Origin::Variable(own) }))
+            }
             Err(why) => {
                 let what = format!("{own}=`{}` is wrong: {why}", value.display());
                 Err(ProgramError::usage(what))
@@ -73,7 +76,7 @@ impl Setting {
         arg: &Arg,
         path: &Path,
         entry: &Entry,
-    ) -> Result<Given, ProgramError> {
+    ) -> Result<ExternalValue, ProgramError> {
         let wrong = |line: usize, why: String| {
             ProgramError::usage(format!("{}, line {line}: {}: {why}", path.display(), self.key))
         };
@@ -92,16 +95,20 @@ impl Setting {
             Ok::<_, ProgramError>(value)
         });
         let values = values.collect::<Result<_, _>>()?;
-        Ok(Given { setting: self, values, origin: Origin::File { path: path.to_owned(), line: entry.line } })
+        Ok(ExternalValue {
+            setting: self,
+            values,
+            origin: Origin::File { path: path.to_owned(), line: entry.line },
+        })
     }
 }
 
 /// Checks a value with the parser of the flag.
 fn check(arg: &Arg, value: &OsStr) -> Result<(), String> {
-    let mut word = OsString::from(format!("--{}=", arg.get_long().unwrap_or_default()));
-    word.push(value);
-    let alone = Command::new("setting").no_binary_name(true).arg(arg.clone().global(false));
-    let Err(error) = alone.try_get_matches_from(iter::once(word)) else { return Ok(()) };
+    let mut argument = OsString::from(format!("--{}=", arg.get_long().unwrap_or_default()));
+    argument.push(value);
+    let single_flag = Command::new("setting").no_binary_name(true).arg(arg.clone().global(false));
+    let Err(error) = single_flag.try_get_matches_from(iter::once(argument)) else { return Ok(()) };
     let why = std::error::Error::source(&error).map(ToString::to_string);
     Err(why.unwrap_or_else(|| match error.get(ContextKind::ValidValue) {
         Some(ContextValue::Strings(known)) if !known.is_empty() => {

@@ -10,8 +10,8 @@ use std::path::Path;
 use serde::de::DeserializeOwned;
 
 use self::{
-    place::Place,
-    unreadable::{Unreadable, What},
+    place::KeyValue,
+    unreadable::{DeserializeError, ErrorKind},
 };
 use super::{
     file::SettingsFile,
@@ -40,20 +40,24 @@ pub(super) fn read<T: DeserializeOwned>(file: Option<&SettingsFile>, table: &str
         }
     });
     let path = file.map(|file| file.path.as_path());
-    T::deserialize(Place::table(table, path, entry)).map_err(|error| explain(error, table, path))
+    T::deserialize(KeyValue::table(table, path, entry)).map_err(|error| explain(error, table, path))
 }
 
-fn explain(Unreadable { what, at }: Unreadable, table: &str, path: Option<&Path>) -> ProgramError {
+fn explain(
+    DeserializeError { what, at }: DeserializeError,
+    table: &str,
+    path: Option<&Path>,
+) -> ProgramError {
     let (key, origin) = at.map_or_else(|| (table.to_owned(), Origin::Default), |at| (at.key, at.origin));
     match what {
-        What::Missing(field) => {
+        ErrorKind::Missing(field) => {
             let whole = format!("{key}.{field}");
             let file = path.unwrap_or_else(|| Path::new("qmesh.toml")).display();
             ProgramError::usage(format!("the setting {whole} is missing"))
                 .hint(format!("write it below [{key}] in {file}: {field} = …\nor set {}", variable(&whole)))
         }
-        What::Wrong(why) if origin == Origin::Default => ProgramError::usage(format!("{key}: {why}")),
-        What::Wrong(why) => ProgramError::usage(format!("{origin}: {key}: {why}")),
+        ErrorKind::Wrong(why) if origin == Origin::Default => ProgramError::usage(format!("{key}: {why}")),
+        ErrorKind::Wrong(why) => ProgramError::usage(format!("{origin}: {key}: {why}")),
     }
 }
 
@@ -102,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_becomes_the_type_of_the_program() {
+    fn a_table_deserializes_into_the_programs_type() {
         let text = r#"
             [shop]
             http = "127.0.0.1:8080"
@@ -128,7 +132,7 @@ mod tests {
     #[test]
     fn errors_report_their_location() {
         let http = "[shop]\nhttp = \"127.0.0.1:1\"\n";
-        for (text, told) in [
+        for (text, expected) in [
             (http.replace(":1", ""), "qmesh.toml, line 2: shop.http: invalid socket address"),
             (http.replace("http", "htpt"), "line 2: shop: there is no setting `htpt`; did you mean http?"),
             (format!("{http}sizes = [1, 70000]"), "line 3: shop.sizes: invalid value: integer `70000`"),
@@ -139,7 +143,7 @@ mod tests {
             (String::new(), "write it below [shop] in qmesh.toml: http = …"),
         ] {
             let error = shop(&text).unwrap_err();
-            assert!(error.contains(told), "{text}\n{error}");
+            assert!(error.contains(expected), "{text}\n{error}");
         }
     }
 }

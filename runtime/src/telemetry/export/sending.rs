@@ -26,7 +26,7 @@ pub(super) struct ThreadedExporter<E> {
 
 impl ExportThread {
     /// # Errors
-    /// Fails if the thread cannot be spawned.
+    /// Starts the thread. Fails if it cannot be spawned.
     pub(super) fn start() -> io::Result<Self> {
         Shards::start("qmesh-export", 1).map(|thread| Self(Arc::new(thread)))
     }

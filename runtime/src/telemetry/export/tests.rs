@@ -9,7 +9,7 @@ use tokio::{runtime::Builder, time::Instant};
 use super::*;
 
 /// A local collector that closes each connection immediately.
-fn broken() -> [(String, String); 1] {
+fn broken_collector() -> [(String, String); 1] {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoint = format!("http://{}", listener.local_addr().unwrap());
     thread::spawn(move || listener.incoming().for_each(drop));
@@ -18,9 +18,9 @@ fn broken() -> [(String, String); 1] {
 
 #[test]
 fn requested_traces_are_recorded_regardless_of_the_sampler() {
-    let asked = NodeSampler(Sampler::ParentBased(Box::new(Sampler::AlwaysOff)));
+    let sampler = NodeSampler(Sampler::ParentBased(Box::new(Sampler::AlwaysOff)));
     let sample = |parent: Context| {
-        asked.should_sample(Some(&parent), 7.into(), "", &SpanKind::Client, &[], &[]).decision
+        sampler.should_sample(Some(&parent), 7.into(), "", &SpanKind::Client, &[], &[]).decision
     };
     assert_eq!(sample(Context::new()), SamplingDecision::Drop);
     assert_eq!(sample(Context::new().with_value(Decided)), SamplingDecision::RecordAndSample);
@@ -29,14 +29,17 @@ fn requested_traces_are_recorded_regardless_of_the_sampler() {
 #[test]
 fn the_resource_has_the_programs_name_version_and_instance() {
     let shop = ProgramInfo { name: "shop", version: Some("1.2.3") };
-    let said = |resource: &Resource, key| resource.get(&Key::new(key)).map(|value| value.to_string());
+    let attribute = |resource: &Resource, key| resource.get(&Key::new(key)).map(|value| value.to_string());
     let (one, other) = (shop.resource(None), shop.resource(Some("till".to_owned())));
-    assert_eq!(said(&one, "service.name").unwrap(), "shop");
-    assert_eq!(said(&other, "service.name").unwrap(), "till");
-    assert_eq!(said(&one, "service.version").unwrap(), "1.2.3");
-    assert!(said(&one, "telemetry.sdk.name").is_some());
-    assert_ne!(said(&one, "service.instance.id").unwrap(), said(&other, "service.instance.id").unwrap());
-    assert_eq!(said(&ProgramInfo { version: None, ..shop }.resource(None), "service.version"), None);
+    assert_eq!(attribute(&one, "service.name").unwrap(), "shop");
+    assert_eq!(attribute(&other, "service.name").unwrap(), "till");
+    assert_eq!(attribute(&one, "service.version").unwrap(), "1.2.3");
+    assert!(attribute(&one, "telemetry.sdk.name").is_some());
+    assert_ne!(
+        attribute(&one, "service.instance.id").unwrap(),
+        attribute(&other, "service.instance.id").unwrap()
+    );
+    assert_eq!(attribute(&ProgramInfo { version: None, ..shop }.resource(None), "service.version"), None);
 }
 
 #[test]
@@ -50,8 +53,8 @@ fn telemetry_shuts_down_on_a_single_threaded_runtime_even_if_it_is_blocked() {
     let runtime = Builder::new_current_thread().enable_all().build().unwrap();
     let began = Instant::now();
     let ended = runtime.block_on(async {
-        let [one, other] =
-            [broken(), broken()].map(|variables| Export::new(variables, "shop", false).unwrap());
+        let [one, other] = [broken_collector(), broken_collector()]
+            .map(|variables| Export::new(variables, "shop", false).unwrap());
         for export in [&one, &other] {
             let meter = export.meters.as_ref().unwrap().meter("shop");
             meter.u64_counter("sold").build().add(1, &[]);

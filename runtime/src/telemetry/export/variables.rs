@@ -12,7 +12,7 @@ use crate::telemetry::{Sampling, export::ExportError};
 /// The variables, and a list of the ignored ones.
 #[derive(Debug)]
 pub(super) struct Variables {
-    said: BTreeMap<String, String>,
+    given: BTreeMap<String, String>,
     /// Whether Prometheus scrapes the metrics.
     are_scraped: bool,
     ignored: Vec<ExportError>,
@@ -42,14 +42,14 @@ const OTHER_PROTOCOLS: [&str; 2] = ["http/protobuf", "http/json"];
 const QUEUE_MAX: u64 = 1 << 20;
 /// Maximum milliseconds in an `OTEL_*` variable, as in the specification. For larger values, the default
 /// applies.
-const TIME_MAX: u64 = 1 << 31;
+const MILLIS_MAX: u64 = 1 << 31;
 
 impl Variables {
-    /// Empty variables count as not set.
+    /// Collects the `OTEL_*` variables. Empty variables count as not set.
     pub(super) fn new(variables: impl IntoIterator<Item = (String, String)>, are_scraped: bool) -> Self {
-        let said = variables.into_iter().map(|(name, value)| (name, value.trim().to_owned()));
-        let said = said.filter(|(name, value)| name.starts_with("OTEL_") && !value.is_empty());
-        Self { said: said.collect(), are_scraped, ignored: Vec::new() }
+        let given = variables.into_iter().map(|(name, value)| (name, value.trim().to_owned()));
+        let given = given.filter(|(name, value)| name.starts_with("OTEL_") && !value.is_empty());
+        Self { given: given.collect(), are_scraped, ignored: Vec::new() }
     }
 
     pub(super) const fn are_scraped(&self) -> bool {
@@ -82,28 +82,28 @@ impl Variables {
     /// Checks `OTEL_PROPAGATORS`. Nodes always propagate the same contexts, regardless of its value.
     pub(super) fn check_propagators(&mut self) {
         let name = "OTEL_PROPAGATORS";
-        let is_known = |asked: &str| ["tracecontext", "baggage", ""].contains(&asked.trim());
-        if self.choice(name).is_some_and(|asked| !asked.split(',').all(is_known)) {
+        let is_known = |requested: &str| ["tracecontext", "baggage", ""].contains(&requested.trim());
+        if self.choice(name).is_some_and(|requested| !requested.split(',').all(is_known)) {
             self.ignore(name, "nodes always pass on tracecontext and baggage");
         }
     }
 
     /// The destination of a signal, if it is exported.
     pub(super) fn target(&mut self, signal: &str) -> Option<ExportTarget> {
-        let endpoints = self.of_signal(signal, "ENDPOINT");
-        if !self.is_asked_for(signal, !endpoints.is_empty()) || !self.speaks_grpc(signal) {
+        let endpoints = self.values_for_signal(signal, "ENDPOINT");
+        if !self.is_enabled(signal, !endpoints.is_empty()) || !self.uses_grpc(signal) {
             return None;
         }
         let endpoint = match endpoints.into_iter().next() {
-            Some((name, endpoint)) => self.plain(signal, &name, &endpoint)?,
+            Some((name, endpoint)) => self.plaintext_endpoint(signal, &name, &endpoint)?,
             None => "http://localhost:4317".to_owned(),
         };
         self.check_compression(signal);
-        let times = self.of_signal(signal, "TIMEOUT").into_iter().map(|(name, _)| name);
-        let time = times.into_iter().find_map(|name| self.number(&name, 0..=TIME_MAX));
+        let times = self.values_for_signal(signal, "TIMEOUT").into_iter().map(|(name, _)| name);
+        let time = times.into_iter().find_map(|name| self.number(&name, 0..=MILLIS_MAX));
         // In the specification 0 means no limit.
         let timeout =
-            Duration::from_millis(time.map_or(10_000, |time| if time == 0 { TIME_MAX } else { time }));
+            Duration::from_millis(time.map_or(10_000, |time| if time == 0 { MILLIS_MAX } else { time }));
         Some(ExportTarget { endpoint, timeout })
     }
 
@@ -115,9 +115,9 @@ impl Variables {
             "always_on" => Sampling::Always,
             "always_off" => Sampling::Never,
             "traceidratio" => {
-                let Some(said) = self.get(share) else { return Sampling::Ratio(1.0) };
-                let said = said.parse().ok().filter(|share| (0.0..=1.0).contains(share));
-                Sampling::Ratio(said.unwrap_or_else(|| {
+                let Some(given) = self.get(share) else { return Sampling::Ratio(1.0) };
+                let given = given.parse().ok().filter(|share| (0.0..=1.0).contains(share));
+                Sampling::Ratio(given.unwrap_or_else(|| {
                     self.ignore(share, "use a number from 0 to 1; all traces are recorded");
                     1.0
                 }))
@@ -134,19 +134,19 @@ impl Variables {
         let mut number = |name, range, default| self.number(name, range).unwrap_or(default);
         let queue = number("OTEL_BSP_MAX_QUEUE_SIZE", 1..=QUEUE_MAX, 2048);
         let batch = number("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", 1..=QUEUE_MAX, 512);
-        let delay = number("OTEL_BSP_SCHEDULE_DELAY", 1..=TIME_MAX, 5000);
+        let delay = number("OTEL_BSP_SCHEDULE_DELAY", 1..=MILLIS_MAX, 5000);
         let size = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
         Batches { queue: size(queue), batch: size(batch), delay: Duration::from_millis(delay) }
     }
 
     /// The interval between two exports of the metrics.
     pub(super) fn interval(&mut self) -> Duration {
-        let interval = self.number("OTEL_METRIC_EXPORT_INTERVAL", 1..=TIME_MAX);
+        let interval = self.number("OTEL_METRIC_EXPORT_INTERVAL", 1..=MILLIS_MAX);
         Duration::from_millis(interval.unwrap_or(60_000))
     }
 
     fn get(&self, name: &str) -> Option<String> {
-        self.said.get(name).cloned()
+        self.given.get(name).cloned()
     }
 
     /// Reads a keyword, ignoring case.
@@ -155,34 +155,37 @@ impl Variables {
     }
 
     /// The value for a signal, or else the value for all signals.
-    fn of_signal(&self, signal: &str, what: &str) -> Vec<(String, String)> {
+    fn values_for_signal(&self, signal: &str, what: &str) -> Vec<(String, String)> {
         let names = [format!("OTEL_EXPORTER_OTLP_{signal}_{what}"), format!("OTEL_EXPORTER_OTLP_{what}")];
         names.into_iter().filter_map(|name| self.get(&name).map(|value| (name, value))).collect()
     }
 
     fn number(&mut self, name: &str, range: RangeInclusive<u64>) -> Option<u64> {
-        let said = self.get(name)?.parse().ok().filter(|number| range.contains(number));
-        if said.is_none() {
+        let given = self.get(name)?.parse().ok().filter(|number| range.contains(number));
+        if given.is_none() {
             self.ignore(name, "use a whole number within the limits; the default applies");
         }
-        said
+        given
     }
 
-    fn is_asked_for(&mut self, signal: &str, has_endpoint: bool) -> bool {
+    fn is_enabled(&mut self, signal: &str, has_endpoint: bool) -> bool {
         let name = format!("OTEL_{signal}_EXPORTER");
-        let asked = self.choice(&name).unwrap_or_default();
-        let asked: Vec<_> = asked.split(',').map(str::trim).filter(|asked| !asked.is_empty()).collect();
-        let is_done =
-            |asked: &str| ["otlp", "none"].contains(&asked) || (self.are_scraped && asked == "prometheus");
-        if !asked.iter().all(|asked| is_done(asked)) {
+        let requested = self.choice(&name).unwrap_or_default();
+        let requested: Vec<_> =
+            requested.split(',').map(str::trim).filter(|requested| !requested.is_empty()).collect();
+        let is_supported = |requested: &str| {
+            ["otlp", "none"].contains(&requested) || (self.are_scraped && requested == "prometheus")
+        };
+        if !requested.iter().all(|requested| is_supported(requested)) {
             self.ignore(&name, "use otlp or none");
         }
-        let is_elsewhere = asked.iter().any(|asked| *asked == "none" || OTHER_EXPORTERS.contains(asked));
-        asked.contains(&"otlp") || (has_endpoint && !is_elsewhere)
+        let is_elsewhere =
+            requested.iter().any(|requested| *requested == "none" || OTHER_EXPORTERS.contains(requested));
+        requested.contains(&"otlp") || (has_endpoint && !is_elsewhere)
     }
 
-    fn speaks_grpc(&mut self, signal: &str) -> bool {
-        for (name, _) in self.of_signal(signal, "PROTOCOL") {
+    fn uses_grpc(&mut self, signal: &str) -> bool {
+        for (name, _) in self.values_for_signal(signal, "PROTOCOL") {
             let protocol = self.choice(&name).unwrap_or_default();
             if protocol == "grpc" {
                 return true;
@@ -195,9 +198,10 @@ impl Variables {
         true
     }
 
-    /// The exporter reads the same variable.
+    /// Reports an unsupported compression. The exporter reads the variable itself, so the value is not
+    /// returned.
     fn check_compression(&mut self, signal: &str) {
-        for (name, _) in self.of_signal(signal, "COMPRESSION") {
+        for (name, _) in self.values_for_signal(signal, "COMPRESSION") {
             if matches!(self.choice(&name).as_deref(), Some("gzip" | "none")) {
                 return;
             }
@@ -207,7 +211,7 @@ impl Variables {
 
     /// Returns the endpoint if it accepts plaintext connections. An endpoint without a scheme qualifies if it
     /// is on this host, or if a variable marks it as insecure.
-    fn plain(&mut self, signal: &str, name: &str, endpoint: &str) -> Option<String> {
+    fn plaintext_endpoint(&mut self, signal: &str, name: &str, endpoint: &str) -> Option<String> {
         if endpoint.starts_with("unix://") {
             return Some(endpoint.to_owned());
         }
@@ -217,12 +221,13 @@ impl Variables {
         let address = whole.parse::<Uri>().ok().filter(|address| address.host().is_some());
         let is_plain = address.as_ref().is_some_and(|address| {
             address.scheme_str() == Some("http")
-                && (has_scheme || is_here(address) || self.is_insecure(signal))
+                && (has_scheme || is_local(address) || self.is_insecure(signal))
         });
         if is_plain {
             return Some(whole);
         }
-        // Some services put an API key in the path or the user info.
+        // Report only the scheme, host and port, because some services put an API key in the path or the user
+        // info.
         let shown = address.map_or_else(String::new, |address| {
             let scheme = if has_scheme {
                 format!("{}://", address.scheme_str().unwrap_or_default())
@@ -237,8 +242,8 @@ impl Variables {
     }
 
     fn is_insecure(&self, signal: &str) -> bool {
-        let said = self.of_signal(signal, "INSECURE").into_iter().next();
-        said.is_some_and(|(_, said)| said.eq_ignore_ascii_case("true"))
+        let given = self.values_for_signal(signal, "INSECURE").into_iter().next();
+        given.is_some_and(|(_, given)| given.eq_ignore_ascii_case("true"))
     }
 
     fn ignore(&mut self, name: &str, known: &'static str) {
@@ -248,14 +253,14 @@ impl Variables {
 
     fn ignore_as(&mut self, name: &str, value: String, known: &'static str) {
         let ignored = ExportError::Variable { variable: name.to_owned(), value, known };
-        // Both signals read the same variables.
+        // Report each variable once, although both signals read the same variables.
         if !self.ignored.contains(&ignored) {
             self.ignored.push(ignored);
         }
     }
 }
 
-fn is_here(address: &Uri) -> bool {
+fn is_local(address: &Uri) -> bool {
     let host = address.host().unwrap_or_default().trim_matches(['[', ']']);
     host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|host: IpAddr| host.is_loopback())
 }

@@ -11,39 +11,39 @@ use crate::time::rate_limit::RateLimit;
 
 /// While the bucket is empty, only one in this many requests reads the clock. The rest are rejected
 /// immediately.
-const LOOK_EVERY: u32 = 16;
+const REQUESTS_PER_CLOCK_READ: u32 = 16;
 
 /// A token bucket that refills at a fixed rate, and holds one second's worth of tokens.
 #[derive(Debug)]
 pub(crate) struct Bucket {
-    pace: RateLimit,
-    unseen: AtomicU32,
+    limit: RateLimit,
+    skips_left: AtomicU32,
 }
 
 impl Bucket {
     pub(crate) fn new(per_second: u32) -> Self {
         let per_second = per_second.max(1);
-        let pace = RateLimit::new(per_second, Duration::from_secs(1) / per_second);
-        Self { pace, unseen: AtomicU32::new(0) }
+        let limit = RateLimit::new(per_second, Duration::from_secs(1) / per_second);
+        Self { limit, skips_left: AtomicU32::new(0) }
     }
 
     /// Takes a token if there is one. Under contention, the count of skipped clock reads may be off by one.
     #[inline]
     pub(crate) fn take(&self) -> bool {
-        match self.unseen.load(Relaxed) {
-            0 => self.look(),
-            unseen => {
-                self.unseen.store(unseen - 1, Relaxed);
+        match self.skips_left.load(Relaxed) {
+            0 => self.take_by_clock(),
+            skips_left => {
+                self.skips_left.store(skips_left - 1, Relaxed);
                 false
             }
         }
     }
 
     #[cold]
-    fn look(&self) -> bool {
-        let has_token = self.pace.pass(Instant::now()).is_some();
+    fn take_by_clock(&self) -> bool {
+        let has_token = self.limit.pass(Instant::now()).is_some();
         if !has_token {
-            self.unseen.store(LOOK_EVERY - 1, Relaxed);
+            self.skips_left.store(REQUESTS_PER_CLOCK_READ - 1, Relaxed);
         }
         has_token
     }
@@ -61,7 +61,7 @@ mod tests {
     async fn the_bucket_allows_a_one_second_burst_and_then_its_rate() {
         for per_second in [1, 50, 1000] {
             let bucket = Bucket::new(per_second);
-            let taken = |asks: u32| (0..asks).filter(|_| bucket.take()).count();
+            let taken = |requests: u32| (0..requests).filter(|_| bucket.take()).count();
             assert_eq!(taken(3000), per_second as usize);
             let mut later = 0;
             for _ in 0..10_000 {

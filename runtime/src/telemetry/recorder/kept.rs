@@ -49,16 +49,16 @@ impl KeptSpan {
     /// Truncates the span to the size limits.
     pub(crate) fn bounded(mut self) -> Self {
         if self.name.len() > TEXT_BYTES_MAX {
-            self.name = cut(&self.name).to_owned().into();
+            self.name = truncated(&self.name).to_owned().into();
         }
         if self.detail.len() > TEXT_BYTES_MAX {
-            self.detail.truncate(cut(&self.detail).len());
+            self.detail.truncate(truncated(&self.detail).len());
         }
-        let mut room = ATTRIBUTE_BYTES_MAX;
+        let mut bytes_left = ATTRIBUTE_BYTES_MAX;
         self.attributes.retain(|attribute| {
-            let left = room.checked_sub(attribute.key.as_str().len() + bytes(&attribute.value));
-            room = left.unwrap_or(room);
-            left.is_some()
+            let remaining = bytes_left.checked_sub(attribute.key.as_str().len() + bytes(&attribute.value));
+            bytes_left = remaining.unwrap_or(bytes_left);
+            remaining.is_some()
         });
         self
     }
@@ -118,7 +118,7 @@ impl KeptSpan {
     }
 }
 
-fn cut(text: &str) -> &str {
+fn truncated(text: &str) -> &str {
     text.get(..text.floor_char_boundary(TEXT_BYTES_MAX)).unwrap_or(text)
 }
 
@@ -179,7 +179,11 @@ mod tests {
             attributes: attributes.collect(),
         };
         let span = span.bounded();
-        assert_eq!((span.name.len(), span.detail.len()), (256, 255), "a letter is not cut in two");
+        assert_eq!(
+            (span.name.len(), span.detail.len()),
+            (256, 255),
+            "truncation respects character boundaries"
+        );
         assert_eq!(span.attributes.len(), 1024 / 106);
     }
 }

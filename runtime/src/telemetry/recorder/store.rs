@@ -18,7 +18,7 @@ pub(crate) struct TraceStore {
     recent: TraceOrder,
     notable: TraceOrder,
     /// How many spans have arrived.
-    came: u64,
+    arrivals: u64,
 }
 
 /// This node's part of a trace.
@@ -41,17 +41,17 @@ struct TraceOrder {
 impl TraceStore {
     /// Stores a span. If the span is notable, its whole trace is retained for longer.
     pub(crate) fn add(&mut self, trace: TraceId, span: KeptSpan, is_notable: bool) {
-        self.came += 1;
-        let at = self.came;
+        self.arrivals += 1;
+        let at = self.arrivals;
         let kept = self.traces.entry(trace).or_insert_with(|| KeptTrace {
             spans: Vec::new(),
             left_out: 0,
             is_notable: false,
             at,
         });
-        let row = if kept.is_notable { &mut self.notable } else { &mut self.recent };
-        row.order.remove(&kept.at);
-        row.spans -= kept.spans.len();
+        let queue = if kept.is_notable { &mut self.notable } else { &mut self.recent };
+        queue.order.remove(&kept.at);
+        queue.spans -= kept.spans.len();
         if kept.spans.len() < SPANS_PER_TRACE_MAX || span.is_root {
             kept.spans.push(span);
         } else {
@@ -59,13 +59,13 @@ impl TraceStore {
         }
         kept.is_notable |= is_notable;
         kept.at = at;
-        let row = if kept.is_notable { &mut self.notable } else { &mut self.recent };
-        row.order.insert(at, trace);
-        row.spans += kept.spans.len();
-        while row.spans > SPANS_MAX
-            && let Some((_, oldest)) = row.order.pop_first()
+        let queue = if kept.is_notable { &mut self.notable } else { &mut self.recent };
+        queue.order.insert(at, trace);
+        queue.spans += kept.spans.len();
+        while queue.spans > SPANS_MAX
+            && let Some((_, oldest)) = queue.order.pop_first()
         {
-            row.spans -= self.traces.remove(&oldest).map_or(0, |gone| gone.spans.len());
+            queue.spans -= self.traces.remove(&oldest).map_or(0, |gone| gone.spans.len());
         }
     }
 
@@ -135,7 +135,7 @@ mod tests {
         }
         let kept = ids(&store);
         assert_eq!((store.notable.spans, store.recent.spans), (SPANS_MAX, 0));
-        assert!(kept.contains(&7) && !kept.contains(&8), "it was heard of all the time");
+        assert!(kept.contains(&7) && !kept.contains(&8), "a trace that keeps receiving spans is not evicted");
         assert_eq!(store.traces[&7.into()].spans.len(), SPANS_PER_TRACE_MAX);
         assert_eq!(store.traces[&7.into()].left_out, 10_001 - SPANS_PER_TRACE_MAX);
     }

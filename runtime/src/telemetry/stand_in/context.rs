@@ -52,8 +52,8 @@ impl Context {
         Self::map_current(Self::clone)
     }
 
-    pub(crate) fn map_current<T>(look: impl FnOnce(&Self) -> T) -> T {
-        CURRENT.with_borrow(look)
+    pub(crate) fn map_current<T>(read: impl FnOnce(&Self) -> T) -> T {
+        CURRENT.with_borrow(read)
     }
 
     pub(crate) fn get<T: 'static>(&self) -> Option<&T> {

@@ -11,7 +11,7 @@ fn span(flags: u8, state: &str) -> SpanContext {
     SpanContext::new(trace, span, TraceFlags::new(flags), false, state.parse().unwrap())
 }
 
-fn travelled(context: Context) -> (CallHead, Trace) {
+fn round_trip(context: Context) -> (CallHead, Trace) {
     let mut head = CallHead::default();
     Trace::of(SpanParent::of(context), None).put(&mut head, 0);
     let taken = Trace::take(&mut head.clone());
@@ -27,8 +27,8 @@ fn context(trace: Trace) -> Context {
 fn a_span_travels_with_its_flags_and_its_state() {
     for flags in [0, 1, 3] {
         let (head, taken) =
-            travelled(Context::new().with_remote_span_context(span(flags, "vendor=x,other=y")));
-        assert_eq!(head.trace.unwrap().len(), IDS);
+            round_trip(Context::new().with_remote_span_context(span(flags, "vendor=x,other=y")));
+        assert_eq!(head.trace.unwrap().len(), IDS_BYTES);
         let context = context(taken);
         let taken = context.span().span_context().clone();
         assert_eq!((taken.trace_id(), taken.span_id()), (span(0, "").trace_id(), span(0, "").span_id()));
@@ -46,7 +46,7 @@ fn baggage_travels_with_and_without_a_span() {
     let alone = Context::new().with_value(Unsampled).with_baggage(baggage);
     for sent in [alone.clone(), alone.with_remote_span_context(span(1, ""))] {
         let is_sampled = sent.span().span_context().is_sampled();
-        let (head, taken) = travelled(sent);
+        let (head, taken) = round_trip(sent);
         assert_eq!(head.baggage.len(), 1);
         let context = context(taken);
         let (value, properties) = context.baggage().get_with_metadata("tenant").unwrap();
@@ -61,7 +61,7 @@ fn context_that_does_not_fit_in_the_head_is_omitted() {
     let sent = Context::new()
         .with_remote_span_context(span(1, "vendor=x"))
         .with_baggage(entries.collect::<Vec<_>>());
-    let (head, _) = travelled(sent.clone());
+    let (head, _) = round_trip(sent.clone());
     let first: Vec<_> = head.baggage.iter().map(|entry| entry.key.as_str()).collect();
     assert_eq!(first.len(), 17, "{first:?}");
     assert_eq!((first[0], first[16]), ("key-00", "key-16"));
@@ -88,19 +88,20 @@ fn context_that_does_not_fit_in_the_head_is_omitted() {
 
 #[test]
 fn an_invalid_trace_context_is_ignored() {
-    for ids in [vec![1], vec![0; IDS], vec![1; IDS - 1], [[0; 16].as_slice(), &[1; 9]].concat()] {
+    for ids in [vec![1], vec![0; IDS_BYTES], vec![1; IDS_BYTES - 1], [[0; 16].as_slice(), &[1; 9]].concat()] {
         let mut head = CallHead { trace: Some(ids), ..CallHead::default() };
         assert!(Trace::take(&mut head).is_undecided());
     }
-    let mut newer = CallHead { trace: Some(vec![1; IDS + 5]), ..CallHead::default() };
-    assert!(matches!(Trace::take(&mut newer), Trace::Of(_)), "what follows is for newer nodes");
-    let mut odd = CallHead { trace: Some(vec![1; IDS]), tracestate: "=,=".to_owned(), ..CallHead::default() };
-    assert!(matches!(Trace::take(&mut odd), Trace::Of(_)), "a trace without its state");
+    let mut newer = CallHead { trace: Some(vec![1; IDS_BYTES + 5]), ..CallHead::default() };
+    assert!(matches!(Trace::take(&mut newer), Trace::Of(_)), "trailing bytes from newer nodes are ignored");
+    let mut odd =
+        CallHead { trace: Some(vec![1; IDS_BYTES]), tracestate: "=,=".to_owned(), ..CallHead::default() };
+    assert!(matches!(Trace::take(&mut odd), Trace::Of(_)), "an invalid state does not discard the trace");
     assert!(Trace::take(&mut CallHead { trace: Some(Vec::new()), ..CallHead::default() }).is_unsampled());
 }
 
-const MARK: TracePosition =
-    TracePosition { trace: TraceId::from_bytes([5; 16]), span: SpanId::from_bytes([6; 8]), is_here: true };
+const POSITION: TracePosition =
+    TracePosition { trace: TraceId::from_bytes([5; 16]), span: SpanId::from_bytes([6; 8]), is_local: true };
 
 #[test]
 fn a_retained_trace_propagates_alongside_the_sampling_decision() {
@@ -108,12 +109,14 @@ fn a_retained_trace_propagates_alongside_the_sampling_decision() {
     let unsampled = Context::new().with_value(Unsampled);
     let valid = Context::new().with_remote_span_context(span(0, ""));
     let sampled = Context::new().with_remote_span_context(span(1, ""));
-    for (sent, trace) in [(undecided, None), (unsampled, Some(0)), (valid, Some(IDS)), (sampled, Some(IDS))] {
+    for (sent, trace) in
+        [(undecided, None), (unsampled, Some(0)), (valid, Some(IDS_BYTES)), (sampled, Some(IDS_BYTES))]
+    {
         let mut head = CallHead::default();
-        Trace::of(SpanParent { context: sent.clone(), kept: Some(MARK) }, None).put(&mut head, 0);
+        Trace::of(SpanParent { context: sent.clone(), kept: Some(POSITION) }, None).put(&mut head, 0);
         assert_eq!((head.trace.as_ref().map(Vec::len), head.kept.as_ref().map(Vec::len)), (trace, Some(24)));
         let Trace::Of(taken) = Trace::take(&mut head) else { panic!("{head:?}") };
-        assert_eq!(taken.below.kept, Some(TracePosition { is_here: false, ..MARK }));
+        assert_eq!(taken.below.kept, Some(TracePosition { is_local: false, ..POSITION }));
         let of = |context: &Context| (is_decided(context), context.span().span_context().is_sampled());
         assert_eq!(of(&taken.below.context), of(&sent));
     }
@@ -122,12 +125,12 @@ fn a_retained_trace_propagates_alongside_the_sampling_decision() {
 #[test]
 fn a_sampled_trace_is_retained_under_the_same_ids_without_extra_fields() {
     let context = Context::new().with_remote_span_context(span(1, ""));
-    let mark = TracePosition::sampled(&context).unwrap();
+    let position = TracePosition::sampled(&context).unwrap();
     let mut head = CallHead::default();
-    Trace::of(SpanParent { context, kept: Some(mark) }, None).put(&mut head, 0);
+    Trace::of(SpanParent { context, kept: Some(position) }, None).put(&mut head, 0);
     assert_eq!(head.kept, None);
     let Trace::Of(taken) = Trace::take(&mut head) else { panic!("{head:?}") };
-    assert_eq!((taken.below.kept, taken.below.mark()), (None, Some(mark)));
+    assert_eq!((taken.below.kept, taken.below.position()), (None, Some(position)));
 }
 
 #[test]

@@ -40,7 +40,7 @@ pub(crate) struct Called {
     taps: Vec<Arc<ServiceTap>>,
     payload: Option<Payload>,
     /// `None` once the call has ended.
-    way: Mutex<Option<CallProgress>>,
+    progress: Mutex<Option<CallProgress>>,
 }
 
 /// The progress of a call.
@@ -50,7 +50,8 @@ struct CallProgress {
     node: String,
     /// The flow in which the call is counted.
     flow: Option<FlowGuard>,
-    /// The call's entry in the list of handler waits, if it has one.
+    /// The call's slot in the list of handler waits. `None` if no handler waits for the call, and
+    /// `Some(None)` if the list was full.
     waits: Option<Option<usize>>,
 }
 
@@ -102,7 +103,7 @@ impl Watch {
             weight,
             taps,
             payload,
-            way: Mutex::new(Some(CallProgress { waits, ..CallProgress::default() })),
+            progress: Mutex::new(Some(CallProgress { waits, ..CallProgress::default() })),
         }))
     }
 
@@ -123,12 +124,16 @@ impl Called {
     /// Records that an attempt goes to the named node.
     #[cold]
     pub(crate) fn goes_to(&self, node: &str) {
-        let mut way = self.way.lock();
-        let Some(way) = way.as_mut().filter(|way| way.node != node || way.flow.is_none()) else { return };
-        node.clone_into(&mut way.node);
-        way.flow = self.begin(node);
-        if let Some(Some(place)) = way.waits {
-            self.watch.waits.goes_to(place, node);
+        let mut progress = self.progress.lock();
+        let Some(progress) =
+            progress.as_mut().filter(|progress| progress.node != node || progress.flow.is_none())
+        else {
+            return;
+        };
+        node.clone_into(&mut progress.node);
+        progress.flow = self.begin(node);
+        if let Some(Some(slot)) = progress.waits {
+            self.watch.waits.goes_to(slot, node);
         }
     }
 
@@ -140,13 +145,13 @@ impl Called {
 
     /// Records the end of the call.
     pub(crate) fn end(&self, status: Status, failure: Option<&Failure>) {
-        let Some(way) = self.way.lock().take() else { return };
+        let Some(progress) = self.progress.lock().take() else { return };
         let took = self.since.elapsed();
-        if let Some(flow) = way.flow.or_else(|| self.begin("")) {
+        if let Some(flow) = progress.flow.or_else(|| self.begin("")) {
             flow.end(status, took);
         }
-        if let Some(place) = way.waits {
-            self.watch.waits.end(place);
+        if let Some(slot) = progress.waits {
+            self.watch.waits.end(slot);
         }
         if self.taps.is_empty() {
             return;
@@ -159,7 +164,7 @@ impl Called {
             method: self.method.clone(),
             caller: self.watch.node.clone(),
             from: self.from.clone(),
-            node: way.node,
+            node: progress.node,
             status: status.code().to_owned(),
             detail: failure.map(|failure| failure.detail().to_owned()).unwrap_or_default(),
             duration_us: micros(took),
@@ -168,14 +173,14 @@ impl Called {
             payload: payload.and_then(Result::ok),
         };
         for tap in &self.taps {
-            tap.pass(tapped.clone());
+            tap.push(tapped.clone());
         }
     }
 }
 
 /// The arguments as a tap shows them.
 pub(crate) fn shown(arguments: &impl Serialize) -> Payload {
-    let mut bytes = Bounded(Vec::new());
+    let mut bytes = LimitedWriter(Vec::new());
     let mut json = serde_json::Serializer::new(&mut bytes);
     match arguments.serialize(serde_stacker::Serializer::new(&mut json)) {
         Ok(()) => serde_json::from_slice(&bytes.0).map_err(|error| error.to_string()),
@@ -185,11 +190,11 @@ pub(crate) fn shown(arguments: &impl Serialize) -> Payload {
 }
 
 /// A writer that fails after a number of bytes.
-struct Bounded(Vec<u8>);
+struct LimitedWriter(Vec<u8>);
 
-// === impl Bounded, Called ===
+// === impl LimitedWriter, Called ===
 
-impl io::Write for Bounded {
+impl io::Write for LimitedWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.0.len() + bytes.len() > PAYLOAD_BYTES_MAX {
             return Err(io::ErrorKind::FileTooLarge.into());

@@ -14,7 +14,7 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::{
     report::{BUCKETS, Flow, Latency},
-    telemetry::{names::Status, watch::micros},
+    telemetry::{key::Status, watch::micros},
 };
 
 /// The maximum number of separate flows per direction. All further calls are counted in a single overflow
@@ -24,7 +24,7 @@ const FLOWS_MAX: usize = 1024;
 /// The flows of a node.
 #[derive(Debug, Default)]
 pub(super) struct Flows {
-    sides: [RwLock<FlowTable>; 2],
+    tables: [RwLock<FlowTable>; 2],
 }
 
 /// Whether the node calls or serves.
@@ -37,7 +37,7 @@ pub(crate) enum Direction {
 #[derive(Debug, Default)]
 struct FlowTable {
     flows: HashMap<FlowKey, Arc<FlowCounts>>,
-    rest: Option<Arc<FlowCounts>>,
+    overflow: Option<Arc<FlowCounts>>,
 }
 
 /// The key of a flow, as in [`Flow`].
@@ -66,31 +66,31 @@ pub(crate) struct FlowGuard {
 
 impl Flows {
     /// Records the start of a call in a flow, with its weight.
-    pub(super) fn begin(&self, side: Direction, names: FlowKey, weight: u64) -> FlowGuard {
-        let counts = self.counts(side, names);
+    pub(super) fn begin(&self, direction: Direction, key: FlowKey, weight: u64) -> FlowGuard {
+        let counts = self.counts(direction, key);
         counts.in_flight.fetch_add(signed(weight), Relaxed);
         FlowGuard { counts, weight }
     }
 
-    fn counts(&self, side: Direction, names: FlowKey) -> Arc<FlowCounts> {
-        let table = &self.sides[side as usize];
-        if let Some(known) = table.read().flows.get(&names) {
+    fn counts(&self, direction: Direction, key: FlowKey) -> Arc<FlowCounts> {
+        let table = &self.tables[direction as usize];
+        if let Some(known) = table.read().flows.get(&key) {
             return Arc::clone(known);
         }
         let mut table = table.write();
-        if table.flows.len() >= FLOWS_MAX && !table.flows.contains_key(&names) {
-            return Arc::clone(table.rest.get_or_insert_default());
+        if table.flows.len() >= FLOWS_MAX && !table.flows.contains_key(&key) {
+            return Arc::clone(table.overflow.get_or_insert_default());
         }
-        Arc::clone(table.flows.entry(names).or_default())
+        Arc::clone(table.flows.entry(key).or_default())
     }
 
-    pub(super) fn read(&self, side: Direction) -> Vec<Flow> {
-        let table = self.sides[side as usize].read();
-        let named = table.flows.iter().map(|(names, counts)| {
-            let FlowKey { from, node, service, method } = names.clone();
+    pub(super) fn read(&self, direction: Direction) -> Vec<Flow> {
+        let table = self.tables[direction as usize].read();
+        let named = table.flows.iter().map(|(key, counts)| {
+            let FlowKey { from, node, service, method } = key.clone();
             Flow { from, node, service, method, ..counts.read() }
         });
-        let mut flows: Vec<_> = named.chain(table.rest.iter().map(|rest| rest.read())).collect();
+        let mut flows: Vec<_> = named.chain(table.overflow.iter().map(|overflow| overflow.read())).collect();
         flows.sort_unstable_by(|one, other| {
             (&one.service, &one.method, &one.from, &one.node).cmp(&(
                 &other.service,
@@ -104,8 +104,8 @@ impl Flows {
 
     /// Removes all flows. Calls in flight keep a reference to theirs until they finish.
     pub(super) fn clear(&self) {
-        for side in &self.sides {
-            *side.write() = FlowTable::default();
+        for direction in &self.tables {
+            *direction.write() = FlowTable::default();
         }
     }
 }

@@ -10,7 +10,7 @@ use tokio::{
 
 use crate::{
     call::{Failure, Reason},
-    report::{Tap, TapQuestion, Tapped},
+    report::{Tap, TapQuery, Tapped},
     telemetry::watch::LEASE,
 };
 
@@ -35,7 +35,7 @@ pub(super) struct ServiceTap {
     /// Empty for all services.
     service: String,
     buffer: Mutex<TapBuffer>,
-    told: Notify,
+    new_call: Notify,
 }
 
 #[derive(Debug)]
@@ -47,39 +47,40 @@ struct TapBuffer {
     calls: VecDeque<Tapped>,
     /// The sequence number of the last call, whether or not it was captured.
     last: u64,
-    second: Instant,
-    in_second: u32,
+    window_start: Instant,
+    calls_in_window: u32,
 }
 
 impl Taps {
     /// The taps that apply to a call of `service`.
     pub(super) fn of(&self, service: &str, now: Instant) -> Vec<Arc<ServiceTap>> {
         let service_taps = self.0.read();
-        let passed =
-            service_taps.iter().filter(|service_tap| service_tap.is_of(service) && service_tap.has_room(now));
+        let passed = service_taps
+            .iter()
+            .filter(|service_tap| service_tap.applies_to(service) && service_tap.try_admit(now));
         passed.cloned().collect()
     }
 
     /// Opens a tap on a service, or keeps it open.
-    pub(super) async fn wait(&self, asked: &TapQuestion) -> Result<Tap, Failure> {
+    pub(super) async fn wait(&self, query: &TapQuery) -> Result<Tap, Failure> {
         let now = Instant::now();
-        let service_tap = self.open(asked, now)?;
-        let until = now + Duration::from_millis(asked.wait_ms).min(WAIT_MAX);
+        let service_tap = self.open(query, now)?;
+        let until = now + Duration::from_millis(query.wait_ms).min(WAIT_MAX);
         loop {
-            let told = service_tap.told.notified();
-            let tap = service_tap.read(asked);
-            if !tap.calls.is_empty() || timeout_at(until, told).await.is_err() {
+            let new_call = service_tap.new_call.notified();
+            let tap = service_tap.read(query);
+            if !tap.calls.is_empty() || timeout_at(until, new_call).await.is_err() {
                 return Ok(tap);
             }
         }
     }
 
-    fn open(&self, asked: &TapQuestion, now: Instant) -> Result<Arc<ServiceTap>, Failure> {
+    fn open(&self, query: &TapQuery, now: Instant) -> Result<Arc<ServiceTap>, Failure> {
         let mut service_taps = self.0.write();
         service_taps.retain(|service_tap| {
-            service_tap.service == asked.service || service_tap.buffer.lock().until > now
+            service_tap.service == query.service || service_tap.buffer.lock().until > now
         });
-        let known = service_taps.iter().find(|service_tap| service_tap.service == asked.service).cloned();
+        let known = service_taps.iter().find(|service_tap| service_tap.service == query.service).cloned();
         let service_tap = match known {
             Some(known) => known,
             None if service_taps.len() >= TAPS_MAX => {
@@ -87,14 +88,14 @@ impl Taps {
                 return Err(Failure::not_executed(Reason::Overloaded, detail));
             }
             None => {
-                let service_tap = Arc::new(ServiceTap::new(&asked.service, now));
+                let service_tap = Arc::new(ServiceTap::new(&query.service, now));
                 service_taps.push(Arc::clone(&service_tap));
                 service_tap
             }
         };
         let mut buffer = service_tap.buffer.lock();
         buffer.until = now + LEASE;
-        if asked.payload {
+        if query.payload {
             buffer.payloads_until = now + LEASE;
         }
         drop(buffer);
@@ -109,35 +110,42 @@ impl Taps {
 impl ServiceTap {
     fn new(service: &str, now: Instant) -> Self {
         let calls = VecDeque::new();
-        let buffer = TapBuffer { until: now, payloads_until: now, calls, last: 0, second: now, in_second: 0 };
-        Self { service: service.to_owned(), buffer: Mutex::new(buffer), told: Notify::new() }
+        let buffer = TapBuffer {
+            until: now,
+            payloads_until: now,
+            calls,
+            last: 0,
+            window_start: now,
+            calls_in_window: 0,
+        };
+        Self { service: service.to_owned(), buffer: Mutex::new(buffer), new_call: Notify::new() }
     }
 
     pub(super) fn shows_payloads(&self, now: Instant) -> bool {
         self.buffer.lock().payloads_until > now
     }
 
-    fn is_of(&self, service: &str) -> bool {
+    fn applies_to(&self, service: &str) -> bool {
         self.service.is_empty() || self.service == service
     }
 
     /// Whether the limit per second allows one more call. If not, the call is missed.
-    fn has_room(&self, now: Instant) -> bool {
+    fn try_admit(&self, now: Instant) -> bool {
         let mut buffer = self.buffer.lock();
-        if now.saturating_duration_since(buffer.second) >= Duration::from_secs(1) {
-            (buffer.second, buffer.in_second) = (now, 0);
+        if now.saturating_duration_since(buffer.window_start) >= Duration::from_secs(1) {
+            (buffer.window_start, buffer.calls_in_window) = (now, 0);
         }
-        let has_room = buffer.in_second < TAPPED_PER_SECOND;
-        if has_room {
-            buffer.in_second += 1;
+        let is_admitted = buffer.calls_in_window < TAPPED_PER_SECOND;
+        if is_admitted {
+            buffer.calls_in_window += 1;
         } else {
             buffer.last += 1;
         }
-        has_room
+        is_admitted
     }
 
     /// Adds a call to the tap.
-    pub(super) fn pass(&self, call: Tapped) {
+    pub(super) fn push(&self, call: Tapped) {
         let mut buffer = self.buffer.lock();
         buffer.last += 1;
         let seq = buffer.last;
@@ -146,24 +154,25 @@ impl ServiceTap {
         }
         buffer.calls.push_back(Tapped { seq, ..call });
         drop(buffer);
-        self.told.notify_waiters();
+        self.new_call.notify_waiters();
     }
 
-    fn read(&self, asked: &TapQuestion) -> Tap {
-        let TapQuestion { after, payload, .. } = *asked;
-        let max = if payload { asked.max.min(WITH_PAYLOADS_MAX) } else { asked.max };
+    fn read(&self, query: &TapQuery) -> Tap {
+        let TapQuery { after, payload, .. } = *query;
+        let max = if payload { query.max.min(WITH_PAYLOADS_MAX) } else { query.max };
         let buffer = self.buffer.lock();
         // A sequence number that this tap has not reached yet belongs to an earlier tap.
         let after = if after > buffer.last { 0 } else { after };
         let newer = buffer.calls.iter().filter(|call| call.seq > after);
         let newer = newer.take(usize::try_from(max).unwrap_or(usize::MAX)).cloned();
-        // The arguments may have been captured for another reader.
-        let as_asked = |call: Tapped| {
+        // Remove the arguments unless this reader requested them. They may have been captured for another
+        // reader.
+        let strip_payload = |call: Tapped| {
             if payload { call } else { Tapped { payload: None, payload_missing: None, ..call } }
         };
-        let calls: Vec<_> = newer.map(as_asked).collect();
-        let is_cut = calls.len() < buffer.calls.iter().filter(|call| call.seq > after).count();
-        let next = if is_cut { calls.last().map_or(after, |last| last.seq) } else { buffer.last };
+        let calls: Vec<_> = newer.map(strip_payload).collect();
+        let is_truncated = calls.len() < buffer.calls.iter().filter(|call| call.seq > after).count();
+        let next = if is_truncated { calls.last().map_or(after, |last| last.seq) } else { buffer.last };
         // A new reader has missed nothing.
         let passed = if after == 0 { 0 } else { next.saturating_sub(after) };
         Tap { missed: passed.saturating_sub(calls.len() as u64), calls, next }

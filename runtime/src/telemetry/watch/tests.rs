@@ -12,7 +12,7 @@ fn watch() -> (Arc<Watch>, Tasks) {
 }
 
 /// Makes `calls` calls, spread evenly over one second.
-async fn second_of(watch: &Arc<Watch>, calls: u32) {
+async fn call_for_one_second(watch: &Arc<Watch>, calls: u32) {
     for _ in 0..calls {
         let target = CalledMethod { service: "s", method: "m", guest: None };
         let called = watch.call(target, || Trace::Undecided, || shown(&1));
@@ -27,8 +27,8 @@ async fn second_of(watch: &Arc<Watch>, calls: u32) {
 #[tokio::test(start_paused = true)]
 async fn every_call_is_measured_up_to_a_thousand_per_second() {
     let (watch, tasks) = watch();
-    watch.look(&tasks);
-    second_of(&watch, 900).await;
+    watch.extend_measurement(&tasks);
+    call_for_one_second(&watch, 900).await;
     let flows = watch.read().flows;
     assert_eq!((flows.len(), flows[0].calls, flows[0].in_flight), (1, 900, 0));
 }
@@ -36,28 +36,28 @@ async fn every_call_is_measured_up_to_a_thousand_per_second() {
 #[tokio::test(start_paused = true)]
 async fn higher_call_rates_are_sampled() {
     let (watch, tasks) = watch();
-    watch.look(&tasks);
+    watch.extend_measurement(&tasks);
     for _ in 0..4 {
-        second_of(&watch, 50_000).await;
-        watch.look(&tasks);
+        call_for_one_second(&watch, 50_000).await;
+        watch.extend_measurement(&tasks);
     }
     let calls = watch.read().flows[0].calls;
     // One in 32 of 200,000 calls is sampled, so 5% is six standard deviations.
     assert!((190_000..=210_000).contains(&calls), "{calls}");
     // One of the first few calls may still be sampled with a high weight, which keeps the old rate estimate.
     for _ in 0..2 {
-        second_of(&watch, 5).await;
-        watch.look(&tasks);
+        call_for_one_second(&watch, 5).await;
+        watch.extend_measurement(&tasks);
     }
     let before = watch.read().flows[0].calls;
-    second_of(&watch, 100).await;
-    assert_eq!(watch.read().flows[0].calls - before, 100, "each is measured again");
+    call_for_one_second(&watch, 100).await;
+    assert_eq!(watch.read().flows[0].calls - before, 100, "every call is measured again");
 }
 
 #[tokio::test(start_paused = true)]
 async fn sampling_covers_every_part_of_a_periodic_load() {
     let (watch, tasks) = watch();
-    watch.look(&tasks);
+    watch.extend_measurement(&tasks);
     for call in 0..256_000_u32 {
         let service = if call % 16 == 0 { "rare" } else { "usual" };
         let target = CalledMethod { service, method: "m", guest: None };
@@ -74,21 +74,21 @@ async fn sampling_covers_every_part_of_a_periodic_load() {
 #[tokio::test(start_paused = true)]
 async fn measurement_stops_without_a_watcher() {
     let (watch, tasks) = watch();
-    second_of(&watch, 10).await;
+    call_for_one_second(&watch, 10).await;
     assert!(!watch.is_open() && watch.read().flows.is_empty());
-    watch.look(&tasks);
+    watch.extend_measurement(&tasks);
     let since = watch.read().since_us;
-    second_of(&watch, 10).await;
+    call_for_one_second(&watch, 10).await;
     tokio::time::sleep(LEASE + Duration::from_millis(1)).await;
     assert!(!watch.is_open() && watch.read().flows.is_empty());
-    watch.look(&tasks);
-    assert!(watch.read().since_us > since, "rates of before and now are no difference");
+    watch.extend_measurement(&tasks);
+    assert!(watch.read().since_us > since, "a new measurement has a new start time");
 }
 
 #[tokio::test(start_paused = true)]
 async fn flows_beyond_the_limit_are_merged_into_one() {
     let (watch, tasks) = watch();
-    watch.look(&tasks);
+    watch.extend_measurement(&tasks);
     for method in 0..1030 {
         let target = CalledMethod { service: "s", method: &method.to_string(), guest: None };
         let called = watch.call(target, || Trace::Undecided, || shown(&1)).unwrap();
@@ -114,9 +114,8 @@ fn arguments_are_shown_up_to_a_size() {
 }
 
 async fn ask(watch: &Arc<Watch>, tasks: &Tasks, after: u64) -> Tap {
-    let asked =
-        TapQuestion { service: "s".to_owned(), after, max: 500, wait_ms: 100, ..TapQuestion::default() };
-    watch.tap(&asked, tasks).await.unwrap()
+    let query = TapQuery { service: "s".to_owned(), after, max: 500, wait_ms: 100, ..TapQuery::default() };
+    watch.tap(&query, tasks).await.unwrap()
 }
 
 #[tokio::test(start_paused = true)]
@@ -124,12 +123,12 @@ async fn a_tap_reports_missed_calls() {
     let (watch, tasks) = watch();
     let began = Instant::now();
     assert_eq!(ask(&watch, &tasks, 0).await, Tap::default());
-    assert_eq!(began.elapsed(), Duration::from_millis(100), "it waited");
-    second_of(&watch, 20).await;
+    assert_eq!(began.elapsed(), Duration::from_millis(100), "the query waits for its full timeout");
+    call_for_one_second(&watch, 20).await;
     let first = ask(&watch, &tasks, 0).await;
     assert_eq!((first.calls.len(), first.missed, first.next), (20, 0, 20));
     assert_eq!(first.calls[19].node, "there");
-    second_of(&watch, 500).await;
+    call_for_one_second(&watch, 500).await;
     let second = ask(&watch, &tasks, first.next).await;
     assert_eq!((second.calls.len() as u64 + second.missed, second.next), (500, 520));
     // The calls fall into one of the tap's one-second windows, or span two.
@@ -137,9 +136,13 @@ async fn a_tap_reports_missed_calls() {
     assert!(watch.read().flows.is_empty(), "a tap does not measure");
     tokio::time::sleep(LEASE + Duration::from_millis(1)).await;
     ask(&watch, &tasks, second.next).await;
-    second_of(&watch, 5).await;
-    let anew = ask(&watch, &tasks, second.next).await;
-    assert_eq!((anew.calls.len(), anew.missed, anew.next), (5, 0, 5), "it began anew");
+    call_for_one_second(&watch, 5).await;
+    let restarted = ask(&watch, &tasks, second.next).await;
+    assert_eq!(
+        (restarted.calls.len(), restarted.missed, restarted.next),
+        (5, 0, 5),
+        "an expired tap restarts its sequence numbers"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -147,7 +150,7 @@ async fn the_number_of_tapped_services_is_limited() {
     let (watch, tasks) = watch();
     let tap = async |service: usize| {
         let service = service.to_string();
-        watch.tap(&TapQuestion { service, max: 1, ..TapQuestion::default() }, &tasks).await
+        watch.tap(&TapQuery { service, max: 1, ..TapQuery::default() }, &tasks).await
     };
     for service in 0..8 {
         tap(service).await.unwrap();

@@ -57,16 +57,16 @@ impl Waits {
     }
 
     /// Records the node to which the call goes.
-    pub(super) fn goes_to(&self, place: usize, node: &str) {
-        if let Some(wait) = self.0.lock().calls.get_mut(place) {
+    pub(super) fn goes_to(&self, slot: usize, node: &str) {
+        if let Some(wait) = self.0.lock().calls.get_mut(slot) {
             node.clone_into(&mut wait.node);
         }
     }
 
-    pub(super) fn end(&self, place: Option<usize>) {
+    pub(super) fn end(&self, slot: Option<usize>) {
         let mut table = self.0.lock();
-        match place {
-            Some(place) => drop(table.calls.try_remove(place)),
+        match slot {
+            Some(slot) => drop(table.calls.try_remove(slot)),
             None => table.left_out = table.left_out.saturating_sub(1),
         }
     }

@@ -50,16 +50,16 @@ async fn every_call_must_finish_in_time() {
     assert_eq!(ledger.sums().unaccounted, 2);
     tokio::time::sleep(LIMIT * 2).await;
     late.end(Ok(()));
-    let told = ledger.violations();
-    assert_eq!(told.len(), 2, "{told:?}");
-    assert!(told[0].contains("after 2s") && told[1].contains("no end"), "{told:?}");
+    let found = ledger.violations();
+    assert_eq!(found.len(), 2, "{found:?}");
+    assert!(found[0].contains("after 2s") && found[1].contains("never finished"), "{found:?}");
     drop(open);
     let sums = ledger.sums();
     assert_eq!((sums.calls, sums.answered, sums.cancelled, sums.unaccounted), (3, 1, 2, 0));
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_sent_in_order_is_handled_in_order() {
+async fn out_of_order_handling_is_a_violation() {
     let ledger = Ledger::default();
     for number in [1, 2, 4] {
         ledger.in_order("one", number);
@@ -69,5 +69,5 @@ async fn what_was_sent_in_order_is_handled_in_order() {
     ledger.in_order("one", 3);
     assert_eq!(ledger.violations(), ["one: 3 was handled after 4"]);
     ledger.began(99);
-    assert_eq!(ledger.violations().len(), 2, "nobody started it");
+    assert_eq!(ledger.violations().len(), 2, "handling a call that was never started is a violation");
 }

@@ -68,34 +68,37 @@ fn rates_are_computed_between_two_responses() {
     let caller = |clock, calls| traffic("a", clock, &[flow(("", "b"), "shop.Cart/add", (calls, 0), 48)], &[]);
     let before = answers(&[caller(5_000_000, 100), shop(9_000_000, 100, 10)]);
     let after = answers(&[caller(7_000_000, 300), shop(11_000_000, 200, 30)]);
-    let seen = between(&before, &after);
+    let computed = between(&before, &after);
 
-    let cart = &seen.services[0];
+    let cart = &computed.services[0];
     assert_eq!((cart.service.as_str(), cart.served.rate, cart.served.errors), ("shop.Cart", 100.0, 0.0));
     assert_eq!((cart.depth, cart.oldest_ms, cart.restarts, cart.endpoints.len()), (3, 7, 1, 1));
     assert_eq!(cart.served.p99_us, Some(Latency::upper_us(16)));
-    assert_eq!(cart.callers[0].calls.p50_us, Some(Latency::upper_us(48)), "as its caller sees it");
-    let stock = &seen.services[1];
+    assert_eq!(cart.callers[0].calls.p50_us, Some(Latency::upper_us(48)), "the caller's latency");
+    let stock = &computed.services[1];
     assert_eq!((stock.served.rate, stock.served.errors), (50.0, 0.2));
     assert_eq!(stock.served.failed, BTreeMap::from([("refused".to_owned(), 10.0)]));
     assert_eq!((stock.callers[0].from.as_str(), stock.callers[0].node.as_str()), ("shop.Cart", "b"));
     assert_eq!((stock.methods[0].method.as_str(), stock.methods[0].served.rate), ("take", 50.0));
 
-    let rates: Vec<_> = seen.nodes.iter().map(|node| (node.node.as_str(), node.serves, node.makes)).collect();
+    let rates: Vec<_> =
+        computed.nodes.iter().map(|node| (node.node.as_str(), node.serves, node.makes)).collect();
     assert_eq!(rates, [("a", 0.0, 100.0), ("b", 150.0, 50.0)]);
-    let edges: Vec<_> = seen.edges.iter().map(|edge| (edge.from.as_str(), edge.service.as_str())).collect();
+    let edges: Vec<_> =
+        computed.edges.iter().map(|edge| (edge.from.as_str(), edge.service.as_str())).collect();
     assert_eq!(edges, [("", "shop.Cart"), ("shop.Cart", "shop.Stock")]);
-    assert_eq!((seen.rate, (seen.errors * 1500.0).round()), (150.0, 100.0));
+    assert_eq!((computed.rate, (computed.errors * 1500.0).round()), (150.0, 100.0));
 
     assert_eq!(
         (cart.called.rate, cart.called.p99_us),
         (100.0, Some(Latency::upper_us(48))),
-        "from both sides"
+        "the callers' view is reported too"
     );
-    let pairs = seen.pairs.iter().map(|pair| (pair.from_node.as_str(), pair.node.as_str(), pair.calls.rate));
+    let pairs =
+        computed.pairs.iter().map(|pair| (pair.from_node.as_str(), pair.node.as_str(), pair.calls.rate));
     assert_eq!(pairs.collect::<Vec<_>>(), [("a", "b", 100.0), ("b", "b", 50.0)]);
-    assert_eq!((seen.calls.rate, seen.calls.in_flight, seen.seconds), (150.0, 4, 2.0));
-    let b = &seen.nodes[1];
+    assert_eq!((computed.calls.rate, computed.calls.in_flight, computed.seconds), (150.0, 4, 2.0));
+    let b = &computed.nodes[1];
     let flows = b.served_flows.iter().map(|flow| (flow.method.as_str(), flow.calls.rate));
     assert_eq!((flows.collect::<Vec<_>>(), b.served.rate), (vec![("add", 100.0), ("take", 50.0)], 150.0));
     assert_eq!((b.made_flows[0].service.as_str(), b.made_flows[0].calls.errors), ("shop.Stock", 0.2));
@@ -106,8 +109,8 @@ fn a_restarted_measurement_has_no_negative_rate() {
     let before = answers(&[traffic("a", 5_000_000, &[flow(("", "b"), "s/m", (100, 0), 1)], &[])]);
     let mut restarted = traffic("a", 3_000_000, &[flow(("", "b"), "s/m", (10, 0), 1)], &[]);
     restarted["since_us"] = json!(2_000_000);
-    let seen = between(&before, &answers(&[restarted]));
-    assert_eq!(seen.edges[0].calls.rate, 10.0);
+    let computed = between(&before, &answers(&[restarted]));
+    assert_eq!(computed.edges[0].calls.rate, 10.0);
 }
 
 #[test]
@@ -115,9 +118,9 @@ fn an_unresponsive_node_is_listed_with_the_reason() {
     let mut after = answers(&[traffic("a", 5_000_000, &[], &[])]);
     let why = Failure::unknown(Reason::DeadlineExceeded, "no answer in time");
     after.traffic.insert("b".to_owned(), Err(why));
-    let seen = between(&Answers::default(), &after);
-    assert_eq!(seen.nodes.len(), 2);
-    assert!(seen.nodes[1].silent.as_ref().unwrap().contains("no answer in time"));
+    let computed = between(&Answers::default(), &after);
+    assert_eq!(computed.nodes.len(), 2);
+    assert!(computed.nodes[1].silent.as_ref().unwrap().contains("no answer in time"));
 }
 
 /// Builds a response from node `a` after it has made `calls` calls.
@@ -132,7 +135,7 @@ fn rates_are_over_the_last_five_seconds() {
     let calls = |second: u64| second.min(20) * 10;
     let rates = (10..30).map(|second| window.add(caller(second * 1_000_000, calls(second))).calls.rate);
     let rates: Vec<_> = rates.collect();
-    assert_eq!(rates[..2], [0.0, 10.0], "it has measured for longer than it was asked");
+    assert_eq!(rates[..2], [0.0, 10.0], "one response from an old measurement yields no rate");
     assert_eq!(rates[10..17], [10.0, 8.0, 6.0, 4.0, 2.0, 0.0, 0.0]);
 }
 
@@ -154,7 +157,7 @@ fn a_first_response_has_rates_if_the_node_just_started_counting() {
 }
 
 #[test]
-fn an_answer_that_comes_too_late_changes_nothing() {
+fn an_out_of_order_response_is_ignored() {
     let mut window = Window::new();
     window.add(caller(5_000_000, 10));
     let rate = window.add(caller(7_000_000, 30)).calls.rate;
@@ -162,7 +165,7 @@ fn an_answer_that_comes_too_late_changes_nothing() {
 }
 
 #[test]
-fn a_node_that_is_late_keeps_its_numbers_for_three_answers() {
+fn an_unresponsive_node_keeps_its_rates_for_three_queries() {
     let late = || {
         let why = Failure::unknown(Reason::DeadlineExceeded, "no answer in time");
         Answers { traffic: BTreeMap::from([("a".to_owned(), Err(why))]), ..caller(0, 0) }
@@ -171,11 +174,11 @@ fn a_node_that_is_late_keeps_its_numbers_for_three_answers() {
     window.add(caller(5_000_000, 10));
     window.add(caller(7_000_000, 30));
     for _ in 0..3 {
-        let seen = window.add(late());
-        assert_eq!((seen.calls.rate, &seen.nodes[0].silent), (10.0, &None));
+        let computed = window.add(late());
+        assert_eq!((computed.calls.rate, &computed.nodes[0].silent), (10.0, &None));
     }
-    let seen = window.add(late());
-    assert!(seen.calls.rate == 0.0 && seen.nodes[0].silent.is_some(), "{seen:?}");
+    let computed = window.add(late());
+    assert!(computed.calls.rate == 0.0 && computed.nodes[0].silent.is_some(), "{computed:?}");
     window.add(caller(8_000_000, 40));
     assert_eq!(window.add(Answers::default()).nodes, [], "the node has left the mesh");
 }

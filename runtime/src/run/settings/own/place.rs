@@ -6,7 +6,7 @@ use std::{
     path::Path,
 };
 
-use super::unreadable::{Spot, Unreadable, What};
+use super::unreadable::{DeserializeError, ErrorKind, Location};
 use crate::run::{
     parse::names::{self, Match},
     settings::{
@@ -17,90 +17,93 @@ use crate::run::{
 
 /// A settings key and its value.
 #[derive(Clone, Debug)]
-pub(super) struct Place<'a> {
+pub(super) struct KeyValue<'a> {
     /// The full key, such as `shop.http`.
     key: String,
     file: Option<&'a Path>,
     /// The line in the file; 0 if the key is not in a file.
     line: usize,
-    pub(super) value: Found<'a>,
+    pub(super) value: RawValue<'a>,
 }
 
 /// The value found for a key.
 #[derive(Clone, Debug)]
-pub(super) enum Found<'a> {
+pub(super) enum RawValue<'a> {
     /// The value of an environment variable.
     Variable(String),
     /// An item of a comma-separated list.
-    Part(String),
+    ListItem(String),
     /// A value of the file.
     Entry(&'a Value),
     /// No value, although nested keys may have variables.
     Nothing,
 }
 
-// === impl Place ===
+// === impl KeyValue ===
 
-impl<'a> Place<'a> {
+impl<'a> KeyValue<'a> {
     /// A whole table.
     pub(super) fn table(name: &str, file: Option<&'a Path>, entry: Option<&'a Entry>) -> Self {
-        let value = entry.map_or(Found::Nothing, |entry| Found::Entry(&entry.value));
+        let value = entry.map_or(RawValue::Nothing, |entry| RawValue::Entry(&entry.value));
         Self { key: name.to_owned(), file, line: entry.map_or(0, |entry| entry.line), value }
     }
 
     /// Whether the program's table is not in the file.
     pub(super) fn is_missing_table(&self) -> bool {
-        matches!(self.value, Found::Nothing) && !self.key.contains('.')
+        matches!(self.value, RawValue::Nothing) && !self.key.contains('.')
     }
 
     /// The value's location, for error messages.
-    pub(super) fn spot(&self) -> Spot {
+    pub(super) fn location(&self) -> Location {
         let origin = match (&self.value, self.file) {
-            (Found::Variable(_) | Found::Part(_), _) if self.line == 0 => {
+            (RawValue::Variable(_) | RawValue::ListItem(_), _) if self.line == 0 => {
                 Origin::Variable(variable(&self.key))
             }
             (_, Some(path)) if self.line > 0 => Origin::File { path: path.to_owned(), line: self.line },
             _ => Origin::Default,
         };
-        Spot { key: self.key.clone(), origin }
+        Location { key: self.key.clone(), origin }
     }
 
     /// The value as a string, unless it is a list or a table.
     pub(super) fn text(&self) -> Option<String> {
         match &self.value {
-            Found::Variable(text) | Found::Part(text) => Some(text.clone()),
-            Found::Entry(Value::List(_) | Value::Table(_)) | Found::Nothing => None,
-            Found::Entry(value) => Some(value.to_string()),
+            RawValue::Variable(text) | RawValue::ListItem(text) => Some(text.clone()),
+            RawValue::Entry(Value::List(_) | Value::Table(_)) | RawValue::Nothing => None,
+            RawValue::Entry(value) => Some(value.to_string()),
         }
     }
 
     /// The items of a list. A string is split at commas.
     pub(super) fn items(&self) -> Option<Vec<Self>> {
-        if let Found::Entry(Value::List(items)) = self.value {
-            let item =
-                |item: &'a Entry| Self { line: item.line, value: Found::Entry(&item.value), ..self.clone() };
+        if let RawValue::Entry(Value::List(items)) = self.value {
+            let item = |item: &'a Entry| Self {
+                line: item.line,
+                value: RawValue::Entry(&item.value),
+                ..self.clone()
+            };
             return Some(items.iter().map(item).collect());
         }
         let text = self.text()?;
         let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
-        Some(parts.map(|part| Self { value: Found::Part(part.to_owned()), ..self.clone() }).collect())
+        Some(parts.map(|part| Self { value: RawValue::ListItem(part.to_owned()), ..self.clone() }).collect())
     }
 
     /// The value of a nested key, which a variable may override.
-    pub(super) fn below(&self, name: &str, entry: Option<&'a Entry>) -> Self {
+    pub(super) fn child(&self, name: &str, entry: Option<&'a Entry>) -> Self {
         let key = format!("{}.{name}", self.key);
-        let said = read_variable(&variable(&key)).and_then(|value| value.into_string().ok());
-        let (line, value) = match (said, entry) {
-            (Some(text), _) => (0, Found::Variable(text)),
-            (None, Some(entry)) => (entry.line, Found::Entry(&entry.value)),
-            (None, None) => (0, Found::Nothing),
+        let from_env = read_variable(&variable(&key)).and_then(|value| value.into_string().ok());
+        let (line, value) = match (from_env, entry) {
+            (Some(text), _) => (0, RawValue::Variable(text)),
+            (None, Some(entry)) => (entry.line, RawValue::Entry(&entry.value)),
+            (None, None) => (0, RawValue::Nothing),
         };
         Self { key, file: self.file, line, value }
     }
 
     /// The entries of a table.
     pub(super) fn entries(&self) -> Option<&'a BTreeMap<String, Entry>> {
-        if let Found::Entry(Value::Table(entries)) = self.value { Some(entries) } else { None }
+        if let RawValue::Entry(Value::Table(entries)) = self.value { Some(entries) } else { None }
     }
 
     /// The values of the fields of a struct.
@@ -110,24 +113,27 @@ impl<'a> Place<'a> {
     pub(super) fn fields(
         &self,
         fields: &'static [&'static str],
-    ) -> Result<Vec<(&'static str, Self)>, Unreadable> {
+    ) -> Result<Vec<(&'static str, Self)>, DeserializeError> {
         let mut written = BTreeMap::new();
         for (key, entry) in self.entries().into_iter().flatten() {
             match names::find(key, fields.iter().copied()) {
                 Match::Same(field) => drop(written.insert(field, entry)),
-                meant => {
+                matched => {
                     let known = names::join(fields.iter().copied());
-                    let near = names::did_you_mean(meant);
+                    let near = names::did_you_mean(matched);
                     let what = format!("there is no setting `{key}`{near} (known: {known})");
                     let unknown = Self { line: entry.line, ..self.clone() };
-                    return Err(Unreadable { what: What::Wrong(what), at: Some(unknown.spot()) });
+                    return Err(DeserializeError {
+                        what: ErrorKind::Wrong(what),
+                        at: Some(unknown.location()),
+                    });
                 }
             }
         }
         let set = self.set_by_variables(fields);
-        let is_there = |field: &&&str| written.contains_key(**field) || set.contains(**field);
-        let there = fields.iter().filter(is_there);
-        Ok(there.map(|field| (*field, self.below(field, written.get(field).copied()))).collect())
+        let is_present = |field: &&&str| written.contains_key(**field) || set.contains(**field);
+        let present = fields.iter().filter(is_present);
+        Ok(present.map(|field| (*field, self.child(field, written.get(field).copied()))).collect())
     }
 
     /// The fields that a variable sets, either directly or through a nested key.
@@ -136,10 +142,10 @@ impl<'a> Place<'a> {
             fields.iter().map(|field| (variable(&format!("{}.{field}", self.key)), *field)).collect();
         // QMESH_SHOP_HTTP_PORT means the field `http_port`, if there is one, and else `http.port`.
         let owner = |name: String| {
-            let is_below = |own: &str| {
+            let has_prefix = |own: &str| {
                 name.strip_prefix(own).is_some_and(|rest| rest.is_empty() || rest.starts_with('_'))
             };
-            let owners = variables.iter().filter(|(own, _)| is_below(own));
+            let owners = variables.iter().filter(|(own, _)| has_prefix(own));
             owners.max_by_key(|(own, _)| own.len()).map(|(_, field)| *field)
         };
         let names = env::vars_os().filter_map(|(name, _)| name.into_string().ok());

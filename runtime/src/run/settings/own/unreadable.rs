@@ -8,13 +8,13 @@ use crate::run::settings::setting::Origin;
 
 /// An error deserializing a value.
 #[derive(Debug)]
-pub(super) struct Unreadable {
-    pub(super) what: What,
-    pub(super) at: Option<Spot>,
+pub(super) struct DeserializeError {
+    pub(super) what: ErrorKind,
+    pub(super) at: Option<Location>,
 }
 
 #[derive(Debug)]
-pub(super) enum What {
+pub(super) enum ErrorKind {
     /// A field has no value.
     Missing(&'static str),
     Wrong(String),
@@ -22,38 +22,38 @@ pub(super) enum What {
 
 /// The location of a value.
 #[derive(Clone, Debug)]
-pub(super) struct Spot {
+pub(super) struct Location {
     pub(super) key: String,
     pub(super) origin: Origin,
 }
 
-// === impl Unreadable ===
+// === impl DeserializeError ===
 
-impl Unreadable {
+impl DeserializeError {
     /// Adds the value's location, unless a nested value has already set one.
-    pub(super) fn at(mut self, spot: Spot) -> Self {
-        self.at.get_or_insert(spot);
+    pub(super) fn at(mut self, location: Location) -> Self {
+        self.at.get_or_insert(location);
         self
     }
 }
 
-impl de::Error for Unreadable {
+impl de::Error for DeserializeError {
     fn custom<T: fmt::Display>(why: T) -> Self {
-        Self { what: What::Wrong(why.to_string()), at: None }
+        Self { what: ErrorKind::Wrong(why.to_string()), at: None }
     }
 
     fn missing_field(field: &'static str) -> Self {
-        Self { what: What::Missing(field), at: None }
+        Self { what: ErrorKind::Missing(field), at: None }
     }
 }
 
-impl fmt::Display for Unreadable {
+impl fmt::Display for DeserializeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.what {
-            What::Missing(field) => write!(f, "{field} is missing"),
-            What::Wrong(why) => f.write_str(why),
+            ErrorKind::Missing(field) => write!(f, "{field} is missing"),
+            ErrorKind::Wrong(why) => f.write_str(why),
         }
     }
 }
 
-impl std::error::Error for Unreadable {}
+impl std::error::Error for DeserializeError {}

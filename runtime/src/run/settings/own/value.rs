@@ -13,8 +13,8 @@ use serde::{
 };
 
 use super::{
-    place::{Found, Place},
-    unreadable::Unreadable,
+    place::{KeyValue, RawValue},
+    unreadable::DeserializeError,
 };
 use crate::run::{
     parse::{durations, switches},
@@ -22,7 +22,7 @@ use crate::run::{
 };
 
 /// Visits an integer as the first of `i64`, `u64` and `i128` that can hold it.
-fn visit_integer<'de, V: Visitor<'de>>(number: i128, visitor: V) -> Result<V::Value, Unreadable> {
+fn visit_integer<'de, V: Visitor<'de>>(number: i128, visitor: V) -> Result<V::Value, DeserializeError> {
     if let Ok(number) = i64::try_from(number) {
         visitor.visit_i64(number)
     } else if let Ok(number) = u64::try_from(number) {
@@ -35,15 +35,15 @@ fn visit_integer<'de, V: Visitor<'de>>(number: i128, visitor: V) -> Result<V::Va
 /// Generates the methods that parse a string as a number.
 macro_rules! numbers {
     ($($method:ident)*) => {
-        $(fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Unreadable> {
+        $(fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DeserializeError> {
             let Some(text) = self.text() else { return self.deserialize_any(visitor) };
-            let at = self.spot();
+            let at = self.location();
             let read = match (text.trim().parse::<i128>(), text.trim().parse::<f64>()) {
                 (Ok(number), _) => visit_integer(number, visitor),
                 (_, Ok(number)) => visitor.visit_f64(number),
                 _ => visitor.visit_string(text),
             };
-            read.map_err(|error: Unreadable| error.at(at))
+            read.map_err(|error: DeserializeError| error.at(at))
         })*
     };
 }
@@ -51,34 +51,34 @@ macro_rules! numbers {
 /// Generates the methods that read any value as a string.
 macro_rules! texts {
     ($($method:ident)*) => {
-        $(fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Unreadable> {
+        $(fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DeserializeError> {
             let Some(text) = self.text() else { return self.deserialize_any(visitor) };
-            visitor.visit_string(text).map_err(|error: Unreadable| error.at(self.spot()))
+            visitor.visit_string(text).map_err(|error: DeserializeError| error.at(self.location()))
         })*
     };
 }
 
-impl<'de> Deserializer<'de> for Place<'_> {
-    type Error = Unreadable;
+impl<'de> Deserializer<'de> for KeyValue<'_> {
+    type Error = DeserializeError;
 
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Unreadable> {
-        let at = self.spot();
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DeserializeError> {
+        let at = self.location();
         let read = match &self.value {
-            Found::Variable(text) | Found::Part(text) => visitor.visit_str(text),
-            Found::Entry(Value::Text(text) | Value::Moment(text)) => visitor.visit_str(text),
-            Found::Entry(Value::Integer(number)) => visit_integer(*number, visitor),
-            Found::Entry(Value::Float(number)) => visitor.visit_f64(*number),
-            Found::Entry(Value::Switch(is_on)) => visitor.visit_bool(*is_on),
-            Found::Entry(Value::List(_)) => {
+            RawValue::Variable(text) | RawValue::ListItem(text) => visitor.visit_str(text),
+            RawValue::Entry(Value::Text(text) | Value::Datetime(text)) => visitor.visit_str(text),
+            RawValue::Entry(Value::Integer(number)) => visit_integer(*number, visitor),
+            RawValue::Entry(Value::Float(number)) => visitor.visit_f64(*number),
+            RawValue::Entry(Value::Bool(is_on)) => visitor.visit_bool(*is_on),
+            RawValue::Entry(Value::List(_)) => {
                 visitor.visit_seq(SeqDeserializer::new(self.items().into_iter().flatten()))
             }
-            Found::Entry(Value::Table(entries)) => {
-                let values = entries.iter().map(|(key, entry)| (key.as_str(), self.below(key, Some(entry))));
+            RawValue::Entry(Value::Table(entries)) => {
+                let values = entries.iter().map(|(key, entry)| (key.as_str(), self.child(key, Some(entry))));
                 visitor.visit_map(MapDeserializer::new(values))
             }
-            Found::Nothing => visitor.visit_unit(),
+            RawValue::Nothing => visitor.visit_unit(),
         };
-        read.map_err(|error: Unreadable| error.at(at))
+        read.map_err(|error: DeserializeError| error.at(at))
     }
 
     numbers! {
@@ -89,13 +89,14 @@ impl<'de> Deserializer<'de> for Place<'_> {
 
     texts! { deserialize_char deserialize_str deserialize_string deserialize_identifier }
 
-    fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Unreadable> {
+    fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DeserializeError> {
         let Some(text) = self.text() else { return self.deserialize_any(visitor) };
-        let is_on = switches::parse(&text).map_err(|why| Unreadable::custom(why).at(self.spot()))?;
+        let is_on =
+            switches::parse(&text).map_err(|why| DeserializeError::custom(why).at(self.location()))?;
         visitor.visit_bool(is_on)
     }
 
-    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Unreadable> {
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DeserializeError> {
         // Within the table, only keys that have a value are visited.
         if self.is_missing_table() { visitor.visit_none() } else { visitor.visit_some(self) }
     }
@@ -104,18 +105,22 @@ impl<'de> Deserializer<'de> for Place<'_> {
         self,
         _name: &'static str,
         visitor: V,
-    ) -> Result<V::Value, Unreadable> {
+    ) -> Result<V::Value, DeserializeError> {
         visitor.visit_newtype_struct(self)
     }
 
-    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Unreadable> {
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DeserializeError> {
         let Some(items) = self.items() else { return self.deserialize_any(visitor) };
         visitor
             .visit_seq(SeqDeserializer::new(items.into_iter()))
-            .map_err(|error: Unreadable| error.at(self.spot()))
+            .map_err(|error: DeserializeError| error.at(self.location()))
     }
 
-    fn deserialize_tuple<V: Visitor<'de>>(self, _length: usize, visitor: V) -> Result<V::Value, Unreadable> {
+    fn deserialize_tuple<V: Visitor<'de>>(
+        self,
+        _length: usize,
+        visitor: V,
+    ) -> Result<V::Value, DeserializeError> {
         self.deserialize_seq(visitor)
     }
 
@@ -124,7 +129,7 @@ impl<'de> Deserializer<'de> for Place<'_> {
         _name: &'static str,
         _length: usize,
         visitor: V,
-    ) -> Result<V::Value, Unreadable> {
+    ) -> Result<V::Value, DeserializeError> {
         self.deserialize_seq(visitor)
     }
 
@@ -133,20 +138,20 @@ impl<'de> Deserializer<'de> for Place<'_> {
         name: &'static str,
         fields: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, Unreadable> {
-        let at = self.spot();
+    ) -> Result<V::Value, DeserializeError> {
+        let at = self.location();
         let read = match self.text() {
-            // `std::time::Duration`, which serde would otherwise expect as two numbers.
+            // Parse a `std::time::Duration` from a string. serde would otherwise expect two numbers.
             Some(text) if name == "Duration" && fields == ["secs", "nanos"] => {
-                let time =
-                    durations::parse_seconds(&text).map_err(|why| Unreadable::custom(why).at(at.clone()))?;
+                let time = durations::parse_seconds(&text)
+                    .map_err(|why| DeserializeError::custom(why).at(at.clone()))?;
                 let parts = [time.as_secs(), time.subsec_nanos().into()];
                 visitor.visit_seq(SeqDeserializer::new(parts.into_iter()))
             }
             Some(_) => return self.deserialize_any(visitor),
             None => visitor.visit_map(MapDeserializer::new(self.fields(fields)?.into_iter())),
         };
-        read.map_err(|error: Unreadable| error.at(at))
+        read.map_err(|error: DeserializeError| error.at(at))
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -154,23 +159,23 @@ impl<'de> Deserializer<'de> for Place<'_> {
         _name: &'static str,
         _variants: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, Unreadable> {
-        let at = self.spot();
+    ) -> Result<V::Value, DeserializeError> {
+        let at = self.location();
         let read = match (self.text(), self.entries()) {
             (Some(text), _) => visitor.visit_enum(text.into_deserializer()),
             (None, Some(entries)) => {
-                let values = entries.iter().map(|(key, entry)| (key.as_str(), self.below(key, Some(entry))));
+                let values = entries.iter().map(|(key, entry)| (key.as_str(), self.child(key, Some(entry))));
                 visitor.visit_enum(MapAccessDeserializer::new(MapDeserializer::new(values)))
             }
             (None, None) => return self.deserialize_any(visitor),
         };
-        read.map_err(|error: Unreadable| error.at(at))
+        read.map_err(|error: DeserializeError| error.at(at))
     }
 
     forward_to_deserialize_any! { bytes byte_buf unit unit_struct map ignored_any }
 }
 
-impl<'de> IntoDeserializer<'de, Unreadable> for Place<'_> {
+impl<'de> IntoDeserializer<'de, DeserializeError> for KeyValue<'_> {
     type Deserializer = Self;
 
     fn into_deserializer(self) -> Self {

@@ -4,13 +4,13 @@ use super::*;
 
 const ENDPOINT: (&str, &str) = ("OTEL_EXPORTER_OTLP_ENDPOINT", "http://localhost:4317");
 
-fn variables(said: &[(&str, &str)]) -> Variables {
-    Variables::new(said.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())), false)
+fn variables(given: &[(&str, &str)]) -> Variables {
+    Variables::new(given.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())), false)
 }
 
 /// The destinations of traces and metrics, and the variables that were ignored.
-fn sent(said: &[(&str, &str)]) -> ([Option<String>; 2], Vec<String>) {
-    let mut variables = variables(said);
+fn sent(given: &[(&str, &str)]) -> ([Option<String>; 2], Vec<String>) {
+    let mut variables = variables(given);
     let sent = ["TRACES", "METRICS"].map(|signal| variables.target(signal).map(|target| target.endpoint));
     (sent, names(variables))
 }
@@ -24,22 +24,22 @@ fn names(variables: Variables) -> Vec<String> {
 }
 
 /// Whether traces and metrics are exported, given that no variable was ignored.
-fn leaves(said: &[(&str, &str)]) -> [bool; 2] {
-    let (sent, ignored) = sent(said);
-    assert_eq!(ignored, Vec::<String>::new(), "{said:?}");
+fn exported(given: &[(&str, &str)]) -> [bool; 2] {
+    let (sent, ignored) = sent(given);
+    assert_eq!(ignored, Vec::<String>::new(), "{given:?}");
     sent.map(|to| to.is_some())
 }
 
 #[test]
 fn a_signal_is_exported_if_it_has_an_endpoint_or_is_enabled() {
-    assert_eq!(leaves(&[]), [false, false]);
-    assert_eq!(leaves(&[ENDPOINT]), [true, true]);
-    assert_eq!(leaves(&[ENDPOINT, ("OTEL_METRICS_EXPORTER", "None")]), [true, false]);
-    assert_eq!(leaves(&[("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "http://localhost:4317")]), [true, false]);
-    assert_eq!(leaves(&[("OTEL_TRACES_EXPORTER", " OTLP ")]), [true, false]);
+    assert_eq!(exported(&[]), [false, false]);
+    assert_eq!(exported(&[ENDPOINT]), [true, true]);
+    assert_eq!(exported(&[ENDPOINT, ("OTEL_METRICS_EXPORTER", "None")]), [true, false]);
+    assert_eq!(exported(&[("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "http://localhost:4317")]), [true, false]);
+    assert_eq!(exported(&[("OTEL_TRACES_EXPORTER", " OTLP ")]), [true, false]);
     for empty in ["OTEL_TRACES_EXPORTER", "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_EXPORTER_OTLP_PROTOCOL"]
     {
-        assert_eq!(leaves(&[ENDPOINT, (empty, " ")]), [true, true], "{empty}");
+        assert_eq!(exported(&[ENDPOINT, (empty, " ")]), [true, true], "{empty}");
     }
 }
 
@@ -63,10 +63,10 @@ fn unsupported_exporters_are_ignored() {
 fn a_per_signal_protocol_overrides_the_general_one() {
     let general = ("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf");
     let (to, ignored) = sent(&[ENDPOINT, general]);
-    assert_eq!((to, ignored), ([None, None], vec![general.0.to_owned()]), "told once");
+    assert_eq!((to, ignored), ([None, None], vec![general.0.to_owned()]), "the variable is reported once");
     let own =
         [("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "gRPC"), ("OTEL_EXPORTER_OTLP_METRICS_PROTOCOL", "grpc")];
-    assert_eq!(leaves(&[ENDPOINT, general, own[0], own[1]]), [true, true]);
+    assert_eq!(exported(&[ENDPOINT, general, own[0], own[1]]), [true, true]);
     let (to, _) = sent(&[ENDPOINT, own[0], general]);
     assert_eq!(to.map(|to| to.is_some()), [true, false]);
 }
@@ -84,10 +84,10 @@ fn an_endpoint_without_a_scheme_must_be_local_or_marked_insecure() {
     }
     assert_eq!(traces("collector:4317", "true"), Some("http://collector:4317".to_owned()));
     assert_eq!(traces("HTTP://collector:4317", ""), Some("HTTP://collector:4317".to_owned()));
-    for not in
+    for invalid in
         ["collector:4317", "https://collector:4317", "http://", "a b", "ftp://localhost", "://", "\u{1F980}"]
     {
-        assert_eq!(traces(not, "false"), None, "{not}");
+        assert_eq!(traces(invalid, "false"), None, "{invalid}");
     }
 }
 
@@ -96,10 +96,10 @@ fn an_ignored_endpoint_is_reported_without_its_secrets() {
     let mut variables =
         variables(&[(ENDPOINT.0, "https://me:secret@vendor.example:443/v1/secret?key=secret")]);
     assert_eq!(variables.target("TRACES"), None);
-    let told = variables.into_ignored()[0].to_string();
+    let report = variables.into_ignored()[0].to_string();
     assert!(
-        told.starts_with("OTEL_EXPORTER_OTLP_ENDPOINT=https://vendor.example:443 is ignored: "),
-        "{told}"
+        report.starts_with("OTEL_EXPORTER_OTLP_ENDPOINT=https://vendor.example:443 is ignored: "),
+        "{report}"
     );
 }
 
@@ -142,19 +142,19 @@ fn numbers_that_the_sdk_cannot_handle_are_ignored() {
 
 #[test]
 fn unsupported_propagators_and_switches_are_reported_and_ignored() {
-    let told = |name, value| {
+    let report = |name, value| {
         let mut variables = variables(&[(name, value)]);
         variables.check_propagators();
         (variables.is_disabled(), names(variables).len())
     };
     for ours in ["tracecontext, Baggage", "baggage", ""] {
-        assert_eq!(told("OTEL_PROPAGATORS", ours), (false, 0), "{ours}");
+        assert_eq!(report("OTEL_PROPAGATORS", ours), (false, 0), "{ours}");
     }
-    for not in ["tracecontext,baggage,b3", "none", "xray"] {
-        assert_eq!(told("OTEL_PROPAGATORS", not), (false, 1), "{not}");
+    for invalid in ["tracecontext,baggage,b3", "none", "xray"] {
+        assert_eq!(report("OTEL_PROPAGATORS", invalid), (false, 1), "{invalid}");
     }
     assert_eq!(
-        ["TRUE", "False", "1"].map(|said| told("OTEL_SDK_DISABLED", said)),
+        ["TRUE", "False", "1"].map(|given| report("OTEL_SDK_DISABLED", given)),
         [(true, 0), (false, 0), (false, 1)]
     );
 }
