@@ -472,7 +472,7 @@ impl NodeBuilder {
             own.state = NodeState::Ready;
             own.services = node.offered();
         })?;
-        node.events().tell(MeshEvent::Started {
+        node.events().emit(MeshEvent::Started {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             incarnation: node.incarnation(),
             addresses: events::addresses(&node.addresses()),

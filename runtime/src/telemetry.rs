@@ -40,7 +40,7 @@ use std::sync::Arc;
 use opentelemetry::{metrics::MeterProvider, trace::TracerProvider};
 
 pub(crate) use client::{
-    Attempt, CallShape, CallTrace, MeasuredMethod, Recorded, TracedAttempt, begin, begin_below,
+    Attempt, CallShape, CallTrace, MeasuredMethod, RecordedCall, TracedAttempt, begin, begin_on_behalf,
 };
 #[cfg(feature = "telemetry")]
 pub use export::{Export, ExportError};
@@ -54,14 +54,14 @@ pub use parent::{TraceParent, Within, within};
 pub(crate) use recorder::{KeepDecision, Recorder, UnkeptFailure};
 #[cfg(feature = "telemetry")]
 pub use scrape::{Metrics, Unreadable};
-pub(crate) use server::{HandlerTrace, Handling, QueuedCall, ServiceTelemetry};
+pub(crate) use server::{HandlerObserver, HandlerTrace, QueuedCall, ServiceTelemetry};
 pub(crate) use span::Span;
 #[cfg(not(feature = "opentelemetry"))]
 use stand_in::{exported, meter};
 pub(crate) use trace::{Baggage, MarkedTrace, Trace, TraceHeader};
 pub use tracer::Sampling;
 pub(crate) use tracer::Tracer;
-pub(crate) use watch::{Called, CalledMethod, Watch, shown};
+pub(crate) use watch::{CalledMethod, Watch, WatchedCall, shown};
 
 use crate::call::{Method, inherited};
 
@@ -153,7 +153,7 @@ impl Telemetry {
 
     /// Whether failed calls have to be reported to telemetry.
     #[inline]
-    pub(crate) fn hears_of_failures(&self) -> bool {
+    pub(crate) fn records_failures(&self) -> bool {
         self.meter.is_some() || self.tracer.is_some()
     }
 

@@ -13,8 +13,8 @@ use crate::{
     layer::{CallFacts, LayeredAnswer},
     service::Contract,
     telemetry::{
-        self, CallShape, CallTrace, CalledMethod, KeepDecision, MeasuredMethod, MethodName, Recorded, Trace,
-        UnkeptFailure,
+        self, CallShape, CallTrace, CalledMethod, KeepDecision, MeasuredMethod, MethodName, RecordedCall,
+        Trace, UnkeptFailure,
     },
 };
 
@@ -26,7 +26,7 @@ pub(crate) struct Invocation<C: Contract> {
     /// The start time, or `None` if not yet started.
     pub(crate) started_at: Option<Instant>,
     /// The telemetry record. Taken when the invocation completes.
-    recorded: Option<Box<Recorded>>,
+    recorded: Option<Box<RecordedCall>>,
     /// Whether the client's layers have forwarded it. Telemetry records the invocation above them.
     is_below_layers: bool,
 }
@@ -83,10 +83,10 @@ impl<C: Contract> Invocation<C> {
             watch.call(called, || self.options.trace(), || telemetry::shown(arguments))
         });
         self.options.watched.clone_from(&watched);
-        self.recorded = Recorded::watched(recorded, watched).map(Box::new);
+        self.recorded = RecordedCall::watched(recorded, watched).map(Box::new);
     }
 
-    fn begin_record(&mut self, method: &Method, keeping: KeepDecision) -> Option<Recorded> {
+    fn begin_record(&mut self, method: &Method, keeping: KeepDecision) -> Option<RecordedCall> {
         let node = self.client.node();
         let target = MethodName { service: self.client.service_name(), method: method.name };
         let metrics = self
@@ -140,8 +140,8 @@ impl<C: Contract> Invocation<C> {
 
     /// Reports the failure of an unrecorded invocation to telemetry, which gives it its own span.
     #[cold]
-    fn report_failure(&self, recorded: Option<&Recorded>, failure: &Failure) {
-        let is_recorded = recorded.is_some_and(Recorded::has_span);
+    fn report_failure(&self, recorded: Option<&RecordedCall>, failure: &Failure) {
+        let is_recorded = recorded.is_some_and(RecordedCall::has_span);
         let Some(method) = C::METHODS.get(self.method).filter(|_| !is_recorded) else { return };
         let shape = CallShape::of(method);
         let method = MethodName { service: self.client.service_name(), method: method.name };

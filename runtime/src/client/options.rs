@@ -19,7 +19,7 @@ use crate::{
     },
     config::Config,
     service::RawReply,
-    telemetry::{Attempt, Called, Status, Trace, TracedAttempt},
+    telemetry::{Attempt, Status, Trace, TracedAttempt, WatchedCall},
     wire::{frame::status, head::Head},
 };
 
@@ -34,7 +34,7 @@ pub(crate) struct CallOptions {
     /// Undecided if the node has no telemetry.
     pub(crate) trace: Trace,
     /// The call's traffic statistics, while traffic is being watched.
-    pub(crate) watched: Option<Arc<Called>>,
+    pub(crate) watched: Option<Arc<WatchedCall>>,
 }
 
 /// State shared by all attempts of a call.
@@ -46,7 +46,7 @@ pub(crate) struct CallTerms {
     labels: Labels,
     pub(crate) trace: Trace,
     attempt: AttemptRecord,
-    watched: Option<Arc<Called>>,
+    watched: Option<Arc<WatchedCall>>,
 }
 
 /// Records the result of the attempt in flight.
@@ -138,7 +138,7 @@ impl CallOptions {
     #[inline]
     pub(crate) fn set_destination(&self, node: &str) {
         if let Some(called) = &self.watched {
-            called.goes_to(node);
+            called.set_target(node);
         }
     }
 
@@ -194,7 +194,7 @@ impl CallTerms {
     #[inline]
     pub(crate) fn set_destination(&self, node: &str) {
         if let Some(called) = &self.watched {
-            called.goes_to(node);
+            called.set_target(node);
         }
     }
 
@@ -226,7 +226,7 @@ impl CallTerms {
     #[inline]
     pub(crate) fn begin_attempt(&mut self, choice: Choice<'_>) -> Head {
         if let Some(called) = &self.watched {
-            called.goes_to(choice.node_name());
+            called.set_target(choice.node_name());
         }
         let allowance = self.limits.grant();
         let head = self.head(allowance);

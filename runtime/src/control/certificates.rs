@@ -175,7 +175,7 @@ async fn issue(
 fn report(node: &NodeInner, certified: Certified, renewed: bool) -> String {
     let Certified { name, role, certificate, .. } = certified;
     let event = || MeshEvent::CertificateIssued { owner: format!("{role}/{name}"), renewed };
-    node.events().tell_at(&node.events().certificates, event);
+    node.events().emit_limited(&node.events().certificates, event);
     certificate
 }
 

@@ -83,12 +83,12 @@ impl EventLog {
     }
 
     /// Adds an event.
-    pub(crate) fn tell(&self, event: MeshEvent) {
+    pub(crate) fn emit(&self, event: MeshEvent) {
         self.append(event, 0);
     }
 
     /// Adds an event unless it exceeds the rate limit.
-    pub(crate) fn tell_at(&self, limit: &RateLimit, event: impl FnOnce() -> MeshEvent) {
+    pub(crate) fn emit_limited(&self, limit: &RateLimit, event: impl FnOnce() -> MeshEvent) {
         if let Some(left_out) = limit.pass(Instant::now()) {
             self.append(event(), left_out);
         }

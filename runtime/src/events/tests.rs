@@ -50,7 +50,7 @@ fn strings_from_peers_are_truncated() {
 async fn the_newest_events_are_retained_and_missed_events_are_counted() {
     let log = EventLog::new("cellar", WallClock::default(), 3);
     assert_eq!(log.after(0, 9).events, []);
-    (0..3000).for_each(|number| log.tell(left(&number.to_string())));
+    (0..3000).for_each(|number| log.emit(left(&number.to_string())));
     let page = log.after(0, 2);
     assert_eq!((peers(&page), page.missed), (vec!["1976".to_owned(), "1977".to_owned()], 0));
     let first = page.events[0].seq;
@@ -71,12 +71,12 @@ async fn a_waiting_reader_wakes_for_the_next_event_and_on_close() {
     let log = Arc::new(EventLog::default());
     let wait_max = Duration::from_secs(1);
     assert!(log.after_or_wait(0, 9, wait_max).await.events.is_empty());
-    let (page, ()) = tokio::join!(log.after_or_wait(0, 9, wait_max), async { log.tell(left("a")) });
+    let (page, ()) = tokio::join!(log.after_or_wait(0, 9, wait_max), async { log.emit(left("a")) });
     assert_eq!(peers(&page), ["a"]);
     let mut events = log.events();
     assert_eq!(events.next().await.unwrap().event, left("a"));
     assert!(events.next().now_or_never().is_none());
-    (0..1100).for_each(|_| log.tell(left("b")));
+    (0..1100).for_each(|_| log.emit(left("b")));
     let mut read = 0;
     log.end();
     while events.next().await.is_some() {

@@ -42,7 +42,7 @@ pub(crate) async fn run(node: Arc<NodeInner>, first: FirstAddresses) -> Result<(
         });
         announced.map_err(|error| error.to_string())?;
         node.parts.addresses.lock().clone_from(&after);
-        node.events().tell(MeshEvent::AddressChanged { addresses: events::addresses(&after) });
+        node.events().emit(MeshEvent::AddressChanged { addresses: events::addresses(&after) });
         node.publish(&after).map_err(|error| error.to_string())?;
     }
 }

@@ -274,7 +274,7 @@ fn apply_change(node: &Arc<NodeInner>, change: Change) {
     node.remember_peer(&change);
     match change {
         Change::Joined(record) => {
-            node.events().tell(MeshEvent::Joined {
+            node.events().emit(MeshEvent::Joined {
                 peer: record.name.clone(),
                 id: record.id.to_string(),
                 addresses: events::addresses(&record.addresses),
@@ -289,11 +289,11 @@ fn apply_change(node: &Arc<NodeInner>, change: Change) {
             let peer = || after.name.clone();
             if before.incarnation != after.incarnation {
                 let incarnation = after.incarnation;
-                node.events().tell(MeshEvent::Restarted { peer: peer(), incarnation });
+                node.events().emit(MeshEvent::Restarted { peer: peer(), incarnation });
                 node.peer(after.id).allow_calls();
             }
             if after.state == NodeState::Draining && before.state != after.state {
-                node.events().tell(MeshEvent::Draining { peer: peer() });
+                node.events().emit(MeshEvent::Draining { peer: peer() });
             }
             if before.addresses != after.addresses
                 && let Some(peer) = node.known_peer(after.id)
@@ -302,7 +302,7 @@ fn apply_change(node: &Arc<NodeInner>, change: Change) {
             }
         }
         Change::Left(record) => {
-            node.events().tell(MeshEvent::Left { peer: record.name.clone() });
+            node.events().emit(MeshEvent::Left { peer: record.name.clone() });
             if let Some(peer) = node.known_peer(record.id) {
                 peer.has_left.store(true, Relaxed);
             }
@@ -310,7 +310,7 @@ fn apply_change(node: &Arc<NodeInner>, change: Change) {
             node.send_peer_event(PeerEvent::Unused(record.id));
         }
         Change::Died(record) => {
-            node.events().tell(MeshEvent::Died { peer: record.name.clone() });
+            node.events().emit(MeshEvent::Died { peer: record.name.clone() });
         }
     }
 }

@@ -35,7 +35,7 @@ pub(crate) async fn run(node: Arc<NodeInner>, identity: Identity) -> Result<(), 
         match identity.credentials(node.name()) {
             Ok(newer) => node.use_newer(newer)?,
             Err(error) => {
-                node.events().tell(MeshEvent::CertificateNotRenewed { why: events::why(error) });
+                node.events().emit(MeshEvent::CertificateNotRenewed { why: events::why(error) });
             }
         }
         if needs_renewal_by_mesh(&node, &identity) {
@@ -90,7 +90,7 @@ impl NodeInner {
         match answered {
             Some(Ok(newer)) => self.use_newer(newer),
             Some(Err(why)) => {
-                self.events().tell(MeshEvent::CertificateNotRenewed { why: events::why(why) });
+                self.events().emit(MeshEvent::CertificateNotRenewed { why: events::why(why) });
                 Ok(())
             }
             None => Ok(()),
@@ -105,7 +105,7 @@ impl NodeInner {
         if is_later && credentials.begins_at() <= self.date() {
             self.renew(&credentials)?;
             let expires = unix_secs(credentials.expires_at());
-            self.events().tell(MeshEvent::CertificateRenewed { expires });
+            self.events().emit(MeshEvent::CertificateRenewed { expires });
         }
         Ok(())
     }
@@ -173,7 +173,7 @@ impl NodeInner {
                 "the authority on this host expires in {days} days, and with it all certificates that it has issued: {why}; \
                  start one, or create a new authority on the host with the root authority: `qmesh ca delegate {name}`"
             );
-            self.events().tell(MeshEvent::CertificateNotRenewed { why: events::why(why) });
+            self.events().emit(MeshEvent::CertificateNotRenewed { why: events::why(why) });
         }
     }
 
@@ -182,7 +182,7 @@ impl NodeInner {
         let left = expires.duration_since(self.date()).unwrap_or_default();
         if left < WARN_BEFORE {
             let days = left.as_secs() / (24 * 60 * 60);
-            self.events().tell(MeshEvent::CertificateExpires { expires: unix_secs(expires), days });
+            self.events().emit(MeshEvent::CertificateExpires { expires: unix_secs(expires), days });
         }
     }
 

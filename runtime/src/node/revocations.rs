@@ -125,7 +125,7 @@ impl NodeInner {
         // Remove the records first, so that nothing redials the revoked nodes.
         self.gopher_map().recheck();
         if !news.is_empty() {
-            self.events().tell(MeshEvent::Revoked { owners: owners(&news) });
+            self.events().emit(MeshEvent::Revoked { owners: owners(&news) });
         }
         if let Some(union) = self.store_list(&list) {
             drop(self.revocations().replace(&union));
@@ -158,7 +158,7 @@ impl NodeInner {
 
     fn check_own_certificate(&self) {
         if self.revocations().revoke(&self.current_credentials().peer_identity()) {
-            self.events().tell(MeshEvent::CertificateRevoked {});
+            self.events().emit(MeshEvent::CertificateRevoked {});
         }
     }
 
@@ -218,7 +218,7 @@ impl NodeInner {
     fn take_list_of(&self, peer: &str, list: &str) {
         if let Err(error) = self.take_list(list) {
             let event = || MeshEvent::RecordRejected { from: peer.to_owned(), reason: error.to_string() };
-            self.events().tell_at(&self.events().rejected_records, event);
+            self.events().emit_limited(&self.events().rejected_records, event);
         }
     }
 

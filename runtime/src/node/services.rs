@@ -110,7 +110,7 @@ impl NodeInner {
 
     fn report_ready(&self, service: &str, ready: bool) {
         let service = service.to_owned();
-        self.events().tell(match ready {
+        self.events().emit(match ready {
             true => MeshEvent::ServiceReady { service },
             false => MeshEvent::ServiceWarming { service },
         });

@@ -136,7 +136,7 @@ impl NodeInner {
             return;
         }
         self.end.stranded.cancel();
-        self.events().tell(MeshEvent::RuntimeEnded { why: STRANDED.to_owned() });
+        self.events().emit(MeshEvent::RuntimeEnded { why: STRANDED.to_owned() });
         self.end_now();
         self.close_sockets();
         self.entrusted().end();
@@ -145,7 +145,7 @@ impl NodeInner {
     /// Begins the drain, and waits for the calls on this node, their streams, and its own one-way
     /// sends.
     async fn wait_for_calls(&self) {
-        self.events().tell(MeshEvent::Stopping {});
+        self.events().emit(MeshEvent::Stopping {});
         self.drain().begin();
         // Fails if the node has left the mesh already.
         let _left = self.gopher_map().announce(|own| own.state = NodeState::Draining);
@@ -205,7 +205,7 @@ impl NodeInner {
             what.push(format!("{more} more"));
         }
         let up_to_s = millis(left).div_ceil(1000);
-        self.events().tell(MeshEvent::Waiting { what: events::why(what.join(", ")), up_to_s });
+        self.events().emit(MeshEvent::Waiting { what: events::why(what.join(", ")), up_to_s });
     }
 
     /// Releases the sockets, and the sessions that hold them: clients and handles of the node may

@@ -95,14 +95,14 @@ impl Reloader {
             let is_newer = newer.expires_at() > node.current_credentials().expires_at();
             if is_newer {
                 node.renew(&newer)?;
-                node.events().tell(MeshEvent::CertificateRenewed { expires: unix_secs(newer.expires_at()) });
+                node.events().emit(MeshEvent::CertificateRenewed { expires: unix_secs(newer.expires_at()) });
             }
             Ok(is_newer)
         });
         match renewed {
             Ok(is_newer) => is_newer.then(|| "the new certificate applies now".to_owned()),
             Err(why) => {
-                node.events().tell(MeshEvent::CertificateNotRenewed { why: events::why(why) });
+                node.events().emit(MeshEvent::CertificateNotRenewed { why: events::why(why) });
                 None
             }
         }

@@ -308,7 +308,7 @@ impl<C: Serve<S>, S: Send + 'static> ServiceState<C, S> {
             None => why,
         };
         let (service, job, why) = (core.name.to_string(), job.to_owned(), events::why(why));
-        core.host.events().tell_at(&core.job_log, || MeshEvent::JobFailed { service, job, why });
+        core.host.events().emit_limited(&core.job_log, || MeshEvent::JobFailed { service, job, why });
     }
 }
 

@@ -13,7 +13,7 @@ use crate::{
     service::{
         CallScope, Conditions, Contract, OneWays, ServiceCore, encoded_sends::EncodedSends, reply::unanswered,
     },
-    telemetry::{HandlerTrace, Handling, QueuedCall},
+    telemetry::{HandlerObserver, HandlerTrace, QueuedCall},
 };
 
 /// Maximum number of calls in a batch, which an actor processes per message. A run of encoded sends may be
@@ -142,7 +142,7 @@ impl<C: Contract> Batch<C> {
     #[inline(never)]
     fn begin_observed(&self, envelope: &Envelope<C>, inherited: &mut Inherited) {
         if let Some(call) = self.observed(envelope, self.asks_for_all()) {
-            let HandlerTrace { traced, observer } = Handling::begin(call);
+            let HandlerTrace { traced, observer } = HandlerObserver::begin(call);
             inherited.observe(traced, observer);
         }
     }
@@ -150,7 +150,7 @@ impl<C: Contract> Batch<C> {
     /// Rejects a call of this batch with `failure`, without running it.
     #[cold]
     pub(crate) fn refuse_one(&self, envelope: Envelope<C>, failure: Failure) {
-        if let Some(call) = self.observed(&envelope, self.scope.core.telemetry.sink.hears_of_failures()) {
+        if let Some(call) = self.observed(&envelope, self.scope.core.telemetry.sink.records_failures()) {
             call.refused(&failure);
         }
         C::refuse(envelope.call, failure);
@@ -222,7 +222,7 @@ impl<C: Contract> Drop for Batch<C> {
             return;
         }
         self.count_refused();
-        let hears_of_all = self.scope.core.telemetry.sink.hears_of_failures();
+        let hears_of_all = self.scope.core.telemetry.sink.records_failures();
         for call in self.calls.iter().filter_map(|envelope| self.observed(envelope, hears_of_all)) {
             call.refused(&unanswered(false));
         }

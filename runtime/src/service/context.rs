@@ -404,7 +404,7 @@ impl CallScope {
     pub(crate) fn refuse(&self, method: &str) -> Failure {
         self.core.host.counters().refused_call();
         let core = &*self.core;
-        core.host.events().tell_at(&core.refusal_log, || MeshEvent::CallRefused {
+        core.host.events().emit_limited(&core.refusal_log, || MeshEvent::CallRefused {
             service: core.name.to_string(),
             method: method.to_owned(),
             caller: self.caller.to_string(),
@@ -447,7 +447,7 @@ impl CallScope {
     ) {
         let weight = self.core.telemetry.sink.watched().and_then(|watch| watch.weigh());
         if let Some(method) = methods.get(number)
-            && (self.core.telemetry.sink.hears_of_failures() || !trace.is_undecided() || weight.is_some())
+            && (self.core.telemetry.sink.records_failures() || !trace.is_undecided() || weight.is_some())
         {
             self.queued_call(number, method, trace, queued_at, weight).refused(failure);
         }

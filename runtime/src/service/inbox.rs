@@ -418,7 +418,7 @@ impl<C: Contract> Inbox<C> {
     }
 
     fn report_overload(&self, wait: Duration) {
-        self.events.tell_at(&self.refusal_log, || MeshEvent::ServiceOverloaded {
+        self.events.emit_limited(&self.refusal_log, || MeshEvent::ServiceOverloaded {
             service: self.name.to_string(),
             depth: self.occupied() as u64,
             capacity: self.capacity as u64,

@@ -174,7 +174,7 @@ impl Tree {
             (event, Arc::clone(entry.restart_log.get_or_insert_with(new)))
         });
         if let Some((event, limit)) = restarted {
-            self.events.tell_at(&limit, || event);
+            self.events.emit_limited(&limit, || event);
         }
     }
 
@@ -199,7 +199,7 @@ impl Tree {
                 None => MeshEvent::ActorStopped { actor: path.to_owned(), why },
             }
         });
-        stopped.into_iter().for_each(|event| self.events.tell(event));
+        stopped.into_iter().for_each(|event| self.events.emit(event));
         self.failures.bump();
     }
 

@@ -29,17 +29,17 @@ use crate::{
         span::{Span, SpanParent},
         trace::{Attempts, Trace, TraceContext, Unsampled, is_decided},
         tracer::{Decided, Tracer},
-        watch::Called,
+        watch::WatchedCall,
     },
 };
 
 /// A traced or measured call, from its first poll to its completion. Dropping it earlier records a
 /// cancellation.
-pub(crate) struct Recorded {
+pub(crate) struct RecordedCall {
     span: Option<Box<Span>>,
     measured: Option<(Instant, Arc<CallMetrics>, usize)>,
     /// Set while a client is watching the call.
-    called: Option<Arc<Called>>,
+    called: Option<Arc<WatchedCall>>,
 }
 
 /// An attempt that is recorded.
@@ -63,7 +63,7 @@ struct CallSpan {
 /// The trace context sent with a call, and its record if the call is traced or measured.
 pub(crate) struct CallTrace {
     pub(crate) trace: Trace,
-    pub(crate) recorded: Option<Recorded>,
+    pub(crate) recorded: Option<RecordedCall>,
 }
 
 /// A recorded attempt, and the trace context sent with it.
@@ -128,11 +128,11 @@ pub(crate) fn begin(
         (Instant::now(), Arc::clone(metrics), number)
     });
     let is_on = span.is_some() || measured.is_some();
-    CallTrace { trace, recorded: is_on.then(|| Recorded { span, measured, called: None }) }
+    CallTrace { trace, recorded: is_on.then(|| RecordedCall { span, measured, called: None }) }
 }
 
 /// Like [`begin`], for a call that this node makes on behalf of another caller.
-pub(crate) fn begin_below(
+pub(crate) fn begin_on_behalf(
     telemetry: &Telemetry,
     incoming: Trace,
     target: MethodName<'_>,
@@ -218,9 +218,9 @@ fn begin_span(
     }
 }
 
-impl Recorded {
+impl RecordedCall {
     /// Adds live monitoring to a call, if a client is watching.
-    pub(crate) fn watched(recorded: Option<Self>, called: Option<Arc<Called>>) -> Option<Self> {
+    pub(crate) fn watched(recorded: Option<Self>, called: Option<Arc<WatchedCall>>) -> Option<Self> {
         let Some(called) = called else { return recorded };
         let mut recorded = recorded.unwrap_or(Self { span: None, measured: None, called: None });
         recorded.called = Some(called);
@@ -228,7 +228,7 @@ impl Recorded {
     }
 
     /// Marks the call as requested by a control client.
-    pub(crate) fn asked_by(mut self, guest: &Caller) -> Self {
+    pub(crate) fn requested_by(mut self, guest: &Caller) -> Self {
         if let Some(span) = &mut self.span {
             span.set(names::GUEST, guest.to_string());
         }
@@ -294,9 +294,9 @@ impl Attempt {
     }
 }
 
-// === impl Recorded, Attempt ===
+// === impl RecordedCall, Attempt ===
 
-impl Drop for Recorded {
+impl Drop for RecordedCall {
     fn drop(&mut self) {
         self.finish(Ok(Status::Failed(Reason::Cancelled)));
     }
@@ -309,9 +309,9 @@ impl Drop for Attempt {
     }
 }
 
-impl fmt::Debug for Recorded {
+impl fmt::Debug for RecordedCall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Recorded").field("measured", &self.measured).finish_non_exhaustive()
+        f.debug_struct("RecordedCall").field("measured", &self.measured).finish_non_exhaustive()
     }
 }
 

@@ -31,7 +31,7 @@ use crate::{
 };
 
 /// A running handler whose call belongs to a trace or is measured.
-pub(crate) struct Handling {
+pub(crate) struct HandlerObserver {
     /// The parent of the handler's calls and spans.
     context: Option<Context>,
     /// The spans of the whole call and of the handler, if the call is recorded here.
@@ -87,7 +87,7 @@ struct ServerSpan<'a> {
     span: Span,
 }
 
-impl Handling {
+impl HandlerObserver {
     /// Records the start of the call's handler.
     #[inline]
     pub(crate) fn begin(call: QueuedCall<'_>) -> HandlerTrace {
@@ -146,7 +146,7 @@ impl Handling {
     }
 }
 
-impl Observer for Handling {
+impl Observer for HandlerObserver {
     /// The trace is the current one while the handler is polled.
     fn poll_within(&self, poll: &mut dyn FnMut()) {
         let _attached = self.context.clone().map(Context::attach);
@@ -277,10 +277,10 @@ impl QueuedCall<'_> {
     }
 }
 
-// === impl Handling ===
+// === impl HandlerObserver ===
 
-impl fmt::Debug for Handling {
+impl fmt::Debug for HandlerObserver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Handling").field("measured", &self.measured).finish_non_exhaustive()
+        f.debug_struct("HandlerObserver").field("measured", &self.measured).finish_non_exhaustive()
     }
 }

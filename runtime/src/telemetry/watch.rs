@@ -28,7 +28,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
-pub(crate) use called::{Called, CalledMethod, shown};
+pub(crate) use called::{CalledMethod, WatchedCall, shown};
 pub(crate) use flows::FlowGuard;
 use flows::{Direction, FlowKey, Flows};
 use names::ServiceNames;

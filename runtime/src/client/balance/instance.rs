@@ -114,7 +114,7 @@ impl Instance {
             return;
         };
         let (service, peer) = (self.service.name.to_string(), self.name.clone());
-        self.service.events.tell(match transition {
+        self.service.events.emit(match transition {
             Transition::Ejected { reason } => MeshEvent::InstanceEjected { service, peer, why: reason },
             Transition::Restored => MeshEvent::InstanceRestored { service, peer },
         });

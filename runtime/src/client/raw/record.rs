@@ -10,7 +10,7 @@ use crate::{
     node::NodeInner,
     service::RawReply,
     telemetry::{
-        self, CallShape, CallTrace, CalledMethod, MeasuredMethod, MethodName, Recorded, UnkeptFailure,
+        self, CallShape, CallTrace, CalledMethod, MeasuredMethod, MethodName, RecordedCall, UnkeptFailure,
     },
 };
 
@@ -18,7 +18,7 @@ use crate::{
 pub(super) struct CallRecord<'a> {
     node: &'a NodeInner,
     route: &'a Route,
-    recorded: Option<Recorded>,
+    recorded: Option<RecordedCall>,
     started_at: Instant,
 }
 
@@ -59,16 +59,16 @@ impl<'a> CallRecord<'a> {
         let (telemetry, guest, name) = (node.telemetry(), &route.spec.guest, names(route));
         let metrics = telemetry.others().map(|others| MeasuredMethod { metrics: others, number: 0 });
         let CallTrace { trace, recorded } =
-            telemetry::begin_below(telemetry, options.trace.clone(), name, metrics);
+            telemetry::begin_on_behalf(telemetry, options.trace.clone(), name, metrics);
         let watched = telemetry.watched().and_then(|watch| {
             let called = CalledMethod { service: name.service, method: name.method, guest: guest.as_ref() };
             watch.call(called, || trace.clone(), || shown(route.spec.codec, arguments))
         });
         let recorded = recorded.map(|recorded| match guest {
-            Some(guest) => recorded.asked_by(guest),
+            Some(guest) => recorded.requested_by(guest),
             None => recorded,
         });
-        let recorded = Recorded::watched(recorded, watched.clone());
+        let recorded = RecordedCall::watched(recorded, watched.clone());
         let options = CallOptions { trace, watched, ..options };
         BegunRecord { record: Self { node, route, recorded, started_at: Instant::now() }, options }
     }
@@ -87,7 +87,7 @@ impl<'a> CallRecord<'a> {
             Err(failure) => self.node.diagnostics().failed_calls.record(name.service, failure),
         }
         if let Err(failure) = &answer
-            && !self.recorded.as_ref().is_some_and(Recorded::has_span)
+            && !self.recorded.as_ref().is_some_and(RecordedCall::has_span)
         {
             self.node.telemetry().failed(UnkeptFailure {
                 method: name,

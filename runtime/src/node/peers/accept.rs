@@ -114,7 +114,7 @@ fn report_broken(node: &NodeInner, peer: &Peer, result: Result<(), String>) {
     if let Err(why) = result {
         node.counters().broken_channel();
         let event = || MeshEvent::ChannelBroken { peer: node.name_of(peer.id()), why: events::why(why) };
-        node.events().tell_at(&node.events().broken_channels, event);
+        node.events().emit_limited(&node.events().broken_channels, event);
     }
 }
 

@@ -51,7 +51,7 @@ impl NodeInner {
         if let Err(NoCertificate { why, .. }) = &certificate {
             let (address, why) = (newcomer.remote_address().to_string(), events::why(why));
             let event = || MeshEvent::NewcomerRefused { address, why };
-            self.events().tell_at(&self.events().refused_peers, event);
+            self.events().emit_limited(&self.events().refused_peers, event);
         }
         match certificate {
             Err(NoCertificate { why, may_change: true }) => newcomer.put_off(why).await,

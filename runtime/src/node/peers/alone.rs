@@ -49,11 +49,11 @@ pub(super) async fn report(node: &NodeInner) {
             return;
         }
         if let Some(Alone { time, missing }) = node.alone() {
-            node.events().tell(MeshEvent::Alone { for_s: time.as_secs(), missing });
+            node.events().emit(MeshEvent::Alone { for_s: time.as_secs(), missing });
             while !node.parts.peer_store.known().has_present() {
                 changes.changed().await;
             }
-            node.events().tell(MeshEvent::Rejoined {});
+            node.events().emit(MeshEvent::Rejoined {});
         }
         *node.alone_since.lock() = None;
     }

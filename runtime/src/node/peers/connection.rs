@@ -121,7 +121,7 @@ fn suspect(node: &NodeInner, peer: NodeId) {
     }
     if let Some(record) = node.snapshot().node(peer) {
         let event = || MeshEvent::Suspected { peer: record.name.clone() };
-        node.events().tell_at(&node.events().sessions, event);
+        node.events().emit_limited(&node.events().sessions, event);
     }
     node.gopher_map().suspect(peer);
 }
@@ -189,7 +189,7 @@ fn report_dial_failure(node: &NodeInner, peer: &Peer, problem: &DialProblem) {
         Some(record) if peer.record_dial_failure(DialFailure::new(problem)) => {
             let (peer, addresses) = (record.name.clone(), events::addresses(&record.addresses));
             let event = || MeshEvent::Unreachable { peer, addresses, why: events::why(why) };
-            node.events().tell_at(&node.events().sessions, event);
+            node.events().emit_limited(&node.events().sessions, event);
         }
         _ => tracing::debug!(target: "qmesh::runtime", peer = %peer.id(), why, "the peer cannot be reached"),
     }
@@ -250,7 +250,7 @@ async fn hold_session(
 ) -> ConnectionEnd {
     let GreetedSession { link, name, mut frames, mut writer } = session;
     let rests = idle::agreed(node, peer, &link);
-    let tell = |event: MeshEvent| node.events().tell_at(&node.events().sessions, || event);
+    let tell = |event: MeshEvent| node.events().emit_limited(&node.events().sessions, || event);
     let path = link.path_name().to_owned();
     tell(MeshEvent::SessionUp { peer: name.clone(), path, dialled: link.is_dialled() });
     peer.set_session(Arc::clone(&link));
@@ -326,7 +326,7 @@ fn retire_session(node: &Arc<NodeInner>, peer: &Arc<Peer>, replaced: GreetedSess
     if peer.retire_session(&replaced.link) {
         node.counters().cut_session();
         let event = || MeshEvent::SessionCut { peer: replaced.name.clone() };
-        node.events().tell_at(&node.events().sessions, event);
+        node.events().emit_limited(&node.events().sessions, event);
     }
     let (weak, peer) = (Arc::downgrade(node), Arc::clone(peer));
     task::spawn_in(node.tasks(), async move {

@@ -61,7 +61,7 @@ impl Carrier for GossipPort {
     fn rejected(&self, from: NodeId, reason: Rejection) {
         let Some(node) = self.0.get().and_then(Weak::upgrade) else { return };
         let event = || MeshEvent::RecordRejected { from: node.name_of(from), reason: label(reason) };
-        node.events().tell_at(&node.events().rejected_records, event);
+        node.events().emit_limited(&node.events().rejected_records, event);
     }
 }
 
@@ -130,7 +130,7 @@ pub(crate) async fn supervise(node: Arc<NodeInner>) -> Result<(), String> {
                     }
                     _ => why.to_string(),
                 };
-                node.events().tell(MeshEvent::GossipRestarted { why: events::why(cause) });
+                node.events().emit(MeshEvent::GossipRestarted { why: events::why(cause) });
                 node.gopher_map().restart().await.map_err(|error| error.to_string())?;
                 if !matches!(why, GossipStopped::Superseded { .. }) {
                     tokio::time::sleep(std::time::Duration::from_millis(100)).await;

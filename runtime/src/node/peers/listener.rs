@@ -101,6 +101,6 @@ fn report_refused(node: &NodeInner, from: Address, hello: Option<FailedHello<'_>
     let is_reported = node.silent_seeds().has_refused(&address);
     if node.diagnostics().refused_peers.record(&from, refused).is_news(is_reported) {
         let event = || MeshEvent::PeerRefused { address, why };
-        node.events().tell_at(&node.events().refused_peers, event);
+        node.events().emit_limited(&node.events().refused_peers, event);
     }
 }

@@ -65,7 +65,7 @@ impl NodeInner {
         if is_translated(&address, &self.addresses()) && !self.observed_addresses().contains(&address) {
             let event =
                 || MeshEvent::AddressObserved { peer: self.name_of(peer.id()), address: address.to_string() };
-            self.events().tell_at(&self.events().sessions, event);
+            self.events().emit_limited(&self.events().sessions, event);
             // Failures without this address do not predict the next attempt.
             self.peers_by_id().iter().for_each(|other| other.nat.reset_backoff());
         }

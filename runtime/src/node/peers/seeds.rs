@@ -194,7 +194,7 @@ impl SilentSeeds {
 fn report(node: &NodeInner, source: &SeedSource, seed: &str, problem: Option<&DialFailure>) {
     let Some(why) = problem else {
         if node.silent_seeds().remove(seed) {
-            node.events().tell(MeshEvent::SeedAnswers { address: seed.to_owned() });
+            node.events().emit(MeshEvent::SeedAnswers { address: seed.to_owned() });
         }
         return;
     };
@@ -206,7 +206,7 @@ fn report(node: &NodeInner, source: &SeedSource, seed: &str, problem: Option<&Di
     let is_news = (is_configured || is_refused)
         && node.silent_seeds().record(seed, Problem { why: why.clone(), is_configured }).is_news(is_reported);
     if is_news {
-        node.events().tell(MeshEvent::SeedSilent { address: seed.to_owned(), why: why.why.clone() });
+        node.events().emit(MeshEvent::SeedSilent { address: seed.to_owned(), why: why.why.clone() });
     } else {
         tracing::debug!(target: "qmesh::runtime", seed, why = why.why, "a seed does not answer");
     }

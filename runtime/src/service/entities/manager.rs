@@ -378,7 +378,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
 
     fn report_failure(&self, key: &str, why: &str) {
         let core = &self.parts.core;
-        core.host.events().tell_at(&self.failure_log, || MeshEvent::EntityFailed {
+        core.host.events().emit_limited(&self.failure_log, || MeshEvent::EntityFailed {
             service: core.name.to_string(),
             key: events::why(key),
             why: events::why(why),

@@ -28,7 +28,7 @@ use crate::{
 const PAYLOAD_BYTES_MAX: usize = 2048;
 
 /// A watched outgoing call, from its first poll to its completion.
-pub(crate) struct Called {
+pub(crate) struct WatchedCall {
     watch: Arc<Watch>,
     from: String,
     service: String,
@@ -76,7 +76,7 @@ impl Watch {
         target: CalledMethod<'_>,
         trace: impl FnOnce() -> Trace,
         payload: impl FnOnce() -> Payload,
-    ) -> Option<Arc<Called>> {
+    ) -> Option<Arc<WatchedCall>> {
         let open = self.open.load(Relaxed);
         let weight = self.weigh();
         let taps = if open & TAPS == 0 { Vec::new() } else { self.taps.of(target.service, Instant::now()) };
@@ -93,7 +93,7 @@ impl Watch {
             (None, Some(handler)) => self.names.of(handler),
             (None, None) => String::new(),
         };
-        Some(Arc::new(Called {
+        Some(Arc::new(WatchedCall {
             watch: Arc::clone(self),
             from,
             service: target.service.to_owned(),
@@ -120,10 +120,10 @@ impl Watch {
     }
 }
 
-impl Called {
+impl WatchedCall {
     /// Records that an attempt goes to the named node.
     #[cold]
-    pub(crate) fn goes_to(&self, node: &str) {
+    pub(crate) fn set_target(&self, node: &str) {
         let mut progress = self.progress.lock();
         let Some(progress) =
             progress.as_mut().filter(|progress| progress.node != node || progress.flow.is_none())
@@ -133,7 +133,7 @@ impl Called {
         node.clone_into(&mut progress.node);
         progress.flow = self.begin(node);
         if let Some(Some(slot)) = progress.waits {
-            self.watch.waits.goes_to(slot, node);
+            self.watch.waits.set_target(slot, node);
         }
     }
 
@@ -192,7 +192,7 @@ pub(crate) fn shown(arguments: &impl Serialize) -> Payload {
 /// A writer that fails after a number of bytes.
 struct LimitedWriter(Vec<u8>);
 
-// === impl LimitedWriter, Called ===
+// === impl LimitedWriter, WatchedCall ===
 
 impl io::Write for LimitedWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
@@ -208,9 +208,9 @@ impl io::Write for LimitedWriter {
     }
 }
 
-impl fmt::Debug for Called {
+impl fmt::Debug for WatchedCall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Called")
+        f.debug_struct("WatchedCall")
             .field("service", &self.service)
             .field("method", &self.method)
             .finish_non_exhaustive()

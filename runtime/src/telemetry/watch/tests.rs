@@ -17,7 +17,7 @@ async fn call_for_one_second(watch: &Arc<Watch>, calls: u32) {
         let target = CalledMethod { service: "s", method: "m", guest: None };
         let called = watch.call(target, || Trace::Undecided, || shown(&1));
         if let Some(called) = called {
-            called.goes_to("there");
+            called.set_target("there");
             called.end(Status::Ok, None);
         }
         advance(Duration::from_secs(1) / calls).await;

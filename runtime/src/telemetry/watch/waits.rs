@@ -57,7 +57,7 @@ impl Waits {
     }
 
     /// Records the node to which the call goes.
-    pub(super) fn goes_to(&self, slot: usize, node: &str) {
+    pub(super) fn set_target(&self, slot: usize, node: &str) {
         if let Some(wait) = self.0.lock().calls.get_mut(slot) {
             node.clone_into(&mut wait.node);
         }

@@ -88,7 +88,7 @@ impl NodeInner {
         let Some(permit) = self.relay_usage.admit(from, self.config().limits.relayed_sessions) else {
             self.relay_usage.refused.fetch_add(1, Relaxed);
             let event = || MeshEvent::RelayFull { from: self.name_of(from), to: self.name_of(to) };
-            self.events().tell_at(&self.events().refused_peers, event);
+            self.events().emit_limited(&self.events().refused_peers, event);
             return Err("the relay is full");
         };
         let mut channel = link.session().open().await.map_err(|_ended| NO_SESSION)?;
@@ -101,7 +101,7 @@ impl Carried {
     fn begin(node: &Arc<NodeInner>, ends: [NodeId; 2], permit: Permit) -> Self {
         let [from, to] = ends.map(|id| node.name_of(id));
         let event = || MeshEvent::RelayStarted { from: from.clone(), to: to.clone() };
-        node.events().tell_at(&node.events().sessions, event);
+        node.events().emit_limited(&node.events().sessions, event);
         Self { node: Arc::clone(node), from, to, _permit: permit }
     }
 
@@ -127,7 +127,7 @@ impl Carried {
 impl Drop for Carried {
     fn drop(&mut self) {
         let events = self.node.events();
-        events.tell_at(&events.sessions, || MeshEvent::RelayEnded {
+        events.emit_limited(&events.sessions, || MeshEvent::RelayEnded {
             from: self.from.clone(),
             to: self.to.clone(),
         });

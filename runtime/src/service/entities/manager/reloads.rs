@@ -162,7 +162,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         }
         if entities > 0 {
             let (service, peer) = (core.name.to_string(), core.host.name_of(node));
-            core.host.events().tell_at(&core.job_log, || MeshEvent::EntitiesSuperseded {
+            core.host.events().emit_limited(&core.job_log, || MeshEvent::EntitiesSuperseded {
                 service,
                 peer,
                 entities,
