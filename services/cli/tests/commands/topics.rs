@@ -43,7 +43,7 @@ async fn the_nats_port_warns_unless_rules_restrict_its_clients() {
     ] {
         let mut node = host.talk(&[&serve[..], flags].concat());
         while !node.hear().await.unwrap().contains(r#""protocol":"nats""#) {}
-        node.interrupt().await;
+        node.signal("INT");
         let ran = node.ended().await;
         assert_eq!(ran.stderr.contains("--nats-allow"), warns, "{flags:?}: {ran:?}");
     }
