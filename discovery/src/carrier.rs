@@ -31,7 +31,7 @@ pub trait Carrier: Send + Sync + 'static {
         true
     }
 
-    /// Reports that a part of a message from this peer was rejected. A peer can trigger this at any rate, so
-    /// rate-limit any logging. [`GopherMap::stats`](crate::GopherMap::stats) counts every case.
+    /// Reports that a message from this peer, or a part of one, was rejected. A peer can trigger this at any
+    /// rate, so rate-limit any logging. [`GopherMap::stats`](crate::GopherMap::stats) counts every case.
     fn rejected(&self, _from: NodeId, _reason: Rejection) {}
 }

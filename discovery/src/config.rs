@@ -2,12 +2,12 @@
 
 use std::{fmt, time::Duration};
 
-/// The size of one node in a digest, in bytes: 2 for the empty name, 8 for the generation, 19 for the
-/// address, and 24 for the heartbeat and the versions.
+/// The size in bytes of one node's entry in a digest (chitchat's list of all nodes): 2 for the empty name, 8
+/// for the generation, 19 for the address, and 24 for the heartbeat and the versions.
 pub(crate) const DIGEST_ENTRY_BYTES: usize = 53;
 
-/// Maximum size of a chitchat message. chitchat fills 65,507 bytes, not counting its header and end marker.
-/// Larger messages are dropped and counted.
+/// Maximum size of a chitchat message in bytes. chitchat fills 65,507 bytes, not counting its header and end
+/// marker. Larger messages are dropped and counted.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 65_510;
 
 /// Maximum records per message that may fail verification before the rest of the message is dropped.
@@ -17,8 +17,8 @@ pub(crate) const FAILURES_PER_MESSAGE_MAX: usize = 16;
 /// Maximum nodes in a digest that still leaves space in the message for the largest record.
 pub(crate) const NODES_MAX: usize = 1_100;
 
-// A record is base64 text (4/3 of its bytes). It follows the node's name and key, and may start in
-// a new block.
+// Check that a full digest and the largest record fit into one message. A record is base64 text (4/3 of its
+// bytes). The extra 512 bytes cover the node's name, the key and a block header.
 const _: () = assert!(
     NODES_MAX * DIGEST_ENTRY_BYTES + crate::RECORD_BYTES_MAX.div_ceil(3) * 4 + 512 <= MESSAGE_BYTES_MAX,
     "a full digest leaves room for the largest record"
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_setting_that_cannot_work_is_named() {
+    fn the_error_names_the_invalid_setting() {
         let local = Config::local;
         for (config, setting) in [
             (Config { interval: Duration::ZERO, ..local() }, "interval"),

@@ -90,14 +90,14 @@ impl Directory {
         self.shared.reducer.lock().last_departure(node)
     }
 
-    /// Waits until the version of the newest snapshot is not `seen`.
-    async fn newer_than(&self, seen: u64) -> Arc<Snapshot> {
+    /// Waits for a snapshot whose version differs from `seen_version`.
+    async fn newer_than(&self, seen_version: u64) -> Arc<Snapshot> {
         loop {
             let mut changed = pin!(self.shared.changed.notified());
             // Register first and check second, or a change between the two would be missed.
             changed.as_mut().enable();
             let newest = self.snapshot();
-            if newest.version() != seen {
+            if newest.version() != seen_version {
                 return newest;
             }
             changed.await;

@@ -29,7 +29,7 @@ pub(crate) fn peer() -> &'static Credentials {
 fn nodes() -> &'static [Credentials; 2] {
     static NODES: OnceLock<[Credentials; 2]> = OnceLock::new();
     NODES.get_or_init(|| {
-        let authority = Authority::ephemeral("vectors").expect("an authority needs only random numbers");
+        let authority = Authority::ephemeral("vectors").expect("creating an ephemeral CA succeeds");
         let identity = Identity::issued_by(&authority);
         ["lobby", "guest"].map(|name| identity.credentials(name).expect("the name is legal"))
     })

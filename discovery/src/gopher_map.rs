@@ -1,4 +1,5 @@
-//! A node's membership handle, which announces its record, receives gossip and maintains the directory.
+//! [`GopherMap`], a node's membership handle. It announces the node's record, receives gossip and maintains
+//! the directory.
 
 use std::{
     fmt,
@@ -24,7 +25,7 @@ use crate::{
     record::{Order, Sealed},
 };
 
-/// How many known peers a restarted gossip loop contacts first. Gossip reaches the rest.
+/// Maximum known peers that a restarted gossip loop contacts directly. Gossip reaches the rest.
 const GREETED_PEERS_MAX: usize = 8;
 
 /// A node's handle to mesh membership. Cheap to clone; all clones refer to the same node. Dropping the last
@@ -152,21 +153,19 @@ impl GopherMap {
         config.validate()?;
         let directory = Directory::new(credentials.id());
         let interval = config.interval;
-        let credentials_of_gossip = credentials.clone();
+        let gossip_credentials = credentials.clone();
         let membership: Arc<dyn Membership> = match config.protocol {
             #[cfg(feature = "chitchat")]
             Protocol::Chitchat => {
-                Arc::new(Gossip::new(config, credentials_of_gossip, carrier, directory.clone()))
+                Arc::new(Gossip::new(config, gossip_credentials, carrier, directory.clone()))
             }
-            Protocol::Pulse => {
-                Arc::new(Pulses::new(&config, credentials_of_gossip, carrier, directory.clone()))
-            }
+            Protocol::Pulse => Arc::new(Pulses::new(&config, gossip_credentials, carrier, directory.clone())),
         };
         let own = OwnRecord { credentials, announcement, generation: 0, version: 0 };
         Self::start_prepared(Node::new(membership, directory, interval, incarnation, own)).await
     }
 
-    /// Starts gossip for a prepared node.
+    /// Starts gossip for an already constructed `Node`. Tests use this to supply a fake protocol.
     async fn start_prepared(node: Node) -> Result<Self, StartError> {
         let map = Self { node: Arc::new(node) };
         map.restart().await?;
@@ -246,7 +245,7 @@ impl GopherMap {
     }
 
     /// Reports that an idle session with a peer was closed gracefully. The peer stays alive as long as any
-    /// node hears from it.
+    /// node hears from it. This is the counterpart of [`greet`](Self::greet).
     pub fn part(&self, peer: NodeId) {
         self.node.membership.part(peer);
     }
@@ -309,14 +308,13 @@ impl GopherMap {
     pub async fn leave(&self) {
         // Announcing cannot fail here except after an earlier `leave`: a record without services is
         // never too large.
-        let said = self.announce(|own| {
+        let announced = self.announce(|own| {
             own.state = NodeState::Gone;
             own.addresses.clear();
             own.services.clear();
         });
-        if said.is_ok() {
-            let _some_may_not_know =
-                timeout(self.node.interval * 2, self.node.membership.acknowledged()).await;
+        if announced.is_ok() {
+            let _may_time_out = timeout(self.node.interval * 2, self.node.membership.acknowledged()).await;
         }
         self.node.membership.stop().await;
     }

@@ -40,10 +40,10 @@ use tokio::{
 };
 
 use self::{
-    driver::{Driver, SingleSocket, TRUSTED_PAUSES},
+    driver::{Driver, SingleSocket, TRUSTED_SILENCE_DELAYS},
     filter::{Filter, FilterResult},
     member::{address_of, chitchat_id},
-    news::{News, Relay},
+    news::{Relay, RelayQueue},
     pace::Pace,
     wire::Message,
 };
@@ -84,13 +84,13 @@ struct Shared {
     /// When data last arrived from each peer. An entry is kept only while it keeps the peer alive.
     heard: Mutex<BTreeMap<NodeId, Instant>>,
     pace: Mutex<Pace>,
-    news: Mutex<News>,
+    news: Mutex<RelayQueue>,
     /// Wakes the driver to check which nodes are alive.
     recheck_alive: Notify,
     tally: Tally,
 }
 
-/// One run of chitchat's loop.
+/// One run of chitchat's loop. Each restart creates a new run with a higher generation.
 struct Run {
     generation: u64,
     handle: ChitchatHandle,
@@ -129,10 +129,10 @@ impl Gossip {
         Self { shared: Arc::new(shared), run: Mutex::default() }
     }
 
-    /// Starts an exchange, in which both sides send what the other lacks.
+    /// Starts an exchange: a round of gossip in which both sides send the records that the other lacks.
     fn start_exchange(&self, peer: NodeId) {
         if let Some(run) = &*self.run.lock() {
-            self.shared.pace.lock().ask(peer);
+            self.shared.pace.lock().exempt_once(peer);
             // This fails only if the loop has ended. A restart greets the peers again.
             let _ended = run.handle.gossip(address_of(peer));
         }
@@ -143,16 +143,16 @@ impl Gossip {
 impl Membership for Gossip {
     async fn start(&self, own: Sealed) {
         let generation = own.record.generation;
-        self.shared.filter.lock().begin(generation);
-        self.shared.propose(own);
+        self.shared.filter.lock().start_run(generation);
+        self.shared.set_own_record(own);
         let (inbox, messages) = mpsc::channel(self.shared.config.inbox_messages_max);
-        let (attach, waiting) = oneshot::channel();
-        let socket = SingleSocket::new(Arc::clone(&self.shared), waiting);
+        let (driver_sender, driver_receiver) = oneshot::channel();
+        let socket = SingleSocket::new(Arc::clone(&self.shared), driver_receiver);
         let spawned = spawn_chitchat(chitchat_config(&self.shared, generation), Vec::new(), &socket).await;
-        let handle = spawned.expect("chitchat fails to start only where its socket fails to open");
+        let handle = spawned.expect("chitchat starts because opening our socket cannot fail");
         let driver = Driver::new(Arc::clone(&self.shared), generation, messages, handle.chitchat()).await;
         // chitchat's task can only be gone if the tokio runtime has shut down. `stopped` reports that case.
-        let _gone = attach.send(driver);
+        let _gone = driver_sender.send(driver);
         let former = self.run.lock().replace(Run { generation, handle, inbox });
         if let Some(former) = former {
             shut_down(former).await;
@@ -161,7 +161,7 @@ impl Membership for Gossip {
 
     fn announce(&self, own: Sealed) {
         let push = Bytes::from(push_message(&own));
-        self.shared.propose(own);
+        self.shared.set_own_record(own);
         for peer in self.shared.reached_peers().into_iter().take(PUSH_PEERS_MAX) {
             self.shared.send(peer, push.clone());
         }
@@ -169,20 +169,21 @@ impl Membership for Gossip {
 
     async fn acknowledged(&self) {
         let peers = self.shared.reached_peers();
-        // If the record was not pushed to all peers, polling them costs more than waiting. If this node has
-        // known peers but none appears alive, it was probably paused itself.
+        // Let the caller time out instead of polling in two cases. If the record was not pushed to all peers,
+        // polling them costs more than waiting. If this node has known peers but none appears alive, it was
+        // probably paused itself.
         if peers.len() > PUSH_PEERS_MAX || (peers.is_empty() && self.shared.knows_others()) {
             return std::future::pending().await;
         }
-        let mut ask_at = Instant::now() + CHECK_INTERVAL;
+        let mut poll_at = Instant::now() + CHECK_INTERVAL;
         loop {
             // Nodes that have since left or died do not need the record.
             let behind = self.shared.peers_without_newest(&self.shared.known_peers() & &peers);
             if behind.is_empty() {
                 return;
             }
-            if ask_at <= Instant::now() {
-                ask_at += self.shared.config.interval;
+            if poll_at <= Instant::now() {
+                poll_at += self.shared.config.interval;
                 behind.into_iter().for_each(|peer| self.start_exchange(peer));
             }
             // Wait before polling, because a request would replace the pushed record if it is still queued.
@@ -193,11 +194,11 @@ impl Membership for Gossip {
     fn received(&self, from: NodeId, message: Bytes) {
         let tally = &self.shared.tally;
         tally.received(message.len());
-        let passed = match Message::decode(&message) {
-            Ok(message) => self.shared.filter.lock().pass(from, message, Now::read()),
+        let filtered = match Message::decode(&message) {
+            Ok(message) => self.shared.filter.lock().check_message(from, message, Now::read()),
             Err(rejection) => return self.shared.reject(from, rejection),
         };
-        let FilterResult { message, records, rejected, unproven, own_heartbeat } = passed;
+        let FilterResult { message, records, rejected, unproven, own_heartbeat } = filtered;
         rejected.into_iter().for_each(|rejection| self.shared.reject(from, rejection));
         tally.unproven(unproven);
         if let Some(heartbeat) = own_heartbeat {
@@ -216,9 +217,9 @@ impl Membership for Gossip {
         match ChitchatMessage::deserialize(&mut &message.encode()[..]) {
             Ok(message) => {
                 let run = self.run.lock();
-                let refused =
+                let is_full =
                     run.as_ref().is_some_and(|run| run.inbox.try_send(Received { from, message }).is_err());
-                if refused {
+                if is_full {
                     tally.inbox_full();
                 }
             }
@@ -243,21 +244,21 @@ impl Membership for Gossip {
 
     fn suspect(&self, peer: NodeId) {
         if self.shared.directory.snapshot().node(peer).is_some() {
-            let (now, lasts) = (Instant::now(), self.shared.lateness_max());
-            self.shared.suspicions.lock().suspect(peer, now, lasts);
+            let (now, ttl) = (Instant::now(), self.shared.lateness_max());
+            self.shared.suspicions.lock().suspect(peer, now, ttl);
             self.shared.pace.lock().note_change(now);
             self.shared.recheck_alive.notify_one();
         }
     }
 
-    /// chitchat picks its peers without regard to sessions, and the carrier finds one that has a
-    /// session.
+    /// Does nothing: chitchat picks its peers without regard to sessions, and the carrier redirects messages
+    /// to a connected peer.
     fn part(&self, _peer: NodeId) {}
 
     fn bury(&self, peer: NodeId) {
         if let Some(record) = self.shared.directory.snapshot().node(peer) {
-            let lasts = self.shared.lateness_max();
-            self.shared.suspicions.lock().bury(peer, record.generation, Instant::now(), lasts);
+            let ttl = self.shared.lateness_max();
+            self.shared.suspicions.lock().bury(peer, record.generation, Instant::now(), ttl);
             self.shared.recheck_alive.notify_one();
         }
     }
@@ -329,18 +330,18 @@ fn chitchat_config(shared: &Shared, generation: u64) -> ChitchatConfig {
         cluster_id: shared.mesh.clone(),
         gossip_interval: config.interval,
         listen_addr: address_of(shared.own),
-        // chitchat accepts seeds only at startup. Our seeds change, so we greet them instead.
+        // Pass no seeds. chitchat accepts them only at startup, but ours change, so we greet them instead.
         seed_nodes: Vec::new(),
         failure_detector_config: FailureDetectorConfig {
             phi_threshold: config.phi_threshold,
             sampling_window_size: config.window,
             max_interval: config.gap_max,
-            // With chitchat's default of 5 s, the failure of a newly joined node would be detected far too
-            // late.
+            // Start from our own interval. With chitchat's default of 5 s, the failure of a newly joined node
+            // would be detected far too late.
             initial_interval: config.interval,
             dead_node_grace_period: config.dead_grace,
         },
-        // Entries are never deleted.
+        // This value has no effect, because entries are never deleted.
         marked_for_deletion_grace_period: config.dead_grace,
         catchup_callback: None,
         extra_liveness_predicate: None,
@@ -351,7 +352,7 @@ fn chitchat_config(shared: &Shared, generation: u64) -> ChitchatConfig {
 
 impl Shared {
     /// Sets our record, unless a newer one is already set.
-    fn propose(&self, own: Sealed) {
+    fn set_own_record(&self, own: Sealed) {
         let mut newest = self.announcement.lock();
         if newest.as_ref().is_none_or(|newest| newest.record.order() < own.record.order()) {
             *newest = Some(own);
@@ -364,10 +365,10 @@ impl Shared {
     fn known_peers(&self) -> BTreeSet<NodeId> {
         let snapshot = self.directory.snapshot();
         let living = snapshot.nodes().map(|record| record.id).filter(|id| *id != self.own);
-        let spoke = self.filter.lock().heard_directly_at();
+        let heard_times = self.filter.lock().heard_directly_at();
         let is_heard =
             |(id, at): &(NodeId, Instant)| at.elapsed() < self.config.silence_min && !snapshot.has_left(*id);
-        living.chain(spoke.into_iter().filter(is_heard).map(|(id, _)| id)).collect()
+        living.chain(heard_times.into_iter().filter(is_heard).map(|(id, _)| id)).collect()
     }
 
     /// The known peers with which there is a session.
@@ -376,7 +377,7 @@ impl Shared {
     }
 
     /// Forwards new records when they are due, for partially connected meshes.
-    fn pass_news_on(&self) {
+    fn relay_new_records(&self) {
         let now = Instant::now();
         let relay = self.news.lock().take(&self.filter.lock(), now);
         let Some(Relay { message, except }) = relay else { return };
@@ -392,14 +393,14 @@ impl Shared {
     }
 
     /// The minimum silence before a node is declared dead. A large mesh adds a delay between exchanges, so
-    /// the limit grows by `pauses` times that delay.
-    fn silence_min(&self, pauses: u32) -> Duration {
-        self.config.silence_min + self.slowdown() * pauses
+    /// the limit grows by `delays` times that delay.
+    fn silence_min(&self, delays: u32) -> Duration {
+        self.config.silence_min + self.slowdown() * delays
     }
 
     /// How long chitchat may consider a stopped node alive.
     fn lateness_max(&self) -> Duration {
-        self.config.lateness_max() + self.slowdown() * TRUSTED_PAUSES
+        self.config.lateness_max() + self.slowdown() * TRUSTED_SILENCE_DELAYS
     }
 
     fn slowdown(&self) -> Duration {
@@ -407,10 +408,10 @@ impl Shared {
         self.pace.lock().slowdown(nodes)
     }
 
-    /// Whether an exchange with a peer may begin now.
-    fn may_begin(&self, peer: NodeId) -> bool {
+    /// Whether the rate limit allows an exchange with a peer now.
+    fn may_start(&self, peer: NodeId) -> bool {
         let nodes = self.filter.lock().digest_nodes();
-        self.pace.lock().may_begin(peer, nodes, Instant::now())
+        self.pace.lock().may_start(peer, nodes, Instant::now())
     }
 
     /// Whether any other node is known that has not left, alive or dead.

@@ -29,7 +29,7 @@ pub(crate) enum Event {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum GossipStopped {
-    /// The node left the mesh.
+    /// Gossip stopped gracefully, because the node left the mesh.
     #[error("gossip stopped because the node left the mesh")]
     InOrder,
     /// The gossip loop panicked or was aborted. The directory stays as it is until a restart, which
@@ -47,7 +47,7 @@ pub enum GossipStopped {
 
 /// A membership protocol, which detects which nodes are alive and spreads their records.
 ///
-/// It lives as long as its node. Its gossip may stop and start again, each time with a higher
+/// An instance lives as long as its node. Gossip may stop and start again; each such run has a higher
 /// generation.
 #[async_trait]
 pub(crate) trait Membership: Send + Sync + 'static {
@@ -75,7 +75,7 @@ pub(crate) trait Membership: Send + Sync + 'static {
     /// other nodes hear from it.
     fn suspect(&self, peer: NodeId);
 
-    /// Reports that an idle session with a peer was closed.
+    /// Reports that an idle session with a peer was closed. This is the counterpart of `greet`.
     fn part(&self, peer: NodeId);
 
     /// Reports that a peer's process has exited. The peer counts as dead until it sends a message directly.

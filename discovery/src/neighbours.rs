@@ -15,12 +15,13 @@ pub fn neighbours(own: NodeId, nodes: impl IntoIterator<Item = NodeId>) -> Vec<N
     let hashed = |id: NodeId| (xxh3_64_with_seed(id.as_bytes(), RING_SEED), id);
     let (mut by_id, mut by_hash) = (Ring::around(own), Ring::around(hashed(own)));
     for id in nodes.into_iter().filter(|id| *id != own) {
-        by_id.see(id);
-        by_hash.see(hashed(id));
+        by_id.add(id);
+        by_hash.add(hashed(id));
     }
-    let beside = by_id.beside().into_iter().chain(by_hash.beside().map(|place| place.map(|(_, id)| id)));
+    let adjacent =
+        by_id.adjacent().into_iter().chain(by_hash.adjacent().map(|position| position.map(|(_, id)| id)));
     let mut neighbours = Vec::new();
-    for id in beside.flatten() {
+    for id in adjacent.flatten() {
         if !neighbours.contains(&id) {
             neighbours.push(id);
         }
@@ -42,19 +43,19 @@ impl<P: Ord + Copy> Ring<P> {
         Self { own, next: None, first: None, previous: None, last: None }
     }
 
-    fn see(&mut self, place: P) {
-        let least = |held: Option<P>| Some(held.map_or(place, |held| held.min(place)));
+    fn add(&mut self, position: P) {
+        let least = |current: Option<P>| Some(current.map_or(position, |current| current.min(position)));
         self.first = least(self.first);
-        self.last = self.last.max(Some(place));
-        if place > self.own {
+        self.last = self.last.max(Some(position));
+        if position > self.own {
             self.next = least(self.next);
         } else {
-            self.previous = self.previous.max(Some(place));
+            self.previous = self.previous.max(Some(position));
         }
     }
 
     /// The next and the previous position, wrapping around the ring.
-    fn beside(&self) -> [Option<P>; 2] {
+    fn adjacent(&self) -> [Option<P>; 2] {
         [self.next.or(self.first), self.previous.or(self.last)]
     }
 }
@@ -66,7 +67,7 @@ mod tests {
     use super::*;
 
     fn ids(count: u8) -> Vec<NodeId> {
-        // Spread over all ids, as hashes of keys are.
+        // Spread the ids over the whole range, like real ids, which are hashes of keys.
         (0..count).map(|number| NodeId::from_bytes([number.wrapping_mul(151); 16])).collect()
     }
 
@@ -84,9 +85,9 @@ mod tests {
                 hops += 1;
                 assert!(hops <= 12, "{count} nodes are not connected, or far apart");
             }
-            for (id, beside) in &graph {
-                assert!(beside.len() <= 4 && !beside.contains(id), "{beside:?}");
-                assert!(beside.iter().all(|other| graph[other].contains(id)), "{count} nodes");
+            for (id, adjacent) in &graph {
+                assert!(adjacent.len() <= 4 && !adjacent.contains(id), "{adjacent:?}");
+                assert!(adjacent.iter().all(|other| graph[other].contains(id)), "{count} nodes");
             }
         }
     }

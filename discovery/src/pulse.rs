@@ -1,5 +1,5 @@
 //! qmesh's own [`Membership`] protocol. Each node learns from a few neighbours when every other node was last
-//! heard from.
+//! heard from. The periodic message that carries this information is called a *pulse*.
 //!
 //! ```text
 //!   pulse     how long ago each live node was heard        three per interval, each to one peer
@@ -27,11 +27,11 @@
 //! The protocol has no task of its own and draws no random numbers. [`stopped`](Membership::stopped) runs the
 //! rounds and returns when the protocol has stopped; the node's supervisor awaits it.
 
-mod answer_limit;
 #[cfg(any(test, feature = "__fuzzing"))]
 pub(crate) mod fuzzing;
 mod machine;
 mod members;
+mod response_limit;
 mod wire;
 
 use std::sync::Arc;
@@ -78,7 +78,7 @@ impl Pulses {
         let Outcome { messages, events, rejected } = act(&mut machine);
         // Apply events before releasing the lock, because another thread may have a later event.
         events.into_iter().for_each(|event| self.directory.apply(event));
-        let has_ended = machine.ended().is_some();
+        let has_ended = machine.stop_reason().is_some();
         drop(machine);
         if has_ended {
             self.wake_loop.notify_one();
@@ -93,8 +93,8 @@ impl Pulses {
 
     /// Like [`act`](Self::act), for actions of this node, which cannot be rejected. Wakes the loop,
     /// since its next wake-up may have changed.
-    fn act_by_itself(&self, act: impl FnOnce(&mut Machine) -> Outcome) {
-        let _none = self.act(act);
+    fn act_locally(&self, act: impl FnOnce(&mut Machine) -> Outcome) {
+        let _no_rejections = self.act(act);
         self.wake_loop.notify_one();
     }
 }
@@ -104,15 +104,15 @@ impl Pulses {
 #[async_trait]
 impl Membership for Pulses {
     async fn start(&self, own: Sealed) {
-        self.act_by_itself(|machine| machine.start(own, Instant::now()));
+        self.act_locally(|machine| machine.start(own, Instant::now()));
     }
 
     fn announce(&self, own: Sealed) {
-        self.act_by_itself(|machine| machine.announce(own, Instant::now()));
+        self.act_locally(|machine| machine.announce(own, Instant::now()));
     }
 
-    /// Pulses contain only hashes over many records, so we cannot tell which version of our record a peer
-    /// has.
+    /// Never resolves. Pulses contain only hashes over many records, so we cannot tell which version of our
+    /// record a peer has.
     async fn acknowledged(&self) {
         std::future::pending().await
     }
@@ -127,15 +127,15 @@ impl Membership for Pulses {
     }
 
     fn heard(&self, peer: NodeId, at: Instant) {
-        let _none = self.act(|machine| machine.heard(peer, at, Instant::now()));
+        let _no_rejections = self.act(|machine| machine.heard(peer, at, Instant::now()));
     }
 
     fn greet(&self, peer: NodeId) {
-        self.act_by_itself(|machine| machine.greet(peer, Instant::now()));
+        self.act_locally(|machine| machine.greet(peer, Instant::now()));
     }
 
     fn suspect(&self, peer: NodeId) {
-        self.act_by_itself(|machine| machine.suspect(peer, Instant::now()));
+        self.act_locally(|machine| machine.suspect(peer, Instant::now()));
     }
 
     fn part(&self, peer: NodeId) {
@@ -143,7 +143,7 @@ impl Membership for Pulses {
     }
 
     fn bury(&self, peer: NodeId) {
-        self.act_by_itself(|machine| machine.bury(peer, Instant::now()));
+        self.act_locally(|machine| machine.bury(peer, Instant::now()));
     }
 
     fn renew(&self, credentials: Credentials) {
@@ -151,7 +151,7 @@ impl Membership for Pulses {
     }
 
     fn recheck(&self) {
-        self.act_by_itself(|machine| machine.forget_revoked(Now::read().wall));
+        self.act_locally(|machine| machine.forget_revoked(Now::read().wall));
     }
 
     fn newest_generation(&self) -> u64 {
@@ -162,7 +162,7 @@ impl Membership for Pulses {
         loop {
             let wakes_at = {
                 let machine = self.machine.lock();
-                match (machine.ended(), machine.wakes_at()) {
+                match (machine.stop_reason(), machine.wakes_at()) {
                     (Some(why), _) => return why,
                     (None, wakes_at) => wakes_at,
                 }

@@ -2,8 +2,8 @@
 
 #[cfg(any(test, feature = "__fuzzing"))]
 pub(crate) mod fuzzing;
-mod place;
 mod sealed;
+mod socket_id;
 mod wire;
 
 use qmesh_transport::{Address, NodeId};

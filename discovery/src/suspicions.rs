@@ -13,33 +13,33 @@ use tokio::time::Instant;
 pub(crate) struct Suspicions {
     /// Until when each node is suspected.
     suspects: BTreeMap<NodeId, Instant>,
-    graves: BTreeMap<NodeId, Grave>,
+    exits: BTreeMap<NodeId, Exit>,
 }
 
 #[derive(Debug)]
-struct Grave {
+struct Exit {
     /// The generation that exited. A later generation is unaffected.
     generation: u64,
     until: Instant,
 }
 
 impl Suspicions {
-    /// Marks a node as suspected. `lasts` must be long enough for gossip to detect a failure.
-    pub(crate) fn suspect(&mut self, node: NodeId, now: Instant, lasts: Duration) {
+    /// Marks a node as suspected. `ttl` must be long enough for gossip to detect a failure.
+    pub(crate) fn suspect(&mut self, node: NodeId, now: Instant, ttl: Duration) {
         self.suspects.retain(|_, until| *until > now);
-        self.suspects.insert(node, now + lasts);
+        self.suspects.insert(node, now + ttl);
     }
 
-    /// Marks one generation of a node as exited. `lasts` must be long enough for gossip to detect the
+    /// Marks one generation of a node as exited. `ttl` must be long enough for gossip to detect the
     /// failure.
-    pub(crate) fn bury(&mut self, node: NodeId, generation: u64, now: Instant, lasts: Duration) {
-        self.graves.retain(|_, grave| grave.until > now);
-        self.graves.insert(node, Grave { generation, until: now + lasts });
+    pub(crate) fn bury(&mut self, node: NodeId, generation: u64, now: Instant, ttl: Duration) {
+        self.exits.retain(|_, exit| exit.until > now);
+        self.exits.insert(node, Exit { generation, until: now + ttl });
     }
 
     /// Records a message directly from the node, which proves that it has not exited.
     pub(crate) fn heard(&mut self, node: NodeId) {
-        self.graves.remove(&node);
+        self.exits.remove(&node);
     }
 
     /// Clears both states, because the node has a working session.
@@ -54,7 +54,7 @@ impl Suspicions {
 
     /// Whether this generation of the node has exited.
     pub(crate) fn is_buried(&self, node: NodeId, generation: u64, now: Instant) -> bool {
-        self.graves.get(&node).is_some_and(|grave| generation <= grave.generation && now < grave.until)
+        self.exits.get(&node).is_some_and(|exit| generation <= exit.generation && now < exit.until)
     }
 }
 
@@ -63,15 +63,15 @@ mod tests {
     use super::*;
 
     const NODE: NodeId = NodeId::from_bytes([1; 16]);
-    const LASTS: Duration = Duration::from_secs(10);
+    const TTL: Duration = Duration::from_secs(10);
 
     #[test]
     fn late_heartbeats_do_not_clear_a_suspicion_but_a_restart_does() {
         let (now, mut suspicions) = (Instant::now(), Suspicions::default());
-        suspicions.bury(NODE, 5, now, LASTS);
+        suspicions.bury(NODE, 5, now, TTL);
         assert!(suspicions.is_buried(NODE, 5, now) && suspicions.is_buried(NODE, 4, now));
-        assert!(!suspicions.is_buried(NODE, 6, now), "it was started again");
-        assert!(!suspicions.is_buried(NODE, 5, now + LASTS), "a mistake ends by itself");
+        assert!(!suspicions.is_buried(NODE, 6, now), "a later generation is unaffected");
+        assert!(!suspicions.is_buried(NODE, 5, now + TTL), "the record of an exit expires");
         suspicions.heard(NODE);
         assert!(!suspicions.is_buried(NODE, 5, now));
     }
@@ -79,9 +79,9 @@ mod tests {
     #[test]
     fn a_suspicion_expires_or_is_cleared_when_the_node_responds() {
         let (now, mut suspicions) = (Instant::now(), Suspicions::default());
-        suspicions.suspect(NODE, now, LASTS);
+        suspicions.suspect(NODE, now, TTL);
         assert!(suspicions.is_suspected(NODE, now + Duration::from_secs(9)));
-        assert!(!suspicions.is_suspected(NODE, now + LASTS));
+        assert!(!suspicions.is_suspected(NODE, now + TTL));
         suspicions.clear(NODE);
         assert!(!suspicions.is_suspected(NODE, now));
     }

@@ -16,7 +16,7 @@ pub(crate) struct Tally {
     bytes_out: AtomicU64,
     messages_in: AtomicU64,
     bytes_in: AtomicU64,
-    heard: Mutex<Option<Instant>>,
+    last_received_at: Mutex<Option<Instant>>,
     inbox_full: AtomicU64,
     unproven: AtomicU64,
     heartbeats_overtaken: AtomicU64,
@@ -33,7 +33,7 @@ impl Tally {
     pub(crate) fn received(&self, bytes: usize) {
         self.messages_in.fetch_add(1, Relaxed);
         self.bytes_in.fetch_add(bytes as u64, Relaxed);
-        *self.heard.lock() = Some(Instant::now());
+        *self.last_received_at.lock() = Some(Instant::now());
     }
 
     pub(crate) fn inbox_full(&self) {
@@ -44,7 +44,7 @@ impl Tally {
         self.unproven.fetch_add(nodes, Relaxed);
     }
 
-    /// Records a heartbeat that another node reported for us, true or not.
+    /// Records a heartbeat that another node reported for us. The value may be forged.
     pub(crate) fn own_heartbeat_reported(&self, heartbeat: u64) {
         self.own_heartbeat_reported.fetch_max(heartbeat, Relaxed);
     }
@@ -72,7 +72,7 @@ impl Tally {
             bytes_out: self.bytes_out.load(Relaxed),
             messages_in: self.messages_in.load(Relaxed),
             bytes_in: self.bytes_in.load(Relaxed),
-            heard_ago: self.heard.lock().map(|heard| heard.elapsed()),
+            heard_ago: self.last_received_at.lock().map(|last_received_at| last_received_at.elapsed()),
             inbox_full: self.inbox_full.load(Relaxed),
             unproven: self.unproven.load(Relaxed),
             heartbeats_overtaken: self.heartbeats_overtaken.load(Relaxed),

@@ -6,8 +6,8 @@ use qmesh_transport::NodeId;
 
 use crate::{NodeRecord, NodeState};
 
-/// Maximum departed nodes to track for references. The oldest is evicted, and a call to one of its references
-/// then waits until its deadline.
+/// Maximum departed nodes to track. Calls to a reference on a departed node use this to fail fast. The oldest
+/// departure is evicted, and such calls then wait until their deadline.
 const DEPARTURES_MAX: usize = 1024;
 
 /// A node leaving the mesh or being declared dead. See
@@ -41,7 +41,7 @@ impl Departures {
         self.0.push_back((record.id, departure));
     }
 
-    pub(super) fn of(&self, node: NodeId) -> Option<Departure> {
+    pub(super) fn last_for(&self, node: NodeId) -> Option<Departure> {
         self.0.iter().find(|(id, _)| *id == node).map(|(_, departure)| *departure)
     }
 }

@@ -41,13 +41,13 @@ impl Reducer {
 
     /// Builds the current snapshot.
     pub(super) fn snapshot(&self, version: u64) -> Snapshot {
-        let living = self.records.values().filter(|record| self.is_visible(record)).cloned();
+        let visible = self.records.values().filter(|record| self.is_visible(record)).cloned();
         let gone = self.records.values().filter(|record| record.state == NodeState::Gone);
-        Snapshot::new(version, living, gone.map(|record| record.id).collect())
+        Snapshot::new(version, visible, gone.map(|record| record.id).collect())
     }
 
     pub(super) fn last_departure(&self, node: NodeId) -> Option<Departure> {
-        self.departures.of(node)
+        self.departures.last_for(node)
     }
 
     fn record(&mut self, record: Arc<NodeRecord>) -> bool {

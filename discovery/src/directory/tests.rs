@@ -34,7 +34,7 @@ fn ready(number: u8, order: (u64, u64)) -> Arc<NodeRecord> {
 #[test]
 fn a_departure_is_remembered_after_its_record_is_forgotten() {
     let last = |steps| directory(steps).last_departure(id(1)).map(|last| (last.incarnation, last.has_left));
-    assert_eq!(last(vec![Record(ready(1, (7, 1)))]), None, "it was not seen alive yet");
+    assert_eq!(last(vec![Record(ready(1, (7, 1)))]), None, "the node has never been alive");
     assert_eq!(last(vec![Record(ready(1, (7, 1))), Alive(&[1])]), None);
     assert_eq!(last(vec![Record(ready(1, (7, 1))), Alive(&[1]), Alive(&[]), Forgotten(1)]), Some((7, false)));
     assert_eq!(last(vec![Record(record(1, (7, 2), NodeState::Gone)), Forgotten(1)]), Some((7, true)));
@@ -96,7 +96,7 @@ fn the_local_node_is_listed_without_a_heartbeat() {
 }
 
 #[test]
-fn the_newest_record_counts_whatever_the_order_of_arrival() {
+fn the_newest_record_wins_regardless_of_arrival_order() {
     let newest = (2, 1);
     for orders in [[(1, 9), (2, 1)], [(2, 1), (1, 9)], [(2, 1), (2, 1)]] {
         let [first, second] = orders.map(|order| Record(ready(1, order)));
@@ -125,7 +125,7 @@ fn a_departed_node_returns_only_as_a_newer_incarnation() {
 #[test]
 fn a_live_node_is_not_forgotten() {
     check(vec![Record(ready(1, (1, 1))), Alive(&[1]), Forgotten(1)], &[(1, (1, 1))]);
-    // Once a node is forgotten, an older run of it may be accepted again.
+    // Once a node is forgotten, an older generation of that node may be accepted again.
     check(
         vec![Record(ready(1, (9, 1))), Forgotten(1), Record(ready(1, (1, 1))), Alive(&[1])],
         &[(1, (1, 1))],

@@ -41,12 +41,12 @@ impl Change {
 /// the latest one. A watch holds one snapshot, regardless of how much has changed.
 pub struct Watch {
     directory: Directory,
-    seen: Arc<Snapshot>,
+    reported: Arc<Snapshot>,
 }
 
 impl Watch {
     pub(super) fn new(directory: Directory) -> Self {
-        Self { directory, seen: Arc::default() }
+        Self { directory, reported: Arc::default() }
     }
 
     /// Waits until the directory differs from what this watch reported before, and returns the
@@ -56,9 +56,9 @@ impl Watch {
     /// This method is cancel safe.
     pub async fn next(&mut self) -> Vec<Change> {
         loop {
-            let newest = self.directory.newer_than(self.seen.version()).await;
-            let changes = changes(&self.seen, &newest);
-            self.seen = newest;
+            let newest = self.directory.newer_than(self.reported.version()).await;
+            let changes = changes(&self.reported, &newest);
+            self.reported = newest;
             if !changes.is_empty() {
                 return changes;
             }
@@ -84,6 +84,6 @@ fn changes(before: &Snapshot, after: &Snapshot) -> Vec<Change> {
 
 impl fmt::Debug for Watch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Watch").field("seen", &self.seen.version()).finish_non_exhaustive()
+        f.debug_struct("Watch").field("seen", &self.reported.version()).finish_non_exhaustive()
     }
 }

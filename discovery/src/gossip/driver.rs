@@ -1,4 +1,5 @@
-//! The driver runs in chitchat's own task, as its socket.
+//! The driver synchronizes our state with chitchat's. It runs in chitchat's own task, by acting as its
+//! socket.
 //!
 //! chitchat polls its socket whenever it is idle. The driver reads and writes chitchat's state
 //! there, so nothing else needs that lock, and no additional task is needed.
@@ -25,7 +26,7 @@ use tokio::{
 
 use super::{
     Received, Shared, chitchat_config,
-    filter::{KEY, RemovedNodes, SilenceLimits},
+    filter::{Eviction, KEY, SilenceLimits},
     member::{address_of, node_of, run_of},
 };
 use crate::{GossipStopped, config::MESSAGE_BYTES_MAX, membership::Event};
@@ -33,12 +34,12 @@ use crate::{GossipStopped, config::MESSAGE_BYTES_MAX, membership::Event};
 /// The number of intervals between checks for nodes that chitchat has dropped.
 const CLEANING_INTERVALS: u32 = 5;
 
-/// The silence allowed for a suspected node, in delays between exchanges. Almost every live node is heard
-/// from within this time.
-const SUSPECT_PAUSES: u32 = 5;
-/// The silence allowed for other nodes, in delays between exchanges. False positives must be rare across all
-/// pairs of a large mesh, even though heartbeats travel several hops.
-pub(super) const TRUSTED_PAUSES: u32 = 30;
+/// The extra silence allowed for a suspected node, as a multiple of the delay that a large mesh adds between
+/// exchanges. Almost every live node is heard from within this time.
+const SUSPECT_SILENCE_DELAYS: u32 = 5;
+/// The extra silence allowed for a node that is not suspected, as a multiple of the same delay. False
+/// positives must be rare across all pairs of a large mesh, even though heartbeats travel several hops.
+pub(super) const TRUSTED_SILENCE_DELAYS: u32 = 30;
 
 /// Performs our work between chitchat's steps.
 pub(super) struct Driver {
@@ -48,7 +49,7 @@ pub(super) struct Driver {
     chitchat: Arc<tokio::sync::Mutex<Chitchat>>,
     liveness: watch::Receiver<BTreeMap<ChitchatId, NodeState>>,
     /// The version of our record that chitchat has.
-    given_version: u64,
+    applied_version: u64,
     /// The live nodes that were last reported to the directory.
     alive: BTreeSet<NodeId>,
     /// The end of the startup grace period, during which no silent node is declared dead.
@@ -64,7 +65,7 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    /// The driver of the run `generation`, which is about to start.
+    /// Creates the driver for the gossip run with this `generation`, before that run starts.
     pub(super) async fn new(
         shared: Arc<Shared>,
         generation: u64,
@@ -78,7 +79,7 @@ impl Driver {
             inbox,
             liveness,
             chitchat,
-            given_version: 0,
+            applied_version: 0,
             alive: shared.directory.snapshot().nodes().map(|record| record.id).collect(),
             grace_until: now + shared.config.silence() * 2,
             ran_at: now,
@@ -95,16 +96,16 @@ impl Driver {
     /// chitchat cancels this at each of its ticks. The next call continues the work.
     async fn next(&mut self) -> Result<Received, GossipStopped> {
         loop {
-            self.allow_for_own_delay();
+            self.compensate_for_pause();
             self.update_chitchat().await;
-            self.check_newest()?;
-            if self.evict_at <= Instant::now() && self.shared.filter.lock().is_short() {
+            self.check_not_superseded()?;
+            if self.evict_at <= Instant::now() && self.shared.filter.lock().needs_eviction() {
                 self.evict().await;
             }
             if self.check_at <= Instant::now() {
                 self.check_alive().await;
             }
-            self.shared.pass_news_on();
+            self.shared.relay_new_records();
             let news_at = self.shared.news.lock().due(Instant::now());
             tokio::select! {
                 Some(received) = self.inbox.recv() => return Ok(received),
@@ -119,12 +120,13 @@ impl Driver {
     /// Compensates for a pause of this node, during which the silence of other nodes means nothing. No node
     /// is declared dead for as long as the pause lasted, capped at the startup grace period. In a large mesh,
     /// the node also gossips faster and waits for a few more exchanges.
-    fn allow_for_own_delay(&mut self) {
+    fn compensate_for_pause(&mut self) {
         let (now, config) = (Instant::now(), &self.shared.config);
-        let late = (now - std::mem::replace(&mut self.ran_at, now)).saturating_sub(config.interval);
-        if late > config.interval {
-            let listens = late.min(config.silence() * 2) + late.min(self.shared.slowdown() * SUSPECT_PAUSES);
-            self.grace_until = self.grace_until.max(now + listens);
+        let paused_for = (now - std::mem::replace(&mut self.ran_at, now)).saturating_sub(config.interval);
+        if paused_for > config.interval {
+            let grace = paused_for.min(config.silence() * 2)
+                + paused_for.min(self.shared.slowdown() * SUSPECT_SILENCE_DELAYS);
+            self.grace_until = self.grace_until.max(now + grace);
             self.shared.pace.lock().note_change(now);
         }
     }
@@ -135,7 +137,7 @@ impl Driver {
         let shared = &self.shared;
         let newest = shared.announcement.lock().clone();
         let newest = newest.filter(|own| {
-            own.record.generation == self.generation && own.record.version > self.given_version
+            own.record.generation == self.generation && own.record.version > self.applied_version
         });
         if newest.is_none() && !shared.tally.is_own_heartbeat_reported() {
             return;
@@ -143,10 +145,11 @@ impl Driver {
         let mut chitchat = self.chitchat.lock().await;
         let own = chitchat.self_node_state();
         if let Some(sealed) = newest {
-            // chitchat increments the version itself, but ours may have skipped some numbers.
+            // Set the version explicitly. chitchat increments it by one, but ours may have skipped some
+            // numbers.
             own.set_max_version(sealed.record.version - 1);
             own.set(KEY, &sealed.text);
-            self.given_version = sealed.record.version;
+            self.applied_version = sealed.record.version;
         }
         let reported = shared.tally.take_reported_heartbeat();
         if reported > own.heartbeat().into() {
@@ -163,15 +166,14 @@ impl Driver {
         let config = &self.shared.config;
         self.evict_at = now + config.interval * CLEANING_INTERVALS;
         let silence = config.silence().max(config.silence_min) * 2;
-        let limits = SilenceLimits { silence, memory: config.dead_grace / 2 };
+        let limits = SilenceLimits { silence, retention: config.dead_grace / 2 };
         // Take this lock first: this future may be dropped while it waits, and the filter and chitchat must
         // drop the same nodes.
         let mut chitchat = self.chitchat.lock().await;
-        let Some(RemovedNodes { left, gone }) = self.shared.filter.lock().evict(limits, now) else {
+        let Some(Eviction { kept_runs, evicted_nodes }) = self.shared.filter.lock().evict(limits, now) else {
             return;
         };
-        // Messages that passed the filter earlier may contain removed nodes. Gossip tolerates the
-        // loss of messages.
+        // Discard queued messages, because they may contain evicted nodes. Gossip tolerates the loss.
         while self.inbox.try_recv().is_ok() {}
         let (_, seeds) = watch::channel(HashSet::new());
         let mut next = Chitchat::with_chitchat_id_and_seeds(
@@ -181,8 +183,8 @@ impl Driver {
         );
         next.self_node_state().try_set_heartbeat(chitchat.self_node_state().heartbeat());
         for (member, state) in chitchat.node_states() {
-            let is_kept = run_of(member).is_some_and(|run| left.contains(&run));
-            // A node without a record has no state to copy.
+            let is_kept = run_of(member).is_some_and(|run| kept_runs.contains(&run));
+            // Skip nodes without a record, which have no state to copy.
             if is_kept && state.max_version() > 0 {
                 let entries = state.key_values_including_deleted();
                 let entries = entries.map(|(key, value)| (key.to_owned(), value.clone()));
@@ -196,16 +198,16 @@ impl Driver {
         }
         self.liveness = next.live_nodes_watcher();
         // The new instance also needs our own record.
-        self.given_version = 0;
-        // The new instance has not heard any node yet, as after a start.
+        self.applied_version = 0;
+        // Restart the grace period, because the new instance has not heard from any node yet.
         self.grace_until = now + config.silence() * 2;
         *chitchat = next;
         drop(chitchat);
-        self.shared.directory.apply(Event::Forgotten(gone));
+        self.shared.directory.apply(Event::Forgotten(evicted_nodes));
         self.update_chitchat().await;
     }
 
-    fn check_newest(&self) -> Result<(), GossipStopped> {
+    fn check_not_superseded(&self) -> Result<(), GossipStopped> {
         let newest = self.shared.filter.lock().newest_own_generation();
         if newest > self.generation { Err(GossipStopped::Superseded { generation: newest }) } else { Ok(()) }
     }
@@ -216,21 +218,21 @@ impl Driver {
         let chitchat = Arc::clone(&self.chitchat);
         let chitchat = chitchat.lock().await;
         self.check_at = now + self.shared.config.interval * CLEANING_INTERVALS;
-        self.report(now, &chitchat);
+        self.report_alive(now, &chitchat);
         if self.clean_at <= now {
             self.clean_at = now + self.shared.config.interval * CLEANING_INTERVALS;
             self.clean(&chitchat);
         }
     }
 
-    fn report(&mut self, now: Instant, chitchat: &Chitchat) {
+    fn report_alive(&mut self, now: Instant, chitchat: &Chitchat) {
         let live = chitchat.live_nodes().filter_map(|member| node_of(member.gossip_advertise_addr));
         let mut alive: BTreeSet<_> = live.collect();
-        let silence_min = self.shared.silence_min(SUSPECT_PAUSES);
-        let trusted_silence = self.shared.silence_min(TRUSTED_PAUSES);
-        let spoke = self.shared.filter.lock().heard_at();
-        // chitchat requires several heartbeats from a node, some intervals apart. A node that has just sent
-        // us a message is known to be alive without them.
+        let silence_min = self.shared.silence_min(SUSPECT_SILENCE_DELAYS);
+        let trusted_silence = self.shared.silence_min(TRUSTED_SILENCE_DELAYS);
+        let heard_times = self.shared.filter.lock().heard_at();
+        // Add nodes that have just sent us a message. chitchat would first require several heartbeats, some
+        // intervals apart.
         for (id, at) in self.shared.filter.lock().heard_directly_at() {
             let dies_at = at + silence_min;
             if dies_at > now && alive.insert(id) {
@@ -241,9 +243,9 @@ impl Driver {
         let suspicions = self.shared.suspicions.lock();
         let silence =
             |id: &NodeId| if suspicions.is_suspected(*id, now) { silence_min } else { trusted_silence };
-        let dies_at = |id: &NodeId| spoke.get(id).map(|at| (*at + silence(id)).max(grace_until));
-        // chitchat is slow to detect the failure of a node whose first heartbeats were far apart. If the
-        // node's session was also lost, a short silence is enough.
+        let dies_at = |id: &NodeId| heard_times.get(id).map(|at| (*at + silence(id)).max(grace_until));
+        // Remove suspected nodes after a short silence. chitchat is slow to detect the failure of a node
+        // whose first heartbeats were far apart.
         alive.retain(|id| {
             let Some(dies_at) = dies_at(id).filter(|_| suspicions.is_suspected(*id, now)) else {
                 return true;
@@ -252,8 +254,8 @@ impl Driver {
             self.check_at = self.check_at.min(next_check);
             dies_at > now
         });
-        // chitchat is too quick in a small mesh, where heartbeats are very frequent. A short pause of a busy
-        // machine is not a failure.
+        // Keep nodes alive until the minimum silence has passed. In a small mesh, heartbeats are so frequent
+        // that chitchat would mistake a short pause of a busy machine for a failure.
         for id in &self.alive {
             let dies_at = dies_at(id).unwrap_or(grace_until);
             if !alive.contains(id) && dies_at > now {
@@ -261,7 +263,7 @@ impl Driver {
                 self.check_at = self.check_at.min(dies_at);
             }
         }
-        // A peer that sends us data is alive, regardless of its heartbeats.
+        // Add peers that have recently sent us any data, regardless of their heartbeats.
         self.shared.heard.lock().retain(|id, at| {
             let dies_at = *at + silence_min;
             if dies_at > now && alive.insert(*id) {
@@ -273,7 +275,8 @@ impl Driver {
         let generation = |id: &NodeId| filter.newest(*id).map(|newest| newest.record.generation);
         alive
             .retain(|id| generation(id).is_none_or(|generation| !suspicions.is_buried(*id, generation, now)));
-        // At the idle gossip rate, a live suspect would often go unheard for long enough to be declared dead.
+        // Gossip faster while a node is suspected. At the idle rate, a live suspect would often go unheard
+        // for long enough to be declared dead.
         let has_suspect = alive.iter().any(|id| suspicions.is_suspected(*id, now));
         drop((suspicions, filter));
         if has_suspect || self.alive != alive {
@@ -296,7 +299,7 @@ impl Driver {
 /// driver works on.
 struct LateSocket {
     shared: Arc<Shared>,
-    waiting: oneshot::Receiver<Driver>,
+    pending_driver: oneshot::Receiver<Driver>,
     driver: Option<Driver>,
 }
 
@@ -304,9 +307,9 @@ struct LateSocket {
 pub(super) struct SingleSocket(Mutex<Option<LateSocket>>);
 
 impl SingleSocket {
-    /// A socket that gets its driver through `waiting`.
-    pub(super) const fn new(shared: Arc<Shared>, waiting: oneshot::Receiver<Driver>) -> Self {
-        Self(Mutex::new(Some(LateSocket { shared, waiting, driver: None })))
+    /// Creates the transport. Its socket receives the driver through `pending_driver`.
+    pub(super) const fn new(shared: Arc<Shared>, pending_driver: oneshot::Receiver<Driver>) -> Self {
+        Self(Mutex::new(Some(LateSocket { shared, pending_driver, driver: None })))
     }
 }
 
@@ -323,13 +326,13 @@ impl Socket for LateSocket {
     /// Never returns an error, because that would end chitchat's loop.
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
         let Some(to) = node_of(to) else { return Ok(()) };
-        let begins = matches!(message, ChitchatMessage::Syn { .. });
-        if begins && !self.shared.may_begin(to) {
+        let starts_exchange = matches!(message, ChitchatMessage::Syn { .. });
+        if starts_exchange && !self.shared.may_start(to) {
             return Ok(());
         }
         let message = message.serialize_to_vec();
-        debug_assert!(message.len() <= MESSAGE_BYTES_MAX, "the bound on nodes bounds messages");
-        if begins {
+        debug_assert!(message.len() <= MESSAGE_BYTES_MAX, "the node limit also limits the message size");
+        if starts_exchange {
             self.shared.send_to_any(to, Bytes::from(message));
         } else {
             self.shared.send(to, Bytes::from(message));
@@ -340,7 +343,9 @@ impl Socket for LateSocket {
     async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
         let driver = match &mut self.driver {
             Some(driver) => driver,
-            none => none.insert((&mut self.waiting).await.context("gossip was abandoned during startup")?),
+            none => {
+                none.insert((&mut self.pending_driver).await.context("gossip was abandoned during startup")?)
+            }
         };
         let Received { from, message } = driver.next().await?;
         Ok((address_of(from), message))
@@ -349,5 +354,5 @@ impl Socket for LateSocket {
 
 /// Creates a heartbeat by decoding it, since chitchat has no public constructor for one.
 fn heartbeat(count: u64) -> Heartbeat {
-    Heartbeat::deserialize(&mut &count.to_le_bytes()[..]).expect("eight bytes are a heartbeat")
+    Heartbeat::deserialize(&mut &count.to_le_bytes()[..]).expect("any eight bytes decode as a heartbeat")
 }

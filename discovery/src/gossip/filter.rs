@@ -1,9 +1,9 @@
 //! Decides which parts of a message chitchat may see.
 //!
-//! chitchat trusts everything that a member says about any node. A single malicious member could remove a
+//! chitchat trusts everything that a member reports about any node. A single malicious member could remove a
 //! healthy node's services, make it look dead in every view, or crash every gossip loop. The filter therefore
-//! checks each message first, and removes everything that its subject did not sign or that no honest node
-//! would send:
+//! checks each message first. It removes data about a node that the node did not sign, and data that no
+//! honest node would send. A *run* is one generation of a node.
 //!
 //! | part of a message | passes if |
 //! |---|---|
@@ -43,8 +43,8 @@ pub(super) const KEY: &str = "r";
 /// Maximum runs (generations) to track per node. Beyond it, earlier runs are [evicted](Filter::evict).
 const RUNS_PER_NODE_MAX: usize = 64;
 
-/// Evicting dead nodes frees one in this many slots.
-const SLOTS_PER_FREE: usize = 10;
+/// An eviction frees one in this many slots, if enough nodes are dead.
+const EVICTION_DIVISOR: usize = 10;
 
 /// Maximum heartbeats per millisecond of a node's age. Higher values are dropped and counted. This is far
 /// above any real rate, and would not overflow in a thousand years.
@@ -79,25 +79,25 @@ pub(super) struct Filter {
     /// The number of runs of all `nodes`.
     runs: usize,
     /// Whether a run was rejected for lack of capacity since the last eviction.
-    is_short: bool,
+    needs_eviction: bool,
     /// Evicted dead nodes. Other nodes still report them, and those reports are ignored until they contain a
     /// new heartbeat.
-    removed: BTreeMap<NodeId, RemovedNode>,
+    evicted: BTreeMap<NodeId, EvictedNode>,
 }
 
 /// An evicted dead node.
-struct RemovedNode {
+struct EvictedNode {
     generation: u64,
     heartbeat: u64,
     at: Instant,
 }
 
 /// The result of an eviction.
-pub(super) struct RemovedNodes {
+pub(super) struct Eviction {
     /// The runs that chitchat may still know.
-    pub(super) left: BTreeSet<RunId>,
-    /// The nodes that have no runs left.
-    pub(super) gone: Vec<NodeId>,
+    pub(super) kept_runs: BTreeSet<RunId>,
+    /// The nodes that were evicted with all their runs.
+    pub(super) evicted_nodes: Vec<NodeId>,
 }
 
 /// How long a node must be silent before it can be evicted.
@@ -106,7 +106,7 @@ pub(super) struct SilenceLimits {
     /// After this time, the node is certainly dead.
     pub(super) silence: Duration,
     /// After this time, the node may be dropped even if there is spare capacity.
-    pub(super) memory: Duration,
+    pub(super) retention: Duration,
 }
 
 /// The filter's state for one node.
@@ -148,13 +148,13 @@ impl Filter {
             nodes_max,
             nodes: BTreeMap::new(),
             runs: 0,
-            is_short: false,
-            removed: BTreeMap::new(),
+            needs_eviction: false,
+            evicted: BTreeMap::new(),
         }
     }
 
     /// Starts a new run of this node.
-    pub(super) const fn begin(&mut self, generation: u64) {
+    pub(super) const fn start_run(&mut self, generation: u64) {
         self.own_generation = generation;
     }
 
@@ -217,36 +217,38 @@ impl Filter {
     }
 
     /// Filters a message from `from`.
-    pub(super) fn pass(&mut self, from: NodeId, message: Message, now: Now) -> FilterResult {
-        let mut passed = FilterResult::default();
+    pub(super) fn check_message(&mut self, from: NodeId, message: Message, now: Now) -> FilterResult {
+        let mut filtered = FilterResult::default();
         // Check records first, since they prove that the nodes in the digest exist.
-        passed.message = match message {
+        filtered.message = match message {
             Message::Syn { mesh, .. } if mesh != self.credentials.mesh() => {
-                passed.rejected.push(Rejection::OtherMesh);
+                filtered.rejected.push(Rejection::OtherMesh);
                 None
             }
             Message::BadCluster => {
-                passed.rejected.push(Rejection::OtherMesh);
+                filtered.rejected.push(Rejection::OtherMesh);
                 None
             }
             Message::Syn { digest, mesh } => {
-                Some(Message::Syn { digest: self.pass_digest(from, digest, now, &mut passed), mesh })
+                Some(Message::Syn { digest: self.filter_digest(from, digest, now, &mut filtered), mesh })
             }
             Message::SynAck { digest, delta } => {
-                let delta = self.pass_delta(delta, now, &mut passed);
-                Some(Message::SynAck { digest: self.pass_digest(from, digest, now, &mut passed), delta })
+                let delta = self.filter_delta(delta, now, &mut filtered);
+                Some(Message::SynAck { digest: self.filter_digest(from, digest, now, &mut filtered), delta })
             }
-            Message::Ack { delta } => Some(Message::Ack { delta: self.pass_delta(delta, now, &mut passed) }),
+            Message::Ack { delta } => {
+                Some(Message::Ack { delta: self.filter_delta(delta, now, &mut filtered) })
+            }
         };
-        passed
+        filtered
     }
 
     /// Forgets the runs that chitchat has forgotten: those absent from `kept` in this call and the
     /// one before. Returns the nodes of which no run is left.
     pub(super) fn forget_all_but(&mut self, kept: &BTreeSet<RunId>) -> Vec<NodeId> {
         for (id, known) in &mut self.nodes {
-            // The message that introduced a run may still be queued for chitchat, so a missing run gets a
-            // second chance.
+            // Remove a run only when it is missing twice, because the message that introduced it may still be
+            // queued for chitchat.
             known.runs.retain(|generation, run| {
                 let was_missing = run.is_missing;
                 run.is_missing = !kept.contains(&RunId { node: *id, generation: *generation });
@@ -260,38 +262,38 @@ impl Filter {
     }
 
     /// Whether a node was rejected for lack of capacity since the last eviction.
-    pub(super) const fn is_short(&self) -> bool {
-        self.is_short
+    pub(super) const fn needs_eviction(&self) -> bool {
+        self.needs_eviction
     }
 
     /// Evicts superseded runs and long-dead nodes. If capacity is still short, also evicts the nodes that
     /// have been dead longest. Returns `None` if nothing was evicted.
-    pub(super) fn evict(&mut self, limits: SilenceLimits, now: Instant) -> Option<RemovedNodes> {
-        self.is_short = false;
+    pub(super) fn evict(&mut self, limits: SilenceLimits, now: Instant) -> Option<Eviction> {
+        self.needs_eviction = false;
         let before = self.runs;
-        self.nodes.values_mut().for_each(KnownNode::forget_former);
+        self.nodes.values_mut().for_each(KnownNode::forget_superseded);
         let mut dead: Vec<_> = self
             .nodes
             .iter()
-            .map(|(id, known)| (now.saturating_duration_since(known.last_sign()), *id))
+            .map(|(id, known)| (now.saturating_duration_since(known.last_seen_at()), *id))
             .collect();
         dead.retain(|(silence, _)| *silence > limits.silence);
         dead.sort_unstable_by(|one, other| other.cmp(one));
         self.count_runs();
-        let places = self.nodes_max - self.nodes_max / SLOTS_PER_FREE;
-        let mut gone = Vec::new();
+        let target_size = self.nodes_max - self.nodes_max / EVICTION_DIVISOR;
+        let mut evicted_nodes = Vec::new();
         for (silence, id) in dead {
-            if silence > limits.memory || self.digest_nodes() >= places {
+            if silence > limits.retention || self.digest_nodes() >= target_size {
                 self.remove(id, now);
-                gone.push(id);
+                evicted_nodes.push(id);
             }
         }
-        self.removed.retain(|_, removed| now.saturating_duration_since(removed.at) < limits.memory * 2);
-        let left = self
+        self.evicted.retain(|_, evicted| now.saturating_duration_since(evicted.at) < limits.retention * 2);
+        let kept_runs = self
             .nodes
             .iter()
             .flat_map(|(id, known)| known.runs.keys().map(|run| RunId { node: *id, generation: *run }));
-        (self.runs < before).then(|| RemovedNodes { left: left.collect(), gone })
+        (self.runs < before).then(|| Eviction { kept_runs: kept_runs.collect(), evicted_nodes })
     }
 
     /// Whether a run must wait until earlier runs are evicted. If so, requests an eviction.
@@ -300,9 +302,9 @@ impl Filter {
         if known.is_some_and(|known| known.runs.contains_key(&generation)) {
             return false;
         }
-        let is_crowded = known.is_some_and(KnownNode::is_crowded_by_former);
+        let is_crowded = known.is_some_and(KnownNode::has_too_many_runs);
         let must_wait = is_crowded || (self.digest_nodes() >= self.nodes_max && self.runs > self.nodes.len());
-        self.is_short |= must_wait;
+        self.needs_eviction |= must_wait;
         must_wait
     }
 
@@ -311,7 +313,7 @@ impl Filter {
         self.runs -= known.runs.len();
         if let Some((generation, run)) = known.runs.last_key_value() {
             let (generation, heartbeat) = (*generation, run.heartbeat);
-            self.removed.insert(id, RemovedNode { generation, heartbeat, at: now });
+            self.evicted.insert(id, EvictedNode { generation, heartbeat, at: now });
         }
     }
 
@@ -319,12 +321,12 @@ impl Filter {
         self.runs = self.nodes.values().map(|known| known.runs.len()).sum();
     }
 
-    fn pass_digest(
+    fn filter_digest(
         &mut self,
         from: NodeId,
         digest: Vec<DigestEntry>,
         now: Now,
-        passed: &mut FilterResult,
+        filtered: &mut FilterResult,
     ) -> Vec<DigestEntry> {
         let mut own_version = 0;
         let kept = digest
@@ -332,17 +334,17 @@ impl Filter {
             .filter(|entry| match self.digest_entry(from, entry, now) {
                 Ok(DigestVerdict::Known) => true,
                 Ok(DigestVerdict::Ourselves) => {
-                    passed.own_heartbeat = passed.own_heartbeat.max(Some(entry.heartbeat));
+                    filtered.own_heartbeat = filtered.own_heartbeat.max(Some(entry.heartbeat));
                     own_version = entry.version;
                     true
                 }
-                Ok(DigestVerdict::Former) => false,
+                Ok(DigestVerdict::Superseded) => false,
                 Ok(DigestVerdict::Unproven) => {
-                    passed.unproven += 1;
+                    filtered.unproven += 1;
                     false
                 }
                 Err(rejection) => {
-                    passed.rejected.push(rejection);
+                    filtered.rejected.push(rejection);
                     false
                 }
             })
@@ -367,10 +369,10 @@ impl Filter {
         }
         let is_ours = id == self.credentials.id();
         if is_ours && generation != self.own_generation {
-            return Ok(DigestVerdict::Former);
+            return Ok(DigestVerdict::Superseded);
         }
-        // Other nodes check our heartbeat against their own clocks. We must be able to exceed every value
-        // that they accept.
+        // Allow twice the clock skew for our own heartbeat. Other nodes check it against their own clocks,
+        // and we must be able to exceed every value that they accept.
         let clock_error = if is_ours { CLOCK_ERROR_MAX * 2 } else { CLOCK_ERROR_MAX };
         if entry.heartbeat > heartbeat_max(generation, clock_error, now.wall) {
             return Err(Rejection::Heartbeat);
@@ -382,11 +384,11 @@ impl Filter {
             run.record_heartbeat(entry.heartbeat, id == from, now.instant);
             return Ok(DigestVerdict::Known);
         }
-        if self.nodes.get(&id).is_some_and(|known| known.is_former(generation)) {
-            return Ok(DigestVerdict::Former);
+        if self.nodes.get(&id).is_some_and(|known| known.is_superseded(generation)) {
+            return Ok(DigestVerdict::Superseded);
         }
-        if self.removed.get(&id).is_some_and(|removed| id == from || entry.heartbeat > removed.heartbeat) {
-            self.removed.remove(&id);
+        if self.evicted.get(&id).is_some_and(|evicted| id == from || entry.heartbeat > evicted.heartbeat) {
+            self.evicted.remove(&id);
         }
         if id != from || self.must_wait(id, generation) {
             return Ok(DigestVerdict::Unproven);
@@ -395,18 +397,23 @@ impl Filter {
         Ok(DigestVerdict::Known)
     }
 
-    fn pass_delta(&mut self, delta: Vec<NodeDelta>, now: Now, passed: &mut FilterResult) -> Vec<NodeDelta> {
+    fn filter_delta(
+        &mut self,
+        delta: Vec<NodeDelta>,
+        now: Now,
+        filtered: &mut FilterResult,
+    ) -> Vec<NodeDelta> {
         let mut failures = 0;
         let mut kept = Vec::new();
         for node in delta {
             match self.node_delta(node, now) {
                 Ok(Some(PassedDelta { node, new_record })) => {
-                    passed.records.extend(new_record);
+                    filtered.records.extend(new_record);
                     kept.push(node);
                 }
                 Ok(None) => {}
                 Err(rejection) => {
-                    passed.rejected.push(rejection);
+                    filtered.rejected.push(rejection);
                     failures += usize::from(matches!(rejection, Rejection::Unverified | Rejection::AboutUs));
                 }
             }
@@ -427,7 +434,7 @@ impl Filter {
             return if self.is_echo(&node, now) { Ok(None) } else { Err(Rejection::AboutUs) };
         }
         let Some(entry) = only_entry(&node)? else { return Ok(None) };
-        if self.removed.get(&id).is_some_and(|removed| removed.generation >= generation) {
+        if self.evicted.get(&id).is_some_and(|evicted| evicted.generation >= generation) {
             return Ok(None);
         }
         if let Some(newest) = self.nodes.get(&id).and_then(|known| known.newest.as_ref())
@@ -439,7 +446,8 @@ impl Filter {
         }
         let record = match record::open(&entry.value, &self.credentials, now.wall) {
             Ok(record) => record,
-            // Honest nodes keep forwarding the record until they learn of the revocation.
+            // Do not count this as a rejection: honest nodes keep forwarding the record until they learn of
+            // the revocation.
             Err(RecordError::Revoked) => return Ok(None),
             Err(_refused) => return Err(Rejection::Unverified),
         };
@@ -462,9 +470,9 @@ impl Filter {
         self.admit(id, generation, now.instant)?.is_proven = true;
         let (text, record) = (entry.value.clone(), Arc::new(record));
         let proven = Proven { text, record: Arc::clone(&record) };
-        self.nodes.get_mut(&id).expect("it was admitted").newest = Some(proven);
-        // The single entry holds everything, so the delta can be applied regardless of chitchat's earlier
-        // state.
+        self.nodes.get_mut(&id).expect("the node was just admitted").newest = Some(proven);
+        // Reset `from` to 0: the single entry holds everything, so the delta applies regardless of chitchat's
+        // earlier state.
         Ok(Some(PassedDelta { node: NodeDelta { from: 0, ..node }, new_record: Some(record) }))
     }
 
@@ -486,7 +494,7 @@ impl Filter {
         if is_new {
             let runs_of_node = known.map_or(0, |known| known.runs.len());
             if self.digest_nodes() >= self.nodes_max || runs_of_node >= RUNS_PER_NODE_MAX {
-                self.is_short = true;
+                self.needs_eviction = true;
                 return Err(Rejection::Full);
             }
             self.runs += 1;
@@ -511,7 +519,7 @@ enum DigestVerdict {
     /// The current run of this node.
     Ourselves,
     /// A run that a newer one has replaced.
-    Former,
+    Superseded,
     /// A run that is not proven yet. Either its record follows, or the run does not exist.
     Unproven,
 }
@@ -526,7 +534,7 @@ fn only_entry(node: &NodeDelta) -> Result<Option<&Entry>, Rejection> {
     if node.collected != 0 {
         return Err(Rejection::Collected);
     }
-    // chitchat sends this for a node without entries. Nodes of this mesh always have one.
+    // chitchat sets `newest` only for a node without entries, but nodes of this mesh always have one entry.
     if node.newest.is_some() {
         return Err(Rejection::Version);
     }
@@ -584,26 +592,26 @@ impl Run {
 // === impl KnownNode ===
 
 impl KnownNode {
-    /// Keeps the run of the newest record, and the newest run.
-    fn forget_former(&mut self) {
+    /// Removes all runs except the newest one and the run of the newest record.
+    fn forget_superseded(&mut self) {
         let proven = self.newest.as_ref().map(|newest| newest.record.generation);
         let newest = self.runs.last_key_value().map(|(generation, _)| *generation);
         self.runs.retain(|generation, _| Some(*generation) == proven || Some(*generation) == newest);
     }
 
-    /// Whether the node has reached its limit of runs, and more than one of them is proven. A node
-    /// cannot reach this by inventing runs.
-    fn is_crowded_by_former(&self) -> bool {
+    /// Whether the node has reached its limit of runs, and more than one of them is proven. Invented runs are
+    /// unproven, so they alone cannot make this true.
+    fn has_too_many_runs(&self) -> bool {
         self.runs.len() >= RUNS_PER_NODE_MAX && self.runs.values().filter(|run| run.is_proven).count() > 1
     }
 
     /// When the node was last known to be alive.
-    fn last_sign(&self) -> Instant {
-        let signs = self.runs.values().map(|run| run.heard_at.unwrap_or(run.known_since));
-        signs.max().expect("a node without runs is removed")
+    fn last_seen_at(&self) -> Instant {
+        let times = self.runs.values().map(|run| run.heard_at.unwrap_or(run.known_since));
+        times.max().expect("a node without runs is removed")
     }
 
-    fn is_former(&self, generation: u64) -> bool {
+    fn is_superseded(&self, generation: u64) -> bool {
         self.newest.as_ref().is_some_and(|newest| newest.record.generation > generation)
     }
 

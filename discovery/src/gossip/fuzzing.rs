@@ -1,6 +1,6 @@
 //! Fuzz targets: messages of chitchat. See [`crate::fuzzing`].
 
-#![expect(clippy::missing_panics_doc, reason = "a fuzz target panics where something is wrong")]
+#![expect(clippy::missing_panics_doc, reason = "a fuzz target reports a bug by panicking")]
 
 use std::sync::OnceLock;
 
@@ -24,11 +24,11 @@ use crate::{
 /// Maximum nodes that the filter admits.
 const NODES_MAX: usize = 3;
 
-/// A message as it is received.
+/// Decodes a received message, and checks that it round-trips.
 pub fn discovery_gossip_message(bytes: &[u8]) {
     let Ok(message) = Message::decode(bytes) else { return };
     let written = message.encode();
-    // A compressed message may be too long once it is written without compression.
+    // Skip compressed messages that are too long when encoded without compression.
     if written.len() <= MESSAGE_BYTES_MAX {
         assert_eq!(Message::decode(&written), Ok(message));
     }
@@ -38,10 +38,10 @@ pub fn discovery_gossip_message(bytes: &[u8]) {
 /// stands for a peer, an address of `0x01` bytes for this node, and the value `R` for the record of
 /// the peer, since a fuzzer cannot forge a signature.
 pub fn discovery_gossip_filter(bytes: &[u8]) {
-    let Some(passed) = filter_twice(bytes).and_then(|passed| passed.message) else { return };
-    let written = passed.encode();
+    let Some(filtered) = filter_twice(bytes).and_then(|filtered| filtered.message) else { return };
+    let written = filtered.encode();
     let theirs = ChitchatMessage::deserialize(&mut &written[..]);
-    assert!(theirs.is_ok(), "chitchat cannot read what passed: {passed:?}");
+    assert!(theirs.is_ok(), "chitchat cannot read the filtered message: {filtered:?}");
 }
 
 /// Filters the same message twice. Returns the second result, with the records of the first.
@@ -60,10 +60,10 @@ fn filter_twice(bytes: &[u8]) -> Option<FilterResult> {
         placeholders.for_each(|entry| peers_record().text.as_ref().clone_into(&mut entry.value));
     }
     let mut filter = Filter::new(credentials().clone(), NODES_MAX);
-    filter.begin(7);
+    filter.start_run(7);
     let now = Now { wall: now(), instant: Instant::now() };
-    let first = filter.pass(NodeId::from_bytes([1; 16]), message.clone(), now);
-    let second = filter.pass(NodeId::from_bytes([1; 16]), message, now);
+    let first = filter.check_message(NodeId::from_bytes([1; 16]), message.clone(), now);
+    let second = filter.check_message(NodeId::from_bytes([1; 16]), message, now);
     assert!(filter.digest_nodes() <= NODES_MAX, "more nodes than allowed");
     Some(FilterResult { records: first.records, ..second })
 }
@@ -83,7 +83,7 @@ fn peers_record() -> &'static Sealed {
         let order = Order { incarnation: 1, generation: 2, version: 3 };
         let announcement =
             Announcement { state: NodeState::Ready, addresses: vec![], zone: None, services: vec![] };
-        Sealed::seal(peer(), order, &announcement).expect("it is small")
+        Sealed::seal(peer(), order, &announcement).expect("the record is below the size limit")
     })
 }
 
@@ -95,8 +95,8 @@ mod tests {
     fn the_filter_target_gets_past_the_signature_check() {
         let corpus = concat!(env!("CARGO_MANIFEST_DIR"), "/../fuzz/corpus/discovery_gossip_filter");
         let bytes = std::fs::read(format!("{corpus}/syn_ack_peer")).unwrap();
-        let passed = filter_twice(&bytes).unwrap();
-        assert_eq!(passed.records.len(), 1, "{:?}", passed.rejected);
-        assert!(passed.message.is_some());
+        let filtered = filter_twice(&bytes).unwrap();
+        assert_eq!(filtered.records.len(), 1, "{:?}", filtered.rejected);
+        assert!(filtered.message.is_some());
     }
 }

@@ -14,52 +14,52 @@ use crate::{NodeRecord, config::MESSAGE_BYTES_MAX};
 
 /// Maximum new records in one message that are forwarded immediately. A message with more is a reply to a
 /// node that just joined, so other peers already have them.
-const NEWS_MAX: usize = 8;
+const FORWARDED_RECORDS_MAX: usize = 8;
 
-/// The minimum delay between two messages to the same peers. Records that arrive in between are batched.
-const PAUSE: Duration = Duration::from_millis(50);
+/// The minimum interval between two forwarding messages. Records that arrive in between are batched.
+const BATCH_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Once a message has this many bytes, further records wait for the next one.
-const BYTES_ENOUGH: usize = MESSAGE_BYTES_MAX / 2;
+/// The target size of a batch in bytes. Once a message reaches it, further records wait for the next message.
+const BATCH_BYTES: usize = MESSAGE_BYTES_MAX / 2;
 
 /// The records to forward.
 #[derive(Default)]
-pub(super) struct News {
-    waiting: BTreeSet<NodeId>,
+pub(super) struct RelayQueue {
+    pending: BTreeSet<NodeId>,
     /// The peer that sent all pending records, if they have a single source.
     from: Option<NodeId>,
     next_at: Option<Instant>,
 }
 
-/// A message to all peers but one.
+/// A message for all peers, excluding `except`.
 pub(super) struct Relay {
     pub(super) message: Vec<u8>,
     pub(super) except: Option<NodeId>,
 }
 
-impl News {
+impl RelayQueue {
     /// Queues new records that a peer has sent.
     pub(super) fn heard(&mut self, from: NodeId, records: impl ExactSizeIterator<Item = NodeId>) {
-        if records.len() == 0 || records.len() > NEWS_MAX {
+        if records.len() == 0 || records.len() > FORWARDED_RECORDS_MAX {
             return;
         }
-        let is_first = self.waiting.is_empty();
+        let is_first = self.pending.is_empty();
         self.from = if is_first || self.from == Some(from) { Some(from) } else { None };
-        self.waiting.extend(records);
+        self.pending.extend(records);
     }
 
     /// When the next message is due; `None` if no records are pending.
     pub(super) fn due(&self, now: Instant) -> Option<Instant> {
-        (!self.waiting.is_empty()).then(|| self.next_at.unwrap_or(now))
+        (!self.pending.is_empty()).then(|| self.next_at.unwrap_or(now))
     }
 
     /// The next message, if it is due.
     pub(super) fn take(&mut self, filter: &Filter, now: Instant) -> Option<Relay> {
         self.due(now).filter(|due| *due <= now)?;
-        self.next_at = Some(now + PAUSE);
+        self.next_at = Some(now + BATCH_INTERVAL);
         let (mut delta, mut bytes) = (Vec::new(), 0);
-        while bytes < BYTES_ENOUGH
-            && let Some(id) = self.waiting.pop_first()
+        while bytes < BATCH_BYTES
+            && let Some(id) = self.pending.pop_first()
         {
             // The node may have been dropped since.
             let Some(Proven { record, text }) = filter.newest(id) else { continue };
@@ -101,7 +101,7 @@ mod tests {
         for node in &nodes[1..] {
             let sealed = Sealed::seal(node, order, &announcement).unwrap();
             let delta = vec![delta_of(&sealed.record, &sealed.text)];
-            filter.pass(PEER, Message::Ack { delta }, Now::read());
+            filter.check_message(PEER, Message::Ack { delta }, Now::read());
         }
         filter
     }
@@ -117,22 +117,22 @@ mod tests {
             Message::Ack { delta } => delta.len(),
             other => panic!("{other:?}"),
         };
-        let mut news = News::default();
+        let mut news = RelayQueue::default();
         assert_eq!(news.due(Instant::now()), None);
         news.heard(PEER, [id(1)].into_iter());
-        let first = news.take(&filter, Instant::now()).expect("the first is due at once");
+        let first = news.take(&filter, Instant::now()).expect("the first update is due at once");
         assert_eq!((first.except, records(first)), (Some(PEER), 1));
 
         news.heard(PEER, [id(2)].into_iter());
         news.heard(id(1), [id(3)].into_iter());
-        assert!(news.take(&filter, Instant::now()).is_none(), "too soon");
-        tokio::time::advance(PAUSE).await;
+        assert!(news.take(&filter, Instant::now()).is_none(), "the next batch is not due yet");
+        tokio::time::advance(BATCH_INTERVAL).await;
         let second = news.take(&filter, Instant::now()).unwrap();
         assert_eq!((second.except, records(second)), (None, 2));
         assert_eq!(news.due(Instant::now()), None);
 
-        let many: Vec<_> = (0..=NEWS_MAX).map(|_| id(1)).collect();
+        let many: Vec<_> = (0..=FORWARDED_RECORDS_MAX).map(|_| id(1)).collect();
         news.heard(PEER, many.into_iter());
-        assert_eq!(news.due(Instant::now()), None, "what a node learns when it joins is no news to others");
+        assert_eq!(news.due(Instant::now()), None, "records received on joining are not forwarded");
     }
 }

@@ -9,9 +9,9 @@ use super::*;
 use crate::{Announcement, NodeState, record::Order};
 
 /// A carrier that drops every message.
-struct Nowhere;
+struct NullCarrier;
 
-impl Carrier for Nowhere {
+impl Carrier for NullCarrier {
     fn send(&self, _to: NodeId, _message: Bytes) {}
 }
 
@@ -23,7 +23,7 @@ struct Fixture {
 fn fixture() -> Fixture {
     let credentials = Identity::issued_by(&Authority::ephemeral("test").unwrap()).credentials("me").unwrap();
     let directory = Directory::new(credentials.id());
-    let gossip = Gossip::new(Config::local(), credentials.clone(), Arc::new(Nowhere), directory);
+    let gossip = Gossip::new(Config::local(), credentials.clone(), Arc::new(NullCarrier), directory);
     Fixture { credentials, gossip }
 }
 

@@ -47,7 +47,7 @@ pub(super) enum Message {
     BadCluster,
 }
 
-/// One run of one node, as chitchat names it.
+/// chitchat's identifier for one generation of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct MemberId {
     pub(super) name: String,
@@ -59,6 +59,7 @@ pub(super) struct MemberId {
 pub(super) struct DigestEntry {
     pub(super) member: MemberId,
     pub(super) heartbeat: u64,
+    /// The version up to which deleted entries were garbage-collected.
     pub(super) collected: u64,
     pub(super) version: u64,
 }
@@ -66,9 +67,12 @@ pub(super) struct DigestEntry {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct NodeDelta {
     pub(super) member: MemberId,
+    /// The version up to which deleted entries were garbage-collected.
     pub(super) collected: u64,
+    /// The delta contains the entries after this version.
     pub(super) from: u64,
     pub(super) entries: Vec<Entry>,
+    /// The node's highest version, which is sent if there are no entries.
     pub(super) newest: Option<u64>,
 }
 
@@ -259,9 +263,7 @@ impl<'a> Reader<'a> {
 }
 
 fn put_string(out: &mut Vec<u8>, text: &str) {
-    out.put_u16_le(
-        u16::try_from(text.len()).expect("a string that was read, or of our own, is under 64 KiB"),
-    );
+    out.put_u16_le(u16::try_from(text.len()).expect("decoded and local strings are under 64 KiB"));
     out.put_slice(text.as_bytes());
 }
 

@@ -1,6 +1,6 @@
 //! Fuzz targets: messages of the pulse protocol. See [`crate::fuzzing`].
 
-#![expect(clippy::missing_panics_doc, reason = "a fuzz target panics where something is wrong")]
+#![expect(clippy::missing_panics_doc, reason = "a fuzz target reports a bug by panicking")]
 
 use std::{sync::OnceLock, time::Duration};
 
@@ -23,10 +23,10 @@ use crate::{
 /// Maximum nodes that the machine tracks.
 const NODES_MAX: usize = 3;
 
-/// A message as it is received.
+/// Decodes a received message, and checks that it round-trips.
 pub fn discovery_pulse_message(bytes: &[u8]) {
     let Ok(message) = Message::decode(Bytes::copy_from_slice(bytes)) else { return };
-    assert_eq!(message.encode(), bytes, "one message has one form");
+    assert_eq!(message.encode(), bytes, "each message has exactly one encoding");
 }
 
 /// Delivers the same message twice to a node that knows a live peer. In the input, an id of zeros stands
@@ -58,16 +58,16 @@ pub fn discovery_pulse_machine(bytes: &[u8]) {
         check(&machine.tick(now.instant));
         assert!(machine.nodes() <= NODES_MAX, "more nodes than allowed");
     }
-    assert!(machine.is_alive(peer().id()), "a message killed a node that has just spoken");
+    assert!(machine.is_alive(peer().id()), "a message made a live peer appear dead");
 }
 
-/// A node that has just heard a peer.
+/// Creates a machine that has just heard from a peer.
 fn machine() -> (Machine, Instant) {
     let mut config = Config::local();
     config.nodes_max = NODES_MAX;
     let (mut machine, began) = (Machine::new(&config, credentials().clone()), Instant::now());
     check(&machine.start(sealed(credentials(), 7, 1), began));
-    check(&machine.know(peer_record(2), began));
+    check(&machine.add_live_node(peer_record(2), began));
     (machine, began)
 }
 
@@ -101,7 +101,7 @@ fn sealed(credentials: &qmesh_transport::Credentials, generation: u64, version: 
     let order = Order { incarnation: 1, generation, version };
     let announcement =
         Announcement { state: NodeState::Ready, addresses: vec![], zone: None, services: vec![] };
-    Sealed::seal(credentials, order, &announcement).expect("it is small")
+    Sealed::seal(credentials, order, &announcement).expect("the record is below the size limit")
 }
 
 #[cfg(test)]

@@ -9,8 +9,8 @@ use rustls_pki_types::UnixTime;
 use tokio::time::Instant;
 
 use super::{
-    answer_limit::{AnswerKind, AnswerLimit},
     members::{AliveCheck, Limits, Member, Members},
+    response_limit::{ResponseKind, ResponseLimit},
     wire::{Bucket, Detail, FittingRecords, Message, Pulse, Purpose, Records, SentRecord, Unit},
 };
 use crate::{
@@ -31,9 +31,9 @@ const TRAVEL_INTERVALS: u32 = 1;
 /// The grace period after a start or a pause, in intervals. During it, no silent node is declared dead.
 const GRACE_INTERVALS: u32 = 5;
 
-/// One in this many pulses outside the neighbourhood goes to a dead node. It may be alive again, or behind a
+/// One in this many pulses to non-neighbours goes to a dead node, which may be alive again or behind a
 /// partition that has healed.
-const TURNS_PER_DEAD: usize = 4;
+const ROUNDS_PER_DEAD_PROBE: usize = 4;
 
 /// One node's side of the protocol.
 pub(super) struct Machine {
@@ -48,19 +48,19 @@ pub(super) struct Machine {
     /// The peers with which we have a session, as far as the runtime has reported.
     links: BTreeSet<NodeId>,
     rotation: PeerRotation,
-    answer_limit: AnswerLimit,
+    response_limit: ResponseLimit,
     /// Nodes whose records are deferred to the next pulse, because they were forwarded very recently.
     relay_pending: BTreeSet<NodeId>,
     /// When a pulse was last sent to all neighbours at once.
-    spread_at: Option<Instant>,
+    broadcast_at: Option<Instant>,
     /// Whether a pulse to all neighbours was deferred to the next regular pulse, because one was sent very
     /// recently.
-    spread_pending: bool,
+    broadcast_pending: bool,
     run: Option<Run>,
     newest_own_generation: u64,
 }
 
-/// One run of gossip.
+/// One run of gossip, from a start to the next stop.
 struct Run {
     generation: u64,
     next_pulse: Instant,
@@ -79,9 +79,9 @@ struct GracePeriod {
 /// Tracks which peer gets the next pulse.
 struct PeerRotation {
     pulses: usize,
-    /// Rounds over all neighbours. Each round includes one other peer.
+    /// The number of completed rounds. A round sends a pulse to each neighbour and to one other peer.
     rounds: usize,
-    linked: NodeId,
+    last_linked: NodeId,
     dead: NodeId,
 }
 
@@ -107,9 +107,9 @@ impl Machine {
         let (own, interval) = (credentials.id(), config.interval);
         let limits = Limits {
             silence: config.silence().max(config.silence_min + interval * TRAVEL_INTERVALS),
-            silence_of_suspect: config.silence_min + interval / 2,
+            suspect_silence: config.silence_min + interval / 2,
             urgent: config.silence_min,
-            memory: config.dead_grace,
+            retention: config.dead_grace,
             lateness: config.lateness_max(),
         };
         Self {
@@ -122,11 +122,11 @@ impl Machine {
             members: Members::new(own, limits),
             neighbours: Vec::new(),
             links: BTreeSet::new(),
-            rotation: PeerRotation { pulses: 0, rounds: 0, linked: own, dead: own },
-            answer_limit: AnswerLimit::new(interval / 4),
+            rotation: PeerRotation { pulses: 0, rounds: 0, last_linked: own, dead: own },
+            response_limit: ResponseLimit::new(interval / 4),
             relay_pending: BTreeSet::new(),
-            spread_at: None,
-            spread_pending: false,
+            broadcast_at: None,
+            broadcast_pending: false,
             run: None,
             newest_own_generation: 0,
         }
@@ -152,11 +152,11 @@ impl Machine {
         let mut outcome = Outcome::default();
         let Some(run) = &self.run else { return outcome };
         let newest = self.members.get(self.own).map(|member| member.record.order());
-        // A newer announcement may already be there.
+        // Ignore the record if it belongs to another run, or if a newer one is already stored.
         if own.record.generation != run.generation || newest >= Some(own.record.order()) {
             return outcome;
         }
-        self.members.keep(own, now);
+        self.members.store_record(own, now);
         self.check_alive(now, &mut outcome);
         self.relay([self.own], None, now, &mut outcome);
         outcome
@@ -168,7 +168,7 @@ impl Machine {
     }
 
     /// Why the run stopped; `None` while it is running.
-    pub(super) fn ended(&self) -> Option<GossipStopped> {
+    pub(super) fn stop_reason(&self) -> Option<GossipStopped> {
         match &self.run {
             None => Some(GossipStopped::InOrder),
             Some(run) if run.is_superseded => {
@@ -217,10 +217,10 @@ impl Machine {
 
     /// Adds a node that has just been heard, as a starting point for tests.
     #[cfg(any(test, feature = "__fuzzing"))]
-    pub(super) fn know(&mut self, sealed: Sealed, now: Instant) -> Outcome {
+    pub(super) fn add_live_node(&mut self, sealed: Sealed, now: Instant) -> Outcome {
         let (id, mut outcome) = (sealed.record.id, Outcome::default());
-        self.members.keep(sealed, now);
-        self.members.hear(id, Duration::ZERO, now);
+        self.members.store_record(sealed, now);
+        self.members.note_heard(id, Duration::ZERO, now);
         self.check_alive(now, &mut outcome);
         outcome
     }
@@ -233,7 +233,7 @@ impl Machine {
     /// Handles evidence of liveness other than a gossip message.
     pub(super) fn heard(&mut self, peer: NodeId, at: Instant, now: Instant) -> Outcome {
         let mut outcome = Outcome::default();
-        if self.hear(peer, now.saturating_duration_since(at), now) {
+        if self.note_heard(peer, now.saturating_duration_since(at), now) {
             self.check_alive(now, &mut outcome);
         }
         outcome
@@ -242,7 +242,7 @@ impl Machine {
     /// Handles a new session with a peer.
     pub(super) fn greet(&mut self, peer: NodeId, now: Instant) -> Outcome {
         let mut outcome = Outcome::default();
-        self.members.trust(peer);
+        self.members.clear_suspicion(peer);
         self.links.insert(peer);
         if self.run.is_some() {
             self.check_alive(now, &mut outcome);
@@ -278,11 +278,11 @@ impl Machine {
     pub(super) fn tick(&mut self, now: Instant) -> Outcome {
         let mut outcome = Outcome::default();
         self.check_alive(now, &mut outcome);
-        let pause = self.pulse_gap();
+        let gap = self.pulse_gap();
         let Some(run) = &mut self.run else { return outcome };
         if now >= run.next_pulse {
-            run.next_pulse = (run.next_pulse + pause).max(now);
-            self.answer_limit.clean(now);
+            run.next_pulse = (run.next_pulse + gap).max(now);
+            self.response_limit.clean(now);
             self.send_pulse(now, &mut outcome);
         }
         outcome
@@ -301,20 +301,20 @@ impl Machine {
                 return outcome;
             }
         };
-        self.members.trust(from);
-        let mut is_unsettled = self.hear(from, Duration::ZERO, now.instant);
+        self.members.clear_suspicion(from);
+        let mut needs_alive_check = self.note_heard(from, Duration::ZERO, now.instant);
         match message {
             Message::Pulse(pulse) => self.read_pulse(from, &pulse, now.instant, &mut outcome),
             Message::Detail(detail) => {
-                is_unsettled |= self.read_detail(from, &detail, now.instant, &mut outcome)
+                needs_alive_check |= self.read_detail(from, &detail, now.instant, &mut outcome)
             }
             Message::Records(records) => self.read_records(from, records, now, &mut outcome),
         }
-        if is_unsettled {
+        if needs_alive_check {
             self.check_alive(now.instant, &mut outcome);
         }
-        self.spread_pending |= self.members.take_urgent();
-        self.spread(Some(from), now.instant, &mut outcome);
+        self.broadcast_pending |= self.members.take_urgent();
+        self.broadcast_pulse(Some(from), now.instant, &mut outcome);
         outcome
     }
 
@@ -323,30 +323,33 @@ impl Machine {
     fn read_pulse(&mut self, from: NodeId, pulse: &Pulse, now: Instant, outcome: &mut Outcome) {
         let split = u8::try_from(pulse.buckets.len().ilog2()).expect("there are 256 buckets at most");
         let ours = self.members.buckets(split, self.unit, now);
-        let mean_same = |theirs: &Bucket, ours: &Bucket| {
+        let same_members = |theirs: &Bucket, ours: &Bucket| {
             theirs.presence == ours.presence && theirs.ages.len() == ours.ages.len()
         };
         let age_of = |bucket: usize, position: usize| {
             let theirs = &pulse.buckets[bucket];
-            mean_same(theirs, &ours[bucket]).then(|| pulse.unit.decode_age(theirs.ages[position])).flatten()
+            same_members(theirs, &ours[bucket])
+                .then(|| pulse.unit.decode_age(theirs.ages[position]))
+                .flatten()
         };
-        self.members.hear_living(split, age_of, now);
+        self.members.merge_ages(split, age_of, now);
         let differ =
-            |(theirs, ours): &(&Bucket, &Bucket)| !mean_same(theirs, ours) || theirs.state != ours.state;
+            |(theirs, ours): &(&Bucket, &Bucket)| !same_members(theirs, ours) || theirs.state != ours.state;
         let pairs = (0..=u8::MAX).zip(pulse.buckets.iter().zip(&ours));
         let differing: Vec<_> = pairs.filter(|(_, pair)| differ(pair)).map(|(at, _)| at).collect();
-        if !differing.is_empty() && self.answer_limit.allows(from, AnswerKind::Detail, now) {
+        if !differing.is_empty() && self.response_limit.allows(from, ResponseKind::Detail, now) {
             let entries = self.members.entries(&differing, split, self.unit, now);
             let detail = Detail { unit: self.unit, split, buckets: differing, entries };
             outcome.messages.push((from, Message::Detail(detail)));
-        } else if pulse.is_question && self.answer_limit.allows(from, AnswerKind::Pulse, now) {
+        } else if pulse.wants_response && self.response_limit.allows(from, ResponseKind::Pulse, now) {
             outcome.messages.push((from, self.pulse(false, now)));
         }
     }
 
-    /// Requests the records that we lack, and sends those that the peer lacks.
+    /// Requests the records that we lack, and sends those that the peer lacks. Returns whether the set of
+    /// live nodes may have changed.
     fn read_detail(&mut self, from: NodeId, detail: &Detail, now: Instant, outcome: &mut Outcome) -> bool {
-        let (mut is_unsettled, mut wanted, mut lacked) = (false, Vec::new(), BTreeSet::new());
+        let (mut needs_alive_check, mut wanted, mut peer_lacks) = (false, Vec::new(), BTreeSet::new());
         for entry in &detail.entries {
             let age = detail.unit.decode_age(entry.age);
             let ours = self.members.get(entry.id).map(|member| member.record.order());
@@ -354,22 +357,22 @@ impl Machine {
                 None if age.is_some_and(|age| age < self.limits.silence) => wanted.push(entry.id),
                 None => {}
                 Some(ours) if ours < entry.order() => wanted.push(entry.id),
-                Some(ours) if ours > entry.order() => lacked.extend([entry.id]),
+                Some(ours) if ours > entry.order() => peer_lacks.extend([entry.id]),
                 Some(_) => {}
             }
             if let (Some(age), true) = (age, ours.is_some_and(|ours| ours.0 == entry.generation)) {
-                is_unsettled |= self.hear(entry.id, age, now);
+                needs_alive_check |= self.note_heard(entry.id, age, now);
             }
         }
         let theirs: BTreeSet<_> = detail.entries.iter().map(|entry| entry.id).collect();
         let ours = self.members.in_buckets(&detail.buckets, detail.split).map(|(id, _)| *id);
-        lacked.extend(ours.filter(|id| !theirs.contains(id) && self.members.is_alive(*id)));
-        if !(wanted.is_empty() && lacked.is_empty())
-            && self.answer_limit.allows(from, AnswerKind::Records, now)
+        peer_lacks.extend(ours.filter(|id| !theirs.contains(id) && self.members.is_alive(*id)));
+        if !(wanted.is_empty() && peer_lacks.is_empty())
+            && self.response_limit.allows(from, ResponseKind::Records, now)
         {
-            outcome.messages.push((from, self.records(wanted, lacked, now)));
+            outcome.messages.push((from, self.records(wanted, peer_lacks, now)));
         }
-        is_unsettled
+        needs_alive_check
     }
 
     fn read_records(&mut self, from: NodeId, message: Records, now: Now, outcome: &mut Outcome) {
@@ -398,12 +401,12 @@ impl Machine {
         }
         self.check_alive(now.instant, outcome);
         self.relay(relay_pending, Some(from), now.instant, outcome);
-        if !wanted.is_empty() && self.answer_limit.allows(from, AnswerKind::Records, now.instant) {
+        if !wanted.is_empty() && self.response_limit.allows(from, ResponseKind::Records, now.instant) {
             outcome.messages.push((from, self.records(Vec::new(), wanted, now.instant)));
-        } else if purpose == Purpose::AnswerCut
-            && self.answer_limit.allows(from, AnswerKind::Pulse, now.instant)
+        } else if purpose == Purpose::TruncatedResponse
+            && self.response_limit.allows(from, ResponseKind::Pulse, now.instant)
         {
-            // The pulse shows the peer what we still lack.
+            // The response was truncated. Send a pulse, so that the peer sees which records we still lack.
             outcome.messages.push((from, self.pulse(false, now.instant)));
         }
     }
@@ -420,7 +423,7 @@ impl Machine {
         let known = self.members.get(entry.id).map(|member| member.record.order());
         if known >= Some(entry.order()) {
             if let (Some(age), true) = (age, known.is_some_and(|known| known.0 == entry.generation)) {
-                self.hear(entry.id, age, now.instant);
+                self.note_heard(entry.id, age, now.instant);
             }
             return Ok(None);
         }
@@ -430,7 +433,8 @@ impl Machine {
         }
         let opened = match record::open(&text, &self.credentials, now.wall) {
             Ok(opened) => opened,
-            // Honest nodes keep forwarding the record until they learn of the revocation.
+            // Do not count this as a rejection: honest nodes keep forwarding the record until they learn of
+            // the revocation.
             Err(RecordError::Revoked) => return Ok(None),
             Err(_refused) => return Err(Rejection::Unverified),
         };
@@ -455,16 +459,16 @@ impl Machine {
             outcome.events.push(Event::Forgotten(vec![forgotten]));
         }
         let record = Arc::new(opened);
-        self.members.keep(Sealed { text, record: Arc::clone(&record) }, now.instant);
+        self.members.store_record(Sealed { text, record: Arc::clone(&record) }, now.instant);
         if let Some(age) = age {
-            self.members.hear(entry.id, age, now.instant);
+            self.members.note_heard(entry.id, age, now.instant);
         }
         Ok(Some(record))
     }
 
     /// Records a liveness report. Returns whether it may change the set of live nodes.
-    fn hear(&mut self, id: NodeId, age: Duration, now: Instant) -> bool {
-        self.members.hear(id, age, now);
+    fn note_heard(&mut self, id: NodeId, age: Duration, now: Instant) -> bool {
+        self.members.note_heard(id, age, now);
         !self.members.is_alive(id)
     }
 
@@ -472,11 +476,11 @@ impl Machine {
     fn send_pulse(&mut self, now: Instant, outcome: &mut Outcome) {
         let relay_pending = std::mem::take(&mut self.relay_pending);
         self.relay(relay_pending, None, now, outcome);
-        self.spread(None, now, outcome);
+        self.broadcast_pulse(None, now, outcome);
         let Some(peer) = self.next_peer() else { return };
-        // Neighbours send their pulses without being asked.
-        let is_question = !self.neighbours.contains(&peer);
-        outcome.push_if_first(peer, &self.pulse(is_question, now));
+        // Request a response only from non-neighbours. Neighbours send their pulses anyway.
+        let wants_response = !self.neighbours.contains(&peer);
+        outcome.push_if_first(peer, &self.pulse(wants_response, now));
     }
 
     /// Goes through all neighbours, then picks one other peer: a peer that we have a session with,
@@ -489,28 +493,28 @@ impl Machine {
             return Some(*neighbour);
         }
         rotation.rounds += 1;
-        if rotation.rounds.is_multiple_of(TURNS_PER_DEAD)
+        if rotation.rounds.is_multiple_of(ROUNDS_PER_DEAD_PROBE)
             && let Some(dead) = self.members.next_dead(rotation.dead)
         {
             rotation.dead = dead;
             return Some(dead);
         }
-        let after = (Bound::Excluded(rotation.linked), Bound::Unbounded);
-        let mut in_turn = self.links.range(after).chain(self.links.range(..=rotation.linked));
-        let next = in_turn.find(|id| self.members.is_alive(**id) && !self.neighbours.contains(id));
-        rotation.linked = *next?;
-        Some(rotation.linked)
+        let after = (Bound::Excluded(rotation.last_linked), Bound::Unbounded);
+        let mut candidates = self.links.range(after).chain(self.links.range(..=rotation.last_linked));
+        let next = candidates.find(|id| self.members.is_alive(**id) && !self.neighbours.contains(id));
+        rotation.last_linked = *next?;
+        Some(rotation.last_linked)
     }
 
-    fn pulse(&self, is_question: bool, now: Instant) -> Message {
+    fn pulse(&self, wants_response: bool, now: Instant) -> Message {
         let buckets = self.members.buckets(self.members.split(), self.unit, now);
-        Message::Pulse(Pulse { unit: self.unit, is_question, buckets })
+        Message::Pulse(Pulse { unit: self.unit, wants_response, buckets })
     }
 
     fn records(&self, wanted: Vec<NodeId>, ids: impl IntoIterator<Item = NodeId>, now: Instant) -> Message {
         let sent = ids.into_iter().filter_map(|id| self.members.sent_record(id, self.unit, now));
         let FittingRecords { records, is_complete } = Records::fit(wanted.len(), sent);
-        let purpose = if is_complete { Purpose::Answer } else { Purpose::AnswerCut };
+        let purpose = if is_complete { Purpose::Response } else { Purpose::TruncatedResponse };
         Message::Records(Records { unit: self.unit, purpose, wanted, records })
     }
 
@@ -522,11 +526,11 @@ impl Machine {
         now: Instant,
         outcome: &mut Outcome,
     ) {
-        let pause = self.pulse_gap();
+        let gap = self.pulse_gap();
         let mut sent = Vec::new();
         for id in ids {
             let Some(member) = self.members.get_mut(id) else { continue };
-            if member.relayed_at.is_some_and(|at| now.saturating_duration_since(at) < pause) {
+            if member.relayed_at.is_some_and(|at| now.saturating_duration_since(at) < gap) {
                 self.relay_pending.insert(id);
                 continue;
             }
@@ -545,12 +549,12 @@ impl Machine {
 
     /// Sends a pulse to all neighbours at once if that is urgent, but at most once between two
     /// regular pulses.
-    fn spread(&mut self, except: Option<NodeId>, now: Instant, outcome: &mut Outcome) {
-        let is_due = self.spread_at.is_none_or(|at| now.saturating_duration_since(at) >= self.pulse_gap());
-        if !(self.spread_pending && is_due) {
+    fn broadcast_pulse(&mut self, except: Option<NodeId>, now: Instant, outcome: &mut Outcome) {
+        let is_due = self.broadcast_at.is_none_or(|at| now.saturating_duration_since(at) >= self.pulse_gap());
+        if !(self.broadcast_pending && is_due) {
             return;
         }
-        (self.spread_pending, self.spread_at) = (false, Some(now));
+        (self.broadcast_pending, self.broadcast_at) = (false, Some(now));
         let pulse = self.pulse(false, now);
         for peer in self.neighbours.iter().filter(|peer| Some(**peer) != except) {
             outcome.push_if_first(*peer, &pulse);
@@ -563,11 +567,11 @@ impl Machine {
         if now.saturating_duration_since(run.next_pulse) > self.interval {
             // This machine was paused, and may have missed liveness reports from other nodes.
             run.grace = GracePeriod { since: run.next_pulse, until: now + self.interval * GRACE_INTERVALS };
-            // This node has sent nothing either.
-            self.spread_pending = true;
+            // Send a pulse to all neighbours, because they have not heard from this node during the pause.
+            self.broadcast_pending = true;
         }
-        let judged = if now < run.grace.until { run.grace.since } else { now };
-        let AliveCheck { alive, forgotten, next_death } = self.members.check_alive(now, judged);
+        let as_of = if now < run.grace.until { run.grace.since } else { now };
+        let AliveCheck { alive, forgotten, next_death } = self.members.check_alive(now, as_of);
         run.next_death =
             next_death.map(|at| if now < run.grace.until { at.max(run.grace.until) } else { at });
         if let Some(alive) = alive {

@@ -14,8 +14,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::wire::{Age, BUCKETS_MAX, Bucket, Entry, SentRecord, Unit};
 use crate::{NodeRecord, NodeState, neighbours, record::Sealed, suspicions::Suspicions};
 
-/// Roughly how many nodes a bucket holds. If two peers disagree about the nodes of a bucket,
-/// neither learns anything from its ages.
+/// The approximate number of nodes in a bucket, a group of nodes whose ids share a prefix. If two peers
+/// disagree about a bucket's members, neither can use the ages in that bucket.
 const BUCKET_NODES: usize = 64;
 
 /// All known nodes, including this one while it gossips.
@@ -30,17 +30,17 @@ pub(super) struct Members {
     is_urgent: bool,
 }
 
-/// The failure detector's timeouts.
+/// The failure detector's timeouts, measured from when a node was last heard from.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
     /// After this time, the node is dead.
     pub(super) silence: Duration,
     /// After this time, the node is dead if its session was also lost.
-    pub(super) silence_of_suspect: Duration,
-    /// After this time, the next liveness report is urgent.
+    pub(super) suspect_silence: Duration,
+    /// After this time, the next liveness report about the node is forwarded immediately.
     pub(super) urgent: Duration,
     /// After this time, the node is forgotten.
-    pub(super) memory: Duration,
+    pub(super) retention: Duration,
     /// How long other nodes may keep reporting a stopped node as alive.
     pub(super) lateness: Duration,
 }
@@ -56,7 +56,9 @@ pub(super) struct Member {
     is_alive: bool,
     /// When its record was last forwarded.
     pub(super) relayed_at: Option<Instant>,
+    /// A hash of the id and the generation.
     presence: u64,
+    /// A hash of the id, the generation and the version.
     state: u64,
 }
 
@@ -98,7 +100,7 @@ impl Members {
     }
 
     /// Stores a verified record. A known node keeps its liveness state.
-    pub(super) fn keep(&mut self, sealed: Sealed, now: Instant) {
+    pub(super) fn store_record(&mut self, sealed: Sealed, now: Instant) {
         let Sealed { record, text } = sealed;
         let run = [&record.id.as_bytes()[..], &record.generation.to_be_bytes()].concat();
         let presence = xxh3_64_with_seed(&run, 0);
@@ -119,16 +121,16 @@ impl Members {
 
     /// Evicts the node that has been dead longest. Returns `None` if no node is dead.
     pub(super) fn evict(&mut self, now: Instant) -> Option<NodeId> {
-        let last_sign = |member: &Member| member.heard_at.unwrap_or(member.first_seen);
+        let last_seen_at = |member: &Member| member.heard_at.unwrap_or(member.first_seen);
         let is_dead = |id: &NodeId, member: &Member| {
-            let silence = now.saturating_duration_since(last_sign(member));
+            let silence = now.saturating_duration_since(last_seen_at(member));
             !member.is_alive && *id != self.own && silence >= self.limits.silence
         };
         let dead = self.known.iter().filter(|(id, member)| is_dead(id, member));
-        let (id, _) = dead.min_by_key(|(_, member)| last_sign(member))?;
+        let (id, _) = dead.min_by_key(|(_, member)| last_seen_at(member))?;
         let id = *id;
         self.known.remove(&id);
-        self.trust(id);
+        self.clear_suspicion(id);
         Some(id)
     }
 
@@ -149,9 +151,9 @@ impl Members {
     }
 
     /// Records that a node was heard from `age` ago, unless a more recent report is known.
-    pub(super) fn hear(&mut self, id: NodeId, age: Duration, now: Instant) {
+    pub(super) fn note_heard(&mut self, id: NodeId, age: Duration, now: Instant) {
         if let Some(member) = self.known.get_mut(&id) {
-            self.is_urgent |= member.hear(age, now, self.limits.urgent);
+            self.is_urgent |= member.note_heard(age, now, self.limits.urgent);
         }
     }
 
@@ -166,20 +168,20 @@ impl Members {
         }
     }
 
-    /// Counts a node as dead until it is trusted again.
+    /// Counts a node as dead until its suspicion is cleared.
     pub(super) fn bury(&mut self, id: NodeId, now: Instant) {
         if let Some(member) = self.known.get(&id) {
             self.suspicions.bury(id, member.record.generation, now, self.limits.lateness);
         }
     }
 
-    pub(super) fn trust(&mut self, id: NodeId) {
+    pub(super) fn clear_suspicion(&mut self, id: NodeId) {
         self.suspicions.clear(id);
     }
 
     /// Merges the ages of all live nodes. The callback `age` receives a node's bucket and its position in
     /// that bucket, in id order.
-    pub(super) fn hear_living(
+    pub(super) fn merge_ages(
         &mut self,
         split: u8,
         age: impl Fn(usize, usize) -> Option<Duration>,
@@ -189,23 +191,23 @@ impl Members {
         for (id, member) in self.known.iter_mut().filter(|(_, member)| member.is_alive) {
             let bucket = bucket_of(*id, split);
             if let Some(age) = age(bucket, positions[bucket]) {
-                self.is_urgent |= member.hear(age, now, self.limits.urgent);
+                self.is_urgent |= member.note_heard(age, now, self.limits.urgent);
             }
             positions[bucket] += 1;
         }
     }
 
-    /// Determines which nodes are alive at `judged`, and drops nodes that are long dead at `now`.
-    pub(super) fn check_alive(&mut self, now: Instant, judged: Instant) -> AliveCheck {
+    /// Determines which nodes are alive at `as_of`, and drops nodes that are long dead at `now`.
+    pub(super) fn check_alive(&mut self, now: Instant, as_of: Instant) -> AliveCheck {
         let (own, limits, suspicions) = (self.own, self.limits, &self.suspicions);
         let (mut has_changed, mut next_death) = (false, None);
         self.living = 0;
         for (id, member) in &mut self.known {
             let silence =
-                if suspicions.is_suspected(*id, now) { limits.silence_of_suspect } else { limits.silence };
+                if suspicions.is_suspected(*id, now) { limits.suspect_silence } else { limits.silence };
             let dies_at = member.heard_at.filter(|_| *id != own).map(|at| at + silence);
-            let is_here = *id == own || dies_at.is_some_and(|at| at > judged);
-            let is_alive = is_here
+            let is_recent = *id == own || dies_at.is_some_and(|at| at > as_of);
+            let is_alive = is_recent
                 && member.record.state != NodeState::Gone
                 && !suspicions.is_buried(*id, member.record.generation, now);
             has_changed |= is_alive != member.is_alive;
@@ -217,7 +219,7 @@ impl Members {
         }
         let is_forgotten = |id: &NodeId, member: &mut Member| {
             let seen = member.heard_at.unwrap_or(member.first_seen);
-            *id != own && !member.is_alive && now.saturating_duration_since(seen) > limits.memory
+            *id != own && !member.is_alive && now.saturating_duration_since(seen) > limits.retention
         };
         let forgotten: Vec<_> = self.known.extract_if(.., is_forgotten).map(|(id, _)| id).collect();
         let alive = has_changed.then(|| self.living().map(|(id, _)| *id).collect());
@@ -230,7 +232,7 @@ impl Members {
 
     /// The nodes to which this one sends most of its pulses.
     pub(super) fn neighbours(&self) -> Vec<NodeId> {
-        // A node that has left keeps its position, so that it can still announce its departure.
+        // Check `known`, not liveness: a node that has left still needs neighbours to announce its departure.
         if !self.known.contains_key(&self.own) {
             return Vec::new();
         }
@@ -240,11 +242,11 @@ impl Members {
     /// The next node after `last` that is dead but remembered, and has not left.
     pub(super) fn next_dead(&self, last: NodeId) -> Option<NodeId> {
         let after = (Bound::Excluded(last), Bound::Unbounded);
-        let in_turn = self.known.range(after).chain(self.known.range(..=last));
+        let candidates = self.known.range(after).chain(self.known.range(..=last));
         let is_dead = |id: &NodeId, member: &Member| {
             !member.is_alive && *id != self.own && member.record.state != NodeState::Gone
         };
-        in_turn.filter(|(id, member)| is_dead(id, member)).map(|(id, _)| *id).next()
+        candidates.filter(|(id, member)| is_dead(id, member)).map(|(id, _)| *id).next()
     }
 
     /// How many leading bits of an id determine its bucket.
@@ -300,11 +302,11 @@ impl Members {
 // === impl Member ===
 
 impl Member {
-    /// Records a liveness report. Returns whether it ends a silence of at least `long`.
-    fn hear(&mut self, age: Duration, now: Instant, long: Duration) -> bool {
+    /// Records a liveness report. Returns whether it ends a silence of at least `threshold`.
+    fn note_heard(&mut self, age: Duration, now: Instant, threshold: Duration) -> bool {
         let (former, heard) = (self.heard_at, now.checked_sub(age));
         self.heard_at = former.max(heard);
-        let was_silent = |at: Instant| now.saturating_duration_since(at) >= long;
+        let was_silent = |at: Instant| now.saturating_duration_since(at) >= threshold;
         former.is_some_and(was_silent) && heard.is_some_and(|at| !was_silent(at))
     }
 }

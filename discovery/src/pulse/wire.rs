@@ -18,8 +18,8 @@ const SPLIT_MAX: u8 = 8;
 /// The size of an entry: id, generation, version, age.
 pub(super) const ENTRY_BYTES: usize = 16 + 8 + 8 + 1;
 
-/// The size of the fixed part: kind, unit, purpose, and two counts.
-const RECORDS_HEAD: usize = 1 + 4 + 1 + 2 + 2;
+/// The size in bytes of the fixed part of a `Records` message: kind, unit, purpose, and two counts.
+const RECORDS_HEADER_BYTES: usize = 1 + 4 + 1 + 2 + 2;
 
 /// A message from one node to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub(super) enum Message {
 pub(super) struct Pulse {
     pub(super) unit: Unit,
     /// Whether the receiver should respond with its own pulse, because it would not otherwise send one soon.
-    pub(super) is_question: bool,
+    pub(super) wants_response: bool,
     pub(super) buckets: Vec<Bucket>,
 }
 
@@ -89,9 +89,9 @@ pub(super) struct FittingRecords {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
     /// The peer asked for them, or seems to lack them.
-    Answer,
-    /// Like `Answer`, but some records did not fit.
-    AnswerCut,
+    Response,
+    /// Like `Response`, but some records did not fit.
+    TruncatedResponse,
     /// The records are new. A receiver that lacked them forwards them to its neighbours.
     News,
 }
@@ -121,7 +121,7 @@ impl Message {
             Self::Pulse(pulse) => {
                 out.put_u8(1);
                 out.put_u32(pulse.unit.0);
-                out.put_u8(pulse.is_question.into());
+                out.put_u8(pulse.wants_response.into());
                 out.put_u8(u8::try_from(pulse.buckets.len().ilog2()).expect("there are 256 buckets at most"));
                 for bucket in &pulse.buckets {
                     out.put_u32(bucket.presence);
@@ -143,8 +143,8 @@ impl Message {
                 out.put_u8(3);
                 out.put_u32(records.unit.0);
                 out.put_u8(match records.purpose {
-                    Purpose::Answer => 0,
-                    Purpose::AnswerCut => 1,
+                    Purpose::Response => 0,
+                    Purpose::TruncatedResponse => 1,
                     Purpose::News => 2,
                 });
                 put_count(&mut out, records.wanted.len());
@@ -174,7 +174,7 @@ fn decode(bytes: &mut Bytes) -> Option<Message> {
     let unit = Unit(bytes.try_get_u32().ok()?);
     Some(match kind {
         1 => {
-            let is_question = match bytes.try_get_u8().ok()? {
+            let wants_response = match bytes.try_get_u8().ok()? {
                 0 => false,
                 1 => true,
                 _ => return None,
@@ -182,30 +182,30 @@ fn decode(bytes: &mut Bytes) -> Option<Message> {
             let split = u32::from(bytes.try_get_u8().ok()?);
             let count = 1_usize.checked_shl(split).filter(|count| *count <= BUCKETS_MAX)?;
             let buckets = (0..count).map(|_| bucket(bytes)).collect::<Option<_>>()?;
-            Message::Pulse(Pulse { unit, is_question, buckets })
+            Message::Pulse(Pulse { unit, wants_response, buckets })
         }
         2 => {
             let split = bytes.try_get_u8().ok().filter(|split| *split <= SPLIT_MAX)?;
-            let buckets = part(bytes, 1)?.to_vec();
+            let buckets = get_counted(bytes, 1)?.to_vec();
             let within = |bucket: &u8| usize::from(*bucket) < 1 << split;
             // Require each bucket once and in order, so that every content has exactly one
             // encoding.
             if !buckets.iter().all(within) || !buckets.is_sorted_by(|a, b| a < b) {
                 return None;
             }
-            let mut entries = part(bytes, ENTRY_BYTES)?;
+            let mut entries = get_counted(bytes, ENTRY_BYTES)?;
             let count = entries.len() / ENTRY_BYTES;
             let entries = (0..count).map(|_| Entry::get(&mut entries)).collect::<Option<_>>()?;
             Message::Detail(Detail { unit, split, buckets, entries })
         }
         3 => {
             let purpose = match bytes.try_get_u8().ok()? {
-                0 => Purpose::Answer,
-                1 => Purpose::AnswerCut,
+                0 => Purpose::Response,
+                1 => Purpose::TruncatedResponse,
                 2 => Purpose::News,
                 _ => return None,
             };
-            let mut wanted = part(bytes, 16)?;
+            let mut wanted = get_counted(bytes, 16)?;
             let count = wanted.len() / 16;
             let wanted = (0..count).map(|_| get_id(&mut wanted)).collect::<Option<_>>()?;
             let count = bytes.try_get_u16().ok()?;
@@ -218,18 +218,18 @@ fn decode(bytes: &mut Bytes) -> Option<Message> {
 
 fn bucket(bytes: &mut Bytes) -> Option<Bucket> {
     let (presence, state) = (bytes.try_get_u32().ok()?, bytes.try_get_u32().ok()?);
-    let ages = part(bytes, 1)?.iter().map(|age| Age(*age)).collect();
+    let ages = get_counted(bytes, 1)?.iter().map(|age| Age(*age)).collect();
     Some(Bucket { presence, state, ages })
 }
 
 fn record(bytes: &mut Bytes) -> Option<SentRecord> {
     let entry = Entry::get(bytes)?;
-    let text = part(bytes, 1)?;
+    let text = get_counted(bytes, 1)?;
     Some(SentRecord { entry, text: str::from_utf8(&text).ok()?.into() })
 }
 
-/// Reads a count, and as many items of `size` bytes.
-fn part(bytes: &mut Bytes, size: usize) -> Option<Bytes> {
+/// Reads a count, and then that many items of `size` bytes.
+fn get_counted(bytes: &mut Bytes, size: usize) -> Option<Bytes> {
     let length = usize::from(bytes.try_get_u16().ok()?) * size;
     (length <= bytes.len()).then(|| bytes.split_to(length))
 }
@@ -241,7 +241,7 @@ fn get_id(bytes: &mut Bytes) -> Option<NodeId> {
 }
 
 fn put_count(out: &mut BytesMut, count: usize) {
-    out.put_u16(u16::try_from(count).expect("a message is shorter than 64 KiB, and so is all that is in it"));
+    out.put_u16(u16::try_from(count).expect("every count fits, since a message is under 64 KiB"));
 }
 
 // === impl Entry ===
@@ -269,15 +269,15 @@ impl Entry {
 // === impl Records ===
 
 impl Records {
-    /// Takes records until one does not fit beside `wanted` ids.
+    /// Collects the records that fit into one message, after reserving space for `wanted` ids.
     pub(super) fn fit(wanted: usize, records: impl Iterator<Item = SentRecord>) -> FittingRecords {
-        let mut room = MESSAGE_BYTES_MAX - RECORDS_HEAD - wanted * 16;
+        let mut free_bytes = MESSAGE_BYTES_MAX - RECORDS_HEADER_BYTES - wanted * 16;
         let mut fitting = FittingRecords { records: Vec::new(), is_complete: true };
         for record in records {
-            let taken = ENTRY_BYTES + 2 + record.text.len();
-            fitting.is_complete &= taken <= room;
+            let record_bytes = ENTRY_BYTES + 2 + record.text.len();
+            fitting.is_complete &= record_bytes <= free_bytes;
             if fitting.is_complete {
-                room -= taken;
+                free_bytes -= record_bytes;
                 fitting.records.push(record);
             }
         }
@@ -288,8 +288,8 @@ impl Records {
 // === impl Unit ===
 
 impl Unit {
-    /// The unit for ages up to `limit`. It is small compared to the time between two messages, and
-    /// at least as long as a message usually takes, which can only be estimated.
+    /// Chooses the unit for ages up to `limit`. The unit is small compared to the gossip interval, but should
+    /// be at least the usual latency of a message.
     pub(super) fn new(interval: Duration, limit: Duration) -> Self {
         let unit = (interval / 8).max(limit / 250).as_millis().max(1);
         Self(u32::try_from(unit).unwrap_or(u32::MAX))

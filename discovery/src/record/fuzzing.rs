@@ -1,6 +1,6 @@
 //! Fuzz targets: records. See [`crate::fuzzing`].
 
-#![expect(clippy::missing_panics_doc, reason = "a fuzz target panics where something is wrong")]
+#![expect(clippy::missing_panics_doc, reason = "a fuzz target reports a bug by panicking")]
 
 use data_encoding::BASE64_NOPAD;
 use prost::Message;
@@ -8,7 +8,7 @@ use prost::Message;
 use super::{RECORD_BYTES_MAX, open, sealed, wire};
 use crate::fuzzing::{credentials, now};
 
-/// The text that gossip carries.
+/// Decodes and verifies a record in the text form that gossip carries.
 pub fn discovery_record_text(bytes: &[u8]) {
     if let Ok(text) = str::from_utf8(bytes)
         && let Ok(record) = open(text, credentials(), now())
@@ -17,7 +17,7 @@ pub fn discovery_record_text(bytes: &[u8]) {
     }
 }
 
-/// The bytes of a record, signed by its node. A member can sign anything.
+/// Signs arbitrary bytes as a record, as a malicious member could, and decodes the result.
 pub fn discovery_record(bytes: &[u8]) {
     let credentials = credentials();
     let envelope = wire::Envelope {

@@ -13,7 +13,9 @@ use prost::Message;
 use qmesh_transport::{Address, CertificateRefused, Credentials, PeerIdentity, Role};
 use rustls_pki_types::{CertificateDer, UnixTime};
 
-use super::{Announcement, NodeRecord, NodeState, RECORD_BYTES_MAX, ServiceRecord, place::place_of, wire};
+use super::{
+    Announcement, NodeRecord, NodeState, RECORD_BYTES_MAX, ServiceRecord, socket_id::socket_id_of, wire,
+};
 
 /// Precedes the signed bytes, so that no other signature of the node can be used for a record.
 const SIGNATURE_CONTEXT: &[u8] = b"qmesh record 1\0";
@@ -73,7 +75,7 @@ impl Sealed {
         let mut record = wire_record(order, announcement);
         let mut envelope = envelope(credentials, &record);
         if envelope.encoded_len() > RECORD_BYTES_MAX && !record.sockets.is_empty() {
-            // Peers on this host can find the node without its Unix sockets.
+            // Drop the Unix sockets to save space. Peers on this host can use the other addresses.
             record.sockets.clear();
             envelope = self::envelope(credentials, &record);
         }
@@ -162,10 +164,9 @@ pub(super) fn node_record(peer: &PeerIdentity, record: wire::Record) -> Result<N
         wire::State::Gone => NodeState::Gone,
     };
     // Skip Unix sockets that are on another host or invisible to this process.
-    let is_here = |socket: &wire::Socket| place_of(&socket.path) == Some(socket.place);
+    let is_here = |socket: &wire::Socket| socket_id_of(&socket.path) == Some(socket.place);
     let sockets = record.sockets.into_iter().take(SOCKETS_MAX).filter(is_here);
-    // A newer node may announce addresses with schemes that we do not know. Its other addresses
-    // still work.
+    // Skip addresses with unknown schemes, which a newer node may announce.
     let others = record.addresses.iter().filter_map(|text| text.parse().ok());
     Ok(NodeRecord {
         mesh: peer.mesh().to_owned(),
@@ -191,9 +192,10 @@ fn wire_record(order: Order, announcement: &Announcement) -> wire::Record {
     let (mut sockets, mut addresses) = (Vec::new(), Vec::new());
     for address in &announcement.addresses {
         match address {
-            // A path is meaningless without the socket's id. Older nodes skip this field.
+            // Announce a Unix path in `sockets`, together with the id that identifies it. Older nodes skip
+            // that field.
             Address::Unix(path) => {
-                sockets.extend(place_of(path).map(|place| wire::Socket { path: path.clone(), place }))
+                sockets.extend(socket_id_of(path).map(|place| wire::Socket { path: path.clone(), place }))
             }
             other => addresses.push(other.to_string()),
         }

@@ -49,7 +49,7 @@ fn golden_node() -> (Credentials, UnixTime) {
 }
 
 #[test]
-fn the_bytes_of_a_record_are_the_golden_ones() {
+fn a_record_matches_the_golden_vectors() {
     let (credentials, now) = golden_node();
     let sealed = Sealed::seal(&credentials, ORDER, &announcement()).unwrap();
     let envelope = BASE64_NOPAD.decode(sealed.text.as_bytes()).unwrap();
@@ -102,7 +102,7 @@ fn a_unix_socket_is_announced_to_its_own_host() {
     let sealed = Sealed::seal(&credentials, ORDER, &Announcement { addresses, ..announcement() }).unwrap();
     let read = || open(&sealed.text, &credentials, UnixTime::now()).unwrap().addresses;
     assert_eq!(read(), [Address::unix(&path), tcp.clone()]);
-    // Another host may have a socket with the same path.
+    // Replace the socket, to imitate another host that has a socket at the same path.
     drop(socket);
     std::fs::remove_file(&path).unwrap();
     assert_eq!(read(), std::slice::from_ref(&tcp));
@@ -144,7 +144,7 @@ fn a_record_of_an_expired_certificate_is_refused() {
 }
 
 #[test]
-fn another_message_signed_by_the_same_key_is_no_record() {
+fn a_signature_without_the_record_context_is_rejected() {
     let credentials = credentials();
     let record =
         wire::Record { generation: 2, version: 3, state: wire::State::Ready.into(), ..Default::default() };

@@ -37,7 +37,7 @@ pub(super) struct Record {
 pub(super) struct Socket {
     #[prost(string, tag = "1")]
     pub(super) path: String,
-    /// See [`place_of`](super::place::place_of).
+    /// The id of the socket. See [`socket_id_of`](super::socket_id::socket_id_of).
     #[prost(fixed64, tag = "2")]
     pub(super) place: u64,
 }

@@ -30,16 +30,16 @@ pub(super) async fn resolve(
 /// answers, the name counts as existing.
 pub(super) async fn exists(host: &str, server: Option<SocketAddr>) -> bool {
     let config =
-        server.map_or_else(|| read_system_conf().map(|(config, _)| config), |server| Ok(only(server)));
+        server.map_or_else(|| read_system_conf().map(|(config, _)| config), |server| Ok(config_for(server)));
     let (Ok(name), Ok(resolver), Ok(config)) = (Name::from_str(host), resolver(server), config) else {
         return true;
     };
     let domains = if name.is_fqdn() { &[] } else { config.search() };
     let completed = domains.iter().chain(config.domain().filter(|_| !name.is_fqdn()));
     let completed = completed.filter_map(|domain| name.clone().append_domain(domain).ok());
-    let mut whole = name.clone();
-    whole.set_fqdn(true);
-    for name in std::iter::once(whole).chain(completed) {
+    let mut absolute = name.clone();
+    absolute.set_fqdn(true);
+    for name in std::iter::once(absolute).chain(completed) {
         match resolver.lookup(name, RecordType::A).await {
             Err(error) if error.is_nx_domain() => {}
             _ => return true,
@@ -64,7 +64,9 @@ async fn lookup(host: &str, port: u16, server: Option<SocketAddr>) -> Result<Vec
 /// configuration apply.
 fn resolver(server: Option<SocketAddr>) -> Result<TokioResolver, NetError> {
     let mut builder = match server {
-        Some(server) => TokioResolver::builder_with_config(only(server), TokioRuntimeProvider::default()),
+        Some(server) => {
+            TokioResolver::builder_with_config(config_for(server), TokioRuntimeProvider::default())
+        }
         None => TokioResolver::builder_tokio()?,
     };
     builder.options_mut().ip_strategy = LookupIpStrategy::Ipv4AndIpv6;
@@ -78,7 +80,7 @@ fn needs_an_interface(config: &ResolverConfig) -> bool {
     config.name_servers().iter().any(|server| is_link_local(server.ip))
 }
 
-fn only(server: SocketAddr) -> ResolverConfig {
+fn config_for(server: SocketAddr) -> ResolverConfig {
     let mut udp = ConnectionConfig::udp();
     udp.port = server.port();
     ResolverConfig::from_name_servers(vec![NameServerConfig::new(server.ip(), true, vec![udp])])
@@ -90,7 +92,7 @@ mod tests {
 
     #[test]
     fn a_link_local_name_server_is_left_to_the_system_resolver() {
-        let needs = |server: &str| needs_an_interface(&only(server.parse().unwrap()));
+        let needs = |server: &str| needs_an_interface(&config_for(server.parse().unwrap()));
         assert!(needs("[fe80::1]:53"));
         assert!(!needs("[2001:db8::1]:53") && !needs("127.0.0.53:53"));
     }

@@ -31,7 +31,7 @@ fn read_all(data: &Path) -> io::Result<Vec<Address>> {
     };
     let owner = owner_of(&fs::metadata(data)?);
     for entry in entries {
-        addresses.extend(best(read_one(&entry?.path().join("address")), owner));
+        addresses.extend(addresses_to_dial(read_one(&entry?.path().join("address")), owner));
     }
     Ok(addresses)
 }
@@ -39,22 +39,22 @@ fn read_all(data: &Path) -> io::Result<Vec<Address>> {
 /// Selects the addresses to dial for a node. Prefers its local Unix socket, if the `owner` of the data
 /// directory can open it. Otherwise returns all addresses except TCP addresses that share a port with another
 /// address, since dialling that address also tries TCP.
-fn best(addresses: Vec<Address>, owner: Option<u32>) -> Vec<Address> {
-    let is_open =
+fn addresses_to_dial(addresses: Vec<Address>, owner: Option<u32>) -> Vec<Address> {
+    let can_open =
         |path: &str| owner.is_some() && fs::metadata(path).is_ok_and(|socket| owner_of(&socket) == owner);
-    let is_here = |address: &&Address| matches!(address, Address::Unix(path) if is_open(path));
+    let is_here = |address: &&Address| matches!(address, Address::Unix(path) if can_open(path));
     if let Some(socket) = addresses.iter().find(is_here) {
         return vec![socket.clone()];
     }
-    let has_twin = |address: &Address| {
-        let is_twin = |other: &Address| {
+    let has_quic_on_same_port = |address: &Address| {
+        let is_quic_on_same_port = |other: &Address| {
             matches!(other, Address::Quic { .. }) && other.host_and_port() == address.host_and_port()
         };
-        matches!(address, Address::Tcp { .. }) && addresses.iter().any(is_twin)
+        matches!(address, Address::Tcp { .. }) && addresses.iter().any(is_quic_on_same_port)
     };
     addresses
         .iter()
-        .filter(|address| !matches!(address, Address::Unix(_)) && !has_twin(address))
+        .filter(|address| !matches!(address, Address::Unix(_)) && !has_quic_on_same_port(address))
         .cloned()
         .collect()
 }
@@ -65,7 +65,7 @@ fn owner_of(file: &fs::Metadata) -> Option<u32> {
     Some(std::os::unix::fs::MetadataExt::uid(file))
 }
 
-/// This system has no user ids, and no Unix sockets.
+/// Returns `None`, because this system has no user ids or Unix sockets.
 #[cfg(not(unix))]
 fn owner_of(_file: &fs::Metadata) -> Option<u32> {
     None
@@ -99,11 +99,11 @@ mod tests {
         let read = |text: &str| addresses_in(text).collect::<Vec<_>>();
         let ports = "quic://127.0.0.1:1\ntcp://127.0.0.1:1\ntcp://127.0.0.1:2";
         let gone = read(&format!("{ports}\nunix:///nowhere/socket"));
-        assert_eq!(best(gone, Some(0)), read("quic://127.0.0.1:1\ntcp://127.0.0.1:2"));
+        assert_eq!(addresses_to_dial(gone, Some(0)), read("quic://127.0.0.1:1\ntcp://127.0.0.1:2"));
         let file = tempfile::NamedTempFile::new().unwrap();
         let socket = format!("unix://{}", file.path().display());
         let (all, owner) = (read(&format!("{ports}\n{socket}")), file.path().metadata().unwrap().uid());
-        assert_eq!(best(all.clone(), Some(owner)), read(&socket));
-        assert_eq!(best(all, Some(owner + 1)), read("quic://127.0.0.1:1\ntcp://127.0.0.1:2"));
+        assert_eq!(addresses_to_dial(all.clone(), Some(owner)), read(&socket));
+        assert_eq!(addresses_to_dial(all, Some(owner + 1)), read("quic://127.0.0.1:1\ntcp://127.0.0.1:2"));
     }
 }

@@ -29,10 +29,10 @@ struct Inner {
     daemon: ServiceDaemon,
     meshes: Vec<String>,
     id: NodeId,
-    found: Mutex<Found>,
+    found: Mutex<Discovered>,
 }
 
-struct Found {
+struct Discovered {
     events: Receiver<ServiceEvent>,
     nodes: BTreeMap<String, Vec<Address>>,
 }
@@ -43,12 +43,12 @@ impl Mdns {
     /// # Errors
     /// [`SeedError::Mdns`]: a thread or socket could not be created.
     pub fn start(credentials: &Credentials) -> Result<Self, SeedError> {
-        Self::with_daemon(ServiceDaemon::new().map_err(failed)?, &credentials.realms(), credentials.id())
+        Self::with_daemon(ServiceDaemon::new().map_err(seed_error)?, &credentials.realms(), credentials.id())
     }
 
     fn with_daemon(daemon: ServiceDaemon, realms: &[String], id: NodeId) -> Result<Self, SeedError> {
-        let events = daemon.browse(SERVICE).map_err(failed)?;
-        let found = Mutex::new(Found { events, nodes: BTreeMap::new() });
+        let events = daemon.browse(SERVICE).map_err(seed_error)?;
+        let found = Mutex::new(Discovered { events, nodes: BTreeMap::new() });
         Ok(Self {
             inner: Arc::new(Inner {
                 daemon,
@@ -81,9 +81,9 @@ impl Mdns {
         let meshes = self.inner.meshes.join(",");
         let properties = [("id", name.as_str()), ("mesh", meshes.as_str())];
         let info =
-            ServiceInfo::new(SERVICE, &name, &host, announced, port, &properties[..]).map_err(failed)?;
+            ServiceInfo::new(SERVICE, &name, &host, announced, port, &properties[..]).map_err(seed_error)?;
         let info = if is_wildcard { info.enable_addr_auto() } else { info };
-        self.inner.daemon.register(info).map_err(failed)
+        self.inner.daemon.register(info).map_err(seed_error)
     }
 
     /// The addresses of the other nodes that are announced now.
@@ -94,7 +94,7 @@ impl Mdns {
         }
         if found.events.is_disconnected() {
             // The daemon drops listeners that are too slow. Listen again.
-            found.events = self.inner.daemon.browse(SERVICE).map_err(failed)?;
+            found.events = self.inner.daemon.browse(SERVICE).map_err(seed_error)?;
         }
         Ok(found.nodes.values().flatten().cloned().collect())
     }
@@ -140,14 +140,14 @@ fn hash(realm: &str) -> String {
     format!("{:016x}", xxhash_rust::xxh3::xxh3_64(realm.as_bytes()))
 }
 
-fn failed(error: mdns_sd::Error) -> SeedError {
+fn seed_error(error: mdns_sd::Error) -> SeedError {
     SeedError::Mdns(error.into())
 }
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        // The daemon withdraws our announcement before it stops. If it has stopped already, there
-        // is nothing to do.
+        // Stop the daemon, which first withdraws our announcement. An error means that it has already
+        // stopped.
         let _gone = self.daemon.shutdown();
     }
 }

@@ -23,7 +23,7 @@ pub(super) async fn resolve(
 
 /// The system resolver does not report whether an unknown name exists without addresses, so every name counts
 /// as existing.
-#[expect(clippy::unused_async, reason = "the resolver of the feature `dns` has to ask")]
+#[expect(clippy::unused_async, reason = "matches the signature with the feature `dns`")]
 pub(super) async fn exists(_host: &str, _server: Option<SocketAddr>) -> bool {
     true
 }

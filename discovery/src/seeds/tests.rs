@@ -14,7 +14,7 @@ fn addresses(texts: &[&str]) -> Vec<Address> {
 }
 
 #[tokio::test]
-async fn a_seed_list_keeps_its_order_and_drops_duplicates() {
+async fn a_seed_list_is_sorted_and_deduplicated() {
     let list = addresses(&["quic://b:2", "quic://a:1", "quic://b:2"]);
     assert_eq!(
         SeedSource::Addresses(list).resolve().await.unwrap(),
@@ -112,7 +112,7 @@ async fn a_name_without_addresses_exists() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dns_server_that_does_not_answer_is_an_error_that_names_the_host() {
+async fn a_dns_timeout_error_names_the_host() {
     let silent = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let server = Some(silent.local_addr().unwrap());
     let source = SeedSource::Dns { host: "mesh.test.".into(), port: 4433, server };

@@ -37,15 +37,15 @@ async fn check(rejection: Rejection, lie: impl Fn(NodeId) -> Vec<u8>) {
 /// Checks that the mesh still works after the first node got a false report about the third.
 async fn stays_healthy(mut mesh: Mesh, ids: &[NodeId]) {
     let [viewer, _, victim, _] = ids[..] else { panic!("four nodes") };
-    mesh.throughout("all see all", Duration::from_secs(3), |mesh| mesh.agree(ids)).await;
+    mesh.throughout("all nodes see each other", Duration::from_secs(3), |mesh| mesh.agree(ids)).await;
     mesh.map(victim).announce(|own| own.services.push(service("still.Here"))).unwrap();
     sleep(Duration::from_secs(1)).await;
 
     // If the report had corrupted the viewer's gossip state, a new node would inherit the corruption.
     let newcomer = mesh.start_behind(viewer, "newcomer").await;
     let all: Vec<_> = ids.iter().copied().chain([newcomer]).collect();
-    mesh.until("a newcomer sees all", Duration::from_secs(2), |mesh| mesh.agree(&all)).await;
-    mesh.throughout("all see all", Duration::from_secs(3), |mesh| mesh.agree(&all)).await;
+    mesh.until("the new node sees all nodes", Duration::from_secs(2), |mesh| mesh.agree(&all)).await;
+    mesh.throughout("all nodes see each other", Duration::from_secs(3), |mesh| mesh.agree(&all)).await;
     for id in all {
         let snapshot = mesh.map(id).directory().snapshot();
         assert_eq!(snapshot.endpoints("chat.Chat").len(), ids.len() + 1);
@@ -72,7 +72,7 @@ async fn a_time_to_live_removes_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_record_that_nobody_signed_replaces_nothing() {
+async fn an_unsigned_record_is_rejected() {
     check(Rejection::Unverified, |victim| {
         Delta::about(victim, GENERATION, 0).entry(KEY, "AAAA", 1_000, SET).ack()
     })
@@ -80,7 +80,7 @@ async fn a_record_that_nobody_signed_replaces_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_foreign_key_is_kept_out() {
+async fn a_foreign_key_is_rejected() {
     check(Rejection::ForeignKey, |victim| {
         Delta::about(victim, GENERATION, 0).entry("evil", "1", 1_000, SET).ack()
     })
@@ -88,12 +88,12 @@ async fn a_foreign_key_is_kept_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_forged_newest_version_freezes_nobody() {
+async fn a_forged_newest_version_does_not_block_updates() {
     check(Rejection::Version, |victim| Delta::about(victim, GENERATION, 0).newest(u64::MAX).ack()).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn versions_that_go_back_panic_no_gossip_loop() {
+async fn decreasing_versions_do_not_panic_the_gossip_loop() {
     check(Rejection::Version, |victim| {
         Delta::about(victim, GENERATION, 0).entry(KEY, "v", 900, SET).newest(800).ack()
     })
@@ -101,7 +101,7 @@ async fn versions_that_go_back_panic_no_gossip_loop() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_collected_version_resets_nobody() {
+async fn a_forged_gc_version_does_not_reset_a_node() {
     check(Rejection::Collected, |victim| Delta::about(victim, GENERATION, 900).newest(1_000).ack()).await;
     check(Rejection::Collected, |victim| forge::syn("test", victim, GENERATION, [9, u64::MAX, 1])).await;
 }
@@ -116,7 +116,7 @@ async fn a_node_rejects_reports_about_itself() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_impossible_heartbeat_kills_nobody() {
+async fn an_impossible_heartbeat_is_rejected() {
     check(Rejection::Heartbeat, |victim| forge::syn("test", victim, GENERATION, [u64::MAX, 0, 1])).await;
 }
 
@@ -165,7 +165,7 @@ async fn one_node_under_two_names_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn another_mesh_is_not_answered() {
+async fn messages_of_another_mesh_are_rejected() {
     check(Rejection::OtherMesh, |victim| forge::syn("other", victim, GENERATION, [5, 0, 1])).await;
     check(Rejection::OtherMesh, |_| forge::bad_cluster()).await;
 }

@@ -18,16 +18,16 @@ async fn cost(protocol: Protocol) -> (u64, usize) {
 
 #[tokio::test(start_paused = true)]
 async fn chitchat_sends_six_digests_an_interval() {
-    let (per_node_s, digest) = cost(Protocol::Chitchat).await;
+    let (bytes_per_second, digest) = cost(Protocol::Chitchat).await;
     let documented = 6 * 50 * 53 * 5;
-    assert!(per_node_s.abs_diff(documented) < documented / 20, "{per_node_s} B/s");
+    assert!(bytes_per_second.abs_diff(documented) < documented / 20, "{bytes_per_second} B/s");
     assert_eq!(digest, 2 + 50 * 53);
 }
 
 #[tokio::test(start_paused = true)]
-async fn pulses_are_three_an_interval_and_a_few_answers_of_a_byte_for_each_node() {
-    let (per_node_s, digest) = cost(Protocol::Pulse).await;
+async fn about_three_pulses_of_one_byte_per_node_are_sent_per_interval() {
+    let (bytes_per_second, digest) = cost(Protocol::Pulse).await;
     assert_eq!(digest, 7 + 10 + 50);
     let (least, most) = (15 * 4 / 5 * digest as u64, 18 * digest as u64);
-    assert!((least..=most).contains(&per_node_s), "{per_node_s} B/s, not {least} to {most}");
+    assert!((least..=most).contains(&bytes_per_second), "{bytes_per_second} B/s, not {least} to {most}");
 }

@@ -2,7 +2,7 @@
 
 use qmesh_transport::NodeId;
 
-/// The header of a delta about one incarnation of a node.
+/// A builder for a delta about one incarnation of a node.
 pub(crate) struct Delta(Vec<u8>);
 
 pub(crate) const SET: u8 = 0;
@@ -59,7 +59,7 @@ pub(crate) fn named_syn(mesh: &str, name: &str, id: NodeId, generation: u64, num
     let mut message = header(0);
     message.extend(1_u16.to_le_bytes());
     member(&mut message, name, id, generation);
-    numbers.into_iter().for_each(|told| number(&mut message, told));
+    numbers.into_iter().for_each(|field| number(&mut message, field));
     string(&mut message, mesh);
     message
 }

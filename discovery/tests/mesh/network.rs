@@ -50,27 +50,27 @@ struct Links {
     queue: Mutex<VecDeque<(Instant, NodeId, NodeId, Bytes)>>,
     queued: Notify,
     up: Mutex<BTreeMap<NodeId, GopherMap>>,
-    cut_off: Mutex<BTreeSet<NodeId>>,
+    isolated: Mutex<BTreeSet<NodeId>>,
     /// Nodes that have a session with only one other node.
-    behind: Mutex<BTreeMap<NodeId, NodeId>>,
+    gateways: Mutex<BTreeMap<NodeId, NodeId>>,
     /// One in this many messages is lost; none if it is 0.
-    lost_of: AtomicU64,
+    loss_one_in: AtomicU64,
     /// Extra latency of each message, in milliseconds.
-    slowed_by: AtomicU64,
+    extra_latency_ms: AtomicU64,
     sent: AtomicU64,
 }
 
-struct Port {
+struct NodeCarrier {
     from: NodeId,
     links: Arc<Links>,
 }
 
-impl Carrier for Port {
+impl Carrier for NodeCarrier {
     fn send(&self, to: NodeId, message: Bytes) {
         if self.links.loses() {
             return;
         }
-        let delay = DELAY + Duration::from_millis(self.links.slowed_by.load(Relaxed));
+        let delay = DELAY + Duration::from_millis(self.links.extra_latency_ms.load(Relaxed));
         self.links.queue.lock().push_back((Instant::now() + delay, self.from, to, message));
         self.links.queued.notify_one();
     }
@@ -80,8 +80,8 @@ impl Links {
     /// Whether the next message is lost. Losses follow no visible pattern.
     fn loses(&self) -> bool {
         let number = self.sent.fetch_add(1, Relaxed);
-        let (lost_of, drawn) = (self.lost_of.load(Relaxed), xxh3_64(&number.to_be_bytes()));
-        lost_of > 0 && drawn.is_multiple_of(lost_of)
+        let (loss_one_in, drawn) = (self.loss_one_in.load(Relaxed), xxh3_64(&number.to_be_bytes()));
+        loss_one_in > 0 && drawn.is_multiple_of(loss_one_in)
     }
 
     async fn deliver(self: Arc<Self>) {
@@ -93,8 +93,8 @@ impl Links {
             };
             sleep_until(at).await;
             let up = self.up.lock();
-            // The last messages of a killed node are in flight, but no session exists to deliver
-            // them.
+            // Drop the message if its sender was killed or is unreachable, since no session exists to deliver
+            // it.
             if let Some(map) = up.get(&to).filter(|_| up.contains_key(&from) && self.is_linked(from, to)) {
                 map.received(from, message);
             }
@@ -102,9 +102,9 @@ impl Links {
     }
 
     fn is_linked(&self, from: NodeId, to: NodeId) -> bool {
-        let (cut_off, behind) = (self.cut_off.lock(), self.behind.lock());
-        let reaches = |one, other| behind.get(one).is_none_or(|gate| gate == other);
-        cut_off.contains(&from) == cut_off.contains(&to) && reaches(&from, &to) && reaches(&to, &from)
+        let (isolated, gateways) = (self.isolated.lock(), self.gateways.lock());
+        let reaches = |one, other| gateways.get(one).is_none_or(|gate| gate == other);
+        isolated.contains(&from) == isolated.contains(&to) && reaches(&from, &to) && reaches(&to, &from)
     }
 }
 
@@ -128,7 +128,7 @@ impl Mesh {
         Self::new(protocol).filled(count).await
     }
 
-    pub(crate) async fn of_config(config: Config, count: usize) -> (Self, Vec<NodeId>) {
+    pub(crate) async fn with_config_and_nodes(config: Config, count: usize) -> (Self, Vec<NodeId>) {
         Self::with(config).filled(count).await
     }
 
@@ -136,19 +136,19 @@ impl Mesh {
         let mut mesh = self;
         let mut ids = Vec::new();
         for number in 0..count {
-            // Nodes start at different times.
+            // Stagger the starts of the nodes.
             sleep(Duration::from_millis(37)).await;
             ids.push(mesh.start(&format!("node-{number}"), 1).await);
             mesh.greet(ids[number], ids[0]);
         }
-        mesh.until("all know all", Duration::from_secs(10), |mesh| mesh.agree(&ids)).await;
+        mesh.until("all nodes see each other", Duration::from_secs(10), |mesh| mesh.agree(&ids)).await;
         (mesh, ids)
     }
 
     pub(crate) async fn start(&mut self, name: &str, incarnation: u64) -> NodeId {
         let credentials = self.identity.credentials(name).unwrap();
         let id = credentials.id();
-        let port = Arc::new(Port { from: id, links: Arc::clone(&self.links) });
+        let port = Arc::new(NodeCarrier { from: id, links: Arc::clone(&self.links) });
         let announcement = announcement(name);
         let map = GopherMap::start(self.config.clone(), credentials, incarnation, announcement, port)
             .await
@@ -163,7 +163,7 @@ impl Mesh {
     /// it.
     pub(crate) async fn start_behind(&mut self, gate: NodeId, name: &str) -> NodeId {
         let id = self.identity.credentials(name).unwrap().id();
-        self.links.behind.lock().insert(id, gate);
+        self.links.gateways.lock().insert(id, gate);
         self.start(name, 1).await;
         self.greet(id, gate);
         id
@@ -185,18 +185,18 @@ impl Mesh {
     }
 
     /// Partitions these nodes from all others, replacing any previous partition.
-    pub(crate) fn cut_off(&self, ids: &[NodeId]) {
-        *self.links.cut_off.lock() = ids.iter().copied().collect();
+    pub(crate) fn isolate(&self, ids: &[NodeId]) {
+        *self.links.isolated.lock() = ids.iter().copied().collect();
     }
 
     /// Drops one in every `messages` messages from now on.
-    pub(crate) fn lose_one_of(&self, messages: u64) {
-        self.links.lost_of.store(messages, Relaxed);
+    pub(crate) fn drop_one_in(&self, messages: u64) {
+        self.links.loss_one_in.store(messages, Relaxed);
     }
 
     /// Delays every message by this many milliseconds from now on.
-    pub(crate) fn slow_by(&self, millis: u64) {
-        self.links.slowed_by.store(millis, Relaxed);
+    pub(crate) fn add_latency_ms(&self, millis: u64) {
+        self.links.extra_latency_ms.store(millis, Relaxed);
     }
 
     pub(crate) fn map(&self, id: NodeId) -> &GopherMap {
@@ -233,7 +233,7 @@ impl Mesh {
     pub(crate) async fn throughout(&self, what: &str, time: Duration, holds: impl Fn(&Self) -> bool) {
         let began = Instant::now();
         while began.elapsed() < time {
-            assert!(holds(self), "{what}: no longer after {:?}", began.elapsed());
+            assert!(holds(self), "{what}: became false after {:?}", began.elapsed());
             sleep(STEP).await;
         }
     }

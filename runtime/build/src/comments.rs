@@ -11,10 +11,10 @@ const CODE_INDENT: &str = "    ";
 enum Block<'a> {
     /// A paragraph, which an indented line continues.
     Paragraph,
-    /// Between blocks.
+    /// A blank line or heading between blocks.
     Gap,
     Indented,
-    /// Code, up to this fence.
+    /// Fenced code. Holds the fence that closes it.
     Fenced(&'a str),
 }
 

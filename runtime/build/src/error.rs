@@ -24,7 +24,7 @@ pub enum BuildError {
     /// A service is valid Protobuf, but cannot be a contract.
     #[error("{place}: {problem}")]
     NoContract {
-        /// The file, the line and the column.
+        /// The location, as `file:line:column`.
         place: String,
         /// What is wrong, and what to do.
         problem: String,

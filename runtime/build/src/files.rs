@@ -6,8 +6,9 @@ use protox::prost_reflect::{FileDescriptor, Kind, MessageDescriptor};
 /// The number of the field `file` in a `FileDescriptorSet`.
 const FILE_FIELD: u32 = 1;
 
-/// The named files, and the imports whose types they use. Files that are imported only for their options are
-/// skipped, or `descriptor.proto` would make up most of the generated code.
+/// Returns the `named` files, which the build script lists, and the imports whose types they use. Files that
+/// are imported only for their options are skipped, or `descriptor.proto` would make up most of the generated
+/// code.
 pub(crate) fn with_used_imports(named: &[FileDescriptor]) -> Vec<FileDescriptor> {
     closure(named, |file| {
         let services = file.services().filter(|_| named.contains(file));
@@ -19,8 +20,8 @@ pub(crate) fn with_used_imports(named: &[FileDescriptor]) -> Vec<FileDescriptor>
     })
 }
 
-/// A `FileDescriptorSet` of the file and all that it imports, with comments and options. Each file follows its
-/// imports.
+/// Encodes a `FileDescriptorSet` of the file and all its imports, with comments and options. Each file comes
+/// after its imports.
 pub(crate) fn descriptor_set(file: &FileDescriptor) -> Vec<u8> {
     let needed = closure(std::slice::from_ref(file), |file| file.dependencies().collect());
     let mut set = Vec::new();
@@ -35,10 +36,10 @@ fn closure(
     first: &[FileDescriptor],
     next: impl Fn(&FileDescriptor) -> Vec<FileDescriptor>,
 ) -> Vec<FileDescriptor> {
-    let (mut found, mut waiting) = (Vec::new(), first.to_vec());
-    while let Some(file) = waiting.pop() {
+    let (mut found, mut pending) = (Vec::new(), first.to_vec());
+    while let Some(file) = pending.pop() {
         if !found.contains(&file) {
-            waiting.extend(next(&file));
+            pending.extend(next(&file));
             found.push(file);
         }
     }

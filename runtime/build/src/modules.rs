@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use prost_build::Module;
 use protox::prost_reflect::FileDescriptor;
 
-/// Users cannot fix lint warnings in generated code.
+/// An attribute that silences lints, because users cannot fix warnings in generated code.
 const ALLOW: &str = "#[allow(\
     missing_docs, dead_code, deprecated, unreachable_pub, unused_imports, unused_qualifications, \
     clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, rustdoc::all, \
@@ -37,7 +37,8 @@ pub(crate) fn nest(packages: BTreeMap<Module, String>, files: &[FileDescriptor])
     }
     let mut code = String::new();
     if !root.code.is_empty() {
-        // An included file cannot have inner attributes.
+        // Wrap items without a package in a module that carries the attribute, because an included file
+        // cannot have inner attributes.
         code = format!("{ALLOW}mod without_package {{\nuse super::*;\n{}}}\n", root.code);
         code.push_str(&format!("{ALLOW}pub use without_package::*;\n"));
     }

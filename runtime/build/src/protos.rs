@@ -11,7 +11,7 @@ use protox::{Compiler, prost_reflect::FileDescriptor};
 use crate::{
     BuildError, comments, files, modules,
     receivers::{Receiver, Receivers},
-    services::{self, Traits},
+    services::{self, TraitGenerator},
 };
 
 /// A builder that generates contracts from `.proto` files.
@@ -90,7 +90,7 @@ impl Protos {
         if self.files.is_empty() {
             return Err(BuildError::NoFiles);
         }
-        // Only the error's `Debug` output includes the line number.
+        // Format with `Debug`, because only that output includes the line number.
         let invalid = |error: protox::Error| BuildError::Invalid(format!("{error:?}"));
         let mut compiler = Compiler::new(&self.folders).map_err(invalid)?;
         compiler.include_source_info(true).include_imports(true);
@@ -108,17 +108,20 @@ impl Protos {
         let requests = used.iter().map(|file| {
             let mut proto = file.file_descriptor_proto().clone();
             comments::mark_code_as_text(&mut proto);
-            // A contract needs at least one method.
+            // Skip imported services and empty ones, since a contract needs at least one method.
             proto.service.retain(|service| named.contains(file) && !service.method.is_empty());
             (Module::from_protobuf_package_name(file.package_name()), proto)
         });
         let packages = Config::new()
             .prost_path("::qmesh::__private::prost")
-            // The types of prost-types lack serde's traits.
+            // Generate the well-known types too, because those of prost-types lack serde's traits.
             .compile_well_known_types()
             .bytes(["."])
             .type_attribute(".", "#[::qmesh::__private::protobuf_type]")
-            .service_generator(Box::new(Traits { output: name.to_owned(), receivers: self.receivers }))
+            .service_generator(Box::new(TraitGenerator {
+                output: name.to_owned(),
+                receivers: self.receivers,
+            }))
             .generate(requests.collect())?;
         Ok(modules::nest(packages.into_iter().collect(), &used))
     }

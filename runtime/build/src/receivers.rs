@@ -45,7 +45,7 @@ impl Receivers {
     }
 
     /// The receiver of a method of the service with this full name.
-    pub(crate) fn of(&self, service: &str, method: &str, level: IdempotencyLevel) -> Receiver {
+    pub(crate) fn for_method(&self, service: &str, method: &str, level: IdempotencyLevel) -> Receiver {
         let chosen = self.0.get(&format!("{service}.{method}")).or_else(|| self.0.get(service));
         let by_level =
             if level == IdempotencyLevel::NoSideEffects { Receiver::Shared } else { Receiver::Exclusive };

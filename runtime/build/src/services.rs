@@ -13,7 +13,7 @@ const RESERVED: [&str; 6] = ["local", "pinned", "crate", "extern", "self", "supe
 const SUFFIXES: [&str; 4] = ["Client", "Server", "Contract", "Call"];
 
 /// Writes the traits.
-pub(crate) struct Traits {
+pub(crate) struct TraitGenerator {
     /// The name under which the build script writes the code.
     pub(crate) output: String,
     pub(crate) receivers: Receivers,
@@ -55,7 +55,7 @@ pub(crate) fn check(service: &ServiceDescriptor) -> Result<(), BuildError> {
     Ok(())
 }
 
-/// The error about the item at this path of a file's descriptor.
+/// Creates an error that points to the item at this path in the file's descriptor.
 fn no_contract(file: &FileDescriptor, path: &[i32], problem: String) -> BuildError {
     let mut locations = file.file_descriptor_proto().source_code_info.iter().flat_map(|info| &info.location);
     let place = match locations.find(|location| location.path == path).map(|location| &location.span[..]) {
@@ -69,9 +69,9 @@ fn full_name(package: &str, name: &str) -> String {
     if package.is_empty() { name.to_owned() } else { format!("{package}.{name}") }
 }
 
-// === impl Traits ===
+// === impl TraitGenerator ===
 
-impl ServiceGenerator for Traits {
+impl ServiceGenerator for TraitGenerator {
     fn generate(&mut self, service: Service, code: &mut String) {
         let name = full_name(&service.package, &service.proto_name);
         let descriptors = format!("/{}", descriptors_file(&self.output, &name));
@@ -89,7 +89,7 @@ impl ServiceGenerator for Traits {
     }
 }
 
-impl Traits {
+impl TraitGenerator {
     fn append_method(&self, service: &str, method: &Method, code: &mut String) {
         let Method { name, input_type, output_type, client_streaming, server_streaming, .. } = method;
         let level = method.options.idempotency_level();
@@ -97,21 +97,21 @@ impl Traits {
         if method.options.deprecated() {
             code.push_str("    #[deprecated]\n");
         }
-        // A call with streams is never retried.
+        // Never mark a streaming method as idempotent, because such calls are never retried.
         if level != IdempotencyLevel::IdempotencyUnknown && !client_streaming && !server_streaming {
             code.push_str("    #[idempotent]\n");
         }
-        let receiver = self.receivers.of(service, &method.proto_name, level).code();
+        let receiver = self.receivers.for_method(service, &method.proto_name, level).code();
         let parameter = if *client_streaming {
             format!("requests: ::qmesh::Receiver<{input_type}>")
         } else {
             format!("request: {input_type}")
         };
-        let answer =
+        let return_type =
             if *server_streaming { format!("::qmesh::Receiver<{output_type}>") } else { output_type.clone() };
         code.push_str(&format!(
             "    async fn {name}({receiver}, cx: &::qmesh::Context, {parameter}) \
-             -> ::core::result::Result<{answer}, ::qmesh::Status>;\n"
+             -> ::core::result::Result<{return_type}, ::qmesh::Status>;\n"
         ));
     }
 }

@@ -1,17 +1,17 @@
-//! A mistake in a `.proto` file or in the build script gets an error that says where it is.
+//! Errors in a `.proto` file or in the build script are reported with their location.
 
-#![expect(clippy::unwrap_used, reason = "what cannot be unwrapped fails the test")]
+#![expect(clippy::unwrap_used, reason = "a failing helper should fail the test")]
 
 use qmesh_build::{BuildError, Protos};
 
-/// The error about a file `shop.proto` that has these lines, from its third line on.
-fn error(lines: &str, ask: impl FnOnce(Protos) -> Protos) -> String {
+/// Builds a `shop.proto` that contains `lines` from its third line on, and returns the error.
+fn error(lines: &str, configure: impl FnOnce(Protos) -> Protos) -> String {
     let folder = tempfile::tempdir().unwrap();
     let file = format!("syntax = \"proto3\";\npackage shop;\n{lines}\nmessage Item {{}}\n");
     std::fs::write(folder.path().join("shop.proto"), file).unwrap();
     std::fs::write(folder.path().join("broken.proto"), "syntax = \"proto3\";\n\n\n\nmessage {}\n").unwrap();
-    let error = ask(Protos::new(folder.path()).file("shop.proto")).write("shop").unwrap_err();
-    // A build script prints its error by `Debug`.
+    let error = configure(Protos::new(folder.path()).file("shop.proto")).write("shop").unwrap_err();
+    // Format with `Debug`, as a build script does.
     format!("{error:?}")
 }
 

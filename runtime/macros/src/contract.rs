@@ -148,11 +148,11 @@ fn read_items(items: Vec<TraitItem>, service: &Ident, problems: &mut Problems) -
         };
         let before = problems.count();
         let method = Method::parse(function.clone(), service, problems);
-        let known = names.check(&function.sig.ident, problems);
+        let is_duplicate = names.check(&function.sig.ident, problems);
         match method {
             Some(method) if problems.count() == before => methods.push(method),
-            // The compiler would report a second method with the same name as well.
-            _ if known => {}
+            // Drop a duplicate method, or the compiler would report it a second time.
+            _ if is_duplicate => {}
             _ => refused.extend(keep_refused(function).map(TraitItem::Fn)),
         }
     }
@@ -212,7 +212,7 @@ impl Contract {
     }
 }
 
-/// The names of the methods so far, by the name of their variant.
+/// The method names seen so far, keyed by the name of their enum variant.
 #[derive(Default)]
 struct Names(BTreeMap<String, String>);
 
@@ -227,15 +227,15 @@ impl Names {
             self.0.insert(variant, name);
             return false;
         };
-        let known = *other == name;
-        let complaint = if known {
+        let is_duplicate = *other == name;
+        let message = if is_duplicate {
             format!("there are two methods `{name}`, but a method is called by its name: rename one")
         } else {
             format!(
                 "the methods `{other}` and `{name}` would both become the variant `{variant}`: rename one"
             )
         };
-        problems.at(ident, complaint);
-        known
+        problems.at(ident, message);
+        is_duplicate
     }
 }

@@ -4,9 +4,9 @@
 //! `#[derive(JsonSchema)]`, followed by an attribute that discards the copy. The implementation that schemars
 //! generated remains, and refers to the user's type.
 //!
-//! The copy adds the type's origin to the schema, from which the runtime derives a stable name. With that
-//! keyword, schemars also gives a `transparent` type a definition of its own. Without one, schemars would
-//! overflow the stack on a transparent type that contains itself.
+//! The copy adds the keyword `x-qmesh-origin` to the schema, from which the runtime derives a stable name.
+//! The keyword also makes schemars give a `transparent` type a definition of its own. Without that
+//! definition, schemars would overflow the stack on a transparent type that contains itself.
 
 use proc_macro2::{TokenStream, TokenTree};
 use quote::{ToTokens as _, quote};

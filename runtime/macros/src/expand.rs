@@ -1,9 +1,9 @@
-//! The items that are generated from a contract: one file each, in the order of generation.
+//! Generates the items of a contract. Each kind of item has its own file.
 //!
-//! Two rules hold for all of them. Generated tokens carry the macro's hygiene ([`own`], `generate!`), so they
-//! never clash with the user's names, and the lints of the user's crate do not report them. All paths are
-//! absolute, so they mean the same in every module. Type parameters have no hygiene: if the user's types
-//! appear in their scope, their names begin with `__`.
+//! Two rules hold for all generated items. Their tokens carry the macro's hygiene ([`hygienic`],
+//! `generate!`), so they never clash with the user's names, and the lints of the user's crate do not report
+//! them. All paths are absolute, so they mean the same in every module. Type parameters have no hygiene: if
+//! the user's types appear in their scope, their names begin with `__`.
 
 /// Creates tokens with the macro's hygiene. Tokens from `quote!` would have the user's.
 macro_rules! generate {
@@ -42,7 +42,8 @@ pub(crate) fn service(attribute: TokenStream, item: TokenStream) -> TokenStream 
     expansion
 }
 
-/// A contract, and the names of the items that are generated from it.
+/// A contract, and the names of the items that are generated from it. The examples in this module assume a
+/// trait `Chat`.
 struct Expansion<'a> {
     contract: &'a Contract,
     /// `::qmesh::__private`, which contains everything that generated code needs.
@@ -65,10 +66,11 @@ struct Expansion<'a> {
     locations: TypeLocations,
 }
 
-/// `Fallible<Vec<Line>, ChatError>`: the shape of a method's reply. It gets the span of the return type.
+/// Generates the type that describes a method's reply, such as `Fallible<Vec<Line>, ChatError>`. It gets the
+/// span of the return type.
 fn shape(output: &Output, private: &TokenStream) -> TokenStream {
     let Output { value, item, error } = output;
-    let place = own_span(value.span());
+    let place = hygienic_span(value.span());
     let private = located(private, place);
     match (item, error) {
         (None, None) => quote_spanned!(place=> #private::Plain<#value>),
@@ -82,14 +84,14 @@ fn shape(output: &Output, private: &TokenStream) -> TokenStream {
 
 impl<'a> Expansion<'a> {
     fn new(contract: &'a Contract) -> Self {
-        let service = own(&contract.declaration.ident);
+        let service = hygienic(&contract.declaration.ident);
         let bare = service.unraw();
         let runtime = &contract.runtime;
         let visibility = &contract.declaration.vis;
         Self {
             contract,
             private: generate!(#runtime::__private),
-            visibility: own_tokens(quote::quote!(#visibility)),
+            visibility: hygienic_tokens(quote::quote!(#visibility)),
             call: format_ident!("{}Call", bare),
             contract_type: format_ident!("{}Contract", bare),
             server: format_ident!("{}Server", bare),
@@ -100,8 +102,8 @@ impl<'a> Expansion<'a> {
         }
     }
 
-    /// The trait, and the proof that its types can be sent. All other items need a node: `with_node` drops
-    /// them from a program without the feature `node`, leaving only the client's name.
+    /// Generates all items. Only the trait and the proof that its types can be sent work without a node.
+    /// Without the feature `node`, `with_node` drops the other items, leaving only the client's name.
     fn expand(&self) -> TokenStream {
         let Self { private, .. } = self;
         let mut items = self.declare_trait();
@@ -148,27 +150,26 @@ impl<'a> Expansion<'a> {
     }
 }
 
-/// A user's identifier at its location, with the macro's hygiene.
-fn own(ident: &Ident) -> Ident {
+/// Gives a user's identifier the macro's hygiene, keeping its location.
+fn hygienic(ident: &Ident) -> Ident {
     let mut ident = ident.clone();
-    ident.set_span(own_span(ident.span()));
+    ident.set_span(hygienic_span(ident.span()));
     ident
 }
 
-/// A location in the user's code, with the macro's hygiene.
-fn own_span(span: Span) -> Span {
+/// Gives a span of the user's code the macro's hygiene, keeping its location.
+fn hygienic_span(span: Span) -> Span {
     Span::mixed_site().located_at(span)
 }
 
-/// The user's tokens at their location, with the macro's hygiene.
-fn own_tokens(tokens: TokenStream) -> TokenStream {
-    respan(tokens, &own_span)
+/// Gives the user's tokens the macro's hygiene, keeping their location.
+fn hygienic_tokens(tokens: TokenStream) -> TokenStream {
+    respan(tokens, &hygienic_span)
 }
 
-/// Tokens of the macro at another location of the user's code, so that errors about them point
-/// there.
+/// Moves generated tokens to a location in the user's code, so that errors about them point there.
 fn located(tokens: &TokenStream, place: Span) -> TokenStream {
-    respan(tokens.clone(), &|_| own_span(place))
+    respan(tokens.clone(), &|_| hygienic_span(place))
 }
 
 fn respan(tokens: TokenStream, change: &impl Fn(Span) -> Span) -> TokenStream {
@@ -180,7 +181,7 @@ fn respan(tokens: TokenStream, change: &impl Fn(Span) -> Span) -> TokenStream {
                 changed.set_span(change(group.span()));
                 TokenTree::Group(changed)
             }
-            // `$crate` refers to the right crate only through its original span.
+            // Keep the span of `$crate`, which resolves to the right crate only through its original span.
             TokenTree::Ident(ident) if ident == "$crate" => TokenTree::Ident(ident),
             mut leaf => {
                 leaf.set_span(change(leaf.span()));

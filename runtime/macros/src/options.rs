@@ -101,7 +101,7 @@ fn read_name(entry: &Entry, example: &str, problems: &mut Problems) -> Option<Li
         problems.at(entry, format!("the name is a string: write `name = \"{example}\"`"));
         return None;
     };
-    if let Some(wrong) = wrong_name(&name.value()) {
+    if let Some(wrong) = name_problem(&name.value()) {
         problems.at(&name, wrong);
         return None;
     }
@@ -109,7 +109,7 @@ fn read_name(entry: &Entry, example: &str, problems: &mut Problems) -> Option<Li
 }
 
 /// Returns the problem with a name, or `None` if it is valid.
-fn wrong_name(name: &str) -> Option<String> {
+fn name_problem(name: &str) -> Option<String> {
     const GRAMMAR: &str =
         "a name is made of letters, digits and `_` in segments joined by `.`, as in `chat.Chat`";
     let allowed = |character: char| character.is_ascii_alphanumeric() || character == '_' || character == '.';

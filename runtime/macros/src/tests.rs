@@ -31,7 +31,7 @@ fn with_node(item: Item) -> Vec<Item> {
         Item::Macro(ItemMacro { mac, .. })
             if mac.path.segments.last().is_some_and(|last| last.ident == "with_node") =>
         {
-            syn::parse2::<File>(mac.tokens).expect("it keeps items").items
+            syn::parse2::<File>(mac.tokens).expect("`with_node` contains items").items
         }
         Item::Macro(ItemMacro { mac, .. })
             if mac.path.segments.last().is_some_and(|last| last.ident == "without_node") =>
@@ -43,5 +43,5 @@ fn with_node(item: Item) -> Vec<Item> {
 }
 
 fn tokens(text: &str) -> TokenStream {
-    text.parse().expect("the test is made of tokens")
+    text.parse().expect("the test input is valid tokens")
 }

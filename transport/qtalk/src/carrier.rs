@@ -29,14 +29,14 @@ pub use self::{
 const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Applies the handshake timeout.
-async fn in_time<T>(handshake: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    let late = |_elapsed| {
+async fn with_handshake_timeout<T>(handshake: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    let timed_out = |_elapsed| {
         io::Error::new(
             io::ErrorKind::TimedOut,
             format!("no handshake within {} s", HANDSHAKE_TIME_MAX.as_secs()),
         )
     };
-    tokio::time::timeout(HANDSHAKE_TIME_MAX, Box::pin(handshake)).await.map_err(late)?
+    tokio::time::timeout(HANDSHAKE_TIME_MAX, Box::pin(handshake)).await.map_err(timed_out)?
 }
 
 #[cfg(test)]

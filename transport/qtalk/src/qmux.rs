@@ -23,7 +23,7 @@
 //! | returns from a call only after CLOSE (JavaScript) | answers CLOSE at once |
 //! | reads a frame only from a single DATA (JavaScript) | lets a write wait for window instead of splitting it |
 //! | continues a split write only after WINDOW_ADJUST (JavaScript) | sends one when a full packet has been read |
-//! | expects a message in one read | offers only whole messages to a write, and one message to an item |
+//! | expects a message in one read | writes only whole messages, and one message per WebSocket item |
 //!
 //! A write is sent as one message if it fits the peer's packet size and initial window. Some peers replenish
 //! the window only when it is exhausted, so a write that has been blocked for a second is split anyway. This

@@ -46,18 +46,18 @@ macro_rules! each {
 impl Handle {
     pub(crate) async fn open(&self) -> Result<(Reader, Writer), SessionError> {
         match self {
-            Self::Qmux(handle) => handle.open().await.map(of_qmux),
+            Self::Qmux(handle) => handle.open().await.map(from_qmux),
             // Boxing keeps the future small for calls over qtalk's qmux.
             #[cfg(feature = "carriers")]
-            Self::Quic(handle) => Box::pin(handle.open()).await.map(of_quic),
+            Self::Quic(handle) => Box::pin(handle.open()).await.map(from_quic),
         }
     }
 
     pub(crate) async fn accept(&self) -> Result<(Reader, Writer), SessionError> {
         match self {
-            Self::Qmux(handle) => handle.accept().await.map(of_qmux),
+            Self::Qmux(handle) => handle.accept().await.map(from_qmux),
             #[cfg(feature = "carriers")]
-            Self::Quic(handle) => handle.accept().await.map(of_quic),
+            Self::Quic(handle) => handle.accept().await.map(from_quic),
         }
     }
 
@@ -74,12 +74,12 @@ impl Handle {
     }
 }
 
-fn of_qmux((reader, writer): (qmux::Reader, qmux::Writer)) -> (Reader, Writer) {
+fn from_qmux((reader, writer): (qmux::Reader, qmux::Writer)) -> (Reader, Writer) {
     (Reader::Qmux(reader), Writer::Qmux(writer))
 }
 
 #[cfg(feature = "carriers")]
-fn of_quic((reader, writer): (quic::Reader, quic::Writer)) -> (Reader, Writer) {
+fn from_quic((reader, writer): (quic::Reader, quic::Writer)) -> (Reader, Writer) {
     (Reader::Quic(reader), Writer::Quic(writer))
 }
 

@@ -19,7 +19,7 @@ struct Fixture {
 fn fixture() -> Fixture {
     let identity = Identity::issued_by(&Authority::ephemeral("test").unwrap());
     let mut filter = Filter::new(identity.credentials("me").unwrap(), 10);
-    filter.begin(OWN_GENERATION);
+    filter.start_run(OWN_GENERATION);
     Fixture { identity, filter }
 }
 
@@ -34,7 +34,7 @@ fn seal(credentials: &Credentials, generation: u64, version: u64) -> Sealed {
 }
 
 /// An honest delta about a record.
-fn about(sealed: &Sealed) -> NodeDelta {
+fn delta_for(sealed: &Sealed) -> NodeDelta {
     let (generation, version) = sealed.record.order();
     let entry = Entry { key: KEY.into(), value: sealed.text.to_string(), version, status: Status::Set };
     NodeDelta {
@@ -60,18 +60,18 @@ impl Fixture {
     }
 
     /// Filters a message from an unknown node.
-    fn pass(&mut self, message: Message) -> FilterResult {
+    fn check_message(&mut self, message: Message) -> FilterResult {
         let from = self.credentials("messenger").id();
-        self.filter.pass(from, message, now())
+        self.filter.check_message(from, message, now())
     }
 
     fn ack(&mut self, delta: NodeDelta) -> FilterResult {
-        self.pass(Message::Ack { delta: vec![delta] })
+        self.check_message(Message::Ack { delta: vec![delta] })
     }
 }
 
-fn is_empty(passed: &FilterResult) -> bool {
-    match passed.message.as_ref() {
+fn is_empty(filtered: &FilterResult) -> bool {
+    match filtered.message.as_ref() {
         Some(Message::Syn { digest, .. }) => digest.is_empty(),
         Some(Message::Ack { delta }) => delta.is_empty(),
         Some(Message::SynAck { digest, delta }) => digest.is_empty() && delta.is_empty(),
@@ -80,26 +80,32 @@ fn is_empty(passed: &FilterResult) -> bool {
 }
 
 #[track_caller]
-fn check_rejected(passed: &FilterResult, rejection: Rejection) {
-    assert_eq!(passed.rejected, [rejection]);
-    assert!(is_empty(passed) && passed.records.is_empty(), "{passed:?}");
+fn check_rejected(filtered: &FilterResult, rejection: Rejection) {
+    assert_eq!(filtered.rejected, [rejection]);
+    assert!(is_empty(filtered) && filtered.records.is_empty(), "{filtered:?}");
 }
 
 #[test]
 fn a_valid_record_passes_and_applies_to_any_known_state() {
     let mut fixture = fixture();
     let sealed = seal(&fixture.credentials("peer"), 5, 3);
-    let passed = fixture.ack(about(&sealed));
-    assert_eq!(passed.records, [Arc::clone(&sealed.record)]);
-    assert_eq!(passed.message, Some(Message::Ack { delta: vec![NodeDelta { from: 0, ..about(&sealed) }] }));
+    let filtered = fixture.ack(delta_for(&sealed));
+    assert_eq!(filtered.records, [Arc::clone(&sealed.record)]);
+    assert_eq!(
+        filtered.message,
+        Some(Message::Ack { delta: vec![NodeDelta { from: 0, ..delta_for(&sealed) }] })
+    );
 }
 
 #[test]
-fn our_own_record_comes_back_without_a_rejection_unless_it_was_changed() {
+fn an_echo_of_our_record_is_rejected_only_if_modified() {
     let mut fixture = fixture();
-    let mut echo = about(&seal(&fixture.filter.credentials, OWN_GENERATION, 3));
-    let passed = fixture.ack(echo.clone());
-    assert!(is_empty(&passed) && passed.rejected.is_empty() && passed.records.is_empty(), "{passed:?}");
+    let mut echo = delta_for(&seal(&fixture.filter.credentials, OWN_GENERATION, 3));
+    let filtered = fixture.ack(echo.clone());
+    assert!(
+        is_empty(&filtered) && filtered.rejected.is_empty() && filtered.records.is_empty(),
+        "{filtered:?}"
+    );
     echo.entries[0].version = 4;
     check_rejected(&fixture.ack(echo), Rejection::AboutUs);
 }
@@ -108,10 +114,10 @@ fn our_own_record_comes_back_without_a_rejection_unless_it_was_changed() {
 fn a_genuine_record_under_another_version_or_generation_is_rejected() {
     let mut fixture = fixture();
     let sealed = seal(&fixture.credentials("peer"), 5, 3);
-    let mut later = about(&sealed);
+    let mut later = delta_for(&sealed);
     later.entries[0].version = 1_000;
     check_rejected(&fixture.ack(later), Rejection::Version);
-    let mut newer = about(&sealed);
+    let mut newer = delta_for(&sealed);
     newer.member.generation = 6;
     check_rejected(&fixture.ack(newer), Rejection::Version);
 }
@@ -120,8 +126,8 @@ fn a_genuine_record_under_another_version_or_generation_is_rejected() {
 fn a_known_text_under_another_version_is_rejected_too() {
     let mut fixture = fixture();
     let sealed = seal(&fixture.credentials("peer"), 5, 3);
-    fixture.ack(about(&sealed));
-    let mut later = about(&sealed);
+    fixture.ack(delta_for(&sealed));
+    let mut later = delta_for(&sealed);
     later.entries[0].version = 1_000;
     check_rejected(&fixture.ack(later), Rejection::Version);
 }
@@ -131,7 +137,7 @@ fn a_genuine_record_under_another_nodes_id_is_rejected() {
     let mut fixture = fixture();
     let sealed = seal(&fixture.credentials("liar"), 5, 3);
     let victim = fixture.credentials("victim").id();
-    let lie = NodeDelta { member: MemberId::new(victim, 5), ..about(&sealed) };
+    let lie = NodeDelta { member: MemberId::new(victim, 5), ..delta_for(&sealed) };
     check_rejected(&fixture.ack(lie), Rejection::Unverified);
 }
 
@@ -139,47 +145,50 @@ fn a_genuine_record_under_another_nodes_id_is_rejected() {
 fn a_record_by_another_authority_is_rejected() {
     let mut fixture = fixture();
     let stranger = Identity::issued_by(&Authority::ephemeral("test").unwrap()).credentials("peer").unwrap();
-    check_rejected(&fixture.ack(about(&seal(&stranger, 5, 3))), Rejection::Unverified);
+    check_rejected(&fixture.ack(delta_for(&seal(&stranger, 5, 3))), Rejection::Unverified);
 }
 
 #[test]
 fn replayed_old_state_is_ignored_but_not_rejected() {
     let mut fixture = fixture();
     let peer = fixture.credentials("peer");
-    fixture.ack(about(&seal(&peer, 5, 3)));
+    fixture.ack(delta_for(&seal(&peer, 5, 3)));
     for (generation, version) in [(5, 2), (4, 9)] {
-        let passed = fixture.ack(about(&seal(&peer, generation, version)));
-        assert!(is_empty(&passed) && passed.rejected.is_empty() && passed.records.is_empty(), "{passed:?}");
+        let filtered = fixture.ack(delta_for(&seal(&peer, generation, version)));
+        assert!(
+            is_empty(&filtered) && filtered.rejected.is_empty() && filtered.records.is_empty(),
+            "{filtered:?}"
+        );
     }
 }
 
 #[test]
 fn the_same_record_is_verified_once() {
     let mut fixture = fixture();
-    let delta = about(&seal(&fixture.credentials("peer"), 5, 3));
+    let delta = delta_for(&seal(&fixture.credentials("peer"), 5, 3));
     fixture.ack(delta.clone());
     // The certificate has expired by then, so verifying the record again would fail.
     let century = Duration::from_hours(24 * 365 * 100);
     let later = Now { wall: UnixTime::since_unix_epoch(century), ..now() };
     let from = fixture.credentials("messenger").id();
-    let passed = fixture.filter.pass(from, Message::Ack { delta: vec![delta.clone()] }, later);
-    assert!(!is_empty(&passed) && passed.records.is_empty());
+    let filtered = fixture.filter.check_message(from, Message::Ack { delta: vec![delta.clone()] }, later);
+    assert!(!is_empty(&filtered) && filtered.records.is_empty());
 
     let mut fresh = Filter::new(fixture.credentials("me"), 10);
-    let passed = fresh.pass(from, Message::Ack { delta: vec![delta] }, later);
-    assert_eq!(passed.rejected, [Rejection::Unverified]);
+    let filtered = fresh.check_message(from, Message::Ack { delta: vec![delta] }, later);
+    assert_eq!(filtered.rejected, [Rejection::Unverified]);
 }
 
 #[test]
-fn a_flood_of_bad_records_is_cut_short() {
+fn verification_stops_after_too_many_bad_records() {
     let mut fixture = fixture();
     let sealed = seal(&fixture.credentials("liar"), 5, 3);
     let lie = |number: u8| NodeDelta {
         member: MemberId::new(NodeId::from_bytes([number; 16]), 5),
-        ..about(&sealed)
+        ..delta_for(&sealed)
     };
-    let passed = fixture.pass(Message::Ack { delta: (0..200).map(lie).collect() });
-    assert_eq!(passed.rejected.len(), FAILURES_PER_MESSAGE_MAX + 1);
+    let filtered = fixture.check_message(Message::Ack { delta: (0..200).map(lie).collect() });
+    assert_eq!(filtered.rejected.len(), FAILURES_PER_MESSAGE_MAX + 1);
 }
 
 #[test]
@@ -187,13 +196,13 @@ fn a_digest_keeps_only_verified_nodes_and_its_sender() {
     let mut fixture = fixture();
     let peer = fixture.credentials("peer");
     let report = || syn(vec![entry(peer.id(), 5, 9)]);
-    let passed = fixture.pass(report());
-    assert!(is_empty(&passed));
-    assert_eq!((passed.unproven, passed.rejected), (1, vec![]));
+    let filtered = fixture.check_message(report());
+    assert!(is_empty(&filtered));
+    assert_eq!((filtered.unproven, filtered.rejected), (1, vec![]));
 
-    let passed = fixture.filter.pass(peer.id(), report(), now());
-    assert!(!is_empty(&passed), "it speaks for itself");
-    assert!(!is_empty(&fixture.pass(report())), "and is known from then on");
+    let filtered = fixture.filter.check_message(peer.id(), report(), now());
+    assert!(!is_empty(&filtered), "a node's report about itself is accepted");
+    assert!(!is_empty(&fixture.check_message(report())), "later reports about the node are accepted");
 }
 
 #[test]
@@ -201,8 +210,9 @@ fn a_record_proves_the_node_in_the_same_message() {
     let mut fixture = fixture();
     let sealed = seal(&fixture.credentials("peer"), 5, 3);
     let digest = vec![entry(sealed.record.id, 5, 9)];
-    let passed = fixture.pass(Message::SynAck { digest: digest.clone(), delta: vec![about(&sealed)] });
-    let Some(Message::SynAck { digest: kept, .. }) = passed.message else { panic!("{passed:?}") };
+    let filtered =
+        fixture.check_message(Message::SynAck { digest: digest.clone(), delta: vec![delta_for(&sealed)] });
+    let Some(Message::SynAck { digest: kept, .. }) = filtered.message else { panic!("{filtered:?}") };
     assert_eq!(kept, digest);
 }
 
@@ -210,26 +220,26 @@ fn a_record_proves_the_node_in_the_same_message() {
 fn an_earlier_incarnation_is_not_accepted_again() {
     let mut fixture = fixture();
     let peer = fixture.credentials("peer");
-    fixture.ack(about(&seal(&peer, 5, 3)));
-    let passed = fixture.filter.pass(peer.id(), syn(vec![entry(peer.id(), 4, 9)]), now());
-    assert!(is_empty(&passed) && passed.rejected.is_empty(), "{passed:?}");
+    fixture.ack(delta_for(&seal(&peer, 5, 3)));
+    let filtered = fixture.filter.check_message(peer.id(), syn(vec![entry(peer.id(), 4, 9)]), now());
+    assert!(is_empty(&filtered) && filtered.rejected.is_empty(), "{filtered:?}");
 }
 
 #[test]
 fn an_incarnation_of_this_node_requires_its_signature() {
     let mut fixture = fixture();
     let me = fixture.credentials("me");
-    let passed = fixture.pass(syn(vec![entry(me.id(), 900, 9)]));
-    assert!(is_empty(&passed));
+    let filtered = fixture.check_message(syn(vec![entry(me.id(), 900, 9)]));
+    assert!(is_empty(&filtered));
     let stranger = seal(&fixture.credentials("liar"), 900, 1);
-    let lie = NodeDelta { member: MemberId::new(me.id(), 900), ..about(&stranger) };
+    let lie = NodeDelta { member: MemberId::new(me.id(), 900), ..delta_for(&stranger) };
     check_rejected(&fixture.ack(lie), Rejection::Unverified);
     assert_eq!(fixture.filter.newest_own_generation(), 0);
 
-    let passed = fixture.ack(about(&seal(&me, 900, 1)));
-    assert!(is_empty(&passed) && passed.records.is_empty(), "chitchat is told nothing about us");
+    let filtered = fixture.ack(delta_for(&seal(&me, 900, 1)));
+    assert!(is_empty(&filtered) && filtered.records.is_empty(), "our own record does not reach chitchat");
     assert_eq!(fixture.filter.newest_own_generation(), 900);
-    fixture.ack(about(&seal(&me, 50, 1)));
+    fixture.ack(delta_for(&seal(&me, 50, 1)));
     assert_eq!(fixture.filter.newest_own_generation(), 900);
 }
 
@@ -237,9 +247,9 @@ fn an_incarnation_of_this_node_requires_its_signature() {
 fn our_heartbeat_as_reported_by_peers_is_forwarded_and_recorded() {
     let mut fixture = fixture();
     let me = fixture.credentials("me").id();
-    let passed = fixture.pass(syn(vec![entry(me, OWN_GENERATION, 77)]));
-    assert_eq!(passed.own_heartbeat, Some(77));
-    assert!(!is_empty(&passed), "chitchat learns from it what the peer has of us");
+    let filtered = fixture.check_message(syn(vec![entry(me, OWN_GENERATION, 77)]));
+    assert_eq!(filtered.own_heartbeat, Some(77));
+    assert!(!is_empty(&filtered), "chitchat needs the entry to see which version the peer has");
 }
 
 #[test]
@@ -262,43 +272,51 @@ fn only_an_increasing_heartbeat_proves_liveness() {
     let mut fixture = fixture();
     let sealed = seal(&fixture.credentials("peer"), 5, 3);
     let peer = sealed.record.id;
-    fixture.ack(about(&sealed));
-    let mut hear = |heartbeat| {
-        fixture.pass(syn(vec![entry(peer, 5, heartbeat)]));
+    fixture.ack(delta_for(&sealed));
+    let mut report_heartbeat = |heartbeat| {
+        fixture.check_message(syn(vec![entry(peer, 5, heartbeat)]));
         fixture.filter.heard_at().contains_key(&peer)
     };
-    assert_eq!([9, 9, 9, 8].map(&mut hear), [false; 4]);
-    assert!(hear(10));
-    assert!(fixture.filter.heard_directly_at().is_empty(), "it was told by another");
+    assert_eq!([9, 9, 9, 8].map(&mut report_heartbeat), [false; 4]);
+    assert!(report_heartbeat(10));
+    assert!(fixture.filter.heard_directly_at().is_empty(), "another node reported the heartbeat");
 }
 
 #[test]
 fn a_senders_own_first_heartbeat_proves_liveness() {
     let mut fixture = fixture();
     let peer = fixture.credentials("peer").id();
-    let mut hear = |heartbeat| {
+    let mut report_heartbeat = |heartbeat| {
         let now = now();
-        fixture.filter.pass(peer, syn(vec![entry(peer, 5, heartbeat)]), now);
+        fixture.filter.check_message(peer, syn(vec![entry(peer, 5, heartbeat)]), now);
         [fixture.filter.heard_at(), fixture.filter.heard_directly_at()]
-            .map(|spoke| spoke.get(&peer) == Some(&now.instant))
+            .map(|heard_times| heard_times.get(&peer) == Some(&now.instant))
     };
-    assert_eq!([7, 7, 6, 8].map(&mut hear), [[true; 2], [false; 2], [false; 2], [true; 2]]);
+    assert_eq!([7, 7, 6, 8].map(&mut report_heartbeat), [[true; 2], [false; 2], [false; 2], [true; 2]]);
 }
 
 #[test]
-fn a_peer_shows_which_of_our_records_it_has() {
+fn a_digest_acknowledges_our_record_version() {
     let mut fixture = fixture();
     let [me, peer] = ["me", "peer"].map(|name| fixture.credentials(name).id());
     let ours = |generation, version| DigestEntry { version, ..entry(me, generation, 1) };
-    let mut says = |entries| {
-        fixture.filter.pass(peer, syn(entries), now());
+    let mut acknowledged_version = |entries| {
+        fixture.filter.check_message(peer, syn(entries), now());
         fixture.filter.own_version_at(peer)
     };
-    assert_eq!(says(vec![ours(OWN_GENERATION, 4)]), 0, "it is not known");
-    assert_eq!(says(vec![ours(OWN_GENERATION, 4), entry(peer, 5, 1)]), 4, "by the same message it is");
-    assert_eq!(says(vec![ours(OWN_GENERATION - 1, 9)]), 4, "of a former run of ours");
-    assert_eq!(says(vec![ours(OWN_GENERATION, 3)]), 4, "an older one comes late");
-    assert_eq!(says(vec![ours(OWN_GENERATION, 6)]), 6);
+    assert_eq!(acknowledged_version(vec![ours(OWN_GENERATION, 4)]), 0, "the peer is still unknown");
+    assert_eq!(
+        acknowledged_version(vec![ours(OWN_GENERATION, 4), entry(peer, 5, 1)]),
+        4,
+        "the same message introduces the peer"
+    );
+    assert_eq!(
+        acknowledged_version(vec![ours(OWN_GENERATION - 1, 9)]),
+        4,
+        "an earlier generation is ignored"
+    );
+    assert_eq!(acknowledged_version(vec![ours(OWN_GENERATION, 3)]), 4, "an older version is ignored");
+    assert_eq!(acknowledged_version(vec![ours(OWN_GENERATION, 6)]), 6);
 }
 
 #[test]
@@ -306,7 +324,7 @@ fn a_node_that_chitchat_forgets_is_removed_at_the_second_check() {
     let mut fixture = fixture();
     let sealed = seal(&fixture.credentials("peer"), 5, 3);
     let id = sealed.record.id;
-    fixture.ack(about(&sealed));
+    fixture.ack(delta_for(&sealed));
     assert_eq!(fixture.filter.digest_nodes(), 2);
     let kept = BTreeSet::from([RunId { node: id, generation: 5 }]);
     assert_eq!(fixture.filter.forget_all_but(&kept), []);
@@ -320,10 +338,10 @@ fn a_node_that_chitchat_forgets_is_removed_at_the_second_check() {
 fn a_forgotten_node_may_come_back_with_a_lower_generation() {
     let mut fixture = fixture();
     let peer = fixture.credentials("peer");
-    fixture.ack(about(&seal(&peer, 9, 1)));
+    fixture.ack(delta_for(&seal(&peer, 9, 1)));
     fixture.filter.forget_all_but(&BTreeSet::new());
     fixture.filter.forget_all_but(&BTreeSet::new());
-    assert!(!is_empty(&fixture.ack(about(&seal(&peer, 5, 1)))));
+    assert!(!is_empty(&fixture.ack(delta_for(&seal(&peer, 5, 1)))));
 }
 
 #[test]
@@ -331,9 +349,9 @@ fn the_number_of_nodes_is_limited() {
     let mut fixture = fixture();
     for number in 0..9 {
         let peer = fixture.credentials(&format!("peer-{number}"));
-        assert!(!is_empty(&fixture.ack(about(&seal(&peer, 5, 1)))));
+        assert!(!is_empty(&fixture.ack(delta_for(&seal(&peer, 5, 1)))));
     }
     assert_eq!(fixture.filter.digest_nodes(), 10);
     let late = seal(&fixture.credentials("late"), 5, 1);
-    check_rejected(&fixture.ack(about(&late)), Rejection::Full);
+    check_rejected(&fixture.ack(delta_for(&late)), Rejection::Full);
 }

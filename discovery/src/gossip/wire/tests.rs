@@ -43,7 +43,7 @@ fn golden_messages() -> [(&'static str, Message); 5] {
     let digest = vec![DigestEntry { member: member.clone(), heartbeat: 3, collected: 0, version: 4 }];
     let entry = Entry { key: "r".into(), value: "Cg".into(), version: 4, status: Status::Set };
     let node = NodeDelta { member, collected: 0, from: 0, entries: vec![entry], newest: None };
-    // The format also contains what only a lying node would send.
+    // Also cover fields that only a malicious node would set.
     let mut odd = node.clone();
     odd.newest = Some(7);
     for status in [Status::Deleted, Status::Expiring] {
@@ -59,7 +59,7 @@ fn golden_messages() -> [(&'static str, Message); 5] {
 }
 
 #[test]
-fn the_bytes_of_gossip_are_the_golden_ones() {
+fn gossip_messages_match_the_golden_vectors() {
     golden::compare("gossip", golden_messages().map(|(name, message)| (name, message.encode())));
     for (name, message) in golden_messages() {
         assert_eq!(Message::decode(&golden::vector("gossip", name)), Ok(message), "{name}");
@@ -75,8 +75,8 @@ fn encoded_messages_decode_the_same_here_and_in_chitchat() {
             Some(&message).filter(|_| bytes.len() <= MESSAGE_BYTES_MAX)
         );
         let theirs = ChitchatMessage::deserialize(&mut &bytes[..]).unwrap();
-        let shown = format!("{theirs:?}");
-        let names = ["a", "b", "c"].map(|name| shown.contains(&format!("{name}:2:[::1]:1")));
+        let debug_output = format!("{theirs:?}");
+        let names = ["a", "b", "c"].map(|name| debug_output.contains(&format!("{name}:2:[::1]:1")));
         match message {
             Message::Syn { .. } => {
                 assert_eq!(theirs.serialize_to_vec(), bytes);
@@ -116,7 +116,7 @@ fn decompression_stops_at_the_limit() {
 }
 
 #[test]
-fn operations_end_at_the_limit() {
+fn too_many_operations_are_rejected() {
     let node = NodeDelta { member: member("a"), collected: 0, from: 0, entries: vec![], newest: None };
     let mut plain = Vec::new();
     put_delta(&mut plain, std::slice::from_ref(&node));
@@ -225,7 +225,10 @@ proptest! {
     }
 
     #[test]
-    fn noise_is_refused_and_breaks_nothing(kind in 0_u8..5, noise in prop::collection::vec(any::<u8>(), 0..400)) {
+    fn random_bytes_are_rejected_or_round_trip(
+        kind in 0_u8..5,
+        noise in prop::collection::vec(any::<u8>(), 0..400),
+    ) {
         let bytes = [&[0x53, 0xb0, 0, kind][..], &noise].concat();
         if let Ok(message) = Message::decode(&bytes) {
             prop_assert_eq!(Message::decode(&message.encode()), Ok(message));
@@ -233,7 +236,11 @@ proptest! {
     }
 
     #[test]
-    fn a_flipped_bit_breaks_nothing(which in 0_usize..4, position in 0_usize..200, bit in 0_u8..8) {
+    fn a_message_with_a_flipped_bit_is_rejected_or_round_trips(
+        which in 0_usize..4,
+        position in 0_usize..200,
+        bit in 0_u8..8,
+    ) {
         let mut bytes = messages()[which].encode();
         let position = position % bytes.len();
         bytes[position] ^= 1 << bit;

@@ -23,8 +23,8 @@ struct World {
     ids: Vec<NodeId>,
     queue: VecDeque<(Instant, NodeId, NodeId, Bytes)>,
     /// The nodes on one side of a partition.
-    cut_off: BTreeSet<NodeId>,
-    /// A pair of nodes: the first exchanges messages only with the second.
+    partitioned: BTreeSet<NodeId>,
+    /// A remote node and its gateway. The remote node exchanges messages only with the gateway.
     remote: Option<(NodeId, NodeId)>,
     /// Nodes that receive no message.
     deaf: BTreeSet<NodeId>,
@@ -56,7 +56,7 @@ impl World {
             nodes: BTreeMap::new(),
             ids: Vec::new(),
             queue: VecDeque::new(),
-            cut_off: BTreeSet::new(),
+            partitioned: BTreeSet::new(),
             remote: None,
             deaf: BTreeSet::new(),
             mute: BTreeSet::new(),
@@ -77,7 +77,7 @@ impl World {
             world.run(MILLIS * 17);
         }
         world.run(MILLIS * 1_000);
-        world.all_see(count);
+        world.assert_all_see(count);
         world
     }
 
@@ -88,7 +88,7 @@ impl World {
         let node = Node { machine: Machine::new(&self.config, credentials), directory: Directory::new(id) };
         self.nodes.insert(id, node);
         let own = self.seal(name, generation, 1, NodeState::Ready);
-        // The handle also does this.
+        // Add the node's own record to its directory, as `GopherMap` does.
         self.nodes[&id].directory.apply(Event::Records(vec![Arc::clone(&own.record)]));
         self.act(id, |machine, now| machine.start(own, now));
         if let Some(gate) = self.ids.get(self.ids.len() / 2).copied().filter(|gate| *gate != id) {
@@ -120,19 +120,19 @@ impl World {
             return;
         }
         for (to, message) in messages {
-            self.say(id, to, message.encode());
+            self.send(id, to, message.encode());
         }
     }
 
-    fn say(&mut self, from: NodeId, to: NodeId, message: Bytes) {
+    fn send(&mut self, from: NodeId, to: NodeId, message: Bytes) {
         self.bytes += message.len();
-        let is_through = self.remote.is_none_or(|(remote, gate)| {
+        let is_reachable = self.remote.is_none_or(|(remote, gate)| {
             [from, to].iter().all(|id| *id != remote) || [from, to].contains(&gate)
         });
-        let is_through = is_through && !self.mute.contains(&from) && !self.deaf.contains(&to);
+        let is_reachable = is_reachable && !self.mute.contains(&from) && !self.deaf.contains(&to);
         self.sent += 1;
         let is_lost = xxh3_64(&self.sent.to_be_bytes()) % 100 < self.loss;
-        if is_through && !is_lost && self.cut_off.contains(&from) == self.cut_off.contains(&to) {
+        if is_reachable && !is_lost && self.partitioned.contains(&from) == self.partitioned.contains(&to) {
             self.queue.push_back((self.now + self.delay, from, to, message));
         }
     }
@@ -161,11 +161,11 @@ impl World {
         self.now = end;
     }
 
-    /// Runs until every node in the set sees exactly these nodes. Returns how long that took.
-    fn until(&mut self, limit: Duration, viewers: &[NodeId], seen: &[NodeId]) -> Duration {
+    /// Runs until all `viewers` see exactly the `expected` nodes. Returns how long that took.
+    fn until(&mut self, limit: Duration, viewers: &[NodeId], expected: &[NodeId]) -> Duration {
         let began = self.now;
-        let seen: BTreeSet<_> = seen.iter().copied().collect();
-        while !viewers.iter().all(|viewer| self.view(*viewer) == seen) {
+        let expected: BTreeSet<_> = expected.iter().copied().collect();
+        while !viewers.iter().all(|viewer| self.view(*viewer) == expected) {
             assert!(self.now - began < limit, "not within {limit:?}");
             self.run(MILLIS * 5);
         }
@@ -176,7 +176,7 @@ impl World {
         self.nodes[&viewer].directory.snapshot().nodes().map(|record| record.id).collect()
     }
 
-    fn all_see(&self, count: usize) {
+    fn assert_all_see(&self, count: usize) {
         for id in self.nodes.keys() {
             assert_eq!(self.view(*id).len(), count, "seen by {id}");
         }
@@ -233,7 +233,7 @@ fn a_pause_below_the_minimum_timeout_is_tolerated() {
     let ids = world.ids.clone();
     for _ in 0..40 {
         world.run(MILLIS * 50);
-        world.all_see(ids.len());
+        world.assert_all_see(ids.len());
     }
 }
 
@@ -246,7 +246,7 @@ fn a_resumed_node_does_not_declare_its_peers_dead() {
     world.now += Duration::from_mins(1);
     for _ in 0..40 {
         world.run(MILLIS * 50);
-        world.all_see(ids.len());
+        world.assert_all_see(ids.len());
     }
     world.kill(ids[3]);
     let rest = world.ids.clone();
@@ -265,13 +265,13 @@ fn a_change_is_sent_immediately_and_a_burst_is_batched() {
     let knows = |world: &World, version| {
         let knows =
             |id: &NodeId| world.nodes[id].directory.snapshot().node(author).unwrap().version >= version;
-        // The handle updates the directory of the announcing node itself.
+        // Skip the author, whose directory is updated by `GopherMap` and not by the machine.
         world.ids.iter().filter(|id| **id != author).all(knows)
     };
     world.run(MILLIS * 20);
-    assert!(knows(&world, 2), "the first is told at once");
+    assert!(knows(&world, 2), "the first version is forwarded at once");
     world.run(world.config.interval * 4);
-    assert!(knows(&world, 99), "the last is told with the next pulses");
+    assert!(knows(&world, 99), "the last version follows with the next pulses");
     let per_node = (world.bytes - before) / 40;
     assert!(per_node < 20_000, "{per_node} bytes for 98 versions");
 }
@@ -283,17 +283,17 @@ fn a_departed_node_is_not_a_neighbour_and_is_eventually_forgotten() {
     let gone = world.seal("node-4", 1, 2, NodeState::Gone);
     world.act(leaver, |machine, now| machine.announce(gone, now));
     let rest: Vec<_> = world.ids.iter().copied().filter(|id| *id != leaver).collect();
-    // Two or three hops of a millisecond each.
+    // Allow for two or three hops of a millisecond each.
     world.run(MILLIS * 4);
     world.until(MILLIS, &rest, &rest);
     world.kill(leaver);
     world.run(world.config.dead_grace + MILLIS * 5_000);
     assert!(rest.iter().all(|id| world.nodes[id].machine.nodes() == 9));
-    world.all_see(9);
+    world.assert_all_see(9);
 }
 
 #[test]
-fn an_earlier_incarnation_learns_which_one_replaced_it() {
+fn a_superseded_generation_stops_and_reports_the_newer_one() {
     let mut world = World::of(4);
     let id = world.ids[1];
     world.kill(id);
@@ -302,6 +302,6 @@ fn an_earlier_incarnation_learns_which_one_replaced_it() {
     world.kill(id);
     world.join("node-1", 7);
     world.run(MILLIS * 500);
-    let ended = world.nodes[&id].machine.ended();
-    assert_eq!(ended, Some(GossipStopped::Superseded { generation: 500 }));
+    let stop_reason = world.nodes[&id].machine.stop_reason();
+    assert_eq!(stop_reason, Some(GossipStopped::Superseded { generation: 500 }));
 }

@@ -8,9 +8,9 @@ fn limits() -> Limits {
     let silence = Duration::from_secs(1);
     Limits {
         silence,
-        silence_of_suspect: silence,
+        suspect_silence: silence,
         urgent: silence,
-        memory: silence * 10,
+        retention: silence * 10,
         lateness: silence * 4,
     }
 }
@@ -23,8 +23,8 @@ fn meshes(count: u8) -> Vec<Members> {
     let knows_all = |own: &NodeId| {
         let mut members = Members::new(*own, limits());
         for id in &ids {
-            members.keep(sealed(*id, 1, 1), now);
-            members.hear(*id, Duration::ZERO, now);
+            members.store_record(sealed(*id, 1, 1), now);
+            members.note_heard(*id, Duration::ZERO, now);
         }
         members.check_alive(now, now);
         members
@@ -52,17 +52,17 @@ fn sealed(id: NodeId, generation: u64, version: u64) -> Sealed {
 /// hops.
 fn reached(all: &[Members], from: NodeId, silent: NodeId) -> (usize, usize) {
     let neighbours: BTreeMap<_, _> = all.iter().map(|members| (members.own, members.neighbours())).collect();
-    let mut far = BTreeMap::from([(from, 0)]);
+    let mut distances = BTreeMap::from([(from, 0)]);
     let mut queue = VecDeque::from([from]);
     while let Some(at) = queue.pop_front() {
         for next in neighbours[&at].iter().filter(|_| at != silent) {
-            if !far.contains_key(next) {
-                far.insert(*next, far[&at] + 1);
+            if !distances.contains_key(next) {
+                distances.insert(*next, distances[&at] + 1);
                 queue.push_back(*next);
             }
         }
     }
-    (far.len(), far.into_values().max().unwrap_or(0))
+    (distances.len(), distances.into_values().max().unwrap_or(0))
 }
 
 #[test]
@@ -71,9 +71,9 @@ fn neighbours_are_mutual_and_each_node_has_up_to_four() {
         let all = meshes(count);
         let neighbours: BTreeMap<_, _> =
             all.iter().map(|members| (members.own, members.neighbours())).collect();
-        for (id, beside) in &neighbours {
-            assert!(beside.len() >= usize::from(count - 1).min(2) && beside.len() <= 4, "{beside:?}");
-            assert!(beside.iter().all(|other| neighbours[other].contains(id)), "of {count}");
+        for (id, adjacent) in &neighbours {
+            assert!(adjacent.len() >= usize::from(count - 1).min(2) && adjacent.len() <= 4, "{adjacent:?}");
+            assert!(adjacent.iter().all(|other| neighbours[other].contains(id)), "of {count}");
         }
     }
 }
@@ -112,9 +112,9 @@ fn an_age_applies_to_the_node_at_its_position() {
     let living: Vec<_> = members.living().map(|(id, _)| *id).collect();
     let target = living[61];
     let bucket = bucket_of(target, 2);
-    let place = living.iter().filter(|id| bucket_of(**id, 2) == bucket && **id < target).count();
-    let age = |at: usize, nth: usize| (at == bucket && nth == place).then_some(Duration::ZERO);
-    members.hear_living(2, age, later);
+    let position = living.iter().filter(|id| bucket_of(**id, 2) == bucket && **id < target).count();
+    let age = |at: usize, nth: usize| (at == bucket && nth == position).then_some(Duration::ZERO);
+    members.merge_ages(2, age, later);
     let alive = members.check_alive(later, later).alive;
     assert_eq!(alive, Some(BTreeSet::from([members.own, target])));
 }
@@ -126,10 +126,10 @@ fn a_version_changes_the_bucket_state_and_a_generation_its_membership() {
     let mut members = meshes(40).remove(0);
     let (changed, other) = (members.own, NodeId::of_public_key(&[7]));
     let before = members.buckets(0, unit, now).remove(0);
-    members.keep(sealed(other, 1, 2), now);
+    members.store_record(sealed(other, 1, 2), now);
     let later = members.buckets(0, unit, now).remove(0);
     assert!(later.presence == before.presence && later.state != before.state);
-    members.keep(sealed(changed, 2, 1), now);
+    members.store_record(sealed(changed, 2, 1), now);
     assert_ne!(members.buckets(0, unit, now).remove(0).presence, before.presence);
 }
 
@@ -138,13 +138,13 @@ fn the_latest_heartbeat_counts_and_dead_nodes_are_eventually_forgotten() {
     let (now, own, other) = (Instant::now(), NodeId::of_public_key(&[0]), NodeId::of_public_key(&[1]));
     let second = Duration::from_secs(1);
     let mut members = Members::new(own, limits());
-    members.keep(sealed(own, 1, 1), now);
-    members.keep(sealed(other, 1, 1), now);
+    members.store_record(sealed(own, 1, 1), now);
+    members.store_record(sealed(other, 1, 1), now);
     let check = members.check_alive(now, now);
     assert_eq!(check.alive, Some(BTreeSet::from([own])), "a record alone is no sign of life");
 
-    members.hear(other, Duration::from_millis(100), now + second);
-    members.hear(other, Duration::from_millis(800), now + second);
+    members.note_heard(other, Duration::from_millis(100), now + second);
+    members.note_heard(other, Duration::from_millis(800), now + second);
     let check = members.check_alive(now + second, now + second);
     assert_eq!(check.alive, Some(BTreeSet::from([own, other])));
     let dies_at = now + second + second - Duration::from_millis(100);
@@ -152,7 +152,7 @@ fn the_latest_heartbeat_counts_and_dead_nodes_are_eventually_forgotten() {
 
     assert_eq!(members.check_alive(dies_at, dies_at).alive, Some(BTreeSet::from([own])));
     assert_eq!(members.next_dead(own), Some(other));
-    let late = dies_at + limits().memory;
+    let late = dies_at + limits().retention;
     assert_eq!(members.check_alive(late, late).forgotten, [other]);
     assert_eq!(members.len(), 1);
 }
@@ -161,6 +161,6 @@ fn the_latest_heartbeat_counts_and_dead_nodes_are_eventually_forgotten() {
 fn known_live_nodes_keep_their_liveness_across_a_restart() {
     let (now, other) = (Instant::now(), NodeId::of_public_key(&[1]));
     let mut members = meshes(2).remove(0);
-    members.keep(sealed(other, 9, 1), now);
+    members.store_record(sealed(other, 9, 1), now);
     assert_eq!(members.check_alive(now, now).alive, None, "nothing has changed");
 }

@@ -16,16 +16,19 @@ fn golden_messages() -> [(&'static str, Message); 5] {
     let (wanted, records) = (vec![id()], vec![SentRecord { entry, text: "Cg".into() }]);
     let news = Records { unit, purpose: Purpose::News, wanted: Vec::new(), records: records.clone() };
     [
-        ("pulse", Message::Pulse(Pulse { unit, is_question: false, buckets: vec![full, empty.clone()] })),
-        ("pulse_question", Message::Pulse(Pulse { unit, is_question: true, buckets: vec![empty] })),
+        ("pulse", Message::Pulse(Pulse { unit, wants_response: false, buckets: vec![full, empty.clone()] })),
+        ("pulse_question", Message::Pulse(Pulse { unit, wants_response: true, buckets: vec![empty] })),
         ("pulse_detail", Message::Detail(Detail { unit, split: 1, buckets: vec![1], entries: vec![entry] })),
-        ("pulse_records", Message::Records(Records { unit, purpose: Purpose::AnswerCut, wanted, records })),
+        (
+            "pulse_records",
+            Message::Records(Records { unit, purpose: Purpose::TruncatedResponse, wanted, records }),
+        ),
         ("pulse_news", Message::Records(news)),
     ]
 }
 
 #[test]
-fn the_bytes_of_pulses_are_the_golden_ones() {
+fn pulse_messages_match_the_golden_vectors() {
     golden::compare("pulse", golden_messages().map(|(name, message)| (name, message.encode().to_vec())));
     for (name, message) in golden_messages() {
         assert_eq!(Message::decode(golden::vector("pulse", name).into()), Ok(message), "{name}");
@@ -64,23 +67,26 @@ fn forwarding_never_reduces_an_age() {
     let unit = Unit::new(Duration::from_millis(200), Duration::from_millis(1_800));
     let mut age = Duration::ZERO;
     for hop in 1..300 {
-        let Some(told) = unit.decode_age(unit.encode_age(age)) else {
-            assert!(age > Duration::from_secs(6), "given up after {age:?}");
+        let Some(decoded) = unit.decode_age(unit.encode_age(age)) else {
+            assert!(age > Duration::from_secs(6), "the age overflowed at {age:?}");
             return;
         };
-        assert!(told > age + Duration::from_millis(25), "{told:?} at hop {hop}, and it was {age:?}");
-        age = told;
+        assert!(decoded > age + Duration::from_millis(25), "{age:?} became {decoded:?} at hop {hop}");
+        age = decoded;
     }
-    panic!("an age that is told without a pause is given up in the end");
+    panic!("an age that is forwarded repeatedly must eventually overflow");
 }
 
 #[test]
-fn units_hold_every_age_that_matters() {
+fn the_unit_can_represent_ages_up_to_the_limit() {
     for (interval, limit) in [(200, 1_800), (1_000, 12_000), (200, 60_000), (1, 1)] {
         let limit = Duration::from_millis(limit);
         let unit = Unit::new(Duration::from_millis(interval), limit);
-        let told = unit.decode_age(unit.encode_age(limit)).unwrap();
-        assert!(told >= limit && told <= limit + Duration::from_millis(2 * u64::from(unit.0)), "{told:?}");
+        let decoded = unit.decode_age(unit.encode_age(limit)).unwrap();
+        assert!(
+            decoded >= limit && decoded <= limit + Duration::from_millis(2 * u64::from(unit.0)),
+            "{decoded:?}"
+        );
     }
 }
 
@@ -91,7 +97,8 @@ fn overflow_is_omitted_and_the_message_is_marked_as_truncated() {
     let record = SentRecord { entry, text };
     let FittingRecords { records, is_complete } = Records::fit(100, std::iter::repeat_n(record.clone(), 20));
     assert!(!is_complete && records.len() == 12, "{}", records.len());
-    let message = Records { unit: Unit(1), purpose: Purpose::AnswerCut, wanted: vec![id(); 100], records };
+    let message =
+        Records { unit: Unit(1), purpose: Purpose::TruncatedResponse, wanted: vec![id(); 100], records };
     assert!(Message::decode(Message::Records(message).encode()).is_ok());
     assert!(Records::fit(0, std::iter::repeat_n(record, 12)).is_complete);
 }

@@ -33,7 +33,7 @@ async fn nodes_discover_only_their_own_mesh_and_notice_departures() {
     assert_eq!(stranger.found().unwrap(), []);
 
     drop(cellar);
-    within(limit, "the lobby notices", || lobby.found().unwrap().is_empty()).await;
+    within(limit, "the lobby notices the departure", || lobby.found().unwrap().is_empty()).await;
 }
 
 #[test]

@@ -17,17 +17,17 @@ const RESERVED: [&str; 2] = ["local", "pinned"];
 /// A method that callers can call over the mesh.
 #[derive(Debug)]
 pub(crate) struct Method {
-    /// The user's attributes, without the marks.
+    /// The user's attributes, without the helper attributes.
     pub(crate) attributes: Vec<Attribute>,
     /// The signature as the user wrote it.
     pub(crate) signature: Signature,
-    /// Its semicolon.
+    /// The semicolon that ends the method.
     pub(crate) semi: Semi,
     /// The name that callers send.
     pub(crate) name: String,
-    /// The variant of the enum of calls.
+    /// The name of the method's variant in the generated call enum.
     pub(crate) variant: Ident,
-    /// The struct of the arguments.
+    /// The name of the generated struct that holds the arguments.
     pub(crate) arguments: Ident,
     /// The arguments that are sent to the service.
     pub(crate) parameters: Vec<Parameter>,
@@ -83,7 +83,7 @@ impl Method {
         })
     }
 
-    /// The parameters that are sent together, before all streams.
+    /// The parameters that are not streams. They are sent together, before any stream items.
     pub(crate) fn values(&self) -> impl Iterator<Item = &Parameter> {
         self.parameters.iter().filter(|parameter| parameter.item.is_none())
     }
@@ -98,7 +98,7 @@ impl Method {
         self.upload().is_some() || self.output.item.is_some()
     }
 
-    /// The method as the user wrote it, without the marks.
+    /// The method as the user wrote it, without the helper attributes.
     pub(crate) fn into_source(self) -> TraitItemFn {
         TraitItemFn {
             attrs: self.attributes,
@@ -185,7 +185,8 @@ fn check_generics(generics: &Generics, problems: &mut Problems) {
     }
 }
 
-/// The variant for a method. Reports names that do not work.
+/// Returns the name of the method's enum variant. Reports reserved names, and names that form no valid
+/// variant.
 fn check_name(ident: &Ident, name: &str, problems: &mut Problems) -> Option<Ident> {
     if RESERVED.contains(&name) {
         problems.at(

@@ -15,7 +15,7 @@ use crate::signature;
 pub(crate) struct Parameter {
     /// The name as the user wrote it, possibly raw.
     pub(crate) ident: Ident,
-    /// The name that both sides compare.
+    /// The name without `r#`, which the client and the server compare.
     pub(crate) name: String,
     /// The type as the user wrote it.
     pub(crate) ty: Type,

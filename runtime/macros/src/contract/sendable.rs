@@ -99,7 +99,7 @@ impl<'ast> Visit<'ast> for SendableCheck<'_> {
         );
     }
 
-    /// The length of an array is a constant, not a type.
+    /// Skips expressions: the length of an array is a constant, not a type.
     fn visit_expr(&mut self, _: &'ast Expr) {}
 }
 

@@ -7,7 +7,7 @@
 use proc_macro2::{Ident, Span, TokenStream};
 use quote::{format_ident, quote_spanned};
 
-use super::{Expansion, located, own};
+use super::{Expansion, hygienic, located};
 use crate::contract::{Method, Parameter};
 
 // === impl Expansion ===
@@ -18,12 +18,12 @@ impl Expansion<'_> {
         let Self { private, visibility, .. } = self;
         let ident = &method.arguments;
         let text = ident.to_string();
-        let names = method.values().map(|parameter| own(&parameter.ident));
+        let names = method.values().map(|parameter| hygienic(&parameter.ident));
         let types = method.values().map(|parameter| &parameter.ty);
         let serialise = self.serialise(method);
-        let is_certain = method.values().all(|parameter| self.proof(&parameter.ty).is_empty());
-        let deserialise = (!is_certain).then(|| self.deserialise(method));
-        let derived = is_certain.then(|| {
+        let all_known_sendable = method.values().all(|parameter| self.proof(&parameter.ty).is_empty());
+        let deserialise = (!all_known_sendable).then(|| self.deserialise(method));
+        let derived = all_known_sendable.then(|| {
             let serde = self.serde_path();
             generate! {
                 #[derive(#private::serde::Deserialize)]
@@ -53,20 +53,20 @@ impl Expansion<'_> {
         }
     }
 
-    /// `impl Deserialize for ChatHistoryArguments`, for types that may not implement it. It derives
-    /// the implementation for a struct with wrapper fields. Each wrapper contains the proof for one
-    /// of the user's types.
+    /// `impl Deserialize for ChatHistoryArguments`, for arguments whose types may not implement that trait.
+    /// It derives the implementation for a struct with wrapper fields. Each wrapper contains the proof (see
+    /// the `proof` module) for one of the user's types.
     fn deserialise(&self, method: &Method) -> TokenStream {
         let Self { private, .. } = self;
         let (ident, serde) = (&method.arguments, self.serde_path());
         let (text, fields) = (ident.to_string(), format_ident!("{ident}Fields"));
-        let names: Vec<_> = method.values().map(|parameter| own(&parameter.ident)).collect();
+        let names: Vec<_> = method.values().map(|parameter| hygienic(&parameter.ident)).collect();
         let holders: Vec<_> = (0..names.len()).map(|number| format_ident!("{ident}Field{number}")).collect();
         let declared = method.values().zip(&holders).map(|(Parameter { ty, .. }, holder)| {
             let proof = self.proof(ty);
             let read = located(
                 &generate!(<#ty as #private::serde::Deserialize>::deserialize(deserializer)),
-                self.place(ty),
+                self.error_span(ty),
             );
             generate! {
                 struct #holder(#ty);
@@ -110,14 +110,14 @@ impl Expansion<'_> {
         // Errors about a type should point to the type.
         let proofs = method.values().map(|parameter| self.proof(&parameter.ty));
         let named = method.values().map(|parameter| {
-            let (name, place) = (&parameter.name, self.place(&parameter.ty));
+            let (name, place) = (&parameter.name, self.error_span(&parameter.ty));
             let field = at(place, &parameter.ident);
             quote_spanned! { place=>
                 #private::serde::ser::SerializeStruct::serialize_field(&mut arguments, #name, &self.#field)?;
             }
         });
         let values = method.values().map(|parameter| {
-            let place = self.place(&parameter.ty);
+            let place = self.error_span(&parameter.ty);
             let field = at(place, &parameter.ident);
             quote_spanned! { place=>
                 #private::serde::ser::SerializeTupleStruct::serialize_field(&mut arguments, &self.#field)?;
@@ -147,7 +147,7 @@ impl Expansion<'_> {
     }
 }
 
-/// A name at another location.
+/// Copies an identifier, with the span `place`.
 fn at(place: Span, ident: &Ident) -> Ident {
     let mut ident = ident.clone();
     ident.set_span(place);

@@ -6,7 +6,7 @@ use quote::{ToTokens as _, quote_spanned};
 use syn::Attribute;
 use syn::spanned::Spanned as _;
 
-use super::{Expansion, located, own, own_span, proof::AnswerForms, shape};
+use super::{Expansion, hygienic, hygienic_span, located, proof::ReplyForms, shape};
 use crate::contract::{Method, Output, Parameter};
 use crate::signature;
 
@@ -80,17 +80,18 @@ impl Expansion<'_> {
     /// `pub fn history(&self, room: impl Into<String>, limit: u32) -> Call<…> { … }`
     fn client_method(&self, number: usize, method: &Method) -> TokenStream {
         let Self { visibility, call, .. } = self;
-        let (ident, arguments, variant) = (own(&method.signature.ident), &method.arguments, &method.variant);
-        let attributes = method.attributes.iter().filter(|each| describes(each));
+        let (ident, arguments, variant) =
+            (hygienic(&method.signature.ident), &method.arguments, &method.variant);
+        let attributes = method.attributes.iter().filter(|each| applies_to_client(each));
         let note = self.note(method);
         let number = Literal::usize_unsuffixed(number);
         let parameters = method.parameters.iter().map(declare_parameter);
         let fields = method.values().map(fill_field);
         let returned = self.returned(method);
-        let place = own_span(method.output.value.span());
-        let AnswerForms { proofs, forms } = self.answer_forms(method);
+        let place = hygienic_span(method.output.value.span());
+        let ReplyForms { proofs, forms } = self.reply_forms(method);
         let body = if method.is_streaming() {
-            let upload = method.upload().map(|upload| own(&upload.ident).into_token_stream());
+            let upload = method.upload().map(|upload| hygienic(&upload.ident).into_token_stream());
             let make = match upload {
                 Some(_) => quote_spanned!(place=> #call::#variant),
                 None => quote_spanned!(place=> |arguments, (), reply| #call::#variant(arguments, reply)),
@@ -126,7 +127,8 @@ impl Expansion<'_> {
         }
     }
 
-    /// `Call<ChatContract, ChatHistoryArguments, Fallible<Vec<Line>, ChatError>>`
+    /// Generates the return type of a client method, such as `Call<ChatContract, ChatHistoryArguments,
+    /// Fallible<Vec<Line>, ChatError>>`.
     ///
     /// It gets the location of the return type, so that errors about that type are reported there.
     fn returned(&self, method: &Method) -> TokenStream {
@@ -135,7 +137,7 @@ impl Expansion<'_> {
         if method.one_way {
             return generate!(#private::OneWay<#contract_type, #arguments>);
         }
-        let place = own_span(output.value.span());
+        let place = hygienic_span(output.value.span());
         let shape = shape(output, private);
         let private = located(private, place);
         if method.is_streaming() {
@@ -180,13 +182,13 @@ impl Expansion<'_> {
 }
 
 /// Whether an attribute of a method also matters to callers.
-fn describes(attribute: &Attribute) -> bool {
+fn applies_to_client(attribute: &Attribute) -> bool {
     attribute.path().is_ident("doc") || attribute.path().is_ident("deprecated")
 }
 
 /// `room: impl Into<String>`
 fn declare_parameter(parameter: &Parameter) -> TokenStream {
-    let (ident, ty) = (own(&parameter.ident), &parameter.ty);
+    let (ident, ty) = (hygienic(&parameter.ident), &parameter.ty);
     if parameter.is_string() {
         generate!(#ident: impl ::core::convert::Into<#ty>)
     } else {
@@ -196,7 +198,7 @@ fn declare_parameter(parameter: &Parameter) -> TokenStream {
 
 /// `room: room.into()`
 fn fill_field(parameter: &Parameter) -> TokenStream {
-    let ident = own(&parameter.ident);
+    let ident = hygienic(&parameter.ident);
     if parameter.is_string() {
         generate!(#ident: ::core::convert::Into::into(#ident))
     } else {
@@ -204,7 +206,7 @@ fn fill_field(parameter: &Parameter) -> TokenStream {
     }
 }
 
-/// A type for the documentation: with a space after each comma.
+/// Formats a type for the documentation, with a space after each comma.
 fn readable(ty: &syn::Type) -> String {
     signature::of(ty).replace(',', ", ")
 }

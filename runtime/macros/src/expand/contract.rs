@@ -90,9 +90,9 @@ impl Expansion<'_> {
         let Self { private, .. } = self;
         let arms = |streaming: bool, one_way: bool| {
             let methods = self.contract.methods.iter().enumerate();
-            let is_one =
+            let matches_kind =
                 move |method: &Method| method.is_streaming() == streaming && method.one_way == one_way;
-            let arms = methods.filter(move |(_, method)| is_one(method));
+            let arms = methods.filter(move |(_, method)| matches_kind(method));
             arms.map(|(number, method)| self.decode_method(number, method))
         };
         let (answering, one_way, streaming) = (arms(false, false), arms(false, true), arms(true, false));

@@ -63,7 +63,8 @@ impl Expansion<'_> {
     }
 }
 
-/// `&[" The latest lines."]`. The values stay expressions, since one may be `include_str!`.
+/// Generates a slice of doc comments, such as `&[" The latest lines."]`. The values stay expressions, since a
+/// doc attribute may use `include_str!`.
 fn docs(attributes: &[Attribute]) -> TokenStream {
     let texts = attributes.iter().filter_map(|attribute| match &attribute.meta {
         Meta::NameValue(doc) if doc.path.is_ident("doc") => Some(&doc.value),

@@ -1,8 +1,8 @@
-//! The proof that all types in a contract can be sent.
+//! Compile-time checks ("proofs") that all types in a contract can be sent.
 //!
-//! All generated code that relies on this repeats the same proof at the same location: where the
-//! contract first names the type. The compiler reports one error per location and suppresses errors
-//! that follow from it. A type that cannot be sent therefore causes a single error.
+//! All generated code that relies on a type being sendable repeats the same proof at the same location: where
+//! the contract first names the type. The compiler reports one error per location and suppresses errors that
+//! follow from it. A type that cannot be sent therefore causes a single error.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use quote::ToTokens as _;
 use syn::spanned::Spanned as _;
 use syn::{Type, TypePath};
 
-use super::{Expansion, located, own_span};
+use super::{Expansion, hygienic_span, located};
 use crate::contract::{Contract, Method, Output};
 use crate::signature;
 
@@ -19,8 +19,9 @@ use crate::signature;
 #[derive(Debug)]
 pub(super) struct TypeLocations(BTreeMap<String, Span>);
 
-/// The code that proves and encodes a method's reply.
-pub(super) struct AnswerForms {
+/// The code for a method's reply: the proofs for its types, and their forms, which select how each type is
+/// encoded.
+pub(super) struct ReplyForms {
     pub(super) proofs: TokenStream,
     pub(super) forms: TokenStream,
 }
@@ -41,26 +42,26 @@ impl TypeLocations {
 
 impl Expansion<'_> {
     /// Where the compiler should report problems with a type.
-    pub(super) fn place(&self, ty: &Type) -> Span {
-        own_span(self.locations.0.get(&key(ty)).copied().unwrap_or_else(|| ty.span()))
+    pub(super) fn error_span(&self, ty: &Type) -> Span {
+        hygienic_span(self.locations.0.get(&key(ty)).copied().unwrap_or_else(|| ty.span()))
     }
 
     /// `travels::<Line>();` for each type in `ty` that may not be sendable.
     pub(super) fn proof(&self, ty: &Type) -> TokenStream {
         let Self { private, .. } = self;
         let unproven_types = unproven_types(ty);
-        located(&generate!(#(#private::travels::<#unproven_types>();)*), self.place(ty))
+        located(&generate!(#(#private::travels::<#unproven_types>();)*), self.error_span(ty))
     }
 
     /// `form::<Vec<Line>>()`, or `stream_form` for the items of a stream.
     pub(super) fn form(&self, ty: &Type, is_stream: bool) -> TokenStream {
         let Self { private, .. } = self;
         let form = if is_stream { generate!(stream_form) } else { generate!(form) };
-        located(&generate!(#private::#form::<#ty>()), self.place(ty))
+        located(&generate!(#private::#form::<#ty>()), self.error_span(ty))
     }
 
     /// The proofs that a method's reply can be sent, and the form in which it is sent.
-    pub(super) fn answer_forms(&self, method: &Method) -> AnswerForms {
+    pub(super) fn reply_forms(&self, method: &Method) -> ReplyForms {
         let Self { private, .. } = self;
         let Output { value, item, error } = &method.output;
         let sent = item.as_ref().unwrap_or(value);
@@ -70,7 +71,7 @@ impl Expansion<'_> {
         let error = error
             .as_ref()
             .map_or_else(|| generate!(#private::form::<#private::Never>()), |error| self.form(error, false));
-        AnswerForms { proofs, forms: generate!(#value, #error) }
+        ReplyForms { proofs, forms: generate!(#value, #error) }
     }
 
     /// A function that is never called. It compiles only if every type in the contract can be sent
@@ -80,7 +81,7 @@ impl Expansion<'_> {
         let mut seen = std::collections::BTreeSet::new();
         types.retain(|ty| seen.insert(ty.to_token_stream().to_string()));
         let requirements = types.into_iter().map(|ty| {
-            let moves = located(&generate!(moves::<#ty>();), own_span(ty.span()));
+            let moves = located(&generate!(moves::<#ty>();), hygienic_span(ty.span()));
             let proof = self.proof(ty);
             generate!(#proof #moves)
         });
@@ -103,7 +104,7 @@ fn types(method: &Method) -> impl Iterator<Item = &Type> {
     parameters.chain([item.as_ref().unwrap_or(value)]).chain(error)
 }
 
-/// Types that contain the same unproven type share one location.
+/// Returns the key of a type in `TypeLocations`. Types that contain the same unproven type share one key.
 fn key(ty: &Type) -> String {
     single_unproven_type(ty).unwrap_or(ty).to_token_stream().to_string()
 }
@@ -123,7 +124,7 @@ fn unproven_types(ty: &Type) -> Vec<&Type> {
         Type::Array(array) => unproven_types(&array.elem),
         Type::Path(TypePath { qself: None, path, .. }) => {
             let Some(last) = path.segments.last() else { return vec![ty] };
-            let held = signature::type_arguments(&last.arguments);
+            let inner_types = signature::type_arguments(&last.arguments);
             let count = match last.ident.to_string().as_str() {
                 "Vec" | "VecDeque" | "Option" | "Box" | "BTreeSet" | "HashSet" => 1,
                 "BTreeMap" | "HashMap" | "Result" => 2,
@@ -131,10 +132,10 @@ fn unproven_types(ty: &Type) -> Vec<&Type> {
                 | "usize" | "i8" | "i16" | "i32" | "i64" | "i128" | "isize" => return Vec::new(),
                 _ => return vec![ty],
             };
-            if held.len() < count {
+            if inner_types.len() < count {
                 return vec![ty];
             }
-            held.into_iter().take(count).flat_map(unproven_types).collect()
+            inner_types.into_iter().take(count).flat_map(unproven_types).collect()
         }
         _ => vec![ty],
     }

@@ -2,7 +2,7 @@
 
 use proc_macro2::TokenStream;
 
-use super::{Expansion, own, proof::AnswerForms};
+use super::{Expansion, hygienic, proof::ReplyForms};
 use crate::contract::Method;
 
 // === impl Expansion ===
@@ -50,10 +50,10 @@ impl Expansion<'_> {
     /// handler is called, so that everything the handler does counts as started, even before its first await.
     fn run(&self, method: &Method) -> TokenStream {
         let Self { call, service, implementation, .. } = self;
-        let (variant, name) = (&method.variant, own(&method.signature.ident));
+        let (variant, name) = (&method.variant, hygienic(&method.signature.ident));
         let cx = method.context.then(|| generate!(cx,));
         let fields = method.parameters.iter().map(|parameter| {
-            let field = own(&parameter.ident);
+            let field = hygienic(&parameter.ident);
             if parameter.item.is_some() { generate!(upload) } else { generate!(arguments.#field) }
         });
         let handler = generate! {
@@ -74,7 +74,7 @@ impl Expansion<'_> {
         } else {
             generate!(::core::result::Result::Ok(#handler.await))
         };
-        let AnswerForms { proofs, forms } = self.answer_forms(method);
+        let ReplyForms { proofs, forms } = self.reply_forms(method);
         generate! {
             #call::#variant(#arguments #upload, reply) => {
                 #proofs

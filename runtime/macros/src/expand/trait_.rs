@@ -20,7 +20,7 @@ impl Expansion<'_> {
         let methods = self.contract.methods.iter().map(declare_method);
         // A rejected method stays as written, so that our error is the only one reported for it.
         let refused = self.contract.refused.iter().map(|item| generate!(#[allow(async_fn_in_trait)] #item));
-        // The braces come from the macro, so that the trait does not look unused in a program that
+        // Generate the braces with the macro's span, so that the trait does not look unused in a program that
         // only has clients.
         generate! {
             #(#attributes)*
@@ -40,7 +40,8 @@ impl Expansion<'_> {
         let is_missing = |marker: &str| !written.iter().any(|bound| bound == marker);
         let markers = ["Send", "Sized"].into_iter().filter(|marker| is_missing(marker));
         let markers = markers.map(|marker| syn::Ident::new(marker, Span::mixed_site()));
-        // If the state is not `Sync`, the compiler points to the method that demands it.
+        // Locate the `Sync` bound at the first `&self` method, so that the compiler points there if the state
+        // is not `Sync`.
         let sharing = self.contract.methods.iter().find(|method| !method.exclusive);
         let sharing = sharing.filter(|_| is_missing("Sync")).and_then(|method| method.signature.receiver());
         let demand = generate!(#private::SyncUnlessAllMethodsTakeMutSelf +);
@@ -66,8 +67,8 @@ fn declare_method(method: &Method) -> TokenStream {
     };
     signature.asyncness = None::<Token![async]>;
     let semi = &method.semi;
-    // The trait already requires `Sync`. Without repeating the bound, the compiler would also report each
-    // `&self` method of a state that is not `Sync`.
+    // Repeat the trait's `Sync` bound. Otherwise the compiler would also report each `&self` method of a
+    // state that is not `Sync`.
     let clause = (!method.exclusive).then(|| generate!(where Self: ::core::marker::Sync));
     generate! {
         #(#attributes)*

@@ -30,7 +30,7 @@ fn the_protobuf_option_is_a_pair() {
 }
 
 #[test]
-fn a_sound_contract_causes_none() {
+fn a_valid_contract_has_no_errors() {
     options(r#"name = "chat.Chat""#, &[]);
     options(r#"name = "Chat_2.v1", crate = ::mesh::qmesh,"#, &[]);
     options(&format!("name = {:?}", "n".repeat(100)), &[]);
@@ -69,7 +69,7 @@ fn the_name_follows_its_grammar() {
 }
 
 #[test]
-fn options_are_known_and_given_once() {
+fn unknown_and_duplicate_options_are_rejected() {
     options(
         r#"name = "a", version = 2, name = "b""#,
         &[
@@ -110,7 +110,7 @@ fn a_trait_has_a_plain_header() {
 }
 
 #[test]
-fn a_trait_holds_methods_alone() {
+fn a_trait_contains_only_methods() {
     method(
         "const LIMIT: u32; type Line; lines!(); pub async fn a(&self);",
         &[
@@ -124,7 +124,7 @@ fn a_trait_holds_methods_alone() {
 }
 
 #[test]
-fn methods_have_names_of_their_own() {
+fn method_names_are_unique_and_not_reserved() {
     for name in ["local", "pinned"] {
         let complaint =
             format!("the name `{name}` is reserved for the client itself: give this method another name");
@@ -210,7 +210,7 @@ fn a_method_borrows_the_service() {
 }
 
 #[test]
-fn marks_are_given_once_and_make_sense() {
+fn duplicate_and_conflicting_attributes_are_rejected() {
     method("#[oneway] #[oneway] async fn a(&self);", &["`#[oneway]` is given twice: remove one"]);
     method("#[idempotent] #[idempotent] async fn a(&self);", &["`#[idempotent]` is given twice: remove one"]);
     method(
@@ -268,7 +268,7 @@ fn the_context_is_borrowed_and_comes_first() {
 }
 
 #[test]
-fn arguments_own_what_they_hold() {
+fn arguments_must_be_owned() {
     let arguments = |owned: &str, written: &str| {
         format!("arguments are sent, so they must own their data: take `{owned}` instead of {written}")
     };
@@ -295,7 +295,7 @@ fn arguments_own_what_they_hold() {
 }
 
 #[test]
-fn values_have_a_form_on_the_wire() {
+fn unencodable_types_are_rejected() {
     for (source, complaint) in [
         ("impl Into<String>", "`impl Trait` cannot be encoded: take a named type"),
         ("Box<dyn Fn()>", "a trait object cannot be encoded: take an enum or a struct"),
@@ -316,7 +316,7 @@ fn values_have_a_form_on_the_wire() {
 }
 
 #[test]
-fn streams_travel_beside_the_data() {
+fn streams_are_allowed_only_at_the_top_level() {
     method("async fn a(&self, said: Receiver<String>) -> Result<qmesh::Receiver<Line>, E>;", &[]);
     let complaint = "a stream is sent beside the data: take one parameter of type `Receiver<T>`, \
                      or return `Receiver<T>` or `Result<Receiver<T>, E>`";

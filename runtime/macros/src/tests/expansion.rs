@@ -1,4 +1,4 @@
-//! The expansion of a contract, as text that people can review.
+//! Checks the pretty-printed expansion of contracts.
 
 use std::{env, fs, path::Path};
 
@@ -29,7 +29,7 @@ fn golden(name: &str, expansion: &str) {
         fs::write(&path, expansion).expect("the golden file can be written");
     }
     let golden = fs::read_to_string(&path).expect("the golden file exists");
-    assert_eq!(expansion, golden, "run the test with TRYBUILD=overwrite if the change is meant");
+    assert_eq!(expansion, golden, "run the test with TRYBUILD=overwrite if the change is intended");
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn everything_generated_has_the_visibility_of_the_trait() {
 }
 
 #[test]
-fn what_the_user_wrote_at_the_trait_is_kept() {
+fn attributes_and_supertraits_are_preserved() {
     let expansion = expand(
         r#"name = "c""#,
         "#[must_use] trait Clock: std::fmt::Debug + Send { #[deprecated] #[unknown] async fn now(&self); }",
@@ -72,11 +72,11 @@ fn what_the_user_wrote_at_the_trait_is_kept() {
         "{expansion}"
     );
     assert_eq!(expansion.matches("#[deprecated]").count(), 2, "the trait and the client\n{expansion}");
-    assert_eq!(expansion.matches("#[unknown]").count(), 1, "the trait alone\n{expansion}");
+    assert_eq!(expansion.matches("#[unknown]").count(), 1, "only the trait\n{expansion}");
 }
 
 #[test]
-fn a_string_in_any_spelling_is_taken_from_anything_that_becomes_one() {
+fn string_parameters_accept_into_string() {
     let expansion = expand(
         r#"name = "c""#,
         "trait C { async fn f(&self, a: String, b: std::string::String, c: ::alloc::string::String, d: my::String, \
@@ -94,7 +94,7 @@ fn a_mistake_in_one_method_leaves_the_rest_of_the_service_usable() {
     assert_eq!(expansion.matches("compile_error!").count(), 1, "{expansion}");
     assert!(
         expansion.contains("async fn wrong(&self, text: &str);"),
-        "an implementation still fits\n{expansion}"
+        "an implementation must still match the trait\n{expansion}"
     );
     assert!(expansion.contains("struct CRightArguments"), "{expansion}");
     assert!(!expansion.contains("CWrongArguments") && !expansion.contains("oneway"), "{expansion}");
@@ -107,7 +107,7 @@ fn a_wrong_name_leaves_the_whole_service_usable() {
 }
 
 #[test]
-fn what_cannot_be_a_contract_stays_what_it_was() {
+fn an_item_that_cannot_be_a_contract_is_left_unchanged() {
     let expansion = expand(r#"name = "c""#, "trait C<T> { #[idempotent] async fn f(&self, t: T) -> T; }");
     assert!(expansion.contains("trait C<T> {\n    async fn f(&self, t: T) -> T;\n}"), "{expansion}");
     assert!(!expansion.contains("CClient"), "{expansion}");
@@ -115,7 +115,7 @@ fn what_cannot_be_a_contract_stays_what_it_was() {
 }
 
 #[test]
-fn parameters_may_be_called_like_the_generated_codes_own() {
+fn parameter_names_do_not_clash_with_generated_names() {
     let names =
         ["reply", "service", "call", "cx", "codec", "arguments", "method", "responder", "failure", "client"];
     let parameters: Vec<String> = names.iter().map(|name| format!("{name}: u8")).collect();

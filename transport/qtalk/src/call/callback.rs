@@ -49,7 +49,7 @@ impl Peer {
     }
 
     fn register(&self, handler: Handler) -> Callback {
-        // Twenty characters, like Go's ids, holding 96 random bits.
+        // Generate an id of twenty characters, like Go's, from 96 random bits.
         let id = data_encoding::BASE32_DNSSEC.encode(&rand::random::<[u8; 12]>());
         self.0.callbacks.lock().insert(clean_selector(&id), handler);
         Callback { pointer: FunctionPointer { id }, peer: Arc::downgrade(&self.0) }

@@ -5,7 +5,7 @@ use std::fmt;
 use bytes::{Buf, Bytes};
 use serde::Serialize;
 
-use super::{FrameError, room::Held};
+use super::{FrameError, room::Reservation};
 use crate::Codec;
 
 const PREFIX_BYTES: usize = 4;
@@ -19,42 +19,42 @@ pub(super) struct Splitter {
     chunk: Bytes,
     /// The start of a frame that spans several chunks, including its length prefix.
     unfinished: Vec<u8>,
-    /// The budget held by the partial frame. It stays held until the next read, because a program that stops
-    /// reading is usually waiting to forward the frame.
-    held: Held,
+    /// The memory budget reserved for the partial frame. The reservation lasts until the next read, because a
+    /// program that stops reading is usually waiting to forward the frame.
+    reservation: Reservation,
 }
 
 /// Encodes a value as a frame.
-pub(super) fn of_value<T: Serialize + ?Sized>(codec: Codec, value: &T) -> Result<Bytes, FrameError> {
-    seal(end_line(codec, codec.append(begin(60), value)?))
+pub(super) fn from_value<T: Serialize + ?Sized>(codec: Codec, value: &T) -> Result<Bytes, FrameError> {
+    finish_frame(end_line(codec, codec.append(new_frame(60), value)?))
 }
 
 /// Frames an already encoded value.
-pub(super) fn of_encoded(codec: Codec, value: &[u8]) -> Result<Bytes, FrameError> {
-    let mut frame = begin(value.len() + 1);
+pub(super) fn from_encoded(codec: Codec, value: &[u8]) -> Result<Bytes, FrameError> {
+    let mut frame = new_frame(value.len() + 1);
     frame.extend_from_slice(value);
-    seal(end_line(codec, frame))
+    finish_frame(end_line(codec, frame))
 }
 
 /// Builds a frame that ends a stream with an error.
-pub(super) fn of_failure(text: &str) -> Result<Bytes, FrameError> {
-    let mut frame = begin(text.len() + 1);
+pub(super) fn from_failure(text: &str) -> Result<Bytes, FrameError> {
+    let mut frame = new_frame(text.len() + 1);
     frame.push(FAILURE);
     frame.extend_from_slice(text.as_bytes());
-    seal(frame)
+    finish_frame(frame)
 }
 
 /// Extracts the value from a frame body.
 pub(super) fn value(codec: Codec, body: Bytes) -> Result<Bytes, FrameError> {
     match &*body {
         [FAILURE, text @ ..] => Err(FrameError::Failed(String::from_utf8_lossy(text).into_owned())),
-        // JavaScript writes nothing for `undefined`.
+        // Treat an empty body as null, because JavaScript writes nothing for `undefined`.
         [] if codec == Codec::Json => Ok(codec.null()),
         _ => Ok(body),
     }
 }
 
-fn begin(body_bytes: usize) -> Vec<u8> {
+fn new_frame(body_bytes: usize) -> Vec<u8> {
     let mut frame = Vec::with_capacity(PREFIX_BYTES + body_bytes);
     frame.extend_from_slice(&[0; PREFIX_BYTES]);
     frame
@@ -68,7 +68,7 @@ fn end_line(codec: Codec, mut frame: Vec<u8>) -> Vec<u8> {
     frame
 }
 
-fn seal(mut frame: Vec<u8>) -> Result<Bytes, FrameError> {
+fn finish_frame(mut frame: Vec<u8>) -> Result<Bytes, FrameError> {
     let bytes = frame.len() - PREFIX_BYTES;
     let length = u32::try_from(bytes).or(Err(FrameError::TooLong { bytes, limit: u32::MAX as usize }))?;
     frame[..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
@@ -87,8 +87,8 @@ fn length(bytes: &[u8], limit: usize) -> Result<Option<usize>, FrameError> {
 // === impl Splitter ===
 
 impl Splitter {
-    pub(super) fn new(held: Held) -> Self {
-        Self { chunk: Bytes::new(), unfinished: Vec::new(), held }
+    pub(super) fn new(reservation: Reservation) -> Self {
+        Self { chunk: Bytes::new(), unfinished: Vec::new(), reservation }
     }
 
     /// Adds the next chunk. The previous chunk must be fully consumed.
@@ -101,21 +101,21 @@ impl Splitter {
     pub(super) fn next(&mut self, limit: usize) -> Result<Option<Bytes>, FrameError> {
         self.release();
         if self.unfinished.is_empty()
-            && let Some(whole) = length(&self.chunk, limit)?
-            && whole <= self.chunk.len()
+            && let Some(frame_bytes) = length(&self.chunk, limit)?
+            && frame_bytes <= self.chunk.len()
         {
             self.chunk.advance(PREFIX_BYTES);
-            return Ok(Some(self.take(whole - PREFIX_BYTES)));
+            return Ok(Some(self.take(frame_bytes - PREFIX_BYTES)));
         }
         loop {
-            let whole = length(&self.unfinished, limit)?;
-            if whole == Some(self.unfinished.len()) {
+            let frame_bytes = length(&self.unfinished, limit)?;
+            if frame_bytes == Some(self.unfinished.len()) {
                 return Ok(Some(self.take_unfinished().slice(PREFIX_BYTES..)));
             }
             if self.chunk.is_empty() {
                 return Ok(None);
             }
-            self.gather(whole.unwrap_or(PREFIX_BYTES))?;
+            self.gather(frame_bytes.unwrap_or(PREFIX_BYTES))?;
         }
     }
 
@@ -131,7 +131,7 @@ impl Splitter {
     /// Releases the budget held by the last returned frame.
     pub(super) fn release(&mut self) {
         if self.unfinished.is_empty() {
-            self.held.release();
+            self.reservation.release();
         }
     }
 
@@ -147,7 +147,7 @@ impl Splitter {
         if length + more > capacity {
             // Allocate for the bytes received, not for the length that the prefix claims.
             let capacity = (length + more).max(capacity.saturating_mul(2)).min(wanted);
-            self.held.grow_to(capacity)?;
+            self.reservation.grow_to(capacity)?;
             self.unfinished.reserve_exact(capacity - length);
         }
         let piece = self.take(more);

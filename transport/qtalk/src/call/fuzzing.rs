@@ -5,8 +5,8 @@ use bytes::Bytes;
 use super::{
     Room, clean_selector,
     frame::{self, Splitter},
-    header::{AnswerHeader, CallHeader},
-    room::Held,
+    header::{CallHeader, ResponseHeader},
+    room::Reservation,
 };
 use crate::Codec;
 
@@ -29,7 +29,7 @@ pub fn qtalk_frames(bytes: &[u8]) {
                 assert_eq!(clean_selector(&clean), clean);
                 assert_eq!(CallHeader::decode(codec, &written), Ok(header));
             }
-            if codec.decode::<AnswerHeader>(&value).is_ok() {
+            if codec.decode::<ResponseHeader>(&value).is_ok() {
                 assert_eq!(codec.check(&value), Ok(()));
             }
         }
@@ -39,7 +39,7 @@ pub fn qtalk_frames(bytes: &[u8]) {
 /// Returns the frames before the first error.
 fn split(bytes: &[u8], chunk_bytes: usize) -> Vec<Bytes> {
     let room = Room::new(usize::MAX);
-    let (mut splitter, mut frames) = (Splitter::new(Held::nothing(&room, None, 0)), Vec::new());
+    let (mut splitter, mut frames) = (Splitter::new(Reservation::empty(&room, None, 0)), Vec::new());
     'chunks: for chunk in bytes.chunks(chunk_bytes) {
         splitter.push(Bytes::copy_from_slice(chunk));
         loop {
@@ -49,7 +49,7 @@ fn split(bytes: &[u8], chunk_bytes: usize) -> Vec<Bytes> {
                 Err(_) => break 'chunks,
             }
         }
-        assert!(room.held() <= 2 * splitter.waiting(), "memory is taken for bytes that have not arrived");
+        assert!(room.held() <= 2 * splitter.waiting(), "memory is reserved for bytes that have not arrived");
     }
     drop(splitter);
     assert_eq!(room.held(), 0);

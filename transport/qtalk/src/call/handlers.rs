@@ -17,10 +17,10 @@ use crate::CodecError;
 #[derive(Clone, Debug, Default)]
 pub struct Handlers(Arc<BTreeMap<String, Handler>>);
 
-type Running = BoxFuture<'static, Result<(), HandlerError>>;
+type HandlerFuture = BoxFuture<'static, Result<(), HandlerError>>;
 
 #[derive(Clone)]
-pub(super) struct Handler(Arc<dyn Fn(Call) -> Running + Send + Sync>);
+pub(super) struct Handler(Arc<dyn Fn(Call) -> HandlerFuture + Send + Sync>);
 
 // === impl Handlers ===
 
@@ -67,9 +67,9 @@ impl Handlers {
 
     /// Looks up the handler for a cleaned selector.
     pub(super) fn find(&self, selector: &str) -> Option<&Handler> {
-        // Among the prefixes of a selector, the longest sorts last.
-        let begins = |pattern: &str| pattern.ends_with('/') && selector.starts_with(pattern);
-        self.0.get(selector).or_else(|| Some(self.0.iter().rfind(|(pattern, _)| begins(pattern))?.1))
+        // Search from the end, because the longest prefix of a selector sorts last.
+        let is_prefix = |pattern: &str| pattern.ends_with('/') && selector.starts_with(pattern);
+        self.0.get(selector).or_else(|| Some(self.0.iter().rfind(|(pattern, _)| is_prefix(pattern))?.1))
     }
 
     fn add(mut self, pattern: &str, handler: Handler) -> Self {
@@ -94,7 +94,7 @@ impl Handler {
                 let running = running.map_err(wrong_arguments)?;
                 let frame = tokio::select! {
                     biased;
-                    value = running => frame::of_value(call.codec(), &value?)?,
+                    value = running => frame::from_value(call.codec(), &value?)?,
                     () = call.cancelled() => return Err("the caller has cancelled the call".into()),
                 };
                 call.succeed([frame], false).await?;
@@ -110,7 +110,7 @@ impl Handler {
         Self(Arc::new(move |call| handler(call).boxed()))
     }
 
-    pub(super) fn run(&self, call: Call) -> Running {
+    pub(super) fn run(&self, call: Call) -> HandlerFuture {
         self.0(call)
     }
 }
@@ -121,7 +121,7 @@ impl fmt::Debug for Handler {
     }
 }
 
-/// These messages match Go's, which callers expect.
+/// Formats an error decoding the arguments. The messages match Go's, which callers expect.
 fn wrong_arguments(why: CodecError) -> String {
     match why {
         CodecError::Length { expected, found } => format!("fn: expected {expected} params, got {found}"),

@@ -31,7 +31,7 @@ pub(super) struct CallHeader<Text = String> {
 /// The first frame from the responder. JavaScript omits keys that have no value.
 #[derive(Debug, Deserialize, PartialEq)]
 #[serde(expecting = "the header of an answer")]
-pub(super) struct AnswerHeader {
+pub(super) struct ResponseHeader {
     #[serde(rename = "Error", alias = "E")]
     pub(super) error: Option<String>,
     #[serde(rename = "Continue", alias = "C")]
@@ -39,7 +39,7 @@ pub(super) struct AnswerHeader {
 }
 
 /// An outgoing response header.
-pub(super) struct Answer<'a> {
+pub(super) struct OutgoingHeader<'a> {
     pub(super) dialect: Dialect,
     pub(super) error: Option<&'a str>,
     pub(super) continues: bool,
@@ -115,17 +115,17 @@ impl<Text: Serialize> Serialize for CallHeader<Text> {
     }
 }
 
-// === impl Answer ===
+// === impl OutgoingHeader ===
 
-impl Answer<'_> {
+impl OutgoingHeader<'_> {
     /// Builds the frames of an error response. Callers expect a value even after an error.
     pub(super) fn failure(codec: Codec, dialect: Dialect, text: &str) -> Result<[Bytes; 2], FrameError> {
-        let header = Answer { dialect, error: Some(text), continues: false };
-        Ok([frame::of_value(codec, &header)?, frame::of_value(codec, &())?])
+        let header = OutgoingHeader { dialect, error: Some(text), continues: false };
+        Ok([frame::from_value(codec, &header)?, frame::from_value(codec, &())?])
     }
 }
 
-impl Serialize for Answer<'_> {
+impl Serialize for OutgoingHeader<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let (error, continues) = match self.dialect {
             Dialect::Selector => ("Error", "Continue"),

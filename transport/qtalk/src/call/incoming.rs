@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::oneshot;
 
-use super::{Dialect, FrameError, FrameReader, FrameWriter, Peer, frame, header::Answer};
+use super::{Dialect, FrameError, FrameReader, FrameWriter, Peer, frame, header::OutgoingHeader};
 use crate::{Codec, CodecError};
 
 /// An incoming call whose first argument frame has arrived.
@@ -20,12 +20,12 @@ pub struct Call {
     pub(super) dialect: Dialect,
     pub(super) arguments: Bytes,
     pub(super) reader: FrameReader,
-    pub(super) writer: Unanswered,
+    pub(super) writer: PendingWriter,
 }
 
 /// The writer of a call that has no response yet. Dropping it returns the writer to the task that serves the
 /// channel.
-pub(super) struct Unanswered(Option<(FrameWriter, oneshot::Sender<FrameWriter>)>);
+pub(super) struct PendingWriter(Option<(FrameWriter, oneshot::Sender<FrameWriter>)>);
 
 // === impl Call ===
 
@@ -89,7 +89,7 @@ impl Call {
     ///
     /// The value cannot be encoded, or the caller has disconnected or is not reading.
     pub async fn answer<T: Serialize + ?Sized>(self, value: &T) -> Result<(), FrameError> {
-        let frame = frame::of_value(self.codec(), value)?;
+        let frame = frame::from_value(self.codec(), value)?;
         self.succeed([frame], false).await.map(drop)
     }
 
@@ -103,7 +103,7 @@ impl Call {
         if values.is_empty() {
             return self.answer(&()).await;
         }
-        let frames = values.iter().map(|value| frame::of_encoded(self.codec(), value));
+        let frames = values.iter().map(|value| frame::from_encoded(self.codec(), value));
         let frames = frames.collect::<Result<Vec<_>, _>>()?;
         self.succeed(frames, false).await.map(drop)
     }
@@ -114,8 +114,8 @@ impl Call {
     ///
     /// The caller has disconnected or is not reading.
     pub async fn fail(self, text: &str) -> Result<(), FrameError> {
-        let frames = Answer::failure(self.codec(), self.dialect, text)?;
-        self.writer.take().write_answer(frames, self.peer.0.config.answer_timeout).await
+        let frames = OutgoingHeader::failure(self.codec(), self.dialect, text)?;
+        self.writer.take().write_response(frames, self.peer.0.config.answer_timeout).await
     }
 
     /// Responds with `Continue` and an already encoded first value. The channel stays open for frames or raw
@@ -128,7 +128,7 @@ impl Call {
     ///
     /// The caller has disconnected or is not reading.
     pub async fn proceed(self, first: Bytes) -> Result<(FrameReader, FrameWriter), FrameError> {
-        let frame = frame::of_encoded(self.codec(), &first)?;
+        let frame = frame::from_encoded(self.codec(), &first)?;
         self.succeed([frame], true).await
     }
 
@@ -137,10 +137,12 @@ impl Call {
         values: impl IntoIterator<Item = Bytes>,
         continues: bool,
     ) -> Result<(FrameReader, FrameWriter), FrameError> {
-        let header =
-            frame::of_value(self.codec(), &Answer { dialect: self.dialect, error: None, continues })?;
+        let header = frame::from_value(
+            self.codec(),
+            &OutgoingHeader { dialect: self.dialect, error: None, continues },
+        )?;
         let mut writer = self.writer.take();
-        writer.write_answer([header].into_iter().chain(values), self.peer.0.config.answer_timeout).await?;
+        writer.write_response([header].into_iter().chain(values), self.peer.0.config.answer_timeout).await?;
         Ok((self.reader, writer))
     }
 }
@@ -152,26 +154,26 @@ impl fmt::Debug for Call {
     }
 }
 
-// === impl Unanswered ===
+// === impl PendingWriter ===
 
-impl Unanswered {
+impl PendingWriter {
     pub(super) fn new(writer: FrameWriter, back: oneshot::Sender<FrameWriter>) -> Self {
         Self(Some((writer, back)))
     }
 
     fn get(&self) -> &FrameWriter {
-        &self.0.as_ref().expect("only `take` and `drop` empty it").0
+        &self.0.as_ref().expect("the writer is present until `take` or `drop`").0
     }
 
     fn take(mut self) -> FrameWriter {
-        self.0.take().expect("only `take` and `drop` empty it").0
+        self.0.take().expect("the writer is present until `take` or `drop`").0
     }
 }
 
-impl Drop for Unanswered {
+impl Drop for PendingWriter {
     fn drop(&mut self) {
         if let Some((writer, back)) = self.0.take() {
-            // The task is gone only if the runtime shuts down.
+            // Ignore a failed send, which happens only if the runtime is shutting down.
             drop(back.send(writer));
         }
     }

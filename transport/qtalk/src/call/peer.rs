@@ -16,7 +16,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     CallError, Dialect, FrameError, FrameReader, FrameWriter, Handlers, PeerConfig, Reply, Request, Room,
-    frame, handlers::Handler, header::CallHeader, room::Held, serve,
+    frame, handlers::Handler, header::CallHeader, room::Reservation, serve,
 };
 use crate::{Channel, Codec, Session, SessionError};
 
@@ -32,12 +32,12 @@ pub struct Peer(pub(super) Arc<State>);
 pub(super) struct State {
     pub(super) config: PeerConfig,
     pub(super) handlers: Handlers,
-    /// Keyed by cleaned selector.
+    /// The registered callbacks, keyed by cleaned selector.
     pub(super) callbacks: Mutex<HashMap<String, Handler>>,
     /// A permit for each handler that may run.
     pub(super) calls: Semaphore,
     /// Whether the latest incoming call used the short dialect.
-    pub(super) heard_short: AtomicBool,
+    pub(super) last_call_was_short: AtomicBool,
     session: Session,
     room: Room,
     accepting: OnceLock<AbortOnDropHandle<()>>,
@@ -54,7 +54,7 @@ impl Peer {
             handlers,
             callbacks: Mutex::default(),
             calls: Semaphore::new(config.calls_max.min(Semaphore::MAX_PERMITS)),
-            heard_short: AtomicBool::new(false),
+            last_call_was_short: AtomicBool::new(false),
             session: session.clone(),
             room: Room::new(config.held_bytes_max),
             accepting: OnceLock::new(),
@@ -77,7 +77,7 @@ impl Peer {
         selector: &str,
         arguments: &(impl Serialize + ?Sized),
     ) -> Result<R, CallError> {
-        let frame = frame::of_value(self.codec(), arguments).map_err(CallError::NotSent)?;
+        let frame = frame::from_value(self.codec(), arguments).map_err(CallError::NotSent)?;
         let reply = self.open(selector).await?.finish(frame).await?;
         self.codec().decode(&reply.value).map_err(|why| CallError::Unknown(why.into()))
     }
@@ -89,7 +89,7 @@ impl Peer {
     ///
     /// The error indicates whether the function may have run.
     pub async fn call_frame(&self, selector: &str, arguments: Bytes) -> Result<Reply, CallError> {
-        let frame = frame::of_encoded(self.codec(), &arguments).map_err(CallError::NotSent)?;
+        let frame = frame::from_encoded(self.codec(), &arguments).map_err(CallError::NotSent)?;
         drop(arguments);
         self.open(selector).await?.finish(frame).await
     }
@@ -105,7 +105,7 @@ impl Peer {
     /// If the future is dropped, no arguments are sent. The header may have been sent.
     pub async fn open(&self, selector: &str) -> Result<Request, CallError> {
         let open = async {
-            let header = frame::of_value(self.codec(), &CallHeader { dialect: self.dialect(), selector })?;
+            let header = frame::from_value(self.codec(), &CallHeader { dialect: self.dialect(), selector })?;
             let (reader, mut writer) = self.frames(self.0.session.open().await?);
             writer.write_raw(header).await?;
             Ok::<_, FrameError>(Request { reader, writer })
@@ -125,8 +125,9 @@ impl Peer {
 
     /// The dialect of the next outgoing call.
     pub fn dialect(&self) -> Dialect {
-        let heard = || if self.0.heard_short.load(Relaxed) { Dialect::Short } else { Dialect::Selector };
-        self.0.config.dialect.unwrap_or_else(heard)
+        let received_dialect =
+            || if self.0.last_call_was_short.load(Relaxed) { Dialect::Short } else { Dialect::Selector };
+        self.0.config.dialect.unwrap_or_else(received_dialect)
     }
 
     /// Waits until the session ends, and returns the reason.
@@ -137,15 +138,19 @@ impl Peer {
     pub(super) fn frames(&self, channel: Channel) -> (FrameReader, FrameWriter) {
         let PeerConfig { codec, frame_bytes_max, .. } = self.0.config;
         let (reader, writer) = channel.split();
-        (FrameReader::new(reader, codec, frame_bytes_max, self.hold()), FrameWriter::new(writer, codec))
+        (
+            FrameReader::new(reader, codec, frame_bytes_max, self.new_reservation()),
+            FrameWriter::new(writer, codec),
+        )
     }
 
-    pub(super) fn hold(&self) -> Held {
-        Held::nothing(&self.0.room, self.0.config.shared_room.as_ref(), self.0.config.reserved_bytes)
+    pub(super) fn new_reservation(&self) -> Reservation {
+        Reservation::empty(&self.0.room, self.0.config.shared_room.as_ref(), self.0.config.reserved_bytes)
     }
 }
 
-/// The session's channel limit also limits these tasks. [`Peer::closed`] reports why the session ended.
+/// Spawns a task for each incoming channel, until the session ends. The session's channel limit also limits
+/// these tasks, and [`Peer::closed`] reports why it ended.
 async fn accept(session: Session, state: Weak<State>) {
     while let Ok(channel) = session.accept().await
         && let Some(state) = state.upgrade()

@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, ReadBuf};
 use super::{
     FrameError,
     frame::{self, Splitter},
-    room::Held,
+    room::Reservation,
 };
 use crate::{ChannelError, ChannelReader, Codec};
 
@@ -34,8 +34,13 @@ pub struct FrameReader {
 // === impl FrameReader ===
 
 impl FrameReader {
-    pub(super) fn new(channel: ChannelReader, codec: Codec, frame_bytes_max: usize, held: Held) -> Self {
-        Self { channel, splitter: Splitter::new(held), codec, frame_bytes_max }
+    pub(super) fn new(
+        channel: ChannelReader,
+        codec: Codec,
+        frame_bytes_max: usize,
+        reservation: Reservation,
+    ) -> Self {
+        Self { channel, splitter: Splitter::new(reservation), codec, frame_bytes_max }
     }
 
     /// Receives the next value without decoding or validating it. Returns `None` once the remote side has

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{CallError, FrameError, FrameReader, FrameWriter, header::AnswerHeader};
+use super::{CallError, FrameError, FrameReader, FrameWriter, header::ResponseHeader};
 use crate::ChannelError;
 
 /// An outgoing call whose header has been sent. The responder expects at least one argument frame. Dropping
@@ -54,7 +54,7 @@ impl Request {
         let Self { mut reader, writer } = self;
         let header = reader.require("the answer", usize::MAX).await.map_err(CallError::Unknown)?;
         let header = reader.codec().decode(&header).map_err(|why| CallError::Unknown(why.into()))?;
-        let AnswerHeader { error, continues } = header;
+        let ResponseHeader { error, continues } = header;
         if let Some(text) = error {
             return Err(CallError::Remote(text));
         }
@@ -65,8 +65,8 @@ impl Request {
 
     /// Sends the only argument frame, and waits for the response.
     pub(super) async fn finish(mut self, frame: Bytes) -> Result<Reply, CallError> {
-        // A response that arrived before the session ended is still readable. Otherwise the reader reports
-        // the error.
+        // Read the reply even if the write fails, because a response may have arrived before the session
+        // ended. If none did, the reader reports the error.
         if let Err(why) = self.writer.write_raw(frame).await {
             tracing::trace!(%why, "the arguments of a call were not sent");
         }

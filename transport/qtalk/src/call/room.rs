@@ -7,23 +7,23 @@ use std::sync::{
 
 use super::FrameError;
 
-/// Frames up to this size are exempt from the shared budget.
+/// Frames up to this many bytes are exempt from the shared budget.
 const SMALL_BYTES_MAX: usize = 16 << 10;
 
 /// A memory budget for incoming frames, in bytes. Clones share the same budget.
 #[derive(Clone, Debug)]
 #[doc(alias = "budget")]
-pub struct Room(Arc<Count>);
+pub struct Room(Arc<Budget>);
 
 #[derive(Debug)]
-struct Count {
+struct Budget {
     limit: usize,
     held: AtomicUsize,
 }
 
 /// A reservation in a peer's own budget and in its shared budget. It is released on drop.
 #[derive(Debug)]
-pub(super) struct Held {
+pub(super) struct Reservation {
     own: Room,
     shared: Option<Room>,
     /// Bytes that the peer may hold even when the shared budget is exhausted.
@@ -38,7 +38,7 @@ pub(super) struct Held {
 impl Room {
     /// Creates a budget of `bytes` bytes.
     pub fn new(bytes: usize) -> Self {
-        Self(Arc::new(Count { limit: bytes, held: AtomicUsize::new(0) }))
+        Self(Arc::new(Budget { limit: bytes, held: AtomicUsize::new(0) }))
     }
 
     /// Returns the number of bytes in use.
@@ -47,20 +47,20 @@ impl Room {
     }
 
     fn take(&self, bytes: usize) -> Result<(), FrameError> {
-        let Count { limit, held } = &*self.0;
+        let Budget { limit, held } = &*self.0;
         let add = |held: usize| held.checked_add(bytes).filter(|sum| sum <= limit);
         held.fetch_update(Relaxed, Relaxed, add).map(drop).or(Err(FrameError::NoRoom { limit: *limit }))
     }
 
-    fn give_back(&self, bytes: usize) {
+    fn release_bytes(&self, bytes: usize) {
         self.0.held.fetch_sub(bytes, Relaxed);
     }
 }
 
-// === impl Held ===
+// === impl Reservation ===
 
-impl Held {
-    pub(super) fn nothing(own: &Room, shared: Option<&Room>, reserved_bytes: usize) -> Self {
+impl Reservation {
+    pub(super) fn empty(own: &Room, shared: Option<&Room>, reserved_bytes: usize) -> Self {
         Self { own: own.clone(), shared: shared.cloned(), reserved_bytes, bytes: 0, shared_bytes: 0 }
     }
 
@@ -73,7 +73,7 @@ impl Held {
                 Ok(()) => self.shared_bytes = bytes,
                 Err(_) if self.own.held() <= self.reserved_bytes => {}
                 Err(full) => {
-                    self.own.give_back(more);
+                    self.own.release_bytes(more);
                     return Err(full);
                 }
             }
@@ -85,14 +85,14 @@ impl Held {
     pub(super) fn release(&mut self) {
         let bytes = std::mem::take(&mut self.bytes);
         if bytes > 0 {
-            self.own.give_back(bytes);
+            self.own.release_bytes(bytes);
             let shared_bytes = std::mem::take(&mut self.shared_bytes);
-            self.shared.iter().for_each(|shared| shared.give_back(shared_bytes));
+            self.shared.iter().for_each(|shared| shared.release_bytes(shared_bytes));
         }
     }
 }
 
-impl Drop for Held {
+impl Drop for Reservation {
     fn drop(&mut self) {
         self.release();
     }

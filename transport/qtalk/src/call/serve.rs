@@ -8,8 +8,8 @@ use tokio::{sync::oneshot, time::timeout};
 
 use super::{
     Call, Dialect, FrameError, FrameReader, FrameWriter, Peer, clean_selector,
-    header::{Answer, CALL_HEADER_BYTES_MAX, CallHeader},
-    incoming::Unanswered,
+    header::{CALL_HEADER_BYTES_MAX, CallHeader, OutgoingHeader},
+    incoming::PendingWriter,
 };
 use crate::{Channel, ChannelReader};
 
@@ -31,31 +31,31 @@ pub(super) async fn channel(peer: Peer, channel: Channel) {
     let mut dialect = peer.dialect();
     let Some(Failure { mut writer, text, rest }) = run(&peer, channel, &mut dialect).await else { return };
     let answer = async {
-        let frames = Answer::failure(peer.codec(), dialect, &text)?;
-        writer.write_answer(frames, peer.0.config.answer_timeout).await
+        let frames = OutgoingHeader::failure(peer.codec(), dialect, &text)?;
+        writer.write_response(frames, peer.0.config.answer_timeout).await
     };
     if let Err(why) = answer.await {
         tracing::debug!(%why, "the error of a call did not reach its caller");
     } else if let Some(rest) = rest {
         writer.close_write();
-        if timeout(peer.0.config.request_timeout, skip(rest)).await.is_err() {
+        if timeout(peer.0.config.request_timeout, discard_rest(rest)).await.is_err() {
             tracing::debug!("a caller kept sending a refused frame until the timeout");
         }
     }
 }
 
 /// Discards the rest of a rejected frame. A Go caller reads the error only if its write succeeds.
-async fn skip(mut rest: ChannelReader) {
+async fn discard_rest(mut rest: ChannelReader) {
     while let Ok(Ok(Some(_))) = timeout(DISCARD_IDLE_MAX, rest.read()).await {}
 }
 
 async fn run(peer: &Peer, channel: Channel, dialect: &mut Dialect) -> Option<Failure> {
     let (mut reader, writer) = peer.frames(channel);
     let (state, time) = (&peer.0, peer.0.config.request_timeout);
-    let mut held = peer.hold();
+    let mut reservation = peer.new_reservation();
     let request = timeout(time, read(peer, &mut reader, dialect)).await;
     let request = request.unwrap_or(Err(FrameError::Stalled(time))).and_then(|(spelling, arguments)| {
-        held.grow_to(arguments.len() + reader.waiting())?;
+        reservation.grow_to(arguments.len() + reader.waiting())?;
         Ok((spelling, arguments))
     });
     let (spelling, arguments) = match request {
@@ -80,13 +80,13 @@ async fn run(peer: &Peer, channel: Channel, dialect: &mut Dialect) -> Option<Fai
     };
 
     let (tx, unanswered) = oneshot::channel();
-    let (peer, dialect, writer) = (peer.clone(), *dialect, Unanswered::new(writer, tx));
+    let (peer, dialect, writer) = (peer.clone(), *dialect, PendingWriter::new(writer, tx));
     let call = Call { peer, selector, spelling, dialect, arguments, reader, writer };
     let error = match AssertUnwindSafe(async { handler.run(call).await }).catch_unwind().await {
-        Ok(result) => result.err().map(|why| shortened(why.to_string())),
+        Ok(result) => result.err().map(|why| truncate(why.to_string())),
         Err(panic) => Some(format!("panic: {}", message(&*panic))),
     };
-    // The handler may have given the call to another task.
+    // Wait for the writer to be returned or used, since the handler may have given the call to another task.
     match (unanswered.await, error) {
         (Ok(writer), Some(text)) => Some(Failure { writer, text, rest: None }),
         (Ok(writer), None) => {
@@ -110,20 +110,21 @@ async fn read(
     dialect: &mut Dialect,
 ) -> Result<(String, Bytes), FrameError> {
     let header = reader.require("the header", CALL_HEADER_BYTES_MAX).await?;
-    let CallHeader { dialect: heard, selector } = CallHeader::decode(peer.codec(), &header)?;
-    // The header would keep its whole chunk in memory.
+    let CallHeader { dialect: received_dialect, selector } = CallHeader::decode(peer.codec(), &header)?;
+    // Drop the header, which would keep its whole chunk in memory.
     drop(header);
-    *dialect = heard;
-    peer.0.heard_short.store(heard == Dialect::Short, Relaxed);
+    *dialect = received_dialect;
+    peer.0.last_call_was_short.store(received_dialect == Dialect::Short, Relaxed);
     let arguments = reader.require("the arguments", usize::MAX).await?;
-    // The arguments are charged to the budget while the handler runs, and must not be charged twice.
+    // Release the reader's reservation. `run` charges the arguments to the budget, and they must not be
+    // charged twice.
     reader.release();
     Ok((selector, arguments))
 }
 
 /// Truncates a handler's error message. The remote side may control its length, and no budget covers it while
 /// it is blocked on flow control.
-fn shortened(text: String) -> String {
+fn truncate(text: String) -> String {
     if text.len() <= ERROR_BYTES_MAX {
         return text;
     }

@@ -54,6 +54,6 @@ async fn read_to_end(mut channel: Channel) -> Vec<u8> {
 fn remote_error<T: std::fmt::Debug>(result: Result<T, CallError>) -> String {
     match result {
         Err(CallError::Remote(text)) => text,
-        other => panic!("an error of the responder was expected, and not {other:?}"),
+        other => panic!("expected a remote error, got {other:?}"),
     }
 }

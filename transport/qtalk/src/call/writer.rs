@@ -38,7 +38,7 @@ impl FrameWriter {
     ///
     /// This direction, the channel or the session is closed, or the value is 4 GiB or larger.
     pub async fn send(&mut self, value: Bytes) -> Result<(), FrameError> {
-        let frame = frame::of_encoded(self.codec, &value)?;
+        let frame = frame::from_encoded(self.codec, &value)?;
         drop(value);
         self.write_raw(frame).await
     }
@@ -49,7 +49,7 @@ impl FrameWriter {
     ///
     /// As [`send`](Self::send), or the value cannot be encoded.
     pub async fn send_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), FrameError> {
-        self.write_raw(frame::of_value(self.codec, value)?).await
+        self.write_raw(frame::from_value(self.codec, value)?).await
     }
 
     /// Ends a stream of frames with an error, and closes this direction.
@@ -62,7 +62,7 @@ impl FrameWriter {
     ///
     /// As [`send`](Self::send).
     pub async fn fail(&mut self, text: &str) -> Result<(), FrameError> {
-        self.write_raw(frame::of_failure(text)?).await?;
+        self.write_raw(frame::from_failure(text)?).await?;
         self.close_write();
         Ok(())
     }
@@ -88,7 +88,7 @@ impl FrameWriter {
 
     /// Writes the frames of a response. Each frame is a separate message, as the JavaScript implementation
     /// requires.
-    pub(super) async fn write_answer(
+    pub(super) async fn write_response(
         &mut self,
         frames: impl IntoIterator<Item = Bytes>,
         timeout: Duration,

@@ -100,31 +100,31 @@ impl Address {
     /// Whether the address is reachable only from this host.
     #[must_use]
     pub fn is_loopback(&self) -> bool {
-        self.host_port().is_none_or(|place| is_loopback(&place.host))
+        self.host_port().is_none_or(|endpoint| is_loopback(&endpoint.host))
     }
 
     /// The host and the port, if the address has them.
     #[must_use]
     pub const fn host_port(&self) -> Option<&HostPort> {
         match self {
-            Self::Tcp(place)
-            | Self::Tls(place)
-            | Self::Quic(place)
-            | Self::Ws(place, _)
-            | Self::Wss(place, _) => Some(place),
+            Self::Tcp(endpoint)
+            | Self::Tls(endpoint)
+            | Self::Quic(endpoint)
+            | Self::Ws(endpoint, _)
+            | Self::Wss(endpoint, _) => Some(endpoint),
             Self::Unix(_) | Self::Stdio => None,
         }
     }
 
     /// Returns this address with the socket address that a listener is bound to.
     pub(super) fn at(mut self, socket: SocketAddr) -> Self {
-        if let Self::Tcp(place)
-        | Self::Tls(place)
-        | Self::Quic(place)
-        | Self::Ws(place, _)
-        | Self::Wss(place, _) = &mut self
+        if let Self::Tcp(endpoint)
+        | Self::Tls(endpoint)
+        | Self::Quic(endpoint)
+        | Self::Ws(endpoint, _)
+        | Self::Wss(endpoint, _) = &mut self
         {
-            *place = socket.into();
+            *endpoint = socket.into();
         }
         self
     }
@@ -146,7 +146,7 @@ impl FromStr for Address {
         let malformed = || AddressError::Malformed(text.to_owned());
         let (scheme, rest) = text.trim().split_once(':').ok_or_else(malformed)?;
         let scheme = scheme.to_ascii_lowercase();
-        // Node addresses have the same syntax, but their `tcp` scheme implies TLS.
+        // Reuse the parser for node addresses. They have the same syntax, but their `tcp` scheme implies TLS.
         let as_node = format!("{}:{rest}", if scheme == "tls" { "tcp" } else { &scheme });
         Ok(match (scheme.as_str(), as_node.parse().map_err(|_no_address| malformed())?) {
             ("tcp", NodeAddress::Tcp { host, port }) => Self::Tcp(HostPort { host, port }),
@@ -165,15 +165,15 @@ impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let scheme = self.scheme();
         match self {
-            Self::Ws(place, path) | Self::Wss(place, path) if path != "/" => {
-                write!(f, "{scheme}://{place}{path}")
+            Self::Ws(endpoint, path) | Self::Wss(endpoint, path) if path != "/" => {
+                write!(f, "{scheme}://{endpoint}{path}")
             }
-            Self::Tcp(place)
-            | Self::Tls(place)
-            | Self::Quic(place)
-            | Self::Ws(place, _)
-            | Self::Wss(place, _) => {
-                write!(f, "{scheme}://{place}")
+            Self::Tcp(endpoint)
+            | Self::Tls(endpoint)
+            | Self::Quic(endpoint)
+            | Self::Ws(endpoint, _)
+            | Self::Wss(endpoint, _) => {
+                write!(f, "{scheme}://{endpoint}")
             }
             Self::Unix(path) => write!(f, "{scheme}://{}", path.display()),
             Self::Stdio => write!(f, "{scheme}:"),

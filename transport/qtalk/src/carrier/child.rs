@@ -21,7 +21,7 @@ struct Output {
 /// Spawns a child, leaving standard error as configured in `command`.
 pub(super) fn spawn(mut command: Command) -> io::Result<impl AsyncRead + AsyncWrite + Send + 'static> {
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
-    let (input, pipe) = child.stdin.take().zip(child.stdout.take()).expect("both pipes were asked for");
+    let (input, pipe) = child.stdin.take().zip(child.stdout.take()).expect("stdin and stdout are piped");
     Ok(join(Output { child, pipe }, input))
 }
 
@@ -36,9 +36,9 @@ impl AsyncRead for Output {
         if let Poll::Ready(read) = Pin::new(&mut self.pipe).poll_read(cx, buffer) {
             return Poll::Ready(read);
         }
-        // Grandchildren may hold the pipe open after the child exits.
+        // Check whether the child has exited, because grandchildren may hold the pipe open after that.
         let _status = ready!(pin!(self.child.wait()).poll(cx))?;
-        // The reactor may not have seen the child's last bytes yet.
+        // Read the pipe directly, because the reactor may not have seen the child's last bytes yet.
         #[cfg(unix)]
         match rustix::io::read(&self.pipe, buffer.initialize_unfilled()) {
             Ok(bytes) => buffer.advance(bytes),

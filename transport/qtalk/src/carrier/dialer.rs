@@ -5,7 +5,7 @@ use std::{fmt, io};
 use qmesh_transport::outside::WebConnector;
 use tokio::{net::TcpStream, process::Command};
 
-use super::{Address, HostPort, child, in_time, quic, stdio, tcp, websocket};
+use super::{Address, HostPort, child, quic, stdio, tcp, websocket, with_handshake_timeout};
 use crate::{Config, Session};
 
 /// Opens outgoing sessions. It never reconnects automatically.
@@ -51,7 +51,7 @@ impl Dialer {
     /// # Cancel safety
     /// Cancelling closes the connection.
     pub async fn dial(&self, address: &Address) -> io::Result<Session> {
-        in_time(self.begin(address)).await
+        with_handshake_timeout(self.dial_without_timeout(address)).await
     }
 
     /// Spawns a child, and opens a session over its standard input and output. The child is killed when the
@@ -63,25 +63,29 @@ impl Dialer {
         Ok(Session::new(child::spawn(command)?, self.config.clone()))
     }
 
-    async fn begin(&self, address: &Address) -> io::Result<Session> {
+    async fn dial_without_timeout(&self, address: &Address) -> io::Result<Session> {
         let (config, token, authorities) =
             (self.config.clone(), self.token.as_deref(), self.authorities.as_deref());
         match address {
-            Address::Tcp(place) => Ok(Session::new(connect(address, place).await?, config)),
-            Address::Tls(place) => {
+            Address::Tcp(endpoint) => Ok(Session::new(connect(address, endpoint).await?, config)),
+            Address::Tls(endpoint) => {
                 let tls = WebConnector::new(authorities, "qtalk")?;
-                Ok(Session::new(tls.connect(&place.host, connect(address, place).await?).await?, config))
+                Ok(Session::new(
+                    tls.connect(&endpoint.host, connect(address, endpoint).await?).await?,
+                    config,
+                ))
             }
-            Address::Ws(place, _) => {
-                websocket::connect(connect(address, place).await?, address, place, token, config).await
+            Address::Ws(endpoint, _) => {
+                websocket::connect(connect(address, endpoint).await?, address, endpoint, token, config).await
             }
-            Address::Wss(place, _) => {
+            Address::Wss(endpoint, _) => {
                 let tls = WebConnector::new(authorities, "http/1.1")?;
-                let stream = tls.connect(&place.host, connect(address, place).await?).await?;
-                websocket::connect(stream, address, place, token, config).await
+                let stream = tls.connect(&endpoint.host, connect(address, endpoint).await?).await?;
+                websocket::connect(stream, address, endpoint, token, config).await
             }
-            Address::Quic(place) => {
-                quic::dial(tcp::resolve(address, place).await?[0], &place.host, authorities, &config).await
+            Address::Quic(endpoint) => {
+                quic::dial(tcp::resolve(address, endpoint).await?[0], &endpoint.host, authorities, &config)
+                    .await
             }
             #[cfg(unix)]
             Address::Unix(path) => Ok(Session::new(tokio::net::UnixStream::connect(path).await?, config)),
@@ -92,8 +96,8 @@ impl Dialer {
     }
 }
 
-async fn connect(address: &Address, place: &HostPort) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect(&tcp::resolve(address, place).await?[..]).await?;
+async fn connect(address: &Address, endpoint: &HostPort) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect(&tcp::resolve(address, endpoint).await?[..]).await?;
     tcp::prepare(&stream, stream.peer_addr()?)?;
     Ok(stream)
 }

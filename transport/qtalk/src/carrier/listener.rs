@@ -11,8 +11,9 @@ use tokio::{
 };
 
 use super::{
-    Address, Credentials, PeerIdentity, PortCertificate, UpgradeCheck, in_time, quic, stdio, tcp,
+    Address, Credentials, PeerIdentity, PortCertificate, UpgradeCheck, quic, stdio, tcp,
     websocket::{self, Upgraded},
+    with_handshake_timeout,
 };
 use crate::{Config, Session};
 
@@ -89,13 +90,16 @@ impl Listener {
     /// Binding fails, or the address would accept plaintext from other hosts.
     pub async fn bind(address: &Address, options: ListenOptions) -> io::Result<Self> {
         let (port, socket) = match address {
-            Address::Tcp(place) | Address::Tls(place) | Address::Ws(place, _) | Address::Wss(place, _) => {
-                let listener = TcpListener::bind(tcp::resolve(address, place).await?[0]).await?;
+            Address::Tcp(endpoint)
+            | Address::Tls(endpoint)
+            | Address::Ws(endpoint, _)
+            | Address::Wss(endpoint, _) => {
+                let listener = TcpListener::bind(tcp::resolve(address, endpoint).await?[0]).await?;
                 let socket = listener.local_addr()?;
                 (Port::Tcp(listener), Some(socket))
             }
-            Address::Quic(place) => {
-                let port = quic::bind(tcp::resolve(address, place).await?[0], &options.config)?;
+            Address::Quic(endpoint) => {
+                let port = quic::bind(tcp::resolve(address, endpoint).await?[0], &options.config)?;
                 let socket = port.address()?;
                 (Port::Quic(port), Some(socket))
             }
@@ -172,10 +176,10 @@ impl Arrival {
     /// # Cancel safety
     /// Cancelling closes the connection.
     pub async fn handshake(self, mesh: Option<Credentials>) -> io::Result<Visitor> {
-        in_time(self.begin(mesh)).await
+        with_handshake_timeout(self.handshake_without_timeout(mesh)).await
     }
 
-    async fn begin(self, mesh: Option<Credentials>) -> io::Result<Visitor> {
+    async fn handshake_without_timeout(self, mesh: Option<Credentials>) -> io::Result<Visitor> {
         let address = self.remote_address();
         let Self { connection, certificate: own, setup } = self;
         let (config, check) = (setup.options.config.clone(), setup.options.check_upgrade.as_ref());

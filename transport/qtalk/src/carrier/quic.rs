@@ -24,17 +24,17 @@ use crate::{ChannelError, Config, Session, SessionError, seam};
 const PROTOCOL: &str = "qtalk-quic";
 /// The code with which a stream or the connection is closed.
 const CLOSE_CODE: u32 = 42;
-/// Go peers recognize a graceful close by this reason.
+/// The reason sent when the connection is closed. Go peers recognize a graceful close by it.
 const CLOSE_REASON: &str = "close connection";
 /// Grace period for sending the packet that closes the connection, before the program may exit.
 const CLOSE_GRACE: Duration = Duration::from_millis(10);
 
 /// A session. It closes when the last handle and the last channel are dropped.
 #[derive(Clone, Debug)]
-pub(crate) struct Handle(Arc<Link>);
+pub(crate) struct Handle(Arc<SessionState>);
 
 #[derive(Debug)]
-struct Link {
+struct SessionState {
     connection: QuicConnection,
     /// Limits locally opened channels. QUIC itself limits the channels that the peer opens.
     own_channels: Arc<Semaphore>,
@@ -62,7 +62,7 @@ pub(super) async fn dial(
 
 /// Starts a session, and spawns the task that closes it.
 pub(super) fn session(connection: QuicConnection, config: &Config) -> Session {
-    let link = Link {
+    let link = SessionState {
         connection,
         own_channels: Arc::new(Semaphore::new(config.channels_max.min(Semaphore::MAX_PERMITS))),
         closing: CancellationToken::new(),
@@ -90,16 +90,16 @@ fn streams(config: &Config) -> u32 {
     u32::try_from(config.channels_max.min(config.accept_queue_max)).unwrap_or(u32::MAX)
 }
 
-// === impl Handle, Link ===
+// === impl Handle, SessionState ===
 
 impl Handle {
     pub(crate) async fn open(&self) -> Result<(Reader, Writer), SessionError> {
         let link = &self.0;
-        let place = Arc::clone(&link.own_channels).try_acquire_owned();
-        let place = place.map_err(|_full| SessionError::TooManyChannels)?;
+        let permit = Arc::clone(&link.own_channels).try_acquire_owned();
+        let permit = permit.map_err(|_full| SessionError::TooManyChannels)?;
         let opened = link.closing.run_until_cancelled(link.connection.open()).await;
         let (reader, writer) = opened.and_then(Result::ok).ok_or_else(|| link.end())?;
-        let (reader, mut writer) = halves::split(link, reader, writer, Some(place));
+        let (reader, mut writer) = halves::split(link, reader, writer, Some(permit));
         match writer.write(b"!"[..].into()).await {
             Ok(()) => Ok((reader, writer)),
             Err(ChannelError::Session(end)) => Err(end),
@@ -131,7 +131,7 @@ impl Handle {
     }
 }
 
-impl Link {
+impl SessionState {
     fn is_closed(&self) -> bool {
         self.closing.is_cancelled() || self.connection.end().is_some()
     }
@@ -147,7 +147,7 @@ impl Link {
     }
 }
 
-impl Drop for Link {
+impl Drop for SessionState {
     fn drop(&mut self) {
         self.closing.cancel();
     }

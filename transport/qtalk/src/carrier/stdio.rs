@@ -30,8 +30,8 @@ pub(super) fn take() -> io::Result<Streams> {
     };
     let input = File::from(io::stdin().as_fd().try_clone_to_owned()?);
     let output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
-    // A blocking read would keep the process from exiting. Node.js gives its children sockets instead of
-    // pipes.
+    // Use non-blocking I/O where possible, because a blocking read would keep the process from exiting.
+    // Node.js gives its children sockets instead of pipes.
     let input: Input = match input.metadata()?.file_type() {
         kind if kind.is_fifo() => Box::new(pipe::Receiver::from_file(input)?),
         kind if kind.is_socket() => Box::new(socket(input)?),

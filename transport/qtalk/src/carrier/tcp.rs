@@ -13,12 +13,12 @@ const KEEP_ALIVE: Duration = Duration::from_secs(5);
 #[cfg(any(target_os = "android", target_os = "linux"))]
 const UNACKNOWLEDGED_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Resolves `place`, the host and port of `address`. IPv4 comes first, as in Go's listeners.
+/// Resolves `endpoint`, the host and port of `address`. IPv4 comes first, as in Go's listeners.
 ///
 /// # Errors
 /// The host is unknown, or the address is plaintext and not on loopback.
-pub(super) async fn resolve(address: &Address, place: &HostPort) -> io::Result<Vec<SocketAddr>> {
-    let mut sockets: Vec<_> = lookup_host((place.host.as_str(), place.port)).await?.collect();
+pub(super) async fn resolve(address: &Address, endpoint: &HostPort) -> io::Result<Vec<SocketAddr>> {
+    let mut sockets: Vec<_> = lookup_host((endpoint.host.as_str(), endpoint.port)).await?.collect();
     sockets.sort_by_key(SocketAddr::is_ipv6);
     let secure = match address {
         Address::Tcp(_) => Some("tls"),
@@ -28,13 +28,14 @@ pub(super) async fn resolve(address: &Address, place: &HostPort) -> io::Result<V
     if let Some(secure) = secure {
         sockets.retain(|socket| socket.ip().to_canonical().is_loopback());
         if sockets.is_empty() {
-            let why =
-                format!("{address} would send plaintext between hosts; use 127.0.0.1, or {secure}://{place}");
+            let why = format!(
+                "{address} would send plaintext between hosts; use 127.0.0.1, or {secure}://{endpoint}"
+            );
             return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
         }
     }
     if sockets.is_empty() {
-        return Err(io::Error::new(io::ErrorKind::NotFound, format!("{} has no IP address", place.host)));
+        return Err(io::Error::new(io::ErrorKind::NotFound, format!("{} has no IP address", endpoint.host)));
     }
     Ok(sockets)
 }

@@ -50,7 +50,7 @@ async fn echo(opener: &Session, acceptor: &Session) {
 }
 
 #[tokio::test]
-async fn every_carrier_has_channels_in_both_directions_and_an_end() {
+async fn every_carrier_opens_channels_both_ways_and_closes() {
     let folder = tempfile::tempdir().unwrap();
     let unix = format!("unix://{}", folder.path().join("peer").display());
     let with_ports = ["tcp", "tls", "ws", "wss", "quic"].map(|scheme| format!("{scheme}://127.0.0.1:0"));
@@ -101,7 +101,7 @@ async fn plaintext_stays_on_this_host() {
 }
 
 #[tokio::test]
-async fn quic_has_the_bytes_of_qtalks_binding() {
+async fn quic_is_wire_compatible_with_qtalk() {
     let mut listener = listen("quic://127.0.0.1:0", ListenOptions::default()).await;
     let socket = listener.address().host_port().unwrap().to_string().parse().unwrap();
     let dial = QuicConnection::dial(socket, "localhost", "qtalk-quic", None, 4);
@@ -131,15 +131,15 @@ async fn over_quic_a_dropped_reader_blocks_nothing_and_a_truncated_write_is_dete
     let mut listener = listen("quic://127.0.0.1:0", ListenOptions::default()).await;
     let (dialer, address) = (Dialer::new(), listener.address().clone());
     let (ours, theirs) = tokio::join!(dialer.dial(&address), next(&mut listener));
-    let (ours, theirs, much) = (ours.unwrap(), theirs.unwrap().session, Bytes::from(vec![7; 2 << 20]));
+    let (ours, theirs, large) = (ours.unwrap(), theirs.unwrap().session, Bytes::from(vec![7; 2 << 20]));
 
     let mut opened = ours.open().await.unwrap();
     let (reader, _writer) = theirs.accept().await.unwrap().split();
     drop(reader);
-    opened.write(much.clone()).await.unwrap();
+    opened.write(large.clone()).await.unwrap();
 
     let (mut opened, mut accepted) = (ours.open().await.unwrap(), theirs.accept().await.unwrap());
-    assert!(futures_util::FutureExt::now_or_never(opened.write(much)).is_none());
+    assert!(futures_util::FutureExt::now_or_never(opened.write(large)).is_none());
     drop(opened);
     accepted.read_to_end(&mut Vec::new()).await.unwrap_err();
 }
@@ -155,9 +155,9 @@ async fn upgrade(listener: &mut Listener, origin: &str) -> (io::Result<WebSocket
 }
 
 #[tokio::test]
-async fn pages_of_other_hosts_get_no_websocket() {
+async fn websocket_upgrades_from_foreign_origins_are_rejected() {
     let mut listener = listen("ws://127.0.0.1:0", ListenOptions::default()).await;
-    for (origin, gets_in) in [
+    for (origin, is_accepted) in [
         ("http://localhost:8000", true),
         ("http://127.0.0.1/", true),
         ("http://[::1]:80", true),
@@ -166,7 +166,7 @@ async fn pages_of_other_hosts_get_no_websocket() {
         ("null", false),
     ] {
         let (client, server) = upgrade(&mut listener, origin).await;
-        assert_eq!((client.is_ok(), server.is_ok()), (gets_in, gets_in), "{origin}");
+        assert_eq!((client.is_ok(), server.is_ok()), (is_accepted, is_accepted), "{origin}");
     }
     let check_upgrade: Option<UpgradeCheck> = Some(Arc::new(|_, _| Err("not today".to_owned())));
     let mut listener =

@@ -1,4 +1,4 @@
-//! qtalk's qmux over WebSocket: each of its messages is one binary message.
+//! qtalk's qmux over WebSocket: each qmux message is one binary WebSocket message.
 
 use std::{future::ready, io, sync::Arc};
 
@@ -45,11 +45,11 @@ pub(super) async fn accept(
     Ok(Upgraded { session: session(socket, config), token })
 }
 
-/// Performs the client side of the WebSocket handshake. `place` is the host and port of `address`.
+/// Performs the client side of the WebSocket handshake. `endpoint` is the host and port of `address`.
 pub(super) async fn connect(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     address: &Address,
-    place: &HostPort,
+    endpoint: &HostPort,
     token: Option<&str>,
     config: Config,
 ) -> io::Result<Session> {
@@ -59,9 +59,9 @@ pub(super) async fn connect(
         HeaderValue::try_from(text).map_err(wrong)
     };
     let mut headers = HeaderMap::new();
-    // Go's listener rejects a request without an origin.
+    // Send an origin, because Go's listener rejects a request without one.
     let scheme = if matches!(address, Address::Wss(..)) { "https" } else { "http" };
-    headers.insert(ORIGIN, value(format!("{scheme}://{place}"))?);
+    headers.insert(ORIGIN, value(format!("{scheme}://{endpoint}"))?);
     if let Some(token) = token {
         let mut bearer = value(format!("Bearer {token}"))?;
         bearer.set_sensitive(true);

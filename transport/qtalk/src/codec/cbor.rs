@@ -53,7 +53,7 @@ pub(super) struct Writer {
 
 /// An open list or map whose length will be filled in later.
 #[derive(Debug)]
-pub(super) struct Begun {
+pub(super) struct OpenCollection {
     length_at: usize,
 }
 
@@ -61,7 +61,7 @@ fn malformed(why: &str) -> CodecError {
     Codec::Cbor.malformed(why)
 }
 
-fn cut() -> CodecError {
+fn truncated() -> CodecError {
     malformed("the bytes end in the middle of a value")
 }
 
@@ -152,13 +152,13 @@ impl<'a> Reader<'a> {
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], CodecError> {
-        let (array, rest) = self.0.split_first_chunk().ok_or_else(cut)?;
+        let (array, rest) = self.0.split_first_chunk().ok_or_else(truncated)?;
         self.0 = rest;
         Ok(*array)
     }
 
     fn take(&mut self, length: u64) -> Result<&'a [u8], CodecError> {
-        usize::try_from(length).ok().and_then(|length| self.0.split_off(..length)).ok_or_else(cut)
+        usize::try_from(length).ok().and_then(|length| self.0.split_off(..length)).ok_or_else(truncated)
     }
 }
 
@@ -170,7 +170,8 @@ fn text(bytes: Cow<'_, [u8]>) -> Result<Cow<'_, str>, CodecError> {
     .ok_or_else(|| malformed("a string is not valid UTF-8"))
 }
 
-/// JavaScript writes integers beyond 32 bits as floats, so a whole float of up to 64 bits is an integer.
+/// Converts a float to an item. A whole float of up to 64 bits becomes an integer, because JavaScript writes
+/// integers beyond 32 bits as floats.
 #[expect(clippy::cast_possible_truncation, reason = "the float is whole and in range")]
 fn number(float: f64) -> Item<'static> {
     // The range is exclusive, because integers wider than 64 bits round to its ends.
@@ -259,13 +260,17 @@ impl Writer {
     }
 
     /// Opens a list or map, and reserves four bytes for its length.
-    pub(super) fn begin(&mut self, major: u8) -> Begun {
+    pub(super) fn begin(&mut self, major: u8) -> OpenCollection {
         self.depth += 1;
         self.bytes.extend_from_slice(&[major << 5 | 26, 0, 0, 0, 0]);
-        Begun { length_at: self.bytes.len() - 4 }
+        OpenCollection { length_at: self.bytes.len() - 4 }
     }
 
-    pub(super) fn complete(&mut self, Begun { length_at }: Begun, length: usize) -> Result<(), CodecError> {
+    pub(super) fn complete(
+        &mut self,
+        OpenCollection { length_at }: OpenCollection,
+        length: usize,
+    ) -> Result<(), CodecError> {
         let length = u32::try_from(length).map_err(CodecError::value)?;
         self.depth -= 1;
         self.bytes[length_at..][..4].copy_from_slice(&length.to_be_bytes());

@@ -11,7 +11,7 @@ use super::{
     cbor::{Item, Reader},
 };
 
-type Read<T> = Result<T, CodecError>;
+type DecodeResult<T> = Result<T, CodecError>;
 
 /// Reads one value.
 pub(super) struct Deserializer<'de> {
@@ -24,19 +24,19 @@ pub(super) struct Deserializer<'de> {
 }
 
 /// The items of a list, or the entries of a map.
-struct Parts<'a, 'de> {
+struct Compound<'a, 'de> {
     deserializer: &'a mut Deserializer<'de>,
     /// The number of remaining items, or `None` for an indefinite length until its break is read.
-    left: Option<u64>,
+    remaining: Option<u64>,
 }
 
 /// Generates the methods for types that can be parsed from a string key.
 macro_rules! from_key {
     ($($method:ident)*) => {$(
-        fn $method<V: Visitor<'de>>(self, visitor: V) -> Read<V::Value> {
+        fn $method<V: Visitor<'de>>(self, visitor: V) -> DecodeResult<V::Value> {
             let is_key = self.is_key;
             let item = match self.item()? {
-                Item::Text(key) if is_key => meaning_of_key(&key).unwrap_or(Item::Text(key)),
+                Item::Text(key) if is_key => parse_key(&key).unwrap_or(Item::Text(key)),
                 item => item,
             };
             self.visit(item, visitor)
@@ -51,16 +51,16 @@ impl<'de> Deserializer<'de> {
         Self { reader: Reader::new(cbor), source, depth: 0, is_key: false }
     }
 
-    pub(super) fn end(self) -> Read<()> {
+    pub(super) fn end(self) -> DecodeResult<()> {
         self.reader.end()
     }
 
-    fn item(&mut self) -> Read<Item<'de>> {
+    fn item(&mut self) -> DecodeResult<Item<'de>> {
         self.is_key = false;
         self.reader.item()
     }
 
-    fn visit<V: Visitor<'de>>(&mut self, item: Item<'de>, visitor: V) -> Read<V::Value> {
+    fn visit<V: Visitor<'de>>(&mut self, item: Item<'de>, visitor: V) -> DecodeResult<V::Value> {
         match item {
             Item::Null => visitor.visit_unit(),
             Item::Boolean(value) => visitor.visit_bool(value),
@@ -76,20 +76,24 @@ impl<'de> Deserializer<'de> {
             Item::Float(value) => visitor.visit_f64(value),
             Item::Bytes(bytes) => visitor.visit_bytes(&bytes),
             Item::Text(text) => visitor.visit_str(&text),
-            Item::List(length) => self.within(length, |parts| visitor.visit_seq(parts)),
-            Item::Map(length) => self.within(length, |parts| visitor.visit_map(parts)),
+            Item::List(length) => self.read_nested(length, |compound| visitor.visit_seq(compound)),
+            Item::Map(length) => self.read_nested(length, |compound| visitor.visit_map(compound)),
         }
     }
 
     /// Reads the contents of a list or map, and checks that all of it was consumed.
-    fn within<T>(&mut self, left: Option<u64>, read: impl FnOnce(&mut Parts<'_, 'de>) -> Read<T>) -> Read<T> {
+    fn read_nested<T>(
+        &mut self,
+        remaining: Option<u64>,
+        read: impl FnOnce(&mut Compound<'_, 'de>) -> DecodeResult<T>,
+    ) -> DecodeResult<T> {
         if self.depth == DEPTH_MAX {
             return Err(CodecError::TooDeep);
         }
         self.depth += 1;
-        let mut parts = Parts { deserializer: self, left };
-        let value = read(&mut parts)?;
-        if parts.has_next() {
+        let mut compound = Compound { deserializer: self, remaining };
+        let value = read(&mut compound)?;
+        if compound.has_next() {
             return Err(CodecError::custom("a list or map has more parts than its type"));
         }
         self.depth -= 1;
@@ -97,7 +101,7 @@ impl<'de> Deserializer<'de> {
     }
 
     /// Reads a list whose length is fixed by its type. Null is an empty list.
-    fn list_of(&mut self, expected: usize) -> Read<Item<'de>> {
+    fn list_of(&mut self, expected: usize) -> DecodeResult<Item<'de>> {
         let item = match self.item()? {
             Item::Null => Item::List(Some(0)),
             item => item,
@@ -112,7 +116,7 @@ impl<'de> Deserializer<'de> {
     }
 }
 
-fn meaning_of_key(key: &str) -> Option<Item<'static>> {
+fn parse_key(key: &str) -> Option<Item<'static>> {
     let unsigned = || key.parse().ok().map(Item::Unsigned);
     let negative = || key.parse().ok().map(Item::Negative);
     key.parse().ok().map(Item::Boolean).or_else(unsigned).or_else(negative)
@@ -129,27 +133,27 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
         deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64 deserialize_u128
     }
 
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Read<V::Value> {
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> DecodeResult<V::Value> {
         let item = self.item()?;
         self.visit(item, visitor)
     }
 
-    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Read<V::Value> {
+    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> DecodeResult<V::Value> {
         match self.item()? {
             Item::Huge => visitor.visit_unit(),
             item => self.visit(item, visitor),
         }
     }
 
-    fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Read<V::Value> {
+    fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> DecodeResult<V::Value> {
         match self.item()? {
-            // serde would interpret the number as a field index.
+            // Pass a numeric key as a string, or serde would interpret it as a field index.
             Item::Unsigned(key) => visitor.visit_string(key.to_string()),
             item => self.visit(item, visitor),
         }
     }
 
-    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Read<V::Value> {
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> DecodeResult<V::Value> {
         if !self.reader.take_null() {
             return visitor.visit_some(self);
         }
@@ -157,22 +161,26 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
         visitor.visit_none()
     }
 
-    fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> Read<V::Value> {
+    fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> DecodeResult<V::Value> {
         match self.list_of(0)? {
-            Item::List(length) => self.within(length, |_| visitor.visit_unit()),
+            Item::List(length) => self.read_nested(length, |_| visitor.visit_unit()),
             item => self.visit(item, visitor),
         }
     }
 
-    fn deserialize_unit_struct<V: Visitor<'de>>(self, _: &'static str, visitor: V) -> Read<V::Value> {
+    fn deserialize_unit_struct<V: Visitor<'de>>(self, _: &'static str, visitor: V) -> DecodeResult<V::Value> {
         self.deserialize_unit(visitor)
     }
 
-    fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &'static str, visitor: V) -> Read<V::Value> {
+    fn deserialize_newtype_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        visitor: V,
+    ) -> DecodeResult<V::Value> {
         visitor.visit_newtype_struct(self)
     }
 
-    fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Read<V::Value> {
+    fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> DecodeResult<V::Value> {
         match self.item()? {
             Item::Null => visitor.visit_bytes(&[]),
             Item::Text(text) if self.source == Codec::Json => match BASE64.decode(text.as_bytes()) {
@@ -183,11 +191,11 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
         }
     }
 
-    fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> Read<V::Value> {
+    fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> DecodeResult<V::Value> {
         self.deserialize_bytes(visitor)
     }
 
-    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Read<V::Value> {
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> DecodeResult<V::Value> {
         match self.item()? {
             Item::Null => self.visit(Item::List(Some(0)), visitor),
             Item::Bytes(bytes) => SeqDeserializer::new(bytes.iter().copied()).deserialize_any(visitor),
@@ -195,7 +203,7 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
         }
     }
 
-    fn deserialize_tuple<V: Visitor<'de>>(self, length: usize, visitor: V) -> Read<V::Value> {
+    fn deserialize_tuple<V: Visitor<'de>>(self, length: usize, visitor: V) -> DecodeResult<V::Value> {
         let item = self.list_of(length)?;
         self.visit(item, visitor)
     }
@@ -205,11 +213,11 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
         _: &'static str,
         length: usize,
         visitor: V,
-    ) -> Read<V::Value> {
+    ) -> DecodeResult<V::Value> {
         self.deserialize_tuple(length, visitor)
     }
 
-    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Read<V::Value> {
+    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> DecodeResult<V::Value> {
         match self.item()? {
             Item::Null => self.visit(Item::Map(Some(0)), visitor),
             item => self.visit(item, visitor),
@@ -221,9 +229,9 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
         _: &'static str,
         _: &'static [&'static str],
         visitor: V,
-    ) -> Read<V::Value> {
+    ) -> DecodeResult<V::Value> {
         match self.item()? {
-            // serde would fill the fields by position, which no peer intends.
+            // Reject lists. serde would fill the fields by position, which no peer intends.
             Item::List(_) => Err(CodecError::invalid_type(de::Unexpected::Seq, &visitor)),
             item => self.visit(item, visitor),
         }
@@ -234,31 +242,31 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
         _: &'static str,
         _: &'static [&'static str],
         visitor: V,
-    ) -> Read<V::Value> {
+    ) -> DecodeResult<V::Value> {
         match self.item()? {
             Item::Text(variant) => visitor.visit_enum(variant.into_deserializer()),
             Item::Map(length) => {
-                self.within(length, |parts| visitor.visit_enum(MapAccessDeserializer::new(parts)))
+                self.read_nested(length, |compound| visitor.visit_enum(MapAccessDeserializer::new(compound)))
             }
             item => self.visit(item, visitor),
         }
     }
 }
 
-// === impl Parts ===
+// === impl Compound ===
 
-impl Parts<'_, '_> {
+impl Compound<'_, '_> {
     /// Counts down the remaining items. The declared length is not passed to serde as a size hint, because
     /// serde would preallocate for it.
     fn has_next(&mut self) -> bool {
-        match &mut self.left {
+        match &mut self.remaining {
             Some(0) => false,
-            Some(left) => {
-                *left -= 1;
+            Some(remaining) => {
+                *remaining -= 1;
                 true
             }
             None if self.deserializer.reader.take_break() => {
-                self.left = Some(0);
+                self.remaining = Some(0);
                 false
             }
             None => true,
@@ -266,23 +274,23 @@ impl Parts<'_, '_> {
     }
 }
 
-impl<'de> de::SeqAccess<'de> for Parts<'_, 'de> {
+impl<'de> de::SeqAccess<'de> for Compound<'_, 'de> {
     type Error = CodecError;
 
-    fn next_element_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Read<Option<T::Value>> {
+    fn next_element_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> DecodeResult<Option<T::Value>> {
         self.has_next().then(|| seed.deserialize(&mut *self.deserializer)).transpose()
     }
 }
 
-impl<'de> de::MapAccess<'de> for Parts<'_, 'de> {
+impl<'de> de::MapAccess<'de> for Compound<'_, 'de> {
     type Error = CodecError;
 
-    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Read<Option<K::Value>> {
+    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> DecodeResult<Option<K::Value>> {
         self.deserializer.is_key = self.has_next();
         self.deserializer.is_key.then(|| seed.deserialize(&mut *self.deserializer)).transpose()
     }
 
-    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Read<V::Value> {
+    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> DecodeResult<V::Value> {
         seed.deserialize(&mut *self.deserializer)
     }
 }

@@ -7,42 +7,42 @@ use serde::ser::{self, Serialize};
 
 use super::{
     CodecError,
-    cbor::{Begun, LIST, MAP, Writer},
+    cbor::{LIST, MAP, OpenCollection, Writer},
 };
 
-type Written = Result<(), CodecError>;
+type EncodeResult = Result<(), CodecError>;
 
 /// A list or map that is being written.
-pub(super) struct Parts<'a> {
+pub(super) struct Compound<'a> {
     writer: &'a mut Writer,
     /// The placeholder for the length, if serde did not know it in advance.
-    begun: Option<Begun>,
+    placeholder: Option<OpenCollection>,
     length: usize,
 }
 
 /// Generates methods that delegate to one method of the writer.
 macro_rules! simple {
     ($($method:ident($ty:ty) => $write:ident;)*) => {$(
-        fn $method(self, value: $ty) -> Written {
+        fn $method(self, value: $ty) -> EncodeResult {
             self.$write(value.into());
             Ok(())
         }
     )*};
 }
 
-/// Implements one of serde's compound traits for `Parts`. Field names become keys.
-macro_rules! parts {
+/// Implements one of serde's compound traits for `Compound`. Field names become keys.
+macro_rules! compound {
     ($($name:ident::$method:ident($($key:ident)?);)*) => {$(
-        impl ser::$name for Parts<'_> {
+        impl ser::$name for Compound<'_> {
             type Ok = ();
             type Error = CodecError;
 
-            fn $method<T: Serialize + ?Sized>(&mut self, $($key: &'static str,)? value: &T) -> Written {
+            fn $method<T: Serialize + ?Sized>(&mut self, $($key: &'static str,)? value: &T) -> EncodeResult {
                 $(self.writer.text($key);)?
                 self.add(value)
             }
 
-            fn end(self) -> Written {
+            fn end(self) -> EncodeResult {
                 self.complete()
             }
         }
@@ -52,15 +52,15 @@ macro_rules! parts {
 // === impl Writer ===
 
 impl Writer {
-    fn parts(&mut self, major: u8, length: Option<usize>) -> Parts<'_> {
-        let begun = match length {
+    fn compound(&mut self, major: u8, length: Option<usize>) -> Compound<'_> {
+        let placeholder = match length {
             Some(length) => {
                 self.head(major, length as u64);
                 None
             }
             None => Some(self.begin(major)),
         };
-        Parts { writer: self, begun, length: 0 }
+        Compound { writer: self, placeholder, length: 0 }
     }
 
     /// Opens a map whose only key is the variant name.
@@ -74,13 +74,13 @@ impl Writer {
 impl<'a> ser::Serializer for &'a mut Writer {
     type Ok = ();
     type Error = CodecError;
-    type SerializeSeq = Parts<'a>;
-    type SerializeTuple = Parts<'a>;
-    type SerializeTupleStruct = Parts<'a>;
-    type SerializeTupleVariant = Parts<'a>;
-    type SerializeMap = Parts<'a>;
-    type SerializeStruct = Parts<'a>;
-    type SerializeStructVariant = Parts<'a>;
+    type SerializeSeq = Compound<'a>;
+    type SerializeTuple = Compound<'a>;
+    type SerializeTupleStruct = Compound<'a>;
+    type SerializeTupleVariant = Compound<'a>;
+    type SerializeMap = Compound<'a>;
+    type SerializeStruct = Compound<'a>;
+    type SerializeStructVariant = Compound<'a>;
 
     simple! {
         serialize_bool(bool) => boolean;
@@ -100,32 +100,32 @@ impl<'a> ser::Serializer for &'a mut Writer {
         serialize_bytes(&[u8]) => bytes;
     }
 
-    fn serialize_char(self, value: char) -> Written {
+    fn serialize_char(self, value: char) -> EncodeResult {
         self.serialize_str(value.encode_utf8(&mut [0; 4]))
     }
 
-    fn serialize_none(self) -> Written {
+    fn serialize_none(self) -> EncodeResult {
         self.serialize_unit()
     }
 
-    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Written {
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> EncodeResult {
         value.serialize(self)
     }
 
-    fn serialize_unit(self) -> Written {
+    fn serialize_unit(self) -> EncodeResult {
         self.null();
         Ok(())
     }
 
-    fn serialize_unit_struct(self, _: &'static str) -> Written {
+    fn serialize_unit_struct(self, _: &'static str) -> EncodeResult {
         self.serialize_unit()
     }
 
-    fn serialize_unit_variant(self, _: &'static str, _: u32, variant: &'static str) -> Written {
+    fn serialize_unit_variant(self, _: &'static str, _: u32, variant: &'static str) -> EncodeResult {
         self.serialize_str(variant)
     }
 
-    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: &'static str, value: &T) -> Written {
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: &'static str, value: &T) -> EncodeResult {
         value.serialize(self)
     }
 
@@ -135,19 +135,19 @@ impl<'a> ser::Serializer for &'a mut Writer {
         _: u32,
         variant: &'static str,
         value: &T,
-    ) -> Written {
+    ) -> EncodeResult {
         value.serialize(self.variant(variant))
     }
 
-    fn serialize_seq(self, length: Option<usize>) -> Result<Parts<'a>, CodecError> {
-        Ok(self.parts(LIST, length))
+    fn serialize_seq(self, length: Option<usize>) -> Result<Compound<'a>, CodecError> {
+        Ok(self.compound(LIST, length))
     }
 
-    fn serialize_tuple(self, length: usize) -> Result<Parts<'a>, CodecError> {
+    fn serialize_tuple(self, length: usize) -> Result<Compound<'a>, CodecError> {
         self.serialize_seq(Some(length))
     }
 
-    fn serialize_tuple_struct(self, _: &'static str, length: usize) -> Result<Parts<'a>, CodecError> {
+    fn serialize_tuple_struct(self, _: &'static str, length: usize) -> Result<Compound<'a>, CodecError> {
         self.serialize_seq(Some(length))
     }
 
@@ -157,15 +157,15 @@ impl<'a> ser::Serializer for &'a mut Writer {
         _: u32,
         variant: &'static str,
         length: usize,
-    ) -> Result<Parts<'a>, CodecError> {
+    ) -> Result<Compound<'a>, CodecError> {
         self.variant(variant).serialize_seq(Some(length))
     }
 
-    fn serialize_map(self, length: Option<usize>) -> Result<Parts<'a>, CodecError> {
-        Ok(self.parts(MAP, length))
+    fn serialize_map(self, length: Option<usize>) -> Result<Compound<'a>, CodecError> {
+        Ok(self.compound(MAP, length))
     }
 
-    fn serialize_struct(self, _: &'static str, length: usize) -> Result<Parts<'a>, CodecError> {
+    fn serialize_struct(self, _: &'static str, length: usize) -> Result<Compound<'a>, CodecError> {
         self.serialize_map(Some(length))
     }
 
@@ -175,25 +175,25 @@ impl<'a> ser::Serializer for &'a mut Writer {
         _: u32,
         variant: &'static str,
         length: usize,
-    ) -> Result<Parts<'a>, CodecError> {
+    ) -> Result<Compound<'a>, CodecError> {
         self.variant(variant).serialize_map(Some(length))
     }
 }
 
-// === impl Parts ===
+// === impl Compound ===
 
-impl Parts<'_> {
-    fn add<T: Serialize + ?Sized>(&mut self, value: &T) -> Written {
+impl Compound<'_> {
+    fn add<T: Serialize + ?Sized>(&mut self, value: &T) -> EncodeResult {
         self.length += 1;
         value.serialize(&mut *self.writer)
     }
 
-    fn complete(self) -> Written {
-        self.begun.map_or(Ok(()), |begun| self.writer.complete(begun, self.length))
+    fn complete(self) -> EncodeResult {
+        self.placeholder.map_or(Ok(()), |placeholder| self.writer.complete(placeholder, self.length))
     }
 }
 
-parts! {
+compound! {
     SerializeSeq::serialize_element();
     SerializeTuple::serialize_element();
     SerializeTupleStruct::serialize_field();
@@ -202,19 +202,19 @@ parts! {
     SerializeStructVariant::serialize_field(key);
 }
 
-impl ser::SerializeMap for Parts<'_> {
+impl ser::SerializeMap for Compound<'_> {
     type Ok = ();
     type Error = CodecError;
 
-    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Written {
+    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> EncodeResult {
         key.serialize(&mut *self.writer)
     }
 
-    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Written {
+    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> EncodeResult {
         self.add(value)
     }
 
-    fn end(self) -> Written {
+    fn end(self) -> EncodeResult {
         self.complete()
     }
 }

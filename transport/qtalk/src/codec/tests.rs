@@ -55,7 +55,7 @@ fn values() -> impl Strategy<Value = Value> {
 }
 
 #[test]
-fn any_value_is_read_as_it_was_written_and_another_library_agrees() {
+fn any_value_round_trips_and_cbor4ii_agrees() {
     seeded::run(&values(), |value| {
         for codec in BOTH {
             assert_eq!(codec.decode::<Value>(&codec.encode(&value).unwrap()).unwrap(), value);
@@ -67,7 +67,7 @@ fn any_value_is_read_as_it_was_written_and_another_library_agrees() {
 }
 
 #[test]
-fn the_shapes_of_serde_pass_both_codecs() {
+fn the_serde_data_model_round_trips_in_both_codecs() {
     let record = Record {
         events: vec![Event::Start, Event::Move(-1, 1), Event::Say("hi".into()), Event::Stop { after: None }],
         by_number: [(-7, 'ä'), (7, 'b')].into(),
@@ -89,7 +89,7 @@ fn unit_is_written_as_null_and_bytes_as_in_go() {
 }
 
 #[test]
-fn every_spelling_of_cbor_is_read() {
+fn every_cbor_encoding_is_accepted() {
     for (digits, meant) in [
         ("f7", json!(null)),
         ("1b0000000000000001", json!(1)),
@@ -172,13 +172,13 @@ fn a_number_of_any_size_passes_the_check() {
 }
 
 #[test]
-fn an_error_quotes_little_of_a_long_value() {
+fn an_error_truncates_a_long_value() {
     let error = json::<u8>(&format!("\"{}\"", "ä".repeat(10_000))).unwrap_err().to_string();
     assert!(error.len() < 300 && error.ends_with("expected u8"), "{error}");
 }
 
 #[test]
-fn plain_cbor_has_one_spelling_for_each_value() {
+fn plain_cbor_normalizes_values() {
     let plain = plain_cbor(&bytes_of("bf 01 f7 6161 9f d84041ff f93e00 fa40400000 ff ff")).unwrap();
     assert_eq!(plain, bytes_of("ba00000002 6131 f6 6161 9a00000003 41ff fb3ff8000000000000 03"));
     let error = plain_cbor(&bytes_of("a1 80 00")).unwrap_err().to_string();

@@ -26,13 +26,14 @@ pub(crate) trait Carrier: Send + 'static {
     fn poll_close(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>>;
 }
 
-/// Offers all messages of a batch in one write.
+/// A byte stream carrier. It passes all messages of a batch to one write.
 pub(crate) struct ByteStream<T> {
     io: Pin<Box<T>>,
     buffer: Box<[u8]>,
 }
 
-/// Sends each message as one item. Incoming items need not align with message boundaries.
+/// A message-based carrier, which sends each message as one item. Incoming items need not align with message
+/// boundaries.
 pub(crate) struct Items<T> {
     io: Pin<Box<T>>,
     /// The unread remainder of the last item.
@@ -96,7 +97,8 @@ where
     fn poll_send(&mut self, cx: &mut Context<'_>, batch: &mut Bytes) -> Poll<io::Result<()>> {
         while !batch.is_empty() {
             ready!(self.io.as_mut().poll_ready(cx))?;
-            let message = Message::decode(batch).ok().flatten().expect("the machine makes whole messages");
+            let message =
+                Message::decode(batch).ok().flatten().expect("the machine outputs complete messages");
             self.io.as_mut().start_send(batch.split_to(message.header_bytes() + message.payload_bytes()))?;
         }
         self.io.as_mut().poll_flush(cx)

@@ -20,20 +20,20 @@ const TICK: Duration = Duration::from_millis(250);
 /// `close_timeout` while the peer is still sending.
 const LINGER_MAX: Duration = Duration::from_secs(1);
 /// The driver yields to other tasks after this many reads.
-const READS_PER_TURN: usize = 64;
+const READS_PER_POLL: usize = 64;
 
 struct Driver<C> {
     carrier: C,
     shared: Arc<Shared>,
     has_input_ended: bool,
     /// Whether bytes have arrived since `settle` last checked.
-    has_heard: bool,
-    sending: Sending,
+    has_received: bool,
+    sending: SendState,
     tick: Pin<Box<Sleep>>,
     is_ticking: bool,
 }
 
-enum Sending {
+enum SendState {
     Idle,
     /// The state machine has output. The driver yields first, so that messages from other tasks are batched
     /// into one write.
@@ -44,7 +44,7 @@ enum Sending {
 }
 
 /// A drop guard that ends the session for all handles, even if the runtime drops the task.
-struct Finish {
+struct FinishGuard {
     shared: Arc<Shared>,
     outcome: SessionError,
 }
@@ -55,14 +55,14 @@ pub(super) fn drive(
     shared: Arc<Shared>,
     close_timeout: Duration,
 ) -> impl Future<Output = ()> {
-    let finish = Finish { shared: Arc::clone(&shared), outcome: SessionError::Closed };
+    let finish = FinishGuard { shared: Arc::clone(&shared), outcome: SessionError::Closed };
     let tick = Box::pin(sleep(TICK));
     let driver = Driver {
         carrier,
         shared,
         has_input_ended: false,
-        has_heard: false,
-        sending: Sending::Idle,
+        has_received: false,
+        sending: SendState::Idle,
         tick,
         is_ticking: false,
     };
@@ -75,7 +75,8 @@ impl<C: Carrier> Driver<C> {
     async fn run(mut self, close_timeout: Duration) -> SessionError {
         self.until(|driver, machine| machine.reason().is_some() || driver.failure().is_some()).await;
         if let Some(failure) = self.failure() {
-            // If the peer responds and disconnects, a write can fail while the response is still unread.
+            // Keep reading for a moment. If the peer responds and disconnects, a write can fail while the
+            // response is still unread.
             self.linger(|driver, _| driver.has_input_ended).await;
             return self.end(failure);
         }
@@ -103,25 +104,29 @@ impl<C: Carrier> Driver<C> {
     /// Sends all queued data, and shuts down the write direction.
     async fn flush(&mut self) -> Result<(), SessionError> {
         self.until(|driver, machine| match driver.sending {
-            Sending::Idle => machine.is_flushed(),
-            Sending::Gathering | Sending::Batch(_) => false,
-            Sending::Ended(_) => true,
+            SendState::Idle => machine.is_flushed(),
+            SendState::Gathering | SendState::Batch(_) => false,
+            SendState::Ended(_) => true,
         })
         .await;
         self.failure().map_or(Ok(()), Err)?;
-        self.sending = Sending::Ended(Ok(()));
+        self.sending = SendState::Ended(Ok(()));
         Ok(poll_fn(|cx| self.carrier.poll_close(cx)).await?)
     }
 
-    /// Waits until the peer has finished or is idle. A message that arrives at a closed TCP socket resets the
-    /// connection, and the OS then drops unsent data. A peer behind a slow link keeps sending WINDOW_ADJUST
-    /// while that data arrives.
+    /// Waits until the peer has finished or is idle, before the socket is closed. A message that arrives at a
+    /// closed TCP socket resets the connection, and the OS then drops unsent data. A peer behind a slow link
+    /// keeps sending WINDOW_ADJUST while that data arrives.
     async fn settle(&mut self) {
         loop {
-            self.has_heard = false;
-            self.linger(|driver, machine| driver.has_heard || driver.has_input_ended || machine.is_settled())
-                .await;
-            if !self.has_heard || self.has_input_ended || self.shared.look(|state| state.machine.is_settled())
+            self.has_received = false;
+            self.linger(|driver, machine| {
+                driver.has_received || driver.has_input_ended || machine.is_settled()
+            })
+            .await;
+            if !self.has_received
+                || self.has_input_ended
+                || self.shared.inspect(|state| state.machine.is_settled())
             {
                 return;
             }
@@ -139,7 +144,7 @@ impl<C: Carrier> Driver<C> {
     /// Drives the session until a condition holds.
     async fn until(&mut self, is_done: impl Fn(&Self, &Machine) -> bool + Send) {
         poll_fn(move |cx| {
-            let wanted_input = self.shared.change(|state| {
+            let wanted_input = self.shared.update(|state| {
                 state.driver = None;
                 state.machine.wants_input()
             });
@@ -147,20 +152,20 @@ impl<C: Carrier> Driver<C> {
             if wanted_input {
                 self.receive(cx);
             }
-            self.keep_time(cx);
+            self.poll_timer(cx);
             let (is_done, has_output, has_other_work) =
                 self.shared.park(cx.waker(), self.is_ticking, |machine| {
                     let has_other_work = (machine.wants_input() && !wanted_input)
                         || (machine.needs_time() && !self.is_ticking);
                     (is_done(self, machine), machine.has_output(), has_other_work)
                 });
-            if has_output && matches!(self.sending, Sending::Idle) {
-                self.sending = Sending::Gathering;
+            if has_output && matches!(self.sending, SendState::Idle) {
+                self.sending = SendState::Gathering;
             }
             if is_done {
                 return Poll::Ready(());
             }
-            if has_other_work || (has_output && !matches!(self.sending, Sending::Batch(_))) {
+            if has_other_work || (has_output && !matches!(self.sending, SendState::Batch(_))) {
                 cx.waker().wake_by_ref();
             }
             Poll::Pending
@@ -169,29 +174,29 @@ impl<C: Carrier> Driver<C> {
     }
 
     fn send(&mut self, cx: &mut Context<'_>) {
-        let take_output = || self.shared.change(|state| state.machine.take_output());
+        let take_output = || self.shared.update(|state| state.machine.take_output());
         match self.sending {
-            Sending::Gathering => self.sending = Sending::Batch(take_output()),
-            Sending::Ended(_) => drop(take_output()),
-            Sending::Idle | Sending::Batch(_) => {}
+            SendState::Gathering => self.sending = SendState::Batch(take_output()),
+            SendState::Ended(_) => drop(take_output()),
+            SendState::Idle | SendState::Batch(_) => {}
         }
-        let Sending::Batch(batch) = &mut self.sending else { return };
+        let SendState::Batch(batch) = &mut self.sending else { return };
         match self.carrier.poll_send(cx, batch) {
-            Poll::Ready(Ok(())) => self.sending = Sending::Idle,
-            Poll::Ready(Err(error)) => self.sending = Sending::Ended(Err(error.into())),
+            Poll::Ready(Ok(())) => self.sending = SendState::Idle,
+            Poll::Ready(Err(error)) => self.sending = SendState::Ended(Err(error.into())),
             Poll::Pending => {}
         }
     }
 
     fn receive(&mut self, cx: &mut Context<'_>) {
-        for _ in 0..READS_PER_TURN {
+        for _ in 0..READS_PER_POLL {
             let reason = match self.carrier.poll_receive(cx) {
                 Poll::Pending => return,
                 Poll::Ready(Ok(None)) => SessionError::PeerClosed,
                 Poll::Ready(Err(error)) => error.into(),
                 Poll::Ready(Ok(Some(bytes))) => {
-                    self.has_heard = true;
-                    let wants_input = self.shared.change(|state| {
+                    self.has_received = true;
+                    let wants_input = self.shared.update(|state| {
                         state.machine.receive(bytes);
                         state.machine.wants_input()
                     });
@@ -205,16 +210,17 @@ impl<C: Carrier> Driver<C> {
             self.end(reason);
             return;
         }
-        // The carrier has not registered this task's waker.
+        // Schedule another poll, because the carrier has not returned `Pending` and so has not registered the
+        // waker.
         cx.waker().wake_by_ref();
     }
 
-    fn keep_time(&mut self, cx: &mut Context<'_>) {
+    fn poll_timer(&mut self, cx: &mut Context<'_>) {
         if self.is_ticking && self.tick.as_mut().poll(cx).is_ready() {
             self.is_ticking = false;
-            self.shared.change(|state| state.machine.elapse(TICK));
+            self.shared.update(|state| state.machine.elapse(TICK));
         }
-        if !self.is_ticking && self.shared.look(|state| state.machine.needs_time()) {
+        if !self.is_ticking && self.shared.inspect(|state| state.machine.needs_time()) {
             self.is_ticking = true;
             self.tick.as_mut().reset(Instant::now() + TICK);
             if self.tick.as_mut().poll(cx).is_ready() {
@@ -224,32 +230,32 @@ impl<C: Carrier> Driver<C> {
     }
 
     fn failure(&self) -> Option<SessionError> {
-        if let Sending::Ended(Err(failure)) = &self.sending { Some(failure.clone()) } else { None }
+        if let SendState::Ended(Err(failure)) = &self.sending { Some(failure.clone()) } else { None }
     }
 
     /// Ends the session, and returns the effective reason, which may be an earlier one.
     fn end(&self, reason: SessionError) -> SessionError {
-        self.shared.change(|state| state.machine.end(reason));
+        self.shared.update(|state| state.machine.end(reason));
         self.reason()
     }
 
     fn reason(&self) -> SessionError {
-        self.shared.look(|state| state.machine.reason().cloned()).expect("the session has ended")
+        self.shared.inspect(|state| state.machine.reason().cloned()).expect("the session has ended")
     }
 }
 
-// === impl Finish ===
+// === impl FinishGuard ===
 
-impl Finish {
+impl FinishGuard {
     fn with(mut self, outcome: SessionError) {
         self.outcome = outcome;
     }
 }
 
-impl Drop for Finish {
+impl Drop for FinishGuard {
     fn drop(&mut self) {
         tracing::debug!(reason = %self.outcome, "a session of qtalk's qmux ended");
-        self.shared.change(|state| {
+        self.shared.update(|state| {
             state.driver = None;
             state.machine.end(self.outcome.clone());
             state.outcome = Some(self.outcome.clone());

@@ -15,33 +15,33 @@ const CHANNELS: usize = 4;
 /// # Panics
 /// If the decoder or the state machine has a bug.
 pub fn qtalk_qmux_decoder(bytes: &[u8]) {
-    let whole = written_again(bytes, bytes.len().max(1));
+    let whole = reencode(bytes, bytes.len().max(1));
     match &whole {
-        Ok(again) => assert!(bytes.starts_with(again) && bytes.len() - again.len() < 17),
+        Ok(reencoded) => assert!(bytes.starts_with(reencoded) && bytes.len() - reencoded.len() < 17),
         Err(violation) => assert!(matches!(violation, Violation::UnknownType(..100 | 107..))),
     }
-    assert_eq!(written_again(bytes, 1), whole);
-    assert_eq!(written_again(bytes, 7), whole);
-    assert_eq!(answers(bytes, 3), answers(bytes, bytes.len().max(1)));
+    assert_eq!(reencode(bytes, 1), whole);
+    assert_eq!(reencode(bytes, 7), whole);
+    assert_eq!(responses(bytes, 3), responses(bytes, bytes.len().max(1)));
 }
 
-fn written_again(bytes: &[u8], cut: usize) -> Result<Vec<u8>, Violation> {
-    let (mut decoder, mut again) = (Decoder::default(), Vec::new());
-    for mut part in bytes.chunks(cut) {
+fn reencode(bytes: &[u8], chunk_bytes: usize) -> Result<Vec<u8>, Violation> {
+    let (mut decoder, mut reencoded) = (Decoder::default(), Vec::new());
+    for mut part in bytes.chunks(chunk_bytes) {
         while let Some(piece) = decoder.decode(&mut part)? {
             match piece {
-                Piece::Message(message) => message.encode(&mut again),
-                Piece::Payload { bytes, .. } => again.extend(bytes),
+                Piece::Message(message) => message.encode(&mut reencoded),
+                Piece::Payload { bytes, .. } => reencoded.extend(bytes),
             }
         }
     }
-    Ok(again)
+    Ok(reencoded)
 }
 
-fn answers(bytes: &[u8], cut: usize) -> (Bytes, Option<String>) {
+fn responses(bytes: &[u8], chunk_bytes: usize) -> (Bytes, Option<String>) {
     let mut machine = Machine::new(Config { channels_max: CHANNELS, ..Config::default() });
-    machine.open().expect("a new session has room");
-    bytes.chunks(cut).for_each(|part| machine.receive(part));
+    machine.open().expect("a new session can open a channel");
+    bytes.chunks(chunk_bytes).for_each(|part| machine.receive(part));
     (machine.take_output(), machine.reason().map(ToString::to_string))
 }
 
@@ -55,20 +55,20 @@ pub fn qtalk_qmux_machine(bytes: &[u8]) {
     let config =
         Config { window_bytes_max: 64, channels_max: CHANNELS, accept_queue_max: 2, ..Config::default() };
     let stall = config.stall_timeout * 2;
-    let mut trial = Trial { machine: Machine::new(config), held: Vec::new(), peer: PeerModel::default() };
+    let mut harness = Harness { machine: Machine::new(config), held: Vec::new(), peer: PeerModel::default() };
     for &[step, which, amount] in bytes.as_chunks().0 {
         match step % 20 {
-            step @ ..7 => trial.peer_acts(step, u32::from(which % 16), amount),
-            step => trial.program_acts(step, which.into(), amount),
+            step @ ..7 => harness.peer_acts(step, u32::from(which % 16), amount),
+            step => harness.program_acts(step, which.into(), amount),
         }
-        while trial.machine.next_event().is_some() {}
+        while harness.machine.next_event().is_some() {}
     }
-    let Trial { mut machine, held, mut peer } = trial;
+    let Harness { mut machine, held, mut peer } = harness;
     held.into_iter().for_each(|id| machine.close(id));
-    peer.judge(&machine.take_output());
+    peer.verify(&machine.take_output());
     machine.elapse(stall);
     machine.elapse(stall);
-    peer.judge(&machine.take_output());
+    peer.verify(&machine.take_output());
     assert!(machine.is_flushed() && !machine.needs_time());
     if machine.reason().is_none() {
         assert!(peer.channels.iter().all(|channel| channel.is_closed), "a channel leaks in the peer");
@@ -76,7 +76,7 @@ pub fn qtalk_qmux_machine(bytes: &[u8]) {
     }
 }
 
-struct Trial {
+struct Harness {
     machine: Machine,
     held: Vec<ChannelId>,
     peer: PeerModel,
@@ -101,9 +101,9 @@ struct ChannelModel {
     is_closed: bool,
 }
 
-// === impl Trial ===
+// === impl Harness ===
 
-impl Trial {
+impl Harness {
     fn peer_acts(&mut self, step: u8, recipient: u32, amount: u8) {
         let (window, packet_max) = (u32::from(amount), 8 + u32::from(amount % 32));
         let mut add = |machines_id| {
@@ -113,7 +113,7 @@ impl Trial {
                 packet_max,
                 ..ChannelModel::default()
             });
-            u32::try_from(self.peer.channels.len() - 1).expect("an input is shorter than that")
+            u32::try_from(self.peer.channels.len() - 1).expect("an input opens fewer than 2^32 channels")
         };
         let message = match step {
             0 => Message::Open { sender: add(None), window, packet_max },
@@ -145,7 +145,7 @@ impl Trial {
                     self.held.push(id);
                 }
             }
-            (9, _) => self.peer.judge(&machine.take_output()),
+            (9, _) => self.peer.verify(&machine.take_output()),
             (10, _) => machine.elapse(Duration::from_millis(200) * amount.into()),
             (11, _) if amount == u8::MAX => machine.shut_down(),
             (12, Some(id)) => {
@@ -171,7 +171,7 @@ impl Trial {
 // === impl PeerModel ===
 
 impl PeerModel {
-    fn judge(&mut self, mut output: &[u8]) {
+    fn verify(&mut self, mut output: &[u8]) {
         while !output.is_empty() {
             let message = Message::decode(output).ok().flatten().expect("the output has whole messages");
             output = &output[message.header_bytes() + message.payload_bytes()..];
@@ -184,7 +184,7 @@ impl PeerModel {
                 | Message::Eof { recipient }
                 | Message::Close { recipient } => recipient,
             };
-            self.channels[recipient as usize].judge(message, &self.adjusted);
+            self.channels[recipient as usize].verify(message, &self.adjusted);
         }
     }
 }
@@ -192,10 +192,14 @@ impl PeerModel {
 // === impl ChannelModel ===
 
 impl ChannelModel {
-    fn judge(&mut self, message: Message, adjusted: &BTreeMap<u32, u32>) {
+    fn verify(&mut self, message: Message, adjusted: &BTreeMap<u32, u32>) {
         assert!(!self.is_closed, "{message:?} comes after CLOSE");
         let is_answer = matches!(message, Message::OpenConfirmation { .. } | Message::OpenFailure { .. });
-        assert_eq!(is_answer, self.machines_id.is_none(), "OPEN has one answer, which comes first");
+        assert_eq!(
+            is_answer,
+            self.machines_id.is_none(),
+            "the first message, and no other, responds to OPEN"
+        );
         match message {
             Message::OpenConfirmation { sender, .. } => self.machines_id = Some(sender),
             Message::OpenFailure { .. } | Message::Close { .. } => self.is_closed = true,

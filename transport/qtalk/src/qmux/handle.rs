@@ -31,7 +31,8 @@ pub(crate) struct Reader(Half);
 #[derive(Debug)]
 pub(crate) struct Writer {
     half: Half,
-    /// A `write` has not returned successfully, so the caller cannot rely on the rest of its data being sent.
+    /// Whether the last `write` was cancelled or failed. Dropping the writer then discards the rest of that
+    /// write.
     is_unfinished: bool,
 }
 
@@ -53,8 +54,8 @@ impl Handle {
     }
 
     pub(crate) async fn open(&self) -> Result<(Reader, Writer), SessionError> {
-        // If this future is dropped, the halves close the channel.
-        let (reader, writer) = self.halves(self.shared().change(|state| state.machine.open())?);
+        // Create the halves first, so that they close the channel if this future is dropped.
+        let (reader, writer) = self.halves(self.shared().update(|state| state.machine.open())?);
         poll_fn(|cx| writer.poll(cx, |machine, id| machine.opened(id))).await?;
         Ok((reader, writer))
     }
@@ -62,7 +63,7 @@ impl Handle {
     pub(crate) async fn accept(&self) -> Result<(Reader, Writer), SessionError> {
         loop {
             let incoming = self.shared().incoming.notified();
-            if let Poll::Ready(id) = self.shared().change(|state| state.machine.accept()) {
+            if let Poll::Ready(id) = self.shared().update(|state| state.machine.accept()) {
                 return Ok(self.halves(id?));
             }
             incoming.await;
@@ -70,16 +71,18 @@ impl Handle {
     }
 
     pub(crate) fn close(&self) {
-        self.shared().change(|state| state.machine.shut_down());
+        self.shared().update(|state| state.machine.shut_down());
     }
 
     pub(crate) async fn closed(&self) -> SessionError {
         self.shared().finished.cancelled().await;
-        self.shared().look(|state| state.outcome.clone()).expect("a finished driver leaves its outcome")
+        self.shared()
+            .inspect(|state| state.outcome.clone())
+            .expect("the driver sets the outcome before it finishes")
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        self.shared().look(|state| state.machine.reason().is_some())
+        self.shared().inspect(|state| state.machine.reason().is_some())
     }
 
     fn halves(&self, id: ChannelId) -> (Reader, Writer) {
@@ -96,7 +99,7 @@ impl Handle {
 
 impl Drop for Owner {
     fn drop(&mut self) {
-        self.0.change(|state| state.machine.shut_down());
+        self.0.update(|state| state.machine.shut_down());
     }
 }
 
@@ -161,12 +164,12 @@ impl Writer {
     }
 
     pub(crate) fn close_write(&mut self) {
-        self.half.handle.shared().change(|state| state.machine.close_write(self.half.id));
+        self.half.handle.shared().update(|state| state.machine.close_write(self.half.id));
     }
 
     pub(crate) fn closed(&self) -> WaitForCancellationFutureOwned {
         let id = self.half.id;
-        let token = self.half.handle.shared().change(|state| {
+        let token = self.half.handle.shared().update(|state| {
             let is_open = !state.machine.is_closed(id);
             is_open.then(|| state.waiters(id).closed.get_or_insert_default().clone())
         });
@@ -198,7 +201,7 @@ impl Half {
         slot: fn(&mut Waiters) -> &mut Option<Waker>,
         attempt: impl FnOnce(&mut Machine, ChannelId) -> Poll<T>,
     ) -> Poll<T> {
-        self.handle.shared().change(|state| {
+        self.handle.shared().update(|state| {
             let result = attempt(&mut state.machine, self.id);
             if result.is_pending() {
                 match slot(state.waiters(self.id)) {
@@ -212,7 +215,7 @@ impl Half {
 
     /// Closes one direction. Releasing the second half also closes the channel.
     fn release(&self, end_direction: fn(&mut Machine, ChannelId)) {
-        let waiters = self.handle.shared().change(|state| {
+        let waiters = self.handle.shared().update(|state| {
             end_direction(&mut state.machine, self.id);
             if !std::mem::replace(&mut state.waiters(self.id).is_half_dropped, true) {
                 return None;

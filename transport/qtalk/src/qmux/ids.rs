@@ -14,12 +14,12 @@ pub struct ChannelId(pub u32);
 #[derive(Debug, Default)]
 pub(super) struct Ids {
     /// The number of ids allocated or skipped so far.
-    passed: u64,
+    allocated: u64,
 }
 
 pub(super) type IdMap<T> = HashMap<ChannelId, T, BuildHasherDefault<IdHasher>>;
 
-/// A multiplicative hash is enough, because the peer does not choose the ids.
+/// A multiplicative hasher for ids. It is sufficient because the peer does not choose the ids.
 #[derive(Debug, Default)]
 pub(super) struct IdHasher(u64);
 
@@ -27,23 +27,23 @@ pub(super) struct IdHasher(u64);
 
 impl Ids {
     #[cfg(test)]
-    pub(super) const fn after_one_round() -> Self {
-        Self { passed: 1 << 32 }
+    pub(super) const fn wrapped_once() -> Self {
+        Self { allocated: 1 << 32 }
     }
 
     pub(super) fn next(&mut self, is_in_use: impl Fn(ChannelId) -> bool) -> ChannelId {
         loop {
-            #[expect(clippy::cast_possible_truncation, reason = "ids go in a circle")]
-            let id = ChannelId(self.passed as u32);
-            self.passed += 1;
+            #[expect(clippy::cast_possible_truncation, reason = "ids wrap around")]
+            let id = ChannelId(self.allocated as u32);
+            self.allocated += 1;
             if !is_in_use(id) {
                 return id;
             }
         }
     }
 
-    pub(super) fn was_given(&self, id: ChannelId) -> bool {
-        u64::from(id.0) < self.passed
+    pub(super) fn was_allocated(&self, id: ChannelId) -> bool {
+        u64::from(id.0) < self.allocated
     }
 }
 
@@ -70,10 +70,10 @@ mod tests {
 
     #[test]
     fn ids_wrap_around_and_skip_those_in_use() {
-        let mut ids = Ids { passed: u32::MAX.into() };
-        assert!(!ids.was_given(ChannelId(u32::MAX)));
+        let mut ids = Ids { allocated: u32::MAX.into() };
+        assert!(!ids.was_allocated(ChannelId(u32::MAX)));
         assert_eq!(ids.next(|id| id.0 < 2), ChannelId(u32::MAX));
         assert_eq!(ids.next(|id| id.0 < 2), ChannelId(2));
-        assert!(ids.was_given(ChannelId(u32::MAX)) && ids.was_given(ChannelId(7)));
+        assert!(ids.was_allocated(ChannelId(u32::MAX)) && ids.was_allocated(ChannelId(7)));
     }
 }

@@ -61,17 +61,17 @@ pub struct Machine {
     unclosed: u64,
     unaccepted: VecDeque<ChannelId>,
     /// Channels waiting for space in the output, in round-robin order.
-    turns: VecDeque<ChannelId>,
+    send_queue: VecDeque<ChannelId>,
     /// Whether a timer is pending, so that `elapse` has work to do.
-    has_waits: bool,
+    has_pending_timer: bool,
     /// How long channels have been queued since the application last called `accept`.
     unaccepted_for: Duration,
     /// How long the output has been too full for replies.
     unread_for: Duration,
     reason: Option<SessionError>,
-    /// Whether the session has stopped receiving and generating messages. After a mere shutdown, it still
-    /// sends its data.
-    is_over: bool,
+    /// Whether the session has stopped receiving and generating messages. `shut_down` does not set this,
+    /// because queued data is still sent.
+    is_terminated: bool,
 }
 
 /// A state change that the application may be waiting for.
@@ -105,12 +105,12 @@ impl Machine {
             opened_here: 0,
             unclosed: 0,
             unaccepted: VecDeque::new(),
-            turns: VecDeque::new(),
-            has_waits: false,
+            send_queue: VecDeque::new(),
+            has_pending_timer: false,
             unaccepted_for: Duration::ZERO,
             unread_for: Duration::ZERO,
             reason: None,
-            is_over: false,
+            is_terminated: false,
             config,
         }
     }
@@ -130,7 +130,7 @@ impl Machine {
             return Err(SessionError::TooManyChannels);
         }
         let id = self.ids.next(|id| self.channels.contains_key(&id));
-        let window = self.pool.lend(self.channels.len());
+        let window = self.pool.allocate(self.channels.len());
         let packet_max = window.packet_max();
         self.output.control(Message::Open { sender: id.0, window: window.size(), packet_max });
         self.channels.insert(id, Entry::new(Stage::Opening { has_peer_closed: false }, window));
@@ -163,7 +163,7 @@ impl Machine {
     /// peer's CLOSE or for a response to OPEN.
     pub fn close(&mut self, id: ChannelId) {
         let Some(entry) = self.channels.get_mut(&id) else { return };
-        if self.is_over || !matches!(entry.stage, Stage::Open { .. }) {
+        if self.is_terminated || !matches!(entry.stage, Stage::Open { .. }) {
             return self.forget(id);
         }
         entry.is_released = true;
@@ -174,7 +174,7 @@ impl Machine {
     /// Whether a channel is closed by either side, or by the end of the session.
     pub fn is_closed(&self, id: ChannelId) -> bool {
         self.reason.is_some()
-            || self.channels.get(&id).is_none_or(|entry| entry.is_released || !entry.listens())
+            || self.channels.get(&id).is_none_or(|entry| entry.is_released || !entry.accepts_input())
     }
 
     /// Shuts the session down, but continues to send data that was already written. Open channels get no EOF,
@@ -191,7 +191,7 @@ impl Machine {
     /// Ends the session after the byte stream has ended or failed. Channels and data already received can
     /// still be accepted and read.
     pub fn end(&mut self, reason: SessionError) {
-        if mem::replace(&mut self.is_over, true) {
+        if mem::replace(&mut self.is_terminated, true) {
             return;
         }
         let mut loses_data = self.has_unsent();
@@ -203,8 +203,8 @@ impl Machine {
         if self.reason.is_none() || loses_data {
             self.reason = Some(reason);
         }
-        self.turns.clear();
-        self.channels.values_mut().for_each(Entry::lose_unsent);
+        self.send_queue.clear();
+        self.channels.values_mut().for_each(Entry::discard_unsent);
         self.events.push_back(Event::Ended);
     }
 
@@ -237,6 +237,6 @@ impl Machine {
     fn forget(&mut self, id: ChannelId) {
         let Some(entry) = self.channels.remove(&id) else { return };
         self.opened_here -= usize::from(entry.is_opened_here);
-        self.pool.take_back(&entry.receive_window);
+        self.pool.reclaim(&entry.receive_window);
     }
 }

@@ -48,7 +48,7 @@ pub(super) struct ParkedDriver {
 
 /// Wakeups deferred until the lock is released.
 #[derive(Default)]
-struct Woken {
+struct Wakeups {
     tasks: Vec<Waker>,
     tokens: Vec<CancellationToken>,
     acceptors: bool,
@@ -64,21 +64,21 @@ impl Shared {
     }
 
     /// Reads the state.
-    pub(super) fn look<T>(&self, look: impl FnOnce(&State) -> T) -> T {
-        look(&self.state.lock())
+    pub(super) fn inspect<T>(&self, f: impl FnOnce(&State) -> T) -> T {
+        f(&self.state.lock())
     }
 
     /// Mutates the state, and wakes the affected tasks.
-    pub(super) fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+    pub(super) fn update<T>(&self, f: impl FnOnce(&mut State) -> T) -> T {
         let mut guard = self.state.lock();
         let state = &mut *guard;
-        let result = change(state);
-        let woken = state.take_events();
+        let result = f(state);
+        let wakeups = state.take_events();
         let driver = state.driver.take_if(|driver| driver.has_work(&state.machine));
         drop(guard);
-        woken.tasks.into_iter().for_each(Waker::wake);
-        woken.tokens.iter().for_each(CancellationToken::cancel);
-        if woken.acceptors {
+        wakeups.tasks.into_iter().for_each(Waker::wake);
+        wakeups.tokens.iter().for_each(CancellationToken::cancel);
+        if wakeups.acceptors {
             self.incoming.notify_waiters();
         }
         if let Some(driver) = driver {
@@ -104,24 +104,24 @@ impl State {
         self.waiters.entry(id).or_default()
     }
 
-    fn take_events(&mut self) -> Woken {
-        let mut woken = Woken::default();
+    fn take_events(&mut self) -> Wakeups {
+        let mut wakeups = Wakeups::default();
         while let Some(event) = self.machine.next_event() {
             let mut wake = |id, take: fn(&mut Waiters) -> Option<Waker>| {
-                woken.tasks.extend(self.waiters.get_mut(&id).and_then(take));
+                wakeups.tasks.extend(self.waiters.get_mut(&id).and_then(take));
             };
             match event {
-                Event::Incoming => woken.acceptors = true,
+                Event::Incoming => wakeups.acceptors = true,
                 Event::Readable(id) => wake(id, |waiters| waiters.reader.take()),
                 Event::Writable(id) => wake(id, |waiters| waiters.writer.take()),
-                Event::Closed(id) => self.waiters.get_mut(&id).into_iter().for_each(|each| woken.add(each)),
+                Event::Closed(id) => self.waiters.get_mut(&id).into_iter().for_each(|each| wakeups.add(each)),
                 Event::Ended => {
-                    woken.acceptors = true;
-                    self.waiters.values_mut().for_each(|each| woken.add(each));
+                    wakeups.acceptors = true;
+                    self.waiters.values_mut().for_each(|each| wakeups.add(each));
                 }
             }
         }
-        woken
+        wakeups
     }
 }
 
@@ -135,9 +135,9 @@ impl ParkedDriver {
     }
 }
 
-// === impl Woken ===
+// === impl Wakeups ===
 
-impl Woken {
+impl Wakeups {
     fn add(&mut self, waiters: &mut Waiters) {
         self.tasks.extend(waiters.reader.take().into_iter().chain(waiters.writer.take()));
         self.tokens.extend(waiters.closed.take());

@@ -17,7 +17,7 @@ use crate::Config;
 
 /// The OPEN of qtalk-go and qtalk-js, for their channel 7.
 const OPEN_7: &str = "64 00000007 40000000 01000000";
-/// This side's first channel has a window of 2 MiB and packets of 1 MiB.
+/// The confirmation of `OPEN_7`. This side's first channel has a window of 2 MiB and packets of 1 MiB.
 const CONFIRM_7: &str = "65 00000007 00000000 00200000 00100000";
 const FIRST: ChannelId = ChannelId(0);
 
@@ -47,7 +47,7 @@ fn messages(mut bytes: &[u8]) -> Vec<Message> {
 
 #[track_caller]
 fn ready<T, E: std::fmt::Debug>(poll: Poll<Result<T, E>>) -> T {
-    let Poll::Ready(result) = poll else { panic!("it is pending") };
+    let Poll::Ready(result) = poll else { panic!("the operation is still pending") };
     result.unwrap()
 }
 
@@ -56,22 +56,22 @@ impl Machine {
         Self::new(Config::default())
     }
 
-    /// Has accepted the peer's channel as [`FIRST`].
+    /// Creates a machine that has accepted the peer's channel as [`FIRST`].
     fn accepted(open: &str) -> Self {
         let mut machine = Self::fresh();
-        machine.hears(open).says(CONFIRM_7);
+        machine.receives(open).assert_sent(CONFIRM_7);
         assert_eq!(ready(machine.accept()), FIRST);
         machine
     }
 
-    fn hears(&mut self, text: &str) -> &mut Self {
+    fn receives(&mut self, text: &str) -> &mut Self {
         self.receive(&hex(text));
         self
     }
 
     /// Asserts that the output is exactly `text`, and that the session is still open.
     #[track_caller]
-    fn says(&mut self, text: &str) -> &mut Self {
+    fn assert_sent(&mut self, text: &str) -> &mut Self {
         assert!(self.reason().is_none(), "{:?}", self.reason());
         assert_eq!(self.take_output(), hex(text));
         self
@@ -85,7 +85,7 @@ impl Machine {
 
     /// Asserts that the session has ended without sending a message.
     #[track_caller]
-    fn ends_with(&mut self, expected: Violation) {
+    fn assert_violation(&mut self, expected: Violation) {
         let reason = self.reason();
         assert!(matches!(reason, Some(SessionError::Protocol(found)) if *found == expected), "{reason:?}");
         assert!(!self.has_output() && !self.wants_input());

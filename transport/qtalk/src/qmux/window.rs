@@ -10,7 +10,7 @@ pub(super) const PACKET_SIZES: RangeInclusive<u32> = 9..=1 << 31;
 /// Maximum DATA size in either direction, regardless of what is advertised. Longer writes are split.
 const PACKET_BYTES_MAX: u32 = 16 << 20;
 /// The window that each channel has in addition to its share of the pool.
-const OWN_WINDOW_BYTES: u32 = 8 << 10;
+const PER_CHANNEL_WINDOW_BYTES: u32 = 8 << 10;
 /// How long a write waits for a window large enough for all of it. The write is then split, unless the peer's
 /// initial window was [`JS_WINDOW_BYTES`].
 const WHOLE_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -22,30 +22,32 @@ const JS_WINDOW_BYTES: u32 = 1 << 30;
 pub(super) struct Pool {
     total: u32,
     free: u32,
-    own: u32,
+    per_channel: u32,
     window_max: u32,
     packet_max: u32,
 }
 
-/// The receive window of one channel. `size` is the sum of `open`, `unread`, and the bytes that were read but
-/// not yet credited to the peer.
+/// The receive window of one channel. `size` is the sum of `available`, `unread`, and the bytes that were
+/// read but not yet credited to the peer.
 #[derive(Debug)]
 pub(super) struct ReceiveWindow {
     size: u32,
     packet_max: u32,
-    open: u32,
-    /// Announced by DATA, whether it has arrived or not.
+    available: u32,
+    /// Bytes that DATA headers have announced and the application has not read, whether they have arrived or
+    /// not.
     unread: u32,
-    /// The peer may have split a write. qtalk-js then waits for WINDOW_ADJUST, even if it has window left.
-    is_awaited: bool,
+    /// Whether the peer may have split a write. qtalk-js then waits for WINDOW_ADJUST, even if it has window
+    /// left.
+    peer_may_be_waiting: bool,
 }
 
 /// The send window of one channel.
 #[derive(Debug, Default)]
 pub(super) struct SendWindow {
-    first: u32,
+    initial: u32,
     packet_max: u32,
-    open: u32,
+    available: u32,
     /// Set once a write has been blocked too long. Later writes are split instead of waiting.
     splits: bool,
 }
@@ -58,7 +60,7 @@ impl Pool {
         Self {
             total: config.shared_window_bytes,
             free: config.shared_window_bytes,
-            own: OWN_WINDOW_BYTES.min(window_max),
+            per_channel: PER_CHANNEL_WINDOW_BYTES.min(window_max),
             window_max,
             packet_max: config.packet_bytes_max.clamp(*PACKET_SIZES.start(), PACKET_BYTES_MAX),
         }
@@ -70,18 +72,18 @@ impl Pool {
 
     /// Allocates the window of a new channel, given the number of `others`. A granted window cannot be
     /// revoked, so the nth channel gets 1/n of the first one's share, and idle channels never drain the pool.
-    pub(super) fn lend(&mut self, others: usize) -> ReceiveWindow {
+    pub(super) fn allocate(&mut self, others: usize) -> ReceiveWindow {
         let rank = u32::try_from(others + 1).unwrap_or(u32::MAX);
-        let wanted = (self.total / 16 / rank).clamp(self.own, self.window_max);
-        let size = self.own + self.take(wanted - self.own);
-        // Less than half a window is ever withheld, so a peer that waits until a full packet fits cannot
-        // deadlock.
+        let wanted = (self.total / 16 / rank).clamp(self.per_channel, self.window_max);
+        let size = self.per_channel + self.take(wanted - self.per_channel);
+        // Limit packets to half the window. Less than half is ever withheld, so a peer that waits until a
+        // full packet fits cannot deadlock.
         let packet_max = self.packet_max.min(size / 2);
-        ReceiveWindow { size, packet_max, open: size, unread: 0, is_awaited: false }
+        ReceiveWindow { size, packet_max, available: size, unread: 0, peer_may_be_waiting: false }
     }
 
-    pub(super) const fn take_back(&mut self, window: &ReceiveWindow) {
-        self.free += window.size - self.own;
+    pub(super) const fn reclaim(&mut self, window: &ReceiveWindow) {
+        self.free += window.size - self.per_channel;
     }
 
     fn take(&mut self, wanted: u32) -> u32 {
@@ -107,12 +109,12 @@ impl ReceiveWindow {
         if length > self.packet_max {
             return Err(Violation::PacketExceeded { length, packet_max: self.packet_max });
         }
-        if length > self.open {
-            return Err(Violation::WindowExceeded { length, window: self.open });
+        if length > self.available {
+            return Err(Violation::WindowExceeded { length, window: self.available });
         }
-        self.open -= length;
+        self.available -= length;
         self.unread += length;
-        self.is_awaited |= length == self.packet_max || self.open == 0;
+        self.peer_may_be_waiting |= length == self.packet_max || self.available == 0;
         Ok(())
     }
 
@@ -121,13 +123,14 @@ impl ReceiveWindow {
     }
 
     /// Returns the bytes that were read but not yet credited to the peer.
-    pub(super) const fn owed(&self) -> u32 {
-        self.size - self.open - self.unread
+    pub(super) const fn uncredited(&self) -> u32 {
+        self.size - self.available - self.unread
     }
 
-    /// Whether the peer may be waiting for the owed bytes.
+    /// Whether the peer may be waiting for the uncredited bytes.
     pub(super) const fn is_due(&self) -> bool {
-        self.owed() >= self.size / 2 || (self.is_awaited && self.unread == 0 && self.owed() > 0)
+        self.uncredited() >= self.size / 2
+            || (self.peer_may_be_waiting && self.unread == 0 && self.uncredited() > 0)
     }
 
     /// Returns the increment for WINDOW_ADJUST, and grows the window if it was limiting the peer.
@@ -136,9 +139,9 @@ impl ReceiveWindow {
             let wanted = (pool.free / 8).min(pool.window_max);
             self.size += pool.take(wanted.saturating_sub(self.size));
         }
-        let bytes = self.owed();
-        self.open += bytes;
-        self.is_awaited &= self.unread > 0;
+        let bytes = self.uncredited();
+        self.available += bytes;
+        self.peer_may_be_waiting &= self.unread > 0;
         bytes
     }
 }
@@ -148,40 +151,40 @@ impl ReceiveWindow {
 impl SendWindow {
     /// Applies the sizes from the peer's OPEN or OPEN_CONFIRMATION.
     pub(super) fn begin(&mut self, window: u32, packet_max: u32) -> Result<(), Violation> {
-        self.first = window;
+        self.initial = window;
         self.packet_max = packet_max.min(PACKET_BYTES_MAX);
         self.add(window)
     }
 
     pub(super) fn add(&mut self, bytes: u32) -> Result<(), Violation> {
-        self.open = self.open.checked_add(bytes).ok_or(Violation::WindowOverflow)?;
+        self.available = self.available.checked_add(bytes).ok_or(Violation::WindowOverflow)?;
         Ok(())
     }
 
     /// Whether a write should wait until it fits in one DATA message.
     pub(super) fn keeps_whole(&self, bytes: usize) -> bool {
-        !self.splits && bytes <= self.packet_max.min(self.first) as usize
+        !self.splits && bytes <= self.packet_max.min(self.initial) as usize
     }
 
     /// Returns the length of the next DATA message for `bytes` of unsent data, or 0 if it must wait.
     pub(super) fn allows(&self, bytes: usize, is_whole: bool) -> u32 {
         let length = u32::try_from(bytes).unwrap_or(u32::MAX).min(self.packet_max);
-        if is_whole && !self.splits && length > self.open { 0 } else { length.min(self.open) }
+        if is_whole && !self.splits && length > self.available { 0 } else { length.min(self.available) }
     }
 
     /// Returns the length of the next DATA message for a writer that buffers the rest itself. It waits for
     /// more window only if the peer is qtalk-js.
     pub(super) fn allows_now(&self, bytes: usize) -> usize {
-        self.allows(bytes, self.first >= JS_WINDOW_BYTES && self.keeps_whole(bytes)) as usize
+        self.allows(bytes, self.initial >= JS_WINDOW_BYTES && self.keeps_whole(bytes)) as usize
     }
 
     pub(super) const fn spend(&mut self, length: u32) {
-        self.open -= length;
+        self.available -= length;
     }
 
     /// Records how long a write has been blocked. A peer may withhold credit until its window is exhausted,
     /// so the write is eventually split. The qtalk-js window holds 64 packets, so it never needs this.
-    pub(super) fn has_waited(&mut self, time: Duration) {
-        self.splits |= time >= WHOLE_WAIT_MAX && self.open > 0 && self.first < JS_WINDOW_BYTES;
+    pub(super) fn record_wait(&mut self, time: Duration) {
+        self.splits |= time >= WHOLE_WAIT_MAX && self.available > 0 && self.initial < JS_WINDOW_BYTES;
     }
 }

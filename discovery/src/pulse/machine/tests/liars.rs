@@ -6,7 +6,7 @@ use super::{
 };
 
 fn pulse(unit: Unit, buckets: Vec<Bucket>) -> Bytes {
-    Message::Pulse(Pulse { unit, is_question: true, buckets }).encode()
+    Message::Pulse(Pulse { unit, wants_response: true, buckets }).encode()
 }
 
 #[test]
@@ -20,7 +20,7 @@ fn a_liar_keeps_dead_nodes_listed_only_while_it_lies() {
         let unit = Unit::new(MILLIS * 200, MILLIS * 1_800);
         let entry = Entry { id: dead, generation: 1, version: 1, age: Age(1) };
         let lie = Detail { unit, split: 0, buckets: vec![0], entries: vec![entry] };
-        world.say(liar, viewer, Message::Detail(lie).encode());
+        world.send(liar, viewer, Message::Detail(lie).encode());
         assert!(world.view(viewer).contains(&dead));
     }
     world.until(MILLIS * 2_500, &rest, &rest);
@@ -40,12 +40,12 @@ fn false_ages_cannot_declare_a_node_dead() {
                 let entry = |id: &NodeId| Entry { id: *id, generation: 1, version: 1, age };
                 let entries = ids.iter().map(entry).collect();
                 let detail = Detail { unit, split: 0, buckets: vec![0], entries };
-                world.say(liar, *to, Message::Detail(detail).encode());
+                world.send(liar, *to, Message::Detail(detail).encode());
                 let mut buckets = world.nodes[to].machine.members.buckets(0, unit, world.now);
                 buckets[0].ages.iter_mut().for_each(|sent| *sent = age);
-                world.say(liar, *to, pulse(unit, buckets));
+                world.send(liar, *to, pulse(unit, buckets));
             }
-            world.all_see(8);
+            world.assert_all_see(8);
         }
     }
 }
@@ -60,7 +60,7 @@ fn a_member_that_forwards_nothing_isolates_no_node() {
         for _ in 0..60 {
             world.run(MILLIS * 50);
             for to in &ids {
-                world.say(silent, *to, pulse(Unit::new(MILLIS, MILLIS), Vec::from([empty_bucket()])));
+                world.send(silent, *to, pulse(Unit::new(MILLIS, MILLIS), Vec::from([empty_bucket()])));
             }
             for viewer in ids.iter().filter(|id| **id != silent) {
                 assert_eq!(world.view(*viewer).len(), 12, "seen by {viewer}");
@@ -87,7 +87,7 @@ fn send_record(
     let records = vec![SentRecord { entry, text: Arc::clone(text) }];
     let message = Records { unit, purpose: Purpose::News, wanted: Vec::new(), records };
     world.rejected.clear();
-    world.say(liar, viewer, Message::Records(message).encode());
+    world.send(liar, viewer, Message::Records(message).encode());
     world.run(world.delay);
     std::mem::take(&mut world.rejected)
 }
@@ -99,14 +99,18 @@ fn only_records_signed_by_their_owner_are_accepted() {
     let genuine = world.seal("node-2", 1, 5, NodeState::Gone).text;
     let entry = |id, generation, version| Entry { id, generation, version, age: Age(1) };
     let forged: Arc<str> = "AAAA".into();
-    let mut tell = |entry, text: &Arc<str>| send_record(&mut world, liar, viewer, entry, text);
-    assert_eq!(tell(entry(victim, 1, 9), &forged), [Rejection::Unverified]);
-    assert_eq!(tell(entry(victim, 1, 9), &genuine), [Rejection::Version]);
-    assert_eq!(tell(entry(victim, 2, 5), &genuine), [Rejection::Version]);
-    assert_eq!(tell(entry(viewer, 9, 5), &genuine), [Rejection::Unverified], "another's record as ours");
-    assert_eq!(tell(entry(NodeId::from_bytes([9; 16]), 9, 5), &genuine), [Rejection::Unverified]);
-    world.all_see(4);
-    assert!(world.nodes[&viewer].machine.ended().is_none());
+    let mut inject = |entry, text: &Arc<str>| send_record(&mut world, liar, viewer, entry, text);
+    assert_eq!(inject(entry(victim, 1, 9), &forged), [Rejection::Unverified]);
+    assert_eq!(inject(entry(victim, 1, 9), &genuine), [Rejection::Version]);
+    assert_eq!(inject(entry(victim, 2, 5), &genuine), [Rejection::Version]);
+    assert_eq!(
+        inject(entry(viewer, 9, 5), &genuine),
+        [Rejection::Unverified],
+        "another node's record under our id"
+    );
+    assert_eq!(inject(entry(NodeId::from_bytes([9; 16]), 9, 5), &genuine), [Rejection::Unverified]);
+    world.assert_all_see(4);
+    assert!(world.nodes[&viewer].machine.stop_reason().is_none());
 }
 
 #[test]
@@ -138,7 +142,7 @@ fn a_full_mesh_rejects_further_nodes_and_reports_it() {
 }
 
 #[test]
-fn records_that_do_not_verify_cost_seventeen_signatures_at_most() {
+fn verification_stops_after_seventeen_bad_records() {
     let mut world = World::of(2);
     let (viewer, liar) = (world.ids[0], world.ids[1]);
     let unit = Unit::new(MILLIS * 200, MILLIS * 1_800);
@@ -146,7 +150,7 @@ fn records_that_do_not_verify_cost_seventeen_signatures_at_most() {
     let forged = |version| SentRecord { entry: entry(version), text: "AAAA".into() };
     let records = (2..500).map(forged).collect();
     let message = Records { unit, purpose: Purpose::News, wanted: Vec::new(), records };
-    world.say(liar, viewer, Message::Records(message).encode());
+    world.send(liar, viewer, Message::Records(message).encode());
     world.run(world.delay);
     assert_eq!(world.rejected, [Rejection::Unverified; FAILURES_PER_MESSAGE_MAX + 1]);
 }
@@ -158,21 +162,21 @@ fn responses_to_a_flood_of_requests_are_rate_limited() {
     world.puppet(liar);
     let (before, began) = (world.bytes, world.now);
     let wanted = world.ids.clone();
-    let mut asked = 0;
+    let mut request_bytes = 0;
     for _ in 0..1_000 {
         let unit = Unit::new(MILLIS * 200, MILLIS * 1_800);
         let question = pulse(unit, vec![empty_bucket()]);
-        let want = Records { unit, purpose: Purpose::Answer, wanted: wanted.clone(), records: Vec::new() };
+        let want = Records { unit, purpose: Purpose::Response, wanted: wanted.clone(), records: Vec::new() };
         let want = Message::Records(want).encode();
-        asked += question.len() + want.len();
-        world.say(liar, viewer, question);
-        world.say(liar, viewer, want);
+        request_bytes += question.len() + want.len();
+        world.send(liar, viewer, question);
+        world.send(liar, viewer, want);
         world.run(MILLIS);
     }
     assert_eq!(world.now - began, MILLIS * 1_000);
-    let answered = world.bytes - before - asked;
-    // In one second: twenty answers of each kind, of about 1 KB and 25 KB.
-    assert!(answered < 25 * 30 * 1_000, "{answered} bytes");
+    let response_bytes = world.bytes - before - request_bytes;
+    // One second allows twenty responses of each kind, of about 1 KB and 25 KB.
+    assert!(response_bytes < 25 * 30 * 1_000, "{response_bytes} bytes");
 }
 
 #[test]
@@ -180,11 +184,11 @@ fn invalid_messages_are_counted_and_ignored() {
     let mut world = World::of(3);
     let (viewer, liar) = (world.ids[0], world.ids[1]);
     for bytes in [&b""[..], &[0], &[9, 0, 0, 0, 1], b"GET / HTTP/1.1\r\n"] {
-        world.say(liar, viewer, Bytes::copy_from_slice(bytes));
+        world.send(liar, viewer, Bytes::copy_from_slice(bytes));
     }
     world.run(world.delay);
     assert_eq!(world.rejected, [Rejection::Malformed; 4]);
-    world.all_see(3);
+    world.assert_all_see(3);
 }
 
 #[test]
@@ -195,12 +199,13 @@ fn responses_marked_as_truncated_are_followed_up_at_a_limited_rate() {
     let mut answers = 0;
     for _ in 0..1_000 {
         let unit = Unit::new(MILLIS * 200, MILLIS * 1_800);
-        let cut = Records { unit, purpose: Purpose::AnswerCut, wanted: Vec::new(), records: Vec::new() };
-        world.say(liar, viewer, Message::Records(cut).encode());
+        let cut =
+            Records { unit, purpose: Purpose::TruncatedResponse, wanted: Vec::new(), records: Vec::new() };
+        world.send(liar, viewer, Message::Records(cut).encode());
         world.run(MILLIS);
         answers += world.queue.iter().filter(|(_, from, to, _)| (*from, *to) == (viewer, liar)).count();
     }
-    // Twenty per second, and the pulses that the viewer sends by itself.
+    // Expect twenty responses per second, plus the viewer's regular pulses.
     assert!((20..40).contains(&answers), "{answers} answers");
 }
 
@@ -216,10 +221,10 @@ fn an_announcement_flood_is_limited_to_three_records_per_interval_and_neighbour(
     }
     let record = world.seal("node-1", 1, 2_000, NodeState::Ready).text.len() + 64;
     let per_node = (world.bytes - before) / 30;
-    // Fifteen per second to four neighbours, and the messages by which two differing nodes agree.
-    let most = 2 * 15 * 4 * record * 3 / 2;
-    assert!(per_node < most, "{per_node} bytes for each node in two seconds, not {most}");
-    world.all_see(30);
+    // Allow fifteen records per second to each of four neighbours, plus half as much for reconciliation.
+    let limit = 2 * 15 * 4 * record * 3 / 2;
+    assert!(per_node < limit, "{per_node} bytes for each node in two seconds; limit {limit}");
+    world.assert_all_see(30);
 }
 
 #[test]
@@ -228,7 +233,7 @@ fn repeatedly_reviving_dead_nodes_adds_little_traffic() {
     let (liar, dead) = (world.ids[0], world.ids[3]);
     let before = world.bytes;
     world.run(MILLIS * 10_000);
-    let at_rest = world.bytes - before;
+    let idle_bytes = world.bytes - before;
     let all = world.ids.clone();
     world.kill(dead);
     let viewers = world.ids.clone();
@@ -242,10 +247,10 @@ fn repeatedly_reviving_dead_nodes_adds_little_traffic() {
         for viewer in viewers.iter().filter(|id| **id != liar) {
             let lie = Message::Detail(lie.clone()).encode();
             lies += lie.len();
-            world.say(liar, *viewer, lie);
+            world.send(liar, *viewer, lie);
         }
         world.run(MILLIS * 100);
     }
-    let lied_to = world.bytes - before - lies;
-    assert!(lied_to < at_rest * 5, "{lied_to} bytes, and {at_rest} at rest");
+    let attack_bytes = world.bytes - before - lies;
+    assert!(attack_bytes < idle_bytes * 5, "{attack_bytes} bytes under attack, {idle_bytes} when idle");
 }

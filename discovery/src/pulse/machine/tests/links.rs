@@ -7,11 +7,11 @@ fn a_partition_heals_while_its_nodes_remember_each_other() {
     let mut world = World::of(20);
     let ids = world.ids.clone();
     let (left, right) = ids.split_at(9);
-    world.cut_off = left.iter().copied().collect();
+    world.partitioned = left.iter().copied().collect();
     world.until(MILLIS * 4_000, left, left);
     world.until(MILLIS * 4_000, right, right);
     world.run(Duration::from_mins(1));
-    world.cut_off.clear();
+    world.partitioned.clear();
     let took = world.until(MILLIS * 8_000, &ids, &ids);
     assert!(took < MILLIS * 4_000, "{took:?}");
 }
@@ -27,7 +27,7 @@ fn a_node_stays_alive_while_one_peer_receives_its_messages() {
     }
     for _ in 0..200 {
         world.run(MILLIS * 50);
-        world.all_see(5);
+        world.assert_all_see(5);
     }
 }
 
@@ -37,7 +37,7 @@ fn five_percent_loss_causes_no_false_deaths_and_does_not_delay_detection() {
     world.loss = 5;
     for _ in 0..600 {
         world.run(MILLIS * 50);
-        world.all_see(60);
+        world.assert_all_see(60);
     }
     world.kill(world.ids[20]);
     let ids = world.ids.clone();
@@ -76,7 +76,7 @@ fn a_node_that_cannot_send_is_declared_dead_until_it_recovers() {
 }
 
 #[test]
-fn a_death_is_known_in_time_unless_messages_take_more_than_an_eighth_of_an_interval() {
+fn latency_above_an_eighth_of_an_interval_delays_failure_detection() {
     for (delay, latest) in [(10, 1_450), (25, 1_450), (50, 2_500), (100, 4_000), (200, 6_000)] {
         let mut world = World::of(60);
         world.delay = MILLIS * delay;

@@ -12,7 +12,7 @@ const HEADER: &[u8] = br#"{"Selector":"svc.Upper"}"#;
 async fn refusal(channel: Channel) -> String {
     let answer = read_to_end(channel).await;
     let header = answer[4..].strip_suffix(&framed(b"null\n")[..]).unwrap();
-    Codec::Json.decode::<header::AnswerHeader>(header).unwrap().error.unwrap()
+    Codec::Json.decode::<header::ResponseHeader>(header).unwrap().error.unwrap()
 }
 
 /// A call whose arguments claim 1 MiB, of which only `bytes` are sent.
@@ -45,7 +45,7 @@ async fn an_invalid_call_gets_an_error_with_the_reason() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_that_trickles_in_ends_at_the_timeout() {
+async fn a_slowly_sent_call_times_out() {
     let (session, responder) = serving(PeerConfig::default(), upper());
     let (start, mut channel) = (Instant::now(), opened(&session, &unfinished(1)).await);
     let silent = session.open().await.unwrap();
@@ -130,7 +130,7 @@ async fn calls_within_the_reserve_pass_when_another_session_exhausts_the_shared_
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_beyond_the_limit_is_not_run_and_a_later_call_is() {
+async fn calls_beyond_the_limit_are_rejected_until_one_finishes() {
     let gate = Arc::new(Semaphore::new(0));
     let passes = gate.clone();
     let handlers = upper().function("Wait", move |_, (): ()| {
@@ -150,7 +150,7 @@ async fn a_call_beyond_the_limit_is_not_run_and_a_later_call_is() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_caller_that_does_not_take_its_answer_loses_it() {
+async fn an_unread_response_times_out() {
     let handlers =
         upper().raw("Large", |call| async { Ok(call.answer_frames(&[vec![b'1'; 8 << 20].into()]).await?) });
     let (caller, _responder) = peers(PeerConfig { calls_max: 1, ..PeerConfig::default() }, handlers);
@@ -171,7 +171,7 @@ async fn a_caller_is_notified_that_its_arguments_were_too_long() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refused_frame_can_be_written_to_its_end_but_not_for_ever() {
+async fn a_rejected_frame_is_drained_until_a_timeout() {
     let (session, _responder) =
         serving(PeerConfig { frame_bytes_max: 1000, ..PeerConfig::default() }, upper());
     let whole = opened(&session, &[framed(HEADER), framed(&vec![b'1'; 8 << 20])].concat()).await;

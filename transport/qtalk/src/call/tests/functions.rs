@@ -32,7 +32,7 @@ async fn the_exact_pattern_comes_first_and_then_the_longest_prefix() {
 }
 
 #[tokio::test]
-async fn every_failure_of_a_handler_is_an_error_text_and_the_session_goes_on() {
+async fn handler_failures_become_remote_errors_and_the_session_survives() {
     let handlers = upper()
         .function::<(), (), _>("Panic", |_, ()| async { panic!("at {}", 7) })
         .raw("PanicAtOnce", |_| -> std::future::Pending<_> { panic!("at once") })
@@ -125,7 +125,7 @@ async fn raw_bytes_pass_after_continue_even_if_they_came_with_the_arguments() {
 }
 
 #[tokio::test]
-async fn a_callback_is_called_while_its_call_is_open_and_is_gone_when_dropped() {
+async fn a_callback_works_during_its_call_and_is_unregistered_on_drop() {
     // The responder calls the caller's function, and hands it a function in turn.
     let handlers = Handlers::new().function("Apply", |peer, (function,): (FunctionPointer,)| async move {
         let double = peer.callback(|_, (number,): (u32,)| async move { Ok(2 * number) });
@@ -150,12 +150,15 @@ async fn a_callback_is_called_while_its_call_is_open_and_is_gone_when_dropped() 
 async fn a_peer_adopts_the_received_dialect_unless_one_is_configured() {
     for (own, expected) in [(None, Dialect::Short), (Some(Dialect::Selector), Dialect::Selector)] {
         let (session, peer) = serving(PeerConfig { dialect: own, ..PeerConfig::default() }, upper());
-        let tell = Handlers::new().raw("", |call| async move {
+        let report_dialect = Handlers::new().raw("", |call| async move {
             let dialect = call.dialect().to_string();
             Ok(call.answer(&dialect).await?)
         });
-        let duplex =
-            Peer::new(session, PeerConfig { dialect: Some(Dialect::Short), ..PeerConfig::default() }, tell);
+        let duplex = Peer::new(
+            session,
+            PeerConfig { dialect: Some(Dialect::Short), ..PeerConfig::default() },
+            report_dialect,
+        );
         assert_eq!(peer.call::<String>("Dialect", &()).await.unwrap(), "selector");
         duplex.call::<String>("svc.Upper", &["hi"]).await.unwrap();
         assert_eq!(peer.call::<String>("Dialect", &()).await.unwrap().parse(), Ok(expected));
@@ -166,8 +169,8 @@ async fn a_peer_adopts_the_received_dialect_unless_one_is_configured() {
 fn endless() -> (Handlers, mpsc::Receiver<mpsc::Receiver<()>>) {
     let (started, starts) = mpsc::channel(1);
     let handlers = Handlers::new().function::<(), (), _>("Wait", move |_, ()| {
-        let (alive, lives) = mpsc::channel(1);
-        started.try_send(lives).unwrap();
+        let (alive, dropped) = mpsc::channel(1);
+        started.try_send(dropped).unwrap();
         async move {
             let _alive = alive;
             pending().await
@@ -180,11 +183,11 @@ fn endless() -> (Handlers, mpsc::Receiver<mpsc::Receiver<()>>) {
 async fn dropping_a_call_drops_its_function() {
     let (handlers, mut starts) = endless();
     let (caller, _responder) = peers(PeerConfig::default(), handlers);
-    let mut lives = tokio::select! {
+    let mut dropped = tokio::select! {
         answer = caller.call::<()>("Wait", &()) => panic!("{answer:?}"),
-        lives = starts.recv() => lives.unwrap(),
+        dropped = starts.recv() => dropped.unwrap(),
     };
-    assert_eq!(lives.recv().await, None);
+    assert_eq!(dropped.recv().await, None);
 }
 
 #[tokio::test]

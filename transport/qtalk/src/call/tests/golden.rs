@@ -5,7 +5,7 @@ use qmesh_test_support::golden::{bytes_of, hex};
 use super::*;
 
 /// The frames of a call to `svc.Upper` with `["hi"]`, and of its possible responses.
-struct Spelling {
+struct Encoding {
     codec: Codec,
     dialect: Dialect,
     header: &'static str,
@@ -17,7 +17,7 @@ struct Spelling {
     null: &'static str,
 }
 
-const GO_JSON: Spelling = Spelling {
+const GO_JSON: Encoding = Encoding {
     codec: Codec::Json,
     dialect: Dialect::Selector,
     header: "00000019 7b2253656c6563746f72223a227376632e5570706572227d0a",
@@ -28,7 +28,7 @@ const GO_JSON: Spelling = Spelling {
     value: "00000005 224849220a",
     null: "00000005 6e756c6c0a",
 };
-const GO_CBOR: Spelling = Spelling {
+const GO_CBOR: Encoding = Encoding {
     codec: Codec::Cbor,
     dialect: Dialect::Selector,
     header: "00000014 a16853656c6563746f72697376632e5570706572",
@@ -39,7 +39,7 @@ const GO_CBOR: Spelling = Spelling {
     value: "00000003 624849",
     null: "00000001 f6",
 };
-const DUPLEX_JSON: Spelling = Spelling {
+const DUPLEX_JSON: Encoding = Encoding {
     dialect: Dialect::Short,
     header: "00000012 7b2253223a227376632e5570706572227d0a",
     ok: "00000015 7b2245223a6e756c6c2c2243223a66616c73657d0a",
@@ -47,7 +47,7 @@ const DUPLEX_JSON: Spelling = Spelling {
     boom: "00000017 7b2245223a22626f6f6d222c2243223a66616c73657d0a",
     ..GO_JSON
 };
-const DUPLEX_CBOR: Spelling = Spelling {
+const DUPLEX_CBOR: Encoding = Encoding {
     dialect: Dialect::Short,
     header: "0000000d a16153697376632e5570706572",
     ok: "00000007 a26145f66143f4",
@@ -55,8 +55,8 @@ const DUPLEX_CBOR: Spelling = Spelling {
     boom: "0000000b a2614564626f6f6d6143f4",
     ..GO_CBOR
 };
-/// No newline, and no key without a value.
-const JS_JSON: Spelling = Spelling {
+/// qtalk-js writes no newline, and omits keys without a value.
+const JS_JSON: Encoding = Encoding {
     header: "00000018 7b2253656c6563746f72223a227376632e5570706572227d",
     arguments: "00000006 5b226869225d",
     ok: "00000012 7b22436f6e74696e7565223a66616c73657d",
@@ -66,8 +66,8 @@ const JS_JSON: Spelling = Spelling {
     null: "00000000",
     ..GO_JSON
 };
-/// Map lengths are 16 bits wide, and the absence of an error is `undefined`.
-const JS_CBOR: Spelling = Spelling {
+/// qtalk-js writes 16-bit map lengths, and `undefined` for the absence of an error.
+const JS_CBOR: Encoding = Encoding {
     header: "00000016 b90001 6853656c6563746f72697376632e5570706572",
     ok: "00000014 b90002 654572726f72 f7 68436f6e74696e7565 f4",
     continues: "00000014 b90002 654572726f72 f7 68436f6e74696e7565 f5",
@@ -76,7 +76,7 @@ const JS_CBOR: Spelling = Spelling {
     ..GO_CBOR
 };
 /// Pairs of another implementation's encoding and our equivalent.
-const SPELLINGS: [[Spelling; 2]; 6] = [
+const ENCODINGS: [[Encoding; 2]; 6] = [
     [GO_JSON, GO_JSON],
     [GO_CBOR, GO_CBOR],
     [DUPLEX_JSON, DUPLEX_JSON],
@@ -90,8 +90,8 @@ fn joined(frames: &[&str]) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn a_responder_answers_each_spelling_with_the_bytes_of_go() {
-    for [theirs, ours] in SPELLINGS {
+async fn a_responder_reads_all_encodings_and_writes_the_go_encoding() {
+    for [theirs, ours] in ENCODINGS {
         let fails = Handlers::new().raw("", |_| async { Err("boom".into()) });
         let continues = Handlers::new().raw("", |call| async {
             let null = call.codec().null();
@@ -110,8 +110,8 @@ async fn a_responder_answers_each_spelling_with_the_bytes_of_go() {
 }
 
 #[tokio::test]
-async fn a_caller_sends_the_bytes_of_go_and_reads_each_spelling() {
-    for [theirs, ours] in SPELLINGS {
+async fn a_caller_writes_the_go_encoding_and_reads_all_encodings() {
+    for [theirs, ours] in ENCODINGS {
         let config = PeerConfig { dialect: Some(ours.dialect), ..PeerConfig::new(ours.codec) };
         let (session, caller) = serving(config, Handlers::new());
         let respond = async |answer: &[&str]| {

@@ -13,7 +13,7 @@ use qmesh_transport::outside::{QuicReader, QuicWriter};
 use tokio::{io::ReadBuf, sync::OwnedSemaphorePermit, time::timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{CLOSE_CODE, Link};
+use super::{CLOSE_CODE, SessionState};
 use crate::ChannelError;
 
 /// Maximum number of bytes returned by one read.
@@ -24,9 +24,9 @@ const CHUNK_BYTES: usize = 16 << 10;
 #[derive(Debug)]
 struct Stream {
     reader: Mutex<QuicReader>,
-    link: Arc<Link>,
+    link: Arc<SessionState>,
     dropped: CancellationToken,
-    _place: Option<OwnedSemaphorePermit>,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 #[derive(Debug)]
@@ -43,24 +43,24 @@ pub(crate) struct Writer {
     rest: Bytes,
     is_finished: bool,
     /// Whether the stream was reset.
-    is_cut: bool,
+    is_reset: bool,
     stream: Arc<Stream>,
 }
 
-/// Wraps a stream as a channel. `place` is the permit of a locally opened stream.
+/// Wraps a stream as a channel. `permit` is the permit of a locally opened stream.
 pub(super) fn split(
-    link: &Arc<Link>,
+    link: &Arc<SessionState>,
     reader: QuicReader,
     writer: QuicWriter,
-    place: Option<OwnedSemaphorePermit>,
+    permit: Option<OwnedSemaphorePermit>,
 ) -> (Reader, Writer) {
-    let (awaits_first_byte, link, dropped) = (place.is_none(), Arc::clone(link), CancellationToken::new());
-    let stream = Arc::new(Stream { reader: Mutex::new(reader), link, dropped, _place: place });
+    let (awaits_first_byte, link, dropped) = (permit.is_none(), Arc::clone(link), CancellationToken::new());
+    let stream = Arc::new(Stream { reader: Mutex::new(reader), link, dropped, _permit: permit });
     let writer = Writer {
         half: writer,
         rest: Bytes::new(),
         is_finished: false,
-        is_cut: false,
+        is_reset: false,
         stream: Arc::clone(&stream),
     };
     (Reader { stream, awaits_first_byte }, writer)
@@ -86,8 +86,8 @@ impl Drop for Stream {
 
 impl Reader {
     pub(crate) fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, ChannelError>> {
-        let mut room = [MaybeUninit::uninit(); CHUNK_BYTES];
-        let mut buffer = ReadBuf::uninit(&mut room);
+        let mut storage = [MaybeUninit::uninit(); CHUNK_BYTES];
+        let mut buffer = ReadBuf::uninit(&mut storage);
         ready!(self.poll_read(cx, &mut buffer))?;
         Poll::Ready(Ok(Some(Bytes::copy_from_slice(buffer.filled())).filter(|chunk| !chunk.is_empty())))
     }
@@ -114,8 +114,8 @@ impl Drop for Reader {
         let (stream, dropped) = (Arc::downgrade(&self.stream), self.stream.dropped.clone());
         let discard = poll_fn(move |cx| {
             let Some(stream) = stream.upgrade() else { return Poll::Ready(()) };
-            let mut room = [MaybeUninit::uninit(); CHUNK_BYTES];
-            let mut buffer = ReadBuf::uninit(&mut room);
+            let mut storage = [MaybeUninit::uninit(); CHUNK_BYTES];
+            let mut buffer = ReadBuf::uninit(&mut storage);
             if ready!(stream.reader.lock().poll_read(cx, &mut buffer)).is_err() || buffer.filled().is_empty()
             {
                 return Poll::Ready(());
@@ -145,24 +145,25 @@ impl Writer {
         data: &[u8],
     ) -> Poll<Result<usize, ChannelError>> {
         ready!(self.poll_flush(cx))?;
-        self.poll_part(cx, data)
+        self.poll_write_some(cx, data)
     }
 
     pub(crate) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ChannelError>> {
         while !self.rest.is_empty() {
-            let written = ready!(self.poll_part(cx, &self.rest.clone()))?;
+            let written = ready!(self.poll_write_some(cx, &self.rest.clone()))?;
             self.rest.advance(written);
         }
         Poll::Ready(Ok(()))
     }
 
-    /// Resets the stream after a cancelled write, so that truncated data does not look complete.
+    /// Finishes the stream. After a cancelled write, resets it instead, so that truncated data does not look
+    /// complete.
     pub(crate) fn close_write(&mut self) {
         self.is_finished = true;
         if std::mem::take(&mut self.rest).is_empty() {
             self.half.finish();
         } else {
-            self.is_cut = true;
+            self.is_reset = true;
             self.half.reset(CLOSE_CODE);
         }
     }
@@ -172,8 +173,8 @@ impl Writer {
         let (connection, dropped) = (self.stream.link.connection.clone(), self.stream.dropped.clone());
         async move {
             let closed = async {
-                // Once the peer has received all of our data, QUIC no longer reports whether it stops
-                // reading.
+                // If the peer has received all of our data, wait for the connection to close instead: QUIC
+                // then no longer reports whether the peer stops reading.
                 if !stopped.await {
                     connection.closed().await;
                 }
@@ -182,7 +183,7 @@ impl Writer {
         }
     }
 
-    fn poll_part(&mut self, cx: &mut Context<'_>, data: &[u8]) -> Poll<Result<usize, ChannelError>> {
+    fn poll_write_some(&mut self, cx: &mut Context<'_>, data: &[u8]) -> Poll<Result<usize, ChannelError>> {
         if self.is_finished {
             return Poll::Ready(Err(ChannelError::WriteClosed));
         }
@@ -196,7 +197,7 @@ impl Writer {
 impl Drop for Writer {
     fn drop(&mut self) {
         self.close_write();
-        if !self.is_cut {
+        if !self.is_reset {
             // Keep the connection open until the peer has these bytes. The timer needs a runtime, so create
             // it inside the task.
             let (link, received) = (&self.stream.link, self.half.stopped());

@@ -52,7 +52,7 @@ pub(super) enum Stage {
 /// Progress of the outgoing EOF.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Eof {
-    Unasked,
+    NotRequested,
     AfterUnsent,
     Sent,
 }
@@ -76,12 +76,12 @@ impl Entry {
             has_lost_data: false,
             is_queued: false,
             waited: Duration::ZERO,
-            eof: Eof::Unasked,
+            eof: Eof::NotRequested,
         }
     }
 
     /// Whether the channel still processes DATA, WINDOW_ADJUST, EOF and CLOSE.
-    pub(super) const fn listens(&self) -> bool {
+    pub(super) const fn accepts_input(&self) -> bool {
         matches!(self.stage, Stage::Open { .. } | Stage::Opening { has_peer_closed: false })
     }
 
@@ -96,7 +96,7 @@ impl Entry {
         self.unread.extend(bytes);
     }
 
-    pub(super) fn lose_unsent(&mut self) {
+    pub(super) fn discard_unsent(&mut self) {
         self.has_lost_data |= !self.unsent.is_empty();
         self.unsent = Bytes::new();
     }

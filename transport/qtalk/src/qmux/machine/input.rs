@@ -11,7 +11,7 @@ use crate::qmux::{ChannelId, Message, Piece, Violation, window::PACKET_SIZES};
 impl Machine {
     /// Processes bytes from the peer, which need not align with messages. A [`Violation`] ends the session.
     pub fn receive(&mut self, bytes: &[u8]) {
-        if !self.is_over
+        if !self.is_terminated
             && let Err(violation) = self.receive_pieces(bytes)
         {
             self.end(violation.into());
@@ -21,7 +21,7 @@ impl Machine {
     /// Whether the caller should read from the byte stream. Returns false while the peer leaves too many
     /// replies unread. It never depends on what the application reads or accepts.
     pub const fn wants_input(&self) -> bool {
-        !self.is_over && self.output.has_room_for_control()
+        !self.is_terminated && self.output.has_room_for_control()
     }
 
     fn receive_pieces(&mut self, mut bytes: &[u8]) -> Result<(), Violation> {
@@ -60,7 +60,7 @@ impl Machine {
             return Ok(());
         }
         let id = self.ids.next(|id| self.channels.contains_key(&id));
-        let mut entry = Entry::new(Stage::Open { remote }, self.pool.lend(self.channels.len()));
+        let mut entry = Entry::new(Stage::Open { remote }, self.pool.allocate(self.channels.len()));
         entry.send_window.begin(window, packet_max)?;
         self.output.control(Message::OpenConfirmation {
             recipient: remote,
@@ -74,7 +74,7 @@ impl Machine {
             self.events.push_back(Event::Incoming);
         }
         self.unaccepted.push_back(id);
-        self.has_waits = true;
+        self.has_pending_timer = true;
         Ok(())
     }
 
@@ -122,7 +122,7 @@ impl Machine {
     }
 
     fn on_adjust(&mut self, id: ChannelId, bytes: u32) -> Result<(), Violation> {
-        let Some(entry) = self.find_listening(id)? else { return Ok(()) };
+        let Some(entry) = self.find_active(id)? else { return Ok(()) };
         entry.send_window.add(bytes)?;
         if mem::take(&mut entry.wants_window) {
             self.events.push_back(Event::Writable(id));
@@ -133,7 +133,7 @@ impl Machine {
 
     fn on_data(&mut self, id: ChannelId, length: u32) -> Result<(), Violation> {
         let packet_max = self.pool.packet_max();
-        self.is_payload_counted = match self.find_listening(id)? {
+        self.is_payload_counted = match self.find_active(id)? {
             Some(entry) => entry.receive_window.announce(length).map(|()| true)?,
             None if length > packet_max => return Err(Violation::PacketExceeded { length, packet_max }),
             None => false,
@@ -142,8 +142,9 @@ impl Machine {
     }
 
     fn on_payload(&mut self, id: ChannelId, bytes: &[u8]) {
-        // After the ids wrap around, the id can be reassigned in the middle of a payload.
-        let is_wanted = |entry: &&mut Entry| self.is_payload_counted && entry.listens();
+        // Ignore a payload that was not charged to this channel. After the ids wrap around, an id can be
+        // reassigned in the middle of a payload.
+        let is_wanted = |entry: &&mut Entry| self.is_payload_counted && entry.accepts_input();
         let Some(entry) = self.channels.get_mut(&id).filter(is_wanted) else { return };
         if entry.discards {
             return self.consumed(id, bytes.len());
@@ -155,7 +156,7 @@ impl Machine {
     }
 
     fn on_eof(&mut self, id: ChannelId) -> Result<(), Violation> {
-        if let Some(entry) = self.find_listening(id)?.filter(|entry| !entry.has_peer_ended) {
+        if let Some(entry) = self.find_active(id)?.filter(|entry| !entry.has_peer_ended) {
             entry.has_peer_ended = true;
             self.events.push_back(Event::Readable(id));
         }
@@ -175,7 +176,7 @@ impl Machine {
             Stage::Open { remote } => {
                 entry.stage = Stage::Closed;
                 entry.has_peer_ended = true;
-                entry.lose_unsent();
+                entry.discard_unsent();
                 if entry.is_released {
                     self.forget(id);
                 }
@@ -189,16 +190,17 @@ impl Machine {
 
     /// Returns `None` for a quarantined id. Well-behaved peers send late messages for such ids.
     fn find(&mut self, id: ChannelId) -> Result<Option<&mut Entry>, Violation> {
-        if self.ids.was_given(id) {
+        if self.ids.was_allocated(id) {
             Ok(self.channels.get_mut(&id))
         } else {
             Err(Violation::UnknownChannel(id.0))
         }
     }
 
-    /// Go can send DATA after its own CLOSE.
-    fn find_listening(&mut self, id: ChannelId) -> Result<Option<&mut Entry>, Violation> {
-        Ok(self.find(id)?.filter(|entry| entry.listens()))
+    /// Like `find`, but also returns `None` for a closed channel, because Go can send DATA after its own
+    /// CLOSE.
+    fn find_active(&mut self, id: ChannelId) -> Result<Option<&mut Entry>, Violation> {
+        Ok(self.find(id)?.filter(|entry| entry.accepts_input()))
     }
 }
 
@@ -208,8 +210,8 @@ mod tests {
     use crate::{Config, qmux::ids::Ids};
 
     #[test]
-    fn the_payload_for_a_freed_id_never_reaches_the_channel_that_gets_the_id_next() {
-        let mut machine = Machine { ids: Ids::after_one_round(), ..Machine::new(Config::default()) };
+    fn a_payload_for_a_freed_id_does_not_reach_a_channel_that_reuses_it() {
+        let mut machine = Machine { ids: Ids::wrapped_once(), ..Machine::new(Config::default()) };
         machine.receive(&[0x68, 0, 0, 0, 0, 0, 0, 0, 1]);
         assert_eq!(machine.open().unwrap(), ChannelId(0));
         machine.receive(b"z");

@@ -11,7 +11,7 @@ const OUTPUT_BYTES_MAX: usize = 256 << 10;
 /// The session stops reading while the output holds this many bytes of control messages (all but DATA).
 const CONTROL_BYTES_MAX: usize = 1 << 20;
 /// Maximum buffer capacity retained for reuse.
-const KEPT_BYTES: usize = 64 << 10;
+const RETAINED_BYTES_MAX: usize = 64 << 10;
 
 /// A sequence of complete, encoded messages.
 #[derive(Debug, Default)]
@@ -38,7 +38,8 @@ impl Output {
 
     pub(super) fn take(&mut self) -> Bytes {
         self.control_bytes = 0;
-        if self.bytes.len() > KEPT_BYTES { mem::take(&mut self.bytes) } else { self.bytes.split() }.freeze()
+        if self.bytes.len() > RETAINED_BYTES_MAX { mem::take(&mut self.bytes) } else { self.bytes.split() }
+            .freeze()
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -67,17 +67,17 @@ impl Machine {
         let Some(entry) = self.channels.get_mut(&id) else { return };
         entry.receive_window.consume(bytes);
         if entry.receive_window.is_due() {
-            self.give_window_back(id);
+            self.replenish_window(id);
         } else {
-            self.has_waits |= entry.receive_window.owed() > 0;
+            self.has_pending_timer |= entry.receive_window.uncredited() > 0;
         }
     }
 
-    pub(super) fn give_window_back(&mut self, id: ChannelId) {
+    pub(super) fn replenish_window(&mut self, id: ChannelId) {
         if let Some(entry) = self.channels.get_mut(&id)
             && let Stage::Open { remote } = entry.stage
-            && entry.receive_window.owed() > 0
-            && !self.is_over
+            && entry.receive_window.uncredited() > 0
+            && !self.is_terminated
         {
             let bytes = entry.receive_window.refill(&mut self.pool);
             self.output.control(Message::WindowAdjust { recipient: remote, bytes });

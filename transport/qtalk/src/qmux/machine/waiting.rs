@@ -8,12 +8,12 @@ use crate::qmux::{ChannelId, SessionError};
 impl Machine {
     /// Whether [`elapse`](Self::elapse) needs to be called. An idle session needs no timer.
     pub const fn needs_time(&self) -> bool {
-        !self.is_over && (self.has_waits || !self.output.has_room_for_control())
+        !self.is_terminated && (self.has_pending_timer || !self.output.has_room_for_control())
     }
 
     /// Advances time. Call this a few times per second while the machine [`needs_time`](Self::needs_time).
     pub fn elapse(&mut self, time: Duration) {
-        if self.is_over {
+        if self.is_terminated {
             return;
         }
         if !self.output.has_room_for_control() {
@@ -28,10 +28,10 @@ impl Machine {
                 self.close_unaccepted();
             }
         }
-        self.has_waits = !self.unaccepted.is_empty();
+        self.has_pending_timer = !self.unaccepted.is_empty();
         let ids: Vec<_> = self.channels.keys().copied().collect();
         for id in ids {
-            self.give_window_back(id);
+            self.replenish_window(id);
             self.wait_for_window(id, time);
         }
     }
@@ -47,9 +47,9 @@ impl Machine {
             return;
         }
         entry.waited += time;
-        entry.send_window.has_waited(entry.waited);
+        entry.send_window.record_wait(entry.waited);
         if entry.is_released && entry.waited >= self.config.stall_timeout {
-            entry.lose_unsent();
+            entry.discard_unsent();
         }
         self.send(id);
     }

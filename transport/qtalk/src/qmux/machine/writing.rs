@@ -63,7 +63,7 @@ impl Machine {
     /// Sends EOF after the rest of the last write.
     pub fn close_write(&mut self, id: ChannelId) {
         let Some(entry) = self.channels.get_mut(&id) else { return };
-        if entry.eof == Eof::Unasked && self.reason.is_none() {
+        if entry.eof == Eof::NotRequested && self.reason.is_none() {
             entry.eof = Eof::AfterUnsent;
         }
         self.send(id);
@@ -72,7 +72,7 @@ impl Machine {
     /// Discards the rest of the last write, and sends EOF.
     pub fn abort_write(&mut self, id: ChannelId) {
         let Some(entry) = self.channels.get_mut(&id) else { return };
-        entry.lose_unsent();
+        entry.discard_unsent();
         self.close_write(id);
     }
 
@@ -82,7 +82,7 @@ impl Machine {
         let bytes = self.output.take();
         self.unread_for = Duration::ZERO;
         while self.output.has_room_for_data()
-            && let Some(id) = self.turns.pop_front()
+            && let Some(id) = self.send_queue.pop_front()
         {
             if let Some(entry) = self.channels.get_mut(&id) {
                 entry.is_queued = false;
@@ -110,7 +110,7 @@ impl Machine {
     fn writable(&mut self, id: ChannelId) -> Poll<Result<&mut Entry, ChannelError>> {
         let entry = self.channels.get_mut(&id).ok_or(ChannelError::Closed)?;
         Poll::Ready(match (entry.stage, &self.reason) {
-            _ if entry.eof != Eof::Unasked => Err(ChannelError::WriteClosed),
+            _ if entry.eof != Eof::NotRequested => Err(ChannelError::WriteClosed),
             (Stage::Closed | Stage::Refused, _) => Err(ChannelError::Closed),
             (_, Some(reason)) => Err(reason.clone().into()),
             (Stage::Open { .. }, None) if entry.unsent.is_empty() => Ok(entry),
@@ -120,18 +120,18 @@ impl Machine {
 
     /// Sends what a channel may send now: data, then EOF, then CLOSE.
     pub(super) fn send(&mut self, id: ChannelId) {
-        while self.turns.is_empty() && self.output.has_room_for_data() && self.send_packet(id) {}
-        let Some(entry) = self.channels.get_mut(&id).filter(|_| !self.is_over) else { return };
+        while self.send_queue.is_empty() && self.output.has_room_for_data() && self.send_packet(id) {}
+        let Some(entry) = self.channels.get_mut(&id).filter(|_| !self.is_terminated) else { return };
         let Stage::Open { remote } = entry.stage else { return };
         if !entry.unsent.is_empty() {
             if entry.send_window.allows(entry.unsent.len(), entry.is_whole) == 0 {
-                self.has_waits = true;
+                self.has_pending_timer = true;
             } else if !mem::replace(&mut entry.is_queued, true) {
-                self.turns.push_back(id);
+                self.send_queue.push_back(id);
             }
             return;
         }
-        // A qtalk-js reader hangs if CLOSE arrives without EOF.
+        // Send EOF before CLOSE, because a qtalk-js reader hangs otherwise.
         if entry.eof == Eof::AfterUnsent {
             entry.eof = Eof::Sent;
             self.output.control(Message::Eof { recipient: remote });

@@ -10,7 +10,7 @@ use crate::{
 
 const MIB: u64 = 1 << 20;
 
-fn held_by(work: impl FnOnce()) -> u64 {
+fn peak_bytes(work: impl FnOnce()) -> u64 {
     allocation_counter::measure(work).bytes_max
 }
 
@@ -19,9 +19,9 @@ fn drop_events(machine: &mut Machine) {
 }
 
 #[test]
-fn a_peer_that_fills_every_window_of_every_channel_costs_64_mib() {
+fn filling_all_windows_uses_64_mib() {
     let mut filled = 0;
-    let held = held_by(|| {
+    let peak = peak_bytes(|| {
         let mut machine = Machine::fresh();
         machine.receive(&hex(OPEN_7).repeat(5000));
         let mut refused = 0;
@@ -36,7 +36,7 @@ fn a_peer_that_fills_every_window_of_every_channel_costs_64_mib() {
                 machine.receive(&bytes_of(Message::Data { recipient: sender, length: packet_max }));
                 ready(machine.read(id));
                 let [Message::WindowAdjust { bytes, .. }] = messages(&machine.take_output())[..] else {
-                    panic!("no window came back");
+                    panic!("expected one WINDOW_ADJUST");
                 };
                 window += bytes - packet_max;
             }
@@ -50,21 +50,21 @@ fn a_peer_that_fills_every_window_of_every_channel_costs_64_mib() {
         assert!(refused == 5000 - 4096 && machine.wants_input());
     });
     assert!((60 * MIB..=64 * MIB).contains(&filled), "{filled}");
-    assert!(held < 66 * MIB, "{held}");
+    assert!(peak < 66 * MIB, "{peak}");
 }
 
 #[test]
-fn tiny_data_costs_only_its_payload() {
+fn tiny_messages_use_memory_only_for_their_payload() {
     let mut machine = Machine::accepted(OPEN_7);
     let flood = hex("68 00000000 00000001 2a 68 00000000 00000000 69 00000000").repeat(30_000);
-    let held = held_by(|| machine.receive(&flood));
+    let peak = peak_bytes(|| machine.receive(&flood));
     // While a buffer grows, the old one and the new one both exist.
-    assert!(held < 2 * 30_000, "{held}");
+    assert!(peak < 2 * 30_000, "{peak}");
     assert_eq!(ready(machine.read(FIRST)).unwrap().len(), 30_000);
 }
 
 #[test]
-fn an_announced_length_costs_nothing() {
+fn a_declared_length_allocates_nothing() {
     let config = Config {
         window_bytes_max: 1 << 30,
         shared_window_bytes: 1 << 30,
@@ -72,16 +72,16 @@ fn an_announced_length_costs_nothing() {
         ..Config::default()
     };
     let mut machine = Machine::new(config);
-    machine.hears(OPEN_7).says("65 00000007 00000000 04000000 01000000");
-    let held = held_by(|| machine.receive(&[0x68, 0, 0, 0, 0, 1, 0, 0, 0, 42]));
-    assert!(held < 100 && machine.wants_input(), "{held}");
+    machine.receives(OPEN_7).assert_sent("65 00000007 00000000 04000000 01000000");
+    let peak = peak_bytes(|| machine.receive(&[0x68, 0, 0, 0, 0, 1, 0, 0, 0, 42]));
+    assert!(peak < 100 && machine.wants_input(), "{peak}");
 }
 
 #[test]
 fn a_peer_that_reads_no_replies_gets_backpressure_and_is_then_dropped() {
     let mut machine = Machine::fresh();
     let flood = hex(OPEN_7).repeat(5000);
-    let held = held_by(|| {
+    let peak = peak_bytes(|| {
         while machine.wants_input() {
             machine.receive(&flood);
             while let std::task::Poll::Ready(id) = machine.accept() {
@@ -90,7 +90,7 @@ fn a_peer_that_reads_no_replies_gets_backpressure_and_is_then_dropped() {
             drop_events(&mut machine);
         }
     });
-    assert!(held < 6 * MIB, "{held}");
+    assert!(peak < 6 * MIB, "{peak}");
     assert!(matches!(machine.open(), Err(SessionError::TooManyChannels)));
     machine.elapse(Duration::from_secs(29));
     assert!(machine.reason().is_none() && machine.needs_time());
@@ -99,10 +99,10 @@ fn a_peer_that_reads_no_replies_gets_backpressure_and_is_then_dropped() {
 }
 
 #[test]
-fn a_peer_that_answers_neither_open_nor_close_costs_nothing() {
+fn unanswered_opens_and_closes_leak_no_memory() {
     let mut machine = Machine::fresh();
     let open = hex(OPEN_7);
-    let held = held_by(|| {
+    let peak = peak_bytes(|| {
         for _ in 0..10_000 {
             let opened = machine.open().unwrap();
             machine.receive(&open);
@@ -113,36 +113,36 @@ fn a_peer_that_answers_neither_open_nor_close_costs_nothing() {
             drop_events(&mut machine);
         }
     });
-    assert!(held < 4096, "{held}");
+    assert!(peak < 4096, "{peak}");
     // The shared window has been fully returned.
-    machine.hears(OPEN_7).says("65 00000007 00004e20 00200000 00100000");
+    machine.receives(OPEN_7).assert_sent("65 00000007 00004e20 00200000 00100000");
 }
 
 #[test]
-fn this_side_opens_no_more_than_its_channels() {
+fn opening_fails_at_the_channel_limit() {
     let mut machine = Machine::new(Config { channels_max: 1, ..Config::default() });
     machine.open().unwrap();
     assert!(matches!(machine.open(), Err(SessionError::TooManyChannels)));
-    ready(machine.hears(OPEN_7).accept());
+    ready(machine.receives(OPEN_7).accept());
     machine.close(FIRST);
     machine.open().unwrap();
 }
 
 #[test]
-fn the_last_data_of_a_closed_channel_waits_for_window_but_not_for_ever() {
+fn a_closed_channel_waits_for_window_until_the_stall_timeout() {
     let mut machine = Machine::accepted("64 00000007 00000000 00000009");
     machine.writes(FIRST, "abc").close(FIRST);
     machine.elapse(Duration::from_secs(29));
-    machine.says("").hears("67 00000000 00000001").says("68 00000007 00000001 61");
+    machine.assert_sent("").receives("67 00000000 00000001").assert_sent("68 00000007 00000001 61");
     machine.elapse(Duration::from_secs(29));
-    machine.says("").elapse(Duration::from_secs(1));
-    machine.says("69 00000007 6a 00000007");
+    machine.assert_sent("").elapse(Duration::from_secs(1));
+    machine.assert_sent("69 00000007 6a 00000007");
 }
 
 #[test]
 fn writers_wait_for_a_full_output_and_take_turns() {
     let mut machine = Machine::fresh();
-    machine.hears("64 00000007 40000000 00008000 64 00000008 40000000 00008000").take_output();
+    machine.receives("64 00000007 40000000 00008000 64 00000008 40000000 00008000").take_output();
     let (bulk, small) = (ready(machine.accept()), ready(machine.accept()));
     machine.writes(bulk, vec![0; 4 << 20]).writes(small, "z");
     assert!(machine.flushed(bulk).is_pending() && machine.flushed(small).is_pending());

@@ -46,7 +46,7 @@ async fn closed_waits_until_queued_data_has_got_its_window_and_is_written() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_reader_gets_all_that_a_dropped_writer_has_taken() {
+async fn a_slow_reader_gets_all_data_that_a_dropped_writer_accepted() {
     let (left, right) = pair(Config { window_bytes_max: 100, ..Config::default() });
     let (mut near, mut far) = channel(&left, &right).await;
     let writing = async move { near.write_all(&[7; 130]).await.unwrap() };
@@ -60,7 +60,7 @@ async fn a_slow_reader_gets_all_that_a_dropped_writer_has_taken() {
 
 /// On TCP, a WINDOW_ADJUST arriving at a closed socket would cause a reset and lose the data in flight.
 #[tokio::test(start_paused = true)]
-async fn a_closed_session_keeps_its_stream_while_the_peer_still_reads_but_not_for_ever() {
+async fn a_closed_session_lingers_while_the_peer_reads_until_a_timeout() {
     for (adjusts, expected) in [(0, 1000), (4, 3800), (20, 5000)] {
         let (session, mut channel, mut peer) = accepted(OPEN_7).await;
         channel.write("zz".into()).await.unwrap();
@@ -160,7 +160,7 @@ async fn a_violation_closes_the_stream_without_a_message_and_fails_all_handles()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_flood_of_open_is_slowed_while_the_peer_reads_and_ends_the_session_when_it_does_not() {
+async fn a_flood_of_opens_gets_backpressure_and_then_stalls_the_session() {
     let (ours, peer) = duplex(64 << 10);
     let session = Session::new(ours, Config { accept_queue_max: 0, ..Config::default() });
     let (mut input, mut output) = tokio::io::split(peer);
@@ -192,7 +192,7 @@ fn a_session_ends_with_its_runtime() {
 fn a_shutdown_that_loses_data_reports_why() {
     let mut machine = Machine::accepted(OPEN_7);
     machine.writes(FIRST, "z").shut_down();
-    machine.hears("63").ends_with(Violation::UnknownType(99));
+    machine.receives("63").assert_violation(Violation::UnknownType(99));
 
     let mut machine = Machine::accepted("64 00000007 00000000 01000000");
     machine.writes(FIRST, "z").shut_down();

@@ -15,7 +15,7 @@ const CONFIRMATION: &str = "65 00000000 00000007 40000000 01000000";
 fn opening() -> Machine {
     let mut machine = Machine::fresh();
     assert_eq!(machine.open().unwrap(), FIRST);
-    machine.says("64 00000000 00200000 00100000");
+    machine.assert_sent("64 00000000 00200000 00100000");
     machine
 }
 
@@ -23,18 +23,18 @@ fn opening() -> Machine {
 fn nothing_is_sent_after_close() {
     let mut machine = Machine::accepted(OPEN_7);
     machine.receive(&bytes_of(Message::Data { recipient: 0, length: 1 << 20 }));
-    machine.hears("6a 00000000").says("6a 00000007");
+    machine.receives("6a 00000000").assert_sent("6a 00000007");
     assert_eq!(ready(machine.read(FIRST)).unwrap().len(), 1 << 20);
     assert!(matches!(machine.write(FIRST, &mut "late".into()), Poll::Ready(Err(ChannelError::Closed))));
     machine.elapse(Duration::from_secs(1));
     machine.close(FIRST);
-    machine.says("");
+    machine.assert_sent("");
 }
 
 #[test]
 fn messages_after_the_peers_own_close_are_ignored() {
     let mut machine = Machine::accepted(OPEN_7);
-    machine.hears("6a 00000000").says("6a 00000007").hears(LATE).says("");
+    machine.receives("6a 00000000").assert_sent("6a 00000007").receives(LATE).assert_sent("");
     assert_eq!(ready(machine.read(FIRST)), None);
 }
 
@@ -42,28 +42,28 @@ fn messages_after_the_peers_own_close_are_ignored() {
 fn data_after_our_close_is_ignored_and_never_reaches_the_next_channel() {
     let mut machine = Machine::accepted(OPEN_7);
     machine.close(FIRST);
-    machine.says("69 00000007 6a 00000007").hears(OPEN_7).take_output();
+    machine.assert_sent("69 00000007 6a 00000007").receives(OPEN_7).take_output();
     let next = ready(machine.accept());
-    machine.hears(LATE).says("");
+    machine.receives(LATE).assert_sent("");
     assert!(machine.read(next).is_pending() && !machine.is_closed(next));
 }
 
 #[test]
 fn a_channel_that_is_closed_within_a_payload_leaves_the_stream_readable() {
     let mut machine = Machine::accepted(OPEN_7);
-    machine.hears("68 00000000 00000004 6a6a").close(FIRST);
-    machine.hears("6a6a").says("69 00000007 6a 00000007");
-    machine.hears(OPEN_7).says("65 00000007 00000001 00200000 00100000");
+    machine.receives("68 00000000 00000004 6a6a").close(FIRST);
+    machine.receives("6a6a").assert_sent("69 00000007 6a 00000007");
+    machine.receives(OPEN_7).assert_sent("65 00000007 00000001 00200000 00100000");
 }
 
 #[test]
 fn data_and_eof_before_the_confirmation_are_kept_and_window_comes_back_after_it() {
     let mut machine = opening();
     machine.receive(&bytes_of(Message::Data { recipient: 0, length: 1 << 20 }));
-    assert!(machine.hears("69 00000000").opened(FIRST).is_pending());
+    assert!(machine.receives("69 00000000").opened(FIRST).is_pending());
     assert_eq!(ready(machine.read(FIRST)).unwrap().len(), 1 << 20);
     assert_eq!(ready(machine.read(FIRST)), None);
-    machine.says("").hears(CONFIRMATION);
+    machine.assert_sent("").receives(CONFIRMATION);
     ready(machine.opened(FIRST));
     assert!(matches!(messages(&machine.take_output())[..], [Message::WindowAdjust { recipient: 7, .. }]));
 }
@@ -71,7 +71,11 @@ fn data_and_eof_before_the_confirmation_are_kept_and_window_comes_back_after_it(
 #[test]
 fn close_before_the_confirmation_is_answered_after_it() {
     let mut machine = opening();
-    machine.hears("68 00000000 00000002 7a7a 6a 00000000").says("").hears(CONFIRMATION).says("6a 00000007");
+    machine
+        .receives("68 00000000 00000002 7a7a 6a 00000000")
+        .assert_sent("")
+        .receives(CONFIRMATION)
+        .assert_sent("6a 00000007");
     ready(machine.opened(FIRST));
     assert_eq!(ready(machine.read(FIRST)).unwrap(), "zz");
     assert_eq!(ready(machine.read(FIRST)), None);
@@ -81,14 +85,18 @@ fn close_before_the_confirmation_is_answered_after_it() {
 fn an_abandoned_open_is_closed_when_its_confirmation_comes() {
     let mut machine = opening();
     machine.close(FIRST);
-    machine.says("").hears("68 00000000 00000001 7a").hears(CONFIRMATION).says("69 00000007 6a 00000007");
+    machine
+        .assert_sent("")
+        .receives("68 00000000 00000001 7a")
+        .receives(CONFIRMATION)
+        .assert_sent("69 00000007 6a 00000007");
 }
 
 #[test]
-fn a_full_accept_queue_refuses_channels_and_stops_nothing() {
+fn a_full_accept_queue_rejects_channels_without_blocking_others() {
     let mut machine = Machine::new(Config { accept_queue_max: 1, ..Config::default() });
-    machine.hears(OPEN_7).take_output();
-    machine.hears("64 00000008 40000000 01000000 68 00000000 00000002 7a7a").says("66 00000008");
+    machine.receives(OPEN_7).take_output();
+    machine.receives("64 00000008 40000000 01000000 68 00000000 00000002 7a7a").assert_sent("66 00000008");
     assert!(machine.wants_input());
     assert_eq!(ready(machine.accept()), FIRST);
     assert_eq!(ready(machine.read(FIRST)).unwrap(), "zz");
@@ -97,12 +105,12 @@ fn a_full_accept_queue_refuses_channels_and_stops_nothing() {
 #[test]
 fn a_program_that_stops_accepting_refuses_channels_until_it_accepts_again() {
     let mut machine = Machine::fresh();
-    machine.hears(OPEN_7).take_output();
+    machine.receives(OPEN_7).take_output();
     machine.elapse(Duration::from_secs(29));
-    machine.says("").elapse(Duration::from_secs(2));
-    machine.says("69 00000007 6a 00000007").hears(OPEN_7).says("66 00000007");
+    machine.assert_sent("").elapse(Duration::from_secs(2));
+    machine.assert_sent("69 00000007 6a 00000007").receives(OPEN_7).assert_sent("66 00000007");
     assert!(machine.accept().is_pending());
-    assert_eq!(ready(machine.hears(OPEN_7).accept()), ChannelId(1));
+    assert_eq!(ready(machine.receives(OPEN_7).accept()), ChannelId(1));
 }
 
 #[test]
@@ -110,22 +118,22 @@ fn a_length_is_checked_before_its_payload_comes_even_for_a_freed_id() {
     let mut machine = Machine::accepted(OPEN_7);
     machine.close(FIRST);
     let violation = Violation::PacketExceeded { length: u32::MAX, packet_max: 1 << 20 };
-    machine.hears("68 00000000 ffffffff").ends_with(violation);
+    machine.receives("68 00000000 ffffffff").assert_violation(violation);
 }
 
 #[test]
 fn one_eof_comes_before_our_close() {
     let mut machine = Machine::accepted(OPEN_7);
     machine.writes(FIRST, "z").close_write(FIRST);
-    machine.says("68 00000007 00000001 7a 69 00000007").close(FIRST);
-    machine.says("6a 00000007");
+    machine.assert_sent("68 00000007 00000001 7a 69 00000007").close(FIRST);
+    machine.assert_sent("6a 00000007");
 }
 
 #[test]
-fn close_is_answered_without_the_program() {
+fn close_is_answered_without_waiting_for_the_application() {
     let mut machine = Machine::fresh();
-    machine.hears(OPEN_7).take_output();
-    machine.hears("6a 00000000").says("6a 00000007");
+    machine.receives(OPEN_7).take_output();
+    machine.receives("6a 00000000").assert_sent("6a 00000007");
     let events: Vec<_> = std::iter::from_fn(|| machine.next_event()).collect();
     assert_eq!(events, [Event::Incoming, Event::Closed(FIRST)]);
 }
@@ -140,19 +148,26 @@ fn a_frame_of_16_mib_is_one_data() {
 #[test]
 fn a_write_that_fits_the_first_window_waits_to_stay_whole() {
     let mut machine = Machine::accepted("64 00000007 00000004 00000009");
-    machine.writes(FIRST, "aa").says("68 00000007 00000002 6161").writes(FIRST, "bbbb").says("");
-    machine.hears("67 00000000 00000001").says("");
-    machine.hears("67 00000000 00000001").says("68 00000007 00000004 62626262");
+    machine
+        .writes(FIRST, "aa")
+        .assert_sent("68 00000007 00000002 6161")
+        .writes(FIRST, "bbbb")
+        .assert_sent("");
+    machine.receives("67 00000000 00000001").assert_sent("");
+    machine.receives("67 00000000 00000001").assert_sent("68 00000007 00000004 62626262");
 }
 
 #[test]
 fn a_peer_that_adjusts_only_an_empty_window_delays_one_write_by_a_second() {
     let mut machine = Machine::accepted("64 00000007 00000004 00000009");
-    machine.writes(FIRST, "aa").writes(FIRST, "bbb").says("68 00000007 00000002 6161");
+    machine.writes(FIRST, "aa").writes(FIRST, "bbb").assert_sent("68 00000007 00000002 6161");
     assert!(machine.needs_time());
     machine.elapse(Duration::from_secs(1));
-    machine.says("68 00000007 00000002 6262").hears("67 00000000 00000004").says("68 00000007 00000001 62");
-    machine.writes(FIRST, "cccc").says("68 00000007 00000003 636363");
+    machine
+        .assert_sent("68 00000007 00000002 6262")
+        .receives("67 00000000 00000004")
+        .assert_sent("68 00000007 00000001 62");
+    machine.writes(FIRST, "cccc").assert_sent("68 00000007 00000003 636363");
 }
 
 #[test]
@@ -160,7 +175,7 @@ fn a_write_to_the_window_of_javascript_is_never_split() {
     let mut window = crate::qmux::window::SendWindow::default();
     window.begin(1 << 30, 1 << 24).unwrap();
     window.spend((1 << 30) - 3);
-    window.has_waited(Duration::MAX);
+    window.record_wait(Duration::MAX);
     assert_eq!(window.allows(4, window.keeps_whole(4)), 0);
 }
 
@@ -169,11 +184,11 @@ fn a_write_to_the_window_of_javascript_is_never_split() {
 #[test]
 fn each_full_packet_is_followed_by_an_adjust_even_if_the_window_is_far_from_empty() {
     let mut machine = Machine::new(Config { packet_bytes_max: 1000, ..Config::default() });
-    machine.hears(OPEN_7).take_output();
+    machine.receives(OPEN_7).take_output();
     let packet = bytes_of(Message::Data { recipient: 0, length: 1000 });
     for _ in 0..3 {
         for part in packet.chunks(600) {
-            machine.says("").receive(part);
+            machine.assert_sent("").receive(part);
             ready(machine.read(FIRST)).unwrap();
         }
         assert!(matches!(
@@ -185,7 +200,7 @@ fn each_full_packet_is_followed_by_an_adjust_even_if_the_window_is_far_from_empt
 
 /// Clients from 2019 and 2020 are not supported, but must not use extra memory.
 #[test]
-fn a_client_that_never_adjusts_gets_its_window_and_one_that_ignores_ours_loses_the_session() {
+fn windows_are_enforced_for_clients_without_flow_control() {
     let mut machine = Machine::accepted("64 00000007 00200000 00008000");
     machine.writes(FIRST, vec![0; 3 << 20]);
     let mut sent = 0;
@@ -194,5 +209,7 @@ fn a_client_that_never_adjusts_gets_its_window_and_one_that_ignores_ours_loses_t
     }
     assert_eq!(sent, 2_097_152);
     machine.receive(&bytes_of(Message::Data { recipient: 0, length: 1 << 20 }).repeat(2));
-    machine.hears("68 00000000 00000001").ends_with(Violation::WindowExceeded { length: 1, window: 0 });
+    machine
+        .receives("68 00000000 00000001")
+        .assert_violation(Violation::WindowExceeded { length: 1, window: 0 });
 }

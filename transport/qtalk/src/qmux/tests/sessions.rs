@@ -58,19 +58,19 @@ pub(super) async fn read_all(channel: &mut Channel) -> Result<Vec<u8>, ChannelEr
     Ok(all)
 }
 
-async fn call(client: &Session, question: Bytes) {
+async fn call(client: &Session, request: Bytes) {
     let mut channel = client.open().await.unwrap();
-    channel.write(question.clone()).await.unwrap();
+    channel.write(request.clone()).await.unwrap();
     channel.close_write();
-    assert!(read_all(&mut channel).await.unwrap() == question);
+    assert!(read_all(&mut channel).await.unwrap() == request);
 }
 
 async fn echo(server: Session) {
     let mut tasks = JoinSet::new();
     while let Ok(mut channel) = server.accept().await {
         tasks.spawn(async move {
-            let question = read_all(&mut channel).await.unwrap();
-            channel.write(question.into()).await.unwrap();
+            let request = read_all(&mut channel).await.unwrap();
+            channel.write(request.into()).await.unwrap();
         });
     }
 }
@@ -127,7 +127,7 @@ async fn a_channel_is_a_byte_stream_of_tokio_even_with_the_smallest_windows() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refused_or_cancelled_open_leaves_nothing_on_either_side() {
+async fn a_rejected_or_cancelled_open_leaks_no_channel() {
     let (left, right) = pair(Config { channels_max: 1, ..Config::default() });
     assert!(left.open().now_or_never().is_none());
     let mut abandoned = right.accept().await.unwrap();
@@ -175,7 +175,7 @@ async fn a_dropped_reader_lets_the_peer_finish_its_write_and_get_the_answer() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_driver_gives_a_small_amount_of_window_back_after_a_while() {
+async fn the_driver_sends_small_window_adjustments_on_a_timer() {
     let (_session, mut channel, mut peer) = accepted(OPEN_7).await;
     peer.write_all(&hex("68 00000000 00000002 7a7a")).await.unwrap();
     sleep(LONG).await;
@@ -258,8 +258,8 @@ async fn each_sent_item_is_one_message_however_the_peer_splits_its_own() {
         to_session.send(hex(item).into()).await.unwrap();
     }
     let mut channel = session.accept().await.unwrap();
-    let question = read_all(&mut channel).await.unwrap();
-    channel.write(question.into()).await.unwrap();
+    let request = read_all(&mut channel).await.unwrap();
+    channel.write(request.into()).await.unwrap();
     drop((channel, session));
     for item in [CONFIRM_7, "68 00000007 00000002 7a7a", "69 00000007", "6a 00000007"] {
         assert_eq!(from_session.recv().await.unwrap(), hex(item));

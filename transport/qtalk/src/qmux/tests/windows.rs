@@ -26,7 +26,7 @@ fn configs() -> impl Strategy<Value = Config> {
 struct Pair {
     writer: Machine,
     reader: Machine,
-    under_way: Vec<u8>,
+    in_flight: Vec<u8>,
     written: [Vec<u8>; 2],
     read: [Vec<u8>; 2],
 }
@@ -44,9 +44,9 @@ impl Pair {
             }
             1 => {
                 let output = self.writer.take_output();
-                self.under_way.extend_from_slice(&output);
-                let rest = self.under_way.split_off(amount.min(self.under_way.len()));
-                self.reader.receive(&std::mem::replace(&mut self.under_way, rest));
+                self.in_flight.extend_from_slice(&output);
+                let rest = self.in_flight.split_off(amount.min(self.in_flight.len()));
+                self.reader.receive(&std::mem::replace(&mut self.in_flight, rest));
             }
             2 => self.writer.receive(&self.reader.take_output()),
             3 => {
@@ -71,11 +71,11 @@ impl Pair {
 #[test]
 fn two_machines_deliver_every_byte_in_order_and_never_wait_for_each_other() {
     seeded::run(&(configs(), vec((0..5_u8, 0..2_u8, 0..24_usize), 0..40)), |(config, steps)| {
-        let unit = Pool::new(&config).lend(0).packet_max() as usize / 8 + 1;
+        let unit = Pool::new(&config).allocate(0).packet_max() as usize / 8 + 1;
         let mut pair = Pair {
             writer: Machine::fresh(),
             reader: Machine::new(config),
-            under_way: Vec::new(),
+            in_flight: Vec::new(),
             written: Default::default(),
             read: Default::default(),
         };
@@ -121,14 +121,14 @@ fn a_write_that_fits_is_one_data_and_no_data_exceeds_window_or_packet() {
 }
 
 #[test]
-fn the_windows_of_a_session_never_exceed_their_pool_and_all_come_back() {
+fn windows_never_exceed_the_pool_and_are_all_reclaimed() {
     seeded::run(&(configs(), vec((0..3_u8, any::<prop::sample::Index>()), 0..60)), |(config, steps)| {
         let (mut pool, mut windows) = (Pool::new(&config), Vec::new());
         for (step, index) in steps {
             if step == 0 || windows.is_empty() {
-                windows.push(pool.lend(windows.len()));
+                windows.push(pool.allocate(windows.len()));
             } else if step == 1 {
-                pool.take_back(&windows.swap_remove(index.index(windows.len())));
+                pool.reclaim(&windows.swap_remove(index.index(windows.len())));
             } else {
                 let window = index.get_mut(&mut windows);
                 window.announce(window.packet_max()).unwrap();
@@ -142,7 +142,7 @@ fn the_windows_of_a_session_never_exceed_their_pool_and_all_come_back() {
             let borrowed: u32 = windows.iter().map(|window| window.size().saturating_sub(8 << 10)).sum();
             assert!(borrowed <= config.shared_window_bytes);
         }
-        windows.iter().for_each(|window| pool.take_back(window));
+        windows.iter().for_each(|window| pool.reclaim(window));
         assert_eq!(pool, Pool::new(&config));
     });
 }
@@ -152,7 +152,7 @@ fn many_small_reads_share_one_adjust() {
     let mut machine = Machine::accepted(OPEN_7);
     let data = bytes_of(Message::Data { recipient: 0, length: 1024 });
     for _ in 0..1024 {
-        machine.says("").receive(&data);
+        machine.assert_sent("").receive(&data);
         ready(machine.read(FIRST)).unwrap();
     }
     assert!(matches!(messages(&machine.take_output())[..], [Message::WindowAdjust { .. }]));

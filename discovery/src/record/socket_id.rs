@@ -17,7 +17,7 @@ const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 /// Returns the id of the socket at this path, as this process sees it, or `None` if there is no socket.
 #[cfg(unix)]
-pub(super) fn place_of(path: &str) -> Option<u64> {
+pub(super) fn socket_id_of(path: &str) -> Option<u64> {
     let file = fs::symlink_metadata(path).ok().filter(|file| file.file_type().is_socket())?;
     let mut identity = fs::read(BOOT_ID).unwrap_or_default();
     identity.extend(file.dev().to_be_bytes());
@@ -27,9 +27,9 @@ pub(super) fn place_of(path: &str) -> Option<u64> {
     Some(xxh3_64(&identity))
 }
 
-/// This system has no Unix sockets.
+/// Returns `None`, because this system has no Unix sockets.
 #[cfg(not(unix))]
-pub(super) fn place_of(_path: &str) -> Option<u64> {
+pub(super) fn socket_id_of(_path: &str) -> Option<u64> {
     None
 }
 
@@ -45,10 +45,10 @@ mod tests {
         let path = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
         let _one = UnixListener::bind(path("one")).unwrap();
         let _other = UnixListener::bind(path("other")).unwrap();
-        let one = place_of(&path("one")).unwrap();
-        assert_ne!(Some(one), place_of(&path("other")));
+        let one = socket_id_of(&path("one")).unwrap();
+        assert_ne!(Some(one), socket_id_of(&path("other")));
         fs::rename(path("one"), path("moved")).unwrap();
-        assert_eq!((place_of(&path("moved")), place_of(&path("one"))), (Some(one), None));
+        assert_eq!((socket_id_of(&path("moved")), socket_id_of(&path("one"))), (Some(one), None));
     }
 
     #[test]
@@ -56,6 +56,6 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("file");
         fs::write(&path, "").unwrap();
-        assert_eq!(place_of(path.to_str().unwrap()), None);
+        assert_eq!(socket_id_of(path.to_str().unwrap()), None);
     }
 }
