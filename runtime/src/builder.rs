@@ -446,8 +446,8 @@ impl NodeBuilder {
             let started = node.start_service(server).await;
             started.map_err(|error| StartError::Service { name, reason: error.to_string() })?;
         }
-        node.notify_when_all_heard();
-        node.warn_of_idle_denials(&node.rules().list());
+        node.notify_on_full_membership();
+        node.warn_of_unmatched_denials(&node.rules().list());
         let events = Arc::new(tokio::sync::Mutex::new(events));
         start(node, "peers", ActorKind::Peers, move |node| Box::pin(peers::run(node, Arc::clone(&events))))
             .await?;

@@ -189,10 +189,10 @@ pub trait ServiceClient: Sized {
         F: Future<Output = T> + Send,
     {
         let client = self.as_client();
-        let ask_one = move |record: &Arc<NodeRecord>| {
+        let call_one = move |record: &Arc<NodeRecord>| {
             ask(Self::from_client(client.selecting(Selection::Node(Arc::clone(record)))))
         };
-        each::each(client.node(), client.route(), ask_one)
+        each::each(client.node(), client.route(), call_one)
     }
 
     /// Waits until the service has no instance left anywhere. After [`at`](Self::at), waits until that
@@ -352,10 +352,10 @@ impl<C: Contract> Client<C> {
 
     /// Creates a client for the target of a reference.
     pub(crate) fn referred(node: Arc<NodeInner>, reference: &Reference) -> Self {
-        let whole = Self::with_node(node, &reference.service, Some(Target::of(reference)), None);
+        let full_route = Self::with_node(node, &reference.service, Some(Target::of(reference)), None);
         match reference.key() {
-            Some(key) => whole.selecting(Selection::Key(CallKey::new(key))),
-            None => whole,
+            Some(key) => full_route.selecting(Selection::Key(CallKey::new(key))),
+            None => full_route,
         }
     }
 
@@ -392,7 +392,7 @@ impl<C: Contract> Client<C> {
     /// Returns a client restricted to the selected endpoints. If this client is pinned, the new client gets
     /// its own pin.
     fn selecting(&self, selection: Selection) -> Self {
-        self.on_route(Arc::new(self.route().part(selection)))
+        self.on_route(Arc::new(self.route().subset(selection)))
     }
 
     pub(crate) fn candidates<T: ServiceClient<Contract = C>>(&self) -> Vec<Candidate<T>> {
@@ -401,11 +401,11 @@ impl<C: Contract> Client<C> {
 
     /// Returns a client for the same endpoints whose channels use `codec`.
     fn in_codec(&self, codec: Codec) -> Self {
-        let whole =
+        let full_route =
             routes::route_of(self.node(), self.service_name(), self.route().spec.target, C::METHODS, codec);
         self.on_route(match &self.route().selection {
-            Selection::Any => whole,
-            some => Arc::new(whole.part(some.clone())),
+            Selection::Any => full_route,
+            some => Arc::new(full_route.subset(some.clone())),
         })
     }
 
@@ -453,7 +453,7 @@ impl<C: Contract> Client<C> {
     /// without a Rust contract is left to `CallAttempts`, which calls it with bytes.
     ///
     /// # Errors
-    /// The only endpoint has another version of the contract: *not sent*.
+    /// *Not sent*, if the only endpoint has another version of the contract.
     #[inline]
     fn local_endpoint(table: &EndpointTable) -> Result<Option<Arc<LocalEndpoint<C>>>, Failure> {
         match &table.local {

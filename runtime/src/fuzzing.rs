@@ -30,7 +30,7 @@ pub use served::runtime_served;
 use crate::{
     call::{Failure, Method, Parameter, Reason, key::CallKey, stream::Receiver},
     client::{
-        outgoing_calls::{ChannelCaller, InFlight, Outbound, SendRoom},
+        outgoing_calls::{ChannelCaller, InFlight, Outbound, SendMode},
         outgoing_stream_call::{self, StreamCaller},
     },
     codec::Codec,
@@ -60,10 +60,10 @@ pub(crate) struct Peer {
     sent: usize,
 }
 
-/// Discards what is sent to the peer.
+/// A fake writer that records the bytes sent to the peer.
 #[derive(Debug, Default)]
 struct Sink {
-    said: Arc<Mutex<BytesMut>>,
+    sent_bytes: Arc<Mutex<BytesMut>>,
     finished: bool,
 }
 
@@ -154,9 +154,9 @@ pub fn runtime_open(bytes: &[u8]) {
         download: false,
         exclusive: false,
     };
-    for asked in Open::decode(bytes).unwrap_or_default().methods {
-        if ArgumentOrder::of(&asked.signature, &METHOD).is_some() {
-            assert!(asked.signature.contains("room: String") && asked.signature.ends_with(") -> u8"));
+    for requested in Open::decode(bytes).unwrap_or_default().methods {
+        if ArgumentOrder::of(&requested.signature, &METHOD).is_some() {
+            assert!(requested.signature.contains("room: String") && requested.signature.ends_with(") -> u8"));
         }
     }
 }
@@ -171,7 +171,7 @@ pub fn runtime_head(bytes: &[u8]) {
     let metadata_bytes_max = Limits::default().metadata_bytes_max as u64;
     head.put(&mut written, usize::try_from(method).unwrap_or(usize::MAX), metadata_bytes_max);
     let MethodHead { method: again, head: same } =
-        Head::take(&mut &written[..], kind::CALL, &Limits::default()).expect("it was just written");
+        Head::take(&mut &written[..], kind::CALL, &Limits::default()).expect("an encoded head decodes");
     assert_eq!((again, same.allowance), (method, head.allowance));
     assert_eq!(same.trace.ids(), head.trace.ids());
     assert_eq!(same.labels.metadata(), head.labels.metadata());
@@ -238,14 +238,14 @@ pub fn runtime_caller(bytes: &[u8]) {
     };
     let caller = ChannelCaller::alone(opened, Codec::MessagePack);
     let calls = [(); 2].map(|()| caller.start_unwatched(0, &Head::USUAL, b""));
-    let _sent = caller.try_send(1, &Head::USUAL, b"", SendRoom::Tried);
+    let _sent = caller.try_send(1, &Head::USUAL, b"", SendMode::Tried);
     run(async {
         let why =
             Arc::clone(&caller).run(Peer::frames(bytes, 100), ChannelWriter::new(Sink::default())).await;
         caller.end(&why);
         assert!(!caller.is_live());
         for call in calls {
-            let answer = call.expect("two calls may be under way").await;
+            let answer = call.expect("the channel allows two calls in flight").await;
             if let Ok(reply) = answer.result {
                 // Decode the reply as a typed caller would. Errors are acceptable.
                 drop(Codec::MessagePack.decode::<Value>(&reply.body));
@@ -257,7 +257,7 @@ pub fn runtime_caller(bytes: &[u8]) {
 /// The bytes that a service sends on a bidirectional streaming call.
 pub fn runtime_stream(bytes: &[u8]) {
     let sink = Sink::default();
-    let said = sink.said.clone();
+    let sent_bytes = sink.sent_bytes.clone();
     run(async {
         let (to, answer) = oneshot::channel();
         let (incoming, mut receiver) = items::incoming::<u64>(Codec::MessagePack, Reason::BadReply);
@@ -275,13 +275,13 @@ pub fn runtime_stream(bytes: &[u8]) {
             while let Ok(Some(_item)) = receiver.recv().await {}
             answered.is_ok()
         };
-        let (_ended, told) = tokio::join!(caller.run(begin), listening);
-        assert!(told, "the caller is told what came of its call");
+        let (_ended, has_result) = tokio::join!(caller.run(begin), listening);
+        assert!(has_result, "the caller gets a result");
     });
-    let said = said.lock().split().freeze();
-    let (said, cut) = run(all_frames(Peer::frames(&said, said.len())));
-    assert_eq!(cut, None, "what it says are frames");
-    let kinds: Vec<_> = said.iter().map(|(kind, _)| *kind).collect();
+    let sent_bytes = sent_bytes.lock().split().freeze();
+    let (sent_bytes, cut) = run(all_frames(Peer::frames(&sent_bytes, sent_bytes.len())));
+    assert_eq!(cut, None, "the caller writes only complete frames");
+    let kinds: Vec<_> = sent_bytes.iter().map(|(kind, _)| *kind).collect();
     let whole = [kind::STREAM, kind::ITEM, kind::ITEM, kind::ITEM, kind::END];
     assert!(whole.starts_with(&kinds), "{kinds:?}");
 }
@@ -379,8 +379,8 @@ pub fn runtime_json(bytes: &[u8]) {
 
 fn value<T: Serialize + DeserializeOwned + Debug>(codec: Codec, bytes: &[u8]) {
     if let Ok(value) = codec.decode::<T>(bytes) {
-        let written = codec.encode(&value).expect("what was read can be written");
-        let again: T = codec.decode(&written).expect("what was written can be read");
+        let written = codec.encode(&value).expect("a decoded value encodes");
+        let again: T = codec.decode(&written).expect("an encoded value decodes");
         assert_eq!(codec.encode(&again).ok(), Some(written), "{value:?}");
     }
 }
@@ -393,8 +393,8 @@ pub fn runtime_question(bytes: &[u8]) {
 
 fn json<T: Serialize + DeserializeOwned + PartialEq + Debug>(bytes: &[u8]) {
     if let Ok(value) = serde_json::from_slice::<T>(bytes) {
-        let written = serde_json::to_vec(&value).expect("what was read can be written");
-        let again: T = serde_json::from_slice(&written).expect("what was written can be read");
+        let written = serde_json::to_vec(&value).expect("a decoded value encodes");
+        let again: T = serde_json::from_slice(&written).expect("an encoded value decodes");
         assert_eq!(serde_json::to_vec(&again).ok(), Some(written), "{value:?}");
     }
 }
@@ -402,7 +402,7 @@ fn json<T: Serialize + DeserializeOwned + PartialEq + Debug>(bytes: &[u8]) {
 /// The headers of an HTTP request that name its trace.
 pub fn runtime_traceparent(bytes: &[u8]) {
     if let Some(id) = TraceParent::from(bytes).tracestate([bytes]).trace_id() {
-        assert!(String::from_utf8_lossy(bytes).contains(&id), "{id} is another trace");
+        assert!(String::from_utf8_lossy(bytes).contains(&id), "the trace id {id} is not in the header");
     }
 }
 
@@ -411,7 +411,7 @@ pub fn runtime_peers(bytes: &[u8]) {
     let new = || KnownPeers::new(NodeId::from_bytes([1; 16]));
     let (mut first, mut second) = (new(), new());
     if first.restore(&String::from_utf8_lossy(bytes), 1).is_ok() {
-        second.restore(&first.stored(), 2).expect("what is stored can be read");
+        second.restore(&first.stored(), 2).expect("stored peers can be restored");
         assert_eq!(first.stored(), second.stored());
         assert_eq!(first.next_round(3).len(), second.next_round(3).len());
     }
@@ -420,20 +420,20 @@ pub fn runtime_peers(bytes: &[u8]) {
 /// Runs short work in virtual time.
 fn run<T>(work: impl Future<Output = T>) -> T {
     let ended = runtime().block_on(async { timeout(Duration::from_secs(60), work).await });
-    ended.expect("it ends when the peer's bytes are over")
+    ended.expect("the work finishes at the end of the input")
 }
 
 fn runtime() -> Runtime {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-    runtime.expect("a runtime in virtual time needs nothing")
+    runtime.expect("a runtime without I/O builds")
 }
 
 // === impl Peer, Sink ===
 
 impl RawWriter for Sink {
     fn poll_write(&mut self, _: &mut Context<'_>, bytes: &mut Bytes) -> Poll<Result<(), WriteError>> {
-        assert!(!self.finished, "something was said after the end");
-        self.said.lock().extend_from_slice(&bytes.split_to(bytes.len()));
+        assert!(!self.finished, "a write after the channel was finished");
+        self.sent_bytes.lock().extend_from_slice(&bytes.split_to(bytes.len()));
         Poll::Ready(Ok(()))
     }
 
@@ -480,7 +480,7 @@ qmesh_test_support::fuzz_test! {
     runtime_caller: 16 << 10,
     runtime_claim: 8 << 10,
     runtime_control: 8 << 10,
-    // As with plain MessagePack.
+    // The same allocation limit as for `runtime_msgpack`.
     runtime_exact: 2 << 20,
     runtime_failure: 8 << 10,
     runtime_frames: 32 << 10,
@@ -495,7 +495,7 @@ qmesh_test_support::fuzz_test! {
     runtime_opened: 8 << 10,
     runtime_question: 32 << 10,
     runtime_remote: 16 << 10,
-    // As with any value in MessagePack.
+    // The same allocation limit as for `runtime_msgpack`, because arguments are MessagePack values.
     runtime_served: 2 << 20,
     runtime_stream: 20 << 10,
     runtime_peers: 256 << 10,

@@ -20,7 +20,7 @@ use crate::{
         stream::{Receiver, stream},
     },
     client::{
-        outgoing_calls::{ChannelCaller, SendRoom, TrySend, take_spent},
+        outgoing_calls::{ChannelCaller, SendMode, TrySend, take_spent},
         outgoing_stream_call,
     },
     codec::Codec,
@@ -60,21 +60,21 @@ use crate::{
 type Vector = (&'static str, Vec<u8>);
 
 #[tokio::test(start_paused = true)]
-async fn the_bytes_of_this_layer_are_the_golden_ones() {
-    let mut written = introductions();
+async fn encoded_frames_match_the_golden_vectors() {
+    let mut written = control_messages();
     written.extend(keys());
     written.extend(exact_values());
     written.extend(openings());
     written.extend(calls().await);
     written.extend(replies().await);
     written.extend(streams().await);
-    written.push(("failures", REASONS.iter().flat_map(failure_of).collect()));
+    written.push(("failures", REASONS.iter().flat_map(encode_outcomes).collect()));
     golden::compare("runtime", written);
 }
 
 // === what is written ===
 
-fn introductions() -> Vec<Vector> {
+fn control_messages() -> Vec<Vector> {
     let credentials = Credentials::from_pem(golden::CERTIFICATE, golden::KEY, golden::AUTHORITY).unwrap();
     let gossip = Some(GossipProtocol::Chitchat);
     let timeout = Duration::ZERO;
@@ -181,8 +181,8 @@ fn control(kind: Kind) -> Vec<u8> {
     let outbox = Outbox::new(1024);
     crate::wire::control::send(&outbox, kind);
     outbox.end();
-    let taken = futures_util::FutureExt::now_or_never(outbox.take());
-    taken.flatten().expect("a message was sent").into()
+    let take_written = futures_util::FutureExt::now_or_never(outbox.take());
+    take_written.flatten().expect("the outbox has a message").into()
 }
 
 fn opening() -> Open {
@@ -237,7 +237,7 @@ async fn caller() -> (Arc<ChannelCaller>, [Bytes; 3]) {
     let called = caller.written().await;
     drop(call);
     let cancelled = caller.written().await;
-    assert!(matches!(caller.try_send(1, &Head::USUAL, &arguments, SendRoom::Tried), TrySend::Sent));
+    assert!(matches!(caller.try_send(1, &Head::USUAL, &arguments, SendMode::Tried), TrySend::Sent));
     let sent = caller.written().await;
     (caller, [called, cancelled, sent])
 }
@@ -278,7 +278,7 @@ fn written_notes() -> Notes {
 
 /// A position in a recorded trace.
 fn trace() -> Trace {
-    let mut said = CallHead {
+    let mut wire_head = CallHead {
         trace: Some((1..=24).chain([1]).collect()),
         tracestate: "vendor=x".to_owned(),
         baggage: vec![BaggageEntry {
@@ -288,7 +288,7 @@ fn trace() -> Trace {
         }],
         ..CallHead::default()
     };
-    Trace::take(&mut said)
+    Trace::take(&mut wire_head)
 }
 
 /// A position in a trace that is retained by nodes but not sampled.
@@ -305,7 +305,7 @@ async fn replies() -> Vec<Vector> {
     for (name, answer) in [("reply_value", Ok(7_u8)), ("reply_service_error", Err("no".to_owned()))] {
         Reply::wire(Responder::call(Arc::clone(&replies), 0), Codec::MessagePack)
             .answer(answer, (form(), form()));
-        vectors.push((name, taken(&replies).await));
+        vectors.push((name, take_written(&replies).await));
     }
     Inherited::new(None, Allowance { hops: 1, retries: 3 }).enter(|| {
         let mut terms = Terms::begin(&Config::local(), None, None, Instant::now()).unwrap();
@@ -313,30 +313,30 @@ async fn replies() -> Vec<Vector> {
         Reply::<_, Never>::wire(Responder::call(Arc::clone(&replies), 0), Codec::MessagePack)
             .answer(Ok(7_u8), (form(), form()));
     });
-    vectors.push(("reply_spent", taken(&replies).await));
+    vectors.push(("reply_spent", take_written(&replies).await));
     replies.send_failure(0, &Failure::not_executed(Reason::Overloaded, "full"), 0);
-    vectors.push(("reply_failure", taken(&replies).await));
+    vectors.push(("reply_failure", take_written(&replies).await));
     let labels = taking_notes();
     labels.notes_buffer().unwrap().write(|notes| *notes = written_notes());
     Reply::<u8, _>::wire(Responder::call(Arc::clone(&replies), 0).noted(&labels), Codec::MessagePack)
         .answer(Err("no".to_owned()), (form(), form()));
-    vectors.push(("reply_with_notes", taken(&replies).await));
+    vectors.push(("reply_with_notes", take_written(&replies).await));
     replies.one_way.enter(1);
     replies.finish_one_way(OneWays { handled: 1, ..OneWays::default() });
-    vectors.push(("acknowledge", taken(&replies).await));
+    vectors.push(("acknowledge", take_written(&replies).await));
     replies.one_way.enter(302);
     replies.finish_one_way(OneWays { handled: 299, refused: 1, unknown: 2 });
-    vectors.push(("acknowledge_more", taken(&replies).await));
+    vectors.push(("acknowledge_more", take_written(&replies).await));
     let forbidden = OpenedMethod { forbidden: "no".to_owned(), ..OpenedMethod::default() };
     replies.send_news(&Opened { methods: vec![OpenedMethod::default(), forbidden], ..Opened::default() });
-    vectors.push(("opened_again", taken(&replies).await));
+    vectors.push(("opened_again", take_written(&replies).await));
     replies.send_news(&Opened { has_ended: true, ..Opened::default() });
-    vectors.push(("opened_ended", taken(&replies).await));
+    vectors.push(("opened_ended", take_written(&replies).await));
     vectors
 }
 
-async fn taken(replies: &Replies) -> Vec<u8> {
-    replies.outbox.take().await.expect("something was sent").into()
+async fn take_written(replies: &Replies) -> Vec<u8> {
+    replies.outbox.take().await.expect("the outbox has a reply").into()
 }
 
 async fn streams() -> Vec<Vector> {
@@ -351,14 +351,14 @@ async fn streams() -> Vec<Vector> {
             "stream",
             outgoing_stream_call::begin(&Opened::default(), &Head::USUAL, Some(deadline), &arguments).into(),
         ),
-        ("items", filled(Receiver::of(["one", "two"].map(str::to_owned))).await),
-        ("cut", filled(cut).await),
-        ("cut_with_code", filled(ended).await),
+        ("items", stream_frames(Receiver::of(["one", "two"].map(str::to_owned))).await),
+        ("cut", stream_frames(cut).await),
+        ("cut_with_code", stream_frames(ended).await),
     ]
 }
 
 /// All frames of a stream.
-async fn filled<T>(receiver: Receiver<T>) -> Vec<u8>
+async fn stream_frames<T>(receiver: Receiver<T>) -> Vec<u8>
 where
     T: Serialize + serde::de::DeserializeOwned + Send + 'static,
 {
@@ -394,7 +394,7 @@ const REASONS: [Reason; 21] = [
 ];
 
 /// The three outcomes with the same reason.
-fn failure_of(reason: &Reason) -> Vec<u8> {
+fn encode_outcomes(reason: &Reason) -> Vec<u8> {
     let outcomes = [Outcome::NotSent, Outcome::NotExecuted, Outcome::Unknown];
     outcomes
         .map(|outcome| failure_code::to_wire(&Failure::new(outcome, *reason, "")).encode_to_vec())
@@ -511,17 +511,17 @@ fn golden_traces_are_read() {
 #[tokio::test(start_paused = true)]
 async fn a_caller_accepts_the_golden_replies() {
     let (caller, _) = caller().await;
-    for told in ["reply_value", "acknowledge"] {
-        let bytes = golden::vector("runtime", told);
-        caller.told(Chunk::of(bytes.into())).unwrap_or_else(|error| panic!("{told}: {error}"));
+    for name in ["reply_value", "acknowledge"] {
+        let bytes = golden::vector("runtime", name);
+        caller.receive_frames(Chunk::of(bytes.into())).unwrap_or_else(|error| panic!("{name}: {error}"));
     }
-    assert!(!caller.is_busy(), "everything has its answer");
+    assert!(!caller.is_busy(), "the call and the send are complete");
 }
 
 #[tokio::test]
 async fn a_fast_path_send_has_the_golden_bytes() {
     let (caller, [.., sent]) = caller().await;
-    assert!(caller.send_usual(1, &Codec::MessagePack.encode(&("hi",)).unwrap()));
+    assert!(caller.send_fast_path(1, &Codec::MessagePack.encode(&("hi",)).unwrap()));
     assert_eq!(caller.written().await, sent);
 }
 

@@ -205,7 +205,7 @@ impl Node {
     /// # Errors
     /// The list is not signed by a CA that the node trusts.
     pub fn revoke(&self, list: &RevocationList) -> Result<(), RevocationError> {
-        self.inner().take_list(list.text())
+        self.inner().adopt_list(list.text())
     }
 
     /// Returns the retained calls that this node made or served and that match the filter, newest first. See
@@ -372,7 +372,7 @@ impl fmt::Debug for Node {
 
 impl Drop for ShutdownOnDrop {
     fn drop(&mut self) {
-        self.0.end_now();
+        self.0.stop_now();
         self.0.close_sockets();
         self.0.entrusted().end();
     }

@@ -47,7 +47,7 @@ pub(super) fn decode<R: Returns>((value, error): Forms<R>, codec: Codec, raw: &R
 }
 
 /// The failure for a service error that does not match the expected type. An untyped method fails with a
-/// string regardless of the caller's contract, and that string must be preserved.
+/// string regardless of the caller's contract, so the failure quotes that string.
 #[cold]
 pub(super) fn unreadable_error(why: BadArguments, codec: Codec, raw: &RawReply) -> Failure {
     match codec.decode::<String>(&raw.body) {

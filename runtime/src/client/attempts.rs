@@ -16,7 +16,7 @@ use crate::{
         answer::{self, Classify},
         open::OpenChannel,
         options::CallTerms,
-        outgoing_calls::{AttemptResult, ChannelCaller, SendRoom, TrySend},
+        outgoing_calls::{AttemptResult, ChannelCaller, SendMode, TrySend},
         outgoing_stream_call::read_reply,
         table::PickedEndpoint,
     },
@@ -39,15 +39,15 @@ pub(crate) struct CallAttempts {
     /// Nodes where the call has failed since its last backoff. They are skipped until after the next backoff.
     pub(super) failed_nodes: Vec<NodeId>,
     pub(super) last_failure: Option<Failure>,
-    pub(super) pauses: u32,
+    pub(super) backoffs: u32,
     /// The end of the backoff, after which the failed nodes are tried again.
-    pub(super) pause_end: Option<Instant>,
+    pub(super) backoff_end: Option<Instant>,
     /// Whether the endpoint on this node is skipped.
     pub(super) is_remote_only: bool,
     /// Nodes excluded for the rest of the call.
-    pub(super) barred: Vec<NodeId>,
-    /// Whether the call was hedged, or retried after a panic. Once set, both are ruled out.
-    pub(super) has_second_run: bool,
+    pub(super) excluded_nodes: Vec<NodeId>,
+    /// Whether the call was hedged, or retried after a panic. A call is repeated in these ways at most once.
+    pub(super) was_repeated: bool,
     /// The endpoint of the first attempt, if it was picked already.
     pub(super) picked: Option<PickedEndpoint>,
 }
@@ -76,7 +76,10 @@ pub(crate) enum ReachedEndpoint {
 
 /// An endpoint for a call with streams. A remote endpoint comes with a dedicated channel.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "it is taken apart at once, and a box would cost each stream")]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "destructured immediately; a box would allocate for each stream"
+)]
 pub(crate) enum StreamEndpoint {
     Local(Arc<dyn Endpoint>),
     Remote(DedicatedChannel),
@@ -103,20 +106,20 @@ pub(super) enum ReplySource {
 
 /// The destination of an attempt.
 #[derive(Clone, Copy)]
-pub(super) struct AttemptPlace<'a> {
+pub(super) struct Destination<'a> {
     pub(super) node: NodeId,
     pub(super) name: &'a str,
     /// Whether the service declares the method idempotent.
-    pub(super) may_run_twice: bool,
+    pub(super) is_idempotent: bool,
 }
 
-impl<'a> AttemptPlace<'a> {
+impl<'a> Destination<'a> {
     pub(super) fn remote(remote: &'a PeerEndpoint, method: usize) -> Self {
-        Self { node: remote.node(), name: remote.name(), may_run_twice: remote.is_idempotent(method) }
+        Self { node: remote.node(), name: remote.name(), is_idempotent: remote.is_idempotent(method) }
     }
 
-    pub(super) fn own(node: &'a NodeInner, may_run_twice: bool) -> Self {
-        Self { node: node.id(), name: node.name(), may_run_twice }
+    pub(super) fn local(node: &'a NodeInner, is_idempotent: bool) -> Self {
+        Self { node: node.id(), name: node.name(), is_idempotent }
     }
 }
 
@@ -128,11 +131,11 @@ impl CallAttempts {
             terms,
             failed_nodes: Vec::new(),
             last_failure: None,
-            pauses: 0,
-            pause_end: None,
+            backoffs: 0,
+            backoff_end: None,
             is_remote_only: false,
-            barred: Vec::new(),
-            has_second_run: false,
+            excluded_nodes: Vec::new(),
+            was_repeated: false,
             picked: None,
         }
     }
@@ -173,9 +176,9 @@ impl CallAttempts {
         classify: Classify<'_>,
     ) -> Result<Option<RawReply>, Failure> {
         match endpoint {
-            ReachedEndpoint::Local(local) if self.retries_own(&*local) => {
+            ReachedEndpoint::Local(local) if self.may_retry_local(&*local) => {
                 let (node, method) = (Arc::clone(&self.node), self.local_method(&*local));
-                let at = AttemptPlace::own(&node, method.is_ok_and(|found| found.method.idempotent));
+                let at = Destination::local(&node, method.is_ok_and(|found| found.method.idempotent));
                 match self.start_local(&local, arguments) {
                     Ok(call) => self.follow_encoded(at, call, arguments, classify).await,
                     Err(failure) => self.retry(at, failure).map(|()| None),
@@ -183,7 +186,7 @@ impl CallAttempts {
             }
             ReachedEndpoint::Local(local) => self.call_local(&local, arguments).await.map(Some),
             ReachedEndpoint::Remote { remote, channel } => {
-                let at = AttemptPlace::remote(&remote, self.terms.method);
+                let at = Destination::remote(&remote, self.terms.method);
                 let choice = Choice::remote(&self.node, &self.route, &remote).after(&self.failed_nodes);
                 let encoded = arguments.in_codec(channel.codec())?;
                 match self.terms.send_attempt(choice, &channel, encoded, Instant::now(), Waker::noop()) {
@@ -202,7 +205,7 @@ impl CallAttempts {
         classify: Classify<'_>,
     ) -> Result<RawReply, Failure> {
         arguments.expect_answer_in(codec);
-        let at = AttemptPlace::remote(&remote, self.terms.method);
+        let at = Destination::remote(&remote, self.terms.method);
         match self.follow_encoded(at, result, arguments, classify).await? {
             Some(reply) => Ok(reply),
             None => self.call(arguments, classify).await,
@@ -212,15 +215,15 @@ impl CallAttempts {
     /// Like [`follow`](Self::follow), for an encoded reply. Returns `None` if the call should be retried.
     async fn follow_encoded(
         &mut self,
-        at: AttemptPlace<'_>,
+        at: Destination<'_>,
         attempt: impl Future<Output = AttemptResult> + Send,
         arguments: &mut EncodedArguments,
         classify: Classify<'_>,
     ) -> Result<Option<RawReply>, Failure> {
         let (mut answer, codec) = (None, arguments.answer_codec());
-        let attempt = attempt.map(|ended| ended.keep(&mut answer, |reply| classify(codec, reply)));
-        let sequel = self.follow(at, pin!(attempt), arguments, classify).await?;
-        Ok(match sequel {
+        let attempt = attempt.map(|ended| ended.store_reply(&mut answer, |reply| classify(codec, reply)));
+        let reply_source = self.follow(at, pin!(attempt), arguments, classify).await?;
+        Ok(match reply_source {
             ReplySource::Answered => answer,
             ReplySource::Replaced(reply) => Some(reply),
             ReplySource::Retry => None,
@@ -307,19 +310,19 @@ impl CallAttempts {
         arguments: &[u8],
     ) -> Result<(), Failure> {
         loop {
-            match channel.try_send(self.terms.method, head, arguments, SendRoom::Awaited) {
+            match channel.try_send(self.terms.method, head, arguments, SendMode::Awaited) {
                 TrySend::Sent => return Ok(()),
                 TrySend::Failed(failure) => return Err(failure),
                 TrySend::Full => {
-                    let room = timeout_at(self.deadline(), channel.wait_for_send_room());
+                    let room = timeout_at(self.deadline(), channel.wait_for_send_capacity());
                     room.await.map_err(|_elapsed| one_way_timed_out())?;
                 }
             }
         }
     }
 
-    /// Performs a call or a one-way send, depending on how the service declares the method. Tools know only
-    /// the method's name.
+    /// Performs a call or a one-way send, depending on how the service declares the method. Used by tools,
+    /// which know only the method's name.
     pub(crate) async fn call_or_send(
         &mut self,
         arguments: &mut EncodedArguments,

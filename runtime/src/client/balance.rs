@@ -24,7 +24,7 @@ use self::instance::ServiceHealth;
 pub(crate) use self::{
     instance::Instance,
     latency::{MethodSlot, STALL_MIN},
-    pool::{Member, MemberEndpoint, PickRequest, Pool, Standing, Tier},
+    pool::{Member, MemberEndpoint, PickRequest, Pool, RankedMember, Tier},
     ticket::{AnswerKind, Basis, CountedCall, Ticket},
 };
 use crate::{node::NodeInner, report::Ejection};
@@ -56,7 +56,8 @@ impl Instances {
         let KnownService { health, instances } = services.entry(Arc::clone(service)).or_insert_with(|| {
             KnownService { health: Arc::new(ServiceHealth::new(node, service)), instances: BTreeMap::new() }
         });
-        instances.retain(|id, known| snapshot.node(*id).is_some_and(|record| known.is_of(record)));
+        instances
+            .retain(|id, known| snapshot.node(*id).is_some_and(|record| known.is_same_incarnation(record)));
         let instance = |record: &NodeRecord| {
             Arc::clone(instances.entry(record.id).or_insert_with(|| Arc::new(Instance::new(health, record))))
         };
@@ -68,7 +69,9 @@ impl Instances {
         let services = self.0.lock();
         let listed = services.iter().flat_map(|(name, service)| {
             let records = snapshot.endpoints(name).iter();
-            records.filter_map(|record| service.instances.get(&record.id).filter(|known| known.is_of(record)))
+            records.filter_map(|record| {
+                service.instances.get(&record.id).filter(|known| known.is_same_incarnation(record))
+            })
         });
         listed.filter_map(|instance| instance.ejection()).collect()
     }

@@ -119,18 +119,18 @@ where
         if let Some(pinning) = client.pinning() {
             return self.start_pinned(pinning, arguments, terms, now, caller);
         }
-        if terms.is_of_moving_entity() {
-            return self.attempting(client.new_attempts(terms).at_holder(), &arguments);
+        if terms.is_from_moving_entity() {
+            return self.enter_retry_loop(client.new_attempts(terms).at_holder(), &arguments);
         }
         let table = client.route().table(node);
         let local = match Client::local_endpoint(&table) {
             Ok(local) => local,
             Err(failure) => return State::failed(failure),
         };
-        let skips_own = local.is_none() && table.local.as_ref().is_some_and(|other| !other.is_raw());
-        let call = client.route().counted(terms.method, now);
-        let Some(picked) = table.pick_for(terms.method, call, skips_own) else {
-            return self.attempting(client.new_attempts(terms), &arguments);
+        let skips_local = local.is_none() && table.local.as_ref().is_some_and(|other| !other.is_raw());
+        let call = client.route().counted_call(terms.method, now);
+        let Some(picked) = table.pick_for(terms.method, call, skips_local) else {
+            return self.enter_retry_loop(client.new_attempts(terms), &arguments);
         };
         terms.count(&picked, call);
         if let Some(target) = picked.remote {
@@ -143,12 +143,12 @@ where
                     caller,
                 );
             }
-        // A key may move, and then the call is tried elsewhere.
+        // Keyed calls skip this shortcut and use the retry loop, because the key may move to another node.
         } else if let Some(local) = local.filter(|_| terms.key().is_none()) {
             let call = LocalCall::<C, A, R> { local, arguments, make: self.make };
             return State::Boxed(call.start(client, self.forms, terms, now));
         }
-        self.attempting(client.new_attempts(terms).starting_at(table.endpoint(&picked)), &arguments)
+        self.enter_retry_loop(client.new_attempts(terms).starting_at(table.endpoint(&picked)), &arguments)
     }
 
     /// Sends the first attempt to another node.
@@ -180,14 +180,14 @@ where
         }
         let mut attempts = self.invocation.client.new_attempts(terms);
         match attempts.retry_after(remote, failure) {
-            Ok(()) => self.attempting(attempts, arguments),
+            Ok(()) => self.enter_retry_loop(attempts, arguments),
             Err(failure) => State::failed(failure),
         }
     }
 
     /// Continues in the retry loop, which can wait for an endpoint.
     #[cold]
-    fn attempting(&self, mut attempts: CallAttempts, arguments: &A) -> State<A, R> {
+    fn enter_retry_loop(&self, mut attempts: CallAttempts, arguments: &A) -> State<A, R> {
         let (forms, encoded) = (self.forms, EncodedArguments::new(attempts.route.spec.codec, arguments));
         State::Boxed(Box::pin(async move {
             let mut arguments = encoded.map_err(|failure| failure.after(attempts.last_failure.as_ref()))?;
@@ -227,7 +227,7 @@ where
                     let local = downcast::<C>(local)?;
                     local.inbox.admit(attempts.deadline(), Instant::now()).await?;
                     let call = LocalCall::<C, A, R> { local, arguments, make };
-                    let answer = call.once(&attempts.node, attempts.terms, Instant::now())?;
+                    let answer = call.attempt_once(&attempts.node, attempts.terms, Instant::now())?;
                     in_turn(turn, answer).await
                 }
                 ReachedEndpoint::Remote { remote, channel } => {
@@ -373,8 +373,8 @@ where
     fn through_layers(&self, arguments: A) -> State<A, R> {
         let (make, forms) = (self.make, self.forms);
         State::Boxed(self.invocation.through_layers(move |invocation| {
-            let mut below = Self { invocation, make, forms, state: State::New(arguments) };
-            poll_fn(move |cx| below.poll_answer(cx))
+            let mut inner = Self { invocation, make, forms, state: State::New(arguments) };
+            poll_fn(move |cx| inner.poll_answer(cx))
         }))
     }
 }

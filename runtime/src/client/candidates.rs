@@ -33,17 +33,17 @@ pub(super) fn list<T>(node: &NodeInner, route: &Route, client: impl Fn(Selection
     let (table, snapshot) = (route.table(node), node.snapshot());
     let call = Some(CountedCall { slot: MethodSlot::default(), now: Instant::now() });
     let request = PickRequest { call, ..PickRequest::default() };
-    let standings = table.pool.as_ref().map(|pool| pool.standings(&request)).unwrap_or_default();
+    let ranked_members = table.pool.as_ref().map(|pool| pool.ranked_members(&request)).unwrap_or_default();
     let candidate = |record: &Arc<NodeRecord>| {
         let node = Arc::clone(record);
-        match standings.iter().find(|one| one.member.instance.node() == record.id) {
+        match ranked_members.iter().find(|one| one.member.instance.node() == record.id) {
             Some(one) => Candidate {
                 rank: one.tier as u32 * 2 + u32::from(one.is_far),
                 client: client(Selection::Chosen(Arc::clone(&one.member.instance))),
                 node,
             },
             None => Candidate {
-                rank: Tier::Spare as u32 * 2,
+                rank: Tier::ZeroWeight as u32 * 2,
                 client: client(Selection::Node(Arc::clone(record))),
                 node,
             },

@@ -6,7 +6,7 @@ use tokio::time::Instant;
 use crate::{
     client::{
         PeerEndpoint, Route,
-        balance::{Basis, PickRequest, Standing, Tier},
+        balance::{Basis, PickRequest, RankedMember, Tier},
     },
     node::NodeInner,
     telemetry::{Span, names},
@@ -20,7 +20,7 @@ const CANDIDATES_MAX: usize = 8;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Choice<'a> {
     node: &'a NodeInner,
-    /// None for the endpoint on this node.
+    /// `None` for the endpoint on this node.
     remote: Option<(&'a Route, &'a PeerEndpoint)>,
     /// The nodes where the call has failed already.
     failed: &'a [NodeId],
@@ -75,10 +75,10 @@ impl<'a> Choice<'a> {
         if self.is_pinned {
             return;
         }
-        let call = Some(route.counted(method, Instant::now()));
+        let call = Some(route.counted_call(method, Instant::now()));
         let request = PickRequest { excluded: self.failed, call, ..PickRequest::default() };
         match &route.table(self.node).pool {
-            Some(pool) => describe_candidates(&pool.standings(&request), span),
+            Some(pool) => describe_candidates(&pool.ranked_members(&request), span),
             None => {
                 span.set_texts(names::CANDIDATES, std::iter::once(format!("{} 0 connected", remote.name())))
             }
@@ -86,26 +86,26 @@ impl<'a> Choice<'a> {
     }
 }
 
-fn describe_candidates(all: &[Standing<'_>], span: &mut Span) {
-    let name = |one: &Standing<'_>| one.member.instance.name().to_owned();
+fn describe_candidates(all: &[RankedMember<'_>], span: &mut Span) {
+    let name = |one: &RankedMember<'_>| one.member.instance.name().to_owned();
     let mut tried = all.iter().filter(|one| one.tier == Tier::Tried).peekable();
     if tried.peek().is_some() {
         span.set_texts(names::TRIED, tried.map(name));
     }
-    let left_out = all.len().saturating_sub(CANDIDATES_MAX);
-    if left_out > 0 {
-        span.set(names::CANDIDATES_LEFT_OUT, i64::try_from(left_out).unwrap_or(i64::MAX));
+    let omitted = all.len().saturating_sub(CANDIDATES_MAX);
+    if omitted > 0 {
+        span.set(names::CANDIDATES_LEFT_OUT, i64::try_from(omitted).unwrap_or(i64::MAX));
     }
     // List both the best and the worst, so that ejections are visible even with many instances.
     let (best, rest) = all.split_at(all.len().min(CANDIDATES_MAX / 2));
-    let named = best.iter().chain(rest.iter().skip(left_out));
+    let named = best.iter().chain(rest.iter().skip(omitted));
     span.set_texts(
         names::CANDIDATES,
         named.map(|one| format!("{} {} {}", name(one), one.latency_us, state(one))),
     );
 }
 
-const fn state(candidate: &Standing<'_>) -> &'static str {
+const fn state(candidate: &RankedMember<'_>) -> &'static str {
     match candidate.tier {
         Tier::Healthy if !candidate.is_far => "connected",
         Tier::Healthy if candidate.member.is_in_other_zone => "other_zone",
@@ -115,7 +115,7 @@ const fn state(candidate: &Standing<'_>) -> &'static str {
         Tier::Suspect => "suspect",
         Tier::Ejected => "ejected",
         Tier::NoSession => "no_session",
-        Tier::Spare => "no_weight",
+        Tier::ZeroWeight => "no_weight",
         Tier::Tried => "tried",
         Tier::Lost => "lost",
     }
@@ -125,7 +125,7 @@ const fn basis_name(basis: Basis) -> &'static str {
     match basis {
         Basis::Probe => "probe",
         Basis::Weight => "weight",
-        Basis::Own => "own",
+        Basis::Local => "own",
         Basis::LessBusy => "less_busy",
         Basis::Faster => "faster",
         Basis::Spillover => "spillover",

@@ -16,7 +16,7 @@ use crate::{
         CallOptions, Route,
         answer::unreadable,
         attempts::StreamEndpoint,
-        raw::{self, Answered, attempts_by_name, route_to_method, terms_by_name},
+        raw::{self, ReplyWithStream, attempts_by_name, route_to_method, terms_by_name},
         selection::Selection,
     },
     codec::{Codec, Json},
@@ -92,10 +92,10 @@ pub(crate) async fn call_json(
     call: JsonCall<'_>,
     parent: Trace,
 ) -> Result<Json, DynamicError<Json>> {
-    let whole = route_to_method(node, guest, call.service, None, Codec::Json, call.method);
+    let full_route = route_to_method(node, guest, call.service, None, Codec::Json, call.method);
     let route = match call.key {
-        Some(key) => Arc::new(whole.part(Selection::Key(CallKey::new(key)))),
-        None => whole,
+        Some(key) => Arc::new(full_route.subset(Selection::Key(CallKey::new(key)))),
+        None => full_route,
     };
     let options =
         CallOptions { timeout: Some(call.timeout), trace: parent, ..CallOptions::of(&route.selection) };
@@ -130,9 +130,9 @@ fn bytes_of(arguments: &Json) -> Bytes {
 /// Decodes the reply to a call with streams as JSON.
 ///
 /// # Errors
-/// The reply is not JSON.
+/// Fails if the reply is not JSON.
 pub(crate) fn read_streams<T: DeserializeOwned>(
-    Answered { reply, items }: Answered<T>,
+    ReplyWithStream { reply, items }: ReplyWithStream<T>,
 ) -> Result<Result<StreamAnswer<T>, ServiceError<T>>, Failure> {
     if let Some(items) = items {
         return Ok(Ok(StreamAnswer::Items(items)));

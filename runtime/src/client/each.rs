@@ -31,15 +31,15 @@ where
     A: Fn(&Arc<NodeRecord>) -> F,
 {
     let snapshot = node.snapshot();
-    let offering = route.records(node, &snapshot);
-    let selected = offering.iter().filter(|record| route.selection.admits(&record.name, record.id));
-    let asking: Vec<_> = selected.map(|record| (record.name.clone(), record.id, ask(record))).collect();
+    let instances = route.records(node, &snapshot);
+    let selected = instances.iter().filter(|record| route.selection.admits(&record.name, record.id));
+    let calls: Vec<_> = selected.map(|record| (record.name.clone(), record.id, ask(record))).collect();
     async move {
-        let asking = asking.into_iter().map(|(node, id, asked)| async move {
-            let answer = asked.await;
+        let calls = calls.into_iter().map(|(node, id, call)| async move {
+            let answer = call.await;
             (id, FromNode { node, answer })
         });
-        let mut answers: Vec<_> = stream::iter(asking).buffer_unordered(CONCURRENCY_MAX).collect().await;
+        let mut answers: Vec<_> = stream::iter(calls).buffer_unordered(CONCURRENCY_MAX).collect().await;
         answers.sort_by(|(id, one), (other_id, other)| (&one.node, id).cmp(&(&other.node, other_id)));
         answers.into_iter().map(|(_, answer)| answer).collect()
     }

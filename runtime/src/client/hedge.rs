@@ -14,7 +14,7 @@ use crate::{
     client::{
         EncodedArguments,
         answer::Classify,
-        attempts::{AttemptPlace, CallAttempts, ReplySource},
+        attempts::{CallAttempts, Destination, ReplySource},
         balance::{AnswerKind, Tier},
         outgoing_calls::AttemptResult,
     },
@@ -30,15 +30,15 @@ impl CallAttempts {
     /// Waits for the attempt in flight, and records its result.
     ///
     /// # Errors
-    /// The call has failed, and is not retried.
+    /// Returns the failure of a call that is not retried.
     pub(super) async fn follow(
         &mut self,
-        at: AttemptPlace<'_>,
+        at: Destination<'_>,
         mut attempt: RunningAttempt<'_>,
         arguments: &mut EncodedArguments,
         classify: Classify<'_>,
     ) -> Result<ReplySource, Failure> {
-        let may_repeat = at.may_run_twice && self.allows_two_runs() && !self.has_second_run;
+        let may_repeat = at.is_idempotent && self.is_idempotent_for_caller() && !self.was_repeated;
         let AttemptResult { result, retries_spent } = tokio::select! {
             biased;
             ended = &mut attempt => ended,
@@ -87,14 +87,14 @@ impl CallAttempts {
             return false;
         }
         self.node.counters().retried();
-        self.bar(node);
-        self.has_second_run = true;
+        self.exclude(node);
+        self.was_repeated = true;
         true
     }
 
     async fn hedge(
         &mut self,
-        at: AttemptPlace<'_>,
+        at: Destination<'_>,
         mut first: RunningAttempt<'_>,
         arguments: &mut EncodedArguments,
         classify: Classify<'_>,
@@ -118,7 +118,7 @@ impl CallAttempts {
         record.end(result.as_ref().copied());
         let Err(failure) = result else { return Ok(ReplySource::Answered) };
         let other = if second_failure.is_none() { second.await.ok() } else { None };
-        // One of the two attempts may have run.
+        // The outcome is unknown, because one of the two attempts may have run.
         other.map(ReplySource::Replaced).ok_or_else(|| failure.with_outcome(Outcome::Unknown).at(at.name))
     }
 

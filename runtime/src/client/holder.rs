@@ -1,4 +1,5 @@
-//! Routes calls from a moving entity's `stopping` hook first to the instance that still holds the called key.
+//! Routes the keyed calls that an entity's `stopping` hook makes during a handover. They go first to the
+//! *holder*: the previous owner of the called key, where its entity may still be active.
 //!
 //! Otherwise the new owner would wait for the called entity's `stopping` hook, which may in turn be waiting
 //! for the caller.
@@ -14,7 +15,7 @@ impl CallAttempts {
     #[cold]
     pub(super) fn at_holder(mut self) -> Self {
         if let Some(holder) = self.likely_holder() {
-            self.route = Arc::new(self.route.part(Selection::Node(holder)));
+            self.route = Arc::new(self.route.subset(Selection::Node(holder)));
         }
         self
     }
@@ -22,9 +23,9 @@ impl CallAttempts {
     /// Directs all further attempts to the key's current owner.
     pub(super) fn leave_holder(&mut self) {
         if let (Selection::Node(_), Some(key)) = (&self.route.selection, self.terms.key())
-            && self.terms.is_of_moving_entity()
+            && self.terms.is_from_moving_entity()
         {
-            self.route = Arc::new(self.route.part(Selection::Key(key.clone())));
+            self.route = Arc::new(self.route.subset(Selection::Key(key.clone())));
         }
     }
 
@@ -33,7 +34,10 @@ impl CallAttempts {
     fn likely_holder(&self) -> Option<Arc<NodeRecord>> {
         let key = self.terms.key().filter(|_| self.route.spec.target.is_none())?.text();
         let (node, service, snapshot) = (&self.node, &*self.route.spec.service, self.node.snapshot());
-        if node.service(service).is_some_and(|own| own.entities().is_some_and(|lives| lives.has(key))) {
+        if node
+            .service(service)
+            .is_some_and(|own| own.entities().is_some_and(|activations| activations.has(key)))
+        {
             return snapshot.node(node.id()).cloned();
         }
         let second = node.key_owners(&snapshot, service).second_of(key)?;

@@ -106,12 +106,16 @@ impl<C: Contract> Invocation<C> {
         &mut self,
         answer: Result<Result<T, E>, Failure>,
     ) -> Result<Result<T, E>, Failure> {
-        if matches!(answer, Ok(Ok(_))) && self.recorded.is_none() { answer } else { self.end_noted(answer) }
+        if matches!(answer, Ok(Ok(_))) && self.recorded.is_none() {
+            answer
+        } else {
+            self.end_slow_path(answer)
+        }
     }
 
     /// The slow path of [`end`](Self::end), for a failed or recorded invocation.
     #[cold]
-    fn end_noted<T, E: 'static>(
+    fn end_slow_path<T, E: 'static>(
         &mut self,
         answer: Result<Result<T, E>, Failure>,
     ) -> Result<Result<T, E>, Failure> {
@@ -175,7 +179,7 @@ impl<C: Contract> Invocation<C> {
     /// Returns the layers' view of the invocation.
     ///
     /// # Errors
-    /// The call cannot be made: *not sent*.
+    /// *Not sent*, if the options are invalid or the call may not start.
     fn call_facts(&self) -> Result<CallFacts, Failure> {
         let terms = self.options.call_terms(self.method, self.client.node().config(), Instant::now())?;
         Ok(CallFacts {

@@ -12,8 +12,9 @@ pub(super) const QUICK_CALL_MAX: Duration = Duration::from_millis(1);
 /// A call that takes longer, but at most this time, is *late*: one of the two processes may have paused.
 /// After a slower call, the method no longer counts as quick.
 const LATE_CALL_MAX: Duration = Duration::from_millis(10);
-/// A method stops being quick after this many consecutive reads with late calls. If one pause were enough,
-/// calls would be spread over endpoints, need more packets, and stay late as a result.
+/// A method stops being quick after this many consecutive channel reads that contain late replies. If one
+/// were enough, a brief pause would spread the calls over endpoints, where they would need more packets and
+/// stay late as a result.
 const LATE_READS_MAX: u8 = 8;
 
 /// An endpoint's load, estimated from the replies on a channel.
@@ -24,8 +25,8 @@ pub(crate) struct Load {
     quick_methods: QuickMethods,
 }
 
-/// For each of the first 64 methods, the reads with late calls left before it stops being quick. 0 if it is
-/// not quick.
+/// For each of the first 64 methods, how many more reads with late replies it takes until the method stops
+/// being quick. 0 if the method is not quick.
 #[derive(Debug)]
 struct QuickMethods([AtomicU8; u64::BITS as usize]);
 
@@ -78,7 +79,8 @@ impl Load {
     /// Records call durations. One late or slow call outweighs the quick calls of its method.
     pub(super) fn add_times(&self, times: &ReplyTimes) {
         let mut methods = times.quick | times.late | times.slow;
-        // An endpoint has only one channel that accepts calls, so only one task writes these values.
+        // Plain loads and stores suffice: an endpoint has only one channel that accepts calls, so only one
+        // task writes these values.
         while let Some(reads_left) = self.quick_methods.0.get(methods.trailing_zeros() as usize) {
             let method = 1 << methods.trailing_zeros();
             let left = match (times.slow & method, times.late & method) {
@@ -102,7 +104,7 @@ impl Load {
         self.quick_methods.0.get(method).is_some_and(|reads_left| reads_left.load(Relaxed) > 0)
     }
 
-    pub(super) fn replied(&self, age: u8) {
+    pub(super) fn set_queue_age(&self, age: u8) {
         self.queue_age.store(age.into(), Relaxed);
     }
 

@@ -17,7 +17,7 @@ use crate::{
     client::{
         Choice, Client, EncodedArguments,
         answer::{self, decode},
-        attempts::{AttemptPlace, CallAttempts, ReplySource},
+        attempts::{CallAttempts, Destination, ReplySource},
         options::CallTerms,
         outgoing_calls::AttemptResult,
     },
@@ -52,12 +52,12 @@ where
         now: Instant,
     ) -> BoxFuture<'static, CallResult<R>> {
         if !Self::needs_copy(&terms) && self.local.inbox.admit_at_once(1) {
-            return match self.once(client.node(), terms, now) {
+            return match self.attempt_once(client.node(), terms, now) {
                 Ok(answer) => Box::pin(answer),
                 Err(failure) => Box::pin(future::ready(Err(failure))),
             };
         }
-        Box::pin(self.here_or_elsewhere(client.new_attempts(terms).remote_only(), forms, now))
+        Box::pin(self.call_with_failover(client.new_attempts(terms).remote_only(), forms, now))
     }
 
     #[inline]
@@ -67,7 +67,7 @@ where
         })
     }
 
-    async fn here_or_elsewhere(
+    async fn call_with_failover(
         self,
         mut attempts: CallAttempts,
         forms: Forms<R>,
@@ -87,19 +87,20 @@ where
             let needs_copy = has_others && Self::needs_copy(&attempts.terms);
             // Arguments that cannot be encoded can still be moved.
             let Some(Ok(mut copy)) = needs_copy.then(|| EncodedArguments::new(codec, &self.arguments)) else {
-                return self.once(&node, attempts.terms, Instant::now())?.await;
+                return self.attempt_once(&node, attempts.terms, Instant::now())?.await;
             };
-            let at = AttemptPlace::own(&node, C::METHODS[attempts.terms.method].idempotent);
+            let at = Destination::local(&node, C::METHODS[attempts.terms.method].idempotent);
             let (local, mut answer) = (Arc::clone(&self.local), None);
-            let sequel = match self.queue(&node, &mut attempts.terms, Instant::now()) {
+            let reply_source = match self.queue(&node, &mut attempts.terms, Instant::now()) {
                 Ok(queued) => {
-                    let attempt = timeout_at(attempts.deadline(), queued)
-                        .map(|ended| result(&local, ended).keep(&mut answer, answer::of_result::<C, _, _>));
+                    let attempt = timeout_at(attempts.deadline(), queued).map(|ended| {
+                        result(&local, ended).store_reply(&mut answer, answer::of_result::<C, _, _>)
+                    });
                     attempts.follow(at, pin!(attempt), &mut copy, &classify).await?
                 }
                 Err(failure) => attempts.retry(at, failure).map(|()| ReplySource::Retry)?,
             };
-            match sequel {
+            match reply_source {
                 ReplySource::Answered => return answer.ok_or_else(Failure::unanswered),
                 ReplySource::Replaced(raw) => return decode::<R>(forms, copy.answer_codec(), &raw),
                 ReplySource::Retry => copy,
@@ -111,7 +112,7 @@ where
 
     /// Runs a single attempt in its reserved slot. The returned future waits for the reply.
     #[inline]
-    pub(super) fn once(
+    pub(super) fn attempt_once(
         self,
         node: &NodeInner,
         mut terms: CallTerms,
@@ -167,10 +168,10 @@ pub(super) async fn in_turn<T>(turn: impl Send, call: impl Future<Output = T>) -
     }
 }
 
-/// The typed endpoint on this node.
+/// Downcasts the local endpoint to its contract's type.
 ///
 /// # Errors
-/// The endpoint has another contract: *not sent*.
+/// *Not sent*, if the endpoint has another contract.
 pub(crate) fn downcast<C: Contract>(local: Arc<dyn Endpoint>) -> Result<Arc<LocalEndpoint<C>>, Failure> {
     local.as_any().downcast().map_err(|_other| {
         let detail = "this node serves another contract of the same name; use the trait that the node serves";

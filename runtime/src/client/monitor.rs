@@ -23,7 +23,7 @@ use crate::{
 #[must_use = "a monitor does nothing until it is awaited"]
 pub struct Monitor {
     /// Set once the watch is established, so that a stop can no longer be missed.
-    watches: Arc<Cancel>,
+    established: Arc<Cancel>,
     state: State,
 }
 
@@ -31,7 +31,7 @@ enum State {
     Waiting(BoxFuture<'static, Ended>),
     /// The target stopped while [`Monitor::ready`] was being awaited.
     Ended(Ended),
-    Told,
+    Done,
 }
 
 impl Monitor {
@@ -39,18 +39,18 @@ impl Monitor {
     pub(super) fn new(node: &Arc<NodeInner>, route: &Route) -> Self {
         let (service, selection) = (Arc::clone(&route.spec.service), &route.selection);
         let (snapshot, key) = (node.snapshot(), selection.key().map(|key| Arc::clone(key.text())));
-        let watches = Arc::<Cancel>::default();
+        let established = Arc::<Cancel>::default();
         let callback = route.spec.target.and_then(|target| target.callback);
         let watched = Watched {
             service: Arc::clone(&service),
             instance: None,
             key,
             callback,
-            watches: Arc::clone(&watches),
+            established: Arc::clone(&established),
         };
         if let Some(target) = route.spec.target {
-            let waiting = Box::pin(target_end(Arc::clone(node), target, watched));
-            return Self { watches, state: State::Waiting(waiting) };
+            let waiting = Box::pin(wait_for_target_stop(Arc::clone(node), target, watched));
+            return Self { established, state: State::Waiting(waiting) };
         }
         let instance = match &watched.key {
             Some(key) => node.key_owners(&snapshot, &service).of(key).and_then(|owner| snapshot.node(owner)),
@@ -63,12 +63,12 @@ impl Monitor {
         let watched = Watched { instance: instance.cloned(), ..watched };
         let waiting: BoxFuture<'static, _> = if is_missing {
             let named = selection.node_name().map(str::to_owned);
-            let what = Monitored { node: named, ..watched.shown() };
+            let what = Monitored { node: named, ..watched.to_monitored() };
             Box::pin(ready(Ended::proven(what, EndReason::NotThere)))
         } else {
             node.control().monitor(Arc::clone(node), watched)
         };
-        Self { watches, state: State::Waiting(waiting) }
+        Self { established, state: State::Waiting(waiting) }
     }
 
     /// Waits until monitoring is established. From then on no stop is missed, even while the monitor is not
@@ -79,11 +79,11 @@ impl Monitor {
     pub async fn ready(&mut self) {
         poll_fn(|cx| {
             if let State::Waiting(waiting) = &mut self.state
-                && !self.watches.is_cancelled()
+                && !self.established.is_cancelled()
             {
                 match waiting.as_mut().poll(cx) {
                     Poll::Ready(ended) => self.state = State::Ended(ended),
-                    Poll::Pending if !self.watches.is_cancelled() => return Poll::Pending,
+                    Poll::Pending if !self.established.is_cancelled() => return Poll::Pending,
                     Poll::Pending => {}
                 }
             }
@@ -94,23 +94,25 @@ impl Monitor {
 }
 
 /// Waits for the target of a reference to stop. Allows one call timeout for its node to appear in gossip.
-async fn target_end(node: Arc<NodeInner>, target: Target, watched: Watched) -> Ended {
-    let heard = timeout(node.config().call_timeout, async {
+async fn wait_for_target_stop(node: Arc<NodeInner>, target: Target, watched: Watched) -> Ended {
+    let lookup = timeout(node.config().call_timeout, async {
         loop {
             let mut changes = node.follow_changes();
-            match target.life(&node, &node.snapshot()) {
-                TargetLiveness::Unheard => changes.changed().await,
+            match target.liveness(&node, &node.snapshot()) {
+                TargetLiveness::Unknown => changes.changed().await,
                 known => return known,
             }
         }
     });
-    match heard.await {
+    match lookup.await {
         Ok(TargetLiveness::Alive(record)) => {
             node.control().monitor(Arc::clone(&node), Watched { instance: Some(record), ..watched }).await
         }
-        Ok(TargetLiveness::Over(EndReason::Silent)) => Ended::presumed(watched.shown(), EndReason::Silent),
-        Ok(TargetLiveness::Over(why)) => Ended::proven(watched.shown(), why),
-        Ok(TargetLiveness::Unheard) | Err(_) => Ended::presumed(watched.shown(), EndReason::NotThere),
+        Ok(TargetLiveness::Stopped(EndReason::Silent)) => {
+            Ended::presumed(watched.to_monitored(), EndReason::Silent)
+        }
+        Ok(TargetLiveness::Stopped(why)) => Ended::proven(watched.to_monitored(), why),
+        Ok(TargetLiveness::Unknown) | Err(_) => Ended::presumed(watched.to_monitored(), EndReason::NotThere),
     }
 }
 
@@ -120,7 +122,7 @@ impl Future for Monitor {
     type Output = Ended;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Ended> {
-        let ended = match std::mem::replace(&mut self.state, State::Told) {
+        let ended = match std::mem::replace(&mut self.state, State::Done) {
             State::Ended(ended) => ended,
             State::Waiting(mut waiting) => match waiting.as_mut().poll(cx) {
                 Poll::Ready(ended) => ended,
@@ -129,7 +131,7 @@ impl Future for Monitor {
                     return Poll::Pending;
                 }
             },
-            State::Told => panic!("a monitor was polled after it had resolved"),
+            State::Done => panic!("a monitor was polled after it had resolved"),
         };
         Poll::Ready(ended)
     }
@@ -137,6 +139,6 @@ impl Future for Monitor {
 
 impl fmt::Debug for Monitor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Monitor").field("watches", &self.watches.is_cancelled()).finish_non_exhaustive()
+        f.debug_struct("Monitor").field("watches", &self.established.is_cancelled()).finish_non_exhaustive()
     }
 }

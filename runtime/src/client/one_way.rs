@@ -20,7 +20,7 @@ use crate::{
         attempts::{CallAttempts, ReachedEndpoint},
         invocation::Invocation,
         local_call::{downcast, in_turn},
-        outgoing_calls::{ChannelCaller, SendRoom, TrySend},
+        outgoing_calls::{ChannelCaller, SendMode, TrySend},
         pinning::{PinnedTurn, Pinning},
         setters::setters,
     },
@@ -39,7 +39,7 @@ use crate::{
 /// Dropping it before it resolves sends nothing, unless layers have forwarded it by then.
 #[must_use = "a send does nothing until it is awaited"]
 pub struct OneWay<C: Contract, A> {
-    /// Its clock starts when the send has to wait for a slot or an endpoint.
+    /// Its `started_at` is set only when the send has to wait for a slot or an endpoint.
     invocation: Invocation<C>,
     make: fn(A) -> C::Call,
     state: SendState<A>,
@@ -118,7 +118,7 @@ where
                 || Err(Failure::not_sent(Reason::Overloaded, "a layer of the client is not ready"));
             return sending.now_or_never().unwrap_or_else(|| result.get().cloned().unwrap_or_else(not_ready));
         }
-        match self.send_now(&arguments, SendRoom::Tried) {
+        match self.send_now(&arguments, SendMode::Tried) {
             Ok(SendNow::Sent) => Ok(()),
             Ok(SendNow::Full) => Err(queue_full()),
             Ok(SendNow::Failed(failure)) if failure.reason() != Reason::ConnectionLost => Err(failure),
@@ -157,7 +157,8 @@ where
     fn send_local_now(&self, arguments: A) -> Result<(), Failure> {
         let Invocation { client, method, options, .. } = &self.invocation;
         let not_ready = || {
-            let end = client.route().referred().and_then(|referred| referred.end(client.node()));
+            let end =
+                client.route().referred().and_then(|referred| referred.permanent_failure(client.node()));
             end.unwrap_or_else(|| Failure::not_sent(Reason::Unreachable, "no endpoint has been reached yet"))
         };
         let head = options.one_way_head(client.node().config())?;
@@ -184,28 +185,28 @@ where
     /// Fast path: sends with the default head on an open channel to another node. Returns whether it
     /// succeeded; if not, [`send_now`](Self::send_now) handles the send.
     #[inline]
-    fn send_usual(&self, arguments: &A) -> bool {
+    fn send_fast_path(&self, arguments: &A) -> bool {
         let Invocation { client, method, options, .. } = &self.invocation;
         let node = client.node();
-        if client.has_layers() || !options.is_usual_send(node.config()) || node.has_ended() {
+        if client.has_layers() || !options.is_default_send(node.config()) || node.has_ended() {
             return false;
         }
         let sent = self.with_open_channel(|_, channel| {
-            let send = |encoded: &[u8]| channel.send_usual(*method, encoded);
+            let send = |encoded: &[u8]| channel.send_fast_path(*method, encoded);
             channel.codec().encode_in_scratch(arguments, Role::Arguments, send).is_ok_and(|is_sent| is_sent)
         });
         sent == Some(true)
     }
 
     /// Sends on an open channel to another node, if the channel has capacity.
-    fn send_now(&self, arguments: &A, room: SendRoom) -> Result<SendNow, Failure> {
+    fn send_now(&self, arguments: &A, mode: SendMode) -> Result<SendNow, Failure> {
         let node = self.invocation.client.node();
         if node.has_ended() {
             return Err(node.stopped_failure());
         }
         let sent = self.with_open_channel(|remote, channel| {
             self.invocation.options.set_destination(remote.name());
-            self.send_on(channel, arguments, room)
+            self.send_on(channel, arguments, mode)
         });
         sent.unwrap_or(Ok(SendNow::NotReady))
     }
@@ -231,9 +232,9 @@ where
         Some(send(remote, channel))
     }
 
-    fn send_on(&self, channel: &ChannelCaller, arguments: &A, room: SendRoom) -> Result<SendNow, Failure> {
+    fn send_on(&self, channel: &ChannelCaller, arguments: &A, mode: SendMode) -> Result<SendNow, Failure> {
         let head = self.invocation.options.one_way_head(self.invocation.client.node().config())?;
-        let send = |encoded: &[u8]| channel.try_send(self.invocation.method, &head, encoded, room);
+        let send = |encoded: &[u8]| channel.try_send(self.invocation.method, &head, encoded, mode);
         Ok(match channel.codec().encode_in_scratch(arguments, Role::Arguments, send)? {
             TrySend::Sent => SendNow::Sent,
             TrySend::Full => SendNow::Full,
@@ -360,12 +361,12 @@ where
         let this = self.get_mut();
         this.record();
         if let SendState::New(arguments) = &this.state
-            && this.send_usual(arguments)
+            && this.send_fast_path(arguments)
         {
             this.state = SendState::Done;
             return Poll::Ready(this.end(Ok(())));
         }
-        this.poll_longer_way(cx)
+        this.poll_slow_path(cx)
     }
 }
 
@@ -375,7 +376,7 @@ where
 {
     /// Slow path, for a send that has a custom head, goes through layers, is local, or has to wait.
     #[inline(never)]
-    fn poll_longer_way(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Failure>> {
+    fn poll_slow_path(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Failure>> {
         if self.invocation.client.has_layers()
             && let SendState::New(_) = self.state
             && let SendState::New(arguments) = std::mem::replace(&mut self.state, SendState::Done)
@@ -383,7 +384,7 @@ where
             self.state = SendState::Boxed(self.through_layers(arguments, |below| below));
         }
         if let SendState::New(arguments) = &self.state {
-            match self.send_now(arguments, SendRoom::Awaited) {
+            match self.send_now(arguments, SendMode::Awaited) {
                 Ok(SendNow::Full | SendNow::NotReady | SendNow::Failed(_)) => {}
                 sent => {
                     self.state = SendState::Done;

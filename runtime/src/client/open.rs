@@ -31,7 +31,7 @@ pub(crate) struct OpenChannel {
 }
 
 /// Timeout for opening a channel. After it, the call is *not sent*.
-const OPEN_MAX: Duration = Duration::from_secs(5);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Opens a call channel. A node passes the session's `link`, whose limits all its channels share.
 ///
@@ -45,7 +45,7 @@ pub(crate) async fn open(
 ) -> Result<OpenChannel, Failure> {
     // `Unreachable` allows a retry at another endpoint. After the deadline there is no time for
     // one.
-    let late = |_| {
+    let timed_out = |_| {
         let reason = if Instant::now() < deadline { Reason::Unreachable } else { Reason::DeadlineExceeded };
         Failure::not_sent(reason, "the channel was not opened in time")
     };
@@ -58,7 +58,7 @@ pub(crate) async fn open(
             .map_err(|error: WriteError| lost(&error))?;
         let mut frames = Frames::new(reader, limits.message_bytes_max + FRAME_OVERHEAD);
         if let Some(link) = link {
-            frames.set_share(link.large_answers(limits));
+            frames.set_shared_memory(link.large_answers(limits));
             frames.credit = Some(link.credit.channel(id));
         }
         match frames.first().await.map_err(|error| lost(&error))? {
@@ -76,10 +76,10 @@ pub(crate) async fn open(
             None => Err(lost(&"the peer closed the channel")),
         }
     };
-    // With `patience_ms`, the node may have to find an endpoint first, until the deadline.
-    let soon = Instant::now() + OPEN_MAX;
+    // A request with `patience_ms` lets the node wait for an endpoint first, so only the deadline limits it.
+    let soon = Instant::now() + OPEN_TIMEOUT;
     let until = if request.patience_ms > 0 { deadline } else { deadline.min(soon) };
-    timeout_at(until, opening).await.map_err(late)?
+    timeout_at(until, opening).await.map_err(timed_out)?
 }
 
 /// Checks that the service accepts calls of a method.

@@ -31,13 +31,13 @@ pub(crate) struct CallOptions {
     pub(crate) labels: Labels,
     /// Fails at once if no node offers the service.
     pub(crate) fails_fast: bool,
-    /// Undecided if the node has no telemetry.
+    /// The call's trace context. `Undecided` if the node has no telemetry.
     pub(crate) trace: Trace,
     /// The call's traffic statistics, while traffic is being watched.
     pub(crate) watched: Option<Arc<WatchedCall>>,
 }
 
-/// State shared by all attempts of a call.
+/// The *terms* of a call: its deadline, retry allowance, labels and trace, which all its attempts share.
 #[derive(Debug)]
 pub(crate) struct CallTerms {
     pub(crate) method: usize,
@@ -90,7 +90,7 @@ impl CallOptions {
     /// Computes the terms of a call that starts now.
     ///
     /// # Errors
-    /// The call cannot be made: *not sent*.
+    /// *Not sent*, if the options are invalid or the call may not start.
     #[inline]
     pub(crate) fn call_terms(
         &self,
@@ -115,7 +115,7 @@ impl CallOptions {
     /// The head of a one-way send.
     ///
     /// # Errors
-    /// The send cannot be made: *not sent*.
+    /// *Not sent*, if the metadata is invalid or the hop limit is reached.
     #[inline]
     pub(crate) fn one_way_head(&self, config: &Config) -> Result<Head, Failure> {
         self.labels.check(config.limits.metadata_bytes_max)?;
@@ -125,7 +125,7 @@ impl CallOptions {
 
     /// Whether a one-way send has the default head, and is neither traced nor watched.
     #[inline]
-    pub(crate) fn is_usual_send(&self, config: &Config) -> bool {
+    pub(crate) fn is_default_send(&self, config: &Config) -> bool {
         self.labels.is_empty()
             && self.trace.is_undecided()
             && self.watched.is_none()
@@ -181,7 +181,7 @@ impl CallTerms {
 
     /// Whether this is a keyed call from the `stopping` hook of an entity that is being handed over.
     #[inline]
-    pub(crate) fn is_of_moving_entity(&self) -> bool {
+    pub(crate) fn is_from_moving_entity(&self) -> bool {
         self.labels.waiter().and_then(|waiter| waiter.last_job.as_ref()).is_some_and(|job| job.is_moving)
     }
 

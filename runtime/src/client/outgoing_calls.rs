@@ -1,7 +1,8 @@
 //! The caller's end of a call channel, which sends calls to another node.
 //!
 //! Calls are encoded on the caller's task and appended to the outbox. The channel's loop writes the outbox,
-//! delivers each reply to its caller, and enforces the calls' [`deadlines`].
+//! delivers the replies to their callers in batches called *turns* (`turns.rs`), and enforces the calls'
+//! [`deadlines`].
 
 mod deadlines;
 
@@ -63,14 +64,14 @@ const AWAITED_BYTES_MAX: usize = 128 * 1024;
 
 /// Selects the limit on queued bytes that applies to a one-way send.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum SendRoom {
+pub(crate) enum SendMode {
     /// The send waits above the limit.
     Awaited,
     /// The send fails above the limit.
     Tried,
 }
 
-impl SendRoom {
+impl SendMode {
     #[inline]
     const fn bytes(self) -> usize {
         match self {
@@ -93,7 +94,7 @@ pub(crate) struct ChannelCaller {
     credit: OneWayCredit,
     opened: Opened,
     /// One bit for each of the first 64 methods, set if the service accepts the method.
-    taken_methods: u64,
+    accepted_methods: u64,
     refusals: Refusals,
     codec: Codec,
     load: Arc<Load>,
@@ -163,11 +164,11 @@ impl ChannelCaller {
         turns: Arc<RouteTurns>,
     ) -> Self {
         Self {
-            outbox: Outbox::new(SendRoom::Awaited.bytes()),
+            outbox: Outbox::new(SendMode::Awaited.bytes()),
             deadline_wakeup: Notify::new(),
             progress: Notify::new(),
             credit: OneWayCredit::new(tally),
-            taken_methods: (opened.methods.iter().zip(0..u64::BITS))
+            accepted_methods: (opened.methods.iter().zip(0..u64::BITS))
                 .map(|(method, bit)| u64::from(method.refused.is_empty()) << bit)
                 .sum(),
             refusals: Refusals::of(&opened),
@@ -183,13 +184,13 @@ impl ChannelCaller {
     }
 
     /// Prioritizes this channel's calls over the session's streams.
-    pub(crate) fn ahead_of(self, pace: Option<Arc<StreamPace>>) -> Self {
+    pub(crate) fn with_pacer(self, pace: Option<Arc<StreamPace>>) -> Self {
         Self { pace, ..self }
     }
 
     /// Whether frames are queued for the next write, so that another call would be batched with them.
     #[inline]
-    pub(crate) fn is_gathering(&self) -> bool {
+    pub(crate) fn has_queued_frames(&self) -> bool {
         !self.outbox.is_empty()
     }
 
@@ -279,11 +280,11 @@ impl ChannelCaller {
     }
 
     /// Performs a one-way send, if the service's window and the outbox have capacity now.
-    pub(crate) fn try_send(&self, method: usize, head: &Head, arguments: &[u8], room: SendRoom) -> TrySend {
+    pub(crate) fn try_send(&self, method: usize, head: &Head, arguments: &[u8], mode: SendMode) -> TrySend {
         if let Err(failure) = self.check(method, head, arguments.len()) {
             return TrySend::Failed(failure);
         }
-        let pushed = self.push_send(room, |buffer| {
+        let pushed = self.push_send(mode, |buffer| {
             frame::put(buffer, kind::ONE_WAY, |buffer| {
                 head.put(buffer, method, self.opened.metadata_bytes_max);
                 buffer.extend_from_slice(arguments);
@@ -303,9 +304,9 @@ impl ChannelCaller {
     /// Fast path for a one-way send with the default head. Returns whether it succeeded; if not,
     /// [`try_send`](Self::try_send) reports the reason.
     #[inline]
-    pub(crate) fn send_usual(&self, method: usize, arguments: &[u8]) -> bool {
+    pub(crate) fn send_fast_path(&self, method: usize, arguments: &[u8]) -> bool {
         let Some(first) = Head::usual_in_one_byte(method) else { return false };
-        let is_taken = self.taken_methods >> method & 1 == 1
+        let is_accepted = self.accepted_methods >> method & 1 == 1
             && arguments.len() as u64 <= self.opened.message_bytes_max
             && self.refusals.is_empty();
         let put = |buffer: &mut BytesMut| {
@@ -313,19 +314,19 @@ impl ChannelCaller {
             buffer.extend_from_slice(&[kind, a, b, c, d, first]);
             buffer.extend_from_slice(arguments);
         };
-        is_taken && self.push_send(SendRoom::Awaited, put) == Ok(true)
+        is_accepted && self.push_send(SendMode::Awaited, put) == Ok(true)
     }
 
     /// Appends the frame of a one-way send, if the service's window and the outbox have capacity. Returns
     /// whether it was appended.
     #[inline]
-    fn push_send(&self, room: SendRoom, put: impl FnOnce(&mut BytesMut)) -> Result<bool, OutboxClosed> {
+    fn push_send(&self, mode: SendMode, put: impl FnOnce(&mut BytesMut)) -> Result<bool, OutboxClosed> {
         let limit = self.credit.acknowledged.load(Relaxed).saturating_add(self.opened.one_way_window);
         let mut has_room = false;
         self.outbox.push(|buffer| {
             // The outbox is locked, so no other send can change the count.
             let before = self.credit.sent.load(Relaxed);
-            has_room = before < limit && buffer.len() <= room.bytes();
+            has_room = before < limit && buffer.len() <= mode.bytes();
             if has_room {
                 self.credit.sent.store(before + 1, Relaxed);
                 put(buffer);
@@ -336,7 +337,7 @@ impl ChannelCaller {
     }
 
     /// Waits until there may be capacity for a one-way send, or until the channel closes.
-    pub(crate) async fn wait_for_send_room(&self) {
+    pub(crate) async fn wait_for_send_capacity(&self) {
         loop {
             let mut progress = pin!(self.progress.notified());
             // Register before checking, so that a change in between is not missed.
@@ -394,8 +395,8 @@ impl ChannelCaller {
             let (writing, watching) = (pin!(self.outbox.write_to(&mut writer)), pin!(self.watch_deadlines()));
             tokio::select! {
                 biased;
-                // The callers' next calls end a pause between turns, because on a busy runtime the pause's
-                // own wake-up is late.
+                // Also poll the reader when a new call wakes this task during a pause between turns. On a
+                // busy runtime, the pause's own wake-up comes late.
                 ended = when_woken_or(reading.as_mut(), || self.turns.is_pausing()) => match ended {
                     Ok(()) => channel_end::connection_lost("the service closed the channel"),
                     Err(error) => channel_end::from_read_error(&error),
@@ -483,11 +484,11 @@ impl ChannelCaller {
         let (end, mut bytes) = (payload.end, &chunk.bytes[payload]);
         let id = frame::take_varint(&mut bytes, kind::REPLY)?;
         let mut status = frame::take_u8(&mut bytes, kind::REPLY)?;
-        self.load.replied(frame::take_u8(&mut bytes, kind::REPLY)?);
+        self.load.set_queue_age(frame::take_u8(&mut bytes, kind::REPLY)?);
         let retries_spent = Some(take_spent(&mut status, &mut bytes)?);
         let result = RawReply::read(status, chunk.bytes.slice(end - bytes.len()..end))?;
         pending.answer(id, AttemptResult { result, retries_spent }, |call| {
-            // Fast errors must not attract batches of calls.
+            // Record only successful replies, so that fast errors do not attract batches of calls.
             if status::is_value(status) {
                 times.add(call.method, call.sent_at);
             }
@@ -507,11 +508,11 @@ impl ChannelCaller {
                 Ok(())
             }
             kind::OPENED if bytes.len() <= UPDATE_BYTES_MAX => {
-                let news = framed::decode_news(bytes)?;
-                if news.has_ended {
+                let update = framed::decode_update(bytes)?;
+                if update.has_ended {
                     self.retire();
                 } else {
-                    self.refusals.replace(&news);
+                    self.refusals.replace(&update);
                 }
                 Ok(())
             }

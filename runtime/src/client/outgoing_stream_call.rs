@@ -39,8 +39,8 @@ pub(crate) struct FirstReply {
 /// Encodes the frame that starts the call on an open channel. The service must reply by `deadline`, if set.
 pub(crate) fn begin(opened: &Opened, head: &Head, deadline: Option<Instant>, arguments: &[u8]) -> Bytes {
     let remaining = deadline.map_or(0, |deadline| {
-        let left = deadline.saturating_duration_since(Instant::now()).as_millis().max(1);
-        u64::try_from(left).unwrap_or(u64::MAX)
+        let remaining_ms = deadline.saturating_duration_since(Instant::now()).as_millis().max(1);
+        u64::try_from(remaining_ms).unwrap_or(u64::MAX)
     });
     let mut buffer = BytesMut::new();
     frame::put(&mut buffer, kind::STREAM, |buffer| {
@@ -64,8 +64,8 @@ impl StreamCaller {
                 Some(items) => items::send(items, &mut writer, throttle, pending()).await.is_ok(),
                 None => true,
             };
-            // Fails only if the session has ended. Otherwise the session must live until the peer has the
-            // whole stream.
+            // `finish` fails only if the session has closed. Otherwise wait for delivery, to keep the session
+            // open until the peer has the whole stream.
             if is_complete && writer.finish().is_ok() {
                 writer.delivered().await;
             }
@@ -112,7 +112,7 @@ impl StreamCaller {
             biased;
             () = &mut sending => is_sent = true,
             // A failed or dropped call abandons its upload.
-            goes_on = &mut receiving => if goes_on { sending.await },
+            continues = &mut receiving => if continues { sending.await },
         }
         if is_sent {
             receiving.await;

@@ -112,13 +112,13 @@ impl PendingCalls {
         slot: &mut Option<ResultSlot>,
         cx: &Context<'_>,
     ) -> Poll<AttemptResult> {
-        let place = slot.as_ref().expect("a call is not polled after it has resolved").0;
-        if let ResultState::Awaited { caller, .. } = &mut self.results[place] {
+        let index = slot.as_ref().expect("a call is not polled after it has resolved").0;
+        if let ResultState::Awaited { caller, .. } = &mut self.results[index] {
             caller.clone_from(cx.waker());
             return Poll::Pending;
         }
         *slot = None;
-        match self.results.remove(place) {
+        match self.results.remove(index) {
             ResultState::Known(result) => Poll::Ready(result),
             ResultState::Awaited { .. } => unreachable!("the result is known"),
         }
@@ -137,7 +137,7 @@ impl PendingCalls {
     /// `was_awaited` and returns the caller's waker.
     ///
     /// # Errors
-    /// No call has this id.
+    /// Fails if no call has this id.
     #[inline]
     pub(super) fn answer(
         &mut self,
@@ -202,15 +202,19 @@ impl ResultState {
 // === impl AttemptResult ===
 
 impl<T> AttemptResult<T> {
-    /// Moves the reply into `kept`, and returns the result of `summary` in its place.
-    pub(super) fn keep<S>(self, kept: &mut Option<T>, summary: impl FnOnce(&T) -> S) -> AttemptResult<S> {
-        let result = self.result.map(|answer| summary(kept.insert(answer)));
+    /// Moves the reply into `stored`, and returns the result of `summary` in its place.
+    pub(super) fn store_reply<S>(
+        self,
+        stored: &mut Option<T>,
+        summary: impl FnOnce(&T) -> S,
+    ) -> AttemptResult<S> {
+        let result = self.result.map(|answer| summary(stored.insert(answer)));
         AttemptResult { result, retries_spent: self.retries_spent }
     }
 }
 
 impl AttemptResult {
-    /// The channel ended, and its loop gave no reason.
+    /// The result for a call whose channel closed without reporting a reason.
     pub(crate) fn channel_ended() -> Self {
         Self::none(Failure::unknown(Reason::ConnectionLost, "the channel ended without a reason"))
     }

@@ -75,7 +75,7 @@ impl Pinning {
     /// Waits until all earlier calls have started and the endpoint accepts calls.
     ///
     /// # Errors
-    /// The endpoint is lost, or the deadline has passed: *not sent*.
+    /// *Not sent*, if the endpoint is lost or the deadline has passed.
     ///
     /// # Cancel safety
     /// Cancel safe: the turn passes to the next call.
@@ -90,7 +90,9 @@ impl Pinning {
         let queued = QueuedCall(Arc::clone(self));
         let first = timeout_at(attempts.deadline(), Arc::clone(&self.queue).lock_owned()).await;
         let turn = TurnPermit { _first_in_queue: first.map_err(turn_timed_out)?, _queued: queued };
-        if let Some(end) = attempts.route.referred().and_then(|referred| referred.end(&attempts.node)) {
+        if let Some(end) =
+            attempts.route.referred().and_then(|referred| referred.permanent_failure(&attempts.node))
+        {
             return Err(end);
         }
         let endpoint = match self.with_endpoint(|known| known.clone()).await {

@@ -12,5 +12,5 @@ pub(crate) use self::{
     call::{StreamingCall, call, call_with_streams},
     method_routes::{MethodRoutes, attempts_by_name, route_to_method, terms_by_name},
     record::names,
-    streams::{Answered, NamedStreamCall, NamedStreams, run_here},
+    streams::{NamedStreamCall, NamedStreams, ReplyWithStream, run_local},
 };

@@ -73,7 +73,7 @@ impl CallAttempts {
         let half = self.deadline().saturating_duration_since(Instant::now()) / 2;
         let limit = STALL_MIN.min(half) + remote.distance() * 2;
         loop {
-            // `opening` ends at the deadline.
+            // This loop terminates, because `opening` fails at the deadline.
             if let Ok(opened) = timeout(limit.max(TICK), &mut opening).await {
                 return opened;
             }
@@ -84,8 +84,8 @@ impl CallAttempts {
     }
 
     pub(super) fn pick_request(&self, call: Option<CountedCall>) -> PickRequest<'_> {
-        let skips_own = self.is_remote_only || self.failed_nodes.contains(&self.node.id());
-        PickRequest { excluded: &self.failed_nodes, skips_own, call }
+        let skips_local = self.is_remote_only || self.failed_nodes.contains(&self.node.id());
+        PickRequest { excluded: &self.failed_nodes, skips_local, call }
     }
 
     /// Opens a dedicated channel to this endpoint.
@@ -118,8 +118,8 @@ impl CallAttempts {
             let mut changes = self.node.follow_changes();
             let (all_failed, is_offered) = {
                 let table = self.route.table(&self.node);
-                let call =
-                    (purpose == Purpose::Call).then(|| self.route.counted(self.terms.method, Instant::now()));
+                let call = (purpose == Purpose::Call)
+                    .then(|| self.route.counted_call(self.terms.method, Instant::now()));
                 if let Some(picked) = table.pick(&self.pick_request(call))
                     && let Some(endpoint) = table.endpoint(&picked)
                 {
@@ -134,7 +134,7 @@ impl CallAttempts {
                 return Err(failure);
             }
             let referred = self.route.referred();
-            if let Some(end) = referred.and_then(|referred| referred.end(&self.node)) {
+            if let Some(end) = referred.and_then(|referred| referred.permanent_failure(&self.node)) {
                 return Err(end.after(self.last_failure.as_ref()));
             }
             if !is_offered && let Some(wrong) = wrong_name(&self.route.spec.service) {
@@ -151,7 +151,7 @@ impl CallAttempts {
             if self.terms.fails_fast() && !is_offered {
                 return Err(self.deadline_failure());
             }
-            self.pause(&mut changes).await?;
+            self.wait_to_retry(&mut changes).await?;
         }
     }
 
@@ -191,7 +191,8 @@ impl CallAttempts {
     }
 }
 
-/// Returns a hint that this node has found no other node, and on how nodes discover each other.
+/// Returns a hint for an error message: this node has found no other node, and this is how nodes discover
+/// each other.
 fn discovery_hint(node: &NodeInner) -> String {
     let how = node.data_dir().map(|path| {
         format!(

@@ -10,9 +10,9 @@ use crate::{
     node::{NodeInner, Target, TargetLiveness, stale},
 };
 
-/// A call by reference waits for an unknown incarnation up to this age, since gossip may be late or clocks
-/// may differ. For an older one, it is *not executed: stale*.
-const UNHEARD_MAX: Duration = Duration::from_secs(30);
+/// A call by reference waits for an unknown incarnation that started less than this long ago, since gossip
+/// may be late or clocks may differ. A call to an older one is *not executed: stale*.
+const UNKNOWN_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// The target of a route that was created from a reference.
 #[derive(Clone, Copy)]
@@ -25,23 +25,23 @@ pub(super) struct Referred<'a> {
 impl Referred<'_> {
     /// Returns the record of the target's node, while the referenced incarnation is alive.
     pub(super) fn record(self, node: &NodeInner, snapshot: &Snapshot) -> Option<Arc<NodeRecord>> {
-        match self.target.life(node, snapshot) {
+        match self.target.liveness(node, snapshot) {
             TargetLiveness::Alive(record) => Some(record),
-            TargetLiveness::Unheard | TargetLiveness::Over(_) => None,
+            TargetLiveness::Unknown | TargetLiveness::Stopped(_) => None,
         }
     }
 
     /// Returns a failure if there is no point in waiting for the endpoint.
     #[cold]
-    pub(super) fn end(self, node: &NodeInner) -> Option<Failure> {
+    pub(super) fn permanent_failure(self, node: &NodeInner) -> Option<Failure> {
         if self.target.callback.is_some() && self.selection.key().is_some() {
             return Some(Failure::not_sent(Reason::BadArguments, "a callback has no keys"));
         }
         let snapshot = node.snapshot();
-        let record = match self.target.life(node, &snapshot) {
+        let record = match self.target.liveness(node, &snapshot) {
             TargetLiveness::Alive(record) => record,
-            TargetLiveness::Unheard => return self.end_of_unheard(node),
-            TargetLiveness::Over(why) => return Some(stale(&why)),
+            TargetLiveness::Unknown => return self.failure_if_stale(node),
+            TargetLiveness::Stopped(why) => return Some(stale(&why)),
         };
         if record.id == node.id()
             && let Err(failure) = self.target.find_here(node, self.service)
@@ -56,7 +56,8 @@ impl Referred<'_> {
             return is_excluded.then(|| Failure::not_sent(Reason::NoEndpoint, detail()));
         };
         let owner = node.key_owners(&snapshot, self.service).of(key.text())?;
-        // The key may still move to a node that is starting, or come back from a lost owner.
+        // Keep waiting if the referenced node is starting or the owner is unreachable, because the key may
+        // still move to the referenced node.
         let has_moved = owner != record.id
             && record.state != NodeState::Starting
             && node.known_peer(owner).is_none_or(|peer| peer.is_usable());
@@ -67,14 +68,14 @@ impl Referred<'_> {
     }
 
     /// Presumes an unknown incarnation dead if it is not recent and this node has learned the membership.
-    fn end_of_unheard(self, node: &NodeInner) -> Option<Failure> {
+    fn failure_if_stale(self, node: &NodeInner) -> Option<Failure> {
         // An incarnation number is the node's start time.
         let age = Duration::from_millis(node.clock().now_ms().saturating_sub(self.target.incarnation));
-        let is_old = age >= UNHEARD_MAX || self.target.incarnation < node.incarnation();
+        let is_old = age >= UNKNOWN_AGE_MAX || self.target.incarnation < node.incarnation();
         let link = node.known_peer(self.target.node).and_then(|peer| peer.current());
         let is_connected = link.is_some_and(|link| link.incarnation() == self.target.incarnation);
         let detail = "the reference is stale: the mesh does not know that incarnation of its node";
-        (is_old && !is_connected && node.has_heard_all())
+        (is_old && !is_connected && node.has_full_membership())
             .then(|| Failure::not_executed(Reason::Stale, detail))
     }
 
@@ -88,6 +89,6 @@ impl Referred<'_> {
                 self.target.node.short()
             ),
         };
-        self.end(node).unwrap_or_else(|| Failure::not_sent(Reason::NoEndpoint, detail))
+        self.permanent_failure(node).unwrap_or_else(|| Failure::not_sent(Reason::NoEndpoint, detail))
     }
 }

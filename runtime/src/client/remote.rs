@@ -26,7 +26,7 @@ use crate::{
 
 /// Time that one attempt waits for a session. It then fails as *not sent: unreachable*, and the next endpoint
 /// is tried.
-const LINK_MAX: Duration = Duration::from_secs(1);
+const SESSION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An endpoint on another node, and the channel to it once that is open.
 #[derive(Debug)]
@@ -67,7 +67,7 @@ impl PeerEndpoint {
     }
 
     /// Whether this is the endpoint of that record: the same peer with the same incarnation.
-    pub(crate) fn is_of(&self, record: &NodeRecord, peer: &Arc<Peer>) -> bool {
+    pub(crate) fn matches_record(&self, record: &NodeRecord, peer: &Arc<Peer>) -> bool {
         Arc::ptr_eq(&self.peer, peer) && self.incarnation == record.incarnation
     }
 
@@ -167,8 +167,9 @@ impl PeerEndpoint {
         let OpenChannel { opened, frames, writer, pace } =
             open::open(link.session(), route.open_request(codec), limits, Some(&link), deadline).await?;
         let (tally, turns) = (Arc::clone(node.counters().one_way()), Arc::clone(&route.turns));
-        let channel =
-            Arc::new(ChannelCaller::new(opened, codec, Arc::clone(&self.load), tally, turns).ahead_of(pace));
+        let channel = Arc::new(
+            ChannelCaller::new(opened, codec, Arc::clone(&self.load), tally, turns).with_pacer(pace),
+        );
         link.add_caller(Arc::<ChannelCaller>::clone(&channel));
         // Stored before the next await: if this call is cancelled there, the next one uses the
         // channel.
@@ -191,7 +192,7 @@ impl PeerEndpoint {
     ) -> Result<Arc<Link>, Failure> {
         // Time out before the deadline, so that the call has time to try another endpoint.
         let timed_out = |_elapsed| Failure::not_sent(Reason::Unreachable, "no session in time");
-        let session = timeout_at(Instant::now() + LINK_MAX, self.peer.link(node, deadline));
+        let session = timeout_at(Instant::now() + SESSION_TIMEOUT, self.peer.link(node, deadline));
         let link = session.await.map_err(timed_out)??;
         route.spec.target.map_or(Ok(()), |target| target.check_session(&link)).map(|()| link)
     }
@@ -204,8 +205,8 @@ impl PeerEndpoint {
     /// Runs the channel of a call with streams as a child of the connection's actor.
     ///
     /// A failure is *not sent*.
-    pub(crate) async fn start_stream(&self, place: &Executor, work: Work) -> Result<(), Failure> {
-        self.peer.start_stream(place, work).await
+    pub(crate) async fn start_stream(&self, executor: &Executor, work: Work) -> Result<(), Failure> {
+        self.peer.start_stream(executor, work).await
     }
 }
 

@@ -10,7 +10,7 @@ use crate::{
     call::{Failure, Method, Outcome, Reason},
     client::{
         PeerEndpoint,
-        attempts::{AttemptPlace, CallAttempts},
+        attempts::{CallAttempts, Destination},
         balance::Tier,
     },
     node::offers,
@@ -24,12 +24,12 @@ const REFUSALS_MAX: usize = 3;
 impl CallAttempts {
     /// Like [`retry`](Self::retry), after an attempt at `remote`.
     pub(super) fn retry_after(&mut self, remote: &PeerEndpoint, failure: Failure) -> Result<(), Failure> {
-        self.retry(AttemptPlace::remote(remote, self.terms.method), failure)
+        self.retry(Destination::remote(remote, self.terms.method), failure)
     }
 
     /// Whether a call that fails at the local endpoint may be retried. Another instance may succeed, a key
     /// may move, and an untyped method runs in another program, which may exit while this node keeps running.
-    pub(super) fn retries_own(&self, local: &dyn Endpoint) -> bool {
+    pub(super) fn may_retry_local(&self, local: &dyn Endpoint) -> bool {
         let wanted = self.route.spec.methods.get(self.terms.method);
         let is_wanted = |method: &&Method| wanted.is_some_and(|wanted| wanted.name == method.name);
         self.terms.ticket().is_some()
@@ -41,36 +41,37 @@ impl CallAttempts {
     ///
     /// # Errors
     /// The failure to return to the caller, if the call is not retried.
-    pub(super) fn retry(&mut self, at: AttemptPlace<'_>, failure: Failure) -> Result<(), Failure> {
-        // The attempt may have failed before it was sent.
+    pub(super) fn retry(&mut self, at: Destination<'_>, failure: Failure) -> Result<(), Failure> {
+        // Record the failure, in case the attempt failed before it was sent and has not been recorded yet.
         self.terms.record_attempt_end(Some(0), Err(&failure));
         let (outcome, reason) = (failure.outcome(), failure.reason());
         if at.node == self.node.id() && outcome == Outcome::NotSent {
-            // The caller would wait for itself.
+            // Do not retry a local call that was not sent: the caller would wait for itself.
             return Err(failure.after(self.last_failure.as_ref()));
         }
         self.failed_nodes.push(at.node);
         // Only this attempt matters: earlier failures were already evaluated.
-        let is_safe = outcome != Outcome::Unknown || (at.may_run_twice && self.allows_two_runs());
+        let is_safe = outcome != Outcome::Unknown || (at.is_idempotent && self.is_idempotent_for_caller());
         let may_retry = is_safe && self.may_succeed_later(at.node, reason);
-        // A key handover is not the service's fault, and the next attempt adds no load.
-        let costs_retry =
+        // A retry after a key handover is free: the service is not at fault, and the next attempt adds no
+        // load.
+        let spends_retry =
             outcome != Outcome::NotSent && reason != Reason::Moving && !self.waits_for_warm_up(&failure);
-        // During a rollout, instances differ in rules and methods for more calls than the route's budget
-        // covers.
+        // These retries bypass the route's budget. During a rollout, instances differ in rules and methods
+        // for more calls than that budget covers.
         let adds_load = !matches!(reason, Reason::Refused | Reason::Incompatible | Reason::UnknownMethod);
         let mut failure = failure.at(at.name).after(self.last_failure.as_ref());
         if !may_retry || Instant::now() >= self.deadline() {
             return Err(failure);
         }
-        if costs_retry && let Err(whose) = self.spend_retry(adds_load) {
+        if spends_retry && let Err(budget_owner) = self.spend_retry(adds_load) {
             self.node.counters().refused_retry();
-            failure.add(&format!("not retried: {whose} has exhausted its retry budget"));
+            failure.add(&format!("not retried: {budget_owner} has exhausted its retry budget"));
             return Err(failure);
         }
         if matches!(reason, Reason::Panicked | Reason::Refused) {
-            self.bar(at.node);
-            self.has_second_run |= reason == Reason::Panicked;
+            self.exclude(at.node);
+            self.was_repeated |= reason == Reason::Panicked;
         }
         self.node.counters().retried();
         self.last_failure = Some(failure);
@@ -81,15 +82,16 @@ impl CallAttempts {
     /// Whether another attempt, or another endpoint than the one on `node`, may succeed.
     fn may_succeed_later(&self, node: NodeId, reason: Reason) -> bool {
         match reason {
-            // The request may have caused the panic, and each panic loses an instance's state. A repeated bad
-            // request must leave part of the budget for good requests.
+            // Retry a panic sparingly: the request may have caused it, and each panic loses an instance's
+            // state. A repeated bad request must also leave part of the budget for good requests.
             Reason::Panicked => {
-                !self.has_second_run
+                !self.was_repeated
                     && !self.route.budget.is_low()
-                    && self.best_tier_without(node) < Tier::Spare
+                    && self.best_tier_without(node) < Tier::ZeroWeight
             }
             Reason::Refused => {
-                self.barred.len() + 1 < REFUSALS_MAX && self.best_tier_without(node) < Tier::Spare
+                self.excluded_nodes.len() + 1 < REFUSALS_MAX
+                    && self.best_tier_without(node) < Tier::ZeroWeight
             }
             Reason::DeadlineExceeded
             | Reason::Idle
@@ -105,16 +107,17 @@ impl CallAttempts {
     }
 
     /// Excludes `node` from all further attempts.
-    pub(super) fn bar(&mut self, node: NodeId) {
-        self.barred.push(node);
+    pub(super) fn exclude(&mut self, node: NodeId) {
+        self.excluded_nodes.push(node);
         self.failed_nodes.push(node);
     }
 
     /// Returns the best tier available if `node` is excluded.
     pub(super) fn best_tier_without(&self, node: NodeId) -> Tier {
         let table = self.route.table(&self.node);
-        let mut standings = table.pool.iter().flat_map(|pool| pool.standings(&self.pick_request(None)));
-        standings.find(|one| one.member.instance.node() != node).map_or(Tier::Lost, |one| one.tier)
+        let mut ranked_members =
+            table.pool.iter().flat_map(|pool| pool.ranked_members(&self.pick_request(None)));
+        ranked_members.find(|one| one.member.instance.node() != node).map_or(Tier::Lost, |one| one.tier)
     }
 
     /// Whether the target of a reference is still warming up. Calls without a reference wait for the
@@ -130,14 +133,14 @@ impl CallAttempts {
 
     /// Whether the caller's contract declares the method idempotent. Both sides must agree, because a newer
     /// version of the service may have changed this.
-    pub(super) fn allows_two_runs(&self) -> bool {
+    pub(super) fn is_idempotent_for_caller(&self) -> bool {
         self.route.spec.idempotent.get(self.terms.method).copied().unwrap_or(false)
     }
 
     /// Spends one retry from the call tree's budget and, if the retry adds load, from the route's.
     ///
     /// # Errors
-    /// The owner of the budget that is exhausted.
+    /// Names the owner of the exhausted budget.
     pub(super) fn spend_retry(&mut self, adds_load: bool) -> Result<(), &'static str> {
         if !self.terms.spend_retry() {
             return Err("the call tree");
@@ -158,23 +161,23 @@ impl CallAttempts {
     /// Waits for a change in the mesh or the end of a backoff, after which the failed nodes are tried again.
     ///
     /// # Errors
-    /// The deadline has passed.
-    pub(super) async fn pause(&mut self, changes: &mut Following) -> Result<(), Failure> {
-        if !self.failed_nodes.is_empty() && self.pause_end.is_none() {
-            let backoff = Duration::from_millis(10 << self.pauses.min(5));
-            self.pauses += 1;
-            self.pause_end = Some(Instant::now() + backoff.mul_f64(self.node.random().share(0.5..1.0)));
+    /// Fails if the deadline has passed.
+    pub(super) async fn wait_to_retry(&mut self, changes: &mut Following) -> Result<(), Failure> {
+        if !self.failed_nodes.is_empty() && self.backoff_end.is_none() {
+            let backoff = Duration::from_millis(10 << self.backoffs.min(5));
+            self.backoffs += 1;
+            self.backoff_end = Some(Instant::now() + backoff.mul_f64(self.node.random().share(0.5..1.0)));
         }
         let deadline = self.deadline();
         tokio::select! {
             biased;
-            () = sleep_until(self.pause_end.map_or(deadline, |end| end.min(deadline))) => {}
+            () = sleep_until(self.backoff_end.map_or(deadline, |end| end.min(deadline))) => {}
             () = changes.changed() => {}
         }
         let now = Instant::now();
-        if self.pause_end.is_some_and(|end| end <= now) {
-            self.pause_end = None;
-            self.failed_nodes.clone_from(&self.barred);
+        if self.backoff_end.is_some_and(|end| end <= now) {
+            self.backoff_end = None;
+            self.failed_nodes.clone_from(&self.excluded_nodes);
         }
         if now >= self.deadline() { Err(self.deadline_failure()) } else { Ok(()) }
     }

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 /// call.
 const CALLS_PER_DEPOSIT: u32 = 8;
 /// The sliding window over which calls and retries are counted.
-const MEMORY: Duration = Duration::from_secs(10);
+const WINDOW: Duration = Duration::from_secs(10);
 /// Number of one-second slots in the window. Each slot expires as a whole.
 const SLOTS: usize = 10;
 /// The time span of one slot of the budget's window.
@@ -43,7 +43,7 @@ struct RecentRetries {
 impl RetryBudget {
     /// Allows `per_second` retries, and `share` retries for each call.
     pub(crate) fn new(per_second: u32, share: f32) -> Self {
-        let reserve = i64::from(per_second) * RETRY * MEMORY.as_secs().cast_signed();
+        let reserve = i64::from(per_second) * RETRY * WINDOW.as_secs().cast_signed();
         let deposit = f64::from(share) * f64::from(CALLS_PER_DEPOSIT) * RETRY as f64;
         #[expect(clippy::cast_possible_truncation, reason = "a millionth of a retry does not matter")]
         let deposit = deposit as i64;
@@ -93,7 +93,7 @@ impl RecentRetries {
     /// The slot of `now`. Clears the slots that are too old.
     fn current_slot(&mut self, now: Instant) -> &mut i64 {
         let age = now.saturating_duration_since(self.since);
-        if age >= MEMORY + SLOT {
+        if age >= WINDOW + SLOT {
             (self.slots, self.since) = ([0; SLOTS], now);
         }
         while now.saturating_duration_since(self.since) >= SLOT {
@@ -127,11 +127,14 @@ mod tests {
     async fn calls_earn_retries_at_any_configured_ratio() {
         for share in [0.0, 0.001, 0.05, 0.1, 0.2, 0.7, 1.0, 3.0, 500.0] {
             let (earned, due) = (retries_of(&RetryBudget::new(0, share), 8192) as f32, share * 8192.0);
-            assert!((earned - due).abs() <= due * 0.0001 + 1.0, "{earned} for {share}, which is {due}");
+            assert!(
+                (earned - due).abs() <= due * 0.0001 + 1.0,
+                "ratio {share}: earned {earned}, expected {due}"
+            );
         }
         let budget = RetryBudget::new(0, 0.5);
         assert_eq!(retries_of(&budget, 800), 400);
-        assert_eq!(retries_of(&budget, 80), 40, "and no more than that");
+        assert_eq!(retries_of(&budget, 80), 40, "later calls earn only their own retries");
     }
 
     #[tokio::test(start_paused = true)]
@@ -148,7 +151,7 @@ mod tests {
         advance(Duration::from_secs(9)).await;
         assert_eq!(budget.left(), 0);
         advance(Duration::from_secs(1)).await;
-        assert_eq!(budget.left(), 10, "the retries and the calls of then are forgotten");
+        assert_eq!(budget.left(), 10, "the old retries and calls have expired");
         (0..8).for_each(|_| budget.deposit());
         assert_eq!(budget.left(), 14);
         advance(Duration::from_secs(60)).await;

@@ -60,7 +60,7 @@ pub(crate) struct RouteSpec {
 }
 
 /// The endpoints of one service. All clients of the service on a node share one route. A client that selects
-/// only some endpoints uses a [part](Route::part) of that route.
+/// only some endpoints uses a [subset](Route::subset) of that route.
 pub(crate) struct Route {
     pub(crate) spec: Arc<RouteSpec>,
     /// The latency slot of each method.
@@ -76,8 +76,9 @@ pub(crate) struct Route {
     pub(crate) turns: Arc<RouteTurns>,
     pub(crate) selection: Selection,
     last_use: Mutex<LastUse>,
-    /// The full route, if this is a part. It owns the endpoints, whose channels all clients share.
-    whole: Option<Arc<Self>>,
+    /// The full route, if this is a subset. The full route owns the endpoints, whose channels all clients
+    /// share.
+    full_route: Option<Arc<Self>>,
 }
 
 /// A route's call count at the last check, and when that count last changed.
@@ -100,26 +101,26 @@ impl Route {
             turns: Arc::default(),
             selection: Selection::Any,
             last_use: Mutex::new(LastUse { calls: 0, at: Instant::now() }),
-            whole: None,
+            full_route: None,
         }
     }
 
     /// Returns a route to the selected endpoints. It shares their channels, the metrics and the retry budget
     /// with this route.
-    pub(crate) fn part(self: &Arc<Self>, selection: Selection) -> Self {
-        let whole = self.whole.as_ref().unwrap_or(self);
+    pub(crate) fn subset(self: &Arc<Self>, selection: Selection) -> Self {
+        let full_route = self.full_route.as_ref().unwrap_or(self);
         Self {
-            spec: Arc::clone(&whole.spec),
-            slots: Arc::clone(&whole.slots),
+            spec: Arc::clone(&full_route.spec),
+            slots: Arc::clone(&full_route.slots),
             table: ArcSwap::default(),
             rebuilding: Mutex::default(),
-            channels_opened: Arc::clone(&whole.channels_opened),
-            metrics: Arc::clone(&whole.metrics),
-            budget: Arc::clone(&whole.budget),
-            turns: Arc::clone(&whole.turns),
+            channels_opened: Arc::clone(&full_route.channels_opened),
+            metrics: Arc::clone(&full_route.metrics),
+            budget: Arc::clone(&full_route.budget),
+            turns: Arc::clone(&full_route.turns),
             selection,
             last_use: Mutex::new(LastUse { calls: 0, at: Instant::now() }),
-            whole: Some(Arc::clone(whole)),
+            full_route: Some(Arc::clone(full_route)),
         }
     }
 
@@ -151,14 +152,14 @@ impl Route {
 
     /// Describes a call of this method to the balancer.
     #[inline]
-    pub(super) fn counted(&self, method: usize, now: Instant) -> CountedCall {
+    pub(super) fn counted_call(&self, method: usize, now: Instant) -> CountedCall {
         CountedCall { slot: self.slots.get(method).copied().unwrap_or_default(), now }
     }
 
     /// The codec of this route's channels on a session.
     pub(crate) fn codec(&self, link: &Link) -> Codec {
         match self.spec.codec {
-            Codec::Exact if !link.knows.exact => Codec::MessagePack,
+            Codec::Exact if !link.features.exact => Codec::MessagePack,
             codec => codec,
         }
     }
@@ -177,7 +178,7 @@ impl Route {
         }
     }
 
-    /// The request for a channel that carries calls of one method alone.
+    /// Returns the request that opens a channel for only one method.
     pub(crate) fn open_request_for(&self, codec: Codec, method: usize) -> Open {
         let methods = self.spec.methods.get(method).cloned().into_iter().collect();
         Open { methods, takes_news: false, ..self.open_request(codec) }
@@ -189,7 +190,7 @@ impl Route {
         self.spec.target.as_ref().map(|target| Referred { target, service, selection })
     }
 
-    /// The records of the nodes that have endpoints of the whole route.
+    /// The records of the nodes that have endpoints of the full route.
     pub(super) fn records<'a>(&self, node: &NodeInner, snapshot: &'a Snapshot) -> Cow<'a, [Arc<NodeRecord>]> {
         match self.referred() {
             Some(referred) => referred.record(node, snapshot).into_iter().collect(),
@@ -228,15 +229,15 @@ impl Route {
         }
         let snapshot = node.snapshot();
         let mut known = before.remotes.clone();
-        if let Some(whole) = &self.whole {
-            known.extend_from_slice(&whole.table(node).remotes);
+        if let Some(full_route) = &self.full_route {
+            known.extend_from_slice(&full_route.table(node).remotes);
         }
         let (service, selection) = (&self.spec.service, &self.selection);
         let owner = selection.key().map(|key| node.key_owners(&snapshot, service).of(key.text()));
         let admits = |name: &str, id| match (owner, self.spec.target) {
             (None, _) => selection.admits(name, id),
             (Some(owner), None) => owner == Some(id),
-            // If the key has no owner, the referenced node reports why.
+            // If the key has no owner, still call the referenced node, which reports why.
             (Some(owner), Some(target)) => target.callback.is_none() && owner.is_none_or(|owner| owner == id),
         };
         let remotes = self.remotes(node, &snapshot, &known, &admits);
@@ -271,7 +272,7 @@ impl Route {
             ids.map(|id| snapshot.node(id).map(|record| &**record)).collect::<Option<_>>()?;
         let instances = routes::instances_of(node).of(node, &self.spec.service, records.iter().copied());
         let peers = remotes.iter().map(|one| MemberEndpoint::Peer(Arc::clone(&one.remote)));
-        let endpoints = peers.chain(local.cloned().map(MemberEndpoint::Own));
+        let endpoints = peers.chain(local.cloned().map(MemberEndpoint::Local));
         let zone = snapshot.node(node.id()).and_then(|own| own.zone.as_ref());
         let members = endpoints.zip(instances).zip(records).map(|((endpoint, instance), record)| {
             let offered = record.services.iter().find(|service| service.name == *self.spec.service);
@@ -293,8 +294,11 @@ impl Route {
             |record: &&Arc<NodeRecord>| record.id != node.id() && admits(&record.name, record.id);
         let remote = |record: &Arc<NodeRecord>| {
             let peer = node.peer(record.id);
-            let known =
-                known.iter().map(|target| &target.remote).find(|known| known.is_of(record, &peer)).cloned();
+            let known = known
+                .iter()
+                .map(|target| &target.remote)
+                .find(|known| known.matches_record(record, &peer))
+                .cloned();
             if let Some(target) = self.spec.target {
                 // If the record lacks the service, open a new channel so that the node reports why.
                 let known = known.filter(|_| target.callback.is_some() || offers(record, &self.spec.service));

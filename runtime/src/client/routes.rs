@@ -10,7 +10,7 @@ use crate::{
     call::Method,
     client::{Route, RouteSpec, balance::Instances},
     codec::Codec,
-    node::{KeptRoutes, NodeInner, Target},
+    node::{ClientRoutes, NodeInner, Target},
     report::Ejection,
     wire::methods,
 };
@@ -70,9 +70,9 @@ pub(crate) fn route_of(
         target,
     };
     let route = Arc::new(Route::new(spec, node.config().retries_per_second, node.config().retry_share));
-    let kept = keep(table, unused_max, key, &route);
+    let cached = cache(table, unused_max, key, &route);
     // A second contract with the same name gets its own unshared route.
-    if is_same(&kept) { kept } else { route }
+    if is_same(&cached) { cached } else { route }
 }
 
 /// Returns the instance statistics shared by all routes of a node.
@@ -81,11 +81,11 @@ pub(super) fn instances_of(node: &NodeInner) -> &Instances {
 }
 
 fn routes_of(node: &NodeInner) -> &Routes {
-    node.routes().as_any().downcast_ref().expect("a node keeps the routes of clients")
+    node.routes().as_any().downcast_ref().expect("the node's routes have the type `Routes`")
 }
 
 /// Caches a route, unless the key already has one. Returns the cached route.
-fn keep(table: &Table, unused_max: usize, key: RouteKey, route: &Arc<Route>) -> Arc<Route> {
+fn cache(table: &Table, unused_max: usize, key: RouteKey, route: &Arc<Route>) -> Arc<Route> {
     if table.len() >= unused_max {
         table.retain(|_, route| Arc::strong_count(route) > 1);
     }
@@ -94,7 +94,7 @@ fn keep(table: &Table, unused_max: usize, key: RouteKey, route: &Arc<Route>) -> 
 
 // === impl Routes ===
 
-impl KeptRoutes for Routes {
+impl ClientRoutes for Routes {
     fn retries_left(&self) -> Option<u64> {
         self.by_name.iter().chain(&self.by_reference).map(|route| route.budget.left()).min()
     }

@@ -91,11 +91,11 @@ impl Selection {
 fn names(records: &[Arc<NodeRecord>]) -> String {
     let mut names: Vec<_> = records.iter().map(|record| record.name.as_str()).collect();
     names.sort_unstable();
-    let left_out = names.len().saturating_sub(NAMES_MAX);
+    let omitted = names.len().saturating_sub(NAMES_MAX);
     names.truncate(NAMES_MAX);
-    match (names.is_empty(), left_out) {
+    match (names.is_empty(), omitted) {
         (true, _) => "no node".to_owned(),
         (_, 0) => names.join(", "),
-        _ => format!("{} and {left_out} more", names.join(", ")),
+        _ => format!("{} and {omitted} more", names.join(", ")),
     }
 }

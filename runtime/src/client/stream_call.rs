@@ -27,7 +27,7 @@ use crate::{
         open::{self, OpenChannel},
         outgoing_calls::AttemptResult,
         outgoing_stream_call::{self, StreamCaller},
-        raw::run_here,
+        raw::run_local,
         setters::setters,
     },
     codec::Codec,
@@ -112,8 +112,8 @@ where
         }
         let idle_timeout = self.idle_timeout;
         self.invocation.through_layers(move |invocation| {
-            let below = Self { invocation, idle_timeout, state: State::Done };
-            below.start_below_layers(request)
+            let inner = Self { invocation, idle_timeout, state: State::Done };
+            inner.start_below_layers(request)
         })
     }
 
@@ -236,24 +236,24 @@ where
     let call = StreamsByName { guest: None, method, codec, arguments: &arguments, item_bytes_max: limit };
     let service = local.call_with_streams(call, conditions).await?;
     let outgoing = upload.outgoing(items_form, codec, limit).map(|items| items.0);
-    let (incoming, streams_to_come) = R::expect(value_form, codec);
+    let (incoming, pending_streams) = R::expect(value_form, codec);
     let (to, answer) = oneshot::channel();
-    task::spawn_in(attempts.node.tasks(), run_here(service, outgoing, incoming.map(|items| items.0), to));
+    task::spawn_in(attempts.node.tasks(), run_local(service, outgoing, incoming.map(|items| items.0), to));
     let answer = reply_timeout.wait_for(answer).await?.unwrap_or_else(|_| AttemptResult::channel_ended());
     let reply =
         attempts.terms.end_attempt(answer, |reply| answer::typed::<C, _>(error_form, codec, reply))?;
-    decode::<R>(streams_to_come, (value_form, error_form), codec, &reply)
+    decode::<R>(pending_streams, (value_form, error_form), codec, &reply)
 }
 
 fn decode<R: Answers>(
-    streams_to_come: R::Coming,
+    pending_streams: R::Coming,
     (value_form, error_form): (R::Form, Form<R::Error>),
     codec: Codec,
     reply: &RawReply,
 ) -> StreamResult<R> {
     match reply.status {
         status::VALUE => {
-            R::arrived(streams_to_come, value_form, codec, &reply.body).map(Ok).map_err(unreadable)
+            R::arrived(pending_streams, value_form, codec, &reply.body).map(Ok).map_err(unreadable)
         }
         _ => error_form.read(codec, &reply.body).map(Err).map_err(|why| unreadable_error(why, codec, reply)),
     }
@@ -279,24 +279,24 @@ where
     let head = attempts.terms.begin_attempt(choice);
     let limit = open::check_size(&opened, &head, arguments.len())?;
     let outgoing = upload.outgoing(items_form, codec, limit).map(|items| items.0);
-    let (incoming, streams_to_come) = R::expect(value_form, codec);
+    let (incoming, pending_streams) = R::expect(value_form, codec);
     let incoming = incoming.map(|items| items.0);
     let (to, answer) = oneshot::channel();
     let caller = StreamCaller { frames, writer, pace, outgoing, incoming, answer: to };
     let begin = outgoing_stream_call::begin(&opened, &head, reply_timeout.handler_deadline(), &arguments);
     let node = Arc::clone(&attempts.node);
-    let place = streams.place().clone();
+    let executor = streams.executor().clone();
     let work = async move {
         node.drain().watch(caller.run(begin)).await;
         drop(streams);
         Ok(())
     };
-    remote.start_stream(&place, Box::pin(work)).await?;
+    remote.start_stream(&executor, Box::pin(work)).await?;
     let answered = reply_timeout.wait_for(answer).await?;
     let answer = answered.unwrap_or_else(|_| AttemptResult::channel_ended());
     let reply = attempts.terms.end_attempt(answer, |reply| answer::typed::<C, _>(error_form, codec, reply));
     let answer =
-        reply.and_then(|reply| decode::<R>(streams_to_come, (value_form, error_form), codec, &reply));
+        reply.and_then(|reply| decode::<R>(pending_streams, (value_form, error_form), codec, &reply));
     answer.map_err(|failure| failure.at(remote.name()))
 }
 

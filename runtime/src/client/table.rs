@@ -42,7 +42,7 @@ pub(crate) struct EndpointTable {
 #[derive(Debug)]
 pub(super) struct CallGroup {
     /// The endpoint's index in [`EndpointTable::remotes`].
-    place: usize,
+    index: usize,
     followers_left: usize,
     /// No call joins the group after this time, even if the channel has not yet written the first call.
     until: Instant,
@@ -58,7 +58,7 @@ pub(crate) struct RemoteEndpoint {
 /// The endpoint for an attempt.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Picked<'a> {
-    /// None for the endpoint on this node.
+    /// `None` for the endpoint on this node.
     pub(crate) remote: Option<&'a RemoteEndpoint>,
     /// The instance whose statistics record the attempt, if there was a choice.
     pub(crate) instance: Option<&'a Arc<Instance>>,
@@ -79,11 +79,11 @@ impl EndpointTable {
     /// take more time in packets and wake-ups than running them does. Calls of a method that was slow, or has
     /// had no reply yet, are [picked](Self::pick) individually.
     #[inline]
-    pub(crate) fn pick_for(&self, method: usize, call: CountedCall, skips_own: bool) -> Option<Picked<'_>> {
-        let request = PickRequest { excluded: &[], skips_own, call: Some(call) };
+    pub(crate) fn pick_for(&self, method: usize, call: CountedCall, skips_local: bool) -> Option<Picked<'_>> {
+        let request = PickRequest { excluded: &[], skips_local, call: Some(call) };
         let Some(pool) = &self.pool else { return self.pick_without_choice(&request) };
-        if let Some(own) = pool.pick_own(call).filter(|_| !skips_own) {
-            return Some(self.member(pool, own.place, own.basis));
+        if let Some(own) = pool.pick_local(call).filter(|_| !skips_local) {
+            return Some(self.member(pool, own.index, own.basis));
         }
         // Pick individually if another thread holds the lock, or if weights are unequal, which groups would
         // distort.
@@ -91,19 +91,19 @@ impl EndpointTable {
             return self.pick(&request);
         };
         if let Some(group) = group.as_mut().filter(|group| group.followers_left > 0 && call.now < group.until)
-            && let Some(target) = self.remotes.get(group.place)
+            && let Some(target) = self.remotes.get(group.index)
             && target.remote.is_quick(method)
             && target.remote.is_usable()
-            && target.channel().is_some_and(|channel| channel.is_gathering())
+            && target.channel().is_some_and(|channel| channel.has_queued_frames())
         {
             group.followers_left -= 1;
-            return Some(self.member(pool, group.place, Basis::Batch));
+            return Some(self.member(pool, group.index, Basis::Batch));
         }
         let pick = pool.pick(&request)?;
-        let picked = self.member(pool, pick.place, pick.basis);
+        let picked = self.member(pool, pick.index, pick.basis);
         picked.remote.and_then(RemoteEndpoint::channel).inspect(|channel| channel.note_chosen());
         let followers_left = if pick.basis == Basis::Sample { 0 } else { FOLLOWERS_MAX };
-        *group = Some(CallGroup { place: pick.place, followers_left, until: call.now + QUICK_CALL_MAX });
+        *group = Some(CallGroup { index: pick.index, followers_left, until: call.now + QUICK_CALL_MAX });
         Some(picked)
     }
 
@@ -111,7 +111,7 @@ impl EndpointTable {
     #[inline]
     pub(crate) fn pick(&self, request: &PickRequest<'_>) -> Option<Picked<'_>> {
         match &self.pool {
-            Some(pool) => pool.pick(request).map(|pick| self.member(pool, pick.place, pick.basis)),
+            Some(pool) => pool.pick(request).map(|pick| self.member(pool, pick.index, pick.basis)),
             None => self.pick_without_choice(request),
         }
     }
@@ -121,19 +121,19 @@ impl EndpointTable {
     pub(crate) fn pick_remote(&self) -> Option<&RemoteEndpoint> {
         match self.remotes.as_slice() {
             [only] => only.remote.is_usable().then_some(only),
-            _ => self.pick(&PickRequest { skips_own: true, ..PickRequest::default() })?.remote,
+            _ => self.pick(&PickRequest { skips_local: true, ..PickRequest::default() })?.remote,
         }
     }
 
     #[inline]
-    fn member<'a>(&'a self, pool: &'a Pool, place: usize, basis: Basis) -> Picked<'a> {
-        Picked { remote: self.remotes.get(place), instance: Some(pool.instance(place)), basis: Some(basis) }
+    fn member<'a>(&'a self, pool: &'a Pool, index: usize, basis: Basis) -> Picked<'a> {
+        Picked { remote: self.remotes.get(index), instance: Some(pool.instance(index)), basis: Some(basis) }
     }
 
     #[inline]
     fn pick_without_choice(&self, request: &PickRequest<'_>) -> Option<Picked<'_>> {
         let picked = |remote| Picked { remote, instance: self.chosen.as_ref(), basis: None };
-        if self.local.is_some() && !request.skips_own {
+        if self.local.is_some() && !request.skips_local {
             return Some(picked(None));
         }
         let is_usable =
@@ -151,7 +151,7 @@ impl EndpointTable {
     /// Whether one-way sends avoid the endpoint on this node.
     #[inline]
     pub(crate) fn avoids_local(&self) -> bool {
-        self.pool.as_ref().is_some_and(Pool::avoids_own)
+        self.pool.as_ref().is_some_and(Pool::avoids_local)
     }
 
     /// The endpoints on other nodes.

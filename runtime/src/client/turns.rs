@@ -24,7 +24,7 @@ const REPLIES_PER_TURN: RangeInclusive<usize> = 16..=128;
 #[derive(Debug, Default)]
 pub(crate) struct RouteTurns {
     /// Whether a channel has begun a turn, and no call has picked an endpoint since.
-    is_taken: AtomicBool,
+    has_started_turn: AtomicBool,
 }
 
 /// The turns of one channel.
@@ -45,7 +45,7 @@ impl Turns {
     /// Records that a call chose this channel over channels to other endpoints.
     pub(super) fn note_chosen(&self) {
         self.is_one_of_several.store(true, Relaxed);
-        self.route.is_taken.store(false, Relaxed);
+        self.route.has_started_turn.store(false, Relaxed);
     }
 
     /// Records that the channel has no calls in flight.
@@ -69,10 +69,10 @@ impl Turns {
         if !self.is_one_of_several.load(Relaxed) {
             return;
         }
-        if self.route.is_taken.load(Relaxed) {
+        if self.route.has_started_turn.load(Relaxed) {
             self.pause().await;
         }
-        self.route.is_taken.store(true, Relaxed);
+        self.route.has_started_turn.store(true, Relaxed);
     }
 
     /// Yields, so that the last turn's callers can run and their next calls can be sent.
@@ -109,7 +109,7 @@ mod tests {
         let mut beginning = pin!(second.begin());
         assert_eq!(beginning.as_mut().now_or_never(), None);
         assert!(second.is_pausing(), "a failed write has to wait for these replies");
-        assert_eq!(beginning.now_or_never(), Some(()), "although no caller has called again");
+        assert_eq!(beginning.now_or_never(), Some(()), "the pause ends even without a new call");
     }
 
     #[tokio::test(start_paused = true)]
@@ -120,6 +120,10 @@ mod tests {
             assert_eq!(channel.begin().now_or_never(), Some(()));
             channel.note_idle();
         }
-        assert_eq!(channels[0].begin().now_or_never(), Some(()), "this call had no choice");
+        assert_eq!(
+            channels[0].begin().now_or_never(),
+            Some(()),
+            "a call with a single endpoint does not pause"
+        );
     }
 }

@@ -95,7 +95,7 @@ impl NodeInner {
         });
         // Report discovered (not configured) seeds only if the node has found no peer.
         let seeds = self
-            .silent_seeds()
+            .unresponsive_seeds()
             .describe(self.links().is_empty(), |seed, problem| info(None, vec![seed], problem));
         peers.chain(seeds).collect()
     }
@@ -119,7 +119,7 @@ impl NodeInner {
     }
 
     fn given_up(&self) -> BTreeMap<String, String> {
-        let failed = self.services_of_the_tree().filter(|(_, actor)| actor.state == ActorState::Failed);
+        let failed = self.service_actors().filter(|(_, actor)| actor.state == ActorState::Failed);
         failed.map(|(name, actor)| (name, events::why(actor.last_failure.unwrap_or_default()))).collect()
     }
 }

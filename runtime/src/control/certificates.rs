@@ -18,7 +18,7 @@ use crate::{
     events::MeshEvent,
     node::{
         NodeInner,
-        issuers::{IssuerLink, known::Issuing},
+        issuers::{IssuerLink, known::IssuerInfo},
         peers::admissions::NoCertificate,
     },
     task,
@@ -76,7 +76,7 @@ pub(crate) async fn renew(node: &Arc<NodeInner>) -> Option<Result<String, String
         (own.peer_identity(), own.renewal_request(), own.is_near_end(node.date()));
     // Prefer the issuer of the current certificate, and use others only if it appears to be gone. Revoking
     // any host that has issued the certificate invalidates it.
-    let rank = |issuing: &Issuing| {
+    let rank = |issuing: &IssuerInfo| {
         let is_signer = issuing.signer.is_some() && issuing.signer == peer.signer()
             || peer.signing_host() == Some(&issuing.name);
         if is_signer { Some(0) } else { is_near_end.then_some(1) }
@@ -94,7 +94,7 @@ pub(crate) async fn renew(node: &Arc<NodeInner>) -> Option<Result<String, String
 /// root CA is available.
 pub(crate) async fn extend(node: &Arc<NodeInner>, certificate: String) -> Option<Result<String, String>> {
     let roots = node.credentials().authority_ids();
-    let rank = |issuing: &Issuing| issuing.signer.filter(|signer| roots.contains(signer)).map(|_root| 0);
+    let rank = |issuing: &IssuerInfo| issuing.signer.filter(|signer| roots.contains(signer)).map(|_root| 0);
     let search = Search { query: Query::Extend { certificate }, concurrency: 1, host: None };
     // Skip the check here, because the certificate is verified when it is stored.
     match search.ask(node, &rank, &|_certificate| Ok(())).await {
@@ -194,10 +194,10 @@ impl Search {
     async fn ask(
         &self,
         node: &NodeInner,
-        rank: &(dyn Fn(&Issuing) -> Option<u8> + Sync),
+        rank: &(dyn Fn(&IssuerInfo) -> Option<u8> + Sync),
         check: &(dyn Fn(&str) -> Result<(), String> + Sync),
     ) -> Result<String, Option<Refusal>> {
-        let is_wanted = |issuing: &Issuing| rank(issuing).is_some();
+        let is_wanted = |issuing: &IssuerInfo| rank(issuing).is_some();
         let mut issuers = node.issuer_links();
         if !issuers.iter().any(|issuer| is_wanted(&issuer.issuing)) {
             node.connect_known_issuers(is_wanted).await;

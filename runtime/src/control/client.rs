@@ -123,8 +123,9 @@ impl ControlClient {
             let sockets = &sockets;
             async move { sockets.dial(&address, None).await }.boxed()
         };
-        let dialled =
-            attempts::dial_first(attempts::typed(address), dial, |_, session| ready(Ok(session)).boxed());
+        let dialled = attempts::dial_first(attempts::with_tcp_fallback(address), dial, |_, session| {
+            ready(Ok(session)).boxed()
+        });
         let no_session =
             |error: Option<DialError>| error.unwrap_or_else(|| DialError::Unreachable(address.clone()));
         let session = dialled.await.into_result().map_err(no_session)?;

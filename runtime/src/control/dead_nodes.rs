@@ -27,7 +27,7 @@ async fn ask_peers(node: Weak<NodeInner>, mut changes: Following) {
         let Some(links) = node.upgrade().map(|node| node.links()) else { return };
         let next = links
             .into_iter()
-            .find(|link| link.knows.questions && !queried.contains(&link.session().peer().id()));
+            .find(|link| link.features.questions && !queried.contains(&link.session().peer().id()));
         let Some(link) = next else {
             changes.changed().await;
             continue;

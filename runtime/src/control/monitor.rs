@@ -34,7 +34,7 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(500);
 
 /// Waits until the monitored target stops.
 pub(super) async fn run(node: Arc<NodeInner>, watched: Watched) -> Ended {
-    let target = watched.shown();
+    let target = watched.to_monitored();
     let is_own = watched.instance.as_ref().is_some_and(|record| record.id == node.id());
     let ended = async {
         match &watched.instance {
@@ -88,7 +88,7 @@ async fn service_end(node: &NodeInner, watched: &Watched, target: Monitored) -> 
             }
         }
         match (serving.is_empty(), declared_dead.is_empty()) {
-            (false, _) => watched.watches.cancel(),
+            (false, _) => watched.established.cancel(),
             (true, true) => return Ended::proven(target, why),
             (true, false) => return Ended::presumed(target, EndReason::Silent),
         }
@@ -119,7 +119,7 @@ async fn instance_end(
     if snapshot.node(record.id).is_some_and(|now| !offers(now, &watched.service)) {
         return Ended::proven(target, EndReason::Withdrawn);
     }
-    watched.watches.cancel();
+    watched.established.cancel();
     by_directory.await.of(target)
 }
 
@@ -175,7 +175,7 @@ async fn end_at_host(node: &Arc<NodeInner>, watched: &Watched, record: &NodeReco
         match ask(node, watched, record, known).await {
             Some(RunState::Runs { run }) => {
                 known = Some(run);
-                watched.watches.cancel();
+                watched.established.cancel();
             }
             Some(RunState::Failed { why }) => return Some(EndReason::Failed(why)),
             Some(RunState::PutAway) => return Some(EndReason::PutAway),

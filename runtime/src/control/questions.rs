@@ -220,7 +220,7 @@ async fn ask(
         return Ok(encode(&answer(node, query).await, ANSWER_BYTES_MAX).into());
     }
     let link = node.peer(record.id).link(node, deadline).await?;
-    if !link.knows.questions {
+    if !link.features.questions {
         return Err(Failure::not_sent(Reason::Incompatible, "it runs a version that supports no queries"));
     }
     ask_on(&link, &query, deadline).await

@@ -84,7 +84,9 @@ async fn serve_locally(
     frames: Frames,
     writer: ChannelWriter,
 ) {
-    if let Some(serving) = accept::agree(node, link, Open { guest: None, ..request }, frames, writer).await {
+    if let Some(serving) =
+        accept::negotiate_channel(node, link, Open { guest: None, ..request }, frames, writer).await
+    {
         // Ignore the result, because any error has already been counted against the control client.
         drop(serving.await);
     }
@@ -99,7 +101,7 @@ async fn route(
     mut writer: ChannelWriter,
 ) {
     if node.is_draining() {
-        return accept::refuse(node, &mut writer, &accept::drains(node)).await;
+        return accept::refuse(node, &mut writer, &accept::draining_failure(node)).await;
     }
     let guest = Caller::proven(link.session().peer().clone());
     let method = request.methods.first().map(|method| method.name.clone()).unwrap_or_default();
@@ -135,7 +137,7 @@ async fn route(
         Err(failure) => return accept::refuse(node, &mut writer, &failure).await,
     };
     frames.set_limit(request_bytes_max(&node.config().limits));
-    frames.set_share(link.large_frames(&node.config().limits));
+    frames.set_shared_memory(link.large_frames(&node.config().limits));
     if writer.write_all(framed::encode(kind::OPENED, &opened)).await.is_ok() {
         let joined = async {
             let (up, down) = (Throttle::new(&remote_frames, None), Throttle::new(&frames, None));

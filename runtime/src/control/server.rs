@@ -120,7 +120,7 @@ pub(crate) async fn answer_to(node: &Arc<NodeInner>, guest: &Caller, query: Quer
             let json = JsonCall { service: &service, method: &method, arguments: &arguments, timeout, key };
             call(node, guest, json, trace).await
         }
-        Query::Revoke { list } => match node.take_list(&list) {
+        Query::Revoke { list } => match node.adopt_list(&list) {
             Ok(()) => questions::answer(node, Query::Revocations).await,
             Err(error) => Answer::Failed(Failure::not_executed(Reason::BadArguments, error.to_string())),
         },

@@ -50,7 +50,7 @@ pub(crate) async fn tap(node: &NodeInner, request: &TapQuery) -> Result<Tap, Fai
 /// Returns the load of each local service.
 pub(crate) fn services(node: &NodeInner) -> Vec<ServiceLoad> {
     let now = Instant::now();
-    let actors: BTreeMap<_, _> = node.services_of_the_tree().collect();
+    let actors: BTreeMap<_, _> = node.service_actors().collect();
     let load = |endpoint: Arc<dyn Endpoint>| {
         let (depth, oldest) = (endpoint.depth(), endpoint.oldest_wait(now));
         let (runs, waits) = match endpoint.blocking_call() {

@@ -24,7 +24,7 @@ use crate::{
     },
     wire::{
         frame::{self, FrameError, kind},
-        link::{Knows, Link},
+        link::{Link, PeerFeatures},
         path_kind::PathKind,
         rank::{Dial, LostDials, Rank},
     },
@@ -48,9 +48,9 @@ trait Shapes {
 }
 
 #[derive(Default)]
-struct Shaped(u64);
+struct ShapesService(u64);
 
-impl Shapes for Shaped {
+impl Shapes for ShapesService {
     async fn echo(&self, value: Value) -> Result<Value, String> {
         if value.numbers.is_empty() { Err(value.text) } else { Ok(value) }
     }
@@ -86,7 +86,7 @@ impl Shapes for Shaped {
     }
 
     async fn secret(&self) -> u64 {
-        unreachable!("a caller came here that may not")
+        unreachable!("the policy denies this method")
     }
 }
 
@@ -109,26 +109,26 @@ thread_local! {
 /// A caller's bytes on an established channel.
 pub fn runtime_served(bytes: &[u8]) {
     let fixture = FIXTURE.with(|fixture| *fixture.get_or_init(|| Box::leak(Box::new(Fixture::new()))));
-    let (ended, said) = fixture.serve(bytes);
-    let (asked, broken) = run(all_frames(Peer::frames(bytes, bytes.len())));
-    let (said, cut) = run(all_frames(Peer::frames(&said, said.len())));
-    assert_eq!(cut, None, "what it says are frames");
-    match asked.first() {
+    let (ended, sent_bytes) = fixture.serve(bytes);
+    let (requested, broken) = run(all_frames(Peer::frames(bytes, bytes.len())));
+    let (sent_bytes, frame_error) = run(all_frames(Peer::frames(&sent_bytes, sent_bytes.len())));
+    assert_eq!(frame_error, None, "the service writes only complete frames");
+    match requested.first() {
         // Frames for a stream whose receiver is gone are not validated.
-        Some((kind::STREAM, _)) => check_stream(&said),
+        Some((kind::STREAM, _)) => check_stream(&sent_bytes),
         _ => {
             assert!(broken.is_none() || ended.is_err(), "{broken:?} was not noticed");
-            check_calls(&asked, &said, ended.is_ok());
+            check_calls(&requested, &sent_bytes, ended.is_ok());
         }
     }
 }
 
 /// Checks that every call gets one reply, unless the caller violated the protocol, and that every send is
 /// acknowledged at most once.
-fn check_calls(asked: &[(u8, Bytes)], said: &[(u8, Bytes)], whole: bool) {
+fn check_calls(requested: &[(u8, Bytes)], sent_bytes: &[(u8, Bytes)], is_valid: bool) {
     let mut calls = BTreeMap::<u64, u64>::new();
     let mut sends = 0;
-    for (kind, payload) in asked {
+    for (kind, payload) in requested {
         match *kind {
             // A call without an id closes the channel.
             kind::CALL => drop(number(payload).map(|call| *calls.entry(call).or_default() += 1)),
@@ -137,11 +137,11 @@ fn check_calls(asked: &[(u8, Bytes)], said: &[(u8, Bytes)], whole: bool) {
         }
     }
     let mut acknowledged = 0;
-    for (kind, payload) in said {
+    for (kind, payload) in sent_bytes {
         match *kind {
             kind::REPLY => {
                 let open = number(payload).ok().and_then(|call| calls.get_mut(&call));
-                let open = open.filter(|open| **open > 0).expect("an answer to a call that nobody made");
+                let open = open.filter(|open| **open > 0).expect("each reply matches a pending call");
                 *open -= 1;
             }
             kind::ACKNOWLEDGE => {
@@ -155,15 +155,15 @@ fn check_calls(asked: &[(u8, Bytes)], said: &[(u8, Bytes)], whole: bool) {
         }
     }
     let open: u64 = calls.values().sum();
-    assert!(!whole || open == 0, "{open} calls have no answer");
+    assert!(!is_valid || open == 0, "{open} calls have no answer");
 }
 
 /// Checks for one reply, then the items, then the end of the stream, and nothing after it.
-fn check_stream(said: &[(u8, Bytes)]) {
-    let mut kinds = said.iter().map(|(kind, _)| *kind);
-    assert!(matches!(kinds.next(), Some(kind::REPLY) | None), "{said:?}");
+fn check_stream(sent_bytes: &[(u8, Bytes)]) {
+    let mut kinds = sent_bytes.iter().map(|(kind, _)| *kind);
+    assert!(matches!(kinds.next(), Some(kind::REPLY) | None), "{sent_bytes:?}");
     let rest: Vec<_> = kinds.skip_while(|kind| *kind == kind::ITEM).collect();
-    assert!(matches!(rest[..], [] | [kind::END | kind::CUT]), "{said:?}");
+    assert!(matches!(rest[..], [] | [kind::END | kind::CUT]), "{sent_bytes:?}");
 }
 
 fn number(payload: &Bytes) -> Result<u64, FrameError> {
@@ -175,7 +175,7 @@ fn number(payload: &Bytes) -> Result<u64, FrameError> {
 impl Fixture {
     fn new() -> Self {
         let runtime = runtime();
-        let authority = Authority::ephemeral("fuzz").expect("an authority needs nothing");
+        let authority = Authority::ephemeral("fuzz").expect("an ephemeral CA is created");
         let identity = Identity::issued_by(&authority);
         let network = MemoryNetwork::new(7);
         let config = Config::local();
@@ -185,24 +185,24 @@ impl Fixture {
                 "secret" => Decision::Deny,
                 _ => Decision::Allow,
             };
-            let server = ShapesServer::new(Shaped::default).authorize(policy);
+            let server = ShapesServer::new(ShapesService::default).authorize(policy);
             let builder = Node::builder("fuzzed").identity(identity.clone()).memory(&network);
             let node = builder.config(config).serve(server).start().await.expect("a node in memory starts");
             let endpoints = ["here", "there"].map(|name| {
-                let credentials = identity.credentials(name).expect("the authority issues them");
+                let credentials = identity.credentials(name).expect("the CA issues credentials");
                 network.bind(name, credentials).expect("the name is free")
             });
             let (dialer, listener) = (endpoints[0].dialer(), endpoints[1].listener());
             let there = Address::memory("there");
-            let accepted = async { listener.accept().await.expect("it listens").handshake().await };
+            let accepted = async { listener.accept().await.expect("the listener is open").handshake().await };
             let (dialled, accepted) = tokio::join!(dialer.dial(&there, None), accepted);
             let far = dialled.expect("both belong to the mesh");
             let session = accepted.expect("both belong to the mesh");
             let (path, dial, lost) = (PathKind::Host, Dial::Theirs(0), LostDials::default());
             let rank = Rank { incarnation: 1, path, dial, lost };
-            (node, Arc::new(Link::new(session, rank, Knows::default())), (endpoints, far))
+            (node, Arc::new(Link::new(session, rank, PeerFeatures::default())), (endpoints, far))
         });
-        let endpoint = node.inner().service("fuzz.Shapes").expect("it is served");
+        let endpoint = node.inner().service("fuzz.Shapes").expect("the node serves `fuzz.Shapes`");
         Self { runtime, endpoint, link, limits, _node: node, _network: network }
     }
 
@@ -212,7 +212,7 @@ impl Fixture {
         let callers = ChannelCallers { caller: caller.clone(), guest: None };
         let methods = (0..self.endpoint.methods().len()).map(Some).collect();
         let sink = Sink::default();
-        let said = sink.said.clone();
+        let sent_bytes = sink.sent_bytes.clone();
         let channel = ServedChannel {
             link: self.link.add_served_channel(),
             frames: Peer::frames(bytes, 100),
@@ -230,7 +230,7 @@ impl Fixture {
         };
         let serving = Arc::clone(&self.endpoint).serve(channel);
         let ended = self.runtime.block_on(async { timeout(Duration::from_secs(60), serving).await });
-        let said = said.lock().split().freeze();
-        (ended.expect("the channel ends when its caller's bytes are over"), said)
+        let sent_bytes = sent_bytes.lock().split().freeze();
+        (ended.expect("the channel closes at the end of the input"), sent_bytes)
     }
 }

@@ -76,7 +76,7 @@ impl NodeInner {
     /// Starts a callback below the node's supervisor.
     ///
     /// # Errors
-    /// [`CallbackError`]. Nothing runs.
+    /// Returns a [`CallbackError`], in which case the callback is not running.
     ///
     /// # Cancel safety
     /// Cancel safe: the callback is closed.
@@ -107,7 +107,7 @@ impl NodeInner {
         let (node, (to_starter, started)) = (Arc::clone(self), oneshot::channel());
         // Clean up in a task, because a guard may be dropped where nothing can be awaited or spawned.
         task::spawn_in(self.tasks(), async move {
-            // Fails if the start was cancelled, which has dropped the guard.
+            // The send fails if the start was cancelled, in which case the guard is already dropped.
             drop(to_starter.send(node.supervisor().start(spec).await));
             node.remove_after_end(id, &callback).await;
         });
@@ -163,15 +163,15 @@ impl NodeInner {
 
     /// Returns the endpoint of the named callback, if it accepts calls.
     pub(crate) fn callback(&self, service: &str, id: CallbackId) -> Option<Arc<dyn Endpoint>> {
-        self.living_callback(service, id).map(|callback| Arc::clone(&callback.endpoint))
+        self.open_callback(service, id).map(|callback| Arc::clone(&callback.endpoint))
     }
 
     /// The path of that callback's actor in the supervision tree.
     pub(crate) fn callback_path(&self, service: &str, id: CallbackId) -> Option<String> {
-        self.living_callback(service, id).map(|callback| format!("{ROOT}/{}", callback.actor_name()))
+        self.open_callback(service, id).map(|callback| format!("{ROOT}/{}", callback.actor_name()))
     }
 
-    fn living_callback(&self, service: &str, id: CallbackId) -> Option<Arc<RunningCallback>> {
+    fn open_callback(&self, service: &str, id: CallbackId) -> Option<Arc<RunningCallback>> {
         let callback = self.callbacks.0.lock().running.get(&id).cloned();
         callback.filter(|callback| !callback.ended.is_cancelled() && callback.endpoint.name() == service)
     }

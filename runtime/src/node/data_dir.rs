@@ -102,8 +102,8 @@ impl DataDir {
     /// Replaces a file atomically.
     fn write(&self, file: &str, content: &str) -> Result<(), DataDirError> {
         let path = self.folder.join(file);
-        let beside = self.folder.join(format!("{file}.new"));
-        let written = fs::write(&beside, content).and_then(|()| fs::rename(&beside, &path));
+        let temporary = self.folder.join(format!("{file}.new"));
+        let written = fs::write(&temporary, content).and_then(|()| fs::rename(&temporary, &path));
         written.map_err(|source| DataDirError::Io { path, source })
     }
 }

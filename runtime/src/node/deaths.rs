@@ -40,7 +40,8 @@ impl NodeInner {
         let mut node =
             NodeInfo { state, connected: false, path: None, round_trip_us: None, ..self.node_info(record) };
         node.blocked.clear();
-        // A replacement may start before the death is detected. An incarnation number is a start time.
+        // Estimate the time of death, because a replacement may start before the death is detected. Members
+        // that started later count as new; an incarnation number is a start time.
         let idle_timeout = self.config().quic.idle_timeout;
         let died_ms = self.clock().now_ms().saturating_sub(millis(idle_timeout.max(DETECTION_MIN)));
         let new_from_ms = died_ms.max(record.incarnation.saturating_add(millis(idle_timeout)));

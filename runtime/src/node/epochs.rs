@@ -20,16 +20,16 @@ pub(super) struct Epochs {
     nodes: BTreeSet<NodeId>,
     slot: u64,
     issued: u64,
-    heard: u64,
+    observed: u64,
 }
 
 impl Epochs {
     pub(super) fn new(own: NodeId) -> Self {
-        Self { own, nodes: BTreeSet::from([own]), slot: preferred_slot(own), issued: 0, heard: 0 }
+        Self { own, nodes: BTreeSet::from([own]), slot: preferred_slot(own), issued: 0, observed: 0 }
     }
 
     /// Records nodes that serve keys. Nodes with the same set of known nodes get different slots.
-    pub(super) fn meet(&mut self, nodes: &[NodeId]) {
+    pub(super) fn add_nodes(&mut self, nodes: &[NodeId]) {
         if nodes.iter().all(|node| self.nodes.contains(node)) {
             return;
         }
@@ -48,19 +48,19 @@ impl Epochs {
     pub(super) fn observe(&mut self, epoch: u64) {
         // Peers echo the epochs of this node, which must not push the clock ahead.
         if epoch > self.issued {
-            self.heard = self.heard.max(epoch.min(LAST_EPOCH));
+            self.observed = self.observed.max(epoch.min(LAST_EPOCH));
         }
     }
 
     pub(super) fn latest(&self) -> u64 {
-        self.issued.max(self.heard)
+        self.issued.max(self.observed)
     }
 
     /// Returns an epoch above `after`. Different keys may get the same epoch, because otherwise a burst of
     /// activations would outrun the clock.
     pub(super) fn next(&mut self, now_ms: u64, after: u64) -> u64 {
         let now = now_ms.saturating_mul(1000).min(LAST_EPOCH);
-        let least = now.max(self.issued).max(self.heard.max(after) + 1);
+        let least = now.max(self.issued).max(self.observed.max(after) + 1);
         self.issued = least + self.slot.wrapping_sub(least) % SLOTS;
         self.issued
     }
@@ -83,7 +83,7 @@ mod tests {
         assert!(nodes.iter().map(|node| preferred_slot(*node)).collect::<BTreeSet<_>>().len() < 300);
         let first = |node: &NodeId| {
             let mut epochs = Epochs::new(*node);
-            epochs.meet(&nodes);
+            epochs.add_nodes(&nodes);
             epochs.next(NOW_MS, 0)
         };
         assert_eq!(nodes.iter().map(first).collect::<BTreeSet<_>>().len(), 300);

@@ -9,10 +9,10 @@ use qmesh_transport::Address;
 
 /// The addresses of the interfaces that are up, without loopback and link-local ones.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Interfaces(Vec<Assigned>);
+pub(crate) struct Interfaces(Vec<InterfaceAddress>);
 
 #[derive(Clone, Debug)]
-struct Assigned {
+struct InterfaceAddress {
     interface: String,
     ip: IpAddr,
 }
@@ -22,7 +22,7 @@ impl Interfaces {
     pub(crate) fn list() -> io::Result<Self> {
         let all = if_addrs::get_if_addrs()?.into_iter();
         let usable = all.filter(|one| one.is_oper_up() && !one.is_loopback() && !one.is_link_local());
-        Ok(Self(usable.map(|one| Assigned { ip: one.ip(), interface: one.name }).collect()))
+        Ok(Self(usable.map(|one| InterfaceAddress { ip: one.ip(), interface: one.name }).collect()))
     }
 
     /// Returns the addresses at which other hosts reach a wildcard socket, one per IP family that it serves.
@@ -47,13 +47,14 @@ impl Interfaces {
     pub(crate) fn successor(&self, address: &Address, before: &Self) -> Option<Address> {
         let lost = before.find(address).filter(|_| !self.has(address))?;
         let alike = || self.0.iter().filter(|one| one.ip.is_ipv4() == lost.ip.is_ipv4());
-        // An interface that already existed, such as a bridge, leads to a different network.
-        let is_new = |one: &&Assigned| before.0.iter().all(|old| old.ip != one.ip);
+        // Consider only new addresses: an interface that already existed, such as a bridge, leads to a
+        // different network.
+        let is_new = |one: &&InterfaceAddress| before.0.iter().all(|old| old.ip != one.ip);
         let only = || alike().next().filter(is_new).filter(|_| alike().count() == 1);
         alike().find(|one| one.interface == lost.interface).or_else(only).map(|one| with_ip(address, one.ip))
     }
 
-    fn find(&self, address: &Address) -> Option<&Assigned> {
+    fn find(&self, address: &Address) -> Option<&InterfaceAddress> {
         let ip = address.socket()?.ip();
         self.0.iter().find(|one| one.ip == ip)
     }
@@ -82,7 +83,9 @@ mod tests {
     fn host(addresses: &str) -> Interfaces {
         let pairs = addresses.split_whitespace().map(|pair| pair.split_once('=').unwrap());
         Interfaces(
-            pairs.map(|(name, ip)| Assigned { interface: name.into(), ip: ip.parse().unwrap() }).collect(),
+            pairs
+                .map(|(name, ip)| InterfaceAddress { interface: name.into(), ip: ip.parse().unwrap() })
+                .collect(),
         )
     }
 

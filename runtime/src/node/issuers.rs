@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use qmesh_transport::NodeId;
 use tokio::time::Instant;
 
-use self::known::Issuing;
+use self::known::IssuerInfo;
 use crate::{node::NodeInner, wire::link::Link};
 
 /// Timeout for establishing a session with a member.
@@ -22,7 +22,7 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(10);
 /// A session with a member that issues certificates.
 pub(crate) struct IssuerLink {
     pub(crate) link: Arc<Link>,
-    pub(crate) issuing: Issuing,
+    pub(crate) issuing: IssuerInfo,
 }
 
 impl NodeInner {
@@ -32,7 +32,7 @@ impl NodeInner {
     }
 
     /// Opens sessions with the known issuers that match `is_wanted`.
-    pub(crate) async fn connect_known_issuers(&self, is_wanted: impl Fn(&Issuing) -> bool) {
+    pub(crate) async fn connect_known_issuers(&self, is_wanted: impl Fn(&IssuerInfo) -> bool) {
         let snapshot = self.snapshot();
         let known = self.issuers.list(is_wanted).into_iter();
         self.connect_all(known.filter(|id| snapshot.node(*id).is_some())).await;
@@ -68,7 +68,8 @@ impl NodeInner {
     }
 }
 
-fn issuing(link: &Link) -> Option<Issuing> {
+fn issuing(link: &Link) -> Option<IssuerInfo> {
     let name = link.session().peer().name().to_owned();
-    (link.knows.issues && link.knows.questions).then_some(Issuing { name, signer: link.knows.signer })
+    (link.features.issues && link.features.questions)
+        .then_some(IssuerInfo { name, signer: link.features.signer })
 }

@@ -32,12 +32,12 @@ impl NodeInner {
     }
 
     /// Whether this node has been running long enough to treat any node that it has not heard of as dead.
-    pub(crate) fn has_heard_all(&self) -> bool {
+    pub(crate) fn has_full_membership(&self) -> bool {
         self.since().elapsed() >= self.config().gossip.silence_min && self.time_to_learn().is_zero()
     }
 
-    /// Wakes the waiting calls when this node [has heard all](Self::has_heard_all).
-    pub(crate) fn notify_when_all_heard(self: &Arc<Self>) {
+    /// Wakes the waiting calls once this node [knows the full membership](Self::has_full_membership).
+    pub(crate) fn notify_on_full_membership(self: &Arc<Self>) {
         let node = Arc::clone(self);
         task::spawn_in(self.tasks(), async move {
             sleep(node.config().gossip.silence_min).await;
@@ -105,7 +105,7 @@ impl KeyHost for NodeInner {
             Some(Instance { candidate, incarnation: record.incarnation })
         };
         let all: Vec<_> = snapshot.nodes().filter_map(instance).collect();
-        self.epochs.lock().meet(&all.iter().map(|instance| instance.candidate.node).collect::<Vec<_>>());
+        self.epochs.lock().add_nodes(&all.iter().map(|instance| instance.candidate.node).collect::<Vec<_>>());
         Instances { own: self.id(), owners: self.key_owners(&snapshot, service), all }
     }
 

@@ -91,7 +91,7 @@ const OBSERVED: &[Observed] = &[
         },
     ),
     observed("qmesh.sessions", "{session}", Gauge, "Sessions with peers, by transport.", |node| {
-        counted(names::PATH, node.links().iter().map(|link| link.path_name().to_owned()))
+        count_by_label(names::PATH, node.links().iter().map(|link| link.path_name().to_owned()))
     }),
     observed(
         "qmesh.sessions.refused",
@@ -138,33 +138,36 @@ const OBSERVED: &[Observed] = &[
         |node| alone(node.counters().read().broken_channels),
     ),
     observed("qmesh.service.queue.depth", "{call}", Gauge, "Calls queued or running at a service.", |node| {
-        of_services(node, |endpoint| endpoint.depth() as u64)
+        per_service(node, |endpoint| endpoint.depth() as u64)
     }),
     observed(
         "qmesh.service.queue.limit",
         "{call}",
         Gauge,
         "Maximum number of calls queued or running at a service.",
-        |node| of_services(node, |endpoint| endpoint.capacity() as u64),
+        |node| per_service(node, |endpoint| endpoint.capacity() as u64),
     ),
     observed(
         "qmesh.service.queue.oldest",
         "s",
         Seconds,
         "How long the oldest call has waited at a service.",
-        |node| of_services(node, |endpoint| millis(endpoint.oldest_wait(Instant::now()))),
+        |node| per_service(node, |endpoint| millis(endpoint.oldest_wait(Instant::now()))),
     ),
     observed("qmesh.service.ready", "1", Gauge, "Whether a service is ready to accept calls.", |node| {
-        of_services(node, |endpoint| u64::from(endpoint.is_ready()))
+        per_service(node, |endpoint| u64::from(endpoint.is_ready()))
     }),
     observed("qmesh.service.restarts", "{restart}", Counter, "How often a service was restarted.", |node| {
         let restarts =
             |(name, actor): (String, ActorInfo)| Reading::labelled(actor.restarts, names::SERVICE, name);
-        node.services_of_the_tree().map(restarts).collect()
+        node.service_actors().map(restarts).collect()
     }),
     observed("qmesh.directory.nodes", "{node}", Gauge, "Nodes that are alive, by state.", |node| {
         let snapshot = node.snapshot();
-        counted(names::STATE, snapshot.nodes().map(|record| format!("{:?}", record.state).to_lowercase()))
+        count_by_label(
+            names::STATE,
+            snapshot.nodes().map(|record| format!("{:?}", record.state).to_lowercase()),
+        )
     }),
     observed(
         "qmesh.directory.age",
@@ -209,7 +212,7 @@ fn alone(count: u64) -> Vec<Reading> {
     vec![Reading::alone(count)]
 }
 
-fn counted(key: &'static str, values: impl Iterator<Item = String>) -> Vec<Reading> {
+fn count_by_label(key: &'static str, values: impl Iterator<Item = String>) -> Vec<Reading> {
     let mut counts = BTreeMap::new();
     for value in values {
         *counts.entry(value).or_insert(0) += 1;
@@ -222,7 +225,7 @@ fn directions(received: u64, sent: u64) -> Vec<Reading> {
     vec![of(received, "receive"), of(sent, "transmit")]
 }
 
-fn of_services(node: &NodeInner, read: impl Fn(&dyn Endpoint) -> u64) -> Vec<Reading> {
+fn per_service(node: &NodeInner, read: impl Fn(&dyn Endpoint) -> u64) -> Vec<Reading> {
     let reading =
         |endpoint: Arc<dyn Endpoint>| Reading::labelled(read(&*endpoint), names::SERVICE, endpoint.name());
     node.endpoints().into_iter().map(reading).collect()

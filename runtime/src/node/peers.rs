@@ -61,7 +61,7 @@ pub(crate) enum PeerEvent {
 /// Capacity of the peer loop's queue. When it is full, events are dropped and their senders retry.
 pub(crate) const EVENTS: usize = 1024;
 /// Interval between checks for members without a session.
-const SWEEP: Duration = Duration::from_secs(1);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The nodes that this node knows, with and without a session.
 #[derive(Debug, Default)]
@@ -132,7 +132,7 @@ pub(crate) async fn run(
 ) -> Result<(), String> {
     let mut events = events.lock().await;
     let mut watch = node.directory().watch();
-    let mut sweep = tokio::time::interval(SWEEP);
+    let mut sweep = tokio::time::interval(SWEEP_INTERVAL);
     sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
@@ -143,7 +143,8 @@ pub(crate) async fn run(
                         apply_change(&node, change);
                     }
                 }
-                // The other node dials in its next sweep, if it has to.
+                // Only the node with the lower id dials now. The other node dials in its next sweep if there
+                // is still no session.
                 node.keep_sessions(|peer| node.id() < peer);
                 node.notify_change();
             }
@@ -169,7 +170,7 @@ async fn handle_event(node: &Arc<NodeInner>, event: PeerEvent) {
                     // If the connection was stopped in the meantime, it dropped the request.
                     peer.repeat_request();
                 }
-                // Its addresses are not known.
+                // The peer is not in the directory, so its addresses are unknown.
                 None => peer.clear_request(),
             }
         }
@@ -239,13 +240,13 @@ fn connection_spec(node: &Arc<NodeInner>, peer: &Arc<Peer>, name: String) -> Chi
             let upgraded = node.upgrade().ok_or_else(stopped)?;
             let supervisor = SupervisorRef::below(parent, upgraded.supervisor(), &child).await?;
             *peer.supervisor.lock() = Some(supervisor.clone());
-            let place = upgraded.shards().of(peer.id().as_bytes());
+            let executor = upgraded.shards().of(peer.id().as_bytes());
             let shown_peer = Arc::clone(&peer);
             let session = ChildSpec {
                 name: "session".to_owned(),
                 kind: ActorKind::Session,
                 restart: Some(RestartPolicy::forever()),
-                spawn: looper(place, move || match node.upgrade() {
+                spawn: looper(executor, move || match node.upgrade() {
                     Some(node) => Box::pin(connection::run(node, Arc::clone(&peer))),
                     None => Box::pin(std::future::ready(Ok(()))),
                 }),

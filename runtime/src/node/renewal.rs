@@ -23,12 +23,12 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(60 * 60);
 const FIRST_WAIT: Duration = Duration::from_secs(60);
 /// Interval at which a node with an expired certificate asks its seeds for a new one. It is also the initial
 /// backoff after a failed renewal, which doubles up to [`CHECK_INTERVAL`].
-const ASK_AGAIN: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Time before expiry at which the node warns about a certificate that was not renewed.
 const WARN_BEFORE: Duration = Duration::from_secs(14 * 24 * 60 * 60);
 
 pub(crate) async fn run(node: Arc<NodeInner>, identity: Identity) -> Result<(), String> {
-    let mut pause = ASK_AGAIN;
+    let mut backoff = RETRY_INTERVAL;
     loop {
         let mut next_check = Instant::now() + CHECK_INTERVAL;
         node.extend_authority().await;
@@ -41,21 +41,21 @@ pub(crate) async fn run(node: Arc<NodeInner>, identity: Identity) -> Result<(), 
         if needs_renewal_by_mesh(&node, &identity) {
             let mut renewing = pin!(renew_by_mesh(&node, &identity));
             let first = timeout(FIRST_WAIT, renewing.as_mut()).await;
-            let waits_on = first.is_err();
+            let is_pending = first.is_err();
             node.use_renewed(first.ok())?;
-            node.warn_before_end();
-            if waits_on {
+            node.warn_before_expiry();
+            if is_pending {
                 node.use_renewed(timeout_at(next_check, renewing).await.ok())?;
             }
         } else {
-            node.warn_before_end();
+            node.warn_before_expiry();
         }
-        // An answer can be lost, for example with a session that another one replaces.
+        // Retry with backoff, because a response can be lost, for example when its session is replaced.
         if needs_renewal_by_mesh(&node, &identity) {
-            next_check = next_check.min(Instant::now() + pause);
-            pause = (pause * 2).min(CHECK_INTERVAL);
+            next_check = next_check.min(Instant::now() + backoff);
+            backoff = (backoff * 2).min(CHECK_INTERVAL);
         } else {
-            pause = ASK_AGAIN;
+            backoff = RETRY_INTERVAL;
         }
         sleep_until(next_check).await;
     }
@@ -79,8 +79,9 @@ async fn renew_by_mesh(node: &Arc<NodeInner>, identity: &Identity) -> Result<Cre
             let stored = identity.replace_certificate(node.name(), &answered?);
             return stored.map_err(|error| error.to_string());
         }
-        // Without a valid certificate there are no sessions, whose changes would wake this loop.
-        let _elapsed = timeout(ASK_AGAIN, changes.changed()).await;
+        // Poll as well: without a valid certificate there are no sessions, whose changes would wake this
+        // loop.
+        let _elapsed = timeout(RETRY_INTERVAL, changes.changed()).await;
     }
 }
 
@@ -129,7 +130,7 @@ impl NodeInner {
 
     /// Asks the nodes that refuse this one, because its certificate has expired, for a new certificate.
     async fn ask_refusing_seeds(&self) -> Option<Result<String, String>> {
-        let (mut refusing, sockets) = (self.silent_seeds().refusing(), self.sockets().bound);
+        let (mut refusing, sockets) = (self.unresponsive_seeds().refusing(), self.sockets().bound);
         refusing.extend(self.parts.peer_store.known().refusing());
         let (own, mut refused) = (self.current_credentials(), None);
         for address in refusing.iter().filter_map(|seed| seed.parse().ok()) {
@@ -166,9 +167,9 @@ impl NodeInner {
             None => "no running node holds the mesh's authority".to_owned(),
         };
         let end = authority.intermediate_expires_at().unwrap_or(UNIX_EPOCH);
-        let left = end.duration_since(self.date()).unwrap_or_default();
-        if left < WARN_BEFORE {
-            let (days, name) = (left.as_secs() / (24 * 60 * 60), self.name());
+        let remaining = end.duration_since(self.date()).unwrap_or_default();
+        if remaining < WARN_BEFORE {
+            let (days, name) = (remaining.as_secs() / (24 * 60 * 60), self.name());
             let why = format!(
                 "the authority on this host expires in {days} days, and with it all certificates that it has issued: {why}; \
                  start one, or create a new authority on the host with the root authority: `qmesh ca delegate {name}`"
@@ -177,11 +178,11 @@ impl NodeInner {
         }
     }
 
-    fn warn_before_end(&self) {
+    fn warn_before_expiry(&self) {
         let expires = self.current_credentials().expires_at();
-        let left = expires.duration_since(self.date()).unwrap_or_default();
-        if left < WARN_BEFORE {
-            let days = left.as_secs() / (24 * 60 * 60);
+        let remaining = expires.duration_since(self.date()).unwrap_or_default();
+        if remaining < WARN_BEFORE {
+            let days = remaining.as_secs() / (24 * 60 * 60);
             self.events().emit(MeshEvent::CertificateExpires { expires: unix_secs(expires), days });
         }
     }

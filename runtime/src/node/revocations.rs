@@ -24,7 +24,7 @@ use crate::{
     node::NodeInner,
     wire::{
         control,
-        link::{Link, ToldList},
+        link::{AnnouncedList, Link},
         messages::{self, ListNumber, control::Kind},
     },
 };
@@ -34,8 +34,8 @@ const HEAD_START: Duration = Duration::from_millis(200);
 /// Maximum peers queried in turn for a revocation list. The rest are queried together.
 const TURNS_MAX: u32 = 8;
 /// Initial backoff for a peer that announced a revocation list and failed to return it.
-const PAUSE: Duration = Duration::from_secs(1);
-/// Maximum number of times that [`PAUSE`] doubles.
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+/// Maximum number of times that [`BACKOFF_MIN`] doubles.
 const DOUBLINGS_MAX: u32 = 5;
 /// Maximum revocation lists that a peer may announce. The rest are ignored.
 const ANNOUNCED_MAX: usize = 32;
@@ -47,47 +47,47 @@ const REVOKED: &str = "the certificate of this peer was revoked";
 
 /// Fetches newer lists as peers announce them.
 pub(crate) async fn run(node: Arc<NodeInner>) -> Result<(), String> {
-    let mut told = node.lists_told.follow();
-    let mut questions = FuturesUnordered::<BoxFuture<'_, Answered>>::new();
-    let mut asked: Vec<Arc<Link>> = Vec::new();
+    let mut announcements = node.lists_announced.follow();
+    let mut queries = FuturesUnordered::<BoxFuture<'_, ListsResponse>>::new();
+    let mut queried: Vec<Arc<Link>> = Vec::new();
     loop {
         let mut links = node.links();
-        links.retain(|link| node.lacks_list_of(link));
+        links.retain(|link| node.lacks_list_from(link));
         if links.is_empty() {
-            // Another peer has returned the list.
-            (questions, asked) = (FuturesUnordered::new(), Vec::new());
-            told.changed().await;
+            // No list is missing any longer, so cancel the pending queries.
+            (queries, queried) = (FuturesUnordered::new(), Vec::new());
+            announcements.changed().await;
             continue;
         }
-        links.retain(|link| !asked.iter().any(|asked| Arc::ptr_eq(asked, link)));
-        links.sort_by_key(|link| (link.told_lists.lock().failures, node.random().next()));
+        links.retain(|link| !queried.iter().any(|queried| Arc::ptr_eq(queried, link)));
+        links.sort_by_key(|link| (link.announced_lists.lock().failures, node.random().next()));
         for link in links {
-            let turn = u32::try_from(asked.len()).unwrap_or(u32::MAX).min(TURNS_MAX);
-            let pause = match link.told_lists.lock().failures {
+            let turn = u32::try_from(queried.len()).unwrap_or(u32::MAX).min(TURNS_MAX);
+            let delay = match link.announced_lists.lock().failures {
                 0 => HEAD_START * turn,
-                failures => PAUSE * (1 << (failures - 1).min(DOUBLINGS_MAX)),
+                failures => BACKOFF_MIN * (1 << (failures - 1).min(DOUBLINGS_MAX)),
             };
-            asked.push(Arc::clone(&link));
+            queried.push(Arc::clone(&link));
             let node = &node;
-            questions.push(Box::pin(async move {
-                sleep(pause).await;
+            queries.push(Box::pin(async move {
+                sleep(delay).await;
                 let lists = node.parts.control.fetch_lists(&link).await;
-                Answered { link, lists }
+                ListsResponse { link, lists }
             }));
         }
         tokio::select! {
             biased;
-            Some(answered) = questions.next() => {
-                asked.retain(|asked| !Arc::ptr_eq(asked, &answered.link));
-                node.take_answer(answered);
+            Some(answered) = queries.next() => {
+                queried.retain(|queried| !Arc::ptr_eq(queried, &answered.link));
+                node.apply_response(answered);
             }
-            () = told.changed() => {}
+            () = announcements.changed() => {}
         }
     }
 }
 
 /// A peer's response to a request for its lists.
-struct Answered {
+struct ListsResponse {
     link: Arc<Link>,
     lists: Result<Vec<String>, Failure>,
 }
@@ -104,7 +104,7 @@ impl NodeInner {
         for stored in self.credentials().stored_revocations(dir) {
             match stored {
                 Ok(list) => drop(self.revocations().replace(&list)),
-                // A peer has the list, too.
+                // Only warn, because the list can be fetched from a peer.
                 Err(error) => {
                     let why = events::why(error);
                     tracing::warn!(target: "qmesh::runtime", why, "a list of revoked certificates was not read");
@@ -118,14 +118,14 @@ impl NodeInner {
     /// records, and notifies all other peers.
     ///
     /// # Errors
-    /// The list is not signed by any CA that this node trusts.
-    pub(crate) fn take_list(&self, text: &str) -> Result<(), RevocationError> {
+    /// Fails if the list is not signed by any CA that this node trusts.
+    pub(crate) fn adopt_list(&self, text: &str) -> Result<(), RevocationError> {
         let list = self.credentials().read_revocations(text)?;
-        let Some(news) = self.revocations().replace(&list) else { return Ok(()) };
+        let Some(newly_revoked) = self.revocations().replace(&list) else { return Ok(()) };
         // Remove the records first, so that nothing redials the revoked nodes.
         self.gopher_map().recheck();
-        if !news.is_empty() {
-            self.events().emit(MeshEvent::Revoked { owners: owners(&news) });
+        if !newly_revoked.is_empty() {
+            self.events().emit(MeshEvent::Revoked { owners: owners(&newly_revoked) });
         }
         if let Some(union) = self.store_list(&list) {
             drop(self.revocations().replace(&union));
@@ -178,45 +178,48 @@ impl NodeInner {
     }
 
     /// Handles a peer's announcement of its lists.
-    pub(crate) fn handle_lists(&self, link: &Link, told: messages::Revocations) {
+    pub(crate) fn handle_lists(&self, link: &Link, announced: messages::Revocations) {
         let authorities = self.credentials().authority_ids();
         let list = |ListNumber { authority, number, is_older }: ListNumber| {
             let authority = NodeId::from_bytes(authority.try_into().ok()?);
-            authorities.contains(&authority).then_some(ToldList { authority, number, is_older })
+            authorities.contains(&authority).then_some(AnnouncedList { authority, number, is_older })
         };
-        link.told_lists.lock().lists = told.lists.into_iter().filter_map(list).take(ANNOUNCED_MAX).collect();
-        if self.lacks_list_of(link) {
-            self.lists_told.bump();
+        link.announced_lists.lock().lists =
+            announced.lists.into_iter().filter_map(list).take(ANNOUNCED_MAX).collect();
+        if self.lacks_list_from(link) {
+            self.lists_announced.bump();
         }
     }
 
     /// Whether the peer has announced a list that this node should have.
-    fn lacks_list_of(&self, link: &Link) -> bool {
-        let told = link.told_lists.lock();
-        told.lists.iter().any(|told| self.revocations().lack(told.authority, told.number, told.is_older))
+    fn lacks_list_from(&self, link: &Link) -> bool {
+        let announced = link.announced_lists.lock();
+        announced.lists.iter().any(|announced| {
+            self.revocations().lack(announced.authority, announced.number, announced.is_older)
+        })
     }
 
     /// Applies a peer's lists, and records a failure if they do not match its announcement.
-    fn take_answer(&self, Answered { link, lists }: Answered) {
+    fn apply_response(&self, ListsResponse { link, lists }: ListsResponse) {
         let peer = link.session().peer().name();
         let has_answered = lists.is_ok();
         match lists {
-            Ok(lists) => lists.iter().for_each(|list| self.take_list_of(peer, list)),
+            Ok(lists) => lists.iter().for_each(|list| self.adopt_list_from(peer, list)),
             Err(why) => {
                 tracing::debug!(target: "qmesh::runtime", peer, %why, "no list of revoked certificates was received");
             }
         }
-        if self.lacks_list_of(&link) {
-            let mut told = link.told_lists.lock();
-            told.failures = told.failures.saturating_add(1);
+        if self.lacks_list_from(&link) {
+            let mut announced = link.announced_lists.lock();
+            announced.failures = announced.failures.saturating_add(1);
             if has_answered {
-                told.lists.clear();
+                announced.lists.clear();
             }
         }
     }
 
-    fn take_list_of(&self, peer: &str, list: &str) {
-        if let Err(error) = self.take_list(list) {
+    fn adopt_list_from(&self, peer: &str, list: &str) {
+        if let Err(error) = self.adopt_list(list) {
             let event = || MeshEvent::RecordRejected { from: peer.to_owned(), reason: error.to_string() };
             self.events().emit_limited(&self.events().rejected_records, event);
         }

@@ -21,13 +21,13 @@ impl NodeInner {
 
     /// Replaces one set of node-wide rules. The change also applies to open channels.
     pub(crate) fn replace_rules(&self, of: RulesOf, rules: &[Rules]) {
-        self.warn_of_idle_denials(rules);
+        self.warn_of_unmatched_denials(rules);
         self.rules().replace(of, rules);
         self.reauthorize();
     }
 
     /// Warns about rules that appear to target a local service, but match none of its methods.
-    pub(crate) fn warn_of_idle_denials(&self, rules: &[Rules]) {
+    pub(crate) fn warn_of_unmatched_denials(&self, rules: &[Rules]) {
         let endpoints = self.endpoints();
         let names = |methods: &[Method]| methods.iter().map(|method| method.name).collect();
         let served: Vec<_> = endpoints

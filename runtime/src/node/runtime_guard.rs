@@ -24,7 +24,7 @@ pub(crate) fn watch(node: &Arc<NodeInner>) {
 impl Drop for RuntimeGuard {
     fn drop(&mut self) {
         if let Some(node) = self.0.upgrade() {
-            node.end_with_runtime();
+            node.stop_with_runtime();
         }
     }
 }

@@ -42,7 +42,8 @@ pub(crate) struct Services {
 struct OfferedService {
     endpoint: Arc<dyn Endpoint>,
     record: ServiceRecord,
-    /// The main service, without which this companion accepts no calls.
+    /// For a companion service, the name of its main service. The companion accepts calls only while the main
+    /// service does.
     main: Option<Arc<str>>,
 }
 
@@ -66,7 +67,7 @@ impl NodeInner {
     pub(crate) fn service(&self, name: &str) -> Option<Arc<dyn Endpoint>> {
         let offer = self.services.offers.get(name).filter(|offer| offer.endpoint.is_ready())?;
         let (endpoint, main) = (Arc::clone(&offer.endpoint), offer.main.clone());
-        // The next lookup may need the same lock.
+        // Release the map's lock, which the next lookup may need.
         drop(offer);
         main.is_none_or(|main| self.service(&main).is_some()).then_some(endpoint)
     }
@@ -92,7 +93,7 @@ impl NodeInner {
     /// Sets whether a service accepts calls.
     ///
     /// # Errors
-    /// The directory cannot be updated. The service accepts no calls.
+    /// Fails if the directory cannot be updated. The service then accepts no calls.
     pub(crate) fn set_ready(&self, service: &ServiceCore, ready: bool) -> Result<(), AnnounceError> {
         // A callback is not in the directory. Its calls are queued until it is ready.
         if service.ready.swap(ready, AcqRel) == ready || service.callback.is_some() {
@@ -139,7 +140,7 @@ impl NodeInner {
     /// Starts a service below the node's supervisor.
     ///
     /// # Errors
-    /// [`ServiceStartError`]. The node does not serve it.
+    /// Returns a [`ServiceStartError`], in which case the node does not serve the service.
     pub(crate) async fn start_service(
         self: &Arc<Self>,
         server: Box<dyn AnyServer>,
@@ -203,12 +204,12 @@ impl NodeInner {
 
     /// Wakes calls that are waiting for an endpoint, and invalidates the clients' routes.
     pub(super) fn services_changed(&self) {
-        self.outdate_routes();
+        self.invalidate_routes();
         self.notify_change();
     }
 
     /// Invalidates the clients' routes, so that the next call on each requests any missing sessions.
-    pub(super) fn outdate_routes(&self) {
+    pub(super) fn invalidate_routes(&self) {
         self.services.version.fetch_add(1, Relaxed);
     }
 
@@ -243,7 +244,7 @@ impl NodeInner {
 pub(super) fn probe(endpoint: Arc<dyn Endpoint>) -> ActorProbe {
     Arc::new(move |now| {
         let (depth, oldest) = (endpoint.depth(), endpoint.oldest_wait(now));
-        let entities = endpoint.entities().map(|lives| lives.entities());
+        let entities = endpoint.entities().map(|activations| activations.entities());
         let is_warming = !endpoint.is_ready();
         let running = endpoint.blocking_call().filter(|call| call.runs).map(|call| call.method);
         ActorReport::Queue { depth, oldest, is_warming, entities, running }

@@ -27,15 +27,15 @@ use crate::{
 pub(crate) struct ShutdownProgress {
     has_ended: AtomicBool,
     /// Cancelled if the node's runtime shuts down before the node does.
-    stranded: Cancel,
+    runtime_ended: Cancel,
     /// Whether the node has shut down gracefully. Locked during the shutdown.
-    in_order: tokio::sync::Mutex<bool>,
+    is_complete: tokio::sync::Mutex<bool>,
     /// Work that services could not finish.
     unfinished: parking_lot::Mutex<Vec<String>>,
 }
 
 /// The error message for a node that stopped because its runtime shut down.
-const STRANDED: &str = "the tokio runtime in which this node was started has ended; a node needs its \
+const RUNTIME_ENDED: &str = "the tokio runtime in which this node was started has ended; a node needs its \
                         runtime for as long as it is used, and each `#[tokio::test]` has a runtime of its own";
 
 /// A drain that takes longer than this reports what it waits for.
@@ -90,28 +90,28 @@ impl NodeInner {
     /// The failure of calls that begin after the node has ended.
     #[cold]
     pub(crate) fn stopped_failure(&self) -> Failure {
-        let why = if self.end.stranded.is_cancelled() { STRANDED } else { "this node has stopped" };
+        let why = if self.end.runtime_ended.is_cancelled() { RUNTIME_ENDED } else { "this node has stopped" };
         Failure::not_sent(Reason::Unavailable, why)
     }
 
     pub(crate) fn shutdown(self: &Arc<Self>) -> BoxFuture<'_, ()> {
         Box::pin(async {
-            self.end_in_order().await;
-            // Last, since the caller may be one of these tasks, or run on a shard.
+            self.shut_down_gracefully().await;
+            // Stop the tasks and shards last, since the caller may be one of these tasks, or run on a shard.
             self.entrusted().end();
             self.shards().end().await;
         })
     }
 
-    async fn end_in_order(self: &Arc<Self>) {
-        let mut ended = self.end.in_order.lock().await;
+    async fn shut_down_gracefully(self: &Arc<Self>) {
+        let mut ended = self.end.is_complete.lock().await;
         if *ended {
             return;
         }
         tokio::select! {
             biased;
             // The runtime has shut down, so nothing can finish.
-            () = self.end.stranded.cancelled() => {}
+            () = self.end.runtime_ended.cancelled() => {}
             () = self.leave_mesh() => {}
         }
         self.close_sockets();
@@ -122,22 +122,22 @@ impl NodeInner {
     async fn leave_mesh(&self) {
         self.wait_for_calls().await;
         self.gopher_map().leave().await;
-        self.end_now();
+        self.stop_now();
         self.parts.supervisor.end().await;
         let sockets = self.sockets();
         sockets.close();
-        // Live peers have seen the close by then.
+        // Ignore the timeout: live peers have seen the close by then.
         let _elapsed = timeout(CLOSE_TIMEOUT, sockets.wait_idle()).await;
     }
 
     /// Stops the node after its tokio runtime, and all of the node's tasks, have shut down.
-    pub(crate) fn end_with_runtime(&self) {
+    pub(crate) fn stop_with_runtime(&self) {
         if self.has_ended() {
             return;
         }
-        self.end.stranded.cancel();
-        self.events().emit(MeshEvent::RuntimeEnded { why: STRANDED.to_owned() });
-        self.end_now();
+        self.end.runtime_ended.cancel();
+        self.events().emit(MeshEvent::RuntimeEnded { why: RUNTIME_ENDED.to_owned() });
+        self.stop_now();
         self.close_sockets();
         self.entrusted().end();
     }
@@ -160,7 +160,7 @@ impl NodeInner {
         let mut idle_checks = 0;
         while idle_checks < IDLE_CHECKS && Instant::now() < end {
             let now = Instant::now();
-            // No caller waits for one-way sends, so the node has to.
+            // Include unacknowledged one-way sends, because no caller waits for them.
             let is_busy = endpoints.iter().any(|endpoint| endpoint.depth() > 0)
                 || self.drain().is_busy(now)
                 || self.all_links().iter().any(|link| link.is_sending());
@@ -177,18 +177,18 @@ impl NodeInner {
             sleep(IDLE_CHECK).await;
         }
         // Services save their state now: after the last call, and before the node leaves.
-        let last_jobs = run_stopping_hooks(&endpoints);
-        let _late = timeout_at(end.max(Instant::now() + STOPPING_HOOKS_MIN), last_jobs).await;
+        let hooks = run_stopping_hooks(&endpoints);
+        let _late = timeout_at(end.max(Instant::now() + STOPPING_HOOKS_MIN), hooks).await;
         for endpoint in endpoints {
             endpoint.close(&format!("{} has stopped", self.name()));
         }
-        // The last replies may still be in the outboxes.
+        // Wait briefly, because the last replies may still be in the outboxes.
         sleep(IDLE_CHECK).await;
     }
 
     /// Reports what a slow drain waits for.
     #[cold]
-    fn report_waiting(&self, endpoints: &[Arc<dyn Endpoint>], left: Duration) {
+    fn report_waiting(&self, endpoints: &[Arc<dyn Endpoint>], remaining: Duration) {
         let calls = endpoints.iter().map(|endpoint| (endpoint.depth(), endpoint.name()));
         let calls = calls.filter(|(depth, _)| *depth > 0);
         let mut what = self.drain().streams();
@@ -204,7 +204,7 @@ impl NodeInner {
         if more > 0 {
             what.push(format!("{more} more"));
         }
-        let up_to_s = millis(left).div_ceil(1000);
+        let up_to_s = millis(remaining).div_ceil(1000);
         self.events().emit(MeshEvent::Waiting { what: events::why(what.join(", ")), up_to_s });
     }
 
@@ -217,7 +217,7 @@ impl NodeInner {
     }
 
     /// Stops the node immediately, without waiting for anything.
-    pub(crate) fn end_now(&self) {
+    pub(crate) fn stop_now(&self) {
         self.end.has_ended.store(true, Relaxed);
         for listener in self.sockets().listeners {
             listener.close();
@@ -263,7 +263,7 @@ async fn run_stopping_hooks(endpoints: &[Arc<dyn Endpoint>]) {
     let has_entities = |endpoint: &Arc<dyn Endpoint>| {
         endpoint
             .entities()
-            .is_some_and(|lives| !endpoint.is_closed() && endpoint.depth() + lives.entities() > 0)
+            .is_some_and(|activations| !endpoint.is_closed() && endpoint.depth() + activations.entities() > 0)
     };
     while endpoints.iter().any(has_entities) {
         sleep(IDLE_CHECK).await;

@@ -166,7 +166,7 @@ impl Socket {
         match &socket {
             Self::Quic(endpoint) => endpoint.admit_newcomers(config.invitations),
             Self::Stream(endpoint) => endpoint.admit_newcomers(config.invitations),
-            // A parent has a certificate.
+            // The parent process always has a certificate, so it never sends a join request.
             #[cfg(all(unix, feature = "stdio"))]
             Self::Parent(_) => {}
         }

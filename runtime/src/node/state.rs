@@ -1,4 +1,4 @@
-//! The state of a node, which all its parts share.
+//! The state that all components of a node share.
 
 use std::{
     any::Any,
@@ -24,9 +24,9 @@ use crate::{
         epochs::Epochs,
         issuers::known::KnownIssuers,
         peers::{
-            PeerEvent, Peers, admissions::Admissions, control_channel::ControlHandler, ends::EndReports,
+            PeerEvent, Peers, admissions::Admissions, control_channel::ControlHandler, ends::LossReports,
             handshakes::Handshakes, hello::LocalHello, nat::SeenMessages, peer_store::PeerStore,
-            relay::usage::RelayUsage, seeds::SilentSeeds,
+            relay::usage::RelayUsage, seeds::UnresponsiveSeeds,
         },
         services::Services,
         shutdown::ShutdownProgress,
@@ -74,7 +74,7 @@ pub(crate) struct Parts {
     pub(crate) clock: WallClock,
     pub(crate) telemetry: Telemetry,
     /// The routes of the node's clients.
-    pub(crate) routes: Box<dyn KeptRoutes>,
+    pub(crate) routes: Box<dyn ClientRoutes>,
     pub(crate) control: &'static dyn ControlHandler,
     /// Whether the node has no discovery and no listeners, as in a unit test.
     pub(crate) is_alone: bool,
@@ -82,9 +82,9 @@ pub(crate) struct Parts {
 
 /// The routes of a node's clients. The node owns them because they share its lifetime, but their type is
 /// defined in `client`.
-pub(crate) trait KeptRoutes: Send + Sync {
+pub(crate) trait ClientRoutes: Send + Sync {
     /// The smallest remaining retry budget among the services that this node calls, if any.
-    #[cfg_attr(not(feature = "opentelemetry"), expect(dead_code, reason = "a metric alone asks"))]
+    #[cfg_attr(not(feature = "opentelemetry"), expect(dead_code, reason = "only a metric reads this"))]
     fn retries_left(&self) -> Option<u64>;
     /// Whether calls have begun within this time on a route that leads to the peer.
     fn are_used_for(&self, peer: NodeId, time: Duration) -> bool;
@@ -94,7 +94,7 @@ pub(crate) trait KeptRoutes: Send + Sync {
     fn as_any(&self) -> &dyn Any;
 }
 
-/// The state that all parts of a node share.
+/// The state that all components of a node share.
 pub(crate) struct NodeInner {
     pub(super) parts: Parts,
     /// Empty after the node has ended.
@@ -110,18 +110,18 @@ pub(crate) struct NodeInner {
     pub(super) admissions: Admissions,
     pub(super) issuers: KnownIssuers,
     /// The number of control clients that have connected.
-    pub(super) guests: AtomicU64,
+    pub(super) control_clients: AtomicU64,
     /// How many sessions this node has dialled.
     pub(super) dials: AtomicU64,
     pub(super) handshakes: Handshakes,
-    pub(super) ends: EndReports,
+    pub(super) ends: LossReports,
     pub(super) epochs: Mutex<Epochs>,
     pub(super) entity_waits: Arc<EntityWaits>,
     pub(super) rendezvous: SeenMessages,
     pub(super) relay_usage: Arc<RelayUsage>,
-    silent_seeds: SilentSeeds,
-    /// The time since which the node has been isolated.
-    pub(super) alone_since: Mutex<Option<Instant>>,
+    unresponsive_seeds: UnresponsiveSeeds,
+    /// When the node became isolated.
+    pub(super) isolated_since: Mutex<Option<Instant>>,
     diagnostics: Diagnostics,
     since: Instant,
     /// The renewed certificate, once there is one.
@@ -129,7 +129,7 @@ pub(crate) struct NodeInner {
     /// Notified when a revocation list is replaced.
     pub(super) lists_replaced: Arc<Changes>,
     /// Notified when a peer announces a newer revocation list.
-    pub(super) lists_told: Arc<Changes>,
+    pub(super) lists_announced: Arc<Changes>,
     tasks: Arc<Tasks>,
     /// Application tasks that stop with the node.
     entrusted: Entrusted,
@@ -153,21 +153,21 @@ impl NodeInner {
             end: ShutdownProgress::default(),
             admissions: Admissions::default(),
             issuers: KnownIssuers::default(),
-            guests: AtomicU64::new(0),
+            control_clients: AtomicU64::new(0),
             dials: AtomicU64::new(0),
             handshakes: Handshakes::default(),
-            ends: EndReports::default(),
+            ends: LossReports::default(),
             epochs,
             entity_waits: Arc::default(),
             rendezvous: SeenMessages::default(),
             relay_usage: Arc::default(),
-            silent_seeds: SilentSeeds::default(),
-            alone_since: Mutex::default(),
+            unresponsive_seeds: UnresponsiveSeeds::default(),
+            isolated_since: Mutex::default(),
             diagnostics: Diagnostics::default(),
             since: Instant::now(),
             renewed: Mutex::default(),
             lists_replaced: Arc::default(),
-            lists_told: Arc::default(),
+            lists_announced: Arc::default(),
             tasks: Arc::default(),
             entrusted: Entrusted::default(),
             process: Process::current(),
@@ -271,8 +271,8 @@ impl NodeInner {
         self.since
     }
 
-    pub(crate) const fn silent_seeds(&self) -> &SilentSeeds {
-        &self.silent_seeds
+    pub(crate) const fn unresponsive_seeds(&self) -> &UnresponsiveSeeds {
+        &self.unresponsive_seeds
     }
 
     pub(crate) const fn diagnostics(&self) -> &Diagnostics {
@@ -310,7 +310,7 @@ impl NodeInner {
     }
 
     /// The routes of the node's clients.
-    pub(crate) fn routes(&self) -> &dyn KeptRoutes {
+    pub(crate) fn routes(&self) -> &dyn ClientRoutes {
         &*self.parts.routes
     }
 

@@ -28,9 +28,9 @@ pub(crate) enum TargetLiveness {
     /// The incarnation is alive, and has this record.
     Alive(Arc<NodeRecord>),
     /// Gossip has not reported this incarnation yet.
-    Unheard,
+    Unknown,
     /// The incarnation has stopped or is stopping.
-    Over(EndReason),
+    Stopped(EndReason),
 }
 
 impl Target {
@@ -64,28 +64,28 @@ impl Target {
     }
 
     /// Returns the state of the target's incarnation. A draining node never accepts new remote calls again.
-    pub(crate) fn life(&self, node: &NodeInner, snapshot: &Snapshot) -> TargetLiveness {
+    pub(crate) fn liveness(&self, node: &NodeInner, snapshot: &Snapshot) -> TargetLiveness {
         let is_own = self.node == node.id();
         if is_own && self.incarnation != node.incarnation() {
-            return TargetLiveness::Over(EndReason::Replaced);
+            return TargetLiveness::Stopped(EndReason::Replaced);
         }
         match snapshot.node(self.node) {
             Some(record) if record.incarnation > self.incarnation => {
-                TargetLiveness::Over(EndReason::Replaced)
+                TargetLiveness::Stopped(EndReason::Replaced)
             }
-            Some(record) if record.incarnation < self.incarnation => TargetLiveness::Unheard,
+            Some(record) if record.incarnation < self.incarnation => TargetLiveness::Unknown,
             Some(record) if record.state == NodeState::Draining && !is_own => {
-                TargetLiveness::Over(EndReason::Left)
+                TargetLiveness::Stopped(EndReason::Left)
             }
             Some(record) => TargetLiveness::Alive(Arc::clone(record)),
             None => match node.directory().last_departure(self.node) {
                 Some(last) if last.incarnation > self.incarnation => {
-                    TargetLiveness::Over(EndReason::Replaced)
+                    TargetLiveness::Stopped(EndReason::Replaced)
                 }
                 Some(last) if last.incarnation == self.incarnation => {
-                    TargetLiveness::Over(if last.has_left { EndReason::Left } else { EndReason::Silent })
+                    TargetLiveness::Stopped(if last.has_left { EndReason::Left } else { EndReason::Silent })
                 }
-                _ => TargetLiveness::Unheard,
+                _ => TargetLiveness::Unknown,
             },
         }
     }
@@ -98,10 +98,10 @@ impl Target {
         self.callback.map_or_else(|| node.service(service), |id| node.callback(service, id))
     }
 
-    /// The endpoint on this node, which is the target's node.
+    /// Returns the endpoint. This node must be the target's node.
     ///
     /// # Errors
-    /// The reference is stale, or its service warms up: *not executed*.
+    /// *Not executed*, if the reference is stale or its service is warming up.
     pub(crate) fn find_here(&self, node: &NodeInner, service: &str) -> Result<Arc<dyn Endpoint>, Failure> {
         if self.incarnation != node.incarnation() {
             return Err(stale(&EndReason::Replaced));

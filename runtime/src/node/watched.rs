@@ -17,12 +17,12 @@ pub(crate) struct Watched {
     /// The callback on that node, which is watched instead of a service.
     pub(crate) callback: Option<CallbackId>,
     /// Set once the watch is established, so that a stop can no longer be missed.
-    pub(crate) watches: Arc<Cancel>,
+    pub(crate) established: Arc<Cancel>,
 }
 
 impl Watched {
     /// Returns the human-readable form.
-    pub(crate) fn shown(&self) -> Monitored {
+    pub(crate) fn to_monitored(&self) -> Monitored {
         let node = self.instance.as_ref().map(|record| record.name.clone());
         let key = self.key.as_ref().map(ToString::to_string);
         Monitored { service: self.service.to_string(), node, key }

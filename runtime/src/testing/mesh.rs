@@ -186,7 +186,7 @@ impl Mesh {
         self.log.note(format!("crash {name}"));
         self.network.crash(&name);
         // Any remaining handles now refer to a dead node.
-        node.inner().end_now();
+        node.inner().stop_now();
         node.inner().close_sockets();
     }
 

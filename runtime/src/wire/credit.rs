@@ -46,16 +46,16 @@ impl SessionCredit {
         Self { control, ledger: Mutex::default() }
     }
 
-    pub(crate) fn hear_budget(&self, bytes: u64) {
+    pub(crate) fn handle_budget(&self, bytes: u64) {
         self.ledger.lock().set_budget(bytes);
     }
 
-    /// Whether the peer's streams wait for credit.
+    /// Whether the peer supports stream credit, so that its streams wait for it.
     pub(super) fn is_agreed(&self) -> bool {
         self.ledger.lock().has_budget()
     }
 
-    pub(crate) fn hear_consumed(&self, consumed: &Consumed) {
+    pub(crate) fn handle_consumed(&self, consumed: &Consumed) {
         self.ledger.lock().consumed(ChannelId(consumed.channel), consumed.bytes);
     }
 
@@ -75,7 +75,7 @@ impl SendCredit {
     pub(crate) async fn take(&self, wanted: usize) -> usize {
         let ChannelCredit { session, channel } = &self.0;
         let taken = poll_fn(|cx| session.ledger.lock().poll_take(cx, *channel, wanted as u64)).await;
-        usize::try_from(taken).expect("no more than was wanted")
+        usize::try_from(taken).expect("the credit is at most `wanted`")
     }
 
     /// Waits until the stream has no borrowed bytes at the receiver.

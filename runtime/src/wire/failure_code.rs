@@ -39,7 +39,7 @@ pub(crate) fn to_wire(failure: &Failure) -> WireFailure {
     WireFailure {
         outcome: outcome.map_or(0, |(code, _)| *code),
         reason: reason.map_or(0, |(code, _)| *code),
-        detail: cut(failure.detail()),
+        detail: truncate(failure.detail()),
         code: failure.code().map_or(0, Code::number),
     }
 }
@@ -48,7 +48,7 @@ pub(crate) fn to_wire(failure: &Failure) -> WireFailure {
 /// truncated.
 const DETAIL_MAX: usize = 1024;
 
-fn cut(detail: &str) -> String {
+fn truncate(detail: &str) -> String {
     if detail.len() <= DETAIL_MAX {
         return detail.to_owned();
     }
@@ -96,7 +96,7 @@ mod tests {
 
     /// The reasons of version 0.1.0.
     #[derive(Debug, Deserialize)]
-    enum FirstReason {
+    enum V1Reason {
         NoEndpoint,
         DeadlineExceeded,
         Idle,
@@ -119,18 +119,18 @@ mod tests {
     }
 
     #[derive(Debug, Deserialize)]
-    struct FirstFailure {
-        reason: FirstReason,
+    struct V1Failure {
+        reason: V1Reason,
     }
 
     #[test]
-    fn the_first_version_reads_each_failure_that_an_error_carries() {
-        // One number more than there are reasons.
+    fn the_first_release_decodes_every_serialized_failure() {
+        // Include unknown numbers: 0, and the number after the last reason.
         for reason in 0..=REASONS.len() + 1 {
             let number = u32::try_from(reason).unwrap();
             let failure = from_wire(WireFailure { outcome: 3, reason: number, ..WireFailure::default() });
             for codec in Codec::ALL {
-                let read: FirstFailure = codec.decode(&codec.encode(&failure).unwrap()).unwrap();
+                let read: V1Failure = codec.decode(&codec.encode(&failure).unwrap()).unwrap();
                 let is_new = matches!(failure.reason(), Reason::Moving | Reason::Stale | Reason::Other);
                 let expected = if is_new { Reason::Unavailable } else { failure.reason() };
                 assert_eq!(format!("{:?}", read.reason), format!("{expected:?}"), "{codec:?}");

@@ -251,9 +251,9 @@ pub(crate) struct Frames {
     reader: ChannelReader,
     buffer: BytesMut,
     limit: usize,
-    /// The memory that the large frames of a session share. None if the peer may always send frames
-    /// up to the limit.
-    share: Option<Arc<LargeFrames>>,
+    /// The memory that the large frames of a session share. `None` if the peer may always send frames up to
+    /// the limit.
+    shared_memory: Option<Arc<LargeFrames>>,
     /// The memory for the frame that is arriving, if it is large.
     permit: Option<OwnedSemaphorePermit>,
     /// The flow control for streams on this channel. `None` if either end is a control client.
@@ -280,7 +280,7 @@ pub(crate) struct RawFrame<P> {
 impl Frames {
     /// Creates a reader for frames with payloads of at most `limit` bytes.
     pub(crate) fn new(reader: ChannelReader, limit: usize) -> Self {
-        Self { reader, buffer: BytesMut::new(), limit, share: None, permit: None, credit: None }
+        Self { reader, buffer: BytesMut::new(), limit, shared_memory: None, permit: None, credit: None }
     }
 
     /// Waits for at least one complete frame, and returns all complete ones. `None` if the peer has
@@ -326,7 +326,7 @@ impl Frames {
     /// Waits for a frame's memory after [`FrameError::Crowded`], regardless of how many other frames are
     /// waiting. The caller must ensure that the frame occupies no flow-control window during the wait.
     pub(crate) fn queue_for_memory(&self) -> impl Future<Output = Option<OwnedSemaphorePermit>> + use<> {
-        let memory = self.share.as_ref().map(|share| Arc::clone(&share.memory));
+        let memory = self.shared_memory.as_ref().map(|shared_memory| Arc::clone(&shared_memory.memory));
         let bytes = self.announced_length().and_then(|length| u32::try_from(length).ok());
         async move { memory?.acquire_many_owned(bytes?).await.ok() }
     }
@@ -352,10 +352,10 @@ impl Frames {
         let Some(length) = self.announced_length() else { return Ok(READ_BYTES) };
         if length > LARGE_BYTES
             && self.permit.is_none()
-            && let Some(share) = &self.share
+            && let Some(shared_memory) = &self.shared_memory
             && let Ok(bytes) = u32::try_from(length)
         {
-            self.permit = Some(share.acquire(bytes).await?);
+            self.permit = Some(shared_memory.acquire(bytes).await?);
         }
         if length > READ_BYTES && (self.permit.is_some() || self.buffer.len() >= READ_BYTES) {
             // Reserve in one step, because growing the buffer gradually copies it several times. A peer may
@@ -404,10 +404,10 @@ impl Frames {
         self.limit = limit;
     }
 
-    /// Makes frames of more than 4 KiB wait for memory in `share`. It must be large enough for the
+    /// Makes frames of more than 4 KiB wait for memory in `shared_memory`. It must be large enough for the
     /// largest frame.
-    pub(crate) fn set_share(&mut self, share: Arc<LargeFrames>) {
-        self.share = Some(share);
+    pub(crate) fn set_shared_memory(&mut self, shared_memory: Arc<LargeFrames>) {
+        self.shared_memory = Some(shared_memory);
     }
 
     /// Frees the buffer if it is empty. For channels that are idle most of the time.

@@ -26,7 +26,7 @@ pub(crate) async fn read_request(frames: &mut Frames) -> Result<Option<Open>, Fr
 }
 
 /// Decodes an update that a service sends on an open channel.
-pub(crate) fn decode_news(payload: &[u8]) -> Result<Opened, FrameError> {
+pub(crate) fn decode_update(payload: &[u8]) -> Result<Opened, FrameError> {
     Opened::decode(payload).map_err(|_bad| FrameError::Malformed(kind::OPENED))
 }
 

@@ -28,7 +28,7 @@ pub(crate) enum Topic {
     Waiters(u64),
 }
 
-/// Asks an instance for which of the requester's keys it has run entities.
+/// Asks an instance which of the requester's keys have had active entities there.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct TakeoverQuestion {
     #[prost(string, tag = "1")]

@@ -25,11 +25,11 @@ use crate::{
         HIGH_WATER,
         credit::SessionCredit,
         frame::LargeFrames,
+        idle_close_offers::IdleCloseOffers,
         outbox::Outbox,
         path_kind::PathKind,
         rank::{Dial, Rank},
         request_bytes_max,
-        rest_offers::RestOffers,
         stream_pace::StreamPace,
         unread::Unread,
     },
@@ -52,11 +52,11 @@ pub(crate) struct Link {
     executor: Executor,
     rank: Rank,
     since: Instant,
-    pub(crate) knows: Knows,
+    pub(crate) features: PeerFeatures,
     pub(crate) gossip: GossipSlot,
     /// Frames that leave on the control channel.
     pub(crate) control: Arc<Outbox>,
-    pub(crate) rest: RestOffers,
+    pub(crate) idle_close: IdleCloseOffers,
     pub(crate) credit: Arc<SessionCredit>,
     /// The channels on which this node calls.
     callers: Mutex<CallingEnds>,
@@ -78,20 +78,20 @@ pub(crate) struct Link {
     /// Limits how many services of this node the peer may monitor at once.
     pub(crate) monitors: Arc<Semaphore>,
     /// The revocation lists that the peer has announced.
-    pub(crate) told_lists: Mutex<ToldLists>,
+    pub(crate) announced_lists: Mutex<AnnouncedLists>,
 }
 
 /// The revocation lists that a peer has announced.
 #[derive(Debug, Default)]
-pub(crate) struct ToldLists {
-    pub(crate) lists: Vec<ToldList>,
+pub(crate) struct AnnouncedLists {
+    pub(crate) lists: Vec<AnnouncedList>,
     /// The number of times that the peer failed to return its announced lists.
     pub(crate) failures: u32,
 }
 
 /// The sequence number of a list that a peer has announced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ToldList {
+pub(crate) struct AnnouncedList {
     pub(crate) authority: NodeId,
     pub(crate) number: u64,
     /// Whether the peer also has a newer list that lacks some of this list's revocations.
@@ -100,7 +100,7 @@ pub(crate) struct ToldList {
 
 /// The optional features of the protocol that the peer supports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Knows {
+pub(crate) struct PeerFeatures {
     /// The peer answers queries about itself.
     pub(crate) questions: bool,
     /// The peer supports [`Codec::Exact`](crate::Codec::Exact).
@@ -114,7 +114,7 @@ pub(crate) struct Knows {
     /// The peer answers and forwards queries about keys.
     pub(crate) key_questions: bool,
     /// The peer can agree to close an idle session.
-    pub(crate) rest: bool,
+    pub(crate) idle_close: bool,
     /// The peer accepts relayed sessions, and takes part in hole punching.
     pub(crate) relayed: bool,
 }
@@ -162,7 +162,7 @@ pub(crate) struct GossipSlot {
 
 impl Link {
     /// Creates a link whose tasks run on the current executor.
-    pub(crate) fn new(session: Arc<dyn Session>, rank: Rank, knows: Knows) -> Self {
+    pub(crate) fn new(session: Arc<dyn Session>, rank: Rank, features: PeerFeatures) -> Self {
         let control = Arc::new(Outbox::new(HIGH_WATER));
         Self {
             session,
@@ -170,11 +170,11 @@ impl Link {
             executor: Executor::here(),
             rank,
             since: Instant::now(),
-            knows,
+            features,
             gossip: GossipSlot::default(),
             credit: Arc::new(SessionCredit::new(Arc::clone(&control))),
             control,
-            rest: RestOffers::default(),
+            idle_close: IdleCloseOffers::default(),
             callers: Mutex::default(),
             served: AtomicUsize::new(0),
             streams: AtomicUsize::new(0),
@@ -184,7 +184,7 @@ impl Link {
             stream_pace: OnceLock::new(),
             questions: Arc::new(Semaphore::new(QUESTIONS_MAX)),
             monitors: Arc::new(Semaphore::new(MONITORS_MAX)),
-            told_lists: Mutex::default(),
+            announced_lists: Mutex::default(),
         }
     }
 
@@ -240,8 +240,8 @@ impl Link {
     }
 
     /// Whether another session with the same peer replaces this one.
-    pub(crate) fn gives_way_to(&self, newer: &Self, own_id_is_lower: bool) -> bool {
-        self.rank.gives_way_to(&newer.rank, own_id_is_lower)
+    pub(crate) fn is_replaced_by(&self, newer: &Self, own_id_is_lower: bool) -> bool {
+        self.rank.is_replaced_by(&newer.rank, own_id_is_lower)
     }
 
     /// Registers a channel on which this node calls.
@@ -274,7 +274,7 @@ impl Link {
     }
 
     /// Whether the peer has a pending query about this node, or monitors one of its services.
-    pub(crate) fn is_asked(&self) -> bool {
+    pub(crate) fn has_pending_queries(&self) -> bool {
         self.questions.available_permits() < QUESTIONS_MAX || self.monitors.available_permits() < MONITORS_MAX
     }
 
@@ -310,8 +310,8 @@ impl Link {
     }
 
     /// Handles the peer's pong.
-    pub(crate) fn hear_pong(&self, number: u64) {
-        self.stream_pace.get().inspect(|pace| pace.hear_pong(number));
+    pub(crate) fn handle_pong(&self, number: u64) {
+        self.stream_pace.get().inspect(|pace| pace.handle_pong(number));
     }
 
     /// Counts a channel on which the peer calls, until the returned value is dropped.

@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 pub(crate) struct OutboxClosed;
 
 /// After a larger batch, the buffer is freed instead of being kept for the next batch.
-const KEPT_BYTES: usize = 64 * 1024;
+const RETAINED_BYTES_MAX: usize = 64 * 1024;
 
 /// A channel's outgoing buffer. `T` is the channel's call state. Each call updates it and appends a frame, so
 /// one lock guards both.
@@ -151,7 +151,7 @@ impl<T: Default> Outbox<T> {
                     self.has_frames.store(false, Relaxed);
                     queued.taken += batch.len() as u64;
                     let reserved = mem::replace(&mut queued.last_batch, batch.len().min(2 * self.high_water));
-                    if batch.len().max(reserved) > KEPT_BYTES {
+                    if batch.len().max(reserved) > RETAINED_BYTES_MAX {
                         // Frees the memory after a burst. Otherwise the channel would keep it until
                         // it sends more.
                         queued.buffer = BytesMut::new();
@@ -251,13 +251,13 @@ mod tests {
         assert!(!outbox.is_empty());
         assert_eq!(outbox.take().await.unwrap(), "onetwo");
         assert!(outbox.is_empty());
-        assert_eq!(put(&outbox, b"three"), Ok(6), "places count on");
+        assert_eq!(put(&outbox, b"three"), Ok(6), "offsets continue across batches");
     }
 
     #[tokio::test]
     async fn a_small_batch_after_a_burst_keeps_no_large_buffer() {
-        let outbox = Outbox::new(2 * KEPT_BYTES);
-        for length in [2 * KEPT_BYTES, 1] {
+        let outbox = Outbox::new(2 * RETAINED_BYTES_MAX);
+        for length in [2 * RETAINED_BYTES_MAX, 1] {
             put(&outbox, &vec![0; length]).unwrap();
             outbox.take().await.unwrap();
             assert_eq!(outbox.queued().buffer.capacity(), 0);

@@ -44,7 +44,7 @@ impl Rank {
     /// Older nodes that support only QUIC skip the second and third rules. This is compatible: all their
     /// sessions have the same path, and the second rule applies only where such a node would close the
     /// session that this node has already lost.
-    pub(crate) fn gives_way_to(&self, newer: &Self, own_id_is_lower: bool) -> bool {
+    pub(crate) fn is_replaced_by(&self, newer: &Self, own_id_is_lower: bool) -> bool {
         if newer.incarnation != self.incarnation {
             return newer.incarnation > self.incarnation;
         }
@@ -129,7 +129,7 @@ mod tests {
         fn both_nodes_keep_the_same_session_in_whatever_order_they_see_them(one in any_rank(), other in any_rank()) {
             prop_assume!(one.dial != other.dial);
             let stays = |first: Rank, second: Rank, own_id_is_lower| {
-                if first.gives_way_to(&second, own_id_is_lower) { second } else { first }
+                if first.is_replaced_by(&second, own_id_is_lower) { second } else { first }
             };
             let here = stays(one, other, true);
             prop_assert_eq!(stays(other, one, true), here);
@@ -143,8 +143,8 @@ mod tests {
         let tcp = Rank { path: PathKind::Tcp, ..FIRST };
         for dial in [Dial::Ours(2), Dial::Theirs(9)] {
             let quic = Rank { dial, ..FIRST };
-            assert!(tcp.gives_way_to(&quic, true) && tcp.gives_way_to(&quic, false));
-            assert!(!quic.gives_way_to(&tcp, true) && !quic.gives_way_to(&tcp, false));
+            assert!(tcp.is_replaced_by(&quic, true) && tcp.is_replaced_by(&quic, false));
+            assert!(!quic.is_replaced_by(&tcp, true) && !quic.is_replaced_by(&tcp, false));
         }
     }
 
@@ -153,14 +153,14 @@ mod tests {
     fn a_lost_session_is_replaced_even_by_a_costlier_path() {
         let lost = LostDials { ours: 0, theirs: 1 };
         let next = Rank { path: PathKind::Tcp, dial: Dial::Theirs(7), lost: lost.seen_by_peer(), ..FIRST };
-        assert!(FIRST.gives_way_to(&next, true));
+        assert!(FIRST.is_replaced_by(&next, true));
         let unrelated = Rank { lost: LostDials::default(), ..next };
-        assert!(!FIRST.gives_way_to(&unrelated, true));
+        assert!(!FIRST.is_replaced_by(&unrelated, true));
     }
 
     #[test]
     fn a_peer_that_has_restarted_wins_on_any_path() {
         let restarted = Rank { incarnation: 2, path: PathKind::WebSocket, ..FIRST };
-        assert!(FIRST.gives_way_to(&restarted, true) && !restarted.gives_way_to(&FIRST, true));
+        assert!(FIRST.is_replaced_by(&restarted, true) && !restarted.is_replaced_by(&FIRST, true));
     }
 }

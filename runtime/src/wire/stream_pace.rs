@@ -23,7 +23,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use self::window::{Room, StreamWindow};
+use self::window::{StreamWindow, WriteAllowance};
 use crate::wire::{control, messages::control::Kind, outbox::Outbox};
 
 /// Writes of at most this many bytes never wait: they delay a call no more than another call does.
@@ -70,7 +70,7 @@ impl StreamPace {
     }
 
     /// Handles the peer's pong.
-    pub(crate) fn hear_pong(&self, number: u64) {
+    pub(crate) fn handle_pong(&self, number: u64) {
         self.window.lock().answered(number, Instant::now());
         self.answered.notify_waiters();
     }
@@ -91,11 +91,11 @@ impl StreamPace {
             return writer.write(bytes).await;
         }
         while !bytes.is_empty() {
-            let room = self.wait_for_room().await;
-            let length = room.unwrap_or(CHECK_BYTES).min(bytes.len());
+            let allowance = self.wait_for_allowance().await;
+            let length = allowance.unwrap_or(CHECK_BYTES).min(bytes.len());
             let mut slice = Slice::new(bytes, length);
             writer.write(&mut slice.unwritten).await?;
-            if room.is_some() {
+            if allowance.is_some() {
                 let mut window = self.window.lock();
                 self.ping(window.wrote(length as u64, Instant::now()));
             }
@@ -104,17 +104,19 @@ impl StreamPace {
     }
 
     /// How many bytes may be written. `None` if streams are not paced.
-    async fn wait_for_room(&self) -> Option<usize> {
+    async fn wait_for_allowance(&self) -> Option<usize> {
         let _first_in_queue = self.queue.lock().await;
         loop {
             // Register before checking, so that a pong in between is not missed.
             let answered = pin!(self.answered.notified());
             let until = {
                 let (mut window, now) = (self.window.lock(), Instant::now());
-                match window.room(self.call_rounds.load(Relaxed), now) {
-                    Room::Unpaced => return None,
-                    Room::Bytes(bytes) => return Some(usize::try_from(bytes).unwrap_or(usize::MAX)),
-                    Room::NoneUntil(until) => {
+                match window.allowance(self.call_rounds.load(Relaxed), now) {
+                    WriteAllowance::Unpaced => return None,
+                    WriteAllowance::Bytes(bytes) => {
+                        return Some(usize::try_from(bytes).unwrap_or(usize::MAX));
+                    }
+                    WriteAllowance::WaitUntil(until) => {
                         self.ping(window.ping_if_none(now));
                         until
                     }
@@ -124,8 +126,8 @@ impl StreamPace {
         }
     }
 
-    /// Sends a ping, if there is a number. The window is locked, so that pings leave in the order of their
-    /// numbers.
+    /// Sends a ping with this number, if any. The caller holds the window's lock, so that pings leave in the
+    /// order of their numbers.
     fn ping(&self, number: Option<u64>) {
         if let Some(number) = number {
             control::send(&self.control, Kind::Ping(number));

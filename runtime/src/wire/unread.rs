@@ -157,9 +157,9 @@ mod tests {
         tokio::task::yield_now().await;
         unread.remove(9);
         tokio::task::yield_now().await;
-        assert!(!waiting.is_finished(), "91 bytes are too many");
+        assert!(!waiting.is_finished(), "91 unread bytes still block the call");
         unread.remove(1);
         tokio::task::yield_now().await;
-        assert!(waiting.is_finished(), "there is room");
+        assert!(waiting.is_finished(), "90 unread bytes unblock the call");
     }
 }

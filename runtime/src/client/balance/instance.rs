@@ -48,7 +48,7 @@ pub(super) struct Activity {
 pub(super) struct ServiceHealth {
     name: Arc<str>,
     outliers: Mutex<Outliers<InstanceId>>,
-    /// Whether `outliers` has an entry. Calls of a healthy service do not take its lock.
+    /// Whether `outliers` has an entry. Lets the calls of a healthy service skip the `outliers` lock.
     has_failures: AtomicBool,
     /// Per method, the latency of the instance that replied most recently. 0 before the first reply.
     pub(super) usual_us: [AtomicU32; METHOD_SLOTS],
@@ -102,15 +102,16 @@ impl Instance {
         &self.name
     }
 
-    pub(super) const fn is_of(&self, record: &NodeRecord) -> bool {
+    pub(super) const fn is_same_incarnation(&self, record: &NodeRecord) -> bool {
         self.id.incarnation == record.incarnation
     }
 
     /// Reports the result of an attempt to outlier detection.
     #[cold]
     pub(super) fn observe(&self, failure: Option<String>, is_probe: bool) {
-        let seen = Observation { failure, is_probe, jitter: self.service.random.share(0.5..1.0) };
-        let Some(transition) = self.service.with_outliers(|all, now| all.observe(self.id, seen, now)) else {
+        let observation = Observation { failure, is_probe, jitter: self.service.random.share(0.5..1.0) };
+        let Some(transition) = self.service.with_outliers(|all, now| all.observe(self.id, observation, now))
+        else {
             return;
         };
         let (service, peer) = (self.service.name.to_string(), self.name.clone());

@@ -102,12 +102,12 @@ impl Latency {
 
     pub(super) fn sample(&mut self, time: Duration) {
         let (sample, average) = (micros(time).max(1), self.average_us);
-        let is_unsure = std::mem::take(&mut self.is_stale) || self.samples < SAMPLES_MIN;
+        let is_unreliable = std::mem::take(&mut self.is_stale) || self.samples < SAMPLES_MIN;
         self.samples = self.samples.saturating_add(1);
-        self.average_us = if average == 0 || (is_unsure && sample < average) {
+        self.average_us = if average == 0 || (is_unreliable && sample < average) {
             sample
         } else {
-            // The cap keeps one pause of either process from making the instance look slow.
+            // Cap the sample, so that one pause of either process does not make the instance look slow.
             average - average / 8 + sample.min(average.saturating_mul(4).saturating_add(QUICK_US)) / 8
         };
     }

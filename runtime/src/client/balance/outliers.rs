@@ -32,7 +32,7 @@ const BACKOFF_MIN: Duration = Duration::from_secs(1);
 /// Maximum backoff between probes of an ejected instance.
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// An instance is healthy again when this much time has passed without a failure.
-const MEMORY: Duration = Duration::from_secs(60);
+const FAILURE_TTL: Duration = Duration::from_secs(60);
 
 /// Failure histories of the instances that have failed recently, keyed by `K`.
 #[derive(Debug)]
@@ -125,7 +125,7 @@ impl<K: Copy + Ord> Outliers<K> {
 
     /// Forgets old failures.
     pub(super) fn expire(&mut self, now: Instant) {
-        self.0.retain(|_, history| now.saturating_duration_since(history.last_failure) < MEMORY);
+        self.0.retain(|_, history| now.saturating_duration_since(history.last_failure) < FAILURE_TTL);
     }
 
     pub(super) fn health(&self, instance: K) -> Health {
@@ -164,13 +164,18 @@ impl<K: Copy + Ord> Outliers<K> {
         }
     }
 
-    pub(super) fn observe(&mut self, instance: K, seen: Observation, now: Instant) -> Option<Transition> {
-        let (has_failed, is_healthy) = (seen.failure.is_some(), self.probation(instance).is_none());
+    pub(super) fn observe(
+        &mut self,
+        instance: K,
+        observation: Observation,
+        now: Instant,
+    ) -> Option<Transition> {
+        let (has_failed, is_healthy) = (observation.failure.is_some(), self.probation(instance).is_none());
         let others = self.0.iter_mut().filter(|(other, _)| **other != instance);
         for probation in others.filter_map(|(_, other)| other.probation.as_mut()) {
             probation.observe_other(has_failed, is_healthy);
         }
-        if let Some(reason) = seen.failure {
+        if let Some(reason) = observation.failure {
             let new = || History { failures: 0, last_failure: now, reason: String::new(), probation: None };
             let history = self.0.entry(instance).or_insert_with(new);
             (history.last_failure, history.reason) = (now, reason);
@@ -179,10 +184,10 @@ impl<K: Copy + Ord> Outliers<K> {
             self.observe_healthy(instance, has_failed, now);
             return None;
         }
-        let History { reason, probation, .. } = self.0.get_mut(&instance).filter(|_| seen.is_probe)?;
+        let History { reason, probation, .. } = self.0.get_mut(&instance).filter(|_| observation.is_probe)?;
         let probation = probation.as_mut()?;
         let was_ejected = probation.backoff.is_some();
-        probation.observe_probe(has_failed, seen.jitter, now);
+        probation.observe_probe(has_failed, observation.jitter, now);
         if probation.passed >= PROBES_TO_PASS {
             self.0.remove(&instance);
             return was_ejected.then_some(Transition::Restored);
@@ -273,7 +278,7 @@ mod tests {
 
     /// Simulates one call per millisecond to instances with these failure rates. Returns the ejected
     /// instances.
-    fn ejected_of(rates: &[f64], calls: u64) -> Vec<usize> {
+    fn simulate_ejections(rates: &[f64], calls: u64) -> Vec<usize> {
         let (mut outliers, random, start) = (Outliers::new(), Random::seeded(7), Instant::now());
         let mut ejected = Vec::new();
         for now in (0..calls).map(|call| start + Duration::from_millis(call)) {
@@ -281,8 +286,8 @@ mod tests {
             let rank = |one: &usize| (!outliers.is_probe_due(*one, now), outliers.health(*one) as u8);
             let picked = (first..rates.len()).chain(0..first).min_by_key(rank).unwrap();
             let failure = (random.share(0.0..1.0) < rates[picked]).then(String::new);
-            let seen = Observation { failure, is_probe: outliers.begin(picked), jitter: 1.0 };
-            if let Some(Transition::Ejected { .. }) = outliers.observe(picked, seen, now) {
+            let observation = Observation { failure, is_probe: outliers.begin(picked), jitter: 1.0 };
+            if let Some(Transition::Ejected { .. }) = outliers.observe(picked, observation, now) {
                 ejected.push(picked);
             }
         }
@@ -296,15 +301,15 @@ mod tests {
         for (rate, instances) in
             [0.1, 0.3, 0.5, 0.7, 0.9, 1.0].into_iter().zip([2, 3, 10].into_iter().cycle())
         {
-            assert_eq!(ejected_of(&vec![rate; instances], 50_000), [0; 0], "{rate}");
+            assert_eq!(simulate_ejections(&vec![rate; instances], 50_000), [0; 0], "{rate}");
         }
     }
 
     #[test]
     fn outliers_are_ejected_even_if_flaky_numerous_or_among_imperfect_instances() {
-        assert_eq!(ejected_of(&[1.0, 0.0, 0.0], 80), [0]);
-        assert_eq!(ejected_of(&[0.5, 0.0, 0.0], 1000), [0]);
-        assert_eq!(ejected_of(&[1.0, 1.0, 0.0], 200), [0, 1]);
-        assert_eq!(ejected_of(&[1.0, 0.1, 0.1], 200), [0]);
+        assert_eq!(simulate_ejections(&[1.0, 0.0, 0.0], 80), [0]);
+        assert_eq!(simulate_ejections(&[0.5, 0.0, 0.0], 1000), [0]);
+        assert_eq!(simulate_ejections(&[1.0, 1.0, 0.0], 200), [0, 1]);
+        assert_eq!(simulate_ejections(&[1.0, 0.1, 0.1], 200), [0]);
     }
 }

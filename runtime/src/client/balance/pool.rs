@@ -38,7 +38,7 @@ const PICKS_PER_MEASUREMENT: u32 = 64;
 pub(crate) struct Pool {
     members: Vec<Member>,
     /// The index of the local instance.
-    own: Option<usize>,
+    local: Option<usize>,
     has_equal_weights: bool,
     service: Arc<ServiceHealth>,
     ranking: Mutex<Ranking>,
@@ -54,7 +54,7 @@ pub(crate) struct Member {
 
 #[derive(Debug)]
 pub(crate) enum MemberEndpoint {
-    Own(Arc<dyn Endpoint>),
+    Local(Arc<dyn Endpoint>),
     Peer(Arc<PeerEndpoint>),
 }
 
@@ -83,7 +83,7 @@ pub(crate) enum Tier {
     Ejected,
     NoSession,
     /// The instance has weight 0.
-    Spare,
+    ZeroWeight,
     /// The call has already failed at this instance. This tier and the next get no calls.
     Tried,
     Lost,
@@ -93,7 +93,7 @@ pub(crate) enum Tier {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct PickRequest<'a> {
     pub(crate) excluded: &'a [NodeId],
-    pub(crate) skips_own: bool,
+    pub(crate) skips_local: bool,
     /// `None` if no reply will be recorded, as for one-way sends, pins and references.
     pub(crate) call: Option<CountedCall>,
 }
@@ -101,13 +101,13 @@ pub(crate) struct PickRequest<'a> {
 /// The index of the chosen member, and the step that chose it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pick {
-    pub(crate) place: usize,
+    pub(crate) index: usize,
     pub(crate) basis: Basis,
 }
 
 /// A member's current ranking.
 #[derive(Debug)]
-pub(crate) struct Standing<'a> {
+pub(crate) struct RankedMember<'a> {
     pub(crate) member: &'a Member,
     pub(crate) tier: Tier,
     /// Whether a healthy instance is nearer, or in the caller's zone while this one is not.
@@ -117,8 +117,8 @@ pub(crate) struct Standing<'a> {
 
 /// A snapshot of a member's statistics, for comparisons.
 #[derive(Clone, Copy)]
-struct Reading {
-    place: usize,
+struct MemberStats {
+    index: usize,
     in_flight: u32,
     method: Latency,
 }
@@ -133,7 +133,7 @@ impl Pool {
             round_trip_us: 0,
         };
         Some(Self {
-            own: members.iter().position(|one| matches!(one.endpoint, MemberEndpoint::Own(_))),
+            local: members.iter().position(|one| matches!(one.endpoint, MemberEndpoint::Local(_))),
             has_equal_weights: members.iter().all(|one| one.weight == first.weight),
             service: Arc::clone(&first.instance.service),
             ranking: Mutex::new(Ranking { ranks: members.iter().map(rank).collect(), picks: 0 }),
@@ -142,8 +142,8 @@ impl Pool {
     }
 
     #[inline]
-    pub(crate) fn instance(&self, place: usize) -> &Arc<Instance> {
-        &self.members[place].instance
+    pub(crate) fn instance(&self, index: usize) -> &Arc<Instance> {
+        &self.members[index].instance
     }
 
     /// Whether all members have the same weight, and none has failed recently.
@@ -154,20 +154,20 @@ impl Pool {
 
     /// Returns the local instance, if [`pick`](Self::pick) would choose it without any comparison.
     #[inline]
-    pub(crate) fn pick_own(&self, call: CountedCall) -> Option<Pick> {
-        let place = self.own.filter(|_| self.is_uniform())?;
-        let activity = self.members[place].instance.activity.lock();
+    pub(crate) fn pick_local(&self, call: CountedCall) -> Option<Pick> {
+        let index = self.local.filter(|_| self.is_uniform())?;
+        let activity = self.members[index].instance.activity.lock();
         let method = &activity.methods[call.slot.index()];
-        (method.is_quick() && !method.has_stalled(call.now)).then_some(Pick { place, basis: Basis::Own })
+        (method.is_quick() && !method.has_stalled(call.now)).then_some(Pick { index, basis: Basis::Local })
     }
 
     /// Whether another instance has a better tier than the one on this node.
     #[inline]
-    pub(crate) fn avoids_own(&self) -> bool {
-        let Some(own) = self.own.filter(|_| !self.is_uniform()) else { return false };
+    pub(crate) fn avoids_local(&self) -> bool {
+        let Some(local) = self.local.filter(|_| !self.is_uniform()) else { return false };
         let mut ranking = self.ranking.lock();
         self.rank(&mut ranking, &PickRequest::default());
-        ranking.ranks.iter().any(|other| other.tier < ranking.ranks[own].tier)
+        ranking.ranks.iter().any(|other| other.tier < ranking.ranks[local].tier)
     }
 
     pub(crate) fn pick(&self, request: &PickRequest<'_>) -> Option<Pick> {
@@ -180,25 +180,26 @@ impl Pool {
         loop {
             let best = ranks.iter().copied().min().filter(|best| best.tier < Tier::Tried)?;
             let drawn = self.draw(ranks, |_, rank| rank.is_near(best))?;
-            let is_equal = |own: &usize| ranks[*own].is_near(best) && self.weigh_alike(*own, drawn);
-            let pick = match self.own.filter(is_equal) {
-                _ if best.tier == Tier::ProbeDue => return Some(Pick { place: drawn, basis: Basis::Probe }),
-                Some(place) => Pick { place, basis: Basis::Own },
-                None => Pick { place: drawn, basis: Basis::Weight },
+            let is_equal =
+                |local: &usize| ranks[*local].is_near(best) && self.have_same_weight(*local, drawn);
+            let pick = match self.local.filter(is_equal) {
+                _ if best.tier == Tier::ProbeDue => return Some(Pick { index: drawn, basis: Basis::Probe }),
+                Some(index) => Pick { index, basis: Basis::Local },
+                None => Pick { index: drawn, basis: Basis::Weight },
             };
             let Some(call) = request.call else { return Some(pick) };
-            let first = self.read(pick.place, call);
+            let first = self.read(pick.index, call);
             if best.tier != Tier::Healthy || !first.method.has_stalled(call.now) {
                 return Some(self.improve(first, ranks, best, call).unwrap_or(pick));
             }
-            ranks[pick.place].tier = Tier::Stalled;
+            ranks[pick.index].tier = Tier::Stalled;
         }
     }
 
     /// Fast path for the common case: all instances are remote, healthy, near and of equal weight.
     #[inline]
     fn pick_among_equals(&self, ranks: &[Rank], request: &PickRequest<'_>) -> Option<Pick> {
-        let call = request.call.filter(|_| self.has_equal_weights && self.own.is_none())?;
+        let call = request.call.filter(|_| self.has_equal_weights && self.local.is_none())?;
         let is_usual = |rank: &Rank| {
             rank.tier == Tier::Healthy && !rank.is_in_other_zone && rank.round_trip_us <= NEAR_MARGIN_US
         };
@@ -213,43 +214,49 @@ impl Pool {
     }
 
     /// Steps 4 and 5. Returns `None` if they do not change the pick.
-    fn improve(&self, first: Reading, ranks: &[Rank], best: Rank, call: CountedCall) -> Option<Pick> {
-        let is_equal = |place, rank: Rank| {
-            place != first.place && rank.is_near(best) && self.weigh_alike(place, first.place)
+    fn improve(&self, first: MemberStats, ranks: &[Rank], best: Rank, call: CountedCall) -> Option<Pick> {
+        let is_equal = |index, rank: Rank| {
+            index != first.index && rank.is_near(best) && self.have_same_weight(index, first.index)
         };
-        let rival = |place| Some(self.read(place, call)).filter(|it| !it.method.has_stalled(call.now));
+        let rival = |index| Some(self.read(index, call)).filter(|it| !it.method.has_stalled(call.now));
         let near = self.draw(ranks, is_equal).and_then(rival).and_then(|second| {
-            if self.own == Some(first.place) {
-                self.spill(first, second, ranks[second.place].round_trip_us, call)
+            if self.local == Some(first.index) {
+                self.spill(first, second, ranks[second.index].round_trip_us, call)
             } else {
                 Some(self.better_of(first, second, call))
             }
         });
         let far = self.draw(ranks, |_, rank| rank.tier == best.tier && !rank.is_near(best)).and_then(rival);
         let spilled = far.and_then(|far| {
-            let from = near.map_or(first, |near| self.read(near.place, call));
-            self.spill(from, far, ranks[far.place].round_trip_us, call)
+            let from = near.map_or(first, |near| self.read(near.index, call));
+            self.spill(from, far, ranks[far.index].round_trip_us, call)
         });
         spilled.or(near)
     }
 
-    fn better_of(&self, first: Reading, second: Reading, call: CountedCall) -> Pick {
+    fn better_of(&self, first: MemberStats, second: MemberStats, call: CountedCall) -> Pick {
         let (winner, loser) = if first.is_worse_than(&second) {
             (second, first)
         } else if second.is_worse_than(&first) {
             (first, second)
         } else {
-            let place = if second.in_flight < first.in_flight { second.place } else { first.place };
-            return Pick { place, basis: Basis::LessBusy };
+            let index = if second.in_flight < first.in_flight { second.index } else { first.index };
+            return Pick { index, basis: Basis::LessBusy };
         };
-        self.sample(loser, call).unwrap_or(Pick { place: winner.place, basis: Basis::Faster })
+        self.sample(loser, call).unwrap_or(Pick { index: winner.index, basis: Basis::Faster })
     }
 
     /// Decides whether a call spills over from the preferred instance to one that is `round_trip_us` away.
-    fn spill(&self, near: Reading, far: Reading, round_trip_us: u32, call: CountedCall) -> Option<Pick> {
-        let spillover = Pick { place: far.place, basis: Basis::Spillover };
+    fn spill(
+        &self,
+        near: MemberStats,
+        far: MemberStats,
+        round_trip_us: u32,
+        call: CountedCall,
+    ) -> Option<Pick> {
+        let spillover = Pick { index: far.index, basis: Basis::Spillover };
         let has_queue = near.in_flight > far.in_flight
-            && self.members[near.place].queue_wait_us(call.now)
+            && self.members[near.index].queue_wait_us(call.now)
                 > round_trip_us.saturating_add(SPILL_MARGIN_US);
         if has_queue && !far.is_worse_than(&near) {
             return Some(spillover);
@@ -263,16 +270,16 @@ impl Pool {
         if far.method.average_us == 0 && !far.method.has_only_errors() {
             // Comparisons are spread over the other instances. Count extra losses, so that a large pool does
             // not delay the first measurement.
-            let mut activity = self.members[far.place].instance.activity.lock();
+            let mut activity = self.members[far.index].instance.activity.lock();
             (2..self.members.len()).for_each(|_| activity.methods[call.slot.index()].note_loss());
         }
         self.sample(far, call)
     }
 
     /// Occasionally picks the loser of a comparison, to sample its latency.
-    fn sample(&self, loser: Reading, call: CountedCall) -> Option<Pick> {
-        self.members[loser.place].instance.activity.lock().methods[call.slot.index()].note_loss();
-        loser.method.is_sample_due().then_some(Pick { place: loser.place, basis: Basis::Sample })
+    fn sample(&self, loser: MemberStats, call: CountedCall) -> Option<Pick> {
+        self.members[loser.index].instance.activity.lock().methods[call.slot.index()].note_loss();
+        loser.method.is_sample_due().then_some(Pick { index: loser.index, basis: Basis::Sample })
     }
 
     /// Draws one of the candidates by weight.
@@ -280,8 +287,8 @@ impl Pool {
     fn draw(&self, ranks: &[Rank], is_candidate: impl Fn(usize, Rank) -> bool) -> Option<usize> {
         let all = self.members.iter().zip(ranks).enumerate();
         let mut weights = all.map(
-            |(place, (member, rank))| {
-                if is_candidate(place, *rank) { member.weight.max(1) as usize } else { 0 }
+            |(index, (member, rank))| {
+                if is_candidate(index, *rank) { member.weight.max(1) as usize } else { 0 }
             },
         );
         let total = Some(weights.clone().sum()).filter(|total| *total > 0)?;
@@ -293,21 +300,21 @@ impl Pool {
     }
 
     #[inline]
-    fn weigh_alike(&self, one: usize, other: usize) -> bool {
+    fn have_same_weight(&self, one: usize, other: usize) -> bool {
         self.has_equal_weights || self.members[one].weight == self.members[other].weight
     }
 
     #[inline]
-    fn read(&self, place: usize, call: CountedCall) -> Reading {
-        let activity = self.members[place].instance.activity.lock();
-        Reading { place, in_flight: activity.in_flight, method: activity.methods[call.slot.index()] }
+    fn read(&self, index: usize, call: CountedCall) -> MemberStats {
+        let activity = self.members[index].instance.activity.lock();
+        MemberStats { index, in_flight: activity.in_flight, method: activity.methods[call.slot.index()] }
     }
 
     fn rank(&self, Ranking { ranks, picks }: &mut Ranking, request: &PickRequest<'_>) {
         *picks = (*picks + 1) % PICKS_PER_MEASUREMENT;
         for (member, rank) in self.members.iter().zip(ranks.iter_mut()) {
             let had_session = rank.tier < Tier::NoSession;
-            rank.tier = member.reach(request);
+            rank.tier = member.base_tier(request);
             if let MemberEndpoint::Peer(peer) = &member.endpoint
                 && (*picks == 0 || !had_session)
             {
@@ -333,14 +340,14 @@ impl Pool {
     }
 
     /// Returns all members, best first.
-    pub(crate) fn standings(&self, request: &PickRequest<'_>) -> Vec<Standing<'_>> {
+    pub(crate) fn ranked_members(&self, request: &PickRequest<'_>) -> Vec<RankedMember<'_>> {
         let mut ranking = self.ranking.lock();
         self.rank(&mut ranking, request);
         let best = ranking.ranks.iter().copied().filter(|rank| rank.tier == Tier::Healthy).min();
-        let all = self.members.iter().zip(&ranking.ranks).enumerate().map(|(place, (member, rank))| {
-            let method = request.call.map(|call| (self.read(place, call).method, call.now));
+        let all = self.members.iter().zip(&ranking.ranks).enumerate().map(|(index, (member, rank))| {
+            let method = request.call.map(|call| (self.read(index, call).method, call.now));
             let has_stalled = method.is_some_and(|(method, now)| method.has_stalled(now));
-            Standing {
+            RankedMember {
                 member,
                 tier: if has_stalled && rank.tier == Tier::Healthy { Tier::Stalled } else { rank.tier },
                 is_far: best.is_some_and(|best| rank.tier == best.tier && !rank.is_near(best)),
@@ -356,12 +363,12 @@ impl Pool {
 impl Member {
     /// Returns the tier, ignoring the instance's health.
     #[inline]
-    fn reach(&self, request: &PickRequest<'_>) -> Tier {
+    fn base_tier(&self, request: &PickRequest<'_>) -> Tier {
         match &self.endpoint {
             _ if request.excluded.contains(&self.instance.node()) => Tier::Tried,
-            MemberEndpoint::Own(_) if request.skips_own => Tier::Tried,
+            MemberEndpoint::Local(_) if request.skips_local => Tier::Tried,
             MemberEndpoint::Peer(peer) if !peer.is_usable() => Tier::Lost,
-            _ if self.weight == 0 => Tier::Spare,
+            _ if self.weight == 0 => Tier::ZeroWeight,
             MemberEndpoint::Peer(peer) if !peer.is_connected() => Tier::NoSession,
             _ => Tier::Healthy,
         }
@@ -369,7 +376,7 @@ impl Member {
 
     fn queue_wait_us(&self, now: Instant) -> u32 {
         micros(match &self.endpoint {
-            MemberEndpoint::Own(own) => own.oldest_wait(now),
+            MemberEndpoint::Local(local) => local.oldest_wait(now),
             MemberEndpoint::Peer(peer) => peer.queue_wait(),
         })
     }
@@ -384,7 +391,7 @@ impl Rank {
     }
 }
 
-impl Reading {
+impl MemberStats {
     /// Whether this instance returns only errors, or is slow enough to outweigh having fewer calls in flight.
     #[inline]
     fn is_worse_than(&self, other: &Self) -> bool {

@@ -27,7 +27,7 @@ const HEDGE_MIN: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(crate) struct Ticket {
     instance: Arc<Instance>,
-    began: Instant,
+    started_at: Instant,
     slot: MethodSlot,
     basis: Option<Basis>,
     is_probe: bool,
@@ -48,7 +48,7 @@ pub(crate) struct CountedCall {
 pub(crate) enum Basis {
     Probe,
     Weight,
-    Own,
+    Local,
     LessBusy,
     Faster,
     Spillover,
@@ -79,16 +79,16 @@ impl AnswerKind {
 impl Ticket {
     #[inline]
     pub(crate) fn new(instance: &Arc<Instance>, call: CountedCall, basis: Option<Basis>) -> Self {
-        let CountedCall { slot, now: began } = call;
+        let CountedCall { slot, now: started_at } = call;
         let service = &instance.service;
         let is_probe = service.has_failures() && service.with_outliers(|all, _| all.begin(instance.id));
         let mut activity = instance.activity.lock();
         activity.in_flight += 1;
         let method = &mut activity.methods[slot.index()];
-        let (is_sampled, is_quick) = (method.begin(began), method.is_quick());
+        let (is_sampled, is_quick) = (method.begin(started_at), method.is_quick());
         Self {
             instance: Arc::clone(instance),
-            began,
+            started_at,
             slot,
             basis,
             is_probe,
@@ -120,24 +120,24 @@ impl Ticket {
     /// Returns a cheap lower bound on [`hedge_at`](Self::hedge_at).
     #[inline]
     pub(crate) fn first_check(&self, deadline: Instant) -> Instant {
-        self.began + self.half_time(deadline).min(HEDGE_MIN)
+        self.started_at + self.half_timeout(deadline).min(HEDGE_MIN)
     }
 
-    /// Returns when to hedge the call, unless the instance first replies to any call of the method. If the
-    /// call is late by then, the hedge still gets half of the call's timeout.
+    /// Returns when to hedge the call. Any reply from the instance for this method postpones that time. If
+    /// the call is overdue by then, the hedge still gets half of the timeout.
     pub(crate) fn hedge_at(&self, deadline: Instant) -> Instant {
         let method = self.instance.activity.lock().methods[self.slot.index()];
-        let half = self.half_time(deadline);
+        let half = self.half_timeout(deadline);
         let wait = match self.usual_us(&method) {
             0 => half,
             usual => stall_time(usual).max(HEDGE_MIN).min(half.max(Duration::from_micros(usual.into()) * 2)),
         };
-        self.began.max(method.progress) + wait
+        self.started_at.max(method.progress) + wait
     }
 
     #[inline]
-    fn half_time(&self, deadline: Instant) -> Duration {
-        deadline.saturating_duration_since(self.began) / 2
+    fn half_timeout(&self, deadline: Instant) -> Duration {
+        deadline.saturating_duration_since(self.started_at) / 2
     }
 
     fn usual_us(&self, method: &Latency) -> u32 {
@@ -155,23 +155,23 @@ impl Ticket {
 
     fn end_with_value(&mut self) {
         if self.is_sampled {
-            let (now, began) = (Instant::now(), self.began);
-            let average_us = self.leave(|method| {
+            let (now, started_at) = (Instant::now(), self.started_at);
+            let average_us = self.release(|method| {
                 method.note_value();
-                method.sample(now.saturating_duration_since(began));
+                method.sample(now.saturating_duration_since(started_at));
                 method.progress = now;
                 method.average_us
             });
             self.instance.service.usual_us[self.slot.index()].store(average_us, Relaxed);
         } else {
-            self.leave(Latency::note_value);
+            self.release(Latency::note_value);
         }
         self.count_success();
     }
 
     #[cold]
     fn end_with_error(&mut self, error: AnswerKind) {
-        self.leave(|method| method.note_error(Instant::now()));
+        self.release(|method| method.note_error(Instant::now()));
         match error.server_fault() {
             Some(code) => self.count_failure(Some(code.as_reason())),
             None => self.count_success(),
@@ -180,26 +180,26 @@ impl Ticket {
 
     #[cold]
     fn end_with_failure(&mut self, failure: &Failure) {
-        self.leave(|_| ());
+        self.release(|_| ());
         self.count_failure(blames_instance(failure).then(|| events::why(failure.detail())));
     }
 
     #[cold]
     fn abandon(&mut self) {
-        let method = self.leave(|method| *method);
-        let silence = self.began.max(method.progress).elapsed();
+        let method = self.release(|method| *method);
+        let silence = self.started_at.max(method.progress).elapsed();
         let has_stalled = silence >= stall_time(self.usual_us(&method));
         self.count_failure(has_stalled.then(|| format!("no answer for {}", HumanDuration(silence))));
     }
 
     #[inline]
-    fn leave<T>(&mut self, note: impl FnOnce(&mut Latency) -> T) -> T {
+    fn release<T>(&mut self, update: impl FnOnce(&mut Latency) -> T) -> T {
         self.has_ended = true;
         let mut activity = self.instance.activity.lock();
         activity.in_flight -= 1;
         let method = &mut activity.methods[self.slot.index()];
         method.in_flight -= 1;
-        note(method)
+        update(method)
     }
 
     #[inline]
@@ -209,7 +209,7 @@ impl Ticket {
         }
     }
 
-    /// A `reason` of `None` means that the instance is not at fault.
+    /// Counts a failure against the instance. A `reason` of `None` means that the instance is not at fault.
     fn count_failure(&self, reason: Option<String>) {
         if reason.is_some() {
             self.instance.observe(reason, self.is_probe);

@@ -47,7 +47,7 @@ pub struct DynamicClient {
     service: Arc<str>,
     selection: Selection,
     /// Routes to all endpoints. Clients for one node or key share their channels.
-    whole: Arc<MethodRoutes>,
+    full: Arc<MethodRoutes>,
     /// The routes to the selected endpoints, if some are selected.
     selected: Arc<MethodRoutes>,
 }
@@ -72,8 +72,8 @@ pub struct DynamicCall {
 
 impl DynamicClient {
     pub(crate) fn new(node: Arc<NodeInner>, service: &str) -> Self {
-        let (selection, whole, selected) = (Selection::Any, Arc::default(), Arc::default());
-        Self { node, service: service.into(), selection, whole, selected }
+        let (selection, full, selected) = (Selection::Any, Arc::default(), Arc::default());
+        Self { node, service: service.into(), selection, full, selected }
     }
 
     /// Returns a client that calls only the instance on `node`, like
@@ -110,12 +110,12 @@ impl DynamicClient {
 
     /// The route for calls of a method.
     fn route(&self, method: &str) -> Arc<Route> {
-        let whole = || route_to_method(&self.node, None, &self.service, None, Codec::Json, method);
+        let full = || route_to_method(&self.node, None, &self.service, None, Codec::Json, method);
         if !self.selection.is_explicit() {
-            return self.whole.get_or(method, whole);
+            return self.full.get_or(method, full);
         }
-        let part = || Arc::new(self.whole.get_or(method, whole).part(self.selection.clone()));
-        self.selected.get_or(method, part)
+        let subset = || Arc::new(self.full.get_or(method, full).subset(self.selection.clone()));
+        self.selected.get_or(method, subset)
     }
 }
 
@@ -150,7 +150,7 @@ impl DynamicCall {
     pub async fn items(self) -> Result<Receiver<Value>, DynamicError> {
         match self.call_with_streams(true).await? {
             StreamAnswer::Items(items) => Ok(items),
-            StreamAnswer::Value(_) => Err(other_form()),
+            StreamAnswer::Value(_) => Err(wrong_reply_shape()),
         }
     }
 
@@ -158,7 +158,7 @@ impl DynamicCall {
         if self.upload.is_some() {
             return match self.call_with_streams(false).await? {
                 StreamAnswer::Value(value) => Ok(value),
-                StreamAnswer::Items(_) => Err(other_form()),
+                StreamAnswer::Items(_) => Err(wrong_reply_shape()),
             };
         }
         let Self { client, method, arguments, options, .. } = self;
@@ -178,7 +178,7 @@ impl DynamicCall {
 
 /// The error for a reply of the wrong shape. It should be unreachable, because the method is checked before
 /// the call.
-fn other_form() -> DynamicError {
+fn wrong_reply_shape() -> DynamicError {
     let detail = "the service ran, but its reply does not match the method's signature";
     CallError::Failed(Failure::unknown(Reason::BadReply, detail))
 }

@@ -30,7 +30,7 @@ impl ChannelCaller {
             };
             tokio::select! {
                 biased;
-                () = due => checked_at = self.end_late_calls().await,
+                () = due => checked_at = self.expire_calls().await,
                 () = self.deadline_wakeup.notified() => {}
                 () = self.wait_until_idle(), if self.retired.load(Relaxed) => return,
             }
@@ -38,7 +38,7 @@ impl ChannelCaller {
     }
 
     /// Fails the late calls. Returns the time of the check.
-    async fn end_late_calls(&self) -> Instant {
+    async fn expire_calls(&self) -> Instant {
         if self.turns.is_pausing() {
             // Deliver replies that were already read first.
             yield_now().await;
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn each_call_ends_at_the_first_tick_after_its_own_deadline() {
+    async fn each_call_times_out_at_the_first_tick_after_its_deadline() {
         let (caller, began) = (caller_for(9), Instant::now());
         let end_of = async |call: InFlight| {
             timeout(Duration::from_secs(60), call).await.unwrap().result.unwrap_err();
@@ -109,12 +109,16 @@ mod tests {
             answer(&caller, 1).unwrap();
             assert!(answered.await.result.is_ok());
             assert_eq!([end_of(short).await, end_of(middle).await, end_of(long).await], [125, 600, 10_000]);
-            assert_eq!(end_of(start(&caller, 50)).await, 10_050, "after a time without calls");
+            assert_eq!(
+                end_of(start(&caller, 50)).await,
+                10_050,
+                "a call after an idle period also times out"
+            );
         };
         // With its own waker, the watcher is polled only when something wakes it.
         let watching = pin!(caller.watch_deadlines());
         tokio::select! {
-            () = when_woken(watching) => panic!("the channel is not retired"),
+            () = when_woken(watching) => panic!("the watcher returned although the channel is not retired"),
             () = calling => {}
         }
     }
@@ -129,7 +133,7 @@ mod tests {
             watching.as_mut().poll(cx)
         });
         timeout(Duration::from_secs(9), counted).await.unwrap_err();
-        assert_eq!(polls.get(), 2, "at the start, and when the timeout ends");
+        assert_eq!(polls.get(), 2, "polled only at the start and at the timeout");
     }
 
     #[tokio::test(start_paused = true)]

@@ -10,11 +10,11 @@ use crate::{call::Outcome, fuzzing::Peer, wire::messages::OpenedMethod};
 impl ChannelCaller {
     /// Takes the frames that were queued.
     pub(crate) async fn written(&self) -> Bytes {
-        self.outbox.take().await.expect("something was queued")
+        self.outbox.take().await.expect("the outbox has frames")
     }
 
     /// Feeds in frames from the service.
-    pub(crate) fn told(&self, mut chunk: Chunk) -> Result<(), FrameError> {
+    pub(crate) fn receive_frames(&self, mut chunk: Chunk) -> Result<(), FrameError> {
         while chunk.kind().is_some() {
             self.receive_turn(&mut chunk, &mut Vec::new())?;
         }
@@ -50,7 +50,7 @@ fn next_id(caller: &ChannelCaller) -> usize {
 }
 
 pub(super) fn answer(caller: &ChannelCaller, id: u64) -> Result<(), FrameError> {
-    caller.told(replies([id]))
+    caller.receive_frames(replies([id]))
 }
 
 fn replies(ids: impl IntoIterator<Item = u64>) -> Chunk {
@@ -71,7 +71,7 @@ fn first_turn(caller: &Arc<ChannelCaller>, count: u64) -> usize {
     let mut chunk = replies(0..count);
     caller.receive_turn(&mut chunk, &mut Vec::new()).unwrap();
     let ended = calls.iter_mut().filter_map(|call| call.now_or_never()).count();
-    caller.told(chunk).unwrap();
+    caller.receive_frames(chunk).unwrap();
     ended
 }
 
@@ -85,7 +85,7 @@ async fn a_group_of_quick_calls_is_answered_in_one_turn() {
     let caller = caller_for(400);
     caller.note_chosen();
     assert_eq!(first_turn(&caller, 32), 32);
-    assert_eq!(first_turn(&caller, 32), 16, "these calls had no choice");
+    assert_eq!(first_turn(&caller, 32), 16, "calls with a single endpoint use the smaller turn");
 }
 
 #[tokio::test(start_paused = true)]
@@ -93,7 +93,7 @@ async fn a_reply_that_is_waiting_for_its_turn_does_not_time_out() {
     let caller = caller();
     caller.note_chosen();
     let mut call = start(&caller).unwrap();
-    // An earlier turn, whose callers have not called again.
+    // Simulate an earlier turn whose callers have not made new calls yet.
     caller.turns.begin().await;
     let mut deadlines = pin!(caller.watch_deadlines());
     assert_eq!(deadlines.as_mut().now_or_never(), None);
@@ -132,14 +132,14 @@ async fn a_reply_to_an_unknown_call_is_a_protocol_violation() {
 async fn an_id_is_not_reused_before_its_reply_arrives() {
     let caller = caller();
     drop(start(&caller).unwrap());
-    assert_eq!(next_id(&caller), 1, "0 is abandoned, not free");
+    assert_eq!(next_id(&caller), 1, "the abandoned call keeps id 0");
     let _second = start(&caller).unwrap();
     answer(&caller, 0).unwrap();
     assert_eq!(next_id(&caller), 0);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_late_call_fails_and_keeps_its_id_until_its_reply_has_come() {
+async fn a_timed_out_call_keeps_its_id_until_its_reply_arrives() {
     let caller = caller();
     let late = start(&caller).unwrap();
     let mut cancelled = Vec::new();
@@ -194,28 +194,28 @@ async fn closing_distinguishes_sent_from_unsent_calls() {
 #[tokio::test(start_paused = true)]
 async fn one_way_sends_wait_for_the_acknowledgement() {
     let caller = caller();
-    assert!(matches!(caller.try_send(1, USUAL, b"one", SendRoom::Tried), TrySend::Sent));
-    assert!(matches!(caller.try_send(1, USUAL, b"two", SendRoom::Tried), TrySend::Sent));
-    assert!(matches!(caller.try_send(1, USUAL, b"three", SendRoom::Tried), TrySend::Full));
+    assert!(matches!(caller.try_send(1, USUAL, b"one", SendMode::Tried), TrySend::Sent));
+    assert!(matches!(caller.try_send(1, USUAL, b"two", SendMode::Tried), TrySend::Sent));
+    assert!(matches!(caller.try_send(1, USUAL, b"three", SendMode::Tried), TrySend::Full));
     assert_eq!(caller.credit.acknowledge([1, 0, 0]), Some(()));
-    assert!(matches!(caller.try_send(1, USUAL, b"three", SendRoom::Tried), TrySend::Sent));
-    assert_eq!(caller.credit.acknowledge([1, 2, 1]), None, "more than was sent");
-    assert_eq!(caller.credit.acknowledge([0, 0, 0]), None, "less than before");
+    assert!(matches!(caller.try_send(1, USUAL, b"three", SendMode::Tried), TrySend::Sent));
+    assert_eq!(caller.credit.acknowledge([1, 2, 1]), None, "the totals exceed the sends");
+    assert_eq!(caller.credit.acknowledge([0, 0, 0]), None, "the totals decreased");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_retired_channel_is_idle_once_its_calls_and_sends_are_answered() {
     let caller = caller();
     let _call = start(&caller).unwrap();
-    assert!(matches!(caller.try_send(1, USUAL, b"one", SendRoom::Tried), TrySend::Sent));
+    assert!(matches!(caller.try_send(1, USUAL, b"one", SendMode::Tried), TrySend::Sent));
     caller.retire();
     let mut idle = pin!(caller.wait_until_idle());
-    assert_eq!(idle.as_mut().now_or_never(), None, "neither has an answer");
+    assert_eq!(idle.as_mut().now_or_never(), None, "the call and the send are pending");
     answer(&caller, 0).unwrap();
-    assert_eq!(idle.as_mut().now_or_never(), None, "the send has none");
+    assert_eq!(idle.as_mut().now_or_never(), None, "the send is unacknowledged");
     let mut bytes = BytesMut::new();
     frame::put(&mut bytes, kind::ACKNOWLEDGE, |buffer| buffer.extend_from_slice(&[1, 0, 0]));
-    caller.told(Chunk::of(bytes.freeze())).unwrap();
+    caller.receive_frames(Chunk::of(bytes.freeze())).unwrap();
     assert_eq!(idle.now_or_never(), Some(()));
 }
 
@@ -223,5 +223,5 @@ async fn a_retired_channel_is_idle_once_its_calls_and_sends_are_answered() {
 fn a_frame_of_another_kind_is_unexpected() {
     let mut bytes = BytesMut::new();
     frame::put(&mut bytes, kind::GOSSIP, |_| {});
-    assert_eq!(caller().told(Chunk::of(bytes.freeze())), Err(FrameError::Unexpected(kind::GOSSIP)));
+    assert_eq!(caller().receive_frames(Chunk::of(bytes.freeze())), Err(FrameError::Unexpected(kind::GOSSIP)));
 }

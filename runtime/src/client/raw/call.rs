@@ -6,8 +6,8 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::{
-    record::{BegunRecord, CallRecord},
-    streams::{Answered, NamedStreamCall, NamedStreams},
+    record::{CallRecord, StartedRecord},
+    streams::{NamedStreamCall, NamedStreams, ReplyWithStream},
 };
 use crate::{
     call::{Failure, Reason, idle::Idle, stream::Receiver},
@@ -49,7 +49,7 @@ pub(crate) async fn call(
     arguments: Bytes,
     options: CallOptions,
 ) -> Result<RawReply, Failure> {
-    let BegunRecord { record, options } = CallRecord::begin(node, route, &arguments, options);
+    let StartedRecord { record, options } = CallRecord::begin(node, route, &arguments, options);
     let answer = match options.call_terms(0, node.config(), Instant::now()) {
         Ok(terms) => {
             route.budget.deposit();
@@ -67,8 +67,8 @@ pub(crate) async fn call_with_streams<T: Send + 'static>(
     route: &Arc<Route>,
     call: StreamingCall<T>,
     options: CallOptions,
-) -> Result<Answered<T>, Failure> {
-    let BegunRecord { record, options } = CallRecord::begin(node, route, &call.arguments, options);
+) -> Result<ReplyWithStream<T>, Failure> {
+    let StartedRecord { record, options } = CallRecord::begin(node, route, &call.arguments, options);
     let answer = call_any_endpoint(node, route, call, &options).await;
     record.end(answer, |answered| &answered.reply)
 }
@@ -78,7 +78,7 @@ async fn call_any_endpoint<T: Send + 'static>(
     route: &Arc<Route>,
     StreamingCall { arguments, upload, wants_items, idle_timeout, form }: StreamingCall<T>,
     options: &CallOptions,
-) -> Result<Answered<T>, Failure> {
+) -> Result<ReplyWithStream<T>, Failure> {
     let config = node.config();
     let timeout = options.timeout.unwrap_or(config.call_timeout);
     let terms = options.call_terms(0, config, Instant::now())?;
@@ -100,8 +100,8 @@ async fn call_any_endpoint<T: Send + 'static>(
     let mut attempts = CallAttempts::new(Arc::clone(node), Arc::clone(route), terms);
     route.budget.deposit();
     let answer = match attempts.reach_for_streams().await? {
-        StreamEndpoint::Local(endpoint) => call_here(&mut attempts, endpoint, streams, &arguments).await,
-        StreamEndpoint::Remote(channel) => call_there(&mut attempts, channel, streams, &arguments).await,
+        StreamEndpoint::Local(endpoint) => call_local(&mut attempts, endpoint, streams, &arguments).await,
+        StreamEndpoint::Remote(channel) => call_remote(&mut attempts, channel, streams, &arguments).await,
     };
     let answer = answer.inspect_err(|failure| attempts.terms.record_attempt_end(None, Err(failure)))?;
     let items = match (answer.items, idle) {
@@ -111,15 +111,15 @@ async fn call_any_endpoint<T: Send + 'static>(
         }
         (items, _) => items,
     };
-    Ok(Answered { reply: answer.reply, items })
+    Ok(ReplyWithStream { reply: answer.reply, items })
 }
 
-async fn call_here<T: Send + 'static>(
+async fn call_local<T: Send + 'static>(
     attempts: &mut CallAttempts,
     endpoint: Arc<dyn Endpoint>,
     streams: NamedStreams<T>,
     arguments: &[u8],
-) -> Result<Answered<T>, Failure> {
+) -> Result<ReplyWithStream<T>, Failure> {
     let NumberedMethod { number: method, method: known } =
         negotiate::find(&attempts.route.spec.methods[0], &*endpoint)?;
     check(known.name, Shape { upload: known.upload, items: known.download }, &streams)?;
@@ -136,12 +136,12 @@ async fn call_here<T: Send + 'static>(
         .await
 }
 
-async fn call_there<T: Send + 'static>(
+async fn call_remote<T: Send + 'static>(
     attempts: &mut CallAttempts,
     channel: DedicatedChannel,
     streams: NamedStreams<T>,
     arguments: &[u8],
-) -> Result<Answered<T>, Failure> {
+) -> Result<ReplyWithStream<T>, Failure> {
     let DedicatedChannel { remote, codec, open, streams: session } = channel;
     if codec != streams.codec {
         return Err(unsupported_codec(streams.codec).at(remote.name()));
@@ -155,13 +155,13 @@ async fn call_there<T: Send + 'static>(
     let head = attempts.terms.begin_attempt(choice);
     let calling = async {
         let NamedStreamCall { running, answer } = streams.on_channel(open, &head, arguments)?;
-        let (place, node) = (session.place().clone(), Arc::clone(&node));
+        let (executor, node) = (session.executor().clone(), Arc::clone(&node));
         let work = async move {
             node.drain().watch(running).await;
             drop(session);
             Ok(())
         };
-        remote.start_stream(&place, Box::pin(work)).await?;
+        remote.start_stream(&executor, Box::pin(work)).await?;
         answer
             .wait(|reply| {
                 attempts.terms.end_attempt(reply, |reply| answer::untyped(attempts.route.spec.codec, reply))
@@ -174,7 +174,7 @@ async fn call_there<T: Send + 'static>(
 /// Checks that the caller supplies and expects exactly the streams that the method has.
 ///
 /// # Errors
-/// The streams do not match: *not sent*.
+/// *Not sent*, if the streams do not match.
 fn check<T>(method: &str, shape: Shape, streams: &NamedStreams<T>) -> Result<(), Failure> {
     let wrong = match (shape, streams.upload.is_some(), streams.has_items) {
         (Shape { upload: true, .. }, false, _) => "takes a stream: pass one with `upload`",

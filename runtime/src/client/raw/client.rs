@@ -9,7 +9,7 @@ use super::{
     call::{StreamingCall, call, call_with_streams},
     method_routes::{MethodRoutes, route_to_method},
     record::names,
-    streams::Answered,
+    streams::ReplyWithStream,
 };
 use crate::{
     call::{
@@ -133,24 +133,27 @@ impl RawClient {
             // Boxed, because this large future would otherwise inflate the future of every call.
             Box::pin(call_with_streams(node, &route, streams, options)).await?
         } else {
-            Answered { reply: call(node, &route, arguments, options).await?, items: None }
+            ReplyWithStream { reply: call(node, &route, arguments, options).await?, items: None }
         };
         read(answered, &route)
     }
 
     fn route(&self, method: &str, key: Option<&str>) -> Arc<Route> {
         let Shared { node, service, codec, caller, target, key: own_key, routes } = &*self.0;
-        let whole = routes
+        let full_route = routes
             .get_or(method, || route_to_method(node, Some(caller.clone()), service, *target, *codec, method));
         match own_key.as_deref().or(key) {
-            Some(key) => Arc::new(whole.part(Selection::Key(CallKey::new(key)))),
-            None => whole,
+            Some(key) => Arc::new(full_route.subset(Selection::Key(CallKey::new(key)))),
+            None => full_route,
         }
     }
 }
 
 /// Splits the response metadata from a reply.
-fn read(Answered { reply, items }: Answered<Bytes>, route: &Route) -> Result<RawAnswer, RawError> {
+fn read(
+    ReplyWithStream { reply, items }: ReplyWithStream<Bytes>,
+    route: &Route,
+) -> Result<RawAnswer, RawError> {
     let RawReply { status, mut body } = reply;
     let Notes { text, code, metadata } = if status & status::NOTED == 0 {
         Notes::default()

@@ -38,7 +38,7 @@ impl MethodRoutes {
 /// Returns the terms for a call of the channel's first method.
 ///
 /// # Errors
-/// The call cannot be made: *not sent*.
+/// *Not sent*, if the call may not start.
 pub(crate) fn terms_by_name(node: &NodeInner, timeout: Duration) -> Result<CallTerms, Failure> {
     let options = CallOptions { timeout: Some(timeout), ..CallOptions::NONE };
     options.call_terms(0, node.config(), Instant::now())

@@ -23,7 +23,7 @@ pub(super) struct CallRecord<'a> {
 }
 
 /// The record of a call, and the options that carry the call's trace.
-pub(super) struct BegunRecord<'a> {
+pub(super) struct StartedRecord<'a> {
     pub(super) record: CallRecord<'a>,
     pub(super) options: CallOptions,
 }
@@ -35,7 +35,7 @@ pub(crate) fn names(route: &Route) -> MethodName<'_> {
 }
 
 /// Renders the arguments for a tap.
-fn shown(codec: Codec, arguments: &[u8]) -> Result<Value, String> {
+fn render_arguments(codec: Codec, arguments: &[u8]) -> Result<Value, String> {
     if codec != Codec::Json {
         return Err(format!(
             "they are encoded as {}, and the caller has no contract to decode them",
@@ -55,14 +55,14 @@ impl<'a> CallRecord<'a> {
         route: &'a Route,
         arguments: &[u8],
         options: CallOptions,
-    ) -> BegunRecord<'a> {
+    ) -> StartedRecord<'a> {
         let (telemetry, guest, name) = (node.telemetry(), &route.spec.guest, names(route));
         let metrics = telemetry.others().map(|others| MeasuredMethod { metrics: others, number: 0 });
         let CallTrace { trace, recorded } =
             telemetry::begin_on_behalf(telemetry, options.trace.clone(), name, metrics);
         let watched = telemetry.watched().and_then(|watch| {
             let called = CalledMethod { service: name.service, method: name.method, guest: guest.as_ref() };
-            watch.call(called, || trace.clone(), || shown(route.spec.codec, arguments))
+            watch.call(called, || trace.clone(), || render_arguments(route.spec.codec, arguments))
         });
         let recorded = recorded.map(|recorded| match guest {
             Some(guest) => recorded.requested_by(guest),
@@ -70,7 +70,7 @@ impl<'a> CallRecord<'a> {
         });
         let recorded = RecordedCall::watched(recorded, watched.clone());
         let options = CallOptions { trace, watched, ..options };
-        BegunRecord { record: Self { node, route, recorded, started_at: Instant::now() }, options }
+        StartedRecord { record: Self { node, route, recorded, started_at: Instant::now() }, options }
     }
 
     /// Finishes the record, and passes the result through, adding the method to a failure. `reply` extracts

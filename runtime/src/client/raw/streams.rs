@@ -25,9 +25,9 @@ use crate::{
     },
 };
 
-/// The answer of a service, or its own error, as bytes.
+/// A service's encoded value or error, and its response stream.
 #[derive(Debug)]
-pub(crate) struct Answered<T> {
+pub(crate) struct ReplyWithStream<T> {
     pub(crate) reply: RawReply,
     /// The stream that the service sends, if the reply is no error and the method returns a stream.
     pub(crate) items: Option<Receiver<T>>,
@@ -54,30 +54,30 @@ pub(crate) struct NamedStreams<T: 'static> {
 pub(crate) struct NamedStreamCall<T> {
     /// Drives the streams for as long as it is polled.
     pub(crate) running: BoxFuture<'static, ()>,
-    pub(crate) answer: ComingAnswer<T>,
+    pub(crate) answer: PendingReply<T>,
 }
 
 /// A pending reply.
-pub(crate) struct ComingAnswer<T> {
+pub(crate) struct PendingReply<T> {
     reply_timeout: ReplyTimeout,
     reply: oneshot::Receiver<AttemptResult>,
     /// The stream that the service sends, if it sends one.
     items: Option<Receiver<T>>,
 }
 
-/// The encoded ends of the streams, and the parts that the caller keeps.
-struct Ends<T> {
+/// The channel-facing ends of a call's streams and reply, and the pending reply that the caller keeps.
+struct StreamEnds<T> {
     outgoing: Option<Box<dyn Outgoing>>,
     incoming: Option<Incoming>,
     to: oneshot::Sender<AttemptResult>,
-    answer: ComingAnswer<T>,
+    answer: PendingReply<T>,
 }
 
 impl<T: Send + 'static> NamedStreams<T> {
     /// Prepares the call on a dedicated channel.
     ///
     /// # Errors
-    /// The arguments are too large: *not sent*.
+    /// *Not sent*, if the arguments are too large.
     pub(crate) fn on_channel(
         self,
         open: OpenChannel,
@@ -86,7 +86,7 @@ impl<T: Send + 'static> NamedStreams<T> {
     ) -> Result<NamedStreamCall<T>, Failure> {
         let OpenChannel { opened, frames, writer, pace } = open;
         let limit = open::check_size(&opened, head, arguments.len())?;
-        let Ends { outgoing, incoming, to, answer } = self.ends(limit);
+        let StreamEnds { outgoing, incoming, to, answer } = self.ends(limit);
         let begin =
             outgoing_stream_call::begin(&opened, head, answer.reply_timeout.handler_deadline(), arguments);
         let caller = StreamCaller { frames, writer, pace, outgoing, incoming, answer: to };
@@ -96,22 +96,22 @@ impl<T: Send + 'static> NamedStreams<T> {
     /// Prepares the call to a local service.
     ///
     /// # Errors
-    /// The service rejects the call: *not sent* or *not executed*.
+    /// *Not sent* or *not executed*, if the service rejects the call.
     pub(crate) async fn at_endpoint(
         self,
         endpoint: Arc<dyn Endpoint>,
         head: Head,
         request: StreamsByName<'_>,
     ) -> Result<NamedStreamCall<T>, Failure> {
-        let Ends { outgoing, incoming, to, answer } = self.ends(request.item_bytes_max);
+        let StreamEnds { outgoing, incoming, to, answer } = self.ends(request.item_bytes_max);
         let deadline = answer.reply_timeout.handler_deadline();
         let conditions = Conditions { deadline, cancel: Some(Arc::default()), head };
         let service = endpoint.call_with_streams(request, conditions).await?;
-        let running = run_here(service, outgoing, incoming, to);
+        let running = run_local(service, outgoing, incoming, to);
         Ok(NamedStreamCall { running: Box::pin(running), answer })
     }
 
-    fn ends(self, item_bytes_max: usize) -> Ends<T> {
+    fn ends(self, item_bytes_max: usize) -> StreamEnds<T> {
         let Self { codec, form, upload, has_items, deadline, handler_deadline, timeout, idle } = self;
         let (reply_timeout, outgoing) = match upload {
             Some(mut upload) => {
@@ -125,13 +125,13 @@ impl<T: Send + 'static> NamedStreams<T> {
             None => (None, None),
         };
         let (to, reply) = oneshot::channel();
-        let answer = ComingAnswer { reply_timeout: reply_timeout.within(handler_deadline), reply, items };
-        Ends { outgoing, incoming, to, answer }
+        let answer = PendingReply { reply_timeout: reply_timeout.within(handler_deadline), reply, items };
+        StreamEnds { outgoing, incoming, to, answer }
     }
 }
 
 /// Drives the streams of a call that a local service has accepted, and sends its reply through `to`.
-pub(crate) async fn run_here(
+pub(crate) async fn run_local(
     service: LocalStreams,
     outgoing: Option<Box<dyn Outgoing>>,
     incoming: Option<Incoming>,
@@ -167,22 +167,22 @@ pub(crate) async fn run_here(
     tokio::select! {
         biased;
         () = &mut sending => drop(receiving.await),
-        goes_on = &mut receiving => if goes_on { sending.await },
+        continues = &mut receiving => if continues { sending.await },
     }
 }
 
-impl<T> ComingAnswer<T> {
+impl<T> PendingReply<T> {
     /// Waits for the answer. `end` records how the attempt ended.
     ///
     /// # Errors
-    /// The call failed.
+    /// Returns the failure of the call.
     pub(crate) async fn wait(
         self,
         end: impl FnOnce(AttemptResult) -> Result<RawReply, Failure>,
-    ) -> Result<Answered<T>, Failure> {
+    ) -> Result<ReplyWithStream<T>, Failure> {
         let Self { reply_timeout, reply, items } = self;
         let reply = reply_timeout.wait_for(reply).await?;
         let reply = end(reply.unwrap_or_else(|_| AttemptResult::channel_ended()))?;
-        Ok(Answered { items: items.filter(|_| status::is_value(reply.status)), reply })
+        Ok(ReplyWithStream { items: items.filter(|_| status::is_value(reply.status)), reply })
     }
 }

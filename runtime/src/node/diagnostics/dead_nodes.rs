@@ -49,8 +49,8 @@ impl DeadNodes {
         members: impl Iterator<Item = &'a str>,
     ) {
         let dead = self.dead.iter().map(|(_, dead)| &dead.node.name);
-        let left = self.departures.iter().map(|(_, departure)| &departure.name);
-        let known = dead.chain(left).chain(&self.returned).map(|name| hash(name));
+        let departed = self.departures.iter().map(|(_, departure)| &departure.name);
+        let known = dead.chain(departed).chain(&self.returned).map(|name| hash(name));
         let others = members.map(hash).chain(known).collect();
         self.add(DeadNode { node, issued, others });
     }
@@ -58,8 +58,9 @@ impl DeadNodes {
     /// Adds a dead node, unless a later death or departure of that node is known.
     pub(crate) fn add(&mut self, new: DeadNode) {
         let NodeInfo { name, incarnation, .. } = &new.node;
-        let has_departed = |left: &Departure| left.name == *name && left.incarnation >= *incarnation;
-        if !self.departures.iter().any(|(_, left)| has_departed(left)) {
+        let has_departed =
+            |departed: &Departure| departed.name == *name && departed.incarnation >= *incarnation;
+        if !self.departures.iter().any(|(_, departed)| has_departed(departed)) {
             self.dead.retain(|(_, dead)| dead.node.name != *name);
             push(&mut self.dead, (Instant::now(), new), DEAD_NODES_MAX);
         }
@@ -80,9 +81,11 @@ impl DeadNodes {
     /// Removes the dead node that this live node is or replaces. `has_issuer` returns whether the mesh can
     /// issue certificates; if it cannot, a dead issuer is never considered replaced.
     pub(crate) fn note_alive(&mut self, record: &NodeRecord, own: NodeId, has_issuer: impl Fn() -> bool) {
-        // A node that was forgotten behind a partition may die later.
-        self.departures
-            .retain(|(_, left)| left.name != record.name || left.incarnation != record.incarnation);
+        // Drop the departure of a node that is still alive. It may have been forgotten during a partition,
+        // and may die later.
+        self.departures.retain(|(_, departed)| {
+            departed.name != record.name || departed.incarnation != record.incarnation
+        });
         let is_replaced = |dead: &DeadNode| dead.is_replaced_by(record) && (!dead.issued || has_issuer());
         let same = self.dead.iter().position(|(_, dead)| dead.node.name == record.name);
         if let Some(at) = same.or_else(|| self.dead.iter().position(|(_, dead)| is_replaced(dead))) {

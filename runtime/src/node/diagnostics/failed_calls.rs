@@ -30,8 +30,8 @@ struct Failures {
 }
 
 impl FailedCalls {
-    /// Records a failure of a typed client. Its method and codec come from the program, so they cannot be a
-    /// user's typo.
+    /// Records a failure of a typed client. Unlike [`record`](Self::record), this includes refusals and
+    /// unknown methods and codecs, which here cannot be a user's typo.
     pub(crate) fn record_typed(&self, service: &str, failure: &Failure) {
         if matches!(failure.reason(), Reason::UnknownMethod | Reason::UnknownCodec | Reason::Refused) {
             self.add(service, failure.endpoint(), events::why(failure.detail()));
@@ -42,7 +42,7 @@ impl FailedCalls {
 
     /// Records a failure, unless the caller caused it. Services that no node offers are tracked separately.
     pub(crate) fn record(&self, service: &str, failure: &Failure) {
-        let is_of_caller = matches!(
+        let is_callers_fault = matches!(
             failure.reason(),
             Reason::NoEndpoint
                 | Reason::Idle
@@ -54,7 +54,7 @@ impl FailedCalls {
                 | Reason::Refused
                 | Reason::Stale
         );
-        if !is_of_caller {
+        if !is_callers_fault {
             self.add(service, failure.endpoint(), events::why(failure.detail()));
         }
     }

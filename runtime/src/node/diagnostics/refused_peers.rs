@@ -53,9 +53,10 @@ impl RefusedPeers {
             return Novelty::Known;
         }
         if peers.len() >= REFUSED_PEERS_MAX
-            && let Some(quietest) = peers.iter().min_by_key(|(_, peer)| peer.last).map(|(at, _)| at.clone())
+            && let Some(least_recent) =
+                peers.iter().min_by_key(|(_, peer)| peer.last).map(|(at, _)| at.clone())
         {
-            peers.remove(&quietest);
+            peers.remove(&least_recent);
         }
         peers.insert(address, RefusedPeer { refused, last: now });
         Novelty::First
@@ -95,12 +96,12 @@ mod tests {
         let record = |why| peers.record(&address, refused(why));
         assert_eq!(record("it expired, and here it is 23:59:59 UTC"), Novelty::First);
         assert_eq!(record("it expired, and here it is 0:00:00 UTC"), Novelty::Known);
-        assert!(peers.list().is_empty(), "it may be a command line");
+        assert!(peers.list().is_empty(), "two attempts do not identify a node");
         assert_eq!(record("it expired, and here it is 0:00:01 UTC"), Novelty::Known);
         assert_eq!(peers.list().iter().map(|refused| refused.times).collect::<Vec<_>>(), [3]);
         assert_eq!(record("it belongs to another mesh"), Novelty::NewReason);
         tokio::time::advance(RECENT).await;
-        assert_eq!(record("it belongs to another mesh"), Novelty::First, "it had given up");
+        assert_eq!(record("it belongs to another mesh"), Novelty::First, "the old entry has expired");
     }
 
     #[tokio::test(start_paused = true)]

@@ -11,7 +11,7 @@ const KNOWN_MAX: usize = 16;
 
 /// A member that issues certificates.
 #[derive(Clone, Debug)]
-pub(crate) struct Issuing {
+pub(crate) struct IssuerInfo {
     pub(crate) name: String,
     /// The signing key. Older versions do not report it.
     pub(crate) signer: Option<NodeId>,
@@ -20,34 +20,34 @@ pub(crate) struct Issuing {
 /// The members with a CA that a node has contacted, and when.
 #[derive(Debug, Default)]
 pub(crate) struct KnownIssuers {
-    met: Mutex<BTreeMap<NodeId, (Instant, Issuing)>>,
+    issuers: Mutex<BTreeMap<NodeId, (Instant, IssuerInfo)>>,
     /// The time of the last search for an issuer.
     last_search: Mutex<Option<Instant>>,
 }
 
 impl KnownIssuers {
     /// Remembers a member if it issues certificates, and forgets it if not.
-    pub(crate) fn remember(&self, id: NodeId, issuing: Option<Issuing>) {
-        let mut met = self.met.lock();
-        met.remove(&id);
+    pub(crate) fn remember(&self, id: NodeId, issuing: Option<IssuerInfo>) {
+        let mut issuers = self.issuers.lock();
+        issuers.remove(&id);
         let Some(issuing) = issuing else { return };
-        let oldest = met.iter().min_by_key(|(_, (since, _))| *since).map(|(id, _)| *id);
-        if let Some(oldest) = oldest.filter(|_| met.len() >= KNOWN_MAX) {
-            met.remove(&oldest);
+        let oldest = issuers.iter().min_by_key(|(_, (since, _))| *since).map(|(id, _)| *id);
+        if let Some(oldest) = oldest.filter(|_| issuers.len() >= KNOWN_MAX) {
+            issuers.remove(&oldest);
         }
-        met.insert(id, (Instant::now(), issuing));
+        issuers.insert(id, (Instant::now(), issuing));
     }
 
     /// Returns the issuers that match `is_wanted`.
-    pub(crate) fn list(&self, is_wanted: impl Fn(&Issuing) -> bool) -> Vec<NodeId> {
-        let met = self.met.lock();
-        met.iter().filter(|(_, (_, issuing))| is_wanted(issuing)).map(|(id, _)| *id).collect()
+    pub(crate) fn list(&self, is_wanted: impl Fn(&IssuerInfo) -> bool) -> Vec<NodeId> {
+        let issuers = self.issuers.lock();
+        issuers.iter().filter(|(_, (_, issuing))| is_wanted(issuing)).map(|(id, _)| *id).collect()
     }
 
-    /// Rate-limits searches: returns `true` at most once per `pause`.
-    pub(crate) fn may_search(&self, pause: Duration) -> bool {
+    /// Rate-limits searches: returns `true` at most once per `interval`.
+    pub(crate) fn may_search(&self, interval: Duration) -> bool {
         let (now, mut last) = (Instant::now(), self.last_search.lock());
-        let may = last.is_none_or(|last| now.saturating_duration_since(last) >= pause);
+        let may = last.is_none_or(|last| now.saturating_duration_since(last) >= interval);
         if may {
             *last = Some(now);
         }
@@ -64,16 +64,16 @@ mod tests {
         let known = KnownIssuers::default();
         let id = |number: u8| NodeId::from_bytes([number; 16]);
         for number in 0..20 {
-            let issuing = Issuing { name: format!("node-{number}"), signer: None };
+            let issuing = IssuerInfo { name: format!("node-{number}"), signer: None };
             known.remember(id(number), Some(issuing));
             tokio::time::advance(Duration::from_secs(1)).await;
         }
         assert_eq!(known.list(|_any| true), (4..20).map(id).collect::<Vec<_>>());
         known.remember(id(19), None);
         assert_eq!(known.list(|issuing| issuing.name.ends_with('9')), [id(9)]);
-        let pause = Duration::from_secs(10);
-        assert!(known.may_search(pause) && !known.may_search(pause));
-        tokio::time::advance(pause).await;
-        assert!(known.may_search(pause));
+        let interval = Duration::from_secs(10);
+        assert!(known.may_search(interval) && !known.may_search(interval));
+        tokio::time::advance(interval).await;
+        assert!(known.may_search(interval));
     }
 }

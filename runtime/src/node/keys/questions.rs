@@ -22,9 +22,9 @@ use crate::{
 };
 
 /// Timeout for one attempt to reach another instance.
-const REACH_MAX: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay between attempts. The directory eventually drops an instance that is gone.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Maximum nodes that forward a key query. Beyond it, the query is retried on another route.
 const FORWARDS_MAX: usize = 3;
 /// Maximum size of a reply to a claim. A larger one fails the attempt.
@@ -39,8 +39,8 @@ pub(super) async fn ask(node: Arc<NodeInner>, to: NodeId, topic: Topic) -> Answe
     loop {
         match send(&node, to, &[], &topic).await {
             Ok(answered) => return answered,
-            // The node may have restarted or left.
-            Err(_failure) => sleep(PAUSE).await,
+            // Retry after a delay. The node may have restarted or left.
+            Err(_failure) => sleep(RETRY_DELAY).await,
         }
     }
 }
@@ -48,15 +48,15 @@ pub(super) async fn ask(node: Arc<NodeInner>, to: NodeId, topic: Topic) -> Answe
 /// Sends a query once: to its destination if possible, or else to a random peer that has not yet forwarded
 /// it.
 async fn send(node: &NodeInner, to: NodeId, path: &[NodeId], topic: &Topic) -> Result<Answered, Failure> {
-    let (link, is_direct) = match node.peer(to).link(node, Instant::now() + REACH_MAX).await {
+    let (link, is_direct) = match node.peer(to).link(node, Instant::now() + CONNECT_TIMEOUT).await {
         Ok(link) => (link, true),
         Err(failure) => (forwarder(node, path).ok_or(failure)?, false),
     };
     let answer = match topic {
-        Topic::Claim(claim) if is_direct && (path.is_empty() || !link.knows.key_questions) => {
+        Topic::Claim(claim) if is_direct && (path.is_empty() || !link.features.key_questions) => {
             KeyAnswer { yielded: Some(claim_on(&link, claim).await?), ..KeyAnswer::default() }
         }
-        _ if !link.knows.key_questions => KeyAnswer::default(),
+        _ if !link.features.key_questions => KeyAnswer::default(),
         _ => {
             let path = path.iter().flat_map(|node| *node.as_bytes()).collect();
             let question = KeyQuestion { to: to.as_bytes().to_vec(), path, topic: Some(topic.clone()) };
@@ -75,13 +75,13 @@ async fn send(node: &NodeInner, to: NodeId, path: &[NodeId], topic: &Topic) -> R
 
 fn forwarder(node: &NodeInner, path: &[NodeId]) -> Option<Arc<Link>> {
     let mut links = node.links();
-    links.retain(|link| link.knows.key_questions && !path.contains(&link.session().peer().id()));
+    links.retain(|link| link.features.key_questions && !path.contains(&link.session().peer().id()));
     (path.len() < FORWARDS_MAX && !links.is_empty())
         .then(|| links.swap_remove(node.random().below(links.len())))
 }
 
 async fn claim_on(link: &Link, claim: &Claim) -> Result<Yielded, Failure> {
-    if !link.knows.keys {
+    if !link.features.keys {
         // The peer runs an older version, which treats keyed calls like any others.
         return Ok(Yielded { is_clear: true, epoch: 0 });
     }
@@ -125,7 +125,7 @@ pub(crate) fn answer(
         }
         let path: Vec<_> = before.iter().copied().map(NodeId::from_bytes).chain([peer]).collect();
         let answer = match question.topic {
-            Some(topic) if to == node.id() => answer_here(&node, path[0], topic).await,
+            Some(topic) if to == node.id() => answer_locally(&node, path[0], topic).await,
             Some(topic) => send(&node, to, &path, &topic).await?.answer,
             None => KeyAnswer::default(),
         };
@@ -133,14 +133,14 @@ pub(crate) fn answer(
     })
 }
 
-async fn answer_here(node: &NodeInner, asker: NodeId, topic: Topic) -> KeyAnswer {
+async fn answer_locally(node: &NodeInner, requester: NodeId, topic: Topic) -> KeyAnswer {
     let mut answer = KeyAnswer::default();
     match topic {
-        Topic::Claim(claim) => answer.yielded = Some(yield_key(node, asker, claim).await),
+        Topic::Claim(claim) => answer.yielded = Some(yield_key(node, requester, claim).await),
         Topic::Takeovers(question) => {
             node.epochs.lock().observe(question.epoch);
             answer.takeovers = Some(match node.endpoint_with_keys(&question.service) {
-                Some(endpoint) => endpoint.takeovers(asker, question.was_absent).await,
+                Some(endpoint) => endpoint.takeovers(requester, question.was_absent).await,
                 None => Takeovers::default(),
             });
         }
@@ -170,7 +170,8 @@ fn reply(
             // The peer cancelled the query.
             _ = writer.stopped() => return Ok(()),
         };
-        // Expected during a partition. The requester reports it if no path works.
+        // Failures are expected during a partition, so log only at debug level. The requester reports the
+        // failure if no path works.
         let Ok(answer) = answer.inspect_err(|failure| {
             tracing::debug!(target: "qmesh::runtime", %failure, "a key query got no reply");
         }) else {

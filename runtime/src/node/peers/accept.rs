@@ -38,12 +38,12 @@ use crate::{
 /// Accepts channels until the session ends. Returns why it ended.
 pub(crate) async fn run(node: &Arc<NodeInner>, peer: &Arc<Peer>, link: &Arc<Link>) -> String {
     let mut openings = FuturesUnordered::new();
-    let openings_max = node.config().limits.openings;
+    let pending_max = node.config().limits.openings;
     loop {
         tokio::select! {
             biased;
             Some(()) = openings.next() => {}
-            accepted = link.session().accept(), if openings.len() < openings_max => match accepted {
+            accepted = link.session().accept(), if openings.len() < pending_max => match accepted {
                 Ok(channel) => openings.push(receive(node, peer, link, channel)),
                 Err(closed) => return closed.to_string(),
             },
@@ -60,7 +60,7 @@ async fn receive(node: &Arc<NodeInner>, peer: &Peer, link: &Arc<Link>, channel: 
         Ok(Ok(Some(RawFrame { kind: kind::OPEN, payload }))) => match Open::decode(payload) {
             Ok(request) => {
                 frames.credit = Some(link.credit.channel(id));
-                if let Some(serving) = agree(node, link, request, frames, writer).await {
+                if let Some(serving) = negotiate_channel(node, link, request, frames, writer).await {
                     report_broken(node, peer, peer.start_channel(link.executor(), serving).await);
                 }
                 return;
@@ -119,7 +119,7 @@ fn report_broken(node: &NodeInner, peer: &Peer, result: Result<(), String>) {
 }
 
 /// Negotiates a call channel. Returns the future that serves the channel, unless the request was refused.
-pub(crate) async fn agree(
+pub(crate) async fn negotiate_channel(
     node: &Arc<NodeInner>,
     link: &Arc<Link>,
     request: Open,
@@ -128,7 +128,7 @@ pub(crate) async fn agree(
 ) -> Option<Work> {
     let limits = node.config().limits.clone();
     let caller = Caller::proven(link.session().peer().clone());
-    let negotiated = named_guest(&request).and_then(|guest| {
+    let negotiated = delegated_caller_of(&request).and_then(|guest| {
         let endpoint = endpoint(node, &request)?;
         let callers = ChannelCallers { caller: caller.clone(), guest: guest.clone() };
         let agreed = negotiate(&request, &*endpoint, &limits, callers)?;
@@ -151,7 +151,7 @@ pub(crate) async fn agree(
         return None;
     }
     frames.set_limit(request_bytes_max(&limits));
-    frames.set_share(link.large_frames(&limits));
+    frames.set_shared_memory(link.large_frames(&limits));
     let link = link.add_served_channel();
     let rights = Arc::new(rights);
     let agreed =
@@ -176,14 +176,14 @@ pub(crate) async fn refuse(node: &NodeInner, writer: &mut ChannelWriter, failure
 }
 
 /// Returns the control client on whose behalf the peer calls, if any.
-fn named_guest(request: &Open) -> Result<Option<Caller>, Failure> {
+fn delegated_caller_of(request: &Open) -> Result<Option<Caller>, Failure> {
     let invalid = || Failure::not_executed(Reason::Protocol, "the request names an invalid delegated caller");
     let named = request.guest.clone();
     named.map(|named| delegated_caller::from_wire(named).ok_or_else(invalid)).transpose()
 }
 
 /// The failure for calls and channels that start while the node is draining.
-pub(crate) fn drains(node: &NodeInner) -> Failure {
+pub(crate) fn draining_failure(node: &NodeInner) -> Failure {
     Failure::not_executed(Reason::Unavailable, format!("{} is draining", node.name()))
 }
 
@@ -201,7 +201,7 @@ fn named_target(node: &NodeInner, request: &Open) -> Result<Option<Target>, Fail
 fn endpoint(node: &NodeInner, request: &Open) -> Result<Arc<dyn crate::service::Endpoint>, Failure> {
     let (service, target) = (&*request.service, named_target(node, request)?);
     if node.is_draining() {
-        return Err(target.map_or_else(|| drains(node), |_| stale(&EndReason::Left)));
+        return Err(target.map_or_else(|| draining_failure(node), |_| stale(&EndReason::Left)));
     }
     if let Some(target) = target {
         return target.find_here(node, service);

@@ -12,17 +12,17 @@ use crate::{
 };
 
 /// Maximum join requests handled concurrently. Further hosts are asked to retry.
-const NEWCOMERS_MAX: usize = 8;
+const JOINS_MAX: usize = 8;
 /// Burst size for join requests. Further hosts are asked to retry.
-const NEWCOMERS_BURST: u32 = 64;
-/// Refill interval for [`NEWCOMERS_BURST`].
-const NEWCOMERS_EVERY: Duration = Duration::from_millis(100);
+const JOINS_BURST: u32 = 64;
+/// Refill interval for [`JOINS_BURST`].
+const JOINS_REFILL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Concurrency and rate limits for unauthenticated join requests.
 #[derive(Debug)]
 pub(crate) struct Admissions {
-    under_way: Semaphore,
-    pace: RateLimit,
+    in_flight: Semaphore,
+    rate: RateLimit,
 }
 
 /// The reason for denying a certificate.
@@ -38,9 +38,9 @@ impl NodeInner {
     /// Responds to a joining host with its certificate, or with the reason for denying one.
     pub(crate) async fn admit(self: &Arc<Self>, newcomer: Newcomer) {
         let admissions = &self.admissions;
-        let place = admissions.under_way.try_acquire().ok();
-        let certificate = match place {
-            Some(_place) if admissions.pace.pass(Instant::now()).is_some() => {
+        let permit = admissions.in_flight.try_acquire().ok();
+        let certificate = match permit {
+            Some(_permit) if admissions.rate.pass(Instant::now()).is_some() => {
                 self.parts.control.admit(self, newcomer.request()).await
             }
             _ => {
@@ -65,8 +65,8 @@ impl NodeInner {
 impl Default for Admissions {
     fn default() -> Self {
         Self {
-            under_way: Semaphore::new(NEWCOMERS_MAX),
-            pace: RateLimit::new(NEWCOMERS_BURST, NEWCOMERS_EVERY),
+            in_flight: Semaphore::new(JOINS_MAX),
+            rate: RateLimit::new(JOINS_BURST, JOINS_REFILL_INTERVAL),
         }
     }
 }

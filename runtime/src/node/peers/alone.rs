@@ -12,7 +12,7 @@ const NAMED_MAX: usize = 8;
 /// The state of an isolated node. It has no peer outside its data directory, although its host has joined a
 /// mesh or it has known such peers that did not leave.
 #[derive(Clone, Debug)]
-pub(crate) struct Alone {
+pub(crate) struct Isolation {
     /// How long the node has been isolated.
     pub(crate) time: Duration,
     /// The names of unresponsive peers.
@@ -21,16 +21,16 @@ pub(crate) struct Alone {
 
 impl NodeInner {
     /// Returns the isolation state, if it has lasted longer than discovery normally takes.
-    pub(crate) fn alone(&self) -> Option<Alone> {
-        let since = (*self.alone_since.lock())?;
+    pub(crate) fn alone(&self) -> Option<Isolation> {
+        let since = (*self.isolated_since.lock())?;
         let time = Some(since.elapsed()).filter(|time| *time >= self.config().seed_interval)?;
-        Some(Alone { time, missing: self.missing_peers()? })
+        Some(Isolation { time, missing: self.missing_peers()? })
     }
 
     /// Returns the unresponsive peers, if the node is currently isolated.
     fn missing_peers(&self) -> Option<Vec<String>> {
         let known = self.parts.peer_store.known();
-        let mut missing = (!known.has_present()).then(|| known.silent_names())?;
+        let mut missing = (!known.has_present()).then(|| known.unresponsive_names())?;
         missing.truncate(NAMED_MAX);
         (self.parts.has_joined || !missing.is_empty()).then_some(missing)
     }
@@ -43,18 +43,18 @@ pub(super) async fn report(node: &NodeInner) {
         while node.missing_peers().is_none() {
             changes.changed().await;
         }
-        *node.alone_since.lock() = Some(Instant::now());
+        *node.isolated_since.lock() = Some(Instant::now());
         sleep(node.config().seed_interval).await;
         if node.is_draining() {
             return;
         }
-        if let Some(Alone { time, missing }) = node.alone() {
+        if let Some(Isolation { time, missing }) = node.alone() {
             node.events().emit(MeshEvent::Alone { for_s: time.as_secs(), missing });
             while !node.parts.peer_store.known().has_present() {
                 changes.changed().await;
             }
             node.events().emit(MeshEvent::Rejoined {});
         }
-        *node.alone_since.lock() = None;
+        *node.isolated_since.lock() = None;
     }
 }

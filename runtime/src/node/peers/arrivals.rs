@@ -23,7 +23,7 @@ pub(crate) async fn report(node: &NodeInner) -> Infallible {
         for link in node.links() {
             let (peer, received) = (link.session().peer().id(), link.session().stats().bytes_received);
             counts.insert(peer, received);
-            // A new session may have a lower count.
+            // Any change counts as traffic, because a new session may have a lower count.
             if before.get(&peer).is_some_and(|before| *before != received) {
                 node.gopher_map().heard(peer, sampled_at);
             }

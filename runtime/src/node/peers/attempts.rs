@@ -30,7 +30,7 @@ pub(crate) struct MissedAddress<E> {
 }
 
 /// An error that may come from a node, rather than from the path to it.
-pub(crate) trait Answer {
+pub(crate) trait MaybeRefusal {
     /// Whether the node has answered, and one side refuses the other.
     fn is_refusal(&self) -> bool;
 }
@@ -41,17 +41,17 @@ pub(crate) trait Answer {
 /// A refusal is final for its host, so no further address of that host is dialled.
 ///
 /// `greet` turns a new session into the caller's result, for example by exchanging hellos.
-pub(crate) async fn dial_first<'a, S, T, E: Answer>(
+pub(crate) async fn dial_first<'a, S, T, E: MaybeRefusal>(
     addresses: Vec<Address>,
     dial: impl Fn(Address) -> BoxFuture<'a, Result<S, E>>,
     greet: impl Fn(Address, S) -> BoxFuture<'a, Result<T, E>>,
 ) -> Dialled<T, E> {
     let mut waiting = VecDeque::from(addresses);
-    let (mut under_way, mut attempts) = (Vec::new(), FuturesUnordered::new());
+    let (mut in_flight, mut attempts) = (Vec::new(), FuturesUnordered::new());
     let mut missed = Vec::new();
     loop {
         if let Some(address) = waiting.pop_front() {
-            under_way.push(address.clone());
+            in_flight.push(address.clone());
             let dialling = dial(address.clone());
             attempts.push(async move { (address, dialling.await) });
         }
@@ -61,7 +61,7 @@ pub(crate) async fn dial_first<'a, S, T, E: Answer>(
             () = sleep(HEAD_START), if !waiting.is_empty() => continue,
             else => return Dialled { session: None, missed },
         };
-        under_way.retain(|other| *other != address);
+        in_flight.retain(|other| *other != address);
         // The other attempts are suspended during the greeting, so that the peer sees only one hello.
         let greeted = match dialled {
             Ok(session) => greet(address.clone(), session).await,
@@ -69,7 +69,7 @@ pub(crate) async fn dial_first<'a, S, T, E: Answer>(
         };
         match greeted {
             Ok(session) => {
-                missed.extend(under_way.into_iter().map(|address| MissedAddress { address, error: None }));
+                missed.extend(in_flight.into_iter().map(|address| MissedAddress { address, error: None }));
                 return Dialled { session: Some(session), missed };
             }
             Err(error) => {
@@ -84,26 +84,27 @@ pub(crate) async fn dial_first<'a, S, T, E: Answer>(
 
 /// Whether `refusing` and `other` appear to belong to the same node.
 fn is_same_host(refusing: &Address, other: &Address) -> bool {
-    // A Unix socket may refuse another user, whom other paths would accept.
+    // An address without a host never matches: a Unix socket may refuse another user, whom other paths would
+    // accept.
     let Some((host, _)) = refusing.host_and_port() else { return false };
     other.host_and_port().is_some_and(|(other, _)| other == host)
 }
 
-impl<T, E: Answer> Dialled<T, E> {
+impl<T, E: MaybeRefusal> Dialled<T, E> {
     /// Returns the session, or the most informative error: a refusal, or else the first address's error. The
     /// error is `None` if there was no address.
     pub(crate) fn into_result(self) -> Result<T, Option<E>> {
         let Some(session) = self.session else {
             let mut errors: Vec<_> = self.missed.into_iter().filter_map(|missed| missed.error).collect();
-            let telling = errors.iter().position(Answer::is_refusal).unwrap_or(0);
-            return Err((!errors.is_empty()).then(|| errors.swap_remove(telling)));
+            let most_informative = errors.iter().position(MaybeRefusal::is_refusal).unwrap_or(0);
+            return Err((!errors.is_empty()).then(|| errors.swap_remove(most_informative)));
         };
         Ok(session)
     }
 }
 
 /// Expands a user-supplied address with a TCP fallback on the same port, in case UDP is blocked.
-pub(crate) fn typed(address: &Address) -> Vec<Address> {
+pub(crate) fn with_tcp_fallback(address: &Address) -> Vec<Address> {
     std::iter::once(address.clone()).chain(address.over_tcp()).collect()
 }
 
@@ -124,7 +125,7 @@ mod tests {
         Blocked,
     }
 
-    impl Answer for Path {
+    impl MaybeRefusal for Path {
         fn is_refusal(&self) -> bool {
             matches!(self, Self::Refuses(_))
         }

@@ -47,15 +47,15 @@ const FORGET_AFTER: Duration = Duration::from_secs(30);
 const IDLE_LINGER: Duration = Duration::from_secs(5);
 
 /// The close reason for the loser of two sessions between the same nodes.
-const ANOTHER_STAYS: &str = "the two nodes had two sessions, and keep the other one";
+const DUPLICATE_SESSION: &str = "the two nodes had two sessions, and keep the other one";
 /// The close reason for an idle session.
 const NOT_NEEDED: &str = "neither node needs it; the next call dials again";
 
 /// The parameters for closing a session that accepts no new calls.
 #[derive(Clone, Copy)]
-struct Retired {
+struct Retirement {
     /// Time limit for calls without streams. If `None`, only their own deadlines apply.
-    calls_max: Option<Duration>,
+    calls_timeout: Option<Duration>,
     /// The close reason sent to the peer.
     why: &'static str,
 }
@@ -81,12 +81,12 @@ struct LoopGuard<'a> {
 pub(crate) async fn run(node: Arc<NodeInner>, peer: Arc<Peer>) -> Result<(), String> {
     let mut guard = LoopGuard { node: &node, peer: &peer, adopted: peer.adopted.lock().await };
     let adopted = &mut *guard.adopted;
-    let (shortest_pause, longest_pause) = node.config().redial;
-    let (mut replacement, mut pause) = (None, Duration::ZERO);
+    let (backoff_min, backoff_max) = node.config().redial;
+    let (mut replacement, mut backoff) = (None, Duration::ZERO);
     loop {
         let session = match replacement.take() {
             Some(session) => session,
-            None => wait_for_session(&node, &peer, adopted, with_jitter(&node, pause)).await,
+            None => wait_for_session(&node, &peer, adopted, with_jitter(&node, backoff)).await,
         };
         let since = Instant::now();
         match hold_session(&node, &peer, session, adopted).await {
@@ -95,8 +95,8 @@ pub(crate) async fn run(node: Arc<NodeInner>, peer: Arc<Peer>) -> Result<(), Str
                 continue;
             }
             ConnectionEnd::ClosedIdle => {
-                peer.rest();
-                node.outdate_routes();
+                peer.clear_idle_session();
+                node.invalidate_routes();
                 node.gopher_map().part(peer.id());
             }
             ConnectionEnd::ClosedForAnother(why) => peer.clear_session(&why),
@@ -104,11 +104,11 @@ pub(crate) async fn run(node: Arc<NodeInner>, peer: Arc<Peer>) -> Result<(), Str
                 path_upgrade::note_lost(&node, &peer, &why);
                 peer.clear_session(&why);
                 suspect(&node, peer.id());
-                node.report_end(peer.id());
+                node.report_lost_session(peer.id());
             }
         }
         let was_short = since.elapsed() < SHORT_LIVED;
-        pause = if was_short { (pause * 2).clamp(shortest_pause, longest_pause) } else { Duration::ZERO };
+        backoff = if was_short { (backoff * 2).clamp(backoff_min, backoff_max) } else { Duration::ZERO };
         node.notify_change();
     }
 }
@@ -126,27 +126,27 @@ fn suspect(node: &NodeInner, peer: NodeId) {
     node.gopher_map().suspect(peer);
 }
 
-fn with_jitter(node: &NodeInner, pause: Duration) -> Duration {
-    pause.mul_f64(node.random().share(0.5..1.0))
+fn with_jitter(node: &NodeInner, backoff: Duration) -> Duration {
+    backoff.mul_f64(node.random().share(0.5..1.0))
 }
 
 /// Waits until the peer has dialled this node, or dials the peer when a session is requested. Does
-/// not dial before `first_pause` has passed.
+/// not dial before `first_backoff` has passed.
 async fn wait_for_session(
     node: &Arc<NodeInner>,
     peer: &Peer,
     adopted: &mut mpsc::Receiver<Box<GreetedSession>>,
-    first_pause: Duration,
+    first_backoff: Duration,
 ) -> GreetedSession {
-    if !first_pause.is_zero() {
+    if !first_backoff.is_zero() {
         tokio::select! {
             biased;
             Some(session) = adopted.recv() => return *session,
-            () = sleep(first_pause) => {}
+            () = sleep(first_backoff) => {}
         }
     }
-    let (shortest_pause, longest_pause) = node.config().redial;
-    let mut pause = shortest_pause;
+    let (backoff_min, backoff_max) = node.config().redial;
+    let mut backoff = backoff_min;
     let waits_since = Instant::now();
     let mut last_in_directory = waits_since;
     loop {
@@ -176,7 +176,7 @@ async fn wait_for_session(
         tokio::select! {
             biased;
             Some(session) = adopted.recv() => return *session,
-            () = sleep(with_jitter(node, pause)) => pause = (pause * 2).min(longest_pause),
+            () = sleep(with_jitter(node, backoff)) => backoff = (backoff * 2).min(backoff_max),
         }
     }
 }
@@ -217,10 +217,10 @@ async fn dial_or_adopt(
     if (own_id_is_lower || incoming.link.is_dialled())
         && let Ok(Ok(dialled)) = timeout(OWN_DIAL_GRACE, dialling).await
     {
-        let dialled_stays = incoming.link.gives_way_to(&dialled.link, own_id_is_lower);
-        let (stays, ends) = if dialled_stays { (dialled, incoming) } else { (incoming, dialled) };
-        ends.link.close(CloseCode::REPLACED, ANOTHER_STAYS);
-        return Ok(stays);
+        let dialled_wins = incoming.link.is_replaced_by(&dialled.link, own_id_is_lower);
+        let (winner, loser) = if dialled_wins { (dialled, incoming) } else { (incoming, dialled) };
+        loser.link.close(CloseCode::REPLACED, DUPLICATE_SESSION);
+        return Ok(winner);
     }
     Ok(incoming)
 }
@@ -234,11 +234,11 @@ async fn dial(node: &Arc<NodeInner>, peer: &Peer) -> Result<GreetedSession, Dial
     addresses.extend(node.relays_to(peer.id()));
     let mut dialled = punch::dial(node, peer, addresses).await;
     path_upgrade::note_missed(node, peer, &dialled);
-    let of_relays = dialled.missed.extract_if(.., |missed| matches!(missed.address, Address::Relay(_)));
-    let of_relay = of_relays.filter_map(|missed| missed.error).last();
+    let missed_relays = dialled.missed.extract_if(.., |missed| matches!(missed.address, Address::Relay(_)));
+    let relay_error = missed_relays.filter_map(|missed| missed.error).last();
     dialled
         .into_result()
-        .map_err(|problem| problem.unwrap_or_else(DialProblem::no_address).and_relay(of_relay))
+        .map_err(|problem| problem.unwrap_or_else(DialProblem::no_address).and_relay(relay_error))
 }
 
 /// Uses a session until it ends or is replaced.
@@ -249,10 +249,10 @@ async fn hold_session(
     adopted: &mut mpsc::Receiver<Box<GreetedSession>>,
 ) -> ConnectionEnd {
     let GreetedSession { link, name, mut frames, mut writer } = session;
-    let rests = idle::agreed(node, peer, &link);
-    let tell = |event: MeshEvent| node.events().emit_limited(&node.events().sessions, || event);
+    let idle_close = idle::wait_for_agreement(node, peer, &link);
+    let emit = |event: MeshEvent| node.events().emit_limited(&node.events().sessions, || event);
     let path = link.path_name().to_owned();
-    tell(MeshEvent::SessionUp { peer: name.clone(), path, dialled: link.is_dialled() });
+    emit(MeshEvent::SessionUp { peer: name.clone(), path, dialled: link.is_dialled() });
     peer.set_session(Arc::clone(&link));
     node.notify_change();
     node.gopher_map().greet(peer.id());
@@ -263,7 +263,7 @@ async fn hold_session(
         biased;
         closed = link.session().closed() => ConnectionEnd::Lost(closed.to_string()),
         newer = wait_for_replacement(node, &link, adopted) => ConnectionEnd::Replaced(newer),
-        () = rests => ConnectionEnd::ClosedIdle,
+        () = idle_close => ConnectionEnd::ClosedIdle,
         newer = path_upgrade::find(node, peer, &link) => ConnectionEnd::Replaced(newer),
         why = accept::run(node, peer, &link) => ConnectionEnd::Lost(why),
         why = control => ConnectionEnd::Lost(why),
@@ -280,24 +280,24 @@ async fn hold_session(
     };
     match &ended {
         ConnectionEnd::Lost(why) | ConnectionEnd::ClosedForAnother(why) => {
-            tell(MeshEvent::SessionDown { peer: name, why: events::why(why) });
+            emit(MeshEvent::SessionDown { peer: name, why: events::why(why) });
             link.close(CloseCode::PROTOCOL, why);
         }
         ConnectionEnd::Replaced(newer) if newer.link.incarnation() != link.incarnation() => {
             let why = "the node has restarted";
-            tell(MeshEvent::SessionReplaced { peer: name, why: why.to_owned() });
+            emit(MeshEvent::SessionReplaced { peer: name, why: why.to_owned() });
             link.close(CloseCode::REPLACED, why);
         }
         ConnectionEnd::Replaced(newer) => {
-            tell(MeshEvent::SessionReplaced { peer: name.clone(), why: ANOTHER_STAYS.to_owned() });
+            emit(MeshEvent::SessionReplaced { peer: name.clone(), why: DUPLICATE_SESSION.to_owned() });
             // A session replaced only by a path upgrade still works, so it may finish all its calls.
-            let calls_max = (newer.link.rank().path >= link.rank().path).then_some(RETIREMENT);
-            let retired = Retired { calls_max, why: ANOTHER_STAYS };
+            let calls_timeout = (newer.link.rank().path >= link.rank().path).then_some(RETIREMENT);
+            let retired = Retirement { calls_timeout, why: DUPLICATE_SESSION };
             retire_session(node, peer, GreetedSession { link, name, frames, writer }, retired);
         }
         ConnectionEnd::ClosedIdle => {
-            tell(MeshEvent::SessionDown { peer: name.clone(), why: NOT_NEEDED.to_owned() });
-            let retired = Retired { calls_max: None, why: NOT_NEEDED };
+            emit(MeshEvent::SessionDown { peer: name.clone(), why: NOT_NEEDED.to_owned() });
+            let retired = Retirement { calls_timeout: None, why: NOT_NEEDED };
             retire_session(node, peer, GreetedSession { link, name, frames, writer }, retired);
         }
     }
@@ -313,15 +313,15 @@ async fn wait_for_replacement(
     loop {
         let Some(newer) = adopted.recv().await else { std::future::pending().await };
         let own_id_is_lower = node.id() < current.session().peer().id();
-        if current.gives_way_to(&newer.link, own_id_is_lower) {
+        if current.is_replaced_by(&newer.link, own_id_is_lower) {
             return *newer;
         }
-        newer.link.close(CloseCode::REPLACED, ANOTHER_STAYS);
+        newer.link.close(CloseCode::REPLACED, DUPLICATE_SESSION);
     }
 }
 
 /// Keeps a replaced session open in the background until its calls in both directions have finished.
-fn retire_session(node: &Arc<NodeInner>, peer: &Arc<Peer>, replaced: GreetedSession, retired: Retired) {
+fn retire_session(node: &Arc<NodeInner>, peer: &Arc<Peer>, replaced: GreetedSession, retired: Retirement) {
     node.counters().retired_session();
     if peer.retire_session(&replaced.link) {
         node.counters().cut_session();
@@ -337,16 +337,16 @@ fn retire_session(node: &Arc<NodeInner>, peer: &Arc<Peer>, replaced: GreetedSess
             _ = link.session().closed() => {}
             _ = accept::run(&node, &peer, &link) => {}
             _ = control_channel::run(&node, Some(&peer), &link, &mut frames, &mut writer) => {}
-            () = wait_until_unused(&peer, &link, retired.calls_max) => {}
+            () = wait_until_unused(&peer, &link, retired.calls_timeout) => {}
         }
         link.close(CloseCode::REPLACED, retired.why);
     });
 }
 
-/// Waits until a retired session has no calls in flight in either direction. If `calls_max` is set, it limits
+/// Waits until a retired session has no calls in flight in either direction. If `calls_timeout` is set, it limits
 /// the wait for calls without streams.
-async fn wait_until_unused(peer: &Peer, link: &Link, calls_max: Option<Duration>) {
-    let calls_end = deadline_after(Instant::now(), calls_max.unwrap_or(Duration::MAX));
+async fn wait_until_unused(peer: &Peer, link: &Link, calls_timeout: Option<Duration>) {
+    let calls_end = deadline_after(Instant::now(), calls_timeout.unwrap_or(Duration::MAX));
     sleep(RETIREMENT_MIN).await;
     loop {
         let mut channel_ended = pin!(peer.channel_ended());

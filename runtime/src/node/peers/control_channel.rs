@@ -98,7 +98,7 @@ pub(crate) async fn run(
             Ok(()) => "the peer closed the control channel".to_owned(),
             Err(error) => error.to_string(),
         },
-        // A retired session runs this loop again.
+        // Use the cancel-safe writer, because this loop runs again when the session is retired.
         ended = link.control.resume_writing(writer) => match ended {
             Ok(()) => "the control channel was closed here".to_owned(),
             Err(error) => error.to_string(),
@@ -132,9 +132,9 @@ async fn read(
         let message = Control::decode(payload).map_err(|_bad| FrameError::Malformed(kind))?;
         match message.kind {
             Some(Kind::Ping(number)) => send(&link.control, Kind::Pong(number)),
-            Some(Kind::Pong(number)) => link.hear_pong(number),
-            Some(Kind::StreamBudget(bytes)) => link.credit.hear_budget(bytes),
-            Some(Kind::Consumed(consumed)) => link.credit.hear_consumed(&consumed),
+            Some(Kind::Pong(number)) => link.handle_pong(number),
+            Some(Kind::StreamBudget(bytes)) => link.credit.handle_budget(bytes),
+            Some(Kind::Consumed(consumed)) => link.credit.handle_consumed(&consumed),
             Some(Kind::GoAway(_)) => {
                 link.retire();
                 peer.inspect(|peer| peer.stop_new_calls());
@@ -143,10 +143,10 @@ async fn read(
             Some(Kind::Request(request)) if peer.is_none() => {
                 answers.push(node.parts.control.answer(node, &guest, request))
             }
-            Some(Kind::Revocations(told)) if peer.is_some() => node.handle_lists(link, told),
-            Some(Kind::Rest(agrees)) => link.rest.hear(agrees),
+            Some(Kind::Revocations(announced)) if peer.is_some() => node.handle_lists(link, announced),
+            Some(Kind::Rest(agrees)) => link.idle_close.handle_message(agrees),
             Some(Kind::Ended(ended)) if peer.is_some() => {
-                node.handle_end_report(link.session().peer().id(), &ended)
+                node.handle_loss_report(link.session().peer().id(), &ended)
             }
             Some(Kind::Observed(address)) => {
                 peer.inspect(|peer| node.handle_observed(peer, &address));

@@ -14,7 +14,7 @@ use crate::{
     node::{
         NodeInner,
         peers::{
-            attempts::{self, Answer, Dialled},
+            attempts::{self, Dialled, MaybeRefusal},
             hello::{self, GreetedSession, HelloError, LocalHello},
         },
     },
@@ -49,9 +49,9 @@ impl DialProblem {
     }
 
     /// Appends the reason why dialling through a relay also failed.
-    pub(crate) fn and_relay(mut self, of_relay: Option<Self>) -> Self {
+    pub(crate) fn and_relay(mut self, relay_error: Option<Self>) -> Self {
         if let (Self::Silent(why) | Self::NobodyListens(why) | Self::Other(why), Some(more)) =
-            (&mut self, of_relay)
+            (&mut self, relay_error)
         {
             *why = format!("{why}; {more}");
         }
@@ -66,7 +66,7 @@ impl NodeInner {
         addresses: Vec<Address>,
         expected: Option<NodeId>,
     ) -> Dialled<GreetedSession, DialProblem> {
-        self.handshakes.give_way().await;
+        self.handshakes.wait_while_busy().await;
         let dial = |address| self.dial_address(address, expected).boxed();
         attempts::dial_first(addresses, dial, |address, session| self.introduce(address, session).boxed())
             .await
@@ -79,7 +79,7 @@ impl NodeInner {
         addresses: Vec<Address>,
         expected: Option<NodeId>,
     ) -> Dialled<GreetedSession, DialProblem> {
-        self.handshakes.give_way().await;
+        self.handshakes.wait_while_busy().await;
         let dial = |address| self.dial_address(address, expected).boxed();
         let greet = |address, session: Arc<dyn Session>| {
             let current = self.known_peer(session.peer().id()).and_then(|peer| peer.current());
@@ -117,7 +117,8 @@ impl NodeInner {
     ) -> Result<Arc<dyn Session>, DialProblem> {
         match (&address, expected) {
             (Address::Relay(relay), Some(peer)) => Box::pin(self.dial_relayed(relay, peer)).await,
-            // Hosts behind different NATs may have the same private address.
+            // Never dial this node's own address. A peer behind a different NAT may announce the same private
+            // address.
             (_, Some(_)) if address.socket().is_some() && self.addresses().contains(&address) => {
                 Err(DialProblem::Other(format!("{address}: this node has the same address")))
             }
@@ -177,15 +178,15 @@ impl From<DialError> for DialProblem {
     }
 }
 
-// === impl Answer ===
+// === impl MaybeRefusal ===
 
-impl Answer for DialProblem {
+impl MaybeRefusal for DialProblem {
     fn is_refusal(&self) -> bool {
         matches!(self, Self::Itself | Self::HasSession | Self::Refused(_))
     }
 }
 
-impl Answer for DialError {
+impl MaybeRefusal for DialError {
     fn is_refusal(&self) -> bool {
         matches!(self, Self::RefusedPeer { .. } | Self::RefusedByPeer { .. })
     }

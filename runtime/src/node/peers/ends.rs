@@ -29,34 +29,34 @@ const UNCONFIRMED_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The reports of lost nodes that this node has received.
 #[derive(Debug)]
-pub(crate) struct EndReports {
+pub(crate) struct LossReports {
     checks: Arc<Semaphore>,
-    heard: Recent,
-    passed_on: Recent,
+    received: ExpiringSet,
+    forwarded: ExpiringSet,
 }
 
 /// A set of node incarnations whose entries expire.
 #[derive(Debug)]
-struct Recent {
-    lasts: Duration,
-    runs: Mutex<BTreeMap<(NodeId, u64), Instant>>,
+struct ExpiringSet {
+    ttl: Duration,
+    entries: Mutex<BTreeMap<(NodeId, u64), Instant>>,
 }
 
 impl NodeInner {
     /// Reports that the session with a peer was lost. If the peer's process has provably exited, the peer is
     /// declared dead immediately.
-    pub(crate) fn report_end(self: &Arc<Self>, peer: NodeId) {
+    pub(crate) fn report_lost_session(self: &Arc<Self>, peer: NodeId) {
         if self.has_ended() {
             return;
         }
         if let Some(record) = self.snapshot().node(peer) {
-            self.ends.heard.note(record);
-            self.check_end(record, None);
+            self.ends.received.note(record);
+            self.verify_loss(record, None);
         }
     }
 
     /// Handles a peer's report that it lost its session with another node.
-    pub(crate) fn handle_end_report(self: &Arc<Self>, from: NodeId, ended: &messages::Ended) {
+    pub(crate) fn handle_loss_report(self: &Arc<Self>, from: NodeId, ended: &messages::Ended) {
         let Some(id) = <[u8; 16]>::try_from(&*ended.node).ok().map(NodeId::from_bytes) else { return };
         let snapshot = self.snapshot();
         let Some(record) = snapshot.node(id).filter(|record| record.incarnation == ended.incarnation) else {
@@ -64,25 +64,25 @@ impl NodeInner {
         };
         // A live session with the node outweighs the report.
         let is_connected = self.known_peer(id).is_some_and(|peer| peer.is_connected());
-        if id != self.id() && !is_connected && self.ends.heard.note(record) {
+        if id != self.id() && !is_connected && self.ends.received.note(record) {
             self.gopher_map().suspect(id);
-            self.check_end(record, Some(from));
+            self.verify_loss(record, Some(from));
         }
     }
 
-    fn check_end(self: &Arc<Self>, record: &Arc<NodeRecord>, heard_from: Option<NodeId>) {
-        let Ok(place) = Arc::clone(&self.ends.checks).try_acquire_owned() else { return };
+    fn verify_loss(self: &Arc<Self>, record: &Arc<NodeRecord>, reported_by: Option<NodeId>) {
+        let Ok(permit) = Arc::clone(&self.ends.checks).try_acquire_owned() else { return };
         let (node, record) = (Arc::clone(self), Arc::clone(record));
         task::spawn_in(self.tasks(), async move {
-            let _place = place;
+            let _permit = permit;
             for address in &record.addresses {
                 if is_deserted(address).await {
                     node.bury(&record);
-                    return node.pass_end_on(&record, heard_from);
+                    return node.forward_report(&record, reported_by);
                 }
             }
-            if node.ends.passed_on.note(&record) || heard_from.is_none() {
-                node.pass_end_on(&record, heard_from);
+            if node.ends.forwarded.note(&record) || reported_by.is_none() {
+                node.forward_report(&record, reported_by);
             }
         });
     }
@@ -94,38 +94,38 @@ impl NodeInner {
         }
     }
 
-    fn pass_end_on(&self, record: &NodeRecord, heard_from: Option<NodeId>) {
+    fn forward_report(&self, record: &NodeRecord, reported_by: Option<NodeId>) {
         let ended = messages::Ended { node: record.id.as_bytes().to_vec(), incarnation: record.incarnation };
         for link in self.links() {
             let peer = link.session().peer().id();
-            if Some(peer) != heard_from && peer != record.id {
+            if Some(peer) != reported_by && peer != record.id {
                 control::send(&link.control, Kind::Ended(ended.clone()));
             }
         }
     }
 }
 
-// === impl EndReports, Recent ===
+// === impl LossReports, ExpiringSet ===
 
-impl Default for EndReports {
+impl Default for LossReports {
     fn default() -> Self {
-        let recent = |lasts| Recent { lasts, runs: Mutex::default() };
+        let recent = |ttl| ExpiringSet { ttl, entries: Mutex::default() };
         Self {
             checks: Arc::new(Semaphore::new(CHECKS_MAX)),
-            heard: recent(DUPLICATE_WINDOW),
-            passed_on: recent(UNCONFIRMED_INTERVAL),
+            received: recent(DUPLICATE_WINDOW),
+            forwarded: recent(UNCONFIRMED_INTERVAL),
         }
     }
 }
 
-impl Recent {
+impl ExpiringSet {
     /// Records a node's incarnation. Returns whether it is new.
     fn note(&self, record: &NodeRecord) -> bool {
-        let (now, run) = (Instant::now(), (record.id, record.incarnation));
-        let mut runs = self.runs.lock();
-        runs.retain(|_, at| now.saturating_duration_since(*at) < self.lasts);
-        let is_new = !runs.contains_key(&run);
-        runs.entry(run).or_insert(now);
+        let (now, key) = (Instant::now(), (record.id, record.incarnation));
+        let mut entries = self.entries.lock();
+        entries.retain(|_, at| now.saturating_duration_since(*at) < self.ttl);
+        let is_new = !entries.contains_key(&key);
+        entries.entry(key).or_insert(now);
         is_new
     }
 }

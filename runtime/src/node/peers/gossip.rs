@@ -35,7 +35,8 @@ impl Carrier for GossipPort {
         let peer = node.peer(to);
         match peer.current() {
             Some(link) => link.gossip.put(message),
-            // Other live nodes receive the message from the nodes that have a session with them.
+            // Do not dial just for gossip. The peer gets the message from the nodes that have a session with
+            // it.
             None if !peer.is_kept() && node.snapshot().node(to).is_some() => {}
             None => peer.request_session(&node),
         }

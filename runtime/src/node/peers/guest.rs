@@ -14,12 +14,12 @@ use crate::{
 
 impl NodeInner {
     /// Serves a control client until its session closes.
-    pub(crate) async fn serve_command_line(self: &Arc<Self>, greeted: GreetedSession) {
-        let number = self.guests.fetch_add(1, Relaxed) + 1;
+    pub(crate) async fn serve_control_client(self: &Arc<Self>, greeted: GreetedSession) {
+        let number = self.control_clients.fetch_add(1, Relaxed) + 1;
         let node = Arc::downgrade(self);
-        let place = greeted.link.executor().clone();
+        let executor = greeted.link.executor().clone();
         let greeted = Mutex::new(Some(greeted));
-        let spawn = looper(place, move || {
+        let spawn = looper(executor, move || {
             let (node, greeted) = (node.upgrade(), greeted.lock().take());
             Box::pin(async move {
                 let (Some(node), Some(greeted)) = (node, greeted) else { return Ok(()) };

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 const BUSY: usize = 4;
 /// Maximum delay of a dial. Unauthenticated peers can start handshakes, and must not be able to block this
 /// node's dials.
-const GIVE_WAY_MAX: Duration = Duration::from_millis(500);
+const DIAL_DELAY_MAX: Duration = Duration::from_millis(500);
 /// Polling interval of a delayed dial.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -22,24 +22,24 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(crate) struct Handshakes(AtomicUsize);
 
 /// A guard that counts one handshake until it is dropped.
-pub(super) struct Counted<'a>(&'a Handshakes);
+pub(super) struct HandshakeGuard<'a>(&'a Handshakes);
 
 impl Handshakes {
-    pub(super) fn count(&self) -> Counted<'_> {
+    pub(super) fn count(&self) -> HandshakeGuard<'_> {
         self.0.fetch_add(1, Relaxed);
-        Counted(self)
+        HandshakeGuard(self)
     }
 
     /// Waits while many handshakes are in flight.
-    pub(super) async fn give_way(&self) {
+    pub(super) async fn wait_while_busy(&self) {
         let began = Instant::now();
-        while self.0.load(Relaxed) >= BUSY && began.elapsed() < GIVE_WAY_MAX {
+        while self.0.load(Relaxed) >= BUSY && began.elapsed() < DIAL_DELAY_MAX {
             sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-impl Drop for Counted<'_> {
+impl Drop for HandshakeGuard<'_> {
     fn drop(&mut self) {
         self.0.0.fetch_sub(1, Relaxed);
     }
@@ -52,11 +52,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_dial_waits_for_many_handshakes_but_not_for_ever() {
         let (handshakes, began) = (Handshakes::default(), Instant::now());
-        let mut under_way: Vec<_> = (0..BUSY).map(|_| handshakes.count()).collect();
-        handshakes.give_way().await;
-        assert_eq!(began.elapsed(), GIVE_WAY_MAX);
-        under_way.pop();
-        handshakes.give_way().await;
-        assert_eq!(began.elapsed(), GIVE_WAY_MAX, "a few handshakes delay no dial");
+        let mut in_flight: Vec<_> = (0..BUSY).map(|_| handshakes.count()).collect();
+        handshakes.wait_while_busy().await;
+        assert_eq!(began.elapsed(), DIAL_DELAY_MAX);
+        in_flight.pop();
+        handshakes.wait_while_busy().await;
+        assert_eq!(began.elapsed(), DIAL_DELAY_MAX, "a few handshakes delay no dial");
     }
 }

@@ -15,7 +15,7 @@ use crate::{
     wire::{
         frame::{Frames, RawFrame, kind},
         framed,
-        link::{Knows, Link},
+        link::{Link, PeerFeatures},
         messages::{Hello, PROTOCOL},
         path_kind::PathKind,
         rank::{Dial, LostDials, Rank},
@@ -40,7 +40,7 @@ const KEYS: &str = "keys/1";
 /// A node with this feature answers and forwards queries about keys.
 const KEY_QUESTIONS: &str = "keys/asks";
 /// A node with this feature can agree to close an idle session.
-const REST: &str = "rest";
+const IDLE_CLOSE: &str = "rest";
 /// A node with this feature accepts relayed sessions, and takes part in hole punching.
 const RELAYED: &str = "relayed";
 
@@ -178,7 +178,7 @@ pub(crate) fn hello(own: LocalHello<'_>, refused: String) -> Hello {
             QUESTIONS.to_owned(),
             KEYS.to_owned(),
             KEY_QUESTIONS.to_owned(),
-            REST.to_owned(),
+            IDLE_CLOSE.to_owned(),
             RELAYED.to_owned(),
         ]
     };
@@ -240,7 +240,7 @@ fn greeted_session(
 ) -> GreetedSession {
     let name = session.peer().name().to_owned();
     let has = |feature| theirs.features.iter().any(|theirs| theirs == feature);
-    let knows = Knows {
+    let features = PeerFeatures {
         questions: has(QUESTIONS),
         issues: has(ISSUES),
         signer: theirs
@@ -249,11 +249,11 @@ fn greeted_session(
             .find_map(|feature| feature.strip_prefix(ISSUES)?.strip_prefix('/')?.parse().ok()),
         keys: has(KEYS),
         key_questions: has(KEY_QUESTIONS),
-        rest: has(REST),
+        idle_close: has(IDLE_CLOSE),
         relayed: has(RELAYED),
         exact: theirs.codecs.iter().any(|codec| codec == Codec::Exact.name()),
     };
-    GreetedSession { link: Arc::new(Link::new(session, rank, knows)), name, frames, writer }
+    GreetedSession { link: Arc::new(Link::new(session, rank, features)), name, frames, writer }
 }
 
 fn broken(error: impl std::fmt::Display) -> HelloError {

@@ -20,7 +20,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval between checks for idle sessions.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval between test dials to a peer while none of its addresses works.
-const TRIAL: Duration = Duration::from_mins(5);
+const TEST_DIAL_INTERVAL: Duration = Duration::from_mins(5);
 
 impl NodeInner {
     /// Recomputes the members with which this node keeps a session, and requests the missing sessions.
@@ -48,32 +48,32 @@ impl NodeInner {
 }
 
 /// Resolves when both nodes have agreed that the session is not needed.
-pub(super) async fn agreed(node: &NodeInner, peer: &Peer, link: &Link) {
-    if !link.knows.rest || link.rank().path == PathKind::Pipes {
+pub(super) async fn wait_for_agreement(node: &NodeInner, peer: &Peer, link: &Link) {
+    if !link.features.idle_close || link.rank().path == PathKind::Pipes {
         return pending().await;
     }
     let (mut used_at, mut written) = (Instant::now(), 0);
-    let (mut can_return, mut trial_at) = (false, used_at);
+    let (mut can_redial, mut next_test_dial) = (false, used_at);
     loop {
         tokio::select! {
             biased;
-            () = link.rest.told() => {}
+            () = link.idle_close.wait_for_message() => {}
             () = sleep(CHECK_INTERVAL) => {}
         }
-        if !can_return && !peer.is_kept() && trial_at <= Instant::now() {
-            can_return = can_dial(node, peer, link).await;
-            trial_at = Instant::now() + TRIAL;
+        if !can_redial && !peer.is_kept() && next_test_dial <= Instant::now() {
+            can_redial = can_dial(node, peer, link).await;
+            next_test_dial = Instant::now() + TEST_DIAL_INTERVAL;
         }
         let has_written = std::mem::replace(&mut written, link.written()) != written;
-        let is_needed = has_written || !can_return || is_needed(node, peer, link);
+        let is_needed = has_written || !can_redial || is_needed(node, peer, link);
         if is_needed {
             used_at = Instant::now();
         }
-        if link.rest.take_agreement() {
-            // Anything started since the offer runs to completion before the session closes.
+        if link.idle_close.take_agreement() {
+            // Calls that started since the offer run to completion before the session closes.
             return;
         }
-        if link.rest.take_offer() && !is_needed {
+        if link.idle_close.take_offer() && !is_needed {
             // Retire first, so that nothing starts on this side after the reply.
             link.retire();
             control::send(&link.control, Kind::Rest(true));
@@ -86,8 +86,8 @@ pub(super) async fn agreed(node: &NodeInner, peer: &Peer, link: &Link) {
     }
 }
 
-/// Whether this node could open the next session by itself. A peer behind NAT or a proxy dials others,
-/// and cannot be dialled.
+/// Whether this node could open the next session by itself. That is not so if the peer is behind a NAT or a
+/// proxy.
 async fn can_dial(node: &NodeInner, peer: &Peer, link: &Link) -> bool {
     let Some(record) = node.snapshot().node(peer.id()).cloned() else { return false };
     let was_dialled = link.is_dialled() && record.addresses.contains(&link.session().remote_address());
@@ -103,7 +103,7 @@ fn is_needed(node: &NodeInner, peer: &Peer, link: &Link) -> bool {
     peer.is_kept()
         || link.is_calling()
         || link.has_streams()
-        || link.is_asked()
+        || link.has_pending_queries()
         || node.is_draining()
         || node.routes().are_used_for(peer.id(), IDLE_TIMEOUT)
 }

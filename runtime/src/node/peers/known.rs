@@ -22,7 +22,7 @@ const BACKOFF_MAX: u64 = 4;
 /// node is behind a NAT.
 const LEFT_BACKOFF_MAX: u64 = 64;
 /// How long a peer that left is remembered by a node that has other peers.
-const LEFT_KEPT: Duration = Duration::from_hours(24);
+const LEFT_RETENTION: Duration = Duration::from_hours(24);
 /// The version of the storage format.
 const FORMAT: u32 = 1;
 
@@ -92,7 +92,8 @@ impl KnownPeers {
     /// Serializes the peers for [`restore`](Self::restore).
     pub(crate) fn stored(&self) -> String {
         let peers = self.peers.iter().map(|(id, peer)| (id.to_string(), peer.clone())).collect();
-        serde_json::to_string_pretty(&Stored { format: FORMAT, peers }).expect("texts and numbers are JSON")
+        serde_json::to_string_pretty(&Stored { format: FORMAT, peers })
+            .expect("strings and numbers serialize as JSON")
     }
 
     /// Records that a peer is in the directory.
@@ -153,13 +154,13 @@ impl KnownPeers {
 
     /// Marks the unresponsive peers of this name as having left. Returns whether there were any.
     pub(crate) fn note_retired(&mut self, name: &str) -> bool {
-        let mut was_silent = false;
+        let mut was_unresponsive = false;
         for peer in
             self.peers.values_mut().filter(|peer| peer.name == name && peer.missing_since_ms.is_some())
         {
-            was_silent |= !std::mem::replace(&mut peer.has_left, true);
+            was_unresponsive |= !std::mem::replace(&mut peer.has_left, true);
         }
-        was_silent
+        was_unresponsive
     }
 
     /// Whether any known peer is in the directory.
@@ -168,7 +169,7 @@ impl KnownPeers {
     }
 
     /// The names of the missing peers that have not left, sorted.
-    pub(crate) fn silent_names(&self) -> Vec<String> {
+    pub(crate) fn unresponsive_names(&self) -> Vec<String> {
         let silent = self.missing().filter(|(_, peer)| !peer.has_left);
         let mut names: Vec<_> = silent.map(|(_, peer)| peer.name.clone()).collect();
         names.sort_unstable();
@@ -182,7 +183,7 @@ impl KnownPeers {
     pub(crate) fn next_round(&mut self, now_ms: u64) -> Vec<MissingPeer> {
         self.round += 1;
         if self.has_present() {
-            let is_old = |since: u64| now_ms.saturating_sub(since) > millis(LEFT_KEPT);
+            let is_old = |since: u64| now_ms.saturating_sub(since) > millis(LEFT_RETENTION);
             self.peers.retain(|_, peer| !(peer.has_left && peer.missing_since_ms.is_some_and(is_old)));
         }
         let round = self.round;
@@ -196,7 +197,8 @@ impl KnownPeers {
             let longest = if peer.has_left { LEFT_BACKOFF_MAX } else { BACKOFF_MAX };
             peer.backoff = (peer.backoff * 2).clamp(1, longest);
             peer.due = round + peer.backoff;
-            // A later version may have stored schemes that this one does not know.
+            // Skip addresses that do not parse. A later version may have stored schemes that this one does
+            // not support.
             let addresses =
                 peer.observed.iter().chain(&peer.addresses).filter_map(|text| text.parse().ok()).collect();
             MissingPeer { id: *id, addresses }

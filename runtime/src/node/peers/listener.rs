@@ -27,8 +27,8 @@ pub(crate) async fn run(node: Arc<NodeInner>, listener: Arc<dyn Listener>) -> Re
             incoming = listener.accept(), if greetings.len() < handshakes_max => match incoming {
                 Some(incoming) => {
                     let greeting = greet(Arc::clone(&node), incoming);
-                    let place = node.shards().next();
-                    greetings.push(async move { place.run(greeting).await });
+                    let executor = node.shards().next();
+                    greetings.push(async move { executor.run(greeting).await });
                 }
                 None => return Ok(()),
             },
@@ -58,7 +58,7 @@ pub(super) async fn greet(node: Arc<NodeInner>, incoming: Incoming) {
         return;
     }
     match greeted {
-        Ok(greeted) if peer.role() == Role::Client => node.serve_command_line(greeted).await,
+        Ok(greeted) if peer.role() == Role::Client => node.serve_control_client(greeted).await,
         Ok(greeted) => {
             node.diagnostics().refused_peers.forget(&from);
             node.adopt_session(greeted).await;
@@ -98,7 +98,7 @@ fn report_refused(node: &NodeInner, from: Address, hello: Option<FailedHello<'_>
         same_key: hello.is_some_and(|hello| matches!(hello.error, HelloError::SameKey(_))),
     };
     // The same node is often a seed, whose refusal was already reported when this node dialled it.
-    let is_reported = node.silent_seeds().has_refused(&address);
+    let is_reported = node.unresponsive_seeds().has_refused(&address);
     if node.diagnostics().refused_peers.record(&from, refused).is_news(is_reported) {
         let event = || MeshEvent::PeerRefused { address, why };
         node.events().emit_limited(&node.events().refused_peers, event);

@@ -10,16 +10,16 @@ use tokio::time::Instant;
 use crate::time::rate_limit::RateLimit;
 
 /// Backoffs after the first hole punching attempts.
-const FIRST_PAUSES: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(12)];
+const FIRST_BACKOFFS: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(12)];
 /// Backoff after each later attempt. It exceeds a dial plus the 30 s for which Linux tracks an unanswered
 /// packet, so that a router entry that broke one attempt has expired before the next.
-const PAUSE_MAX: Duration = Duration::from_secs(45);
+const BACKOFF_MAX: Duration = Duration::from_secs(45);
 /// Maximum rendezvous messages tracked for deduplication. A copy that arrives after eviction counts as new.
 const SEEN_MAX: usize = 1024;
 /// Burst size for rendezvous messages. Excess messages are dropped.
 const MESSAGES_BURST: u32 = 1024;
 /// Refill interval for [`MESSAGES_BURST`].
-const MESSAGES_EVERY: Duration = Duration::from_millis(2);
+const MESSAGES_REFILL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// NAT traversal towards one peer.
 #[derive(Debug, Default)]
@@ -59,7 +59,7 @@ impl PunchBackoff {
     /// Records an attempt by either node. Simultaneous attempts count once.
     pub(crate) fn note_attempt(&mut self, now: Instant) {
         self.attempts += usize::from(self.is_due(now));
-        self.due = Some(now + *FIRST_PAUSES.get(self.attempts - 1).unwrap_or(&PAUSE_MAX));
+        self.due = Some(now + *FIRST_BACKOFFS.get(self.attempts - 1).unwrap_or(&BACKOFF_MAX));
     }
 }
 
@@ -80,7 +80,7 @@ impl SeenMessages {
 
 impl Default for SeenMessages {
     fn default() -> Self {
-        Self { numbers: Mutex::default(), rate: RateLimit::new(MESSAGES_BURST, MESSAGES_EVERY) }
+        Self { numbers: Mutex::default(), rate: RateLimit::new(MESSAGES_BURST, MESSAGES_REFILL_INTERVAL) }
     }
 }
 
@@ -95,7 +95,7 @@ mod tests {
             let now = start + Duration::from_secs(second);
             if backoff.is_due(now) {
                 attempts.push(second);
-                // The peer asks at the same time.
+                // Two attempts, because the peer starts one at the same time.
                 (0..2).for_each(|_| backoff.note_attempt(now));
             }
         }

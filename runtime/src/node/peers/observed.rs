@@ -24,12 +24,12 @@ pub(super) const OBSERVED_MAX: usize = 4;
 
 /// Reports the peer's observed address to it, initially and on every change.
 pub(super) async fn report(node: &NodeInner, link: &Link) -> Infallible {
-    let (id, mut told) = (link.session().peer().id(), None);
+    let (id, mut reported) = (link.session().peer().id(), None);
     while let Some(address) = observed_on(link) {
         node.parts.peer_store.note_observed(id, &address);
-        if told.as_ref() != Some(&address) {
+        if reported.as_ref() != Some(&address) {
             control::send(&link.control, Kind::Observed(address.to_string()));
-            told = Some(address);
+            reported = Some(address);
         }
         sleep(CHECK_INTERVAL).await;
     }
@@ -66,7 +66,8 @@ impl NodeInner {
             let event =
                 || MeshEvent::AddressObserved { peer: self.name_of(peer.id()), address: address.to_string() };
             self.events().emit_limited(&self.events().sessions, event);
-            // Failures without this address do not predict the next attempt.
+            // Reset the backoffs, because attempts that failed without this address do not predict the next
+            // one.
             self.peers_by_id().iter().for_each(|other| other.nat.reset_backoff());
         }
         *peer.nat.observed.lock() = Some(address);

@@ -18,12 +18,12 @@ use crate::{
 };
 
 /// Extra delay before the first attempt of the node with the higher id, to avoid simultaneous dials.
-const SECOND_TURN: Duration = Duration::from_millis(500);
+const HIGHER_ID_DELAY: Duration = Duration::from_millis(500);
 
 /// Waits for a session on a cheaper path than `link`'s, retrying blocked paths with backoff. Never resolves
 /// while the cheapest path is in use.
 pub(crate) async fn find(node: &Arc<NodeInner>, peer: &Peer, link: &Link) -> GreetedSession {
-    let since = Instant::now() + if node.id() < peer.id() { Duration::ZERO } else { SECOND_TURN };
+    let since = Instant::now() + if node.id() < peer.id() { Duration::ZERO } else { HIGHER_ID_DELAY };
     loop {
         let snapshot = node.snapshot();
         let addresses = snapshot.node(peer.id()).map(|record| record.addresses.clone()).unwrap_or_default();
@@ -41,21 +41,21 @@ pub(crate) async fn find(node: &Arc<NodeInner>, peer: &Peer, link: &Link) -> Gre
         if node.is_draining() {
             return std::future::pending().await;
         }
-        let dialled = dial_to_the_end(node, attempt.addresses, peer.id()).await;
+        let dialled = dial_in_task(node, attempt.addresses, peer.id()).await;
         note_missed(node, peer, &dialled);
         let Some(newer) = dialled.session else { continue };
-        if link.gives_way_to(&newer.link, node.id() < peer.id()) {
+        if link.is_replaced_by(&newer.link, node.id() < peer.id()) {
             return newer;
         }
         const WHY: &str = "the two nodes had two sessions, and keep the other one";
         newer.link.close(CloseCode::REPLACED, WHY);
-        peer.paths.lock().rest(newer.link.rank().path, WHY.to_owned(), Instant::now(), jitter(node));
+        peer.paths.lock().back_off(newer.link.rank().path, WHY.to_owned(), Instant::now(), jitter(node));
     }
 }
 
 /// Dials in a separate task, because the peer may already have adopted the new session when this future is
 /// dropped. The dial then completes, and both nodes choose between their sessions as usual.
-async fn dial_to_the_end(
+async fn dial_in_task(
     node: &Arc<NodeInner>,
     addresses: Vec<Address>,
     peer: NodeId,

@@ -15,7 +15,7 @@ const BACKOFF_MIN: Duration = Duration::from_secs(1);
 /// Maximum backoff for a blocked path.
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// A session that lasts longer than this shows that its path works.
-const PROVEN: Duration = Duration::from_mins(1);
+const STABLE_AFTER: Duration = Duration::from_mins(1);
 
 /// The paths to one peer that failed recently.
 #[derive(Debug, Default)]
@@ -26,7 +26,7 @@ struct Blocked {
     why: String,
     /// Consecutive failed attempts.
     attempts: u32,
-    rests_until: Instant,
+    backoff_until: Instant,
 }
 
 /// An attempt to get a session on a cheaper path.
@@ -42,10 +42,10 @@ impl Paths {
     pub(crate) fn order(&self, addresses: &[Address], now: Instant) -> Vec<Address> {
         let mut ordered = addresses.to_vec();
         ordered.retain(|address| PathKind::of(address) != PathKind::Relay);
-        let rests = |kind| self.0.get(&kind).is_some_and(|blocked| blocked.rests_until > now);
+        let is_backed_off = |kind| self.0.get(&kind).is_some_and(|blocked| blocked.backoff_until > now);
         ordered.sort_by_key(|address| {
             let kind = PathKind::of(address);
-            (rests(kind), kind)
+            (is_backed_off(kind), kind)
         });
         ordered
     }
@@ -64,7 +64,7 @@ impl Paths {
             if kind < used {
                 let why =
                     error.as_ref().map_or_else(|| format!("{address}: no answer yet"), ToString::to_string);
-                self.rest(kind, why, now, jitter);
+                self.back_off(kind, why, now, jitter);
             }
         }
     }
@@ -72,18 +72,18 @@ impl Paths {
     /// Records the loss of a session. A previously blocked path whose session was short-lived backs off
     /// again.
     pub(crate) fn note_lost(&mut self, used: PathKind, age: Duration, why: &str, now: Instant, jitter: f64) {
-        if age >= PROVEN {
+        if age >= STABLE_AFTER {
             self.0.remove(&used);
         } else if self.0.contains_key(&used) {
-            self.rest(used, why.to_owned(), now, jitter);
+            self.back_off(used, why.to_owned(), now, jitter);
         }
     }
 
     /// Starts the backoff of a failed path.
-    pub(crate) fn rest(&mut self, kind: PathKind, why: String, now: Instant, jitter: f64) {
+    pub(crate) fn back_off(&mut self, kind: PathKind, why: String, now: Instant, jitter: f64) {
         let attempts = self.0.get(&kind).map_or(0, |blocked| blocked.attempts) + 1;
-        let rest = BACKOFF_MIN.saturating_mul(1 << attempts.min(8)).min(BACKOFF_MAX).mul_f64(jitter);
-        self.0.insert(kind, Blocked { why, attempts, rests_until: now + rest });
+        let backoff = BACKOFF_MIN.saturating_mul(1 << attempts.min(8)).min(BACKOFF_MAX).mul_f64(jitter);
+        self.0.insert(kind, Blocked { why, attempts, backoff_until: now + backoff });
     }
 
     /// Returns the time and addresses of the next attempt on a cheaper path than `current`, if there is one.
@@ -94,7 +94,7 @@ impl Paths {
         addresses: &[Address],
         since: Instant,
     ) -> Option<Attempt> {
-        let due = |kind| self.0.get(&kind).map_or(since + BACKOFF_MIN, |blocked| blocked.rests_until);
+        let due = |kind| self.0.get(&kind).map_or(since + BACKOFF_MIN, |blocked| blocked.backoff_until);
         let cheaper: Vec<_> = addresses.iter().filter(|address| PathKind::of(address) < current).collect();
         let at = cheaper.iter().map(|address| due(PathKind::of(address))).min()?;
         let is_due = |address: &&&Address| due(PathKind::of(address)) <= at;
@@ -141,14 +141,14 @@ mod tests {
     async fn the_backoff_grows_to_30_seconds() {
         let (mut paths, mut now) = (Paths::default(), Instant::now());
         let announced = addresses(&["quic://a:1", "tcp://a:1"]);
-        let mut pauses = Vec::new();
+        let mut backoffs = Vec::new();
         for _ in 0..70 {
             paths.note_missed(PathKind::Tcp, &missed("quic://a:1"), now, 1.0);
             let next = paths.next_attempt(PathKind::Tcp, &announced, now).unwrap().at;
-            pauses.push((next - now).as_secs());
+            backoffs.push((next - now).as_secs());
             now = next;
         }
-        assert_eq!((&pauses[..6], pauses[69]), (&[2, 4, 8, 16, 30, 30][..], 30));
+        assert_eq!((&backoffs[..6], backoffs[69]), (&[2, 4, 8, 16, 30, 30][..], 30));
     }
 
     #[tokio::test(start_paused = true)]
@@ -164,12 +164,12 @@ mod tests {
         let (mut paths, now) = (Paths::default(), Instant::now());
         let announced = addresses(&["quic://a:1", "tcp://a:1"]);
         paths.note_lost(PathKind::Quic, Duration::from_secs(3), "silent", now, 1.0);
-        assert_eq!(paths.order(&announced, now)[0], announced[0], "a peer may die once");
+        assert_eq!(paths.order(&announced, now)[0], announced[0], "one lost session does not block the path");
         paths.note_missed(PathKind::Tcp, &missed("quic://a:1"), now, 1.0);
         let later = now + Duration::from_secs(5);
         paths.note_lost(PathKind::Quic, Duration::from_secs(3), "silent", later, 1.0);
         assert_eq!(paths.order(&announced, later)[0], announced[1]);
-        paths.note_lost(PathKind::Quic, PROVEN, "silent", later, 1.0);
+        paths.note_lost(PathKind::Quic, STABLE_AFTER, "silent", later, 1.0);
         assert_eq!(paths.order(&announced, later)[0], announced[0]);
     }
 }

@@ -58,8 +58,8 @@ pub(crate) struct Peer {
     kept: AtomicBool,
     /// Whether the peer left the mesh gracefully, in which case it is removed immediately.
     pub(crate) has_left: AtomicBool,
-    /// The time since which there has been no session.
-    without_since: Mutex<Instant>,
+    /// When the last session ended.
+    disconnected_since: Mutex<Instant>,
     /// Wakes the connection's loop to dial.
     session_requested: Notify,
     /// Hands sessions to the connection's loop.
@@ -77,12 +77,12 @@ pub(crate) struct Peer {
     pub(crate) nat: PeerNat,
     /// Notified when the peer's announced addresses change.
     pub(crate) addresses_changed: Notify,
-    lost_dials: Mutex<Lost>,
+    lost_dials: Mutex<LostSessions>,
 }
 
 /// The dials whose sessions with one incarnation of the peer were lost.
 #[derive(Debug, Default)]
-struct Lost {
+struct LostSessions {
     incarnation: u64,
     dials: LostDials,
 }
@@ -133,7 +133,7 @@ impl Peer {
             requested: AtomicBool::new(false),
             kept: AtomicBool::new(false),
             has_left: AtomicBool::new(false),
-            without_since: Mutex::new(Instant::now()),
+            disconnected_since: Mutex::new(Instant::now()),
             session_requested: Notify::new(),
             adoptions,
             adopted: tokio::sync::Mutex::new(adopted),
@@ -173,8 +173,11 @@ impl Peer {
     /// The state of the session, for the supervision tree.
     pub(crate) fn report(&self, now: Instant) -> ActorReport {
         let link = self.current();
-        let without = || now.saturating_duration_since(*self.without_since.lock());
-        ActorReport::Session { is_up: link.is_some(), age: link.map_or_else(without, |link| link.age()) }
+        let time_disconnected = || now.saturating_duration_since(*self.disconnected_since.lock());
+        ActorReport::Session {
+            is_up: link.is_some(),
+            age: link.map_or_else(time_disconnected, |link| link.age()),
+        }
     }
 
     pub(crate) fn set_session(&self, link: Arc<Link>) {
@@ -214,11 +217,11 @@ impl Peer {
 
     pub(crate) fn clear_session(&self, why: &str) {
         if let Some(lost) = self.link.swap(None) {
-            *self.without_since.lock() = Instant::now();
+            *self.disconnected_since.lock() = Instant::now();
             let mut dials = self.lost_dials.lock();
             if dials.incarnation != lost.incarnation() {
                 // A new incarnation restarts its dial numbering.
-                *dials = Lost { incarnation: lost.incarnation(), dials: LostDials::default() };
+                *dials = LostSessions { incarnation: lost.incarnation(), dials: LostDials::default() };
             }
             dials.dials.add(lost.rank().dial);
         }
@@ -256,9 +259,9 @@ impl Peer {
     }
 
     /// Records that the session was closed as idle. The next call requests a new one.
-    pub(crate) fn rest(&self) {
+    pub(crate) fn clear_idle_session(&self) {
         self.link.store(None);
-        *self.without_since.lock() = Instant::now();
+        *self.disconnected_since.lock() = Instant::now();
         self.connected.store(false, Relaxed);
         self.requested.store(false, Relaxed);
     }
@@ -375,14 +378,14 @@ impl Peer {
         self.channel_ended.notified()
     }
 
-    /// Starts a channel's actor as a child of the connection's actor. It runs on `place`, the session's
+    /// Starts a channel's actor as a child of the connection's actor. It runs on `executor`, the session's
     /// executor.
-    pub(crate) async fn start_channel(&self, place: &Executor, work: Work) -> Result<(), String> {
+    pub(crate) async fn start_channel(&self, executor: &Executor, work: Work) -> Result<(), String> {
         let supervisor = self.supervisor.lock().clone().ok_or("the connection has ended")?;
         let number = self.channels.fetch_add(1, Relaxed) + 1;
         let work = ChannelWork { work, _end: NotifyOnDrop(Arc::clone(&self.channel_ended)) };
         let work = Mutex::new(Some(work));
-        let spawn = looper(place.clone(), move || {
+        let spawn = looper(executor.clone(), move || {
             let work = work.lock().take();
             let restarted =
                 || -> Work { Box::pin(std::future::ready(Err("a channel starts once".to_owned()))) };
@@ -403,7 +406,7 @@ impl Peer {
     ///
     /// The call is sent only after the actor is confirmed to be running. A call that fails here was therefore
     /// *not sent*, even if its actor did start.
-    pub(crate) async fn start_stream(&self, place: &Executor, work: Work) -> Result<(), Failure> {
+    pub(crate) async fn start_stream(&self, executor: &Executor, work: Work) -> Result<(), Failure> {
         let (start, started) = oneshot::channel();
         let work: Work = Box::pin(async move {
             match started.await {
@@ -411,7 +414,7 @@ impl Peer {
                 Err(_caller_gave_up) => Ok(()),
             }
         });
-        let actor = self.start_channel(place, work).await;
+        let actor = self.start_channel(executor, work).await;
         actor.map_err(|why| Failure::not_sent(Reason::ConnectionLost, why))?;
         // Fails if the actor was stopped in the meantime, which drops the call and fails its caller.
         let _stopped = start.send(());
@@ -421,7 +424,7 @@ impl Peer {
 
 impl SessionHold {
     /// The executor that drives the session.
-    pub(crate) fn place(&self) -> &Executor {
+    pub(crate) fn executor(&self) -> &Executor {
         self.streams.executor()
     }
 }
@@ -473,34 +476,31 @@ mod tests {
 
     /// Otherwise a start that fails midway would count as *not sent* while frames are in flight.
     #[tokio::test(start_paused = true)]
-    async fn a_stream_is_sent_only_once_its_caller_knows_that_it_runs() {
+    async fn a_stream_call_is_sent_only_after_its_actor_start_is_confirmed() {
         let identity = Identity::issued_by(&Authority::ephemeral("tests").unwrap());
         let peer = Peer::new(identity.credentials("peer").unwrap().id());
         let supervisor = SupervisorRef::root("node", Arc::new(Tree::default())).await.unwrap();
         *peer.supervisor.lock() = Some(supervisor.clone());
-        for knows in [true, false] {
-            let left = Arc::new(AtomicBool::new(false));
-            let leaves = Arc::clone(&left);
+        for is_awaited in [true, false] {
+            let was_sent = Arc::new(AtomicBool::new(false));
+            let sent_flag = Arc::clone(&was_sent);
             let mut starting = Box::pin(peer.start_stream(
                 &Executor::Ambient,
                 Box::pin(async move {
-                    leaves.store(true, Relaxed);
+                    sent_flag.store(true, Relaxed);
                     Ok(())
                 }),
             ));
-            assert!(
-                starting.as_mut().now_or_never().is_none(),
-                "the supervisor was told, and has not answered"
-            );
+            assert!(starting.as_mut().now_or_never().is_none(), "the start waits for the supervisor's reply");
             sleep(Duration::from_millis(10)).await;
-            assert!(!left.load(Relaxed), "it has started by now, and nothing has left");
-            if knows {
+            assert!(!was_sent.load(Relaxed), "the actor is running, but must not send yet");
+            if is_awaited {
                 starting.await.unwrap();
             } else {
                 drop(starting);
             }
             sleep(Duration::from_millis(10)).await;
-            assert_eq!(left.load(Relaxed), knows);
+            assert_eq!(was_sent.load(Relaxed), is_awaited);
         }
         supervisor.end().await;
         let failure =

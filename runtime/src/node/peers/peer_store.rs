@@ -16,9 +16,9 @@ use tokio::{sync::Notify, time::sleep};
 use crate::{node::peers::known::KnownPeers, task};
 
 /// Minimum interval between writes.
-const WRITE_PAUSE: Duration = Duration::from_millis(250);
+const WRITE_INTERVAL: Duration = Duration::from_millis(250);
 /// Delay before retrying a failed write.
-const RETRY_PAUSE: Duration = Duration::from_mins(1);
+const RETRY_DELAY: Duration = Duration::from_mins(1);
 /// Maximum size of the file of known peers. With a larger file, the node logs a warning and relies on its
 /// seeds.
 const STORED_BYTES_MAX: u64 = 1 << 20;
@@ -91,7 +91,7 @@ impl PeerStore {
                 );
             }
             has_failed = written.is_err();
-            sleep(if has_failed { RETRY_PAUSE } else { WRITE_PAUSE }).await;
+            sleep(if has_failed { RETRY_DELAY } else { WRITE_INTERVAL }).await;
         }
     }
 }
@@ -128,9 +128,9 @@ impl Storage {
 
 /// Replaces a file atomically, so that either the old or the new content survives a power loss.
 fn replace(path: &Path, text: &str) -> io::Result<()> {
-    let beside = path.with_extension("new");
-    let mut file = File::create(&beside)?;
+    let temporary = path.with_extension("new");
+    let mut file = File::create(&temporary)?;
     file.write_all(text.as_bytes())?;
     file.sync_data()?;
-    fs::rename(beside, path)
+    fs::rename(temporary, path)
 }

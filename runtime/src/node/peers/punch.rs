@@ -50,12 +50,12 @@ type Outcome = Dialled<GreetedSession, DialProblem>;
 pub(super) async fn dial(node: &NodeInner, peer: &Peer, addresses: Vec<Address>) -> Outcome {
     let mut dialling = pin!(node.dial(addresses, Some(peer.id())));
     let Ok(dialled) = timeout(PUNCH_DELAY, &mut dialling).await else {
-        ask(node, peer);
+        start_attempt(node, peer);
         return dialling.await;
     };
     let is_refused =
         dialled.missed.iter().any(|missed| matches!(missed.error, Some(DialProblem::Refused(_))));
-    if dialled.session.is_none() && !is_refused && ask(node, peer) {
+    if dialled.session.is_none() && !is_refused && start_attempt(node, peer) {
         sleep(PUNCH_DELAY).await;
     }
     dialled
@@ -67,13 +67,13 @@ pub(super) async fn while_relayed(node: &NodeInner, peer: &Peer, link: &Link) ->
         return pending().await;
     }
     loop {
-        ask(node, peer);
+        start_attempt(node, peer);
         sleep(PUNCH_DELAY).await;
     }
 }
 
 /// Begins an attempt, if one is due. Returns whether it did.
-fn ask(node: &NodeInner, peer: &Peer) -> bool {
+fn start_attempt(node: &NodeInner, peer: &Peer) -> bool {
     let (mut backoff, now) = (peer.nat.backoff.lock(), Instant::now());
     let is_on_other_host = |link: &Arc<Link>| {
         let address = link.session().remote_address();
@@ -103,13 +103,13 @@ fn send(node: &NodeInner, to: NodeId, step: Step, observed: &[Address]) {
 
 fn flood(node: &NodeInner, message: &Rendezvous, except: NodeId) {
     for link in node.links().iter().filter(|link| link.session().peer().id() != except) {
-        pass(link, message);
+        send_on(link, message);
     }
 }
 
 /// Sends a message, unless the channel is backed up. The next attempt replaces a dropped message.
-fn pass(link: &Link, message: &Rendezvous) {
-    if link.knows.relayed && !link.control.is_full() {
+fn send_on(link: &Link, message: &Rendezvous) {
+    if link.features.relayed && !link.control.is_full() {
         control::send(&link.control, Kind::Rendezvous(message.clone()));
     }
 }
@@ -125,18 +125,18 @@ impl NodeInner {
         let observed = message.addresses.iter().take(OBSERVED_MAX).filter_map(|text| text.parse().ok());
         let observed: Vec<_> = observed.filter(is_punchable).collect();
         if to == self.id() {
-            return self.take_step(from, message.step(), observed);
+            return self.handle_step(from, message.step(), observed);
         }
         message.addresses = observed.iter().map(Address::to_string).collect();
         message.hops = message.hops.min(HOPS_MAX).saturating_sub(1);
         match self.known_peer(to).and_then(|peer| peer.current()) {
-            Some(link) => pass(&link, &message),
+            Some(link) => send_on(&link, &message),
             None if message.hops > 0 => flood(self, &message, via),
             None => {}
         }
     }
 
-    fn take_step(self: &Arc<Self>, from: NodeId, step: Step, mut addresses: Vec<Address>) {
+    fn handle_step(self: &Arc<Self>, from: NodeId, step: Step, mut addresses: Vec<Address>) {
         let snapshot = self.snapshot();
         let Some(record) = snapshot.node(from).filter(|_| !self.is_draining()) else { return };
         let peer = self.peer(from);
@@ -166,10 +166,10 @@ impl NodeInner {
 
     /// Dials in a task. There is at most one such task per peer.
     fn dial_through_hole(self: &Arc<Self>, peer: Arc<Peer>, addresses: Vec<Address>, delay: Duration) {
-        let Ok(turn) = Arc::clone(&peer.nat.dialling).try_lock_owned() else { return };
+        let Ok(guard) = Arc::clone(&peer.nat.dialling).try_lock_owned() else { return };
         let node = Arc::clone(self);
         task::spawn_in(self.tasks(), async move {
-            let _turn = turn;
+            let _guard = guard;
             sleep(delay).await;
             if node.direct_link(peer.id()).is_some() {
                 return;

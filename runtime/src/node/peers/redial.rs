@@ -35,7 +35,7 @@ async fn dial_rounds(node: &Arc<NodeInner>) {
             biased;
             Some(has_session) = dials.next() => {
                 if has_session {
-                    // Gossip may discover the other peers, which then need no dial.
+                    // Delay the next dial, because gossip may now discover the other peers.
                     next_dial = Instant::now() + node.config().gossip.interval * 2;
                 }
             }
@@ -57,7 +57,7 @@ async fn redial(node: &Arc<NodeInner>, MissingPeer { id, mut addresses }: Missin
     if snapshot.node(id).is_some() || node.known_peer(id).is_some_and(|peer| peer.is_connected()) {
         return false;
     }
-    // Another node may have taken an address over.
+    // Skip the addresses that a current member has taken over.
     addresses.retain(|address| !snapshot.nodes().any(|record| record.addresses.contains(address)));
     addresses.sort_by_key(PathKind::of);
     let dialler = Arc::clone(node);

@@ -33,14 +33,14 @@ const DIALS_MAX: usize = 32;
 /// other nodes at far less cost.
 const SESSIONS_ENOUGH: usize = 2;
 /// Timeout for adopting a session with a seed. After it, the next address is dialled.
-const ADOPTION_MAX: Duration = Duration::from_secs(1);
+const ADOPTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay before the next address is dialled in parallel. Live nodes respond within this time.
 const STAGGER: Duration = Duration::from_millis(100);
 /// On average, one in this many members dials its seeds per interval. From 16 members on, each node's
 /// interval therefore grows with the mesh. An isolated node uses an eighth of the interval.
 const MEMBERS_PER_ROUND: usize = 8;
 /// Maximum unresponsive seeds to track, so that each is reported once. Further ones are reported repeatedly.
-const SILENT_MAX: usize = 256;
+const UNRESPONSIVE_MAX: usize = 256;
 
 pub(crate) async fn run(node: Arc<NodeInner>, sources: Arc<Vec<SeedSource>>) -> Result<(), String> {
     // The node at each address. This node's own addresses map to its own id.
@@ -72,7 +72,7 @@ pub(crate) async fn run(node: Arc<NodeInner>, sources: Arc<Vec<SeedSource>>) -> 
                 }
             }
         }
-        node.silent_seeds().retain(&contacted);
+        node.unresponsive_seeds().retain(&contacted);
         known.retain(|_, id| *id == node.id() || is_member(&node, *id));
         // An isolated node retries more often at first.
         let is_alone = node.snapshot().nodes().len() <= 1;
@@ -132,7 +132,7 @@ fn name_of(source: &SeedSource) -> String {
 
 /// The unresponsive seeds, with reasons. Each reason is reported once.
 #[derive(Debug, Default)]
-pub(crate) struct SilentSeeds(Mutex<BTreeMap<String, Problem>>);
+pub(crate) struct UnresponsiveSeeds(Mutex<BTreeMap<String, Problem>>);
 
 #[derive(Debug)]
 struct Problem {
@@ -141,7 +141,7 @@ struct Problem {
     is_configured: bool,
 }
 
-impl SilentSeeds {
+impl UnresponsiveSeeds {
     /// Removes a seed that has responded. Returns whether it was listed as unresponsive.
     fn remove(&self, seed: &str) -> bool {
         self.0.lock().remove(seed).is_some()
@@ -149,9 +149,9 @@ impl SilentSeeds {
 
     /// Records why a seed did not answer.
     fn record(&self, seed: &str, problem: Problem) -> Novelty {
-        let mut silent = self.0.lock();
-        let known = silent.get(seed);
-        if known.is_none() && silent.len() >= SILENT_MAX {
+        let mut unresponsive = self.0.lock();
+        let known = unresponsive.get(seed);
+        if known.is_none() && unresponsive.len() >= UNRESPONSIVE_MAX {
             return Novelty::Known;
         }
         let novelty = match known {
@@ -160,7 +160,7 @@ impl SilentSeeds {
             Some(known) if known.why.miss != problem.why.miss => Novelty::First,
             Some(_) => Novelty::NewReason,
         };
-        silent.insert(seed.to_owned(), problem);
+        unresponsive.insert(seed.to_owned(), problem);
         novelty
     }
 
@@ -171,8 +171,9 @@ impl SilentSeeds {
 
     /// The seeds where a node answers, and one of the two nodes refuses the other.
     pub(crate) fn refusing(&self) -> Vec<String> {
-        let silent = self.0.lock();
-        let refusing = silent.iter().filter(|(_, problem)| problem.why.miss == DialFailureKind::Refused);
+        let unresponsive = self.0.lock();
+        let refusing =
+            unresponsive.iter().filter(|(_, problem)| problem.why.miss == DialFailureKind::Refused);
         refusing.map(|(seed, _)| seed.clone()).collect()
     }
 
@@ -184,8 +185,8 @@ impl SilentSeeds {
     /// Describes the unresponsive seeds: those from all sources if `all` is set, or else only the configured
     /// ones.
     pub(crate) fn describe<T>(&self, all: bool, describe: impl Fn(String, DialFailure) -> T) -> Vec<T> {
-        let silent = self.0.lock();
-        let listed = silent.iter().filter(|(_, problem)| all || problem.is_configured);
+        let unresponsive = self.0.lock();
+        let listed = unresponsive.iter().filter(|(_, problem)| all || problem.is_configured);
         listed.map(|(seed, problem)| describe(seed.clone(), problem.why.clone())).collect()
     }
 }
@@ -193,7 +194,7 @@ impl SilentSeeds {
 /// Reports each change in whether a seed responds.
 fn report(node: &NodeInner, source: &SeedSource, seed: &str, problem: Option<&DialFailure>) {
     let Some(why) = problem else {
-        if node.silent_seeds().remove(seed) {
+        if node.unresponsive_seeds().remove(seed) {
             node.events().emit(MeshEvent::SeedAnswers { address: seed.to_owned() });
         }
         return;
@@ -204,7 +205,10 @@ fn report(node: &NodeInner, source: &SeedSource, seed: &str, problem: Option<&Di
     // Two nodes that refuse each other also dial each other. Report that only once.
     let is_reported = is_refused && node.diagnostics().refused_peers.has_refused(seed);
     let is_news = (is_configured || is_refused)
-        && node.silent_seeds().record(seed, Problem { why: why.clone(), is_configured }).is_news(is_reported);
+        && node
+            .unresponsive_seeds()
+            .record(seed, Problem { why: why.clone(), is_configured })
+            .is_news(is_reported);
     if is_news {
         node.events().emit(MeshEvent::SeedSilent { address: seed.to_owned(), why: why.why.clone() });
     } else {
@@ -221,7 +225,7 @@ struct SeedAnswer {
 /// The result of contacting an address.
 enum Contact {
     /// Nothing to record.
-    NoNews,
+    Unchanged,
     /// This node itself, or a member that needed no dial.
     Known(NodeId),
     /// A node with which there is a new session.
@@ -277,17 +281,17 @@ async fn contact(
     address: &Address,
 ) -> Result<Contact, DialFailure> {
     if node.addresses().contains(address) {
-        return Ok(Contact::NoNews);
+        return Ok(Contact::Unchanged);
     }
     match known.get(address) {
-        Some(id) if *id == node.id() => return Ok(Contact::NoNews),
+        Some(id) if *id == node.id() => return Ok(Contact::Unchanged),
         Some(id) if is_member(node, *id) => {
             greet(node, *id);
-            return Ok(Contact::NoNews);
+            return Ok(Contact::Unchanged);
         }
         _ => {}
     }
-    // The connection of a known member dials the member's addresses itself.
+    // Do not dial the address of a known member, because that member's connection already does.
     let snapshot = node.snapshot();
     let announced = snapshot.nodes().find(|record| record.addresses.contains(address));
     if let Some(record) = announced
@@ -298,7 +302,7 @@ async fn contact(
     }
     let dialled = {
         let (node, address) = (Arc::clone(node), address.clone());
-        async move { node.dial(attempts::typed(&address), None).await.into_result() }
+        async move { node.dial(attempts::with_tcp_fallback(&address), None).await.into_result() }
     };
     match node.shards().next().run(dialled).await {
         Ok(greeted) => {
@@ -311,11 +315,11 @@ async fn contact(
                     changes.changed().await;
                 }
             };
-            let _elapsed = timeout(ADOPTION_MAX, adopted).await;
+            let _elapsed = timeout(ADOPTION_TIMEOUT, adopted).await;
             Ok(Contact::Dialled(id))
         }
         Err(Some(DialProblem::Itself)) => Ok(Contact::Known(node.id())),
-        Err(Some(DialProblem::HasSession)) => Ok(Contact::NoNews),
+        Err(Some(DialProblem::HasSession)) => Ok(Contact::Unchanged),
         Err(problem) => Err(DialFailure::new(&problem.unwrap_or_else(DialProblem::no_address))),
     }
 }
@@ -335,10 +339,10 @@ mod tests {
 
     #[test]
     fn a_reason_with_a_changing_timestamp_is_reported_once() {
-        let silent = SilentSeeds::default();
+        let unresponsive = UnresponsiveSeeds::default();
         let record = |why: &str, miss| {
             let why = DialFailure { why: why.to_owned(), miss };
-            silent.record("hub", Problem { why, is_configured: true })
+            unresponsive.record("hub", Problem { why, is_configured: true })
         };
         let (before, after) = (
             "its certificate is not valid yet, as here it is 23:49:56",
@@ -348,7 +352,7 @@ mod tests {
         assert_eq!(record(after, DialFailureKind::Refused), Novelty::Known);
         assert_eq!(record("it belongs to another mesh", DialFailureKind::Refused), Novelty::NewReason);
         assert_eq!(record("no answer", DialFailureKind::Silent), Novelty::First);
-        silent.retain(&BTreeSet::new());
-        assert!(silent.describe(true, |seed, _why| seed).is_empty());
+        unresponsive.retain(&BTreeSet::new());
+        assert!(unresponsive.describe(true, |seed, _why| seed).is_empty());
     }
 }

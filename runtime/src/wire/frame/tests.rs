@@ -7,10 +7,10 @@ use proptest::{collection::vec, prelude::*};
 use super::*;
 use crate::fuzzing::{Peer, all_frames};
 
-type Seen = (Vec<(u8, Vec<u8>)>, Option<FrameError>);
+type ReadResult = (Vec<(u8, Vec<u8>)>, Option<FrameError>);
 
 /// Reads all frames of a peer that sends pieces of these sizes, and the error that ended them.
-fn read_in(bytes: &[u8], pieces: &[usize], limit: usize) -> Seen {
+fn read_in_pieces(bytes: &[u8], pieces: &[usize], limit: usize) -> ReadResult {
     let frames = all_frames(Peer::frames_in(bytes, pieces, limit));
     let (seen, error) = frames.now_or_never().expect("the peer never waits");
     (seen.into_iter().map(|(kind, payload)| (kind, payload.to_vec())).collect(), error)
@@ -36,7 +36,7 @@ fn frames_are_read_however_they_are_split() {
     let bytes = two_frames();
     let whole = vec![(kind::CALL, b"\xac\x02hi".to_vec()), (kind::CANCEL, vec![7])];
     for piece in 1..=bytes.len() {
-        assert_eq!(read_in(&bytes, &[piece], 16), (whole.clone(), None), "in pieces of {piece}");
+        assert_eq!(read_in_pieces(&bytes, &[piece], 16), (whole.clone(), None), "in pieces of {piece}");
     }
 }
 
@@ -44,7 +44,7 @@ fn frames_are_read_however_they_are_split() {
 fn an_end_in_the_middle_of_a_frame_is_an_error() {
     let bytes = two_frames();
     for cut in [1, HEADER_BYTES, bytes.len() - 1] {
-        assert_eq!(read_in(&bytes[..cut], &[64], 16).1, Some(FrameError::Truncated), "cut at {cut}");
+        assert_eq!(read_in_pieces(&bytes[..cut], &[64], 16).1, Some(FrameError::Truncated), "cut at {cut}");
     }
 }
 
@@ -52,7 +52,7 @@ fn an_end_in_the_middle_of_a_frame_is_an_error() {
 fn a_length_past_the_limit_is_refused_before_it_is_read() {
     let claim = [kind::CALL, 0xff, 0xff, 0xff, 0xff];
     let large = FrameError::TooLarge { length: 0xffff_ffff, limit: 16 };
-    assert_eq!(read_in(&claim, &[64], 16), (vec![], Some(large)));
+    assert_eq!(read_in_pieces(&claim, &[64], 16), (vec![], Some(large)));
 }
 
 #[tokio::test]
@@ -93,7 +93,7 @@ proptest! {
         frames in vec((any::<u8>(), vec(any::<u8>(), 0..50)), 0..20),
         pieces in vec(1_usize..40, 1..10),
     ) {
-        prop_assert_eq!(read_in(&written(&frames), &pieces, 50), (frames, None));
+        prop_assert_eq!(read_in_pieces(&written(&frames), &pieces, 50), (frames, None));
     }
 
     #[test]
@@ -101,7 +101,7 @@ proptest! {
         frames in vec((0_u8..2, vec(0_u8..2, 0..3)), 0..60),
         pieces in vec(1_usize..100, 1..10),
     ) {
-        prop_assert_eq!(read_in(&written(&frames), &pieces, 50), (frames, None));
+        prop_assert_eq!(read_in_pieces(&written(&frames), &pieces, 50), (frames, None));
     }
 
     #[test]
@@ -113,7 +113,7 @@ proptest! {
     ) {
         let mut bytes = written(&frames);
         let keep = keep.index(bytes.len() + 1);
-        let (seen, error) = read_in(&bytes[..keep], &pieces, 50);
+        let (seen, error) = read_in_pieces(&bytes[..keep], &pieces, 50);
         prop_assert_eq!(&frames[..seen.len()], &seen[..]);
         let rest = keep - written(&seen).len();
         prop_assert_eq!(error, (rest > 0).then_some(FrameError::Truncated));
@@ -121,7 +121,7 @@ proptest! {
         bytes.put_u8(last.0);
         bytes.put_u32(last.1);
         let large = FrameError::TooLarge { length: last.1 as usize, limit: 50 };
-        prop_assert_eq!(read_in(&bytes, &pieces, 50), (frames, Some(large)));
+        prop_assert_eq!(read_in_pieces(&bytes, &pieces, 50), (frames, Some(large)));
     }
 
     #[test]

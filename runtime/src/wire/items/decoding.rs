@@ -52,7 +52,7 @@ pub(in crate::wire) struct ReceiverGone {
 }
 
 /// Decodes items from runs.
-struct Decoded<T> {
+struct ItemDecoder<T> {
     /// `None` after an item that cannot be decoded.
     runs: Option<Receiver<Bytes>>,
     /// The rest of the current run.
@@ -70,7 +70,7 @@ pub(crate) fn incoming<T: DeserializeOwned + Send + 'static>(
     unreadable: Reason,
 ) -> (Incoming, Receiver<T>) {
     let (incoming, runs) = Incoming::new(unreadable);
-    let decoded = Decoded { runs: Some(runs), run: Chunk::default(), codec, unreadable, offloaded: None };
+    let decoded = ItemDecoder { runs: Some(runs), run: Chunk::default(), codec, unreadable, offloaded: None };
     (incoming, Receiver::of_source(Box::pin(decoded)))
 }
 
@@ -135,9 +135,9 @@ fn decode_caught<T: DeserializeOwned>(codec: Codec, item: &[u8]) -> Result<T, Ba
         .unwrap_or_else(|_panic| Err(BadArguments::panicked()))
 }
 
-// === impl Decoded ===
+// === impl ItemDecoder ===
 
-impl<T: DeserializeOwned + Send + 'static> Stream for Decoded<T> {
+impl<T: DeserializeOwned + Send + 'static> Stream for ItemDecoder<T> {
     type Item = Result<T, Failure>;
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
@@ -167,12 +167,12 @@ impl<T: DeserializeOwned + Send + 'static> Stream for Decoded<T> {
     }
 }
 
-impl<T: DeserializeOwned + Send + 'static> Decoded<T> {
+impl<T: DeserializeOwned + Send + 'static> ItemDecoder<T> {
     /// Decodes the item in this range of the current run. Returns `None` if it was offloaded to the blocking
     /// pool.
     #[inline]
-    fn decode(&mut self, place: std::ops::Range<usize>) -> Option<Result<T, BadArguments>> {
-        let (codec, item) = (self.codec, &self.run.bytes[place]);
+    fn decode(&mut self, range: std::ops::Range<usize>) -> Option<Result<T, BadArguments>> {
+        let (codec, item) = (self.codec, &self.run.bytes[range]);
         if let Some(shared) = codec.share(&self.run.bytes, item) {
             return Some(Ok(shared));
         }

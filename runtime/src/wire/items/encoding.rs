@@ -94,7 +94,7 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Outgoing for OutgoingStre
                 Err(failure) => return Poll::Ready(ItemFrames::last(out.into_bytes(), Some(&failure))),
             }
         }
-        // Offloading started after a large item, which was the last of its write.
+        // `out` is empty here: offloading starts only after a large item, which ends its write.
         assert!(out.bytes().is_empty(), "the items before the offloaded one would be lost");
         self.poll_offloaded(cx)
     }
@@ -143,9 +143,10 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> OutgoingStream<T> {
 
     /// Completes a write that does not end the stream.
     fn complete(&mut self, mut bytes: Vec<u8>, content: Bytes) -> ItemFrames {
-        // One large item does not predict how many small ones follow.
+        // Exclude the last item, because one large item does not predict how many small ones follow.
         self.write_bytes = bytes.len().saturating_sub(self.item_bytes);
-        // The transport holds the whole allocation until the peer has the bytes.
+        // Shrink a mostly empty buffer, because the transport holds the whole allocation until the peer has
+        // the bytes.
         if bytes.capacity() / 4 > bytes.len() {
             bytes.shrink_to_fit();
         }

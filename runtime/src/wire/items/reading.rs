@@ -13,7 +13,7 @@ use crate::wire::{
 
 /// A consumer that takes longer than this has stalled. Reading ahead for a fast consumer would only add a
 /// copy.
-const STALL: Duration = Duration::from_millis(20);
+const STALL_AFTER: Duration = Duration::from_millis(20);
 
 #[derive(Debug)]
 pub(crate) struct StreamReader<'a> {
@@ -59,13 +59,18 @@ impl<'a> StreamReader<'a> {
         Ok(chunk.inspect(|chunk| self.taken += chunk.bytes.len() as u64))
     }
 
-    /// Waits for the consumer. If that stalls, moves the stream's own window out of the transport.
+    /// Waits for the consumer. If the consumer stalls, reads ahead by the stream's own window, so that these
+    /// bytes stop occupying the session's window.
     pub(crate) async fn wait_for<T>(&mut self, consumer: impl Future<Output = T>) -> T {
         let read_ahead = async {
             if self.credit.is_some() {
-                sleep(STALL).await;
+                sleep(STALL_AFTER).await;
                 let bytes = (self.reported + OWN_WINDOW_BYTES).saturating_sub(self.taken);
-                self.frames.read_ahead(usize::try_from(bytes).expect("a window and a frame at most")).await;
+                self.frames
+                    .read_ahead(
+                        usize::try_from(bytes).expect("the size is at most one window plus one frame"),
+                    )
+                    .await;
             }
             pending().await
         };

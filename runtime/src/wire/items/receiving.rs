@@ -31,7 +31,7 @@ pub(in crate::wire) enum IncomingEnd {
 /// abort it. Notifies the sender if the application drops its receiver.
 ///
 /// # Errors
-/// The peer violated the protocol. The receiver is always notified of how the stream ended.
+/// Fails if the peer violated the protocol. The receiver is always notified of how the stream ended.
 pub(crate) async fn receive(
     mut chunk: Chunk,
     frames: &mut Frames,
@@ -116,7 +116,7 @@ fn protocol_broken(error: FrameError) -> IncomingEnd {
 /// Waits until the peer closes its half of the channel, on which no further frame is allowed.
 ///
 /// # Errors
-/// A frame arrived: the peer broke the protocol.
+/// Fails if a frame arrives, which violates the protocol.
 pub(crate) async fn expect_end(mut chunk: Chunk, frames: &mut Frames) -> Result<(), FrameError> {
     let more = match chunk.next() {
         Some(RawFrame { kind, .. }) => Some(kind),

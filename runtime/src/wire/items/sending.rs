@@ -19,7 +19,7 @@ use crate::{
 
 /// Time for an aborted stream to send its reason before the channel is reset. It is shorter than the grace
 /// period of a draining node.
-const CUT_MAX: Duration = Duration::from_millis(400);
+const ABORT_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// The credit and pacing that throttle a stream, in addition to the transport.
 #[derive(Debug)]
@@ -29,7 +29,7 @@ pub(crate) struct Throttle<'a> {
 }
 
 /// Why a stream was not sent completely.
-enum Unsent {
+enum Interruption {
     Cut(Failure),
     Stopped(WriteError),
 }
@@ -44,12 +44,12 @@ pub(crate) async fn send(
 ) -> Result<(), WriteError> {
     let mut frames = ItemFrames::default();
     tokio::pin!(cut);
-    let unsent = loop {
+    let interruption = loop {
         frames = tokio::select! {
             biased;
-            why = &mut cut => break Unsent::Cut(why),
+            why = &mut cut => break Interruption::Cut(why),
             frames = poll_fn(|cx| items.poll_frames(cx)) => frames,
-            why = writer.stopped() => break Unsent::Stopped(why),
+            why = writer.stopped() => break Interruption::Stopped(why),
         };
         tokio::select! {
             biased;
@@ -63,17 +63,17 @@ pub(crate) async fn send(
                     }
                 }
                 Ok(()) => {}
-                Err(why) => break Unsent::Stopped(why),
+                Err(why) => break Interruption::Stopped(why),
             },
-            why = &mut cut => break Unsent::Cut(why),
+            why = &mut cut => break Interruption::Cut(why),
         }
     };
-    match unsent {
-        Unsent::Cut(why) => {
+    match interruption {
+        Interruption::Cut(why) => {
             items.give_up(why.clone());
             send_cut(writer, frames, &why).await
         }
-        Unsent::Stopped(why) => {
+        Interruption::Stopped(why) => {
             items.give_up(match &why {
                 WriteError::Stopped(code) => channel_end::from_reset(*code).unwrap_or_else(stopped_reading),
                 WriteError::Ended => stopped_reading(),
@@ -92,7 +92,8 @@ async fn write(
 ) -> Result<(), WriteError> {
     for piece in &mut frames.pieces {
         throttle.write(writer, piece).await?;
-        // An empty piece would keep its allocation while the stream waits for its next item.
+        // Drop the empty piece, which would otherwise keep its allocation while the stream waits for its next
+        // item.
         drop(std::mem::take(piece));
     }
     Ok(())
@@ -114,7 +115,7 @@ async fn send_cut(writer: &mut ChannelWriter, mut rest: ItemFrames, why: &Failur
         }
         write(&mut ItemFrames::last(Vec::new(), Some(why)), writer, &unthrottled).await
     };
-    if let Ok(written) = timeout(CUT_MAX, writing).await {
+    if let Ok(written) = timeout(ABORT_TIMEOUT, writing).await {
         return written;
     }
     writer.reset(channel_end::reset_code(why));

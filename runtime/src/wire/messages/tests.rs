@@ -125,7 +125,7 @@ fn failure() -> impl Strategy<Value = WireFailure> {
 
 /// Checks that a message round-trips, that unknown fields are skipped, and that a truncated message decodes
 /// to an error or a different message.
-fn survives<M: Message + Default + Clone + PartialEq + Debug>(message: &M) {
+fn assert_round_trip<M: Message + Default + Clone + PartialEq + Debug>(message: &M) {
     let mut bytes = message.encode_to_vec();
     assert_eq!(M::decode(&bytes[..]).as_ref(), Ok(message));
     for cut in 0..bytes.len() {
@@ -146,11 +146,11 @@ proptest! {
         failure in failure(),
         head in head(),
     ) {
-        survives(&hello);
-        survives(&control);
-        survives(&open);
-        survives(&opened);
-        survives(&failure);
-        survives(&head);
+        assert_round_trip(&hello);
+        assert_round_trip(&control);
+        assert_round_trip(&open);
+        assert_round_trip(&opened);
+        assert_round_trip(&failure);
+        assert_round_trip(&head);
     }
 }

@@ -54,18 +54,18 @@ struct Cycle {
 
 /// A stream's current write allowance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Room {
+pub(super) enum WriteAllowance {
     /// Write freely, without counting the bytes.
     Unpaced,
     /// Write this many bytes.
     Bytes(u64),
     /// Wait for a pong, but no longer than until this time.
-    NoneUntil(Instant),
+    WaitUntil(Instant),
 }
 
 impl StreamWindow {
     /// Returns a stream's current allowance. `call_rounds` increases whenever calls or replies arrive.
-    pub(super) fn room(&mut self, call_rounds: u64, now: Instant) -> Room {
+    pub(super) fn allowance(&mut self, call_rounds: u64, now: Instant) -> WriteAllowance {
         if std::mem::replace(&mut self.call_rounds, call_rounds) != call_rounds
             && self.called_at.replace(now).is_some_and(|before| now <= before + CALL_GAP_MAX)
         {
@@ -73,11 +73,15 @@ impl StreamWindow {
         }
         let is_paused = self.paused_until.is_some_and(|until| now < until);
         let Some(until) = self.paced_until.filter(|until| now < *until && !is_paused) else {
-            return Room::Unpaced;
+            return WriteAllowance::Unpaced;
         };
         // Half a window at a time, so that the peer works on one half while the other one travels.
         let half = self.cycle.window / 2;
-        if self.written - self.confirmed > half { Room::NoneUntil(until) } else { Room::Bytes(half) }
+        if self.written - self.confirmed > half {
+            WriteAllowance::WaitUntil(until)
+        } else {
+            WriteAllowance::Bytes(half)
+        }
     }
 
     /// Counts bytes that were written while paced. Returns the number of a ping, if one is due.

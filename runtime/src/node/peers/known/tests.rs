@@ -8,7 +8,7 @@ fn id(number: u8) -> NodeId {
     NodeId::from_bytes([number; 16])
 }
 
-fn knowing(count: u8) -> KnownPeers {
+fn with_peers(count: u8) -> KnownPeers {
     let mut known = KnownPeers::new(id(255));
     (0..count).for_each(|number| known.note_present(id(number), "peer", &[Address::memory("peer")]));
     known
@@ -20,7 +20,7 @@ fn round(known: &mut KnownPeers, now_ms: u64) -> Vec<NodeId> {
 
 #[test]
 fn an_unresponsive_peer_is_redialled_forever_and_a_departed_peer_for_a_day() {
-    let mut known = knowing(3);
+    let mut known = with_peers(3);
     known.note_missing(id(1), false, 0);
     known.note_missing(id(2), true, 0);
     let rounds: Vec<_> = (0..17).map(|_| round(&mut known, 0)).collect();
@@ -31,8 +31,8 @@ fn an_unresponsive_peer_is_redialled_forever_and_a_departed_peer_for_a_day() {
 }
 
 #[test]
-fn the_peer_that_was_seen_last_comes_first_and_each_has_its_turn() {
-    let mut known = knowing(100);
+fn the_most_recently_seen_peer_is_dialled_first_and_none_starves() {
+    let mut known = with_peers(100);
     (0..100).for_each(|number| known.note_missing(id(number), false, number.into()));
     let rounds: Vec<_> = (0..25).map(|_| round(&mut known, 100)).collect();
     assert_eq!(rounds[0][0], id(99));
@@ -42,7 +42,7 @@ fn the_peer_that_was_seen_last_comes_first_and_each_has_its_turn() {
 
 #[test]
 fn new_peers_do_not_evict_the_other_side_of_a_partition() {
-    let mut known = knowing(2);
+    let mut known = with_peers(2);
     known.note_missing(id(0), false, 0);
     known.note_missing(id(1), true, 5);
     (2..250).for_each(|number| known.note_present(id(number), "new", &[]));
@@ -51,20 +51,20 @@ fn new_peers_do_not_evict_the_other_side_of_a_partition() {
 }
 
 #[test]
-fn a_damaged_or_newer_text_is_an_error() {
-    let text = knowing(2).stored();
-    assert!((0..text.len()).all(|end| knowing(0).restore(&text[..end], 0).is_err()));
-    let newer = knowing(0).restore(r#"{"format": 2, "peers": {}}"#, 0).unwrap_err();
+fn a_corrupt_file_or_a_newer_format_is_an_error() {
+    let text = with_peers(2).stored();
+    assert!((0..text.len()).all(|end| with_peers(0).restore(&text[..end], 0).is_err()));
+    let newer = with_peers(0).restore(r#"{"format": 2, "peers": {}}"#, 0).unwrap_err();
     assert!(newer.contains("format 2"), "{newer}");
 }
 
 #[test]
 fn a_refusal_removes_one_address_and_a_peer_without_addresses_is_removed() {
-    let (mut known, [old, new]) = (knowing(1), ["old", "new"].map(Address::memory));
+    let (mut known, [old, new]) = (with_peers(1), ["old", "new"].map(Address::memory));
     known.note_present(id(1), "moved", &[old.clone(), new.clone()]);
     known.note_missing(id(1), false, 0);
     known.note_refused(id(1), &old);
     assert_eq!(known.next_round(0)[0].addresses, std::slice::from_ref(&new));
     known.note_refused(id(1), &new);
-    assert!(known.silent_names().is_empty());
+    assert!(known.unresponsive_names().is_empty());
 }

@@ -30,14 +30,14 @@ use crate::{
 const COPY_BYTES_MAX: usize = 64 * 1024;
 
 /// The channel to the node that is dialled.
-struct Onward {
+struct TargetChannel {
     link: Arc<Link>,
     channel: Channel,
     permit: Permit,
 }
 
 /// Reports the end of a relayed session when dropped.
-struct Carried {
+struct RelayGuard {
     node: Arc<NodeInner>,
     from: String,
     to: String,
@@ -57,8 +57,9 @@ impl NodeInner {
             request.node.try_into().map(NodeId::from_bytes).map_err(|_bytes| "the request names no node")?;
         let reader = frames.into_reader().ok_or(TOO_EARLY)?;
         let dialler = self.peer(from.session().peer().id());
-        let opened = timeout(self.config().limits.opening_timeout, self.open_onward(dialler.id(), to)).await;
-        let Onward { link, channel, permit } =
+        let opened =
+            timeout(self.config().limits.opening_timeout, self.open_to_target(dialler.id(), to)).await;
+        let TargetChannel { link, channel, permit } =
             match opened.unwrap_or(Err("the peer accepts no more channels")) {
                 Ok(onward) => onward,
                 Err(why) => {
@@ -67,7 +68,7 @@ impl NodeInner {
                 }
             };
         let holds = [dialler.hold_session(from), self.peer(to).hold_session(&link)];
-        let carried = Carried::begin(self, [dialler.id(), to], permit);
+        let carried = RelayGuard::begin(self, [dialler.id(), to], permit);
         let work: Work = Box::pin(async move {
             let _holds = holds;
             tokio::join!(biased; carried.copy(reader, channel.writer), carried.copy(channel.reader, writer));
@@ -76,13 +77,13 @@ impl NodeInner {
         dialler.start_channel(from.executor(), work).await
     }
 
-    async fn open_onward(&self, from: NodeId, to: NodeId) -> Result<Onward, &'static str> {
+    async fn open_to_target(&self, from: NodeId, to: NodeId) -> Result<TargetChannel, &'static str> {
         const NO_SESSION: &str = "the relay has no session with the peer";
         if !self.config().relay || self.is_draining() {
             return Err("the node does not relay");
         }
         let link = self.direct_link(to).filter(|_| from != to).ok_or(NO_SESSION)?;
-        if !link.knows.relayed {
+        if !link.features.relayed {
             return Err("the peer's version of qmesh does not support relaying");
         }
         let Some(permit) = self.relay_usage.admit(from, self.config().limits.relayed_sessions) else {
@@ -93,11 +94,11 @@ impl NodeInner {
         };
         let mut channel = link.session().open().await.map_err(|_ended| NO_SESSION)?;
         channel.writer.write_all(framed::encode(kind::RELAYED, &())).await.map_err(|_ended| NO_SESSION)?;
-        Ok(Onward { link, channel, permit })
+        Ok(TargetChannel { link, channel, permit })
     }
 }
 
-impl Carried {
+impl RelayGuard {
     fn begin(node: &Arc<NodeInner>, ends: [NodeId; 2], permit: Permit) -> Self {
         let [from, to] = ends.map(|id| node.name_of(id));
         let event = || MeshEvent::RelayStarted { from: from.clone(), to: to.clone() };
@@ -122,9 +123,9 @@ impl Carried {
     }
 }
 
-// === impl Carried ===
+// === impl RelayGuard ===
 
-impl Drop for Carried {
+impl Drop for RelayGuard {
     fn drop(&mut self) {
         let events = self.node.events();
         events.emit_limited(&events.sessions, || MeshEvent::RelayEnded {

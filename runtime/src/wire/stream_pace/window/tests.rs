@@ -14,19 +14,19 @@ struct Path {
 impl Path {
     fn with_calls() -> Self {
         let mut path = Self { window: StreamWindow::default(), now: Instant::now(), call_rounds: 0 };
-        assert_eq!(path.room(), Room::Unpaced, "one call is not frequent");
+        assert_eq!(path.allowance(), WriteAllowance::Unpaced, "one call is not frequent");
         path
     }
 
-    fn room(&mut self) -> Room {
+    fn allowance(&mut self) -> WriteAllowance {
         self.call_rounds += 1;
-        self.window.room(self.call_rounds, self.now)
+        self.window.allowance(self.call_rounds, self.now)
     }
 
     /// Fills the window, and answers its pings after `delay(bytes in flight)`. Returns the bytes in flight.
     fn round(&mut self, delay: impl Fn(u64) -> Duration) -> u64 {
         let (mut written, mut pings) = (0, Vec::new());
-        while let Room::Bytes(bytes) = self.room() {
+        while let WriteAllowance::Bytes(bytes) = self.allowance() {
             written += bytes;
             pings.extend(self.window.wrote(bytes, self.now));
         }
@@ -48,10 +48,10 @@ async fn streams_are_paced_only_while_calls_are_frequent() {
     let (mut window, mut now) = (StreamWindow::default(), Instant::now());
     for rounds in 0..5 {
         now += 2 * CALL_GAP_MAX;
-        assert_eq!(window.room(rounds, now), Room::Unpaced);
+        assert_eq!(window.allowance(rounds, now), WriteAllowance::Unpaced);
     }
-    assert_eq!(window.room(5, now + CALL_GAP_MAX), Room::Bytes(WINDOW_BYTES_MIN / 2));
-    assert_eq!(window.room(5, now + 2 * CALL_GAP_MAX), Room::Unpaced, "the calls have ended");
+    assert_eq!(window.allowance(5, now + CALL_GAP_MAX), WriteAllowance::Bytes(WINDOW_BYTES_MIN / 2));
+    assert_eq!(window.allowance(5, now + 2 * CALL_GAP_MAX), WriteAllowance::Unpaced, "the calls have ended");
 }
 
 #[tokio::test(start_paused = true)]
@@ -60,20 +60,20 @@ async fn streams_add_about_half_a_round_trip_and_never_stand_still() {
     let rounds: Vec<_> = (0..2000).map(|_| path.round(queueing)).collect();
     let (least, most) = (rounds.iter().min().unwrap(), rounds.iter().max().unwrap());
     assert!(*least >= WINDOW_BYTES_MIN, "{least}");
-    assert!(queueing(*most) < 400 * MICROSECOND, "{most} bytes were under way");
+    assert!(queueing(*most) < 400 * MICROSECOND, "{most} bytes were in flight");
     let mean = rounds.iter().sum::<u64>() / 2000;
-    assert!(mean > 80_000, "only {mean} bytes were under way");
+    assert!(mean > 80_000, "only {mean} bytes were in flight");
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_window_grows_where_streams_delay_nothing_and_has_a_bound() {
+async fn the_window_grows_to_its_limit_if_streams_add_no_delay() {
     let mut path = Path::with_calls();
     let most = (0..500).map(|_| path.round(|_| 200 * MICROSECOND)).max();
     assert_eq!(most, Some(WINDOW_BYTES_MAX));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_long_path_is_left_alone_for_many_round_trips() {
+async fn pacing_is_suspended_on_a_high_latency_path() {
     let (mut path, round_trip) = (Path::with_calls(), 2 * ROUND_TRIP_MAX);
     let paced: Vec<_> = (0..PAUSE_ROUND_TRIPS + 10).map(|_| path.round(|_| round_trip) > 0).collect();
     assert_eq!(paced.iter().position(|is_paced| !is_paced), Some(PROBE_PINGS as usize / 2));
@@ -82,17 +82,17 @@ async fn a_long_path_is_left_alone_for_many_round_trips() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_that_waits_is_followed_by_a_ping_and_only_its_answer_counts() {
+async fn a_blocked_stream_sends_a_ping_and_only_the_matching_pong_unblocks_it() {
     let mut path = Path::with_calls();
     // As if a larger window had left bytes without a ping.
     path.window.written = WINDOW_BYTES_MIN;
-    assert_eq!(path.room(), Room::NoneUntil(path.now + CALL_GAP_MAX));
+    assert_eq!(path.allowance(), WriteAllowance::WaitUntil(path.now + CALL_GAP_MAX));
     let ping = path.window.ping_if_none(path.now).unwrap();
     assert_eq!(path.window.ping_if_none(path.now), None);
     for wrong in [0, ping + 1, u64::MAX] {
         path.window.answered(wrong, path.now);
-        assert!(matches!(path.room(), Room::NoneUntil(_)));
+        assert!(matches!(path.allowance(), WriteAllowance::WaitUntil(_)));
     }
     path.window.answered(ping, path.now);
-    assert!(matches!(path.room(), Room::Bytes(_)));
+    assert!(matches!(path.allowance(), WriteAllowance::Bytes(_)));
 }

@@ -8,23 +8,23 @@ use std::sync::atomic::{
 use tokio::sync::Notify;
 
 #[derive(Debug, Default)]
-pub(crate) struct RestOffers {
+pub(crate) struct IdleCloseOffers {
     offered: AtomicBool,
     agreed: AtomicBool,
-    told: Notify,
+    received: Notify,
 }
 
-impl RestOffers {
+impl IdleCloseOffers {
     /// Handles a message from the peer: an offer, or its agreement to this node's offer.
-    pub(crate) fn hear(&self, agrees: bool) {
-        let said = if agrees { &self.agreed } else { &self.offered };
-        said.store(true, Release);
-        self.told.notify_one();
+    pub(crate) fn handle_message(&self, agrees: bool) {
+        let flag = if agrees { &self.agreed } else { &self.offered };
+        flag.store(true, Release);
+        self.received.notify_one();
     }
 
     /// Waits for a message from the peer.
-    pub(crate) async fn told(&self) {
-        self.told.notified().await;
+    pub(crate) async fn wait_for_message(&self) {
+        self.received.notified().await;
     }
 
     /// Whether the peer has offered to end the session since the last call.
