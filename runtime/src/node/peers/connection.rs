@@ -343,8 +343,8 @@ fn retire_session(node: &Arc<NodeInner>, peer: &Arc<Peer>, replaced: GreetedSess
     });
 }
 
-/// Waits until a retired session has no calls in flight in either direction. If `calls_timeout` is set, it limits
-/// the wait for calls without streams.
+/// Waits until a retired session has no calls in flight in either direction. If `calls_timeout` is set, it
+/// limits the wait for calls without streams.
 async fn wait_until_unused(peer: &Peer, link: &Link, calls_timeout: Option<Duration>) {
     let calls_end = deadline_after(Instant::now(), calls_timeout.unwrap_or(Duration::MAX));
     sleep(RETIREMENT_MIN).await;
