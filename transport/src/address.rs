@@ -193,7 +193,7 @@ fn is_localhost(host: &str) -> bool {
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:", self.scheme())?;
-        let (own_port, path) = match self {
+        let (default_port, path) = match self {
             Self::Quic { .. } | Self::Tcp { .. } => (None, ""),
             Self::Ws { path, .. } => (Some(WS_PORT), path.as_str()),
             Self::Wss { path, .. } => (Some(WSS_PORT), path.as_str()),
@@ -203,7 +203,7 @@ impl fmt::Display for Address {
         };
         let Some((host, port)) = self.host_and_port() else { return Ok(()) };
         if host.contains(':') { write!(f, "//[{host}]") } else { write!(f, "//{host}") }?;
-        if own_port != Some(port) {
+        if default_port != Some(port) {
             write!(f, ":{port}")?;
         }
         f.write_str(path)

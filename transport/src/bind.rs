@@ -41,8 +41,8 @@ pub struct ConfigError {
 }
 
 impl ConfigError {
-    /// Returns an error if `holds` is false.
-    pub(crate) fn check(holds: bool, field: &'static str, rule: &'static str) -> Result<(), Self> {
-        if holds { Ok(()) } else { Err(Self { field, rule }) }
+    /// Returns an error if `is_valid` is false.
+    pub(crate) fn check(is_valid: bool, field: &'static str, rule: &'static str) -> Result<(), Self> {
+        if is_valid { Ok(()) } else { Err(Self { field, rule }) }
     }
 }

@@ -59,7 +59,7 @@ fn revocations() -> RevocationList {
 }
 
 #[test]
-fn the_bytes_of_this_layer_are_the_golden_ones() {
+fn encodings_match_the_golden_vectors() {
     let close = [
         CloseCode::DROPPED,
         CloseCode::SHUTDOWN,
@@ -99,7 +99,7 @@ fn the_bytes_of_this_layer_are_the_golden_ones() {
 }
 
 #[test]
-fn the_golden_bytes_are_read_back() {
+fn the_golden_vectors_decode() {
     let text = String::from_utf8(golden::vector("transport", "node_id_text")).unwrap();
     assert_eq!(text.parse::<NodeId>().unwrap().as_bytes()[..], golden::vector("transport", "node_id"));
     let invited = invitation();

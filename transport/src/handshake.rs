@@ -24,7 +24,7 @@ pub(crate) enum Refusal {
 }
 
 /// The error for a node at `address` that does not support the join protocol.
-pub(crate) fn admits_nobody(address: &Address) -> DialError {
+pub(crate) fn join_unsupported(address: &Address) -> DialError {
     let reason = "it admits no new hosts: its version is older, or this is switched off there".to_owned();
     DialError::RefusedByPeer { address: address.clone(), reason }
 }
@@ -53,7 +53,7 @@ pub(crate) fn verify_dialer(
     Ok(ours.verify_peer(chain, now)?)
 }
 
-/// Describes an alert from the peer, worded to follow "the peer refused us:".
+/// Describes an alert from the peer. The text follows "the peer refused us:", so "it" means the peer.
 pub(crate) fn describe_alert(alert: AlertDescription) -> String {
     let known = match alert {
         AlertDescription::UnknownCA => "it does not trust our authority",

@@ -17,14 +17,14 @@ pub(crate) async fn resolve(address: &Address, limit: Duration) -> Result<Vec<So
     if let Some(socket) = address.socket() {
         return Ok(vec![socket]);
     }
-    let Some(place) = address.host_and_port() else { return Err(DialError::Scheme(address.clone())) };
-    let found = in_time(limit, tokio::net::lookup_host(place)).await;
+    let Some(host_port) = address.host_and_port() else { return Err(DialError::Scheme(address.clone())) };
+    let found = lookup_with_timeout(limit, tokio::net::lookup_host(host_port)).await;
     Ok(found.map_err(|source| DialError::Resolve { address: address.clone(), source })?.collect())
 }
 
 /// Tries the addresses of one host until an attempt succeeds. The next attempt starts when one fails or is
 /// slow.
-pub(crate) async fn first_to_answer<T, F>(
+pub(crate) async fn race_attempts<T, F>(
     address: &Address,
     sockets: Vec<SocketAddr>,
     attempt: impl Fn(SocketAddr) -> F,
@@ -32,28 +32,31 @@ pub(crate) async fn first_to_answer<T, F>(
 where
     F: Future<Output = Result<T, DialError>>,
 {
-    let mut waiting: VecDeque<_> = sockets.into_iter().take(ADDRESSES_MAX).collect();
-    let mut attempts: FuturesUnordered<_> = waiting.pop_front().map(&attempt).into_iter().collect();
+    let mut untried: VecDeque<_> = sockets.into_iter().take(ADDRESSES_MAX).collect();
+    let mut attempts: FuturesUnordered<_> = untried.pop_front().map(&attempt).into_iter().collect();
     let mut failure = None;
     while !attempts.is_empty() {
         tokio::select! {
             biased;
             result = attempts.next() => match result {
-                Some(Ok(reached)) => return Ok(reached),
+                Some(Ok(connected)) => return Ok(connected),
                 // A rejection from one address is more informative than no response from another.
                 Some(Err(DialError::Unreachable(_) | DialError::NobodyListens(_))) if failure.is_some() => {}
                 Some(Err(error)) => failure = Some(error),
                 None => {}
             },
-            () = sleep(HEAD_START), if !waiting.is_empty() => {}
+            () = sleep(HEAD_START), if !untried.is_empty() => {}
         }
-        attempts.extend(waiting.pop_front().map(&attempt));
+        attempts.extend(untried.pop_front().map(&attempt));
     }
     Err(failure.unwrap_or_else(|| DialError::Unreachable(address.clone())))
 }
 
 /// Returns the result of a lookup, or an error if the name servers take longer than `limit`.
-async fn in_time<T>(limit: Duration, lookup: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+async fn lookup_with_timeout<T>(
+    limit: Duration,
+    lookup: impl Future<Output = io::Result<T>>,
+) -> io::Result<T> {
     let timed_out =
         |_elapsed| io::Error::new(io::ErrorKind::TimedOut, format!("no name server answered in {limit:?}"));
     timeout(limit, lookup).await.map_err(timed_out)?
@@ -68,8 +71,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_lookup_is_limited_by_the_handshake_timeout() {
         let limit = Duration::from_secs(5);
-        assert_eq!(in_time(limit, ready(Ok(1))).await.unwrap(), 1);
-        let late = in_time::<()>(limit, pending()).await.unwrap_err();
+        assert_eq!(lookup_with_timeout(limit, ready(Ok(1))).await.unwrap(), 1);
+        let late = lookup_with_timeout::<()>(limit, pending()).await.unwrap_err();
         assert_eq!(
             (late.kind(), late.to_string().as_str()),
             (io::ErrorKind::TimedOut, "no name server answered in 5s")
@@ -91,10 +94,10 @@ mod tests {
                 }
             }
         };
-        assert_eq!(first_to_answer(&address, sockets(&[1, 2, 9]), attempt).await.unwrap(), 9);
-        let refused = first_to_answer(&address, sockets(&[2, 3]), attempt).await.unwrap_err();
+        assert_eq!(race_attempts(&address, sockets(&[1, 2, 9]), attempt).await.unwrap(), 9);
+        let refused = race_attempts(&address, sockets(&[2, 3]), attempt).await.unwrap_err();
         assert!(matches!(refused, DialError::Transport { .. }), "{refused}");
-        let nobody = first_to_answer(&address, sockets(&[]), attempt).await.unwrap_err();
-        assert!(matches!(nobody, DialError::Unreachable(_)), "{nobody}");
+        let no_address = race_attempts(&address, sockets(&[]), attempt).await.unwrap_err();
+        assert!(matches!(no_address, DialError::Unreachable(_)), "{no_address}");
     }
 }

@@ -86,7 +86,7 @@ enum Source {
     #[cfg(feature = "testing")]
     Seeded { authority: Authority, seed: u64, since: SystemTime },
     /// Credentials that were issued elsewhere.
-    Given(Credentials),
+    Provided(Credentials),
     /// Credentials that were issued elsewhere, in files that may be replaced.
     Files(PemFiles),
 }
@@ -96,7 +96,7 @@ enum Source {
 struct IssuedKey {
     key: PrivateKey,
     /// The sequence number of the CA's revocation list when the key was generated.
-    made_under: u64,
+    list_number: u64,
 }
 
 impl Identity {
@@ -166,7 +166,7 @@ impl Identity {
     /// The strings are not valid PEM, or do not match each other.
     pub fn pem(certificate: &str, key: &str, authority: &str) -> Result<Self, IdentityError> {
         let credentials = Credentials::from_pem(certificate, key, authority)?;
-        Ok(Self(Arc::new(Source::Given(credentials))))
+        Ok(Self(Arc::new(Source::Provided(credentials))))
     }
 
     /// The mesh that the credentials belong to.
@@ -177,7 +177,7 @@ impl Identity {
             Source::Issued { authority, .. } => authority.mesh(),
             #[cfg(feature = "testing")]
             Source::Seeded { authority, .. } => authority.mesh(),
-            Source::Given(credentials) | Source::Files(PemFiles { first: credentials, .. }) => {
+            Source::Provided(credentials) | Source::Files(PemFiles { initial: credentials, .. }) => {
                 credentials.mesh()
             }
         }
@@ -190,7 +190,7 @@ impl Identity {
     #[must_use]
     pub fn owner(&self) -> Option<(&str, Role)> {
         match &*self.0 {
-            Source::Given(credentials) | Source::Files(PemFiles { first: credentials, .. }) => {
+            Source::Provided(credentials) | Source::Files(PemFiles { initial: credentials, .. }) => {
                 Some((credentials.name(), credentials.role()))
             }
             Source::Host(host) => host.only_node.as_deref().map(|name| (name, Role::Node)),
@@ -221,7 +221,7 @@ impl Identity {
             Source::Host(host) => Some(&host.dir),
             #[cfg(feature = "testing")]
             Source::Seeded { .. } => None,
-            Source::Issued { .. } | Source::Given(_) | Source::Files(_) => None,
+            Source::Issued { .. } | Source::Provided(_) | Source::Files(_) => None,
         }
     }
 
@@ -252,7 +252,7 @@ impl Identity {
     pub fn is_renewed_by_mesh(&self, name: &str) -> bool {
         match &*self.0 {
             Source::Host(host) => host.is_renewed_by_mesh(name),
-            Source::Files(files) => files.are_ours(),
+            Source::Files(files) => files.can_be_replaced(),
             _ => false,
         }
     }
@@ -276,15 +276,15 @@ impl Identity {
         match &*self.0 {
             Source::Host(host) => host.credentials(role, name),
             Source::Issued { authority, keys } => {
-                let IssuedKey { key, made_under } = match keys.lock().entry((role, name.to_owned())) {
+                let IssuedKey { key, list_number } = match keys.lock().entry((role, name.to_owned())) {
                     Entry::Occupied(known) => known.get().clone(),
                     Entry::Vacant(vacant) => {
-                        let (key, made_under) =
+                        let (key, list_number) =
                             (PrivateKey::generate()?, authority.number_for_certificates());
-                        vacant.insert(IssuedKey { key, made_under }).clone()
+                        vacant.insert(IssuedKey { key, list_number }).clone()
                     }
                 };
-                if authority.has_revoked_since(role, name, made_under)? {
+                if authority.has_revoked_since(role, name, list_number)? {
                     return Err(IdentityError::Revoked { role, name: name.to_owned() });
                 }
                 let options = IssueOptions { key: Some(key), ..IssueOptions::new(name, role) };
@@ -300,7 +300,7 @@ impl Identity {
                 };
                 authority.issue_with(&options)?.credentials()
             }
-            Source::Given(credentials) => check_owner(credentials.clone(), role, name),
+            Source::Provided(credentials) => check_owner(credentials.clone(), role, name),
             Source::Files(files) => check_owner(files.credentials()?, role, name),
         }
     }
@@ -313,7 +313,7 @@ impl fmt::Debug for Identity {
             Source::Issued { authority, .. } => write!(f, "Identity(mesh {} in memory)", authority.mesh()),
             #[cfg(feature = "testing")]
             Source::Seeded { authority, .. } => write!(f, "Identity(mesh {}, seeded)", authority.mesh()),
-            Source::Given(credentials) | Source::Files(PemFiles { first: credentials, .. }) => {
+            Source::Provided(credentials) | Source::Files(PemFiles { initial: credentials, .. }) => {
                 write!(f, "Identity({credentials:?})")
             }
         }

@@ -8,7 +8,7 @@ use tokio::time::timeout;
 use crate::{Address, JoinRequest, identity::JoinAnswer};
 
 /// Time limit for a joining host to read the response.
-const READING_TIME: Duration = Duration::from_secs(5);
+const RESPONSE_READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A joining host, which has no valid certificate and requests one. It gets no session, only a single
 /// [`answer`](Self::answer). Dropping this value rejects the host.
@@ -64,11 +64,11 @@ impl Newcomer {
     /// # Cancel safety
     /// See [`answer`](Self::answer).
     pub async fn put_off(self, why: String) {
-        self.reply(JoinAnswer::NotNow(why)).await;
+        self.reply(JoinAnswer::RetryLater(why)).await;
     }
 
     async fn reply(self, answer: JoinAnswer) {
-        let _elapsed = timeout(READING_TIME, (self.reply)(answer)).await;
+        let _elapsed = timeout(RESPONSE_READ_TIMEOUT, (self.reply)(answer)).await;
     }
 }
 

@@ -4,7 +4,7 @@
 //! flow-controlled, bidirectional byte stream in a session. An **identity** is a key pair; a mesh's
 //! certificate **authority** (CA) certifies which node owns which key. The layers above this crate use only
 //! [`Session`], [`Listener`] and [`Dialer`], and every implementation passes the same conformance suite
-//! (`tests/conformance.rs`):
+//! (`tests/transports`):
 //!
 //! | address | implementation | for |
 //! |---|---|---|

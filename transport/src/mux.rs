@@ -34,14 +34,14 @@ use std::{
 pub(crate) use self::{
     batch::Batch,
     handles::{MuxSession, Side},
-    hello::{Allowed, Hello, HelloError, get_plain, put_plain},
+    hello::{Hello, HelloError, Limits, get_plain, put_plain},
     message::{get_message, put_message},
 };
 use self::{
     channel::ChannelState,
     receiving::Inbox,
     sending::Outbox,
-    waiting::{WaitId, Waiter, Waiting},
+    waiting::{WaitId, WaitQueue, Waiter},
 };
 use crate::{CloseCode, SessionClosed};
 
@@ -57,9 +57,9 @@ pub(crate) enum SideRole {
 pub(crate) struct Mux {
     role: SideRole,
     /// The limits that we impose on the peer.
-    ours: Allowed,
+    ours: Limits,
     /// The limits that the peer imposes on us.
-    theirs: Allowed,
+    theirs: Limits,
     channels: BTreeMap<u64, ChannelState>,
     /// The ids of the next channel that we open, and of the next that the peer opens.
     next: u64,
@@ -72,9 +72,9 @@ pub(crate) struct Mux {
     inbox: Inbox,
     ended: Option<SessionClosed>,
     /// Tasks waiting to open a channel, to accept one, or for the session to close.
-    opening: Waiting,
-    accepting: Waiting,
-    ending: Waiting,
+    open_waiters: WaitQueue,
+    accept_waiters: WaitQueue,
+    close_waiters: WaitQueue,
     last_wait: WaitId,
     /// Tasks that are ready to make progress. The owner of this value wakes them.
     woken: Vec<Waker>,
@@ -84,8 +84,8 @@ pub(crate) struct Mux {
 
 impl Mux {
     /// Creates a side that imposes the limits `ours` on the peer, and obeys the limits `theirs`. It buffers
-    /// at most `queued_max` unsent bytes, plus one turn per channel.
-    pub(crate) fn new(role: SideRole, ours: Allowed, theirs: Allowed, queued_max: usize) -> Self {
+    /// at most `queued_max` unsent bytes, plus `TURN_BYTES` per channel.
+    pub(crate) fn new(role: SideRole, ours: Limits, theirs: Limits, queued_max: usize) -> Self {
         let (next, next_peer) = match role {
             SideRole::Dialer => (0, 1),
             SideRole::Acceptor => (1, 0),
@@ -102,9 +102,9 @@ impl Mux {
             outbox: Outbox::new(theirs.session_window, queued_max),
             inbox: Inbox::new(ours.session_window),
             ended: None,
-            opening: Waiting::default(),
-            accepting: Waiting::default(),
-            ending: Waiting::default(),
+            open_waiters: WaitQueue::default(),
+            accept_waiters: WaitQueue::default(),
+            close_waiters: WaitQueue::default(),
             last_wait: WaitId::default(),
             woken: Vec::new(),
         }
@@ -116,7 +116,7 @@ impl Mux {
 
     /// Whether the session is open, with nothing to send and no task to wake.
     #[inline]
-    pub(crate) fn is_quiet(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.ended.is_none() && self.woken.is_empty() && !self.has_output()
     }
 
@@ -140,7 +140,7 @@ impl Mux {
 
     /// Drops a waiter's waker, which would otherwise keep its task's memory alive.
     fn end_wait(&mut self, id: WaitId) {
-        for waiting in [&mut self.opening, &mut self.accepting, &mut self.ending] {
+        for waiting in [&mut self.open_waiters, &mut self.accept_waiters, &mut self.close_waiters] {
             waiting.forget(id);
         }
     }
@@ -150,7 +150,7 @@ impl Mux {
             return Poll::Ready(Err(ended.clone()));
         }
         if self.open[self.role as usize] >= self.theirs.channels_max {
-            return self.opening.wait(waiter);
+            return self.open_waiters.wait(waiter);
         }
         let id = self.next;
         self.next += 2;
@@ -163,14 +163,14 @@ impl Mux {
         match (self.unaccepted.pop_front(), &self.ended) {
             (Some(id), _) => Poll::Ready(Ok(id)),
             (None, Some(ended)) => Poll::Ready(Err(ended.clone())),
-            (None, None) => self.accepting.wait(waiter),
+            (None, None) => self.accept_waiters.wait(waiter),
         }
     }
 
     fn poll_ended(&mut self, waiter: Waiter<'_>) -> Poll<SessionClosed> {
         match &self.ended {
             Some(ended) => Poll::Ready(ended.clone()),
-            None => self.ending.wait(waiter),
+            None => self.close_waiters.wait(waiter),
         }
     }
 
@@ -190,7 +190,7 @@ impl Mux {
         }
         self.ended = Some(reason);
         self.outbox.clear();
-        for waiting in [&mut self.opening, &mut self.accepting, &mut self.ending] {
+        for waiting in [&mut self.open_waiters, &mut self.accept_waiters, &mut self.close_waiters] {
             waiting.wake(&mut self.woken);
         }
         for channel in self.channels.values_mut() {
@@ -213,17 +213,17 @@ impl Mux {
     /// Handles one direction of a channel closing. Once both are closed, the side that opened the channel may
     /// open another.
     fn direction_ended(&mut self, id: u64) {
-        if self.channels.get(&id).is_some_and(ChannelState::is_over) {
+        if self.channels.get(&id).is_some_and(ChannelState::is_closed) {
             self.open[opener(id)] -= 1;
             if opener(id) == self.role as usize {
-                self.opening.wake(&mut self.woken);
+                self.open_waiters.wake(&mut self.woken);
             }
             self.forget_if_unused(id);
         }
     }
 
     fn forget_if_unused(&mut self, id: u64) {
-        let over = |channel: &ChannelState| channel.is_over() || self.ended.is_some();
+        let over = |channel: &ChannelState| channel.is_closed() || self.ended.is_some();
         if self.channels.get(&id).is_some_and(|channel| over(channel) && !channel.is_held()) {
             self.channels.remove(&id);
         }
@@ -250,9 +250,12 @@ impl Mux {
         assert!(shared.sum::<usize>() <= self.outbox.queued_max);
         let theirs = self.open[1 - self.role as usize];
         assert!(theirs <= self.ours.channels_max);
-        let noted = self.outbox.notices.len() + self.outbox.blocked.len() + self.unaccepted.len();
+        let queue_entries = self.outbox.notices.len() + self.outbox.blocked.len() + self.unaccepted.len();
         let channels_max = u64::from(self.ours.channels_max) + u64::from(self.theirs.channels_max);
-        assert!(noted as u64 <= 3 * channels_max, "{noted} notes for {channels_max} channels");
+        assert!(
+            queue_entries as u64 <= 3 * channels_max,
+            "{queue_entries} queue entries for {channels_max} channels"
+        );
     }
 }
 

@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn other_texts_are_refused() {
+    fn invalid_strings_are_rejected() {
         for text in ["", "lobby", "aaaaaaaaaaaaaaaaaaaaaaaaa1", "aaaaaaaaaaaaaaaaaaaaaaaaaaa"] {
             assert_eq!(text.parse::<NodeId>(), Err(ParseNodeIdError), "{text}");
         }

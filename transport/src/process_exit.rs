@@ -29,8 +29,8 @@ pub async fn is_deserted(address: &Address) -> bool {
 
 #[cfg(unix)]
 async fn is_socket_deserted(path: &str) -> bool {
-    // The OS closes a killed process's sockets one by one, so its listener may briefly outlive its sessions.
-    // This connection closes when the listener does.
+    // Wait briefly for this probe connection to close, which happens when the listener does. The OS closes a
+    // killed process's sockets one by one, so its listener may outlive its sessions.
     let stays_open = match UnixStream::connect(path).await {
         Ok(mut stream) => timeout(EXIT_GRACE, stream.read_u8()).await.is_err(),
         Err(_) => false,
@@ -43,14 +43,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_an_exit_confirmed_by_the_system_counts() {
+    async fn only_a_unix_socket_can_prove_an_exit() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = Address::tcp(listener.local_addr().unwrap());
         drop(listener);
-        assert!(!is_deserted(&address).await, "each host has a loopback address");
-        assert!(!is_deserted(&Address::memory("lobby")).await, "nothing is known");
+        assert!(!is_deserted(&address).await, "a loopback address may refer to another host");
+        assert!(!is_deserted(&Address::memory("lobby")).await, "the OS knows no memory addresses");
         let quic: Address = "quic://127.0.0.1:1".parse().unwrap();
-        assert!(!is_deserted(&quic).await, "silence proves nothing");
+        assert!(!is_deserted(&quic).await, "no response does not prove an exit");
     }
 
     #[cfg(unix)]
@@ -59,7 +59,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("node.sock");
         let address = Address::unix(path.to_str().unwrap());
-        assert!(is_deserted(&address).await, "there is none");
+        assert!(is_deserted(&address).await, "the socket does not exist");
         let listener = tokio::net::UnixListener::bind(&path).unwrap();
         assert!(!is_deserted(&address).await);
         // The file stays, as after a kill.
@@ -75,6 +75,6 @@ mod tests {
         let address = Address::unix(path.to_str().unwrap());
         let listener = tokio::net::UnixListener::bind(&path).unwrap();
         let (is_deserted, ()) = tokio::join!(biased; is_deserted(&address), async { drop(listener) });
-        assert!(is_deserted, "the process was about to end");
+        assert!(is_deserted, "the listener closed during the probe");
     }
 }

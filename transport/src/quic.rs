@@ -39,7 +39,7 @@ mod send_buffer;
 mod session;
 mod socket;
 
-pub(crate) use self::join_client::{Answered, ask_for_certificate};
+pub(crate) use self::join_client::{JoinReply, ask_for_certificate};
 pub use self::{config::QuicConfig, congestion::CongestionControl, endpoint::QuicEndpoint};
 
 /// The byte that an acceptor sends to confirm that it has accepted the dialer.

@@ -2,7 +2,7 @@
 //!
 //! A [`Session`] is an authenticated connection between two nodes. It carries [`Channel`]s: ordered,
 //! flow-controlled, bidirectional byte streams that either side can open. The layers above this crate use
-//! only these types; `tests/conformance.rs` runs one suite against every implementation.
+//! only these types; `tests/transports` runs one suite against every implementation.
 
 use std::{fmt, time::Duration};
 
@@ -106,7 +106,7 @@ impl CloseCode {
 #[non_exhaustive]
 pub enum SessionClosed {
     /// This side closed the session.
-    #[error("closed here ({code}){}", after(reason))]
+    #[error("closed here ({code}){}", reason_suffix(reason))]
     Local {
         /// The code that we sent.
         code: CloseCode,
@@ -114,7 +114,7 @@ pub enum SessionClosed {
         reason: String,
     },
     /// The peer closed the session deliberately.
-    #[error("closed by the peer ({code}){}", after(reason))]
+    #[error("closed by the peer ({code}){}", reason_suffix(reason))]
     Peer {
         /// The code that the peer sent.
         code: CloseCode,
@@ -158,7 +158,7 @@ impl fmt::Display for CloseCode {
 }
 
 /// Formats the reason to follow the code in a message.
-fn after(reason: &str) -> String {
+fn reason_suffix(reason: &str) -> String {
     if reason.is_empty() { String::new() } else { format!(": {reason}") }
 }
 
@@ -173,7 +173,7 @@ mod tests {
 
     #[test]
     fn a_close_code_is_displayed_in_words() {
-        for (code, reason, told) in [
+        for (code, reason, message) in [
             (
                 CloseCode::SHUTDOWN,
                 "the node is stopping",
@@ -182,7 +182,7 @@ mod tests {
             (CloseCode::DROPPED, "", "closed by the peer (not used any more)"),
             (CloseCode(77), "of a newer version", "closed by the peer (code 77): of a newer version"),
         ] {
-            assert_eq!(SessionClosed::Peer { code, reason: reason.to_owned() }.to_string(), told);
+            assert_eq!(SessionClosed::Peer { code, reason: reason.to_owned() }.to_string(), message);
         }
     }
 }

@@ -45,44 +45,50 @@ const UNDECIDED_MAX: usize = 1024;
 /// [`next`](Self::next) is polled.
 pub(crate) struct Acceptor {
     dispatcher: Arc<Dispatcher>,
-    undecided: FuturesUnordered<Abortable<BoxFuture<'static, Received>>>,
+    undecided: FuturesUnordered<Abortable<BoxFuture<'static, Dispatched>>>,
     /// The abort handles of these connections, oldest first.
     abort_handles: BTreeMap<u64, AbortHandle>,
-    entered: u64,
+    next_number: u64,
 }
 
 /// A peer that requests a session. The next bytes on its stream are a complete TLS ClientHello.
-pub(crate) struct Caller {
+pub(crate) struct SessionRequest {
     pub(crate) stream: Box<dyn ByteStream>,
     pub(crate) ends: Ends,
 }
 
-struct Received {
+struct Dispatched {
     number: u64,
-    caller: Option<Caller>,
+    session_request: Option<SessionRequest>,
 }
 
 // === impl Acceptor ===
 
 impl Acceptor {
     pub(crate) fn new(dispatcher: Arc<Dispatcher>) -> Self {
-        Self { dispatcher, undecided: FuturesUnordered::new(), abort_handles: BTreeMap::new(), entered: 0 }
+        Self {
+            dispatcher,
+            undecided: FuturesUnordered::new(),
+            abort_handles: BTreeMap::new(),
+            next_number: 0,
+        }
     }
 
     /// Adds a newly accepted connection.
-    pub(crate) fn enter(&mut self, stream: Box<dyn ByteStream>, ends: Ends) {
+    pub(crate) fn add_connection(&mut self, stream: Box<dyn ByteStream>, ends: Ends) {
         if self.abort_handles.len() >= UNDECIDED_MAX
             && let Some((_, oldest)) = self.abort_handles.pop_first()
         {
             oldest.abort();
         }
-        let (number, dispatcher) = (self.entered, Arc::clone(&self.dispatcher));
-        let received: BoxFuture<'static, Received> =
-            Box::pin(async move { Received { number, caller: dispatcher.receive(stream, ends).await } });
+        let (number, dispatcher) = (self.next_number, Arc::clone(&self.dispatcher));
+        let received: BoxFuture<'static, Dispatched> = Box::pin(async move {
+            Dispatched { number, session_request: dispatcher.receive(stream, ends).await }
+        });
         let (abort_handle, registration) = AbortHandle::new_pair();
         self.undecided.push(Abortable::new(received, registration));
         self.abort_handles.insert(number, abort_handle);
-        self.entered += 1;
+        self.next_number += 1;
     }
 
     /// Closes all connections that are still pending.
@@ -95,12 +101,12 @@ impl Acceptor {
     ///
     /// # Cancel safety
     /// Cancel safe: no peer is lost.
-    pub(crate) async fn next(&mut self) -> Caller {
+    pub(crate) async fn next(&mut self) -> SessionRequest {
         while let Some(received) = self.undecided.next().await {
-            let Ok(Received { number, caller }) = received else { continue };
+            let Ok(Dispatched { number, session_request }) = received else { continue };
             self.abort_handles.remove(&number);
-            if let Some(caller) = caller {
-                return caller;
+            if let Some(session_request) = session_request {
+                return session_request;
             }
         }
         pending().await

@@ -58,12 +58,12 @@ pub struct StdioEndpoint(Arc<Process>);
 /// State shared by the listener, the dialer and the session of one endpoint.
 struct Process {
     sessions: Sessions,
-    other: Mutex<Other>,
+    other: Mutex<OtherProcess>,
     closed: CancellationToken,
 }
 
 /// The process at the other end.
-enum Other {
+enum OtherProcess {
     /// A child that is spawned for each dial.
     Command(Box<Command>),
     /// A process that is already running.
@@ -95,7 +95,7 @@ impl StdioEndpoint {
         config: StreamConfig,
     ) -> Result<Self, BindError> {
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        Self::new(Other::Command(Box::new(command)), credentials, config)
+        Self::new(OtherProcess::Command(Box::new(command)), credentials, config)
     }
 
     /// Creates a parent endpoint for a child that is already running. It can be dialled once.
@@ -108,7 +108,7 @@ impl StdioEndpoint {
             let why = "the child needs `stdin(Stdio::piped())` and `stdout(Stdio::piped())`";
             failed(io::Error::new(io::ErrorKind::InvalidInput, why))
         })?;
-        Self::new(Other::Running(Box::new(stream)), credentials, config)
+        Self::new(OtherProcess::Running(Box::new(stream)), credentials, config)
     }
 
     /// Creates a child endpoint, which takes over this process's standard input and output for one session
@@ -119,7 +119,7 @@ impl StdioEndpoint {
     /// are then left unchanged.
     pub fn of_parent(credentials: Credentials, config: StreamConfig) -> Result<Self, BindError> {
         config.validate()?;
-        Self::new(Other::Running(Box::new(parent::take().map_err(failed)?)), credentials, config)
+        Self::new(OtherProcess::Running(Box::new(parent::take().map_err(failed)?)), credentials, config)
     }
 
     /// Creates an endpoint over any two streams, such as pipes that this process has inherited. It can be
@@ -133,10 +133,10 @@ impl StdioEndpoint {
         credentials: Credentials,
         config: StreamConfig,
     ) -> Result<Self, BindError> {
-        Self::new(Other::Running(Box::new(Pipes::new(input, output))), credentials, config)
+        Self::new(OtherProcess::Running(Box::new(Pipes::new(input, output))), credentials, config)
     }
 
-    fn new(other: Other, credentials: Credentials, config: StreamConfig) -> Result<Self, BindError> {
+    fn new(other: OtherProcess, credentials: Credentials, config: StreamConfig) -> Result<Self, BindError> {
         config.validate()?;
         let sessions = Sessions::new(Arc::new(Tls::new(credentials)), config);
         Ok(Self(Arc::new(Process { sessions, other: Mutex::new(other), closed: CancellationToken::new() })))
@@ -192,17 +192,17 @@ fn ends() -> Ends {
 
 impl Process {
     /// Takes the stream to the other process, or spawns the child.
-    fn reach(&self) -> Result<Box<dyn ByteStream>, String> {
+    fn take_stream(&self) -> Result<Box<dyn ByteStream>, String> {
         let mut other = self.other.lock();
-        if let Other::Command(command) = &mut *other {
+        if let OtherProcess::Command(command) = &mut *other {
             let program = command.as_std().get_program().to_string_lossy().into_owned();
             let child = command.spawn().map_err(|error| format!("`{program}` failed to start: {error}"))?;
-            let stream = ChildStream::new(child).expect("its input and output are piped");
+            let stream = ChildStream::new(child).expect("the command has piped input and output");
             return Ok(Box::new(stream));
         }
-        match std::mem::replace(&mut *other, Other::Taken) {
-            Other::Running(stream) => Ok(stream),
-            Other::Command(_) | Other::Taken => {
+        match std::mem::replace(&mut *other, OtherProcess::Taken) {
+            OtherProcess::Running(stream) => Ok(stream),
+            OtherProcess::Command(_) | OtherProcess::Taken => {
                 Err("these pipes have already been used for a session".to_owned())
             }
         }
@@ -220,8 +220,9 @@ impl fmt::Debug for Process {
 #[async_trait]
 impl Listener for StdioListener {
     async fn accept(&self) -> Option<Incoming> {
-        let is_waiting = matches!(&*self.0.other.lock(), Other::Running(_)) && !self.0.closed.is_cancelled();
-        let stream = is_waiting.then(|| self.0.reach().ok()).flatten();
+        let is_waiting =
+            matches!(&*self.0.other.lock(), OtherProcess::Running(_)) && !self.0.closed.is_cancelled();
+        let stream = is_waiting.then(|| self.0.take_stream().ok()).flatten();
         let Some(stream) = stream else {
             self.0.closed.cancelled().await;
             return None;
@@ -246,8 +247,8 @@ impl Dialer for StdioDialer {
         if *address != Address::Stdio {
             return Err(DialError::Scheme(address.clone()));
         }
-        let reached = self.0.reach();
-        let stream = reached.map_err(|reason| DialError::Transport { address: address.clone(), reason })?;
+        let taken = self.0.take_stream();
+        let stream = taken.map_err(|reason| DialError::Transport { address: address.clone(), reason })?;
         self.0.sessions.dial_over(stream, ends(), address, expected).await
     }
 }

@@ -31,7 +31,7 @@ use webpki::anchor_from_trusted_cert;
 
 use self::visitor::VisitorVerifier;
 pub(crate) use self::{
-    admission::{Admission, Proven},
+    admission::{Admission, ProvenKey},
     join_verifier::{JoinSetup, joining},
 };
 use crate::{
@@ -102,7 +102,8 @@ impl Tls {
             .with_client_cert_resolver(presented(&credentials));
         config.alpn_protocols = vec![protocol.to_vec()];
         config.enable_sni = false;
-        // A resumed session would skip the certificate check, and could outlive the certificate.
+        // Disable resumption: a resumed session would skip the certificate check, and could outlive the
+        // certificate.
         config.resumption = Resumption::disabled();
         Ok(HandshakeSetup { config, verdict })
     }
@@ -155,8 +156,8 @@ impl Tls {
         let credentials = self.credentials();
         let verifier = self.verifier(&credentials, None);
         let verdict = Arc::clone(&verifier.verdict);
-        // Without CA hints, a browser offers its user every certificate that it has, and the mesh would
-        // reject them.
+        // Send our CAs as hints. Without them, a browser offers its user every certificate that it has, and
+        // the mesh would reject them.
         let anchors = credentials.authorities().iter().filter_map(|one| anchor_from_trusted_cert(one).ok());
         let hints = anchors.map(|anchor| DistinguishedName::in_sequence(&anchor.subject)).collect();
         let certificate = certificate.unwrap_or_else(|| presented(&credentials));

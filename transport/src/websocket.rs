@@ -63,12 +63,12 @@ pub(crate) struct Web {
 impl Web {
     pub(crate) fn new(config: &WebConfig) -> Result<Self, ConfigError> {
         config.validate()?;
-        let wrong = |field, rule| move |_unusable| ConfigError { field, rule };
+        let config_error = |field, rule| move |_unusable| ConfigError { field, rule };
         let dialing = tls::client(config.authorities.as_deref(), tls::PROTOCOL)
-            .map_err(wrong("web.authorities", "must be certificates of authorities"))?;
+            .map_err(config_error("web.authorities", "must be certificates of authorities"))?;
         let accepting = config.certificate.as_ref().map(tls::server).transpose();
         let accepting =
-            accepting.map_err(wrong("web.certificate", "must be a certificate with its own key"))?;
+            accepting.map_err(config_error("web.certificate", "must be a certificate with its own key"))?;
         Ok(Self { proxy: config.proxy.clone(), dialing, accepting })
     }
 
@@ -99,7 +99,7 @@ impl Web {
             let name = ServerName::try_from(host.clone()).map_err(io::Error::other)?;
             let connector = TlsConnector::from(Arc::clone(&self.dialing));
             let connected = connector.connect(name, connection).await;
-            connection = Box::new(connected.map_err(|error| outer_tls(&error))?);
+            connection = Box::new(connected.map_err(|error| outer_tls_error(&error))?);
         }
         let host = if host.contains(':') { format!("[{host}]") } else { host.clone() };
         let mut request =
@@ -118,8 +118,8 @@ impl Web {
 }
 
 /// Builds a `ws` or `wss` address with the host and port of another address.
-pub(crate) fn address(place: &Address, path: &str, is_tls: bool) -> Address {
-    let Some((host, port)) = place.host_and_port() else { return place.clone() };
+pub(crate) fn address(base: &Address, path: &str, is_tls: bool) -> Address {
+    let Some((host, port)) = base.host_and_port() else { return base.clone() };
     let (host, path) = (host.to_owned(), path.to_owned());
     if is_tls { Address::Wss { host, port, path } } else { Address::Ws { host, port, path } }
 }
@@ -143,15 +143,15 @@ pub(crate) async fn accept(connection: impl ByteStream) -> io::Result<impl ByteS
     Ok(MessageBytes::new(accepted.map_err(refused)?, PING_EVERY))
 }
 
-fn outer_tls(error: &io::Error) -> io::Error {
-    let next = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+fn outer_tls_error(error: &io::Error) -> io::Error {
+    let hint = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(rustls::Error::InvalidCertificate(_)) => {
             "; it needs the certificate of a server (CA:FALSE) for this host, from a public authority or from \
              one of --web-authority"
         }
         _ => "",
     };
-    io::Error::new(error.kind(), format!("the TLS of its web server: {error}{next}"))
+    io::Error::new(error.kind(), format!("the TLS of its web server: {error}{hint}"))
 }
 
 fn refused(error: tungstenite::Error) -> io::Error {

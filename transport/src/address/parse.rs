@@ -34,10 +34,10 @@ const EXAMPLE_PORT: u16 = 4433;
 /// The path used in a suggested address if the input has none.
 const EXAMPLE_PATH: &str = "/run/qmesh.sock";
 
-/// An address split into its scheme and the remainder.
-struct SchemeAndPlace<'a> {
+/// An address split into its scheme and its location: the host, port and path that follow the scheme.
+struct SchemeAndLocation<'a> {
     scheme: HostScheme,
-    place: &'a str,
+    location: &'a str,
 }
 
 /// The problem with a Unix socket path, and a valid address to suggest.
@@ -58,34 +58,34 @@ impl FromStr for Address {
     type Err = ParseAddressError;
 
     fn from_str(text: &str) -> Result<Self, ParseAddressError> {
-        let typed = text.trim_start();
-        if let Some(name) = strip_prefix(typed, "memory://") {
+        let input = text.trim_start();
+        if let Some(name) = strip_prefix(input, "memory://") {
             let parse_error = || parse_error(text, "it has no name", Self::memory("lobby"));
             return if name.is_empty() { Err(parse_error()) } else { Ok(Self::memory(name)) };
         }
-        let typed = typed.trim_end();
-        if let Some(name) = strip_prefix(typed, "relay://").filter(|name| crate::is_name(name)) {
+        let input = input.trim_end();
+        if let Some(name) = strip_prefix(input, "relay://").filter(|name| crate::is_name(name)) {
             return Ok(Self::Relay(name.to_owned()));
         }
         // In `unix:4433`, `unix` is a host.
-        let behind = |scheme| strip_prefix(typed, scheme).filter(|rest| rest.parse::<u16>().is_err());
-        if let Some(path) = behind("unix:") {
+        let after_prefix = |scheme| strip_prefix(input, scheme).filter(|rest| rest.parse::<u16>().is_err());
+        if let Some(path) = after_prefix("unix:") {
             return unix(path)
                 .map_err(|BadSocketPath { problem, example }| parse_error(text, problem, example));
         }
-        if let Some(rest) = behind("stdio:") {
+        if let Some(rest) = after_prefix("stdio:") {
             let parse_error = || parse_error(text, "this scheme is the whole address", Self::Stdio);
             return if rest.trim_matches('/').is_empty() { Ok(Self::Stdio) } else { Err(parse_error()) };
         }
-        let Some(SchemeAndPlace { scheme, place }) = HostScheme::of(typed) else {
-            let place = typed.split_once("://").map_or(typed, |(_, place)| place);
+        let Some(SchemeAndLocation { scheme, location }) = HostScheme::split_off(input) else {
+            let location = input.split_once("://").map_or(input, |(_, location)| location);
             let problem = "its scheme is not quic, tcp, unix, ws, wss, stdio or memory";
-            return Err(parse_error(text, problem, HostScheme::Quic.suggest(place)));
+            return Err(parse_error(text, problem, HostScheme::Quic.suggest(location)));
         };
-        let end = place.find(['/', '?']).unwrap_or(place.len());
-        let (place, path) = place.split_at(end);
-        let read = scheme.read(place, path);
-        read.map_err(|problem| parse_error(text, problem, scheme.suggest(place)))
+        let end = location.find(['/', '?']).unwrap_or(location.len());
+        let (location, path) = location.split_at(end);
+        let read = scheme.read(location, path);
+        read.map_err(|problem| parse_error(text, problem, scheme.suggest(location)))
     }
 }
 
@@ -93,26 +93,30 @@ impl FromStr for Address {
 
 impl HostScheme {
     /// Splits off the scheme, which defaults to QUIC. Returns `None` if the scheme is unknown.
-    fn of(typed: &str) -> Option<SchemeAndPlace<'_>> {
+    fn split_off(input: &str) -> Option<SchemeAndLocation<'_>> {
         for (name, scheme) in HOST_SCHEMES {
-            let Some(rest) = strip_prefix(typed, name) else { continue };
-            if let Some(place) = rest.strip_prefix("//") {
-                return Some(SchemeAndPlace { scheme, place });
+            let Some(rest) = strip_prefix(input, name) else { continue };
+            if let Some(location) = rest.strip_prefix("//") {
+                return Some(SchemeAndLocation { scheme, location });
             }
             // `quic:127.0.0.1:4433` lacks its slashes; in `quic:4433`, `quic` is the host.
             if rest.contains(':') {
-                return Some(SchemeAndPlace { scheme, place: rest });
+                return Some(SchemeAndLocation { scheme, location: rest });
             }
         }
-        if typed.contains("://") { None } else { Some(SchemeAndPlace { scheme: Self::Quic, place: typed }) }
+        if input.contains("://") {
+            None
+        } else {
+            Some(SchemeAndLocation { scheme: Self::Quic, location: input })
+        }
     }
 
-    fn read(self, place: &str, path: &str) -> Result<Address, &'static str> {
-        let HostAndPort { host, port } = host_and_port(place)?;
+    fn read(self, location: &str, path: &str) -> Result<Address, &'static str> {
+        let HostAndPort { host, port } = host_and_port(location)?;
         let port = port.filter(|port| !port.is_empty());
         let port = port.map(|port| port.parse().map_err(|_no_number| "its port is not a number up to 65535"));
-        let missing = if place.parse::<u16>().is_ok() { "it has no host" } else { "it has no port" };
-        let port = port.transpose()?.or_else(|| self.own_port()).ok_or(missing)?;
+        let missing = if location.parse::<u16>().is_ok() { "it has no host" } else { "it has no port" };
+        let port = port.transpose()?.or_else(|| self.default_port()).ok_or(missing)?;
         let path = match self {
             Self::Quic | Self::Tcp if !["", "/"].contains(&path) => return Err("it has a path"),
             Self::Ws | Self::Wss if !is_url_path(path) => {
@@ -124,7 +128,7 @@ impl HostScheme {
     }
 
     /// The default port of this scheme, if it has one.
-    const fn own_port(self) -> Option<u16> {
+    const fn default_port(self) -> Option<u16> {
         match self {
             Self::Quic | Self::Tcp => None,
             Self::Ws => Some(WS_PORT),
@@ -143,14 +147,14 @@ impl HostScheme {
         }
     }
 
-    /// The closest valid address to `place`, for error messages.
-    fn suggest(self, place: &str) -> Address {
-        let place = place.split('/').next().unwrap_or_default().replace(['[', ']'], "");
+    /// The closest valid address to `location`, for error messages.
+    fn suggest(self, location: &str) -> Address {
+        let location = location.split('/').next().unwrap_or_default().replace(['[', ']'], "");
         let is_v6 = |host: &str| host.parse::<Ipv6Addr>().is_ok();
-        let (host, port) = match place.rsplit_once(':') {
+        let (host, port) = match location.rsplit_once(':') {
             Some((host, port)) if is_v6(host) => (host, port),
-            _ if is_v6(&place) => (place.as_str(), ""),
-            _ => place.split_once(':').unwrap_or((&place, "")),
+            _ if is_v6(&location) => (location.as_str(), ""),
+            _ => location.split_once(':').unwrap_or((&location, "")),
         };
         let (host, port) = match host.parse::<u16>() {
             Ok(_) if port.is_empty() => ("127.0.0.1", host),
@@ -158,7 +162,7 @@ impl HostScheme {
             _ if is_host(host) => (host, port),
             _ => ("10.0.0.5", ""),
         };
-        let port = port.parse().ok().or_else(|| self.own_port()).unwrap_or(EXAMPLE_PORT);
+        let port = port.parse().ok().or_else(|| self.default_port()).unwrap_or(EXAMPLE_PORT);
         self.address(host, port, "/")
     }
 }
@@ -199,14 +203,14 @@ fn unix(rest: &str) -> Result<Address, BadSocketPath> {
 }
 
 /// Splits a host from its port, if there is one.
-fn host_and_port(place: &str) -> Result<HostAndPort<'_>, &'static str> {
-    let (host, port) = match place.strip_prefix('[') {
+fn host_and_port(location: &str) -> Result<HostAndPort<'_>, &'static str> {
+    let (host, port) = match location.strip_prefix('[') {
         Some(inner) => {
-            let (host, behind) = inner.split_once(']').ok_or("its bracket is not closed")?;
-            (host, behind.strip_prefix(':'))
+            let (host, after_prefix) = inner.split_once(']').ok_or("its bracket is not closed")?;
+            (host, after_prefix.strip_prefix(':'))
         }
-        None if place.matches(':').count() > 1 => return Err("an IPv6 address needs brackets"),
-        None => place.split_once(':').map_or((place, None), |(host, port)| (host, Some(port))),
+        None if location.matches(':').count() > 1 => return Err("an IPv6 address needs brackets"),
+        None => location.split_once(':').map_or((location, None), |(host, port)| (host, Some(port))),
     };
     if host.is_empty() {
         return Err("it has no host");

@@ -24,7 +24,7 @@ fn addresses_round_trip_through_strings() {
 
 #[test]
 fn common_spellings_are_accepted() {
-    for (typed, read) in [
+    for (input, canonical) in [
         ("10.0.0.5:4433", "quic://10.0.0.5:4433"),
         ("localhost:4433", "quic://localhost:4433"),
         ("[::1]:4433", "quic://[::1]:4433"),
@@ -46,7 +46,7 @@ fn common_spellings_are_accepted() {
         ("stdio:1", "quic://stdio:1"),
         ("Memory://lobby/ ", "memory://lobby/ "),
     ] {
-        assert_eq!(typed.parse::<Address>().map(|address| address.to_string()), Ok(read.to_owned()));
+        assert_eq!(input.parse::<Address>().map(|address| address.to_string()), Ok(canonical.to_owned()));
     }
 }
 
@@ -101,9 +101,9 @@ fn a_node_listens_on_localhost_and_on_link_local_addresses() {
 #[test]
 fn localhost_is_loopback() {
     let is_loopback = |text: &str| text.parse::<Address>().unwrap().is_loopback();
-    let own =
+    let loopback =
         ["localhost:1", "127.0.0.2:1", "[::1]:1", "tcp://localhost:1", "ws://[::1]/", "unix:///a", "stdio:"];
-    assert!(own.into_iter().all(is_loopback));
+    assert!(loopback.into_iter().all(is_loopback));
     let others =
         ["10.0.0.5:1", "mesh.example:1", "tcp://10.0.0.5:1", "wss://mesh.example/", "memory://localhost"];
     assert!(!others.into_iter().any(is_loopback));

@@ -127,9 +127,10 @@ impl Authority {
     /// [`IdentityError::OtherMesh`] if the existing CA belongs to another mesh.
     pub fn open_or_init(dir: &Path, mesh: &str) -> Result<Self, IdentityError> {
         check_name(mesh)?;
-        // An existing CA is always complete, so this works without write access to the directory.
+        // Try to open the CA before taking the lock, so that this works without write access to the
+        // directory. An existing CA is always complete.
         let authority = match Self::open(dir) {
-            Err(IdentityError::NoAuthority(_)) => Self::make_first(dir, mesh)?,
+            Err(IdentityError::NoAuthority(_)) => Self::create_if_missing(dir, mesh)?,
             opened => opened?,
         };
         if authority.mesh() == mesh {
@@ -140,7 +141,7 @@ impl Authority {
     }
 
     /// Creates a CA in `dir`, unless another process has just created one.
-    pub(super) fn make_first(dir: &Path, mesh: &str) -> Result<Self, IdentityError> {
+    pub(super) fn create_if_missing(dir: &Path, mesh: &str) -> Result<Self, IdentityError> {
         let _lock = files::lock(dir)?;
         match Self::open(dir) {
             Err(IdentityError::NoAuthority(_)) => Self::create(dir, mesh),
@@ -211,20 +212,20 @@ impl Authority {
             SpiffeId { mesh: self.mesh().to_owned(), role: options.role, name: options.name.clone() };
         let IssueOptions { not_before, mut not_after, .. } = *options;
         if let Some(end) = self.intermediate_expires_at() {
-            if self.has_ended(SystemTime::now()) {
-                return Err(self.ended());
+            if self.has_expired(SystemTime::now()) {
+                return Err(self.expired_error());
             }
             not_after = not_after.min(end);
         }
         let validity = Validity { not_before, not_after };
         let mut params = template(&options.name, &spiffe.to_string(), validity)?;
-        name_list(&mut params, self.number_after(options.lineage.issued_under))?;
+        record_list_number(&mut params, self.number_for_renewal(options.lineage.issued_under))?;
         let issuer = self.0.intermediate.as_ref().and_then(|intermediate| intermediate.host.as_ref());
         options.lineage.write(&mut params, issuer);
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        // SPIFFE requires both purposes in every certificate. The role is what stops a client from being
-        // dialled.
+        // Set both purposes, as SPIFFE requires for every certificate. Only the role prevents a client from
+        // being dialled.
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth];
         let own = params.signed_by(key, &self.0.issuer)?.pem();
@@ -243,18 +244,18 @@ impl Authority {
     /// The CA directory, or `None` for an in-memory CA.
     pub(super) fn dir(&self) -> Option<&Path> {
         match &self.0.revoked {
-            StoredRevocations::In(dir) => Some(dir),
+            StoredRevocations::Directory(dir) => Some(dir),
             StoredRevocations::Memory(_) => None,
         }
     }
 
     /// Whether this is an intermediate CA that has expired.
-    pub(super) fn has_ended(&self, now: SystemTime) -> bool {
+    pub(super) fn has_expired(&self, now: SystemTime) -> bool {
         self.intermediate_expires_at().is_some_and(|end| end <= now)
     }
 
     /// The error to return when this CA has expired.
-    pub(super) fn ended(&self) -> IdentityError {
+    pub(super) fn expired_error(&self) -> IdentityError {
         let dir = self.dir().unwrap_or_else(|| Path::new(".")).to_owned();
         IdentityError::AuthorityEnded { dir, owner: self.owner().unwrap_or("NAME").to_owned() }
     }
@@ -269,14 +270,15 @@ impl Authority {
         &self.0.revoked
     }
 
-    /// Signs `text`, which must not start like a certificate.
+    /// Signs `text`. It must not start like a certificate, or the signature could be mistaken for a
+    /// certificate's.
     pub(super) fn sign(&self, text: &[u8]) -> Result<Vec<u8>, IdentityError> {
         Ok(self.0.issuer.key().sign(text)?)
     }
 
     fn create(dir: &Path, mesh: &str) -> Result<Self, IdentityError> {
         let GeneratedAuthority { authority, key_pem } =
-            Self::generate(mesh, StoredRevocations::In(dir.to_owned()))?;
+            Self::generate(mesh, StoredRevocations::Directory(dir.to_owned()))?;
         // Write the certificate last: if it exists, the CA is complete.
         files::write(&dir.join(KEY_FILE), &key_pem)?;
         files::write(&dir.join(CERTIFICATE_FILE), &authority.0.certificate_pem)?;
@@ -290,7 +292,7 @@ impl Authority {
         let validity = Validity { not_before: now - CLOCK_SKEW, not_after: now + AUTHORITY_LIFETIME };
         let subject = format!("qmesh authority of {mesh}");
         let mut params = template(&subject, &name::mesh_uri(mesh), validity)?;
-        sign_others(&mut params, 1);
+        mark_as_authority(&mut params, 1);
         let key = KeyPair::generate_for(&rcgen::PKCS_ED25519)?;
         let key_pem = key.serialize_pem();
         let signed = params.self_signed(&key)?;
@@ -318,7 +320,7 @@ impl AuthorityFiles {
         let certificate = first_certificate(&certificate_pem)?;
         let mesh = mesh_of(&certificate).ok_or(IdentityError::NotAnAuthority)?;
         let id = authority_id(&certificate).ok_or(IdentityError::NotAnAuthority)?;
-        let revoked = StoredRevocations::In(dir.to_owned());
+        let revoked = StoredRevocations::Directory(dir.to_owned());
         if let Some(key_pem) = files::read(&dir.join(KEY_FILE))? {
             let issuer = issuer_of(&key_pem, &certificate)?;
             let inner = Inner { mesh, certificate_pem, certificate, id, issuer, intermediate: None, revoked };
@@ -339,15 +341,15 @@ impl AuthorityFiles {
 
 // === helpers ===
 
-/// Turns `params` into a CA template that allows up to `below` levels of intermediate CAs.
-pub(super) fn sign_others(params: &mut CertificateParams, below: u8) {
-    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(below));
+/// Turns `params` into a CA template that allows up to `path_length` levels of intermediate CAs.
+pub(super) fn mark_as_authority(params: &mut CertificateParams, path_length: u8) {
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(path_length));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
 }
 
 /// Records the sequence number of the latest revocation list in the subject. Later lists use it to decide
 /// whether the certificate was issued before or after a revocation.
-pub(super) fn name_list(params: &mut CertificateParams, number: u64) -> Result<(), IdentityError> {
+pub(super) fn record_list_number(params: &mut CertificateParams, number: u64) -> Result<(), IdentityError> {
     if number > 0 {
         let number = DnValue::PrintableString(number.to_string().as_str().try_into()?);
         params.distinguished_name.push(DnType::CustomDnType(DN_QUALIFIER.to_vec()), number);

@@ -24,9 +24,9 @@ pub(super) fn template(
         .distinguished_name
         .push(DnType::CommonName, &subject[..subject.floor_char_boundary(COMMON_NAME_CHARS_MAX)]);
     params.subject_alt_names = vec![SanType::URI(uri.try_into()?)];
-    // The default serial number is derived from the key, so it would repeat on renewal. The top bit is 0
-    // because the number must not be negative. The next bit is 1 so that all serial numbers have the same
-    // length.
+    // Use a random serial number: the default is derived from the key, so it would repeat on renewal. The top
+    // bit is 0 because the number must not be negative. The next bit is 1 so that all serial numbers have the
+    // same length.
     let serial = rand::random::<u128>() >> 1 | 1 << 126;
     params.serial_number = Some(SerialNumber::from_slice(&serial.to_be_bytes()));
     params.not_before = date(validity.not_before)?;

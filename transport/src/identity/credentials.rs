@@ -78,9 +78,9 @@ impl Credentials {
         let peer = trust.verify(&chain, unix(validity.not_after))?;
         let signing = any_supported_type(key).map_err(|_unknown| IdentityError::UnsupportedKey)?;
         signing.choose_scheme(&SCHEMES).ok_or(IdentityError::UnsupportedKey)?;
-        let ends = authorities.iter().map(|authority| Ok(Validity::of(authority)?.not_after));
-        let ends = ends.collect::<Result<Vec<_>, IdentityError>>()?;
-        let authority_not_after = ends.into_iter().max().unwrap_or(validity.not_after);
+        let expiry_times = authorities.iter().map(|authority| Ok(Validity::of(authority)?.not_after));
+        let expiry_times = expiry_times.collect::<Result<Vec<_>, IdentityError>>()?;
+        let authority_not_after = expiry_times.into_iter().max().unwrap_or(validity.not_after);
         let derive = hmac::Key::new(hmac::HMAC_SHA256, key.secret_der());
         let certified = CertifiedKey::new(chain, signing);
         certified.keys_match().map_err(|_other| IdentityError::KeyMismatch)?;
@@ -265,7 +265,7 @@ impl Credentials {
         request: &CertificateRequest,
         now: SystemTime,
     ) -> Result<(), IdentityError> {
-        let wanted = match request {
+        let requested_id = match request {
             CertificateRequest::New(request) => NodeId::of_public_key(&request.public_key),
             CertificateRequest::Again(chain) => {
                 let own = chain.first().ok_or(CertificateRefused::Missing)?;
@@ -273,7 +273,7 @@ impl Credentials {
             }
         };
         let issued = self.verify_peer(&pem::certificates(certificate), unix(now))?;
-        if issued.id() == wanted { Ok(()) } else { Err(IdentityError::OtherKey) }
+        if issued.id() == requested_id { Ok(()) } else { Err(IdentityError::OtherKey) }
     }
 
     /// Builds the request with which our node asks for a new certificate for the same key.

@@ -9,7 +9,7 @@ use super::{
     Authority, CLOCK_SKEW, CertificateRefused, INTERMEDIATE_LIFETIME, IdentityError, RETURN_LIFETIME, Role,
     authority::{
         AuthorityFiles, CERTIFICATE_FILE, INTERMEDIATE_FILE, INTERMEDIATE_KEY_FILE, first_certificate,
-        name_list, sign_others,
+        mark_as_authority, record_list_number,
     },
     certificate::template,
     credentials::unix,
@@ -73,7 +73,7 @@ impl Authority {
         let certificate = first_certificate(certificate)?;
         let not_after = Validity::of(&certificate)?.not_after;
         let host = IssuingHost::named_by(&certificate).filter(|host| host.name == owner);
-        let host = host.filter(|_| self.has_made_authority(&certificate));
+        let host = host.filter(|_| self.has_issued_authority(&certificate));
         let host = host.ok_or(IdentityError::Certificate(CertificateRefused::UnknownAuthority))?;
         if self.has_revoked_since(Role::Node, owner, host.issued_under)? {
             return Err(IdentityError::Revoked { role: Role::Node, name: owner.to_owned() });
@@ -94,7 +94,7 @@ impl Authority {
         intermediate.validity.is_half_over(now).then_some(&intermediate.certificate_pem)
     }
 
-    /// Stores the certificate with which the root CA [extended](Self::extend) this CA in its directory,
+    /// Stores the certificate that the root CA returned from [`extend`](Self::extend) in this CA's directory,
     /// unless the current certificate expires later.
     ///
     /// # Errors
@@ -127,12 +127,12 @@ impl Authority {
         let (Some(_), Some(dir)) = (self.intermediate(), self.dir()) else { return self.clone() };
         match AuthorityFiles::read(dir) {
             Ok(AuthorityFiles::Complete(now)) if now.trusted().id == self.trusted().id => now,
-            // The files are being replaced.
+            // The files are being replaced, so keep the loaded CA.
             _ => self.clone(),
         }
     }
 
-    fn has_made_authority(&self, certificate: &CertificateDer<'_>) -> bool {
+    fn has_issued_authority(&self, certificate: &CertificateDer<'_>) -> bool {
         self.intermediate().is_none() && is_signed_authority(certificate, self.trusted().certificate)
     }
 
@@ -151,8 +151,8 @@ impl Authority {
         let mut params = template(&subject, &name::mesh_uri(self.mesh()), validity)?;
         let owner = SpiffeId { mesh: self.mesh().to_owned(), role: Role::Node, name: owner.to_owned() };
         params.subject_alt_names.push(SanType::URI(owner.to_string().try_into()?));
-        name_list(&mut params, self.number_after(first_issued_under))?;
-        sign_others(&mut params, 0);
+        record_list_number(&mut params, self.number_for_renewal(first_issued_under))?;
+        mark_as_authority(&mut params, 0);
         params.use_authority_key_identifier_extension = true;
         Ok(params.signed_by(key, self.issuer())?.pem())
     }

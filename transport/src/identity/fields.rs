@@ -1,8 +1,8 @@
 //! Parses the certificate fields (RFC 5280, section 4.1) that webpki does not expose.
 //!
 //! This module verifies nothing; webpki does that. The `der` crate splits the bytes into values, and this
-//! module maps them to fields by position. A full X.509 library would add a tenth to the build of a small
-//! program.
+//! module maps them to fields by position. A full X.509 library is avoided because it would enlarge the build
+//! of a small program by a tenth.
 
 use std::time::{Duration, SystemTime};
 
@@ -33,12 +33,12 @@ const KEY_USAGE: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.15");
 const BASIC_CONSTRAINTS: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.19");
 
 /// The bit positions of `keyCertSign` and `cRLSign` in the key usage extension.
-const USAGES_OF_AUTHORITIES: [usize; 2] = [5, 6];
+const AUTHORITY_USAGE_BITS: [usize; 2] = [5, 6];
 
-static KEYS_OF_MEMBERS: &[&SignatureAlgorithm] =
+static MEMBER_KEY_ALGORITHMS: &[&SignatureAlgorithm] =
     &[&PKCS_ED25519, &PKCS_ECDSA_P256_SHA256, &PKCS_ECDSA_P384_SHA384];
 /// Additional key algorithms allowed for a CA. A public key does not specify a hash, so any hash will do.
-static KEYS_OF_AUTHORITIES: &[&SignatureAlgorithm] = &[
+static AUTHORITY_KEY_ALGORITHMS: &[&SignatureAlgorithm] = &[
     &PKCS_RSA_SHA256,
     #[cfg(feature = "aws-lc")]
     &rcgen::PKCS_ECDSA_P521_SHA512,
@@ -59,7 +59,7 @@ pub(super) struct CertificateFields<'a> {
 /// An extension, or an attribute of the subject.
 struct Entry<'a> {
     /// The object identifier, without tag and length.
-    kind: &'a [u8],
+    oid: &'a [u8],
     /// `None` for a `UniversalString`.
     tag: Option<Tag>,
     value: &'a [u8],
@@ -81,8 +81,8 @@ pub(super) struct Validity {
 impl<'a> CertificateFields<'a> {
     /// Locates the fields. Returns `None` if the bytes are not a certificate.
     pub(super) fn of(certificate: &'a [u8]) -> Option<Self> {
-        let [signed, _algorithm, signature] = parts(certificate, Tag::Sequence)?[..] else { return None };
-        let fields = parts(signed, Tag::Sequence)?;
+        let [signed, _algorithm, signature] = elements(certificate, Tag::Sequence)?[..] else { return None };
+        let fields = elements(signed, Tag::Sequence)?;
         let first = usize::from(content(fields.first()?, VERSION).is_some());
         let [_serial, _algorithm, _issuer, validity, subject, key, ref optional @ ..] = fields[first..]
         else {
@@ -90,7 +90,7 @@ impl<'a> CertificateFields<'a> {
         };
         let mut extensions = Vec::new();
         if let Some(list) = optional.last().and_then(|field| content(field, EXTENSIONS)) {
-            for extension in parts(list, Tag::Sequence)? {
+            for extension in elements(list, Tag::Sequence)? {
                 extensions.push(Entry::of(extension)?);
             }
         }
@@ -99,17 +99,17 @@ impl<'a> CertificateFields<'a> {
 
     /// Returns the validity period, or `None` if a date is malformed or before 1970.
     pub(super) fn validity(&self) -> Option<Validity> {
-        let [from, to] = parts(self.validity, Tag::Sequence)?[..] else { return None };
-        let moment = |time| SystemTime::UNIX_EPOCH.checked_add(since_1970(time)?);
-        Some(Validity { not_before: moment(from)?, not_after: moment(to)? })
+        let [from, to] = elements(self.validity, Tag::Sequence)?[..] else { return None };
+        let system_time = |time| SystemTime::UNIX_EPOCH.checked_add(unix_time(time)?);
+        Some(Validity { not_before: system_time(from)?, not_after: system_time(to)? })
     }
 
     /// Returns the value of the first subject attribute of this kind.
-    pub(super) fn attribute(&self, kind: &[u64]) -> Option<&'a str> {
-        for set in parts(self.subject, Tag::Sequence)? {
-            for attribute in parts(set, Tag::Set)? {
+    pub(super) fn attribute(&self, oid: &[u64]) -> Option<&'a str> {
+        for set in elements(self.subject, Tag::Sequence)? {
+            for attribute in elements(set, Tag::Set)? {
                 match Entry::of(attribute) {
-                    Some(found) if found.numbers().as_deref() == Some(kind) => return found.text(),
+                    Some(found) if found.arcs().as_deref() == Some(oid) => return found.text(),
                     _ => {}
                 }
             }
@@ -120,10 +120,10 @@ impl<'a> CertificateFields<'a> {
     /// Returns the subject, in the form used as the issuer name of certificates signed with this key.
     pub(super) fn subject(&self) -> Option<DistinguishedName> {
         let mut name = DistinguishedName::new();
-        for set in parts(self.subject, Tag::Sequence)? {
-            let [attribute] = parts(set, Tag::Set)?[..] else { return None };
+        for set in elements(self.subject, Tag::Sequence)? {
+            let [attribute] = elements(set, Tag::Set)?[..] else { return None };
             let attribute = Entry::of(attribute)?;
-            name.push(DnType::from_oid(&attribute.numbers()?), attribute.as_name()?);
+            name.push(DnType::from_oid(&attribute.arcs()?), attribute.as_name()?);
         }
         Some(name)
     }
@@ -133,7 +133,7 @@ impl<'a> CertificateFields<'a> {
     }
 
     pub(super) fn is_authority(&self) -> bool {
-        let constraints = self.extension(&BASIC_CONSTRAINTS).and_then(|value| parts(value, Tag::Sequence));
+        let constraints = self.extension(&BASIC_CONSTRAINTS).and_then(|value| elements(value, Tag::Sequence));
         constraints.and_then(|all| bool::from_der(all.first()?).ok()).unwrap_or(false)
     }
 
@@ -144,11 +144,11 @@ impl<'a> CertificateFields<'a> {
     pub(super) fn signs_certificates(&self) -> bool {
         let usage = self.extension(&KEY_USAGE).and_then(|value| SliceReader::new(value).ok());
         let Some(Ok(usage)) = usage.map(|mut reader| BitStringRef::decode(&mut reader)) else { return false };
-        USAGES_OF_AUTHORITIES.into_iter().any(|place| usage.get(place) == Some(true))
+        AUTHORITY_USAGE_BITS.into_iter().any(|bit| usage.get(bit) == Some(true))
     }
 
-    fn extension(&self, kind: &ObjectIdentifier) -> Option<&'a [u8]> {
-        Some(self.extensions.iter().find(|extension| extension.kind == kind.as_bytes())?.value)
+    fn extension(&self, oid: &ObjectIdentifier) -> Option<&'a [u8]> {
+        Some(self.extensions.iter().find(|extension| extension.oid == oid.as_bytes())?.value)
     }
 }
 
@@ -179,7 +179,7 @@ impl Validity {
 impl<'a> Entry<'a> {
     fn of(bytes: &'a [u8]) -> Option<Self> {
         let mut reader = SliceReader::new(content(bytes, Tag::Sequence)?).ok()?;
-        let kind = content(reader.tlv_bytes().ok()?, Tag::ObjectIdentifier)?;
+        let oid = content(reader.tlv_bytes().ok()?, Tag::ObjectIdentifier)?;
         // An extension may have a `critical` flag before its value.
         if matches!(Tag::peek(&reader), Ok(Tag::Boolean)) {
             reader.tlv_bytes().ok()?;
@@ -190,28 +190,28 @@ impl<'a> Entry<'a> {
         };
         let length = Length::decode(&mut reader).ok()?;
         let value = reader.read_slice(length).ok()?;
-        reader.is_finished().then_some(Self { kind, tag, value })
+        reader.is_finished().then_some(Self { oid, tag, value })
     }
 
     /// Decodes the arcs of the object identifier (X.690, section 8.19). `der` only handles short identifiers
     /// with 32-bit arcs.
-    fn numbers(&self) -> Option<Vec<u64>> {
-        let mut numbers = Vec::new();
-        for bytes in self.kind.split_inclusive(|byte| *byte < 0x80) {
+    fn arcs(&self) -> Option<Vec<u64>> {
+        let mut arcs = Vec::new();
+        for bytes in self.oid.split_inclusive(|byte| *byte < 0x80) {
             let is_padded = bytes.first() == Some(&0x80);
             if is_padded || bytes.len() > NUMBER_BYTES_MAX || *bytes.last()? >= 0x80 {
                 return None;
             }
             let number = bytes.iter().fold(0_u64, |number, byte| (number << 7) | u64::from(*byte & 0x7F));
-            if numbers.is_empty() {
+            if arcs.is_empty() {
                 // The first two arcs are encoded as one number.
                 let first = (number / 40).min(2);
-                numbers.extend([first, number - 40 * first]);
+                arcs.extend([first, number - 40 * first]);
             } else {
-                numbers.push(number);
+                arcs.push(number);
             }
         }
-        (!numbers.is_empty()).then_some(numbers)
+        (!arcs.is_empty()).then_some(arcs)
     }
 
     fn text(&self) -> Option<&'a str> {
@@ -241,15 +241,15 @@ impl<'a> Entry<'a> {
 impl CertifiableKey {
     /// Parses a member's key from a DER `SubjectPublicKeyInfo`.
     pub(super) fn of(info: &[u8]) -> Result<Self, IdentityError> {
-        Self::among(KEYS_OF_MEMBERS, info)
+        Self::parse_with(MEMBER_KEY_ALGORITHMS, info)
     }
 
     /// Parses a CA key, which another tool may have generated.
     pub(super) fn of_authority(info: &[u8]) -> Result<Self, IdentityError> {
-        Self::of(info).or_else(|_unsupported| Self::among(KEYS_OF_AUTHORITIES, info))
+        Self::of(info).or_else(|_unsupported| Self::parse_with(AUTHORITY_KEY_ALGORITHMS, info))
     }
 
-    fn among(algorithms: &[&'static SignatureAlgorithm], info: &[u8]) -> Result<Self, IdentityError> {
+    fn parse_with(algorithms: &[&'static SignatureAlgorithm], info: &[u8]) -> Result<Self, IdentityError> {
         let key = key_in(info).ok_or(IdentityError::UnsupportedKey)?;
         for &algorithm in algorithms {
             let key = Self { algorithm, key: key.to_vec() };
@@ -280,12 +280,12 @@ fn content(value: &[u8], tag: Tag) -> Option<&[u8]> {
 }
 
 /// The values in a sequence or a set, each with its tag and length.
-fn parts(value: &[u8], tag: Tag) -> Option<Vec<&[u8]>> {
-    let (mut reader, mut parts) = (SliceReader::new(content(value, tag)?).ok()?, Vec::new());
+fn elements(value: &[u8], tag: Tag) -> Option<Vec<&[u8]>> {
+    let (mut reader, mut elements) = (SliceReader::new(content(value, tag)?).ok()?, Vec::new());
     while !reader.is_finished() {
-        parts.push(reader.tlv_bytes().ok()?);
+        elements.push(reader.tlv_bytes().ok()?);
     }
-    Some(parts)
+    Some(elements)
 }
 
 fn bits(value: &[u8]) -> Option<&[u8]> {
@@ -294,12 +294,12 @@ fn bits(value: &[u8]) -> Option<&[u8]> {
 
 /// The key in a `SubjectPublicKeyInfo`.
 fn key_in(info: &[u8]) -> Option<&[u8]> {
-    let [_algorithm, key] = parts(info, Tag::Sequence)?[..] else { return None };
+    let [_algorithm, key] = elements(info, Tag::Sequence)?[..] else { return None };
     bits(key)
 }
 
 /// Converts a certificate time to Unix time. The year has two digits until 2049, and four after that.
-fn since_1970(time: &[u8]) -> Option<Duration> {
+fn unix_time(time: &[u8]) -> Option<Duration> {
     match UtcTime::from_der(time) {
         Ok(time) => Some(time.to_unix_duration()),
         Err(_other) => Some(GeneralizedTime::from_der(time).ok()?.to_unix_duration()),

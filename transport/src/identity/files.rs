@@ -20,7 +20,7 @@ pub(super) struct Lock(#[expect(dead_code, reason = "closing the file releases t
 /// Locks `dir`, blocking while another process holds the lock. If `dir` is missing, it is created with mode
 /// 0700.
 pub(super) fn lock(dir: &Path) -> Result<Lock, IdentityError> {
-    make_dir(dir)?;
+    ensure_dir(dir)?;
     let path = dir.join("lock");
     let file = open_lock(&path).map_err(|source| failed(&path, source))?;
     file.lock().map_err(|source| failed(&path, source))?;
@@ -43,11 +43,12 @@ pub(super) fn read_existing(path: &Path) -> Result<String, IdentityError> {
 
 /// Writes a file atomically with mode 0600. Readers see either the old or the new contents.
 pub(super) fn write(path: &Path, text: &str) -> Result<(), IdentityError> {
-    let draft = path.with_extension(format!("{}.draft", std::process::id()));
-    let written = write_new(&draft, text).and_then(|()| fs::rename(&draft, path));
+    let temp_path = path.with_extension(format!("{}.draft", std::process::id()));
+    let written = write_new(&temp_path, text).and_then(|()| fs::rename(&temp_path, path));
     written.map_err(|source| {
-        // The temporary file may contain a secret. If removing it also fails, report the original error.
-        drop(fs::remove_file(&draft));
+        // Remove the temporary file, which may contain a secret. If that also fails, report the original
+        // error.
+        drop(fs::remove_file(&temp_path));
         failed(path, source)
     })
 }
@@ -63,24 +64,24 @@ pub(super) fn remove(path: &Path) -> Result<(), IdentityError> {
 /// Whether [`write`] could replace this file. Symlinks are left alone, because mounted secrets use them.
 pub(super) fn is_replaceable(path: &Path) -> bool {
     let is_file = fs::symlink_metadata(path).is_ok_and(|found| found.is_file());
-    let draft = path.with_extension(format!("{}.try", std::process::id()));
-    let may_write = || write_new(&draft, "").and_then(|()| fs::remove_file(&draft)).is_ok();
+    let temp_path = path.with_extension(format!("{}.try", std::process::id()));
+    let may_write = || write_new(&temp_path, "").and_then(|()| fs::remove_file(&temp_path)).is_ok();
     is_file && may_write()
 }
 
 /// Creates a directory and any missing parents with mode 0700.
-pub(super) fn make_dir(dir: &Path) -> Result<(), IdentityError> {
+pub(super) fn ensure_dir(dir: &Path) -> Result<(), IdentityError> {
     if dir.as_os_str().is_empty() || dir.is_dir() {
         return Ok(());
     }
-    if let Some(above) = dir.parent() {
-        make_dir(above)?;
+    if let Some(ancestor) = dir.parent() {
+        ensure_dir(ancestor)?;
     }
     let builder = &mut DirBuilder::new();
     #[cfg(unix)]
     std::os::unix::fs::DirBuilderExt::mode(builder, 0o700);
     match builder.create(dir) {
-        Ok(()) => warn_of_owner(dir, owner::hand_over_dir(dir)),
+        Ok(()) => warn_if_chown_failed(dir, owner::chown_dir(dir)),
         // Another process created it first.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists && dir.is_dir() => {}
         Err(source) => return Err(failed(dir, source)),
@@ -91,7 +92,7 @@ pub(super) fn make_dir(dir: &Path) -> Result<(), IdentityError> {
 // === helpers ===
 
 fn write_new(path: &Path, text: &str) -> io::Result<()> {
-    // An earlier process with the same pid may have exited during a write and left this file.
+    // Remove any leftover file: an earlier process with the same pid may have exited during a write.
     if let Err(error) = fs::remove_file(path)
         && error.kind() != io::ErrorKind::NotFound
     {
@@ -104,8 +105,8 @@ fn write_new(path: &Path, text: &str) -> io::Result<()> {
 
 /// Logs a warning if changing the owner failed. A container may forbid `chown` even for root, but the file is
 /// still usable.
-fn warn_of_owner(path: &Path, given: io::Result<()>) {
-    if let Err(error) = given {
+fn warn_if_chown_failed(path: &Path, chown_result: io::Result<()>) {
+    if let Err(error) = chown_result {
         let path = path.display();
         tracing::warn!(target: "qmesh::transport", %error, "{path} belongs to root, and a node that runs as another user cannot read it");
     }
@@ -114,7 +115,7 @@ fn warn_of_owner(path: &Path, given: io::Result<()>) {
 /// Creates a file, which must not exist.
 fn create_new(path: &Path) -> io::Result<File> {
     let file = private(OpenOptions::new().create_new(true).write(true)).open(path)?;
-    warn_of_owner(path, owner::hand_over(&file, path));
+    warn_if_chown_failed(path, owner::chown_file(&file, path));
     Ok(file)
 }
 
@@ -156,14 +157,14 @@ mod owner {
         group: u32,
     }
 
-    pub(super) fn hand_over(file: &File, path: &Path) -> io::Result<()> {
+    pub(super) fn chown_file(file: &File, path: &Path) -> io::Result<()> {
         match intended_owner(file.metadata()?.uid(), path)? {
             Some(FileOwner { user, group }) => fchown(file, Some(user), Some(group)),
             None => Ok(()),
         }
     }
 
-    pub(super) fn hand_over_dir(dir: &Path) -> io::Result<()> {
+    pub(super) fn chown_dir(dir: &Path) -> io::Result<()> {
         match intended_owner(fs::symlink_metadata(dir)?.uid(), dir)? {
             Some(FileOwner { user, group }) => lchown(dir, Some(user), Some(group)),
             None => Ok(()),
@@ -173,10 +174,10 @@ mod owner {
     /// Returns the user and group of the parent directory, if root created `path` in another user's
     /// directory.
     fn intended_owner(creator: u32, path: &Path) -> io::Result<Option<FileOwner>> {
-        let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-        let folder = fs::metadata(folder.unwrap_or_else(|| Path::new(".")))?;
-        Ok((creator == ROOT && folder.uid() != ROOT)
-            .then(|| FileOwner { user: folder.uid(), group: folder.gid() }))
+        let parent_dir = path.parent().filter(|parent_dir| !parent_dir.as_os_str().is_empty());
+        let parent_dir = fs::metadata(parent_dir.unwrap_or_else(|| Path::new(".")))?;
+        Ok((creator == ROOT && parent_dir.uid() != ROOT)
+            .then(|| FileOwner { user: parent_dir.uid(), group: parent_dir.gid() }))
     }
 }
 
@@ -184,11 +185,11 @@ mod owner {
 mod owner {
     use std::{fs::File, io, path::Path};
 
-    pub(super) fn hand_over(_: &File, _: &Path) -> io::Result<()> {
+    pub(super) fn chown_file(_: &File, _: &Path) -> io::Result<()> {
         Ok(())
     }
 
-    pub(super) fn hand_over_dir(_: &Path) -> io::Result<()> {
+    pub(super) fn chown_dir(_: &Path) -> io::Result<()> {
         Ok(())
     }
 }
@@ -220,14 +221,14 @@ mod tests {
             ("authority/invitations/lock", 0o600),
             ("authority/invitations/one", 0o600),
         ] {
-            let made = fs::metadata(data.join(path)).unwrap();
-            assert_eq!((made.uid(), made.gid()), (user, group), "{path}");
-            assert_eq!(made.permissions().mode() & 0o777, mode, "{path}");
+            let created_file = fs::metadata(data.join(path)).unwrap();
+            assert_eq!((created_file.uid(), created_file.gid()), (user, group), "{path}");
+            assert_eq!(created_file.permissions().mode() & 0o777, mode, "{path}");
         }
     }
 
     #[test]
-    fn a_link_in_the_place_of_a_new_file_is_not_followed() {
+    fn a_symlink_at_the_temporary_path_is_not_followed() {
         let dir = tempfile::tempdir().unwrap();
         let (elsewhere, path) = (dir.path().join("elsewhere"), dir.path().join("list.txt"));
         fs::write(&elsewhere, "others need this").unwrap();

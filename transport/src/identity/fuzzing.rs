@@ -59,7 +59,8 @@ pub fn transport_pem(bytes: &[u8]) {
 /// string.
 pub fn transport_invitation(bytes: &[u8]) {
     let Ok(text) = str::from_utf8(bytes) else { return };
-    for invitation in [text.parse::<Invitation>().ok(), Invitation::of_content(bytes)].into_iter().flatten() {
+    for invitation in [text.parse::<Invitation>().ok(), Invitation::from_content(bytes)].into_iter().flatten()
+    {
         assert_eq!(invitation.token().parse(), Ok(invitation));
     }
 }
@@ -83,11 +84,11 @@ pub fn transport_join_answer(bytes: &[u8]) {
 /// because the body is only parsed after the signature is verified.
 pub fn transport_revocations(bytes: &[u8]) {
     let Ok(text) = str::from_utf8(bytes) else { return };
-    assert!(credentials().read_revocations(text).is_err(), "our authority has signed no such text");
-    let list = authority().revoke("lobby", Role::Node).expect("there is room");
+    assert!(credentials().read_revocations(text).is_err(), "an unsigned list was accepted");
+    let list = authority().revoke("lobby", Role::Node).expect("the list is not full");
     let (head, _) = list.text().split_once("number ").expect("a list has a number");
     let lines = format!("{head}{text}\n");
-    let signature = BASE64_NOPAD.encode(&authority().sign(lines.as_bytes()).expect("the key signs"));
+    let signature = BASE64_NOPAD.encode(&authority().sign(lines.as_bytes()).expect("signing succeeds"));
     let signed = format!("{lines}signature {signature}\n");
     if let Ok(list) = credentials().read_revocations(&signed) {
         assert_eq!(list.text(), signed);

@@ -60,7 +60,7 @@ impl Host {
         if let Some(host) = Self::read(dir)? {
             return Ok(host);
         }
-        Ok(Self::with_authority(dir, Authority::make_first(&dir.join(AUTHORITY), mesh)?))
+        Ok(Self::with_authority(dir, Authority::create_if_missing(&dir.join(AUTHORITY), mesh)?))
     }
 
     fn with_authority(dir: &Path, authority: Authority) -> Self {
@@ -86,12 +86,13 @@ impl Host {
     /// Whether the host has a CA that has not expired.
     pub(super) fn can_issue(&self) -> bool {
         let authority = self.authority.as_ref().map(Authority::current);
-        authority.is_some_and(|authority| !authority.has_ended(SystemTime::now()))
+        authority.is_some_and(|authority| !authority.has_expired(SystemTime::now()))
     }
 
     /// The names that have a certificate here.
     pub(super) fn owners(&self, role: Role) -> Vec<String> {
-        let entries = fs::read_dir(self.dir.join(folder(role))).into_iter().flatten().filter_map(Result::ok);
+        let entries =
+            fs::read_dir(self.dir.join(role_dir_name(role))).into_iter().flatten().filter_map(Result::ok);
         let certified = entries.filter(|entry| entry.path().join(CERTIFICATE_FILE).exists());
         let mut names: Vec<_> = certified.filter_map(|entry| entry.file_name().into_string().ok()).collect();
         names.sort_unstable();
@@ -100,15 +101,16 @@ impl Host {
 
     pub(super) fn credentials(&self, role: Role, name: &str) -> Result<Credentials, IdentityError> {
         match (self.authority.as_ref().map(Authority::current), role) {
-            (Some(authority), Role::Node) => read_or_issue(&self.home(role, name), &authority, name),
+            (Some(authority), Role::Node) => read_or_issue(&self.owner_dir(role, name), &authority, name),
             (Some(authority), Role::Client) => match authority.issue(name, role) {
-                // The mesh may have issued a certificate to this client.
-                Err(ended @ IdentityError::AuthorityEnded { .. }) => {
-                    self.read_given(role, name)?.ok_or(ended)
+                // Our CA has expired, so fall back to a certificate that the mesh may have issued to this
+                // client.
+                Err(expired @ IdentityError::AuthorityEnded { .. }) => {
+                    self.read_stored(role, name)?.ok_or(expired)
                 }
                 issued => issued?.credentials(),
             },
-            (None, _) => self.read_given(role, name)?.ok_or_else(|| IdentityError::NoCertificate {
+            (None, _) => self.read_stored(role, name)?.ok_or_else(|| IdentityError::NoCertificate {
                 name: name.to_owned(),
                 role,
                 dir: self.dir.clone(),
@@ -119,32 +121,35 @@ impl Host {
     /// Whether the mesh has to renew the certificate of the node `name`, because this host has no CA or its
     /// CA expires no later than the certificate.
     pub(super) fn is_renewed_by_mesh(&self, name: &str) -> bool {
-        let given = self.read_given(Role::Node, name).ok().flatten();
-        let end = self.authority.as_ref().map(|authority| authority.current().intermediate_expires_at());
-        given.is_some_and(|given| match end {
+        let loaded = self.read_stored(Role::Node, name).ok().flatten();
+        let authority_expiry =
+            self.authority.as_ref().map(|authority| authority.current().intermediate_expires_at());
+        loaded.is_some_and(|loaded| match authority_expiry {
             None => true,
-            Some(end) => end.is_some_and(|end| end <= given.expires_at()),
+            Some(authority_expiry) => {
+                authority_expiry.is_some_and(|authority_expiry| authority_expiry <= loaded.expires_at())
+            }
         })
     }
 
     /// Loads credentials that were issued to this host, if there are any.
-    fn read_given(&self, role: Role, name: &str) -> Result<Option<Credentials>, IdentityError> {
-        let home = self.home(role, name);
-        let Some(certificate) = files::read(&home.join(CERTIFICATE_FILE))? else { return Ok(None) };
-        self.with_key(&home, &certificate).and_then(|given| check_owner(given, role, name)).map(Some)
+    fn read_stored(&self, role: Role, name: &str) -> Result<Option<Credentials>, IdentityError> {
+        let owner_dir = self.owner_dir(role, name);
+        let Some(certificate) = files::read(&owner_dir.join(CERTIFICATE_FILE))? else { return Ok(None) };
+        self.with_key(&owner_dir, &certificate).and_then(|loaded| check_owner(loaded, role, name)).map(Some)
     }
 
-    /// Combines `certificate` with its key from `home`. If a join was interrupted, the key is still in the
+    /// Pairs `certificate` with its key in `owner_dir`. If a join was interrupted, the key is still in the
     /// file used for the join request.
-    fn with_key(&self, home: &Path, certificate: &str) -> Result<Credentials, IdentityError> {
+    fn with_key(&self, owner_dir: &Path, certificate: &str) -> Result<Credentials, IdentityError> {
         let read = |path: &Path| {
             let key = files::read_existing(path)?;
             Credentials::from_pem(certificate, &key, &self.trusted_pem)
         };
-        read(&home.join(KEY_FILE)).or_else(|error| {
-            let asking = format!(".{KEY_FILE}");
-            let entries = fs::read_dir(home).into_iter().flatten().filter_map(Result::ok);
-            let mut keys = entries.filter(|entry| entry.file_name().to_string_lossy().ends_with(&asking));
+        read(&owner_dir.join(KEY_FILE)).or_else(|error| {
+            let key_suffix = format!(".{KEY_FILE}");
+            let entries = fs::read_dir(owner_dir).into_iter().flatten().filter_map(Result::ok);
+            let mut keys = entries.filter(|entry| entry.file_name().to_string_lossy().ends_with(&key_suffix));
             keys.find_map(|entry| read(&entry.path()).ok()).ok_or(error)
         })
     }
@@ -157,12 +162,12 @@ impl Host {
         name: &str,
         certificate_pem: &str,
     ) -> Result<Credentials, IdentityError> {
-        let home = self.home(role, name);
-        let credentials = check_owner(self.with_key(&home, certificate_pem)?, role, name)?;
-        match self.read_given(role, name) {
+        let owner_dir = self.owner_dir(role, name);
+        let credentials = check_owner(self.with_key(&owner_dir, certificate_pem)?, role, name)?;
+        match self.read_stored(role, name) {
             Ok(Some(stored)) if stored.expires_at() >= credentials.expires_at() => Ok(stored),
             _ => {
-                files::write(&home.join(CERTIFICATE_FILE), certificate_pem)?;
+                files::write(&owner_dir.join(CERTIFICATE_FILE), certificate_pem)?;
                 Ok(credentials)
             }
         }
@@ -170,7 +175,7 @@ impl Host {
 
     /// Whether the host's certificate for the invited name came from this invitation.
     pub(super) fn has_used(&self, invitation: &Invitation) -> bool {
-        let used = files::read(&self.home(invitation.role, &invitation.name).join(INVITATION_FILE));
+        let used = files::read(&self.owner_dir(invitation.role, &invitation.name).join(INVITATION_FILE));
         used.is_ok_and(|used| used == Some(invitation.file_name()))
     }
 
@@ -181,17 +186,17 @@ impl Host {
         key: &PrivateKey,
         certificate_pem: &str,
     ) -> Result<(), IdentityError> {
-        let home = self.home(invitation.role, &invitation.name);
-        let _lock = files::lock(&home)?;
+        let owner_dir = self.owner_dir(invitation.role, &invitation.name);
+        let _lock = files::lock(&owner_dir)?;
         // Remove the join request's key file last. Until then, the host can retry the request.
-        files::write(&home.join(CERTIFICATE_FILE), certificate_pem)?;
-        files::write(&home.join(KEY_FILE), &key.to_pem())?;
-        files::write(&home.join(INVITATION_FILE), &invitation.file_name())?;
-        files::remove(&home.join(asking_key_file(invitation)))
+        files::write(&owner_dir.join(CERTIFICATE_FILE), certificate_pem)?;
+        files::write(&owner_dir.join(KEY_FILE), &key.to_pem())?;
+        files::write(&owner_dir.join(INVITATION_FILE), &invitation.file_name())?;
+        files::remove(&owner_dir.join(join_request_key_file(invitation)))
     }
 
-    fn home(&self, role: Role, name: &str) -> PathBuf {
-        home(&self.dir, role, name)
+    fn owner_dir(&self, role: Role, name: &str) -> PathBuf {
+        owner_dir(&self.dir, role, name)
     }
 }
 
@@ -200,14 +205,14 @@ impl Host {
 /// Loads or generates the key for a join request. Each invitation has its own key, which is kept until the
 /// certificate is stored. A retry therefore uses the same key, while a host that was removed from the mesh
 /// rejoins with a new key.
-pub(super) fn asking_key(dir: &Path, invitation: &Invitation) -> Result<PrivateKey, IdentityError> {
+pub(super) fn join_request_key(dir: &Path, invitation: &Invitation) -> Result<PrivateKey, IdentityError> {
     check_name(&invitation.name)?;
-    let home = home(dir, invitation.role, &invitation.name);
-    let _lock = files::lock(&home)?;
-    read_or_make_key(&home.join(asking_key_file(invitation)))
+    let owner_dir = owner_dir(dir, invitation.role, &invitation.name);
+    let _lock = files::lock(&owner_dir)?;
+    read_or_create_key(&owner_dir.join(join_request_key_file(invitation)))
 }
 
-fn asking_key_file(invitation: &Invitation) -> String {
+fn join_request_key_file(invitation: &Invitation) -> String {
     format!("{}.{KEY_FILE}", invitation.file_name())
 }
 
@@ -241,30 +246,30 @@ pub(super) fn keep_out_of_git(dir: &Path) -> Result<(), IdentityError> {
         None => files::write(&ignore, "*\n"),
     });
     match written {
-        // Clients with read-only access do not need the file.
-        Err(IdentityError::File { source, .. }) if may_not_write(&source) => Ok(()),
+        // Ignore the error: clients with read-only access do not need the file.
+        Err(IdentityError::File { source, .. }) if is_read_only_error(&source) => Ok(()),
         written => written,
     }
 }
 
 // === helpers ===
 
-fn may_not_write(error: &io::Error) -> bool {
+fn is_read_only_error(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::PermissionDenied)
 }
 
-const fn folder(role: Role) -> &'static str {
+const fn role_dir_name(role: Role) -> &'static str {
     match role {
         Role::Node => "nodes",
         Role::Client => "clients",
     }
 }
 
-fn home(dir: &Path, role: Role, name: &str) -> PathBuf {
-    dir.join(folder(role)).join(name)
+fn owner_dir(dir: &Path, role: Role, name: &str) -> PathBuf {
+    dir.join(role_dir_name(role)).join(name)
 }
 
-fn read_or_make_key(path: &Path) -> Result<PrivateKey, IdentityError> {
+fn read_or_create_key(path: &Path) -> Result<PrivateKey, IdentityError> {
     if let Some(pem) = files::read(path)? {
         return PrivateKey::from_pem(&pem);
     }
@@ -277,19 +282,20 @@ fn read_or_make_key(path: &Path) -> Result<PrivateKey, IdentityError> {
 /// is none or it is due for renewal.
 fn read_or_issue(dir: &Path, authority: &Authority, name: &str) -> Result<Credentials, IdentityError> {
     let _lock = files::lock(dir)?;
-    let key = read_or_make_key(&dir.join(KEY_FILE))?;
+    let key = read_or_create_key(&dir.join(KEY_FILE))?;
     let certificate_path = dir.join(CERTIFICATE_FILE);
     // If the certificate is corrupt or comes from an older CA, issue a new one. Only the key has to be kept.
-    let kept = files::read(&certificate_path)?.and_then(|certificate| {
+    let existing = files::read(&certificate_path)?.and_then(|certificate| {
         Credentials::from_pem(&certificate, &key.to_pem(), authority.certificate_pem()).ok()
     });
     let mut options = IssueOptions { key: Some(key), ..IssueOptions::new(name, Role::Node) };
-    if let Some(kept) = kept {
-        if !needs_another(&kept, authority, name)? {
-            return Ok(kept);
+    if let Some(existing) = existing {
+        if !needs_renewal(&existing, authority, name)? {
+            return Ok(existing);
         }
-        // This CA vouches for the nodes on its own host, regardless of which CA issued the old certificate.
-        options.lineage = IssuerLineage::since(kept.peer_identity().issued_under());
+        // Drop the old lineage: this CA vouches for the nodes on its own host, regardless of which CA issued
+        // the old certificate.
+        options.lineage = IssuerLineage::since(existing.peer_identity().issued_under());
     }
     let issued = authority.issue_with(&options)?;
     files::write(&certificate_path, issued.certificate_pem())?;
@@ -300,11 +306,11 @@ fn read_or_issue(dir: &Path, authority: &Authority, name: &str) -> Result<Creden
 ///
 /// # Errors
 /// The node cannot get a certificate: the current one was revoked, or its revocation status is unknown.
-fn needs_another(kept: &Credentials, authority: &Authority, name: &str) -> Result<bool, IdentityError> {
+fn needs_renewal(existing: &Credentials, authority: &Authority, name: &str) -> Result<bool, IdentityError> {
     let now = SystemTime::now();
-    let is_revoked = match authority.has_revoked(&kept.peer_identity()) {
+    let is_revoked = match authority.has_revoked(&existing.peer_identity()) {
         // Keep using the certificate until it expires. Peers check it for revocation themselves.
-        Err(error) if kept.expires_at() > now => {
+        Err(error) if existing.expires_at() > now => {
             tracing::warn!(target: "qmesh::transport", %error, "the certificate of {name} is not renewed");
             return Ok(false);
         }
@@ -315,7 +321,8 @@ fn needs_another(kept: &Credentials, authority: &Authority, name: &str) -> Resul
     }
     // A CA that has expired, or expires no later than the certificate, cannot issue a longer-lived one.
     // Another CA in the mesh may be able to.
-    let end = authority.intermediate_expires_at();
-    let is_longer = end.is_none_or(|end| end > kept.expires_at() && end > now);
-    Ok(kept.is_due_for_renewal(now) && is_longer)
+    let authority_expiry = authority.intermediate_expires_at();
+    let can_extend = authority_expiry
+        .is_none_or(|authority_expiry| authority_expiry > existing.expires_at() && authority_expiry > now);
+    Ok(existing.is_due_for_renewal(now) && can_extend)
 }

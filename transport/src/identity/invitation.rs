@@ -119,7 +119,7 @@ impl Invitation {
 
     /// Selects the addresses to put in a token. Older versions can only parse tokens with `quic` addresses,
     /// so other schemes are omitted if there is a `quic` address.
-    pub(super) fn fitting(addresses: Vec<Address>) -> Vec<Address> {
+    pub(super) fn select_addresses(addresses: Vec<Address>) -> Vec<Address> {
         let is_quic = |address: &Address| matches!(address, Address::Quic { .. });
         let has_quic = addresses.iter().any(is_quic);
         let fits = |address: &Address| {
@@ -130,7 +130,7 @@ impl Invitation {
 
     /// Decodes an invitation from the binary contents of a token.
     #[cfg(any(test, feature = "__fuzzing"))]
-    pub(super) fn of_content(content: &[u8]) -> Option<Self> {
+    pub(super) fn from_content(content: &[u8]) -> Option<Self> {
         read(content)
     }
 
@@ -150,13 +150,13 @@ impl Invitation {
     /// intermediary cannot substitute another key.
     pub(crate) fn request(&self, public_key: &[u8]) -> JoinRequest {
         let mut proof = [0; 32];
-        proof.copy_from_slice(hmac::sign(&self.proof_key(), &proven(public_key)).as_ref());
+        proof.copy_from_slice(hmac::sign(&self.proof_key(), &proof_message(public_key)).as_ref());
         JoinRequest { invitation: self.id(), proof, public_key: public_key.to_vec() }
     }
 
     /// Whether `request` was built with this invitation's secret.
-    pub(super) fn has_made(&self, request: &JoinRequest) -> bool {
-        hmac::verify(&self.proof_key(), &proven(&request.public_key), &request.proof).is_ok()
+    pub(super) fn verify_request(&self, request: &JoinRequest) -> bool {
+        hmac::verify(&self.proof_key(), &proof_message(&request.public_key), &request.proof).is_ok()
     }
 
     fn proof_key(&self) -> hmac::Key {
@@ -220,7 +220,7 @@ impl fmt::Debug for Invitation {
 
 // === helpers ===
 
-fn proven(public_key: &[u8]) -> Vec<u8> {
+fn proof_message(public_key: &[u8]) -> Vec<u8> {
     [PROOF_CONTEXT, public_key].concat()
 }
 
@@ -251,10 +251,10 @@ fn read(content: &[u8]) -> Option<Invitation> {
         // Skip addresses that this version cannot parse: newer versions may add schemes.
         addresses.extend(address.parse().ok().filter(|read: &Address| read.to_string() == address));
     }
-    // Later dates do not fit in a `SystemTime` on every platform.
+    // Reject larger expiry times, which do not fit in a `SystemTime` on every platform.
     let expires = Some(u64::from_be_bytes(*expires)).filter(|end| *end <= u32::MAX.into())?;
-    let is_whole = rest.is_empty() && is_name(name) && is_name(mesh);
-    is_whole.then(|| Invitation {
+    let is_valid = rest.is_empty() && is_name(name) && is_name(mesh);
+    is_valid.then(|| Invitation {
         name: name.to_owned(),
         role,
         mesh: mesh.to_owned(),

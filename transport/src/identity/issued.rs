@@ -62,7 +62,7 @@ impl IssueOptions {
     /// # Errors
     /// [`IdentityError::Origin`] if that guarantee cannot be kept.
     pub fn renewal_of(peer: &PeerIdentity) -> Result<Self, IdentityError> {
-        Ok(Self { lineage: IssuerLineage::of_renewed(peer)?, ..Self::new(peer.name(), peer.role()) })
+        Ok(Self { lineage: IssuerLineage::for_renewal_of(peer)?, ..Self::new(peer.name(), peer.role()) })
     }
 }
 
@@ -102,7 +102,7 @@ impl Issued {
     /// [`IdentityError::KeyExists`] if `dir` has another key with this name. A key is never
     /// overwritten.
     pub fn write(&self, dir: &Path) -> Result<[PathBuf; 3], IdentityError> {
-        files::make_dir(dir)?;
+        files::ensure_dir(dir)?;
         let paths =
             [format!("{}.pem", self.name), format!("{}.key.pem", self.name), CERTIFICATE_FILE.to_owned()]
                 .map(|file| dir.join(file));

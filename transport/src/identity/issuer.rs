@@ -92,7 +92,7 @@ impl Issuer {
         let authority = self.authority.current();
         let owner = authority.owner();
         peer.signer() == Some(authority.signer())
-            // The same host has replaced its CA key.
+            // Also renew if the same host issued the certificate, and has since replaced its CA key.
             || owner.is_some() && owner == peer.signing_host()
             || Validity::of(peer.certificate()).is_ok_and(|validity| validity.is_near_end(now))
     }
@@ -110,8 +110,8 @@ impl Issuer {
         addresses: Vec<Address>,
     ) -> Result<Invitation, IdentityError> {
         check_name(name)?;
-        if self.authority.current().has_ended(SystemTime::now()) {
-            return Err(self.authority.ended());
+        if self.authority.current().has_expired(SystemTime::now()) {
+            return Err(self.authority.expired_error());
         }
         let authority = pem::certificates(self.authority.certificate_pem()).into_iter().next();
         let invitation = Invitation {
@@ -121,10 +121,10 @@ impl Issuer {
             fingerprint: fingerprint(&authority.ok_or(IdentityError::Pem("authority's certificate"))?),
             secret: rand::random(),
             expires: now_secs() + INVITATION_LIFETIME.as_secs(),
-            addresses: Invitation::fitting(addresses),
+            addresses: Invitation::select_addresses(addresses),
         };
         let _lock = files::lock(&self.invitations)?;
-        self.forget_expired();
+        self.remove_expired();
         let line = format!("{} {}", invitation.token(), self.authority.number_for_certificates());
         files::write(&self.path(invitation.id()), &line)?;
         Ok(invitation)
@@ -137,25 +137,26 @@ impl Issuer {
     /// [`AdmitError`] gives the reason, worded for the operator of the joining host.
     pub fn admit(&self, request: &JoinRequest) -> Result<Certified, AdmitError> {
         let path = self.path(request.invitation);
-        // An unauthenticated request must not create files or take locks.
+        // Check before locking: an unauthenticated request must not create files or take locks.
         if files::read(&path)?.is_none() {
             return Err(AdmitError::Unknown);
         }
         let _lock = files::lock(&self.invitations)?;
-        let kept = files::read(&path)?.unwrap_or_default();
-        let mut lines = kept.lines();
+        let contents = files::read(&path)?.unwrap_or_default();
+        let mut lines = contents.lines();
         let line = lines.next().unwrap_or_default();
-        let (token, made_under) = line.split_once(' ').unwrap_or((line, "0"));
+        let (token, list_number) = line.split_once(' ').unwrap_or((line, "0"));
         let invitation = token.parse::<Invitation>().ok();
-        let Some(invitation) = invitation.filter(|invitation| invitation.has_made(request)) else {
+        let Some(invitation) = invitation.filter(|invitation| invitation.verify_request(request)) else {
             return Err(AdmitError::Unknown);
         };
         let (name, role) = (invitation.name(), invitation.role());
         if now_secs() >= invitation.expires {
             return Err(AdmitError::Expired(name.to_owned()));
         }
-        // Otherwise a revoked host could rejoin with the same token.
-        if self.authority.has_revoked_since(role, name, made_under.parse().unwrap_or(0))? {
+        // Check for a revocation since the invitation was created. Otherwise a revoked host could rejoin with
+        // the same token.
+        if self.authority.has_revoked_since(role, name, list_number.parse().unwrap_or(0))? {
             return Err(AdmitError::Revoked(name.to_owned()));
         }
         let key = NodeId::of_public_key(&request.public_key);
@@ -191,13 +192,12 @@ impl Issuer {
 
     /// Removes invitations that expired long ago. Recently expired ones are kept, so that the error can say
     /// that the token has expired.
-    fn forget_expired(&self) {
+    fn remove_expired(&self) {
         let day = Duration::from_hours(24);
         for entry in fs::read_dir(&self.invitations).into_iter().flatten().filter_map(Result::ok) {
-            let is_old = entry
-                .metadata()
-                .and_then(|file| file.modified())
-                .is_ok_and(|made| made.elapsed().is_ok_and(|age| age > day) && entry.file_name() != "lock");
+            let is_old = entry.metadata().and_then(|file| file.modified()).is_ok_and(|modified_at| {
+                modified_at.elapsed().is_ok_and(|age| age > day) && entry.file_name() != "lock"
+            });
             if is_old {
                 // If the removal fails, the next invitation retries it.
                 drop(fs::remove_file(entry.path()));
@@ -241,17 +241,17 @@ mod tests {
     }
 
     #[test]
-    fn a_token_with_an_address_of_a_newer_version_is_read_without_it() {
+    fn an_unknown_address_scheme_in_a_token_is_skipped() {
         let dir = tempfile::tempdir().unwrap();
         Authority::init(dir.path(), "home").unwrap();
         let issuer = Issuer::open(dir.path()).unwrap();
         let [quic, memory] = ["quic://10.0.0.5:4433", "memory://cellar"].map(|text| text.parse().unwrap());
         let invitation = issuer.invite("attic", Role::Node, vec![memory, Address::clone(&quic)]).unwrap();
-        assert_eq!(invitation.addresses(), [quic], "older versions would read nothing of it");
+        assert_eq!(invitation.addresses(), [quic], "older versions cannot parse a token with other schemes");
         let token = invitation.token();
         let content = data_encoding::BASE64URL_NOPAD.decode(&token.as_bytes()["qmesh_".len()..]).unwrap();
         let newer = [&content[..content.len() - 4], b"\x0dpigeon://loft"].concat();
-        assert_eq!(Invitation::of_content(&newer), Some(invitation));
+        assert_eq!(Invitation::from_content(&newer), Some(invitation));
     }
 
     #[test]
@@ -260,9 +260,12 @@ mod tests {
         Authority::init(dir.path(), "home").unwrap();
         let issuer = Issuer::open(dir.path()).unwrap();
         let invitation = issuer.invite("attic", Role::Node, Vec::new()).unwrap();
-        let shown = format!("{invitation:?} {issuer:?}");
-        assert!(shown.contains("attic"));
+        let debug_output = format!("{invitation:?} {issuer:?}");
+        assert!(debug_output.contains("attic"));
         let secret = invitation.secret.map(|byte| byte.to_string()).join(", ");
-        assert!(!shown.contains(&secret) && !shown.contains(&invitation.token()), "{shown}");
+        assert!(
+            !debug_output.contains(&secret) && !debug_output.contains(&invitation.token()),
+            "{debug_output}"
+        );
     }
 }

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     Address, DialError,
-    quic::{self, Answered},
+    quic::{self, JoinReply},
     stream,
 };
 
@@ -84,11 +84,11 @@ impl Identity {
         if has_joined(&invitation, dir)? {
             return Ok(Self::open(dir)?);
         }
-        let key = host::asking_key(dir, &invitation)?;
+        let key = host::join_request_key(dir, &invitation)?;
         let IssuedPems { certificate, authority } = match request_with_retries(&invitation, &key).await {
             // Another process on this host has just used the token.
             Err(_refused) if has_joined(&invitation, dir)? => return Ok(Self::open(dir)?),
-            answered => answered?,
+            result => result?,
         };
         let host = host::trust(dir, &authority)?;
         // Store the certificate last: without the seed addresses, the host could never find the mesh.
@@ -106,9 +106,9 @@ fn has_joined(invitation: &Invitation, dir: &Path) -> Result<bool, JoinError> {
         return Err(JoinError::OtherMesh { dir: dir.to_owned(), mesh: host.mesh });
     }
     let now = SystemTime::now();
-    let is_old = host.has_used(invitation) || invitation.expires_at() <= now;
-    // The mesh still renews a recently expired certificate.
-    let is_valid = |known: Credentials| is_old && known.expires_at() + RETURN_LIFETIME > now;
+    let is_used_or_expired = host.has_used(invitation) || invitation.expires_at() <= now;
+    // A recently expired certificate still counts, because the mesh renews it.
+    let is_valid = |known: Credentials| is_used_or_expired && known.expires_at() + RETURN_LIFETIME > now;
     Ok(host.can_issue() || host.credentials(invitation.role, &invitation.name).is_ok_and(is_valid))
 }
 
@@ -130,14 +130,14 @@ struct Failures {
 
 /// Requests a certificate from the invitation's nodes, retrying with backoff while a retry may succeed.
 async fn request_with_retries(invitation: &Invitation, key: &PrivateKey) -> Result<IssuedPems, JoinError> {
-    let mut pauses = RETRY_DELAYS.into_iter();
+    let mut delays = RETRY_DELAYS.into_iter();
     loop {
-        let Failures { problems, was_refused, is_retryable } = match ask_all(invitation, key).await {
-            Ok(given) => return Ok(given),
+        let Failures { problems, was_refused, is_retryable } = match request_from_all(invitation, key).await {
+            Ok(pems) => return Ok(pems),
             Err(tried) => tried,
         };
-        match pauses.next().filter(|_| is_retryable) {
-            Some(pause) => sleep(pause).await,
+        match delays.next().filter(|_| is_retryable) {
+            Some(delay) => sleep(delay).await,
             None if was_refused => {
                 return Err(JoinError::Refused(problems.into_iter().collect::<Vec<_>>().join("; ")));
             }
@@ -149,29 +149,30 @@ async fn request_with_retries(invitation: &Invitation, key: &PrivateKey) -> Resu
     }
 }
 
-/// Contacts the invitation's nodes one after another, until one returns a certificate.
-async fn ask_all(invitation: &Invitation, key: &PrivateKey) -> Result<IssuedPems, Failures> {
-    let ask =
-        |(rank, address)| async move { (address, ask(address, HEAD_START * rank, invitation, key).await) };
+/// Contacts the invitation's nodes with staggered starts, until one returns a certificate.
+async fn request_from_all(invitation: &Invitation, key: &PrivateKey) -> Result<IssuedPems, Failures> {
+    let request_from = |(rank, address)| async move {
+        (address, request_from(address, HEAD_START * rank, invitation, key).await)
+    };
     // Fall back to TCP in case UDP is blocked.
     let over_tcp: Vec<_> = invitation.addresses.iter().filter_map(Address::over_tcp).collect();
     let addresses = invitation.addresses.iter().chain(&over_tcp);
-    let mut asked: FuturesUnordered<_> = (0..).zip(addresses).map(ask).collect();
+    let mut requests: FuturesUnordered<_> = (0..).zip(addresses).map(request_from).collect();
     let mut tried = Failures::default();
-    while let Some((address, answered)) = asked.next().await {
-        let problem = match answered {
-            Ok(Answered { answer: JoinAnswer::Certificate(certificate), authority }) => {
-                let given = IssuedPems { certificate, authority: pem::encode(&authority) };
-                match given.check(invitation, key) {
-                    Ok(()) => return Ok(given),
+    while let Some((address, result)) = requests.next().await {
+        let problem = match result {
+            Ok(JoinReply { answer: JoinAnswer::Certificate(certificate), authority }) => {
+                let pems = IssuedPems { certificate, authority: pem::encode(&authority) };
+                match pems.check(invitation, key) {
+                    Ok(()) => return Ok(pems),
                     Err(error) => format!("{address} returned an unusable certificate: {error}"),
                 }
             }
-            Ok(Answered { answer: JoinAnswer::Refused(why), .. }) => {
+            Ok(JoinReply { answer: JoinAnswer::Refused(why), .. }) => {
                 tried.was_refused = true;
                 why
             }
-            Ok(Answered { answer: JoinAnswer::NotNow(why), .. }) => {
+            Ok(JoinReply { answer: JoinAnswer::RetryLater(why), .. }) => {
                 (tried.was_refused, tried.is_retryable) = (true, true);
                 why
             }
@@ -197,13 +198,13 @@ impl IssuedPems {
 }
 
 /// Sends the request to one node after a delay, over the transport for its address.
-async fn ask(
+async fn request_from(
     address: &Address,
-    pause: Duration,
+    delay: Duration,
     invitation: &Invitation,
     key: &PrivateKey,
-) -> Result<Answered, DialError> {
-    sleep(pause).await;
+) -> Result<JoinReply, DialError> {
+    sleep(delay).await;
     match address {
         Address::Quic { .. } => quic::ask_for_certificate(address, invitation, key).await,
         _ => stream::ask_for_certificate(address, invitation, key).await,

@@ -21,7 +21,7 @@ const REFUSAL_BYTES_MAX: usize = 512;
 const CERTIFICATE: u8 = 0;
 const REFUSED: u8 = 1;
 /// The suffix that marks a rejection as retryable. Older versions display it as whitespace.
-const NOT_NOW: u8 = b'\n';
+const RETRY_SUFFIX: u8 = b'\n';
 
 /// A joining host's request for a certificate. It proves that the host was invited, without revealing the
 /// invitation's secret to the nodes that forward it.
@@ -40,7 +40,7 @@ pub(crate) enum JoinAnswer {
     /// The request was rejected, for this reason.
     Refused(String),
     /// The request failed temporarily, for this reason. A retry may succeed.
-    NotNow(String),
+    RetryLater(String),
 }
 
 // === impl JoinRequest ===
@@ -74,7 +74,7 @@ impl JoinAnswer {
         match self {
             Self::Certificate(pem) => [&[CERTIFICATE], pem.as_bytes()].concat(),
             Self::Refused(why) => refusal(why, b""),
-            Self::NotNow(why) => refusal(why, &[NOT_NOW]),
+            Self::RetryLater(why) => refusal(why, &[RETRY_SUFFIX]),
         }
     }
 
@@ -85,8 +85,8 @@ impl JoinAnswer {
             CERTIFICATE => Some(Self::Certificate(text.to_owned())),
             // The node is authenticated, but its message is printed to a terminal, so replace control
             // characters.
-            REFUSED => Some(match text.strip_suffix(char::from(NOT_NOW)) {
-                Some(why) => Self::NotNow(why.replace(char::is_control, " ")),
+            REFUSED => Some(match text.strip_suffix(char::from(RETRY_SUFFIX)) {
+                Some(why) => Self::RetryLater(why.replace(char::is_control, " ")),
                 None => Self::Refused(text.replace(char::is_control, " ")),
             }),
             _ => None,
@@ -105,10 +105,10 @@ mod tests {
 
     #[test]
     fn a_refusal_states_whether_to_retry_and_older_hosts_get_its_text() {
-        for answer in [JoinAnswer::Refused("no".to_owned()), JoinAnswer::NotNow("not now".to_owned())] {
+        for answer in [JoinAnswer::Refused("no".to_owned()), JoinAnswer::RetryLater("not now".to_owned())] {
             assert_eq!(JoinAnswer::decode(&answer.encode()), Some(answer));
         }
-        let text = JoinAnswer::NotNow("not now".to_owned()).encode();
+        let text = JoinAnswer::RetryLater("not now".to_owned()).encode();
         assert_eq!(str::from_utf8(&text[1..]).unwrap().trim_end(), "not now");
     }
 }

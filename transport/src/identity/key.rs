@@ -25,7 +25,7 @@ impl PrivateKey {
     pub fn generate() -> Result<Self, IdentityError> {
         let mut secret = [0; 32];
         default_provider().secure_random.fill(&mut secret).map_err(rustls::Error::from)?;
-        Self::of_secret(&secret)
+        Self::from_secret(&secret)
     }
 
     /// Derives an Ed25519 key from `seed`: the key is the SHA-256 of the string.
@@ -33,11 +33,11 @@ impl PrivateKey {
     pub(super) fn seeded(seed: &str) -> Result<Self, IdentityError> {
         use crate::crypto::digest;
 
-        Self::of_secret(digest::digest(&digest::SHA256, seed.as_bytes()).as_ref())
+        Self::from_secret(digest::digest(&digest::SHA256, seed.as_bytes()).as_ref())
     }
 
     /// Builds an Ed25519 key from 32 secret bytes, as PKCS #8 version 1. OpenSSL 3.0 cannot read version 2.
-    fn of_secret(secret: &[u8]) -> Result<Self, IdentityError> {
+    fn from_secret(secret: &[u8]) -> Result<Self, IdentityError> {
         /// The part of a PKCS #8 Ed25519 key (version 1) that precedes its 32 bytes (RFC 8410,
         /// section 7).
         const HEAD: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];

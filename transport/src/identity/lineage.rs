@@ -82,13 +82,13 @@ impl IssuerLineage {
     /// # Errors
     /// [`IdentityError::Origin`] if the new certificate could escape a revocation that applies to the old
     /// one.
-    pub(super) fn of_renewed(peer: &PeerIdentity) -> Result<Self, IdentityError> {
+    pub(super) fn for_renewal_of(peer: &PeerIdentity) -> Result<Self, IdentityError> {
         let mut hosts = BTreeMap::<&str, u64>::new();
         for IssuingHost { name, issued_under } in peer.issuing_hosts() {
             let oldest = hosts.entry(name).or_insert(*issued_under);
             *oldest = *issued_under.min(oldest);
         }
-        if peer.proof().is_nameless || hosts.len() > ORIGINS_MAX {
+        if peer.verified_chain().has_unnamed_issuer || hosts.len() > ORIGINS_MAX {
             return Err(IdentityError::Origin { role: peer.role(), name: peer.name().to_owned() });
         }
         let host = |(name, issued_under): (&str, u64)| IssuingHost { name: name.to_owned(), issued_under };

@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_a_safe_directory() {
+    fn a_valid_name_is_safe_as_a_directory_name() {
         for name in ["a", "lobby", "eu-west_1.a", "9", &"x".repeat(63)] {
             assert!(is_name(name), "{name}");
         }

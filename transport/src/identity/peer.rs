@@ -28,12 +28,12 @@ struct Inner {
     certificate: CertificateDer<'static>,
     issued_under: u64,
     lineage: IssuerLineage,
-    proof: Proof,
+    verified_chain: VerifiedChain,
 }
 
 /// Facts about a certificate's verified chain.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Proof {
+pub(super) struct VerifiedChain {
     /// The id of the root CA's key.
     pub(super) authority: Option<NodeId>,
     /// The id of the key that signed the leaf certificate.
@@ -43,7 +43,7 @@ pub(super) struct Proof {
     /// The hosts of the intermediate CAs.
     pub(super) issuers: Vec<IssuingHost>,
     /// Whether an intermediate CA names no host, and therefore cannot be revoked.
-    pub(super) is_nameless: bool,
+    pub(super) has_unnamed_issuer: bool,
 }
 
 /// The subject attribute that holds the revocation list number: `dnQualifier` (RFC 5280, section 4.1.2.4),
@@ -88,21 +88,21 @@ impl PeerIdentity {
     }
 
     /// Facts about the certificate's verified chain.
-    pub(super) fn proof(&self) -> &Proof {
-        &self.0.proof
+    pub(super) fn verified_chain(&self) -> &VerifiedChain {
+        &self.0.verified_chain
     }
 
     /// The id of the key that signed the certificate, which belongs to the root CA or an [intermediate
     /// CA](super::Authority::delegate). `None` if the certificate was not verified.
     #[must_use]
     pub fn signer(&self) -> Option<NodeId> {
-        self.0.proof.signer
+        self.0.verified_chain.signer
     }
 
     /// The node whose [intermediate CA](super::Authority::delegate) signed the certificate, if any.
     #[must_use]
     pub fn signing_host(&self) -> Option<&str> {
-        self.0.proof.host.as_deref()
+        self.0.verified_chain.host.as_deref()
     }
 
     /// The nodes whose intermediate CAs this certificate depends on. Revoking any of them also revokes the
@@ -113,7 +113,7 @@ impl PeerIdentity {
 
     /// The hosts whose CAs are in the chain of this certificate, or of a certificate that it replaced.
     pub(super) fn issuing_hosts(&self) -> impl Iterator<Item = &IssuingHost> {
-        self.0.proof.issuers.iter().chain(self.0.lineage.hosts())
+        self.0.verified_chain.issuers.iter().chain(self.0.lineage.hosts())
     }
 
     /// The number of the CA's latest [`RevocationList`](super::RevocationList) when it issued the
@@ -155,13 +155,13 @@ impl PeerIdentity {
             certificate: certificate.clone().into_owned(),
             issued_under: issued_under(fields),
             lineage: IssuerLineage::named_by(fields),
-            proof: Proof::default(),
+            verified_chain: VerifiedChain::default(),
         })))
     }
 
     /// Attaches the verified chain to the identity.
-    pub(super) fn proven_by(mut self, proof: Proof) -> Self {
-        Arc::make_mut(&mut self.0).proof = proof;
+    pub(super) fn with_verified_chain(mut self, verified_chain: VerifiedChain) -> Self {
+        Arc::make_mut(&mut self.0).verified_chain = verified_chain;
         self
     }
 }

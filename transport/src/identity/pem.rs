@@ -39,6 +39,6 @@ pub(super) fn text(bytes: &[u8]) -> String {
 
 /// Removes the indentation, because the parser finds a block only at the start of a line.
 fn unindented(text: &str) -> String {
-    let around = |c: char| c.is_whitespace() || c == '\u{feff}';
-    text.lines().flat_map(|line| [line.trim_matches(around), "\n"]).collect()
+    let is_padding = |c: char| c.is_whitespace() || c == '\u{feff}';
+    text.lines().flat_map(|line| [line.trim_matches(is_padding), "\n"]).collect()
 }

@@ -8,13 +8,13 @@ use super::{Credentials, IdentityError, check_owner, files};
 pub(super) struct PemFiles {
     paths: [PathBuf; 3],
     /// The credentials as first loaded.
-    pub(super) first: Credentials,
+    pub(super) initial: Credentials,
 }
 
 impl PemFiles {
     pub(super) fn read(paths: [PathBuf; 3]) -> Result<Self, IdentityError> {
-        let first = Credentials::from_files(&paths)?;
-        Ok(Self { paths, first })
+        let initial = Credentials::from_files(&paths)?;
+        Ok(Self { paths, initial })
     }
 
     /// Reloads the credentials from the files.
@@ -24,9 +24,9 @@ impl PemFiles {
 
     /// Whether the certificate file may be replaced: it has the name that `qmesh ca issue` gives it, and this
     /// process can write there. Other files are managed externally.
-    pub(super) fn are_ours(&self) -> bool {
+    pub(super) fn can_be_replaced(&self) -> bool {
         let [certificate, key, _] = &self.paths;
-        let name = self.first.name();
+        let name = self.initial.name();
         let is_named = |path: &PathBuf, file: String| path.file_name().is_some_and(|name| *name == *file);
         is_named(certificate, format!("{name}.pem"))
             && is_named(key, format!("{name}.key.pem"))
@@ -38,7 +38,7 @@ impl PemFiles {
         let [certificate, key, authority] = &self.paths;
         let (key, authority) = (files::read_existing(key)?, files::read_existing(authority)?);
         let credentials = Credentials::from_pem(certificate_pem, &key, &authority)?;
-        let credentials = check_owner(credentials, self.first.role(), self.first.name())?;
+        let credentials = check_owner(credentials, self.initial.role(), self.initial.name())?;
         match self.credentials() {
             Ok(stored) if stored.expires_at() >= credentials.expires_at() => Ok(stored),
             _ => {

@@ -198,7 +198,7 @@ impl RevocationList {
     #[must_use]
     pub fn revokes(&self, peer: &PeerIdentity) -> bool {
         let is_revoked = |host: &IssuingHost| self.revokes_since(Role::Node, &host.name, host.issued_under);
-        peer.proof().authority == Some(self.authority())
+        peer.verified_chain().authority == Some(self.authority())
             && (self.revokes_since(peer.role(), peer.name(), peer.issued_under())
                 || peer.issuing_hosts().any(is_revoked))
     }
@@ -245,20 +245,21 @@ impl Revocations {
         self.0.read().values().flat_map(|lists| lists.all().iter().cloned()).collect()
     }
 
-    /// Whether a list that a peer announces should be fetched, because it may contain new revocations.
-    /// `is_older` means that the peer also has a newer list, which lacks some of this list's revocations.
+    /// Returns `true` if these revocations may lack some from a list that a peer announces, so the list
+    /// should be fetched. `is_older` means that the peer also has a newer list, which omits some of this
+    /// list's revocations.
     #[must_use]
     pub fn lack(&self, authority: NodeId, number: u64, is_older: bool) -> bool {
         self.0
             .read()
             .get(&authority)
-            .is_none_or(|known| number > known.newest() || is_older && !known.has_read(number))
+            .is_none_or(|known| number > known.newest() || is_older && !known.has_seen(number))
     }
 
-    /// Whether the certificate of this peer was revoked.
+    /// Returns `true` if the peer's certificate was revoked. This only queries the lists; it revokes nothing.
     #[must_use]
     pub fn revoke(&self, peer: &PeerIdentity) -> bool {
-        let Some(authority) = &peer.proof().authority else { return false };
+        let Some(authority) = &peer.verified_chain().authority else { return false };
         self.0.read().get(authority).is_some_and(|known| known.all().iter().any(|list| list.revokes(peer)))
     }
 }

@@ -14,7 +14,7 @@ use super::{
 /// The storage of a CA's latest revocation list.
 pub(super) enum StoredRevocations {
     /// In the CA directory, where other processes may change it.
-    In(PathBuf),
+    Directory(PathBuf),
     Memory(Mutex<Option<RevocationList>>),
 }
 
@@ -31,7 +31,7 @@ impl Authority {
             return Err(IdentityError::NotTheRoot);
         }
         match self.stored_revocations() {
-            StoredRevocations::In(dir) => {
+            StoredRevocations::Directory(dir) => {
                 let _lock = files::lock(dir)?;
                 let list = self.revoke_after(self.revocations()?, name, role)?;
                 files::write(&revocation::path(dir, self.trusted().id), list.text())?;
@@ -54,7 +54,8 @@ impl Authority {
         role: Role,
     ) -> Result<RevocationList, IdentityError> {
         let mut revoked = known.as_ref().map(|list| list.owners().clone()).unwrap_or_default();
-        // Copies of a CA do not see each other's lists. Numbering by time makes the later list win.
+        // Number lists by time, so that the later list wins even if copies of a CA do not see each other's
+        // lists.
         let number = known.map_or(0, |list| list.number()).saturating_add(1).max(unix_ms());
         revoked.insert(OwnerKey { role, name: name.to_owned() }, number);
         if revoked.len() > revocation::REVOKED_MAX {
@@ -68,13 +69,13 @@ impl Authority {
     /// # Errors
     /// The file cannot be read, or is corrupt.
     pub fn revocations(&self) -> Result<Option<RevocationList>, IdentityError> {
-        self.lists()?.iter().try_fold(None, |known, list| self.unite(known.as_ref(), list).map(Some))
+        self.lists()?.iter().try_fold(None, |known, list| self.merge_lists(known.as_ref(), list).map(Some))
     }
 
     /// Returns all lists in effect. An intermediate CA may have received more than one.
     fn lists(&self) -> Result<Vec<RevocationList>, IdentityError> {
         match self.stored_revocations() {
-            StoredRevocations::In(dir) => {
+            StoredRevocations::Directory(dir) => {
                 let read = |text: &str| self.read_revocations(text);
                 revocation::read_all(dir, self.trusted().id, read).into_iter().collect()
             }
@@ -109,7 +110,7 @@ impl Authority {
             return Err(IdentityError::Revoke(RevocationError::UnknownAuthority));
         }
         match self.stored_revocations() {
-            StoredRevocations::In(dir) => {
+            StoredRevocations::Directory(dir) => {
                 let _lock = files::lock(dir)?;
                 let path = revocation::path(dir, self.trusted().id);
                 let known = loop {
@@ -118,7 +119,7 @@ impl Authority {
                         known => break known?,
                     }
                 };
-                let merged = self.unite(known.as_ref(), list)?;
+                let merged = self.merge_lists(known.as_ref(), list)?;
                 if known.as_ref() != Some(&merged) {
                     files::write(&path, merged.text())?;
                 }
@@ -126,7 +127,7 @@ impl Authority {
             }
             StoredRevocations::Memory(known) => {
                 let mut known = known.lock();
-                let merged = self.unite(known.as_ref(), list)?;
+                let merged = self.merge_lists(known.as_ref(), list)?;
                 *known = Some(merged.clone());
                 Ok(merged)
             }
@@ -134,22 +135,24 @@ impl Authority {
     }
 
     /// Returns a list with the union of both lists' revocations.
-    fn unite(
+    fn merge_lists(
         &self,
         known: Option<&RevocationList>,
         list: &RevocationList,
     ) -> Result<RevocationList, IdentityError> {
         let Some(known) = known else { return Ok(list.clone()) };
         let (older, newer) = if known.number() < list.number() { (known, list) } else { (list, known) };
-        // An intermediate CA cannot sign the union.
+        // Keep the newer list if it covers the older one, or if this is an intermediate CA, which cannot sign
+        // the union.
         if newer.contains(older) || self.intermediate_expires_at().is_some() {
             return Ok(newer.clone());
         }
-        let revoked = newer.united_with(older);
+        let revoked = newer.union_with(older);
         if revoked.len() > revocation::REVOKED_MAX {
             return Err(IdentityError::Revoke(RevocationError::Full));
         }
-        // Two copies that merge concurrently produce the same list.
+        // Derive the number from the inputs, so that two copies that merge concurrently produce the same
+        // list.
         self.sign_revocations(newer.number().saturating_add(1), revoked)
     }
 
@@ -190,7 +193,7 @@ impl Authority {
     /// Returns the list number for a renewed certificate, which is the number in the key's first certificate.
     /// A number in the future is clamped: this CA cannot have issued it, and it would escape every
     /// revocation.
-    pub(super) fn number_after(&self, first: Option<u64>) -> u64 {
+    pub(super) fn number_for_renewal(&self, first: Option<u64>) -> u64 {
         let newest = self.number_for_certificates();
         first.map_or(newest, |first| first.min(newest.max(unix_ms())))
     }

@@ -24,22 +24,22 @@ fn credentials_from_to(authority: &Authority, from: i32, to: i32) -> Credentials
     authority.issue_with(&options).unwrap().credentials().unwrap()
 }
 
-fn judge(judge: &Credentials, other: &Credentials) -> Result<PeerIdentity, CertificateRefused> {
-    judge.verify_peer(other.certificate_chain(), UnixTime::now())
+fn verify(verifier: &Credentials, other: &Credentials) -> Result<PeerIdentity, CertificateRefused> {
+    verifier.verify_peer(other.certificate_chain(), UnixTime::now())
 }
 
 #[test]
 fn members_of_a_mesh_trust_each_other() {
     let identity = Identity::issued_by(&authority());
     let (a, b) = (identity.credentials("a").unwrap(), identity.credentials("b").unwrap());
-    let seen = judge(&a, &b).unwrap();
-    assert_eq!((seen.name(), seen.mesh(), seen.role(), seen.id()), ("b", "dev", Role::Node, b.id()));
-    assert_eq!(seen, b.peer_identity());
-    assert_eq!(judge(&b, &identity.client_credentials("cli").unwrap()).unwrap().role(), Role::Client);
+    let peer = verify(&a, &b).unwrap();
+    assert_eq!((peer.name(), peer.mesh(), peer.role(), peer.id()), ("b", "dev", Role::Node, b.id()));
+    assert_eq!(peer, b.peer_identity());
+    assert_eq!(verify(&b, &identity.client_credentials("cli").unwrap()).unwrap().role(), Role::Client);
 }
 
 #[test]
-fn a_node_id_is_the_hash_of_the_key_whatever_the_certificate() {
+fn a_node_id_depends_only_on_the_key() {
     let authority = authority();
     let first = authority.issue("a", Role::Node).unwrap();
     let again = IssueOptions { key: Some(first.key().clone()), ..IssueOptions::new("b", Role::Node) };
@@ -51,8 +51,8 @@ fn a_node_id_is_the_hash_of_the_key_whatever_the_certificate() {
 #[test]
 fn untrusted_peers_are_rejected_with_the_reason() {
     let ours = authority();
-    let judging = credentials_from_to(&ours, -1, 1);
-    let refuse = |other: &Credentials| judge(&judging, other).unwrap_err();
+    let verifier = credentials_from_to(&ours, -1, 1);
+    let refuse = |other: &Credentials| verify(&verifier, other).unwrap_err();
 
     let other_mesh = credentials_from_to(&Authority::ephemeral("prod").unwrap(), -1, 1);
     assert_eq!(refuse(&other_mesh).to_string(), "it belongs to mesh `prod`, we belong to `dev`");
@@ -61,24 +61,24 @@ fn untrusted_peers_are_rejected_with_the_reason() {
         refuse(&credentials_from_to(&ours, -2, -1)).to_string().starts_with("its certificate expired at 20")
     );
     assert!(refuse(&credentials_from_to(&ours, 1, 2)).to_string().contains("check both clocks"));
-    assert_eq!(judging.verify_peer(&[], UnixTime::now()), Err(CertificateRefused::Missing));
+    assert_eq!(verifier.verify_peer(&[], UnixTime::now()), Err(CertificateRefused::Missing));
     let junk = [CertificateDer::from(vec![1, 2, 3])];
-    assert_eq!(judging.verify_peer(&junk, UnixTime::now()), Err(CertificateRefused::Malformed));
+    assert_eq!(verifier.verify_peer(&junk, UnixTime::now()), Err(CertificateRefused::Malformed));
 }
 
 #[test]
 fn clock_skew_is_reported_with_its_size() {
     let ours = authority();
     let theirs = ours.issue("a", Role::Node).unwrap().credentials().unwrap();
-    let judging = ours.issue("b", Role::Node).unwrap().credentials().unwrap();
-    for (behind_mins, told) in
+    let verifier = ours.issue("b", Role::Node).unwrap().credentials().unwrap();
+    for (behind_mins, skew) in
         [(10, "10 minutes"), (119, "119 minutes"), (300, "5 hours"), (60 * 72, "3 days")]
     {
         let now = SystemTime::now() - Duration::from_mins(behind_mins);
         let now = UnixTime::since_unix_epoch(now.duration_since(SystemTime::UNIX_EPOCH).unwrap());
-        let refused = judging.verify_peer(theirs.certificate_chain(), now).unwrap_err().to_string();
+        let refused = verifier.verify_peer(theirs.certificate_chain(), now).unwrap_err().to_string();
         assert!(
-            refused.ends_with(&format!("check both clocks, which differ by about {told} or more")),
+            refused.ends_with(&format!("check both clocks, which differ by about {skew} or more")),
             "{refused}"
         );
     }
@@ -88,8 +88,8 @@ fn clock_skew_is_reported_with_its_size() {
 fn a_ca_certificate_is_not_a_member_certificate() {
     let ours = authority();
     let chain = [CertificateDer::from_pem_slice(ours.certificate_pem().as_bytes()).unwrap()];
-    let judging = credentials_from_to(&ours, -1, 1);
-    assert_eq!(judging.verify_peer(&chain, UnixTime::now()), Err(CertificateRefused::Anonymous));
+    let verifier = credentials_from_to(&ours, -1, 1);
+    assert_eq!(verifier.verify_peer(&chain, UnixTime::now()), Err(CertificateRefused::Anonymous));
 }
 
 #[test]
@@ -109,9 +109,9 @@ fn p256_keys_sign_and_are_trusted_too() {
     let authority = authority();
     let options = IssueOptions { key: Some(key), ..IssueOptions::new("p256", Role::Node) };
     let credentials = authority.issue_with(&options).unwrap().credentials().unwrap();
-    let seen = judge(&credentials_from_to(&authority, -1, 1), &credentials).unwrap();
-    assert_eq!(seen.id(), options.key.unwrap().id());
-    assert!(seen.verify_signature(b"x", &credentials.sign(b"x")));
+    let peer = verify(&credentials_from_to(&authority, -1, 1), &credentials).unwrap();
+    assert_eq!(peer.id(), options.key.unwrap().id());
+    assert!(peer.verify_signature(b"x", &credentials.sign(b"x")));
 }
 
 #[test]
@@ -142,16 +142,16 @@ fn a_development_node_keeps_its_id_and_renews_its_certificate() {
 }
 
 #[test]
-fn replaced_pem_files_are_taken_over() {
+fn replaced_pem_files_are_reloaded() {
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::ephemeral("home").unwrap();
     let issued = authority.issue("attic", Role::Node).unwrap();
     let [certificate, key, trusted] = issued.write(dir.path()).unwrap();
     let identity = Identity::pem_files(&certificate, &key, &trusted).unwrap();
     let first = identity.credentials("attic").unwrap();
-    let kept = PrivateKey::from_pem(&std::fs::read_to_string(&key).unwrap()).unwrap();
+    let same_key = PrivateKey::from_pem(&std::fs::read_to_string(&key).unwrap()).unwrap();
     let longer = IssueOptions {
-        key: Some(kept),
+        key: Some(same_key),
         not_after: SystemTime::now() + 2 * CERTIFICATE_LIFETIME,
         ..IssueOptions::new("attic", Role::Node)
     };
@@ -185,7 +185,7 @@ fn concurrent_first_starts_agree_on_one_authority() {
         .collect();
     let credentials: Vec<_> = starts.into_iter().map(|start| start.join().unwrap()).collect();
     for other in &credentials {
-        judge(&credentials[0], other).unwrap();
+        verify(&credentials[0], other).unwrap();
     }
 }
 
@@ -212,17 +212,17 @@ fn no_debug_output_shows_a_key() {
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::open_or_init(dir.path(), "dev").unwrap();
     let issued = authority.issue("lobby", Role::Node).unwrap();
-    let shown = format!("{authority:?} {issued:?} {:?}", issued.credentials().unwrap());
+    let debug_output = format!("{authority:?} {issued:?} {:?}", issued.credentials().unwrap());
     let authority_key = std::fs::read_to_string(dir.path().join("authority.key.pem")).unwrap();
     for pem in [issued.key().to_pem(), authority_key] {
         for line in pem.lines() {
-            assert!(!shown.contains(line), "{line}");
+            assert!(!debug_output.contains(line), "{line}");
         }
     }
 }
 
 #[test]
-fn an_authority_is_never_overwritten_or_mistaken() {
+fn an_authority_is_never_overwritten_or_opened_for_another_mesh() {
     let dir = tempfile::tempdir().unwrap();
     assert!(matches!(Authority::open(dir.path()), Err(IdentityError::NoAuthority(_))));
     Authority::init(dir.path(), "one").unwrap();
@@ -232,7 +232,7 @@ fn an_authority_is_never_overwritten_or_mistaken() {
 }
 
 #[test]
-fn issued_files_make_an_identity_and_keep_their_key() {
+fn issued_files_load_as_an_identity_and_their_key_is_not_overwritten() {
     let dir = tempfile::tempdir().unwrap();
     let authority = authority();
     let issued = authority.issue("lobby", Role::Node).unwrap();
@@ -256,8 +256,8 @@ fn mismatched_files_have_distinct_error_kinds() {
     assert!(matches!(refuse(&key, &key, &ca), IdentityError::Pem("certificate")));
     assert!(matches!(refuse(&certificate, &ca, &ca), IdentityError::Pem("private key")));
     assert!(matches!(refuse(&certificate, &key, &key), IdentityError::Pem("authority's certificate")));
-    let foreign = refuse(&certificate, &key, &other_ca);
-    assert!(matches!(foreign, IdentityError::Certificate(CertificateRefused::UnknownAuthority)));
+    let externally_issued = refuse(&certificate, &key, &other_ca);
+    assert!(matches!(externally_issued, IdentityError::Certificate(CertificateRefused::UnknownAuthority)));
 
     let home = dir.path().join("authority");
     Authority::init(&home, "dev").unwrap();
@@ -281,24 +281,27 @@ fn given_credentials_serve_their_own_name_and_role_only() {
 fn mismatched_pem_inputs_are_rejected() {
     let (ours, other) = (authority(), authority());
     let (a, b) = (ours.issue("a", Role::Node).unwrap(), ours.issue("b", Role::Node).unwrap());
-    let make =
+    let load_error =
         |certificate: &str, key: &str, ca: &str| Credentials::from_pem(certificate, key, ca).unwrap_err();
     let key = a.key().to_pem();
     assert!(matches!(
-        make(a.certificate_pem(), &b.key().to_pem(), a.authority_pem()),
+        load_error(a.certificate_pem(), &b.key().to_pem(), a.authority_pem()),
         IdentityError::KeyMismatch
     ));
     assert!(matches!(
-        make(a.certificate_pem(), &key, other.certificate_pem()),
+        load_error(a.certificate_pem(), &key, other.certificate_pem()),
         IdentityError::Certificate(_)
     ));
-    assert!(matches!(make("", &key, a.authority_pem()), IdentityError::Pem("certificate")));
-    assert!(matches!(make(a.certificate_pem(), "", a.authority_pem()), IdentityError::Pem("private key")));
-    assert!(matches!(make(a.certificate_pem(), &key, ""), IdentityError::Pem(_)));
+    assert!(matches!(load_error("", &key, a.authority_pem()), IdentityError::Pem("certificate")));
+    assert!(matches!(
+        load_error(a.certificate_pem(), "", a.authority_pem()),
+        IdentityError::Pem("private key")
+    ));
+    assert!(matches!(load_error(a.certificate_pem(), &key, ""), IdentityError::Pem(_)));
 }
 
 /// Issues a certificate for `a` with different key usages from ours, as another tool might.
-fn foreign(
+fn externally_issued(
     extended: &[ExtendedKeyUsagePurpose],
     usages: &[KeyUsagePurpose],
 ) -> Result<Credentials, IdentityError> {
@@ -325,10 +328,10 @@ fn a_certificate_that_can_sign_others_is_not_a_member_certificate() {
         (&[ClientAuth][..], &[DigitalSignature][..]),
         (&[][..], &[][..]),
     ] {
-        foreign(extended, usages).unwrap();
+        externally_issued(extended, usages).unwrap();
     }
     for usage in [KeyCertSign, CrlSign] {
-        let refused = foreign(&both, &[DigitalSignature, usage]);
+        let refused = externally_issued(&both, &[DigitalSignature, usage]);
         assert!(
             matches!(refused, Err(IdentityError::Certificate(CertificateRefused::Purpose))),
             "{refused:?}"
@@ -356,7 +359,7 @@ fn certificates_follow_x509_and_spiffe() {
 }
 
 #[test]
-fn a_key_is_the_same_however_its_file_was_saved() {
+fn a_key_file_with_bom_and_crlf_is_recognized() {
     let (dir, authority) = (tempfile::tempdir().unwrap(), authority());
     let issued = authority.issue("lobby", Role::Node).unwrap();
     let [_, key, _] = issued.write(dir.path()).unwrap();
@@ -382,7 +385,7 @@ fn clients_need_only_read_access_to_a_data_directory() {
 }
 
 #[test]
-fn a_certificate_that_cannot_be_written_leaves_no_key_in_the_way() {
+fn a_failed_certificate_write_leaves_no_key_file() {
     let (dir, authority) = (tempfile::tempdir().unwrap(), authority());
     let blocked = dir.path().join("lobby.pem");
     std::fs::create_dir(&blocked).unwrap();

@@ -6,7 +6,7 @@ use webpki::{ALL_VERIFICATION_ALGS, EndEntityCert, KeyUsage, anchor_from_trusted
 
 use super::{
     CertificateRefused, IdentityError, PeerIdentity, RevocationError, RevocationList,
-    fields::CertificateFields, lineage::IssuingHost, peer::Proof,
+    fields::CertificateFields, lineage::IssuingHost, peer::VerifiedChain,
 };
 use crate::NodeId;
 
@@ -74,13 +74,13 @@ impl Trust {
         let path = parsed
             .verify_for_usage(ALL_VERIFICATION_ALGS, &self.anchors, intermediates, now, usage, None, None)
             .map_err(refusal)?;
-        // SPIFFE forbids members to sign certificates, and webpki does not check that.
+        // Check this here, because webpki does not: SPIFFE forbids members to sign certificates.
         if fields.signs_certificates() {
             return Err(CertificateRefused::Purpose);
         }
         let key = &path.anchor().subject_public_key_info;
-        let proven = self.anchors.iter().position(|anchor| anchor.subject_public_key_info == *key);
-        let authority = proven.and_then(|at| authority_id(self.authorities.get(at)?));
+        let anchor_index = self.anchors.iter().position(|anchor| anchor.subject_public_key_info == *key);
+        let authority = anchor_index.and_then(|at| authority_id(self.authorities.get(at)?));
         // This may include certificates that the chain does not need. That is safe: they grant nothing, and
         // can only cause a rejection.
         let issuers = intermediates.iter().filter_map(IssuingHost::named_by).collect();
@@ -88,8 +88,9 @@ impl Trust {
         let nearest = path.intermediate_certificates().next();
         let signer = nearest.map(|own| NodeId::of_public_key(&own.subject_public_key_info())).or(authority);
         let host = nearest.and_then(|own| IssuingHost::named_by(&own.der())).map(|host| host.name);
-        let is_nameless = needed.any(|certificate| IssuingHost::named_by(&certificate.der()).is_none());
-        Ok(peer.proven_by(Proof { authority, signer, host, issuers, is_nameless }))
+        let has_unnamed_issuer =
+            needed.any(|certificate| IssuingHost::named_by(&certificate.der()).is_none());
+        Ok(peer.with_verified_chain(VerifiedChain { authority, signer, host, issuers, has_unnamed_issuer }))
     }
 }
 

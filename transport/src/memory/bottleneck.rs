@@ -7,8 +7,8 @@ use tokio::time::Instant;
 /// Maximum queueing delay at which the queue still accepts a packet. Further bytes stay in their channels,
 /// where they are ordered by priority.
 const QUEUE_MAX: Duration = Duration::from_millis(20);
-/// The packet rate is fixed and the packet size scales with the bandwidth, so a fast link takes no more steps
-/// to simulate.
+/// The simulated packet rate. It is fixed and the packet size scales with the bandwidth, so a fast link takes
+/// no more steps to simulate.
 const PACKETS_PER_SECOND: u64 = 200;
 /// Minimum size of a simulated packet.
 const PACKET_BYTES_MIN: u64 = 1200;

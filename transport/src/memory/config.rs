@@ -37,7 +37,7 @@ pub struct Link {
 
 /// Minimum additional delay of a lost frame.
 const RETRANSMISSION_MIN: Duration = Duration::from_millis(10);
-/// Maximum loss rate of a simulated link. Higher rates are rejected.
+/// Maximum loss rate of a simulated link. Higher rates are clamped to it.
 const LOSS_MAX: f64 = 0.9;
 
 // === impl MemoryConfig ===
@@ -79,16 +79,16 @@ impl Link {
 
     /// Samples the latency of the next frame.
     pub(super) fn sample(&self, rng: &mut StdRng) -> Duration {
-        let mut travel = self.delay;
+        let mut latency = self.delay;
         if !self.jitter.is_zero() {
-            travel += self.jitter.mul_f64(rng.random());
+            latency += self.jitter.mul_f64(rng.random());
         }
         if self.loss > 0.0 {
             while rng.random::<f64>() < self.loss.min(LOSS_MAX) {
-                travel += 3 * self.delay + RETRANSMISSION_MIN;
+                latency += 3 * self.delay + RETRANSMISSION_MIN;
             }
         }
-        travel
+        latency
     }
 }
 
@@ -99,13 +99,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_delays_by_its_delay_its_jitter_and_its_losses() {
+    fn latency_includes_delay_jitter_and_retransmissions() {
         let mut rng = StdRng::seed_from_u64(1);
         let ms = Duration::from_millis;
         assert_eq!(Link::default().sample(&mut rng), Duration::ZERO);
         assert_eq!(Link::with_delay(ms(5)).sample(&mut rng), ms(5));
-        let shaky = Link { delay: ms(5), jitter: ms(2), loss: 0.0 };
-        assert!((0..100).map(|_| shaky.sample(&mut rng)).all(|travel| (ms(5)..=ms(7)).contains(&travel)));
+        let jittery = Link { delay: ms(5), jitter: ms(2), loss: 0.0 };
+        assert!((0..100).map(|_| jittery.sample(&mut rng)).all(|latency| (ms(5)..=ms(7)).contains(&latency)));
         let lossy = Link { delay: ms(5), jitter: ms(0), loss: 0.5 };
         let late = (0..1000).filter(|_| lossy.sample(&mut rng) >= ms(30)).count();
         assert!((400..600).contains(&late), "{late}");
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_setting_is_named() {
+    fn validation_names_the_invalid_setting() {
         MemoryConfig::default().validate().unwrap();
         let config = MemoryConfig { window: 0, ..MemoryConfig::default() };
         assert_eq!(config.validate().unwrap_err().field, "window");

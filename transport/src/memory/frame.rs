@@ -113,7 +113,7 @@ mod tests {
                 let shorter_hello = matches!(&decoded, Ok(Frame::Hello { chain }) if chain.len() < 2);
                 assert!(
                     shorter_hello || decoded == Err(FrameError::Short),
-                    "{frame:?} cut at {cut}: {decoded:?}"
+                    "{frame:?} truncated at {cut}: {decoded:?}"
                 );
             }
         }
@@ -133,7 +133,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_one_frame_or_none(kind in 0u8..5, payload: Vec<u8>) {
+        fn any_decodable_bytes_round_trip(kind in 0u8..5, payload: Vec<u8>) {
             let bytes = Bytes::from([&[kind], &payload[..]].concat());
             if let Ok(frame) = Frame::decode(bytes.clone()) {
                 assert_eq!(frame.encode(), bytes, "{frame:?}");

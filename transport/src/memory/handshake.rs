@@ -76,7 +76,7 @@ async fn attempt(
     let direction = Direction { from: ours.binding.name, to };
     let (near, far) = FramePipe::pair();
     let (tx, session) = oneshot::channel();
-    travel(&ours.shared, direction).await;
+    wait_for_link(&ours.shared, direction).await;
     let dial = IncomingDial {
         dialer: ours.name.clone(),
         binding: ours.binding,
@@ -97,8 +97,8 @@ async fn attempt(
             DialError::Transport { address: address.clone(), reason: "an unexpected frame".to_owned() }
         }
     };
-    let chain =
-        chain_of(&wire.receive().await.map_err(failed)?).ok_or_else(|| failed(ReceiveError::Unexpected))?;
+    let chain = hello_chain(&wire.receive().await.map_err(failed)?)
+        .ok_or_else(|| failed(ReceiveError::Unexpected))?;
     if let Err(refusal) = verify_acceptor(&ours.credentials, &chain, expected, UnixTime::now()) {
         wire.refuse(&refusal).await;
         return Err(refusal.into_dial_error(address));
@@ -167,7 +167,7 @@ async fn verify(
         Err(ReceiveError::Closed) => return Err(failed("the dialer abandoned the handshake")),
     }
     let their_hello = Frame::decode(their_hello).map_err(|error| failed(&error.to_string()))?;
-    let chain = chain_of(&their_hello).ok_or_else(|| failed("an unexpected frame"))?;
+    let chain = hello_chain(&their_hello).ok_or_else(|| failed("an unexpected frame"))?;
     let peer = match verify_dialer(&ours.credentials, &chain, UnixTime::now()) {
         Ok(peer) => peer,
         Err(refusal) => {
@@ -191,7 +191,7 @@ impl HandshakeWire {
     }
 
     async fn send_bytes(&self, bytes: Bytes) {
-        travel(&self.shared, self.direction).await;
+        wait_for_link(&self.shared, self.direction).await;
         // If the other side has closed the connection, the next receive reports it.
         drop(self.frames.tx.send(bytes).await);
     }
@@ -212,17 +212,17 @@ fn hello(ours: &BoundEndpoint) -> Bytes {
     Frame::Hello { chain: ours.credentials.certificate_chain().to_vec() }.encode()
 }
 
-fn chain_of(frame: &Frame) -> Option<Vec<CertificateDer<'static>>> {
+fn hello_chain(frame: &Frame) -> Option<Vec<CertificateDer<'static>>> {
     if let Frame::Hello { chain } = frame { Some(chain.clone()) } else { None }
 }
 
 /// Waits for the latency of this link, or forever if the link is partitioned.
-async fn travel(shared: &Shared, direction: Direction) {
-    let delay = shared.without_time(|network| network.draw_delay(direction));
+async fn wait_for_link(shared: &Shared, direction: Direction) {
+    let delay = shared.without_time(|network| network.sample_delay(direction));
     if !delay.is_zero() {
         sleep(delay).await;
     }
-    if shared.without_time(|network| network.is_cut(direction)) {
+    if shared.without_time(|network| network.is_partitioned(direction)) {
         std::future::pending::<()>().await;
     }
 }

@@ -1,8 +1,8 @@
 //! The state of a memory network: bound endpoints, links, and bytes in flight.
 //!
-//! This is a pure state machine: every change takes `now`, and future work is kept in an agenda (a timer
-//! queue) that a driver processes. If no link has a delay, the agenda holds only the idle timeouts of
-//! partitioned links, so normally no timer runs.
+//! This is a pure state machine: every change takes `now`, and future work is kept in a timer queue that a
+//! driver processes. If no link has a delay, the queue holds only the idle timeouts of partitioned links, so
+//! normally no timer runs.
 
 use std::{
     cmp::Reverse,
@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     NodeId, SessionClosed, SessionStats,
-    mux::{Allowed, Batch, Mux, SideRole},
+    mux::{Batch, Limits, Mux, SideRole},
 };
 
 /// One direction between two names.
@@ -54,12 +54,12 @@ pub(super) struct Network {
     default_link: Link,
     links: HashMap<Direction, Link>,
     bottlenecks: BTreeMap<Direction, Bottleneck>,
-    cuts: BTreeSet<Direction>,
+    partitioned: BTreeSet<Direction>,
     paused: BTreeSet<NameId>,
     sessions: BTreeMap<u64, [SideState; 2]>,
-    agenda: BinaryHeap<Reverse<(Instant, u64, Due)>>,
-    /// The last id assigned to a binding, session or agenda entry. Ids are never reused.
-    next: u64,
+    timers: BinaryHeap<Reverse<(Instant, u64, Timer)>>,
+    /// The last id assigned to a binding, session or timer. Ids are never reused.
+    last_id: u64,
 }
 
 struct SideState {
@@ -70,9 +70,9 @@ struct SideState {
     /// Batches that were sent but not delivered yet, each with its arrival time. A partition can delay them
     /// further.
     in_flight: VecDeque<(Instant, Batch)>,
-    /// When the agenda checks `in_flight` next.
+    /// When a timer next checks `in_flight`.
     arrival_due: Option<Instant>,
-    /// Whether this side's next turn at a bottleneck is already in the agenda.
+    /// Whether a timer is already set for this side's next turn at a bottleneck. A turn sends one packet.
     awaits_turn: bool,
     /// The time since which the peer has been unreachable; `None` if it is reachable.
     unreachable_since: Option<Instant>,
@@ -88,15 +88,15 @@ struct Sides<S> {
     peer: S,
 }
 
-/// An agenda entry: a check to run later.
+/// The check to run when a timer fires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Due {
+enum Timer {
     /// The oldest in-flight batch from this side may have arrived.
     Arrival(SideId),
     /// The bottleneck may have capacity for a packet from this side.
     Turn(SideId),
     /// This side's idle timeout may have expired.
-    Silence(SideId),
+    IdleTimeout(SideId),
     /// This side may now detect that its peer restarted.
     Restart(SideId),
 }
@@ -113,40 +113,40 @@ impl Network {
             default_link: Link::default(),
             links: HashMap::new(),
             bottlenecks: BTreeMap::new(),
-            cuts: BTreeSet::new(),
+            partitioned: BTreeSet::new(),
             paused: BTreeSet::new(),
             sessions: BTreeMap::new(),
-            agenda: BinaryHeap::new(),
-            next: 0,
+            timers: BinaryHeap::new(),
+            last_id: 0,
         }
     }
 
     /// When to call [`advance`](Self::advance) next.
     pub(super) fn next_due(&self) -> Option<Instant> {
-        self.agenda.peek().map(|Reverse((at, ..))| *at)
+        self.timers.peek().map(|Reverse((at, ..))| *at)
     }
 
-    /// Processes all agenda entries that are due by `now`.
+    /// Fires all timers that are due by `now`.
     pub(super) fn advance(&mut self, now: Instant) {
         while self.next_due().is_some_and(|at| at <= now) {
-            let Some(Reverse((at, _, due))) = self.agenda.pop() else { return };
+            let Some(Reverse((at, _, due))) = self.timers.pop() else { return };
             match due {
-                Due::Arrival(side) => self.arrive(side, at, now),
-                Due::Turn(side) => self.take_turn(side, now),
-                Due::Silence(side) => self.check_silence(side, now),
-                Due::Restart(side) => self.check_restart(side, now),
+                Timer::Arrival(side) => self.arrive(side, at, now),
+                Timer::Turn(side) => self.take_turn(side, now),
+                Timer::IdleTimeout(side) => self.check_idle_timeout(side, now),
+                Timer::Restart(side) => self.check_restart(side, now),
             }
         }
     }
 
-    fn schedule(&mut self, at: Instant, due: Due) {
+    fn schedule(&mut self, at: Instant, due: Timer) {
         let number = self.next_number();
-        self.agenda.push(Reverse((at, number, due)));
+        self.timers.push(Reverse((at, number, due)));
     }
 
     fn next_number(&mut self) -> u64 {
-        self.next += 1;
-        self.next
+        self.last_id += 1;
+        self.last_id
     }
 }
 
@@ -173,7 +173,7 @@ impl Network {
     /// Removes the endpoint and its side of every session, without notifying its peers.
     pub(super) fn crash(&mut self, name: &str, now: Instant) -> Option<BoundName> {
         let name = self.name_id(name);
-        let gone = self.bound.remove(&name);
+        let removed = self.bound.remove(&name);
         for id in self.side_ids() {
             let Some(side) = self.side_mut(id).filter(|side| side.owner.name == name) else { continue };
             side.crashed = true;
@@ -183,7 +183,7 @@ impl Network {
         if self.paused.remove(&name) {
             self.after_heal(now);
         }
-        gone
+        removed
     }
 
     pub(super) fn pause(&mut self, name: &str, now: Instant) {
@@ -239,12 +239,13 @@ impl Network {
         self.default_link = link;
     }
 
-    pub(super) fn is_cut(&self, direction: Direction) -> bool {
-        (!self.cuts.is_empty() && self.cuts.contains(&direction)) || self.paused.contains(&direction.from)
+    pub(super) fn is_partitioned(&self, direction: Direction) -> bool {
+        (!self.partitioned.is_empty() && self.partitioned.contains(&direction))
+            || self.paused.contains(&direction.from)
     }
 
     /// Samples the latency of the next frame in `direction`.
-    pub(super) fn draw_delay(&mut self, direction: Direction) -> Duration {
+    pub(super) fn sample_delay(&mut self, direction: Direction) -> Duration {
         self.link(direction).sample(&mut self.rng)
     }
 
@@ -257,19 +258,19 @@ impl Network {
     }
 
     pub(super) fn cut(&mut self, directions: impl IntoIterator<Item = Direction>, now: Instant) {
-        self.cuts.extend(directions);
+        self.partitioned.extend(directions);
         self.update_all_reachability(now);
     }
 
     pub(super) fn heal(&mut self, directions: &[Direction], now: Instant) {
         for direction in directions {
-            self.cuts.remove(direction);
+            self.partitioned.remove(direction);
         }
         self.after_heal(now);
     }
 
     pub(super) fn heal_all(&mut self, now: Instant) {
-        self.cuts.clear();
+        self.partitioned.clear();
         self.after_heal(now);
     }
 
@@ -279,7 +280,7 @@ impl Network {
         for id in self.side_ids() {
             let Some(Sides { side, peer }) = self.pair(id) else { continue };
             let direction = side.direction_to(peer);
-            if let Some((arrival, _)) = side.in_flight.front().filter(|_| !self.is_cut(direction)) {
+            if let Some((arrival, _)) = side.in_flight.front().filter(|_| !self.is_partitioned(direction)) {
                 // Retransmit the frames that the partition held back.
                 let at = (*arrival).max(now + self.link(direction).delay);
                 self.schedule_arrival(id, at);
@@ -303,9 +304,9 @@ impl Network {
     pub(super) fn connect(&mut self, dialer: Participant, acceptor: Participant) -> [SideId; 2] {
         let session = self.next_number();
         let MemoryConfig { window, channels_max, .. } = self.config;
-        let allowed = Allowed { channel_window: window, session_window: u32::MAX, channels_max };
+        let limits = Limits { channel_window: window, session_window: u32::MAX, channels_max };
         let side = |role, owner| SideState {
-            mux: Mux::new(role, allowed, allowed, usize::MAX),
+            mux: Mux::new(role, limits, limits, usize::MAX),
             owner,
             crashed: false,
             in_flight: VecDeque::new(),
@@ -331,13 +332,13 @@ impl Network {
     ) -> T {
         let side = self.side_mut(id).expect("a side lives as long as its handles");
         let result = act(&mut side.mux);
-        if !side.mux.is_quiet() {
+        if !side.mux.is_idle() {
             self.flush(id, now());
         }
         result
     }
 
-    pub(super) fn hold(&mut self, id: SideId) {
+    pub(super) fn add_handle(&mut self, id: SideId) {
         self.side_mut(id).expect("a side lives as long as its handles").handles += 1;
     }
 
@@ -369,7 +370,7 @@ impl Network {
         let woken = side.mux.take_woken();
         let (ended, direction) = (side.mux.ended().is_some(), side.direction_to(peer));
         if !side.crashed && !batch.is_empty() {
-            let arrival = now + self.draw_delay(direction);
+            let arrival = now + self.sample_delay(direction);
             self.dispatch(id, arrival, batch, now);
         }
         woken.into_iter().for_each(Waker::wake);
@@ -389,7 +390,7 @@ impl Network {
         let Some(side) = self.side_mut(id).filter(|side| side.mux.ended().is_none()) else { return false };
         side.mux.take_woken().into_iter().for_each(Waker::wake);
         if side.mux.has_output() && !std::mem::replace(&mut side.awaits_turn, true) {
-            self.schedule(at, Due::Turn(id));
+            self.schedule(at, Timer::Turn(id));
         }
         true
     }
@@ -397,14 +398,14 @@ impl Network {
     /// Sends one packet, even if another session has just filled the queue, so that sessions take turns.
     fn take_turn(&mut self, id: SideId, now: Instant) {
         let Some([dialer, acceptor]) = self.sessions.get_mut(&id.session) else { return };
-        let Sides { side, peer } = id.among(dialer, acceptor);
+        let Sides { side, peer } = id.orient(dialer, acceptor);
         side.awaits_turn = false;
         let direction = side.direction_to(peer);
         if let Some(bottleneck) = self.bottlenecks.get_mut(&direction) {
             let mut batch = Batch::default();
             side.mux.take(&mut batch, bottleneck.packet_bytes());
             if !batch.is_empty() {
-                let arrival = bottleneck.enqueue(batch.len(), now) + self.draw_delay(direction);
+                let arrival = bottleneck.enqueue(batch.len(), now) + self.sample_delay(direction);
                 self.dispatch(id, arrival, batch, now);
             }
         }
@@ -432,7 +433,7 @@ impl Network {
             return;
         };
         side.arrival_due = Some(at);
-        self.schedule(at, Due::Arrival(id));
+        self.schedule(at, Timer::Arrival(id));
     }
 
     fn arrive(&mut self, id: SideId, at: Instant, now: Instant) {
@@ -446,7 +447,7 @@ impl Network {
     /// Delivers to the peer all batches from side `id` that have arrived.
     fn deliver(&mut self, id: SideId, now: Instant) {
         while let Some(Sides { side, peer }) = self.pair(id) {
-            let cut = self.is_cut(side.direction_to(peer));
+            let cut = self.is_partitioned(side.direction_to(peer));
             let Some((arrival, _)) = side.in_flight.front().filter(|_| !cut) else { return };
             if *arrival > now {
                 let at = *arrival;
@@ -462,23 +463,24 @@ impl Network {
         }
     }
 
-    /// Records when a side's peer became unreachable, if it is.
+    /// Starts a side's idle timeout if its peer has become unreachable, or clears it if the peer is
+    /// reachable.
     fn update_reachability(&mut self, id: SideId, now: Instant) {
         let idle_timeout = self.config.idle_timeout;
         let Some(Sides { side, peer }) = self.pair(id) else { return };
-        let audible = peer.mux.ended().is_none() && !self.is_cut(peer.direction_to(side));
+        let is_reachable = peer.mux.ended().is_none() && !self.is_partitioned(peer.direction_to(side));
         let is_paused = self.paused.contains(&side.owner.name);
-        let over = side.mux.ended().is_some();
-        let Some(side) = self.side_mut(id).filter(|_| !over) else { return };
-        if audible || is_paused {
+        let is_closed = side.mux.ended().is_some();
+        let Some(side) = self.side_mut(id).filter(|_| !is_closed) else { return };
+        if is_reachable || is_paused {
             side.unreachable_since = None;
         } else if side.unreachable_since.is_none() {
             side.unreachable_since = Some(now);
-            self.schedule(now + idle_timeout, Due::Silence(id));
+            self.schedule(now + idle_timeout, Timer::IdleTimeout(id));
         }
     }
 
-    fn check_silence(&mut self, id: SideId, now: Instant) {
+    fn check_idle_timeout(&mut self, id: SideId, now: Instant) {
         let idle_timeout = self.config.idle_timeout;
         let Some(side) = self.side_mut(id) else { return };
         if side.unreachable_since.is_some_and(|since| since + idle_timeout <= now) {
@@ -494,7 +496,7 @@ impl Network {
             let Some(Sides { side, peer }) = self.pair(id) else { continue };
             if side.mux.ended().is_none() && peer.crashed {
                 let at = now + self.round_trip(side.direction_to(peer));
-                self.schedule(at, Due::Restart(id));
+                self.schedule(at, Timer::Restart(id));
             }
         }
     }
@@ -503,8 +505,8 @@ impl Network {
         let Some(Sides { side, peer }) = self.pair(id) else { return };
         let (direction, node) = (side.direction_to(peer), peer.owner.node);
         // Only an endpoint with the same key can reset the session.
-        let runs_again = self.bound.get(&direction.to).is_some_and(|bound| bound.node == node);
-        if runs_again && !self.is_cut(direction) && !self.is_cut(direction.reversed()) {
+        let has_restarted = self.bound.get(&direction.to).is_some_and(|bound| bound.node == node);
+        if has_restarted && !self.is_partitioned(direction) && !self.is_partitioned(direction.reversed()) {
             let Some(side) = self.side_mut(id) else { return };
             side.mux.end(SessionClosed::Restarted);
             self.flush(id, now);
@@ -512,8 +514,8 @@ impl Network {
     }
 
     fn forget_if_ended(&mut self, id: SideId) {
-        let over = |side: &SideState| side.handles == 0 && side.mux.ended().is_some();
-        if self.sessions.get(&id.session).is_some_and(|sides| sides.iter().all(over)) {
+        let is_closed = |side: &SideState| side.handles == 0 && side.mux.ended().is_some();
+        if self.sessions.get(&id.session).is_some_and(|sides| sides.iter().all(is_closed)) {
             self.sessions.remove(&id.session);
         }
     }
@@ -531,12 +533,12 @@ impl Network {
 
     fn pair(&self, id: SideId) -> Option<Sides<&SideState>> {
         let [dialer, acceptor] = self.sessions.get(&id.session)?;
-        Some(id.among(dialer, acceptor))
+        Some(id.orient(dialer, acceptor))
     }
 
     fn pair_mut(&mut self, id: SideId) -> Option<Sides<&mut SideState>> {
         let [dialer, acceptor] = self.sessions.get_mut(&id.session)?;
-        Some(id.among(dialer, acceptor))
+        Some(id.orient(dialer, acceptor))
     }
 }
 
@@ -560,7 +562,7 @@ impl SideState {
 // === impl SideId ===
 
 impl SideId {
-    const fn among<S>(self, dialer: S, acceptor: S) -> Sides<S> {
+    const fn orient<S>(self, dialer: S, acceptor: S) -> Sides<S> {
         match self.role {
             SideRole::Dialer => Sides { side: dialer, peer: acceptor },
             SideRole::Acceptor => Sides { side: acceptor, peer: dialer },

@@ -41,7 +41,7 @@ impl Side for SideHandle {
 
 impl Clone for SideHandle {
     fn clone(&self) -> Self {
-        self.shared.without_time(|network| network.hold(self.id));
+        self.shared.without_time(|network| network.add_handle(self.id));
         Self { shared: self.shared.clone(), id: self.id }
     }
 }

@@ -18,7 +18,7 @@ pub(super) struct Shared(Arc<Inner>);
 struct Inner {
     state: Mutex<State>,
     /// Wakes the driver when an earlier timer is scheduled.
-    sooner: Notify,
+    earlier_timer: Notify,
     /// Wakes listeners: a dial has arrived, or a listener was closed.
     incoming: Notify,
 }
@@ -38,7 +38,7 @@ struct Driver(Shared);
 impl Shared {
     pub(super) fn new(network: Network) -> Self {
         let state = Mutex::new(State { network, driver_wakes_at: None });
-        Self(Arc::new(Inner { state, sooner: Notify::new(), incoming: Notify::new() }))
+        Self(Arc::new(Inner { state, earlier_timer: Notify::new(), incoming: Notify::new() }))
     }
 
     /// Modifies the network, passing the current time.
@@ -51,11 +51,11 @@ impl Shared {
     pub(super) fn without_time<T>(&self, change: impl FnOnce(&mut Network) -> T) -> T {
         let mut state = self.0.state.lock();
         let result = change(&mut state.network);
-        let undriven = self.driver_for(&mut state);
-        // A runtime that is shutting down drops a new task at once. Dropping the task takes this
-        // lock.
+        let runtime_for_driver = self.driver_for(&mut state);
+        // Unlock before spawning: a runtime that is shutting down drops a new task at once, and dropping the
+        // task takes this lock.
         drop(state);
-        if let Some(runtime) = undriven {
+        if let Some(runtime) = runtime_for_driver {
             spawn(&runtime, Driver(self.clone()));
         }
         result
@@ -70,9 +70,9 @@ impl Shared {
     fn driver_for(&self, state: &mut State) -> Option<Handle> {
         let due = state.network.next_due()?;
         match state.driver_wakes_at {
-            Some(waits_for) if waits_for <= due => None,
+            Some(wakes_at) if wakes_at <= due => None,
             Some(_) => {
-                self.0.sooner.notify_one();
+                self.0.earlier_timer.notify_one();
                 None
             }
             None => {
@@ -106,7 +106,7 @@ impl Driver {
             tokio::select! {
                 biased;
                 () = sleep_until(due) => {}
-                () = shared.0.sooner.notified() => {}
+                () = shared.0.earlier_timer.notified() => {}
             }
         }
     }

@@ -9,7 +9,7 @@ use crate::ResetCode;
 
 /// Minimum size in bytes at which a read that drains the buffer takes the buffer itself. Smaller reads are
 /// copied, so that the reader keeps its own buffer.
-const HANDED_OVER_MIN: usize = 4096;
+const ZERO_COPY_BYTES_MIN: usize = 4096;
 
 #[derive(Debug)]
 pub(super) struct ChannelState {
@@ -25,7 +25,7 @@ pub(super) struct ChannelState {
 pub(super) struct ReadHalf {
     unread: BytesMut,
     /// How many more bytes the peer may send.
-    pub(super) allowed: u32,
+    pub(super) peer_credit: u32,
     /// Bytes that were read, but not yet returned to the peer as credit.
     pub(super) ungranted: u32,
     pub(super) end: Option<StreamEnd>,
@@ -82,21 +82,21 @@ pub(super) enum Delivery {
     /// No task is waiting.
     Unwatched,
     /// A task is waiting, and the end of the stream has not been sent yet.
-    Wanted,
+    Watched,
     /// The end of the stream was sent before the ping with this number, whose reply is pending.
-    Asked(u64),
+    AwaitingPong(u64),
     /// The peer has received everything, or never will.
-    Over,
+    Done,
 }
 
 // === impl ChannelState ===
 
 impl ChannelState {
-    /// Creates a channel on which the peer may send `allowed` bytes, and we may send `credit` bytes.
-    pub(super) fn new(allowed: u32, credit: u32) -> Self {
+    /// Creates a channel on which the peer may send `peer_credit` bytes, and we may send `credit` bytes.
+    pub(super) fn new(peer_credit: u32, credit: u32) -> Self {
         let incoming = ReadHalf {
             unread: BytesMut::new(),
-            allowed,
+            peer_credit,
             ungranted: 0,
             end: None,
             stopped: false,
@@ -122,7 +122,7 @@ impl ChannelState {
         Self { incoming, outgoing, has_notice: false }
     }
 
-    pub(super) fn is_over(&self) -> bool {
+    pub(super) fn is_closed(&self) -> bool {
         self.incoming.end.is_some() && self.outgoing.end == WriteEnd::Sent
     }
 
@@ -154,13 +154,13 @@ impl ReadHalf {
         if length == 0 {
             return 0;
         }
-        if buffer.is_empty() && length == self.unread.len() && length >= HANDED_OVER_MIN {
+        if buffer.is_empty() && length == self.unread.len() && length >= ZERO_COPY_BYTES_MIN {
             *buffer = std::mem::take(&mut self.unread);
             return length;
         }
         buffer.extend_from_slice(&self.unread[..length]);
         self.unread.advance(length);
-        if self.unread.is_empty() && self.unread.capacity() > HANDED_OVER_MIN {
+        if self.unread.is_empty() && self.unread.capacity() > ZERO_COPY_BYTES_MIN {
             self.unread = BytesMut::new();
         }
         length

@@ -22,7 +22,8 @@ use bytes::{BufMut, BytesMut};
 use super::varint::{self, Decoded, InvalidVarint};
 use crate::{CloseCode, ResetCode};
 
-/// The header that precedes a frame's payload.
+/// The header that precedes a frame's payload. `Credit` extends the send window of one channel, and `Room`
+/// that of the whole session. `Plain` tells whether TLS is switched off after the hello.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Header {
     Hello { version: u64, length: u64 },
@@ -50,7 +51,7 @@ pub(crate) enum FrameError {
 #[derive(Debug, Default)]
 pub(crate) struct Decoder {
     /// The start of an incomplete header: at most 20 bytes.
-    held: Vec<u8>,
+    partial: Vec<u8>,
 }
 
 // === impl Header ===
@@ -85,25 +86,25 @@ impl Header {
             return Err(FrameError::Kind(*kind));
         }
         let Some(Decoded { value: first, end }) = field(bytes, 1)? else { return Ok(None) };
-        let one = match kind {
-            7 => Some(Self::Room { bytes: small(first)? }),
+        let single_field = match kind {
+            7 => Some(Self::Room { bytes: to_u32(first)? }),
             8 => Some(Self::Ping { number: first }),
             9 => Some(Self::Pong { number: first }),
             11 if first > 1 => return Err(FrameError::Number),
             11 => Some(Self::Plain { ends_tls: first == 1 }),
             _ => None,
         };
-        if let Some(header) = one {
+        if let Some(header) = single_field {
             return Ok(Some(Decoded { value: header, end }));
         }
         let Some(Decoded { value: second, end }) = field(bytes, end)? else { return Ok(None) };
         let header = match kind {
             1 => Self::Hello { version: first, length: second },
             2 | 3 => Self::Data { channel: first, length: second, is_last: *kind == 3 },
-            4 => Self::Reset { channel: first, code: ResetCode(small(second)?) },
-            5 => Self::Stop { channel: first, code: ResetCode(small(second)?) },
-            6 => Self::Credit { channel: first, bytes: small(second)? },
-            _ => Self::Close { code: CloseCode(small(first)?), length: second },
+            4 => Self::Reset { channel: first, code: ResetCode(to_u32(second)?) },
+            5 => Self::Stop { channel: first, code: ResetCode(to_u32(second)?) },
+            6 => Self::Credit { channel: first, bytes: to_u32(second)? },
+            _ => Self::Close { code: CloseCode(to_u32(first)?), length: second },
         };
         Ok(Some(Decoded { value: header, end }))
     }
@@ -115,7 +116,7 @@ fn field(bytes: &[u8], at: usize) -> Result<Option<Decoded<u64>>, FrameError> {
     Ok(read.map(|Decoded { value, end }| Decoded { value, end: at + end }))
 }
 
-fn small(number: u64) -> Result<u32, FrameError> {
+fn to_u32(number: u64) -> Result<u32, FrameError> {
     u32::try_from(number).map_err(|_beyond| FrameError::Number)
 }
 
@@ -125,19 +126,19 @@ impl Decoder {
     /// Takes the next header from the front of `input`. If the header is incomplete, buffers its start and
     /// returns `None`.
     pub(crate) fn next(&mut self, input: &mut &[u8]) -> Result<Option<Header>, FrameError> {
-        if self.held.is_empty() {
+        if self.partial.is_empty() {
             let found = Header::get(input)?;
             match found {
                 Some(Decoded { end, .. }) => *input = &input[end..],
-                None => self.held.extend_from_slice(std::mem::take(input)),
+                None => self.partial.extend_from_slice(std::mem::take(input)),
             }
             return Ok(found.map(|header| header.value));
         }
         while let Some((next, rest)) = input.split_first() {
-            self.held.push(*next);
+            self.partial.push(*next);
             *input = rest;
-            if let Some(Decoded { value: header, .. }) = Header::get(&self.held)? {
-                self.held.clear();
+            if let Some(Decoded { value: header, .. }) = Header::get(&self.partial)? {
+                self.partial.clear();
                 return Ok(Some(header));
             }
         }
@@ -211,7 +212,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_a_header_or_none(kind in 0_u8..14, rest: Vec<u8>) {
+        fn any_decodable_bytes_round_trip(kind in 0_u8..14, rest: Vec<u8>) {
             let whole = [&[kind], &rest[..]].concat();
             if let Ok(Some(Decoded { value: header, end: length })) = Header::get(&whole) {
                 assert_eq!(bytes(header), &whole[..length]);

@@ -6,7 +6,7 @@ use std::task::{Context, Waker};
 
 use bytes::{Bytes, BytesMut};
 
-use super::{Allowed, Batch, Hello, Mux, SideRole, Waiter, varint::Decoded};
+use super::{Batch, Hello, Limits, Mux, SideRole, Waiter, varint::Decoded};
 
 /// Fuzzes the decoder of the hello frame.
 pub fn transport_mux_hello(bytes: &[u8]) {
@@ -21,8 +21,8 @@ pub fn transport_mux_hello(bytes: &[u8]) {
 /// Fuzzes a session with the bytes that a peer sends after its hello, in chunks with a `u8` length prefix.
 /// The receiving side reads and writes a little after each chunk.
 pub fn transport_mux_session(mut bytes: &[u8]) {
-    let allowed = Allowed { channel_window: 64, session_window: 128, channels_max: 4 };
-    let mut side = Mux::new(SideRole::Acceptor, allowed, allowed, 256);
+    let limits = Limits { channel_window: 64, session_window: 128, channels_max: 4 };
+    let mut side = Mux::new(SideRole::Acceptor, limits, limits, 256);
     let cx = Context::from_waker(Waker::noop());
     let mut buffer = BytesMut::new();
     while let Some((length, rest)) = bytes.split_first() {

@@ -4,7 +4,7 @@ use bytes::BytesMut;
 use qmesh_test_support::golden;
 
 use super::{
-    Allowed, Hello,
+    Hello, Limits,
     frame::{Decoder, Header},
     varint::Decoded,
 };
@@ -24,11 +24,11 @@ const FRAMES: [(Header, &[u8]); 9] = [
 ];
 
 fn hello() -> Hello {
-    Hello::new(Allowed { channel_window: 1_250_000, session_window: 64 << 20, channels_max: 4096 })
+    Hello::new(Limits { channel_window: 1_250_000, session_window: 64 << 20, channels_max: 4096 })
 }
 
 #[test]
-fn the_bytes_of_this_format_are_the_golden_ones() {
+fn encodings_match_the_golden_vectors() {
     let (mut first, mut others) = (BytesMut::new(), BytesMut::new());
     hello().put(&mut first);
     for (header, payload) in FRAMES {
@@ -39,7 +39,7 @@ fn the_bytes_of_this_format_are_the_golden_ones() {
 }
 
 #[test]
-fn the_golden_bytes_are_read_back() {
+fn the_golden_vectors_decode() {
     let [first, others] = ["stream_hello", "stream_frames"].map(|name| golden::vector("stream", name));
     assert_eq!(Hello::get(&first), Ok(Some(Decoded { value: hello(), end: first.len() })));
     let mut rest = &others[..];

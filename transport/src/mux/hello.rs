@@ -15,7 +15,7 @@ const ALLOWED_BYTES_MAX: usize = 256;
 
 /// The limits that one side imposes on the other.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Allowed {
+pub(crate) struct Limits {
     /// Maximum number of in-flight or unread bytes per channel.
     pub(crate) channel_window: u32,
     /// Maximum number of in-flight or unread bytes across all channels.
@@ -28,11 +28,11 @@ pub(crate) struct Allowed {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Hello {
     version: u64,
-    pub(crate) allowed: Allowed,
+    pub(crate) limits: Limits,
     /// The sender's process id, on a local socket.
     pub(crate) process: Option<u32>,
     /// Whether the sender has verified that the peer's process is directly at the other end of the socket.
-    pub(crate) sees_process: bool,
+    pub(crate) has_verified_process: bool,
 }
 
 /// An error from decoding a peer's first frame.
@@ -51,15 +51,15 @@ pub(crate) enum HelloError {
 // === impl Hello ===
 
 impl Hello {
-    pub(crate) const fn new(allowed: Allowed) -> Self {
-        Self { version: VERSION, allowed, process: None, sees_process: false }
+    pub(crate) const fn new(limits: Limits) -> Self {
+        Self { version: VERSION, limits, process: None, has_verified_process: false }
     }
 
     pub(crate) fn put(&self, out: &mut BytesMut) {
-        let Allowed { channel_window, session_window, channels_max } = self.allowed;
+        let Limits { channel_window, session_window, channels_max } = self.limits;
         let mut list = BytesMut::new();
         let always = [Some(channel_window), Some(session_window), Some(channels_max)];
-        let values = always.into_iter().chain([self.process, self.sees_process.then_some(1)]);
+        let values = always.into_iter().chain([self.process, self.has_verified_process.then_some(1)]);
         for (number, value) in (1..).zip(values) {
             let Some(value) = value else { continue };
             varint::put(&mut list, number);
@@ -79,23 +79,23 @@ impl Hello {
             Some(Header::Hello { version, length }) => (version, length),
             Some(_) => return Err(HelloError::Other),
         };
-        let fits = usize::try_from(length).ok().filter(|length| *length <= ALLOWED_BYTES_MAX);
-        let fits = fits.ok_or(HelloError::Long(length))?;
-        let Some((mut list, behind)) = rest.split_at_checked(fits) else { return Ok(None) };
-        let mut hello = Self { version: version.min(VERSION), ..Self::new(Allowed::default()) };
+        let list_bytes = usize::try_from(length).ok().filter(|length| *length <= ALLOWED_BYTES_MAX);
+        let list_bytes = list_bytes.ok_or(HelloError::Long(length))?;
+        let Some((mut list, after_hello)) = rest.split_at_checked(list_bytes) else { return Ok(None) };
+        let mut hello = Self { version: version.min(VERSION), ..Self::new(Limits::default()) };
         while !list.is_empty() {
             let (number, value) = (take(&mut list)?, take(&mut list)?);
             let value = u32::try_from(value).unwrap_or(u32::MAX);
             match number {
-                1 => hello.allowed.channel_window = value,
-                2 => hello.allowed.session_window = value,
-                3 => hello.allowed.channels_max = value,
+                1 => hello.limits.channel_window = value,
+                2 => hello.limits.session_window = value,
+                3 => hello.limits.channels_max = value,
                 4 => hello.process = Some(value),
-                5 => hello.sees_process = value != 0,
+                5 => hello.has_verified_process = value != 0,
                 _ => {}
             }
         }
-        Ok(Some(Decoded { value: hello, end: bytes.len() - behind.len() }))
+        Ok(Some(Decoded { value: hello, end: bytes.len() - after_hello.len() }))
     }
 }
 

@@ -25,7 +25,7 @@ impl Mux {
         }
         let read = incoming.take(buffer, limit);
         if read > 0 {
-            incoming.ungranted += u32::try_from(read).expect("no more than a window was unread");
+            incoming.ungranted += u32::try_from(read).expect("a read fits in the window");
             let has_notice = incoming.has_credit_to_grant(self.ours.channel_window);
             self.inbox.released(read);
             if has_notice {
@@ -76,7 +76,7 @@ impl Mux {
 impl ReadHalf {
     /// Whether to send the peer new credit. Credit is granted in steps of half a window.
     pub(super) fn has_credit_to_grant(&self, window: u32) -> bool {
-        let is_read = self.end.is_none() && !self.stopped;
-        is_read && self.ungranted > 0 && self.ungranted >= window.div_ceil(2)
+        let is_reading = self.end.is_none() && !self.stopped;
+        is_reading && self.ungranted > 0 && self.ungranted >= window.div_ceil(2)
     }
 }

@@ -20,39 +20,39 @@ pub(super) struct Inbox {
     /// The frame whose payload is being received.
     payload: Option<Payload>,
     /// How many more bytes the peer may send, over all channels.
-    allowed: u32,
+    peer_credit: u32,
     /// Bytes that were read or discarded, but not yet returned to the peer as credit.
     ungranted: u32,
 }
 
 #[derive(Debug)]
 enum Payload {
-    Data { channel: u64, left: usize, is_last: bool },
-    Reason { code: CloseCode, left: usize, text: Vec<u8> },
+    Data { channel: u64, remaining: usize, is_last: bool },
+    Reason { code: CloseCode, remaining: usize, text: Vec<u8> },
 }
 
 // === impl Inbox ===
 
 impl Inbox {
     pub(super) fn new(window: u32) -> Self {
-        Self { decoder: Decoder::default(), payload: None, allowed: window, ungranted: 0 }
+        Self { decoder: Decoder::default(), payload: None, peer_credit: window, ungranted: 0 }
     }
 
     /// Records that `bytes` are no longer buffered.
     pub(super) fn released(&mut self, bytes: usize) {
-        self.ungranted += u32::try_from(bytes).expect("no more than the window was held");
+        self.ungranted += u32::try_from(bytes).expect("buffered bytes fit in the window");
     }
 
-    /// Whether to send the peer new session credit. It is granted in steps of half of the window that stalled
-    /// readers do not occupy.
+    /// Whether to send the peer new session credit: true once the credit to grant is at least the credit that
+    /// the peer has left. Bytes that stalled readers hold count as neither.
     pub(super) fn has_window_to_grant(&self) -> bool {
-        self.ungranted > 0 && self.ungranted >= self.allowed
+        self.ungranted > 0 && self.ungranted >= self.peer_credit
     }
 
-    pub(super) fn tell_room(&mut self) -> Option<u32> {
+    pub(super) fn take_credit_grant(&mut self) -> Option<u32> {
         self.has_window_to_grant().then(|| {
             let bytes = std::mem::take(&mut self.ungranted);
-            self.allowed += bytes;
+            self.peer_credit += bytes;
             bytes
         })
     }
@@ -84,7 +84,7 @@ impl Mux {
         match header {
             Header::Data { channel, length, is_last } => self.receive_data(channel, length, is_last),
             Header::Reset { channel, code } => {
-                let open = self.channel_of(channel)?.filter(|channel| channel.incoming.end.is_none());
+                let open = self.channel_for_frame(channel)?.filter(|channel| channel.incoming.end.is_none());
                 open.ok_or_else(|| format!("a second end of channel {channel}"))?;
                 self.receive_end(channel, StreamEnd::Reset(code));
                 Ok(())
@@ -106,8 +106,8 @@ impl Mux {
             Header::Pong { number } => self.receive_pong(number),
             Header::Close { code, length } => {
                 let fits = usize::try_from(length).ok().filter(|length| *length <= REASON_BYTES_MAX);
-                let left = fits.ok_or_else(|| format!("a reason of {length} bytes"))?;
-                self.receive_reason(code, left, Vec::new());
+                let remaining = fits.ok_or_else(|| format!("a reason of {length} bytes"))?;
+                self.receive_reason(code, remaining, Vec::new());
                 Ok(())
             }
             Header::Hello { .. } | Header::Plain { .. } => Err("a second hello".to_owned()),
@@ -115,24 +115,25 @@ impl Mux {
     }
 
     fn receive_data(&mut self, id: u64, length: u64, is_last: bool) -> Result<(), String> {
-        let room = self.inbox.allowed;
-        let Some(channel) = self.channel_of(id)?.filter(|channel| channel.incoming.end.is_none()) else {
+        let session_credit = self.inbox.peer_credit;
+        let Some(channel) = self.channel_for_frame(id)?.filter(|channel| channel.incoming.end.is_none())
+        else {
             return Err(format!("data after the end of channel {id}"));
         };
         if length == 0 && !is_last {
             return Err(format!("an empty frame on channel {id}"));
         }
-        let allowed = channel.incoming.allowed;
-        let length = u32::try_from(length).ok().filter(|length| *length <= allowed);
+        let peer_credit = channel.incoming.peer_credit;
+        let length = u32::try_from(length).ok().filter(|length| *length <= peer_credit);
         let length = length.ok_or_else(|| format!("more data than the window of channel {id}"))?;
-        channel.incoming.allowed -= length;
-        if length > room {
+        channel.incoming.peer_credit -= length;
+        if length > session_credit {
             return Err("more data than the window of the session".to_owned());
         }
-        self.inbox.allowed -= length;
+        self.inbox.peer_credit -= length;
         if length > 0 {
-            let left = usize::try_from(length).unwrap_or(usize::MAX);
-            self.inbox.payload = Some(Payload::Data { channel: id, left, is_last });
+            let remaining = usize::try_from(length).unwrap_or(usize::MAX);
+            self.inbox.payload = Some(Payload::Data { channel: id, remaining, is_last });
         } else {
             self.receive_end(id, StreamEnd::Finished);
         }
@@ -141,9 +142,9 @@ impl Mux {
 
     fn receive_payload(&mut self, payload: Payload, bytes: &mut &[u8]) {
         match payload {
-            Payload::Data { channel: id, left, is_last } => {
-                let piece = take(bytes, left);
-                let left = left - piece.len();
+            Payload::Data { channel: id, remaining, is_last } => {
+                let piece = take(bytes, remaining);
+                let remaining = remaining - piece.len();
                 match self.channels.get_mut(&id).map(|channel| &mut channel.incoming) {
                     Some(incoming) if !incoming.stopped => {
                         incoming.put(piece);
@@ -151,23 +152,23 @@ impl Mux {
                     }
                     _ => self.inbox.released(piece.len()),
                 }
-                if left > 0 {
-                    self.inbox.payload = Some(Payload::Data { channel: id, left, is_last });
+                if remaining > 0 {
+                    self.inbox.payload = Some(Payload::Data { channel: id, remaining, is_last });
                 } else if is_last {
                     self.receive_end(id, StreamEnd::Finished);
                 }
             }
-            Payload::Reason { code, left, mut text } => {
-                let piece = take(bytes, left);
+            Payload::Reason { code, remaining, mut text } => {
+                let piece = take(bytes, remaining);
                 text.extend_from_slice(piece);
-                self.receive_reason(code, left - piece.len(), text);
+                self.receive_reason(code, remaining - piece.len(), text);
             }
         }
     }
 
-    fn receive_reason(&mut self, code: CloseCode, left: usize, text: Vec<u8>) {
-        if left > 0 {
-            self.inbox.payload = Some(Payload::Reason { code, left, text });
+    fn receive_reason(&mut self, code: CloseCode, remaining: usize, text: Vec<u8>) {
+        if remaining > 0 {
+            self.inbox.payload = Some(Payload::Reason { code, remaining, text });
         } else {
             // The reason may be printed to a terminal, so replace control characters.
             let reason = String::from_utf8_lossy(&text).replace(char::is_control, " ");
@@ -187,12 +188,12 @@ impl Mux {
     }
 
     fn receive_stop(&mut self, id: u64, code: ResetCode) -> Result<(), String> {
-        let Some(channel) = self.channel_of(id)? else { return Ok(()) };
+        let Some(channel) = self.channel_for_frame(id)? else { return Ok(()) };
         if channel.outgoing.stopped.replace(code).is_some() {
             return Err(format!("a second stop of channel {id}"));
         }
         let unsent = channel.outgoing.clear();
-        self.outbox.take_back(unsent);
+        self.outbox.release_unsent(unsent);
         self.unblock();
         if let Some(channel) = self.channels.get_mut(&id) {
             channel.outgoing.wake(&mut self.woken);
@@ -202,7 +203,7 @@ impl Mux {
 
     fn receive_credit(&mut self, id: u64, bytes: u32) -> Result<(), String> {
         let window = self.theirs.channel_window;
-        let Some(channel) = self.channel_of(id)? else { return Ok(()) };
+        let Some(channel) = self.channel_for_frame(id)? else { return Ok(()) };
         let outgoing = &mut channel.outgoing;
         let credit = outgoing.credit.checked_add(bytes).filter(|credit| bytes > 0 && *credit <= window);
         outgoing.credit =
@@ -221,7 +222,7 @@ impl Mux {
         while let Some((_, id)) = pings.deliveries.first().copied().filter(|(ping, _)| *ping <= number) {
             pings.deliveries.pop_first();
             let Some(channel) = self.channels.get_mut(&id) else { continue };
-            channel.outgoing.delivery = Delivery::Over;
+            channel.outgoing.delivery = Delivery::Done;
             self.woken.extend(channel.outgoing.delivery_watcher.take());
         }
         Ok(())
@@ -229,12 +230,12 @@ impl Mux {
 
     /// Returns the channel that a frame belongs to, or `None` if that channel is closed. The first frame of a
     /// new channel opens it, along with all of the peer's channels that have lower ids.
-    fn channel_of(&mut self, id: u64) -> Result<Option<&mut ChannelState>, String> {
-        let peers = id % 2 != self.role as u64;
-        if !peers && id >= self.next {
+    fn channel_for_frame(&mut self, id: u64) -> Result<Option<&mut ChannelState>, String> {
+        let is_opened_by_peer = id % 2 != self.role as u64;
+        if !is_opened_by_peer && id >= self.next {
             return Err(format!("channel {id} was never opened"));
         }
-        while peers && id >= self.next_peer {
+        while is_opened_by_peer && id >= self.next_peer {
             if self.open[opener(id)] >= self.ours.channels_max {
                 return Err(format!("channel {id} is beyond the limit"));
             }
@@ -242,7 +243,7 @@ impl Mux {
             self.open[opener(id)] += 1;
             self.unaccepted.push_back(self.next_peer);
             self.next_peer += 2;
-            self.accepting.wake(&mut self.woken);
+            self.accept_waiters.wake(&mut self.woken);
         }
         Ok(self.channels.get_mut(&id))
     }

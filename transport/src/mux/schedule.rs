@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 const LEVELS_KEPT: usize = 4;
 
 /// One in this many turns goes to the lowest priority that has data to send.
-const TURNS_FOR_THE_LAST: u32 = 8;
+const LOWEST_PRIORITY_INTERVAL: u32 = 8;
 
 /// The channels that have data to send. Each appears at most once.
 #[derive(Debug, Default)]
@@ -53,8 +53,8 @@ impl Schedule {
     pub(super) fn next(&mut self) -> Option<Turn> {
         self.turns = self.turns.wrapping_add(1);
         let mut waiting = self.levels.iter_mut().filter(|level| !level.is_empty());
-        let is_for_the_last = self.turns.is_multiple_of(TURNS_FOR_THE_LAST);
-        let level = if is_for_the_last { waiting.next_back() } else { waiting.next() }?;
+        let is_lowest_priority_turn = self.turns.is_multiple_of(LOWEST_PRIORITY_INTERVAL);
+        let level = if is_lowest_priority_turn { waiting.next_back() } else { waiting.next() }?;
         let fresh = level.fresh.pop_front().map(|channel| Turn { channel, is_fresh: true });
         fresh.or_else(|| level.served.pop_front().map(|channel| Turn { channel, is_fresh: false }))
     }
@@ -64,20 +64,20 @@ impl Schedule {
     }
 
     fn level(&mut self, priority: i32) -> &mut Level {
-        let place = match self.levels.binary_search_by(|level| priority.cmp(&level.priority)) {
-            Ok(place) => place,
+        let index = match self.levels.binary_search_by(|level| priority.cmp(&level.priority)) {
+            Ok(index) => index,
             Err(_absent) => {
                 // Remove empty levels, because a program may use any number of priorities over time.
                 if self.levels.len() >= LEVELS_KEPT {
                     self.levels.retain(|level| !level.is_empty());
                 }
-                let place = self.levels.partition_point(|level| level.priority > priority);
+                let index = self.levels.partition_point(|level| level.priority > priority);
                 let level = Level { priority, fresh: VecDeque::new(), served: VecDeque::new() };
-                self.levels.insert(place, level);
-                place
+                self.levels.insert(index, level);
+                index
             }
         };
-        &mut self.levels[place]
+        &mut self.levels[index]
     }
 }
 
@@ -113,13 +113,13 @@ mod tests {
         let mut schedule = Schedule::default();
         schedule.add(0, 0);
         schedule.add(2, -10);
-        let mut last_served = 0;
+        let mut lowest_priority_turns = 0;
         for _ in 0..80 {
             let channel = schedule.next().unwrap().channel;
-            last_served += u32::from(channel == 2);
+            lowest_priority_turns += u32::from(channel == 2);
             schedule.add_again(channel, if channel == 2 { -10 } else { 0 });
         }
-        assert_eq!(last_served, 10);
+        assert_eq!(lowest_priority_turns, 10);
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Produces a side's output: short control frames (notices) first, then channel data in turns.
+//! Produces a side's output: short control frames (notices) first, then channel data. Channels take turns of
+//! up to `TURN_BYTES` each.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -65,15 +66,15 @@ impl Outbox {
 
     /// How many bytes the session accepts from a channel that already has `queued` bytes. Every channel may
     /// always queue one turn; otherwise a few bulk channels would keep all others out of the schedule.
-    pub(super) fn room(&self, queued: usize) -> usize {
+    pub(super) fn available_bytes(&self, queued: usize) -> usize {
         let credit = usize::try_from(self.credit).unwrap_or(usize::MAX);
         self.queued_max.saturating_sub(self.queued).max(TURN_BYTES.saturating_sub(queued)).min(credit)
     }
 
     /// Releases the capacity and credit of queued bytes that will not be sent.
-    pub(super) fn take_back(&mut self, bytes: usize) {
+    pub(super) fn release_unsent(&mut self, bytes: usize) {
         self.queued -= bytes;
-        self.credit += u32::try_from(bytes).expect("it was taken off the credit");
+        self.credit += u32::try_from(bytes).expect("queued bytes fit in the window");
     }
 
     pub(super) fn clear(&mut self) {
@@ -87,16 +88,16 @@ impl Outbox {
 
 impl Pings {
     /// Schedules a ping, and returns its number.
-    pub(super) fn ask(&mut self) -> u64 {
+    pub(super) fn request_ping(&mut self) -> u64 {
         self.is_due = true;
         self.sent + 1
     }
 
     /// Schedules a ping to confirm that the peer has received everything sent on a channel.
-    pub(super) fn ask_for_delivery(&mut self, channel: u64) -> Delivery {
-        let number = self.ask();
+    pub(super) fn confirm_delivery(&mut self, channel: u64) -> Delivery {
+        let number = self.request_ping();
         self.deliveries.insert((number, channel));
-        Delivery::Asked(number)
+        Delivery::AwaitingPong(number)
     }
 }
 
@@ -117,7 +118,7 @@ impl Mux {
 
     /// Schedules a liveness ping. Returns the number that the reply will carry.
     pub(crate) fn ping(&mut self) -> u64 {
-        if self.ended.is_none() { self.outbox.pings.ask() } else { 0 }
+        if self.ended.is_none() { self.outbox.pings.request_ping() } else { 0 }
     }
 
     /// The number of the last ping that the peer has answered.
@@ -140,7 +141,7 @@ impl Mux {
         if let Some(number) = self.outbox.pings.unanswered.take() {
             batch.put_header(Header::Pong { number });
         }
-        if let Some(bytes) = self.inbox.tell_room() {
+        if let Some(bytes) = self.inbox.take_credit_grant() {
             batch.put_header(Header::Room { bytes });
         }
         while let Some(id) = self.outbox.notices.pop_front() {
@@ -155,8 +156,8 @@ impl Mux {
             && let Some(turn) = self.outbox.schedule.next()
         {
             let is_alone = self.outbox.schedule.is_empty();
-            let share = if is_alone { TURN_BYTES.max(limit - batch.len()) } else { TURN_BYTES };
-            self.take_data(turn.channel, turn.is_fresh, share.min(limit), batch);
+            let turn_bytes = if is_alone { TURN_BYTES.max(limit - batch.len()) } else { TURN_BYTES };
+            self.take_data(turn.channel, turn.is_fresh, turn_bytes.min(limit), batch);
         }
         self.unblock();
     }
@@ -170,7 +171,7 @@ impl Mux {
         }
         if incoming.has_credit_to_grant(self.ours.channel_window) {
             let bytes = std::mem::take(&mut incoming.ungranted);
-            incoming.allowed += bytes;
+            incoming.peer_credit += bytes;
             batch.put_header(Header::Credit { channel: id, bytes });
         }
         if let WriteEnd::Resetting(code) = channel.outgoing.end {
@@ -180,11 +181,11 @@ impl Mux {
         }
     }
 
-    fn take_data(&mut self, id: u64, is_fresh: bool, share: usize, batch: &mut Batch) {
+    fn take_data(&mut self, id: u64, is_fresh: bool, turn_bytes: usize, batch: &mut Batch) {
         let Some(channel) = self.channels.get_mut(&id) else { return };
         let outgoing = &mut channel.outgoing;
         outgoing.is_scheduled = false;
-        let length = outgoing.queued.min(share);
+        let length = outgoing.queued.min(turn_bytes);
         let is_last = outgoing.end == WriteEnd::Finishing && length == outgoing.queued;
         if length > 0 || is_last {
             batch.put_header(Header::Data { channel: id, length: length as u64, is_last });
@@ -196,8 +197,8 @@ impl Mux {
         }
         if is_last {
             outgoing.end = WriteEnd::Sent;
-            if outgoing.delivery == Delivery::Wanted {
-                outgoing.delivery = self.outbox.pings.ask_for_delivery(id);
+            if outgoing.delivery == Delivery::Watched {
+                outgoing.delivery = self.outbox.pings.confirm_delivery(id);
             }
             self.direction_ended(id);
         } else if outgoing.queued > 0 || is_fresh {

@@ -13,11 +13,11 @@ struct Pair {
     acceptor: Mux,
 }
 
-const SMALL: Allowed = Allowed { channel_window: 8, session_window: 64, channels_max: 2 };
-const LARGE: Allowed = Allowed { channel_window: 1 << 20, session_window: 4 << 20, channels_max: 4096 };
+const SMALL: Limits = Limits { channel_window: 8, session_window: 64, channels_max: 2 };
+const LARGE: Limits = Limits { channel_window: 1 << 20, session_window: 4 << 20, channels_max: 4096 };
 
-fn pair(allowed: Allowed) -> Pair {
-    let side = |role| Mux::new(role, allowed, allowed, 1 << 20);
+fn pair(limits: Limits) -> Pair {
+    let side = |role| Mux::new(role, limits, limits, 1 << 20);
     Pair { dialer: side(SideRole::Dialer), acceptor: side(SideRole::Acceptor) }
 }
 
@@ -28,14 +28,14 @@ fn cx() -> Context<'static> {
 impl Pair {
     fn exchange(&mut self) {
         while self.dialer.has_output() || self.acceptor.has_output() {
-            pass(&mut self.dialer, &mut self.acceptor, 1 << 16);
-            pass(&mut self.acceptor, &mut self.dialer, 1 << 16);
+            deliver_batch(&mut self.dialer, &mut self.acceptor, 1 << 16);
+            deliver_batch(&mut self.acceptor, &mut self.dialer, 1 << 16);
         }
     }
 }
 
 /// Delivers one batch.
-fn pass(from: &mut Mux, to: &mut Mux, limit: usize) {
+fn deliver_batch(from: &mut Mux, to: &mut Mux, limit: usize) {
     let mut batch = Batch::default();
     from.take(&mut batch, limit);
     batch.pieces().for_each(|piece| to.receive(piece));
@@ -99,11 +99,11 @@ fn a_channel_that_fills_the_send_buffer_starves_no_other() {
     mux.set_priority(control, 1);
     assert_eq!(write(mux, control, vec![0; sending::TURN_BYTES + 1]).len(), 1);
     assert_eq!(data_sent(mux, sending::TURN_BYTES), [(control, sending::TURN_BYTES as u64)]);
-    assert_eq!(mux.take_woken().len(), 1, "its writer may queue the next turn");
+    assert_eq!(mux.take_woken().len(), 1, "the control writer is woken");
 }
 
 #[test]
-fn a_writer_stops_at_the_window_and_goes_on_after_half_of_it_was_read() {
+fn a_writer_blocks_at_the_window_and_resumes_after_half_is_read() {
     let mut pair = pair(SMALL);
     let id = open(&mut pair.dialer).unwrap();
     let rest = write(&mut pair.dialer, id, "0123456789");
@@ -118,8 +118,8 @@ fn a_writer_stops_at_the_window_and_goes_on_after_half_of_it_was_read() {
 }
 
 #[test]
-fn stalled_readers_that_hold_most_of_the_session_leave_the_rest_to_others() {
-    let mut pair = pair(Allowed { channel_window: 8, session_window: 32, channels_max: 4 });
+fn other_channels_use_the_session_window_left_by_stalled_readers() {
+    let mut pair = pair(Limits { channel_window: 8, session_window: 32, channels_max: 4 });
     for _ in 0..3 {
         let stalled = open(&mut pair.dialer).unwrap();
         assert!(write(&mut pair.dialer, stalled, "12345678").is_empty());
@@ -135,8 +135,8 @@ fn stalled_readers_that_hold_most_of_the_session_leave_the_rest_to_others() {
 
 #[test]
 fn discarded_data_releases_its_window() {
-    let allowed = Allowed { channel_window: 8, session_window: 16, channels_max: 2 };
-    let mut pair = pair(allowed);
+    let limits = Limits { channel_window: 8, session_window: 16, channels_max: 2 };
+    let mut pair = pair(limits);
     for round in 0..100 {
         let id = open(&mut pair.dialer).unwrap();
         assert!(write(&mut pair.dialer, id, "12345678").is_empty(), "round {round}");
@@ -160,8 +160,8 @@ fn discarded_data_releases_its_window() {
 
 #[test]
 fn a_stalled_reader_blocks_no_other_channel() {
-    let allowed = Allowed { channel_window: 1000, session_window: 3000, channels_max: 9 };
-    let mut pair = pair(allowed);
+    let limits = Limits { channel_window: 1000, session_window: 3000, channels_max: 9 };
+    let mut pair = pair(limits);
     let [stalled, other] = [(); 2].map(|()| open(&mut pair.dialer).unwrap());
     assert_eq!(write(&mut pair.dialer, stalled, vec![0; 2000]).len(), 1000);
     for round in 0..100 {
@@ -177,7 +177,10 @@ fn a_writer_blocked_on_the_session_is_woken_when_capacity_is_free() {
     let mut dialer = Mux::new(SideRole::Dialer, LARGE, LARGE, 100_000);
     let [first, second] = [(); 2].map(|()| open(&mut dialer).unwrap());
     assert_eq!(write(&mut dialer, first, vec![0; 100_500]).len(), 500);
-    assert!(write(&mut dialer, second, vec![0; sending::TURN_BYTES]).is_empty(), "its own turn");
+    assert!(
+        write(&mut dialer, second, vec![0; sending::TURN_BYTES]).is_empty(),
+        "a channel may always queue one turn"
+    );
     assert_eq!(write(&mut dialer, second, "x"), "x");
     assert!(dialer.take_woken().is_empty());
     dialer.take(&mut Batch::default(), usize::MAX);
@@ -200,11 +203,11 @@ fn a_small_write_goes_before_the_rest_of_a_large_one() {
     assert!(write(&mut dialer, urgent, "urgent").is_empty());
     assert_eq!(data_sent(&mut dialer, 1000), [(urgent, 6), (small, 5), (bulk, 1000)]);
     assert!(write(&mut dialer, small, "again").is_empty());
-    assert_eq!(data_sent(&mut dialer, 16_395), [(more, 16_384), (small, 5)], "everybody has a turn");
+    assert_eq!(data_sent(&mut dialer, 16_395), [(more, 16_384), (small, 5)], "every channel gets a turn");
 }
 
 #[test]
-fn one_channel_alone_sends_large_frames_and_small_writes_share_one() {
+fn a_lone_channel_sends_large_frames_and_coalesces_small_writes() {
     let mut dialer = pair(LARGE).dialer;
     let id = open(&mut dialer).unwrap();
     for _ in 0..10 {
@@ -218,7 +221,7 @@ fn one_channel_alone_sends_large_frames_and_small_writes_share_one() {
 // === channels ===
 
 #[test]
-fn the_peers_channels_are_accepted_in_the_order_of_their_opening() {
+fn channels_are_accepted_in_the_order_they_were_opened() {
     let mut pair = pair(SMALL);
     let (first, second) = (open(&mut pair.dialer).unwrap(), open(&mut pair.dialer).unwrap());
     write(&mut pair.dialer, second, "x");
@@ -245,7 +248,7 @@ fn a_closed_channel_frees_its_slot_and_leaks_nothing() {
 }
 
 #[test]
-fn a_hundred_thousand_channels_opened_and_closed_leave_nothing() {
+fn a_hundred_thousand_closed_channels_leak_no_state() {
     let mut pair = pair(LARGE);
     for round in 0..1000 {
         let ids: Vec<_> = (0..100).map(|_| open(&mut pair.dialer).unwrap()).collect();
@@ -275,15 +278,15 @@ fn a_hundred_thousand_channels_opened_and_closed_leave_nothing() {
 }
 
 #[test]
-fn a_stream_is_delivered_when_the_peer_has_answered() {
+fn delivery_is_confirmed_by_a_ping_reply() {
     let mut pair = pair(LARGE);
     let id = open(&mut pair.dialer).unwrap();
     write(&mut pair.dialer, id, "all of it");
     assert!(pair.dialer.poll_delivered(id, &cx()).is_pending());
     pair.exchange();
-    assert!(pair.dialer.poll_delivered(id, &cx()).is_pending(), "the stream may go on");
+    assert!(pair.dialer.poll_delivered(id, &cx()).is_pending(), "the stream is not finished");
     pair.dialer.finish(id).unwrap();
-    pass(&mut pair.dialer, &mut pair.acceptor, 1 << 16);
+    deliver_batch(&mut pair.dialer, &mut pair.acceptor, 1 << 16);
     assert!(pair.dialer.poll_delivered(id, &cx()).is_pending(), "the peer has not answered");
     pair.exchange();
     assert!(pair.dialer.poll_delivered(id, &cx()).is_ready());
@@ -291,7 +294,7 @@ fn a_stream_is_delivered_when_the_peer_has_answered() {
     assert!(pair.dialer.poll_delivered(reset, &cx()).is_pending());
     pair.dialer.reset(reset, ResetCode(1));
     pair.exchange();
-    assert!(pair.dialer.poll_delivered(reset, &cx()).is_ready(), "it never will be");
+    assert!(pair.dialer.poll_delivered(reset, &cx()).is_ready(), "a reset ends the wait");
 }
 
 #[test]
@@ -302,7 +305,7 @@ fn stopping_the_reader_discards_unsent_data() {
     pair.exchange();
     write(&mut pair.dialer, id, vec![0; 100_000]);
     pair.acceptor.stop(id, ResetCode(7));
-    pass(&mut pair.acceptor, &mut pair.dialer, 1 << 16);
+    deliver_batch(&mut pair.acceptor, &mut pair.dialer, 1 << 16);
     assert_eq!((pair.dialer.outbox.queued, data_sent(&mut pair.dialer, 1 << 16)), (0, vec![]));
     let written = pair.dialer.poll_write(id, &cx(), &mut Bytes::from_static(b"x"));
     assert_eq!(written, Poll::Ready(Err(WriteError::Stopped(ResetCode(7)))));
@@ -311,7 +314,7 @@ fn stopping_the_reader_discards_unsent_data() {
 // === peers that break the protocol, or try to ===
 
 #[test]
-fn a_frame_that_breaks_the_protocol_ends_the_session_and_says_why() {
+fn a_protocol_violation_closes_the_session_with_a_reason() {
     let data = |channel, length| Header::Data { channel, length, is_last: false };
     let last = Header::Data { channel: 0, length: 0, is_last: true };
     let reset = Header::Reset { channel: 0, code: ResetCode(1) };
@@ -345,9 +348,9 @@ fn a_frame_that_breaks_the_protocol_ends_the_session_and_says_why() {
 }
 
 #[test]
-fn more_than_the_window_of_the_session_is_refused() {
-    let allowed = Allowed { channel_window: 8, session_window: 12, channels_max: 2 };
-    let mut acceptor = pair(allowed).acceptor;
+fn exceeding_the_session_window_closes_the_session() {
+    let limits = Limits { channel_window: 8, session_window: 12, channels_max: 2 };
+    let mut acceptor = pair(limits).acceptor;
     for channel in [0, 2] {
         acceptor.receive(&bytes_of(&[Header::Data { channel, length: 8, is_last: false }]));
         acceptor.receive(&[0; 8]);
@@ -360,29 +363,29 @@ fn more_than_the_window_of_the_session_is_refused() {
 /// the node keeps up.
 #[test]
 fn a_million_hostile_opens_stay_within_the_bounds() {
-    let allowed = Allowed { channels_max: 100, ..LARGE };
-    let mut keeps_up = pair(allowed).acceptor;
+    let limits = Limits { channels_max: 100, ..LARGE };
+    let mut responsive = pair(limits).acceptor;
     let (mut largest, mut sink) = (0, Batch::default());
     for channel in (0..2_000_000).step_by(2) {
         let code = ResetCode(0);
-        keeps_up.receive(&bytes_of(&[Header::Reset { channel, code }, Header::Stop { channel, code }]));
-        largest = largest.max(keeps_up.channels.len());
+        responsive.receive(&bytes_of(&[Header::Reset { channel, code }, Header::Stop { channel, code }]));
+        largest = largest.max(responsive.channels.len());
         if channel % 64 == 0 {
-            while let Poll::Ready(Ok(id)) = keeps_up.poll_accept(Waiter::idle()) {
-                drop_both(&mut keeps_up, id);
+            while let Poll::Ready(Ok(id)) = responsive.poll_accept(Waiter::idle()) {
+                drop_both(&mut responsive, id);
             }
-            keeps_up.take(&mut sink, 1 << 16);
+            responsive.take(&mut sink, 1 << 16);
             sink = Batch::default();
         }
     }
-    assert!(keeps_up.ended().is_none() && largest <= 100, "{largest}");
-    let mut stands_still = pair(allowed).acceptor;
+    assert!(responsive.ended().is_none() && largest <= 100, "{largest}");
+    let mut stalled_acceptor = pair(limits).acceptor;
     for channel in (0..2_000_000).step_by(2) {
-        stands_still.receive(&bytes_of(&[Header::Reset { channel, code: ResetCode(0) }]));
+        stalled_acceptor.receive(&bytes_of(&[Header::Reset { channel, code: ResetCode(0) }]));
     }
-    let ended = stands_still.ended().unwrap().to_string();
+    let ended = stalled_acceptor.ended().unwrap().to_string();
     assert!(ended.contains("channel 200 is beyond the limit"), "{ended}");
-    assert_eq!(stands_still.channels.len(), 100);
+    assert_eq!(stalled_acceptor.channels.len(), 100);
 }
 
 #[test]
@@ -417,33 +420,33 @@ proptest::proptest! {
         steps in proptest::collection::vec((0..4_usize, 1..40_usize, 1..30_usize), 1..200),
         queued_max in 1..40_usize,
     ) {
-        let allowed = Allowed { channel_window: 13, session_window: 29, channels_max: 4 };
-        let mut dialer = Mux::new(SideRole::Dialer, allowed, allowed, queued_max);
-        let mut acceptor = Mux::new(SideRole::Acceptor, allowed, allowed, queued_max);
+        let limits = Limits { channel_window: 13, session_window: 29, channels_max: 4 };
+        let mut dialer = Mux::new(SideRole::Dialer, limits, limits, queued_max);
+        let mut acceptor = Mux::new(SideRole::Acceptor, limits, limits, queued_max);
         let ids = [(); 4].map(|()| open(&mut dialer).unwrap());
-        let (mut sent, mut heard) = ([const { Vec::new() }; 4], [const { Vec::<u8>::new() }; 4]);
+        let (mut sent, mut received) = ([const { Vec::new() }; 4], [const { Vec::<u8>::new() }; 4]);
         let mut next = 0_u8;
         for (at, length, limit) in steps {
             let bytes: Vec<u8> = (0..length).map(|_| { next = next.wrapping_add(1); next }).collect();
             let rest = write(&mut dialer, ids[at], bytes.clone()).len();
             sent[at].extend_from_slice(&bytes[..length - rest]);
-            pass(&mut dialer, &mut acceptor, limit);
+            deliver_batch(&mut dialer, &mut acceptor, limit);
             if let Poll::Ready(Ok(bytes)) = read(&mut acceptor, ids[(at + length) % 4], limit) {
-                heard[(at + length) % 4].extend(bytes);
+                received[(at + length) % 4].extend(bytes);
             }
-            pass(&mut acceptor, &mut dialer, limit);
+            deliver_batch(&mut acceptor, &mut dialer, limit);
         }
         ids.iter().for_each(|id| dialer.finish(*id).unwrap());
         for _ in 0..10 {
-            pass(&mut dialer, &mut acceptor, 1000);
-            for (id, heard) in ids.iter().zip(&mut heard) {
+            deliver_batch(&mut dialer, &mut acceptor, 1000);
+            for (id, received) in ids.iter().zip(&mut received) {
                 while let Poll::Ready(Ok(bytes)) = read(&mut acceptor, *id, 1000) && !bytes.is_empty() {
-                    heard.extend(bytes);
+                    received.extend(bytes);
                 }
             }
-            pass(&mut acceptor, &mut dialer, 1000);
+            deliver_batch(&mut acceptor, &mut dialer, 1000);
         }
-        assert_eq!(heard, sent);
+        assert_eq!(received, sent);
         assert!(ids.iter().all(|id| read(&mut acceptor, *id, 1) == Poll::Ready(Ok(Vec::new()))));
     }
 }

@@ -3,7 +3,7 @@
 use bytes::BufMut;
 
 /// Maximum length of a varint, in bytes.
-const LONGEST: usize = 10;
+const VARINT_BYTES: usize = 10;
 
 /// The varint is invalid: it has more than 64 bits, or is not minimally encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,9 +28,9 @@ pub(super) fn put(out: &mut impl BufMut, mut number: u64) {
 /// incomplete.
 pub(super) fn get(bytes: &[u8]) -> Result<Option<Decoded<u64>>, InvalidVarint> {
     let mut number = 0;
-    for (at, byte) in bytes.iter().take(LONGEST).enumerate() {
+    for (at, byte) in bytes.iter().take(VARINT_BYTES).enumerate() {
         let bits = u64::from(byte & 0x7f);
-        if at == LONGEST - 1 && *byte > 1 {
+        if at == VARINT_BYTES - 1 && *byte > 1 {
             return Err(InvalidVarint);
         }
         number |= bits << (7 * at);
@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_are_those_of_protobuf() {
+    fn the_encoding_matches_protobuf() {
         assert_eq!(bytes(0), [0]);
         assert_eq!(bytes(127), [0x7f]);
         assert_eq!(bytes(300), [0xac, 2]);
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_has_one_form_and_64_bits() {
+    fn non_minimal_and_oversized_varints_are_rejected() {
         assert_eq!(get(&[0x80, 0]), Err(InvalidVarint));
         assert_eq!(get(&[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 2]), Err(InvalidVarint));
         assert_eq!(get(&[0x80; 10]), Err(InvalidVarint));

@@ -7,7 +7,7 @@ use std::{
 
 /// The wakers, in the order in which their tasks started waiting.
 #[derive(Debug, Default)]
-pub(super) struct Waiting(BTreeMap<WaitId, Waker>);
+pub(super) struct WaitQueue(BTreeMap<WaitId, Waker>);
 
 /// Identifies one waiter within a session. A task may have several waiters, and cancel them individually.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,9 +20,9 @@ pub(super) struct Waiter<'a> {
     pub(super) waker: &'a Waker,
 }
 
-// === impl Waiting ===
+// === impl WaitQueue ===
 
-impl Waiting {
+impl WaitQueue {
     pub(super) fn wait<T>(&mut self, Waiter { id, waker }: Waiter<'_>) -> Poll<T> {
         self.0.entry(id).and_modify(|known| known.clone_from(waker)).or_insert_with(|| waker.clone());
         Poll::Pending

@@ -30,16 +30,17 @@ impl Mux {
         if bytes.is_empty() {
             return Poll::Ready(Ok(()));
         }
-        let room = self.outbox.room(outgoing.queued);
-        let length = bytes.len().min(usize::try_from(outgoing.credit).unwrap_or(usize::MAX)).min(room);
+        let available_bytes = self.outbox.available_bytes(outgoing.queued);
+        let length =
+            bytes.len().min(usize::try_from(outgoing.credit).unwrap_or(usize::MAX)).min(available_bytes);
         if length == 0 {
             outgoing.writer = Some(cx.waker().clone());
-            if room == 0 && !std::mem::replace(&mut outgoing.is_blocked, true) {
+            if available_bytes == 0 && !std::mem::replace(&mut outgoing.is_blocked, true) {
                 self.outbox.blocked.insert(id);
             }
             return Poll::Pending;
         }
-        let taken = u32::try_from(length).expect("no more than the credit");
+        let taken = u32::try_from(length).expect("the length fits in the credit");
         outgoing.credit -= taken;
         outgoing.put(bytes.split_to(length));
         self.outbox.credit -= taken;
@@ -67,9 +68,9 @@ impl Mux {
             return;
         }
         channel.outgoing.end = WriteEnd::Resetting(code);
-        channel.outgoing.delivery = Delivery::Over;
+        channel.outgoing.delivery = Delivery::Done;
         let unsent = channel.outgoing.clear();
-        self.outbox.take_back(unsent);
+        self.outbox.release_unsent(unsent);
         self.notify(id);
         self.unblock();
     }
@@ -96,12 +97,12 @@ impl Mux {
         let (outgoing, pings) = (&mut channel.outgoing, &mut self.outbox.pings);
         match outgoing.delivery {
             _ if outgoing.stopped.is_some() => return Poll::Ready(()),
-            Delivery::Over => return Poll::Ready(()),
+            Delivery::Done => return Poll::Ready(()),
             Delivery::Unwatched if outgoing.end == WriteEnd::Sent => {
-                outgoing.delivery = pings.ask_for_delivery(id);
+                outgoing.delivery = pings.confirm_delivery(id);
             }
-            Delivery::Unwatched => outgoing.delivery = Delivery::Wanted,
-            Delivery::Wanted | Delivery::Asked(_) => {}
+            Delivery::Unwatched => outgoing.delivery = Delivery::Watched,
+            Delivery::Watched | Delivery::AwaitingPong(_) => {}
         }
         outgoing.delivery_watcher = Some(cx.waker().clone());
         Poll::Pending
@@ -120,7 +121,8 @@ impl Mux {
             outgoing.dropped = true;
             self.outbox.blocked.remove(&id);
             drop((outgoing.writer.take(), outgoing.stop_watcher.take(), outgoing.delivery_watcher.take()));
-            if let Delivery::Asked(number) = std::mem::replace(&mut outgoing.delivery, Delivery::Over) {
+            if let Delivery::AwaitingPong(number) = std::mem::replace(&mut outgoing.delivery, Delivery::Done)
+            {
                 self.outbox.pings.deliveries.remove(&(number, id));
             }
         }

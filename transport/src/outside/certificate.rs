@@ -51,14 +51,14 @@ impl PortCertificate {
     /// A file cannot be read or written, or the certificate and key do not match.
     pub fn self_signed(certificate: &Path, key: &Path) -> io::Result<Self> {
         if !certificate.try_exists()? {
-            let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).map_err(invalid)?;
+            let generated = rcgen::generate_simple_self_signed(["localhost".to_owned()]).map_err(invalid)?;
             let mut options = OpenOptions::new();
             #[cfg(unix)]
             std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
             let mut file = options.write(true).create(true).truncate(true).open(key)?;
-            file.write_all(&made.signing_key.serialize_der())?;
+            file.write_all(&generated.signing_key.serialize_der())?;
             file.sync_all()?;
-            fs::write(certificate, made.cert.der())?;
+            fs::write(certificate, generated.cert.der())?;
         }
         let key = PrivateKeyDer::try_from(fs::read(key)?).map_err(invalid)?;
         Self::new(vec![fs::read(certificate)?.into()], key)
@@ -69,9 +69,9 @@ impl PortCertificate {
     /// # Errors
     /// The OS provides no random numbers.
     pub fn throwaway() -> io::Result<Self> {
-        let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).map_err(invalid)?;
-        let key = PrivateKeyDer::try_from(made.signing_key.serialize_der()).map_err(invalid)?;
-        Self::new(vec![made.cert.der().clone()], key)
+        let generated = rcgen::generate_simple_self_signed(["localhost".to_owned()]).map_err(invalid)?;
+        let key = PrivateKeyDer::try_from(generated.signing_key.serialize_der()).map_err(invalid)?;
+        Self::new(vec![generated.cert.der().clone()], key)
     }
 
     /// Performs a TLS 1.3 server handshake. `mesh` verifies the client's certificate, if it presents one.
@@ -103,7 +103,7 @@ impl PortCertificate {
 }
 
 /// Returns the mesh member that a completed handshake authenticated, if any.
-pub(crate) fn proven(verdict: &Verdict) -> Option<PeerIdentity> {
+pub(crate) fn authenticated_peer(verdict: &Verdict) -> Option<PeerIdentity> {
     verdict.get()?.as_ref().ok().cloned()
 }
 

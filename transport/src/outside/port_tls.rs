@@ -6,7 +6,7 @@ use rustls::{ServerConfig, server::NoServerSessionStorage, version::TLS13};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
-use super::certificate::{PortCertificate, SecuredStream, invalid, proven};
+use super::certificate::{PortCertificate, SecuredStream, authenticated_peer, invalid};
 use crate::{
     Credentials, VisitorStream,
     crypto::default_provider,
@@ -36,7 +36,7 @@ impl PortTls {
     pub async fn accept(self, stream: TcpStream) -> io::Result<SecuredStream> {
         let HandshakeSetup { config, verdict } = self.setup(None)?;
         let stream = Box::pin(TlsAcceptor::from(Arc::new(config)).accept(stream)).await?;
-        Ok(SecuredStream { stream: VisitorStream::new(Box::new(stream)), peer: proven(&verdict) })
+        Ok(SecuredStream { stream: VisitorStream::new(Box::new(stream)), peer: authenticated_peer(&verdict) })
     }
 
     /// The configuration for one handshake.
@@ -47,13 +47,13 @@ impl PortTls {
                 Tls::new(mesh).acceptor_with(presented, protocol)
             }
             Self::Own(certificate, mesh) => Tls::new(mesh).acceptor_with(certificate.presented(), protocol),
-            Self::Alone(certificate) => alone(&certificate, protocol),
+            Self::Alone(certificate) => standalone_setup(&certificate, protocol),
         };
         setup.map_err(invalid)
     }
 }
 
-fn alone(
+fn standalone_setup(
     certificate: &PortCertificate,
     protocol: Option<&[u8]>,
 ) -> Result<HandshakeSetup<ServerConfig>, rustls::Error> {

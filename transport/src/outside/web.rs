@@ -5,7 +5,7 @@ use std::{io, sync::Arc};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
-use super::certificate::{PortCertificate, SecuredStream, invalid, proven};
+use super::certificate::{PortCertificate, SecuredStream, authenticated_peer, invalid};
 use crate::{
     Credentials, VisitorStream,
     tls::{HandshakeSetup, Tls},
@@ -31,5 +31,5 @@ pub async fn accept_https(
     let setup = Tls::new(mesh).web_acceptor(certificate.map(PortCertificate::presented));
     let HandshakeSetup { config, verdict } = setup.map_err(invalid)?;
     let stream = Box::pin(TlsAcceptor::from(Arc::new(config)).accept(stream)).await?;
-    Ok(SecuredStream { stream: VisitorStream::new(Box::new(stream)), peer: proven(&verdict) })
+    Ok(SecuredStream { stream: VisitorStream::new(Box::new(stream)), peer: authenticated_peer(&verdict) })
 }

@@ -1,8 +1,8 @@
 //! Limits how many channels a peer may have open. The limit starts low and doubles whenever half of
 //! it is in use.
 //!
-//! quinn reserves about 100 bytes for each stream that the peer may open, used or not. For
-//! thousands of channels, that would be most of the memory of a session.
+//! The limit starts low because quinn reserves about 100 bytes for each stream that the peer may open, used
+//! or not. For thousands of channels, that would be most of the memory of a session.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use quinn::{Connection, VarInt};
 
 /// The peer's channel limit at the start of a session.
-const CHANNELS_FIRST: u32 = 64;
+const INITIAL_CHANNELS: u32 = 64;
 
 /// Counts the channels that the peer has opened in one session.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ pub(super) struct AcceptedChannel(Arc<Allowance>);
 
 /// Returns the peer's initial channel limit.
 pub(super) fn initial_limit(channels_max: u32) -> u32 {
-    channels_max.min(CHANNELS_FIRST)
+    channels_max.min(INITIAL_CHANNELS)
 }
 
 impl Allowance {
@@ -42,8 +42,8 @@ impl Allowance {
 
     /// Counts a new channel, and raises the limit if half of it is now in use.
     pub(super) fn accept(self: &Arc<Self>, connection: &Connection) -> Arc<AcceptedChannel> {
-        if let Some(more) = self.raise_limit() {
-            connection.set_max_concurrent_bi_streams(VarInt::from_u32(more));
+        if let Some(new_limit) = self.raise_limit() {
+            connection.set_max_concurrent_bi_streams(VarInt::from_u32(new_limit));
         }
         Arc::new(AcceptedChannel(Arc::clone(self)))
     }
@@ -79,7 +79,7 @@ mod tests {
         let allowance = Arc::new(Allowance::new(4096));
         let raised: Vec<_> = (1..=300).filter_map(|open| Some((open, allowance.raise_limit()?))).collect();
         assert_eq!(raised, [(32, 128), (64, 256), (128, 512), (256, 1024)]);
-        assert_eq!(Allowance::new(3).raise_limit(), None, "the limit is the first");
+        assert_eq!(Allowance::new(3).raise_limit(), None, "the initial limit is already the maximum");
     }
 
     #[test]

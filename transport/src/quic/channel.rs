@@ -11,12 +11,12 @@ use bytes::{BufMut, Bytes, BytesMut};
 use quinn::{RecvStream, SendStream, StoppedError, VarInt};
 use tokio_util::io::poll_read_buf;
 
-use super::{allowance::AcceptedChannel, connection::SharedConnection, send_buffer::Share};
+use super::{allowance::AcceptedChannel, connection::SharedConnection, send_buffer::ReserveState};
 use crate::{RawReader, RawWriter, ReadError, ResetCode, SessionClosed, WriteError};
 
 /// How much buffer to reserve for a read, in bytes. An idle channel reserves little; the size
 /// doubles whenever a read fills it.
-const READ_ROOM: std::ops::RangeInclusive<usize> = 512..=64 * 1024;
+const READ_RESERVE_BYTES: std::ops::RangeInclusive<usize> = 512..=64 * 1024;
 
 pub(super) struct QuicReader {
     stream: RecvStream,
@@ -24,7 +24,7 @@ pub(super) struct QuicReader {
     /// Held while the stream is open, so that the channel counts against the peer's limit.
     _accepted: Option<Arc<AcceptedChannel>>,
     /// How much to reserve for the next read.
-    room: usize,
+    reserve_bytes: usize,
     /// How reading ended. quinn reports a reset or a stop only once, so it is kept here.
     end: Option<ReadEnd>,
 }
@@ -41,7 +41,7 @@ pub(super) struct QuicWriter {
     _accepted: Option<Arc<AcceptedChannel>>,
     /// Whether we have neither finished nor reset the stream.
     open: bool,
-    share: Share,
+    reserve_state: ReserveState,
     stopped: Option<StoppedFuture>,
 }
 
@@ -55,7 +55,13 @@ impl QuicReader {
         connection: Arc<SharedConnection>,
         accepted: Option<Arc<AcceptedChannel>>,
     ) -> Self {
-        Self { stream, connection, _accepted: accepted, room: *READ_ROOM.start(), end: None }
+        Self {
+            stream,
+            connection,
+            _accepted: accepted,
+            reserve_bytes: *READ_RESERVE_BYTES.start(),
+            end: None,
+        }
     }
 
     fn fail_with(&mut self, error: io::Error) -> ReadError {
@@ -86,8 +92,8 @@ impl RawReader for QuicReader {
             Some(ReadEnd::Finished) => return Poll::Ready(Ok(0)),
             Some(ReadEnd::Failed(error)) => return Poll::Ready(Err(error.clone())),
         }
-        if buffer.capacity() - buffer.len() < self.room.min(limit) {
-            buffer.reserve(self.room.min(limit));
+        if buffer.capacity() - buffer.len() < self.reserve_bytes.min(limit) {
+            buffer.reserve(self.reserve_bytes.min(limit));
         }
         match ready!(poll_read_buf(Pin::new(&mut self.stream), cx, &mut buffer.limit(limit))) {
             Ok(0) => {
@@ -95,8 +101,8 @@ impl RawReader for QuicReader {
                 Poll::Ready(Ok(0))
             }
             Ok(read) => {
-                let wanted = if read >= self.room { self.room * 2 } else { read * 2 };
-                self.room = wanted.clamp(*READ_ROOM.start(), *READ_ROOM.end());
+                let wanted = if read >= self.reserve_bytes { self.reserve_bytes * 2 } else { read * 2 };
+                self.reserve_bytes = wanted.clamp(*READ_RESERVE_BYTES.start(), *READ_RESERVE_BYTES.end());
                 Poll::Ready(Ok(read))
             }
             Err(error) => Poll::Ready(Err(self.fail_with(error))),
@@ -120,14 +126,22 @@ impl QuicWriter {
         connection: Arc<SharedConnection>,
         accepted: Option<Arc<AcceptedChannel>>,
     ) -> Self {
-        Self { stream, connection, _accepted: accepted, open: true, share: Share::default(), stopped: None }
+        Self {
+            stream,
+            connection,
+            _accepted: accepted,
+            open: true,
+            reserve_state: ReserveState::default(),
+            stopped: None,
+        }
     }
 }
 
 impl RawWriter for QuicWriter {
     fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &mut Bytes) -> Poll<Result<(), WriteError>> {
         use quinn::WriteError as Quinn;
-        let written = self.connection.send_buffer.poll_write(cx, &mut self.stream, &mut self.share, bytes);
+        let written =
+            self.connection.send_buffer.poll_write(cx, &mut self.stream, &mut self.reserve_state, bytes);
         let error = match ready!(written) {
             Ok(()) => return Poll::Ready(Ok(())),
             Err(Quinn::Stopped(code)) => WriteError::Stopped(reset_code(code)),
@@ -146,7 +160,7 @@ impl RawWriter for QuicWriter {
     }
 
     fn reset(&mut self, code: ResetCode) {
-        // After `finish`, a reset would make quinn drop data that has not arrived yet.
+        // Do nothing after `finish`: a reset would make quinn drop data that has not arrived yet.
         if !std::mem::take(&mut self.open) {
             return;
         }
@@ -156,7 +170,7 @@ impl RawWriter for QuicWriter {
 
     fn poll_stopped(&mut self, cx: &mut Context<'_>) -> Poll<WriteError> {
         if !self.open {
-            // quinn never reports a stop for a stream that was reset.
+            // Return early, because quinn never reports a stop for a stream that was reset.
             return Poll::Ready(WriteError::Ended);
         }
         let stopped = self.stopped.get_or_insert_with(|| Box::pin(self.stream.stopped()));
@@ -180,7 +194,7 @@ impl RawWriter for QuicWriter {
     }
 
     fn set_priority(&mut self, priority: i32) {
-        self.share.is_urgent = priority > 0;
+        self.reserve_state.is_urgent = priority > 0;
         // This fails only if the stream has already ended.
         drop(self.stream.set_priority(priority));
     }
@@ -188,7 +202,8 @@ impl RawWriter for QuicWriter {
 
 impl Drop for QuicWriter {
     fn drop(&mut self) {
-        // On drop, quinn would finish the stream, and a truncated stream would look complete.
+        // Reset explicitly. Otherwise quinn would finish the stream, and a truncated stream would look
+        // complete.
         self.reset(ResetCode::DROPPED);
     }
 }

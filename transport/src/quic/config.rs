@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_setting_is_named() {
+    fn validation_names_the_invalid_setting() {
         let check = |change: fn(&mut QuicConfig), field: &str| {
             let mut config = QuicConfig::default();
             change(&mut config);

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use super::{CONFIRMED, bound::BoundSocket, crypto, join_client, reason, session::QuicSession, socket};
 use crate::{
     Address, DialError, Dialer, NodeId, PeerIdentity, Session,
-    hosts::{first_to_answer, resolve},
+    hosts::{race_attempts, resolve},
     identity::JoinAnswer,
     tls::{HandshakeSetup, JOIN_PROTOCOL, PROTOCOL},
 };
@@ -30,7 +30,7 @@ struct VerifiedConnection {
 impl Dialer for QuicDialer {
     async fn dial(&self, address: &Address, expected: Option<NodeId>) -> Result<Arc<dyn Session>, DialError> {
         let sockets = self.resolve(address).await?;
-        first_to_answer(address, sockets, |socket| self.attempt(address, socket, expected)).await
+        race_attempts(address, sockets, |socket| self.attempt(address, socket, expected)).await
     }
 }
 
@@ -41,18 +41,18 @@ impl QuicDialer {
             return Err(DialError::Scheme(address.clone()));
         }
         let found = resolve(address, self.0.config.handshake_timeout).await?;
-        let (mut reached, mut refusal) = (Vec::new(), None);
+        let (mut reachable, mut refusal) = (Vec::new(), None);
         for socket in found {
             match socket::check_route(self.0.bound, socket) {
-                Ok(()) => reached.push(socket),
+                Ok(()) => reachable.push(socket),
                 Err(source) => refusal = Some(source),
             }
         }
         match refusal {
-            Some(source) if reached.is_empty() => {
+            Some(source) if reachable.is_empty() => {
                 Err(DialError::NoRoute { address: address.clone(), own: self.0.bound, source })
             }
-            _ => Ok(reached),
+            _ => Ok(reachable),
         }
     }
 
@@ -68,12 +68,12 @@ impl QuicDialer {
     }
 
     /// Asks the node at `address` to renew our expired certificate.
-    pub(super) async fn ask_again(&self, address: &Address) -> Result<JoinAnswer, DialError> {
+    pub(super) async fn request_renewal(&self, address: &Address) -> Result<JoinAnswer, DialError> {
         let mut failure = DialError::Unreachable(address.clone());
         for socket in self.resolve(address).await? {
             match self.connect(address, socket, JOIN_PROTOCOL, None).await {
                 Ok(VerifiedConnection { connection, .. }) => {
-                    return join_client::ask_on(&connection, address, &[]).await;
+                    return join_client::send_request(&connection, address, &[]).await;
                 }
                 Err(error) => failure = error,
             }

@@ -86,7 +86,7 @@ impl QuicEndpoint {
     ) -> io::Result<Self> {
         let runtime =
             quinn::default_runtime().ok_or_else(|| io::Error::other("bind needs a running tokio runtime"))?;
-        heap::keep_room_for_bursts();
+        heap::retain_memory_for_bursts();
         let bound = socket.local_addr()?;
         let puncher = Puncher::of(&socket)?;
         let own = endpoint_config(&tls, &config)?;
@@ -154,9 +154,9 @@ impl QuicEndpoint {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn ask_for_renewal(&self, address: &Address) -> Result<Result<String, String>, DialError> {
-        Ok(match QuicDialer(Arc::clone(&self.0)).ask_again(address).await? {
+        Ok(match QuicDialer(Arc::clone(&self.0)).request_renewal(address).await? {
             JoinAnswer::Certificate(certificate) => Ok(certificate),
-            JoinAnswer::Refused(why) | JoinAnswer::NotNow(why) => Err(why),
+            JoinAnswer::Refused(why) | JoinAnswer::RetryLater(why) => Err(why),
         })
     }
 
@@ -205,8 +205,8 @@ fn server_config(tls: &Tls, config: &QuicConfig) -> io::Result<ServerConfig> {
     let acceptor = tls.acceptor(None).map_err(io::Error::other)?.config;
     let acceptor = crypto::server(acceptor).map_err(io::Error::other)?;
     let mut accepting = ServerConfig::with_crypto(acceptor);
-    // Address validation tokens only save a round trip for peers that have to validate their address, which
-    // we never require.
+    // Send no address validation tokens. They only save a round trip for peers that have to validate their
+    // address, which we never require.
     let mut tokens = ValidationTokenConfig::default();
     tokens.sent(0).log(Arc::new(NoneTokenLog));
     accepting

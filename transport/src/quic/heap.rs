@@ -6,13 +6,13 @@
 
 use std::{hint::black_box, sync::Once};
 
-/// Larger than the default stream window.
+/// The size of the block that is allocated and freed. It is larger than the default stream window.
 const BLOCK_BYTES: usize = 2 << 20;
 
 /// Allocates and frees a large block, after which glibc retains up to twice its size: see `M_MMAP_THRESHOLD`
 /// in mallopt(3). The block is never written, so it uses no physical memory. This has no effect on other
 /// allocators, or if the user has set a threshold.
-pub(super) fn keep_room_for_bursts() {
+pub(super) fn retain_memory_for_bursts() {
     static DONE: Once = Once::new();
     DONE.call_once(|| drop(black_box(Vec::<u8>::with_capacity(BLOCK_BYTES))));
 }

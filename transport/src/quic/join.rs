@@ -6,11 +6,11 @@ use crate::{
     Address, CloseCode, HandshakeError,
     identity::REQUEST_BYTES_MAX,
     join::Newcomer,
-    tls::{Admission, Proven},
+    tls::{Admission, ProvenKey},
 };
 
 /// Returns the key and certificates that a joining host presented, if this was a join handshake.
-pub(super) fn proven<'a>(admission: &'a Admission, connection: &Connection) -> Option<&'a Proven> {
+pub(super) fn proven_key<'a>(admission: &'a Admission, connection: &Connection) -> Option<&'a ProvenKey> {
     let data = connection.handshake_data()?.downcast::<HandshakeData>().ok()?;
     admission.newcomer(data.protocol.as_deref())
 }
@@ -18,13 +18,13 @@ pub(super) fn proven<'a>(admission: &'a Admission, connection: &Connection) -> O
 /// Reads a joining host's request.
 pub(super) async fn receive(
     connection: Connection,
-    proven: &Proven,
+    proven_key: &ProvenKey,
     remote: Address,
 ) -> Result<Newcomer, HandshakeError> {
     let failed =
         |reason: &str| HandshakeError::Transport { remote: remote.clone(), reason: reason.to_owned() };
     let (mut send, mut recv) = connection.accept_bi().await.map_err(|error| failed(&error.to_string()))?;
-    let request = recv.read_to_end(REQUEST_BYTES_MAX).await.ok().and_then(|bytes| proven.request(&bytes));
+    let request = recv.read_to_end(REQUEST_BYTES_MAX).await.ok().and_then(|bytes| proven_key.request(&bytes));
     let Some(request) = request else {
         connection.close(CloseCode::PROTOCOL.0.into(), b"this is not a join request");
         return Err(failed("a new host did not send a valid join request"));

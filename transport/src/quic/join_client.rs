@@ -19,12 +19,12 @@ use crate::{
 };
 
 /// Time limit for a node to reach the CA and respond.
-const ANSWER_TIME: Duration = Duration::from_secs(15);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The socket buffer size, in bytes. The socket only receives one small response.
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// The response of an authenticated node of the mesh.
-pub(crate) struct Answered {
+pub(crate) struct JoinReply {
     pub(crate) answer: JoinAnswer,
     /// The mesh's root CA certificate.
     pub(crate) authority: CertificateDer<'static>,
@@ -36,14 +36,14 @@ pub(crate) async fn ask_for_certificate(
     address: &Address,
     invitation: &Invitation,
     key: &PrivateKey,
-) -> Result<Answered, DialError> {
+) -> Result<JoinReply, DialError> {
     if !matches!(address, Address::Quic { .. }) {
         return Err(DialError::Scheme(address.clone()));
     }
     let found = resolve(address, QuicConfig::lan().handshake_timeout).await?;
     let mut failure = DialError::Unreachable(address.clone());
     for socket in found {
-        match ask(address, socket, invitation, key).await {
+        match request_from(address, socket, invitation, key).await {
             Ok(answered) => return Ok(answered),
             Err(error) => failure = error,
         }
@@ -51,19 +51,19 @@ pub(crate) async fn ask_for_certificate(
     Err(failure)
 }
 
-async fn ask(
+async fn request_from(
     address: &Address,
-    there: SocketAddr,
+    remote: SocketAddr,
     invitation: &Invitation,
     key: &PrivateKey,
-) -> Result<Answered, DialError> {
+) -> Result<JoinReply, DialError> {
     let failed = |reason: String| DialError::Transport { address: address.clone(), reason };
     let broken = |error: &dyn std::fmt::Display| failed(error.to_string());
     let JoinSetup { config: tls, verifier } = joining(invitation, key).map_err(|error| broken(&error))?;
     let mut config = ClientConfig::new(crypto::client(tls).map_err(|error| broken(&error))?);
     config.transport_config(QuicConfig::lan().dialing()).token_store(Arc::new(quinn::NoneTokenStore));
     let endpoint = endpoint().map_err(|error| broken(&error))?;
-    let connecting = endpoint.connect_with(config, there, SERVER_NAME).map_err(|error| broken(&error))?;
+    let connecting = endpoint.connect_with(config, remote, SERVER_NAME).map_err(|error| broken(&error))?;
     let connection = match timeout(QuicConfig::lan().handshake_timeout, establish(connecting)).await {
         Ok(Ok(connection)) => connection,
         Ok(Err(error)) => return Err(reason::join_error(&error, verifier.verdict(), address)),
@@ -71,17 +71,17 @@ async fn ask(
     };
     let authority = verifier.authority().ok_or_else(|| failed("it was not checked".to_owned()))?;
     let request = invitation.request(&key.public_key()).encode();
-    Ok(Answered { answer: ask_on(&connection, address, &request).await?, authority })
+    Ok(JoinReply { answer: send_request(&connection, address, &request).await?, authority })
 }
 
 /// Sends a request to an authenticated node, reads the response, and closes the connection.
-pub(super) async fn ask_on(
+pub(super) async fn send_request(
     connection: &Connection,
     address: &Address,
     request: &[u8],
 ) -> Result<JoinAnswer, DialError> {
     let failed = |reason: String| DialError::Transport { address: address.clone(), reason };
-    let answer = timeout(ANSWER_TIME, exchange(connection, request)).await;
+    let answer = timeout(RESPONSE_TIMEOUT, exchange(connection, request)).await;
     connection.close(crate::CloseCode::DROPPED.0.into(), b"");
     let answer = answer.map_err(|_elapsed| failed("it has not answered in time".to_owned()))?;
     JoinAnswer::decode(&answer.map_err(failed)?).ok_or_else(|| failed("its answer cannot be read".to_owned()))

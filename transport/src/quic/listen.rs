@@ -65,8 +65,10 @@ async fn handshake(
         Ok(Err(error)) => return Err(reason::handshake_error(&error, &verdict, remote)),
         Err(_elapsed) => return Err(HandshakeError::TimedOut { remote }),
     };
-    if let Some(proven) = admission.as_ref().and_then(|admission| join::proven(admission, &connection)) {
-        let receiving = join::receive(connection.clone(), proven, remote.clone());
+    if let Some(proven_key) =
+        admission.as_ref().and_then(|admission| join::proven_key(admission, &connection))
+    {
+        let receiving = join::receive(connection.clone(), proven_key, remote.clone());
         let received = timeout(own.config.handshake_timeout, receiving).await;
         return received.unwrap_or(Err(HandshakeError::TimedOut { remote })).map(Arrival::Newcomer);
     }

@@ -54,20 +54,20 @@ pub(super) struct PacketSocket {
 #[derive(Debug)]
 struct SendBuffer {
     /// A duplicate descriptor of the socket, since each descriptor can only be registered once.
-    twin: Arc<OwnedFd>,
+    duplicate: Arc<OwnedFd>,
     /// The wait for write readiness that started when the buffer was last found full.
-    wait: Mutex<Option<RoomWait>>,
+    wait: Mutex<Option<WritableWait>>,
 }
 
 /// Resolves when the buffer has capacity. Every waiting connection polls it, so a connection that closes does
 /// not stall the others.
-type RoomWait = Shared<BoxFuture<'static, ()>>;
+type WritableWait = Shared<BoxFuture<'static, ()>>;
 
 /// Notifies one connection when it can send.
 #[derive(Debug)]
-struct RoomPoller {
+struct WritablePoller {
     buffer: Arc<SendBuffer>,
-    wait: Option<RoomWait>,
+    wait: Option<WritableWait>,
 }
 
 impl PacketSocket {
@@ -87,34 +87,36 @@ impl PacketSocket {
 
 impl AsyncUdpSocket for PacketSocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Box::pin(RoomPoller { buffer: Arc::clone(&self.buffer), wait: None })
+        Box::pin(WritablePoller { buffer: Arc::clone(&self.buffer), wait: None })
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         // A full buffer is the only error that `send` reports. QUIC treats all others as lost packets.
-        self.state.send(self.socket.get_ref().into(), transmit).inspect_err(|_full| self.buffer.note_full())
+        self.state.send(self.socket.get_ref().into(), transmit).inspect_err(|_full| self.buffer.mark_full())
     }
 
     fn poll_recv(
         &self,
         cx: &mut Context<'_>,
         buffers: &mut [IoSliceMut<'_>],
-        about: &mut [RecvMeta],
+        metadata: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
         let offered = buffers.len().min(if self.is_busy.load(Relaxed) { BATCH_SIZE } else { FEW_BUFFERS });
         loop {
             let mut readiness = ready!(self.socket.poll_read_ready(cx))?;
-            match self.state.recv(self.socket.get_ref().into(), &mut buffers[..offered], about) {
+            match self.state.recv(self.socket.get_ref().into(), &mut buffers[..offered], metadata) {
                 Ok(count) => {
                     self.is_busy.store(count > 1, Relaxed);
                     if count < offered {
-                        // A packet that arrives from now on makes the socket ready again.
+                        // The queue is empty, so clear readiness. A packet that arrives from now on makes the
+                        // socket ready again.
                         readiness.clear_ready();
                     }
                     return Poll::Ready(Ok(count));
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => readiness.clear_ready(),
-                // An error affects only one packet, but quinn would close the endpoint if it saw the error.
+                // Log the error and continue. It affects only one packet, but quinn would close the endpoint
+                // if it saw the error.
                 Err(error) => {
                     tracing::trace!(target: "qmesh::transport", %error, "a packet was not received")
                 }
@@ -149,29 +151,29 @@ fn register<T: AsFd + AsRawFd>(owner: T, interest: Interest) -> io::Result<Async
 
 impl SendBuffer {
     fn of(socket: &impl AsFd) -> io::Result<Self> {
-        Ok(Self { twin: Arc::new(socket.as_fd().try_clone_to_owned()?), wait: Mutex::new(None) })
+        Ok(Self { duplicate: Arc::new(socket.as_fd().try_clone_to_owned()?), wait: Mutex::new(None) })
     }
 
     /// Makes all connections wait for buffer capacity.
     #[cold]
-    fn note_full(&self) {
+    fn mark_full(&self) {
         let mut wait = self.wait.lock();
-        if wait.as_ref().is_none_or(has_ended) {
-            *wait = Some(wait_for_room(Arc::clone(&self.twin)).boxed().shared());
+        if wait.as_ref().is_none_or(is_resolved) {
+            *wait = Some(wait_until_writable(Arc::clone(&self.duplicate)).boxed().shared());
         }
     }
 
     /// Returns the future to wait on, if the buffer is full.
-    fn wait(&self) -> Option<RoomWait> {
-        self.wait.lock().as_ref().filter(|wait| !has_ended(wait)).cloned()
+    fn wait(&self) -> Option<WritableWait> {
+        self.wait.lock().as_ref().filter(|wait| !is_resolved(wait)).cloned()
     }
 }
 
-fn has_ended(wait: &RoomWait) -> bool {
+fn is_resolved(wait: &WritableWait) -> bool {
     wait.peek().is_some()
 }
 
-async fn wait_for_room(socket: Arc<OwnedFd>) {
+async fn wait_until_writable(socket: Arc<OwnedFd>) {
     let waited = async { register(socket, Interest::WRITABLE)?.writable().await.map(drop) };
     if let Err(error) = waited.await {
         tracing::debug!(target: "qmesh::transport", %error, "cannot wait for room in the UDP buffer");
@@ -179,16 +181,16 @@ async fn wait_for_room(socket: Arc<OwnedFd>) {
     }
 }
 
-// === impl RoomPoller ===
+// === impl WritablePoller ===
 
-impl UdpPoller for RoomPoller {
+impl UdpPoller for WritablePoller {
     fn poll_writable(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let Self { buffer, wait } = self.get_mut();
         if wait.is_none() {
             *wait = buffer.wait();
         }
-        if let Some(room) = wait {
-            ready!(room.poll_unpin(cx));
+        if let Some(writability) = wait {
+            ready!(writability.poll_unpin(cx));
             *wait = None;
         }
         Poll::Ready(Ok(()))
@@ -203,9 +205,9 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(10);
+    const TEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-    async fn room(poller: &mut RoomPoller) {
+    async fn writability(poller: &mut WritablePoller) {
         poll_fn(|cx| Pin::new(&mut *poller).poll_writable(cx)).await.unwrap();
     }
 
@@ -217,19 +219,19 @@ mod tests {
         sender.set_nonblocking(true).unwrap();
         receiver.set_nonblocking(true).unwrap();
         let buffer = Arc::new(SendBuffer::of(&sender).unwrap());
-        let poller = || RoomPoller { buffer: Arc::clone(&buffer), wait: None };
+        let poller = || WritablePoller { buffer: Arc::clone(&buffer), wait: None };
         for _ in 0..2 {
-            let (mut living, mut ended) = (poller(), poller());
-            assert!(room(&mut living).now_or_never().is_some());
+            let (mut active, mut abandoned) = (poller(), poller());
+            assert!(writability(&mut active).now_or_never().is_some());
             while sender.send(&[0; 1024]).is_ok() {}
-            buffer.note_full();
+            buffer.mark_full();
             let mut waiting = JoinSet::new();
-            waiting.spawn(async move { room(&mut living).await });
+            waiting.spawn(async move { writability(&mut active).await });
             assert!(timeout(Duration::from_millis(20), waiting.join_next()).await.is_err());
             // The last sender to register is never polled again.
-            assert!(room(&mut ended).now_or_never().is_none());
+            assert!(writability(&mut abandoned).now_or_never().is_none());
             while receiver.recv(&mut [0; 1024]).is_ok() {}
-            timeout(PATIENCE, waiting.join_next()).await.unwrap().unwrap().unwrap();
+            timeout(TEST_TIMEOUT, waiting.join_next()).await.unwrap().unwrap().unwrap();
         }
     }
 
@@ -237,7 +239,7 @@ mod tests {
     async fn no_packet_is_left_behind_after_a_full_read_or_a_short_one() {
         let bind = || UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let (sender, socket) = (bind(), PacketSocket::new(bind()).unwrap());
-        let (mut bytes, mut about) = ([[0; 64]; 5], [RecvMeta::default(); 5]);
+        let (mut bytes, mut metadata) = ([[0; 64]; 5], [RecvMeta::default(); 5]);
         let mut buffers = bytes.each_mut().map(|bytes| IoSliceMut::new(bytes));
         for burst in (1..12).flat_map(|burst| [1, burst, burst]) {
             for _ in 0..burst {
@@ -245,8 +247,8 @@ mod tests {
             }
             let mut received = 0;
             while received < burst {
-                let read = poll_fn(|cx| socket.poll_recv(cx, &mut buffers, &mut about));
-                received += timeout(PATIENCE, read).await.unwrap().unwrap();
+                let read = poll_fn(|cx| socket.poll_recv(cx, &mut buffers, &mut metadata));
+                received += timeout(TEST_TIMEOUT, read).await.unwrap().unwrap();
             }
             assert_eq!(received, burst);
         }

@@ -12,7 +12,7 @@ use crate::{
     Credentials, PeerIdentity,
     outside::{
         PortTls,
-        certificate::{PortCertificate, proven},
+        certificate::{PortCertificate, authenticated_peer},
     },
     tls::{HandshakeSetup, Verdict},
 };
@@ -163,7 +163,7 @@ impl QuicArrival {
 
 impl QuicVisitor {
     fn new(connection: Connection, verdict: &Verdict) -> Self {
-        Self { connection, peer: proven(verdict) }
+        Self { connection, peer: authenticated_peer(verdict) }
     }
 
     /// The client's identity, if it presented a mesh certificate.

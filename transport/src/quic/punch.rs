@@ -12,7 +12,7 @@ use std::{
 use parking_lot::Mutex;
 use socket2::Socket;
 
-/// The packet passes one router, and expires at the next.
+/// The hop limit of a punch packet: it passes one router, and expires at the next.
 const HOP_LIMIT: u32 = 2;
 
 /// A second handle to an endpoint's socket. It is locked while the hop limit is lowered.
@@ -31,12 +31,12 @@ impl Puncher {
             IpAddr::V4(ip) if socket.local_addr()?.is_ipv6() => (ip.to_ipv6_mapped(), to.port()).into(),
             _ => to,
         };
-        let usual = if to.is_ipv4() { socket.ttl_v4() } else { socket.unicast_hops_v6() }?;
+        let original_hops = if to.is_ipv4() { socket.ttl_v4() } else { socket.unicast_hops_v6() }?;
         let limit =
             |hops| if to.is_ipv4() { socket.set_ttl_v4(hops) } else { socket.set_unicast_hops_v6(hops) };
         limit(HOP_LIMIT)?;
         let sent = socket.send_to(&[0], &target.into());
-        limit(usual).and(sent).map(drop)
+        limit(original_hops).and(sent).map(drop)
     }
 }
 
@@ -46,13 +46,13 @@ mod tests {
     use crate::quic::socket::bind_any;
 
     #[test]
-    fn the_packet_leaves_from_the_port_of_the_socket_which_keeps_its_hop_limit() {
+    fn a_punch_uses_the_sockets_port_and_restores_its_hop_limit() {
         let peer = UdpSocket::bind("127.0.0.1:0").unwrap();
         for own in [UdpSocket::bind("127.0.0.1:0").unwrap(), bind_any(4096).unwrap()] {
-            let usual = own.ttl().unwrap();
+            let original_hops = own.ttl().unwrap();
             Puncher::of(&own).unwrap().punch(peer.local_addr().unwrap()).unwrap();
             let (_, from) = peer.recv_from(&mut [0; 8]).unwrap();
-            assert_eq!((from.port(), own.ttl().unwrap()), (own.local_addr().unwrap().port(), usual));
+            assert_eq!((from.port(), own.ttl().unwrap()), (own.local_addr().unwrap().port(), original_hops));
         }
     }
 }

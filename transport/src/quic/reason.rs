@@ -5,12 +5,12 @@ use rustls::AlertDescription;
 
 use crate::{
     Address, CertificateRefused, CloseCode, DialError, HandshakeError, SessionClosed,
-    handshake::{admits_nobody, describe_alert},
+    handshake::{describe_alert, join_unsupported},
     tls::Verdict,
 };
 
 /// QUIC encodes a TLS alert as an error code by adding this offset (RFC 9001, section 4.8).
-const ALERTS: u64 = 0x100;
+const ALERT_CODE_OFFSET: u64 = 0x100;
 
 /// Converts the error of a session that this side did not close.
 pub(super) fn session_closed(error: &ConnectionError) -> SessionClosed {
@@ -54,7 +54,7 @@ pub(super) fn dial_error(error: &ConnectionError, verdict: &Verdict, address: &A
 /// Converts the error of a failed join request to `address`.
 pub(super) fn join_error(error: &ConnectionError, verdict: &Verdict, address: &Address) -> DialError {
     if peers_alert(error) == Some(AlertDescription::NoApplicationProtocol) {
-        return admits_nobody(address);
+        return join_unsupported(address);
     }
     dial_error(error, verdict, address)
 }
@@ -95,7 +95,7 @@ fn our_alert(error: &ConnectionError) -> Option<AlertDescription> {
 }
 
 fn alert(code: TransportErrorCode) -> Option<AlertDescription> {
-    let alert = u64::from(code).checked_sub(ALERTS)?;
+    let alert = u64::from(code).checked_sub(ALERT_CODE_OFFSET)?;
     u8::try_from(alert).ok().map(AlertDescription::from)
 }
 

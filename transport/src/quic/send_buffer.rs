@@ -26,7 +26,7 @@ pub(super) struct SendBuffer {
 
 /// The per-channel state that determines how much of the reserve the channel may use.
 #[derive(Debug, Default)]
-pub(super) struct Share {
+pub(super) struct ReserveState {
     /// Whether the channel's priority is above the default.
     pub(super) is_urgent: bool,
     /// Whether the channel has written a quantum of bulk data since it last waited. quinn wakes all waiting
@@ -45,7 +45,7 @@ impl SendBuffer {
         &self,
         cx: &mut Context<'_>,
         stream: &mut SendStream,
-        share: &mut Share,
+        reserve_state: &mut ReserveState,
         bytes: &mut Bytes,
     ) -> Poll<Result<(), WriteError>> {
         let window = self.window.lock();
@@ -53,19 +53,19 @@ impl SendBuffer {
         if written.is_ready() {
             return written;
         }
-        let Some(reserve) = share.reserve(*window, bytes.len()) else { return Poll::Pending };
+        let Some(reserve) = reserve_state.reserve(*window, bytes.len()) else { return Poll::Pending };
         let length = bytes.len().min(QUANTUM_BYTES);
         let mut quantum = bytes.slice(..length);
         self.connection.set_send_window(window.saturating_add(reserve));
         let written = poll_write(cx, stream, &mut quantum);
         self.connection.set_send_window(*window);
         bytes.advance(length - quantum.len());
-        share.had_turn &= written.is_ready();
+        reserve_state.had_turn &= written.is_ready();
         written
     }
 }
 
-impl Share {
+impl ReserveState {
     /// How far above `window` a write of this length may fill the buffer. `None` if it has to wait.
     const fn reserve(&mut self, window: u64, length: usize) -> Option<u64> {
         if self.is_urgent {
@@ -79,7 +79,7 @@ impl Share {
     }
 }
 
-/// quinn takes as many bytes as fit, without copying.
+/// Writes as many bytes as fit in quinn's buffer, without copying.
 #[inline]
 fn poll_write(
     cx: &mut Context<'_>,

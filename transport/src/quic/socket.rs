@@ -8,8 +8,8 @@ use std::{
 use socket2::{Domain, Protocol, Socket, Type};
 use tracing::warn;
 
-/// Linux allocates twice the requested size, half of it for its own bookkeeping, and reports the
-/// doubled size: socket(7).
+/// The ratio of the reported buffer size to the usable size. Linux allocates twice the requested size, half
+/// of it for its own bookkeeping, and reports the doubled size: socket(7).
 const REPORTED_PER_BYTE: usize = if cfg!(any(target_os = "linux", target_os = "android")) { 2 } else { 1 };
 
 /// Binds a socket to `address`, and requests buffers of `buffer` bytes. A socket on `[::]` serves IPv6 and
@@ -35,26 +35,26 @@ pub(super) fn bind_any(buffer: usize) -> io::Result<UdpSocket> {
         .or_else(|_no_ipv6| bind((Ipv4Addr::UNSPECIFIED, 0).into(), buffer))
 }
 
-/// Checks whether this host has a route from a socket bound to `own` to `there`. Sends nothing.
+/// Checks whether this host has a route from a socket bound to `own` to `remote`. Sends nothing.
 ///
 /// The check has to come first, because quinn drops a packet that the OS refuses to send, and then waits for
 /// a response that never comes.
 ///
 /// # Errors
 /// The reason why the OS would refuse to send packets.
-pub(super) fn check_route(own: SocketAddr, there: SocketAddr) -> io::Result<()> {
-    let there = match (own, there.ip()) {
+pub(super) fn check_route(own: SocketAddr, remote: SocketAddr) -> io::Result<()> {
+    let remote = match (own, remote.ip()) {
         (SocketAddr::V4(_), IpAddr::V6(_)) => {
             return Err(io::Error::new(io::ErrorKind::Unsupported, "an IPv4 socket reaches no IPv6 address"));
         }
-        (SocketAddr::V6(_), IpAddr::V4(ip)) => SocketAddr::new(ip.to_ipv6_mapped().into(), there.port()),
-        _ => there,
+        (SocketAddr::V6(_), IpAddr::V4(ip)) => SocketAddr::new(ip.to_ipv6_mapped().into(), remote.port()),
+        _ => remote,
     };
-    let mut beside = own;
-    beside.set_port(0);
+    let mut probe_address = own;
+    probe_address.set_port(0);
     // If no second socket can be opened, assume that the address can be reached.
-    let probe = open(own).and_then(|probe| probe.bind(&beside.into()).map(|()| probe));
-    probe.map_or(Ok(()), |probe| probe.connect(&there.into()))
+    let probe = open(own).and_then(|probe| probe.bind(&probe_address.into()).map(|()| probe));
+    probe.map_or(Ok(()), |probe| probe.connect(&remote.into()))
 }
 
 fn open(address: SocketAddr) -> io::Result<Socket> {
@@ -67,7 +67,8 @@ fn open(address: SocketAddr) -> io::Result<Socket> {
 
 /// Requests send and receive buffers of `wanted` bytes, and returns the smaller of the granted sizes.
 fn request_buffers(socket: &Socket, wanted: usize) -> io::Result<usize> {
-    // An OS with a lower limit either returns an error or grants less. The node works in both cases.
+    // Ignore errors. An OS with a lower limit either returns an error or grants less, and the node works in
+    // both cases.
     drop(socket.set_recv_buffer_size(wanted));
     drop(socket.set_send_buffer_size(wanted));
     Ok(socket.recv_buffer_size()?.min(socket.send_buffer_size()?) / REPORTED_PER_BYTE)
@@ -79,18 +80,18 @@ mod tests {
 
     #[test]
     #[cfg(target_os = "linux")]
-    fn a_buffer_is_as_large_as_the_system_allows_and_not_twice_that() {
+    fn the_reported_buffer_size_excludes_kernel_bookkeeping() {
         let limit = |file: &str| -> usize {
             std::fs::read_to_string(format!("/proc/sys/net/core/{file}")).unwrap().trim().parse().unwrap()
         };
-        let most = limit("rmem_max").min(limit("wmem_max"));
+        let system_limit = limit("rmem_max").min(limit("wmem_max"));
         let socket = open((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
-        assert_eq!(request_buffers(&socket, most * 2).unwrap(), most);
-        assert_eq!(request_buffers(&socket, most / 2).unwrap(), most / 2);
+        assert_eq!(request_buffers(&socket, system_limit * 2).unwrap(), system_limit);
+        assert_eq!(request_buffers(&socket, system_limit / 2).unwrap(), system_limit / 2);
     }
 
-    fn check(own: &str, there: &str) -> bool {
-        check_route(own.parse().unwrap(), there.parse().unwrap()).is_ok()
+    fn check(own: &str, remote: &str) -> bool {
+        check_route(own.parse().unwrap(), remote.parse().unwrap()).is_ok()
     }
 
     #[test]

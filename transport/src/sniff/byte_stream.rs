@@ -81,15 +81,15 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_first_bytes_come_first_however_they_are_read() {
+    async fn replayed_bytes_come_first_for_any_read_size() {
         for size in 1..8 {
             let rest = io::Cursor::new(b" and the rest".to_vec());
             let mut rewound = Rewound::new(Bytes::from_static(b"first"), rest);
-            let (mut all, mut part) = (Vec::new(), vec![0; size]);
+            let (mut all, mut chunk) = (Vec::new(), vec![0; size]);
             loop {
-                match rewound.read(&mut part).await.unwrap() {
+                match rewound.read(&mut chunk).await.unwrap() {
                     0 => break,
-                    length => all.extend_from_slice(&part[..length]),
+                    length => all.extend_from_slice(&chunk[..length]),
                 }
             }
             assert_eq!(all, b"first and the rest");

@@ -12,7 +12,7 @@ use tokio_rustls::TlsAcceptor;
 use tracing::debug;
 
 use super::{
-    ByteStream, Caller, Protocols, Rewound, Visitor, VisitorStream,
+    ByteStream, Protocols, Rewound, SessionRequest, Visitor, VisitorStream,
     first_bytes::{DetectedProtocol, FIRST_BYTES_MAX},
     gopher_pipe, http,
     protocols::{Program, ProtocolMatch},
@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// Timeout for protocol detection across all layers. After it, the connection is closed.
-const OPENING_TIME: Duration = Duration::from_secs(5);
+const DETECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum protocol layers in a connection: outer TLS, WebSocket, and mesh TLS. A connection with more is
 /// closed.
 const LAYERS_MAX: usize = 3;
@@ -48,33 +48,33 @@ pub(crate) struct Dispatcher {
 
 /// The outcome of a connection that did not request a session.
 #[derive(Debug, thiserror::Error)]
-enum Ended {
+enum Outcome {
     #[error("protocol detection timed out")]
-    Silent,
+    TimedOut,
     #[error("it closed")]
-    Gone,
+    Closed,
     #[error("it speaks no protocol of this port")]
     Unknown,
     #[error("it was sent a notice that this port is for nodes")]
-    Answered,
+    NoticeSent,
     #[error("it was handed to a program")]
     Visitor,
     #[error("the program did not accept it in time")]
-    NotTaken,
+    NotAccepted,
     #[error("the connection broke: {0}")]
     Broken(#[from] io::Error),
     #[error("TLS failed: {0}")]
     Tls(#[from] rustls::Error),
 }
 
-/// A visitor's stream, and its authenticated identity, if any.
-struct GreetedVisitor {
+/// The stream of a visitor (a client of a custom protocol), and its authenticated identity, if any.
+struct AcceptedVisitor {
     stream: Box<dyn ByteStream>,
     peer: Option<PeerIdentity>,
 }
 
 /// A peer's first bytes, and the protocol detected in them.
-struct Opening {
+struct Detection {
     detected: DetectedProtocol,
     program: Option<Program>,
     stream: Box<dyn ByteStream>,
@@ -85,7 +85,7 @@ struct Opening {
 enum Layer {
     /// A web layer (outer TLS or WebSocket), with the stream that it carries.
     Web(Box<dyn ByteStream>),
-    Last(Opening),
+    Last(Detection),
 }
 
 // === impl Dispatcher ===
@@ -133,12 +133,12 @@ impl Dispatcher {
     }
 
     /// Returns the peer if it requests a session. All other connections are fully handled here.
-    pub(super) async fn receive(&self, stream: Box<dyn ByteStream>, ends: Ends) -> Option<Caller> {
+    pub(super) async fn receive(&self, stream: Box<dyn ByteStream>, ends: Ends) -> Option<SessionRequest> {
         let remote = ends.remote.clone();
-        match self.answer(stream, ends).await {
-            Ok(caller) => Some(caller),
-            Err(ended) => {
-                debug!(target: "qmesh::transport", %remote, why = %ended, "a connection was not for a session");
+        match self.dispatch(stream, ends).await {
+            Ok(session_request) => Some(session_request),
+            Err(why) => {
+                debug!(target: "qmesh::transport", %remote, %why, "a connection was not for a session");
                 None
             }
         }
@@ -148,110 +148,120 @@ impl Dispatcher {
         not(feature = "websocket"),
         expect(unused_mut, clippy::never_loop, reason = "only WebSocket has layers")
     )]
-    async fn answer(&self, mut stream: Box<dyn ByteStream>, mut ends: Ends) -> Result<Caller, Ended> {
-        let deadline = Instant::now() + OPENING_TIME;
+    async fn dispatch(
+        &self,
+        mut stream: Box<dyn ByteStream>,
+        mut ends: Ends,
+    ) -> Result<SessionRequest, Outcome> {
+        let deadline = Instant::now() + DETECTION_TIMEOUT;
         for _ in 0..LAYERS_MAX {
-            let opening =
-                timeout_at(deadline, self.open(stream)).await.map_err(|_elapsed| Ended::Silent)??;
-            if let Some(program) = opening.program {
-                return Err(self.introduce(opening.stream, &program, ends.remote, deadline).await);
+            let detection =
+                timeout_at(deadline, self.detect(stream)).await.map_err(|_elapsed| Outcome::TimedOut)??;
+            if let Some(program) = detection.program {
+                return Err(self.hand_to_program(detection.stream, &program, ends.remote, deadline).await);
             }
             #[cfg(feature = "websocket")]
-            let opening = match timeout_at(deadline, self.enter_web(opening, &mut ends)).await {
+            let detection = match timeout_at(deadline, self.enter_web(detection, &mut ends)).await {
                 Ok(Ok(Layer::Web(inner))) => {
                     stream = inner;
                     continue;
                 }
-                Ok(Ok(Layer::Last(opening))) => opening,
+                Ok(Ok(Layer::Last(detection))) => detection,
                 Ok(Err(error)) => return Err(error.into()),
-                Err(_elapsed) => return Err(Ended::Silent),
+                Err(_elapsed) => return Err(Outcome::TimedOut),
             };
-            return self.settle(opening, ends).await;
+            return self.dispatch_builtin(detection, ends).await;
         }
-        Err(Ended::Unknown)
+        Err(Outcome::Unknown)
     }
 
     /// Accepts the outer TLS of `wss` or a WebSocket upgrade, if the peer requests either.
     #[cfg(feature = "websocket")]
-    async fn enter_web(&self, opening: Opening, ends: &mut Ends) -> io::Result<Layer> {
-        let inner: Box<dyn ByteStream> = match &opening.detected {
-            DetectedProtocol::Tls(offered) if self.web.has_certificate() && !Protocols::has_own(offered) => {
+    async fn enter_web(&self, detection: Detection, ends: &mut Ends) -> io::Result<Layer> {
+        let inner: Box<dyn ByteStream> = match &detection.detected {
+            DetectedProtocol::Tls(offered)
+                if self.web.has_certificate() && !Protocols::offers_qmesh_protocol(offered) =>
+            {
                 *ends = ends.over_websocket(true);
-                Box::new(self.web.accept_tls(opening.stream).await?)
+                Box::new(self.web.accept_tls(detection.stream).await?)
             }
             DetectedProtocol::WebSocket => {
                 *ends = ends.over_websocket(matches!(ends.remote, Address::Wss { .. }));
-                Box::new(websocket::accept(opening.stream).await?)
+                Box::new(websocket::accept(detection.stream).await?)
             }
-            _ => return Ok(Layer::Last(opening)),
+            _ => return Ok(Layer::Last(detection)),
         };
         Ok(Layer::Web(inner))
     }
 
     /// Passes a node on to the listener, and handles all other peers.
-    async fn settle(&self, opening: Opening, ends: Ends) -> Result<Caller, Ended> {
-        let Opening { detected, mut stream, .. } = opening;
+    async fn dispatch_builtin(&self, detection: Detection, ends: Ends) -> Result<SessionRequest, Outcome> {
+        let Detection { detected, mut stream, .. } = detection;
         match detected {
-            DetectedProtocol::Tls(_) => Ok(Caller { stream, ends }),
+            DetectedProtocol::Tls(_) => Ok(SessionRequest { stream, ends }),
             DetectedProtocol::Http | DetectedProtocol::WebSocket => {
                 let console = self.console.read().clone();
                 http::answer(&mut stream, console.as_deref()).await?;
-                Err(Ended::Answered)
+                Err(Outcome::NoticeSent)
             }
             DetectedProtocol::GopherPipe => {
                 gopher_pipe::serve(&mut stream).await?;
-                Err(Ended::Answered)
+                Err(Outcome::NoticeSent)
             }
             DetectedProtocol::Undecided | DetectedProtocol::Unknown | DetectedProtocol::Program(_) => {
-                Err(Ended::Unknown)
+                Err(Outcome::Unknown)
             }
         }
     }
 
     /// Reads until the protocol is detected.
-    async fn open(&self, mut stream: Box<dyn ByteStream>) -> Result<Opening, Ended> {
+    async fn detect(&self, mut stream: Box<dyn ByteStream>) -> Result<Detection, Outcome> {
         let mut bytes = BytesMut::with_capacity(READ_BYTES);
         loop {
-            let room = u64::try_from(FIRST_BYTES_MAX - bytes.len()).unwrap_or(u64::MAX);
-            if (&mut stream).take(room).read_buf(&mut bytes).await? == 0 {
-                return Err(Ended::Gone);
+            let bytes_left = u64::try_from(FIRST_BYTES_MAX - bytes.len()).unwrap_or(u64::MAX);
+            if (&mut stream).take(bytes_left).read_buf(&mut bytes).await? == 0 {
+                return Err(Outcome::Closed);
             }
             let ProtocolMatch { detected, program } = self.protocols.read().read(&bytes);
             if detected != DetectedProtocol::Undecided || bytes.len() >= FIRST_BYTES_MAX {
                 let stream = Box::new(Rewound::new(bytes.freeze(), stream));
-                return Ok(Opening { detected, program, stream });
+                return Ok(Detection { detected, program, stream });
             }
         }
     }
 
     /// Hands a visitor to the program that serves its protocol.
-    async fn introduce(
+    async fn hand_to_program(
         &self,
         stream: Box<dyn ByteStream>,
         program: &Program,
         remote_address: Address,
         deadline: Instant,
-    ) -> Ended {
-        let introducing = async {
-            let GreetedVisitor { stream, peer } = match &program.alpn {
-                Some(name) => self.greet(stream, name).await?,
-                None => GreetedVisitor { stream, peer: None },
+    ) -> Outcome {
+        let handing_over = async {
+            let AcceptedVisitor { stream, peer } = match &program.alpn {
+                Some(name) => self.accept_visitor_tls(stream, name).await?,
+                None => AcceptedVisitor { stream, peer: None },
             };
             let visitor = Visitor { stream: VisitorStream::new(stream), peer, remote_address };
-            Ok::<_, Ended>(program.visitors.send(visitor).await.is_ok())
+            Ok::<_, Outcome>(program.visitors.send(visitor).await.is_ok())
         };
-        match timeout_at(deadline, introducing).await {
-            Ok(Ok(true)) => Ended::Visitor,
-            Ok(Ok(false)) | Err(_) => Ended::NotTaken,
-            Ok(Err(ended)) => ended,
+        match timeout_at(deadline, handing_over).await {
+            Ok(Ok(true)) => Outcome::Visitor,
+            Ok(Ok(false)) | Err(_) => Outcome::NotAccepted,
+            Ok(Err(outcome)) => outcome,
         }
     }
 
     /// Performs the TLS handshake with a visitor, which may present a certificate.
-    async fn greet(&self, stream: Box<dyn ByteStream>, protocol: &[u8]) -> Result<GreetedVisitor, Ended> {
+    async fn accept_visitor_tls(
+        &self,
+        stream: Box<dyn ByteStream>,
+        protocol: &[u8],
+    ) -> Result<AcceptedVisitor, Outcome> {
         let HandshakeSetup { config, verdict } = self.tls.visitor_acceptor(protocol)?;
         let stream = TlsAcceptor::from(Arc::new(config)).accept(stream).await?;
         let peer = verdict.get().and_then(|verdict| verdict.clone().ok());
-        Ok(GreetedVisitor { stream: Box::new(stream), peer })
+        Ok(AcceptedVisitor { stream: Box::new(stream), peer })
     }
 }

@@ -53,7 +53,7 @@ pub(super) fn read(bytes: &[u8], programs: &[&[u8]]) -> DetectedProtocol {
 
 /// Parses the ClientHello, record by record.
 fn read_tls(bytes: &[u8]) -> DetectedProtocol {
-    // For a malformed ClientHello, the TLS handler that gets the connection sends the alert.
+    // Report a malformed ClientHello as TLS, so that the TLS handler sends the alert.
     let unreadable = DetectedProtocol::Tls(Vec::new());
     let (mut acceptor, mut read) = (Acceptor::default(), 0);
     while let Some([_, _, _, high, low]) = bytes[read..].first_chunk::<RECORD_HEADER_BYTES>() {

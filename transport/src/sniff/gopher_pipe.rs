@@ -17,7 +17,7 @@ pub const HEADER_BYTES: usize = 5;
 /// after an Error frame.
 pub const PAYLOAD_BYTES_MAX: u32 = 10 << 20;
 /// Time limit for receiving the next frame, including its payload, and sending our response.
-const FRAME_TIME: Duration = Duration::from_secs(5);
+const FRAME_TIMEOUT: Duration = Duration::from_secs(5);
 /// The error message sent to a caller.
 const NO_CALLS: &str = "this port serves no GopherPipe calls";
 
@@ -58,7 +58,7 @@ pub(super) fn is_kind(byte: u8) -> bool {
 
 /// Responds to frames until the peer closes the connection, violates the protocol, or times out.
 pub(super) async fn serve(stream: &mut impl ByteStream) -> io::Result<()> {
-    while timeout(FRAME_TIME, serve_one(stream)).await?? {}
+    while timeout(FRAME_TIMEOUT, serve_one(stream)).await?? {}
     Ok(())
 }
 
@@ -106,7 +106,7 @@ impl Kind {
 
     /// Builds a frame whose payload is a short string.
     fn frame(self, text: &str) -> Vec<u8> {
-        let payload_bytes = u32::try_from(text.len()).expect("the texts above are short");
+        let payload_bytes = u32::try_from(text.len()).expect("payloads are short constants");
         [&Header { kind: self, payload_bytes }.encode(), text.as_bytes()].concat()
     }
 }

@@ -28,7 +28,7 @@ pub(super) const METHODS: [&[u8]; 10] = [
     b"PRI ",
 ];
 /// Time limit for a client to read the response and close the connection.
-const ANSWER_TIME: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of request body bytes to discard, so that the client can go on to read the response.
 const BODY_BYTES_MAX: u64 = 1 << 20;
 
@@ -52,12 +52,12 @@ pub(super) fn read(bytes: &[u8]) -> DetectedProtocol {
 /// Whether this is a node's request for a session.
 fn is_node(head: &[u8]) -> bool {
     head.starts_with(b"GET ")
-        && has(head, "upgrade", "websocket")
-        && has(head, "sec-websocket-protocol", WEBSOCKET_PROTOCOL)
+        && has_header_value(head, "upgrade", "websocket")
+        && has_header_value(head, "sec-websocket-protocol", WEBSOCKET_PROTOCOL)
 }
 
 /// Whether the header `name` lists `value`.
-fn has(head: &[u8], name: &str, value: &str) -> bool {
+fn has_header_value(head: &[u8], name: &str, value: &str) -> bool {
     let lines = head.split(|byte| *byte == b'\n').skip(1);
     let headers = lines.filter_map(|line| str::from_utf8(line).ok()?.split_once(':'));
     headers
@@ -72,10 +72,11 @@ pub(super) async fn answer(stream: &mut impl ByteStream, console: Option<&str>) 
     let answering = async {
         stream.write_all(answer.as_bytes()).await?;
         stream.shutdown().await?;
-        // Closing a connection with unread bytes makes the OS reset it, which would lose the response.
+        // Discard the rest of the request. Closing a connection with unread bytes makes the OS reset it,
+        // which would lose the response.
         copy(&mut (&mut *stream).take(BODY_BYTES_MAX), &mut sink()).await
     };
-    timeout(ANSWER_TIME, answering).await?.map(drop)
+    timeout(RESPONSE_TIMEOUT, answering).await?.map(drop)
 }
 
 fn answer_text(console: Option<&str>) -> String {

@@ -27,7 +27,7 @@ const WAITING_MAX: usize = 64;
 /// registered.
 const BEGINNING_BYTES_MAX: usize = 64;
 /// The prefix of qmesh's own protocol names.
-const OWN_NAMES: &[u8] = b"qmesh";
+const RESERVED_PREFIX: &[u8] = b"qmesh";
 
 /// The custom protocols that a program serves on a node's listeners, alongside qmesh's own. They apply to all
 /// byte stream listeners: `tcp`, `unix`, `ws` and `wss`. Cheap to clone.
@@ -126,7 +126,7 @@ impl Protocols {
         protocol.0.validate().map_err(|rule| ProtocolError::Invalid { protocol: protocol.clone(), rule })?;
         let mut entries = self.0.write();
         entries.retain(|entry| !entry.program.is_closed());
-        if entries.iter().any(|entry| entry.protocol.0.is_like(&protocol.0)) {
+        if entries.iter().any(|entry| entry.protocol.0.conflicts_with(&protocol.0)) {
             return Err(ProtocolError::Taken(protocol));
         }
         let (program, visitors) = mpsc::channel(WAITING_MAX);
@@ -137,31 +137,31 @@ impl Protocols {
     /// Detects the protocol in a peer's first bytes, and finds the program that serves it, if any.
     pub(super) fn read(&self, bytes: &[u8]) -> ProtocolMatch {
         let entries = self.0.read();
-        let is_spoken = |entry: &&Entry| !entry.program.is_closed();
-        let by_bytes = entries.iter().filter(is_spoken).filter_map(|entry| match &entry.protocol.0 {
-            Matcher::FirstBytes(first) => Some((&first[..], entry)),
+        let is_served = |entry: &&Entry| !entry.program.is_closed();
+        let by_bytes = entries.iter().filter(is_served).filter_map(|entry| match &entry.protocol.0 {
+            Matcher::FirstBytes(prefix) => Some((&prefix[..], entry)),
             Matcher::Alpn(_) | Matcher::Http => None,
         });
-        let (firsts, by_bytes): (Vec<_>, Vec<_>) = by_bytes.unzip();
-        let detected = super::first_bytes::read(bytes, &firsts);
-        let is_wanted = |entry: &&Entry| match (&entry.protocol.0, &detected) {
+        let (prefixes, by_bytes): (Vec<_>, Vec<_>) = by_bytes.unzip();
+        let detected = super::first_bytes::read(bytes, &prefixes);
+        let is_match = |entry: &&Entry| match (&entry.protocol.0, &detected) {
             (Matcher::Alpn(name), DetectedProtocol::Tls(offered)) => {
-                offered.contains(name) && !Self::has_own(offered)
+                offered.contains(name) && !Self::offers_qmesh_protocol(offered)
             }
             (Matcher::Http, DetectedProtocol::Http) => true,
             _ => false,
         };
         let entry = match &detected {
             DetectedProtocol::Program(found) => Some(by_bytes[*found]),
-            _ => entries.iter().filter(is_spoken).find(is_wanted),
+            _ => entries.iter().filter(is_served).find(is_match),
         };
         let program = entry.map(Entry::program);
         ProtocolMatch { detected, program }
     }
 
     /// Whether a peer offers one of qmesh's own protocols, in which case it is not a visitor.
-    pub(super) fn has_own(offered: &[Vec<u8>]) -> bool {
-        offered.iter().any(|name| name.starts_with(OWN_NAMES))
+    pub(super) fn offers_qmesh_protocol(offered: &[Vec<u8>]) -> bool {
+        offered.iter().any(|name| name.starts_with(RESERVED_PREFIX))
     }
 
     /// Unregisters all protocols, so that [`Visitors::accept`] returns `None`.
@@ -207,31 +207,33 @@ impl Matcher {
         match self {
             Self::Http => Ok(()),
             Self::Alpn(name) if name.is_empty() || name.len() > 255 => Err("a name has 1 to 255 bytes"),
-            Self::Alpn(name) if name.starts_with(OWN_NAMES) => Err("names in `qmesh` belong to qmesh itself"),
+            Self::Alpn(name) if name.starts_with(RESERVED_PREFIX) => {
+                Err("names in `qmesh` belong to qmesh itself")
+            }
             Self::Alpn(_) => Ok(()),
-            Self::FirstBytes(first) if first.is_empty() || first.len() > BEGINNING_BYTES_MAX => {
+            Self::FirstBytes(prefix) if prefix.is_empty() || prefix.len() > BEGINNING_BYTES_MAX => {
                 Err("first bytes are 1 to 64 bytes")
             }
-            Self::FirstBytes(first) if are_alike(first, &TLS) => {
+            Self::FirstBytes(prefix) if prefixes_overlap(prefix, &TLS) => {
                 Err("TLS starts with these bytes: use `Protocol::alpn`")
             }
-            Self::FirstBytes(first) if METHODS.iter().any(|method| are_alike(first, method)) => {
+            Self::FirstBytes(prefix) if METHODS.iter().any(|method| prefixes_overlap(prefix, method)) => {
                 Err("HTTP starts with these bytes: use `Protocol::http`")
             }
             Self::FirstBytes(_) => Ok(()),
         }
     }
 
-    fn is_like(&self, other: &Self) -> bool {
+    fn conflicts_with(&self, other: &Self) -> bool {
         match (self, other) {
-            (Self::FirstBytes(one), Self::FirstBytes(other)) => are_alike(one, other),
+            (Self::FirstBytes(one), Self::FirstBytes(other)) => prefixes_overlap(one, other),
             _ => self == other,
         }
     }
 }
 
 /// Whether one connection could match both prefixes.
-fn are_alike(one: &[u8], other: &[u8]) -> bool {
+fn prefixes_overlap(one: &[u8], other: &[u8]) -> bool {
     one.starts_with(other) || other.starts_with(one)
 }
 
@@ -239,8 +241,8 @@ impl fmt::Display for Protocol {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
             Matcher::Alpn(name) => write!(f, "the protocol `{}`", name.escape_ascii()),
-            Matcher::FirstBytes(first) => {
-                write!(f, "the protocol that begins with `{}`", first.escape_ascii())
+            Matcher::FirstBytes(prefix) => {
+                write!(f, "the protocol that begins with `{}`", prefix.escape_ascii())
             }
             Matcher::Http => f.write_str("HTTP"),
         }

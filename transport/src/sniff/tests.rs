@@ -34,7 +34,8 @@ impl Port {
     fn connect(&mut self) -> DuplexStream {
         let (peer, own) = duplex(16 << 10);
         let end = |name| Address::memory(name);
-        self.acceptor.enter(Box::new(own), Ends { local: end("lobby"), remote: end("peer"), process: None });
+        self.acceptor
+            .add_connection(Box::new(own), Ends { local: end("lobby"), remote: end("peer"), process: None });
         peer
     }
 
@@ -43,12 +44,12 @@ impl Port {
         tokio::select! {
             biased;
             done = what => done,
-            caller = self.acceptor.next() => panic!("{} wants a session", caller.ends.remote),
+            request = self.acceptor.next() => panic!("{} wants a session", request.ends.remote),
         }
     }
 
     /// Sends `bytes`, and returns everything received until the connection closes.
-    async fn ask(&mut self, bytes: &[u8]) -> Vec<u8> {
+    async fn exchange(&mut self, bytes: &[u8]) -> Vec<u8> {
         let mut peer = self.connect();
         self.serve(async {
             peer.write_all(bytes).await.unwrap();
@@ -65,16 +66,16 @@ impl Port {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_browser_reads_what_this_port_is_and_where_the_console_is() {
+async fn a_browser_gets_a_notice_with_the_console_url() {
     let mut port = Port::new();
     let request = b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n";
-    let answer = String::from_utf8(port.ask(request).await).unwrap();
+    let answer = String::from_utf8(port.exchange(request).await).unwrap();
     let (head, text) = answer.split_once("\r\n\r\n").unwrap();
     assert!(head.starts_with("HTTP/1.1 400 Bad Request\r\n"), "{head}");
     assert!(head.contains(&format!("Content-Length: {}\r\n", text.len())), "{head}");
     assert_eq!(text, "This port is for nodes of a qmesh mesh, and serves no pages.\n");
     *port.dispatcher.console.write() = Some("http://127.0.0.1:9090/".to_owned());
-    let answer = String::from_utf8(port.ask(request).await).unwrap();
+    let answer = String::from_utf8(port.exchange(request).await).unwrap();
     assert!(answer.ends_with("\nThe console of this node is at http://127.0.0.1:9090/\n"), "{answer}");
 }
 
@@ -85,10 +86,10 @@ async fn gopher_pipe_gets_a_heartbeat_reply_and_an_error_for_calls() {
     let call = golden::vector("gopher_pipe", "gopher_call");
     let close = golden::vector("gopher_pipe", "gopher_close");
     let mut port = Port::new();
-    let asked = [&heartbeat[..], &call, &heartbeat, &close, b"never read"].concat();
-    assert_eq!(port.ask(&asked).await, [&heartbeat[..], &no_calls, &heartbeat].concat());
+    let frames = [&heartbeat[..], &call, &heartbeat, &close, b"never read"].concat();
+    assert_eq!(port.exchange(&frames).await, [&heartbeat[..], &no_calls, &heartbeat].concat());
     let too_long = golden::vector("gopher_pipe", "gopher_too_long");
-    assert_eq!(port.ask(&too_long).await, b"");
+    assert_eq!(port.exchange(&too_long).await, b"");
 }
 
 #[tokio::test(start_paused = true)]
@@ -142,10 +143,10 @@ async fn a_node_connection_is_passed_on_with_all_its_bytes() {
         tokio::task::yield_now().await;
         peer.write_all(last).await.unwrap();
     };
-    let (mut caller, ()) = tokio::join!(port.acceptor.next(), sending);
+    let (mut session_request, ()) = tokio::join!(port.acceptor.next(), sending);
     let mut read = vec![0; hello.len()];
-    caller.stream.read_exact(&mut read).await.unwrap();
-    assert_eq!((caller.ends.remote, read), (Address::memory("peer"), hello));
+    session_request.stream.read_exact(&mut read).await.unwrap();
+    assert_eq!((session_request.ends.remote, read), (Address::memory("peer"), hello));
 }
 
 #[tokio::test]
@@ -153,21 +154,21 @@ async fn a_node_connection_is_passed_on_inside_websocket_messages() {
     let mut port = Port::new();
     let config = port.dialer("attic").dialer(PROTOCOL, None).unwrap().config;
     let (peer, web) = (port.connect(), Web::new(&WebConfig::default()).unwrap());
-    let there = "ws://lobby/any/path".parse().unwrap();
+    let server_address = "ws://lobby/any/path".parse().unwrap();
     let dialing = async {
-        let stream = web.dial(peer, &there).await.unwrap();
+        let stream = web.dial(peer, &server_address).await.unwrap();
         let connector = TlsConnector::from(Arc::new(config));
         drop(connector.connect("qmesh".try_into().unwrap(), stream).await);
     };
-    let came = async { drop(port.acceptor.next().await) };
-    tokio::join!(dialing, came);
+    let accepting = async { drop(port.acceptor.next().await) };
+    tokio::join!(dialing, accepting);
 }
 
 /// A client without a certificate.
 #[derive(Debug)]
-struct Nobody;
+struct NoCertificate;
 
-impl ResolvesClientCert for Nobody {
+impl ResolvesClientCert for NoCertificate {
     fn resolve(&self, _hints: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         None
     }
@@ -186,10 +187,10 @@ async fn a_custom_protocol_gets_the_identity_of_an_authenticated_peer() {
         let lobby: NodeId = port.mesh.credentials("lobby").unwrap().id();
         let mut config = dialer.dialer(b"chat/1", Some(lobby)).unwrap().config;
         if !has_certificate {
-            config.client_auth_cert_resolver = Arc::new(Nobody);
+            config.client_auth_cert_resolver = Arc::new(NoCertificate);
         }
         let peer = port.connect();
-        let talking = async {
+        let client_task = async {
             let connector = TlsConnector::from(Arc::new(config));
             let mut stream = connector.connect("qmesh".try_into().unwrap(), peer).await.unwrap();
             stream.write_all(b"hello").await.unwrap();
@@ -199,7 +200,7 @@ async fn a_custom_protocol_gets_the_identity_of_an_authenticated_peer() {
             assert_eq!(&greeting, b"hello");
             visitor.peer
         };
-        let peer = port.serve(talking).await;
+        let peer = port.serve(client_task).await;
         assert_eq!(peer.as_ref().map(crate::PeerIdentity::name), has_certificate.then_some("attic"));
     }
 }
@@ -212,17 +213,17 @@ async fn a_custom_protocol_gets_matching_connections_until_it_is_removed() {
     for (program, sent) in [(&mut visitors, &b"SSH-2.0-any\r\n"[..]), (&mut pages, b"GET / HTTP/1.1\r\n\r\n")]
     {
         let mut peer = port.connect();
-        let talking = async {
+        let client_task = async {
             peer.write_all(sent).await.unwrap();
             let mut visitor = program.accept().await.unwrap();
             let mut read = vec![0; sent.len()];
             visitor.stream.read_exact(&mut read).await.unwrap();
             (visitor.peer, read)
         };
-        assert_eq!(port.serve(talking).await, (None, sent.to_vec()));
+        assert_eq!(port.serve(client_task).await, (None, sent.to_vec()));
     }
     drop(visitors);
-    assert_eq!(port.ask(b"SSH-2.0-any\r\n").await, b"", "nobody speaks it any more");
+    assert_eq!(port.exchange(b"SSH-2.0-any\r\n").await, b"", "the protocol was unregistered");
     port.dispatcher.protocols.read().close();
     assert!(pages.accept().await.is_none());
 }

@@ -23,7 +23,7 @@ const EXCERPT_BYTES_MAX: usize = 80;
 pub(super) struct ChildStream {
     child: Child,
     pipes: Pipes<ChildStdout, ChildStdin>,
-    has_spoken: bool,
+    has_checked_first_byte: bool,
 }
 
 // === impl ChildStream ===
@@ -32,14 +32,14 @@ impl ChildStream {
     /// Takes a child's two pipes. Returns `None` if either is not piped or was already taken.
     pub(super) fn new(mut child: Child) -> Option<Self> {
         let (input, output) = (child.stdin.take()?, child.stdout.take()?);
-        Some(Self { child, pipes: Pipes::new(output, input), has_spoken: false })
+        Some(Self { child, pipes: Pipes::new(output, input), has_checked_first_byte: false })
     }
 
     fn poll_output(&mut self, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if let Poll::Ready(read) = Pin::new(&mut self.pipes).poll_read(cx, buffer) {
             return Poll::Ready(read);
         }
-        // The child's own children may keep its output open after it exits.
+        // Also wait for the child to exit, because its own children may keep its output open.
         let _status = ready!(pin!(self.child.wait()).poll(cx))?;
         match Pin::new(&mut self.pipes).poll_read(cx, buffer) {
             Poll::Ready(read) => Poll::Ready(read),
@@ -69,9 +69,9 @@ impl AsyncRead for ChildStream {
         ready!(self.poll_output(cx, buffer))?;
         let read = &buffer.filled()[before..];
         if let Some(first) = read.first()
-            && !self.has_spoken
+            && !self.has_checked_first_byte
         {
-            self.has_spoken = true;
+            self.has_checked_first_byte = true;
             if !TLS_RECORDS.contains(first) {
                 return Poll::Ready(Err(not_a_node(read)));
             }

@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_setting_is_named() {
+    fn validation_names_the_invalid_setting() {
         let check = |change: fn(&mut StreamConfig), field: &str| {
             let mut config = StreamConfig::default();
             change(&mut config);

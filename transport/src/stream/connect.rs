@@ -10,7 +10,7 @@ use super::{StreamConfig, sessions::Ends, tcp};
 use crate::websocket::Web;
 use crate::{
     Address, DialError,
-    hosts::{first_to_answer, resolve},
+    hosts::{race_attempts, resolve},
     sniff::ByteStream,
 };
 
@@ -22,10 +22,10 @@ pub(super) struct Connected {
 
 /// Connects to `address` and runs the handshake. If the host has several IP addresses, they are tried until
 /// one handshake succeeds.
-pub(super) async fn reach<T, F>(
+pub(super) async fn connect_and_handshake<T, F>(
     address: &Address,
     config: &StreamConfig,
-    greet: impl Fn(Connected) -> F,
+    handshake: impl Fn(Connected) -> F,
 ) -> Result<T, DialError>
 where
     F: Future<Output = Result<T, DialError>>,
@@ -34,8 +34,8 @@ where
     match address {
         Address::Tcp { .. } => {
             let sockets = resolve(address, limit).await?;
-            let attempt = async |socket| greet(tcp::connect(address, socket, limit).await?).await;
-            first_to_answer(address, sockets, attempt).await
+            let attempt = async |socket| handshake(tcp::connect(address, socket, limit).await?).await;
+            race_attempts(address, sockets, attempt).await
         }
         #[cfg(feature = "websocket")]
         Address::Ws { .. } | Address::Wss { .. } => {
@@ -48,13 +48,13 @@ where
                 let dialled = dialled.map_err(|_elapsed| DialError::Unreachable(address.clone()))?;
                 let stream = dialled.map_err(|error| failed(error.to_string()))?;
                 let local = ends.over_websocket(matches!(address, Address::Wss { .. })).local;
-                greet(Connected { stream, ends: Ends { local, remote: address.clone(), process: None } })
+                handshake(Connected { stream, ends: Ends { local, remote: address.clone(), process: None } })
                     .await
             };
-            first_to_answer(address, resolve(&hop, limit).await?, attempt).await
+            race_attempts(address, resolve(&hop, limit).await?, attempt).await
         }
         #[cfg(unix)]
-        Address::Unix(path) => greet(unix::connect(address, path)?).await,
+        Address::Unix(path) => handshake(unix::connect(address, path)?).await,
         _ => Err(DialError::Scheme(address.clone())),
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use super::{connect::reach, sessions::Sessions};
+use super::{connect::connect_and_handshake, sessions::Sessions};
 use crate::{Address, DialError, Dialer, NodeId, Session};
 
 #[derive(Debug)]
@@ -13,7 +13,7 @@ pub(super) struct StreamDialer(pub(super) Arc<Sessions>);
 #[async_trait]
 impl Dialer for StreamDialer {
     async fn dial(&self, address: &Address, expected: Option<NodeId>) -> Result<Arc<dyn Session>, DialError> {
-        reach(address, &self.0.config, |connected| {
+        connect_and_handshake(address, &self.0.config, |connected| {
             self.0.dial_over(connected.stream, connected.ends, address, expected)
         })
         .await

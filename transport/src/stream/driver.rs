@@ -41,7 +41,7 @@ pub(super) struct Driver {
     timer: Pin<Box<Sleep>>,
     checks_suspended: bool,
     /// The ping that measures the round-trip time, and when it was sent.
-    asked: Option<(u64, Instant)>,
+    pending_ping: Option<(u64, Instant)>,
 }
 
 // === impl Driver ===
@@ -57,15 +57,16 @@ impl Driver {
             liveness,
             timer,
             checks_suspended: false,
-            asked: None,
+            pending_ping: None,
         }
     }
 
     pub(super) async fn run(mut self) {
-        // The handshake is mostly computation, so its duration is a poor estimate of the round-trip time.
-        self.ask(Instant::now());
+        // Measure the round-trip time with a ping. The handshake is mostly computation, so its duration is a
+        // poor estimate.
+        self.send_ping(Instant::now());
         poll_fn(|cx| self.poll(cx)).await;
-        self.side.take_last(&mut self.batch);
+        self.side.take_close_frame(&mut self.batch);
         self.wire.close_gracefully(self.batch).await;
     }
 
@@ -76,7 +77,7 @@ impl Driver {
             let has_received = self.receive(cx);
             let has_ended = self.poll_send(cx).is_ready();
             if (sent, received) != (self.wire.sent, self.wire.received) {
-                self.note_activity(self.wire.sent != sent, has_received);
+                self.record_activity(self.wire.sent != sent, has_received);
             }
             if has_ended {
                 return Poll::Ready(());
@@ -125,14 +126,14 @@ impl Driver {
         }
     }
 
-    fn note_activity(&mut self, has_sent: bool, has_received: bool) {
+    fn record_activity(&mut self, has_sent: bool, has_received: bool) {
         let now = Instant::now();
-        self.side.count(self.wire.sent, self.wire.received);
+        self.side.set_byte_counts(self.wire.sent, self.wire.received);
         if has_sent {
-            self.liveness.sent(now, self.checks_suspended);
+            self.liveness.record_sent(now, self.checks_suspended);
         }
         if has_received {
-            self.liveness.heard(now);
+            self.liveness.record_received(now);
             self.measure(now);
         }
         if std::mem::take(&mut self.checks_suspended) {
@@ -146,9 +147,9 @@ impl Driver {
             let now = Instant::now();
             match self.liveness.check(now) {
                 Check::Wait(until) => self.timer.as_mut().reset(until),
-                Check::Ask(until) => {
+                Check::Ping(until) => {
                     self.timer.as_mut().reset(until);
-                    self.ask(now);
+                    self.send_ping(now);
                 }
                 Check::Suspend => self.checks_suspended = true,
                 Check::Silent => {
@@ -160,17 +161,17 @@ impl Driver {
         Poll::Pending
     }
 
-    fn ask(&mut self, now: Instant) {
-        self.asked = Some((self.side.act(Mux::ping), now));
+    fn send_ping(&mut self, now: Instant) {
+        self.pending_ping = Some((self.side.act(Mux::ping), now));
     }
 
     /// Records the round-trip time if the ping has been answered.
     fn measure(&mut self, now: Instant) {
-        if let Some((number, asked)) = self.asked
+        if let Some((number, sent_at)) = self.pending_ping
             && self.side.act(|mux| mux.answered()) >= number
         {
-            self.asked = None;
-            self.side.set_round_trip(now.saturating_duration_since(asked));
+            self.pending_ping = None;
+            self.side.set_round_trip(now.saturating_duration_since(sent_at));
         }
     }
 }

@@ -63,7 +63,7 @@ impl StreamEndpoint {
         config.validate()?;
         let tls = Arc::new(Tls::new(credentials));
         let dispatcher = dispatcher(&tls, &config)?;
-        Ok(Self::with(Listening::nowhere(Arc::clone(&dispatcher)), dispatcher, tls, config))
+        Ok(Self::with(Listening::without_socket(Arc::clone(&dispatcher)), dispatcher, tls, config))
     }
 
     fn with(listening: Listening, dispatcher: Arc<Dispatcher>, tls: Arc<Tls>, config: StreamConfig) -> Self {
@@ -135,9 +135,9 @@ impl StreamEndpoint {
     /// Cancel safe.
     pub async fn ask_for_renewal(&self, address: &Address) -> Result<Result<String, String>, DialError> {
         let Sessions { tls, config, .. } = &*self.sessions;
-        Ok(match join::ask_again(address, tls, config).await? {
+        Ok(match join::request_renewal(address, tls, config).await? {
             JoinAnswer::Certificate(certificate) => Ok(certificate),
-            JoinAnswer::Refused(why) | JoinAnswer::NotNow(why) => Err(why),
+            JoinAnswer::Refused(why) | JoinAnswer::RetryLater(why) => Err(why),
         })
     }
 

@@ -8,18 +8,18 @@
 
 use bytes::{Buf as _, BytesMut};
 
-use super::{reason::GreetError, wire::Wire};
-use crate::mux::{Allowed, Hello, get_plain, put_plain};
+use super::{reason::SetupError, wire::Wire};
+use crate::mux::{Hello, Limits, get_plain, put_plain};
 
 /// The result of the hello exchange.
-pub(super) struct Greeted {
-    pub(super) theirs: Allowed,
+pub(super) struct HelloOutcome {
+    pub(super) theirs: Limits,
     /// Bytes that the peer sent after the exchange.
-    pub(super) early: BytesMut,
+    pub(super) early_bytes: BytesMut,
 }
 
 /// Runs the TLS handshake. Returns any bytes that the peer sent after it.
-pub(super) async fn tls_handshake(wire: &mut Wire) -> Result<BytesMut, GreetError> {
+pub(super) async fn tls_handshake(wire: &mut Wire) -> Result<BytesMut, SetupError> {
     let mut received = BytesMut::new();
     while wire.is_handshaking() {
         wire.step(&mut received).await?;
@@ -30,15 +30,15 @@ pub(super) async fn tls_handshake(wire: &mut Wire) -> Result<BytesMut, GreetErro
 /// Runs the dialer's side of the exchange. The acceptor's hello confirms that it has accepted us, which a TLS
 /// 1.3 dialer does not know when its handshake completes. `process` is the id of the process at the other
 /// end, if the stream is local.
-pub(super) async fn greet(
+pub(super) async fn exchange_as_dialer(
     wire: &mut Wire,
-    allowed: Allowed,
+    limits: Limits,
     process: Option<u32>,
-) -> Result<Greeted, GreetError> {
+) -> Result<HelloOutcome, SetupError> {
     let mut received = tls_handshake(wire).await?;
-    send_hello(wire, allowed, process, false);
+    send_hello(wire, limits, process, false);
     let hello = receive_hello(wire, &mut received).await?;
-    if hello.sees_process {
+    if hello.has_verified_process {
         let ends_tls = process.is_some() && hello.process == process;
         let mut answer = BytesMut::new();
         put_plain(&mut answer, ends_tls);
@@ -47,22 +47,22 @@ pub(super) async fn greet(
             wire.switch_to_plaintext();
         }
     }
-    Ok(Greeted { theirs: hello.allowed, early: received })
+    Ok(HelloOutcome { theirs: hello.limits, early_bytes: received })
 }
 
 /// Runs the acceptor's side of the exchange. `received` holds the bytes that the dialer sent after the TLS
 /// handshake.
-pub(super) async fn answer(
+pub(super) async fn exchange_as_acceptor(
     wire: &mut Wire,
     mut received: BytesMut,
-    allowed: Allowed,
+    limits: Limits,
     process: Option<u32>,
-) -> Result<Greeted, GreetError> {
+) -> Result<HelloOutcome, SetupError> {
     let hello = receive_hello(wire, &mut received).await?;
-    let sees_process = process.is_some() && hello.process == process;
-    send_hello(wire, allowed, process, sees_process);
-    if sees_process {
-        // The bytes after the dialer's reply may be plaintext.
+    let has_verified_process = process.is_some() && hello.process == process;
+    send_hello(wire, limits, process, has_verified_process);
+    if has_verified_process {
+        // Read one TLS record at a time, because the bytes after the dialer's reply may be plaintext.
         wire.read_records();
         let ends_tls = loop {
             match get_plain(&received)? {
@@ -73,18 +73,18 @@ pub(super) async fn answer(
         received.clear();
         if ends_tls { wire.switch_to_plaintext() } else { wire.stay_encrypted() }
     }
-    Ok(Greeted { theirs: hello.allowed, early: received })
+    Ok(HelloOutcome { theirs: hello.limits, early_bytes: received })
 }
 
-fn send_hello(wire: &mut Wire, allowed: Allowed, process: Option<u32>, sees_process: bool) {
-    let mut hello = Hello::new(allowed);
-    (hello.process, hello.sees_process) = (process.map(|_| std::process::id()), sees_process);
+fn send_hello(wire: &mut Wire, limits: Limits, process: Option<u32>, has_verified_process: bool) {
+    let mut hello = Hello::new(limits);
+    (hello.process, hello.has_verified_process) = (process.map(|_| std::process::id()), has_verified_process);
     let mut bytes = BytesMut::new();
     hello.put(&mut bytes);
     wire.write(&bytes);
 }
 
-async fn receive_hello(wire: &mut Wire, received: &mut BytesMut) -> Result<Hello, GreetError> {
+async fn receive_hello(wire: &mut Wire, received: &mut BytesMut) -> Result<Hello, SetupError> {
     loop {
         if let Some(hello) = Hello::get(received)? {
             received.advance(hello.end);

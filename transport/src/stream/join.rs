@@ -9,9 +9,9 @@ use tokio::time::timeout;
 
 use super::{
     StreamConfig,
-    connect::{Connected, reach},
+    connect::{Connected, connect_and_handshake},
     greeting::tls_handshake,
-    reason::{self, GreetError},
+    reason::{self, SetupError},
     sessions::client,
     wire::Wire,
 };
@@ -20,14 +20,14 @@ use crate::{
     identity::{ANSWER_BYTES_MAX, JoinAnswer, REQUEST_BYTES_MAX},
     join::{CertificateRequest, Newcomer},
     mux::{Batch, get_message, put_message},
-    quic::Answered,
-    tls::{HandshakeSetup, JOIN_PROTOCOL, JoinSetup, Proven, Tls, Verdict, joining},
+    quic::JoinReply,
+    tls::{HandshakeSetup, JOIN_PROTOCOL, JoinSetup, ProvenKey, Tls, Verdict, joining},
 };
 
 /// Time limit for a node to prove that it belongs to the mesh.
-const HANDSHAKE_TIME: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for a node to reach the CA and respond.
-const ANSWER_TIME: Duration = Duration::from_secs(15);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 // === the responding node ===
 
@@ -35,15 +35,15 @@ const ANSWER_TIME: Duration = Duration::from_secs(15);
 pub(super) async fn receive(
     wire: &mut Wire,
     received: &mut BytesMut,
-    proven: &Proven,
-) -> Result<CertificateRequest, GreetError> {
+    proven_key: &ProvenKey,
+) -> Result<CertificateRequest, SetupError> {
     let request = read(wire, received, REQUEST_BYTES_MAX).await?;
-    proven.request(&request).ok_or(GreetError::NoRequest)
+    proven_key.request(&request).ok_or(SetupError::NoRequest)
 }
 
 /// Builds the handle for a joining host that has sent `request` and is waiting for the response.
-pub(super) fn arrived(wire: Wire, request: CertificateRequest, remote: Address) -> Newcomer {
-    // The response may be sent from another thread.
+pub(super) fn into_newcomer(wire: Wire, request: CertificateRequest, remote: Address) -> Newcomer {
+    // The mutex makes the closure `Sync`, since the response may be sent from another thread.
     let wire = Mutex::new(wire);
     Newcomer::new(request, remote, move |answer| {
         let mut wire = wire.into_inner();
@@ -60,36 +60,36 @@ pub(crate) async fn ask_for_certificate(
     address: &Address,
     invitation: &Invitation,
     key: &PrivateKey,
-) -> Result<Answered, DialError> {
+) -> Result<JoinReply, DialError> {
     let failed = |reason: String| DialError::Transport { address: address.clone(), reason };
     let config = StreamConfig::lan();
-    reach(address, &config, |connected| async {
+    connect_and_handshake(address, &config, |connected| async {
         let JoinSetup { config: tls, verifier } =
             joining(invitation, key).map_err(|error| failed(error.to_string()))?;
         let request = invitation.request(&key.public_key()).encode();
-        let answer = ask_over(connected, tls, verifier.verdict(), address, &request).await?;
+        let answer = send_request(connected, tls, verifier.verdict(), address, &request).await?;
         let authority = verifier.authority().ok_or_else(|| failed("it was not checked".to_owned()))?;
-        Ok(Answered { answer, authority })
+        Ok(JoinReply { answer, authority })
     })
     .await
 }
 
 /// Asks the node at `address` to renew our expired certificate.
-pub(super) async fn ask_again(
+pub(super) async fn request_renewal(
     address: &Address,
     tls: &Tls,
     config: &StreamConfig,
 ) -> Result<JoinAnswer, DialError> {
     let failed = |reason: String| DialError::Transport { address: address.clone(), reason };
-    reach(address, config, |connected| async {
+    connect_and_handshake(address, config, |connected| async {
         let dialer = tls.dialer(JOIN_PROTOCOL, None);
         let HandshakeSetup { config, verdict } = dialer.map_err(|error| failed(error.to_string()))?;
-        ask_over(connected, config, &verdict, address, &[]).await
+        send_request(connected, config, &verdict, address, &[]).await
     })
     .await
 }
 
-async fn ask_over(
+async fn send_request(
     connected: Connected,
     config: rustls::ClientConfig,
     verdict: &Verdict,
@@ -99,12 +99,12 @@ async fn ask_over(
     let failed = |reason: String| DialError::Transport { address: address.clone(), reason };
     let tls = client(config).map_err(|error| failed(error.to_string()))?;
     let mut wire = Wire::new(connected.stream, tls);
-    let greeted = timeout(HANDSHAKE_TIME, tls_handshake(&mut wire)).await;
-    let greeted = greeted.map_err(|_elapsed| DialError::Unreachable(address.clone()))?;
+    let handshake = timeout(HANDSHAKE_TIMEOUT, tls_handshake(&mut wire)).await;
+    let handshake = handshake.map_err(|_elapsed| DialError::Unreachable(address.clone()))?;
     let refused = |error, received| reason::join_error(&error, verdict, received, address);
-    let mut received = greeted.map_err(|error| refused(error, wire.received))?;
+    let mut received = handshake.map_err(|error| refused(error, wire.received))?;
     write(&mut wire, request);
-    let answer = timeout(ANSWER_TIME, read(&mut wire, &mut received, ANSWER_BYTES_MAX)).await;
+    let answer = timeout(RESPONSE_TIMEOUT, read(&mut wire, &mut received, ANSWER_BYTES_MAX)).await;
     let answer = answer.map_err(|_elapsed| failed("it has not answered in time".to_owned()))?;
     let answer = answer.map_err(|error| refused(error, wire.received))?;
     JoinAnswer::decode(&answer).ok_or_else(|| failed("its answer cannot be read".to_owned()))
@@ -118,7 +118,7 @@ fn write(wire: &mut Wire, message: &[u8]) {
     wire.write(&bytes);
 }
 
-async fn read(wire: &mut Wire, received: &mut BytesMut, length_max: usize) -> Result<Vec<u8>, GreetError> {
+async fn read(wire: &mut Wire, received: &mut BytesMut, length_max: usize) -> Result<Vec<u8>, SetupError> {
     loop {
         if let Some(message) = get_message(received, length_max)? {
             return Ok(message.to_vec());

@@ -17,7 +17,7 @@ use super::unix_stream::QuietStream;
 use super::{connect::Connected, sessions::Sessions, tcp};
 use crate::{
     Address, BindError, HandshakeError, Incoming, Listener,
-    sniff::{Acceptor, Caller, Dispatcher},
+    sniff::{Acceptor, Dispatcher, SessionRequest},
 };
 
 /// Backoff after `accept` fails, usually because this process has too many open files. Peers wait in the OS
@@ -94,7 +94,7 @@ impl Listening {
     }
 
     /// Creates a listener without a socket, which never accepts a peer.
-    pub(super) fn nowhere(dispatcher: Arc<Dispatcher>) -> Self {
+    pub(super) fn without_socket(dispatcher: Arc<Dispatcher>) -> Self {
         Self::new(None, Address::tcp(([0; 8], 0).into()), dispatcher)
     }
 
@@ -132,17 +132,17 @@ impl Listening {
                     acceptor.close();
                     return None;
                 }
-                Caller { stream, ends } = acceptor.next() => {
+                SessionRequest { stream, ends } = acceptor.next() => {
                     return Some(Accepted { remote: ends.remote.clone(), connected: Ok(Connected { stream, ends }) });
                 }
                 accepted = socket.accept(&self.local) => accepted,
             };
             match accepted {
                 Ok(Accepted { connected: Ok(Connected { stream, ends }), .. }) => {
-                    acceptor.enter(stream, ends)
+                    acceptor.add_connection(stream, ends)
                 }
                 Ok(refused) => return Some(refused),
-                Err(error) if is_of_one_peer(&error) => {}
+                Err(error) if affects_one_peer(&error) => {}
                 Err(error) => {
                     warn!(target: "qmesh::transport", address = %self.local, %error, "cannot accept a connection");
                     sleep(ACCEPT_BACKOFF).await;
@@ -153,7 +153,7 @@ impl Listening {
 }
 
 /// Whether an error affects only one peer that has already disconnected, rather than the socket.
-fn is_of_one_peer(error: &io::Error) -> bool {
+fn affects_one_peer(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionReset, NotConnected};
     [ConnectionAborted, ConnectionReset, NotConnected].contains(&error.kind())
 }

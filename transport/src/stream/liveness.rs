@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use super::StreamConfig;
 
 /// How many keep-alive intervals pass before the round-trip time of a busy session is measured again.
-const MEASURED_EVERY: u32 = 10;
+const INTERVALS_PER_MEASUREMENT: u32 = 10;
 
 #[derive(Debug)]
 pub(super) struct Liveness {
@@ -28,7 +28,7 @@ pub(super) struct Liveness {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Check {
     /// Ping the peer, and check again at this time.
-    Ask(Instant),
+    Ping(Instant),
     /// Check again at this time.
     Wait(Instant),
     /// Suspend checks until something is sent.
@@ -52,14 +52,14 @@ impl Liveness {
         }
     }
 
-    pub(super) const fn heard(&mut self, now: Instant) {
+    pub(super) const fn record_received(&mut self, now: Instant) {
         self.silent_since = now;
         self.is_answer_due = false;
         self.has_pinged = false;
     }
 
     /// Records that something was sent. If checks were suspended, the idle timeout starts now.
-    pub(super) const fn sent(&mut self, now: Instant, was_suspended: bool) {
+    pub(super) const fn record_sent(&mut self, now: Instant, was_suspended: bool) {
         if was_suspended {
             self.silent_since = now;
         }
@@ -72,18 +72,20 @@ impl Liveness {
     }
 
     pub(super) fn check(&mut self, now: Instant) -> Check {
-        let (silence, gone_at) =
+        let (silence, deadline) =
             (now.saturating_duration_since(self.silent_since), self.silent_since + self.idle_timeout);
         if !self.pings_when_idle && !self.is_answer_due {
             Check::Suspend
-        } else if self.has_pinged && now >= gone_at {
+        } else if self.has_pinged && now >= deadline {
             Check::Silent
-        } else if silence >= self.keep_alive || now >= self.measured_at + MEASURED_EVERY * self.keep_alive {
+        } else if silence >= self.keep_alive
+            || now >= self.measured_at + INTERVALS_PER_MEASUREMENT * self.keep_alive
+        {
             self.measured_at = now;
             self.has_pinged = true;
             let next = now + self.keep_alive;
             // Even if this process was suspended past the deadline, give the peer time to respond.
-            Check::Ask(if gone_at > now { next.min(gone_at) } else { next })
+            Check::Ping(if deadline > now { next.min(deadline) } else { next })
         } else {
             Check::Wait(self.silent_since + self.keep_alive)
         }
@@ -106,45 +108,45 @@ mod tests {
 
     #[test]
     fn a_silent_peer_is_pinged_and_then_declared_dead() {
-        let begin = Instant::now();
-        let mut liveness = liveness(true, begin);
-        assert_eq!(liveness.first_check(), begin + secs(3));
-        assert_eq!(liveness.check(begin + secs(3)), Check::Ask(begin + secs(6)));
-        assert_eq!(liveness.check(begin + secs(6)), Check::Ask(begin + secs(9)));
-        assert_eq!(liveness.check(begin + secs(9)), Check::Ask(begin + secs(10)));
-        assert_eq!(liveness.check(begin + secs(10)), Check::Silent);
+        let start = Instant::now();
+        let mut liveness = liveness(true, start);
+        assert_eq!(liveness.first_check(), start + secs(3));
+        assert_eq!(liveness.check(start + secs(3)), Check::Ping(start + secs(6)));
+        assert_eq!(liveness.check(start + secs(6)), Check::Ping(start + secs(9)));
+        assert_eq!(liveness.check(start + secs(9)), Check::Ping(start + secs(10)));
+        assert_eq!(liveness.check(start + secs(10)), Check::Silent);
     }
 
     #[test]
     fn a_suspended_process_pings_before_it_times_out() {
-        let begin = Instant::now();
-        let mut liveness = liveness(true, begin);
-        assert_eq!(liveness.check(begin + secs(60)), Check::Ask(begin + secs(63)));
-        assert_eq!(liveness.check(begin + secs(63)), Check::Silent);
+        let start = Instant::now();
+        let mut liveness = liveness(true, start);
+        assert_eq!(liveness.check(start + secs(60)), Check::Ping(start + secs(63)));
+        assert_eq!(liveness.check(start + secs(63)), Check::Silent);
     }
 
     #[test]
     fn a_busy_peer_is_pinged_occasionally() {
-        let begin = Instant::now();
-        let mut liveness = liveness(true, begin);
-        let asked = (1..=90).filter(|second| {
-            let now = begin + secs(*second);
-            liveness.heard(now - secs(1));
-            matches!(liveness.check(now), Check::Ask(_))
+        let start = Instant::now();
+        let mut liveness = liveness(true, start);
+        let pinged = (1..=90).filter(|second| {
+            let now = start + secs(*second);
+            liveness.record_received(now - secs(1));
+            matches!(liveness.check(now), Check::Ping(_))
         });
-        assert_eq!(asked.collect::<Vec<_>>(), [30, 60, 90]);
+        assert_eq!(pinged.collect::<Vec<_>>(), [30, 60, 90]);
     }
 
     #[test]
     fn a_local_session_is_not_checked_until_a_response_is_due() {
-        let begin = Instant::now();
-        let mut liveness = liveness(false, begin);
-        assert_eq!(liveness.check(begin + secs(3)), Check::Suspend);
-        let later = begin + secs(1000);
-        liveness.sent(later, true);
-        assert_eq!(liveness.check(later + secs(3)), Check::Ask(later + secs(6)));
+        let start = Instant::now();
+        let mut liveness = liveness(false, start);
+        assert_eq!(liveness.check(start + secs(3)), Check::Suspend);
+        let later = start + secs(1000);
+        liveness.record_sent(later, true);
+        assert_eq!(liveness.check(later + secs(3)), Check::Ping(later + secs(6)));
         assert_eq!(liveness.check(later + secs(10)), Check::Silent);
-        liveness.heard(later + secs(10));
+        liveness.record_received(later + secs(10));
         assert_eq!(liveness.check(later + secs(13)), Check::Suspend);
     }
 }

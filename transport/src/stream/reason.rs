@@ -7,14 +7,14 @@ use rustls::AlertDescription;
 use super::wire::WireError;
 use crate::{
     Address, CertificateRefused, DialError, HandshakeError, SessionClosed,
-    handshake::{admits_nobody, describe_alert},
+    handshake::{describe_alert, join_unsupported},
     mux::HelloError,
     tls::Verdict,
 };
 
 /// An error from the handshake or the hello exchange.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum GreetError {
+pub(super) enum SetupError {
     #[error(transparent)]
     Wire(#[from] WireError),
     #[error(transparent)]
@@ -34,7 +34,7 @@ pub(super) fn session_closed(error: &WireError) -> SessionClosed {
 
 /// Converts the error of a dial to `address` that failed after receiving `received` bytes.
 pub(super) fn dial_error(
-    error: &GreetError,
+    error: &SetupError,
     verdict: &Verdict,
     received: u64,
     address: &Address,
@@ -43,7 +43,7 @@ pub(super) fn dial_error(
         return refusal.clone().into_dial_error(address);
     }
     let address = address.clone();
-    let GreetError::Wire(error) = error else {
+    let SetupError::Wire(error) = error else {
         return DialError::Transport { address, reason: error.to_string() };
     };
     match peers_alert(error) {
@@ -57,32 +57,32 @@ pub(super) fn dial_error(
 
 /// Converts the error of a failed join request to `address`.
 pub(super) fn join_error(
-    error: &GreetError,
+    error: &SetupError,
     verdict: &Verdict,
     received: u64,
     address: &Address,
 ) -> DialError {
-    if let GreetError::Wire(error) = error
+    if let SetupError::Wire(error) = error
         && peers_alert(error) == Some(AlertDescription::NoApplicationProtocol)
     {
-        return admits_nobody(address);
+        return join_unsupported(address);
     }
     dial_error(error, verdict, received, address)
 }
 
 /// Converts the error of a failed handshake with the incoming peer `remote`.
-pub(super) fn handshake_error(error: &GreetError, verdict: &Verdict, remote: Address) -> HandshakeError {
+pub(super) fn handshake_error(error: &SetupError, verdict: &Verdict, remote: Address) -> HandshakeError {
     if let Some(Err(refusal)) = verdict.get() {
         return refusal.clone().into_handshake_error(remote);
     }
     match error {
-        GreetError::Wire(WireError::Tls(rustls::Error::NoCertificatesPresented)) => {
+        SetupError::Wire(WireError::Tls(rustls::Error::NoCertificatesPresented)) => {
             HandshakeError::Refused { remote, reason: CertificateRefused::Missing.to_string() }
         }
-        GreetError::Wire(WireError::Tls(rustls::Error::AlertReceived(alert))) => {
+        SetupError::Wire(WireError::Tls(rustls::Error::AlertReceived(alert))) => {
             HandshakeError::RefusedByPeer { remote, reason: describe_alert(*alert) }
         }
-        GreetError::Wire(error) if has_ended(error) => HandshakeError::GaveUp { remote },
+        SetupError::Wire(error) if has_ended(error) => HandshakeError::GaveUp { remote },
         other => HandshakeError::Transport { remote, reason: other.to_string() },
     }
 }

@@ -74,7 +74,7 @@ impl RelayedChannel {
         Incoming { remote_address: address, handshake }
     }
 
-    /// No peer process id is set, so TLS stays on after the handshake.
+    /// Returns the ends of this stream. They have no peer process id, so TLS stays on after the handshake.
     fn ends(&self) -> Ends {
         Ends { local: self.address.clone(), remote: self.address.clone(), process: None }
     }
@@ -90,7 +90,7 @@ impl AsyncRead for ChannelStream {
     ) -> Poll<io::Result<()>> {
         let Self { reader, received, .. } = self.get_mut();
         if buffer.remaining() > 0 {
-            ready!(reader.poll_read(cx, received, buffer.remaining())).map_err(cut)?;
+            ready!(reader.poll_read(cx, received, buffer.remaining())).map_err(connection_reset)?;
             buffer.put_slice(received);
             received.clear();
         }
@@ -102,7 +102,7 @@ impl AsyncWrite for ChannelStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let mut rest = Bytes::copy_from_slice(bytes);
         if !rest.is_empty() {
-            ready!(self.writer.poll_write(cx, &mut rest)).map_err(cut)?;
+            ready!(self.writer.poll_write(cx, &mut rest)).map_err(connection_reset)?;
         }
         Poll::Ready(Ok(bytes.len() - rest.len()))
     }
@@ -112,10 +112,10 @@ impl AsyncWrite for ChannelStream {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(self.writer.finish().map_err(cut))
+        Poll::Ready(self.writer.finish().map_err(connection_reset))
     }
 }
 
-fn cut(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
+fn connection_reset(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
     io::Error::new(io::ErrorKind::ConnectionReset, error)
 }

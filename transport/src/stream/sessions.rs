@@ -17,7 +17,7 @@ use tokio_util::task::TaskTracker;
 use super::{
     StreamConfig,
     driver::Driver,
-    greeting::{self, Greeted, tls_handshake},
+    greeting::{self, HelloOutcome, tls_handshake},
     join,
     liveness::Liveness,
     reason,
@@ -28,7 +28,7 @@ use crate::{
     Address, Arrival, CloseCode, Credentials, DialError, HandshakeError, IdentityError, NodeId, PeerIdentity,
     Session,
     join::CertificateRequest,
-    mux::{Allowed, Batch, Mux, MuxSession, Side as _, SideRole},
+    mux::{Batch, Limits, Mux, MuxSession, Side as _, SideRole},
     sniff::ByteStream,
     tls::{Admission, HandshakeSetup, PROTOCOL, Tls},
 };
@@ -42,16 +42,16 @@ pub(crate) struct Sessions {
     pub(crate) config: StreamConfig,
     /// Whether joining hosts may request a certificate.
     pub(crate) admits_newcomers: AtomicBool,
-    open: Mutex<Open>,
+    open: Mutex<OpenSessions>,
     tasks: TaskTracker,
 }
 
 /// The sessions that may still be open.
 #[derive(Default)]
-struct Open {
+struct OpenSessions {
     sides: Vec<WeakSide>,
-    /// The number of sessions after closed ones were last removed.
-    cleared_at: usize,
+    /// The length of `sides` after closed sessions were last removed.
+    pruned_len: usize,
     is_closed: bool,
 }
 
@@ -65,8 +65,8 @@ pub(crate) struct Ends {
 }
 
 /// The kind of peer that completed the TLS handshake.
-enum Greeting {
-    Member(Greeted),
+enum PeerKind {
+    Member(HelloOutcome),
     Newcomer(CertificateRequest),
 }
 
@@ -105,10 +105,10 @@ impl Sessions {
             self.tls.dialer(PROTOCOL, expected).map_err(|error| failed(error.to_string()))?;
         let tls = client(config).map_err(|error| failed(error.to_string()))?;
         let mut wire = Wire::new(stream, tls);
-        let greeting = greeting::greet(&mut wire, self.allowed(), ends.process);
+        let greeting = greeting::exchange_as_dialer(&mut wire, self.limits(), ends.process);
         match timeout(self.config.handshake_timeout, greeting).await {
-            Ok(Ok(greeted)) => match verdict.get() {
-                Some(Ok(peer)) => Ok(self.begin(wire, SideRole::Dialer, greeted, peer.clone(), ends)),
+            Ok(Ok(outcome)) => match verdict.get() {
+                Some(Ok(peer)) => Ok(self.start_session(wire, SideRole::Dialer, outcome, peer.clone(), ends)),
                 Some(Err(_)) | None => {
                     Err(failed("the handshake ended without a certificate check".to_owned()))
                 }
@@ -139,24 +139,32 @@ impl Sessions {
             let mut received = tls_handshake(&mut wire).await?;
             let newcomer = admission.as_ref().and_then(|admission| admission.newcomer(wire.protocol()));
             match newcomer {
-                Some(proven) => join::receive(&mut wire, &mut received, proven).await.map(Greeting::Newcomer),
+                Some(proven_key) => {
+                    join::receive(&mut wire, &mut received, proven_key).await.map(PeerKind::Newcomer)
+                }
                 None => {
-                    let greeted = greeting::answer(&mut wire, received, self.allowed(), ends.process).await;
-                    greeted.map(Greeting::Member)
+                    let outcome =
+                        greeting::exchange_as_acceptor(&mut wire, received, self.limits(), ends.process)
+                            .await;
+                    outcome.map(PeerKind::Member)
                 }
             }
         };
         match timeout(self.config.handshake_timeout, greeting).await {
-            Ok(Ok(Greeting::Member(greeted))) => match verdict.get() {
-                Some(Ok(peer)) => {
-                    Ok(Arrival::Session(self.begin(wire, SideRole::Acceptor, greeted, peer.clone(), ends)))
-                }
+            Ok(Ok(PeerKind::Member(outcome))) => match verdict.get() {
+                Some(Ok(peer)) => Ok(Arrival::Session(self.start_session(
+                    wire,
+                    SideRole::Acceptor,
+                    outcome,
+                    peer.clone(),
+                    ends,
+                ))),
                 Some(Err(_)) | None => {
                     Err(failed("the handshake ended without a certificate check".to_owned()))
                 }
             },
-            Ok(Ok(Greeting::Newcomer(request))) => {
-                Ok(Arrival::Newcomer(join::arrived(wire, request, ends.remote)))
+            Ok(Ok(PeerKind::Newcomer(request))) => {
+                Ok(Arrival::Newcomer(join::into_newcomer(wire, request, ends.remote)))
             }
             Ok(Err(error)) => {
                 self.close_gracefully(wire);
@@ -182,20 +190,20 @@ impl Sessions {
         self.tasks.wait().await;
     }
 
-    fn begin(
+    fn start_session(
         &self,
         wire: Wire,
         role: SideRole,
-        greeted: Greeted,
+        outcome: HelloOutcome,
         peer: PeerIdentity,
         Ends { local, remote, .. }: Ends,
     ) -> Arc<dyn Session> {
-        let Greeted { theirs, early } = greeted;
+        let HelloOutcome { theirs, early_bytes } = outcome;
         let queued_max = usize::try_from(self.config.send_window).unwrap_or(usize::MAX);
-        let mut mux = Mux::new(role, self.allowed(), theirs, queued_max);
-        mux.receive(&early);
+        let mut mux = Mux::new(role, self.limits(), theirs, queued_max);
+        mux.receive(&early_bytes);
         let side = StreamSide::new(mux);
-        // Between processes on one host, the OS reports a peer's exit immediately.
+        // Idle sessions on one host need no pings, because the OS reports a peer's exit immediately.
         let pings_when_idle = !matches!(remote, Address::Unix(_) | Address::Stdio);
         let liveness = Liveness::new(&self.config, pings_when_idle, Instant::now());
         if self.open.lock().add(&side) {
@@ -211,9 +219,9 @@ impl Sessions {
         drop(self.tasks.spawn(wire.close_gracefully(Batch::default())));
     }
 
-    const fn allowed(&self) -> Allowed {
+    const fn limits(&self) -> Limits {
         let StreamConfig { channel_window, session_window, channels_max, .. } = self.config;
-        Allowed { channel_window, session_window, channels_max }
+        Limits { channel_window, session_window, channels_max }
     }
 }
 
@@ -223,14 +231,14 @@ impl fmt::Debug for Sessions {
     }
 }
 
-// === impl Open ===
+// === impl OpenSessions ===
 
-impl Open {
+impl OpenSessions {
     /// Adds a session. Returns whether it must be closed immediately.
     fn add(&mut self, side: &StreamSide) -> bool {
-        if self.sides.len() > 2 * self.cleared_at {
+        if self.sides.len() > 2 * self.pruned_len {
             self.sides.retain(|side| !side.is_gone());
-            self.cleared_at = self.sides.len();
+            self.pruned_len = self.sides.len();
         }
         self.sides.push(WeakSide::of(side));
         self.is_closed
@@ -240,7 +248,7 @@ impl Open {
 // === helpers ===
 
 pub(super) fn client(config: rustls::ClientConfig) -> Result<Connection, rustls::Error> {
-    let name = ServerName::try_from(SERVER_NAME).expect("it is a valid name");
+    let name = ServerName::try_from(SERVER_NAME).expect("the server name is valid");
     Ok(ClientConnection::new(Arc::new(config), name)?.into())
 }
 

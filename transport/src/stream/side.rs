@@ -90,7 +90,7 @@ impl StreamSide {
         state.mux.take(batch, limit);
         let woken = state.mux.take_woken();
         if batch.is_empty() {
-            // The driver is always the same task.
+            // Keep a stored waker, because the driver is always the same task.
             state.driver.get_or_insert_with(|| cx.waker().clone());
             state.is_blocked = false;
         }
@@ -110,7 +110,7 @@ impl StreamSide {
     }
 
     /// Takes the close frame of a side that has closed the session.
-    pub(super) fn take_last(&self, batch: &mut Batch) {
+    pub(super) fn take_close_frame(&self, batch: &mut Batch) {
         self.0.state.lock().mux.take(batch, 0);
     }
 
@@ -127,7 +127,7 @@ impl StreamSide {
         self.0.round_trip_us.store(smoothed, Relaxed);
     }
 
-    pub(super) fn count(&self, sent: u64, received: u64) {
+    pub(super) fn set_byte_counts(&self, sent: u64, received: u64) {
         self.0.sent.store(sent, Relaxed);
         self.0.received.store(received, Relaxed);
     }

@@ -27,8 +27,8 @@ pub(super) fn listen(address: SocketAddr, waiting_max: usize) -> io::Result<TcpL
     if address.is_ipv6() {
         socket.set_only_v6(!address.ip().is_unspecified())?;
     }
-    // Otherwise a restarted node would wait minutes for its old connections to leave `TIME_WAIT`. On Windows,
-    // this option would let two listeners share the port.
+    // Reuse the address. Otherwise a restarted node would wait minutes for its old connections to leave
+    // `TIME_WAIT`. On Windows, this option would let two listeners share the port.
     if cfg!(unix) {
         socket.set_reuse_address(true)?;
     }

@@ -27,12 +27,12 @@ const ATTEMPTS: usize = 3;
 #[derive(Debug)]
 pub(super) struct SocketFile {
     path: PathBuf,
-    number: FileNumber,
+    file_id: FileId,
 }
 
 /// Distinguishes a file from a later file at the same path.
 #[derive(Debug, PartialEq)]
-struct FileNumber {
+struct FileId {
     device: u64,
     inode: u64,
 }
@@ -50,14 +50,15 @@ pub(crate) fn listen(path: &Path, waiting_max: usize) -> io::Result<ListeningSoc
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     socket.set_nonblocking(true)?;
     for attempt in 1.. {
-        match Reachable::new(path)?.act(|path| socket.bind(&SockAddr::unix(path)?)) {
+        match ShortPath::new(path)?.with_path(|path| socket.bind(&SockAddr::unix(path)?)) {
             Ok(()) => break,
-            Err(error) if error.kind() == ErrorKind::AddrInUse && attempt < ATTEMPTS => remove_dead(path)?,
+            Err(error) if error.kind() == ErrorKind::AddrInUse && attempt < ATTEMPTS => remove_stale(path)?,
             Err(error) => return Err(error),
         }
     }
-    let file = SocketFile { path: path.to_owned(), number: number(path)? };
-    // Connections are impossible before `listen`, so other users never have access.
+    let file = SocketFile { path: path.to_owned(), file_id: file_id(path)? };
+    // Restrict access before `listen`. Until then no connection is possible, so other users never have
+    // access.
     fs::set_permissions(path, Permissions::from_mode(MODE))?;
     socket.listen(i32::try_from(waiting_max).unwrap_or(i32::MAX))?;
     Ok(ListeningSocket { listener: UnixListener::from_std(StdListener::from(socket))?, file })
@@ -110,7 +111,7 @@ fn trusts(ours: u32, theirs: u32, role: SideRole) -> bool {
 
 impl Drop for SocketFile {
     fn drop(&mut self) {
-        if number(&self.path).is_ok_and(|number| number == self.number) {
+        if file_id(&self.path).is_ok_and(|file_id| file_id == self.file_id) {
             // If this fails, the next listener replaces the file.
             drop(fs::remove_file(&self.path));
         }
@@ -122,7 +123,7 @@ impl Drop for SocketFile {
 fn open(path: &Path) -> io::Result<Socket> {
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     socket.set_nonblocking(true)?;
-    Reachable::new(path)?.act(|path| match socket.connect(&SockAddr::unix(path)?) {
+    ShortPath::new(path)?.with_path(|path| match socket.connect(&SockAddr::unix(path)?) {
         // Report a full backlog as Linux does.
         Err(error) if error.kind() == ErrorKind::ConnectionRefused && !is_unbound(path) => {
             Err(ErrorKind::WouldBlock.into())
@@ -147,7 +148,7 @@ pub(crate) fn is_unbound(path: &Path) -> bool {
 /// # Errors
 /// [`ErrorKind::AddrInUse`] if a process is still listening, and [`ErrorKind::AlreadyExists`] if the file is
 /// not a socket.
-fn remove_dead(path: &Path) -> io::Result<()> {
+fn remove_stale(path: &Path) -> io::Result<()> {
     let inode = match fs::symlink_metadata(path) {
         Ok(file) if file.file_type().is_socket() => file.ino(),
         Ok(_) => {
@@ -159,7 +160,7 @@ fn remove_dead(path: &Path) -> io::Result<()> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(error),
     };
-    check_dead(path)?;
+    check_stale(path)?;
     // A live socket may have replaced the file since the check. So move the file aside first, and restore it
     // if a process is listening on it.
     let aside = path.with_file_name(format!(".{inode:x}"));
@@ -168,7 +169,7 @@ fn remove_dead(path: &Path) -> io::Result<()> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(error),
     }
-    let checked = check_dead(&aside);
+    let checked = check_stale(&aside);
     if checked.is_err() {
         fs::hard_link(&aside, path)?;
     }
@@ -177,7 +178,7 @@ fn remove_dead(path: &Path) -> io::Result<()> {
 }
 
 /// Checks that no process is listening on a socket.
-fn check_dead(path: &Path) -> io::Result<()> {
+fn check_stale(path: &Path) -> io::Result<()> {
     match open(path) {
         Err(error) if [ErrorKind::ConnectionRefused, ErrorKind::NotFound].contains(&error.kind()) => Ok(()),
         Err(error) if error.kind() == ErrorKind::PermissionDenied => Err(error),
@@ -185,14 +186,14 @@ fn check_dead(path: &Path) -> io::Result<()> {
     }
 }
 
-fn number(path: &Path) -> io::Result<FileNumber> {
+fn file_id(path: &Path) -> io::Result<FileId> {
     let file = fs::symlink_metadata(path)?;
-    Ok(FileNumber { device: file.dev(), inode: file.ino() })
+    Ok(FileId { device: file.dev(), inode: file.ino() })
 }
 
 /// A socket path that fits the OS limit of about a hundred bytes. On Linux, a longer path is reached through
 /// an open descriptor of its directory.
-struct Reachable {
+struct ShortPath {
     path: PathBuf,
     /// Kept open while the path is in use.
     _directory: Option<fs::File>,
@@ -201,9 +202,9 @@ struct Reachable {
 /// Maximum portable length of a socket path, in bytes. Longer paths can be bound only on Linux.
 const PATH_BYTES_MAX: usize = 100;
 
-// === impl Reachable ===
+// === impl ShortPath ===
 
-impl Reachable {
+impl ShortPath {
     fn new(path: &Path) -> io::Result<Self> {
         if path.as_os_str().len() <= PATH_BYTES_MAX {
             return Ok(Self { path: path.to_owned(), _directory: None });
@@ -223,9 +224,9 @@ impl Reachable {
         Err(io::Error::new(ErrorKind::InvalidInput, why))
     }
 
-    /// Calls `act` with the path, which stays valid during the call.
-    fn act<T>(&self, act: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
-        act(&self.path)
+    /// Calls `with_path` with the path, which stays valid during the call.
+    fn with_path<T>(&self, with_path: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
+        with_path(&self.path)
     }
 }
 
@@ -252,7 +253,7 @@ mod tests {
         assert_eq!(listen(&path, 8).unwrap_err().kind(), ErrorKind::AddrInUse);
         drop(listener);
         std::mem::forget(file);
-        assert!(path.exists(), "its process was killed");
+        assert!(path.exists(), "the file remains, as after a kill");
         let ListeningSocket { listener: _listener, file } = listen(&path, 8).unwrap();
         drop(file);
         assert!(!path.exists());
@@ -276,7 +277,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_file_of_a_later_socket_stays() {
+    async fn dropping_a_listener_keeps_a_replacement_socket_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("node.sock");
         let ListeningSocket { listener: _first, file } = listen(&path, 8).unwrap();
@@ -288,7 +289,7 @@ mod tests {
 
     #[tokio::test]
     #[cfg(target_os = "linux")]
-    async fn a_path_may_be_long() {
+    async fn a_long_socket_path_works() {
         let dir = tempfile::tempdir().unwrap();
         let deep = dir.path().join("a-directory-with-a-long-name/".repeat(10));
         fs::create_dir_all(&deep).unwrap();

@@ -17,7 +17,8 @@ use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf, unix::AsyncFd};
 
 /// The send buffer size. With the default of 208 KiB, a bulk sender would sleep and wake every few messages.
 const SEND_BUFFER_BYTES: usize = 1 << 20;
-/// After a write smaller than this, the socket is unlikely to fill up again soon.
+/// A write smaller than this drops the registration for write readiness, because the socket is unlikely to
+/// fill up again soon.
 const BULK_BYTES: usize = 16 << 10;
 
 pub(super) struct QuietStream {
@@ -25,7 +26,7 @@ pub(super) struct QuietStream {
     /// A duplicate descriptor of the socket, since each descriptor can only be registered once.
     writing: Arc<UnixStream>,
     /// The registration for write readiness, created when a write finds the socket full.
-    room: Option<AsyncFd<Arc<UnixStream>>>,
+    write_readiness: Option<AsyncFd<Arc<UnixStream>>>,
 }
 
 #[expect(deprecated, reason = "it is unsound only for a type that does not own its descriptor")]
@@ -41,7 +42,7 @@ impl QuietStream {
         // The OS may grant less, which only slows bulk transfers.
         drop(SockRef::from(&stream).set_send_buffer_size(SEND_BUFFER_BYTES));
         let writing = Arc::new(stream.try_clone()?);
-        Ok(Self { reading: register(Arc::new(stream), Interest::READABLE)?, writing, room: None })
+        Ok(Self { reading: register(Arc::new(stream), Interest::READABLE)?, writing, write_readiness: None })
     }
 
     fn write(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
@@ -88,20 +89,21 @@ impl AsyncWrite for QuietStream {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         loop {
-            let Some(room) = &self.room else {
+            let Some(write_readiness) = &self.write_readiness else {
                 match self.write(slices) {
                     Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                     written => return Poll::Ready(written),
                 }
-                self.room = Some(register(Arc::clone(&self.writing), Interest::WRITABLE)?);
+                self.write_readiness = Some(register(Arc::clone(&self.writing), Interest::WRITABLE)?);
                 continue;
             };
-            let Ok(written) = ready!(room.poll_write_ready(cx))?.try_io(|_| self.write(slices)) else {
+            let Ok(written) = ready!(write_readiness.poll_write_ready(cx))?.try_io(|_| self.write(slices))
+            else {
                 continue;
             };
             let written = written?;
             if written < BULK_BYTES {
-                self.room = None;
+                self.write_readiness = None;
             }
             return Poll::Ready(Ok(written));
         }

@@ -7,8 +7,8 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use super::{
-    connect::{Connected, reach},
-    reason::{self, GreetError},
+    connect::{Connected, connect_and_handshake},
+    reason::{self, SetupError},
     sessions::{SERVER_NAME, Sessions},
     wire::WireError,
 };
@@ -26,14 +26,14 @@ pub(super) async fn dial(
     expected: Option<NodeId>,
 ) -> Result<Visitor, DialError> {
     let failed = |reason: String| DialError::Transport { address: address.clone(), reason };
-    reach(address, &sessions.config, |Connected { stream, ends }| async {
+    connect_and_handshake(address, &sessions.config, |Connected { stream, ends }| async {
         let dialer = sessions.tls.dialer(protocol, expected);
         let HandshakeSetup { config, verdict } = dialer.map_err(|error| failed(error.to_string()))?;
-        let name = ServerName::try_from(SERVER_NAME).expect("it is a valid name");
+        let name = ServerName::try_from(SERVER_NAME).expect("the server name is valid");
         let connecting = TlsConnector::from(Arc::new(config)).connect(name, stream);
         let connected = timeout(sessions.config.handshake_timeout, connecting).await;
         let connected = connected.map_err(|_elapsed| DialError::Unreachable(address.clone()))?;
-        let refused = |error| reason::dial_error(&greet_error(error), &verdict, 1, address);
+        let refused = |error| reason::dial_error(&setup_error(error), &verdict, 1, address);
         let stream = VisitorStream::new(Box::new(connected.map_err(refused)?));
         let peer = verdict.get().and_then(|verdict| verdict.clone().ok());
         Ok(Visitor { stream, peer, remote_address: ends.remote })
@@ -42,7 +42,7 @@ pub(super) async fn dial(
 }
 
 /// Converts an I/O error, extracting the TLS error if TLS failed rather than the stream.
-fn greet_error(error: std::io::Error) -> GreetError {
+fn setup_error(error: std::io::Error) -> SetupError {
     match error.downcast::<rustls::Error>() {
         Ok(error) => WireError::Tls(error).into(),
         Err(error) => WireError::Stream(error).into(),

@@ -19,7 +19,7 @@ use super::scratch::with_buffer;
 use crate::{mux::Batch, sniff::ByteStream};
 
 /// Time limit for a graceful close: sending the last bytes, and waiting for the peer to close the stream too.
-const PARTING_TIME: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum size of one batch, in bytes. Later writes wait for the next batch, so this limits how long a small
 /// write is delayed.
 const BATCH_BYTES: usize = 64 << 10;
@@ -37,7 +37,7 @@ pub(super) struct Wire {
     /// Whether to read one record at a time, because the stream may switch to plaintext after any record.
     reads_records: bool,
     /// Bytes that were read but not decrypted yet.
-    held: BytesMut,
+    undecrypted: BytesMut,
     /// Whether the peer has stopped accepting data. Its earlier data can still be read, and may give the
     /// reason.
     is_write_closed: bool,
@@ -69,14 +69,14 @@ struct Output<'a, 'b> {
 
 impl Wire {
     pub(super) fn new(stream: Box<dyn ByteStream>, mut tls: Connection) -> Self {
-        // The batch size already limits how much is written at once.
+        // TLS needs no buffer limit, because the batch size already limits how much is written at once.
         tls.set_buffer_limit(None);
         Self {
             stream,
             tls: Some(Box::new(tls)),
             is_plain: false,
             reads_records: false,
-            held: BytesMut::new(),
+            undecrypted: BytesMut::new(),
             is_write_closed: false,
             is_unflushed: false,
             sent: 0,
@@ -125,11 +125,11 @@ impl Wire {
         cx: &mut Context<'_>,
         mut deliver: impl FnMut(&[u8]),
     ) -> Poll<Result<(), WireError>> {
-        if !self.held.is_empty() {
-            let held = std::mem::take(&mut self.held);
-            return Poll::Ready(self.open(&held, &mut deliver));
+        if !self.undecrypted.is_empty() {
+            let undecrypted = std::mem::take(&mut self.undecrypted);
+            return Poll::Ready(self.decrypt(&undecrypted, &mut deliver));
         }
-        self.poll_read(cx, |wire, bytes| wire.open(bytes, &mut deliver))
+        self.poll_read(cx, |wire, bytes| wire.decrypt(bytes, &mut deliver))
     }
 
     /// Reads one TLS record, and passes its plaintext to `deliver`.
@@ -139,12 +139,14 @@ impl Wire {
         mut deliver: impl FnMut(&[u8]),
     ) -> Poll<Result<(), WireError>> {
         loop {
-            if let Some(length) = record_length(&self.held).filter(|length| *length <= self.held.len()) {
-                let record = self.held.split_to(length);
-                return Poll::Ready(self.open(&record, &mut deliver));
+            if let Some(length) =
+                record_length(&self.undecrypted).filter(|length| *length <= self.undecrypted.len())
+            {
+                let record = self.undecrypted.split_to(length);
+                return Poll::Ready(self.decrypt(&record, &mut deliver));
             }
             ready!(self.poll_read(cx, |wire, bytes| {
-                wire.held.extend_from_slice(bytes);
+                wire.undecrypted.extend_from_slice(bytes);
                 Ok(())
             }))?;
         }
@@ -167,7 +169,7 @@ impl Wire {
     }
 
     /// Decrypts bytes from the stream if necessary, and passes them to `deliver`.
-    fn open(&mut self, mut bytes: &[u8], deliver: &mut impl FnMut(&[u8])) -> Result<(), WireError> {
+    fn decrypt(&mut self, mut bytes: &[u8], deliver: &mut impl FnMut(&[u8])) -> Result<(), WireError> {
         let Some(tls) = self.tls.as_mut().filter(|_| !self.is_plain) else {
             deliver(bytes);
             return Ok(());
@@ -207,7 +209,7 @@ impl Wire {
             match tls.write_tls(&mut Output { stream: &mut self.stream, cx: &mut *cx }) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Poll::Pending,
                 written => {
-                    self.count(written);
+                    self.record_write(written);
                 }
             }
         }
@@ -217,7 +219,7 @@ impl Wire {
                 let mut slices = [IoSlice::new(&[]); PIECES];
                 let count = batch.slices(&mut slices);
                 let written = Pin::new(&mut self.stream).poll_write_vectored(cx, &slices[..count]);
-                batch.advance(self.count(ready!(written)));
+                batch.advance(self.record_write(ready!(written)));
             }
         }
         if self.is_write_closed {
@@ -227,7 +229,7 @@ impl Wire {
     }
 
     /// Records the result of a write. If it failed or wrote nothing, the peer has stopped accepting data.
-    fn count(&mut self, written: io::Result<usize>) -> usize {
+    fn record_write(&mut self, written: io::Result<usize>) -> usize {
         let written = written.unwrap_or(0);
         self.is_write_closed = written == 0;
         self.is_unflushed = true;
@@ -259,7 +261,7 @@ impl Wire {
     /// Sends the last batch, and waits for the peer to close the stream too. Closing it earlier could make
     /// the OS drop data in flight.
     pub(super) async fn close_gracefully(mut self, mut last: Batch) {
-        let parting = async {
+        let closing = async {
             poll_fn(|cx| self.poll_send(cx, &mut last)).await;
             if let Some(tls) = &mut self.tls {
                 tls.send_close_notify();
@@ -271,7 +273,7 @@ impl Wire {
             }
             while poll_fn(|cx| self.poll_read(cx, |_, _| Ok(()))).await.is_ok() {}
         };
-        let _either_way = timeout(PARTING_TIME, parting).await;
+        let _either_way = timeout(CLOSE_TIMEOUT, closing).await;
     }
 }
 
@@ -284,7 +286,7 @@ fn record_length(bytes: &[u8]) -> Option<usize> {
 // === impl Output ===
 
 impl Output<'_, '_> {
-    fn now(written: Poll<io::Result<usize>>) -> io::Result<usize> {
+    fn pending_as_would_block(written: Poll<io::Result<usize>>) -> io::Result<usize> {
         match written {
             Poll::Ready(written) => written,
             Poll::Pending => Err(io::ErrorKind::WouldBlock.into()),
@@ -294,11 +296,11 @@ impl Output<'_, '_> {
 
 impl io::Write for Output<'_, '_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        Self::now(Pin::new(&mut *self.stream).poll_write(self.cx, bytes))
+        Self::pending_as_would_block(Pin::new(&mut *self.stream).poll_write(self.cx, bytes))
     }
 
     fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        Self::now(Pin::new(&mut *self.stream).poll_write_vectored(self.cx, slices))
+        Self::pending_as_would_block(Pin::new(&mut *self.stream).poll_write_vectored(self.cx, slices))
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -45,19 +45,19 @@ use crate::{
 pub(crate) struct Admission {
     is_newcomer: AtomicBool,
     /// The key and certificates that the joining host presented.
-    proven: OnceLock<Proven>,
+    proven_key: OnceLock<ProvenKey>,
 }
 
 /// A joining host's key, and the certificates that it presented for that key.
 #[derive(Debug)]
-pub(crate) struct Proven {
+pub(crate) struct ProvenKey {
     public_key: Vec<u8>,
     certificates: Vec<Vec<u8>>,
 }
 
 /// Adds the CA certificate to the chain presented to a joining host, which does not have it yet.
 #[derive(Debug)]
-struct Presented {
+struct AdmissionCertResolver {
     admission: Arc<Admission>,
     to_members: Arc<CertifiedKey>,
     to_newcomers: Arc<CertifiedKey>,
@@ -78,7 +78,11 @@ impl Admission {
         let member = credentials.certified();
         let chain = [&member.cert[..], credentials.authorities()].concat();
         let to_newcomers = Arc::new(CertifiedKey::new(chain, Arc::clone(&member.key)));
-        Arc::new(Presented { admission: Arc::clone(self), to_members: Arc::clone(member), to_newcomers })
+        Arc::new(AdmissionCertResolver {
+            admission: Arc::clone(self),
+            to_members: Arc::clone(member),
+            to_newcomers,
+        })
     }
 
     /// Returns a verifier that handles joining hosts itself, and delegates other peers to `members`.
@@ -90,14 +94,14 @@ impl Admission {
     }
 
     /// Returns the joining host's key and certificates, if the negotiated `protocol` is the join protocol.
-    pub(crate) fn newcomer(&self, protocol: Option<&[u8]>) -> Option<&Proven> {
-        self.proven.get().filter(|_| protocol == Some(JOIN_PROTOCOL))
+    pub(crate) fn newcomer(&self, protocol: Option<&[u8]>) -> Option<&ProvenKey> {
+        self.proven_key.get().filter(|_| protocol == Some(JOIN_PROTOCOL))
     }
 }
 
-// === impl Proven ===
+// === impl ProvenKey ===
 
-impl Proven {
+impl ProvenKey {
     /// Decodes a request. Returns `None` if it is invalid, or is for a key that the host has not proven to
     /// own.
     pub(crate) fn request(&self, bytes: &[u8]) -> Option<CertificateRequest> {
@@ -109,9 +113,9 @@ impl Proven {
     }
 }
 
-// === impl Presented, AdmissionVerifier ===
+// === impl AdmissionCertResolver, AdmissionVerifier ===
 
-impl ResolvesServerCert for Presented {
+impl ResolvesServerCert for AdmissionCertResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let offers = |protocol: &[u8]| hello.alpn().into_iter().flatten().any(|offered| offered == protocol);
         // This matches the ALPN negotiation, which prefers `PROTOCOL`. After a HelloRetryRequest, the second
@@ -142,7 +146,7 @@ impl<V: ClientCertVerifier> ClientCertVerifier for AdmissionVerifier<V> {
             |refused: CertificateRefused| Error::InvalidCertificate(Refusal::from(refused).as_tls());
         let public_key = public_key(end_entity).map_err(refused)?;
         let certificates = chain(end_entity, intermediates).iter().map(|der| der.to_vec()).collect();
-        self.admission.proven.get_or_init(|| Proven { public_key, certificates });
+        self.admission.proven_key.get_or_init(|| ProvenKey { public_key, certificates });
         Ok(ClientCertVerified::assertion())
     }
 

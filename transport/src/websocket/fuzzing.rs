@@ -27,18 +27,18 @@ pub fn transport_http_proxy(bytes: &[u8]) {
 
 /// Fuzzes a proxy's response to `CONNECT`, followed by bytes from the server behind it.
 pub fn transport_proxy_answer(bytes: &[u8]) {
-    let proxy: HttpProxy = "http://user:password@proxy:1".parse().expect("it is a proxy");
-    let connected = proxy.connect(peer(bytes), "host", 443).now_or_never().expect("nothing waits");
+    let proxy: HttpProxy = "http://user:password@proxy:1".parse().expect("the URL is valid");
+    let connected = proxy.connect(peer(bytes), "host", 443).now_or_never().expect("I/O never blocks");
     if let Ok(mut stream) = connected {
         let mut rest = Vec::new();
-        stream.read_to_end(&mut rest).now_or_never().expect("nothing waits").expect("memory can be read");
+        stream.read_to_end(&mut rest).now_or_never().expect("I/O never blocks").expect("memory can be read");
         assert!(bytes.ends_with(&rest));
     }
 }
 
 /// Fuzzes the WebSocket messages that an acceptor reads from a peer.
 pub fn transport_websocket(bytes: &[u8]) {
-    let runtime = Builder::new_current_thread().enable_time().build().expect("there is memory for a runtime");
+    let runtime = Builder::new_current_thread().enable_time().build().expect("the runtime starts");
     runtime.block_on(async {
         let messages = WebSocketStream::from_raw_socket(peer(bytes), Role::Server, Some(messages::limits()));
         let mut stream = MessageBytes::new(messages.await, PING_EVERY);

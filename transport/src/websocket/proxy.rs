@@ -56,8 +56,8 @@ impl HttpProxy {
             if let Some(end) = answer.windows(4).position(|window| window == b"\r\n\r\n") {
                 break answer.split_to(end + 4);
             }
-            let room = ANSWER_BYTES_MAX.saturating_sub(answer.len());
-            if (&mut proxy).take(room as u64).read_buf(&mut answer).await? == 0 {
+            let bytes_left = ANSWER_BYTES_MAX.saturating_sub(answer.len());
+            if (&mut proxy).take(bytes_left as u64).read_buf(&mut answer).await? == 0 {
                 return Err(io::Error::other("the proxy sent an invalid response"));
             }
         };
@@ -81,14 +81,15 @@ impl FromStr for HttpProxy {
     type Err = ParseProxyError;
 
     fn from_str(text: &str) -> Result<Self, ParseProxyError> {
-        let typed = text.trim();
-        let (scheme, place) = typed.split_once("://").unwrap_or(("http", typed));
+        let input = text.trim();
+        let (scheme, host_port) = input.split_once("://").unwrap_or(("http", input));
         if !scheme.eq_ignore_ascii_case("http") {
             return Err(ParseProxyError("only http:// proxies are supported"));
         }
-        let place = place.strip_suffix('/').unwrap_or(place);
-        let (user, place) = place.rsplit_once('@').map_or((None, place), |(user, place)| (Some(user), place));
-        let (host, port) = place.rsplit_once(':').ok_or(ParseProxyError("it has no port"))?;
+        let host_port = host_port.strip_suffix('/').unwrap_or(host_port);
+        let (user, host_port) =
+            host_port.rsplit_once('@').map_or((None, host_port), |(user, host_port)| (Some(user), host_port));
+        let (host, port) = host_port.rsplit_once(':').ok_or(ParseProxyError("it has no port"))?;
         let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
         let is_legal = |c: char| c.is_alphanumeric() || matches!(c, '.' | '-' | '_' | ':' | '%');
         if host.is_empty() || !host.chars().all(is_legal) {
@@ -103,15 +104,15 @@ impl FromStr for HttpProxy {
 
 /// Decodes percent-encoded characters, such as `%40`.
 fn decode(text: &str) -> Result<String, ParseProxyError> {
-    let wrong = ParseProxyError("write a percent sign in its user or password as %25");
+    let invalid = ParseProxyError("write a percent sign in its user or password as %25");
     let mut parts = text.split('%');
     let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
     for part in parts {
-        let (digits, rest) = part.split_at_checked(2).ok_or_else(|| wrong.clone())?;
-        bytes.push(u8::from_str_radix(digits, 16).map_err(|_no_number| wrong.clone())?);
+        let (digits, rest) = part.split_at_checked(2).ok_or_else(|| invalid.clone())?;
+        bytes.push(u8::from_str_radix(digits, 16).map_err(|_no_number| invalid.clone())?);
         bytes.extend_from_slice(rest.as_bytes());
     }
-    String::from_utf8(bytes).map_err(|_no_text| wrong)
+    String::from_utf8(bytes).map_err(|_no_text| invalid)
 }
 
 impl fmt::Display for HttpProxy {

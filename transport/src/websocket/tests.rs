@@ -34,7 +34,7 @@ async fn head(stream: &mut (impl ByteStream + ?Sized)) -> String {
     String::from_utf8(head).unwrap()
 }
 
-async fn talk(mut one: impl ByteStream, mut other: impl ByteStream) {
+async fn assert_echo(mut one: impl ByteStream, mut other: impl ByteStream) {
     let mut bytes = [0; 5];
     for _ in 0..2 {
         one.write_all(b"hello").await.unwrap();
@@ -54,22 +54,22 @@ async fn bytes_pass_an_http_proxy_outer_tls_and_an_upgrade() {
     config.proxy = Some("http://ann:se%40cret@10.0.0.1:3128".parse().unwrap());
     let dialing = web(&config);
     let accepting = web(&WebConfig { certificate: Some(certificate), ..WebConfig::default() });
-    let there = address("wss://example.com/mesh");
-    assert_eq!(dialing.next_hop(&there), address("tcp://10.0.0.1:3128"));
+    let server_address = address("wss://example.com/mesh");
+    assert_eq!(dialing.next_hop(&server_address), address("tcp://10.0.0.1:3128"));
 
     let (client, mut server) = duplex(16 << 10);
     let accept = async {
-        let asked = head(&mut server).await;
+        let connect_request = head(&mut server).await;
         assert_eq!(
-            asked,
+            connect_request,
             "CONNECT example.com:443 HTTP/1.1\r\nHost: example.com:443\r\n\
              Proxy-Authorization: Basic YW5uOnNlQGNyZXQ=\r\n\r\n"
         );
         server.write_all(b"HTTP/1.1 200 Connection established\r\n\r\n").await.unwrap();
         Box::pin(accept(accepting.accept_tls(server).await.unwrap())).await.unwrap()
     };
-    let (dialed, accepted) = tokio::join!(dialing.dial(client, &there), accept);
-    talk(dialed.unwrap(), accepted).await;
+    let (dialed, accepted) = tokio::join!(dialing.dial(client, &server_address), accept);
+    assert_echo(dialed.unwrap(), accepted).await;
 }
 
 #[tokio::test]
@@ -77,16 +77,16 @@ async fn a_web_server_without_a_trusted_certificate_is_refused() {
     let accepting = web(&WebConfig { certificate: Some(certificate().1), ..WebConfig::default() });
     let (client, server) = duplex(16 << 10);
     let dialing = web(&WebConfig::default());
-    let there = address("wss://example.com/");
-    let (dialed, _) = tokio::join!(dialing.dial(client, &there), accepting.accept_tls(server));
-    let error = dialed.err().expect("its authority is not public").to_string();
+    let server_address = address("wss://example.com/");
+    let (dialed, _) = tokio::join!(dialing.dial(client, &server_address), accepting.accept_tls(server));
+    let error = dialed.err().expect("the server's CA is not trusted").to_string();
     assert!(error.contains("UnknownIssuer"), "{error}");
 }
 
 #[tokio::test]
 async fn a_rejection_by_a_proxy_or_web_server_is_reported() {
     let proxied = WebConfig { proxy: Some("10.0.0.1:3128".parse().unwrap()), ..WebConfig::default() };
-    for (config, answer, said) in [
+    for (config, answer, expected) in [
         (
             &proxied,
             "407 Proxy Authentication Required",
@@ -96,7 +96,7 @@ async fn a_rejection_by_a_proxy_or_web_server_is_reported() {
         (&WebConfig::default(), "502 Bad Gateway", "its web server answered `502 Bad Gateway`"),
     ] {
         let (client, mut server) = duplex(16 << 10);
-        let (dialing, there) = (web(config), address("ws://example.com/mesh"));
+        let (dialing, server_address) = (web(config), address("ws://example.com/mesh"));
         let refuse = async {
             let _request = head(&mut server).await;
             server
@@ -104,9 +104,9 @@ async fn a_rejection_by_a_proxy_or_web_server_is_reported() {
                 .await
                 .unwrap();
         };
-        let (dialed, ()) = tokio::join!(dialing.dial(client, &there), refuse);
-        let error = dialed.err().expect("it was refused").to_string();
-        assert!(error.contains(said), "{error}");
+        let (dialed, ()) = tokio::join!(dialing.dial(client, &server_address), refuse);
+        let error = dialed.err().expect("the dial fails").to_string();
+        assert!(error.contains(expected), "{error}");
     }
 }
 
@@ -134,7 +134,7 @@ fn the_address_of_a_proxy_is_read_and_never_shows_its_password() {
 }
 
 #[test]
-fn certificates_that_cannot_be_used_are_named() {
+fn validation_names_the_unusable_certificate() {
     let (_, certificate) = certificate();
     let other_key = KeyPair::generate().unwrap().serialize_pem();
     let of = |chain: &str, key: &str| WebConfig {

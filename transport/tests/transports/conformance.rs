@@ -19,7 +19,7 @@ mod unix;
 mod websocket;
 
 use self::{
-    fixture::{Endpoint, Fixture, Pair, mesh, read_all, talk, within},
+    fixture::{Endpoint, Fixture, Pair, assert_delivers, mesh, read_all, with_timeout},
     life::bind_in_runtime,
     memory::MemoryFixture,
     tcp::TcpFixture,
@@ -33,48 +33,48 @@ macro_rules! suite {
                 either_side_opens_and_the_other_accepts,
                 a_half_close_ends_one_direction_only,
                 a_large_transfer_arrives_whole,
-                what_was_delivered_outlives_the_session,
+                delivered_data_is_readable_after_the_session_closes,
                 a_reset_reaches_the_reader_with_its_code,
-                a_reset_after_the_end_takes_nothing_back,
+                a_reset_after_finish_has_no_effect,
                 a_stop_reaches_the_writer_with_its_code,
-                a_reader_that_stopped_reads_no_more,
-                a_writer_that_ended_writes_no_more,
+                reading_after_stop_fails,
+                writing_after_finish_or_reset_fails,
                 a_writer_dropped_unfinished_never_looks_complete,
                 a_reader_dropped_early_stops_the_writer,
-                a_stalled_reader_stops_its_writer_and_nobody_else,
-                a_thousand_channels_at_once_keep_their_bytes_apart,
-                a_channel_beyond_the_limit_waits_until_others_are_over,
+                a_stalled_reader_blocks_only_its_own_channel,
+                a_thousand_concurrent_channels_do_not_mix_their_data,
+                opening_beyond_the_limit_waits_for_a_channel_to_close,
                 a_cancelled_accept_loses_no_channel,
             });
             suite!(@each $fixture, ($($test_args)*), sessions: {
-                both_sides_know_whom_they_talk_to,
+                both_sides_report_the_peers_identity_and_address,
                 a_close_tells_the_peer_its_code_and_reason,
-                the_reason_of_an_end_never_changes,
+                the_close_reason_never_changes,
                 dropping_the_last_handle_closes,
-                what_waits_fails_when_the_session_ends,
-                a_session_forgets_a_task_that_has_stopped_waiting,
-                the_end_of_a_killed_peer_is_noticed,
-                a_restarted_node_disowns_its_old_sessions,
-                an_idle_session_lives_on,
+                pending_operations_fail_when_the_session_closes,
+                a_cancelled_wait_releases_its_waker,
+                a_killed_peer_is_detected,
+                a_restarted_node_resets_its_old_sessions,
+                an_idle_session_stays_open,
                 two_nodes_dial_each_other,
-                a_closed_listener_accepts_nobody_and_sessions_live_on,
+                a_closed_listener_rejects_dials_and_keeps_sessions_open,
             });
             suite!(@each $fixture, ($($test_args)*), handshakes: {
-                another_node_than_expected_is_refused,
+                an_unexpected_node_is_refused,
                 the_expected_node_is_not_refused,
                 a_dialer_refuses_another_authority,
                 an_acceptor_refuses_another_authority,
                 another_mesh_is_refused,
                 an_expired_acceptor_is_refused,
                 an_expired_dialer_is_refused,
-                an_acceptor_whose_time_has_not_come_is_refused,
-                a_dialer_whose_time_has_not_come_is_refused,
+                a_not_yet_valid_acceptor_is_refused,
+                a_not_yet_valid_dialer_is_refused,
                 a_client_is_not_dialled,
                 a_client_may_dial,
-                nobody_answers_where_nobody_is,
+                dialling_an_unused_address_fails,
                 another_scheme_is_refused,
-                a_peer_turned_away_learns_it,
-                a_handshake_that_never_finishes_ends_and_holds_up_no_other,
+                dropping_an_incoming_peer_fails_its_dial,
+                a_stalled_handshake_times_out_and_blocks_no_other,
             });
         }
     };
@@ -82,7 +82,7 @@ macro_rules! suite {
     (@one $fixture:ty, ($($args:tt)*), $module:ident, $test:ident) => {
         #[tokio::test($($args)*)]
         async fn $test() {
-            super::within(super::$module::$test(&<$fixture>::default())).await;
+            super::with_timeout(super::$module::$test(&<$fixture>::default())).await;
         }
     };
 }

@@ -49,7 +49,7 @@ impl CaHost {
     async fn answer_one(&self) {
         let arrived = self.cellar.listener().accept().await.unwrap().arrival().await.unwrap();
         let Arrival::Newcomer(newcomer) = arrived else { panic!("{arrived:?} has a certificate") };
-        let CertificateRequest::New(request) = newcomer.request() else { panic!("it was invited") };
+        let CertificateRequest::New(request) = newcomer.request() else { panic!("expected an invitation") };
         let admitted = self.issuer.admit(request);
         let certificate = admitted.map(|certified| certified.certificate).map_err(|error| error.to_string());
         newcomer.answer(certificate).await;
@@ -62,13 +62,13 @@ impl CaHost {
 }
 
 #[tokio::test]
-async fn a_new_host_becomes_a_member_and_its_key_stays_there() {
+async fn a_new_host_joins_and_stores_its_key_privately() {
     let (ca_host, attic) = (CaHost::open(), tempfile::tempdir().unwrap());
     let identity = ca_host.join(&ca_host.invite("attic"), attic.path()).await.unwrap();
     assert_eq!((identity.mesh(), identity.owner()), ("home", Some(("attic", Role::Node))));
     let credentials = Identity::open(attic.path()).unwrap().credentials("attic").unwrap();
-    let judged = ca_host.cellar_credentials().verify_peer(credentials.certificate_chain(), UnixTime::now());
-    assert_eq!(judged.unwrap().name(), "attic");
+    let verdict = ca_host.cellar_credentials().verify_peer(credentials.certificate_chain(), UnixTime::now());
+    assert_eq!(verdict.unwrap().name(), "attic");
     let refused = identity.credentials("hall").unwrap_err();
     assert!(matches!(&refused, IdentityError::NoCertificate { .. }), "{refused}");
     assert!(refused.to_string().contains("qmesh ca invite hall"), "{refused}");
@@ -82,14 +82,14 @@ async fn a_new_host_becomes_a_member_and_its_key_stays_there() {
 }
 
 #[tokio::test]
-async fn a_lost_answer_costs_nothing_and_a_second_key_gets_nothing() {
+async fn a_token_can_be_retried_only_with_the_same_key() {
     let (ca_host, attic, thief) =
         (CaHost::open(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let token = ca_host.invite("attic");
     let lose_one = async {
         let arrived = ca_host.cellar.listener().accept().await.unwrap().arrival().await.unwrap();
         let Arrival::Newcomer(newcomer) = arrived else { panic!("{arrived:?}") };
-        let CertificateRequest::New(request) = newcomer.request() else { panic!("it was invited") };
+        let CertificateRequest::New(request) = newcomer.request() else { panic!("expected an invitation") };
         ca_host.issuer.admit(request).unwrap();
     };
     let (lost, ()) = tokio::join!(Identity::join(&token, attic.path()), lose_one);
@@ -106,7 +106,7 @@ async fn a_lost_answer_costs_nothing_and_a_second_key_gets_nothing() {
 }
 
 #[tokio::test]
-async fn a_host_that_was_interrupted_while_it_joined_has_its_certificate_all_the_same() {
+async fn an_interrupted_join_leaves_usable_credentials() {
     let (ca_host, attic) = (CaHost::open(), tempfile::tempdir().unwrap());
     let joined = ca_host.join(&ca_host.invite("attic"), attic.path()).await.unwrap();
     let id = joined.credentials("attic").unwrap().id();
@@ -138,7 +138,7 @@ async fn two_processes_of_one_host_may_use_a_token_at_once() {
 }
 
 #[tokio::test]
-async fn one_refusal_keeps_no_host_from_the_other_nodes_and_all_problems_are_told() {
+async fn a_refused_host_tries_the_other_nodes_and_reports_all_refusals() {
     let (ca_host, attic) = (CaHost::open(), tempfile::tempdir().unwrap());
     let second =
         endpoint(ca_host.issuer.authority().issue("loft", Role::Node).unwrap().credentials().unwrap());
@@ -158,21 +158,24 @@ async fn one_refusal_keeps_no_host_from_the_other_nodes_and_all_problems_are_tol
 
     let (used, thief) = (token, tempfile::tempdir().unwrap());
     let (joined, ()) = tokio::join!(ca_host.join(&used, thief.path()), refusing("I know nothing of it"));
-    let told = joined.unwrap_err().to_string();
-    assert!(told.contains("I know nothing of it") && told.contains("another host has used"), "{told}");
+    let message = joined.unwrap_err().to_string();
+    assert!(
+        message.contains("I know nothing of it") && message.contains("another host has used"),
+        "{message}"
+    );
 }
 
 #[tokio::test]
 async fn a_host_retries_after_a_temporary_failure() {
     let (ca_host, attic) = (CaHost::open(), tempfile::tempdir().unwrap());
-    let putting_off = async {
+    let deferring = async {
         let arrived = ca_host.cellar.listener().accept().await.unwrap().arrival().await.unwrap();
         let Arrival::Newcomer(newcomer) = arrived else { panic!("{arrived:?}") };
         newcomer.put_off("too many ask at once".to_owned()).await;
         ca_host.answer_one().await;
     };
-    let (token, there) = (ca_host.invite("attic"), attic.path());
-    let (joined, ()) = tokio::join!(Identity::join(&token, there), putting_off);
+    let (token, target) = (ca_host.invite("attic"), attic.path());
+    let (joined, ()) = tokio::join!(Identity::join(&token, target), deferring);
     joined.unwrap();
 }
 
@@ -194,7 +197,7 @@ async fn a_revoked_node_rejoins_with_a_new_token_and_a_new_key() {
 }
 
 #[tokio::test]
-async fn a_token_is_read_as_a_whole_or_not_at_all() {
+async fn a_damaged_token_is_rejected_and_a_wrapped_token_is_accepted() {
     let (ca_host, attic) = (CaHost::open(), tempfile::tempdir().unwrap());
     let token = ca_host.invite("attic");
     let join = async |token: &str| Identity::join(token, attic.path()).await.unwrap_err().to_string();
@@ -206,10 +209,10 @@ async fn a_token_is_read_as_a_whole_or_not_at_all() {
 }
 
 #[tokio::test]
-async fn a_host_tells_nothing_to_a_node_of_another_mesh() {
+async fn a_host_sends_no_request_to_a_node_of_another_mesh() {
     let (ca_host, other, attic) = (CaHost::open(), CaHost::open(), tempfile::tempdir().unwrap());
-    let there = vec![other.cellar.local_address()];
-    let token = ca_host.issuer.invite("attic", Role::Node, there).unwrap().token();
+    let target = vec![other.cellar.local_address()];
+    let token = ca_host.issuer.invite("attic", Role::Node, target).unwrap().token();
     let accepting = async { other.cellar.listener().accept().await.unwrap().arrival().await.unwrap_err() };
     let (joined, accepted) = tokio::join!(Identity::join(&token, attic.path()), accepting);
     let refused = joined.unwrap_err().to_string();
@@ -232,26 +235,28 @@ async fn a_directory_belongs_to_one_mesh() {
 async fn an_intermediate_authority_admits_and_renews_but_cannot_delegate() {
     let (ca_host, dir) = (CaHost::open(), tempfile::tempdir().unwrap());
     let home = dir.path().join("authority");
-    let below = ca_host.issuer.authority().delegate("attic", &home).unwrap();
-    assert!(below.intermediate_expires_at().unwrap() > SystemTime::now() + Duration::from_hours(24 * 364));
-    let further = below.delegate("loft", &dir.path().join("loft")).unwrap_err();
+    let intermediate = ca_host.issuer.authority().delegate("attic", &home).unwrap();
+    assert!(
+        intermediate.intermediate_expires_at().unwrap() > SystemTime::now() + Duration::from_hours(24 * 364)
+    );
+    let further = intermediate.delegate("loft", &dir.path().join("loft")).unwrap_err();
     assert!(matches!(further, IdentityError::NotTheRoot), "{further}");
 
-    let issued = below.issue("hall", Role::Node).unwrap().credentials().unwrap();
-    let judging = ca_host.cellar_credentials();
-    let peer = judging.verify_peer(issued.certificate_chain(), UnixTime::now()).unwrap();
+    let issued = intermediate.issue("hall", Role::Node).unwrap().credentials().unwrap();
+    let verifier = ca_host.cellar_credentials();
+    let peer = verifier.verify_peer(issued.certificate_chain(), UnixTime::now()).unwrap();
     assert_eq!((peer.name(), issued.certificate_chain().len()), ("hall", 2));
     let renewed = Issuer::open(&home).unwrap().renew(&peer).unwrap();
     assert_eq!((renewed.name.as_str(), renewed.role), ("hall", Role::Node));
-    assert!(issued.trusts(&below) && judging.trusts(&below));
+    assert!(issued.trusts(&intermediate) && verifier.trusts(&intermediate));
 }
 
 #[tokio::test]
-async fn a_node_whose_certificate_has_expired_asks_with_it_for_a_new_one() {
+async fn an_expired_certificate_is_renewed_only_within_the_grace_period() {
     let ca_host = CaHost::open();
     let (now, day) = (SystemTime::now(), Duration::from_hours(24));
-    let judging = ca_host.cellar_credentials();
-    for (days_ago, comes_back) in [(29, true), (31, false)] {
+    let verifier = ca_host.cellar_credentials();
+    for (days_ago, is_renewed) in [(29, true), (31, false)] {
         let mut options = IssueOptions::new("attic", Role::Node);
         (options.not_before, options.not_after) = (now - 120 * day, now - days_ago * day);
         let expired = ca_host.issuer.authority().issue_with(&options).unwrap().credentials().unwrap();
@@ -260,13 +265,13 @@ async fn a_node_whose_certificate_has_expired_asks_with_it_for_a_new_one() {
             let arrived = accept(&ca_host.cellar).await.unwrap();
             let Arrival::Newcomer(newcomer) = arrived else { panic!("{arrived:?}") };
             let CertificateRequest::Again(chain) = newcomer.request() else { panic!("{newcomer:?}") };
-            let judged = judging.verify_returning(chain, now).map_err(|refused| refused.to_string());
-            newcomer.answer(judged.map(|peer| ca_host.issuer.renew(&peer).unwrap().certificate)).await;
+            let verdict = verifier.verify_returning(chain, now).map_err(|refused| refused.to_string());
+            newcomer.answer(verdict.map(|peer| ca_host.issuer.renew(&peer).unwrap().certificate)).await;
         };
-        let there = ca_host.cellar.local_address();
-        let (answer, ()) = tokio::join!(attic.ask_for_renewal(&there), answering);
+        let target = ca_host.cellar.local_address();
+        let (answer, ()) = tokio::join!(attic.ask_for_renewal(&target), answering);
         let answer = answer.unwrap();
-        assert_eq!(answer.is_ok(), comes_back, "{answer:?}");
+        assert_eq!(answer.is_ok(), is_renewed, "{answer:?}");
         if let Err(why) = answer {
             assert!(why.starts_with("its certificate expired at"), "{why}");
         }
@@ -283,7 +288,7 @@ async fn without_a_certificate_there_is_no_session_whatever_protocol_is_offered(
         let (dialled, arrived) =
             tokio::join!(dial_self_signed(&ca_host.cellar, protocols), accept(&ca_host.cellar));
         assert!(matches!(arrived, Err(HandshakeError::Refused { .. })), "{protocols:?}: {arrived:?}");
-        assert!(ended(dialled).await, "{protocols:?}");
+        assert!(is_closed_by_node(dialled).await, "{protocols:?}");
     }
 }
 
@@ -304,21 +309,21 @@ async fn joining_is_disabled_unless_a_node_enables_it() {
 async fn a_joining_host_can_send_one_small_request_and_nothing_else() {
     let ca_host = CaHost::open();
     for request in [&b"?"[..], b"give me everything", &[7; 10_000]] {
-        let knocking = async {
+        let requesting = async {
             let connection = dial_self_signed(&ca_host.cellar, &["qmesh-join/1"]).await.unwrap();
             let (mut send, _recv) = connection.open_bi().await.unwrap();
             // The node may close the connection before everything is written.
             let _ended = send.write_all(request).await;
             let _ended = send.finish();
-            assert!(ended(Ok(connection)).await, "{} bytes", request.len());
+            assert!(is_closed_by_node(Ok(connection)).await, "{} bytes", request.len());
         };
-        let ((), arrived) = tokio::join!(knocking, accept(&ca_host.cellar));
+        let ((), arrived) = tokio::join!(requesting, accept(&ca_host.cellar));
         assert!(arrived.is_err(), "{arrived:?}");
     }
 }
 
 #[tokio::test]
-async fn a_stranger_cannot_fill_the_memory_of_a_node() {
+async fn a_node_buffers_little_from_an_unauthenticated_peer() {
     let ca_host = CaHost::open();
     let filling = async {
         let connection = dial_self_signed(&ca_host.cellar, &["qmesh-join/1"]).await.unwrap();
@@ -326,7 +331,7 @@ async fn a_stranger_cannot_fill_the_memory_of_a_node() {
         let _request = connection.open_bi().await.unwrap();
         let (mut send, _recv) = connection.open_bi().await.unwrap();
         let written = timeout(Duration::from_secs(1), send.write_all(&[0; 4 << 20])).await;
-        assert!(!matches!(written, Ok(Ok(()))), "the node has taken it all");
+        assert!(!matches!(written, Ok(Ok(()))), "the node buffered the whole write");
         let sent = connection.stats().udp_tx.bytes;
         connection.close(VarInt::from_u32(0), b"");
         sent
@@ -362,7 +367,7 @@ async fn dial_self_signed(
 }
 
 /// Whether the node closes or has refused the connection.
-async fn ended(dialled: Result<Connection, ConnectionError>) -> bool {
+async fn is_closed_by_node(dialled: Result<Connection, ConnectionError>) -> bool {
     let Ok(connection) = dialled else { return true };
     timeout(Duration::from_secs(10), connection.closed()).await.is_ok()
 }

@@ -10,8 +10,8 @@ use qmesh_transport::{
 };
 use tokio::time::{Instant, sleep};
 
-const IDLE: Duration = Duration::from_secs(1);
-const HANDSHAKE: Duration = Duration::from_secs(5);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 const fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
@@ -44,12 +44,12 @@ impl World {
 
     async fn pair(self) -> Pair {
         let (a, b) = (self.bind("a"), self.bind("b"));
-        let (dialed, accepted) = meet(&a, &b).await;
+        let (dialed, accepted) = connect_pair(&a, &b).await;
         Pair { world: self, _a: a, b, dialed: dialed.unwrap(), accepted: accepted.unwrap() }
     }
 }
 
-async fn meet(
+async fn connect_pair(
     a: &MemoryEndpoint,
     b: &MemoryEndpoint,
 ) -> (Result<Arc<dyn Session>, DialError>, Result<Arc<dyn Session>, HandshakeError>) {
@@ -58,20 +58,20 @@ async fn meet(
 }
 
 /// Sends `bytes` in one direction and waits until all of them have been read.
-async fn carry(from: &Arc<dyn Session>, to: &Arc<dyn Session>, bytes: Bytes) {
+async fn transfer(from: &Arc<dyn Session>, to: &Arc<dyn Session>, bytes: Bytes) {
     let write = async {
         let mut channel = from.open().await.unwrap();
         channel.writer.write_all(bytes.clone()).await.unwrap();
         channel.writer.finish().unwrap();
     };
     let read = async {
-        let mut heard = BytesMut::new();
+        let mut received = BytesMut::new();
         let mut channel = to.accept().await.unwrap();
-        while channel.reader.read(&mut heard, 1 << 20).await.unwrap() > 0 {}
-        heard.freeze()
+        while channel.reader.read(&mut received, 1 << 20).await.unwrap() > 0 {}
+        received.freeze()
     };
-    let ((), heard) = tokio::join!(write, read);
-    assert_eq!(heard, bytes);
+    let ((), received) = tokio::join!(write, read);
+    assert_eq!(received, bytes);
 }
 
 /// Measures how long something takes.
@@ -82,83 +82,83 @@ async fn time(work: impl Future<Output = ()>) -> Duration {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_link_delays_what_it_carries() {
+async fn a_link_delays_each_direction_separately() {
     let world = World::new(1);
     world.network.set_link_one_way("a", "b", Link::with_delay(ms(30)));
     world.network.set_link_one_way("b", "a", Link::with_delay(ms(10)));
     let start = Instant::now();
     let pair = world.pair().await;
     assert_eq!(start.elapsed(), ms(80), "two round trips");
-    assert_eq!(time(carry(&pair.dialed, &pair.accepted, Bytes::from_static(b"x"))).await, ms(30));
-    assert_eq!(time(carry(&pair.accepted, &pair.dialed, Bytes::from_static(b"x"))).await, ms(10));
+    assert_eq!(time(transfer(&pair.dialed, &pair.accepted, Bytes::from_static(b"x"))).await, ms(30));
+    assert_eq!(time(transfer(&pair.accepted, &pair.dialed, Bytes::from_static(b"x"))).await, ms(10));
     assert_eq!(pair.dialed.stats().round_trip, ms(40));
 }
 
 #[tokio::test(start_paused = true)]
-async fn losses_cost_time_and_no_bytes() {
+async fn packet_loss_delays_data_without_losing_it() {
     let pair = World::new(7).pair().await;
-    let quick = time(carry(&pair.dialed, &pair.accepted, Bytes::from(vec![7; 3 << 20]))).await;
+    let quick = time(transfer(&pair.dialed, &pair.accepted, Bytes::from(vec![7; 3 << 20]))).await;
     pair.world.network.set_link("a", "b", Link { delay: ms(5), jitter: ms(5), loss: 0.3 });
-    let slow = time(carry(&pair.dialed, &pair.accepted, Bytes::from(vec![8; 3 << 20]))).await;
+    let slow = time(transfer(&pair.dialed, &pair.accepted, Bytes::from(vec![8; 3 << 20]))).await;
     assert_eq!(quick, Duration::ZERO);
     assert!(slow > ms(100), "{slow:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_seed_determines_the_run() {
-    let course = |seed| async move {
+    let run_with_seed = |seed| async move {
         let world = World::new(seed);
         world.network.set_default_link(Link { delay: ms(5), jitter: ms(5), loss: 0.2 });
         let pair = world.pair().await;
-        time(carry(&pair.dialed, &pair.accepted, Bytes::from(vec![0; 1 << 20]))).await
+        time(transfer(&pair.dialed, &pair.accepted, Bytes::from(vec![0; 1 << 20]))).await
     };
-    let first = course(1).await;
-    assert_eq!(course(1).await, first);
-    assert_ne!(course(2).await, first);
+    let first = run_with_seed(1).await;
+    assert_eq!(run_with_seed(1).await, first);
+    assert_ne!(run_with_seed(2).await, first);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cut_link_ends_both_sides_after_the_idle_timeout() {
+async fn a_partition_closes_both_sides_after_the_idle_timeout() {
     let pair = World::new(1).pair().await;
     pair.world.network.cut("a", "b");
     let start = Instant::now();
     assert_eq!(pair.dialed.closed().await, SessionClosed::Silent);
     assert_eq!(pair.accepted.closed().await, SessionClosed::Silent);
-    assert_eq!(start.elapsed(), IDLE);
+    assert_eq!(start.elapsed(), IDLE_TIMEOUT);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_link_cut_in_one_direction_ends_the_deaf_side_first() {
+async fn a_one_way_partition_closes_the_receiving_side_first() {
     let pair = World::new(1).pair().await;
     pair.world.network.cut_one_way("a", "b");
     let start = Instant::now();
     assert_eq!(pair.accepted.closed().await, SessionClosed::Silent);
-    assert_eq!(start.elapsed(), IDLE);
+    assert_eq!(start.elapsed(), IDLE_TIMEOUT);
     assert_eq!(pair.dialed.closed().await, SessionClosed::Silent);
-    assert_eq!(start.elapsed(), 2 * IDLE);
+    assert_eq!(start.elapsed(), 2 * IDLE_TIMEOUT);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_short_cut_costs_time_and_no_bytes() {
+async fn a_short_partition_delays_data_without_losing_it() {
     let pair = World::new(1).pair().await;
     let network = pair.world.network.clone();
     network.set_link("a", "b", Link::with_delay(ms(10)));
     let cut = async {
         sleep(ms(5)).await;
         network.cut("a", "b");
-        sleep(IDLE / 2).await;
+        sleep(IDLE_TIMEOUT / 2).await;
         network.heal("a", "b");
     };
     let took =
-        time(async { tokio::join!(cut, carry(&pair.dialed, &pair.accepted, Bytes::from_static(b"x"))).0 })
+        time(async { tokio::join!(cut, transfer(&pair.dialed, &pair.accepted, Bytes::from_static(b"x"))).0 })
             .await;
-    assert_eq!(took, ms(5) + IDLE / 2 + ms(10));
-    sleep(3 * IDLE).await;
-    assert!(pair.dialed.closed().now_or_never().is_none(), "the session lives");
+    assert_eq!(took, ms(5) + IDLE_TIMEOUT / 2 + ms(10));
+    sleep(3 * IDLE_TIMEOUT).await;
+    assert!(pair.dialed.closed().now_or_never().is_none(), "the session is still open");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_close_over_a_cut_link_is_not_heard() {
+async fn a_close_does_not_cross_a_partition() {
     let pair = World::new(1).pair().await;
     pair.world.network.cut("a", "b");
     pair.dialed.close(CloseCode::SHUTDOWN, "bye");
@@ -166,23 +166,23 @@ async fn a_close_over_a_cut_link_is_not_heard() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn groups_are_cut_from_each_other_and_from_nobody_else() {
+async fn isolate_partitions_only_the_groups_from_each_other() {
     let world = World::new(1);
     let [a, b, c, d] = ["a", "b", "c", "d"].map(|name| world.bind(name));
     world.network.isolate(&[&["a", "b"], &["c"]]);
     for (from, to) in [(&a, &b), (&b, &a), (&d, &a), (&c, &d)] {
-        meet(from, to).await.0.unwrap();
+        connect_pair(from, to).await.0.unwrap();
     }
     for (from, to) in [(&a, &c), (&c, &b)] {
         let error = from.dialer().dial(&to.local_address(), None).await.unwrap_err();
         assert!(matches!(error, DialError::Unreachable(_)), "{error}");
     }
     world.network.heal_all();
-    meet(&a, &c).await.0.unwrap();
+    connect_pair(&a, &c).await.0.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dial_over_a_cut_link_fails_after_the_handshake_timeout_and_to_nobody_at_once() {
+async fn a_partitioned_dial_times_out_and_an_unbound_name_fails_at_once() {
     let world = World::new(1);
     let (a, b) = (world.bind("a"), world.bind("b"));
     world.network.cut("a", "b");
@@ -190,7 +190,7 @@ async fn a_dial_over_a_cut_link_fails_after_the_handshake_timeout_and_to_nobody_
         let error = a.dialer().dial(&address.parse().unwrap(), None).await.unwrap_err();
         assert!(matches!(error, DialError::Unreachable(_)), "{error}");
     };
-    assert_eq!(time(dial(&b.local_address().to_string())).await, HANDSHAKE);
+    assert_eq!(time(dial(&b.local_address().to_string())).await, HANDSHAKE_TIMEOUT);
     assert_eq!(time(dial("memory://nobody")).await, Duration::ZERO);
 }
 
@@ -204,7 +204,7 @@ async fn a_name_is_held_until_its_endpoint_is_dropped() {
     drop(first);
     assert!(
         world.network.bind("a", world.identity.credentials("a").unwrap()).is_err(),
-        "its dialer holds it"
+        "the dialer still holds the name"
     );
     drop(dialer);
     world.bind("a");
@@ -214,7 +214,7 @@ async fn a_name_is_held_until_its_endpoint_is_dropped() {
 async fn sessions_outlive_their_endpoints() {
     let pair = World::new(1).pair().await;
     drop(pair.b);
-    carry(&pair.dialed, &pair.accepted, Bytes::from_static(b"still here")).await;
+    transfer(&pair.dialed, &pair.accepted, Bytes::from_static(b"still here")).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -226,19 +226,19 @@ async fn another_key_under_the_same_name_resets_no_session() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_restart_behind_a_cut_link_is_learnt_when_it_heals() {
+async fn a_restart_is_detected_when_the_partition_heals() {
     let pair = World::new(1).pair().await;
     pair.world.network.cut("a", "b");
     pair.world.network.crash("b");
     let _restarted = pair.world.bind("b");
-    sleep(IDLE / 2).await;
+    sleep(IDLE_TIMEOUT / 2).await;
     assert!(pair.dialed.closed().now_or_never().is_none());
     pair.world.network.heal("a", "b");
     assert_eq!(pair.dialed.closed().await, SessionClosed::Restarted);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_crash_in_the_middle_of_a_handshake_leaves_nothing() {
+async fn a_crash_during_a_handshake_fails_both_sides() {
     let world = World::new(1);
     let (a, b) = (world.bind("a"), world.bind("b"));
     world.network.set_link("a", "b", Link::with_delay(ms(10)));
@@ -246,16 +246,16 @@ async fn a_crash_in_the_middle_of_a_handshake_leaves_nothing() {
         sleep(ms(15)).await;
         world.network.crash("b");
     };
-    let ((dialed, accepted), ()) = tokio::join!(meet(&a, &b), crash);
+    let ((dialed, accepted), ()) = tokio::join!(connect_pair(&a, &b), crash);
     dialed.unwrap_err();
     accepted.unwrap_err();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refusal_is_told_to_both_sides() {
+async fn a_refusal_is_reported_on_both_sides() {
     let (ours, theirs) = (World::new(1), World::new(1));
     let a = ours.network.bind("a", theirs.identity.credentials("a").unwrap()).unwrap();
-    let (dialed, accepted) = meet(&a, &ours.bind("b")).await;
+    let (dialed, accepted) = connect_pair(&a, &ours.bind("b")).await;
     dialed.unwrap_err();
     let refused = accepted.unwrap_err().to_string();
     assert!(refused.contains("memory://a refused us: it does not trust our authority"), "{refused}");
@@ -264,7 +264,7 @@ async fn a_refusal_is_told_to_both_sides() {
 /// Simulated time must pass much faster than real time: idle sessions run no timers, and messages run no
 /// tasks.
 #[tokio::test(start_paused = true)]
-async fn fifty_nodes_live_ten_minutes_in_seconds() {
+async fn ten_minutes_of_fifty_nodes_are_simulated_in_seconds() {
     const NODES: usize = 50;
     let world = World::new(1);
     world.network.set_default_link(Link { delay: ms(1), jitter: ms(1), loss: 0.01 });
@@ -272,7 +272,7 @@ async fn fifty_nodes_live_ten_minutes_in_seconds() {
     let mut sessions = Vec::new();
     for (n, a) in nodes.iter().enumerate() {
         for b in &nodes[..n] {
-            let (dialed, accepted) = meet(a, b).await;
+            let (dialed, accepted) = connect_pair(a, b).await;
             sessions.push((dialed.unwrap(), accepted.unwrap()));
         }
     }
@@ -280,8 +280,9 @@ async fn fifty_nodes_live_ten_minutes_in_seconds() {
     let start = Instant::now();
     while start.elapsed() < Duration::from_secs(600) {
         sleep(Duration::from_secs(10)).await;
-        let talks = sessions.iter().step_by(20).map(|(a, b)| carry(a, b, Bytes::from_static(b"gossip")));
-        futures_util::future::join_all(talks).await;
+        let transfers =
+            sessions.iter().step_by(20).map(|(a, b)| transfer(a, b, Bytes::from_static(b"gossip")));
+        futures_util::future::join_all(transfers).await;
     }
     assert!(
         sessions
@@ -294,7 +295,7 @@ async fn fifty_nodes_live_ten_minutes_in_seconds() {
 #[tokio::test(start_paused = true)]
 async fn a_link_carries_its_bandwidth_until_the_limit_is_lifted() {
     let Pair { world, dialed, accepted, .. } = &World::new(1).pair().await;
-    let megabyte = || carry(dialed, accepted, vec![7; 1_000_000].into());
+    let megabyte = || transfer(dialed, accepted, vec![7; 1_000_000].into());
     world.network.set_bandwidth("a", "b", NonZeroU64::new(100_000));
     let limited = time(megabyte()).await;
     assert!((ms(10_000)..ms(10_200)).contains(&limited), "{limited:?}");
@@ -313,6 +314,6 @@ async fn a_high_priority_waits_only_for_the_queue_of_a_saturated_link() {
     bulk.writer.set_priority(-1);
     bulk.writer.write_all(vec![7; 200_000].into()).await.unwrap();
     let _unread = accepted.accept().await.unwrap();
-    let waited = time(carry(dialed, accepted, "urgent".into())).await;
+    let waited = time(transfer(dialed, accepted, "urgent".into())).await;
     assert!((ms(20)..ms(60)).contains(&waited), "{waited:?}");
 }

@@ -40,16 +40,20 @@ async fn accept(endpoint: &QuicEndpoint) -> Result<Arc<dyn Session>, HandshakeEr
 }
 
 /// Opens a session from `a` to `b`, which listens on `address`.
-async fn meet(a: &QuicEndpoint, b: &QuicEndpoint, address: &Address) -> (Arc<dyn Session>, Arc<dyn Session>) {
+async fn connect_pair(
+    a: &QuicEndpoint,
+    b: &QuicEndpoint,
+    address: &Address,
+) -> (Arc<dyn Session>, Arc<dyn Session>) {
     let dialer = a.dialer();
     let (dialed, accepted) = tokio::join!(dialer.dial(address, None), accept(b));
     (dialed.unwrap(), accepted.unwrap())
 }
 
 #[tokio::test]
-async fn a_peer_without_a_certificate_is_refused_and_both_know() {
+async fn a_missing_certificate_is_reported_on_both_sides() {
     let endpoint = node(&identity(), "b");
-    let (dialed, accepted) = tokio::join!(stranger(&endpoint, b"qmesh/1"), accept(&endpoint));
+    let (dialed, accepted) = tokio::join!(dial_anonymously(&endpoint, b"qmesh/1"), accept(&endpoint));
     assert_eq!(alert(&dialed), Some(AlertDescription::CertificateRequired));
     let error = accepted.unwrap_err();
     assert!(
@@ -61,7 +65,7 @@ async fn a_peer_without_a_certificate_is_refused_and_both_know() {
 #[tokio::test]
 async fn a_peer_of_another_protocol_is_refused() {
     let endpoint = node(&identity(), "b");
-    let (dialed, accepted) = tokio::join!(stranger(&endpoint, b"h3"), accept(&endpoint));
+    let (dialed, accepted) = tokio::join!(dial_anonymously(&endpoint, b"h3"), accept(&endpoint));
     assert_eq!(alert(&dialed), Some(AlertDescription::NoApplicationProtocol));
     assert!(matches!(accepted.unwrap_err(), HandshakeError::Transport { .. }));
 }
@@ -72,12 +76,13 @@ async fn a_host_name_is_dialled_at_the_address_that_answers() {
     let b = node(&identity, "b");
     let client = QuicEndpoint::client(identity.client_credentials("cli").unwrap(), config()).unwrap();
     let port = b.local_address().socket().unwrap().port();
-    let (dialed, accepted) = meet(&client, &b, &format!("quic://localhost:{port}").parse().unwrap()).await;
+    let (dialed, accepted) =
+        connect_pair(&client, &b, &format!("quic://localhost:{port}").parse().unwrap()).await;
     assert_eq!((dialed.peer().name(), accepted.peer().name()), ("b", "cli"));
 }
 
 #[tokio::test]
-async fn an_endpoint_that_only_dials_is_dialled_by_nobody() {
+async fn a_dial_only_endpoint_accepts_no_peer() {
     let client = QuicEndpoint::client(identity().credentials("a").unwrap(), config()).unwrap();
     assert!(client.local_address().is_unspecified());
     client.close();
@@ -93,7 +98,7 @@ async fn an_unspecified_ipv6_address_serves_both_families_and_shows_real_address
     let port = b.local_address().socket().unwrap().port();
     let a = node(&identity, "a");
     let address = Address::quic((Ipv4Addr::LOCALHOST, port).into());
-    let (dialed, accepted) = meet(&a, &b, &address).await;
+    let (dialed, accepted) = connect_pair(&a, &b, &address).await;
     assert_eq!(accepted.remote_address(), a.local_address());
     assert_eq!(accepted.local_address(), address);
     assert_eq!(dialed.remote_address(), address);
@@ -103,13 +108,13 @@ async fn an_unspecified_ipv6_address_serves_both_families_and_shows_real_address
 async fn closing_an_endpoint_closes_its_sessions_gracefully() {
     let identity = identity();
     let (a, b) = (node(&identity, "a"), node(&identity, "b"));
-    let (dialed, accepted) = meet(&a, &b, &b.local_address()).await;
+    let (dialed, accepted) = connect_pair(&a, &b, &b.local_address()).await;
     b.close();
     b.wait_idle().await;
     let (code, reason) = (CloseCode::SHUTDOWN, "shutting down".to_owned());
     assert_eq!(accepted.closed().await, SessionClosed::Local { code, reason: reason.clone() });
-    let told = SessionClosed::Peer { code, reason };
-    assert_eq!(dialed.closed().await, told);
+    let peer_closed = SessionClosed::Peer { code, reason };
+    assert_eq!(dialed.closed().await, peer_closed);
     assert!(b.listener().accept().await.is_none());
 }
 
@@ -127,7 +132,7 @@ async fn an_endpoint_renews_its_certificate_and_keeps_its_sessions() {
     let (dialed, accepted) = tokio::join!(dialer.dial(&address, None), accept(&b));
     assert!(dialed.is_err() && accepted.is_err());
     b.renew(good.credentials().unwrap()).unwrap();
-    let (dialed, _accepted) = meet(&a, &b, &address).await;
+    let (dialed, _accepted) = connect_pair(&a, &b, &address).await;
     b.renew(good.credentials().unwrap()).unwrap();
     dialed.open().await.unwrap();
     let other = b.renew(identity.credentials("a").unwrap());
@@ -135,10 +140,10 @@ async fn an_endpoint_renews_its_certificate_and_keeps_its_sessions() {
 }
 
 #[tokio::test]
-async fn a_session_knows_its_path() {
+async fn a_session_reports_path_statistics() {
     let identity = identity();
     let (a, b) = (node(&identity, "a"), node(&identity, "b"));
-    let (dialed, _accepted) = meet(&a, &b, &b.local_address()).await;
+    let (dialed, _accepted) = connect_pair(&a, &b, &b.local_address()).await;
     let stats = dialed.stats();
     assert!(stats.bytes_sent >= 1200 && stats.bytes_received > 0 && !stats.round_trip.is_zero(), "{stats:?}");
 }
@@ -151,12 +156,12 @@ async fn a_failed_bind_reports_the_reason() {
     };
     let holder = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let taken = Address::quic(holder.local_addr().unwrap()).to_string();
-    let mut senseless = config();
-    senseless.mtu_max = 9000;
+    let mut invalid = config();
+    invalid.mtu_max = 9000;
     assert!(matches!(bind("memory://a", config()), BindError::Scheme(_)));
     assert!(matches!(bind("quic://mesh.example:0", config()), BindError::HostName(_)));
     assert!(
-        matches!(bind("quic://127.0.0.1:0", senseless), BindError::Config(error) if error.field == "mtu_max")
+        matches!(bind("quic://127.0.0.1:0", invalid), BindError::Config(error) if error.field == "mtu_max")
     );
     assert!(matches!(bind(&taken, config()), BindError::Socket { .. }));
 }
@@ -164,7 +169,7 @@ async fn a_failed_bind_reports_the_reason() {
 // === a QUIC client from outside the mesh ===
 
 /// Dials `endpoint` without a certificate, and returns the connection's close reason.
-async fn stranger(endpoint: &QuicEndpoint, protocol: &[u8]) -> ConnectionError {
+async fn dial_anonymously(endpoint: &QuicEndpoint, protocol: &[u8]) -> ConnectionError {
     let mut tls = insecure_tls::client().with_no_client_auth();
     tls.alpn_protocols = vec![protocol.to_vec()];
     let config = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).unwrap()));

@@ -46,7 +46,7 @@ async fn accept(endpoint: &StreamEndpoint) -> Result<Arc<dyn Session>, Handshake
 }
 
 /// Opens a session from `a` to `b`, which listens on `address`.
-async fn meet(
+async fn connect_pair(
     a: &StreamEndpoint,
     b: &StreamEndpoint,
     address: &Address,
@@ -68,7 +68,7 @@ async fn relay(listener: TcpListener, target: Address, silence: CancellationToke
 }
 
 #[tokio::test]
-async fn a_half_open_connection_is_noticed_as_soon_as_a_silent_session() {
+async fn a_half_open_connection_is_detected_by_the_idle_timeout() {
     let identity = identity();
     let mut config = StreamConfig::local();
     (config.idle_timeout, config.keep_alive) = (Duration::from_secs(3), Duration::from_secs(1));
@@ -79,8 +79,8 @@ async fn a_half_open_connection_is_noticed_as_soon_as_a_silent_session() {
     let (a, b) = (bind("a"), bind("b"));
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let (through, silence) = (Address::tcp(listener.local_addr().unwrap()), CancellationToken::new());
-    let talk = async {
-        let (dialed, accepted) = meet(&a, &b, &through).await;
+    let scenario = async {
+        let (dialed, accepted) = connect_pair(&a, &b, &through).await;
         tokio::time::sleep(config.idle_timeout * 2).await;
         silence.cancel();
         let began = Instant::now();
@@ -92,7 +92,7 @@ async fn a_half_open_connection_is_noticed_as_soon_as_a_silent_session() {
     };
     tokio::select! {
         () = relay(listener, b.local_address(), silence.clone()) => {}
-        () = talk => {}
+        () = scenario => {}
     }
 }
 
@@ -101,7 +101,7 @@ async fn bulk_in_one_channel_delays_no_small_call_in_another() {
     const ROUNDS: u32 = 200;
     let identity = identity();
     let (a, b) = (node(&identity, "a"), node(&identity, "b"));
-    let (dialed, accepted) = meet(&a, &b, &b.local_address()).await;
+    let (dialed, accepted) = connect_pair(&a, &b, &b.local_address()).await;
     let mut bulk = dialed.open().await.unwrap();
     bulk.writer.write_all(Bytes::from_static(b"!")).await.unwrap();
     let mut arriving = accepted.accept().await.unwrap();
@@ -132,19 +132,19 @@ async fn bulk_in_one_channel_delays_no_small_call_in_another() {
         }
         began.elapsed() / ROUNDS
     };
-    let each = tokio::select! {
-        each = calling => each,
+    let per_call = tokio::select! {
+        per_call = calling => per_call,
         ((), (), ()) = async { tokio::join!(sending, receiving, echoing) } => panic!("the session ended"),
     };
     // Waiting behind the bulk channel's whole window would take several times as long.
-    assert!(each < Duration::from_millis(20), "{each:?} for each call");
+    assert!(per_call < Duration::from_millis(20), "{per_call:?} for each call");
 }
 
 #[tokio::test]
 async fn closing_an_endpoint_closes_its_sessions_gracefully() {
     let identity = identity();
     let (a, b) = (node(&identity, "a"), node(&identity, "b"));
-    let (dialed, accepted) = meet(&a, &b, &b.local_address()).await;
+    let (dialed, accepted) = connect_pair(&a, &b, &b.local_address()).await;
     b.close();
     let (code, reason) = (CloseCode::SHUTDOWN, "shutting down".to_owned());
     assert_eq!(accepted.closed().await, SessionClosed::Local { code, reason: reason.clone() });
@@ -152,15 +152,15 @@ async fn closing_an_endpoint_closes_its_sessions_gracefully() {
     b.wait_idle().await;
     assert!(b.listener().accept().await.is_none());
     let again = StreamEndpoint::bind(&b.local_address(), identity.credentials("b").unwrap(), config());
-    assert!(again.is_ok(), "its port is free: {again:?}");
+    assert!(again.is_ok(), "the port was released: {again:?}");
 }
 
 #[tokio::test]
-async fn a_session_knows_its_path() {
+async fn a_session_reports_path_statistics() {
     let identity = identity();
     let (a, b) = (node(&identity, "a"), node(&identity, "b"));
     let port = b.local_address().socket().unwrap().port();
-    let (dialed, accepted) = meet(&a, &b, &format!("tcp://localhost:{port}").parse().unwrap()).await;
+    let (dialed, accepted) = connect_pair(&a, &b, &format!("tcp://localhost:{port}").parse().unwrap()).await;
     for session in [&dialed, &accepted] {
         let mut channel = session.open().await.unwrap();
         channel.writer.write_all(Bytes::from_static(b"hello")).await.unwrap();
@@ -187,7 +187,7 @@ async fn an_endpoint_renews_its_certificate_and_keeps_its_sessions() {
     let (dialed, accepted) = tokio::join!(dialer.dial(&address, None), accept(&b));
     assert!(dialed.is_err() && accepted.is_err());
     b.renew(good.credentials().unwrap()).unwrap();
-    let (dialed, _accepted) = meet(&a, &b, &address).await;
+    let (dialed, _accepted) = connect_pair(&a, &b, &address).await;
     b.renew(good.credentials().unwrap()).unwrap();
     dialed.open().await.unwrap();
     let other = b.renew(identity.credentials("a").unwrap());
@@ -211,8 +211,12 @@ async fn a_new_host_gets_its_certificate_and_renews_it_over_a_stream() {
 
         cellar.admit_newcomers(true);
         let answering = async {
-            let Arrival::Newcomer(newcomer) = arrival(&cellar).await else { panic!("it has a certificate") };
-            let CertificateRequest::New(request) = newcomer.request() else { panic!("it was invited") };
+            let Arrival::Newcomer(newcomer) = arrival(&cellar).await else {
+                panic!("expected a joining host")
+            };
+            let CertificateRequest::New(request) = newcomer.request() else {
+                panic!("expected an invitation")
+            };
             let certified = issuer.admit(request).unwrap();
             newcomer.answer(Ok(certified.certificate)).await;
         };
@@ -221,14 +225,14 @@ async fn a_new_host_gets_its_certificate_and_renews_it_over_a_stream() {
 
         let attic = StreamEndpoint::client(joined, config()).unwrap();
         let answering = async {
-            let Arrival::Newcomer(newcomer) = arrival(&cellar).await else { panic!("it asks for a session") };
+            let Arrival::Newcomer(newcomer) = arrival(&cellar).await else { panic!("expected a renewal") };
             assert!(matches!(newcomer.request(), CertificateRequest::Again(_)));
             newcomer.answer(Err("not today".to_owned())).await;
         };
         let there = cellar.local_address();
         let (answer, ()) = tokio::join!(attic.ask_for_renewal(&there), answering);
         assert_eq!(answer.unwrap(), Err("not today".to_owned()));
-        meet(&attic, &cellar, &there).await;
+        connect_pair(&attic, &cellar, &there).await;
     }
 }
 
@@ -241,20 +245,20 @@ async fn arrival(endpoint: &StreamEndpoint) -> Arrival {
 #[tokio::test]
 async fn a_peer_without_a_certificate_or_of_another_protocol_is_refused_and_learns_why() {
     let endpoint = node(&identity(), "b");
-    let (dialed, accepted) = tokio::join!(stranger(&endpoint, b"qmesh/1"), accept(&endpoint));
+    let (dialed, accepted) = tokio::join!(dial_anonymously(&endpoint, b"qmesh/1"), accept(&endpoint));
     assert_eq!(dialed, AlertDescription::CertificateRequired);
     let error = accepted.unwrap_err();
     assert!(
         matches!(&error, HandshakeError::Refused { reason, .. } if reason == "it presented no certificate"),
         "{error}"
     );
-    let (dialed, accepted) = tokio::join!(stranger(&endpoint, b"h2"), accept(&endpoint));
+    let (dialed, accepted) = tokio::join!(dial_anonymously(&endpoint, b"h2"), accept(&endpoint));
     assert_eq!(dialed, AlertDescription::NoApplicationProtocol);
     assert!(matches!(accepted.unwrap_err(), HandshakeError::Transport { .. }));
 }
 
 /// Dials `endpoint` without a certificate, and returns the alert that closes the connection.
-async fn stranger(endpoint: &StreamEndpoint, protocol: &[u8]) -> AlertDescription {
+async fn dial_anonymously(endpoint: &StreamEndpoint, protocol: &[u8]) -> AlertDescription {
     let mut tls = insecure_tls::client().with_no_client_auth();
     tls.alpn_protocols = vec![protocol.to_vec()];
     let target = endpoint.local_address().socket().unwrap();
@@ -272,7 +276,7 @@ async fn stranger(endpoint: &StreamEndpoint, protocol: &[u8]) -> AlertDescriptio
 // === binding ===
 
 #[tokio::test]
-async fn an_endpoint_that_only_dials_is_dialled_by_nobody() {
+async fn a_dial_only_endpoint_accepts_no_peer() {
     let client = StreamEndpoint::client(identity().credentials("a").unwrap(), config()).unwrap();
     assert!(client.local_address().is_unspecified());
     client.close();
@@ -287,12 +291,12 @@ async fn a_failed_bind_reports_the_reason() {
     };
     let holder = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let taken = Address::tcp(holder.local_addr().unwrap()).to_string();
-    let mut senseless = config();
-    senseless.send_window = 0;
+    let mut invalid = config();
+    invalid.send_window = 0;
     assert!(matches!(bind("memory://a", config()), BindError::Scheme(_)));
     assert!(matches!(bind("tcp://mesh.example:0", config()), BindError::HostName(_)));
     assert!(
-        matches!(bind("tcp://127.0.0.1:0", senseless), BindError::Config(error) if error.field == "send_window")
+        matches!(bind("tcp://127.0.0.1:0", invalid), BindError::Config(error) if error.field == "send_window")
     );
     assert!(
         matches!(bind(&taken, config()), BindError::Socket { source, .. } if source.kind() == ErrorKind::AddrInUse)

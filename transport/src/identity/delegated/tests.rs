@@ -20,25 +20,26 @@ fn the_root_extends_its_own_intermediate_for_the_same_host_and_key() {
     let (root, attic) = delegated(dir.path(), 200);
     let now = SystemTime::now();
     assert!(root.due_for_extension(now).is_none() && attic.due_for_extension(now - 30 * DAY).is_none());
-    let present = attic.due_for_extension(now).unwrap().to_owned();
+    let current_pem = attic.due_for_extension(now).unwrap().to_owned();
     let other = Authority::init(&dir.path().join("other"), "home").unwrap();
-    assert!(matches!(other.extend(&present, "attic", now), Err(IdentityError::Certificate(_))));
-    assert!(matches!(root.extend(&present, "loft", now), Err(IdentityError::Certificate(_))));
+    assert!(matches!(other.extend(&current_pem, "attic", now), Err(IdentityError::Certificate(_))));
+    assert!(matches!(root.extend(&current_pem, "loft", now), Err(IdentityError::Certificate(_))));
     let member = root.issue("attic", Role::Node).unwrap();
-    assert!(root.extend(member.certificate_pem(), "attic", now).is_err(), "a member is no authority");
-    assert!(matches!(attic.extend(&present, "attic", now), Err(IdentityError::Certificate(_))));
+    assert!(root.extend(member.certificate_pem(), "attic", now).is_err(), "a member is not a CA");
+    assert!(matches!(attic.extend(&current_pem, "attic", now), Err(IdentityError::Certificate(_))));
 
     let issuer = Issuer::open(&dir.path().join("attic/authority")).unwrap();
-    let (before, extended) = (attic.issue("loft", Role::Node).unwrap(), root.extend(&present, "attic", now));
+    let (before, extended) =
+        (attic.issue("loft", Role::Node).unwrap(), root.extend(&current_pem, "attic", now));
     attic.take_extension(&extended.unwrap()).unwrap();
-    let now_there = issuer.authority().current();
-    assert!(now_there.intermediate_expires_at().unwrap() > now + 364 * DAY);
-    assert_eq!(now_there.signer(), attic.signer());
+    let reloaded = issuer.authority().current();
+    assert!(reloaded.intermediate_expires_at().unwrap() > now + 364 * DAY);
+    assert_eq!(reloaded.signer(), attic.signer());
     assert!(issuer.renews(&before.credentials().unwrap().peer_identity(), now));
-    now_there.issue("loft", Role::Node).unwrap().credentials().unwrap();
+    reloaded.issue("loft", Role::Node).unwrap().credentials().unwrap();
 
     root.revoke("attic", Role::Node).unwrap();
-    assert!(matches!(root.extend(&present, "attic", now), Err(IdentityError::Revoked { .. })));
+    assert!(matches!(root.extend(&current_pem, "attic", now), Err(IdentityError::Revoked { .. })));
 }
 
 #[test]
@@ -46,8 +47,8 @@ fn a_host_whose_authority_has_expired_keeps_its_certificate_and_leaves_renewal_t
     let dir = tempfile::tempdir().unwrap();
     let (root, attic) = delegated(dir.path(), 366);
     let home = dir.path().join("attic");
-    let told = Identity::open(&home).unwrap().credentials("attic").unwrap_err().to_string();
-    assert!(told.contains("has expired") && told.contains("qmesh ca delegate attic"), "{told}");
+    let message = Identity::open(&home).unwrap().credentials("attic").unwrap_err().to_string();
+    assert!(message.contains("has expired") && message.contains("qmesh ca delegate attic"), "{message}");
     assert!(matches!(attic.issue("loft", Role::Node), Err(IdentityError::AuthorityEnded { .. })));
     let invited = Issuer::open(&home.join("authority")).unwrap().invite("loft", Role::Node, Vec::new());
     assert!(matches!(invited, Err(IdentityError::AuthorityEnded { .. })));
@@ -58,11 +59,11 @@ fn a_host_whose_authority_has_expired_keeps_its_certificate_and_leaves_renewal_t
         key: Some(crate::PrivateKey::from_pem(&key).unwrap()),
         ..IssueOptions::new("attic", Role::Node)
     };
-    let given = root.issue_with(&options).unwrap();
-    std::fs::write(home.join("nodes/attic/certificate.pem"), given.certificate_pem()).unwrap();
+    let from_mesh = root.issue_with(&options).unwrap();
+    std::fs::write(home.join("nodes/attic/certificate.pem"), from_mesh.certificate_pem()).unwrap();
     let identity = Identity::open(&home).unwrap();
     let credentials: Credentials = identity.credentials("attic").unwrap();
-    assert_eq!(credentials.certificate_chain(), given.credentials().unwrap().certificate_chain());
+    assert_eq!(credentials.certificate_chain(), from_mesh.credentials().unwrap().certificate_chain());
     assert!(identity.is_renewed_by_mesh("attic"));
     let newer =
         root.issue_with(&IssueOptions { not_after: SystemTime::now() + 99 * DAY, ..options }).unwrap();
@@ -83,5 +84,5 @@ fn an_expiring_authority_leaves_longer_certificates_to_the_mesh() {
     let _authorities = delegated(dir.path(), 1);
     let identity = Identity::open(dir.path().join("attic")).unwrap();
     identity.credentials("attic").unwrap();
-    assert!(!identity.is_renewed_by_mesh("attic"), "its own authority does it");
+    assert!(!identity.is_renewed_by_mesh("attic"), "the host's own CA renews the certificate");
 }

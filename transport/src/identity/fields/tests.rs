@@ -8,7 +8,7 @@ use rcgen::{
 use super::*;
 use crate::identity::{
     Authority, CertificateRefused, Credentials, Role,
-    authority::{first_certificate, sign_others},
+    authority::{first_certificate, mark_as_authority},
 };
 
 const COMMON_NAME: [u64; 4] = [2, 5, 4, 3];
@@ -91,7 +91,7 @@ fn params_for(uri: &str) -> CertificateParams {
 #[test]
 fn an_authority_with_an_unusual_subject_issues_valid_certificates() {
     let plain = || DnValue::Utf8String("plain".to_owned());
-    for (kind, value) in [
+    for (oid, value) in [
         (COMMON_NAME.to_vec(), DnValue::UniversalString("Zürich".try_into().unwrap())),
         (vec![2, 25, u64::MAX >> 1], plain()),
         (vec![2, 999, 1], plain()),
@@ -99,8 +99,8 @@ fn an_authority_with_an_unusual_subject_issues_valid_certificates() {
     ] {
         let (dir, key) = (tempfile::tempdir().unwrap(), KeyPair::generate().unwrap());
         let mut params = params_for("spiffe://house");
-        sign_others(&mut params, 1);
-        params.distinguished_name.push(DnType::from_oid(&kind), value);
+        mark_as_authority(&mut params, 1);
+        params.distinguished_name.push(DnType::from_oid(&oid), value);
         let certificate = params.self_signed(&key).unwrap();
         // Create a CA and overwrite its files, which keeps their permissions.
         Authority::init(dir.path(), "house").unwrap();
@@ -112,25 +112,25 @@ fn an_authority_with_an_unusual_subject_issues_valid_certificates() {
         let issued = first_certificate(issued.certificate_pem()).unwrap();
         let (_, member) = x509_parser::parse_x509_certificate(&issued).unwrap();
         let (_, authority) = x509_parser::parse_x509_certificate(certificate.der()).unwrap();
-        assert_eq!(member.issuer().as_raw(), authority.subject().as_raw(), "{kind:?}");
+        assert_eq!(member.issuer().as_raw(), authority.subject().as_raw(), "{oid:?}");
     }
 }
 
 #[test]
-fn an_identifier_that_is_empty_or_truncated_or_too_large_has_no_numbers() {
+fn an_empty_truncated_or_oversized_oid_does_not_decode() {
     let too_large = [vec![0x81_u8; NUMBER_BYTES_MAX], vec![0]].concat();
-    for kind in [vec![], vec![0x55, 0x84], too_large] {
-        let entry = Entry { kind: &kind, tag: None, value: &[] };
-        assert_eq!(entry.numbers(), None, "{kind:?}");
+    for oid in [vec![], vec![0x55, 0x84], too_large] {
+        let entry = Entry { oid: &oid, tag: None, value: &[] };
+        assert_eq!(entry.arcs(), None, "{oid:?}");
     }
 }
 
 #[test]
-fn an_authority_is_extended_with_a_key_that_no_member_may_have() {
+fn extending_an_authority_allows_key_types_that_members_cannot_use() {
     let dir = tempfile::tempdir().unwrap();
     let root = Authority::init(dir.path(), "house").unwrap();
     let mut params = params_for("spiffe://house/node/attic");
-    sign_others(&mut params, 0);
+    mark_as_authority(&mut params, 0);
     for algorithm in [
         &PKCS_RSA_SHA256,
         &rcgen::PKCS_RSA_SHA512,
@@ -141,8 +141,8 @@ fn an_authority_is_extended_with_a_key_that_no_member_may_have() {
         let key = CertifiableKey { algorithm, key: vec![4; 133] };
         let info = key.subject_public_key_info();
         assert!(matches!(CertifiableKey::of(&info), Err(IdentityError::UnsupportedKey)));
-        let present = params.signed_by(&key, root.issuer()).unwrap();
-        let extended = root.extend(&present.pem(), "attic", SystemTime::now()).unwrap();
+        let current_certificate = params.signed_by(&key, root.issuer()).unwrap();
+        let extended = root.extend(&current_certificate.pem(), "attic", SystemTime::now()).unwrap();
         let extended = first_certificate(&extended).unwrap();
         let (_, theirs) = x509_parser::parse_x509_certificate(&extended).unwrap();
         assert_eq!(theirs.public_key().raw, info.as_slice());
@@ -150,9 +150,9 @@ fn an_authority_is_extended_with_a_key_that_no_member_may_have() {
 }
 
 #[test]
-fn a_member_is_refused_only_for_a_key_usage_that_can_be_read() {
+fn an_unparsable_key_usage_counts_as_absent() {
     let (root, key) = (Authority::ephemeral("house").unwrap(), KeyPair::generate().unwrap());
-    for (what, usage, signs) in [
+    for (case, usage, signs) in [
         ("no bit string", vec![0x05, 0], false),
         ("cut", vec![0x03, 2, 7], false),
         ("unused bits that are set", vec![0x03, 2, 7, 0x86], false),
@@ -163,11 +163,11 @@ fn a_member_is_refused_only_for_a_key_usage_that_can_be_read() {
         let certificate = params.signed_by(&key, root.issuer()).unwrap();
         let (_, theirs) = x509_parser::parse_x509_certificate(certificate.der()).unwrap();
         let theirs = theirs.key_usage().ok().flatten().is_some_and(|usage| usage.value.key_cert_sign());
-        assert_eq!(theirs, signs, "{what}");
+        assert_eq!(theirs, signs, "{case}");
         match Credentials::from_pem(&certificate.pem(), &key.serialize_pem(), root.certificate_pem()) {
-            Ok(_) => assert!(!signs, "{what}"),
-            Err(IdentityError::Certificate(CertificateRefused::Purpose)) => assert!(signs, "{what}"),
-            Err(other) => panic!("{what}: {other}"),
+            Ok(_) => assert!(!signs, "{case}"),
+            Err(IdentityError::Certificate(CertificateRefused::Purpose)) => assert!(signs, "{case}"),
+            Err(other) => panic!("{case}: {other}"),
         }
     }
 }

@@ -16,30 +16,30 @@ const READ_MAX: usize = 64;
 pub(super) struct Lists {
     lists: Vec<RevocationList>,
     /// The numbers of the lists seen so far, including lists that added nothing.
-    read: Vec<u64>,
+    seen_numbers: Vec<u64>,
 }
 
 impl Lists {
     /// Adds a list, and returns the newly revoked owners. Returns `None` if the list is not newer and adds no
     /// revocation.
     pub(super) fn add(&mut self, list: &RevocationList) -> Option<Vec<RevokedOwner>> {
-        if !self.has_read(list.number()) {
-            let excess = (self.read.len() + 1).saturating_sub(READ_MAX);
-            self.read.drain(..excess);
-            self.read.push(list.number());
+        if !self.has_seen(list.number()) {
+            let excess = (self.seen_numbers.len() + 1).saturating_sub(READ_MAX);
+            self.seen_numbers.drain(..excess);
+            self.seen_numbers.push(list.number());
         }
         let is_known = |known: &RevocationList| known.number() >= list.number() && known.contains(list);
         if self.lists.iter().any(is_known) {
             return None;
         }
-        let is_news = |owner: &RevokedOwner| {
+        let is_newly_revoked = |owner: &RevokedOwner| {
             owner.number > 0
                 && !self
                     .lists
                     .iter()
                     .any(|known| known.revokes_since(owner.role, &owner.name, owner.number - 1))
         };
-        let news = list.revoked().filter(is_news).collect();
+        let newly_revoked = list.revoked().filter(is_newly_revoked).collect();
         self.lists.retain(|known| known.number() > list.number() || !list.contains(known));
         self.lists.push(list.clone());
         self.lists.sort_by_key(RevocationList::number);
@@ -49,7 +49,7 @@ impl Lists {
             tracing::warn!(target: "qmesh::transport", %authority, "too many copies of this authority revoke certificates: merge their lists with `qmesh ca revoke`");
         }
         self.lists.drain(..excess);
-        Some(news)
+        Some(newly_revoked)
     }
 
     /// All lists, oldest first.
@@ -62,8 +62,8 @@ impl Lists {
         self.lists.last().map_or(0, RevocationList::number)
     }
 
-    pub(super) fn has_read(&self, number: u64) -> bool {
-        self.read.contains(&number)
+    pub(super) fn has_seen(&self, number: u64) -> bool {
+        self.seen_numbers.contains(&number)
     }
 }
 
@@ -77,7 +77,7 @@ impl RevocationList {
     }
 
     /// The union of the revocations in this list and `other`.
-    pub(in crate::identity) fn united_with(&self, other: &Self) -> Revoked {
+    pub(in crate::identity) fn union_with(&self, other: &Self) -> Revoked {
         let mut revoked = self.owners().clone();
         for (owner, number) in other.owners() {
             let latest = revoked.entry(owner.clone()).or_insert(*number);

@@ -50,10 +50,10 @@ fn read_one(
 /// Renames a corrupt list to make way for a valid one. The file is kept because it may contain revocations
 /// that the valid list lacks, which an operator can still read.
 pub(in crate::identity) fn set_aside(damaged: &Path) -> Result<(), IdentityError> {
-    let kept = damaged.with_extension(format!("damaged-{}", unix_ms()));
-    let (from, to) = (damaged.display(), kept.display());
+    let backup = damaged.with_extension(format!("damaged-{}", unix_ms()));
+    let (from, to) = (damaged.display(), backup.display());
     tracing::warn!(target: "qmesh::transport", "{from} is damaged: a newer list replaces it, and it is kept as {to}");
-    fs::rename(damaged, &kept).map_err(|source| IdentityError::File { path: damaged.to_owned(), source })
+    fs::rename(damaged, &backup).map_err(|source| IdentityError::File { path: damaged.to_owned(), source })
 }
 
 impl RevocationList {
@@ -84,10 +84,10 @@ impl RevocationList {
             files::write(&older(list), list.text())?;
         }
         files::write(&path(dir, newest.authority()), newest.text())?;
-        for gone in before.iter().filter(|list| !others.contains(list)) {
-            // The previous latest list has no file under this name. Other leftovers are removed when the next
-            // list is stored.
-            drop(fs::remove_file(older(gone)));
+        for superseded in before.iter().filter(|list| !others.contains(list)) {
+            // Ignore errors: the previous latest list has no file under this name, and other leftovers are
+            // removed when the next list is stored.
+            drop(fs::remove_file(older(superseded)));
         }
         Ok(())
     }

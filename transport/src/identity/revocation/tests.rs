@@ -13,31 +13,31 @@ fn issue(authority: &Authority, name: &str) -> Credentials {
     authority.issue(name, Role::Node).unwrap().credentials().unwrap()
 }
 
-/// Whether `judging` rejects `other` because its certificate was revoked.
-fn refuses(judging: &Credentials, other: &Credentials) -> bool {
-    let judged = judging.verify_peer(other.certificate_chain(), UnixTime::now());
-    assert!(matches!(judged, Ok(_) | Err(CertificateRefused::Revoked)), "{judged:?}");
-    judged.is_err()
+/// Whether `verifier` rejects `other` because its certificate was revoked.
+fn refuses(verifier: &Credentials, other: &Credentials) -> bool {
+    let verdict = verifier.verify_peer(other.certificate_chain(), UnixTime::now());
+    assert!(matches!(verdict, Ok(_) | Err(CertificateRefused::Revoked)), "{verdict:?}");
+    verdict.is_err()
 }
 
 #[test]
 fn a_revocation_applies_only_to_certificates_issued_before_it() {
     let authority = Authority::ephemeral("dev").unwrap();
     let revocations = Revocations::default();
-    let judging = issue(&authority, "judge").with_revocations(&revocations);
+    let verifier = issue(&authority, "judge").with_revocations(&revocations);
     let mut issued = vec![issue(&authority, "lobby")];
-    // These run too quickly for timestamps to order them.
+    // Revocations and renewals alternate too quickly here for timestamps to order them.
     for _ in 0..5 {
         let list = authority.revoke("lobby", Role::Node).unwrap();
         assert_eq!(revocations.replace(&list).unwrap().len(), 1);
-        assert!(issued.iter().all(|former| refuses(&judging, former)));
+        assert!(issued.iter().all(|former| refuses(&verifier, former)));
         let renewed = issue(&authority, "lobby");
-        assert!(!refuses(&judging, &renewed));
+        assert!(!refuses(&verifier, &renewed));
         issued.push(renewed);
     }
     let client = authority.issue("lobby", Role::Client).unwrap().credentials().unwrap();
-    assert!(!refuses(&judging, &client), "the client of that name is another owner");
-    assert!(!refuses(&judging, &judging));
+    assert!(!refuses(&verifier, &client), "a client with the same name is a different owner");
+    assert!(!refuses(&verifier, &verifier));
 }
 
 #[test]
@@ -56,21 +56,24 @@ fn an_old_list_never_replaces_a_newer_one() {
     let lists = ["a", "b", "c"].map(|name| authority.revoke(name, Role::Node).unwrap());
     assert!(lists.is_sorted_by_key(RevocationList::number));
     let revocations = Revocations::default();
-    let news =
-        |list| revocations.replace(list).map(|news| news.into_iter().map(|owner| owner.name).collect());
-    assert_eq!(news(&lists[1]), Some(vec!["a".to_owned(), "b".to_owned()]));
-    assert_eq!(news(&lists[0]), None);
-    assert_eq!(news(&lists[1]), None);
-    assert_eq!(news(&lists[2]), Some(vec!["c".to_owned()]));
+    let newly_revoked = |list| {
+        revocations
+            .replace(list)
+            .map(|newly_revoked| newly_revoked.into_iter().map(|owner| owner.name).collect())
+    };
+    assert_eq!(newly_revoked(&lists[1]), Some(vec!["a".to_owned(), "b".to_owned()]));
+    assert_eq!(newly_revoked(&lists[0]), None);
+    assert_eq!(newly_revoked(&lists[1]), None);
+    assert_eq!(newly_revoked(&lists[2]), Some(vec!["c".to_owned()]));
     assert_eq!(revocations.lists(), [lists[2].clone()]);
 }
 
 #[test]
-fn only_the_whole_list_of_a_trusted_authority_is_accepted() {
+fn only_an_unmodified_list_from_a_trusted_authority_is_accepted() {
     let authority = Authority::ephemeral("dev").unwrap();
-    let judging = issue(&authority, "judge");
+    let verifier = issue(&authority, "judge");
     let text = authority.revoke("lobby", Role::Node).unwrap().text().to_owned();
-    let read = |text: &str| judging.read_revocations(text).map(|list| list.revoked().len());
+    let read = |text: &str| verifier.read_revocations(text).map(|list| list.revoked().len());
     assert_eq!(read(&text), Ok(1));
     for (changed, problem) in [
         (text.replace("node lobby", "node cellar"), RevocationError::Signature),
@@ -120,19 +123,19 @@ fn a_list_is_stored_beside_the_authority_and_damage_causes_no_lockout() {
     let dir = tempfile::tempdir().unwrap();
     let home = dir.path().join("authority");
     let authority = Authority::init(&home, "dev").unwrap();
-    let judging = issue(&authority, "judge");
+    let verifier = issue(&authority, "judge");
     let list = authority.revoke("lobby", Role::Node).unwrap();
     assert_eq!(Authority::open(&home).unwrap().revocations().unwrap(), Some(list.clone()));
-    let stored: Vec<_> = judging.stored_revocations(&home).into_iter().flatten().collect();
+    let stored: Vec<_> = verifier.stored_revocations(&home).into_iter().flatten().collect();
     assert_eq!(stored, std::slice::from_ref(&list));
 
     let path = path(&home, list.authority());
     std::fs::write(&path, "number 99999999999999999999\nhalf a fi").unwrap();
     assert!(matches!(authority.revocations(), Err(IdentityError::Revocations { .. })));
-    assert!(authority.revoke("cellar", Role::Node).is_err(), "it would forget the others");
+    assert!(authority.revoke("cellar", Role::Node).is_err(), "revoking would lose earlier revocations");
     let renewed = issue(&authority, "lobby");
-    assert!(!list.revokes(&renewed.peer_identity()), "new certificates are valid all the same");
-    judging.store_revocations(&list, &home).unwrap();
+    assert!(!list.revokes(&renewed.peer_identity()), "new certificates are still valid");
+    verifier.store_revocations(&list, &home).unwrap();
     assert_eq!(authority.revocations().unwrap(), Some(list), "a good list replaces a damaged one");
 }
 
@@ -158,16 +161,16 @@ fn an_identity_does_not_renew_a_revoked_certificate() {
 fn certificates_issued_by_a_revoked_host_are_rejected_too() {
     let dir = tempfile::tempdir().unwrap();
     let root = Authority::init(&dir.path().join("root"), "dev").unwrap();
-    let below = root.delegate("cellar", &dir.path().join("cellar")).unwrap();
+    let intermediate = root.delegate("cellar", &dir.path().join("cellar")).unwrap();
     let revocations = Revocations::default();
-    let judging = issue(&root, "judge").with_revocations(&revocations);
-    let attic = issue(&below, "attic");
-    assert!(!refuses(&judging, &attic));
-    assert!(matches!(below.revoke("judge", Role::Node), Err(IdentityError::NotTheRoot)));
+    let verifier = issue(&root, "judge").with_revocations(&revocations);
+    let attic = issue(&intermediate, "attic");
+    assert!(!refuses(&verifier, &attic));
+    assert!(matches!(intermediate.revoke("judge", Role::Node), Err(IdentityError::NotTheRoot)));
     revocations.replace(&root.revoke("cellar", Role::Node).unwrap()).unwrap();
-    assert!(refuses(&judging, &attic));
+    assert!(refuses(&verifier, &attic));
     let again = root.delegate("cellar", &dir.path().join("again")).unwrap();
-    assert!(!refuses(&judging, &issue(&again, "attic")));
+    assert!(!refuses(&verifier, &issue(&again, "attic")));
 }
 
 #[test]
@@ -213,7 +216,7 @@ fn revocations_by_two_copies_of_an_authority_are_merged() {
         list
     });
     let unions = [office.merge_revocations(&newer).unwrap(), safe.merge_revocations(&older).unwrap()];
-    assert_eq!(unions[0], unions[1], "both copies make the same list");
+    assert_eq!(unions[0], unions[1], "both copies sign the same list");
     assert_eq!(names(&unions[0]), ["attic", "cellar"]);
     assert!(unions[0].number() > newer.number());
     assert_eq!(office.revocations().unwrap(), Some(unions[0].clone()));
@@ -223,7 +226,7 @@ fn revocations_by_two_copies_of_an_authority_are_merged() {
 }
 
 #[test]
-fn a_node_forgets_no_revocation_because_of_a_newer_list() {
+fn a_newer_list_never_undoes_a_revocation() {
     let dir = tempfile::tempdir().unwrap();
     let [office, safe] = two_copies(dir.path());
     let victims = ["attic", "cellar"].map(|name| issue(&office, name));
@@ -234,25 +237,25 @@ fn a_node_forgets_no_revocation_because_of_a_newer_list() {
     let data = dir.path().join("data");
     for order in [[&older, &newer], [&newer, &older]] {
         let revocations = Revocations::default();
-        let judging = issue(&office, "judge").with_revocations(&revocations);
+        let verifier = issue(&office, "judge").with_revocations(&revocations);
         for list in order {
             assert!(revocations.lack(list.authority(), list.number(), true));
             assert_eq!(revocations.replace(list).unwrap().len(), 1);
             assert!(!revocations.lack(list.authority(), list.number(), true));
-            judging.store_revocations(list, &data).unwrap();
+            verifier.store_revocations(list, &data).unwrap();
         }
-        assert!(victims.iter().all(|victim| refuses(&judging, victim)));
+        assert!(victims.iter().all(|victim| refuses(&verifier, victim)));
         assert_eq!(revocations.lists(), [older.clone(), newer.clone()]);
 
         let restarted = Revocations::default();
-        for stored in judging.stored_revocations(&data) {
+        for stored in verifier.stored_revocations(&data) {
             restarted.replace(&stored.unwrap());
         }
         assert_eq!(restarted.lists(), [older.clone(), newer.clone()]);
-        assert_eq!(revocations.replace(&union).unwrap(), [], "nothing new, but one list for two");
+        assert_eq!(revocations.replace(&union).unwrap(), [], "the union revokes nothing new");
         assert_eq!(revocations.lists(), std::slice::from_ref(&union));
-        judging.store_revocations(&union, &data).unwrap();
-        assert_eq!(judging.stored_revocations(&data).len(), 1);
+        verifier.store_revocations(&union, &data).unwrap();
+        assert_eq!(verifier.stored_revocations(&data).len(), 1);
         std::fs::remove_dir_all(&data).unwrap();
     }
 }
@@ -272,11 +275,11 @@ fn nothing_is_reissued_while_revocations_are_unknown_and_no_list_is_lost() {
     let file = path(&home, list.authority());
     std::fs::write(&file, "half a fi").unwrap();
 
-    let told = issuer.renew(&lobby.peer_identity()).unwrap_err().to_string();
-    assert!(told.contains("is damaged; `qmesh ca revoke --node HOST:PORT`"), "{told}");
+    let message = issuer.renew(&lobby.peer_identity()).unwrap_err().to_string();
+    assert!(message.contains("is damaged; `qmesh ca revoke --node HOST:PORT`"), "{message}");
     assert!(matches!(issuer.admit(&invited), Err(AdmitError::Identity(IdentityError::Revocations { .. }))));
     let kept = identity.credentials("lobby").unwrap();
-    assert_eq!(kept.certificate_chain(), lobby.certificate_chain(), "it is good as long as it lasts");
+    assert_eq!(kept.certificate_chain(), lobby.certificate_chain(), "the certificate stays in use");
 
     issuer.authority().merge_revocations(&list).unwrap();
     issuer.renew(&lobby.peer_identity()).unwrap();
@@ -357,5 +360,5 @@ fn a_renewal_by_an_authority_that_missed_a_revocation_is_still_revoked() {
     let renewed = Credentials::from_pem(&renewed, &thief.key().to_pem(), thief.authority_pem()).unwrap();
     assert!(list.revokes(&renewed.peer_identity()));
     let invited = issue(safe.authority(), "thief");
-    assert!(!list.revokes(&invited.peer_identity()), "a new key is another matter");
+    assert!(!list.revokes(&invited.peer_identity()), "a new key is not revoked");
 }

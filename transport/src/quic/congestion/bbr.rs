@@ -11,7 +11,7 @@ use quinn::congestion::{BbrConfig, Controller, ControllerFactory};
 use quinn_proto::RttEstimator;
 
 /// Loss is heavy if a round trip loses more than one in this many bytes, and more than a few packets.
-const BYTES_PER_LOST: u64 = 16;
+const HEAVY_LOSS_DIVISOR: u64 = 16;
 const FEW_PACKETS_BYTES: u64 = 6000;
 /// The lowest cap. It holds two of the largest packets.
 const CAP_BYTES_MIN: u64 = 16 * 1024;
@@ -27,23 +27,23 @@ struct CappedBbr {
 /// One round trip. It ends when a packet sent after its start is acknowledged.
 #[derive(Clone, Copy)]
 struct Round {
-    began: Instant,
+    started_at: Instant,
     delivered: u64,
     lost: u64,
 }
 
 impl Round {
-    const fn new(began: Instant) -> Self {
-        Self { began, delivered: 0, lost: 0 }
+    const fn new(started_at: Instant) -> Self {
+        Self { started_at, delivered: 0, lost: 0 }
     }
 
     /// Computes the cap after this round, given the `window` used in it. An outage delivers nothing, so it
     /// gives no information about the path's capacity.
     fn next_cap(&self, cap: u64, window: u64) -> u64 {
-        if self.lost > FEW_PACKETS_BYTES.max((self.delivered + self.lost) / BYTES_PER_LOST) {
+        if self.lost > FEW_PACKETS_BYTES.max((self.delivered + self.lost) / HEAVY_LOSS_DIVISOR) {
             self.delivered.max(window / 2).max(CAP_BYTES_MIN)
         } else {
-            cap.saturating_add(cap / BYTES_PER_LOST)
+            cap.saturating_add(cap / HEAVY_LOSS_DIVISOR)
         }
     }
 }
@@ -65,7 +65,7 @@ impl Controller for CappedBbr {
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, app_limited: bool, rtt: &RttEstimator) {
         self.bbr.on_ack(now, sent, bytes, app_limited, rtt);
         self.round.delivered += bytes;
-        if sent > self.round.began {
+        if sent > self.round.started_at {
             self.cap = std::mem::replace(&mut self.round, Round::new(now)).next_cap(self.cap, self.window());
         }
     }
@@ -106,8 +106,8 @@ mod tests {
 
     #[test]
     fn only_heavy_loss_lowers_the_cap() {
-        let began = tokio::time::Instant::now().into_std();
-        let after = |delivered, lost| Round { began, delivered, lost }.next_cap(1_600_000, 1_600_000);
+        let started_at = tokio::time::Instant::now().into_std();
+        let after = |delivered, lost| Round { started_at, delivered, lost }.next_cap(1_600_000, 1_600_000);
         assert_eq!(after(1_000_000, 300_000), 1_000_000);
         assert_eq!(after(1_000_000, 30_000), 1_700_000, "random loss");
         assert_eq!(after(1200, 1200), 1_700_000, "one packet of an idle session");

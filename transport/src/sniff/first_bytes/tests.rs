@@ -26,8 +26,8 @@ fn hello(protocols: &[&str]) -> Vec<u8> {
 
 /// Feeds `bytes` one at a time. Returns how many were needed for detection, and the detected protocol.
 fn read_slowly(bytes: &[u8], programs: &[&[u8]]) -> (usize, DetectedProtocol) {
-    let wishes = (0..=bytes.len()).map(|length| (length, read(&bytes[..length], programs)));
-    wishes
+    let results = (0..=bytes.len()).map(|length| (length, read(&bytes[..length], programs)));
+    results
         .into_iter()
         .find(|(_, detected)| *detected != DetectedProtocol::Undecided)
         .unwrap_or((bytes.len(), DetectedProtocol::Undecided))
@@ -62,7 +62,7 @@ fn an_oversized_or_non_client_hello_tls_record_is_classified_immediately() {
 }
 
 #[test]
-fn http_is_a_page_or_the_upgrade_of_a_node() {
+fn a_nodes_websocket_upgrade_is_distinguished_from_other_http() {
     let upgrade = "GET /any HTTP/1.1\r\nHost: a\r\nupgrade: WebSocket\r\nConnection: Upgrade\r\n\
                    Sec-WebSocket-Protocol: chat, qmesh-node.v1\r\n\r\n";
     for (request, detected) in [
@@ -80,7 +80,7 @@ fn http_is_a_page_or_the_upgrade_of_a_node() {
 }
 
 #[test]
-fn a_frame_of_gopher_pipe_is_known_by_its_type() {
+fn gopher_pipe_is_detected_by_its_frame_type() {
     for kind in 1..=6 {
         assert_eq!(read(&[kind], &[]), DetectedProtocol::GopherPipe);
     }

@@ -15,7 +15,7 @@ use crate::{Authority, Identity};
 /// Keeps a copy of everything that is written.
 struct Tapped {
     stream: DuplexStream,
-    heard: Arc<Mutex<Vec<u8>>>,
+    captured: Arc<Mutex<Vec<u8>>>,
 }
 
 impl AsyncRead for Tapped {
@@ -31,7 +31,7 @@ impl AsyncRead for Tapped {
 impl AsyncWrite for Tapped {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let written = std::task::ready!(Pin::new(&mut self.stream).poll_write(cx, bytes));
-        self.heard.lock().extend(&bytes[..*written.as_ref().unwrap_or(&0)]);
+        self.captured.lock().extend(&bytes[..*written.as_ref().unwrap_or(&0)]);
         Poll::Ready(written)
     }
 
@@ -46,16 +46,16 @@ impl AsyncWrite for Tapped {
 
 /// Exchanges data in both directions over one stream, and returns what an eavesdropper saw. The arguments are
 /// the process ids that the dialer and the acceptor see at the other end.
-async fn overheard(dialer: Option<u32>, acceptor: Option<u32>) -> Vec<u8> {
+async fn capture_traffic(dialer: Option<u32>, acceptor: Option<u32>) -> Vec<u8> {
     let mesh = Identity::issued_by(&Authority::ephemeral("test").unwrap());
     let [ours, theirs] = ["a", "b"].map(|name| {
         Sessions::new(Arc::new(Tls::new(mesh.credentials(name).unwrap())), StreamConfig::local())
     });
     let address = Address::unix("/a");
     let ends = |process| Ends { local: address.clone(), remote: address.clone(), process };
-    let heard = Arc::new(Mutex::new(Vec::new()));
+    let captured = Arc::new(Mutex::new(Vec::new()));
     let (near, far) = duplex(1000);
-    let [near, far] = [near, far].map(|stream| Box::new(Tapped { stream, heard: Arc::clone(&heard) }));
+    let [near, far] = [near, far].map(|stream| Box::new(Tapped { stream, captured: Arc::clone(&captured) }));
     let (dialed, accepted) = tokio::join!(
         ours.dial_over(near, ends(dialer), &address, None),
         theirs.accept_over(far, ends(acceptor)),
@@ -67,17 +67,17 @@ async fn overheard(dialer: Option<u32>, acceptor: Option<u32>) -> Vec<u8> {
         to.accept().await.unwrap().reader.read(&mut buffer, 100).await.unwrap();
         assert_eq!(buffer, "a secret");
     }
-    std::mem::take(&mut *heard.lock())
+    std::mem::take(&mut *captured.lock())
 }
 
 #[tokio::test]
-async fn only_processes_that_see_each_other_skip_encryption() {
+async fn only_directly_connected_processes_skip_encryption() {
     let own = Some(std::process::id());
     for (dialer, acceptor, secrets) in
         [(own, own, 2), (own, Some(1), 0), (Some(1), own, 0), (own, None, 0), (None, own, 0), (None, None, 0)]
     {
-        let heard = overheard(dialer, acceptor).await;
-        let found = heard.windows(8).filter(|bytes| *bytes == b"a secret").count();
+        let captured = capture_traffic(dialer, acceptor).await;
+        let found = captured.windows(8).filter(|bytes| *bytes == b"a secret").count();
         assert_eq!(found, secrets, "{dialer:?} {acceptor:?}");
     }
 }

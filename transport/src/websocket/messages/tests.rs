@@ -23,8 +23,8 @@ async fn bytes_arrive_in_order_however_they_are_split() {
     let sent: Vec<u8> = (0..300_000_u32).map(|number| number.to_le_bytes()[0]).collect();
     let expected = sent.clone();
     let writing = async {
-        for part in sent.chunks(70_001) {
-            client.write_all(part).await.unwrap();
+        for chunk in sent.chunks(70_001) {
+            client.write_all(chunk).await.unwrap();
         }
         client.shutdown().await.unwrap();
         client
@@ -45,10 +45,10 @@ async fn an_idle_connection_is_pinged() {
     let mut frame = [0; 6];
     tokio::select! {
         biased;
-        _ = client.read_u8() => panic!("nobody sends anything"),
+        _ = client.read_u8() => panic!("the server sent no data"),
         read = server.read_exact(&mut frame) => drop(read.unwrap()),
     }
-    assert_eq!((frame[0], started.elapsed().as_secs()), (0x89, 25), "a ping, and nothing before it");
+    assert_eq!((frame[0], started.elapsed().as_secs()), (0x89, 25), "the first frame is a ping");
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@ use futures_util::{FutureExt, future::join_all};
 use qmesh_transport::{Channel, CloseCode, ReadError, ResetCode, Session, WriteError};
 use tokio::time::timeout;
 
-use super::{Fixture, Pair, read_all, sessions::Task, talk};
+use super::{Fixture, Pair, assert_delivers, read_all, sessions::WakeFlag};
 
 const CODE: ResetCode = ResetCode(77);
 
@@ -17,8 +17,8 @@ fn bytes(length: usize) -> Bytes {
 
 /// Echoes everything received on a channel.
 async fn echo(mut channel: Channel) {
-    let heard = read_all(&mut channel.reader).await.unwrap();
-    channel.writer.write_all(heard).await.unwrap();
+    let received = read_all(&mut channel.reader).await.unwrap();
+    channel.writer.write_all(received).await.unwrap();
     channel.writer.finish().unwrap();
 }
 
@@ -40,7 +40,7 @@ pub(crate) async fn a_half_close_ends_one_direction_only(fixture: &impl Fixture)
     let (mut ours, mut theirs) = pair.channel().await;
     ours.writer.finish().unwrap();
     assert_eq!(read_all(&mut theirs.reader).await.unwrap(), "");
-    assert_eq!(read_all(&mut theirs.reader).await.unwrap(), "", "the end stays the end");
+    assert_eq!(read_all(&mut theirs.reader).await.unwrap(), "", "the end of the stream repeats");
     theirs.writer.write_all(Bytes::from_static(b"still here")).await.unwrap();
     theirs.writer.finish().unwrap();
     assert_eq!(read_all(&mut ours.reader).await.unwrap(), "still here");
@@ -49,7 +49,7 @@ pub(crate) async fn a_half_close_ends_one_direction_only(fixture: &impl Fixture)
 pub(crate) async fn a_large_transfer_arrives_whole(fixture: &impl Fixture) {
     let pair = Pair::new(fixture).await;
     let (mut ours, mut theirs) = pair.channel().await;
-    let sent = bytes(10 * fixture_stall(fixture) + 1);
+    let sent = bytes(10 * stall_bytes_max(fixture) + 1);
     let write = async {
         ours.writer.write_all(sent.clone()).await.unwrap();
         ours.writer.finish().unwrap();
@@ -58,14 +58,14 @@ pub(crate) async fn a_large_transfer_arrives_whole(fixture: &impl Fixture) {
     assert_eq!(received.unwrap(), sent);
 }
 
-fn fixture_stall<F: Fixture>(_fixture: &F) -> usize {
+fn stall_bytes_max<F: Fixture>(_fixture: &F) -> usize {
     F::STALL_BYTES_MAX
 }
 
-pub(crate) async fn what_was_delivered_outlives_the_session(fixture: &impl Fixture) {
+pub(crate) async fn delivered_data_is_readable_after_the_session_closes(fixture: &impl Fixture) {
     let pair = Pair::new(fixture).await;
     let (mut ours, mut theirs) = pair.channel().await;
-    let sent = bytes(fixture_stall(fixture) / 10);
+    let sent = bytes(stall_bytes_max(fixture) / 10);
     ours.writer.write_all(sent.clone()).await.unwrap();
     ours.writer.finish().unwrap();
     ours.writer.delivered().await;
@@ -83,11 +83,11 @@ pub(crate) async fn a_reset_reaches_the_reader_with_its_code(fixture: &impl Fixt
     assert_eq!(
         read_all(&mut theirs.reader).await,
         Err(ReadError::Reset(CODE)),
-        "a reset is not followed by an end"
+        "a second read reports the reset again"
     );
 }
 
-pub(crate) async fn a_reset_after_the_end_takes_nothing_back(fixture: &impl Fixture) {
+pub(crate) async fn a_reset_after_finish_has_no_effect(fixture: &impl Fixture) {
     let pair = Pair::new(fixture).await;
     let (mut ours, mut theirs) = pair.channel().await;
     let whole = bytes(16 * 1024);
@@ -106,7 +106,7 @@ pub(crate) async fn a_stop_reaches_the_writer_with_its_code(fixture: &impl Fixtu
     assert_eq!(ours.writer.write_all(Bytes::from_static(b"x")).await, Err(WriteError::Stopped(CODE)));
 }
 
-pub(crate) async fn a_reader_that_stopped_reads_no_more(fixture: &impl Fixture) {
+pub(crate) async fn reading_after_stop_fails(fixture: &impl Fixture) {
     let pair = Pair::new(fixture).await;
     let (mut ours, mut theirs) = pair.channel().await;
     ours.writer.write_all(Bytes::from_static(b"unread")).await.unwrap();
@@ -114,7 +114,7 @@ pub(crate) async fn a_reader_that_stopped_reads_no_more(fixture: &impl Fixture) 
     assert_eq!(read_all(&mut theirs.reader).await, Err(ReadError::Stopped));
 }
 
-pub(crate) async fn a_writer_that_ended_writes_no_more(fixture: &impl Fixture) {
+pub(crate) async fn writing_after_finish_or_reset_fails(fixture: &impl Fixture) {
     let pair = Pair::new(fixture).await;
     let (mut finished, _theirs) = pair.channel().await;
     finished.writer.finish().unwrap();
@@ -143,7 +143,7 @@ pub(crate) async fn a_reader_dropped_early_stops_the_writer(fixture: &impl Fixtu
     drop(theirs.writer);
 }
 
-pub(crate) async fn a_stalled_reader_stops_its_writer_and_nobody_else<F: Fixture>(fixture: &F) {
+pub(crate) async fn a_stalled_reader_blocks_only_its_own_channel<F: Fixture>(fixture: &F) {
     let pair = Pair::new(fixture).await;
     let (mut ours, mut theirs) = pair.channel().await;
     let mut written = 0;
@@ -151,15 +151,15 @@ pub(crate) async fn a_stalled_reader_stops_its_writer_and_nobody_else<F: Fixture
     // The session responds quickly, so a writer that blocks this long is blocked by flow control.
     while timeout(Duration::from_millis(200), ours.writer.write_all(chunk.clone())).await.is_ok() {
         written += chunk.len();
-        assert!(written <= F::STALL_BYTES_MAX, "{written} bytes were taken and none was read");
+        assert!(written <= F::STALL_BYTES_MAX, "{written} bytes were accepted while the reader stalled");
     }
-    talk(&pair.dialed, &pair.accepted, "another channel").await;
-    talk(&pair.accepted, &pair.dialed, "and another direction").await;
+    assert_delivers(&pair.dialed, &pair.accepted, "another channel").await;
+    assert_delivers(&pair.accepted, &pair.dialed, "and another direction").await;
     ours.writer.reset(CODE);
     while theirs.reader.read(&mut BytesMut::new(), 1 << 20).await.is_ok() {}
 }
 
-pub(crate) async fn a_thousand_channels_at_once_keep_their_bytes_apart(fixture: &impl Fixture) {
+pub(crate) async fn a_thousand_concurrent_channels_do_not_mix_their_data(fixture: &impl Fixture) {
     const CHANNELS: u32 = 1000;
     let pair = Pair::new(fixture).await;
     let accepted = Arc::clone(&pair.accepted);
@@ -183,7 +183,7 @@ async fn call(session: &Arc<dyn Session>, number: u32) {
     assert_eq!(read_all(&mut channel.reader).await.unwrap(), text);
 }
 
-pub(crate) async fn a_channel_beyond_the_limit_waits_until_others_are_over<F: Fixture>(fixture: &F) {
+pub(crate) async fn opening_beyond_the_limit_waits_for_a_channel_to_close<F: Fixture>(fixture: &F) {
     let pair = Pair::new(fixture).await;
     let mut open = Vec::new();
     for _ in 0..F::CHANNELS_MAX {
@@ -191,9 +191,9 @@ pub(crate) async fn a_channel_beyond_the_limit_waits_until_others_are_over<F: Fi
         channel.writer.write_all(Bytes::from_static(b"x")).await.unwrap();
         open.push((channel, pair.accepted.accept().await.unwrap()));
     }
-    let task = Arc::new(Task::default());
+    let task = Arc::new(WakeFlag::default());
     assert!(pair.dialed.open().poll_unpin(&mut Context::from_waker(&Arc::clone(&task).into())).is_pending());
-    assert_eq!(Arc::strong_count(&task), 1, "the session still has the waker of a wait that was given up");
+    assert_eq!(Arc::strong_count(&task), 1, "the session still has the waker of a cancelled open");
     drop(open);
     pair.dialed.open().await.unwrap();
 }

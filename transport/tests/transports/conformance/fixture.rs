@@ -16,7 +16,7 @@ pub(crate) trait Fixture: Default {
     /// Maximum number of bytes that a writer can write while its reader stalls.
     const STALL_BYTES_MAX: usize;
     /// The idle timeout of a session.
-    const IDLE: Duration;
+    const IDLE_TIMEOUT: Duration;
     /// The close reasons of a session whose peer was killed, and of one whose peer has since restarted.
     const KILLED: SessionClosed = SessionClosed::Silent;
     const RESTARTED: SessionClosed = SessionClosed::Restarted;
@@ -24,7 +24,7 @@ pub(crate) trait Fixture: Default {
     const SHOWS_DIALERS_ADDRESS: bool = true;
 
     /// Whether a dial error means that nothing is listening.
-    fn is_nobody(error: &DialError) -> bool {
+    fn is_not_listening(error: &DialError) -> bool {
         matches!(error, DialError::Unreachable(_) | DialError::NobodyListens(_))
     }
 
@@ -35,7 +35,7 @@ pub(crate) trait Fixture: Default {
     fn rebind(&self, crashed: &Address, credentials: Credentials) -> Endpoint;
 
     /// Returns an address where nothing is listening.
-    fn nowhere(&self) -> Address;
+    fn unused_address(&self) -> Address;
 
     /// Dials `address` and stops responding in the middle of the handshake.
     fn stall_handshake(&self, address: &Address) -> impl Future<Output = ()>;
@@ -88,7 +88,7 @@ impl Endpoint {
     }
 
     /// Lets `other` dial this endpoint, and returns both results: the dialer's and ours.
-    pub(crate) async fn meet(
+    pub(crate) async fn connect_from(
         &self,
         other: &Self,
         expected: Option<NodeId>,
@@ -102,7 +102,7 @@ impl Pair {
     pub(crate) async fn new(fixture: &impl Fixture) -> Self {
         let mesh = mesh();
         let (a, b) = ["a", "b"].map(|name| fixture.bind(name, mesh.credentials(name).unwrap())).into();
-        let (dialed, accepted) = b.meet(&a, None).await;
+        let (dialed, accepted) = b.connect_from(&a, None).await;
         Self { a, b, dialed: dialed.unwrap(), accepted: accepted.unwrap() }
     }
 
@@ -123,7 +123,7 @@ pub(crate) fn mesh() -> Identity {
 }
 
 /// Limits the time of a test, so that one that hangs fails.
-pub(crate) fn within<T>(test: impl Future<Output = T>) -> Pin<Box<impl Future<Output = T>>> {
+pub(crate) fn with_timeout<T>(test: impl Future<Output = T>) -> Pin<Box<impl Future<Output = T>>> {
     Box::pin(async { timeout(Duration::from_secs(60), test).await.expect("the test hangs") })
 }
 
@@ -135,7 +135,7 @@ pub(crate) async fn read_all(reader: &mut ChannelReader) -> Result<Bytes, ReadEr
 }
 
 /// Sends `text` from `from` to `to` on a new channel, and checks that it arrives.
-pub(crate) async fn talk(from: &Arc<dyn Session>, to: &Arc<dyn Session>, text: &'static str) {
+pub(crate) async fn assert_delivers(from: &Arc<dyn Session>, to: &Arc<dyn Session>, text: &'static str) {
     let mut channel = from.open().await.unwrap();
     channel.writer.write_all(Bytes::from_static(text.as_bytes())).await.unwrap();
     channel.writer.finish().unwrap();

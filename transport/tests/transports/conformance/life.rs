@@ -13,8 +13,7 @@ struct EndpointRuntime(Option<Runtime>);
 impl Drop for EndpointRuntime {
     fn drop(&mut self) {
         let runtime = self.0.take().unwrap();
-        // Shutting down a runtime blocks on its threads, which is not allowed in an asynchronous
-        // task.
+        // Shut down on another thread: a shutdown blocks, which is not allowed in an asynchronous task.
         std::thread::spawn(|| runtime.shutdown_timeout(Duration::from_secs(1))).join().unwrap();
     }
 }
@@ -27,6 +26,6 @@ pub(crate) fn bind_in_runtime(bind: impl FnOnce() -> (Arc<dyn Listener>, Arc<dyn
         bind()
     };
     let handle = runtime.handle().clone();
-    let life = EndpointRuntime(Some(runtime));
-    Endpoint { listener, dialer, runtime: handle, kill: Box::new(move || drop(life)) }
+    let owned_runtime = EndpointRuntime(Some(runtime));
+    Endpoint { listener, dialer, runtime: handle, kill: Box::new(move || drop(owned_runtime)) }
 }

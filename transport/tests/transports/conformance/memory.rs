@@ -23,7 +23,7 @@ impl Default for MemoryFixture {
 impl Fixture for MemoryFixture {
     const CHANNELS_MAX: usize = 1024;
     const STALL_BYTES_MAX: usize = WINDOW as usize;
-    const IDLE: Duration = Duration::from_secs(1);
+    const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
     fn bind(&self, name: &str, credentials: Credentials) -> Endpoint {
         let endpoint = self.0.bind(name, credentials).unwrap();
@@ -41,7 +41,7 @@ impl Fixture for MemoryFixture {
         self.bind(name, credentials)
     }
 
-    fn nowhere(&self) -> Address {
+    fn unused_address(&self) -> Address {
         Address::memory("nowhere")
     }
 

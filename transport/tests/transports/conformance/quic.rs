@@ -18,7 +18,7 @@ fn config() -> QuicConfig {
     config.channel_window = 64 * 1024;
     config.channels_max = 1024;
     config.send_window = 256 * 1024;
-    config.idle_timeout = QuicFixture::IDLE;
+    config.idle_timeout = QuicFixture::IDLE_TIMEOUT;
     config
 }
 
@@ -32,8 +32,8 @@ fn bind(address: &Address, credentials: Credentials) -> Endpoint {
 impl Fixture for QuicFixture {
     const CHANNELS_MAX: usize = 1024;
     const STALL_BYTES_MAX: usize = (64 + 256) * 1024;
-    /// A busy machine may pause for a second.
-    const IDLE: Duration = Duration::from_secs(4);
+    /// Long, because a busy machine may pause for a second.
+    const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 
     fn bind(&self, _name: &str, credentials: Credentials) -> Endpoint {
         bind(&"quic://127.0.0.1:0".parse().unwrap(), credentials)
@@ -43,7 +43,7 @@ impl Fixture for QuicFixture {
         bind(crashed, credentials)
     }
 
-    fn nowhere(&self) -> Address {
+    fn unused_address(&self) -> Address {
         // A socket that is never read. Its port stays in use until the process exits.
         let socket = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let address = Address::quic(socket.local_addr().unwrap());

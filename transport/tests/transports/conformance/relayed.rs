@@ -1,4 +1,4 @@
-//! Relayed sessions under test. An in-memory session of another mesh stands in for the relay.
+//! Relayed sessions under test. An in-memory session of another mesh, the carrier, stands in for the relay.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,7 +8,7 @@ use qmesh_transport::{
     Session, SessionClosed,
 };
 
-use super::{Endpoint, Fixture, MemoryFixture, TcpFixture, mesh, tcp::config, websocket::mesh_offer};
+use super::{Endpoint, Fixture, MemoryFixture, TcpFixture, mesh, tcp::config, websocket::mesh_client_hello};
 
 pub(crate) struct RelayedFixture {
     network: MemoryFixture,
@@ -38,7 +38,7 @@ impl Default for RelayedFixture {
 impl Fixture for RelayedFixture {
     const CHANNELS_MAX: usize = TcpFixture::CHANNELS_MAX;
     const STALL_BYTES_MAX: usize = TcpFixture::STALL_BYTES_MAX;
-    const IDLE: Duration = TcpFixture::IDLE;
+    const IDLE_TIMEOUT: Duration = TcpFixture::IDLE_TIMEOUT;
     const KILLED: SessionClosed = SessionClosed::Cut;
     const RESTARTED: SessionClosed = SessionClosed::Cut;
     const SHOWS_DIALERS_ADDRESS: bool = false;
@@ -54,7 +54,7 @@ impl Fixture for RelayedFixture {
         self.bind(name_in(crashed).unwrap(), credentials)
     }
 
-    fn nowhere(&self) -> Address {
+    fn unused_address(&self) -> Address {
         "relay://nowhere".parse().unwrap()
     }
 
@@ -62,7 +62,7 @@ impl Fixture for RelayedFixture {
         let silent = self.network.bind("silent", self.carriers.credentials("silent").unwrap());
         let carrier = silent.dial(&Address::memory(name_in(address).unwrap()), None).await.unwrap();
         let mut channel = carrier.open().await.unwrap();
-        channel.writer.write_all(mesh_offer().into()).await.unwrap();
+        channel.writer.write_all(mesh_client_hello().into()).await.unwrap();
         // The channel stays open until the process exits.
         std::mem::forget((silent, carrier, channel));
     }

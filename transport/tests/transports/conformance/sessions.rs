@@ -12,25 +12,25 @@ use bytes::{Bytes, BytesMut};
 use qmesh_transport::{CloseCode, Role, SessionClosed};
 use tokio::time::{Instant, sleep};
 
-use super::{Fixture, Pair, mesh, talk};
+use super::{Fixture, Pair, assert_delivers, mesh};
 
 const CODE: CloseCode = CloseCode(99);
 
 /// A task that only records that it was woken.
 #[derive(Default)]
-pub(super) struct Task(AtomicBool);
+pub(super) struct WakeFlag(AtomicBool);
 
-impl Wake for Task {
+impl Wake for WakeFlag {
     fn wake(self: Arc<Self>) {
         self.0.store(true, Relaxed);
     }
 }
 
-pub(crate) async fn both_sides_know_whom_they_talk_to<F: Fixture>(fixture: &F) {
+pub(crate) async fn both_sides_report_the_peers_identity_and_address<F: Fixture>(fixture: &F) {
     let mesh = mesh();
     let (ours, theirs) = (mesh.credentials("a").unwrap(), mesh.credentials("b").unwrap());
     let (a, b) = (fixture.bind("a", ours.clone()), fixture.bind("b", theirs.clone()));
-    let (dialed, accepted) = b.meet(&a, None).await;
+    let (dialed, accepted) = b.connect_from(&a, None).await;
     let (dialed, accepted) = (dialed.unwrap(), accepted.unwrap());
     assert_eq!(dialed.peer(), &theirs.peer_identity());
     assert_eq!(accepted.peer(), &ours.peer_identity());
@@ -52,19 +52,19 @@ pub(crate) async fn a_close_tells_the_peer_its_code_and_reason(fixture: &impl Fi
     pair.dialed.close(CODE, &reason);
     let reason = "x".repeat(255);
     assert_eq!(pair.dialed.closed().await, SessionClosed::Local { code: CODE, reason: reason.clone() });
-    let told = SessionClosed::Peer { code: CODE, reason };
-    assert_eq!(pair.accepted.closed().await, told, "a reason is cut to 256 bytes, at a character");
+    let peer_closed = SessionClosed::Peer { code: CODE, reason };
+    assert_eq!(pair.accepted.closed().await, peer_closed, "the reason is truncated at a character boundary");
 }
 
-pub(crate) async fn the_reason_of_an_end_never_changes(fixture: &impl Fixture) {
+pub(crate) async fn the_close_reason_never_changes(fixture: &impl Fixture) {
     let pair = Pair::new(fixture).await;
     pair.dialed.close(CODE, "first");
     pair.dialed.close(CloseCode::SHUTDOWN, "second");
-    let told = pair.accepted.closed().await;
-    assert_eq!(told, SessionClosed::Peer { code: CODE, reason: "first".to_owned() });
+    let peer_closed = pair.accepted.closed().await;
+    assert_eq!(peer_closed, SessionClosed::Peer { code: CODE, reason: "first".to_owned() });
     pair.accepted.close(CloseCode::SHUTDOWN, "too late");
-    assert_eq!(pair.accepted.closed().await, told);
-    assert_eq!(pair.accepted.open().await.unwrap_err(), told);
+    assert_eq!(pair.accepted.closed().await, peer_closed);
+    assert_eq!(pair.accepted.open().await.unwrap_err(), peer_closed);
     let reason = "first".to_owned();
     assert_eq!(pair.dialed.closed().await, SessionClosed::Local { code: CODE, reason });
 }
@@ -73,17 +73,17 @@ pub(crate) async fn dropping_the_last_handle_closes(fixture: &impl Fixture) {
     let pair = Pair::new(fixture).await;
     let (mut ours, _theirs) = pair.channel().await;
     drop(pair.dialed);
-    let told = SessionClosed::Peer { code: CloseCode::DROPPED, reason: String::new() };
-    assert_eq!(pair.accepted.closed().await, told);
+    let peer_closed = SessionClosed::Peer { code: CloseCode::DROPPED, reason: String::new() };
+    assert_eq!(pair.accepted.closed().await, peer_closed);
     let written = ours.writer.write_all(Bytes::from_static(b"x")).await;
     assert_eq!(
         written,
         Err(SessionClosed::Local { code: CloseCode::DROPPED, reason: String::new() }.into()),
-        "a channel holds no session"
+        "a channel does not keep its session open"
     );
 }
 
-pub(crate) async fn what_waits_fails_when_the_session_ends(fixture: &impl Fixture) {
+pub(crate) async fn pending_operations_fail_when_the_session_closes(fixture: &impl Fixture) {
     let pair = Pair::new(fixture).await;
     let (_ours, mut theirs) = pair.channel().await;
     let mut buffer = BytesMut::new();
@@ -97,15 +97,16 @@ pub(crate) async fn what_waits_fails_when_the_session_ends(fixture: &impl Fixtur
         theirs.writer.stopped(),
         close
     );
-    let told = SessionClosed::Peer { code: CODE, reason: String::new() };
-    assert_eq!(accept.unwrap_err(), told);
-    assert_eq!(read, Err(told.clone().into()));
-    assert_eq!(stopped, told.into());
+    let peer_closed = SessionClosed::Peer { code: CODE, reason: String::new() };
+    assert_eq!(accept.unwrap_err(), peer_closed);
+    assert_eq!(read, Err(peer_closed.clone().into()));
+    assert_eq!(stopped, peer_closed.into());
 }
 
-/// A session may serve millions of channels, each with a task that waits for the session to close.
-pub(crate) async fn a_session_forgets_a_task_that_has_stopped_waiting(fixture: &impl Fixture) {
-    let (pair, task) = (Pair::new(fixture).await, Arc::new(Task::default()));
+/// Wakers must not leak: a session may serve millions of channels, each with a task that waits for the
+/// session to close.
+pub(crate) async fn a_cancelled_wait_releases_its_waker(fixture: &impl Fixture) {
+    let (pair, task) = (Pair::new(fixture).await, Arc::new(WakeFlag::default()));
     let waker = Waker::from(Arc::clone(&task));
     let mut cx = Context::from_waker(&waker);
     assert!(pair.dialed.closed().as_mut().poll(&mut cx).is_pending());
@@ -120,16 +121,16 @@ pub(crate) async fn a_session_forgets_a_task_that_has_stopped_waiting(fixture: &
     assert!(task.0.load(Relaxed), "the task was not woken");
 }
 
-pub(crate) async fn the_end_of_a_killed_peer_is_noticed<F: Fixture>(fixture: &F) {
+pub(crate) async fn a_killed_peer_is_detected<F: Fixture>(fixture: &F) {
     let pair = Pair::new(fixture).await;
     pair.b.crash();
     assert_eq!(pair.dialed.closed().await, F::KILLED);
 }
 
-pub(crate) async fn a_restarted_node_disowns_its_old_sessions<F: Fixture>(fixture: &F) {
+pub(crate) async fn a_restarted_node_resets_its_old_sessions<F: Fixture>(fixture: &F) {
     let mesh = mesh();
     let [a, b] = ["a", "b"].map(|name| fixture.bind(name, mesh.credentials(name).unwrap()));
-    let (dialed, accepted) = b.meet(&a, None).await;
+    let (dialed, accepted) = b.connect_from(&a, None).await;
     let (dialed, accepted) = (dialed.unwrap(), accepted.unwrap());
     let address = b.address();
     b.crash();
@@ -137,27 +138,27 @@ pub(crate) async fn a_restarted_node_disowns_its_old_sessions<F: Fixture>(fixtur
     let started = Instant::now();
     let _restarted = fixture.rebind(&address, mesh.credentials("b").unwrap());
     assert_eq!(dialed.closed().await, F::RESTARTED);
-    assert!(started.elapsed() < F::IDLE * 9 / 10, "after {:?}", started.elapsed());
+    assert!(started.elapsed() < F::IDLE_TIMEOUT * 9 / 10, "after {:?}", started.elapsed());
 }
 
-pub(crate) async fn an_idle_session_lives_on<F: Fixture>(fixture: &F) {
+pub(crate) async fn an_idle_session_stays_open<F: Fixture>(fixture: &F) {
     let pair = Pair::new(fixture).await;
-    sleep(F::IDLE * 5 / 2).await;
-    talk(&pair.accepted, &pair.dialed, "still here").await;
+    sleep(F::IDLE_TIMEOUT * 5 / 2).await;
+    assert_delivers(&pair.accepted, &pair.dialed, "still here").await;
 }
 
 pub(crate) async fn two_nodes_dial_each_other(fixture: &impl Fixture) {
     let mesh = mesh();
     let [a, b] = ["a", "b"].map(|name| fixture.bind(name, mesh.credentials(name).unwrap()));
-    let ((ab, at_b), (ba, at_a)) = tokio::join!(b.meet(&a, None), a.meet(&b, None));
-    talk(&ab.unwrap(), &at_b.unwrap(), "from a").await;
-    talk(&ba.unwrap(), &at_a.unwrap(), "from b").await;
+    let ((ab, at_b), (ba, at_a)) = tokio::join!(b.connect_from(&a, None), a.connect_from(&b, None));
+    assert_delivers(&ab.unwrap(), &at_b.unwrap(), "from a").await;
+    assert_delivers(&ba.unwrap(), &at_a.unwrap(), "from b").await;
 }
 
-pub(crate) async fn a_closed_listener_accepts_nobody_and_sessions_live_on(fixture: &impl Fixture) {
+pub(crate) async fn a_closed_listener_rejects_dials_and_keeps_sessions_open(fixture: &impl Fixture) {
     let pair = Pair::new(fixture).await;
     pair.b.listener.close();
     assert!(pair.b.listener.accept().await.is_none());
     pair.a.dial(&pair.b.address(), None).await.unwrap_err();
-    talk(&pair.dialed, &pair.accepted, "still here").await;
+    assert_delivers(&pair.dialed, &pair.accepted, "still here").await;
 }

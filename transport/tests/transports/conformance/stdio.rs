@@ -17,7 +17,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{Endpoint, Fixture, TcpFixture, bind_in_runtime, tcp::config, websocket::mesh_offer};
+use super::{Endpoint, Fixture, TcpFixture, bind_in_runtime, tcp::config, websocket::mesh_client_hello};
 
 /// The endpoints of a test. A dial reaches the newest endpoint other than the dialer.
 #[derive(Default)]
@@ -60,7 +60,7 @@ impl Pipes {
 impl Fixture for StdioFixture {
     const CHANNELS_MAX: usize = TcpFixture::CHANNELS_MAX;
     const STALL_BYTES_MAX: usize = TcpFixture::STALL_BYTES_MAX;
-    const IDLE: Duration = TcpFixture::IDLE;
+    const IDLE_TIMEOUT: Duration = TcpFixture::IDLE_TIMEOUT;
     const KILLED: SessionClosed = SessionClosed::Cut;
     const RESTARTED: SessionClosed = SessionClosed::Cut;
 
@@ -81,18 +81,18 @@ impl Fixture for StdioFixture {
         self.bind("again", credentials)
     }
 
-    fn nowhere(&self) -> Address {
+    fn unused_address(&self) -> Address {
         Address::Stdio
     }
 
-    fn is_nobody(error: &DialError) -> bool {
+    fn is_not_listening(error: &DialError) -> bool {
         // The process at the other end has exited.
         matches!(error, DialError::RefusedByPeer { .. })
     }
 
     async fn stall_handshake(&self, _address: &Address) {
         let [mut ours, theirs] = Pipes::pair();
-        ours.output.write_all(&mesh_offer()).unwrap();
+        ours.output.write_all(&mesh_client_hello()).unwrap();
         let newest = self.0.lock().unwrap().last().unwrap().clone();
         newest.send(theirs).await.unwrap();
         // The pipes stay open until the process exits.

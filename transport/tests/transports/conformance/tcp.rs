@@ -20,7 +20,7 @@ pub(crate) fn config() -> StreamConfig {
     config.channel_window = WINDOW;
     config.channels_max = 1024;
     config.send_window = 256 * 1024;
-    config.idle_timeout = TcpFixture::IDLE;
+    config.idle_timeout = TcpFixture::IDLE_TIMEOUT;
     config
 }
 
@@ -34,8 +34,8 @@ pub(crate) fn bind(address: &Address, credentials: Credentials) -> Endpoint {
 impl Fixture for TcpFixture {
     const CHANNELS_MAX: usize = 1024;
     const STALL_BYTES_MAX: usize = WINDOW as usize;
-    /// A busy machine may pause for a second.
-    const IDLE: Duration = Duration::from_secs(4);
+    /// Long, because a busy machine may pause for a second.
+    const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
     const KILLED: SessionClosed = SessionClosed::Cut;
     const RESTARTED: SessionClosed = SessionClosed::Cut;
     const SHOWS_DIALERS_ADDRESS: bool = false;
@@ -48,7 +48,7 @@ impl Fixture for TcpFixture {
         bind(crashed, credentials)
     }
 
-    fn nowhere(&self) -> Address {
+    fn unused_address(&self) -> Address {
         // A socket that does not listen. Its port stays in use until the process exits.
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
@@ -63,10 +63,10 @@ impl Fixture for TcpFixture {
         let dialer = bind(&"tcp://127.0.0.1:0".parse().unwrap(), mesh().credentials("silent").unwrap());
         let dialing = dialer.dial(&Address::tcp(middle.local_addr().unwrap()), None);
         let (mut from, _) = middle.accept().await.unwrap();
-        let mut offer = [0; 4096];
-        let length = from.read(&mut offer).await.unwrap();
+        let mut client_hello = [0; 4096];
+        let length = from.read(&mut client_hello).await.unwrap();
         let mut target = TcpStream::connect(address.socket().unwrap()).await.unwrap();
-        target.write_all(&offer[..length]).await.unwrap();
+        target.write_all(&client_hello[..length]).await.unwrap();
         // The connection stays open until the process exits.
         std::mem::forget(target);
         drop(dialing);

@@ -29,7 +29,7 @@ impl Default for UnixFixture {
 impl Fixture for UnixFixture {
     const CHANNELS_MAX: usize = TcpFixture::CHANNELS_MAX;
     const STALL_BYTES_MAX: usize = TcpFixture::STALL_BYTES_MAX;
-    const IDLE: Duration = TcpFixture::IDLE;
+    const IDLE_TIMEOUT: Duration = TcpFixture::IDLE_TIMEOUT;
     const KILLED: SessionClosed = SessionClosed::Cut;
     const RESTARTED: SessionClosed = SessionClosed::Cut;
     const SHOWS_DIALERS_ADDRESS: bool = false;
@@ -42,7 +42,7 @@ impl Fixture for UnixFixture {
         bind(crashed, credentials)
     }
 
-    fn nowhere(&self) -> Address {
+    fn unused_address(&self) -> Address {
         self.address("nowhere")
     }
 
@@ -54,10 +54,10 @@ impl Fixture for UnixFixture {
         let dialer = self.bind("silent", mesh().credentials("silent").unwrap());
         let dialing = dialer.dial(&middle, None);
         let (mut from, _) = listener.accept().await.unwrap();
-        let mut offer = [0; 4096];
-        let length = from.read(&mut offer).await.unwrap();
+        let mut client_hello = [0; 4096];
+        let length = from.read(&mut client_hello).await.unwrap();
         let mut target = UnixStream::connect(path).await.unwrap();
-        target.write_all(&offer[..length]).await.unwrap();
+        target.write_all(&client_hello[..length]).await.unwrap();
         // The connection stays open until the process exits.
         std::mem::forget(target);
         drop(dialing);

@@ -60,7 +60,7 @@ fn bind(address: &Address, credentials: Credentials, config: StreamConfig) -> En
 }
 
 /// Returns an address whose port is bound but not listening. It stays in use until the process exits.
-fn nowhere(scheme: &str) -> Address {
+fn unused_address(scheme: &str) -> Address {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
     let address = format!("{scheme}://{}/", socket.local_addr().unwrap());
@@ -80,11 +80,11 @@ fn client(roots: RootCertStore, protocol: &str) -> Arc<ClientConfig> {
 }
 
 /// The ClientHello that a node sends first on any byte stream.
-pub(crate) fn mesh_offer() -> Vec<u8> {
+pub(crate) fn mesh_client_hello() -> Vec<u8> {
     let config = client(RootCertStore::empty(), "qmesh/1");
-    let mut offer = Vec::new();
-    ClientConnection::new(config, "qmesh".try_into().unwrap()).unwrap().write_tls(&mut offer).unwrap();
-    offer
+    let mut client_hello = Vec::new();
+    ClientConnection::new(config, "qmesh".try_into().unwrap()).unwrap().write_tls(&mut client_hello).unwrap();
+    client_hello
 }
 
 /// Requests an upgrade, sends a node's ClientHello in one message, and then stops responding.
@@ -97,10 +97,10 @@ async fn start_handshake(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
     while !answer.ends_with(b"\r\n\r\n") {
         answer.push(stream.read_u8().await.unwrap());
     }
-    let offer = mesh_offer();
-    let length = u16::try_from(offer.len()).unwrap().to_be_bytes();
+    let client_hello = mesh_client_hello();
+    let length = u16::try_from(client_hello.len()).unwrap().to_be_bytes();
     // A binary message; its mask of zeros changes nothing.
-    let message = [&[0x82_u8, 0xfe][..], &length, &[0; 4], &offer].concat();
+    let message = [&[0x82_u8, 0xfe][..], &length, &[0; 4], &client_hello].concat();
     stream.write_all(&message).await.unwrap();
     stream.flush().await.unwrap();
     // The connection stays open until the process exits.
@@ -110,7 +110,7 @@ async fn start_handshake(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
 impl Fixture for WsFixture {
     const CHANNELS_MAX: usize = TcpFixture::CHANNELS_MAX;
     const STALL_BYTES_MAX: usize = TcpFixture::STALL_BYTES_MAX;
-    const IDLE: Duration = TcpFixture::IDLE;
+    const IDLE_TIMEOUT: Duration = TcpFixture::IDLE_TIMEOUT;
     const KILLED: SessionClosed = SessionClosed::Cut;
     const RESTARTED: SessionClosed = SessionClosed::Cut;
     const SHOWS_DIALERS_ADDRESS: bool = false;
@@ -123,8 +123,8 @@ impl Fixture for WsFixture {
         bind(crashed, credentials, tcp::config())
     }
 
-    fn nowhere(&self) -> Address {
-        nowhere("ws")
+    fn unused_address(&self) -> Address {
+        unused_address("ws")
     }
 
     async fn stall_handshake(&self, address: &Address) {
@@ -135,7 +135,7 @@ impl Fixture for WsFixture {
 impl Fixture for WssFixture {
     const CHANNELS_MAX: usize = TcpFixture::CHANNELS_MAX;
     const STALL_BYTES_MAX: usize = TcpFixture::STALL_BYTES_MAX;
-    const IDLE: Duration = TcpFixture::IDLE;
+    const IDLE_TIMEOUT: Duration = TcpFixture::IDLE_TIMEOUT;
     const KILLED: SessionClosed = SessionClosed::Cut;
     const RESTARTED: SessionClosed = SessionClosed::Cut;
     const SHOWS_DIALERS_ADDRESS: bool = false;
@@ -148,8 +148,8 @@ impl Fixture for WssFixture {
         bind(crashed, credentials, self.config())
     }
 
-    fn nowhere(&self) -> Address {
-        nowhere("wss")
+    fn unused_address(&self) -> Address {
+        unused_address("wss")
     }
 
     async fn stall_handshake(&self, address: &Address) {
