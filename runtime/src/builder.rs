@@ -41,7 +41,7 @@ use crate::{
     random::Random,
     service::{
         AnyServer, Serve, Server,
-        authorize::{Decision, NodeRules, Policy, RuleSets, Rules, RulesOf},
+        authorize::{Decision, NodeRules, Policy, RuleSets, RuleSource, Rules},
     },
     supervisor::{ActorKind, ChildSpec, RestartPolicy, SupervisorRef, Tree, Work, looper},
     task::{Executor, Shards},
@@ -247,7 +247,7 @@ impl NodeBuilder {
     /// startup, the node warns about any rule that appears to target one of its services but matches none of
     /// its methods. [`Node::authorize_by`] replaces the rules at run time.
     pub fn authorize_by(mut self, rules: Rules) -> Self {
-        self.rules.entry(RulesOf::Program).or_default().push(rules);
+        self.rules.entry(RuleSource::Program).or_default().push(rules);
         self
     }
 
@@ -255,7 +255,7 @@ impl NodeBuilder {
     /// independently.
     #[cfg(feature = "run")]
     pub(crate) fn authorize_by_settings(mut self, rules: Rules) -> Self {
-        self.rules.insert(RulesOf::Settings, vec![rules]);
+        self.rules.insert(RuleSource::Settings, vec![rules]);
         self
     }
 
@@ -516,7 +516,7 @@ async fn start(
         None => Box::pin(std::future::ready(Ok(()))),
     });
     let restart = Some(RestartPolicy::forever());
-    let spec = ChildSpec { name: name.to_owned(), kind, restart, spawn, gave_up: None, look: None };
+    let spec = ChildSpec { name: name.to_owned(), kind, restart, spawn, gave_up: None, probe: None };
     node.supervisor().start(spec).await.map_err(StartError::Part)
 }
 

@@ -61,7 +61,7 @@ enum MessagePackForm {
 pub(crate) enum Role {
     /// A call's arguments. Their names are omitted, because both sides have agreed on them.
     Arguments,
-    /// An answer, an error or an item of a stream.
+    /// A return value, an error or a stream item.
     Value,
 }
 
@@ -69,7 +69,7 @@ pub(crate) enum Role {
 /// as long as a hundred calls.
 pub(crate) const OFFLOAD_BYTES: usize = 256 * 1024;
 /// Maximum size of the encoding buffer that each thread retains.
-const SCRATCH_KEPT: usize = 64 * 1024;
+const SCRATCH_BYTES_MAX: usize = 64 * 1024;
 
 /// The error for arguments that the service cannot decode. The call was not executed.
 #[derive(Debug, thiserror::Error)]
@@ -140,24 +140,24 @@ impl Codec {
         self,
         arguments: &T,
     ) -> Result<Vec<u8>, EncodeError> {
-        self.encode_apart(arguments, Role::Arguments)
+        self.encode_to_vec(arguments, Role::Arguments)
     }
 
-    /// Encodes an answer or an error in a form that the caller can read.
+    /// Encodes a return value or an error in a form that the caller can read.
     pub(crate) fn encode_value<T: Serialize + DeserializeOwned>(
         self,
         value: &T,
     ) -> Result<Vec<u8>, EncodeError> {
-        self.encode_apart(value, Role::Value)
+        self.encode_to_vec(value, Role::Value)
     }
 
-    /// Encodes a value and passes the bytes to `use_it`, without an allocation.
+    /// Encodes a value and passes the bytes to `consume`, without an allocation.
     #[inline]
     pub(crate) fn encode_in_scratch<T: Serialize + DeserializeOwned, R>(
         self,
         value: &T,
         role: Role,
-        use_it: impl FnOnce(&[u8]) -> R,
+        consume: impl FnOnce(&[u8]) -> R,
     ) -> Result<R, EncodeError> {
         thread_local! {
             static SCRATCH: RefCell<Encoder> = RefCell::new(Encoder::with_capacity(0));
@@ -166,11 +166,11 @@ impl Codec {
         let used = SCRATCH.try_with(|scratch| {
             // The buffer is in use if the value's `Serialize` itself sends something.
             let Ok(mut encoder) = scratch.try_borrow_mut() else {
-                return self.encode_apart(value, role).map(|bytes| use_it(&bytes));
+                return self.encode_to_vec(value, role).map(|bytes| consume(&bytes));
             };
             encoder.bytes().clear();
-            let used = self.encode_into(value, role, &mut encoder).map(|()| use_it(encoder.bytes()));
-            if encoder.bytes().capacity() > SCRATCH_KEPT {
+            let used = self.encode_into(value, role, &mut encoder).map(|()| consume(encoder.bytes()));
+            if encoder.bytes().capacity() > SCRATCH_BYTES_MAX {
                 *encoder.bytes() = Vec::new();
             }
             used
@@ -180,7 +180,7 @@ impl Codec {
 
     /// Encodes a value into a new buffer.
     #[inline(never)]
-    fn encode_apart<T: Serialize + DeserializeOwned>(
+    fn encode_to_vec<T: Serialize + DeserializeOwned>(
         self,
         value: &T,
         role: Role,
@@ -201,7 +201,7 @@ impl Codec {
         let start = encoder.bytes().len();
         match self.write(value, role, encoder)? {
             None => Ok(()),
-            Some(within) => self.check_wide::<T>(&encoder.bytes()[start..], within),
+            Some(holder) => self.check_128_bit::<T>(&encoder.bytes()[start..], holder),
         }
     }
 
@@ -229,16 +229,21 @@ impl Codec {
         }
     }
 
-    /// serde cannot read 128-bit integers from its internal buffers for `flatten`, `untagged` and `tag`. Only
-    /// decoding reveals whether a value is affected, and values of the same type can differ. So every value
-    /// with a 128-bit integer is decoded once before it is sent.
+    /// Checks that a value containing a 128-bit integer can be decoded, by decoding it once before it is
+    /// sent. serde cannot read such integers from its internal buffers for `flatten`, `untagged` and `tag`.
+    /// Only decoding reveals whether a value is affected, and values of the same type can differ.
     #[cold]
-    fn check_wide<T: DeserializeOwned>(self, bytes: &[u8], within: &'static str) -> Result<(), EncodeError> {
+    fn check_128_bit<T: DeserializeOwned>(
+        self,
+        bytes: &[u8],
+        holder: &'static str,
+    ) -> Result<(), EncodeError> {
         let Err(error) = self.decode::<T>(bytes) else { return Ok(()) };
-        let within = if within.is_empty() { type_name::<T>() } else { within };
+        let holder = if holder.is_empty() { type_name::<T>() } else { holder };
         let detail = format!(
-            "`{within}` could not be decoded ({error}): serde cannot read 128-bit integers below `flatten`, `untagged` \
-             or `tag`; send the integer as a string, for example with `DisplayFromStr` of serde_with"
+            "`{holder}` could not be decoded ({error}): serde cannot read 128-bit integers below \
+             `flatten`, `untagged` or `tag`; send the integer as a string, \
+             for example with `DisplayFromStr` of serde_with"
         );
         Err(EncodeError(detail.into()))
     }
@@ -285,8 +290,8 @@ impl Codec {
         self == Self::Json || self.form().is_some()
     }
 
-    /// Reorders the `sent` arguments according to `places`, inserting nil for each `None`. JSON arguments are
-    /// named, and are left unchanged.
+    /// Reorders an array of `sent` arguments. `positions` has the old position of each argument, or `None` to
+    /// insert nil. JSON arguments are named, and are left unchanged.
     ///
     /// # Errors
     /// The bytes are not an array of `sent` values.
@@ -294,15 +299,15 @@ impl Codec {
         self,
         arguments: &[u8],
         sent: usize,
-        places: &[Option<usize>],
+        positions: &[Option<usize>],
     ) -> Result<Vec<u8>, BadArguments> {
         let Some(form) = self.form() else { return Ok(arguments.to_vec()) };
         let values = decoder::elements(arguments, form, sent)?;
-        let mut arranged = Vec::with_capacity(arguments.len() + places.len() + 4);
-        let count = u32::try_from(places.len()).map_err(<BadArguments as de::Error>::custom)?;
+        let mut arranged = Vec::with_capacity(arguments.len() + positions.len() + 4);
+        let count = u32::try_from(positions.len()).map_err(<BadArguments as de::Error>::custom)?;
         rmp::encode::write_array_len(&mut arranged, count).map_err(<BadArguments as de::Error>::custom)?;
-        for place in places {
-            match place.and_then(|place| values.get(place)) {
+        for position in positions {
+            match position.and_then(|position| values.get(position)) {
                 Some(value) => arranged.extend_from_slice(value),
                 None => arranged.push(rmp::Marker::Null.to_u8()),
             }
@@ -343,13 +348,13 @@ impl BadArguments {
         )
     }
 
-    /// The failure for a method without streams that was called with streams.
+    /// The error for a method without streams that was called with streams.
     #[must_use]
     pub fn no_streams(method: usize) -> Self {
         Self(format!("method {method} has no streams").into())
     }
 
-    /// The failure for a method with an answer that was called as a one-way method.
+    /// The error for a method with a response that was called as a one-way method.
     #[must_use]
     pub fn not_one_way(method: usize) -> Self {
         Self(format!("method {method} returns a response, so it cannot be sent one-way").into())

@@ -16,7 +16,7 @@ use crate::{
         Failure, Labels, Metadata, Outcome, Reason,
         inherited::{Allowance, Inherited, Terms},
         key::{self, CallKey, Candidate},
-        notes::{AnswerMetadata, Notes},
+        notes::{AnswerMetadata, ResponseMetadata},
         stream::{Receiver, stream},
     },
     client::{
@@ -266,14 +266,14 @@ async fn calls() -> Vec<Vector> {
 
 fn taking_notes() -> Labels {
     let mut labels = Labels::NONE;
-    labels.take_notes();
+    labels.request_response_metadata();
     labels
 }
 
-fn written_notes() -> Notes {
+fn written_notes() -> ResponseMetadata {
     let one = |key: &str, value: &str| vec![(key.to_owned(), value.to_owned())];
     let metadata = AnswerMetadata { headers: one("a", "1"), trailers: one("b", "2") };
-    Notes { text: Some("no".to_owned()), code: Some(Code::NotFound), metadata }
+    ResponseMetadata { text: Some("no".to_owned()), code: Some(Code::NotFound), metadata }
 }
 
 /// A position in a recorded trace.
@@ -317,9 +317,12 @@ async fn replies() -> Vec<Vector> {
     replies.send_failure(0, &Failure::not_executed(Reason::Overloaded, "full"), 0);
     vectors.push(("reply_failure", take_written(&replies).await));
     let labels = taking_notes();
-    labels.notes_buffer().unwrap().write(|notes| *notes = written_notes());
-    Reply::<u8, _>::wire(Responder::call(Arc::clone(&replies), 0).noted(&labels), Codec::MessagePack)
-        .answer(Err("no".to_owned()), (form(), form()));
+    labels.response_metadata().unwrap().write(|notes| *notes = written_notes());
+    Reply::<u8, _>::wire(
+        Responder::call(Arc::clone(&replies), 0).with_response_metadata(&labels),
+        Codec::MessagePack,
+    )
+    .answer(Err("no".to_owned()), (form(), form()));
     vectors.push(("reply_with_notes", take_written(&replies).await));
     replies.one_way.enter(1);
     replies.finish_one_way(OneWays { handled: 1, ..OneWays::default() });
@@ -328,9 +331,12 @@ async fn replies() -> Vec<Vector> {
     replies.finish_one_way(OneWays { handled: 299, refused: 1, unknown: 2 });
     vectors.push(("acknowledge_more", take_written(&replies).await));
     let forbidden = OpenedMethod { forbidden: "no".to_owned(), ..OpenedMethod::default() };
-    replies.send_news(&Opened { methods: vec![OpenedMethod::default(), forbidden], ..Opened::default() });
+    replies.send_rights_update(&Opened {
+        methods: vec![OpenedMethod::default(), forbidden],
+        ..Opened::default()
+    });
     vectors.push(("opened_again", take_written(&replies).await));
-    replies.send_news(&Opened { has_ended: true, ..Opened::default() });
+    replies.send_rights_update(&Opened { has_ended: true, ..Opened::default() });
     vectors.push(("opened_ended", take_written(&replies).await));
     vectors
 }
@@ -478,7 +484,7 @@ fn a_golden_head_is_read() {
 fn golden_notes_and_codes_are_read() {
     let call = payload("call_that_takes_notes", kind::CALL);
     let MethodHead { head, .. } = Head::take(&mut &call[1..], kind::CALL, &Limits::default()).unwrap();
-    assert!(head.labels.notes_buffer().is_some());
+    assert!(head.labels.response_metadata().is_some());
     let reply = payload("reply_with_notes", kind::REPLY);
     let RawReply { mut body, .. } = RawReply::read(reply[1], reply.slice(3..)).unwrap().unwrap();
     for cut in 0..body.len() - 3 {

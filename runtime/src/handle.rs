@@ -23,7 +23,7 @@ use crate::{
     events::Events,
     node::NodeInner,
     report::{NodeInfo, ServiceInfo, SpanInfo, Tap, TapQuery, TapRequest, TraceFilter, TraceInfo, Traffic},
-    service::authorize::{Rules, RulesOf},
+    service::authorize::{RuleSource, Rules},
     supervisor::ActorInfo,
     telemetry::{Trace, counters::Counts},
     time::duration::millis,
@@ -195,7 +195,7 @@ impl Node {
     /// Replaces the rules set with [`authorize_by`](NodeBuilder::authorize_by), and [re-evaluates all
     /// policies](Self::reauthorize). Other policies and per-service rules are unchanged.
     pub fn authorize_by(&self, rules: Rules) {
-        self.inner().replace_rules(RulesOf::Program, &[rules]);
+        self.inner().replace_rules(RuleSource::Program, &[rules]);
     }
 
     /// Installs a certificate revocation list, as created by [`Authority::revoke`](crate::Authority::revoke).

@@ -45,7 +45,7 @@ impl<C: Contract> Queue<C> {
     #[must_use]
     pub fn admit(&self, count: usize) -> usize {
         let admitted = (0..count).filter(|_| {
-            let admitted = self.0.admit_at_once(1);
+            let admitted = self.0.admit_now(1);
             if admitted {
                 self.0.release(1);
             }

@@ -21,16 +21,16 @@ use crate::call::{Caller, Failure, Metadata, Reason};
 /// to the `tower` service below. If a layer drops it instead, the call was *not sent* by the
 /// client, or *not executed* by the service.
 ///
-/// A layer can see which method is called, but neither the arguments nor the answer.
+/// A layer can see which method is called, but neither the arguments nor the response.
 pub struct Request {
     facts: CallFacts,
     forward: Forward,
 }
 
-/// Makes the call with the metadata that the layers left it.
+/// Makes the call, with its metadata as modified by the layers.
 type Forward = Box<dyn FnOnce(Option<Arc<Metadata>>) -> BoxFuture<'static, Result<Response, Failure>> + Send>;
 
-/// The answer of a call on its way back through the layers. A failed call is an error instead.
+/// The response to a call on its way back through the layers. A failed call yields an error instead.
 pub struct Response {
     answer: Box<dyn Any + Send>,
     is_service_error: bool,
@@ -38,10 +38,10 @@ pub struct Response {
 
 /// The `tower` service that a layer wraps: the next layer, or the call itself. It is ready when all
 /// layers below are ready.
-pub struct Next(Option<Box<dyn Step>>);
+pub struct Next(Option<Box<dyn ErasedService>>);
 
-/// A `tower` service of a layer, without its type.
-trait Step: Send {
+/// The type-erased `tower` service of a layer.
+trait ErasedService: Send {
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Failure>>;
     fn call(&mut self, request: Request) -> BoxFuture<'static, Result<Response, Failure>>;
 }
@@ -69,14 +69,14 @@ where
 }
 
 impl Request {
-    /// The contract of the service that is called, by its name.
+    /// The name of the called service's contract.
     #[must_use]
     pub const fn service(&self) -> &'static str {
         self.facts.contract
     }
 
-    /// The name of the service that is called: that of its contract, unless
-    /// [`Server::named`](crate::Server::named) has given it another one.
+    /// The name of the called service. This is the name of its contract, unless it was set with
+    /// [`Server::named`](crate::Server::named).
     #[must_use]
     pub fn service_name(&self) -> &str {
         &self.facts.service
@@ -88,15 +88,15 @@ impl Request {
         self.facts.method
     }
 
-    /// Who calls, if the layer is in front of a service. `None` in front of a client: there, this
-    /// node calls.
+    /// The caller, if the layer wraps a service. `None` if it wraps a client, where the caller is always this
+    /// node.
     #[must_use]
     pub const fn caller(&self) -> Option<&Caller> {
         self.facts.caller.as_ref()
     }
 
-    /// When the caller stops waiting. The time that a call spends in the layers counts. In front of
-    /// a service, `None` for one-way sends and for calls in which the caller sends a stream.
+    /// The time at which the caller stops waiting. Time spent in the layers counts towards it. In a service's
+    /// layers, this is `None` for one-way sends and for calls in which the caller sends a stream.
     #[must_use]
     pub const fn deadline(&self) -> Option<Instant> {
         self.facts.deadline
@@ -116,7 +116,7 @@ impl Request {
 }
 
 impl Response {
-    /// Whether the service answered with its own error.
+    /// Whether the service returned its own error.
     #[must_use]
     pub const fn is_service_error(&self) -> bool {
         self.is_service_error
@@ -145,18 +145,18 @@ impl Service<Request> for Next {
     type Future = BoxFuture<'static, Result<Response, Failure>>;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Failure>> {
-        self.0.as_mut().map_or(Poll::Ready(Ok(())), |step| step.poll_ready(cx))
+        self.0.as_mut().map_or(Poll::Ready(Ok(())), |service| service.poll_ready(cx))
     }
 
     fn call(&mut self, request: Request) -> Self::Future {
         match &mut self.0 {
-            Some(step) => step.call(request),
+            Some(service) => service.call(request),
             None => (request.forward)(request.facts.metadata),
         }
     }
 }
 
-impl<S> Step for Layered<S>
+impl<S> ErasedService for Layered<S>
 where
     S: Service<Request, Response = Response, Error: Into<BoxError>, Future: Send + 'static> + Send,
 {

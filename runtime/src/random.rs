@@ -35,10 +35,10 @@ impl Random {
         usize::try_from(scaled).unwrap_or(0)
     }
 
-    /// A number in `range`.
+    /// A uniformly distributed number in `range`.
     pub(crate) fn share(&self, range: Range<f64>) -> f64 {
-        let part = (self.next() >> 11) as f64 / (1_u64 << 53) as f64;
-        (range.end - range.start).mul_add(part, range.start)
+        let fraction = (self.next() >> 11) as f64 / (1_u64 << 53) as f64;
+        (range.end - range.start).mul_add(fraction, range.start)
     }
 }
 
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_within_their_ranges_and_reach_all_of_them() {
+    fn numbers_stay_within_their_range_and_cover_it() {
         let random = Random::default();
         let mut seen = [0; 5];
         for _ in 0..1000 {

@@ -44,7 +44,7 @@ pub(crate) struct ChildSpec {
     /// Called once, with the reason, when the child failed more often than its policy allows.
     pub(crate) gave_up: Option<GaveUp>,
     /// Reports the child's load for the supervision tree.
-    pub(crate) look: Option<ActorProbe>,
+    pub(crate) probe: Option<ActorProbe>,
 }
 
 /// The failure of a child whose backoff ends early when `demand` resolves.
@@ -107,12 +107,12 @@ impl SupervisorRef {
         Ok(Self { actor, tree, path: path.to_owned() })
     }
 
-    /// Starts a supervisor as the child `name` of `parent`. `above` is the handle of `parent`.
-    pub(crate) async fn below(parent: ActorCell, above: &Self, name: &str) -> Result<Self, SpawnErr> {
-        let path = format!("{}/{name}", above.path);
-        let arguments = SupervisorArguments { path: path.clone(), tree: Arc::clone(&above.tree) };
+    /// Starts a supervisor as the child `name` of `parent`. `parent_ref` is the handle of `parent`.
+    pub(crate) async fn below(parent: ActorCell, parent_ref: &Self, name: &str) -> Result<Self, SpawnErr> {
+        let path = format!("{}/{name}", parent_ref.path);
+        let arguments = SupervisorArguments { path: path.clone(), tree: Arc::clone(&parent_ref.tree) };
         let (actor, _) = Actor::spawn_linked(None, Supervisor, arguments, parent).await?;
-        Ok(Self { actor, tree: Arc::clone(&above.tree), path })
+        Ok(Self { actor, tree: Arc::clone(&parent_ref.tree), path })
     }
 
     pub(crate) fn cell(&self) -> ActorCell {
@@ -138,26 +138,26 @@ impl SupervisorRef {
 
     /// Stops a child, if it exists, and waits until it has exited.
     pub(crate) async fn stop(&self, name: &str) {
-        // A stopped supervisor has no children.
+        // A failure needs no handling, because a stopped supervisor has no children.
         drop(self.actor.call(|reply| Message::Stop(name.to_owned(), reply), None).await);
     }
 
     /// Kills a child without waiting for its handler, and removes it from the tree even if it has failed
     /// permanently.
     pub(crate) async fn kill(&self, name: &str) {
-        // A stopped supervisor has no children.
+        // A failure needs no handling, because a stopped supervisor has no children.
         drop(self.actor.call(|reply| Message::Kill(name.to_owned(), reply), None).await);
     }
 
     /// Stops the supervisor and all its descendants. Work in progress is dropped.
-    pub(crate) fn end_soon(&self) {
+    pub(crate) fn end_without_waiting(&self) {
         self.actor.get_cell().kill();
-        self.tree.ended_below(&self.path);
+        self.tree.remove_subtree(&self.path);
     }
 
-    /// Like [`end_soon`](Self::end_soon), but waits until the supervisor has stopped.
+    /// Like [`end_without_waiting`](Self::end_without_waiting), but waits until the supervisor has stopped.
     pub(crate) async fn end(&self) {
-        self.end_soon();
+        self.end_without_waiting();
         // The supervisor stops on its next poll. The five-second timeout is for a stalled machine.
         drop(self.actor.get_cell().wait(Some(std::time::Duration::from_secs(5))).await);
     }
@@ -229,7 +229,7 @@ impl State {
             return Err(format!("{path} is already running"));
         }
         let cell = self.process.run(async { (spec.spawn)(myself.get_cell()).await }).await.map_err(reason)?;
-        self.tree.started(&path, spec.kind, spec.look.clone());
+        self.tree.started(&path, spec.kind, spec.probe.clone());
         self.generations += 1;
         let generation = self.generations;
         let child =
@@ -261,14 +261,14 @@ impl State {
                 cell.kill();
             }
         }
-        self.tree.ended_below(&self.path_of(name));
+        self.tree.remove_subtree(&self.path_of(name));
     }
 
     fn kill(&mut self, name: &str) {
         if let Some(cell) = self.children.remove(name).and_then(|child| child.cell) {
             cell.kill();
         }
-        self.tree.ended_below(&self.path_of(name));
+        self.tree.remove_subtree(&self.path_of(name));
     }
 
     fn name_of(&self, cell: &ActorCell) -> Option<String> {
@@ -291,7 +291,7 @@ impl State {
     fn ended(&mut self, cell: &ActorCell) {
         if let Some(name) = self.name_of(cell) {
             self.children.remove(&name);
-            self.tree.ended_below(&self.path_of(&name));
+            self.tree.remove_subtree(&self.path_of(&name));
         }
     }
 
@@ -307,13 +307,13 @@ impl State {
         let Some(policy) = &child.spec.restart else {
             tracing::debug!(target: "qmesh::runtime", path, reason, "ended");
             self.children.remove(name);
-            self.tree.ended_below(&path);
+            self.tree.remove_subtree(&path);
             return;
         };
         match policy.decide(&mut child.history, Instant::now()) {
             Some(delay) => {
                 tracing::debug!(target: "qmesh::runtime", path, reason, ?delay, "failed and is waiting to restart");
-                self.tree.waits(&path, reason);
+                self.tree.restarting(&path, reason);
                 let (name, generation) = (name.to_owned(), child.generation);
                 let myself = myself.clone();
                 child.backoff = Some(task::spawn(async move {

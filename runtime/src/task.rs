@@ -36,17 +36,17 @@ pub(crate) use woken::{when_woken, when_woken_or};
 pub(crate) struct Owned(JoinHandle<()>);
 
 /// Maximum concurrent jobs on tokio's blocking pool, for the whole process. Further jobs wait.
-const APART_MAX: usize = 8;
-static APART: Semaphore = Semaphore::const_new(APART_MAX);
+const BLOCKING_MAX: usize = 8;
+static BLOCKING_PERMITS: Semaphore = Semaphore::const_new(BLOCKING_MAX);
 
-/// The minimum capacity of the list of entrusted tasks.
-const ENTRUSTED_ROOM: usize = 8;
+/// The minimum capacity of the list in [`AwaitedTasks`].
+const AWAITED_CAPACITY_MIN: usize = 8;
 
 /// Work on a thread of tokio's blocking pool.
 ///
 /// Resolves to `None` if the runtime shuts down before the work starts. If the work panics, the panic resumes
 /// in the awaiting task.
-pub(crate) type Apart<R> = BoxFuture<'static, Option<R>>;
+pub(crate) type Offloaded<R> = BoxFuture<'static, Option<R>>;
 
 /// A group of tasks that are cancelled together.
 #[derive(Debug, Default)]
@@ -56,7 +56,7 @@ pub(crate) struct Tasks {
 
 /// Tasks whose results the program awaits. They are also cancelled when the node stops.
 #[derive(Debug, Default)]
-pub(crate) struct Entrusted(Mutex<TaskList>);
+pub(crate) struct AwaitedTasks(Mutex<TaskList>);
 
 #[derive(Debug, Default)]
 struct TaskList {
@@ -70,10 +70,10 @@ pub(crate) fn spawn(work: impl Future<Output = ()> + Send + 'static) -> Owned {
     spawn_at(&Executor::Ambient, work)
 }
 
-/// Runs `work` on the executor `place`, until it is done or the returned owner is dropped.
+/// Runs `work` on `executor`, until it is done or the returned owner is dropped.
 #[must_use]
-pub(crate) fn spawn_at(place: &Executor, work: impl Future<Output = ()> + Send + 'static) -> Owned {
-    Owned(place.start(Process::current().run(work)))
+pub(crate) fn spawn_at(executor: &Executor, work: impl Future<Output = ()> + Send + 'static) -> Owned {
+    Owned(executor.start(Process::current().run(work)))
 }
 
 /// Runs `work` in its own task, until it is done or the group is ended or renewed.
@@ -104,15 +104,15 @@ pub(crate) async fn poll_once<F: Future + ?Sized>(mut future: Pin<&mut F>) -> Po
 
 /// Runs CPU-intensive work without delaying other tasks. Once started, the work runs to completion.
 #[must_use]
-pub(crate) fn apart<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static) -> Apart<R> {
+pub(crate) fn offload<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static) -> Offloaded<R> {
     Box::pin(async move {
-        let place = APART.acquire().await.ok()?;
-        let made = spawn_blocking(move || {
-            let _place = place;
+        let permit = BLOCKING_PERMITS.acquire().await.ok()?;
+        let result = spawn_blocking(move || {
+            let _permit = permit;
             work()
         });
-        match made.await {
-            Ok(made) => Some(made),
+        match result.await {
+            Ok(result) => Some(result),
             Err(failed) => {
                 if let Ok(panic) = failed.try_into_panic() {
                     resume_unwind(panic);
@@ -123,21 +123,21 @@ pub(crate) fn apart<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static
     })
 }
 
-/// Like [`apart`], but for an owner that may stop polling: the work waits for its permit in a separate task.
-/// A future that is not polled would keep its permit, and could block all other work. Resolves to `None` if
-/// the work panics.
+/// Like [`offload`], but for an owner that may stop polling: the work waits for its permit in a separate
+/// task. A future that is not polled would keep its permit, and could block all other work. Resolves to
+/// `None` if the work panics.
 #[must_use]
-pub(crate) fn spawn_apart<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static) -> Apart<R> {
-    let (to_owner, made) = oneshot::channel();
-    let work: BoxFuture<'static, ()> = Box::pin(apart(work).map(|made| drop(to_owner.send(made))));
+pub(crate) fn spawn_offloaded<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static) -> Offloaded<R> {
+    let (to_owner, result) = oneshot::channel();
+    let work: BoxFuture<'static, ()> = Box::pin(offload(work).map(|result| drop(to_owner.send(result))));
     let task = spawn_at(&Executor::Ambient, work);
     Box::pin(async move {
         let _task = task;
-        made.await.ok().flatten()
+        result.await.ok().flatten()
     })
 }
 
-// === impl Owned, Tasks, Entrusted ===
+// === impl Owned, Tasks, AwaitedTasks ===
 
 impl Owned {
     #[cfg(test)]
@@ -169,29 +169,29 @@ impl Tasks {
     }
 }
 
-impl Entrusted {
+impl AwaitedTasks {
     /// Adds a task to the group. If the group has ended, drops the task at once.
     pub(crate) fn keep(&self, task: AbortHandle) {
-        let mut kept = self.0.lock();
-        if kept.has_ended {
+        let mut list = self.0.lock();
+        if list.has_ended {
             return task.abort();
         }
-        let tasks = &mut kept.tasks;
+        let tasks = &mut list.tasks;
         if tasks.len() == tasks.capacity() {
             tasks.retain(|task| !task.is_finished());
-            tasks.reserve(tasks.len().max(ENTRUSTED_ROOM));
+            tasks.reserve(tasks.len().max(AWAITED_CAPACITY_MIN));
         }
         tasks.push(task);
     }
 
     /// Drops all tasks of the group except the calling task, and all tasks that are added later.
     pub(crate) fn end(&self) {
-        let asking = tokio::task::try_id();
-        let mut kept = self.0.lock();
-        kept.has_ended = true;
-        let tasks = std::mem::take(&mut kept.tasks);
-        drop(kept);
-        for task in tasks.into_iter().filter(|task| Some(task.id()) != asking) {
+        let current_task = tokio::task::try_id();
+        let mut list = self.0.lock();
+        list.has_ended = true;
+        let tasks = std::mem::take(&mut list.tasks);
+        drop(list);
+        for task in tasks.into_iter().filter(|task| Some(task.id()) != current_task) {
             task.abort();
         }
     }

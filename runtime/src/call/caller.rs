@@ -8,9 +8,9 @@ use qmesh_transport::{NodeId, PeerIdentity, Role, is_name};
 ///
 /// Its text form is `node/NAME` or `client/NAME`. [`Rules`](crate::Rules) use the same form.
 #[derive(Clone)]
-pub struct Caller(Arc<Who>);
+pub struct Caller(Arc<CallerInner>);
 
-struct Who {
+struct CallerInner {
     id: NodeId,
     role: Role,
     name: String,
@@ -24,20 +24,20 @@ impl Caller {
     /// A caller that authenticated in a handshake with this node.
     pub(crate) fn proven(identity: PeerIdentity) -> Self {
         let (id, role, name) = (identity.id(), identity.role(), identity.name().to_owned());
-        Self(Arc::new(Who { id, role, name, proven: Some(identity) }))
+        Self(Arc::new(CallerInner { id, role, name, proven: Some(identity) }))
     }
 
     /// A client connected to another node. Only that node vouches for the name. Returns `None` if the name is
     /// invalid.
     pub(crate) fn guest_elsewhere(id: NodeId, name: String) -> Option<Self> {
         let is_name = (1..=NAME_CHARS_MAX).contains(&name.len());
-        is_name.then(|| Self(Arc::new(Who { id, role: Role::Client, name, proven: None })))
+        is_name.then(|| Self(Arc::new(CallerInner { id, role: Role::Client, name, proven: None })))
     }
 
     /// The console of the given node. It counts as an unauthenticated client, so that rules can deny it.
     #[cfg(feature = "console")]
     pub(crate) fn console(node: NodeId) -> Self {
-        Self(Arc::new(Who { id: node, role: Role::Client, name: "console".to_owned(), proven: None }))
+        Self(Arc::new(CallerInner { id: node, role: Role::Client, name: "console".to_owned(), proven: None }))
     }
 
     /// Creates the caller `client/NAME` for an external client that a listener has identified, for example by

@@ -1,4 +1,5 @@
-//! The cancellation flag of a call. Several tasks can read it or wait for it.
+//! A flag that is set once, such as the cancellation flag of a call. Several tasks can read it or wait for
+//! it.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -7,13 +8,13 @@ use tokio::sync::Notify;
 #[derive(Debug, Default)]
 pub(crate) struct Cancel {
     cancelled: AtomicBool,
-    told: Notify,
+    notify: Notify,
 }
 
 impl Cancel {
     pub(crate) fn cancel(&self) {
         self.cancelled.store(true, Ordering::Release);
-        self.told.notify_waiters();
+        self.notify.notify_waiters();
     }
 
     #[inline]
@@ -23,11 +24,11 @@ impl Cancel {
 
     /// Resolves when the call is cancelled. Cancel safe.
     pub(crate) async fn cancelled(&self) {
-        let told = self.told.notified();
-        tokio::pin!(told);
-        told.as_mut().enable();
+        let notify = self.notify.notified();
+        tokio::pin!(notify);
+        notify.as_mut().enable();
         if !self.is_cancelled() {
-            told.await;
+            notify.await;
         }
     }
 }

@@ -33,7 +33,7 @@ pub(crate) struct IdleClock {
 
 #[derive(Debug, Default)]
 struct ClockState {
-    /// When the last item moved. `None` until the call first waits for an item.
+    /// When the last item was transferred. `None` until the call first waits for an item.
     moved: Option<Instant>,
     /// Whether the clock is paused because the caller, not the service, is holding up an item.
     is_paused: bool,
@@ -61,8 +61,8 @@ impl IdleClock {
         self.state.lock().is_paused = is_paused;
     }
 
-    /// Resolves with a failure when no item has moved for longer than the limit.
-    pub(crate) async fn over(&self) -> Failure {
+    /// Resolves with a failure when no item has been transferred for longer than the limit.
+    pub(crate) async fn expired(&self) -> Failure {
         loop {
             let now = Instant::now();
             let until = match *self.state.lock() {
@@ -79,7 +79,7 @@ impl IdleClock {
 }
 
 impl Idle {
-    /// The clock starts with the first item or wait.
+    /// Creates the timeout. Its clock starts with the first item, or with the first wait for an item.
     pub(crate) fn new(limit: Duration, tasks: Arc<Tasks>) -> Self {
         Self { clock: IdleClock::new(limit), tasks }
     }
@@ -98,19 +98,24 @@ impl Idle {
         self.watch(items, WaitingFor::Caller)
     }
 
-    fn watch<T: Send + 'static>(&self, items: Receiver<T>, taker: WaitingFor) -> Receiver<T> {
+    fn watch<T: Send + 'static>(&self, items: Receiver<T>, consumer: WaitingFor) -> Receiver<T> {
         let (sender, receiver) = stream(1);
         let clock = self.clock.clone();
-        task::spawn_in(&self.tasks, async move { clock.pass(items, sender, taker).await });
+        task::spawn_in(&self.tasks, async move { clock.forward_items(items, sender, consumer).await });
         receiver
     }
 }
 
 impl IdleClock {
     /// Forwards a stream until it finishes, its receiver is dropped, or the call is idle for too long.
-    async fn pass<T: Send + 'static>(self, mut from: Receiver<T>, to: Sender<T>, taker: WaitingFor) {
-        let over = self.over();
-        tokio::pin!(over);
+    async fn forward_items<T: Send + 'static>(
+        self,
+        mut from: Receiver<T>,
+        to: Sender<T>,
+        consumer: WaitingFor,
+    ) {
+        let expired = self.expired();
+        tokio::pin!(expired);
         let failure = loop {
             let item = tokio::select! {
                 biased;
@@ -120,18 +125,18 @@ impl IdleClock {
                     Err(failure) => return to.fail(failure),
                 },
                 () = to.closed() => return from.give_up(to.gone()),
-                failure = &mut over => break failure,
+                failure = &mut expired => break failure,
             };
             self.moved();
-            if taker == WaitingFor::Caller {
+            if consumer == WaitingFor::Caller {
                 self.set_paused(true);
             }
             let sent = tokio::select! {
                 biased;
                 sent = to.send(item) => sent,
-                failure = &mut over => break failure,
+                failure = &mut expired => break failure,
             };
-            if taker == WaitingFor::Caller {
+            if consumer == WaitingFor::Caller {
                 // The item is buffered. The clock is paused until the caller receives it.
                 to.emptied().await;
                 self.set_paused(false);

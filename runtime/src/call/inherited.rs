@@ -39,7 +39,8 @@ impl Allowance {
         Self { hops, ..Self::USUAL }
     }
 
-    /// The initial limits of outgoing calls, and the maximum for incoming calls.
+    /// Returns the configured allowance: the initial limits of outgoing calls, and the maximum for incoming
+    /// calls.
     pub(crate) const fn of(config: &Config) -> Self {
         Self { hops: config.call_hops, retries: config.call_retries }
     }
@@ -103,10 +104,11 @@ pub(crate) enum HandlerEnd {
     Done,
 }
 
-/// Nested calls time out early, so that the handler has `1 / ANSWER_SHARE` of its remaining time to reply.
-const ANSWER_SHARE: u32 = 16;
-/// Upper limit of the time that [`ANSWER_SHARE`] reserves. It covers a round trip around the world.
-const ANSWER_TIME_MAX: Duration = Duration::from_millis(200);
+/// Nested calls time out early, so that the handler has `1 / REPLY_TIME_DIVISOR` of its remaining time to
+/// reply.
+const REPLY_TIME_DIVISOR: u32 = 16;
+/// Upper limit of the time that [`REPLY_TIME_DIVISOR`] reserves. It covers a round trip around the world.
+const REPLY_TIME_MAX: Duration = Duration::from_millis(200);
 
 thread_local! {
     static CURRENT: Cell<Option<Current>> = const { Cell::new(None) };
@@ -141,7 +143,7 @@ pub(crate) struct Terms {
     /// The deadline inherited from the calling handler, if any.
     pub(crate) inherited: Option<Instant>,
     hops: u32,
-    /// The retries of this call itself.
+    /// The remaining retries of this call itself.
     retries: u32,
     /// Whether retries also count against the calling handler's budget.
     is_nested: bool,
@@ -216,19 +218,19 @@ impl Inherited {
     #[inline]
     pub(crate) fn enter<T>(&mut self, poll: impl FnOnce() -> T) -> T {
         /// Restores the thread-local also if the poll panics.
-        struct Leave<'a>(&'a mut Current, Option<Current>);
+        struct RestoreGuard<'a>(&'a mut Current, Option<Current>);
 
-        impl Drop for Leave<'_> {
+        impl Drop for RestoreGuard<'_> {
             #[inline]
             fn drop(&mut self) {
-                if let Some(left) = CURRENT.replace(self.1) {
-                    *self.0 = left;
+                if let Some(current) = CURRENT.replace(self.1) {
+                    *self.0 = current;
                 }
             }
         }
 
         let before = CURRENT.replace(Some(self.current));
-        let _leave = Leave(&mut self.current, before);
+        let _restore = RestoreGuard(&mut self.current, before);
         match &self.observer {
             None => poll(),
             Some(observer) => poll_observed(&**observer, poll),
@@ -240,13 +242,13 @@ impl Inherited {
 fn poll_observed<T>(observer: &dyn Observer, poll: impl FnOnce() -> T) -> T {
     let (mut poll, mut polled) = (Some(poll), None);
     observer.poll_within(&mut || polled = poll.take().map(|poll| poll()));
-    polled.expect("an observer runs the poll that it is given")
+    polled.expect("the observer must run the poll")
 }
 
 /// Resets the current handler's budget to `allowance`. Used between consecutive one-way sends, so that a send
 /// is not charged for the retries of the previous one.
 #[inline]
-pub(crate) fn begin_again(allowance: Allowance) {
+pub(crate) fn reset_budget(allowance: Allowance) {
     if read(|current| current.spent != 0 || current.handler.is_some_and(|it| it.number != 0)) == Some(true) {
         with_current(|current| {
             (current.retries, current.spent) = (allowance.retries, 0);
@@ -290,15 +292,15 @@ pub(crate) fn traced() -> Traced {
 /// Runs `work` so that its calls join the trace of the current OpenTelemetry context.
 pub(crate) fn adopt_trace<T>(work: impl FnOnce() -> T) -> T {
     /// Restores the flag also if `work` panics.
-    struct Leave(bool);
+    struct RestoreGuard(bool);
 
-    impl Drop for Leave {
+    impl Drop for RestoreGuard {
         fn drop(&mut self) {
             ADOPTS_TRACE.set(self.0);
         }
     }
 
-    let _leave = Leave(ADOPTS_TRACE.replace(true));
+    let _restore = RestoreGuard(ADOPTS_TRACE.replace(true));
     work()
 }
 
@@ -354,8 +356,8 @@ impl Terms {
                 granted: 0,
             });
         };
-        let hops = hop(hops)?;
-        let inherited = handler_deadline.map(|deadline| end_of_calls(deadline, now));
+        let hops = use_hop(hops)?;
+        let inherited = handler_deadline.map(|deadline| nested_deadline(deadline, now));
         let deadline = inherited.map_or(deadline, |inherited| inherited.min(deadline));
         if deadline <= now {
             let detail = "the deadline of the handler's own call has passed";
@@ -368,7 +370,7 @@ impl Terms {
     /// Grants half of the remaining retries to the next attempt.
     #[inline]
     pub(crate) fn grant(&mut self) -> Allowance {
-        self.granted = self.left() / 2;
+        self.granted = self.available_retries() / 2;
         self.take(self.granted);
         Allowance { hops: self.hops, retries: self.granted }
     }
@@ -377,23 +379,23 @@ impl Terms {
     #[inline]
     pub(crate) fn settle(&mut self, spent: Option<u32>) {
         let granted = std::mem::take(&mut self.granted);
-        let back = spent.map_or(0, |spent| granted.saturating_sub(spent));
-        self.retries = self.retries.saturating_add(back);
+        let unused = spent.map_or(0, |spent| granted.saturating_sub(spent));
+        self.retries = self.retries.saturating_add(unused);
         if self.is_nested {
             with_current(|current| {
-                current.retries += back;
-                current.spent = current.spent.saturating_sub(back);
+                current.retries += unused;
+                current.spent = current.spent.saturating_sub(unused);
             });
         }
     }
 
-    /// Takes one retry, if any is left.
+    /// Takes one retry from the budget. Returns `false` if none is left.
     pub(crate) fn withdraw(&mut self) -> bool {
-        let has = self.left() > 0;
-        if has {
+        let has_retry = self.available_retries() > 0;
+        if has_retry {
             self.take(1);
         }
-        has
+        has_retry
     }
 
     /// How many further levels of nested calls are allowed below this call.
@@ -403,11 +405,11 @@ impl Terms {
 
     /// The remaining retries, excluding any granted to the attempt in flight.
     pub(crate) fn retries_left(&self) -> u32 {
-        self.left()
+        self.available_retries()
     }
 
     #[inline]
-    fn left(&self) -> u32 {
+    fn available_retries(&self) -> u32 {
         let inherited = if self.is_nested { read(|current| current.retries).unwrap_or(0) } else { u32::MAX };
         self.retries.min(inherited)
     }
@@ -426,9 +428,9 @@ impl Terms {
 
 /// The deadline for the nested calls of a handler. It is slightly before the handler's own `deadline`, so
 /// that the handler can still report why a nested call failed.
-pub(crate) fn end_of_calls(deadline: Instant, now: Instant) -> Instant {
-    let left = deadline.saturating_duration_since(now);
-    deadline - (left / ANSWER_SHARE).min(ANSWER_TIME_MAX)
+pub(crate) fn nested_deadline(deadline: Instant, now: Instant) -> Instant {
+    let remaining = deadline.saturating_duration_since(now);
+    deadline - (remaining / REPLY_TIME_DIVISOR).min(REPLY_TIME_MAX)
 }
 
 /// The remaining nesting levels for a call that starts now.
@@ -437,21 +439,21 @@ pub(crate) fn end_of_calls(deadline: Instant, now: Instant) -> Instant {
 /// The handler that makes the call is nested too deeply. The call is *not sent*.
 #[inline]
 pub(crate) fn hops(config: &Config) -> Result<u32, Failure> {
-    read(|current| current.hops).map_or(Ok(config.call_hops), hop)
+    read(|current| current.hops).map_or(Ok(config.call_hops), use_hop)
 }
 
-fn hop(hops: u32) -> Result<u32, Failure> {
+fn use_hop(hops: u32) -> Result<u32, Failure> {
     hops.checked_sub(1).ok_or_else(|| {
         let detail = "calls are nested too deeply; do services call each other in a cycle?";
         Failure::not_sent(Reason::TooManyHops, detail)
     })
 }
 
-/// Reads part of the current handler's state. Unlike `CURRENT.get()`, this is inlined and copies only that
-/// part.
+/// Reads a field of the current handler's state. Unlike `CURRENT.get()`, this is inlined and copies only that
+/// field.
 #[inline]
-fn read<T>(part: impl FnOnce(&Current) -> T) -> Option<T> {
-    CURRENT.try_with(|current| current.get().as_ref().map(part)).ok().flatten()
+fn read<T>(field: impl FnOnce(&Current) -> T) -> Option<T> {
+    CURRENT.try_with(|current| current.get().as_ref().map(field)).ok().flatten()
 }
 
 #[inline(never)]

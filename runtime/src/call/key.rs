@@ -48,11 +48,11 @@ pub(crate) struct Candidate {
 pub(crate) struct Owners {
     /// The instances that accept calls.
     candidates: Vec<Candidate>,
-    /// The node itself, if it serves calls.
+    /// This node, if it serves calls.
     own: Option<NodeId>,
 }
 
-/// How close an instance is to a key.
+/// An instance's score for a key. The highest score owns the key.
 #[derive(Clone, Copy, Debug)]
 struct Score {
     candidate: Candidate,
@@ -79,7 +79,7 @@ impl CallKey {
         self.0.hold.is_some()
     }
 
-    /// Checks the length.
+    /// Checks the length of the key.
     ///
     /// # Errors
     /// The key is empty or too long: *not sent*.
@@ -117,13 +117,13 @@ impl Owners {
         owner(key, both) == Some(one)
     }
 
-    /// As [`view`].
+    /// The fingerprint of these instances. See [`view`].
     pub(crate) fn view(&self) -> u64 {
         view(self.candidates.iter().copied())
     }
 }
 
-/// The instance that owns a key. `None` if no candidate has a weight.
+/// The instance that owns a key. `None` if no candidate has a weight above 0.
 pub(crate) fn owner(key: &str, candidates: impl IntoIterator<Item = Candidate>) -> Option<NodeId> {
     let seed = xxh3_64(key.as_bytes());
     let candidates = candidates.into_iter().filter(|candidate| candidate.weight > 0);
@@ -157,27 +157,27 @@ impl Score {
         Self { candidate: Candidate { weight, ..candidate }, hash }
     }
 
-    /// The highest score owns the key. With equal weights, hashes sort like scores, so no logarithm is
-    /// needed.
+    /// Compares two scores. With equal weights, hashes sort like scores, so no logarithm is needed.
     fn compare(&self, other: &Self) -> Ordering {
         let by_hash = self.hash.cmp(&other.hash).then(other.candidate.node.cmp(&self.candidate.node));
         if self.candidate.weight == other.candidate.weight {
             return by_hash;
         }
-        // distance / weight, without a division.
+        // Compares the quotients `distance / weight` by cross-multiplying. The smaller quotient wins.
         let own = u128::from(distance(self.hash)) * u128::from(other.candidate.weight);
         let others = u128::from(distance(other.hash)) * u128::from(self.candidate.weight);
         others.cmp(&own).then(by_hash)
     }
 }
 
-/// How far a hash is below 2^64, as a binary logarithm: `64 - log2(hash + 1)`, in units of 2^-32,
-/// rounded up. A higher hash is never farther.
+/// Returns the distance of a hash from 2^64 on a logarithmic scale: `64 - log2(hash + 1)`, rounded up. The
+/// result is a fixed-point number with 32 fraction bits. A higher hash never has a greater distance.
 fn distance(hash: u64) -> u64 {
     const FRACTION_BITS: u32 = 32;
     let number = u128::from(hash) + 1;
     let whole = number.ilog2();
-    // A number in `[1, 2)`, in units of 2^-63. Each squaring yields the next bit of the logarithm.
+    // `rest` is a fixed-point number in `[1, 2)` with 63 fraction bits. Each squaring yields the next bit of
+    // the logarithm.
     let mut rest = (number << (127 - whole)) >> 64;
     let mut fraction = 0;
     for _ in 0..FRACTION_BITS {
@@ -227,7 +227,7 @@ mod tests {
         let shares = shares(&owners(&all));
         let share = |number: usize| shares.get(&all[number].node).copied().unwrap_or_default();
         assert!((1100..1400).contains(&share(0)) && (2300..2700).contains(&share(1)), "{shares:?}");
-        assert_eq!(share(3), 0, "an instance without weight owns none");
+        assert_eq!(share(3), 0, "an instance with weight 0 must own no keys");
     }
 
     #[test]
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_higher_hash_is_never_farther() {
+    fn a_higher_hash_never_has_a_greater_distance() {
         assert_eq!((distance(u64::MAX), distance(0)), (0, 64 << 32));
         assert_eq!(distance((1 << 63) - 1), 1 << 32);
         let mut hash = 1_u64;

@@ -6,21 +6,21 @@ use std::sync::Arc;
 use crate::call::{
     Failure, Metadata,
     key::{CallKey, KeyHold},
-    notes::NotesBuffer,
+    notes::ResponseMetadataBuffer,
     waiter::Waiter,
 };
 
-/// The metadata and the key of a call. Cheap to clone.
+/// The optional parts of a call. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Labels(Option<Arc<Texts>>);
+pub(crate) struct Labels(Option<Arc<LabelsInner>>);
 
 #[derive(Clone, Debug, Default)]
-struct Texts {
+struct LabelsInner {
     metadata: Option<Arc<Metadata>>,
     /// The key that the call is for.
     key: Option<CallKey>,
     /// The buffer for response metadata, if the caller requested it.
-    notes_buffer: Option<Arc<NotesBuffer>>,
+    response_metadata: Option<Arc<ResponseMetadataBuffer>>,
     /// The entity that makes this call for a key.
     waiter: Option<Waiter>,
 }
@@ -30,8 +30,11 @@ impl Labels {
 
     #[inline]
     pub(crate) fn new(metadata: Option<Arc<Metadata>>, key: Option<CallKey>) -> Self {
-        let has_texts = metadata.is_some() || key.is_some();
-        Self(has_texts.then(|| Arc::new(Texts { metadata, key, notes_buffer: None, waiter: None })))
+        let has_labels = metadata.is_some() || key.is_some();
+        Self(
+            has_labels
+                .then(|| Arc::new(LabelsInner { metadata, key, response_metadata: None, waiter: None })),
+        )
     }
 
     #[inline]
@@ -75,7 +78,7 @@ impl Labels {
     }
 
     pub(crate) fn set_metadata(&mut self, metadata: Option<Arc<Metadata>>) {
-        match self.notes_buffer() {
+        match self.response_metadata() {
             Some(_) => Arc::make_mut(self.0.get_or_insert_default()).metadata = metadata,
             None => *self = Self::new(metadata, self.key().cloned()),
         }
@@ -83,19 +86,19 @@ impl Labels {
 
     /// The buffer for response metadata. `None` if the caller did not request it.
     #[inline]
-    pub(crate) fn notes_buffer(&self) -> Option<&Arc<NotesBuffer>> {
-        self.0.as_ref()?.notes_buffer.as_ref()
+    pub(crate) fn response_metadata(&self) -> Option<&Arc<ResponseMetadataBuffer>> {
+        self.0.as_ref()?.response_metadata.as_ref()
     }
 
     /// Requests the response metadata.
-    pub(crate) fn take_notes(&mut self) {
-        Arc::make_mut(self.0.get_or_insert_default()).notes_buffer = Some(Arc::default());
+    pub(crate) fn request_response_metadata(&mut self) {
+        Arc::make_mut(self.0.get_or_insert_default()).response_metadata = Some(Arc::default());
     }
 
     /// Adds a metadata entry.
     pub(crate) fn add_metadata(&mut self, key: String, value: String) {
-        let texts = Arc::make_mut(self.0.get_or_insert_default());
-        Arc::make_mut(texts.metadata.get_or_insert_default()).set(key, value);
+        let inner = Arc::make_mut(self.0.get_or_insert_default());
+        Arc::make_mut(inner.metadata.get_or_insert_default()).set(key, value);
     }
 
     /// Attaches the guard that keeps the key at this instance, if the call has a key.
@@ -126,11 +129,11 @@ impl Labels {
     /// The call cannot be made: *not sent*.
     #[inline]
     pub(crate) fn check(&self, metadata_bytes_max: usize) -> Result<(), Failure> {
-        self.0.as_ref().map_or(Ok(()), |texts| texts.check(metadata_bytes_max))
+        self.0.as_ref().map_or(Ok(()), |inner| inner.check(metadata_bytes_max))
     }
 }
 
-impl Texts {
+impl LabelsInner {
     fn check(&self, metadata_bytes_max: usize) -> Result<(), Failure> {
         self.key.as_ref().map_or(Ok(()), CallKey::check)?;
         self.metadata.as_ref().map_or(Ok(()), |metadata| metadata.check(metadata_bytes_max))

@@ -14,8 +14,9 @@ use crate::call::Caller;
 #[derive(Clone, Debug)]
 pub(crate) struct LogSpan(Span);
 
-/// ractor enters its own span while an actor runs. The fields of that span are of no use to qmesh users.
-const ACTORS: &str = "ractor";
+/// The target of the span that ractor enters while an actor runs. The fields of that span are of no use to
+/// qmesh users.
+const RACTOR_TARGET: &str = "ractor";
 
 impl LogSpan {
     /// Whether a subscriber may be interested in the span.
@@ -27,7 +28,7 @@ impl LogSpan {
     /// The span of a call. `trace` is the id of its trace, if it has one.
     pub(crate) fn of_call(service: &str, method: &str, caller: &Caller, trace: Option<String>) -> Self {
         let trace = trace.map(tracing::field::display);
-        outside_of_actor(|| {
+        outside_ractor_span(|| {
             Self(error_span!(target: "qmesh::call", "call", %service, %method, %caller, trace))
         })
     }
@@ -37,7 +38,7 @@ impl LogSpan {
         if !Self::is_wanted() {
             return Self(Span::none());
         }
-        outside_of_actor(|| Self(error_span!(target: "qmesh::call", "job", %service, %job)))
+        outside_ractor_span(|| Self(error_span!(target: "qmesh::call", "job", %service, %job)))
     }
 
     /// The span of the current handler or job, for work that it hands off.
@@ -46,7 +47,7 @@ impl LogSpan {
             return Self(Span::none());
         }
         let current = Span::current();
-        Self(if is_of_actor(&current) { Span::none() } else { current })
+        Self(if is_ractor_span(&current) { Span::none() } else { current })
     }
 
     /// Whether the span is disabled, and so adds nothing to log lines.
@@ -59,7 +60,7 @@ impl LogSpan {
         if self.is_empty() {
             return work();
         }
-        outside_of_actor(|| self.0.in_scope(work))
+        outside_ractor_span(|| self.0.in_scope(work))
     }
 
     /// Instruments `work` with the span.
@@ -77,26 +78,26 @@ impl LogSpan {
     }
 }
 
-fn is_of_actor(span: &Span) -> bool {
-    span.metadata().is_some_and(|metadata| metadata.target().starts_with(ACTORS))
+fn is_ractor_span(span: &Span) -> bool {
+    span.metadata().is_some_and(|metadata| metadata.target().starts_with(RACTOR_TARGET))
 }
 
 /// Runs `work` outside of ractor's span, if that is the current one.
-fn outside_of_actor<T>(work: impl FnOnce() -> T) -> T {
+fn outside_ractor_span<T>(work: impl FnOnce() -> T) -> T {
     /// Enters the span again, also if `work` panics.
-    struct Left(Span);
+    struct ReenterGuard(Span);
 
-    impl Drop for Left {
+    impl Drop for ReenterGuard {
         fn drop(&mut self) {
             self.0.with_subscriber(|(span, subscriber)| subscriber.enter(span));
         }
     }
 
     let current = Span::current();
-    if !is_of_actor(&current) {
+    if !is_ractor_span(&current) {
         return work();
     }
     current.with_subscriber(|(span, subscriber)| subscriber.exit(span));
-    let _left = Left(current);
+    let _reenter = ReenterGuard(current);
     work()
 }

@@ -37,7 +37,7 @@ impl Metadata {
         self.0.is_empty()
     }
 
-    /// Empty metadata, to borrow.
+    /// A reference to empty metadata.
     pub(crate) const NONE: &Self = &Self(BTreeMap::new());
 
     /// Sets a value. It replaces an earlier value of the same key.
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_plain_and_few() {
+    fn invalid_keys_and_oversized_metadata_are_rejected() {
         assert_eq!(of(&[("tenant", "Blue"), ("x-9_a.b", "")]).check(17), Ok(()));
         for bad in ["", "Tenant", "ten ant", "ключ", &"k".repeat(65)] {
             let failure = of(&[(bad, "blue")]).check(100).unwrap_err();
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_not_shown() {
+    fn debug_output_omits_values() {
         assert_eq!(format!("{:?}", of(&[("token", "hunter2")])), r#"{"token"}"#);
     }
 }

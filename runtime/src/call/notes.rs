@@ -1,7 +1,7 @@
-//! Response metadata ("notes") for untyped callers: headers, trailers, and the message and code of the
-//! service's own error.
+//! Response metadata for untyped callers: headers, trailers, and the message and code of the service's own
+//! error. The wire protocol calls it "notes".
 //!
-//! Notes are only collected if the caller requests them. Typed callers do not, so they have no overhead.
+//! It is only collected if the caller requests it. Typed callers do not, so they have no overhead.
 
 use parking_lot::Mutex;
 
@@ -52,7 +52,7 @@ pub(crate) enum Section {
 
 /// The metadata of one response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Notes {
+pub(crate) struct ResponseMetadata {
     /// The message of the service's own error, if its type has one.
     pub(crate) text: Option<String>,
     pub(crate) code: Option<Code>,
@@ -61,7 +61,7 @@ pub(crate) struct Notes {
 
 /// Collects the response metadata of one call while its handler runs.
 #[derive(Debug, Default)]
-pub(crate) struct NotesBuffer(Mutex<Option<Box<Notes>>>);
+pub(crate) struct ResponseMetadataBuffer(Mutex<Option<Box<ResponseMetadata>>>);
 
 impl AnswerMetadata {
     /// Adds an entry.
@@ -93,7 +93,7 @@ impl AnswerMetadata {
     }
 }
 
-impl Notes {
+impl ResponseMetadata {
     /// Sets the message and code of the service's own error.
     pub(crate) fn explain(&mut self, text: Option<String>, code: Option<Code>) {
         (self.text, self.code) = (text.map(cut), code);
@@ -109,14 +109,14 @@ pub(crate) fn cut(mut text: String) -> String {
     text
 }
 
-impl NotesBuffer {
-    /// Changes the notes.
-    pub(crate) fn write<T>(&self, change: impl FnOnce(&mut Notes) -> T) -> T {
+impl ResponseMetadataBuffer {
+    /// Runs `change` on the buffered metadata.
+    pub(crate) fn write<T>(&self, change: impl FnOnce(&mut ResponseMetadata) -> T) -> T {
         change(self.0.lock().get_or_insert_default())
     }
 
-    /// Takes the notes, if something was written.
-    pub(crate) fn take(&self) -> Option<Box<Notes>> {
+    /// Takes the metadata, if any was written.
+    pub(crate) fn take(&self) -> Option<Box<ResponseMetadata>> {
         self.0.lock().take()
     }
 }

@@ -29,21 +29,21 @@ use crate::call::{Cancel, Failure, LogSpan, Reason, inherited};
 /// If `capacity` is 0.
 #[must_use]
 pub fn stream<T: Send + 'static>(capacity: usize) -> (Sender<T>, Receiver<T>) {
-    ends(capacity, StreamEnd::default())
+    new_pair(capacity, StreamEnd::default())
 }
 
-/// Like [`stream`], but setting `over` completes the stream after the items already sent. Later actions of
-/// the senders have no effect.
+/// Like [`stream`], but setting the flag `over` completes the stream after the items already sent. Later
+/// actions of the senders have no effect.
 pub(crate) fn stream_until<T: Send + 'static>(
     capacity: usize,
     over: Arc<Cancel>,
 ) -> (Sender<T>, Receiver<T>) {
     let (sender, receiver) =
-        ends(capacity, StreamEnd { over: Some(Arc::clone(&over)), ..StreamEnd::default() });
+        new_pair(capacity, StreamEnd { over: Some(Arc::clone(&over)), ..StreamEnd::default() });
     (sender, receiver.until(over))
 }
 
-fn ends<T: Send + 'static>(capacity: usize, end: StreamEnd) -> (Sender<T>, Receiver<T>) {
+fn new_pair<T: Send + 'static>(capacity: usize, end: StreamEnd) -> (Sender<T>, Receiver<T>) {
     let (sender, receiver) = mpsc::channel(capacity);
     let end = Arc::new(end);
     let sender = Sender { items: PollSender::new(sender), end: Arc::clone(&end), finished: false };
@@ -66,7 +66,7 @@ pub struct Sender<T> {
 /// Dropping it makes all further sends fail.
 pub struct Receiver<T> {
     source: Source<T>,
-    /// The final result of the stream, which all later calls return.
+    /// The final result once the stream has ended. All later receives return it.
     over: Option<Result<(), Failure>>,
     /// Notified when the stream has ended, or the receiver is dropped.
     on_end: OnEnd,
@@ -89,11 +89,11 @@ pub enum TrySendError<T> {
 /// The termination state that both ends of the stream share.
 #[derive(Debug, Default)]
 struct StreamEnd {
-    /// Set if a sender failed, or was dropped before it finished.
+    /// The reason that the stream was aborted: a sender failed, or was dropped before it finished.
     cut: OnceLock<Failure>,
-    /// Set if the receiver is gone and gave a reason.
+    /// The reason that the receiver gave when it was dropped, if any.
     gone: OnceLock<Failure>,
-    /// Set when the stream is complete, regardless of its senders.
+    /// A flag that completes the stream when set, regardless of its senders.
     over: Option<Arc<Cancel>>,
 }
 
@@ -162,8 +162,8 @@ impl<T: Send + 'static> Sender<T> {
 
     /// The failure of sends after the receiver is gone.
     pub(crate) fn gone(&self) -> Failure {
-        let told = self.end.gone.get().cloned();
-        told.unwrap_or_else(|| Failure::unknown(Reason::Cancelled, "the receiver of this stream is gone"))
+        let reason = self.end.gone.get().cloned();
+        reason.unwrap_or_else(|| Failure::unknown(Reason::Cancelled, "the receiver of this stream is gone"))
     }
 }
 
@@ -226,7 +226,7 @@ impl<T: Send + 'static> Receiver<T> {
             },
         };
         self.over = Some(over.clone());
-        self.on_end.tell();
+        self.on_end.notify();
         Poll::Ready(over.map(|()| None))
     }
 
@@ -266,7 +266,7 @@ impl<T: Send + 'static> Receiver<T> {
         Ok(count)
     }
 
-    /// Wraps the stream so that it completes once `over` is set.
+    /// Wraps the stream so that it completes once the flag `over` is set.
     fn until(self, over: Arc<Cancel>) -> Self {
         let over = Some(Box::pin(async move { over.cancelled().await }));
         Self::from_stream(futures_util::stream::unfold((self, over), |(mut items, mut over)| async move {
@@ -289,8 +289,8 @@ impl<T: Send + 'static> Receiver<T> {
     }
 
     /// Registers a `Notify` that is signalled when the stream ends or the receiver is dropped.
-    pub(crate) fn tell_end(&mut self, told: Arc<Notify>) {
-        self.on_end.0 = Some(told);
+    pub(crate) fn tell_end(&mut self, notify: Arc<Notify>) {
+        self.on_end.0 = Some(notify);
     }
 
     /// Drops the receiver and gives the senders a reason.
@@ -380,16 +380,16 @@ impl<T: Send + 'static> Stream for Receiver<T> {
 }
 
 impl OnEnd {
-    fn tell(&mut self) {
-        if let Some(told) = self.0.take() {
-            told.notify_one();
+    fn notify(&mut self) {
+        if let Some(notify) = self.0.take() {
+            notify.notify_one();
         }
     }
 }
 
 impl Drop for OnEnd {
     fn drop(&mut self) {
-        self.tell();
+        self.notify();
     }
 }
 
@@ -410,7 +410,7 @@ mod tests {
         let (sender, mut receiver) = stream(2);
         sender.send(1).await.unwrap();
         sender.send(2).await.unwrap();
-        assert!(sender.send(3).now_or_never().is_none(), "there is room for two");
+        assert!(sender.send(3).now_or_never().is_none(), "the buffer holds only two items");
         assert!(matches!(sender.try_send(3), Err(TrySendError::Full(3))));
         assert_eq!(receiver.recv().await, Ok(Some(1)));
         sender.send(3).await.unwrap();
@@ -482,6 +482,6 @@ mod tests {
         sender.send(1).await.unwrap();
         drop(sender);
         let (count, items) = tokio::join!(broken.forward(next), receiver.collect());
-        assert!(count.is_err() && items.is_err(), "a cut is passed on");
+        assert!(count.is_err() && items.is_err(), "`forward` must propagate the abort");
     }
 }

@@ -16,8 +16,8 @@ pub(crate) struct Waiter {
     /// The address of the entity on the calling node.
     pub(crate) entity: u64,
     pub(crate) work: EntityWork,
-    /// Not sent to other nodes.
-    pub(crate) last_job: Option<Arc<LastJob>>,
+    /// The `stopping` hook on whose behalf the call is made, if any. It is not sent to other nodes.
+    pub(crate) stopping_hook: Option<Arc<StoppingHook>>,
 }
 
 /// The kind of work that an entity is running. The discriminants are part of the protocol.
@@ -27,12 +27,12 @@ pub(crate) enum EntityWork {
     Shared = 0,
     /// A `&mut self` handler, or a job.
     Exclusive = 1,
-    LastJob = 2,
+    StoppingHook = 2,
 }
 
 /// One run of an entity's `stopping` hook.
 #[derive(Debug, Default)]
-pub(crate) struct LastJob {
+pub(crate) struct StoppingHook {
     /// Whether the entity's key is moving to another node.
     pub(crate) is_moving: bool,
     /// The length of the chain of `stopping` hooks that activated one another's entities since shutdown
@@ -56,7 +56,11 @@ impl Waiter {
             return JOB.try_with(|job| job.borrow().clone()).ok().flatten();
         };
         let work = if handler.method.exclusive { EntityWork::Exclusive } else { EntityWork::Shared };
-        (handler.at != handler.service).then_some(Self { entity: handler.at as u64, work, last_job: None })
+        (handler.at != handler.service).then_some(Self {
+            entity: handler.at as u64,
+            work,
+            stopping_hook: None,
+        })
     }
 
     /// Runs a job, attributing its calls to this waiter.
@@ -71,11 +75,12 @@ impl Waiter {
 }
 
 impl EntityWork {
-    /// An unknown number maps to the kind of work that implies the least.
+    /// Converts a discriminant from the wire. An unknown number maps to `Shared`, which makes the fewest
+    /// assumptions.
     pub(crate) const fn of(number: u32) -> Self {
         match number {
             1 => Self::Exclusive,
-            2 => Self::LastJob,
+            2 => Self::StoppingHook,
             _ => Self::Shared,
         }
     }

@@ -110,7 +110,7 @@ async fn call_on(
     mut options: CallOptions,
 ) -> Result<Json, DynamicError<Json>> {
     // The balancer reads an error's code from the response metadata.
-    options.labels.take_notes();
+    options.labels.request_response_metadata();
     let mut answer = raw::call(node, route, bytes_of(arguments), options).await?;
     if answer.status & status::NOTED != 0 {
         notes::take(&mut answer.body)?;

@@ -51,7 +51,7 @@ where
         terms: CallTerms,
         now: Instant,
     ) -> BoxFuture<'static, CallResult<R>> {
-        if !Self::needs_copy(&terms) && self.local.inbox.admit_at_once(1) {
+        if !Self::needs_copy(&terms) && self.local.inbox.admit_now(1) {
             return match self.attempt_once(client.node(), terms, now) {
                 Ok(answer) => Box::pin(answer),
                 Err(failure) => Box::pin(future::ready(Err(failure))),

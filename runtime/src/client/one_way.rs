@@ -335,7 +335,9 @@ fn queue_full() -> Failure {
 }
 
 async fn wait_for_slot<C: Contract>(local: &LocalEndpoint<C>, deadline: Instant) -> Result<(), Failure> {
-    timeout_at(deadline, local.inbox.admit_patiently()).await.map_err(|_elapsed| one_way_timed_out())?
+    timeout_at(deadline, local.inbox.admit_without_deadline())
+        .await
+        .map_err(|_elapsed| one_way_timed_out())?
 }
 
 /// Sends to a local endpoint, in the slot reserved for the send.

@@ -182,7 +182,7 @@ impl CallTerms {
     /// Whether this is a keyed call from the `stopping` hook of an entity that is being handed over.
     #[inline]
     pub(crate) fn is_from_moving_entity(&self) -> bool {
-        self.labels.waiter().and_then(|waiter| waiter.last_job.as_ref()).is_some_and(|job| job.is_moving)
+        self.labels.waiter().and_then(|waiter| waiter.stopping_hook.as_ref()).is_some_and(|job| job.is_moving)
     }
 
     /// Spends one retry, if any is left.

@@ -85,5 +85,5 @@ async fn sleep_until_some(deadline: Option<Instant>) {
 async fn wait_until_idle(idle: Option<IdleClock>) -> Failure {
     let Some(idle) = idle else { return std::future::pending().await };
     idle.moved();
-    idle.over().await
+    idle.expired().await
 }

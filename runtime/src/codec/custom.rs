@@ -133,7 +133,7 @@ impl AddedCodec {
             Ok(())
         });
         decoded.map_err(<BadArguments as de::Error>::custom)?;
-        Ok(value.expect("only the seed can make the value that `CustomCodec::decode` returns"))
+        Ok(value.expect("`CustomCodec::decode` can only succeed by running the seed"))
     }
 }
 

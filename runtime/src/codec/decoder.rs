@@ -29,9 +29,9 @@ struct Decoder<'de> {
     rest: &'de [u8],
     form: MessagePackForm,
     depth: Depth,
-    /// Remaining allowance of nested `Some`s without a value. A few bytes can encode many of them, and
-    /// serde's buffers allocate for each. Beyond the initial allowance, each needs one byte of message
-    /// length.
+    /// How many more nested `Some`s without a value may be decoded. They are limited because a few bytes can
+    /// encode many of them, and serde's buffers allocate for each. The limit is [`WRAPPERS_MAX`] plus one per
+    /// byte of the message.
     somes_left: usize,
     stack: Stack,
 }
@@ -39,18 +39,18 @@ struct Decoder<'de> {
 /// The stack that the decoder runs on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stack {
-    Usual,
+    Normal,
     /// The stack was too small. The value has to be read again on a larger one.
-    Scarce,
+    TooSmall,
     Large,
 }
 
-/// Reads the value at the start of the bytes.
+/// Decodes one value, which must span all of `bytes`.
 #[inline]
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8], form: MessagePackForm) -> Result<T, BadArguments> {
-    let mut decoder = Decoder::new(bytes, form, Stack::Usual);
+    let mut decoder = Decoder::new(bytes, form, Stack::Normal);
     match T::deserialize(&mut decoder) {
-        Ok(value) if decoder.rest.is_empty() && decoder.stack == Stack::Usual => Ok(value),
+        Ok(value) if decoder.rest.is_empty() && decoder.stack == Stack::Normal => Ok(value),
         read => decode_slow_path(bytes, &decoder, read.map(drop)),
     }
 }
@@ -64,13 +64,13 @@ fn decode_slow_path<T: DeserializeOwned>(
     read: Read<()>,
 ) -> Result<T, BadArguments> {
     let value = match (first.stack, read) {
-        (Stack::Scarce, _) => {
-            depth::with_large_stack(|| Decoder::new(bytes, first.form, Stack::Large).whole())
+        (Stack::TooSmall, _) => {
+            depth::with_large_stack(|| Decoder::new(bytes, first.form, Stack::Large).read_to_end())
         }
-        (_, Ok(())) => Err(followed_by(first.rest.len())),
+        (_, Ok(())) => Err(trailing_bytes(first.rest.len())),
         (_, Err(failed)) => Err(failed),
     };
-    value.map_err(DecodeFailed::explained)
+    value.map_err(DecodeFailed::into_bad_arguments)
 }
 
 /// Splits an array of `count` values into the bytes of each.
@@ -79,7 +79,7 @@ pub(super) fn elements(
     form: MessagePackForm,
     count: usize,
 ) -> Result<Vec<&[u8]>, BadArguments> {
-    let mut decoder = Decoder::new(bytes, form, Stack::Usual);
+    let mut decoder = Decoder::new(bytes, form, Stack::Normal);
     let mut split = || {
         if !matches!(decoder.token()?, Token::Array(length) if length == count) {
             return Err(DecodeFailed::custom(format!("expected an array of {count} values")));
@@ -87,10 +87,10 @@ pub(super) fn elements(
         let elements = (0..count).map(|_| decoder.skip()).collect::<Read<Vec<_>>>()?;
         match decoder.rest.len() {
             0 => Ok(elements),
-            left => Err(followed_by(left)),
+            left => Err(trailing_bytes(left)),
         }
     };
-    split().map_err(DecodeFailed::explained)
+    split().map_err(DecodeFailed::into_bad_arguments)
 }
 
 /// The next token: a value, or the start of a container.
@@ -100,10 +100,10 @@ enum Token<'de> {
     Bool(bool),
     Unsigned(u64),
     Signed(i64),
-    /// An integer above 64 bits.
-    Large(u128),
-    /// A negative integer below 64 bits.
-    Low(i128),
+    /// A positive integer that does not fit in 64 bits.
+    WideUnsigned(u128),
+    /// A negative integer that does not fit in 64 bits.
+    WideSigned(i128),
     F32(f32),
     F64(f64),
     Text(&'de str),
@@ -124,11 +124,11 @@ impl<'de> Decoder<'de> {
     }
 
     /// Reads the value and checks that nothing follows.
-    fn whole<T: Deserialize<'de>>(&mut self) -> Read<T> {
+    fn read_to_end<T: Deserialize<'de>>(&mut self) -> Read<T> {
         let value = T::deserialize(&mut *self)?;
         match self.rest.len() {
             0 => Ok(value),
-            left => Err(followed_by(left)),
+            left => Err(trailing_bytes(left)),
         }
     }
 
@@ -141,21 +141,21 @@ impl<'de> Decoder<'de> {
                 Token::Map(entries) => 2 * entries,
                 _ => 0,
             };
-            values_left = self.claimed(values_left - 1 + inner, 1)?;
+            values_left = self.checked_count(values_left - 1 + inner, 1)?;
         }
         Ok(&start[..start.len() - self.rest.len()])
     }
 
     #[inline]
     fn array<const N: usize>(&mut self) -> Read<[u8; N]> {
-        let (array, rest) = self.rest.split_first_chunk().ok_or_else(cut)?;
+        let (array, rest) = self.rest.split_first_chunk().ok_or_else(truncated)?;
         self.rest = rest;
         Ok(*array)
     }
 
     #[inline]
     fn bytes(&mut self, length: usize) -> Read<&'de [u8]> {
-        let (bytes, rest) = self.rest.split_at_checked(length).ok_or_else(cut)?;
+        let (bytes, rest) = self.rest.split_at_checked(length).ok_or_else(truncated)?;
         self.rest = rest;
         Ok(bytes)
     }
@@ -172,7 +172,7 @@ impl<'de> Decoder<'de> {
 
     #[inline]
     fn length_32(&mut self) -> Read<usize> {
-        usize::try_from(u32::from_be_bytes(self.array()?)).map_err(|_too_long| cut())
+        usize::try_from(u32::from_be_bytes(self.array()?)).map_err(|_too_long| truncated())
     }
 
     #[inline]
@@ -181,10 +181,11 @@ impl<'de> Decoder<'de> {
         text.map(Token::Text).map_err(|error| DecodeFailed::custom(format!("a string is not UTF-8: {error}")))
     }
 
-    /// Checks that at least this many bytes are left, so that a claimed length allocates nothing.
+    /// Checks that enough bytes remain for `elements` of at least `bytes_min` bytes each, so that a forged
+    /// length cannot cause a large allocation.
     #[inline]
-    fn claimed(&self, elements: usize, bytes_min: usize) -> Read<usize> {
-        if elements > self.rest.len() / bytes_min { Err(cut()) } else { Ok(elements) }
+    fn checked_count(&self, elements: usize, bytes_min: usize) -> Read<usize> {
+        if elements > self.rest.len() / bytes_min { Err(truncated()) } else { Ok(elements) }
     }
 
     #[inline]
@@ -207,14 +208,14 @@ impl<'de> Decoder<'de> {
             Marker::F32 => Token::F32(f32::from_be_bytes(self.array()?)),
             Marker::F64 => Token::F64(f64::from_be_bytes(self.array()?)),
             Marker::FixStr(length) => self.text(length.into())?,
-            Marker::FixArray(elements) => Token::Array(self.claimed(elements.into(), 1)?),
-            Marker::FixMap(entries) => Token::Map(self.claimed(entries.into(), 2)?),
-            marker => self.long(marker)?,
+            Marker::FixArray(elements) => Token::Array(self.checked_count(elements.into(), 1)?),
+            Marker::FixMap(entries) => Token::Map(self.checked_count(entries.into(), 2)?),
+            marker => self.sized_token(marker)?,
         })
     }
 
-    /// Tokens that carry their length.
-    fn long(&mut self, marker: Marker) -> Read<Token<'de>> {
+    /// Reads a token whose length follows its marker or is implied by it.
+    fn sized_token(&mut self, marker: Marker) -> Read<Token<'de>> {
         let length = match marker {
             Marker::FixExt1 => 1,
             Marker::FixExt2 => 2,
@@ -233,8 +234,8 @@ impl<'de> Decoder<'de> {
         Ok(match marker {
             Marker::Str8 | Marker::Str16 | Marker::Str32 => self.text(length)?,
             Marker::Bin8 | Marker::Bin16 | Marker::Bin32 => Token::Bytes(self.bytes(length)?),
-            Marker::Array16 | Marker::Array32 => Token::Array(self.claimed(length, 1)?),
-            Marker::Map16 | Marker::Map32 => Token::Map(self.claimed(length, 2)?),
+            Marker::Array16 | Marker::Array32 => Token::Array(self.checked_count(length, 1)?),
+            Marker::Map16 | Marker::Map32 => Token::Map(self.checked_count(length, 2)?),
             _ => self.extension(length)?,
         })
     }
@@ -249,8 +250,8 @@ impl<'de> Decoder<'de> {
         Ok(match (kind, bytes) {
             (SOMES, &[high, low]) => self.somes(u16::from_be_bytes([high, low]))?,
             (OCTETS, octets) => Token::Octets(octets),
-            (U128, _) => Token::Large(u128::from_be_bytes(wide()?)),
-            (I128, _) => Token::Low(i128::from_be_bytes(wide()?)),
+            (U128, _) => Token::WideUnsigned(u128::from_be_bytes(wide()?)),
+            (I128, _) => Token::WideSigned(i128::from_be_bytes(wide()?)),
             _ => return Err(unknown(kind, length)),
         })
     }
@@ -262,32 +263,32 @@ impl<'de> Decoder<'de> {
         };
         self.somes_left = left;
         if somes > BUFFERED_MAX {
-            self.want_large_stack()?;
+            self.require_large_stack()?;
         }
         Ok(Token::Somes(somes))
     }
 
     /// Succeeds only on a large stack. On a normal stack, the value has to be decoded again.
-    fn want_large_stack(&mut self) -> Read<()> {
+    fn require_large_stack(&mut self) -> Read<()> {
         if self.stack == Stack::Large {
             return Ok(());
         }
-        self.stack = Stack::Scarce;
+        self.stack = Stack::TooSmall;
         Err(DecodeFailed::custom(TOO_DEEP))
     }
 
-    /// Reads a value one level down.
+    /// Reads a value one nesting level deeper.
     #[inline]
-    fn inside<T>(&mut self, level: Level, read: impl FnOnce(&mut Self) -> Read<T>) -> Read<T> {
+    fn nested<T>(&mut self, level: Level, read: impl FnOnce(&mut Self) -> Read<T>) -> Read<T> {
         if !self.depth.enter(level) {
             return Err(DecodeFailed::custom(TOO_DEEP));
         }
         // The guard exits the level on drop, so that the value can be built directly in the return slot.
-        let inside = Inside { decoder: self, level };
-        if inside.decoder.depth.is_stack_check_due() {
-            depth::with_enough_stack(|| read(inside.decoder))
+        let nested = DepthGuard { decoder: self, level };
+        if nested.decoder.depth.is_stack_check_due() {
+            depth::with_enough_stack(|| read(nested.decoder))
         } else {
-            read(inside.decoder)
+            read(nested.decoder)
         }
     }
 
@@ -298,7 +299,7 @@ impl<'de> Decoder<'de> {
         count: usize,
         read: impl FnOnce(&mut RemainingElements<'_, 'de>) -> Read<T>,
     ) -> Read<T> {
-        self.inside(Level::Container, |decoder| {
+        self.nested(Level::Container, |decoder| {
             let mut elements = RemainingElements { decoder, left: count };
             let mut value = read(&mut elements);
             if elements.left != 0 && value.is_ok() {
@@ -311,7 +312,7 @@ impl<'de> Decoder<'de> {
     /// Reads a value of any type, including into serde's buffers, from which a value is built later.
     fn any<V: Visitor<'de>>(&mut self, token: Token<'de>, visitor: V) -> Read<V::Value> {
         if self.depth.is_deep() {
-            self.want_large_stack()?;
+            self.require_large_stack()?;
         }
         match token {
             Token::Array(count) => self.elements(count, |elements| visitor.visit_seq(elements)),
@@ -377,12 +378,12 @@ struct RemainingElements<'a, 'de> {
 }
 
 /// A guard for one level of nesting. Dropping it exits the level.
-struct Inside<'a, 'de> {
+struct DepthGuard<'a, 'de> {
     decoder: &'a mut Decoder<'de>,
     level: Level,
 }
 
-impl Drop for Inside<'_, '_> {
+impl Drop for DepthGuard<'_, '_> {
     #[inline]
     fn drop(&mut self) {
         self.decoder.depth.leave(self.level);
@@ -394,12 +395,12 @@ impl Drop for Inside<'_, '_> {
 struct Variant<'a, 'de>(&'a mut Decoder<'de>);
 
 #[cold]
-fn cut() -> DecodeFailed {
+fn truncated() -> DecodeFailed {
     DecodeFailed::custom("the value is truncated")
 }
 
 #[cold]
-fn followed_by(bytes: usize) -> DecodeFailed {
+fn trailing_bytes(bytes: usize) -> DecodeFailed {
     DecodeFailed::custom(format!("{bytes} bytes follow the value"))
 }
 
@@ -421,11 +422,11 @@ fn unexpected(token: Token<'_>, visitor: &dyn de::Expected) -> DecodeFailed {
         Token::Bool(value) => Unexpected::Bool(value),
         Token::Unsigned(value) => Unexpected::Unsigned(value),
         Token::Signed(value) => Unexpected::Signed(value),
-        Token::Large(value) => {
+        Token::WideUnsigned(value) => {
             text = format!("integer `{value}`");
             Unexpected::Other(&text)
         }
-        Token::Low(value) => {
+        Token::WideSigned(value) => {
             text = format!("integer `{value}`");
             Unexpected::Other(&text)
         }
@@ -440,15 +441,15 @@ fn unexpected(token: Token<'_>, visitor: &dyn de::Expected) -> DecodeFailed {
     DecodeFailed::invalid_type(found, visitor)
 }
 
-/// A variant without content.
+/// Passes a scalar token to the visitor. Fails for any other token.
 fn scalar<'de, V: Visitor<'de>>(token: Token<'de>, visitor: V) -> Read<V::Value> {
     match token {
         Token::Nil => visitor.visit_unit(),
         Token::Bool(value) => visitor.visit_bool(value),
         Token::Unsigned(value) => visitor.visit_u64(value),
         Token::Signed(value) => visitor.visit_i64(value),
-        Token::Large(value) => visitor.visit_u128(value),
-        Token::Low(value) => visitor.visit_i128(value),
+        Token::WideUnsigned(value) => visitor.visit_u128(value),
+        Token::WideSigned(value) => visitor.visit_i128(value),
         Token::F32(value) => visitor.visit_f32(value),
         Token::F64(value) => visitor.visit_f64(value),
         Token::Text(value) => visitor.visit_borrowed_str(value),
@@ -492,7 +493,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     fn deserialize_i128<V: Visitor<'de>>(self, visitor: V) -> Read<V::Value> {
         match self.token()? {
             Token::Bytes(bytes) if self.form == MessagePackForm::Plain && bytes.len() == 16 => {
-                visitor.visit_i128(i128::from_be_bytes(bytes.try_into().map_err(|_length| cut())?))
+                visitor.visit_i128(i128::from_be_bytes(bytes.try_into().map_err(|_length| truncated())?))
             }
             token => scalar(token, visitor),
         }
@@ -501,7 +502,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     fn deserialize_u128<V: Visitor<'de>>(self, visitor: V) -> Read<V::Value> {
         match self.token()? {
             Token::Bytes(bytes) if self.form == MessagePackForm::Plain && bytes.len() == 16 => {
-                visitor.visit_u128(u128::from_be_bytes(bytes.try_into().map_err(|_length| cut())?))
+                visitor.visit_u128(u128::from_be_bytes(bytes.try_into().map_err(|_length| truncated())?))
             }
             token => scalar(token, visitor),
         }
@@ -523,7 +524,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     #[inline]
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Read<V::Value> {
         let before = self.rest;
-        match Marker::from_u8(*before.first().ok_or_else(cut)?) {
+        match Marker::from_u8(*before.first().ok_or_else(truncated)?) {
             Marker::Null => {
                 self.rest = &before[1..];
                 return visitor.visit_none();
@@ -536,7 +537,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
             }
             _ => {}
         }
-        self.inside(Level::Wrapper, |decoder| visitor.visit_some(decoder))
+        self.nested(Level::Wrapper, |decoder| visitor.visit_some(decoder))
     }
 
     fn deserialize_unit_struct<V: Visitor<'de>>(self, _: &'static str, visitor: V) -> Read<V::Value> {
@@ -548,7 +549,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
 
     #[inline]
     fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &'static str, visitor: V) -> Read<V::Value> {
-        self.inside(Level::Wrapper, |decoder| visitor.visit_newtype_struct(decoder))
+        self.nested(Level::Wrapper, |decoder| visitor.visit_newtype_struct(decoder))
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Read<V::Value> {
@@ -575,7 +576,8 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         }
     }
 
-    /// The arguments of a call are an array, because both sides have agreed on their names.
+    /// Also accepts an array, which is how a call's arguments are encoded: both sides have agreed on their
+    /// names.
     #[inline]
     fn deserialize_struct<V: Visitor<'de>>(
         self,
@@ -589,7 +591,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         }
     }
 
-    /// Derived code also accepts a variant that a manual `Serialize` wrote as a number.
+    /// Also accepts a variant that a manual `Serialize` wrote as a number, because derived code does.
     fn deserialize_enum<V: Visitor<'de>>(
         self,
         _: &'static str,
@@ -602,7 +604,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
                 Ok(variant) => visitor.visit_enum(U32Deserializer::new(variant)),
                 Err(_too_large) => Err(unexpected(Token::Unsigned(variant), &visitor)),
             },
-            Token::Map(1) => self.inside(Level::Wrapper, |decoder| visitor.visit_enum(Variant(decoder))),
+            Token::Map(1) => self.nested(Level::Wrapper, |decoder| visitor.visit_enum(Variant(decoder))),
             token => Err(unexpected(token, &visitor)),
         }
     }

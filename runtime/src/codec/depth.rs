@@ -1,7 +1,8 @@
 //! Limits how deeply a value may be nested, and provides the stack to read and write it.
 //!
-//! serde recurses for each level of a value, and neither a peer nor the program may overflow the stack that
-//! way. So levels are counted, and a thread that runs short of stack switches to a new stack.
+//! serde recurses for each level of a value, and a deep value must not overflow the stack, whether it comes
+//! from a peer or from the program. Levels are therefore counted, and a thread that runs short of stack
+//! switches to a new stack.
 
 /// Maximum nesting of sequences, maps and structs. Deeper values fail to encode or decode.
 const CONTAINERS_MAX: u16 = 1024;
@@ -10,14 +11,15 @@ const CONTAINERS_MAX: u16 = 1024;
 pub(super) const WRAPPERS_MAX: u16 = 4096;
 /// The stack is checked once per this number of levels.
 pub(super) const STACK_CHECK_EVERY: u16 = 8;
-/// Stack in bytes reserved for the levels between two checks: several times their use in unoptimized builds.
+/// Bytes of stack reserved for the levels between two checks. This is several times what they use in
+/// unoptimized builds.
 const STACK_LEFT_MIN: usize = 256 * 1024;
 /// The size of an additional stack in bytes.
 const STACK: usize = 2 * 1024 * 1024;
 
-/// Maximum depth, on a normal stack, of containers that may hold serde's buffers, and of valueless `Some`s in
-/// them. `flatten`, `untagged` and `tag` create such buffers, whose content is read without stack checks.
-/// Deeper values are decoded on a stack of [`LARGE_STACK`] bytes.
+/// Maximum depth of a value that may end up in serde's buffers, on a normal stack. It applies to containers
+/// and to valueless `Some`s. `flatten`, `untagged` and `tag` create such buffers, and serde reads them
+/// without stack checks. Deeper values are decoded on a stack of [`LARGE_STACK`] bytes.
 pub(super) const BUFFERED_MAX: u16 = 32;
 /// Size in bytes of the stack on which [`BUFFERED_MAX`] does not apply. Unused stack takes no memory.
 const LARGE_STACK: usize = 64 * 1024 * 1024;
@@ -33,7 +35,7 @@ pub(super) struct Depth {
     wrappers: u32,
 }
 
-/// One level.
+/// The kind of a nesting level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Level {
     /// A sequence, a map or a struct.
@@ -43,7 +45,7 @@ pub(super) enum Level {
 }
 
 impl Depth {
-    /// Goes one level down. Returns `false` if that is too deep.
+    /// Enters a level. Returns `false` if that exceeds the depth limit.
     #[inline]
     pub(super) const fn enter(&mut self, level: Level) -> bool {
         match level {
@@ -102,7 +104,8 @@ fn grow_large(work: &mut dyn FnMut()) {
     stacker::grow(LARGE_STACK, work);
 }
 
-/// Passes `work` to `run` as a trait object, so that `stacker` is not compiled again for every type that is encoded.
+/// Passes `work` to `run` as a trait object, so that `stacker` is not compiled again for every type that is
+/// encoded.
 fn erased<T>(work: impl FnOnce() -> T, run: fn(&mut dyn FnMut())) -> T {
     let (mut work, mut result) = (Some(work), None);
     run(&mut || {
@@ -110,6 +113,6 @@ fn erased<T>(work: impl FnOnce() -> T, run: fn(&mut dyn FnMut())) -> T {
             result = Some(work());
         }
     });
-    let Some(result) = result else { unreachable!("`stacker` runs the work once") };
+    let Some(result) = result else { unreachable!("`stacker` must run the closure") };
     result
 }

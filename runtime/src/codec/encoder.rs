@@ -36,7 +36,8 @@ pub(crate) struct Encoder {
     /// Whether the next value is the arguments of a call, which are written without their names.
     is_arguments: bool,
     depth: Depth,
-    /// The type that contained a 128-bit integer.
+    /// The name of the type that contained a 128-bit ("wide") integer, if any. Empty if the name is not
+    /// known.
     wide: Option<&'static str>,
 }
 
@@ -46,7 +47,7 @@ impl Encoder {
         Self { out, form, is_arguments: false, depth: Depth::default(), wide: None }
     }
 
-    /// The bytes so far.
+    /// The output written so far.
     #[inline]
     pub(crate) fn bytes(&mut self) -> &mut Vec<u8> {
         self.out.as_mut_vec()
@@ -118,7 +119,7 @@ impl Encoder {
     }
 
     /// Writes the header of a byte string of 256 bytes or more.
-    fn long_bytes(&mut self, bytes: usize) -> Written {
+    fn long_bytes_header(&mut self, bytes: usize) -> Written {
         let Ok(_) = encode::write_bin_len(&mut self.out, length(bytes)?);
         Ok(())
     }
@@ -151,7 +152,7 @@ impl Encoder {
     /// Marks what was written from `start` on as the content of a `Some`. A plain `nil` would be
     /// read as `None`.
     #[inline]
-    fn is_in_some(&mut self, start: usize) {
+    fn wrap_in_some(&mut self, start: usize) {
         let written = &mut self.out.as_mut_vec()[start..];
         if let [NIL] = written {
             self.out.as_mut_vec().truncate(start);
@@ -160,7 +161,7 @@ impl Encoder {
             && *kind == SOMES.to_be_bytes()[0]
             && let Ok(count) = <&mut [u8; 2]>::try_from(count)
         {
-            // The number is limited by the maximum depth of a value.
+            // The count cannot overflow, because the depth of a value is limited.
             *count = u16::from_be_bytes(*count).saturating_add(1).to_be_bytes();
         }
     }
@@ -176,7 +177,7 @@ impl Encoder {
     }
 }
 
-/// Lengths have 32 bits at most.
+/// Converts a length to the 32 bits that MessagePack allows.
 #[inline]
 fn length(length: usize) -> Result<u32, EncodeError> {
     u32::try_from(length).map_err(|_too_long| EncodeError("the value is longer than 4 GiB".into()))
@@ -184,8 +185,8 @@ fn length(length: usize) -> Result<u32, EncodeError> {
 
 /// The error for a `Serialize` implementation that declared the wrong length.
 #[cold]
-fn miscounted(said: usize, count: usize) -> EncodeError {
-    EncodeError(format!("its `Serialize` declared {said} elements, but wrote {count}").into())
+fn wrong_length(declared: usize, count: usize) -> EncodeError {
+    EncodeError(format!("its `Serialize` declared {declared} elements, but wrote {count}").into())
 }
 
 /// A sequence being written, which may turn out to contain only `u8`.
@@ -208,14 +209,14 @@ enum ElementKind {
     Any(usize),
 }
 
-/// The values of a struct or tuple in order.
+/// A struct, tuple struct or variant being written.
 #[derive(Debug)]
 pub(crate) struct Fields<'a> {
     to: &'a mut Encoder,
     is_arguments: bool,
 }
 
-/// The entries of a map.
+/// A map being written.
 #[derive(Debug)]
 pub(crate) struct Entries<'a> {
     to: &'a mut Encoder,
@@ -252,7 +253,7 @@ impl<'a> Sequence<'a> {
                     self.to.out.as_mut_vec().push(octet);
                     return Ok(());
                 }
-                self.are_not_octets(first)?;
+                self.rewrite_as_array(first)?;
             }
             ElementKind::Unknown => {
                 let length = self.length.unwrap_or_default();
@@ -272,7 +273,7 @@ impl<'a> Sequence<'a> {
 
     /// Rewrites the earlier elements in the general form, after an element that is not a `u8`.
     #[cold]
-    fn are_not_octets(&mut self, first: usize) -> Written {
+    fn rewrite_as_array(&mut self, first: usize) -> Written {
         let octets = self.to.out.as_mut_vec().split_off(first);
         self.to.out.as_mut_vec().truncate(self.start);
         self.to.array(self.length.unwrap_or_default())?;
@@ -290,7 +291,7 @@ impl<'a> Sequence<'a> {
         };
         match length {
             None => to.put_before(start, |to| to.array(count)),
-            Some(length) if length != count => Err(miscounted(length, count)),
+            Some(length) if length != count => Err(wrong_length(length, count)),
             Some(_) if elements == ElementKind::Unknown => to.array(0),
             Some(_) => Ok(()),
         }
@@ -313,7 +314,7 @@ impl<'a> Fields<'a> {
         let before = self.to.wide.take();
         self.to.inner(value)?;
         self.to.wide = match (before, self.to.wide) {
-            // A bare integer, outside any other type, can always be decoded.
+            // A bare integer, outside any other type, can always be decoded, so the earlier type is kept.
             (Some(before), Some(_)) if ["i128", "u128"].contains(&type_name::<T>()) => Some(before),
             (_, Some(_)) => Some(type_name::<T>()),
             (before, None) => before,
@@ -445,7 +446,7 @@ impl<'a> Serializer for &'a mut Encoder {
         if let Ok(short) = u8::try_from(value.len()) {
             self.out.as_mut_vec().extend_from_slice(&[Marker::Bin8.to_u8(), short]);
         } else {
-            self.long_bytes(value.len())?;
+            self.long_bytes_header(value.len())?;
         }
         self.out.as_mut_vec().extend_from_slice(value);
         Ok(())
@@ -461,7 +462,7 @@ impl<'a> Serializer for &'a mut Encoder {
         let start = self.out.as_slice().len();
         self.wrapped(value)?;
         if self.form == MessagePackForm::Exact {
-            self.is_in_some(start);
+            self.wrap_in_some(start);
         }
         Ok(())
     }
@@ -614,7 +615,7 @@ impl SerializeMap for Entries<'_> {
         self.to.depth.leave(Level::Container);
         match self.length {
             None => self.to.put_before(self.start, |to| to.map(self.count)),
-            Some(length) if length != self.count => Err(miscounted(length, self.count)),
+            Some(length) if length != self.count => Err(wrong_length(length, self.count)),
             Some(_) => Ok(()),
         }
     }

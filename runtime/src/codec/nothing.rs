@@ -31,7 +31,7 @@ impl Nothing {
 impl<'de> Deserializer<'de> for Nothing {
     type Error = DecodeFailed;
 
-    /// serde's own buffers for `untagged`, `tag` and `flatten` keep the `Some`s, too.
+    /// Preserves the `Some`s, because serde's buffers for `untagged`, `tag` and `flatten` can represent them.
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeFailed> {
         self.open(visitor).unwrap_or_else(V::visit_unit)
     }

@@ -18,7 +18,8 @@ use crate::codec::{
 /// fails.
 const WRAPPERS_MAX: u8 = 32;
 
-/// One element. The type that reads it may be newer and accept more than a number.
+/// Deserializes one element. A newer version of the element type may wrap the number in options or newtypes,
+/// or read it as an enum variant.
 #[derive(Clone, Copy, Debug)]
 struct Octet {
     value: u8,

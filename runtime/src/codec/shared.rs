@@ -1,7 +1,7 @@
 //! Zero-copy transfer of large `Bytes` values. The sender passes their memory to the transport, and the
 //! receiver gets the buffer into which they were read.
 //!
-//! serde can only copy bytes. So this works where `Bytes` is the whole value, and not within other types.
+//! serde can only copy bytes, so this works only where `Bytes` is the whole value, not within other types.
 
 use std::any::Any;
 
@@ -10,8 +10,8 @@ use rmp::Marker;
 
 use crate::codec::Codec;
 
-/// Smaller values are copied. A value of this size is read into a buffer of its own; a smaller one would
-/// keep the whole buffer of its channel alive for as long as the program keeps the value.
+/// Minimum size of a shared value. Smaller values are copied: they are not read into a buffer of their own,
+/// so sharing one would keep its channel's whole buffer alive for as long as the program keeps the value.
 const SHARED_BYTES_MIN: usize = 64 * 1024;
 
 /// The MessagePack header of a large byte string: a marker and the length.
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shared_value_has_the_bytes_of_an_encoded_one_and_their_memory() {
+    fn large_bytes_are_encoded_as_usual_and_decoded_without_a_copy() {
         for codec in [Codec::MessagePack, Codec::Exact] {
             for length in [SHARED_BYTES_MIN, SHARED_BYTES_MIN + 1, 1 << 20] {
                 let value = Bytes::from(vec![7; length]);
@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_else_is_left_to_serde() {
+    fn other_values_are_not_shared() {
         let (small, large) = (Bytes::from(vec![7; SHARED_BYTES_MIN - 1]), Bytes::from(vec![7; 1 << 17]));
         assert_eq!(Codec::Exact.shareable(&small), None);
         assert_eq!(Codec::Json.shareable(&large), None);
@@ -79,9 +79,9 @@ mod tests {
         };
         let encoded = Codec::Exact.encode(&large).unwrap();
         assert_eq!(share(Codec::Exact.encode(&small).unwrap()), None);
-        assert_eq!(share(Codec::Exact.encode(&"x".repeat(1 << 17)).unwrap()), None, "a text");
+        assert_eq!(share(Codec::Exact.encode(&"x".repeat(1 << 17)).unwrap()), None, "a string");
         assert_eq!(share(encoded[..encoded.len() - 1].to_vec()), None, "cut");
-        assert_eq!(share([&encoded[..], &[0]].concat()), None, "a byte follows");
+        assert_eq!(share([&encoded[..], &[0]].concat()), None, "a trailing byte");
         let encoded = Bytes::from(encoded);
         assert_eq!(Codec::Exact.share::<Vec<u8>>(&encoded, &encoded), None);
     }

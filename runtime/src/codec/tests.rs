@@ -37,11 +37,11 @@ fn a_field_can_be_added_on_either_side() {
 }
 
 #[test]
-fn appending_keeps_the_buffer_also_if_the_value_fails() {
+fn a_failed_append_leaves_the_buffer_unchanged() {
     for codec in Codec::ALL {
         let mut buffer = b"before".to_vec();
         codec.append(&("room", 3), &mut buffer).unwrap();
-        // A cell that is borrowed fails after the first element is written.
+        // The borrowed cell fails to serialize after the first element is written.
         let cell = RefCell::new(0);
         let _borrowed = cell.borrow_mut();
         codec.append(&("room", &cell), &mut buffer).unwrap_err();
@@ -57,7 +57,7 @@ enum Known {
 }
 
 #[test]
-fn a_variant_that_is_not_known_can_be_read_as_another() {
+fn an_unknown_variant_decodes_as_serde_other() {
     for codec in [Codec::Exact, Codec::MessagePack] {
         for newer in [Choice::Unit, Choice::Two(1, "x".into()), Choice::Named { bytes: vec![1] }] {
             let bytes = codec.encode(&[newer, Choice::One(3)]).unwrap();
@@ -132,7 +132,7 @@ fn garbage_is_rejected_with_a_reason() {
 
 /// Asserts that the value round-trips unchanged.
 #[track_caller]
-fn arrives<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(value: T) {
+fn assert_round_trip<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(value: T) {
     let bytes = Codec::Exact.encode_value(&value).unwrap();
     assert_eq!(Codec::Exact.decode::<T>(&bytes).unwrap(), value, "{bytes:02x?}");
 }
@@ -146,15 +146,15 @@ struct Peano(Option<Box<Self>>);
 
 #[test]
 fn some_of_an_empty_value_is_distinct_from_none() {
-    arrives([None, Some(None), Some(Some(5_u32))]);
-    arrives([None, Some(())]);
-    arrives([None, Some(Unit)]);
-    arrives([None, Some(Limit(None)), Some(Limit(Some(1)))]);
-    arrives([None, Some(serde_json::Value::Null), Some(serde_json::json!([null, 1.5]))]);
-    arrives([None, Some(None), Some(Some(None)), Some(Some(Some(())))]);
-    // Two bytes, the same length as the extension.
-    arrives([None, Some([0_u8, 1])]);
-    arrives((0..1000).fold(Peano(None), |below, _| Peano(Some(Box::new(below)))));
+    assert_round_trip([None, Some(None), Some(Some(5_u32))]);
+    assert_round_trip([None, Some(())]);
+    assert_round_trip([None, Some(Unit)]);
+    assert_round_trip([None, Some(Limit(None)), Some(Limit(Some(1)))]);
+    assert_round_trip([None, Some(serde_json::Value::Null), Some(serde_json::json!([null, 1.5]))]);
+    assert_round_trip([None, Some(None), Some(Some(None)), Some(Some(Some(())))]);
+    // This value has two bytes, like the extension for `Some`s, and must not be mistaken for it.
+    assert_round_trip([None, Some([0_u8, 1])]);
+    assert_round_trip((0..1000).fold(Peano(None), |below, _| Peano(Some(Box::new(below)))));
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -202,33 +202,45 @@ struct Flat {
 #[test]
 fn values_that_serde_buffers_round_trip() {
     let ip = IpAddr::from([0, 0, 0, 0, 0, 0, 0, 1]);
-    arrives(Untagged::Ip(ip));
-    arrives(Untagged::Socket((ip, 80).into()));
-    arrives([None, Some(None), Some(Some(3))].map(|nested| Untagged::Nested { nested }));
-    arrives(Untagged::Numbers(vec![0, 200]));
-    arrives(Untagged::Name("x".into()));
+    assert_round_trip(Untagged::Ip(ip));
+    assert_round_trip(Untagged::Socket((ip, 80).into()));
+    assert_round_trip([None, Some(None), Some(Some(3))].map(|nested| Untagged::Nested { nested }));
+    assert_round_trip(Untagged::Numbers(vec![0, 200]));
+    assert_round_trip(Untagged::Name("x".into()));
     let for_ms = Duration::new(1, 2);
     let joined = [None, Some(None), Some(Some(None))].map(|nested| Tagged::Joined { ip, nested, for_ms });
-    arrives(joined.clone());
-    arrives(Tagged::Left(Before { room: "r".into() }));
-    arrives(Tagged::Done);
-    arrives([Adjacent::Number(u128::MAX), Adjacent::Path("/a".into()), Adjacent::Nothing(Some(()))]);
-    arrives(joined.map(|tagged| FlatTag { name: "n".into(), tagged }));
+    assert_round_trip(joined.clone());
+    assert_round_trip(Tagged::Left(Before { room: "r".into() }));
+    assert_round_trip(Tagged::Done);
+    assert_round_trip([
+        Adjacent::Number(u128::MAX),
+        Adjacent::Path("/a".into()),
+        Adjacent::Nothing(Some(())),
+    ]);
+    assert_round_trip(joined.map(|tagged| FlatTag { name: "n".into(), tagged }));
     let others = BTreeMap::from([("x".into(), Some(None)), ("y".into(), Some(Some(0.1)))]);
-    arrives(Flat { name: "n".into(), choice: Choice::Named { bytes: vec![255] }, others });
+    assert_round_trip(Flat { name: "n".into(), choice: Choice::Named { bytes: vec![255] }, others });
 }
 
 #[test]
 fn all_numbers_and_keys_round_trip() {
-    arrives([0, 1, u64::MAX.into(), u128::from(u64::MAX) + 1, u128::MAX]);
-    arrives([0, -1, i64::MIN.into(), i128::from(i64::MIN) - 1, i128::MIN, u64::MAX.into(), i128::MAX]);
-    arrives([f64::INFINITY, -0.0, f64::MIN_POSITIVE, PI]);
-    arrives([f32::NEG_INFINITY, f32::MAX]);
+    assert_round_trip([0, 1, u64::MAX.into(), u128::from(u64::MAX) + 1, u128::MAX]);
+    assert_round_trip([
+        0,
+        -1,
+        i64::MIN.into(),
+        i128::from(i64::MIN) - 1,
+        i128::MIN,
+        u64::MAX.into(),
+        i128::MAX,
+    ]);
+    assert_round_trip([f64::INFINITY, -0.0, f64::MIN_POSITIVE, PI]);
+    assert_round_trip([f32::NEG_INFINITY, f32::MAX]);
     let nan = Codec::Exact.encode(&f64::NAN).unwrap();
     assert!(Codec::Exact.decode::<f64>(&nan).unwrap().is_nan());
-    arrives(BTreeMap::from([((1, true), 'x'), ((2, false), '\u{10ffff}')]));
-    arrives(BTreeMap::from([(None, 1), (Some(None), 2), (Some(Some(u128::MAX)), 3)]));
-    arrives((1_u8, 2_u8, "not a number".to_owned()));
+    assert_round_trip(BTreeMap::from([((1, true), 'x'), ((2, false), '\u{10ffff}')]));
+    assert_round_trip(BTreeMap::from([(None, 1), (Some(None), 2), (Some(Some(u128::MAX)), 3)]));
+    assert_round_trip((1_u8, 2_u8, "not a number".to_owned()));
 }
 
 /// A serde byte string, which few types serialize as.
@@ -279,21 +291,27 @@ struct Id(u8);
 
 /// A variant serialized manually as a number, and deserialized by derived code.
 #[derive(Debug, PartialEq, Deserialize)]
-enum ByHand {
+enum NumericVariant {
     Zero,
     One,
 }
 
 #[test]
-fn a_byte_may_become_more_than_a_number() {
+fn bytes_decode_as_newtypes_options_and_variants() {
     for codec in [Codec::Exact, Codec::MessagePack] {
         let bytes = codec.encode(&vec![0_u8, 1]).unwrap();
         assert_eq!(codec.decode::<Vec<Id>>(&bytes).unwrap(), [Id(0), Id(1)]);
         assert_eq!(codec.decode::<Vec<Option<u8>>>(&bytes).unwrap(), [Some(0), Some(1)]);
-        assert_eq!(codec.decode::<Vec<ByHand>>(&bytes).unwrap(), [ByHand::Zero, ByHand::One]);
-        assert_eq!(codec.decode::<ByHand>(&codec.encode(&1_u8).unwrap()).unwrap(), ByHand::One);
-        assert!(codec.decode::<Vec<ByHand>>(&codec.encode(&[2_u8]).unwrap()).is_err());
-        assert!(codec.decode::<Vec<Peano>>(&bytes).is_err(), "it would ask for ever whether there is one");
+        assert_eq!(
+            codec.decode::<Vec<NumericVariant>>(&bytes).unwrap(),
+            [NumericVariant::Zero, NumericVariant::One]
+        );
+        assert_eq!(
+            codec.decode::<NumericVariant>(&codec.encode(&1_u8).unwrap()).unwrap(),
+            NumericVariant::One
+        );
+        assert!(codec.decode::<Vec<NumericVariant>>(&codec.encode(&[2_u8]).unwrap()).is_err());
+        assert!(codec.decode::<Vec<Peano>>(&bytes).is_err(), "an endless chain of options must be rejected");
     }
 }
 
@@ -311,7 +329,7 @@ struct Flattened {
 
 #[test]
 fn undecodable_values_are_rejected_with_their_type_name() {
-    arrives(Owner { id: 5 });
+    assert_round_trip(Owner { id: 5 });
     for id in [5, u128::MAX] {
         let refused = Codec::Exact.encode_value(&Flattened { own: 1, owner: Owner { id } }).unwrap_err();
         assert!(
@@ -332,8 +350,8 @@ enum DeepTagged {
     Group { items: Vec<Self> },
 }
 
-/// Builds a value on a large stack, and then runs the test on a stack of tokio's default size.
-fn on_a_usual_stack<T>(make: impl FnOnce() -> T + Send, is_right: bool)
+/// Builds a value on a large stack, and then encodes and decodes it on a stack of tokio's default size.
+fn check_on_normal_stack<T>(make: impl FnOnce() -> T + Send, should_succeed: bool)
 where
     T: Serialize + DeserializeOwned + Sync,
 {
@@ -353,12 +371,14 @@ where
                     let encoded = codec.encode_value(value)?;
                     Ok::<_, EncodeError>(codec.decode::<T>(&encoded).is_ok())
                 };
-                // Its result is dropped where it was read.
+                // The decoded value is dropped on the thread that decoded it.
                 thread.spawn_scoped(scope, work).unwrap().join().unwrap()
             });
             match encoded {
-                Ok(is_read) => assert!(is_right && is_read, "{codec:?}"),
-                Err(error) => assert!(!is_right && error.to_string().contains("deep"), "{codec:?}: {error}"),
+                Ok(is_decoded) => assert!(should_succeed && is_decoded, "{codec:?}"),
+                Err(error) => {
+                    assert!(!should_succeed && error.to_string().contains("deep"), "{codec:?}: {error}")
+                }
             }
         }
     }));
@@ -369,22 +389,22 @@ fn deep_values_round_trip_or_fail_without_aborting() {
     let deep = |levels| {
         move || (0..levels).fold(Deep { below: None }, |below, _| Deep { below: Some(Box::new(below)) })
     };
-    on_a_usual_stack(deep(560), true);
-    on_a_usual_stack(deep(1000), true);
-    on_a_usual_stack(deep(100_000), false);
+    check_on_normal_stack(deep(560), true);
+    check_on_normal_stack(deep(1000), true);
+    check_on_normal_stack(deep(100_000), false);
     let groups = |levels| {
         move || {
             let none = DeepTagged::Group { items: Vec::new() };
             (0..levels).fold(none, |below, _| DeepTagged::Group { items: vec![below] })
         }
     };
-    on_a_usual_stack(groups(300), true);
-    on_a_usual_stack(groups(50_000), false);
+    check_on_normal_stack(groups(300), true);
+    check_on_normal_stack(groups(50_000), false);
     // Endlessly nested arrays from a peer.
     for codec in [Codec::Exact, Codec::MessagePack] {
         assert!(codec.decode::<serde_json::Value>(&[0x91; 100_000]).is_err());
         assert!(codec.decode::<de::IgnoredAny>(&[0x91; 100_000]).is_err());
-        assert!(codec.decode::<Peano>(&[5]).is_err(), "it would ask for ever whether there is one");
+        assert!(codec.decode::<Peano>(&[5]).is_err(), "an endless chain of options must be rejected");
     }
 }
 
@@ -396,21 +416,21 @@ struct Open {
 
 #[derive(Debug, Deserialize)]
 #[serde(untagged)]
-enum Whatever {
+enum UntaggedJson {
     Json(serde_json::Value),
 }
 
-/// The extension for 4096 `Some`s around nothing.
+/// The extension for 4096 nested `Some`s without a value.
 const MANY_SOMES: [u8; 4] = [0xd5, 1, 0x10, 0];
 
 #[test]
 fn small_inputs_cannot_exhaust_memory_or_abort() {
-    // The stack that may be left on a normal thread when a message is decoded.
+    // A normal thread may have only this much stack left when it decodes a message.
     let used = thread::Builder::new().stack_size(512 << 10).spawn(|| {
         let open: Open = Codec::Exact.decode(&[&[0x81, 0xa1, b'x'][..], &MANY_SOMES].concat()).unwrap();
         assert!(open.extra["x"].is_null());
-        let Some(Whatever::Json(json)) = Codec::Exact.decode(&MANY_SOMES).unwrap() else {
-            panic!("it is there")
+        let Some(UntaggedJson::Json(json)) = Codec::Exact.decode(&MANY_SOMES).unwrap() else {
+            panic!("the value must decode as `Some`")
         };
         assert!(json.is_null());
     });
@@ -420,5 +440,5 @@ fn small_inputs_cannot_exhaust_memory_or_abort() {
     assert!(Codec::Exact.decode::<de::IgnoredAny>(&many).is_err());
     assert!(Codec::MessagePack.decode::<serde_json::Value>(&MANY_SOMES).is_err());
     assert!(Codec::MessagePack.decode::<Option<Option<u8>>>(&[0xd5, 1, 0, 1]).is_err());
-    arrives(vec![Some(Some(None::<u8>)); 10_000]);
+    assert_round_trip(vec![Some(Some(None::<u8>)); 10_000]);
 }

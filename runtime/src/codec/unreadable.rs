@@ -23,14 +23,14 @@ thread_local! {
 /// truncated.
 const TEXT_BYTES_MAX: usize = 4096;
 
-/// A value cannot be read.
+/// A decoding error. Its message is in [`LATEST`].
 #[derive(Debug)]
 pub(super) struct DecodeFailed(());
 
 impl DecodeFailed {
     /// Returns the error with its message.
     #[cold]
-    pub(super) fn explained(self) -> BadArguments {
+    pub(super) fn into_bad_arguments(self) -> BadArguments {
         BadArguments(self.to_string().into())
     }
 }
@@ -81,19 +81,21 @@ mod tests {
         }
     }
 
-    fn refusal(text: &str) -> String {
+    fn error_message(text: &str) -> String {
         Codec::Exact.decode::<Port>(&Codec::Exact.encode(text).unwrap()).unwrap_err().to_string()
     }
 
     #[test]
-    fn an_error_can_quote_the_one_before() {
-        assert_eq!(refusal("http"), "no port: invalid type: string \"http\", expected u16");
+    fn an_error_can_quote_the_previous_error() {
+        assert_eq!(error_message("http"), "no port: invalid type: string \"http\", expected u16");
     }
 
     #[test]
     fn a_long_text_keeps_its_start_and_its_end() {
-        let refusal = refusal(&"é".repeat(100_000));
-        assert!(refusal.len() <= super::TEXT_BYTES_MAX, "{}", refusal.len());
-        assert!(refusal.starts_with("no port: invalid type") && refusal.ends_with("expected u16"));
+        let error_message = error_message(&"é".repeat(100_000));
+        assert!(error_message.len() <= super::TEXT_BYTES_MAX, "{}", error_message.len());
+        assert!(
+            error_message.starts_with("no port: invalid type") && error_message.ends_with("expected u16")
+        );
     }
 }

@@ -150,7 +150,7 @@ pub(crate) async fn answer_extension(
     }
     let now = node.date();
     let Some(issuer) = node.issuer().cloned() else { return no_issuer().into() };
-    let extended = task::apart(move || issuer.authority().extend(&certificate, peer.name(), now));
+    let extended = task::offload(move || issuer.authority().extend(&certificate, peer.name(), now));
     match extended.await {
         Some(Ok(certificate)) => Answer::Certificate(certificate),
         Some(Err(error)) => Refusal::of(error).into(),
@@ -165,7 +165,7 @@ async fn issue(
     work: impl FnOnce(&Issuer) -> Result<Certified, Refusal> + Send + 'static,
 ) -> Answer {
     let Some(issuer) = node.issuer().cloned() else { return no_issuer().into() };
-    match task::apart(move || work(&issuer)).await.unwrap_or_else(|| Err(no_issuer())) {
+    match task::offload(move || work(&issuer)).await.unwrap_or_else(|| Err(no_issuer())) {
         Ok(certified) => Answer::Certificate(report(node, certified, renewed)),
         Err(refusal) => refusal.into(),
     }

@@ -80,10 +80,10 @@ pub(crate) struct ForwardState(AtomicU8);
 
 const HELD: u8 = 0;
 const FORWARDED: u8 = 1;
-const GIVEN_UP: u8 = 2;
+const ABANDONED: u8 = 2;
 
 /// Abandons a call when its future is dropped.
-struct GiveUpGuard<'a>(&'a ForwardState);
+struct AbandonGuard<'a>(&'a ForwardState);
 
 /// A response that can pass through layers.
 pub(crate) trait LayeredAnswer: Send + 'static {
@@ -125,22 +125,23 @@ impl Layers {
         response.answer.downcast().map(|answer| *answer).map_err(wrong_type)
     }
 
-    /// The part of [`call`](Self::call) that is the same for all methods.
+    /// Runs the layers until they respond or the call is abandoned. This is the non-generic part of
+    /// [`call`](Self::call).
     async fn answer_in_time(&self, request: Request) -> Result<Response, Failure> {
         let forward_state = Arc::clone(&request.facts.forward_state);
-        let _given_up = GiveUpGuard(&forward_state);
+        let _abandon = AbandonGuard(&forward_state);
         let (deadline, cancel) = (request.facts.deadline, request.facts.cancel.clone());
-        let mut answering = pin!(self.answer_caught(request));
+        let mut answering = pin!(self.answer_catching_panics(request));
         let answer = tokio::select! {
             biased;
             answer = &mut answering => answer,
             why = wait_until_abandoned(deadline, cancel) => {
                 if forward_state.give_up() {
-                    Err(self.held_back(why))
+                    Err(self.not_forwarded_failure(why))
                 } else {
                     // The forwarded call observes the deadline and cancellation itself, so it finishes on its
                     // own. Its response only needs a moment to pass through the layers.
-                    timeout(GRACE, answering).await.unwrap_or_else(|_late| Err(why.answer_held_back()))
+                    timeout(GRACE, answering).await.unwrap_or_else(|_late| Err(why.late_response_failure()))
                 }
             }
         };
@@ -153,7 +154,7 @@ impl Layers {
     }
 
     /// Like [`answer`](Self::answer), but on the service side a panic in a layer fails only that call.
-    async fn answer_caught(&self, request: Request) -> Result<Response, Failure> {
+    async fn answer_catching_panics(&self, request: Request) -> Result<Response, Failure> {
         match self.side {
             LayerSide::Client => self.answer(request).await,
             LayerSide::Service => {
@@ -182,10 +183,10 @@ impl Layers {
     }
 
     /// The failure of a call that the layers did not forward in time.
-    fn held_back(&self, why: Abandoned) -> Failure {
+    fn not_forwarded_failure(&self, why: AbandonReason) -> Failure {
         let when = match why {
-            Abandoned::Late => "its deadline passed",
-            Abandoned::Cancelled => "its caller cancelled it",
+            AbandonReason::DeadlinePassed => "its deadline passed",
+            AbandonReason::Cancelled => "its caller cancelled it",
         };
         let detail = format!("layers of the {} held the call back until {when}", self.side.name());
         Failure::new(self.side.outcome_if_not_forwarded(), why.reason(), detail)
@@ -217,23 +218,23 @@ where
 
 /// The reason that a caller stopped waiting for a call.
 #[derive(Clone, Copy, Debug)]
-enum Abandoned {
-    Late,
+enum AbandonReason {
+    DeadlinePassed,
     Cancelled,
 }
 
-impl Abandoned {
+impl AbandonReason {
     const fn reason(self) -> Reason {
         match self {
-            Self::Late => Reason::DeadlineExceeded,
+            Self::DeadlinePassed => Reason::DeadlineExceeded,
             Self::Cancelled => Reason::Cancelled,
         }
     }
 
     /// The failure of a forwarded call whose response did not pass through the layers in time.
-    fn answer_held_back(self) -> Failure {
+    fn late_response_failure(self) -> Failure {
         let when = match self {
-            Self::Late => "after its deadline",
+            Self::DeadlinePassed => "after its deadline",
             Self::Cancelled => "after its caller had cancelled it",
         };
         Failure::unknown(self.reason(), format!("layers still held the answer of the call {when}"))
@@ -241,7 +242,7 @@ impl Abandoned {
 }
 
 /// Resolves when the deadline passes or the caller cancels the call.
-async fn wait_until_abandoned(deadline: Option<Instant>, cancel: Option<Arc<Cancel>>) -> Abandoned {
+async fn wait_until_abandoned(deadline: Option<Instant>, cancel: Option<Arc<Cancel>>) -> AbandonReason {
     let late = async {
         match deadline {
             Some(deadline) => sleep_until(deadline).await,
@@ -256,8 +257,8 @@ async fn wait_until_abandoned(deadline: Option<Instant>, cancel: Option<Arc<Canc
     };
     tokio::select! {
         biased;
-        () = cancelled => Abandoned::Cancelled,
-        () = late => Abandoned::Late,
+        () = cancelled => AbandonReason::Cancelled,
+        () = late => AbandonReason::DeadlinePassed,
     }
 }
 
@@ -269,11 +270,11 @@ impl ForwardState {
 
     /// Marks the call as abandoned. Returns `false` if it was already forwarded.
     pub(crate) fn give_up(&self) -> bool {
-        self.0.compare_exchange(HELD, GIVEN_UP, AcqRel, Acquire).is_ok() || self.0.load(Acquire) == GIVEN_UP
+        self.0.compare_exchange(HELD, ABANDONED, AcqRel, Acquire).is_ok() || self.0.load(Acquire) == ABANDONED
     }
 }
 
-impl Drop for GiveUpGuard<'_> {
+impl Drop for AbandonGuard<'_> {
     fn drop(&mut self) {
         self.0.give_up();
     }

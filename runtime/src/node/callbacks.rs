@@ -102,7 +102,7 @@ impl NodeInner {
             restart: Some(restart),
             spawn,
             gave_up: Some(Box::new(gave_up)),
-            look: Some(probe(endpoint)),
+            probe: Some(probe(endpoint)),
         };
         let (node, (to_starter, started)) = (Arc::clone(self), oneshot::channel());
         // Clean up in a task, because a guard may be dropped where nothing can be awaited or spawned.

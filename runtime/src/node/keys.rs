@@ -109,7 +109,7 @@ impl KeyHost for NodeInner {
         Instances { own: self.id(), owners: self.key_owners(&snapshot, service), all }
     }
 
-    fn goes_on(&self, instance: &Instance) -> bool {
+    fn is_node_running(&self, instance: &Instance) -> bool {
         let record = self.snapshot();
         let record = record.node(instance.candidate.node);
         record.is_some_and(|record| record.incarnation == instance.incarnation)
@@ -123,7 +123,7 @@ impl KeyHost for NodeInner {
         Some(self.known_peer(node)?.current()?.id())
     }
 
-    fn may_rest(&self, node: NodeId) -> bool {
+    fn closes_when_idle(&self, node: NodeId) -> bool {
         self.known_peer(node).is_none_or(|peer| !peer.is_kept())
     }
 

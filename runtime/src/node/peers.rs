@@ -251,7 +251,7 @@ fn connection_spec(node: &Arc<NodeInner>, peer: &Arc<Peer>, name: String) -> Chi
                     None => Box::pin(std::future::ready(Ok(()))),
                 }),
                 gave_up: None,
-                look: Some(Arc::new(move |now| shown_peer.report(now))),
+                probe: Some(Arc::new(move |now| shown_peer.report(now))),
             };
             supervisor.start(session).await.map_err(|why| ractor::SpawnErr::StartupFailed(why.into()))?;
             Ok(supervisor.cell())
@@ -265,7 +265,7 @@ fn connection_spec(node: &Arc<NodeInner>, peer: &Arc<Peer>, name: String) -> Chi
         restart,
         spawn: Box::new(spawn),
         gave_up: None,
-        look: None,
+        probe: None,
     }
 }
 

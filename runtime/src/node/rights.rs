@@ -3,7 +3,7 @@
 use crate::{
     call::Method,
     node::NodeInner,
-    service::authorize::{NodeRules, Rules, RulesOf, ServedMethods},
+    service::authorize::{NodeRules, RuleSource, Rules, ServedMethods},
 };
 
 impl NodeInner {
@@ -20,7 +20,7 @@ impl NodeInner {
     }
 
     /// Replaces one set of node-wide rules. The change also applies to open channels.
-    pub(crate) fn replace_rules(&self, of: RulesOf, rules: &[Rules]) {
+    pub(crate) fn replace_rules(&self, of: RuleSource, rules: &[Rules]) {
         self.warn_of_unmatched_denials(rules);
         self.rules().replace(of, rules);
         self.reauthorize();
@@ -34,7 +34,7 @@ impl NodeInner {
             .iter()
             .map(|endpoint| ServedMethods { service: endpoint.name(), methods: names(endpoint.methods()) })
             .collect();
-        for denial in rules.iter().flat_map(|rules| rules.idle_denials(&served)) {
+        for denial in rules.iter().flat_map(|rules| rules.unmatched_denials(&served)) {
             tracing::warn!(target: "qmesh::runtime", "{denial}");
         }
     }

@@ -161,7 +161,7 @@ impl NodeInner {
             restart: Some(restart),
             spawn,
             gave_up: Some(Box::new(gave_up)),
-            look: Some(probe(Arc::clone(&endpoint))),
+            probe: Some(probe(Arc::clone(&endpoint))),
         };
         let is_ready = endpoint.is_ready();
         match self.services.offers.entry(name.to_string()) {

@@ -237,7 +237,7 @@ impl NodeInner {
         self.routes().clear();
         self.tasks().renew();
         self.services_changed();
-        self.parts.supervisor.end_soon();
+        self.parts.supervisor.end_without_waiting();
         self.events().end();
     }
 

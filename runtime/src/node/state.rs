@@ -39,7 +39,7 @@ use crate::{
         authorize::{NodeRules, Policy},
     },
     supervisor::{SupervisorRef, Tree},
-    task::{Changes, Entrusted, Following, Process, Shards, Tasks},
+    task::{AwaitedTasks, Changes, Following, Process, Shards, Tasks},
     telemetry::{Telemetry, counters::Counters},
     time::WallClock,
     wire::rank::LostDials,
@@ -132,7 +132,7 @@ pub(crate) struct NodeInner {
     pub(super) lists_announced: Arc<Changes>,
     tasks: Arc<Tasks>,
     /// Application tasks that stop with the node.
-    entrusted: Entrusted,
+    entrusted: AwaitedTasks,
     pub(crate) process: Process,
 }
 
@@ -169,7 +169,7 @@ impl NodeInner {
             lists_replaced: Arc::default(),
             lists_announced: Arc::default(),
             tasks: Arc::default(),
-            entrusted: Entrusted::default(),
+            entrusted: AwaitedTasks::default(),
             process: Process::current(),
         }
     }
@@ -253,7 +253,7 @@ impl NodeInner {
         &self.tasks
     }
 
-    pub(crate) const fn entrusted(&self) -> &Entrusted {
+    pub(crate) const fn entrusted(&self) -> &AwaitedTasks {
         &self.entrusted
     }
 

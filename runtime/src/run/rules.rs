@@ -5,7 +5,7 @@ use std::path::Path;
 use crate::{
     handle::Node,
     run::{parse::encoding, problem::ProgramError},
-    service::authorize::{Rules, RulesOf},
+    service::authorize::{RuleSource, Rules},
 };
 
 const EXAMPLE: &str = "`qmesh serve --help` shows an example";
@@ -32,9 +32,9 @@ pub fn read(path: &Path) -> Result<Rules, ProgramError> {
 /// that the program itself permits is allowed. Returns whether the rules changed.
 pub(super) fn replace(node: &Node, rules: Option<Rules>) -> bool {
     let (node, rules) = (node.inner(), rules.as_slice());
-    let differ = node.rules().list_of(RulesOf::Settings) != rules;
+    let differ = node.rules().list_of(RuleSource::Settings) != rules;
     if differ {
-        node.replace_rules(RulesOf::Settings, rules);
+        node.replace_rules(RuleSource::Settings, rules);
     }
     differ
 }

@@ -29,7 +29,7 @@ pub(crate) struct Acknowledgement {
     ended: AtomicU64,
     /// The value of `ended` in the last acknowledgement.
     acknowledged: AtomicU64,
-    /// When the last step of [`ACKNOWLEDGE_EVERY`] sends finished.
+    /// When the last step finished. A step is [`ACKNOWLEDGE_EVERY`] sends.
     stepped_at: Mutex<Option<Instant>>,
     /// The number of sends per acknowledgement at high rates. A multiple of [`ACKNOWLEDGE_EVERY`].
     quick_every: u64,
@@ -65,8 +65,8 @@ impl Acknowledgement {
         self.received.fetch_add(count, AcqRel);
     }
 
-    /// Counts finished one-way sends. Returns whether an acknowledgement is due, which is after each step and
-    /// whenever no send is outstanding.
+    /// Counts finished one-way sends. Returns whether an acknowledgement is due, which is at regular counts
+    /// and whenever no send is outstanding.
     pub(crate) fn finish(&self, ended: OneWays) -> bool {
         let OneWays { handled, refused, unknown } = ended;
         let count = handled + refused + unknown;
@@ -85,7 +85,7 @@ impl Acknowledgement {
         is_step_due || ended == self.received.load(Acquire)
     }
 
-    /// Ends a step of [`ACKNOWLEDGE_EVERY`] sends.
+    /// Records the end of a step. Returns whether it took less than [`QUICK_STEP`].
     fn was_step_quick(&self) -> bool {
         let now = Instant::now();
         self.stepped_at.lock().replace(now).is_some_and(|before| now < before + QUICK_STEP)
@@ -112,13 +112,13 @@ impl Acknowledgement {
 mod tests {
     use super::*;
 
-    /// Finishes 4096 of many sends, 64 per `pause`, and returns the counts at which an acknowledgement was
+    /// Finishes 4096 of 8192 sends, 64 per `interval`, and returns the counts at which an acknowledgement was
     /// due.
-    async fn due_after(pause: Duration, window: u64) -> Vec<u64> {
+    async fn due_after(interval: Duration, window: u64) -> Vec<u64> {
         let (acknowledgement, mut due) = (Acknowledgement::new(window), Vec::new());
         acknowledgement.enter(8192);
         for ended in (64..=4096).step_by(64) {
-            tokio::time::advance(pause).await;
+            tokio::time::advance(interval).await;
             if acknowledgement.finish(OneWays { handled: 64, ..OneWays::default() }) {
                 due.push(ended);
             }
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn sends_that_have_ended_never_fill_a_small_window() {
+    async fn finished_sends_never_fill_a_small_window() {
         assert!(due_after(Duration::from_micros(10), 1024).await.into_iter().eq((256..=4096).step_by(256)));
     }
 }

@@ -89,14 +89,14 @@ impl<C: Serve<S>, S: Send + 'static> Actor for ServiceActor<C, S> {
     ) -> Result<Self::State, ActorProcessingErr> {
         let ServiceArguments { inbox, core, factory, warm_up, lifecycle, restarts_on_demand } = arguments;
         core.tasks.renew();
-        let made = catch_unwind(AssertUnwindSafe(|| factory("")));
-        if restarts_on_demand && !matches!(made, Ok(Ok(_))) {
-            // The supervisor retries forever, so callers would otherwise wait for as long as the factory
-            // fails.
+        let created = catch_unwind(AssertUnwindSafe(|| factory("")));
+        if restarts_on_demand && !matches!(created, Ok(Ok(_))) {
+            // Leave the directory and reject calls. The supervisor retries forever, so callers would
+            // otherwise wait for as long as the factory fails.
             leave_directory(&core);
             refuse_waiting(&inbox, &core);
         }
-        let service = made.unwrap_or_else(|panic| resume_unwind(panic))?;
+        let service = created.unwrap_or_else(|panic| resume_unwind(panic))?;
         let state = ServiceState::new(service, inbox, core, lifecycle, Mailbox::Actor(actor));
         Ok(ServiceState { warm_up, restarts_on_demand, ..state })
     }
@@ -138,11 +138,11 @@ impl<C: Serve<S>, S: Send + 'static> ServiceState<C, S> {
         if !self.restarts_on_demand && (self.warm_up.is_some() || self.lifecycle.started.is_some()) {
             leave_directory(core);
         }
-        let has_left = self.restarts_on_demand && !core.ready.load(Acquire);
+        let is_unlisted = self.restarts_on_demand && !core.ready.load(Acquire);
         match self.warm_up.take() {
             Some(warm_up) => warm_up_in_a_task(core, warm_up, actor),
-            None if has_left || self.lifecycle.started.is_some() => actor.cast(ServiceMessage::Start)?,
-            None => self.take_calls(Mailbox::Actor(actor)),
+            None if is_unlisted || self.lifecycle.started.is_some() => actor.cast(ServiceMessage::Start)?,
+            None => self.accept_calls(Mailbox::Actor(actor)),
         }
         Ok(())
     }
@@ -173,8 +173,8 @@ impl<C: Serve<S>, S: Send + 'static> ServiceState<C, S> {
         let Some(batch) = runner.inbox.take(now) else { return Ok(()) };
         let buffer = runner.run(batch.adopted_by(&runner.core), now).await?;
         if runner.inbox.finish(buffer, Instant::now()) {
-            // A new message, so that other messages get their turn before the next batch.
-            let _has_arrived = actor.cast(ServiceMessage::Work);
+            // Continue in a new message, so that other messages are handled before the next batch.
+            let _is_delivered = actor.cast(ServiceMessage::Work);
         }
         Ok(())
     }
@@ -193,7 +193,7 @@ impl<C: Serve<S>, S: Send + 'static> ServiceState<C, S> {
         actor: Mailbox,
     ) -> Result<(), ActorProcessingErr> {
         match message {
-            // `handle` runs the calls.
+            // Not reached: `handle` runs the calls itself.
             ServiceMessage::Work => Ok(()),
             ServiceMessage::Panicked => Err(self.handler_failed(panicked())),
             ServiceMessage::Failed(why) => Err(why.into()),
@@ -213,7 +213,7 @@ impl<C: Serve<S>, S: Send + 'static> ServiceState<C, S> {
             ServiceMessage::Stop(stopped) => {
                 // The state is about to be saved, so no further call may change it.
                 self.has_stopped = true;
-                let _reported = self.run_last_job(Duration::MAX).await?;
+                let _reported = self.run_stopping_hook(Duration::MAX).await?;
                 // The node may have stopped waiting.
                 let _gone = stopped.send(());
                 Ok(())
@@ -226,7 +226,7 @@ impl<C: Serve<S>, S: Send + 'static> ServiceState<C, S> {
             return self.start(actor).await;
         }
         let core = Arc::clone(&self.runner.core);
-        let started = listed_if_brief(&core, pin!(self.start(actor))).await;
+        let started = unlist_if_slow(&core, pin!(self.start(actor))).await;
         started.inspect_err(|_| refuse_waiting(&self.runner.inbox, &core))
     }
 
@@ -239,12 +239,12 @@ impl<C: Serve<S>, S: Send + 'static> ServiceState<C, S> {
             let started = self.runner.run_job(name, &*job).await?;
             started.map_err(|why| format!("its job `{name}` at the start failed: {why}"))?;
         }
-        self.take_calls(actor);
+        self.accept_calls(actor);
         let core = &self.runner.core;
         Ok(core.host.set_ready(core, true)?)
     }
 
-    fn take_calls(&self, actor: Mailbox) {
+    fn accept_calls(&self, actor: Mailbox) {
         for (number, (period, _)) in self.lifecycle.intervals.iter().enumerate() {
             self.schedule(number, *period, &actor);
         }
@@ -256,7 +256,7 @@ impl<C: Serve<S>, S: Send + 'static> ServiceState<C, S> {
         task::spawn_in(&self.runner.core.tasks, async move {
             sleep(period).await;
             // The actor may have been stopped.
-            let _has_arrived = actor.cast(ServiceMessage::Due(number));
+            let _is_delivered = actor.cast(ServiceMessage::Due(number));
         });
     }
 
@@ -283,7 +283,7 @@ impl<C: Serve<S>, S: Send + 'static> ServiceState<C, S> {
     ///
     /// # Errors
     /// The job panicked.
-    pub(super) async fn run_last_job(
+    pub(super) async fn run_stopping_hook(
         &mut self,
         limit: Duration,
     ) -> Result<Result<(), String>, ActorProcessingErr> {
@@ -331,7 +331,7 @@ fn refuse_waiting<C: Contract>(inbox: &Inbox<C>, core: &ServiceCore) {
 
 /// Runs one startup step. A restarting service leaves the directory only if the step is slow or fails,
 /// because announcing it again by gossip takes longer than its calls would wait in the queue.
-async fn listed_if_brief<E>(
+async fn unlist_if_slow<E>(
     core: &ServiceCore,
     mut step: impl Future<Output = Result<(), E>> + Unpin,
 ) -> Result<(), E> {
@@ -344,13 +344,13 @@ async fn listed_if_brief<E>(
     }
 }
 
-/// The warm-up runs in a task, so that the actor still handles messages and can be stopped.
+/// Runs the warm-up in a task, so that the actor still handles messages and can be stopped.
 fn warm_up_in_a_task(core: &Arc<ServiceCore>, warm_up: Hook, actor: ActorRef<ServiceMessage>) {
     let service = Arc::clone(core);
-    let with = WarmUp { host: Arc::clone(&core.host) };
+    let context = WarmUp { host: Arc::clone(&core.host) };
     let log_span = LogSpan::of_job(&core.name, "ready_when");
     task::spawn_in(&core.tasks, async move {
-        let warmed = listed_if_brief(&service, pin!(log_span.around(warm_up.run(with)))).await;
+        let warmed = unlist_if_slow(&service, pin!(log_span.around(warm_up.run(context)))).await;
         // The actor may have been stopped.
         drop(actor.cast(ServiceMessage::Warmed(warmed)));
     });

@@ -20,7 +20,7 @@ pub(crate) struct ArgumentOrder {
     sent: usize,
     /// For each parameter of the service, its position among the sent arguments. `None` if the caller omits
     /// it.
-    places: Box<[Option<usize>]>,
+    positions: Box<[Option<usize>]>,
 }
 
 impl ArgumentOrder {
@@ -33,7 +33,7 @@ impl ArgumentOrder {
             false => list.strip_suffix(method.output)?.strip_suffix(") -> ")?,
         };
         let mut theirs: Vec<&Parameter> = Vec::new();
-        // Types are spelled without white space, so none has these separators.
+        // Splitting is safe: types are spelled without white space, so no type contains these separators.
         for parameter in list.split(", ").filter(|_| !list.is_empty()) {
             let (name, ty) = parameter.split_once(": ")?;
             let ours = method.parameters.iter().find(|ours| ours.name == name && ours.ty == ty)?;
@@ -47,10 +47,10 @@ impl ArgumentOrder {
         }
         let is_value = |parameter: &&Parameter| !(method.upload && parameter.ty.starts_with("Receiver<"));
         theirs.retain(is_value);
-        let place = |ours: &Parameter| theirs.iter().position(|their| *their == ours);
+        let position_of = |ours: &Parameter| theirs.iter().position(|their| *their == ours);
         Some(Self {
             sent: theirs.len(),
-            places: method.parameters.iter().filter(is_value).map(place).collect(),
+            positions: method.parameters.iter().filter(is_value).map(position_of).collect(),
         })
     }
 
@@ -60,7 +60,7 @@ impl ArgumentOrder {
     /// The bytes are not the arguments of the caller's signature.
     #[cold]
     pub(crate) fn arrange(&self, codec: Codec, arguments: &[u8]) -> Result<Vec<u8>, BadArguments> {
-        codec.rearrange(arguments, self.sent, &self.places)
+        codec.rearrange(arguments, self.sent, &self.positions)
     }
 }
 

@@ -54,7 +54,7 @@ impl Policies {
 
 /// The source of a set of node-wide rules. Each source replaces only its own rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum RulesOf {
+pub(crate) enum RuleSource {
     /// The program, through `NodeBuilder::authorize_by` and `Node::authorize_by`.
     Program,
     /// The settings, through the `--authorize` file.
@@ -63,7 +63,7 @@ pub(crate) enum RulesOf {
 }
 
 /// Rule sets by source.
-pub(crate) type RuleSets = BTreeMap<RulesOf, Vec<Rules>>;
+pub(crate) type RuleSets = BTreeMap<RuleSource, Vec<Rules>>;
 
 /// The rules for all services of a node. They can be replaced while the node runs.
 #[derive(Debug)]
@@ -80,8 +80,8 @@ impl NodeRules {
         Arc::new(move |caller: &Caller, service: &str, method: &str| rules.decide(caller, service, method))
     }
 
-    /// Replaces the rules of one set.
-    pub(crate) fn replace(&self, of: RulesOf, rules: &[Rules]) {
+    /// Replaces the rules of one source.
+    pub(crate) fn replace(&self, of: RuleSource, rules: &[Rules]) {
         self.0.rcu(|sets| {
             let mut sets = RuleSets::clone(sets);
             sets.insert(of, rules.to_vec());
@@ -89,9 +89,9 @@ impl NodeRules {
         });
     }
 
-    /// The current rules of one set.
+    /// The current rules of one source.
     #[cfg(feature = "run")]
-    pub(crate) fn list_of(&self, of: RulesOf) -> Vec<Rules> {
+    pub(crate) fn list_of(&self, of: RuleSource) -> Vec<Rules> {
         self.0.load().get(&of).cloned().unwrap_or_default()
     }
 

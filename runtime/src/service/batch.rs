@@ -32,7 +32,8 @@ pub(crate) struct Envelope<C: Contract> {
 pub(crate) struct Batch<C: Contract> {
     pub(crate) scope: Arc<CallScope>,
     pub(crate) calls: VecDeque<Envelope<C>>,
-    /// One-way sends that are not decoded yet. If there are any, `calls` has only earlier sends of the same run.
+    /// A run of one-way sends that are not decoded yet. If set, `calls` holds only already decoded sends of
+    /// the same run.
     pub(super) encoded: Option<Box<EncodedSends>>,
     pub(crate) queued_at: Instant,
 }
@@ -40,7 +41,7 @@ pub(crate) struct Batch<C: Contract> {
 impl<C: Contract> Envelope<C> {
     #[inline]
     pub(crate) fn new(call: C::Call, method: usize, conditions: Conditions) -> Self {
-        // A contract has 256 methods at most.
+        // The index fits, because a contract has at most 256 methods.
         Self { call, method: u16::try_from(method).unwrap_or(u16::MAX), conditions }
     }
 
@@ -131,17 +132,17 @@ impl<C: Contract> Batch<C> {
     /// Whether telemetry may need to observe untraced calls.
     #[inline]
     pub(super) fn may_be_observed(&self) -> bool {
-        self.asks_for_all() || self.scope.core.telemetry.sink.watched().is_some()
+        self.observes_all() || self.scope.core.telemetry.sink.watched().is_some()
     }
 
     #[inline]
-    fn asks_for_all(&self) -> bool {
+    fn observes_all(&self) -> bool {
         self.scope.core.telemetry.sink.is_on() || LogSpan::is_wanted()
     }
 
     #[inline(never)]
     fn begin_observed(&self, envelope: &Envelope<C>, inherited: &mut Inherited) {
-        if let Some(call) = self.observed(envelope, self.asks_for_all()) {
+        if let Some(call) = self.observed(envelope, self.observes_all()) {
             let HandlerTrace { traced, observer } = HandlerObserver::begin(call);
             inherited.observe(traced, observer);
         }
@@ -159,10 +160,10 @@ impl<C: Contract> Batch<C> {
     /// Describes the call for telemetry. Returns `None` if the call is neither traced nor watched, and
     /// telemetry does not request all calls.
     #[inline]
-    fn observed<'a>(&'a self, envelope: &'a Envelope<C>, asks_for_all: bool) -> Option<QueuedCall<'a>> {
+    fn observed<'a>(&'a self, envelope: &'a Envelope<C>, observes_all: bool) -> Option<QueuedCall<'a>> {
         let (trace, scope) = (&envelope.conditions.head.trace, &*self.scope);
         let weight = scope.core.telemetry.sink.watched().and_then(|watch| watch.weigh());
-        if trace.is_undecided() && !asks_for_all && weight.is_none() {
+        if trace.is_undecided() && !observes_all && weight.is_none() {
             return None;
         }
         let method = envelope.method()?;
@@ -173,7 +174,7 @@ impl<C: Contract> Batch<C> {
     /// services.
     #[inline]
     pub(super) fn adopted_by(self, core: &Arc<ServiceCore>) -> Self {
-        if core.life.is_none() { self } else { self.move_to(core) }
+        if core.activation.is_none() { self } else { self.move_to(core) }
     }
 
     #[cold]
@@ -215,15 +216,15 @@ impl<C: Contract> Batch<C> {
 }
 
 impl<C: Contract> Drop for Batch<C> {
-    /// The replies of the remaining calls report a failure when they are dropped. One-way sends
-    /// have no reply, and are counted here.
+    /// Reports the remaining calls as rejected. One-way sends are counted here, because they have no reply
+    /// handle that would report a failure when dropped.
     fn drop(&mut self) {
         if self.len() == 0 {
             return;
         }
         self.count_refused();
-        let hears_of_all = self.scope.core.telemetry.sink.records_failures();
-        for call in self.calls.iter().filter_map(|envelope| self.observed(envelope, hears_of_all)) {
+        let observes_failures = self.scope.core.telemetry.sink.records_failures();
+        for call in self.calls.iter().filter_map(|envelope| self.observed(envelope, observes_failures)) {
             call.refused(&unanswered(false));
         }
         if let Some(sends) = &self.encoded {

@@ -76,7 +76,7 @@ impl CallTable {
 #[inline]
 fn is_reusable(cancel: &Arc<Cancel>) -> bool {
     let is_unshared = Arc::strong_count(cancel) == 1;
-    // The previous holder may have set the flag just before dropping it.
+    // Synchronize with the previous holder, which may have set the flag just before dropping it.
     fence(Acquire);
     is_unshared && !cancel.is_cancelled()
 }

@@ -80,7 +80,7 @@ pub(crate) struct ServiceCore {
     /// Set if the service is a callback.
     pub(crate) callback: Option<CallbackId>,
     pub(crate) host: Arc<dyn Host>,
-    pub(crate) guard: Policies,
+    pub(crate) policies: Policies,
     /// The methods of a service without a Rust contract.
     pub(super) described: Option<Arc<Described>>,
     /// Rate-limits the events for calls that a policy denied.
@@ -97,13 +97,13 @@ pub(crate) struct ServiceCore {
     /// The destination of messages for the current state.
     pub(crate) actor: Mutex<Option<Mailbox>>,
     /// Whether the service has a `stopping` hook to run at shutdown.
-    pub(crate) has_last_job: bool,
+    pub(crate) has_stopping_hook: bool,
     /// Rate-limits the events for failed jobs.
     pub(crate) job_log: Arc<RateLimit>,
     /// The keys that this instance holds. Created by the first keyed call.
     pub(super) keys: OnceLock<Arc<Keys>>,
-    /// None if the service has one state for all calls.
-    pub(super) life: Option<EntityActivation>,
+    /// The activation, if this is an entity. `None` if the service has one state for all calls.
+    pub(super) activation: Option<EntityActivation>,
     /// Notifies watchers of state changes.
     pub(super) changes: Arc<StateChanges>,
 }
@@ -159,7 +159,7 @@ impl Context {
     pub fn decide_for(&self, service: &str, method: &str) -> Decision {
         let CallScope { caller, guest, core, .. } = &*self.scope;
         let mut callers = std::iter::once(caller).chain(guest);
-        if callers.all(|caller| core.guard.admits(caller, service, method)) {
+        if callers.all(|caller| core.policies.admits(caller, service, method)) {
             Decision::Allow
         } else {
             Decision::Deny
@@ -280,7 +280,7 @@ impl Context {
     #[must_use]
     pub fn key(&self) -> &str {
         let key = self.conditions.head.labels.key().map(CallKey::text);
-        key.or_else(|| Some(&self.scope.core.life.as_ref()?.key)).map_or("", |key| key)
+        key.or_else(|| Some(&self.scope.core.activation.as_ref()?.key)).map_or("", |key| key)
     }
 
     /// Returns the fencing token of this entity activation, or 0 in a service without entities. It increases
@@ -293,9 +293,9 @@ impl Context {
     /// An entity that reads its epoch during activation is reloaded whenever it might have been superseded.
     #[must_use]
     pub fn epoch(&self) -> u64 {
-        let Some(life) = &self.scope.core.life else { return 0 };
-        life.uses_epoch.store(true, Release);
-        life.epoch
+        let Some(activation) = &self.scope.core.activation else { return 0 };
+        activation.uses_epoch.store(true, Release);
+        activation.epoch
     }
 
     /// Reports an [epoch](Self::epoch) found in the store, so that later activations get higher epochs. Call
@@ -319,10 +319,10 @@ impl Context {
     /// that writes through a lock or to a database, and in a [job](crate::Server::every).
     pub fn changed(&self) {
         let core = &self.scope.core;
-        let is_told_at_end = inherited::handler()
+        let is_signalled_on_return = inherited::handler()
             .is_some_and(|handler| handler.at == core.address() && handler.method.exclusive);
-        if !is_told_at_end {
-            core.changes.made_elsewhere();
+        if !is_signalled_on_return {
+            core.changes.report_from_outside();
         }
     }
 
@@ -485,13 +485,17 @@ impl ServiceCore {
     /// A number that identifies the service or entity within this process while it exists.
     #[inline]
     pub(crate) fn address(&self) -> usize {
-        self.life.as_ref().map_or_else(|| std::ptr::from_ref(self).addr(), |life| life.address)
+        self.activation
+            .as_ref()
+            .map_or_else(|| std::ptr::from_ref(self).addr(), |activation| activation.address)
     }
 
     /// The [address](Self::address) of the service; for an entity, of the service that it belongs to.
     #[inline]
     pub(crate) fn service_address(&self) -> usize {
-        self.life.as_ref().map_or_else(|| std::ptr::from_ref(self).addr(), |life| life.service)
+        self.activation
+            .as_ref()
+            .map_or_else(|| std::ptr::from_ref(self).addr(), |activation| activation.service)
     }
 
     /// The [address](Self::address) of the entity with this key. It is sent to other nodes, so it is not a
@@ -506,12 +510,12 @@ impl ServiceCore {
     pub(super) fn of_entity(&self, key: &Arc<str>, epoch: u64) -> Self {
         let (address, [is_discarded, uses_epoch]) = (self.address_of(key), [false; 2].map(AtomicBool::new));
         let (key, service) = (Arc::clone(key), self.service_address());
-        let life = EntityActivation { key, epoch, address, service, is_discarded, uses_epoch };
+        let activation = EntityActivation { key, epoch, address, service, is_discarded, uses_epoch };
         Self {
             name: Arc::clone(&self.name),
             callback: None,
             host: Arc::clone(&self.host),
-            guard: Policies::default(),
+            policies: Policies::default(),
             described: self.described.clone(),
             refusal_log: RateLimit::new(1, Duration::from_secs(1)),
             telemetry: self.telemetry.clone(),
@@ -520,30 +524,30 @@ impl ServiceCore {
             calls: self.calls.below(),
             tasks: self.tasks.below(),
             actor: Mutex::default(),
-            has_last_job: false,
+            has_stopping_hook: false,
             job_log: Arc::clone(&self.job_log),
             keys: OnceLock::new(),
-            life: Some(life),
+            activation: Some(activation),
             changes: Arc::new(self.changes.of_entity()),
         }
     }
 
     /// The entity's key, if this is an entity.
     pub(crate) fn entity(&self) -> Option<&Arc<str>> {
-        self.life.as_ref().map(|life| &life.key)
+        self.activation.as_ref().map(|activation| &activation.key)
     }
 
     /// Discards the entity's state before its next call or job.
     pub(super) fn discard(&self) {
-        if let Some(life) = &self.life {
-            life.is_discarded.store(true, Release);
+        if let Some(activation) = &self.activation {
+            activation.is_discarded.store(true, Release);
         }
     }
 
     /// Whether this is an entity whose state is marked to be discarded.
     #[inline]
     pub(super) fn is_discarded(&self) -> bool {
-        self.life.as_ref().is_some_and(|life| life.is_discarded.load(Acquire))
+        self.activation.as_ref().is_some_and(|activation| activation.is_discarded.load(Acquire))
     }
 
     /// Marks a `&mut self` call as blocking all other calls, until the guard is dropped.

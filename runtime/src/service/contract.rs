@@ -29,7 +29,7 @@ pub trait Contract: fmt::Debug + Send + Sync + 'static {
     /// A call: the method, its arguments, and the reply handle. One-way methods have no reply handle.
     type Call: Send + 'static;
 
-    /// The doc comments and the types.
+    /// Returns the contract's doc comments and types.
     fn outline() -> Outline;
 
     /// Set only for raw services, which have no Rust contract and take calls as bytes.

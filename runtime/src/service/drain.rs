@@ -26,16 +26,16 @@ const STREAM_IDLE_MAX: Duration = Duration::from_millis(500);
 pub(crate) struct Drain {
     node: String,
     begun: Arc<Cancel>,
-    streams_cut: Cancel,
+    streams_aborted: Cancel,
     /// The number of calls that the drain waits for: streaming calls and calls inside a service's layers,
     /// which this node serves or relays for CLI clients.
     served: AtomicUsize,
     /// The streaming calls among `served`, for human-readable reports.
     streams: Mutex<Slab<ServedStream>>,
     /// The number of outgoing streaming calls to other nodes.
-    own: AtomicUsize,
-    /// When one of the `own` streams last made progress during the drain.
-    own_moved: Mutex<Option<Instant>>,
+    outgoing: AtomicUsize,
+    /// When an outgoing streaming call last made progress during the drain.
+    outgoing_progress_at: Mutex<Option<Instant>>,
     /// The number of application tasks outside the node that the drain waits for.
     work: AtomicUsize,
 }
@@ -61,7 +61,7 @@ pub(crate) struct DrainedCall {
 pub(crate) struct DrainedWork(Arc<Drain>);
 
 /// Counts an outgoing streaming call.
-struct OwnStream<'a>(&'a Drain);
+struct OutgoingStreamGuard<'a>(&'a Drain);
 
 impl Drain {
     /// Creates the drain state of the named node. The drain has not started.
@@ -69,17 +69,17 @@ impl Drain {
         Self {
             node: node.to_owned(),
             begun: Arc::default(),
-            streams_cut: Cancel::default(),
+            streams_aborted: Cancel::default(),
             served: AtomicUsize::new(0),
             streams: Mutex::default(),
-            own: AtomicUsize::new(0),
-            own_moved: Mutex::default(),
+            outgoing: AtomicUsize::new(0),
+            outgoing_progress_at: Mutex::default(),
             work: AtomicUsize::new(0),
         }
     }
 
     pub(crate) fn begin(&self) {
-        self.own_moved.lock().get_or_insert_with(Instant::now);
+        self.outgoing_progress_at.lock().get_or_insert_with(Instant::now);
         self.begun.cancel();
     }
 
@@ -116,13 +116,14 @@ impl Drain {
 
     /// Runs an outgoing streaming call, and records when it makes progress.
     pub(crate) async fn watch<T>(&self, call: impl Future<Output = T>) -> T {
-        self.own.fetch_add(1, Relaxed);
-        let _own = OwnStream(self);
+        self.outgoing.fetch_add(1, Relaxed);
+        let _guard = OutgoingStreamGuard(self);
         let mut call = std::pin::pin!(call);
         std::future::poll_fn(|cx| {
-            // The call is only polled when an item is received or sent, or buffer space frees up.
+            // Each poll counts as progress: the call is only polled when an item is transferred or buffer
+            // space frees up.
             if self.has_begun() {
-                *self.own_moved.lock() = Some(Instant::now());
+                *self.outgoing_progress_at.lock() = Some(Instant::now());
             }
             call.as_mut().poll(cx)
         })
@@ -142,10 +143,10 @@ impl Drain {
 
     /// Whether the drain has to wait for calls, streams or work.
     pub(crate) fn is_busy(&self, now: Instant) -> bool {
-        let moves = |moved: Instant| now.saturating_duration_since(moved) < STREAM_IDLE_MAX;
+        let is_recent = |progress_at: Instant| now.saturating_duration_since(progress_at) < STREAM_IDLE_MAX;
         self.waits_for_work()
             || self.serves_streams()
-            || (self.own.load(Relaxed) > 0 && self.own_moved.lock().is_some_and(moves))
+            || (self.outgoing.load(Relaxed) > 0 && self.outgoing_progress_at.lock().is_some_and(is_recent))
     }
 
     /// Whether the drain has to wait for calls that this node serves or relays.
@@ -155,26 +156,26 @@ impl Drain {
 
     /// Aborts the streams that this node still serves or relays.
     pub(crate) fn cut(&self) {
-        self.streams_cut.cancel();
+        self.streams_aborted.cancel();
     }
 }
 
-/// `1 stream`, `2 streams`.
-pub(crate) fn counted(count: usize, one: &str) -> String {
-    format!("{count} {one}{}", if count == 1 { "" } else { "s" })
+/// Formats a count with a noun: `1 stream`, `2 streams`.
+pub(crate) fn counted(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 impl DrainedCall {
     /// Resolves when the streams are aborted, with the failure for their other ends. Cancel safe.
     pub(crate) async fn cut(&self) -> Failure {
-        self.drain.streams_cut.cancelled().await;
+        self.drain.streams_aborted.cancelled().await;
         let detail =
             format!("{} is draining, and its time limit for open streams has passed", self.drain.node);
         Failure::unknown(Reason::Unavailable, detail)
     }
 }
 
-// === impl DrainedCall, DrainedWork, OwnStream ===
+// === impl DrainedCall, DrainedWork, OutgoingStreamGuard ===
 
 impl Drop for DrainedCall {
     fn drop(&mut self) {
@@ -189,7 +190,7 @@ impl Drop for DrainedCall {
 impl DrainedWork {
     /// Resolves when the drain stops waiting. Cancel safe.
     pub(crate) async fn cut(&self) {
-        self.0.streams_cut.cancelled().await;
+        self.0.streams_aborted.cancelled().await;
     }
 }
 
@@ -199,8 +200,8 @@ impl Drop for DrainedWork {
     }
 }
 
-impl Drop for OwnStream<'_> {
+impl Drop for OutgoingStreamGuard<'_> {
     fn drop(&mut self) {
-        self.0.own.fetch_sub(1, Relaxed);
+        self.0.outgoing.fetch_sub(1, Relaxed);
     }
 }

@@ -37,7 +37,7 @@ pub(super) struct SendRun {
     /// The method index in the caller's contract.
     pub(super) method: usize,
     pub(super) count: usize,
-    /// The length of their frames.
+    /// The total length of the run's frames.
     pub(super) bytes: usize,
 }
 
@@ -162,7 +162,7 @@ mod tests {
 
     use super::*;
 
-    /// Frames of this kind and payload.
+    /// Builds `count` frames with this kind and payload.
     fn frames(count: usize, kind: u8, payload: &[u8]) -> Vec<u8> {
         let mut frame = BytesMut::new();
         frame::put(&mut frame, kind, |buffer| buffer.extend_from_slice(payload));
@@ -199,9 +199,9 @@ mod tests {
     #[test]
     fn runs_exceed_a_batch_only_for_a_quick_service_with_free_capacity() {
         assert_eq!(SendRun::long_count_max(4096, 4096, 0), 256);
-        assert_eq!(SendRun::long_count_max(512, 512, 100), 128, "a quarter of the queue");
-        assert_eq!(SendRun::long_count_max(1024, 70, 100), 70, "the free slots");
-        assert_eq!(SendRun::long_count_max(1024, 1024, 1000), 100, "100 µs of work");
+        assert_eq!(SendRun::long_count_max(512, 512, 100), 128, "limited to a quarter of the queue");
+        assert_eq!(SendRun::long_count_max(1024, 70, 100), 70, "limited to the free slots");
+        assert_eq!(SendRun::long_count_max(1024, 1024, 1000), 100, "limited to 100 µs of work");
         assert_eq!(SendRun::long_count_max(1024, 1024, 2_000_000), 0);
     }
 

@@ -59,7 +59,7 @@ pub(crate) trait Endpoint: fmt::Debug + Send + Sync + 'static {
     fn oldest_wait(&self, now: Instant) -> Duration;
     /// The `&mut self` call that is blocking all other calls, if any.
     fn blocking_call(&self) -> Option<BlockingCall>;
-    /// How many calls can hold a slot.
+    /// The number of slots, which limits the queued and running calls.
     fn capacity(&self) -> usize;
     /// Serves one channel until it ends.
     ///
@@ -71,8 +71,8 @@ pub(crate) trait Endpoint: fmt::Debug + Send + Sync + 'static {
     fn rights(&self, callers: ChannelCallers, methods: Vec<Option<usize>>) -> ChannelRights;
     /// Re-evaluates the policies for all open channels, and for this node's own calls.
     fn reauthorize(&self);
-    /// Makes one call without a channel, for this node or for the CLI client `delegated_caller`. A one-way
-    /// send completes when it is queued.
+    /// Makes one call without a channel, for this node or for the CLI client `guest`. A one-way send
+    /// completes when it is queued.
     ///
     /// # Errors
     /// The call was not queued.
@@ -98,9 +98,9 @@ pub(crate) trait Endpoint: fmt::Debug + Send + Sync + 'static {
     /// Releases a key to another instance after the last call for it. Resolves to whether this instance holds
     /// no keys that other instances own.
     fn yield_key(self: Arc<Self>, to: NodeId, key: Arc<str>, view: u64) -> BoxFuture<'static, bool>;
-    /// Lists the keys of `asker` whose entities were activated here. `was_absent` means that `asker` may also
-    /// have activated entities for this instance's keys.
-    fn takeovers(self: Arc<Self>, asker: NodeId, was_absent: bool) -> BoxFuture<'static, Takeovers>;
+    /// Lists the keys owned by the instance `requester` whose entities were activated here. `was_absent`
+    /// means that `requester` may also have activated entities for this instance's keys.
+    fn takeovers(self: Arc<Self>, requester: NodeId, was_absent: bool) -> BoxFuture<'static, Takeovers>;
     /// Runs the service's `stopping` hook, if any. No call runs afterwards.
     fn finish(&self) -> BoxFuture<'static, ()>;
     /// Rejects all queued and future calls. Running handlers continue.
@@ -312,11 +312,11 @@ impl<C: Contract> LocalEndpoint<C> {
     }
 
     /// Notifies the caller of an open channel of the one-way methods that it may not use now.
-    pub(super) fn send_news(&self, rights: &Rights) {
-        if let Some(replies) = rights.news()
+    pub(super) fn send_rights_update(&self, rights: &Rights) {
+        if let Some(replies) = rights.rights_update()
             && self.core.methods::<C>().iter().any(|method| method.one_way)
         {
-            replies.send_news(&negotiate::news(self, rights));
+            replies.send_rights_update(&negotiate::rights_update(self, rights));
         }
     }
 
@@ -358,7 +358,9 @@ fn would_deadlock(service: &str, caller: &str, called: &str, exclusive: &str) ->
 
 /// Whether the policies let `caller` call the method of that number.
 fn admits<C: Contract>(core: &ServiceCore, caller: &Caller, method: usize) -> bool {
-    core.methods::<C>().get(method).is_some_and(|method| core.guard.admits(caller, &core.name, method.name))
+    core.methods::<C>()
+        .get(method)
+        .is_some_and(|method| core.policies.admits(caller, &core.name, method.name))
 }
 
 fn is_one_way<C: Contract>(core: &ServiceCore, method: usize) -> bool {
@@ -432,31 +434,32 @@ impl<C: Contract> Endpoint for LocalEndpoint<C> {
         Box::pin(async move { self.core.keys().yield_to(to, &key, view).await })
     }
 
-    fn takeovers(self: Arc<Self>, asker: NodeId, was_absent: bool) -> BoxFuture<'static, Takeovers> {
+    fn takeovers(self: Arc<Self>, requester: NodeId, was_absent: bool) -> BoxFuture<'static, Takeovers> {
         Box::pin(async move {
             let Some(activations) = self.entities.as_ref().filter(|activations| activations.has_any_begun())
             else {
                 return Takeovers::default();
             };
             let (keys, host) = (self.core.keys(), &self.core.host);
-            let owners = keys.owners_with(asker).await;
+            let owners = keys.owners_with(requester).await;
             if was_absent {
-                activations.add_notice(asker);
+                activations.add_notice(requester);
                 self.inbox.send_to_actor(ServiceMessage::Work);
             }
-            activations.takeovers(asker, keys.strays(), host.next_epoch(0), |key| {
-                owners.prefers(key, asker, host.id())
+            activations.takeovers(requester, keys.foreign_keys(), host.next_epoch(0), |key| {
+                owners.prefers(key, requester, host.id())
             })
         })
     }
 
     fn finish(&self) -> BoxFuture<'static, ()> {
         let (stopped, is_stopped) = oneshot::channel();
-        if self.core.has_last_job && !self.inbox.send_to_actor(ServiceMessage::Stop(stopped)) {
-            // The service has not started yet. From now on, changes made by its calls would never be saved.
+        if self.core.has_stopping_hook && !self.inbox.send_to_actor(ServiceMessage::Stop(stopped)) {
+            // The service has not started yet. Close it, because changes made by later calls would never be
+            // saved.
             self.close(&format!("{} has stopped", self.core.host.name()));
         }
-        // Resolves at once if there is nothing to do: the sender is dropped.
+        // Resolves at once if there is no hook to run, because the sender is then dropped.
         Box::pin(async move { drop(is_stopped.await) })
     }
 
@@ -472,7 +475,7 @@ impl<C: Contract> Endpoint for LocalEndpoint<C> {
 
     fn revoke(&self, failure: Failure) {
         self.inbox.close(failure);
-        self.channels.open().iter().for_each(|rights| rights.tell_of_end());
+        self.channels.open().iter().for_each(|rights| rights.notify_stopped());
         self.core.tasks.renew();
         if let Some(watch) = self.core.telemetry.sink.watch() {
             watch.forget_service(self.core.address());
@@ -489,8 +492,8 @@ impl<C: Contract> Endpoint for LocalEndpoint<C> {
     }
 
     fn reauthorize(&self) {
-        let open = self.channels.ask_again(|caller, method| admits::<C>(&self.core, caller, method));
-        open.iter().for_each(|rights| self.send_news(rights));
+        let open = self.channels.reevaluate(|caller, method| admits::<C>(&self.core, caller, method));
+        open.iter().for_each(|rights| self.send_rights_update(rights));
     }
 
     fn call_single<'a>(
@@ -510,7 +513,7 @@ impl<C: Contract> Endpoint for LocalEndpoint<C> {
             if is_one_way::<C>(&self.core, method) {
                 let call = self.core.decode_one_way::<C>(method, codec, arguments).map_err(unreadable)?;
                 // Like every one-way send, it may wait for a slot until its deadline.
-                let admitted = timeout_at(deadline, self.inbox.admit_patiently()).await;
+                let admitted = timeout_at(deadline, self.inbox.admit_without_deadline()).await;
                 admitted.map_err(|_late| one_way_timed_out())??;
                 let envelope = Envelope::new(call, method, Conditions::one_way(conditions.head));
                 if let Some(sending) = self.send(&scope, envelope, Instant::now()) {
@@ -519,7 +522,7 @@ impl<C: Contract> Endpoint for LocalEndpoint<C> {
                 return Ok(Settled::without_retries(RawReply::of(codec, &())));
             }
             let (to, answer) = oneshot::channel();
-            let responder = || Responder::single(to).noted(&conditions.head.labels);
+            let responder = || Responder::single(to).with_response_metadata(&conditions.head.labels);
             let call = self.core.decode::<C>(method, codec, arguments, responder).map_err(unreadable)?;
             self.inbox.admit(deadline, since).await?;
             let envelope = Envelope::new(call, method, conditions);

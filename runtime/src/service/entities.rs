@@ -16,18 +16,19 @@
 //!                                         calls wait
 //! ```
 //!
-//! An entity whose `stopping` hook fails stays active, and retries the hook later (`endings.rs`). An entity
-//! that may also have been active on another instance stops, and claims its key again (`manager/reloads.rs`).
+//! An entity whose `stopping` hook fails stays active, and retries the hook later (`passivations.rs`). An
+//! entity that may also have been active on another instance stops, and claims its key again
+//! (`manager/reloads.rs`).
 
 mod absences;
 mod activation;
 mod activations;
 mod cycles;
-mod endings;
 mod entity;
 mod gate;
 mod history;
 mod manager;
+mod passivations;
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -58,7 +59,7 @@ use crate::{
 pub(crate) struct EntitySettings {
     /// Maximum queued calls per entity.
     pub(crate) queue: usize,
-    /// Unless the program sets a policy, failures never lock a key.
+    /// The restart policy of each entity. Without one, an entity is reactivated however often it fails.
     pub(crate) restart: Option<RestartPolicy>,
     /// An entity is passivated after this time without a call.
     pub(crate) idle_timeout: Duration,
@@ -67,7 +68,7 @@ pub(crate) struct EntitySettings {
 }
 
 /// The factory and the lifecycle jobs of an entity's state.
-pub(crate) struct Blueprint<S> {
+pub(crate) struct EntityDefinition<S> {
     pub(crate) factory: Factory<S>,
     pub(crate) lifecycle: Lifecycle<S>,
 }
@@ -77,7 +78,7 @@ pub(crate) struct ManagerParts<C: Contract, S> {
     pub(crate) core: Arc<ServiceCore>,
     /// The queue of the service.
     pub(crate) inbox: Arc<Inbox<C>>,
-    pub(crate) blueprint: Arc<Blueprint<S>>,
+    pub(crate) definition: Arc<EntityDefinition<S>>,
     pub(crate) settings: EntitySettings,
     pub(crate) warm_up: Option<Hook>,
     /// The shared view of the entities.
@@ -114,7 +115,7 @@ struct ManagerSignals {
     stop: Mutex<Option<oneshot::Sender<()>>>,
 }
 
-impl<S> Blueprint<S> {
+impl<S> EntityDefinition<S> {
     /// Whether a new activation can load saved state. If not, a reload would only lose the state in memory.
     const fn has_store(&self) -> bool {
         self.lifecycle.started.is_some() || self.lifecycle.stopping.is_some()
@@ -122,7 +123,7 @@ impl<S> Blueprint<S> {
 }
 
 /// Warms up the service, and manages its entities until the node stops.
-pub(crate) fn keep<C: Serve<S>, S: Send + 'static>(parts: Arc<ManagerParts<C, S>>) -> Work {
+pub(crate) fn manage<C: Serve<S>, S: Send + 'static>(parts: Arc<ManagerParts<C, S>>) -> Work {
     Box::pin(async move {
         let core = Arc::clone(&parts.core);
         core.host.set_ready(&core, false)?;
@@ -130,7 +131,8 @@ pub(crate) fn keep<C: Serve<S>, S: Send + 'static>(parts: Arc<ManagerParts<C, S>
             let warmed = warm_up.run(WarmUp { host: Arc::clone(&core.host) }).await;
             warmed.map_err(|why| format!("its warm-up failed: {why}"))?;
         }
-        // Until then, other instances keep the keys that this instance will own.
+        // Wait before accepting calls. Until the mesh is discovered, other instances keep the keys that this
+        // instance will own.
         core.keys().wait_for_mesh().await;
         let signals = Arc::<ManagerSignals>::default();
         let recipient: Arc<dyn Recipient> = Arc::<ManagerSignals>::clone(&signals);
@@ -141,7 +143,7 @@ pub(crate) fn keep<C: Serve<S>, S: Send + 'static>(parts: Arc<ManagerParts<C, S>
     })
 }
 
-// === impl ManagerSignals, Blueprint ===
+// === impl ManagerSignals, EntityDefinition ===
 
 impl Recipient for ManagerSignals {
     fn take(self: Arc<Self>, message: ServiceMessage) -> bool {
@@ -153,7 +155,7 @@ impl Recipient for ManagerSignals {
     }
 }
 
-impl<S> fmt::Debug for Blueprint<S> {
+impl<S> fmt::Debug for EntityDefinition<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Blueprint")
     }

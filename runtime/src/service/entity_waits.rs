@@ -15,7 +15,7 @@ use qmesh_transport::NodeId;
 use crate::{
     call::{
         Cancel,
-        waiter::{EntityWork, LastJob, Waiter},
+        waiter::{EntityWork, StoppingHook, Waiter},
     },
     wire::key_messages::{Waiters, WaitingCall},
 };
@@ -38,7 +38,7 @@ struct WaitId {
     number: u64,
 }
 
-/// A call of one entity to another one.
+/// A call from one entity to another.
 #[derive(Clone, Debug)]
 pub(super) struct Wait {
     pub(super) node: NodeId,
@@ -57,16 +57,16 @@ pub(super) trait CalledEntity: fmt::Debug + Send + Sync {
 }
 
 /// Keeps a call in the graph until it is dropped.
-pub(super) struct ListedWait {
+pub(super) struct WaitGuard {
     waits: Arc<EntityWaits>,
     id: WaitId,
 }
 
 impl EntityWaits {
-    pub(super) fn add(self: &Arc<Self>, called: u64, wait: Wait) -> ListedWait {
+    pub(super) fn add(self: &Arc<Self>, called: u64, wait: Wait) -> WaitGuard {
         let id = WaitId { called, number: self.count.fetch_add(1, Relaxed) };
         self.calls.lock().insert(id, wait);
-        ListedWait { waits: Arc::clone(self), id }
+        WaitGuard { waits: Arc::clone(self), id }
     }
 
     /// The calls at the entity with this address.
@@ -79,8 +79,8 @@ impl EntityWaits {
     }
 
     /// The local `stopping` hook that is waiting for the entity with this address, if any.
-    pub(super) fn last_job_at(&self, called: u64) -> Option<Arc<LastJob>> {
-        self.at(called).into_iter().find_map(|wait| wait.waiter.last_job)
+    pub(super) fn stopping_hook_at(&self, called: u64) -> Option<Arc<StoppingHook>> {
+        self.at(called).into_iter().find_map(|wait| wait.waiter.stopping_hook)
     }
 
     fn at(&self, called: u64) -> Vec<Wait> {
@@ -111,9 +111,9 @@ impl Wait {
     }
 }
 
-// === impl ListedWait ===
+// === impl WaitGuard ===
 
-impl Drop for ListedWait {
+impl Drop for WaitGuard {
     fn drop(&mut self) {
         let wait = self.waits.calls.lock().remove(&self.id);
         // Dropped outside the lock, because this may release a key.

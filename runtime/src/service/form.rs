@@ -43,7 +43,7 @@ struct Tables<T>(PhantomData<T>);
 
 impl<T: Serialize + DeserializeOwned + 'static> Tables<T> {
     const VALUE: &'static FormTable<T> = &FormTable {
-        write: |codec, value, use_it| codec.encode_in_scratch(value, Role::Value, use_it),
+        write: |codec, value, consume| codec.encode_in_scratch(value, Role::Value, consume),
         bytes: Codec::encode_value,
         read: Codec::decode,
     };
@@ -69,8 +69,8 @@ pub const fn stream_form<T: Serialize + DeserializeOwned + Send + 'static>() -> 
 impl Form<Bytes> {
     /// The form of a value that is already encoded in the call's codec.
     pub(crate) const VERBATIM: Self = Self(&FormTable {
-        write: |_codec, value, use_it| {
-            use_it(value);
+        write: |_codec, value, consume| {
+            consume(value);
             Ok(())
         },
         bytes: |_codec, value| Ok(value.to_vec()),
@@ -79,7 +79,7 @@ impl Form<Bytes> {
 }
 
 impl<T: 'static> Form<T> {
-    /// Encodes a value, and passes the bytes to `use_it`.
+    /// Encodes a value, and passes the bytes to `consume`.
     ///
     /// # Errors
     /// The codec cannot encode the value.
@@ -87,9 +87,9 @@ impl<T: 'static> Form<T> {
         self,
         codec: Codec,
         value: &T,
-        use_it: &mut dyn FnMut(&[u8]),
+        consume: &mut dyn FnMut(&[u8]),
     ) -> Result<(), EncodeError> {
-        (self.0.write)(codec, value, use_it)
+        (self.0.write)(codec, value, consume)
     }
 
     /// Encodes a value.

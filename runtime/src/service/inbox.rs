@@ -51,7 +51,7 @@ const SMOOTHED_BATCHES: u64 = 64;
 /// estimated wait below this value never causes a rejection.
 pub(crate) const OLDEST_MAX: Duration = Duration::from_millis(100);
 /// Minimum interval between events about rejected calls. Each event includes the number of rejections.
-const OVERLOAD_EVERY: Duration = Duration::from_secs(1);
+const OVERLOAD_REPORT_EVERY: Duration = Duration::from_secs(1);
 
 pub(crate) struct Inbox<C: Contract> {
     /// The name of the service.
@@ -67,8 +67,8 @@ pub(crate) struct Inbox<C: Contract> {
     refusal_log: RateLimit,
 }
 
-/// Estimates how long a new call would wait. It is read without a lock, and written under the lock
-/// of the queue.
+/// The inputs for estimating how long a new call would wait. They are read without a lock, and written under
+/// the queue's lock.
 #[derive(Debug, Default)]
 struct Throughput {
     calls_waiting: AtomicUsize,
@@ -87,7 +87,7 @@ struct RecentWork {
 
 /// The batch that the actor is processing.
 #[derive(Clone, Copy, Debug)]
-struct Taken {
+struct CurrentBatch {
     at: Instant,
     calls: usize,
 }
@@ -95,12 +95,12 @@ struct Taken {
 struct Queue<C: Contract> {
     waiting: VecDeque<Batch<C>>,
     /// `None` while the actor is idle.
-    taken: Option<Taken>,
+    taken: Option<CurrentBatch>,
     recent: RecentWork,
     /// Buffers of finished batches, for reuse. Dropped when the service is idle.
-    spare: Vec<VecDeque<Envelope<C>>>,
+    spare_buffers: Vec<VecDeque<Envelope<C>>>,
     /// When the calls that the actor is processing were queued.
-    in_hand_since: Option<Instant>,
+    current_queued_at: Option<Instant>,
     actor: Option<Mailbox>,
     /// Whether the actor has been notified of work, and has not found the queue empty since.
     is_actor_notified: bool,
@@ -126,8 +126,8 @@ impl<C: Contract> Inbox<C> {
             waiting: VecDeque::new(),
             taken: None,
             recent: RecentWork::default(),
-            spare: Vec::new(),
-            in_hand_since: None,
+            spare_buffers: Vec::new(),
+            current_queued_at: None,
             actor: None,
             is_actor_notified: false,
             demand: None,
@@ -141,7 +141,7 @@ impl<C: Contract> Inbox<C> {
             throughput: Throughput::default(),
             age: Arc::default(),
             events,
-            refusal_log: RateLimit::new(1, OVERLOAD_EVERY),
+            refusal_log: RateLimit::new(1, OVERLOAD_REPORT_EVERY),
         }
     }
 
@@ -164,7 +164,7 @@ impl<C: Contract> Inbox<C> {
     /// wait for each other.
     pub(crate) fn oldest_wait(&self, now: Instant) -> Duration {
         let queue = self.queue.lock();
-        let oldest = queue.in_hand_since.or_else(|| queue.waiting.front().map(|batch| batch.queued_at));
+        let oldest = queue.current_queued_at.or_else(|| queue.waiting.front().map(|batch| batch.queued_at));
         oldest.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
     }
 
@@ -175,7 +175,7 @@ impl<C: Contract> Inbox<C> {
 
     /// Takes slots for `count` calls if they are free now and the estimated wait is too short to
     /// make any call late.
-    pub(crate) fn admit_at_once(&self, count: usize) -> bool {
+    pub(crate) fn admit_now(&self, count: usize) -> bool {
         self.throughput.estimate_wait() < OLDEST_MAX && self.try_admit(count)
     }
 
@@ -210,7 +210,7 @@ impl<C: Contract> Inbox<C> {
     }
 
     /// Takes a slot for a one-way send, and waits for it without a time limit.
-    pub(crate) async fn admit_patiently(&self) -> Result<(), Failure> {
+    pub(crate) async fn admit_without_deadline(&self) -> Result<(), Failure> {
         match self.slots.acquire().await {
             Ok(permit) => {
                 permit.forget();
@@ -225,7 +225,7 @@ impl<C: Contract> Inbox<C> {
     /// may hold them.
     pub(super) async fn admit_after_wait(&self, count: usize) -> bool {
         let Ok(first) = self.slots.acquire().await else { return false };
-        let is_admitted = self.admit_at_once(count - 1);
+        let is_admitted = self.admit_now(count - 1);
         if is_admitted {
             first.forget();
         }
@@ -251,7 +251,7 @@ impl<C: Contract> Inbox<C> {
         match queue.waiting.back_mut() {
             Some(last) if last.can_take(scope, calls.len()) => last.calls.append(calls),
             _ => {
-                let buffer = queue.spare.pop().unwrap_or_default();
+                let buffer = queue.spare_buffers.pop().unwrap_or_default();
                 let calls = std::mem::replace(calls, buffer);
                 queue.waiting.push_back(Batch::new(Arc::clone(scope), calls, now));
             }
@@ -270,7 +270,7 @@ impl<C: Contract> Inbox<C> {
             return batch.refuse(&failure);
         }
         self.throughput.calls_waiting.fetch_add(batch.len(), Relaxed);
-        batch.calls = queue.spare.pop().unwrap_or_default();
+        batch.calls = queue.spare_buffers.pop().unwrap_or_default();
         queue.waiting.push_back(batch);
         queue.notify_actor();
     }
@@ -286,7 +286,7 @@ impl<C: Contract> Inbox<C> {
         queue.actor = Some(actor);
         queue.is_actor_notified = false;
         // The calls that the previous actor was processing have finished or are back in the queue.
-        queue.in_hand_since = None;
+        queue.current_queued_at = None;
         queue.taken = None;
         if !queue.waiting.is_empty() {
             queue.notify_actor();
@@ -316,8 +316,8 @@ impl<C: Contract> Inbox<C> {
             return None;
         };
         self.throughput.calls_waiting.fetch_sub(batch.len(), Relaxed);
-        queue.taken = Some(Taken { at: now, calls: batch.len() });
-        queue.in_hand_since = Some(batch.queued_at);
+        queue.taken = Some(CurrentBatch { at: now, calls: batch.len() });
+        queue.current_queued_at = Some(batch.queued_at);
         drop(queue);
         let waited = now.saturating_duration_since(batch.queued_at).as_micros();
         self.age.store(u64::try_from(waited).unwrap_or(u64::MAX), Relaxed);
@@ -336,16 +336,16 @@ impl<C: Contract> Inbox<C> {
             self.become_idle(queue);
             return false;
         }
-        if queue.spare.len() < SPARE_BUFFERS && buffer.capacity() > 0 {
-            queue.spare.push(buffer);
+        if queue.spare_buffers.len() < SPARE_BUFFERS && buffer.capacity() > 0 {
+            queue.spare_buffers.push(buffer);
         }
         true
     }
 
     fn become_idle(&self, mut queue: MutexGuard<'_, Queue<C>>) {
         queue.is_actor_notified = false;
-        queue.in_hand_since = None;
-        queue.spare = Vec::new();
+        queue.current_queued_at = None;
+        queue.spare_buffers = Vec::new();
         drop(queue);
         self.age.store(0, Relaxed);
     }
@@ -354,7 +354,7 @@ impl<C: Contract> Inbox<C> {
     pub(crate) fn put_back(&self, batch: Batch<C>) {
         let mut queue = self.queue.lock();
         let Some(failure) = queue.closed.clone() else {
-            queue.in_hand_since = None;
+            queue.current_queued_at = None;
             self.throughput.calls_waiting.fetch_add(batch.len(), Relaxed);
             if let Some(taken) = &mut queue.taken {
                 taken.calls = taken.calls.saturating_sub(batch.len());
@@ -461,8 +461,8 @@ impl<C: Contract> Queue<C> {
             // Sending to a dead actor fails. Its successor is notified when it attaches.
             self.is_actor_notified = actor.cast(ServiceMessage::Work);
         } else if let Some(demand) = self.demand.take() {
-            // The backoff may have ended.
-            let _has_arrived = demand.send(());
+            // The send fails if the backoff has already ended.
+            let _is_delivered = demand.send(());
         }
     }
 }

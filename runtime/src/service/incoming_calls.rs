@@ -62,11 +62,11 @@ struct CallReceiver<C: Contract> {
     replies: Arc<Replies>,
     scope: Arc<CallScope>,
     agreed: Agreed,
-    /// Takes the calls instead of `batch` if the service has layers.
+    /// Receives the calls in place of `batch` if the service has layers.
     layered: Option<LayeredCalls<C>>,
     /// Whether sends may be queued undecoded. This requires a typed service without layers, entities or
     /// argument reordering.
-    takes_runs: bool,
+    can_queue_runs: bool,
     batch: VecDeque<Envelope<C>>,
     batch_max: usize,
     /// The expected size of the next batch, so that its buffer is allocated only once.
@@ -115,12 +115,12 @@ pub(crate) async fn run<C: Contract>(
         core: Arc::clone(&endpoint.core),
         replies: Some(Arc::clone(&replies)),
     });
-    let ending = RepliesGuard(Arc::clone(&replies));
-    if agreed.takes_news && agreed.rights.send_news_by(&replies) {
-        endpoint.send_news(&agreed.rights);
+    let replies_guard = RepliesGuard(Arc::clone(&replies));
+    if agreed.takes_news && agreed.rights.send_updates_through(&replies) {
+        endpoint.send_rights_update(&agreed.rights);
     }
     if (endpoint.core.callback.is_some() || C::FROM_RAW.is_some()) && endpoint.inbox.is_closed() {
-        agreed.rights.tell_of_end();
+        agreed.rights.notify_stopped();
     }
     let pace = link.stream_pace(&agreed.limits);
     let mut receiver = CallReceiver::new(endpoint, Arc::clone(&replies), scope, agreed, pace);
@@ -135,7 +135,8 @@ pub(crate) async fn run<C: Contract>(
             }
             return Ok(());
         }
-        // The caller sends no further calls, but still gets the responses to its calls in flight.
+        // Keep the channel open: the caller sends no further calls, but still gets the responses to its calls
+        // in flight.
         receiver.replies.end_when_answered().await;
         std::future::pending().await
     };
@@ -151,12 +152,12 @@ pub(crate) async fn run<C: Contract>(
             biased;
             ended = when_woken(receiving) => ended,
             () = when_woken(writing) => Ok(()),
-            // A channel that is waiting for the service does not read, so it would not notice that its
-            // session closed.
+            // Watch the session too: a channel that is waiting for the service does not read, so it would not
+            // notice that its session closed.
             _ = when_woken(closed) => Ok(()),
         }
     };
-    drop(ending);
+    drop(replies_guard);
     ended.inspect_err(|error| writer.reset(error.reset_code()))
 }
 
@@ -181,7 +182,7 @@ impl<C: Contract> CallReceiver<C> {
     ) -> Self {
         let layered = LayeredCalls::new(&endpoint, &replies, &scope);
         Self {
-            takes_runs: layered.is_none()
+            can_queue_runs: layered.is_none()
                 && agreed.orders.is_empty()
                 && !endpoint.has_entities()
                 && C::FROM_RAW.is_none(),
@@ -217,16 +218,16 @@ impl<C: Contract> CallReceiver<C> {
                 if !self.gather(&mut chunk, now)? {
                     break;
                 }
-                self.hand_over(now).await;
+                self.dispatch(now).await;
             }
             if std::mem::take(&mut self.has_call) {
                 self.pace.as_ref().inspect(|pace| pace.note_calls());
             }
             let large_frames_permit = chunk.into_permit();
-            self.hand_over(now).await;
+            self.dispatch(now).await;
             drop(large_frames_permit);
             // Backpressure: stop reading calls from a caller that is not reading its responses.
-            if self.replies.is_crowded() {
+            if self.replies.is_backlogged() {
                 self.replies.wait_for_room().await;
             }
             next = frames.next().await?;
@@ -239,8 +240,9 @@ impl<C: Contract> CallReceiver<C> {
     async fn queue_runs(&mut self, chunk: &mut Chunk, mut now: Instant) {
         while let Some((run, method)) = self.next_run(chunk) {
             let inbox = &self.endpoint.inbox;
-            if !inbox.admit_at_once(run.count) {
-                // A shorter run may be followed by a `CANCEL` that frees a slot.
+            if !inbox.admit_now(run.count) {
+                // Only a run of at least a full batch waits here. A shorter run may be followed by a `CANCEL`
+                // that frees a slot.
                 if run.count < self.batch_max || !inbox.admit_after_wait(run.count).await {
                     return;
                 }
@@ -258,7 +260,7 @@ impl<C: Contract> CallReceiver<C> {
     /// Returns the next run in the chunk, and the service's index of its method. `None` unless the sends have
     /// credit, are allowed, and go straight to the actor.
     fn next_run(&mut self, chunk: &Chunk) -> Option<(SendRun, usize)> {
-        if !self.takes_runs {
+        if !self.can_queue_runs {
             return None;
         }
         let count_max = self.endpoint.inbox.long_run_count_max().max(self.batch_max);
@@ -269,7 +271,7 @@ impl<C: Contract> CallReceiver<C> {
         let run = SendRun::at_front_of(chunk.rest(), credit.min(count_max))?;
         let agreed = self.agreed.rights.method(run.method).filter(|method| method.is_allowed)?;
         let is_one_way = C::METHODS.get(agreed.number).is_some_and(|method| method.one_way);
-        (is_one_way && !self.replies.is_crowded()).then_some((run, agreed.number))
+        (is_one_way && !self.replies.is_backlogged()).then_some((run, agreed.number))
     }
 
     /// Receives frames until the batch is full or the chunk is empty. Returns whether the batch is full.
@@ -318,7 +320,8 @@ impl<C: Contract> CallReceiver<C> {
                         Err(error) => self.refuse_unreadable(method.number, &head.trace, &error),
                     }
                 } else {
-                    // The sender was notified that the policies deny the method when it opened the channel.
+                    // No response is sent. The sender learned that the policies deny the method when it
+                    // opened the channel.
                     let failure = self.scope.refuse(self.scope.core.method_name::<C>(method.number));
                     self.refuse_one_way(method.number, &head.trace, &failure);
                 }
@@ -347,8 +350,10 @@ impl<C: Contract> CallReceiver<C> {
         let codec = self.agreed.codec;
         let (error, trace) = match &mut self.layered {
             None => {
-                let responder =
-                    || Responder::call(Arc::clone(&self.replies), call).noted(&conditions.head.labels);
+                let responder = || {
+                    Responder::call(Arc::clone(&self.replies), call)
+                        .with_response_metadata(&conditions.head.labels)
+                };
                 match self.scope.core.decode::<C>(method, codec, arguments, responder) {
                     Ok(typed) => return self.add(typed, method, conditions),
                     Err(error) => (error, conditions.head.trace),
@@ -424,9 +429,9 @@ impl<C: Contract> CallReceiver<C> {
     }
 
     /// Hands the batch to the service. Waits first if the caller has too many unread responses.
-    async fn hand_over(&mut self, now: Instant) {
+    async fn dispatch(&mut self, now: Instant) {
         self.refused = 0;
-        if self.replies.is_crowded() {
+        if self.replies.is_backlogged() {
             self.replies.wait_for_room().await;
             self.admit(Instant::now()).await;
         } else {
@@ -440,12 +445,12 @@ impl<C: Contract> CallReceiver<C> {
         let inbox = &self.endpoint.inbox;
         self.replies.one_way.enter(std::mem::take(&mut self.one_way));
         if let Some(layered) = &mut self.layered {
-            return layered.hand_over(now).await;
+            return layered.dispatch(now).await;
         }
         self.batch_expected = self.batch.len().max(self.batch_expected / 2);
         let mut queued_at = now;
         while !self.batch.is_empty() {
-            if inbox.admit_at_once(self.batch.len()) {
+            if inbox.admit_now(self.batch.len()) {
                 return inbox.push(&self.scope, &mut self.batch, queued_at);
             }
             let admitted = admit(inbox, &self.batch[0].conditions, now).await;
@@ -476,7 +481,7 @@ pub(super) async fn admit<C: Contract>(
 ) -> Result<(), Failure> {
     match conditions.deadline {
         Some(deadline) => inbox.admit(deadline, since).await,
-        None => inbox.admit_patiently().await,
+        None => inbox.admit_without_deadline().await,
     }
 }
 

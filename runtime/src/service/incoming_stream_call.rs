@@ -66,7 +66,8 @@ async fn serve<C: Contract>(
     let _cancelled = CancelOnDrop(conditions.cancel.clone());
     let (to, answer) = oneshot::channel();
     let codec = agreed.codec;
-    let mut ports = Ports::new(codec, agreed.limits.message_bytes_max, to).noted(&conditions.head.labels);
+    let mut ports = Ports::new(codec, agreed.limits.message_bytes_max, to)
+        .with_response_metadata(&conditions.head.labels);
     let (caller, guest) = (caller.clone(), guest.clone());
     let scope = Arc::new(CallScope { caller, guest, core: Arc::clone(&endpoint.core), replies: None });
     let withdrawal = Withdrawal::new(&scope, &agreed.rights, method.number, name);
@@ -107,7 +108,7 @@ async fn serve<C: Contract>(
     let receiving = async {
         match incoming {
             Some(items) => items::receive(chunk, frames, items, withdrawal.cut(&drained)).await,
-            // The caller may send its stream before it learns that the call was rejected.
+            // Discard the stream, which the caller may send before it learns that the call was rejected.
             None if is_refused => {
                 frames.stop(ResetCode::DROPPED);
                 Ok(())
@@ -117,7 +118,8 @@ async fn serve<C: Contract>(
     };
     let streams = both(receiving, send_answer(answer, &unread, writer, throttle, withdrawal.cut(&drained)));
     tokio::select! {
-        // Streams that detect the closed session themselves report it to their other ends.
+        // Poll the streams first: if they detect the closed session themselves, they report it to their other
+        // ends.
         biased;
         ended = streams => ended,
         // A stream that is waiting for the service does not detect the closed session.
@@ -157,7 +159,7 @@ async fn admit<C: Contract>(
     endpoint.inbox.admit(deadline.unwrap_or(now + SLOT_WAIT_MAX), now).await
 }
 
-/// The first call on the channel.
+/// A streaming call as decoded from the first frame of its channel.
 struct ReceivedCall {
     method: AgreedMethod,
     head: Head,

@@ -39,7 +39,7 @@ use crate::{
 /// Time that a call waits for the previous owners to release its key. It is then *not executed: moving*, and
 /// is retried until its deadline. At an entity, a call whose deadline expires first is *not executed:
 /// deadline exceeded*.
-const HAND_OVER_MAX: Duration = Duration::from_secs(10);
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum keys that an instance claims concurrently. Calls for further keys are *not executed: moving*, and
 /// are retried until their deadline.
 const CLAIMS_MAX: usize = 1000;
@@ -58,13 +58,13 @@ pub(crate) trait KeyHost: Send + Sync {
     fn directory_version(&self) -> u64;
     fn instances(&self, service: &str) -> Instances;
     /// Whether the instance's node is still running, according to the directory.
-    fn goes_on(&self, instance: &Instance) -> bool;
+    fn is_node_running(&self, instance: &Instance) -> bool;
     fn name_of(&self, node: NodeId) -> String;
     /// The current session with another node.
     fn session_with(&self, node: NodeId) -> Option<SessionId>;
     /// Whether the session with this node is closed when idle.
-    fn may_rest(&self, node: NodeId) -> bool;
-    /// Follows the directory and the sessions.
+    fn closes_when_idle(&self, node: NodeId) -> bool;
+    /// Subscribes to changes of the directory and the sessions.
     fn follow_changes(&self) -> Following;
     /// Resolves when the node has discovered the other nodes, or has found none for long enough. Cancel safe.
     fn knows_mesh(self: Arc<Self>) -> BoxFuture<'static, ()>;
@@ -98,15 +98,15 @@ pub(crate) struct Answered {
 pub(crate) struct Keys {
     service: Arc<str>,
     host: Arc<dyn KeyHost>,
-    table: Mutex<SeenTable>,
+    table: Mutex<VersionedTable>,
     claims: AtomicUsize,
     /// Whether the node has discovered the other nodes. Until then, any of them may hold any key.
     knows_mesh: AtomicBool,
 }
 
-struct SeenTable {
+struct VersionedTable {
     /// The version of the directory that the table has seen.
-    seen: u64,
+    table_version: u64,
     table: KeyTable,
 }
 
@@ -117,17 +117,17 @@ pub(crate) struct HeldKey {
     key: Arc<str>,
 }
 
-/// Counts a claim.
+/// Counts one claim against [`CLAIMS_MAX`] until dropped.
 struct ClaimPermit<'a>(&'a AtomicUsize);
 
 impl Keys {
     pub(crate) fn new(service: Arc<str>, host: Arc<dyn KeyHost>) -> Self {
-        let seen = host.directory_version();
+        let table_version = host.directory_version();
         let table = KeyTable::new(host.instances(&service));
         Self {
             service,
             host,
-            table: Mutex::new(SeenTable { seen, table }),
+            table: Mutex::new(VersionedTable { table_version, table }),
             claims: AtomicUsize::new(0),
             knows_mesh: AtomicBool::new(false),
         }
@@ -151,7 +151,7 @@ impl Keys {
         match entry {
             Entry::Held => Ok(Some(self.held(key))),
             Entry::Elsewhere(owner) => Err(self.elsewhere(key, owner)),
-            Entry::Waits(_) => {
+            Entry::Pending(_) => {
                 // Undo the count that `enter` added, because a waiting caller enters again.
                 drop(self.held(key));
                 Ok(None)
@@ -167,20 +167,20 @@ impl Keys {
     /// # Cancel safety
     /// Cancel safe: the next waiter continues the claim.
     pub(crate) async fn enter(self: Arc<Self>, key: Arc<str>) -> Result<HeldKey, Failure> {
-        let _permit = ClaimPermit::one_of(&self.claims)?;
-        let until = Instant::now() + HAND_OVER_MAX;
+        let _permit = ClaimPermit::acquire(&self.claims)?;
+        let until = Instant::now() + HANDOVER_TIMEOUT;
         if timeout_at(until, self.wait_for_mesh()).await.is_err() {
             return Err(self.still_held(&key));
         }
         let entry = self.table().table.enter(&key, &|node| self.host.session_with(node));
-        let turn = match entry {
+        let claim_lock = match entry {
             Entry::Held => return Ok(self.held(&key)),
             Entry::Elsewhere(owner) => return Err(self.elsewhere(&key, owner)),
-            Entry::Waits(turn) => turn,
+            Entry::Pending(claim_lock) => claim_lock,
         };
         let held = self.held(&key);
         let claimed = timeout_at(until, async {
-            let _turn = turn.lock().await;
+            let _claim_guard = claim_lock.lock().await;
             self.claim(&key).await
         });
         match claimed.await {
@@ -191,17 +191,17 @@ impl Keys {
 
     /// Sends requests to the other instances until all have released the key.
     async fn claim(&self, key: &Arc<str>) -> Result<(), Failure> {
-        let (mut asked, mut asking) = (BTreeSet::new(), FuturesUnordered::new());
+        let (mut requested, mut requests) = (BTreeSet::new(), FuturesUnordered::new());
         loop {
             let mut changes = self.host.follow_changes();
             let claim = self.table().table.claim(key, &|node| self.host.session_with(node));
             match claim {
                 Claim::Held => return Ok(()),
                 Claim::Elsewhere(owner) => return Err(self.elsewhere(key, owner)),
-                Claim::Waits(others, view) => {
+                Claim::Pending(others, view) => {
                     for other in others {
                         let node = other.candidate.node;
-                        if asked.insert((node, other.incarnation)) {
+                        if requested.insert((node, other.incarnation)) {
                             let (service, key) = (self.service.to_string(), key.to_string());
                             let claim = messages::Claim {
                                 service,
@@ -210,14 +210,14 @@ impl Keys {
                                 view: view.hash,
                             };
                             let claim = Arc::clone(&self.host).ask(node, Topic::Claim(claim));
-                            asking.push(async move { (node, claim.await, view) });
+                            requests.push(async move { (node, claim.await, view) });
                         }
                     }
                 }
             }
             tokio::select! {
                 biased;
-                Some((node, Answered { answer, session }, view)) = asking.next() => {
+                Some((node, Answered { answer, session }, view)) = requests.next() => {
                     if let Some(yielded) = answer.yielded {
                         self.host.observe_epoch(yielded.epoch);
                         self.table().table.yielded(key, node, session.filter(|_| yielded.is_clear), view);
@@ -264,11 +264,11 @@ impl Keys {
     }
 
     /// The keys that are held here and belong to other instances now.
-    pub(super) fn strays(&self) -> Vec<Arc<str>> {
-        self.table().table.strays()
+    pub(super) fn foreign_keys(&self) -> Vec<Arc<str>> {
+        self.table().table.foreign_keys()
     }
 
-    /// Follows the directory.
+    /// Subscribes to changes of the directory and the sessions.
     pub(super) fn follow_changes(&self) -> Following {
         self.host.follow_changes()
     }
@@ -279,12 +279,14 @@ impl Keys {
     }
 
     /// Locks the table and updates it from the current directory.
-    fn table(&self) -> MutexGuard<'_, SeenTable> {
+    fn table(&self) -> MutexGuard<'_, VersionedTable> {
         let mut table = self.table.lock();
         let version = self.host.directory_version();
-        if table.seen != version {
-            table.seen = version;
-            table.table.see(self.host.instances(&self.service), &|instance| self.host.goes_on(instance));
+        if table.table_version != version {
+            table.table_version = version;
+            table
+                .table
+                .update(self.host.instances(&self.service), &|instance| self.host.is_node_running(instance));
         }
         table
     }
@@ -314,7 +316,7 @@ impl Keys {
         }
         let claim = self.table().table.claim(key, &|node| self.host.session_with(node));
         let holders = match claim {
-            Claim::Waits(others, _) => {
+            Claim::Pending(others, _) => {
                 let names = others.iter().map(|other| self.host.name_of(other.candidate.node));
                 names.collect::<Vec<_>>().join(", ")
             }
@@ -326,7 +328,7 @@ impl Keys {
 }
 
 impl<'a> ClaimPermit<'a> {
-    fn one_of(count: &'a AtomicUsize) -> Result<Self, Failure> {
+    fn acquire(count: &'a AtomicUsize) -> Result<Self, Failure> {
         let permit = Self(count);
         if count.fetch_add(1, Relaxed) < CLAIMS_MAX {
             return Ok(permit);

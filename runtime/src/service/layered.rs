@@ -123,7 +123,7 @@ impl LayeredSend {
         sent.unwrap_or_else(|| Self::result_so_far(&self.forward_state, Reason::Overloaded))
     }
 
-    /// Whether the layers have forwarded the send. If not, they never will.
+    /// Succeeds if the layers have forwarded the send. Otherwise abandons it, so that they never will.
     fn result_so_far(forward_state: &ForwardState, reason: Reason) -> Result<(), Failure> {
         if forward_state.give_up() { Err(not_forwarded(reason)) } else { Ok(()) }
     }

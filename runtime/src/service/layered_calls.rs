@@ -75,10 +75,9 @@ impl<C: Contract> LayeredCalls<C> {
         arguments: &[u8],
     ) -> Result<(), BadArguments> {
         let (to, settled) = oneshot::channel();
-        let typed = self
-            .scope
-            .core
-            .decode::<C>(method, codec, arguments, || Responder::single(to).noted(&conditions.head.labels))?;
+        let typed = self.scope.core.decode::<C>(method, codec, arguments, || {
+            Responder::single(to).with_response_metadata(&conditions.head.labels)
+        })?;
         let envelope = Envelope::new(typed, method, conditions);
         self.arrived.push_back(ArrivedCall { envelope, answer: Some(PendingAnswer { call, settled }) });
         Ok(())
@@ -89,7 +88,7 @@ impl<C: Contract> LayeredCalls<C> {
     }
 
     /// Passes the calls to the layers in order, each as soon as it has a slot.
-    pub(super) async fn hand_over(&mut self, now: Instant) {
+    pub(super) async fn dispatch(&mut self, now: Instant) {
         while let Some(ArrivedCall { envelope, answer }) = self.arrived.pop_front() {
             if let Err(failure) = admit(&self.endpoint.inbox, &envelope.conditions, now).await {
                 self.refuse(envelope, answer, &failure);

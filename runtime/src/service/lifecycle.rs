@@ -57,7 +57,8 @@ pub(crate) struct Lifecycle<S> {
 
 impl<S: 'static> NamedJob<S> {
     pub(crate) fn new<J: for<'a> Job<'a, S> + 'static>(job: J) -> Self {
-        // The last segment of `shop::Shop::prune`. A closure has none of its own.
+        // The name is the last segment of a path such as `shop::Shop::prune`. A closure is named after the
+        // function that contains it.
         let name = type_name::<J>().trim_end_matches("::{{closure}}").rsplit("::").next().unwrap_or_default();
         Self { name, job: Arc::new(job) }
     }

@@ -64,7 +64,7 @@ pub(crate) fn negotiate(
         let all = endpoint.methods().iter().map(methods::describe).enumerate();
         all.map(|(number, method)| (Some(number), method)).unzip()
     } else {
-        let verdicts = open.methods.iter().map(|asked| answer_for(asked, endpoint, &orders));
+        let verdicts = open.methods.iter().map(|requested| verdict_for(requested, endpoint, &orders));
         verdicts.map(|verdict| (verdict.number, verdict.answer)).unzip()
     };
     let rights = endpoint.rights(callers, numbers);
@@ -87,28 +87,29 @@ pub(crate) fn negotiate(
 /// # Errors
 /// The service does not support the codec: *not executed*.
 pub(crate) fn codec_named(name: &str, endpoint: &dyn Endpoint) -> Result<Codec, Failure> {
-    let spoken = endpoint.codecs().iter().copied();
-    spoken.clone().find(|codec| codec.name() == name).ok_or_else(|| {
-        let spoken = spoken.map(Codec::name).collect::<Vec<_>>().join(", ");
+    let supported = endpoint.codecs().iter().copied();
+    supported.clone().find(|codec| codec.name() == name).ok_or_else(|| {
+        let supported = supported.map(Codec::name).collect::<Vec<_>>().join(", ");
         let advice = match Codec::from_name(name) {
             Some(Codec::Protobuf) => ", since its contract was not generated from a .proto file",
             Some(_) => "",
             None => "; `Server::codec` adds a codec to a service",
         };
-        let detail = format!("{} speaks {spoken}, not `{name}`{advice}", endpoint.name());
+        let detail = format!("{} speaks {supported}, not `{name}`{advice}", endpoint.name());
         Failure::not_executed(Reason::UnknownCodec, detail)
     })
 }
 
 /// Builds a permission update for an open channel, listing the one-way methods that its callers may not use
 /// now.
-pub(crate) fn news(endpoint: &dyn Endpoint, rights: &Rights) -> Opened {
+pub(crate) fn rights_update(endpoint: &dyn Endpoint, rights: &Rights) -> Opened {
     let method = |forbidden| OpenedMethod { forbidden, ..OpenedMethod::default() };
     Opened { methods: forbidden(endpoint, rights).map(method).collect(), ..Opened::default() }
 }
 
-/// For each of the callers' method numbers, the reason that the method is denied. Empty if it is allowed, and
-/// for methods with a response, which carries the denial itself.
+/// For each of the callers' method numbers, the reason that the method is denied. The reason is empty for an
+/// allowed method. It is also empty for a method that is not one-way, because the response reports the
+/// denial.
 fn forbidden(endpoint: &dyn Endpoint, rights: &Rights) -> impl Iterator<Item = String> {
     let ChannelCallers { caller, guest } = &rights.callers;
     rights.methods().map(move |agreed| {
@@ -122,23 +123,26 @@ fn forbidden(endpoint: &dyn Endpoint, rights: &Rights) -> impl Iterator<Item = S
 }
 
 /// The methods whose signatures differ only in ways that the service can fix by rearranging the arguments.
-fn orders(asked: &[OpenMethod], endpoint: &dyn Endpoint) -> ArgumentOrders {
+fn orders(requested: &[OpenMethod], endpoint: &dyn Endpoint) -> ArgumentOrders {
     let order = |(number, method): (usize, &Method)| {
-        let mut namesakes = asked.iter().filter(|asked| asked.name == method.name);
+        let mut same_name = requested.iter().filter(|requested| requested.name == method.name);
         // A method has one order on a channel, so a caller that lists it twice has to match exactly.
-        let (Some(asked), None) = (namesakes.next(), namesakes.next()) else { return None };
-        if asked.signature.is_empty() || asked.signature == method.to_string() {
+        let (Some(requested), None) = (same_name.next(), same_name.next()) else { return None };
+        if requested.signature.is_empty() || requested.signature == method.to_string() {
             return None;
         }
-        Some((number, ArgumentOrder::of(&asked.signature, method)?))
+        Some((number, ArgumentOrder::of(&requested.signature, method)?))
     };
     endpoint.methods().iter().enumerate().filter_map(order).collect()
 }
 
-fn answer_for(asked: &OpenMethod, endpoint: &dyn Endpoint, orders: &ArgumentOrders) -> MethodVerdict {
+fn verdict_for(requested: &OpenMethod, endpoint: &dyn Endpoint, orders: &ArgumentOrders) -> MethodVerdict {
     let mut rearranged =
         orders.keys().map(|&number| NumberedMethod { number, method: &endpoint.methods()[number] });
-    match rearranged.find(|found| found.method.name == asked.name).map_or_else(|| find(asked, endpoint), Ok) {
+    match rearranged
+        .find(|found| found.method.name == requested.name)
+        .map_or_else(|| find(requested, endpoint), Ok)
+    {
         Ok(NumberedMethod { number, method }) => {
             MethodVerdict { number: Some(number), answer: methods::to_answer(method) }
         }
@@ -157,18 +161,20 @@ fn answer_for(asked: &OpenMethod, endpoint: &dyn Endpoint, orders: &ArgumentOrde
 ///
 /// # Errors
 /// The service has no method of that name, or its signature differs: *not executed*.
-pub(crate) fn find(asked: &OpenMethod, endpoint: &dyn Endpoint) -> Result<NumberedMethod, Failure> {
+pub(crate) fn find(requested: &OpenMethod, endpoint: &dyn Endpoint) -> Result<NumberedMethod, Failure> {
     let service = endpoint.name();
-    let found = endpoint.methods().iter().enumerate().find(|(_, method)| method.name == asked.name);
+    let found = endpoint.methods().iter().enumerate().find(|(_, method)| method.name == requested.name);
     let Some((number, method)) = found else {
         let known: Vec<_> = endpoint.methods().iter().map(|method| method.name).collect();
-        let detail = format!("{service} has no method `{}`; it has {}", asked.name, known.join(", "));
+        let detail = format!("{service} has no method `{}`; it has {}", requested.name, known.join(", "));
         return Err(Failure::not_executed(Reason::UnknownMethod, detail));
     };
-    let is_same = asked.signature.is_empty() || asked.signature == method.to_string();
-    if !is_same && !untyped::takes(method, &asked.signature) {
-        let detail =
-            format!("the method differs: the caller means `{}`, the service has `{method}`", asked.signature);
+    let is_same = requested.signature.is_empty() || requested.signature == method.to_string();
+    if !is_same && !untyped::takes(method, &requested.signature) {
+        let detail = format!(
+            "the method differs: the caller means `{}`, the service has `{method}`",
+            requested.signature
+        );
         return Err(Failure::not_executed(Reason::Incompatible, detail));
     }
     Ok(NumberedMethod { number, method })

@@ -52,8 +52,10 @@ impl Context {
         key: String,
         value: String,
     ) -> Result<(), AnswerMetadataError> {
-        match self.head().labels.notes_buffer() {
-            Some(notes_buffer) => notes_buffer.write(|notes| notes.metadata.add(section, key, value)),
+        match self.head().labels.response_metadata() {
+            Some(response_metadata) => {
+                response_metadata.write(|notes| notes.metadata.add(section, key, value))
+            }
             // Validate anyway, so that a test with a typed client catches an invalid entry.
             None => AnswerMetadata::default().add(section, key, value),
         }
@@ -72,10 +74,10 @@ pub fn explained<T, E>(
     explain: impl FnOnce(&E) -> (Option<String>, Option<Code>),
 ) -> Result<T, E> {
     if let Err(error) = &answer
-        && let Some(notes_buffer) = cx.head().labels.notes_buffer()
+        && let Some(response_metadata) = cx.head().labels.response_metadata()
     {
         let (text, code) = explain(error);
-        notes_buffer.write(|notes| notes.explain(text, code));
+        response_metadata.write(|notes| notes.explain(text, code));
     }
     answer
 }

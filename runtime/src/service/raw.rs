@@ -114,7 +114,8 @@ impl RawServer {
 
 // === impl RawContract ===
 
-/// The method table is empty and decodes nothing. The methods come from [`Described`].
+/// The constant method table is empty, and the `decode` functions always fail. The methods come from
+/// [`Described`].
 impl Contract for RawContract {
     const NAME: &'static str = "qmesh.Raw";
     const METHODS: &'static [Method] = &[];
@@ -173,16 +174,16 @@ async fn run(service: &impl RawService, cx: &Context, call: QueuedRawCall) {
     let reply = reply.begin();
     let described = cx.core().described.as_deref();
     let may_change = described.is_some_and(|described| described.description.methods[number].exclusive);
-    let _changed = may_change.then(|| ChangeAtEnd(cx));
+    let _changed = may_change.then(|| SignalChangeOnDrop(cx));
     let (traceparent, tracestate) = Trace::inherited().w3c_headers();
     let call = RawCall { method: number, codec, arguments, upload, traceparent, tracestate };
     reply.answer(cx, service.call(cx, call).await);
 }
 
 /// Notifies watchers of a change when a call finishes, even if its handler is dropped midway.
-struct ChangeAtEnd<'a>(&'a Context);
+struct SignalChangeOnDrop<'a>(&'a Context);
 
-impl Drop for ChangeAtEnd<'_> {
+impl Drop for SignalChangeOnDrop<'_> {
     fn drop(&mut self) {
         self.0.changed();
     }

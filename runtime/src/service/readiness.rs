@@ -40,7 +40,7 @@ impl Readiness {
     /// that have reached this instance still run. A restart makes the service ready again. Has no effect in a
     /// service with entities.
     pub fn set(&self, is_ready: bool) {
-        let Some(core) = self.0.upgrade().filter(|core| core.life.is_none()) else { return };
+        let Some(core) = self.0.upgrade().filter(|core| core.activation.is_none()) else { return };
         if let Err(why) = core.host.set_ready(&core, is_ready) {
             let service = &*core.name;
             tracing::warn!(target: "qmesh::service", service, why, "cannot update its readiness in the directory");

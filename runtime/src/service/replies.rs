@@ -31,7 +31,7 @@ use crate::{
 /// The replies and acknowledgements of one channel.
 #[derive(Debug)]
 pub(crate) struct Replies {
-    pub(crate) outbox: Outbox<Owed>,
+    pub(crate) outbox: Outbox<Outstanding>,
     /// How long calls wait in the service's queue, in microseconds. Callers balance their load by
     /// this value.
     queue_age: Arc<AtomicU64>,
@@ -45,7 +45,7 @@ pub(crate) struct Replies {
 
 /// The channel's unanswered calls and unread responses.
 #[derive(Debug, Default)]
-pub(crate) struct Owed {
+pub(crate) struct Outstanding {
     calls: CallTable,
     /// The share of this channel in [`Replies::unread`], in bytes.
     unread_bytes: usize,
@@ -70,21 +70,21 @@ impl Replies {
     /// As [`CallTable::enter`]. The call leaves the table with its reply.
     #[inline]
     pub(crate) fn enter(&self, call: u32, limit: usize) -> Option<Arc<Cancel>> {
-        self.outbox.with(|_, owed| owed.calls.enter(call, limit))
+        self.outbox.with(|_, outstanding| outstanding.calls.enter(call, limit))
     }
 
     /// Cancels a call, unless it was answered.
     pub(crate) fn cancel(&self, call: u32) {
-        if let Some(flag) = self.outbox.with(|_, owed| owed.calls.flag(call)) {
+        if let Some(flag) = self.outbox.with(|_, outstanding| outstanding.calls.flag(call)) {
             flag.cancel();
         }
     }
 
     /// Closes the outbox once no call is queued or running. At most one task may wait at a time.
     pub(crate) async fn end_when_answered(&self) {
-        while self.outbox.with(|_, owed| {
-            owed.is_awaited = !owed.calls.is_empty();
-            owed.is_awaited
+        while self.outbox.with(|_, outstanding| {
+            outstanding.is_awaited = !outstanding.calls.is_empty();
+            outstanding.is_awaited
         }) {
             self.all_answered.notified().await;
         }
@@ -92,7 +92,7 @@ impl Replies {
     }
 
     /// Whether the peer has too many unread responses, on this channel or across its session.
-    pub(crate) fn is_crowded(&self) -> bool {
+    pub(crate) fn is_backlogged(&self) -> bool {
         self.outbox.is_full() || self.unread.is_full()
     }
 
@@ -107,7 +107,7 @@ impl Replies {
         while let Some(batch) = self.outbox.take().await {
             let length = batch.len();
             writer.write_all(batch).await?;
-            self.outbox.with(|_, owed| owed.unread_bytes -= length);
+            self.outbox.with(|_, outstanding| outstanding.unread_bytes -= length);
             self.unread.remove(length);
         }
         Ok(())
@@ -116,9 +116,9 @@ impl Replies {
     /// Drops the pending frames and cancels all calls, after the channel has closed.
     pub(crate) fn end(&self) {
         self.outbox.close();
-        let owed = self.outbox.with(|_, owed| std::mem::take(owed));
-        self.unread.remove(owed.unread_bytes);
-        owed.calls.into_flags().for_each(|flag| flag.cancel());
+        let outstanding = self.outbox.with(|_, outstanding| std::mem::take(outstanding));
+        self.unread.remove(outstanding.unread_bytes);
+        outstanding.calls.into_flags().for_each(|flag| flag.cancel());
     }
 
     /// Appends a frame, and counts its bytes as unread until they are written.
@@ -126,7 +126,7 @@ impl Replies {
     fn push_locked(
         &self,
         queued: &mut Queued,
-        owed: &mut Owed,
+        outstanding: &mut Outstanding,
         kind: u8,
         write: impl FnOnce(&mut BytesMut),
     ) -> Result<(), OutboxClosed> {
@@ -136,14 +136,14 @@ impl Replies {
             // Counted under the outbox lock, so that it happens before the frame can be written and never
             // after the channel has closed.
             let length = buffer.len() - before;
-            owed.unread_bytes += length;
+            outstanding.unread_bytes += length;
             self.unread.add(length);
         });
         pushed.map(drop)
     }
 
     fn push(&self, kind: u8, write: impl FnOnce(&mut BytesMut)) -> Result<(), OutboxClosed> {
-        self.outbox.with(|queued, owed| self.push_locked(queued, owed, kind, write))
+        self.outbox.with(|queued, outstanding| self.push_locked(queued, outstanding, kind, write))
     }
 
     /// Sends a response. Sends a failure instead if the response exceeds the size limit, or if the peer
@@ -160,13 +160,13 @@ impl Replies {
 
     fn send(&self, call: u32, status: u8, body: &[u8], retries_spent: u32) {
         let queue_age = queue_age_byte(self.queue_age.load(Relaxed));
-        let pushed = self.outbox.with(|queued, owed| {
+        let pushed = self.outbox.with(|queued, outstanding| {
             // The caller may reuse the call id as soon as it reads the reply.
-            owed.calls.leave(call);
-            if owed.is_awaited && owed.calls.is_empty() {
+            outstanding.calls.leave(call);
+            if outstanding.is_awaited && outstanding.calls.is_empty() {
                 self.all_answered.notify_one();
             }
-            self.push_locked(queued, owed, kind::REPLY, |buffer| {
+            self.push_locked(queued, outstanding, kind::REPLY, |buffer| {
                 frame::put_varint(buffer, call.into());
                 put_reply_head(buffer, status, queue_age, retries_spent);
                 buffer.put_slice(body);
@@ -183,8 +183,8 @@ impl Replies {
     }
 
     /// Notifies the caller of the one-way methods that it may not use now.
-    pub(crate) fn send_news(&self, news: &Opened) {
-        if self.push(kind::OPENED, |buffer| news.encode_raw(buffer)).is_err() {
+    pub(crate) fn send_rights_update(&self, rights_update: &Opened) {
+        if self.push(kind::OPENED, |buffer| rights_update.encode_raw(buffer)).is_err() {
             tracing::trace!(target: "qmesh::service", "the channel ended before its caller learned its rights");
         }
     }
@@ -206,7 +206,7 @@ impl Replies {
     }
 }
 
-/// The binary logarithm, rounded down: precise enough to balance load.
+/// Encodes the queue age as its binary logarithm, rounded down. That is precise enough to balance load.
 fn queue_age_byte(microseconds: u64) -> u8 {
     u8::try_from((microseconds + 1).ilog2()).unwrap_or(u8::MAX)
 }
@@ -228,7 +228,7 @@ mod tests {
         }
         let mut ending = pin!(replies.end_when_answered());
         for call in [1, 0] {
-            assert_eq!(ending.as_mut().now_or_never(), None, "call {call} is under way");
+            assert_eq!(ending.as_mut().now_or_never(), None, "call {call} is still in flight");
             replies.send_answer(call, status::VALUE, b"answer", 0);
         }
         assert_eq!(ending.now_or_never(), Some(()));

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use crate::{
-    call::{Failure, Labels, Reason, inherited, notes::NotesBuffer},
+    call::{Failure, Labels, Reason, inherited, notes::ResponseMetadataBuffer},
     codec::{Codec, EncodeError},
     layer::LayeredAnswer,
     service::{Form, Replies},
@@ -64,13 +64,13 @@ enum ResponderTarget {
     /// For calls without a channel, and for responses that pass through layers before the channel.
     Single(oneshot::Sender<Settled<RawReply>>),
     /// For a caller that requested response metadata.
-    Noted(Box<NotedResponder>),
+    WithMetadata(Box<MetadataResponder>),
 }
 
 #[derive(Debug)]
-struct NotedResponder {
+struct MetadataResponder {
     responder: Responder,
-    notes_buffer: Arc<NotesBuffer>,
+    response_metadata: Arc<ResponseMetadataBuffer>,
 }
 
 /// A response in its wire form.
@@ -243,18 +243,18 @@ impl Responder {
 
     /// Includes the response metadata in the response, if `labels` requests it.
     #[inline]
-    pub(crate) fn noted(self, labels: &Labels) -> Self {
-        match labels.notes_buffer() {
+    pub(crate) fn with_response_metadata(self, labels: &Labels) -> Self {
+        match labels.response_metadata() {
             None => self,
-            Some(notes_buffer) => self.with_notepad(notes_buffer),
+            Some(response_metadata) => self.with_metadata_buffer(response_metadata),
         }
     }
 
     #[cold]
-    fn with_notepad(self, notes_buffer: &Arc<NotesBuffer>) -> Self {
-        Self(ResponderTarget::Noted(Box::new(NotedResponder {
+    fn with_metadata_buffer(self, response_metadata: &Arc<ResponseMetadataBuffer>) -> Self {
+        Self(ResponderTarget::WithMetadata(Box::new(MetadataResponder {
             responder: self,
-            notes_buffer: Arc::clone(notes_buffer),
+            response_metadata: Arc::clone(response_metadata),
         })))
     }
 
@@ -267,7 +267,7 @@ impl Responder {
                 let reply = RawReply { status, body: Bytes::copy_from_slice(body) };
                 drop(caller.send(Settled { result: Ok(reply), retries_spent }));
             }
-            ResponderTarget::Noted(noted) => noted.send(status, body),
+            ResponderTarget::WithMetadata(inner) => inner.send(status, body),
         }
     }
 
@@ -277,20 +277,20 @@ impl Responder {
             ResponderTarget::Single(caller) => {
                 drop(caller.send(Settled { result: Err(failure), retries_spent }));
             }
-            ResponderTarget::Noted(noted) => {
+            ResponderTarget::WithMetadata(inner) => {
                 // Clear the buffer, because the next attempt on this node reuses it.
-                drop(noted.notes_buffer.take());
-                noted.responder.fail(failure, retries_spent);
+                drop(inner.response_metadata.take());
+                inner.responder.fail(failure, retries_spent);
             }
         }
     }
 }
 
-impl NotedResponder {
+impl MetadataResponder {
     #[cold]
     #[inline(never)]
     fn send(self, status: u8, body: &[u8]) {
-        match self.notes_buffer.take() {
+        match self.response_metadata.take() {
             Some(written) => self.responder.send(status | status::NOTED, &notes::put(*written, body)),
             None => self.responder.send(status, body),
         }

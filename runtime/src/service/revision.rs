@@ -49,7 +49,7 @@ pub(super) struct StateLoss(pub(super) Arc<StateChanges>);
 impl ChangeSignal {
     /// As [`Context::changed`](crate::Context::changed). Call it after the change is made.
     pub fn changed(&self) {
-        self.0.made_elsewhere();
+        self.0.report_from_outside();
     }
 }
 
@@ -57,7 +57,7 @@ impl Revision {
     /// Returns the current revision and marks it as seen, so that the next change creates a new one.
     pub(crate) fn see(&self) -> u64 {
         let number = self.number.fetch_or(SEEN, SeqCst) | SEEN;
-        // Pairs with the fence in `made_elsewhere`.
+        // Pairs with the fence in `report_from_outside`.
         fence(SeqCst);
         number
     }
@@ -94,8 +94,8 @@ impl StateChanges {
         &self.revision
     }
 
-    /// Reports a change that the actor has made. A read that missed the change passed the queue
-    /// before it, so the queue orders the watcher's mark before this load.
+    /// Reports a change that the actor has made. A relaxed load suffices: a read that missed the change went
+    /// through the queue before the change, so the queue orders the watcher's mark before this load.
     #[inline]
     pub(super) fn made(&self) {
         self.is_fresh_entity.store(false, Relaxed);
@@ -105,12 +105,12 @@ impl StateChanges {
     }
 
     /// Records a change that will be reported together with the loss of the state.
-    pub(super) fn made_before_loss(&self) {
+    pub(super) fn record_before_loss(&self) {
         self.is_fresh_entity.store(false, Relaxed);
     }
 
     /// Reports a change made outside the actor, where no queue orders it with reads.
-    pub(super) fn made_elsewhere(&self) {
+    pub(super) fn report_from_outside(&self) {
         fence(SeqCst);
         self.made();
     }
@@ -123,7 +123,7 @@ impl Drop for StateLoss {
         // An unchanged entity has the same state when it is reactivated. Reporting its passivation would make
         // watchers read again, which would reactivate it every time.
         if !self.0.is_fresh_entity.load(Relaxed) {
-            self.0.made_elsewhere();
+            self.0.report_from_outside();
         }
     }
 }

@@ -43,7 +43,7 @@ pub(crate) struct Rights {
     methods: Vec<Option<MethodRight>>,
     /// Sends the caller permission updates for its one-way methods. Unset if the caller does not accept
     /// updates.
-    news: OnceLock<Arc<Replies>>,
+    rights_update: OnceLock<Arc<Replies>>,
 }
 
 #[derive(Debug)]
@@ -56,7 +56,7 @@ struct MethodRight {
 #[derive(Debug, Default)]
 pub(crate) struct OpenChannels {
     rights: Mutex<Slab<Arc<Rights>>>,
-    /// The number of times that the policies were re-evaluated.
+    /// The current round, which is the number of times that the policies were re-evaluated.
     rounds: AtomicU64,
     /// Wakes open streams after the policies are re-evaluated.
     changes: Arc<Changes>,
@@ -68,8 +68,8 @@ pub(crate) struct ChannelRights {
     rights: Arc<Rights>,
     channels: Arc<OpenChannels>,
     key: usize,
-    /// The number of rounds when the channel was opened.
-    opened_in: u64,
+    /// The round in which the channel was opened.
+    opened_in_round: u64,
 }
 
 impl OpenChannels {
@@ -83,20 +83,20 @@ impl OpenChannels {
     ) -> ChannelRights {
         let right = |number| MethodRight { number, is_allowed: AtomicBool::new(false) };
         let methods = methods.into_iter().map(|number| number.map(right)).collect();
-        let rights = Arc::new(Rights { callers, methods, news: OnceLock::new() });
+        let rights = Arc::new(Rights { callers, methods, rights_update: OnceLock::new() });
         // Register before evaluating, so that a change between the two steps is not missed.
         let key = self.rights.lock().insert(Arc::clone(&rights));
-        let opened_in = self.ask(&rights, &admits);
-        ChannelRights { rights, channels: Arc::clone(self), key, opened_in }
+        let opened_in_round = self.evaluate(&rights, &admits);
+        ChannelRights { rights, channels: Arc::clone(self), key, opened_in_round }
     }
 
     /// Re-evaluates the policies for all open channels, and returns their rights.
-    pub(crate) fn ask_again(&self, admits: impl Fn(&Caller, usize) -> bool) -> Vec<Arc<Rights>> {
+    pub(crate) fn reevaluate(&self, admits: impl Fn(&Caller, usize) -> bool) -> Vec<Arc<Rights>> {
         self.rounds.fetch_add(1, SeqCst);
         // The policies are user code, so they run without the lock.
         let open = self.open();
         for rights in &open {
-            self.ask(rights, &admits);
+            self.evaluate(rights, &admits);
         }
         self.changes.bump();
         open
@@ -108,7 +108,7 @@ impl OpenChannels {
     }
 
     /// Evaluates the policies for one channel. Returns the round that the result belongs to.
-    fn ask(&self, rights: &Rights, admits: &impl Fn(&Caller, usize) -> bool) -> u64 {
+    fn evaluate(&self, rights: &Rights, admits: &impl Fn(&Caller, usize) -> bool) -> u64 {
         loop {
             let round = self.rounds.load(SeqCst);
             for method in rights.methods.iter().flatten() {
@@ -117,7 +117,7 @@ impl OpenChannels {
                     && guest.as_ref().is_none_or(|guest| admits(guest, method.number));
                 method.is_allowed.store(is_allowed, Relaxed);
             }
-            // A later round may have stored its results concurrently.
+            // Repeat if a later round started, because this one may have overwritten its results.
             if self.rounds.load(SeqCst) == round {
                 return round;
             }
@@ -139,15 +139,15 @@ impl Rights {
     }
 
     /// The destination of permission updates for one-way methods, if the caller accepts them.
-    pub(crate) fn news(&self) -> Option<&Replies> {
-        self.news.get().map(|replies| &**replies)
+    pub(crate) fn rights_update(&self) -> Option<&Replies> {
+        self.rights_update.get().map(|replies| &**replies)
     }
 
-    /// Notifies the caller that the endpoint has stopped. Otherwise it would keep the channel and continue
-    /// its one-way sends forever.
-    pub(crate) fn tell_of_end(&self) {
-        if let Some(replies) = self.news() {
-            replies.send_news(&Opened { has_ended: true, ..Opened::default() });
+    /// Notifies the caller that the endpoint has stopped. Otherwise the caller would keep the channel and
+    /// continue its one-way sends forever.
+    pub(crate) fn notify_stopped(&self) {
+        if let Some(replies) = self.rights_update() {
+            replies.send_rights_update(&Opened { has_ended: true, ..Opened::default() });
         }
     }
 }
@@ -155,10 +155,10 @@ impl Rights {
 impl ChannelRights {
     /// Sends future permission updates through `replies`. Returns whether the rights may have changed since
     /// the channel was opened.
-    pub(crate) fn send_news_by(&self, replies: &Arc<Replies>) -> bool {
-        // Never set before: a channel is served once.
-        drop(self.rights.news.set(Arc::clone(replies)));
-        self.channels.rounds.load(SeqCst) != self.opened_in
+    pub(crate) fn send_updates_through(&self, replies: &Arc<Replies>) -> bool {
+        // This cannot fail, because a channel is served only once.
+        drop(self.rights.rights_update.set(Arc::clone(replies)));
+        self.channels.rounds.load(SeqCst) != self.opened_in_round
     }
 
     /// Resolves when the policies forbid one of the service's methods. Cancel safe.

@@ -22,7 +22,7 @@ use crate::{
         actor::{ServiceActor, ServiceArguments},
         authorize::{Decision, Policies, Policy, Rules},
         context::ServiceCore,
-        entities::{self, Activations, Blueprint, EntitySettings, ManagerParts},
+        entities::{self, Activations, EntityDefinition, EntitySettings, ManagerParts},
         host::Host,
         inbox::Inbox,
         lifecycle::{Factory, Job, Lifecycle, NamedJob},
@@ -186,7 +186,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     /// # }
     /// ```
     pub fn per_key(factory: impl Fn(&str) -> S + Send + Sync + 'static) -> Self {
-        Self::of(Arc::new(move |key| Ok(factory(key))), Self::into_keeper)
+        Self::of(Arc::new(move |key| Ok(factory(key))), Self::into_entity_manager)
     }
 
     fn of(factory: Factory<S>, spawnable: fn(Self, Arc<dyn Host>) -> SpawnableService) -> Self {
@@ -520,8 +520,8 @@ impl<C: Serve<S>, S: Send + 'static> AnyServer for Server<C, S> {
         if let Some(wrong) = wrong_name(&self.name) {
             return Err(ServiceStartError::WrongName(wrong));
         }
-        let restless = self.lifecycle.intervals.iter().find(|(period, _)| period.is_zero());
-        restless.map_or(Ok(()), |(_, job)| Err(ServiceStartError::NoPeriod(job.name)))
+        let zero_period = self.lifecycle.intervals.iter().find(|(period, _)| period.is_zero());
+        zero_period.map_or(Ok(()), |(_, job)| Err(ServiceStartError::NoPeriod(job.name)))
     }
 
     fn name(&self) -> &Arc<str> {
@@ -576,7 +576,7 @@ struct Installed<C: Contract> {
     inbox: Arc<Inbox<C>>,
     core: Arc<ServiceCore>,
     endpoint: LocalEndpoint<C>,
-    place: Executor,
+    executor: Executor,
 }
 
 impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
@@ -586,7 +586,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
         let inbox = Arc::new(Inbox::<C>::new(Arc::clone(&name), slots, Arc::clone(host.events())));
         let caller = host.as_caller();
         let shard = self.on_shard.then(|| host.shards().of(name.as_bytes()));
-        let place = shard.unwrap_or_default();
+        let executor = shard.unwrap_or_default();
         let is_ready = !has_entities && self.warm_up.is_none() && self.lifecycle.started.is_none();
         let sink = host.telemetry().clone();
         let metrics = sink.side(&name, self.methods(), false);
@@ -594,7 +594,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
         let core = Arc::new(ServiceCore {
             name,
             callback: self.callback,
-            guard: Policies::new([host.policies(), &self.policies].concat()),
+            policies: Policies::new([host.policies(), &self.policies].concat()),
             described: self.described.clone(),
             host,
             refusal_log: RateLimit::new(1, REPORT_EVERY),
@@ -604,10 +604,10 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
             calls: Tasks::default(),
             tasks: Tasks::default(),
             actor: Mutex::default(),
-            has_last_job: has_entities || self.lifecycle.stopping.is_some(),
+            has_stopping_hook: has_entities || self.lifecycle.stopping.is_some(),
             job_log: Arc::new(RateLimit::new(JOB_EVENTS, REPORT_EVERY)),
             keys: OnceLock::new(),
-            life: None,
+            activation: None,
             changes: Arc::default(),
         });
         if *core.name != *C::NAME
@@ -617,24 +617,24 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
         }
         let (layers, codecs) = (self.layers.take(), self.codecs.clone());
         let endpoint = LocalEndpoint::new(Arc::clone(&inbox), Arc::clone(&core), layers, caller, codecs);
-        Installed { inbox, core, endpoint, place }
+        Installed { inbox, core, endpoint, executor }
     }
 
-    fn into_keeper(mut self, host: Arc<dyn Host>) -> SpawnableService {
-        let Installed { inbox, core, endpoint, place } = self.install(host, true);
+    fn into_entity_manager(mut self, host: Arc<dyn Host>) -> SpawnableService {
+        let Installed { inbox, core, endpoint, executor } = self.install(host, true);
         let Self { factory, warm_up, lifecycle, queue, restart, .. } = self;
         let EntityLimits { idle_timeout, entities_max } = self.entities;
         let settings = EntitySettings { queue, restart, idle_timeout, entities_max };
-        let (blueprint, activations) =
-            (Arc::new(Blueprint { factory, lifecycle }), Arc::<Activations>::default());
+        let (definition, activations) =
+            (Arc::new(EntityDefinition { factory, lifecycle }), Arc::<Activations>::default());
         let endpoint = Arc::new(endpoint.with_entities(Arc::clone(&activations)));
-        let parts = Arc::new(ManagerParts { core, inbox, blueprint, settings, warm_up, activations });
-        let spawn = looper(place, move || entities::keep(Arc::clone(&parts)));
+        let parts = Arc::new(ManagerParts { core, inbox, definition, settings, warm_up, activations });
+        let spawn = looper(executor, move || entities::manage(Arc::clone(&parts)));
         SpawnableService { endpoint, spawn }
     }
 
     fn into_actor(mut self, host: Arc<dyn Host>) -> SpawnableService {
-        let Installed { inbox, core, endpoint, place } = self.install(host, false);
+        let Installed { inbox, core, endpoint, executor } = self.install(host, false);
         let Self { factory, warm_up, lifecycle, restart, .. } = self;
         let spawn = move |supervisor: ActorCell| {
             let arguments = ServiceArguments {
@@ -646,7 +646,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
                 restarts_on_demand: restart.is_none(),
             };
             let spawned = Actor::spawn_linked(None, ServiceActor::<C, S>::new(), arguments, supervisor);
-            let spawned = place.within(spawned);
+            let spawned = executor.within(spawned);
             let spawned: BoxFuture<'static, _> = Box::pin(async { Ok(spawned.await?.0.get_cell()) });
             spawned
         };

@@ -5,7 +5,7 @@ use std::{fmt, sync::Arc};
 use tokio::sync::oneshot;
 
 use crate::{
-    call::{Failure, Labels, Reason, inherited, notes::NotesBuffer, stream::Receiver},
+    call::{Failure, Labels, Reason, inherited, notes::ResponseMetadataBuffer, stream::Receiver},
     codec::Codec,
     layer::LayeredAnswer,
     service::{
@@ -33,7 +33,7 @@ enum StreamReplyTarget<A: Answers> {
         channel: oneshot::Sender<SettledStream>,
         codec: Codec,
         item_bytes_max: usize,
-        notes_buffer: Option<Arc<NotesBuffer>>,
+        response_metadata: Option<Arc<ResponseMetadataBuffer>>,
     },
 }
 
@@ -52,7 +52,7 @@ pub struct Ports {
     codec: Codec,
     item_bytes_max: usize,
     /// The buffer for response metadata, if the caller requested it.
-    notes_buffer: Option<Arc<NotesBuffer>>,
+    response_metadata: Option<Arc<ResponseMetadataBuffer>>,
     /// None once [`reply`](Self::reply) has taken it.
     answer: Option<oneshot::Sender<SettledStream>>,
     /// The destination of the caller's stream items, if the method takes a stream.
@@ -64,8 +64,12 @@ impl RawStreamReply {
     ///
     /// # Errors
     /// The response is larger than `bytes_max`.
-    fn finish(mut self, notes_buffer: Option<&NotesBuffer>, bytes_max: usize) -> Result<Self, Failure> {
-        if let Some(written) = notes_buffer.and_then(NotesBuffer::take) {
+    fn finish(
+        mut self,
+        response_metadata: Option<&ResponseMetadataBuffer>,
+        bytes_max: usize,
+    ) -> Result<Self, Failure> {
+        if let Some(written) = response_metadata.and_then(ResponseMetadataBuffer::take) {
             (self.status, self.body) = (self.status | status::NOTED, notes::put(*written, &self.body));
         }
         if self.body.len() > bytes_max {
@@ -101,10 +105,11 @@ impl<A: Answers> StreamReply<A> {
             Some(StreamReplyTarget::Local(caller)) => {
                 drop(caller.send(Settled { result: Ok(answer), retries_spent: inherited::spent() }));
             }
-            Some(StreamReplyTarget::Wire { channel, codec, item_bytes_max, notes_buffer }) => {
+            Some(StreamReplyTarget::Wire { channel, codec, item_bytes_max, response_metadata }) => {
                 let (value_form, error_form) = forms;
                 let result = encode::<A>(answer, value_form, error_form, codec, item_bytes_max);
-                let result = result.and_then(|reply| reply.finish(notes_buffer.as_deref(), item_bytes_max));
+                let result =
+                    result.and_then(|reply| reply.finish(response_metadata.as_deref(), item_bytes_max));
                 drop(channel.send(Settled { result, retries_spent: inherited::spent() }));
             }
             None => {}
@@ -170,12 +175,12 @@ impl Ports {
         item_bytes_max: usize,
         answer: oneshot::Sender<SettledStream>,
     ) -> Self {
-        Self { codec, item_bytes_max, notes_buffer: None, answer: Some(answer), incoming: None }
+        Self { codec, item_bytes_max, response_metadata: None, answer: Some(answer), incoming: None }
     }
 
     /// Includes the response metadata in the response, if `labels` requests it.
-    pub(crate) fn noted(self, labels: &Labels) -> Self {
-        Self { notes_buffer: labels.notes_buffer().cloned(), ..self }
+    pub(crate) fn with_response_metadata(self, labels: &Labels) -> Self {
+        Self { response_metadata: labels.response_metadata().cloned(), ..self }
     }
 
     /// The stream that the caller sends.
@@ -191,10 +196,10 @@ impl Ports {
     /// When it is called a second time.
     pub fn reply<A: Answers>(&mut self) -> StreamReply<A> {
         let channel = self.answer.take().expect("a call has one reply");
-        let (codec, item_bytes_max, notes_buffer) =
-            (self.codec, self.item_bytes_max, self.notes_buffer.take());
+        let (codec, item_bytes_max, response_metadata) =
+            (self.codec, self.item_bytes_max, self.response_metadata.take());
         StreamReply {
-            target: Some(StreamReplyTarget::Wire { channel, codec, item_bytes_max, notes_buffer }),
+            target: Some(StreamReplyTarget::Wire { channel, codec, item_bytes_max, response_metadata }),
             has_begun: false,
         }
     }

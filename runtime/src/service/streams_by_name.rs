@@ -49,7 +49,7 @@ pub(super) async fn call<C: Contract>(
 ) -> Result<LocalStreams, Failure> {
     let scope = endpoint.scope_of_single(guest, method, conditions.head.labels.key())?;
     let (to, answer) = oneshot::channel();
-    let mut ports = Ports::new(codec, item_bytes_max, to).noted(&conditions.head.labels);
+    let mut ports = Ports::new(codec, item_bytes_max, to).with_response_metadata(&conditions.head.labels);
     let decoded = endpoint.core.decode_stream::<C>(method, codec, arguments, &mut ports);
     let call = decoded.map_err(|error| endpoint.core.unreadable::<C>(method, &error))?;
     let now = Instant::now();
@@ -62,7 +62,7 @@ pub(super) async fn call<C: Contract>(
         None => endpoint.own_withdrawal(method),
     };
     let answer = endpoint.run(&scope, envelope, answer, Instant::now());
-    let cutting = withdrawal.clone();
-    let answer = Box::pin(async move { cutting.cut_answer(answer).await });
+    let answer_withdrawal = withdrawal.clone();
+    let answer = Box::pin(async move { answer_withdrawal.cut_answer(answer).await });
     Ok(LocalStreams { incoming, answer, withdrawal })
 }

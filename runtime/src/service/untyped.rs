@@ -17,7 +17,7 @@ pub(crate) fn is_untyped(method: &Method) -> bool {
 pub(super) fn takes(method: &Method, signature: &str) -> bool {
     let rest = signature.strip_prefix(method.name).and_then(|rest| rest.strip_prefix('('));
     let Some((list, output)) = rest.and_then(|rest| rest.split_once(") -> ")) else { return false };
-    // Types are spelled without white space, so none has these separators.
+    // Splitting is safe: types are spelled without white space, so no type contains these separators.
     let theirs = list.split(", ").filter_map(|parameter| parameter.split_once(": "));
     let has_upload = theirs.clone().any(|(_, ty)| ty.starts_with(STREAM));
     let their_names = theirs.filter(|(_, ty)| !ty.starts_with(STREAM)).map(|(name, _)| name);

@@ -28,7 +28,7 @@ impl Context {
             let ended = ended.map_or_else(|_panic| Err("a task panicked".to_owned()), JobResult::into_result);
             if let (Err(why), Some(actor)) = (ended, actor) {
                 // The actor may have stopped already.
-                let _has_arrived = actor.cast(ServiceMessage::Failed(why));
+                let _is_delivered = actor.cast(ServiceMessage::Failed(why));
             }
         });
     }

@@ -31,9 +31,9 @@ impl Hook {
         E: fmt::Display,
     {
         let warm_up = Arc::new(warm_up);
-        Self(Arc::new(move |with| {
+        Self(Arc::new(move |context| {
             let warm_up = Arc::clone(&warm_up);
-            Box::pin(async move { warm_up(with).await.map_err(|error| format!("{error:#}")) })
+            Box::pin(async move { warm_up(context).await.map_err(|error| format!("{error:#}")) })
         }))
     }
 
@@ -41,8 +41,8 @@ impl Hook {
     ///
     /// # Errors
     /// The warm-up failed or panicked.
-    pub(crate) async fn run(&self, with: WarmUp) -> Result<(), String> {
-        let warmed = AssertUnwindSafe((self.0)(with)).catch_unwind().await;
+    pub(crate) async fn run(&self, context: WarmUp) -> Result<(), String> {
+        let warmed = AssertUnwindSafe((self.0)(context)).catch_unwind().await;
         warmed.unwrap_or_else(|_panic| Err("it panicked".to_owned()))
     }
 }

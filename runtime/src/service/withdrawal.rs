@@ -20,7 +20,8 @@ struct Inner {
     /// The number and the name of the service's method.
     method: usize,
     name: &'static str,
-    /// Ensures that the denial is counted once, although it aborts both streams and the response.
+    /// The cached failure. It ensures that the denial is counted once, although it aborts both streams and
+    /// the response.
     why: OnceLock<Failure>,
 }
 
@@ -63,9 +64,9 @@ impl Withdrawal {
 
     /// Wraps a local stream so that it is aborted when the policies forbid the call.
     pub(super) fn cut_stream<T: Send + 'static>(&self, items: Receiver<T>) -> Receiver<T> {
-        let (asked, waiting) = (self.clone(), self.clone());
-        let is_cut = move || !asked.0.rights.allows(asked.0.method);
-        items.cut_when(is_cut, async move { waiting.begun().await })
+        let (for_check, for_wait) = (self.clone(), self.clone());
+        let is_aborted = move || !for_check.0.rights.allows(for_check.0.method);
+        items.abort_when(is_aborted, async move { for_wait.begun().await })
     }
 }
 

@@ -22,9 +22,9 @@ struct Looper;
 #[derive(Debug)]
 struct LoopEnded(Result<(), String>);
 
-/// A loop, and where it runs.
+/// A loop, and the executor that runs it.
 struct LooperArguments {
-    place: Executor,
+    executor: Executor,
     work: Work,
 }
 
@@ -36,9 +36,9 @@ impl Actor for Looper {
     async fn pre_start(
         &self,
         myself: ActorRef<LoopEnded>,
-        LooperArguments { place, work }: LooperArguments,
+        LooperArguments { executor, work }: LooperArguments,
     ) -> Result<Owned, ActorProcessingErr> {
-        Ok(task::spawn_at(&place, async move {
+        Ok(task::spawn_at(&executor, async move {
             let ended = AssertUnwindSafe(work).catch_unwind().await;
             let ended = ended.unwrap_or_else(|_panic| Err("it panicked".to_owned()));
             // The actor may have been stopped.
@@ -58,11 +58,11 @@ impl Actor for Looper {
     }
 }
 
-/// Runs the loop that `work` creates on the executor `place`, initially and after each failure.
-pub(crate) fn looper(place: Executor, work: impl Fn() -> Work + Send + Sync + 'static) -> Spawn {
+/// Runs the loop that `work` creates on `executor`, initially and after each failure.
+pub(crate) fn looper(executor: Executor, work: impl Fn() -> Work + Send + Sync + 'static) -> Spawn {
     let work = Arc::new(work);
     Box::new(move |supervisor| {
-        let arguments = LooperArguments { place: place.clone(), work: work() };
+        let arguments = LooperArguments { executor: executor.clone(), work: work() };
         Box::pin(
             async move { Ok(Actor::spawn_linked(None, Looper, arguments, supervisor).await?.0.get_cell()) },
         )

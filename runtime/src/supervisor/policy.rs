@@ -83,9 +83,9 @@ mod tests {
     fn a_child_is_not_restarted_beyond_the_restart_intensity() {
         let policy = RestartPolicy { intensity: 3, ..RestartPolicy::default() };
         let (mut history, now) = (RestartHistory::default(), Instant::now());
-        let pauses: Vec<_> = (0..4).map(|_| policy.decide(&mut history, now)).collect();
+        let backoffs: Vec<_> = (0..4).map(|_| policy.decide(&mut history, now)).collect();
         let ms = |ms| Some(Duration::from_millis(ms));
-        assert_eq!(pauses, [ms(10), ms(20), ms(40), None]);
+        assert_eq!(backoffs, [ms(10), ms(20), ms(40), None]);
     }
 
     #[test]

@@ -5,14 +5,14 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The number of consecutive failures that counts as a restart loop.
-const LOOP_FROM: u64 = 3;
+const LOOP_FAILURES_MIN: u64 = 3;
 /// A failure this long after the previous one starts a new streak.
-const APART: Duration = Duration::from_mins(5);
-/// An actor that has not failed for this long, and for twice the time between its last two failures, has
-/// left its loop.
-const STABLE: Duration = Duration::from_secs(30);
+const STREAK_GAP: Duration = Duration::from_mins(5);
+/// A restart loop is over once the actor has not failed for this long, and also for twice the time between
+/// its last two failures.
+const STABLE_AFTER: Duration = Duration::from_secs(30);
 
-/// The failures of an actor that followed each other closely.
+/// A series of failures of an actor in quick succession.
 #[derive(Debug, Default)]
 pub(super) struct FailureStreak {
     failures: u64,
@@ -23,13 +23,13 @@ pub(super) struct FailureStreak {
 
 impl FailureStreak {
     pub(super) fn add(&mut self, now: Instant) {
-        self.interval = self.last.replace(now).map_or(APART, |last| now - last);
-        self.failures = if self.interval < APART { self.failures + 1 } else { 1 };
+        self.interval = self.last.replace(now).map_or(STREAK_GAP, |last| now - last);
+        self.failures = if self.interval < STREAK_GAP { self.failures + 1 } else { 1 };
     }
 
     /// The number of failures, if they are a restart loop.
     pub(super) fn as_loop(&self, now: Instant, is_in_backoff: bool) -> Option<u64> {
-        let goes_on = is_in_backoff || now - self.last? < STABLE.max(self.interval * 2);
-        (goes_on && self.failures >= LOOP_FROM).then_some(self.failures)
+        let is_ongoing = is_in_backoff || now - self.last? < STABLE_AFTER.max(self.interval * 2);
+        (is_ongoing && self.failures >= LOOP_FAILURES_MIN).then_some(self.failures)
     }
 }

@@ -63,7 +63,7 @@ pub(crate) struct Tree {
     failures: Arc<Changes>,
 }
 
-/// The runs of an actor. Each failure ends one.
+/// The run count and failure state of an actor. Each failure ends a run.
 #[derive(Debug)]
 pub(crate) struct Runs {
     /// The number of the current run, which equals the number of failures so far.
@@ -83,7 +83,7 @@ struct TreeEntry {
     streak: FailureStreak,
     since: Instant,
     last_failure: Option<String>,
-    look: Option<ActorProbe>,
+    probe: Option<ActorProbe>,
 }
 
 /// The status of one actor in a node's supervision tree.
@@ -92,8 +92,8 @@ struct TreeEntry {
 pub struct ActorInfo {
     /// Its path in the supervision tree, for example `node/service/chat.Chat`.
     pub path: String,
-    /// `node`, `gossip`, `seeds`, `peers`, `renewal`, `listener`, `connection`, `session`, `channel`, `service`
-    /// or `callback`.
+    /// `node`, `gossip`, `seeds`, `peers`, `renewal`, `listener`, `connection`, `session`, `channel`,
+    /// `service` or `callback`.
     pub kind: String,
     /// Its state.
     pub state: ActorState,
@@ -143,7 +143,7 @@ impl Tree {
         Self { actors: Mutex::default(), events, failures: Arc::default() }
     }
 
-    pub(crate) fn started(&self, path: &str, kind: ActorKind, look: Option<ActorProbe>) {
+    pub(crate) fn started(&self, path: &str, kind: ActorKind, probe: Option<ActorProbe>) {
         let state = ActorState::Running;
         let since = Instant::now();
         let entry = TreeEntry {
@@ -155,7 +155,7 @@ impl Tree {
             since,
             last_failure: None,
             restart_log: None,
-            look,
+            probe,
         };
         self.actors.lock().insert(path.to_owned(), entry);
     }
@@ -178,7 +178,7 @@ impl Tree {
         }
     }
 
-    pub(crate) fn waits(&self, path: &str, reason: &str) {
+    pub(crate) fn restarting(&self, path: &str, reason: &str) {
         let _known = self.change(path, |entry| {
             entry.state = ActorState::Restarting;
             entry.streak.add(entry.since);
@@ -239,7 +239,7 @@ impl Tree {
     }
 
     /// Removes an actor and all its descendants.
-    pub(crate) fn ended_below(&self, path: &str) {
+    pub(crate) fn remove_subtree(&self, path: &str) {
         let below = format!("{path}/");
         self.actors.lock().retain(|known, _| known != path && !known.starts_with(&below));
     }
@@ -266,24 +266,25 @@ impl TreeEntry {
     }
 
     fn info(&self, path: &str, now: Instant) -> ActorInfo {
-        let glance = self.look.as_ref().map(|look| look(now));
-        let (queue, session) = match glance {
+        let report = self.probe.as_ref().map(|probe| probe(now));
+        let (queue, session) = match report {
             Some(ActorReport::Queue { depth, oldest, is_warming, .. }) => {
                 (Some((depth, oldest, is_warming)), None)
             }
             Some(ActorReport::Session { is_up, age }) => (None, Some((is_up, age))),
             None => (None, None),
         };
-        let (entities, running) = match glance {
+        let (entities, running) = match report {
             Some(ActorReport::Queue { entities, running, .. }) => (entities, running),
             _ => (None, None),
         };
-        let warms = self.state == ActorState::Running && queue.is_some_and(|(.., is_warming)| is_warming);
+        let is_warming_up =
+            self.state == ActorState::Running && queue.is_some_and(|(.., is_warming)| is_warming);
         let age = session.map_or_else(|| now.saturating_duration_since(self.since), |(_, age)| age);
         ActorInfo {
             path: path.to_owned(),
             kind: format!("{:?}", self.kind).to_lowercase(),
-            state: if warms { ActorState::Warming } else { self.state },
+            state: if is_warming_up { ActorState::Warming } else { self.state },
             restarts: self.restarts,
             since_ms: millis(age),
             last_failure: self.last_failure.clone(),

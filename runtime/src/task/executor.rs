@@ -25,7 +25,7 @@ use xxhash_rust::xxh3::xxh3_64;
 /// How long a shard may keep running after its node is dropped, so that its sessions can close gracefully.
 const CLOSE_GRACE: Duration = Duration::from_millis(500);
 /// How often the shard checks whether its sessions are closed.
-const CHECK_EVERY: Duration = Duration::from_millis(5);
+const CLOSE_CHECK_EVERY: Duration = Duration::from_millis(5);
 
 /// The executor that a task runs on. Tasks that it spawns run there too.
 #[derive(Clone, Debug, Default)]
@@ -39,10 +39,10 @@ pub(crate) enum Executor {
 /// The shards of a node. When they are dropped, their sessions still close gracefully.
 #[derive(Debug, Default)]
 pub(crate) struct Shards {
-    places: Vec<Executor>,
+    executors: Vec<Executor>,
     next: AtomicU64,
     /// Set when the node was dropped.
-    leave: CancellationToken,
+    dropped: CancellationToken,
     /// Set when the node has shut down.
     end: CancellationToken,
     /// One token per thread, cancelled when the thread has exited.
@@ -74,7 +74,7 @@ impl Executor {
     }
 
     /// Spawns `work` on this executor.
-    #[expect(clippy::disallowed_methods, reason = "this is the one place")]
+    #[expect(clippy::disallowed_methods, reason = "all tasks are spawned through this function")]
     pub(crate) fn start<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
@@ -131,21 +131,21 @@ impl Shards {
         let mut shards = Self::default();
         for number in 0..count {
             let runtime = Builder::new_current_thread().enable_all().build()?;
-            let place = Executor::Shard(runtime.handle().clone());
+            let executor = Executor::Shard(runtime.handle().clone());
             let runtime = ShardRuntime(Some(runtime));
-            let (leave, end) = (shards.leave.clone(), shards.end.clone());
+            let (dropped, end) = (shards.dropped.clone(), shards.end.clone());
             let ended = CancellationToken::new();
-            let gone = ended.clone().drop_guard();
-            let here = place.clone();
+            let exit_guard = ended.clone().drop_guard();
+            let here = executor.clone();
             thread::Builder::new().name(format!("{name}-{number}")).spawn(move || {
-                HERE.with(|place| drop(place.set(here)));
+                HERE.with(|cell| drop(cell.set(here)));
                 if let Some(runtime) = &runtime.0 {
-                    runtime.block_on(until_over(&leave, &end));
+                    runtime.block_on(run_shard(&dropped, &end));
                 }
                 drop(runtime);
-                drop(gone);
+                drop(exit_guard);
             })?;
-            shards.places.push(place);
+            shards.executors.push(executor);
             shards.ended.push(ended);
         }
         Ok(shards)
@@ -162,9 +162,9 @@ impl Shards {
     }
 
     fn at(&self, number: u64) -> Executor {
-        let count = self.places.len().max(1) as u64;
-        let place = usize::try_from(number % count).ok().and_then(|at| self.places.get(at));
-        place.cloned().unwrap_or_default()
+        let count = self.executors.len().max(1) as u64;
+        let executor = usize::try_from(number % count).ok().and_then(|at| self.executors.get(at));
+        executor.cloned().unwrap_or_default()
     }
 
     /// Drops all tasks on the shards, and resolves when their threads have exited. Cancel safe.
@@ -176,16 +176,16 @@ impl Shards {
 
 /// The main loop of a shard's thread. It exits when the node has shut down, or when the node was dropped and
 /// its sessions are closed.
-async fn until_over(leave: &CancellationToken, end: &CancellationToken) {
+async fn run_shard(dropped: &CancellationToken, end: &CancellationToken) {
     let idle = async {
-        leave.cancelled().await;
+        dropped.cancelled().await;
         let metrics = Handle::current().metrics();
-        let silent = async {
+        let no_tasks = async {
             while metrics.num_alive_tasks() > 0 {
-                sleep(CHECK_EVERY).await;
+                sleep(CLOSE_CHECK_EVERY).await;
             }
         };
-        let _late = timeout(CLOSE_GRACE, silent).await;
+        let _late = timeout(CLOSE_GRACE, no_tasks).await;
     };
     tokio::select! {
         biased;
@@ -198,7 +198,7 @@ async fn until_over(leave: &CancellationToken, end: &CancellationToken) {
 
 impl Drop for Shards {
     fn drop(&mut self) {
-        self.leave.cancel();
+        self.dropped.cancel();
     }
 }
 
@@ -225,8 +225,8 @@ mod tests {
         let first = shards.next();
         assert_eq!(shards.next().run(nested).await, ("qmesh-shard-1".to_owned(), "qmesh-shard-1".to_owned()));
         let within = first.within(async { Executor::Ambient.start(async { name() }).await.unwrap() });
-        assert_eq!(within.await, "qmesh-shard-0", "also what is polled elsewhere");
-        assert!(matches!(Executor::here(), Executor::Ambient), "this thread is none");
+        assert_eq!(within.await, "qmesh-shard-0", "`within` must apply on any thread");
+        assert!(matches!(Executor::here(), Executor::Ambient), "the test's thread is not a shard");
         shards.end().await;
     }
 
@@ -262,16 +262,16 @@ mod tests {
     #[tokio::test]
     async fn drops_and_panics_propagate_across_shards() {
         let shards = Shards::start("qmesh-shard", 1).unwrap();
-        let (held, gone) = tokio::sync::oneshot::channel::<()>();
-        let place = shards.next();
-        let mut running = Box::pin(place.run(async move {
+        let (held, receiver) = tokio::sync::oneshot::channel::<()>();
+        let executor = shards.next();
+        let mut running = Box::pin(executor.run(async move {
             let _held = held;
             std::future::pending::<()>().await;
         }));
         assert!(futures_util::poll!(&mut running).is_pending());
         drop(running);
-        gone.await.unwrap_err();
-        let panics = place.run(async { panic!("on purpose") });
+        receiver.await.unwrap_err();
+        let panics = executor.run(async { panic!("on purpose") });
         let caught = std::panic::AssertUnwindSafe(panics);
         assert!(futures_util::FutureExt::catch_unwind(caught).await.is_err());
     }

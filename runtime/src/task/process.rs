@@ -23,10 +23,10 @@ pub(crate) struct Process(Option<Arc<Pause>>);
 
 #[derive(Debug, Default)]
 struct Pause {
-    /// Written under the lock.
-    is_on: AtomicBool,
+    /// Whether the process is paused. Written only while `deferred` is locked.
+    is_active: AtomicBool,
     /// The tasks that were woken during the pause, in order.
-    due: Mutex<Vec<Waker>>,
+    deferred: Mutex<Vec<Waker>>,
 }
 
 pin_project! {
@@ -64,32 +64,32 @@ impl Process {
 
     pub(crate) fn pause(&self) {
         if let Some(pause) = &self.0 {
-            let _due = pause.due.lock();
-            pause.is_on.store(true, Relaxed);
+            let _lock = pause.deferred.lock();
+            pause.is_active.store(true, Relaxed);
         }
     }
 
     pub(crate) fn resume(&self) {
         let Some(pause) = &self.0 else { return };
-        let due = {
-            let mut due = pause.due.lock();
-            pause.is_on.store(false, Relaxed);
-            mem::take(&mut *due)
+        let deferred = {
+            let mut deferred = pause.deferred.lock();
+            pause.is_active.store(false, Relaxed);
+            mem::take(&mut *deferred)
         };
-        due.into_iter().for_each(Waker::wake);
+        deferred.into_iter().for_each(Waker::wake);
     }
 
     #[inline]
     pub(crate) fn is_paused(&self) -> bool {
-        self.0.as_ref().is_some_and(|pause| pause.is_on.load(Relaxed))
+        self.0.as_ref().is_some_and(|pause| pause.is_active.load(Relaxed))
     }
 
     /// Wakes the task when the pause ends. Returns `false` if it has already ended.
     #[cold]
     fn defer(&self, task: &Waker) -> bool {
         let Some(pause) = &self.0 else { return false };
-        let mut due = pause.due.lock();
-        self.is_paused().then(|| due.push(task.clone())).is_some()
+        let mut deferred = pause.deferred.lock();
+        self.is_paused().then(|| deferred.push(task.clone())).is_some()
     }
 
     #[inline]

@@ -22,7 +22,7 @@ struct BranchWaker {
     task: Waker,
 }
 
-/// Polls `branch` once, and then only after it has woken its waker.
+/// Polls `branch` once, and after that only when it has been woken.
 pub(crate) fn when_woken<F: Future>(branch: Pin<&mut F>) -> impl Future<Output = F::Output> {
     when_woken_or(branch, || false)
 }
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_branch_goes_on_after_tokio_has_made_it_yield() {
+    async fn a_branch_resumes_after_a_cooperative_yield() {
         let (sender, mut receiver) = mpsc::channel(1000);
         (0..1000).for_each(|number| sender.try_send(number).unwrap());
         drop(sender);

@@ -27,7 +27,7 @@ use opentelemetry_sdk::{
 
 use crate::{
     random::Random,
-    task::apart,
+    task::offload,
     telemetry::{Sampling, Telemetry, scrape::Metrics, tracer::Decided},
 };
 use sending::ExportThread;
@@ -219,8 +219,8 @@ impl Export {
     /// # Cancel safety
     /// If cancelled, the export finishes shutting down in the background.
     pub async fn end(self) -> Result<(), ExportError> {
-        let traces = self.traces.map(|(provider, _)| apart(move || provider.shutdown()));
-        let meters = self.meters.map(|provider| apart(move || provider.shutdown()));
+        let traces = self.traces.map(|(provider, _)| offload(move || provider.shutdown()));
+        let meters = self.meters.map(|provider| offload(move || provider.shutdown()));
         let (traces, meters) = join(OptionFuture::from(traces), OptionFuture::from(meters)).await;
         let ended = |ended: Option<Option<OTelSdkResult>>| shutdown_result(ended.flatten().unwrap_or(Ok(())));
         ended(traces).and_then(|()| ended(meters))

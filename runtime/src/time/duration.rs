@@ -3,8 +3,8 @@
 
 use std::{fmt, time::Duration};
 
-/// Displays a duration in rounded, human-readable form: three digits of one unit below a minute, and two
-/// units from a minute up.
+/// Displays a duration in rounded, human-readable form. Below a minute it shows three digits and one unit
+/// (`1.25ms`), and otherwise two units (`1m 1s`).
 ///
 /// ```
 /// # use std::time::Duration;
@@ -45,16 +45,16 @@ fn rounded(us: u64) -> u64 {
 /// Formats an amount with at most three digits and no trailing zeros, followed by its unit.
 fn with_unit(amount: u64, unit: u64, name: &str) -> String {
     let whole = amount / unit;
-    let (places, parts) = match whole {
+    let (decimals, scale) = match whole {
         0..10 => (2, 100),
         10..100 => (1, 10),
         _ => (0, 1),
     };
-    let rest = amount % unit * parts / unit;
+    let rest = amount % unit * scale / unit;
     if rest == 0 {
         return format!("{whole}{name}");
     }
-    let rest = format!("{rest:0places$}");
+    let rest = format!("{rest:0decimals$}");
     format!("{whole}.{}{name}", rest.trim_end_matches('0'))
 }
 

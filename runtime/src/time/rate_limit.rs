@@ -14,38 +14,38 @@ use tokio::time::Instant;
 /// that it suppresses.
 #[derive(Debug)]
 pub(crate) struct RateLimit {
-    epoch: Instant,
+    created_at: Instant,
     every: u64,
     slack: u64,
-    /// The time at which all events so far would have passed at the regular rate, in nanoseconds
-    /// since the epoch.
+    /// The time at which all events so far would have passed at the regular rate, in nanoseconds since
+    /// `created_at`.
     due: AtomicU64,
-    left_out: AtomicU64,
+    suppressed: AtomicU64,
 }
 
 impl RateLimit {
     pub(crate) fn new(burst: u32, every: Duration) -> Self {
         let every = nanos(every);
         Self {
-            epoch: Instant::now(),
+            created_at: Instant::now(),
             every,
             slack: every.saturating_mul(u64::from(burst.max(1)) - 1),
             due: AtomicU64::new(0),
-            left_out: AtomicU64::new(0),
+            suppressed: AtomicU64::new(0),
         }
     }
 
     /// If an event may pass now, returns the number of events suppressed before it.
     pub(crate) fn pass(&self, now: Instant) -> Option<u64> {
-        let now = nanos(now.saturating_duration_since(self.epoch));
+        let now = nanos(now.saturating_duration_since(self.created_at));
         let taken = self.due.fetch_update(AcqRel, Relaxed, |due| {
             (due <= now.saturating_add(self.slack)).then(|| due.max(now) + self.every)
         });
         if taken.is_err() {
-            self.left_out.fetch_add(1, Relaxed);
+            self.suppressed.fetch_add(1, Relaxed);
             return None;
         }
-        Some(self.left_out.swap(0, AcqRel))
+        Some(self.suppressed.swap(0, AcqRel))
     }
 }
 
@@ -61,14 +61,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_flood_is_reported_in_a_burst_and_then_periodically_with_a_count() {
-        let (pace, now) = (RateLimit::new(3, EVERY), Instant::now());
-        let passed: Vec<_> = (0..1000).filter_map(|_| pace.pass(now)).collect();
+        let (limit, now) = (RateLimit::new(3, EVERY), Instant::now());
+        let passed: Vec<_> = (0..1000).filter_map(|_| limit.pass(now)).collect();
         assert_eq!(passed, [0, 0, 0]);
-        assert_eq!(pace.pass(now + EVERY), Some(997));
-        assert_eq!(pace.pass(now + EVERY), None);
-        assert_eq!(pace.pass(now + EVERY * 2), Some(1));
+        assert_eq!(limit.pass(now + EVERY), Some(997));
+        assert_eq!(limit.pass(now + EVERY), None);
+        assert_eq!(limit.pass(now + EVERY * 2), Some(1));
         // After a pause the whole burst is available again, but no more than that.
         let later = now + EVERY * 3600;
-        assert_eq!((0..10).filter(|_| pace.pass(later).is_some()).count(), 3);
+        assert_eq!((0..10).filter(|_| limit.pass(later).is_some()).count(), 3);
     }
 }

@@ -115,7 +115,7 @@ impl Head {
                 .metadata()
                 .map_or_else(BTreeMap::new, |all| Metadata::clone(all).into_entries()),
             key: self.labels.key().map(|key| key.text().to_string()),
-            takes_notes: self.labels.notes_buffer().is_some(),
+            takes_notes: self.labels.response_metadata().is_some(),
             entity: self.labels.waiter().map(|waiter| waiter.entity),
             entity_work: self.labels.waiter().map_or(0, |waiter| waiter.work as u32),
             ..CallHead::default()
@@ -164,10 +164,10 @@ impl Head {
         }
         let mut labels = Labels::new(metadata, key);
         if let Some(entity) = head.entity {
-            labels.set_waiter(Waiter { entity, work: EntityWork::of(head.entity_work), last_job: None });
+            labels.set_waiter(Waiter { entity, work: EntityWork::of(head.entity_work), stopping_hook: None });
         }
         if head.takes_notes {
-            labels.take_notes();
+            labels.request_response_metadata();
         }
         Ok(Self::new(allowance, labels).traced(trace))
     }

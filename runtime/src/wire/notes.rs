@@ -1,4 +1,4 @@
-//! Encodes response metadata (`Notes`) as a length (varint) and a Protobuf message. It precedes the body of a
+//! Encodes response metadata as a length (varint) and a Protobuf message. It precedes the body of a
 //! reply whose status has the `NOTED` flag.
 
 use bytes::Bytes;
@@ -7,7 +7,7 @@ use prost::Message;
 use crate::{
     call::{
         Failure, Reason,
-        notes::{Notes, Section},
+        notes::{ResponseMetadata, Section},
     },
     contract::Code,
     wire::{
@@ -21,7 +21,7 @@ use crate::{
 const NOTES_BYTES_MAX: usize = 16 * 1024;
 
 /// Prepends the response metadata to the body.
-pub(crate) fn put(notes: Notes, body: &[u8]) -> Vec<u8> {
+pub(crate) fn put(notes: ResponseMetadata, body: &[u8]) -> Vec<u8> {
     let entries =
         |list: Vec<(String, String)>| list.into_iter().map(|(key, value)| WireEntry { key, value }).collect();
     let wire = WireNotes {
@@ -39,7 +39,7 @@ pub(crate) fn put(notes: Notes, body: &[u8]) -> Vec<u8> {
 ///
 /// # Errors
 /// The metadata is malformed or exceeds its limits: *unknown*, because the service ran.
-pub(crate) fn take(body: &mut Bytes) -> Result<Notes, Failure> {
+pub(crate) fn take(body: &mut Bytes) -> Result<ResponseMetadata, Failure> {
     let unreadable = |why: &dyn std::fmt::Display| {
         let detail = format!("the service ran, but its response metadata cannot be read: {why}");
         Failure::unknown(Reason::BadReply, detail)
@@ -51,7 +51,7 @@ pub(crate) fn take(body: &mut Bytes) -> Result<Notes, Failure> {
         return Err(unreadable(&"the length is wrong"));
     };
     let wire = WireNotes::decode(encoded).map_err(|error| unreadable(&error))?;
-    let mut notes = Notes::default();
+    let mut notes = ResponseMetadata::default();
     notes.explain(wire.text, Code::from_number(wire.code));
     for (section, entries) in [(Section::Headers, wire.headers), (Section::Trailers, wire.trailers)] {
         for WireEntry { key, value } in entries {

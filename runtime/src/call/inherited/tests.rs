@@ -24,11 +24,11 @@ async fn unused_retries_are_returned() {
     let mut terms = begin(None, Some(8)).unwrap();
     assert_eq!(terms.grant().retries, 4);
     terms.settle(Some(1));
-    assert_eq!(terms.left(), 7);
+    assert_eq!(terms.available_retries(), 7);
     assert_eq!(terms.grant().retries, 3);
     terms.settle(None);
     assert!(terms.withdraw());
-    assert_eq!(terms.left(), 3);
+    assert_eq!(terms.available_retries(), 3);
     for _ in 0..3 {
         assert!(terms.withdraw());
     }
@@ -47,19 +47,19 @@ async fn calls_of_a_handler_share_its_inherited_budget() {
         assert_eq!(spent(), 6);
         (one, other)
     });
-    assert_eq!(spent(), 0, "nobody is polled");
+    assert_eq!(spent(), 0, "no handler is being polled");
     handler.enter(|| {
         calls.0.settle(Some(0));
         assert!(calls.1.withdraw());
-        assert_eq!(spent(), 3, "two are not back, one was taken");
+        assert_eq!(spent(), 3, "two retries are still granted, and one was used");
         let mut few = begin(None, Some(1)).unwrap();
         assert!(few.withdraw());
-        assert!(!few.withdraw(), "a call may be given less than there is");
+        assert!(!few.withdraw(), "the call's own limit applies, although the handler has more retries");
     });
 }
 
 #[tokio::test(start_paused = true)]
-async fn time_and_hops_run_out() {
+async fn nested_calls_fail_after_the_deadline_or_the_hop_limit() {
     let mut handler = handler(0);
     let long = Some(Duration::from_secs(60));
     let inherited = handler.enter(|| begin(long, None).unwrap().deadline);
@@ -77,18 +77,22 @@ async fn time_and_hops_run_out() {
 #[tokio::test(start_paused = true)]
 async fn nested_calls_time_out_before_their_handler_does() {
     let now = Instant::now();
-    let left = |millis| {
+    let reserved = |millis| {
         let deadline = now + Duration::from_millis(millis);
-        deadline - end_of_calls(deadline, now)
+        deadline - nested_deadline(deadline, now)
     };
-    assert_eq!(left(10_000), ANSWER_TIME_MAX);
-    assert_eq!(left(800), Duration::from_millis(50));
-    assert_eq!(left(1), Duration::from_micros(62).saturating_add(Duration::from_nanos(500)), "one is usable");
-    assert_eq!(left(0), Duration::ZERO);
+    assert_eq!(reserved(10_000), REPLY_TIME_MAX);
+    assert_eq!(reserved(800), Duration::from_millis(50));
+    assert_eq!(
+        reserved(1),
+        Duration::from_micros(62).saturating_add(Duration::from_nanos(500)),
+        "even 1 ms leaves time for a nested call"
+    );
+    assert_eq!(reserved(0), Duration::ZERO);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_poll_that_panics_leaves_nothing_behind() {
+async fn a_panic_in_a_poll_clears_the_thread_local() {
     let mut handler = handler(8);
     let panicked =
         std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| handler.enter(|| panic!("on purpose"))));

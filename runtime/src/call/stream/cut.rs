@@ -8,18 +8,18 @@ use super::Receiver;
 use crate::call::Failure;
 
 impl<T: Send + 'static> Receiver<T> {
-    /// Wraps the stream so that it can be aborted. `is_cut` is checked before each item, and `cut` resolves
-    /// when its result changes. Both ends get the failure.
-    pub(crate) fn cut_when(
+    /// Wraps the stream so that it can be aborted. `is_aborted` is checked before each item. `cut` must
+    /// resolve with the failure once `is_aborted` returns `true`. Both ends of the stream get that failure.
+    pub(crate) fn abort_when(
         self,
-        is_cut: impl Fn() -> bool + Send + 'static,
+        is_aborted: impl Fn() -> bool + Send + 'static,
         cut: impl Future<Output = Failure> + Send + 'static,
     ) -> Self {
         let (mut items, mut cut) = (Some(self), Box::pin(cut));
         Self::of_source(
             stream::poll_fn(move |cx| {
                 let Some(from) = &mut items else { return Ready(None) };
-                if !is_cut()
+                if !is_aborted()
                     && let Ready(next) = from.poll_next_unpin(cx)
                 {
                     return Ready(next);
@@ -51,17 +51,17 @@ mod tests {
     #[tokio::test]
     async fn an_abort_reaches_both_ends_even_while_items_are_ready() {
         let (sender, receiver) = stream(8);
-        let (is_cut, cut) = (Arc::new(AtomicBool::new(false)), Arc::new(Cancel::default()));
-        let (asked, waited) = (Arc::clone(&is_cut), Arc::clone(&cut));
-        let mut receiver = receiver.cut_when(move || asked.load(Relaxed), async move {
-            waited.cancelled().await;
+        let (is_aborted, cut) = (Arc::new(AtomicBool::new(false)), Arc::new(Cancel::default()));
+        let (abort_flag, abort_signal) = (Arc::clone(&is_aborted), Arc::clone(&cut));
+        let mut receiver = receiver.abort_when(move || abort_flag.load(Relaxed), async move {
+            abort_signal.cancelled().await;
             Failure::unknown(Reason::Refused, "no longer")
         });
         for item in 0..3 {
             sender.send(item).await.unwrap();
         }
         assert_eq!(receiver.recv().await, Ok(Some(0)));
-        is_cut.store(true, Relaxed);
+        is_aborted.store(true, Relaxed);
         cut.cancel();
         for _ in 0..2 {
             assert_eq!(receiver.recv().await.unwrap_err().detail(), "no longer");
@@ -74,7 +74,7 @@ mod tests {
         let (sender, receiver) = stream(2);
         sender.send(1).await.unwrap();
         sender.finish();
-        let receiver = receiver.cut_when(|| false, std::future::pending());
+        let receiver = receiver.abort_when(|| false, std::future::pending());
         assert_eq!(receiver.collect().await, Ok(vec![1]));
     }
 }

@@ -15,7 +15,7 @@ use crate::{
     call::{
         Caller,
         key::CallKey,
-        notes::{self, Notes},
+        notes::{self, ResponseMetadata},
         raw::{OwnError, RawAnswer, RawBody, RawError},
         stream::Receiver,
     },
@@ -118,7 +118,7 @@ impl RawClient {
         let RawRequest { arguments, upload, download, timeout, metadata, traceparent, tracestate, .. } =
             request;
         let mut options = CallOptions { timeout, ..CallOptions::of(&route.selection) };
-        options.labels.take_notes();
+        options.labels.request_response_metadata();
         for (key, value) in metadata {
             options.set_metadata(key, value);
         }
@@ -155,8 +155,8 @@ fn read(
     route: &Route,
 ) -> Result<RawAnswer, RawError> {
     let RawReply { status, mut body } = reply;
-    let Notes { text, code, metadata } = if status & status::NOTED == 0 {
-        Notes::default()
+    let ResponseMetadata { text, code, metadata } = if status & status::NOTED == 0 {
+        ResponseMetadata::default()
     } else {
         let MethodName { service, method } = names(route);
         wire::notes::take(&mut body).map_err(|failure| failure.of(service, method))?

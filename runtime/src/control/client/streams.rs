@@ -177,7 +177,7 @@ fn driving_stream<T: Send + 'static>(
     mut items: Receiver<T>,
     idle: Option<IdleClock>,
 ) -> Receiver<T> {
-    let mut idle_timeout = idle.clone().map(|idle| async move { idle.over().await }.boxed());
+    let mut idle_timeout = idle.clone().map(|idle| async move { idle.expired().await }.boxed());
     let (mut over, mut is_waiting) = (false, false);
     Receiver::from_stream(stream::poll_fn(move |cx| {
         if !std::mem::replace(&mut is_waiting, true) {

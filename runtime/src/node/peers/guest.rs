@@ -35,7 +35,7 @@ impl NodeInner {
         });
         let name = format!("client/{number}");
         let spec =
-            ChildSpec { name, kind: ActorKind::Session, restart: None, spawn, gave_up: None, look: None };
+            ChildSpec { name, kind: ActorKind::Session, restart: None, spawn, gave_up: None, probe: None };
         if let Err(why) = self.parts.supervisor.start(spec).await {
             tracing::warn!(target: "qmesh::runtime", why, "cannot serve a control client");
         }

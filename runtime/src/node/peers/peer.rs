@@ -397,7 +397,7 @@ impl Peer {
             restart: None,
             spawn,
             gave_up: None,
-            look: None,
+            probe: None,
         };
         supervisor.start(spec).await
     }

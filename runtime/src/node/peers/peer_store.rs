@@ -116,7 +116,7 @@ impl Storage {
     async fn write(&self, text: String) -> io::Result<()> {
         match self.clone() {
             // No result means that the runtime is shutting down.
-            Self::File(path) => task::apart(move || replace(&path, &text)).await.unwrap_or(Ok(())),
+            Self::File(path) => task::offload(move || replace(&path, &text)).await.unwrap_or(Ok(())),
             #[cfg(feature = "testing")]
             Self::Memory(content) => {
                 *content.lock() = Some(text);

@@ -9,12 +9,13 @@ use tokio::sync::Notify;
 use crate::service::{CallScope, Contract, Mailbox, OneWays, actor::taken_batch::TakenBatch};
 
 /// State shared by a service's handlers until the service stops or restarts.
-pub(super) struct ServiceLife<C: Contract> {
+pub(super) struct RunState<C: Contract> {
     /// Notified when a `&self` handler has finished.
     pub(super) handler_ended: Notify,
     pub(super) has_panicked: AtomicBool,
     pub(super) actor: Mailbox,
-    /// A turn of `&self` handlers returns its batch to the actor here, during its first poll.
+    /// The rest of the batch, which a [turn](super::shared_turn) of `&self` handlers hands back to the actor
+    /// during its first poll.
     pub(super) returned: Mutex<Option<TakenBatch<C>>>,
 }
 
@@ -22,11 +23,11 @@ pub(super) struct ServiceLife<C: Contract> {
 pub(super) struct HandlerHold<C: Contract, H> {
     /// `None` only during `drop`.
     pub(super) service: Option<Arc<H>>,
-    pub(super) life: Arc<ServiceLife<C>>,
+    pub(super) run_state: Arc<RunState<C>>,
 }
 
 /// One-way sends whose handlers have started. Any still unhandled on drop are reported as *unknown*.
-pub(super) struct BegunOneWays<'a> {
+pub(super) struct StartedOneWays<'a> {
     scope: &'a CallScope,
     pub(super) begun: u64,
     pub(super) handled: u64,
@@ -36,11 +37,11 @@ impl<C: Contract, H> Drop for HandlerHold<C, H> {
     fn drop(&mut self) {
         // Release the state before notifying, because the waiter needs exclusive access.
         self.service = None;
-        self.life.handler_ended.notify_one();
+        self.run_state.handler_ended.notify_one();
     }
 }
 
-impl<'a> BegunOneWays<'a> {
+impl<'a> StartedOneWays<'a> {
     pub(super) const fn new(scope: &'a CallScope) -> Self {
         Self { scope, begun: 0, handled: 0 }
     }
@@ -53,7 +54,7 @@ impl<'a> BegunOneWays<'a> {
     }
 }
 
-impl Drop for BegunOneWays<'_> {
+impl Drop for StartedOneWays<'_> {
     fn drop(&mut self) {
         let unknown = self.begun - self.handled;
         self.scope.finish_one_way(OneWays { handled: self.handled, refused: 0, unknown });

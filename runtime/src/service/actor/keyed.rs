@@ -81,7 +81,7 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
     fn claim(&self, key: Arc<str>) {
         let Some(keyed) = &self.keyed else { return };
         let (waiting, inbox) = (Arc::clone(&keyed.waiting), Arc::clone(&self.inbox));
-        let (keys, actor) = (Arc::clone(self.core.keys()), self.life.actor.clone());
+        let (keys, actor) = (Arc::clone(self.core.keys()), self.run_state.actor.clone());
         task::spawn_in(&self.core.calls, async move {
             let mut claiming = pin!(Arc::clone(&keys).enter(Arc::clone(&key)));
             let claimed = loop {
@@ -93,7 +93,7 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
                 }
             };
             // If the actor has stopped, the calls are back in the queue, and the next one claims the key.
-            let _has_arrived = actor.cast(ServiceMessage::Claimed(key, claimed));
+            let _is_delivered = actor.cast(ServiceMessage::Claimed(key, claimed));
         });
     }
 
@@ -105,7 +105,7 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
             let held = match &claimed {
                 Some(Ok(_held)) => self.core.keys().enter_now(key),
                 Some(Err(failure)) => Err(failure.clone()),
-                // The call arrived after the claim finished, so it claims the key again.
+                // These calls arrived after the claim finished, so they claim the key again.
                 None => Ok(None),
             };
             match held {

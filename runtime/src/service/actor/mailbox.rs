@@ -14,7 +14,8 @@ use crate::service::actor::ServiceMessage;
 #[derive(Clone, Debug)]
 pub(crate) enum Mailbox {
     Actor(ActorRef<ServiceMessage>),
-    /// The recipient's owner is responsible for stopping it.
+    /// An entity or its manager. The reference is weak, because the recipient's owner is responsible for
+    /// stopping it.
     Recipient(Weak<dyn Recipient>),
 }
 

@@ -1,7 +1,8 @@
 //! Runs the calls of a service in the order in which they were admitted.
 //!
 //! A `&mut self` handler runs alone. `&self` handlers run concurrently: a handler that does not finish on its
-//! first poll continues in its own task, and the next `&mut self` handler waits for all of these tasks.
+//! first poll continues in its own task, and the next `&mut self` handler waits for all of these tasks. A
+//! *turn* is one future that runs consecutive calls of the same kind.
 
 use std::{
     collections::VecDeque,
@@ -29,7 +30,7 @@ use crate::{
         ServiceCore,
         actor::{
             ServiceMessage,
-            guards::{BegunOneWays, HandlerHold, ServiceLife},
+            guards::{HandlerHold, RunState, StartedOneWays},
             keyed::KeyedCalls,
             panic::{panicked, poll_caught},
             shared_turn,
@@ -47,7 +48,7 @@ use crate::{
 pub(crate) struct CallRunner<C: Serve<S>, S> {
     /// Shared only with running `&self` handlers: this is the only reference when none runs.
     service: Arc<C::State>,
-    pub(super) life: Arc<ServiceLife<C>>,
+    pub(super) run_state: Arc<RunState<C>>,
     pub(super) inbox: Arc<Inbox<C>>,
     pub(super) core: Arc<ServiceCore>,
     /// The allocation of the last `&self` turn that finished on its first poll, kept for reuse.
@@ -57,10 +58,10 @@ pub(crate) struct CallRunner<C: Serve<S>, S> {
     _loss: StateLoss,
 }
 
-/// The resources that a `&mut self` handler releases when it has to wait.
+/// A turn of `&mut self` handlers, with the resources that it releases when a handler has to wait.
 struct ExclusiveTurn<'a, 'scope, C: Contract> {
     taken: &'a mut TakenBatch<C>,
-    one_way: &'a mut BegunOneWays<'scope>,
+    one_way: &'a mut StartedOneWays<'scope>,
     core: &'a ServiceCore,
     method: &'static Method,
     /// Set once the handler has waited. After that, no further handler runs in this turn.
@@ -80,7 +81,7 @@ impl<C: Contract> ExclusiveTurn<'_, '_, C> {
 impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
     pub(super) fn new(service: S, inbox: Arc<Inbox<C>>, core: Arc<ServiceCore>, actor: Mailbox) -> Self {
         *core.actor.lock() = Some(actor.clone());
-        let life = ServiceLife {
+        let run_state = RunState {
             handler_ended: Notify::new(),
             has_panicked: AtomicBool::new(false),
             actor,
@@ -88,7 +89,15 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
         };
         let service = Arc::new(<C::State as Holder<S>>::hold(service));
         let loss = StateLoss(Arc::clone(&core.changes));
-        Self { service, life: Arc::new(life), inbox, core, spare_future: None, keyed: None, _loss: loss }
+        Self {
+            service,
+            run_state: Arc::new(run_state),
+            inbox,
+            core,
+            spare_future: None,
+            keyed: None,
+            _loss: loss,
+        }
     }
 
     /// Runs the calls of a batch in order, and returns its empty buffer. `now` is when the batch was
@@ -125,7 +134,8 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
     /// # Errors
     /// A handler panicked.
     fn run_shared(&mut self, taken: TakenBatch<C>) -> Result<TakenBatch<C>, ActorProcessingErr> {
-        let held = HandlerHold { service: Some(Arc::clone(&self.service)), life: Arc::clone(&self.life) };
+        let held =
+            HandlerHold { service: Some(Arc::clone(&self.service)), run_state: Arc::clone(&self.run_state) };
         // Boxed to keep it out of the actor's future, which ractor moves for each message.
         let turn = shared_turn::run::<C, S>(held, taken);
         let mut turn = match self.spare_future.take() {
@@ -137,16 +147,17 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
         };
         // If the turn is pending, its task polls it again with a real waker.
         let polled = turn.poll(&mut TaskContext::from_waker(Waker::noop()));
-        let rest = self.life.returned.lock().take().expect("a turn returns its batch at its first poll");
+        let rest =
+            self.run_state.returned.lock().take().expect("a turn must return its batch on its first poll");
         match polled {
             Poll::Ready(true) => self.spare_future = Some(turn),
             Poll::Ready(false) => return Err(panicked()),
             Poll::Pending => {
-                let actor = self.life.actor.clone();
+                let actor = self.run_state.actor.clone();
                 task::spawn_in(&self.core.calls, async move {
                     if !turn.await {
                         // The actor may have stopped already.
-                        let _has_arrived = actor.cast(ServiceMessage::Panicked);
+                        let _is_delivered = actor.cast(ServiceMessage::Panicked);
                     }
                 });
             }
@@ -167,20 +178,20 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
         while self.must_wait_for_handlers() {
             taken.hand_back();
             let _blocking = taken.batch.scope.core.block(next, false);
-            self.life.handler_ended.notified().await;
+            self.run_state.handler_ended.notified().await;
         }
-        if self.life.has_panicked.load(Ordering::Acquire) {
+        if self.run_state.has_panicked.load(Ordering::Acquire) {
             return Err(panicked());
         }
         let service = sole_state::<C, S>(&mut self.service);
         let scope = Arc::clone(&taken.batch.scope);
         let mut context = Context::new(Arc::clone(&scope), Conditions::one_way(Head::USUAL));
-        let mut one_way = BegunOneWays::new(&scope);
+        let mut one_way = StartedOneWays::new(&scope);
         let mut inherited = Inherited::new(None, Allowance::USUAL);
         while let Some(method) = taken.next_method(true) {
             let number = taken.enter_next(&mut context, &mut inherited);
             let is_one_way = method.one_way;
-            let is_run = is_one_way && !inherited.has_observer() && !taken.batch.may_be_observed();
+            let can_share_context = is_one_way && !inherited.has_observer() && !taken.batch.may_be_observed();
             let mut turn =
                 ExclusiveTurn { taken, one_way: &mut one_way, core: &scope.core, method, blocking: None };
             let (service, context) = (&mut *service, &context);
@@ -202,15 +213,15 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
                     })
                     .await;
                     turn.one_way.handled = turn.one_way.begun;
-                    if !(is_run && turn.taken.enter_like(number, context)) {
+                    if !(can_share_context && turn.taken.enter_if_alike(number, context)) {
                         return;
                     }
-                    inherited::begin_again(context.head().allowance);
+                    inherited::reset_budget(context.head().allowance);
                 }
             });
             let ended = poll_fn(|cx| inherited.poll(|| poll_caught(run.as_mut(), cx))).await;
             // Changes made before the panic may have been saved.
-            ended.inspect_err(|_panic| self.core.changes.made_before_loss())?;
+            ended.inspect_err(|_panic| self.core.changes.record_before_loss())?;
             inherited.end();
             if context.is_cancelled() {
                 scope.core.host.counters().ran_cancelled();
@@ -232,9 +243,9 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
     ) -> Result<Result<(), String>, ActorProcessingErr> {
         while self.must_wait_for_handlers() {
             let _blocking = self.core.block(name, false);
-            self.life.handler_ended.notified().await;
+            self.run_state.handler_ended.notified().await;
         }
-        if self.life.has_panicked.load(Ordering::Acquire) {
+        if self.run_state.has_panicked.load(Ordering::Acquire) {
             return Err(panicked());
         }
         let (caller, core) = (self.core.host.as_caller(), Arc::clone(&self.core));
@@ -251,12 +262,12 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
 
     /// Whether a `&self` handler is still using the state. After a panic, the service stops without waiting.
     pub(super) fn must_wait_for_handlers(&mut self) -> bool {
-        Arc::get_mut(&mut self.service).is_none() && !self.life.has_panicked.load(Ordering::Acquire)
+        Arc::get_mut(&mut self.service).is_none() && !self.run_state.has_panicked.load(Ordering::Acquire)
     }
 }
 
 /// Exclusive access to the state. No `&self` call may be running.
 fn sole_state<C: Serve<S>, S>(held: &mut Arc<C::State>) -> &mut S {
-    let held = Arc::get_mut(held).expect("no `&self` call runs");
+    let held = Arc::get_mut(held).expect("no `&self` call may be running");
     <C::State as Holder<S>>::state(held)
 }

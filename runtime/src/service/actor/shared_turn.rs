@@ -18,7 +18,7 @@ use crate::{
     service::{
         Conditions, Context, Serve,
         actor::{
-            guards::{BegunOneWays, HandlerHold},
+            guards::{HandlerHold, StartedOneWays},
             panic::poll_caught,
             taken_batch::TakenBatch,
         },
@@ -44,28 +44,28 @@ pub(super) fn run<C: Serve<S>, S>(
 ) -> impl Future<Output = bool> + Send + use<C, S> {
     async move {
         // Makes the future capture the whole guard, not just the fields that it uses.
-        let HandlerHold { service, life } = &held;
-        let service = service.as_deref().expect("the hold has the state until it is dropped");
+        let HandlerHold { service, run_state } = &held;
+        let service = service.as_deref().expect("the guard must hold the state until it is dropped");
         let scope = Arc::clone(&taken.batch.scope);
-        // Released last, after the handler is dropped.
+        // Declared here so that the slot is released last, after the handler is dropped.
         let _slot;
         let mut context = Context::new(Arc::clone(&scope), Conditions::one_way(Head::USUAL));
-        let mut one_way = BegunOneWays::new(&scope);
-        let end = |is_sound: bool, context: &Context, one_way: &mut BegunOneWays<'_>| {
-            if is_sound {
+        let mut one_way = StartedOneWays::new(&scope);
+        let end = |is_intact: bool, context: &Context, one_way: &mut StartedOneWays<'_>| {
+            if is_intact {
                 one_way.handled = one_way.begun;
                 if context.is_cancelled() {
                     scope.core.host.counters().ran_cancelled();
                 }
             } else {
                 // Set before `held` releases the state, so that no further handler runs on it.
-                life.has_panicked.store(true, Ordering::Release);
+                run_state.has_panicked.store(true, Ordering::Release);
             }
-            is_sound
+            is_intact
         };
-        let mut is_sound = true;
+        let mut is_intact = true;
         let mut inherited = Inherited::new(None, Allowance::USUAL);
-        while is_sound && let Some(method) = taken.next_method(false) {
+        while is_intact && let Some(method) = taken.next_method(false) {
             one_way.begun += u64::from(method.one_way);
             taken.enter_next(&mut context, &mut inherited);
             let mut handler = pin!(C::shared(service, &context, taken.take_entered()));
@@ -75,13 +75,13 @@ pub(super) fn run<C: Serve<S>, S>(
             let first = poll(&mut TaskContext::from_waker(Waker::noop()));
             if let Poll::Ready(has_returned) = first {
                 inherited.end();
-                is_sound = end(has_returned, &context, &mut one_way);
+                is_intact = end(has_returned, &context, &mut one_way);
                 continue;
             }
             one_way.report_handled();
             _slot = taken.take_current_slot();
-            *life.returned.lock() = Some(taken);
-            pause().await;
+            *run_state.returned.lock() = Some(taken);
+            pending_once().await;
             return tokio::select! {
                 biased;
                 has_returned = poll_fn(poll) => end(has_returned, &context, &mut one_way),
@@ -89,15 +89,15 @@ pub(super) fn run<C: Serve<S>, S>(
                 () = wait_until_abandoned(&context) => true,
             };
         }
-        *life.returned.lock() = Some(taken);
-        is_sound
+        *run_state.returned.lock() = Some(taken);
+        is_intact
     }
 }
 
 /// Returns `Pending` on its first poll, without scheduling a wake-up.
-fn pause() -> impl Future<Output = ()> {
-    let mut has_paused = false;
-    poll_fn(move |_| if std::mem::replace(&mut has_paused, true) { Poll::Ready(()) } else { Poll::Pending })
+fn pending_once() -> impl Future<Output = ()> {
+    let mut was_polled = false;
+    poll_fn(move |_| if std::mem::replace(&mut was_polled, true) { Poll::Ready(()) } else { Poll::Pending })
 }
 
 /// Resolves when the caller cancels the call, or [`GRACE`] after the deadline.

@@ -44,11 +44,11 @@ impl<C: Contract> TakenBatch<C> {
     #[inline]
     fn has_encoded_send(&self) -> bool {
         let left = self.batch.encoded_len();
-        left > 0 && (!left.is_multiple_of(BATCH) || self.may_go_on())
+        left > 0 && (!left.is_multiple_of(BATCH) || self.has_time_left())
     }
 
     #[inline(never)]
-    fn may_go_on(&self) -> bool {
+    fn has_time_left(&self) -> bool {
         self.is_fresh || self.taken_at.elapsed() < RUN_TIME_MAX
     }
 
@@ -90,8 +90,8 @@ impl<C: Contract> TakenBatch<C> {
         }
     }
 
-    /// Sets `context` and `inherited` for the call that [`next_method`](Self::next_method) found. They are
-    /// large, so they are updated in place. Returns the method index.
+    /// *Enters* the call that [`next_method`](Self::next_method) found: sets `context` and `inherited` for
+    /// it. They are large, so they are updated in place. Returns the method index.
     #[inline]
     pub(super) fn enter_next(&mut self, context: &mut Context, inherited: &mut Inherited) -> usize {
         self.batch.begin(self.batch.calls.front().expect("there is a next call"), inherited);
@@ -103,7 +103,7 @@ impl<C: Contract> TakenBatch<C> {
     /// Enters the next call if it is a one-way send of this method that can run in the `context` of the
     /// send before it.
     #[inline]
-    pub(super) fn enter_like(&mut self, method: usize, context: &Context) -> bool {
+    pub(super) fn enter_if_alike(&mut self, method: usize, context: &Context) -> bool {
         let is_alike = |next: &Envelope<C>| {
             next.method_number() == method && next.conditions.head.is_plain_like(context.head())
         };
@@ -116,8 +116,9 @@ impl<C: Contract> TakenBatch<C> {
         is_entered
     }
 
-    /// Like [`take_entered`](Self::take_entered), but also valid after [`enter_like`](Self::enter_like).
-    /// Returns `None` if the call is an encoded send that fails to decode.
+    /// Like [`take_entered`](Self::take_entered), but also valid after
+    /// [`enter_if_alike`](Self::enter_if_alike). Returns `None` if the call is an encoded send that fails to
+    /// decode.
     #[inline(always)]
     pub(super) fn take_entered_or_encoded(&mut self) -> Option<C::Call> {
         match &mut self.batch {
@@ -130,10 +131,10 @@ impl<C: Contract> TakenBatch<C> {
     #[inline]
     pub(super) fn take_entered(&mut self) -> C::Call {
         let Some(Envelope { call, conditions, .. }) = self.batch.calls.pop_front() else {
-            unreachable!("a call was entered")
+            unreachable!("the entered call must be in the batch")
         };
         debug_assert!(conditions.cancel.is_none() && conditions.head.is_plain_like(&conditions.head));
-        // The conditions own nothing, and dropping them would copy the whole envelope twice.
+        // Forget the conditions: they own nothing, and dropping them would copy the whole envelope twice.
         std::mem::forget(conditions);
         call
     }

@@ -19,12 +19,13 @@ use tokio::{
 };
 
 use crate::{
-    call::waiter::{EntityWork, LastJob, Waiter},
+    call::waiter::{EntityWork, StoppingHook, Waiter},
     service::{
         Inbox, Mailbox, Recipient, Serve, ServiceCore,
         actor::{ServiceMessage, ServiceState, panicked},
         entities::{
-            Blueprint, Event, ManagerParts, ManagerSignals, absences::Staleness, endings::LAST_JOB_MAX,
+            EntityDefinition, Event, ManagerParts, ManagerSignals, absences::Staleness,
+            passivations::STOPPING_HOOK_TIMEOUT,
         },
     },
     task,
@@ -32,12 +33,12 @@ use crate::{
 };
 
 /// Delay before retrying the reload of an entity whose `stopping` hook failed.
-const RELOAD_PAUSE: Duration = Duration::from_secs(1);
+const RELOAD_BACKOFF: Duration = Duration::from_secs(1);
 
 /// One activation of an entity, from the creation of its state to its `stopping` hook or a panic.
 pub(super) struct Activation<C: Serve<S>, S> {
     key: Arc<str>,
-    blueprint: Arc<Blueprint<S>>,
+    definition: Arc<EntityDefinition<S>>,
     inbox: Arc<Inbox<C>>,
     /// State shared by the calls of this activation.
     core: Arc<ServiceCore>,
@@ -46,18 +47,18 @@ pub(super) struct Activation<C: Serve<S>, S> {
     events: mpsc::Sender<Event>,
     signals: Arc<ManagerSignals>,
     /// Timeout of the `started` hook.
-    start_limit: Duration,
-    mail: Mutex<Mail<C, S>>,
+    start_timeout: Duration,
+    task_state: Mutex<TaskState<C, S>>,
 }
 
 /// The parameters that differ between activations of an entity.
 #[derive(Clone, Copy)]
 pub(super) struct ActivationTerms {
     pub(super) epoch: u64,
-    pub(super) start_limit: Duration,
+    pub(super) start_timeout: Duration,
 }
 
-struct Mail<C: Serve<S>, S> {
+struct TaskState<C: Serve<S>, S> {
     messages: VecDeque<ServiceMessage>,
     /// The state, while no task is handling messages. `None` before the first message.
     state: Option<ServiceState<C, S>>,
@@ -67,7 +68,7 @@ struct Mail<C: Serve<S>, S> {
     is_fenced: bool,
     staleness: Staleness,
     reload_failed_at: Option<Instant>,
-    last_job: Option<Arc<LastJob>>,
+    stopping_hook: Option<Arc<StoppingHook>>,
 }
 
 impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
@@ -77,9 +78,9 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
         inbox: &Arc<Inbox<C>>,
         parts: &ManagerParts<C, S>,
         (signals, events): (&Arc<ManagerSignals>, &mpsc::Sender<Event>),
-        ActivationTerms { epoch, start_limit }: ActivationTerms,
+        ActivationTerms { epoch, start_timeout }: ActivationTerms,
     ) -> Arc<Self> {
-        let mail = Mail {
+        let task_state = TaskState {
             messages: VecDeque::new(),
             state: None,
             is_running: false,
@@ -87,28 +88,28 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
             is_fenced: false,
             staleness: Staleness::None,
             reload_failed_at: None,
-            last_job: None,
+            stopping_hook: None,
         };
-        let life = Arc::new(Self {
+        let activation = Arc::new(Self {
             key: Arc::clone(key),
-            blueprint: Arc::clone(&parts.blueprint),
+            definition: Arc::clone(&parts.definition),
             inbox: Arc::clone(inbox),
             core: Arc::new(parts.core.of_entity(key, epoch)),
             service: Arc::clone(&parts.core),
             signals: Arc::clone(signals),
-            start_limit,
+            start_timeout,
             events: events.clone(),
-            mail: Mutex::new(mail),
+            task_state: Mutex::new(task_state),
         });
-        let _is_new = Arc::clone(&life).take(ServiceMessage::Start);
-        life
+        let _is_new = Arc::clone(&activation).take(ServiceMessage::Start);
+        activation
     }
 
-    /// Stops the activation after running its `stopping` hook. If calls are using it or the hook fails, it
-    /// stays active and reports that with an event.
-    pub(super) fn end(self: &Arc<Self>, job: Option<Arc<LastJob>>) {
-        self.mail.lock().last_job = job;
-        let (stopped, _nobody_waits) = oneshot::channel();
+    /// Stops the activation after running its `stopping` hook. If calls are using the activation or the hook
+    /// fails, the activation stays active and reports that with an event.
+    pub(super) fn end(self: &Arc<Self>, job: Option<Arc<StoppingHook>>) {
+        self.task_state.lock().stopping_hook = job;
+        let (stopped, _receiver) = oneshot::channel();
         let _is_alive = Arc::clone(self).take(ServiceMessage::Stop(stopped));
     }
 
@@ -119,33 +120,33 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
     }
 
     pub(super) fn epoch(&self) -> u64 {
-        self.core.life.as_ref().map_or(0, |life| life.epoch)
+        self.core.activation.as_ref().map_or(0, |activation| activation.epoch)
     }
 
     /// Whether the activation is handling a message.
     pub(super) fn is_running(&self) -> bool {
-        self.mail.lock().is_running
+        self.task_state.lock().is_running
     }
 
     /// Whether a call made by the latest run of its `stopping` hook was permanently rejected.
-    pub(super) fn is_last_job_refused(&self) -> bool {
-        self.mail.lock().last_job.as_ref().is_some_and(|job| job.is_refused.load(Acquire))
+    pub(super) fn is_stopping_hook_refused(&self) -> bool {
+        self.task_state.lock().stopping_hook.as_ref().is_some_and(|job| job.is_refused.load(Acquire))
     }
 
     /// Whether the activation has stopped or will stop because its state may be stale.
     pub(super) fn reloads(&self) -> bool {
-        self.mail.lock().must_reload()
+        self.task_state.lock().must_reload()
     }
 
     /// Schedules a reload before the next call or job, or immediately if the state is certainly stale.
     /// Returns whether the mark is new.
-    pub(super) fn mark(self: &Arc<Self>, staleness: Staleness) -> bool {
+    pub(super) fn mark_stale(self: &Arc<Self>, staleness: Staleness) -> bool {
         {
-            let mut mail = self.mail.lock();
-            if staleness <= mail.staleness {
+            let mut task_state = self.task_state.lock();
+            if staleness <= task_state.staleness {
                 return false;
             }
-            (mail.staleness, mail.reload_failed_at) = (staleness, None);
+            (task_state.staleness, task_state.reload_failed_at) = (staleness, None);
         }
         staleness != Staleness::Certain || Arc::clone(self).take(ServiceMessage::Work)
     }
@@ -157,7 +158,7 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
 
     /// Handles messages until none is left.
     async fn run(self: Arc<Self>) {
-        let mut state = self.mail.lock().state.take();
+        let mut state = self.task_state.lock().state.take();
         let ended = loop {
             let Some(message) = self.next_message(&mut state) else { return };
             match self.handle(&mut state, message).await {
@@ -166,7 +167,7 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
                 Err(why) => break Err(why.to_string()),
             }
         };
-        self.mail.lock().has_ended = true;
+        self.task_state.lock().has_ended = true;
         // Drop the state before the key is released. A panic here is harmless.
         drop(catch_unwind(AssertUnwindSafe(move || drop(state))));
         self.core.tasks.end();
@@ -176,11 +177,11 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
 
     /// Takes the next message. If there is none, stores the state so that the task can exit.
     fn next_message(&self, state: &mut Option<ServiceState<C, S>>) -> Option<ServiceMessage> {
-        let mut mail = self.mail.lock();
-        let next = mail.messages.pop_front();
+        let mut task_state = self.task_state.lock();
+        let next = task_state.messages.pop_front();
         if next.is_none() {
-            mail.state = state.take();
-            mail.is_running = false;
+            task_state.state = state.take();
+            task_state.is_running = false;
         }
         next
     }
@@ -191,18 +192,18 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
         state: &mut Option<ServiceState<C, S>>,
         message: ServiceMessage,
     ) -> Result<bool, ActorProcessingErr> {
-        if self.blueprint.has_store() {
+        if self.definition.has_store() {
             self.signals.gate.pass(&*self.core.host).await;
         }
         if self.core.is_discarded() {
             return Ok(true);
         }
         let Some(running) = state else {
-            Box::pin(self.start(state.insert(self.make()?))).await?;
+            Box::pin(self.start(state.insert(self.create_state()?))).await?;
             return Ok(false);
         };
         let is_stop = matches!(message, ServiceMessage::Stop(_));
-        if self.mail.lock().is_reload_due(is_stop) && Box::pin(self.end_stale(running)).await? {
+        if self.task_state.lock().is_reload_due(is_stop) && Box::pin(self.end_stale(running)).await? {
             return Ok(true);
         }
         match message {
@@ -215,12 +216,15 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
 
     async fn start(self: &Arc<Self>, state: &mut ServiceState<C, S>) -> Result<(), ActorProcessingErr> {
         let starting = self.waiter(None).run(state.handle(ServiceMessage::Start, self.mailbox()));
-        timeout(self.start_limit, starting).await.map_err(|_elapsed| {
-            let name = self.blueprint.lifecycle.started.as_ref().map_or("", |job| job.name);
-            format!("its job `{name}` at the start did not finish within {}", HumanDuration(self.start_limit))
+        timeout(self.start_timeout, starting).await.map_err(|_elapsed| {
+            let name = self.definition.lifecycle.started.as_ref().map_or("", |job| job.name);
+            format!(
+                "its job `{name}` at the start did not finish within {}",
+                HumanDuration(self.start_timeout)
+            )
         })??;
-        self.mail.lock().is_fenced =
-            self.core.life.as_ref().is_some_and(|life| life.uses_epoch.load(Acquire));
+        self.task_state.lock().is_fenced =
+            self.core.activation.as_ref().is_some_and(|activation| activation.uses_epoch.load(Acquire));
         // Fails if the service has stopped.
         drop(self.events.send(Event::Started(Arc::clone(&self.key))).await);
         Ok(())
@@ -229,37 +233,37 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
     /// Stops an activation whose state may be stale. Returns `false` if it stays active because it may have
     /// unsaved state.
     async fn end_stale(&self, running: &mut ServiceState<C, S>) -> Result<bool, ActorProcessingErr> {
-        let Mail { staleness, is_fenced, .. } = *self.mail.lock();
+        let TaskState { staleness, is_fenced, .. } = *self.task_state.lock();
         let is_certain = staleness == Staleness::Certain;
         // Without fencing, the `stopping` hook would overwrite what the other activation saved.
         if is_fenced || !is_certain {
-            let saved = self.waiter(None).run(running.run_last_job(LAST_JOB_MAX)).await?;
+            let saved = self.waiter(None).run(running.run_stopping_hook(STOPPING_HOOK_TIMEOUT)).await?;
             if saved.is_err() && !is_certain && !self.core.is_discarded() {
-                self.mail.lock().reload_failed_at = Some(Instant::now());
+                self.task_state.lock().reload_failed_at = Some(Instant::now());
                 return Ok(false);
             }
         }
-        self.core.changes.made_before_loss();
+        self.core.changes.record_before_loss();
         Ok(true)
     }
 
     /// Identifies this entity as the caller of a job's calls.
-    fn waiter(&self, last_job: Option<Arc<LastJob>>) -> Waiter {
-        let work = if last_job.is_some() { EntityWork::LastJob } else { EntityWork::Exclusive };
-        Waiter { entity: self.core.address() as u64, work, last_job }
+    fn waiter(&self, stopping_hook: Option<Arc<StoppingHook>>) -> Waiter {
+        let work = if stopping_hook.is_some() { EntityWork::StoppingHook } else { EntityWork::Exclusive };
+        Waiter { entity: self.core.address() as u64, work, stopping_hook }
     }
 
     /// Runs the `stopping` hook, unless calls are using the state. Returns whether the activation has
     /// stopped.
     async fn stop(&self, running: &mut ServiceState<C, S>) -> Result<bool, ActorProcessingErr> {
-        let waiter = self.waiter(self.mail.lock().last_job.clone());
+        let waiter = self.waiter(self.task_state.lock().stopping_hook.clone());
         let failed = if self.inbox.waiting() > 0 || running.is_used() {
             None
         } else {
-            match waiter.run(running.run_last_job(LAST_JOB_MAX)).await? {
+            match waiter.run(running.run_stopping_hook(STOPPING_HOOK_TIMEOUT)).await? {
                 Ok(()) => return Ok(true),
                 Err(_why) if self.core.is_discarded() => return Ok(true),
-                // Unsaved state is kept.
+                // Stay active, so that the unsaved state is kept.
                 Err(why) => Some(why),
             }
         };
@@ -268,25 +272,27 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
         Ok(false)
     }
 
-    fn make(self: &Arc<Self>) -> Result<ServiceState<C, S>, ActorProcessingErr> {
-        let Blueprint { factory, lifecycle } = &*self.blueprint;
-        let made = catch_unwind(AssertUnwindSafe(|| factory(&self.key))).map_err(|_panic| panicked())??;
+    fn create_state(self: &Arc<Self>) -> Result<ServiceState<C, S>, ActorProcessingErr> {
+        let EntityDefinition { factory, lifecycle } = &*self.definition;
+        let service_state =
+            catch_unwind(AssertUnwindSafe(|| factory(&self.key))).map_err(|_panic| panicked())??;
         let (inbox, core) = (Arc::clone(&self.inbox), Arc::clone(&self.core));
-        Ok(ServiceState::new(made, inbox, core, lifecycle.clone(), self.mailbox()))
+        Ok(ServiceState::new(service_state, inbox, core, lifecycle.clone(), self.mailbox()))
     }
 }
 
-impl<C: Serve<S>, S> Mail<C, S> {
+impl<C: Serve<S>, S> TaskState<C, S> {
     fn must_reload(&self) -> bool {
         self.staleness >= if self.is_fenced { Staleness::Possible } else { Staleness::Likely }
     }
 
-    /// An activation that is already stopping does so normally, unless it is certainly stale.
+    /// Whether to reload before handling a message. For a stop message, only a certainly stale activation
+    /// reloads; any other stops normally.
     fn is_reload_due(&self, is_stop: bool) -> bool {
         self.staleness == Staleness::Certain
             || (!is_stop
                 && self.must_reload()
-                && self.reload_failed_at.is_none_or(|at| at.elapsed() >= RELOAD_PAUSE))
+                && self.reload_failed_at.is_none_or(|at| at.elapsed() >= RELOAD_BACKOFF))
     }
 }
 
@@ -295,12 +301,12 @@ impl<C: Serve<S>, S> Mail<C, S> {
 impl<C: Serve<S>, S: Send + 'static> Recipient for Activation<C, S> {
     fn take(self: Arc<Self>, message: ServiceMessage) -> bool {
         let is_running = {
-            let mut mail = self.mail.lock();
-            if mail.has_ended {
+            let mut task_state = self.task_state.lock();
+            if task_state.has_ended {
                 return false;
             }
-            mail.messages.push_back(message);
-            std::mem::replace(&mut mail.is_running, true)
+            task_state.messages.push_back(message);
+            std::mem::replace(&mut task_state.is_running, true)
         };
         if !is_running {
             let service = Arc::clone(&self.service);

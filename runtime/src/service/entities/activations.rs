@@ -29,7 +29,7 @@ pub(crate) struct Activations {
     unsaved: AtomicUsize,
     /// The most recent error of a `stopping` hook.
     why_unsaved: Mutex<String>,
-    list: Mutex<LifeList>,
+    list: Mutex<ActivationList>,
     history: Mutex<History>,
     /// The keys of active entities that other instances have claimed, pending for the entity manager.
     claims: Mutex<BTreeSet<Arc<str>>>,
@@ -46,10 +46,10 @@ pub(crate) struct Unsaved {
 }
 
 #[derive(Debug, Default)]
-struct LifeList {
+struct ActivationList {
     /// The number of activations so far, used to assign sequence numbers.
     begun: u64,
-    living: BTreeMap<Arc<str>, Living>,
+    active: BTreeMap<Arc<str>, ActiveEntry>,
     /// The most recent monitored activations that failed, with their errors. All others stopped gracefully.
     failed: VecDeque<FailedActivation>,
     /// The highest sequence number evicted from `failed`.
@@ -63,7 +63,7 @@ struct FailedActivation {
 }
 
 #[derive(Debug)]
-struct Living {
+struct ActiveEntry {
     number: u64,
     activity: Activity,
     /// Set when the activation stops, if it is monitored.
@@ -98,13 +98,13 @@ impl Activations {
         Unsaved { entities: self.unsaved.load(Relaxed), why: self.why_unsaved.lock().clone() }
     }
 
-    pub(super) fn could_not_save(&self, why: &str) {
+    pub(super) fn record_save_failure(&self, why: &str) {
         why.clone_into(&mut self.why_unsaved.lock());
     }
 
     /// Whether the key has an active entity.
     pub(crate) fn has(&self, key: &str) -> bool {
-        self.list.lock().living.contains_key(key)
+        self.list.lock().active.contains_key(key)
     }
 
     pub(crate) fn has_any_begun(&self) -> bool {
@@ -115,22 +115,23 @@ impl Activations {
         self.history.lock()
     }
 
-    /// As [`History::takeovers`]. `strays` are the held keys that belong to other instances.
+    /// As [`History::takeovers`]. `foreign_keys` are the held keys that belong to other instances.
     pub(crate) fn takeovers(
         &self,
-        asker: NodeId,
-        strays: Vec<Arc<str>>,
+        requester: NodeId,
+        foreign_keys: Vec<Arc<str>>,
         now: u64,
-        is_askers: impl Fn(&str) -> bool,
+        is_requesters_key: impl Fn(&str) -> bool,
     ) -> Takeovers {
-        let living = strays.into_iter().filter_map(|key| self.last_epoch(&key, now).map(|last| (key, last)));
-        let living = living.collect();
-        self.history().takeovers(asker, &living, now, is_askers)
+        let active =
+            foreign_keys.into_iter().filter_map(|key| self.last_epoch(&key, now).map(|last| (key, last)));
+        let active = active.collect();
+        self.history().takeovers(requester, &active, now, is_requesters_key)
     }
 
     /// As [`Activity::last_epoch`], if the entity is active.
     fn last_epoch(&self, key: &str, now: u64) -> Option<u64> {
-        self.list.lock().living.get(key).map(|life| life.activity.last_epoch(now))
+        self.list.lock().active.get(key).map(|activation| activation.activity.last_epoch(now))
     }
 
     /// Records that another instance is waiting for a key. Returns whether the claim is new to the entity
@@ -154,8 +155,8 @@ impl Activations {
     pub(super) fn begin(&self, key: &Arc<str>, activity: Activity) {
         let mut list = self.list.lock();
         list.begun += 1;
-        let life = Living { number: list.begun, activity, end: None };
-        list.living.insert(Arc::clone(key), life);
+        let activation = ActiveEntry { number: list.begun, activity, end: None };
+        list.active.insert(Arc::clone(key), activation);
     }
 
     pub(super) fn end(&self, key: &str, how: Result<(), String>, now: u64) {
@@ -163,7 +164,7 @@ impl Activations {
             self.history().add(key.into(), last);
         }
         let mut list = self.list.lock();
-        let Some(Living { number, end: Some(end), .. }) = list.living.remove(key) else { return };
+        let Some(ActiveEntry { number, end: Some(end), .. }) = list.active.remove(key) else { return };
         if let Err(why) = how {
             if list.failed.len() >= FAILURES_MAX
                 && let Some(oldest) = list.failed.pop_front()
@@ -177,7 +178,7 @@ impl Activations {
 
     /// Marks all activations as stopped because the service has failed.
     pub(super) fn end_all(&self, epoch: u64) {
-        let keys: Vec<_> = self.list.lock().living.keys().cloned().collect();
+        let keys: Vec<_> = self.list.lock().active.keys().cloned().collect();
         for key in keys {
             self.end(&key, Err("the service failed, and all its entities with it".to_owned()), epoch);
         }
@@ -186,12 +187,12 @@ impl Activations {
     /// The status of the activation with this number, or of the current activation if `number` is `None`.
     pub(crate) fn state(&self, key: &str, number: Option<u64>) -> ActivationStatus {
         let mut list = self.list.lock();
-        if let Some(life) = list.living.get_mut(key)
-            && number.is_none_or(|number| number == life.number)
+        if let Some(activation) = list.active.get_mut(key)
+            && number.is_none_or(|number| number == activation.number)
         {
             return ActivationStatus::Active {
-                number: life.number,
-                end: Arc::clone(life.end.get_or_insert_default()),
+                number: activation.number,
+                end: Arc::clone(activation.end.get_or_insert_default()),
             };
         }
         let Some(number) = number else { return ActivationStatus::NotThere };
@@ -226,7 +227,7 @@ mod tests {
     }
 
     /// Starts, monitors and stops an activation. Returns its number.
-    fn live(activations: &Activations, how: Result<(), String>) -> u64 {
+    fn run_activation(activations: &Activations, how: Result<(), String>) -> u64 {
         activations.begin(&"ada".into(), Activity::default());
         let ActivationStatus::Active { number, .. } = activations.state("ada", None) else { panic!() };
         activations.end("ada", how, 1);
@@ -236,21 +237,22 @@ mod tests {
     #[test]
     fn a_graceful_stop_is_never_reported_as_another_activations_failure() {
         let (activations, failure) = (Activations::default(), || Err("it panicked".to_owned()));
-        let (failed, orderly) = (live(&activations, failure()), live(&activations, Ok(())));
+        let (failed, graceful) =
+            (run_activation(&activations, failure()), run_activation(&activations, Ok(())));
         for _ in 0..2 * FAILURES_MAX {
-            live(&activations, Ok(()));
+            run_activation(&activations, Ok(()));
         }
-        assert!(matches!(activations.state("ada", Some(orderly)), ActivationStatus::Ended(Ok(()))));
+        assert!(matches!(activations.state("ada", Some(graceful)), ActivationStatus::Ended(Ok(()))));
         assert!(
             matches!(activations.state("ada", Some(failed)), ActivationStatus::Ended(Err(why)) if why == "it panicked")
         );
         for _ in 0..FAILURES_MAX {
-            live(&activations, failure());
+            run_activation(&activations, failure());
         }
-        assert!(matches!(activations.state("ada", Some(orderly)), ActivationStatus::Ended(Ok(()))));
+        assert!(matches!(activations.state("ada", Some(graceful)), ActivationStatus::Ended(Ok(()))));
         assert!(
             matches!(activations.state("ada", Some(failed)), ActivationStatus::Ended(Err(_))),
-            "it is forgotten"
+            "an evicted failure must still be reported as an error"
         );
         assert_eq!(activations.list.lock().failed.len(), FAILURES_MAX);
     }

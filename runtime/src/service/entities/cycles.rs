@@ -23,14 +23,14 @@ const SEARCH_AFTER: Duration = Duration::from_millis(100);
 /// Maximum entities visited in one search for a cycle. An undetected cycle lasts until a deadline expires.
 const VISITS_MAX: usize = 1024;
 /// Timeout of one search for a cycle. An undetected cycle lasts until a deadline expires.
-const SEARCH_MAX: Duration = Duration::from_secs(5);
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum further entities of a cycle that are listed in its error.
 const NAMED_MAX: usize = 8;
 
 /// A call that transitively waits for the call that started the search.
 struct Step {
     call: WaitingCall,
-    /// The first entities on that path.
+    /// The names of the first entities on the path between the two calls.
     names: Vec<String>,
 }
 
@@ -42,23 +42,24 @@ pub(super) async fn watch<C: Contract>(host: Arc<dyn Host>, inbox: Arc<Inbox<C>>
         return;
     }
     // If no cycle is found, the call waits until its deadline.
-    let Ok(Some(names)) = timeout(SEARCH_MAX, search(&host, called, wait.call())).await else { return };
+    let Ok(Some(names)) = timeout(SEARCH_TIMEOUT, search(&host, called, wait.call())).await else { return };
     // A cycle of several `stopping` hooks resolves when one of them is retried later. Other cycles recur
     // every time.
-    let comes_back = names.is_empty() || wait.waiter.work != EntityWork::LastJob;
-    if let Some(job) = wait.waiter.last_job.as_ref().filter(|_| comes_back) {
+    let will_recur = names.is_empty() || wait.waiter.work != EntityWork::StoppingHook;
+    if let Some(job) = wait.waiter.stopping_hook.as_ref().filter(|_| will_recur) {
         job.is_refused.store(true, Relaxed);
     }
     let cycle = [vec![wait.name()], names, vec![wait.name()]].concat().join(" -> ");
     let detail =
         format!("entities wait for each other in a cycle: {cycle}; make one of these calls a one-way send");
     let failure = Failure::not_executed(Reason::TooManyHops, detail);
-    let is_it =
+    let is_watched_call =
         |call: &Envelope<C>| call.conditions.cancel.as_ref().is_some_and(|it| Arc::ptr_eq(it, &wait.cancel));
-    inbox.refuse_where(|call, _| is_it(call).then(|| failure.clone()));
+    inbox.refuse_where(|call, _| is_watched_call(call).then(|| failure.clone()));
 }
 
-/// The entities through which `called` waits for the call, if it does.
+/// Searches for a path on which the entity `called` waits for `call`. Returns the names of the entities on
+/// it.
 async fn search(host: &Arc<dyn Host>, called: u64, call: WaitingCall) -> Option<Vec<String>> {
     let mut seen = BTreeSet::from([call.entity]);
     let mut steps = VecDeque::from([Step { call, names: Vec::new() }]);
@@ -72,9 +73,9 @@ async fn search(host: &Arc<dyn Host>, called: u64, call: WaitingCall) -> Option<
             names.truncate(NAMED_MAX);
             names.push("…".to_owned());
         }
-        for before in calls.into_iter().filter(|before| before.awaits_all || call.blocks_caller) {
-            if seen.len() < VISITS_MAX && seen.insert(before.entity) {
-                steps.push_back(Step { call: before, names: names.clone() });
+        for waiting in calls.into_iter().filter(|waiting| waiting.awaits_all || call.blocks_caller) {
+            if seen.len() < VISITS_MAX && seen.insert(waiting.entity) {
+                steps.push_back(Step { call: waiting, names: names.clone() });
             }
         }
     }

@@ -10,7 +10,7 @@ use tokio::{sync::mpsc, time::Instant};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
-    call::{Failure, Reason, waiter::LastJob},
+    call::{Failure, Reason, waiter::StoppingHook},
     service::{
         Inbox, Serve,
         entities::{
@@ -28,11 +28,11 @@ use crate::{
 /// Queue length of an entity at which one-way sends are *not executed: overloaded*, unless `Server::queue` is
 /// larger. It keeps one slow entity from taking all slots.
 const ONE_WAYS_MAX: usize = 8192;
-/// Initial backoff after a failed `stopping` hook. It doubles with each failure, but stays between half of
-/// this value and this value while the key moves or the node shuts down.
-const PAUSE_MIN: Duration = Duration::from_secs(1);
+/// Initial backoff after a failed `stopping` hook. It doubles with each failure. While the key moves or the
+/// node shuts down, it stays between 0.5 s and 1 s instead.
+const SAVE_BACKOFF_MIN: Duration = Duration::from_secs(1);
 /// Maximum backoff after a failed `stopping` hook.
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+const SAVE_BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// Time for which a `stopping` hook may keep failing while the key moves or there are too many entities.
 /// After it, the state is lost, and the node emits `entity_failed`.
 const UNSAVED_MAX: Duration = Duration::from_mins(5);
@@ -40,12 +40,12 @@ const UNSAVED_MAX: Duration = Duration::from_mins(5);
 /// that, the state is lost, and the node emits `entity_failed`.
 const REFUSED_RUNS_MAX: u32 = 3;
 /// Initial timeout of the `started` hook. It doubles after each timeout.
-const FIRST_START_MAX: Duration = Duration::from_secs(10);
+const FIRST_START_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum consecutive failed activations that calls wait for. After that, queued calls are *not executed:
 /// unavailable*, and the next call tries again.
 const FAILED_STARTS_MAX: u32 = 5;
 /// Initial backoff after a failure. It doubles with each consecutive failed activation.
-const RESTART_PAUSE: Duration = Duration::from_millis(10);
+const RESTART_BACKOFF: Duration = Duration::from_millis(10);
 
 /// The entity manager's record of an entity. Its queue survives reactivation.
 pub(super) struct Entity<C: Serve<S>, S> {
@@ -58,24 +58,24 @@ pub(super) struct Entity<C: Serve<S>, S> {
     pub(super) must_claim: bool,
     /// When the manager next checks the deadlines of the entity's calls.
     pub(super) check_at: Option<Instant>,
-    /// As [`LastJob::depth`].
+    /// As [`StoppingHook::depth`].
     pub(super) depth: u32,
     refused_runs: u32,
     /// `None` from a successful activation until the next attempt.
-    starts: Option<Box<Starts>>,
-    life: Option<Arc<Activation<C, S>>>,
+    attempts: Option<Box<StartAttempts>>,
+    activation: Option<Arc<Activation<C, S>>>,
     usage: Arc<Usage>,
     failures: RestartHistory,
-    unsaved: Option<Unsaved>,
+    unsaved: Option<SaveRetries>,
     /// The reason for discarding unsaved state, once that is decided.
     lost: Option<String>,
     /// Set after too many failures: until when the entity rejects calls, and why.
-    broken: Option<Broken>,
+    lockout: Option<Lockout>,
 }
 
 /// The attempts to activate an entity.
 #[derive(Debug)]
-struct Starts {
+struct StartAttempts {
     /// When the latest attempt started, and its timeout.
     since: Instant,
     limit: Duration,
@@ -125,17 +125,17 @@ pub(super) struct Activity {
 
 /// The retry state of an entity whose `stopping` hook keeps failing.
 #[derive(Clone, Copy, Debug)]
-struct Unsaved {
+struct SaveRetries {
     since: Instant,
-    pause: Duration,
+    backoff: Duration,
 }
 
 /// Marks an entity as in use by a call until dropped.
 #[derive(Debug)]
-pub(super) struct Use(Arc<Usage>);
+pub(super) struct UseGuard(Arc<Usage>);
 
 #[derive(Debug)]
-struct Broken {
+struct Lockout {
     until: Instant,
     why: String,
 }
@@ -155,13 +155,13 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
             check_at: None,
             depth: 0,
             refused_runs: 0,
-            starts: None,
-            life: None,
+            attempts: None,
+            activation: None,
             usage: Arc::new(usage),
             failures: RestartHistory::default(),
             unsaved: None,
             lost: None,
-            broken: None,
+            lockout: None,
         }
     }
 
@@ -174,34 +174,36 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
     ) {
         // An entity that reclaims its key already has the hold.
         let _is_first = self.usage.held.set(held);
-        self.begin_life(parts, events);
+        self.activate(parts, events);
     }
 
-    pub(super) fn begin_life(&mut self, parts: &ManagerParts<C, S>, events: &mpsc::Sender<Event>) {
+    pub(super) fn activate(&mut self, parts: &ManagerParts<C, S>, events: &mpsc::Sender<Event>) {
         (self.phase, self.unsaved) = (Phase::Active, None);
         let since = Instant::now();
-        let first = || Box::new(Starts { since, limit: FIRST_START_MAX, failed: 0, why: String::new() });
-        let starts = self.starts.get_or_insert_with(first);
-        starts.since = since;
+        let first =
+            || Box::new(StartAttempts { since, limit: FIRST_START_TIMEOUT, failed: 0, why: String::new() });
+        let attempts = self.attempts.get_or_insert_with(first);
+        attempts.since = since;
         let epoch = parts.core.host.next_epoch(parts.activations.history().last_of(&self.key));
         parts.activations.begin(&self.key, Activity { epoch, usage: Arc::downgrade(&self.usage) });
-        let terms = ActivationTerms { epoch, start_limit: starts.limit };
-        self.life =
+        let terms = ActivationTerms { epoch, start_timeout: attempts.limit };
+        self.activation =
             Some(Activation::begin(&self.key, &self.inbox, parts, (&self.usage.signals, events), terms));
     }
 
     pub(super) fn started(&mut self) {
-        self.starts = None;
+        self.attempts = None;
     }
 
     /// Whether the entity is running calls.
     pub(super) fn is_ready(&self) -> bool {
-        self.phase == Phase::Active && self.starts.is_none()
+        self.phase == Phase::Active && self.attempts.is_none()
     }
 
     /// Whether a new call may have to wait.
     pub(super) fn is_busy(&self) -> bool {
-        self.idle_since().is_none() || self.life.as_ref().is_none_or(|life| life.is_running())
+        self.idle_since().is_none()
+            || self.activation.as_ref().is_none_or(|activation| activation.is_running())
     }
 
     pub(super) fn as_called(&self) -> Arc<dyn CalledEntity> {
@@ -209,58 +211,60 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
     }
 
     /// Marks the activation as stale if it started before the given epoch. Returns whether the mark is new.
-    pub(super) fn mark(&mut self, staleness: Staleness, before: u64) -> bool {
-        if self.life.as_ref().is_some_and(|life| life.epoch() >= before) {
+    pub(super) fn mark_stale(&mut self, staleness: Staleness, before: u64) -> bool {
+        if self.activation.as_ref().is_some_and(|activation| activation.epoch() >= before) {
             return false;
         }
         self.must_claim = true;
-        self.life.as_ref().is_some_and(|life| life.mark(staleness))
+        self.activation.as_ref().is_some_and(|activation| activation.mark_stale(staleness))
     }
 
     /// Drops the stopped activation. Returns whether to reactivate the entity even without calls.
-    pub(super) fn take_life(&mut self) -> bool {
-        self.life.take().is_some_and(|life| life.reloads()) && self.phase == Phase::Active
+    pub(super) fn take_activation(&mut self) -> bool {
+        self.activation.take().is_some_and(|activation| activation.reloads()) && self.phase == Phase::Active
     }
 
     /// The error of the latest activation attempt, if it failed.
     pub(super) fn start_failure(&self) -> Option<String> {
-        let starts = self.starts.as_ref().filter(|starts| starts.failed > 0)?;
-        Some(format!("the entity `{}` could not start: {}", self.key, starts.why))
+        let attempts = self.attempts.as_ref().filter(|attempts| attempts.failed > 0)?;
+        Some(format!("the entity `{}` could not start: {}", self.key, attempts.why))
     }
 
     /// The failure for the queued calls, if they should not wait for another activation attempt.
     pub(super) fn start_refusal(&self) -> Option<Failure> {
-        self.starts.as_ref().filter(|starts| starts.failed > FAILED_STARTS_MAX)?;
+        self.attempts.as_ref().filter(|attempts| attempts.failed > FAILED_STARTS_MAX)?;
         Some(Failure::not_executed(Reason::Unavailable, self.start_failure()?))
     }
 
     /// Counts a failed `stopping` hook during shutdown. Returns whether further retries are pointless.
-    pub(super) fn is_last_job_futile(&mut self) -> bool {
-        self.refused_runs += u32::from(self.life.as_ref().is_some_and(|life| life.is_last_job_refused()));
+    pub(super) fn is_stopping_hook_futile(&mut self) -> bool {
+        self.refused_runs += u32::from(
+            self.activation.as_ref().is_some_and(|activation| activation.is_stopping_hook_refused()),
+        );
         self.refused_runs >= REFUSED_RUNS_MAX
     }
 
     /// Starts to stop the activation.
-    pub(super) fn end_life(&mut self) {
+    pub(super) fn passivate(&mut self) {
         self.phase = Phase::Stopping;
-        if let Some(life) = &self.life {
-            life.end(Some(Arc::new(LastJob {
+        if let Some(activation) = &self.activation {
+            activation.end(Some(Arc::new(StoppingHook {
                 is_moving: self.is_leaving,
                 depth: self.depth,
-                ..LastJob::default()
+                ..StoppingHook::default()
             })));
         }
     }
 
     /// Records that the `stopping` hook failed, and returns the backoff before the next attempt.
-    pub(super) fn could_not_save(&mut self, now: Instant, is_awaited: bool) -> Duration {
-        let first = Unsaved { since: now, pause: PAUSE_MIN };
+    pub(super) fn record_save_failure(&mut self, now: Instant, is_awaited: bool) -> Duration {
+        let first = SaveRetries { since: now, backoff: SAVE_BACKOFF_MIN };
         let unsaved = self.unsaved.get_or_insert(first);
         // Jitter, so that hooks that deadlocked on each other do not collide again.
         let jitter = Duration::from_millis(xxh3_64(self.key.as_bytes()) % 500);
-        let pause = if is_awaited { PAUSE_MIN - jitter } else { unsaved.pause };
-        unsaved.pause = (unsaved.pause * 2).min(PAUSE_MAX);
-        pause
+        let backoff = if is_awaited { SAVE_BACKOFF_MIN - jitter } else { unsaved.backoff };
+        unsaved.backoff = (unsaved.backoff * 2).min(SAVE_BACKOFF_MAX);
+        backoff
     }
 
     /// Whether the `stopping` hook has been failing for so long that the state may be discarded.
@@ -269,19 +273,19 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
     }
 
     /// Cancels the save retries because calls are using the entity again. The next passivation starts over.
-    pub(super) fn forget_failed_end(&mut self) {
+    pub(super) fn cancel_save_retries(&mut self) {
         self.unsaved = None;
     }
 
     /// Stops the activation without its `stopping` hook, which keeps failing with `why`. The state is lost.
-    pub(super) fn give_up(&mut self, why: &str) {
+    pub(super) fn discard_unsaved(&mut self, why: &str) {
         let time = HumanDuration(
             self.unsaved.map_or(UNSAVED_MAX, |unsaved| unsaved.since.elapsed().min(UNSAVED_MAX)),
         );
         let loss = format!("its state is lost, since it could not be saved for {time}: {why}");
         (self.phase, self.lost) = (Phase::Stopping, Some(loss));
-        if let Some(life) = &self.life {
-            life.discard();
+        if let Some(activation) = &self.activation {
+            activation.discard();
         }
     }
 
@@ -299,32 +303,34 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
         now: Instant,
     ) -> Option<Duration> {
         self.unsaved = None;
-        if let Some(starts) = self.starts.as_mut().filter(|starts| now >= starts.since + starts.limit) {
-            starts.limit *= 2;
+        if let Some(attempts) =
+            self.attempts.as_mut().filter(|attempts| now >= attempts.since + attempts.limit)
+        {
+            attempts.limit *= 2;
         }
         let Some(policy) = policy else {
-            // Only a call triggers reactivation, so a panic needs no growing backoff, which would delay the
-            // good calls.
+            // Without a policy, the backoff after a panic is constant. Only a call triggers reactivation, and
+            // a growing backoff would delay the calls that do not panic.
             self.phase = Phase::Backoff;
-            let Some(starts) = &mut self.starts else { return Some(RESTART_PAUSE) };
-            (starts.failed, starts.why) = (starts.failed.saturating_add(1), why);
-            return Some(RESTART_PAUSE * (1 << (starts.failed.min(FAILED_STARTS_MAX) - 1)));
+            let Some(attempts) = &mut self.attempts else { return Some(RESTART_BACKOFF) };
+            (attempts.failed, attempts.why) = (attempts.failed.saturating_add(1), why);
+            return Some(RESTART_BACKOFF * (1 << (attempts.failed.min(FAILED_STARTS_MAX) - 1)));
         };
-        let pause = policy.decide(&mut self.failures, now);
-        self.phase = if pause.is_some() { Phase::Backoff } else { Phase::Inactive };
-        self.broken = pause.is_none().then(|| Broken { until: now + policy.period, why });
-        pause
+        let backoff = policy.decide(&mut self.failures, now);
+        self.phase = if backoff.is_some() { Phase::Backoff } else { Phase::Inactive };
+        self.lockout = backoff.is_none().then(|| Lockout { until: now + policy.period, why });
+        backoff
     }
 
     /// Returns the failure for a new call, if the entity cannot accept it.
     pub(super) fn refusal(&self, queue: usize, is_one_way: bool, now: Instant) -> Option<Failure> {
-        if let Some(Broken { until, why }) = &self.broken
+        if let Some(Lockout { until, why }) = &self.lockout
             && now < *until
         {
             let detail = format!("the entity `{}` has failed too often: {why}", self.key);
             return Some(Failure::not_executed(Reason::Unavailable, detail));
         }
-        // One-way sends have no caller that could retry.
+        // One-way sends get a longer queue, because they have no caller that could retry.
         let queue = if is_one_way { queue.max(ONE_WAYS_MAX) } else { queue };
         if self.inbox.waiting() < queue {
             return None;
@@ -334,9 +340,9 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
     }
 
     /// Counts a call, until the returned value is dropped.
-    pub(super) fn begin_use(&self) -> Use {
+    pub(super) fn begin_use(&self) -> UseGuard {
         self.usage.calls.lock().count += 1;
-        Use(Arc::clone(&self.usage))
+        UseGuard(Arc::clone(&self.usage))
     }
 
     /// When the entity became idle. `None` while a call is using it.
@@ -353,11 +359,12 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
     }
 }
 
-// === impl Activity, Usage, Use ===
+// === impl Activity, Usage, UseGuard ===
 
 impl Activity {
-    /// The epoch of the last call, or else of the activation. An activation that merely outlasts a process
-    /// pause does not supersede a later one.
+    /// The epoch that corresponds to the last call, or else the epoch of the activation. `now` is the current
+    /// epoch. Idle time does not count, so an activation that merely outlasts a process pause does not
+    /// supersede a later one.
     pub(super) fn last_epoch(&self, now: u64) -> u64 {
         let idle =
             self.usage.upgrade().map_or(Duration::ZERO, |usage| usage.calls.lock().idle_since.elapsed());
@@ -375,7 +382,7 @@ impl CalledEntity for Usage {
     }
 }
 
-impl Drop for Use {
+impl Drop for UseGuard {
     fn drop(&mut self) {
         let Usage { key, signals, calls, .. } = &*self.0;
         let is_end_awaited = {

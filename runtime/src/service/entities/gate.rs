@@ -1,7 +1,8 @@
 //! Blocks entities while their state may be stale.
 //!
-//! The entity manager opens the gate only for one version of the mesh, and only briefly. The gate is
-//! therefore closed after a process pause or a new session, regardless of which task runs first.
+//! The entity manager opens the gate with a lease, which is valid only for one version of the mesh, and only
+//! briefly. The gate is therefore closed after a process pause or a new session, regardless of which task
+//! runs first.
 
 use std::sync::Arc;
 
@@ -12,21 +13,21 @@ use crate::{service::keys::KeyHost, task::Changes};
 
 #[derive(Debug, Default)]
 pub(super) struct Gate {
-    open: Mutex<Option<Opening>>,
+    open: Mutex<Option<GateLease>>,
     opened: Arc<Changes>,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Opening {
+pub(super) struct GateLease {
     /// As [`KeyHost::mesh_version`].
     pub(super) version: u64,
     pub(super) until: Instant,
 }
 
 impl Gate {
-    pub(super) fn set(&self, opening: Option<Opening>) {
-        *self.open.lock() = opening;
-        if opening.is_some() {
+    pub(super) fn set(&self, lease: Option<GateLease>) {
+        *self.open.lock() = lease;
+        if lease.is_some() {
             self.opened.bump();
         }
     }

@@ -35,21 +35,22 @@ impl History {
         self.recent.get(key).or_else(|| self.older.get(key)).copied().unwrap_or(self.forgotten)
     }
 
-    /// Lists the stopped and `living` activations whose keys the requester owns, each with its last epoch.
+    /// Lists the stopped and `active` activations whose keys the requester owns, each with its last epoch.
     pub(super) fn takeovers(
         &self,
-        asker: NodeId,
-        living: &BTreeMap<Arc<str>, u64>,
+        requester: NodeId,
+        active: &BTreeMap<Arc<str>, u64>,
         now: u64,
-        is_askers: impl Fn(&str) -> bool,
+        is_requesters_key: impl Fn(&str) -> bool,
     ) -> Takeovers {
-        let all = self.older.iter().chain(&self.recent).chain(living);
-        let mut taken = all.filter(|(key, _)| is_askers(key));
+        let all = self.older.iter().chain(&self.recent).chain(active);
+        let mut taken = all.filter(|(key, _)| is_requesters_key(key));
         let mut keys = BTreeMap::new();
         keys.extend(taken.by_ref().take(HISTORY_MAX).map(|(key, until)| (key.to_string(), *until)));
         let forgotten = if taken.next().is_some() { now } else { self.forgotten };
-        // Since the requester arrived, every key has been claimed from it.
-        Takeovers { keys, forgotten: forgotten.min(self.arrivals.get(&asker).copied().unwrap_or(0)) }
+        // Evicted activations matter only up to the requester's arrival. Since then, every key has been
+        // claimed from the requester.
+        Takeovers { keys, forgotten: forgotten.min(self.arrivals.get(&requester).copied().unwrap_or(0)) }
     }
 }
 
@@ -59,14 +60,14 @@ mod tests {
 
     #[test]
     fn unlisted_keys_count_as_forgotten_until_the_requester_joined() {
-        let (mut history, asker) = (History::default(), NodeId::from_bytes([1; 16]));
+        let (mut history, requester) = (History::default(), NodeId::from_bytes([1; 16]));
         (1..=10_000_u64).for_each(|epoch| history.add(epoch.to_string().into(), epoch));
-        assert_eq!(history.takeovers(asker, &BTreeMap::new(), 20_000, |_| true).forgotten, 0);
-        history.arrivals.insert(asker, 15_000);
-        let Takeovers { keys, forgotten } = history.takeovers(asker, &BTreeMap::new(), 20_000, |_| true);
+        assert_eq!(history.takeovers(requester, &BTreeMap::new(), 20_000, |_| true).forgotten, 0);
+        history.arrivals.insert(requester, 15_000);
+        let Takeovers { keys, forgotten } = history.takeovers(requester, &BTreeMap::new(), 20_000, |_| true);
         assert!(keys.len() <= HISTORY_MAX && history.last_of("1") == forgotten);
         assert!((forgotten + 1..=10_000).all(|epoch| keys[&epoch.to_string()] == epoch));
-        let living = (0..HISTORY_MAX).map(|key| (format!("living-{key}").into(), 19_000)).collect();
-        assert_eq!(history.takeovers(asker, &living, 20_000, |_| true).forgotten, 15_000);
+        let active = (0..HISTORY_MAX).map(|key| (format!("living-{key}").into(), 19_000)).collect();
+        assert_eq!(history.takeovers(requester, &active, 20_000, |_| true).forgotten, 15_000);
     }
 }

@@ -21,7 +21,7 @@ use self::{nested::DEPTH_MAX, reloads::Reloads};
 use crate::{
     call::{
         Failure, Reason,
-        inherited::end_of_calls,
+        inherited::nested_deadline,
         waiter::{EntityWork, Waiter},
     },
     events::{self, MeshEvent},
@@ -29,8 +29,8 @@ use crate::{
         Batch, Contract, Envelope, Serve,
         entities::{
             Event, ManagerParts, ManagerSignals,
-            endings::{ENDINGS_MAX, Endings},
             entity::{Entity, Phase},
+            passivations::{PASSIVATIONS_MAX, Passivations},
         },
         keys::HeldKey,
     },
@@ -63,11 +63,11 @@ pub(super) struct EntityManager<C: Serve<S>, S> {
     entities: BTreeMap<Arc<str>, Entity<C, S>>,
     events: mpsc::Receiver<Event>,
     sender: mpsc::Sender<Event>,
-    endings: Endings,
+    passivations: Passivations,
     /// The entities whose keys belong to other instances now.
     leaving: BTreeSet<Arc<str>>,
     /// Searches for entities to passivate are skipped until this time, because all were in use.
-    crowded_until: Instant,
+    skip_search_until: Instant,
     reloads: Reloads,
     /// The scheduled deadline checks, by time and entity.
     checks: BTreeSet<(Instant, Arc<str>)>,
@@ -81,7 +81,7 @@ pub(super) struct EntityManager<C: Serve<S>, S> {
 }
 
 /// A call that no entity accepts.
-struct Refused<C: Contract> {
+struct RejectedCall<C: Contract> {
     envelope: Envelope<C>,
     failure: Failure,
 }
@@ -103,9 +103,9 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
             entities: BTreeMap::new(),
             events,
             sender,
-            endings: Endings::default(),
+            passivations: Passivations::default(),
             leaving: BTreeSet::new(),
-            crowded_until: Instant::now(),
+            skip_search_until: Instant::now(),
             reloads: Reloads::default(),
             checks: BTreeSet::new(),
             blocked_since: None,
@@ -125,11 +125,11 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         loop {
             self.review();
             let due =
-                [self.endings.next_at(), self.reloads.next_at(), self.checks.first().map(|(at, _)| *at)];
+                [self.passivations.next_at(), self.reloads.next_at(), self.checks.first().map(|(at, _)| *at)];
             tokio::select! {
                 biased;
                 Some(event) = self.events.recv() => self.handle(event),
-                () = changes.changed() => self.end_strays(),
+                () = changes.changed() => self.stop_foreign_entities(),
                 () = sleep_until(due.into_iter().flatten().fold(next_sweep, Instant::min)) => {
                     let now = Instant::now();
                     self.check_deadlines(now);
@@ -140,8 +140,8 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
                 }
                 () = signals.called.notified() => self.deliver(),
             }
-            self.end_next();
-            self.parts.activations.count(self.entities.len(), self.endings.unsaved());
+            self.start_passivations();
+            self.parts.activations.count(self.entities.len(), self.passivations.unsaved());
             if self.entities.is_empty()
                 && let Some(stopped) = self.stopped.take()
             {
@@ -158,22 +158,22 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         if let Some(stopped) = stop {
             (self.is_stopping, self.stopped) = (true, Some(stopped));
             for key in shuffled(self.entities.keys().cloned()) {
-                self.endings.add(key);
+                self.passivations.add(key);
             }
         }
         for key in
             self.parts.activations.take_claims().into_iter().filter(|key| self.parts.activations.has(key))
         {
-            self.endings.prefer(key);
+            self.passivations.prioritize(key);
         }
         let unused = std::mem::take(&mut *self.signals.unused.lock());
         for key in unused {
-            self.endings.add(key);
+            self.passivations.add(key);
         }
         let inbox = Arc::clone(&self.parts.inbox);
         let Some(mut batch) = inbox.take(Instant::now()) else { return };
         while let Some(envelope) = batch.calls.pop_front() {
-            if let Err(Refused { envelope, failure }) = self.hand_over(&batch, envelope) {
+            if let Err(RejectedCall { envelope, failure }) = self.dispatch(&batch, envelope) {
                 inbox.release(1);
                 Batch::of_one(Arc::clone(&batch.scope), envelope, batch.queued_at).refuse(&failure);
             }
@@ -184,53 +184,53 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
     }
 
     /// Puts a call of a batch into the queue of its entity.
-    fn hand_over(&mut self, batch: &Batch<C>, mut envelope: Envelope<C>) -> Result<(), Refused<C>> {
+    fn dispatch(&mut self, batch: &Batch<C>, mut envelope: Envelope<C>) -> Result<(), RejectedCall<C>> {
         let Some(key) = envelope.conditions.head.labels.key().cloned() else {
-            let failure = self.without_key();
-            return Err(Refused { envelope, failure });
+            let failure = self.missing_key_failure();
+            return Err(RejectedCall { envelope, failure });
         };
         let (key, waiter) = (key.text(), self.waiter_of(&envelope));
         if let Err(failure) = self.admit(key, waiter.as_ref(), envelope.is_one_way()) {
-            return Err(Refused { envelope, failure });
+            return Err(RejectedCall { envelope, failure });
         }
         let (entity, deadline) = (&self.entities[key], envelope.conditions.deadline);
         let hold = self.hold(entity, &batch.scope, &envelope, waiter);
         envelope.conditions.head.labels.hold_key(hold);
         entity.inbox.push_one(&batch.scope, envelope, batch.queued_at);
         if let Some(deadline) = deadline.filter(|_| !entity.is_ready() || self.reloads.awaited().is_some()) {
-            self.watch_deadline(key, end_of_calls(deadline, batch.queued_at));
+            self.watch_deadline(key, nested_deadline(deadline, batch.queued_at));
         }
         Ok(())
     }
 
     /// Checks that the key's entity accepts a call. Creates the entity if necessary.
     fn admit(&mut self, key: &Arc<str>, waiter: Option<&Waiter>, is_one_way: bool) -> Result<(), Failure> {
-        let is_for_last_job =
-            waiter.is_some_and(|it| it.work == EntityWork::LastJob || it.last_job.is_some());
-        if self.is_stopping && !is_for_last_job {
-            return Err(self.stops());
+        let is_from_stopping_hook =
+            waiter.is_some_and(|it| it.work == EntityWork::StoppingHook || it.stopping_hook.is_some());
+        if self.is_stopping && !is_from_stopping_hook {
+            return Err(self.shutdown_failure());
         }
         if !self.entities.contains_key(key) {
-            if is_for_last_job && self.parts.core.host.drain().has_begun() {
+            if is_from_stopping_hook && self.parts.core.host.drain().has_begun() {
                 self.open_while_draining(key, waiter)?;
             } else {
                 self.open(key)?;
             }
         }
-        let entity = self.entities.get(key).filter(|entity| !entity.is_leaving || is_for_last_job);
+        let entity = self.entities.get(key).filter(|entity| !entity.is_leaving || is_from_stopping_hook);
         let entity = entity.ok_or_else(|| self.parts.core.keys().moved(key))?;
         if let Some(failure) = entity.refusal(self.parts.settings.queue, is_one_way, Instant::now()) {
             return Err(failure);
         }
         if entity.phase == Phase::Inactive {
-            self.begin_next_life(key);
+            self.reactivate(key);
         }
         Ok(())
     }
 
     /// Adds an entity, which is activated as soon as this instance holds its key.
     fn open(&mut self, key: &Arc<str>) -> Result<(), Failure> {
-        self.make_room()?;
+        self.evict_if_full()?;
         let mut entity = Entity::new(key, &self.parts.inbox, &self.signals);
         match self.parts.core.keys().enter_now(key)? {
             Some(held) => entity.claimed(held, &self.parts, &self.sender),
@@ -249,14 +249,14 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         });
     }
 
-    fn begin_next_life(&mut self, key: &Arc<str>) {
+    fn reactivate(&mut self, key: &Arc<str>) {
         let Some(entity) = self.entities.get_mut(key) else { return };
         if std::mem::take(&mut entity.must_claim) {
             entity.phase = Phase::Claiming;
             self.parts.core.keys().reclaim(key);
             self.claim(key);
         } else {
-            entity.begin_life(&self.parts, &self.sender);
+            entity.activate(&self.parts, &self.sender);
         }
         self.watch_deadline(key, Instant::now());
     }
@@ -265,24 +265,24 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
     ///
     /// # Errors
     /// The limit is exceeded by too much while earlier passivations are still running: *not executed*.
-    fn make_room(&mut self) -> Result<(), Failure> {
+    fn evict_if_full(&mut self) -> Result<(), Failure> {
         let allowed = self.parts.settings.entities_max;
-        let room = allowed / HEADROOM_DIVISOR;
-        if self.entities.len() >= allowed + room.max(ENDINGS_MAX) {
+        let headroom = allowed / HEADROOM_DIVISOR;
+        if self.entities.len() >= allowed + headroom.max(PASSIVATIONS_MAX) {
             let detail =
                 format!("{} entities are active on {}", self.entities.len(), self.parts.core.host.name());
             return Err(Failure::not_executed(Reason::Overloaded, detail));
         }
-        let surplus = (self.entities.len() + 1).saturating_sub(allowed + self.endings.len());
-        if surplus > 0 && Instant::now() >= self.crowded_until {
+        let surplus = (self.entities.len() + 1).saturating_sub(allowed + self.passivations.len());
+        if surplus > 0 && Instant::now() >= self.skip_search_until {
             let mut idle: Vec<_> =
                 self.idle().map(|IdleEntity { since, key }| (since, Arc::clone(key))).collect();
             if idle.is_empty() {
-                self.crowded_until = Instant::now() + PASSIVATION_RETRY;
+                self.skip_search_until = Instant::now() + PASSIVATION_RETRY;
             }
             idle.sort_unstable();
-            for (_, key) in idle.into_iter().take(surplus + room) {
-                self.endings.add(key);
+            for (_, key) in idle.into_iter().take(surplus + headroom) {
+                self.passivations.add(key);
             }
         }
         Ok(())
@@ -293,7 +293,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         let others = self
             .entities
             .iter()
-            .filter(|(key, entity)| entity.phase != Phase::Stopping && !self.endings.has(key));
+            .filter(|(key, entity)| entity.phase != Phase::Stopping && !self.passivations.has(key));
         others.filter_map(|(key, entity)| Some(IdleEntity { since: entity.idle_since()?, key }))
     }
 
@@ -312,7 +312,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
                 let Some(entity) = entity else { return };
                 entity.phase = Phase::Inactive;
                 if entity.inbox.waiting() > 0 {
-                    self.begin_next_life(&key);
+                    self.reactivate(&key);
                 }
             }
         }
@@ -329,19 +329,20 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
     }
 
     fn ended(&mut self, key: &Arc<str>, ended: Result<(), String>) {
-        self.endings.end(key);
+        self.passivations.end(key);
         let loss = self.entities.get_mut(key).and_then(Entity::take_loss);
         let ended = loss.map_or(ended, Err);
         self.parts.activations.end(key, ended.clone(), self.parts.core.host.next_epoch(0));
         let Some(entity) = self.entities.get_mut(key) else { return };
-        let reloads = entity.take_life();
+        let reloads = entity.take_activation();
         let is_called = !entity.is_leaving && entity.inbox.waiting() > 0 && entity.depth < DEPTH_MAX;
         match ended {
-            // Other `stopping` hooks called the entity while its own hook ran. One-way sends are not retried.
+            // Reactivate the entity: other `stopping` hooks called it while its own hook ran, and their
+            // one-way sends would not be retried.
             Ok(()) if self.is_stopping && is_called && !entity.must_claim => {
                 entity.depth += 1;
-                self.begin_next_life(key);
-                self.endings.add(Arc::clone(key));
+                self.reactivate(key);
+                self.passivations.add(Arc::clone(key));
             }
             _ if entity.is_leaving || self.is_stopping => {
                 if let Err(why) = ended {
@@ -349,7 +350,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
                 }
                 self.remove(key, &self.parts.core.keys().moved(key));
             }
-            Ok(()) if reloads || entity.inbox.waiting() > 0 => self.begin_next_life(key),
+            Ok(()) if reloads || entity.inbox.waiting() > 0 => self.reactivate(key),
             Ok(()) => self.forget(key),
             Err(why) => self.failed(key, why),
         }
@@ -358,22 +359,26 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
     /// Handles an entity that did not stop as requested, because calls are using it or its `stopping` hook
     /// failed.
     fn stop_deferred(&mut self, key: &Arc<str>, failed: Option<String>) {
-        self.endings.end(key);
+        self.passivations.end(key);
         let Some(entity) = self.entities.get_mut(key).filter(|entity| entity.phase == Phase::Stopping) else {
             return;
         };
         entity.phase = Phase::Active;
-        let (now, must_end) = (Instant::now(), entity.is_leaving || self.is_stopping);
+        let (now, must_stop) = (Instant::now(), entity.is_leaving || self.is_stopping);
         let Some(why) = failed else {
-            return if must_end { self.endings.add(Arc::clone(key)) } else { entity.forget_failed_end() };
+            return if must_stop {
+                self.passivations.add(Arc::clone(key))
+            } else {
+                entity.cancel_save_retries()
+            };
         };
-        self.parts.activations.could_not_save(&why);
-        let pause = entity.could_not_save(now, must_end);
-        let is_futile = self.parts.core.host.drain().has_begun() && entity.is_last_job_futile();
+        self.parts.activations.record_save_failure(&why);
+        let backoff = entity.record_save_failure(now, must_stop);
+        let is_futile = self.parts.core.host.drain().has_begun() && entity.is_stopping_hook_futile();
         if is_futile || (entity.is_leaving && entity.is_unsaved_for_long(now)) {
-            return entity.give_up(&why);
+            return entity.discard_unsaved(&why);
         }
-        self.endings.add_again(Arc::clone(key), now + pause);
+        self.passivations.add_retry(Arc::clone(key), now + backoff);
     }
 
     fn report_failure(&self, key: &str, why: &str) {
@@ -391,13 +396,13 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         let core = &self.parts.core;
         let Some(entity) = self.entities.get_mut(key) else { return };
         let now = Instant::now();
-        if let Some(pause) = entity.fail(self.parts.settings.restart.as_ref(), why, now) {
+        if let Some(backoff) = entity.fail(self.parts.settings.restart.as_ref(), why, now) {
             if let Some(failure) = entity.start_refusal() {
                 self.refuse_waiting(key, &failure);
             }
             let (sender, key) = (self.sender.clone(), Arc::clone(key));
             task::spawn_in(&core.calls, async move {
-                sleep(pause).await;
+                sleep(backoff).await;
                 // Fails if the service has stopped.
                 drop(sender.send(Event::BackoffElapsed(key)).await);
             });
@@ -407,17 +412,17 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
     }
 
     /// Stops the entities whose keys other instances now own. Keeps any whose keys have returned.
-    fn end_strays(&mut self) {
-        let strays: BTreeSet<_> = self.parts.core.keys().strays().into_iter().collect();
-        for key in std::mem::take(&mut self.leaving).difference(&strays) {
+    fn stop_foreign_entities(&mut self) {
+        let foreign_keys: BTreeSet<_> = self.parts.core.keys().foreign_keys().into_iter().collect();
+        for key in std::mem::take(&mut self.leaving).difference(&foreign_keys) {
             if let Some(entity) = self.entities.get_mut(key) {
                 entity.is_leaving = false;
             }
         }
-        for key in shuffled(strays) {
+        for key in shuffled(foreign_keys) {
             let Some(entity) = self.entities.get_mut(&key) else { continue };
             if !std::mem::replace(&mut entity.is_leaving, true) {
-                self.endings.add(Arc::clone(&key));
+                self.passivations.add(Arc::clone(&key));
             }
             self.leaving.insert(key);
         }
@@ -427,11 +432,11 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
     /// cannot hold the slots that other entities need.
     fn sweep(&mut self) {
         let (now, settings) = (Instant::now(), &self.parts.settings);
-        let is_over = |since: &Instant| now.saturating_duration_since(*since) >= settings.idle_timeout;
-        let idle: Vec<_> = self.idle().filter(|entity| is_over(&entity.since)).collect();
+        let has_timed_out = |since: &Instant| now.saturating_duration_since(*since) >= settings.idle_timeout;
+        let idle: Vec<_> = self.idle().filter(|entity| has_timed_out(&entity.since)).collect();
         let idle: Vec<_> = idle.into_iter().map(|entity| Arc::clone(entity.key)).collect();
         for key in idle {
-            self.endings.add(key);
+            self.passivations.add(key);
         }
         for entity in self.entities.values().filter(|entity| entity.inbox.waiting() > 0) {
             entity.inbox.refuse_abandoned(now);
@@ -441,28 +446,28 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
             entity.phase == Phase::Active && entity.idle_since().is_some() && entity.is_unsaved_for_long(now)
         });
         for entity in unsaved.take(surplus) {
-            entity.give_up(&self.parts.activations.unsaved().why);
+            entity.discard_unsaved(&self.parts.activations.unsaved().why);
         }
     }
 
     /// Starts passivations, up to the concurrency limits.
-    fn end_next(&mut self) {
-        while let Some(ending) = self.endings.next(Instant::now()) {
-            let Some(entity) = self.entities.get_mut(&ending.key) else { continue };
-            let must_end = entity.is_leaving || self.is_stopping;
+    fn start_passivations(&mut self) {
+        while let Some(passivation) = self.passivations.next(Instant::now()) {
+            let Some(entity) = self.entities.get_mut(&passivation.key) else { continue };
+            let must_stop = entity.is_leaving || self.is_stopping;
             match entity.phase {
                 // A call has arrived since the passivation was queued.
-                _ if !must_end && entity.idle_since().is_none() => entity.forget_failed_end(),
+                _ if !must_stop && entity.idle_since().is_none() => entity.cancel_save_retries(),
                 // The entity stops after its last call.
                 Phase::Active if entity.await_last_call() => {}
                 Phase::Active => {
-                    entity.end_life();
-                    self.endings.begin(ending);
+                    entity.passivate();
+                    self.passivations.begin(passivation);
                 }
-                // The claim fails by itself if the key belongs to another instance.
+                // No action is needed: the claim fails if the key belongs to another instance.
                 Phase::Claiming if !self.is_stopping => {}
                 Phase::Claiming | Phase::Backoff | Phase::Inactive => {
-                    self.remove(&ending.key, &self.parts.core.keys().moved(&ending.key));
+                    self.remove(&passivation.key, &self.parts.core.keys().moved(&passivation.key));
                 }
                 Phase::Stopping => {}
             }
@@ -489,7 +494,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         }
     }
 
-    fn without_key(&self) -> Failure {
+    fn missing_key_failure(&self) -> Failure {
         let service = &self.parts.core.name;
         let detail = format!(
             "{service} has an entity for each key, and the call names no key: pass one with `client.by_key(\"…\")`, with `qmesh \

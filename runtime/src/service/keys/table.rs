@@ -11,9 +11,9 @@
 //!
 //! A key is therefore on one instance at a time, no matter how far the directories differ.
 //!
-//! Usually no request is needed: an instance that holds no foreign keys reports that too, and is not queried
-//! again. The report is valid only within the same session, and while both nodes know the same instances.
-//! With different instances, any key may have another owner, which may still hold it.
+//! Usually no request is needed: an instance that holds no foreign keys reports that it is *clear*, and is
+//! not queried again. The report is valid only within the same session, and while both nodes know the same
+//! instances. With different instances, any key may have another owner, which may still hold it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -56,7 +56,7 @@ pub(super) struct KeyTable {
     instances: Instances,
     held: BTreeMap<Arc<str>, Held>,
     /// How many of the held keys belong to other instances.
-    strays: usize,
+    foreign_keys: usize,
     view: View,
     /// The instances that hold no foreign keys, and the session in which each reported that.
     clear: BTreeMap<NodeId, SessionId>,
@@ -78,10 +78,10 @@ struct Held {
     is_free: bool,
     /// The instances that have released the key so far.
     yielded: BTreeSet<NodeId>,
-    /// Whether it belongs to another instance now.
-    is_stray: bool,
+    /// Whether the key now belongs to another instance.
+    is_foreign: bool,
     /// Locked by the call that claims the key on behalf of all waiting calls.
-    turn: Option<Arc<Mutex<()>>>,
+    claim_lock: Option<Arc<Mutex<()>>>,
     /// Set when the last call has left, if another instance is waiting for that.
     ended: Option<Arc<Cancel>>,
 }
@@ -92,7 +92,7 @@ pub(super) enum Entry {
     /// The call may start.
     Held,
     /// Other instances must release the key first. The call that takes this lock sends the requests.
-    Waits(Arc<Mutex<()>>),
+    Pending(Arc<Mutex<()>>),
     /// The key belongs to the given instance, if there is an owner.
     Elsewhere(Option<NodeId>),
 }
@@ -114,7 +114,7 @@ pub(super) enum Claim {
     /// All other instances have released the key.
     Held,
     /// These instances have not released the key, as of this view.
-    Waits(Vec<Instance>, View),
+    Pending(Vec<Instance>, View),
     /// Another instance now owns the key.
     Elsewhere(Option<NodeId>),
 }
@@ -132,14 +132,16 @@ impl Instances {
 impl KeyTable {
     pub(super) fn new(instances: Instances) -> Self {
         let view = View { hash: instances.owners.view(), changes: 0 };
-        Self { instances, held: BTreeMap::new(), strays: 0, view, clear: BTreeMap::new() }
+        Self { instances, held: BTreeMap::new(), foreign_keys: 0, view, clear: BTreeMap::new() }
     }
 
-    /// Updates the table from the current directory. `goes_on` returns whether an instance's node is still
-    /// running.
-    pub(super) fn see(&mut self, mut instances: Instances, goes_on: &dyn Fn(&Instance) -> bool) {
-        // A restarting service is not in the directory, but calls from its previous run may still be running.
-        let has_vanished = |known: &&Instance| !instances.knows(known.candidate.node) && goes_on(known);
+    /// Updates the table from the current directory. `is_node_running` returns whether an instance's node is
+    /// still running.
+    pub(super) fn update(&mut self, mut instances: Instances, is_node_running: &dyn Fn(&Instance) -> bool) {
+        // Keep instances that vanished while their node runs. A restarting service is not in the directory,
+        // but calls from its previous run may still be running.
+        let has_vanished =
+            |known: &&Instance| !instances.knows(known.candidate.node) && is_node_running(known);
         let vanished: Vec<_> = self.instances.all.iter().filter(has_vanished).copied().collect();
         instances.all.extend(vanished);
         let before = std::mem::replace(&mut self.instances, instances);
@@ -152,9 +154,9 @@ impl KeyTable {
             self.forget();
         }
         for (key, held) in &mut self.held {
-            held.is_stray = !self.instances.owns(key);
+            held.is_foreign = !self.instances.owns(key);
         }
-        self.strays = self.held.values().filter(|held| held.is_stray).count();
+        self.foreign_keys = self.held.values().filter(|held| held.is_foreign).count();
     }
 
     pub(super) fn owner(&self, key: &str) -> Option<NodeId> {
@@ -179,11 +181,11 @@ impl KeyTable {
     /// [`leave`](Self::leave).
     pub(super) fn enter(&mut self, key: &Arc<str>, session: &SessionWith<'_>) -> Entry {
         if let Some(held) = self.held.get_mut(key) {
-            if held.is_stray {
+            if held.is_foreign {
                 return Entry::Elsewhere(self.instances.owners.of(key));
             }
             held.count += 1;
-            return if held.is_free { Entry::Held } else { Entry::Waits(held.turn()) };
+            return if held.is_free { Entry::Held } else { Entry::Pending(held.claim_lock()) };
         }
         if !self.instances.owns(key) {
             return Entry::Elsewhere(self.owner(key));
@@ -192,24 +194,24 @@ impl KeyTable {
         match self.claim(key, session) {
             Claim::Held => Entry::Held,
             Claim::Elsewhere(owner) => Entry::Elsewhere(owner),
-            Claim::Waits(..) => Entry::Waits(self.held.entry(Arc::clone(key)).or_default().turn()),
+            Claim::Pending(..) => Entry::Pending(self.held.entry(Arc::clone(key)).or_default().claim_lock()),
         }
     }
 
     /// Returns the progress of the claim for a key that calls are waiting for.
     pub(super) fn claim(&mut self, key: &Arc<str>, session: &SessionWith<'_>) -> Claim {
-        let Some(held) = self.held.get_mut(key).filter(|held| !held.is_stray) else {
+        let Some(held) = self.held.get_mut(key).filter(|held| !held.is_foreign) else {
             return Claim::Elsewhere(self.instances.owners.of(key));
         };
         let (own, clear) = (self.instances.own, &self.clear);
-        let is_clear = |node| clear.get(&node).is_some_and(|said_in| session(node) == Some(*said_in));
-        let holds_it = |instance: &&Instance| {
+        let is_clear = |node| clear.get(&node).is_some_and(|reported_in| session(node) == Some(*reported_in));
+        let may_hold_key = |instance: &&Instance| {
             let node = instance.candidate.node;
             node != own && !held.yielded.contains(&node) && !is_clear(node)
         };
-        let others: Vec<_> = self.instances.all.iter().filter(holds_it).copied().collect();
+        let others: Vec<_> = self.instances.all.iter().filter(may_hold_key).copied().collect();
         if !others.is_empty() && !held.is_free {
-            return Claim::Waits(others, self.view);
+            return Claim::Pending(others, self.view);
         }
         held.is_free = true;
         held.yielded = BTreeSet::new();
@@ -217,12 +219,18 @@ impl KeyTable {
     }
 
     /// Records that another instance released the key. `clear_in` is the session in which it reported holding
-    /// no foreign keys, and `asked` is the view at the time of the request.
-    pub(super) fn yielded(&mut self, key: &Arc<str>, by: NodeId, clear_in: Option<SessionId>, asked: View) {
+    /// no foreign keys, and `request_view` is the view at the time of the request.
+    pub(super) fn yielded(
+        &mut self,
+        key: &Arc<str>,
+        by: NodeId,
+        clear_in: Option<SessionId>,
+        request_view: View,
+    ) {
         if let Some(held) = self.held.get_mut(key) {
             held.yielded.insert(by);
         }
-        if let Some(session) = clear_in.filter(|_| asked == self.view) {
+        if let Some(session) = clear_in.filter(|_| request_view == self.view) {
             self.clear.insert(by, session);
         }
     }
@@ -234,7 +242,7 @@ impl KeyTable {
         if held.count > 0 {
             return;
         }
-        self.strays -= usize::from(held.is_stray);
+        self.foreign_keys -= usize::from(held.is_foreign);
         if let Some(ended) = self.held.remove(key).and_then(|held| held.ended) {
             ended.cancel();
         }
@@ -247,20 +255,24 @@ impl KeyTable {
         }
         match self.held.get_mut(key) {
             Some(held) => Release::Held(Arc::clone(held.ended.get_or_insert_default())),
-            None => Release::Free { is_clear: self.strays == 0 && self.view.hash == view },
+            None => Release::Free { is_clear: self.foreign_keys == 0 && self.view.hash == view },
         }
     }
 
     /// The held keys that belong to other instances now.
-    pub(super) fn strays(&self) -> Vec<Arc<str>> {
-        let strays = self.held.iter().filter(|(_, held)| held.is_stray);
-        if self.strays == 0 { Vec::new() } else { strays.map(|(key, _)| Arc::clone(key)).collect() }
+    pub(super) fn foreign_keys(&self) -> Vec<Arc<str>> {
+        let foreign_keys = self.held.iter().filter(|(_, held)| held.is_foreign);
+        if self.foreign_keys == 0 {
+            Vec::new()
+        } else {
+            foreign_keys.map(|(key, _)| Arc::clone(key)).collect()
+        }
     }
 }
 
 impl Held {
-    fn turn(&mut self) -> Arc<Mutex<()>> {
-        Arc::clone(self.turn.get_or_insert_default())
+    fn claim_lock(&mut self) -> Arc<Mutex<()>> {
+        Arc::clone(self.claim_lock.get_or_insert_default())
     }
 }
 

@@ -25,12 +25,12 @@ static TABLES: Mutex<BTreeMap<String, &'static [Method]>> = Mutex::new(BTreeMap:
 /// The parts of a signature.
 struct Signature<'a> {
     name: &'a str,
-    /// The name and the type of each.
+    /// The name and type of each parameter.
     parameters: Vec<(&'a str, &'a str)>,
     output: &'a str,
 }
 
-/// The table of these methods.
+/// Returns the table for these methods, and creates it if necessary.
 pub(super) fn of(methods: &[MethodDescription]) -> Result<&'static [Method], RawServerError> {
     check(methods)?;
     let line = |method: &MethodDescription| {
@@ -44,7 +44,7 @@ pub(super) fn of(methods: &[MethodDescription]) -> Result<&'static [Method], Raw
     if tables.keys().map(String::len).sum::<usize>() + key.len() > TABLES_BYTES_MAX {
         return Err(RawServerError::TooManyDescriptions);
     }
-    let table: &'static [Method] = methods.iter().map(keep).collect::<Vec<_>>().leak();
+    let table: &'static [Method] = methods.iter().map(leak_method).collect::<Vec<_>>().leak();
     tables.insert(key, table);
     Ok(table)
 }
@@ -55,7 +55,8 @@ fn check(methods: &[MethodDescription]) -> Result<(), RawServerError> {
     }
     let mut names = BTreeSet::new();
     for method in methods {
-        let is_named = parse(&method.signature, method.one_way).is_some_and(|read| read.name == method.name);
+        let is_named =
+            parse(&method.signature, method.one_way).is_some_and(|parsed| parsed.name == method.name);
         if !is_named || (method.one_way && (method.upload.is_some() || method.download)) {
             return Err(RawServerError::Signature(method.name.clone()));
         }
@@ -67,7 +68,7 @@ fn check(methods: &[MethodDescription]) -> Result<(), RawServerError> {
 }
 
 /// Builds a method whose data lives for the rest of the process.
-fn keep(method: &MethodDescription) -> Method {
+fn leak_method(method: &MethodDescription) -> Method {
     let signature = parse(method.signature.clone().leak(), method.one_way);
     let Signature { name, parameters, output } = signature.expect("the signature was checked");
     Method {

@@ -21,7 +21,7 @@ use crate::{
         stream::{Receiver, Sender, stream},
     },
     codec::{BadArguments, Codec, OFFLOAD_BYTES},
-    task::{self, Apart},
+    task::{self, Offloaded},
     wire::{
         channel_end,
         frame::{Chunk, RawFrame},
@@ -60,7 +60,7 @@ struct ItemDecoder<T> {
     codec: Codec,
     unreadable: Reason,
     /// An item that is being decoded on the blocking pool.
-    offloaded: Option<Apart<Result<T, BadArguments>>>,
+    offloaded: Option<Offloaded<Result<T, BadArguments>>>,
 }
 
 /// Decodes the items of a stream. An item that cannot be decoded ends the stream with the reason
@@ -181,7 +181,7 @@ impl<T: DeserializeOwned + Send + 'static> ItemDecoder<T> {
             return Some(decode_caught(codec, item));
         }
         let item = self.run.bytes.slice_ref(item);
-        self.offloaded = Some(task::spawn_apart(move || decode_caught(codec, &item)));
+        self.offloaded = Some(task::spawn_offloaded(move || decode_caught(codec, &item)));
         None
     }
 

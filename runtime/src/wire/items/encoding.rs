@@ -16,7 +16,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::{
     call::{Failure, Reason, stream::Receiver},
     codec::{Codec, EncodeError, Encoder, OFFLOAD_BYTES, Role},
-    task::{self, Apart},
+    task::{self, Offloaded},
     wire::{
         failure_code,
         frame::{self, HEADER_BYTES, kind},
@@ -62,7 +62,7 @@ struct OutgoingStream<T> {
     /// The size of the last write. The next one is probably similar.
     write_bytes: usize,
     /// The frame of an item that is being encoded on the blocking pool.
-    offloaded: Option<Apart<Result<Vec<u8>, Failure>>>,
+    offloaded: Option<Offloaded<Result<Vec<u8>, Failure>>>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -117,7 +117,7 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> OutgoingStream<T> {
         if self.item_bytes > OFFLOAD_BYTES {
             let mut frame = Encoder::with_capacity(self.item_bytes);
             self.offloaded =
-                Some(task::apart(move || format.put(&item, &mut frame).map(|()| frame.into_bytes())));
+                Some(task::offload(move || format.put(&item, &mut frame).map(|()| frame.into_bytes())));
             return Ok(None);
         }
         if before == 0 {

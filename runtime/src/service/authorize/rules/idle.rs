@@ -7,7 +7,7 @@ use crate::service::authorize::rules::{CallPattern, Rules};
 /// A `deny` pattern that matches no method on this node, although its service name is close to the name of a
 /// local service.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct IdleDenial<'a> {
+pub(crate) struct UnmatchedDenial<'a> {
     pattern: &'a CallPattern,
     /// The service that the pattern probably means.
     service: &'a str,
@@ -16,7 +16,7 @@ pub(crate) struct IdleDenial<'a> {
 
 /// Maximum edit distance at which a node warns about a probably misspelt service name in a deny rule. A
 /// transposition counts as one edit.
-const ERRORS_MAX: usize = 1;
+const EDIT_DISTANCE_MAX: usize = 1;
 
 /// A service of this node, and the names of its methods.
 pub(crate) struct ServedMethods<'a> {
@@ -27,9 +27,12 @@ pub(crate) struct ServedMethods<'a> {
 impl Rules {
     /// Returns the `deny` patterns that probably misspell one of the `served` services or methods. Patterns
     /// for services on other nodes are not reported, because one file may hold the rules of a whole mesh.
-    pub(crate) fn idle_denials<'a>(&'a self, served: &'a [ServedMethods<'a>]) -> Vec<IdleDenial<'a>> {
+    pub(crate) fn unmatched_denials<'a>(
+        &'a self,
+        served: &'a [ServedMethods<'a>],
+    ) -> Vec<UnmatchedDenial<'a>> {
         let patterns = self.deny.iter().flat_map(|rule| &rule.calls);
-        let is_idle = |pattern: &&CallPattern| {
+        let is_unmatched = |pattern: &&CallPattern| {
             !served.iter().any(|ServedMethods { service, methods }| {
                 pattern.service.matches(service)
                     && methods.iter().any(|method| pattern.method.matches(method))
@@ -39,10 +42,10 @@ impl Rules {
             let near = served
                 .iter()
                 .map(|ServedMethods { service, methods }| (pattern.distance(service), service, methods));
-            let (errors, service, methods) = near.min_by_key(|(errors, _, _)| *errors)?;
-            (errors <= ERRORS_MAX).then_some(IdleDenial { pattern, service, methods })
+            let (edits, service, methods) = near.min_by_key(|(edits, _, _)| *edits)?;
+            (edits <= EDIT_DISTANCE_MAX).then_some(UnmatchedDenial { pattern, service, methods })
         };
-        patterns.filter(is_idle).filter_map(find_service).collect()
+        patterns.filter(is_unmatched).filter_map(find_service).collect()
     }
 }
 
@@ -58,9 +61,9 @@ impl CallPattern {
     }
 }
 
-// === impl IdleDenial ===
+// === impl UnmatchedDenial ===
 
-impl fmt::Display for IdleDenial<'_> {
+impl fmt::Display for UnmatchedDenial<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { pattern, service, methods } = self;
         let (typed, method) = (&pattern.service.0, &pattern.method.0);

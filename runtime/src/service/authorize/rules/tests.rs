@@ -1,4 +1,4 @@
-//! Which calls rules allow and deny, and which rules are invalid.
+//! Tests which calls rules allow and deny, and which rules are invalid.
 
 use qmesh_transport::{Authority, Identity};
 
@@ -52,11 +52,14 @@ fn a_node_and_a_client_with_the_same_name_are_distinct() {
 }
 
 #[test]
-fn a_key_is_known_by_its_id() {
+fn an_id_pattern_matches_only_that_key() {
     let (one, other) = (caller("a"), caller("a"));
     let rules = Rules::new().allow([&*format!("id/{}", one.id())], ["*"]).unwrap();
     assert!(allows(&rules, &one, "a.B", "c"));
-    assert!(!allows(&rules, &other, "a.B", "c"), "the same name, and another key");
+    assert!(
+        !allows(&rules, &other, "a.B", "c"),
+        "a caller with the same name but another key must be denied"
+    );
 }
 
 #[test]
@@ -96,23 +99,23 @@ fn a_pattern_that_can_never_match_is_rejected() {
 }
 
 #[test]
-fn rules_are_read_as_they_are_written() {
+fn rules_deserialize_and_invalid_ones_are_rejected() {
     let json = r#"{"allow": [{"callers": ["node/a*"], "calls": ["shop.Cart/*"]}]}"#;
     let written = Rules::new().allow(["node/a*"], ["shop.Cart/*"]).unwrap();
     assert_eq!(serde_json::from_str::<Rules>(json).unwrap(), written);
-    for (bad, told) in [
+    for (bad, expected) in [
         (r#"{"alow": []}"#, "unknown field `alow`"),
         (r#"{"allow": [{"callers": ["a"], "calls": ["*"]}]}"#, "`a` names no callers"),
         (r#"{"allow": [{"callers": [], "calls": ["*"]}]}"#, "empty list"),
         (r#"{"deny": [{"callers": ["*"]}]}"#, "missing field `calls`"),
     ] {
         let error = serde_json::from_str::<Rules>(bad).unwrap_err().to_string();
-        assert!(error.contains(told), "{error}");
+        assert!(error.contains(expected), "{error}");
     }
 }
 
 #[test]
-fn rules_can_be_tried_without_a_caller() {
+fn explain_call_reports_the_matching_rules() {
     let rules =
         Rules::new().allow(["node/a"], ["*"]).unwrap().allow(["client/ops"], ["shop.Cart/*"]).unwrap();
     let rules = rules.deny(["*"], ["shop.Cart/empty"]).unwrap();
@@ -144,7 +147,7 @@ fn a_deny_rule_with_a_typo_is_reported() {
         ("clock.*/later", Some("clock.Clock")),
     ] {
         let rules = Rules::new().deny(["*"], [pattern]).unwrap();
-        let idle = rules.idle_denials(&served);
+        let idle = rules.unmatched_denials(&served);
         assert_eq!(idle.len(), usize::from(meant.is_some()), "{pattern}");
         for (idle, meant) in idle.iter().zip(meant) {
             assert!(
@@ -158,20 +161,20 @@ fn a_deny_rule_with_a_typo_is_reported() {
 #[cfg(feature = "run")]
 #[test]
 fn the_program_and_the_settings_replace_only_their_own_rules() {
-    use super::super::{NodeRules, RuleSets, RulesOf};
+    use super::super::{NodeRules, RuleSets, RuleSource};
 
     let only = |method: &str| [Rules::new().allow(["*"], [&*format!("shop.Cart/{method}")]).unwrap()];
     let everything = [Rules::new().allow(["*"], ["*"]).unwrap()];
     let (rules, caller) = (NodeRules::new(RuleSets::new()), caller("a"));
     let allows = |method: &str| rules.decide(&caller, "shop.Cart", method) == Decision::Allow;
-    assert!(allows("list") && allows("empty"), "without rules, everybody may call");
-    rules.replace(RulesOf::Program, &only("list"));
-    rules.replace(RulesOf::Settings, &everything);
+    assert!(allows("list") && allows("empty"), "without rules, all calls are allowed");
+    rules.replace(RuleSource::Program, &only("list"));
+    rules.replace(RuleSource::Settings, &everything);
     assert!(allows("list") && !allows("empty"));
-    rules.replace(RulesOf::Settings, &only("empty"));
-    assert!(!allows("list") && !allows("empty"), "both must allow");
-    rules.replace(RulesOf::Program, &everything);
+    rules.replace(RuleSource::Settings, &only("empty"));
+    assert!(!allows("list") && !allows("empty"), "both sources must allow a call");
+    rules.replace(RuleSource::Program, &everything);
     assert!(!allows("list") && allows("empty"));
-    rules.replace(RulesOf::Settings, &[]);
-    assert!(allows("list"), "the settings have no rules any more");
+    rules.replace(RuleSource::Settings, &[]);
+    assert!(allows("list"), "the rules from the settings were removed");
 }

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::EntityManager;
 use crate::{
-    call::{Failure, Reason, inherited::end_of_calls},
+    call::{Failure, Reason, inherited::nested_deadline},
     service::{Serve, entities::entity::Phase},
 };
 
@@ -33,11 +33,11 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         {
             let mut next = None;
             if let (Some(why), Some(entity)) = (self.obstacle(&key), self.entities.get(&key)) {
-                // This reason is not retried, because an attempt with no time left would have an unknown
-                // outcome.
+                // Use a reason that callers do not retry, because an attempt with no time left would have an
+                // unknown outcome.
                 let failure = Failure::not_executed(Reason::DeadlineExceeded, why);
                 entity.inbox.refuse_where(|call, queued_at| {
-                    let at = end_of_calls(call.conditions.deadline?, queued_at);
+                    let at = nested_deadline(call.conditions.deadline?, queued_at);
                     next = next.into_iter().chain((at > now).then_some(at)).min();
                     (at <= now).then(|| failure.clone())
                 });
@@ -61,7 +61,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         if entity.is_ready() {
             return None;
         }
-        let lifecycle = &self.parts.blueprint.lifecycle;
+        let lifecycle = &self.parts.definition.lifecycle;
         let job = if entity.phase == Phase::Stopping { &lifecycle.stopping } else { &lifecycle.started };
         Some(match (entity.start_failure(), job) {
             (Some(why), _) => why,

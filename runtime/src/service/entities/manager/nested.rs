@@ -23,14 +23,14 @@ use crate::{
 pub(super) const DEPTH_MAX: u32 = 8;
 /// Total time that activations during shutdown wait for other instances that are also shutting down. After
 /// it, calls are *not executed: deadline exceeded*.
-const OTHERS_MAX: Duration = Duration::from_secs(2);
+const OTHER_INSTANCES_WAIT_MAX: Duration = Duration::from_secs(2);
 
 impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
     /// The calling entity, and the `stopping` hook on whose behalf it runs.
     pub(super) fn waiter_of(&self, envelope: &Envelope<C>) -> Option<Waiter> {
         let mut waiter = envelope.conditions.head.labels.waiter()?.clone();
-        if waiter.last_job.is_none() && self.is_stopping {
-            waiter.last_job = self.parts.core.host.entity_waits().last_job_at(waiter.entity);
+        if waiter.stopping_hook.is_none() && self.is_stopping {
+            waiter.stopping_hook = self.parts.core.host.entity_waits().stopping_hook_at(waiter.entity);
         }
         Some(waiter)
     }
@@ -68,34 +68,35 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         waiter: Option<&Waiter>,
     ) -> Result<(), Failure> {
         let held = self.parts.core.keys().enter_now(key)?;
-        let job = waiter.and_then(|waiter| waiter.last_job.as_ref()).ok_or_else(|| self.stops())?;
-        let for_good = |reason, why: String| {
+        let job =
+            waiter.and_then(|waiter| waiter.stopping_hook.as_ref()).ok_or_else(|| self.shutdown_failure())?;
+        let reject_permanently = |reason, why: String| {
             job.is_refused.store(true, Relaxed);
             Err(Failure::not_executed(reason, why))
         };
         let Some(held) = held else {
             let why = format!("the key `{key}` may be at another instance, and all instances are stopping");
-            if self.blocked_since.get_or_insert_with(Instant::now).elapsed() < OTHERS_MAX {
+            if self.blocked_since.get_or_insert_with(Instant::now).elapsed() < OTHER_INSTANCES_WAIT_MAX {
                 return Err(Failure::not_executed(Reason::Moving, why));
             }
-            return for_good(Reason::DeadlineExceeded, why);
+            return reject_permanently(Reason::DeadlineExceeded, why);
         };
         if job.depth >= DEPTH_MAX {
             let why = format!(
                 "the node is stopping, and `stopping` hooks keep activating further entities: `{key}`"
             );
-            return for_good(Reason::TooManyHops, why);
+            return reject_permanently(Reason::TooManyHops, why);
         }
-        self.make_room()?;
+        self.evict_if_full()?;
         let mut entity = Entity::new(key, &self.parts.inbox, &self.signals);
         entity.depth = job.depth + 1;
         entity.claimed(held, &self.parts, &self.sender);
         self.entities.insert(Arc::clone(key), entity);
-        self.endings.add(Arc::clone(key));
+        self.passivations.add(Arc::clone(key));
         Ok(())
     }
 
-    pub(super) fn stops(&self) -> Failure {
+    pub(super) fn shutdown_failure(&self) -> Failure {
         Failure::not_executed(Reason::Unavailable, format!("{} stops", self.parts.core.host.name()))
     }
 }

@@ -14,8 +14,8 @@ use crate::{
         Serve,
         entities::{
             Event,
-            absences::{Absences, Question, Review, Staleness},
-            gate::Opening,
+            absences::{Absences, Query, Review, Staleness},
+            gate::GateLease,
         },
     },
     task::{self, Executor},
@@ -26,20 +26,20 @@ use crate::{
 #[derive(Debug, Default)]
 pub(super) struct Reloads {
     absences: Absences,
-    /// The last review.
-    reviewed: Option<Opening>,
-    /// When the manager reviews next. Regular reviews ensure that the opening expires only after a process
+    /// The gate lease that the last review computed.
+    reviewed: Option<GateLease>,
+    /// When the manager reviews next. Regular reviews ensure that the lease expires only after a process
     /// pause.
     next_at: Option<Instant>,
-    asked: BTreeMap<NodeId, Asked>,
+    pending: BTreeMap<NodeId, PendingQuery>,
     /// The number of queries so far, used to assign sequence numbers.
     count: u64,
 }
 
 /// A query in flight.
 #[derive(Debug)]
-struct Asked {
-    question: Question,
+struct PendingQuery {
+    query: Query,
     number: u64,
     /// Until when entities wait for the reply, if they are waiting.
     awaited_until: Option<Instant>,
@@ -49,7 +49,10 @@ struct Asked {
 impl Reloads {
     /// An instance whose reply all entities are waiting for.
     pub(super) fn awaited(&self) -> Option<NodeId> {
-        self.asked.values().find(|asked| asked.awaited_until.is_some()).map(|asked| asked.question.node)
+        self.pending
+            .values()
+            .find(|pending| pending.awaited_until.is_some())
+            .map(|pending| pending.query.node)
     }
 
     pub(super) const fn next_at(&self) -> Option<Instant> {
@@ -60,104 +63,106 @@ impl Reloads {
 impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
     /// Checks whether this instance may have been declared dead, and opens or closes the gate.
     pub(super) fn review(&mut self) {
-        if !self.parts.blueprint.has_store() {
+        if !self.parts.definition.has_store() {
             return;
         }
         let (core, now) = (Arc::clone(&self.parts.core), Instant::now());
         let (host, gossip) = (&*core.host, core.host.gossip());
-        // The last heartbeat may have been sent a whole interval before a pause.
+        // The shortest pause after which this node may have been declared dead. The last heartbeat may have
+        // been sent a whole interval before the pause.
         let pause_min = gossip.silence_min.saturating_sub(gossip.interval).max(gossip.interval * 2);
-        let opening = Opening { version: host.mesh_version(), until: now + pause_min };
-        let before = self.reloads.reviewed.replace(opening);
+        let lease = GateLease { version: host.mesh_version(), until: now + pause_min };
+        let before = self.reloads.reviewed.replace(lease);
         self.reloads.next_at = Some(now + gossip.interval);
         if before.is_some_and(|before| before.until <= now) {
-            self.follow(self.reloads.absences.after_pause());
+            self.apply_review(self.reloads.absences.after_pause());
         }
-        if before.is_none_or(|before| before.version != opening.version) {
+        if before.is_none_or(|before| before.version != lease.version) {
             let review = self.reloads.absences.review(host, &core.name, gossip.dead_grace, now);
             self.parts
                 .activations
                 .history()
                 .arrivals
                 .retain(|node, _| self.reloads.absences.is_present(*node));
-            self.follow(review);
+            self.apply_review(review);
         }
         for node in self.parts.activations.take_notices() {
-            if self.reloads.asked.contains_key(&node) {
+            if self.reloads.pending.contains_key(&node) {
                 // Defer until the reply arrives. Two instances that replaced their queries would notify each
                 // other forever.
                 self.parts.activations.add_notice(node);
             } else {
-                self.ask(Question { node, has_arrived: false, unanswered: Staleness::Possible });
+                self.ask(Query { node, has_arrived: false, staleness_without_reply: Staleness::Possible });
             }
         }
-        let (Reloads { asked, absences, .. }, mut staleness) = (&mut self.reloads, Staleness::None);
-        asked.retain(|node, asked| {
-            let is_there = absences.is_present(*node) || host.session_with(*node).is_some();
-            if asked.awaited_until.take_if(|until| *until <= now || !is_there).is_some() {
-                staleness = staleness.max(asked.question.unanswered);
+        let (Reloads { pending, absences, .. }, mut staleness) = (&mut self.reloads, Staleness::None);
+        pending.retain(|node, pending| {
+            let is_reachable = absences.is_present(*node) || host.session_with(*node).is_some();
+            if pending.awaited_until.take_if(|until| *until <= now || !is_reachable).is_some() {
+                staleness = staleness.max(pending.query.staleness_without_reply);
             }
-            is_there
+            is_reachable
         });
-        self.mark_all(staleness, u64::MAX);
-        self.signals.gate.set(self.reloads.awaited().is_none().then_some(opening));
+        self.mark_all_stale(staleness, u64::MAX);
+        self.signals.gate.set(self.reloads.awaited().is_none().then_some(lease));
     }
 
-    fn follow(&mut self, Review { questions, staleness }: Review) {
-        self.mark_all(staleness, u64::MAX);
-        for question in questions {
-            self.ask(question);
+    fn apply_review(&mut self, Review { queries, staleness }: Review) {
+        self.mark_all_stale(staleness, u64::MAX);
+        for query in queries {
+            self.ask(query);
         }
     }
 
-    fn ask(&mut self, mut question: Question) {
-        let (core, node) = (&self.parts.core, question.node);
+    fn ask(&mut self, mut query: Query) {
+        let (core, node) = (&self.parts.core, query.node);
         core.keys().forget();
         if self.entities.is_empty() && !self.parts.activations.has_any_begun() {
             return;
         }
-        if question.has_arrived {
+        if query.has_arrived {
             self.parts.activations.history().arrivals.insert(node, core.host.next_epoch(0));
         }
-        // The reply to an earlier query may predate the cause of this query.
+        // Replace any earlier query, because its reply may predate the cause of this one.
         let mut until = Instant::now() + core.host.gossip().silence_min;
-        if let Some(earlier) = self.reloads.asked.remove(&node) {
-            // A node that keeps reconnecting must not keep the gate closed. After a process pause, the
-            // earlier time has passed.
+        if let Some(earlier) = self.reloads.pending.remove(&node) {
+            // Keep the earlier time limit, so that a node that keeps reconnecting cannot keep the gate
+            // closed. After a process pause, that limit has passed, and the new one applies.
             until = earlier.awaited_until.filter(|earlier| *earlier > Instant::now()).unwrap_or(until);
-            question.has_arrived |= earlier.question.has_arrived;
-            question.unanswered = question.unanswered.max(earlier.question.unanswered);
+            query.has_arrived |= earlier.query.has_arrived;
+            query.staleness_without_reply =
+                query.staleness_without_reply.max(earlier.query.staleness_without_reply);
         }
         self.reloads.count += 1;
         let (service, epoch) = (core.name.to_string(), core.host.latest_epoch());
-        let topic = Topic::Takeovers(TakeoverQuestion { service, epoch, was_absent: question.has_arrived });
-        let (asking, sender, number) =
+        let topic = Topic::Takeovers(TakeoverQuestion { service, epoch, was_absent: query.has_arrived });
+        let (request, sender, number) =
             (Arc::clone(&core.host).ask(node, topic), self.sender.clone(), self.reloads.count);
         let task = task::spawn_at(&Executor::Ambient, async move {
-            let takeovers = asking.await.answer.takeovers;
+            let takeovers = request.await.answer.takeovers;
             // Fails if the service has stopped.
             drop(sender.send(Event::Answered { node, number, takeovers }).await);
         });
         let awaited_until = (!self.entities.is_empty()).then_some(until);
-        self.reloads.asked.insert(node, Asked { question, number, awaited_until, _task: task });
+        self.reloads.pending.insert(node, PendingQuery { query, number, awaited_until, _task: task });
     }
 
     /// Handles an instance's list of takeovers. Older versions send no list.
     pub(super) fn answered(&mut self, node: NodeId, number: u64, takeovers: Option<Takeovers>) {
-        let Some(asked) = self.reloads.asked.get(&node).filter(|asked| asked.number == number) else {
+        let Some(pending) = self.reloads.pending.get(&node).filter(|pending| pending.number == number) else {
             return;
         };
-        let unanswered = asked.question.unanswered;
-        self.reloads.asked.remove(&node);
+        let staleness_without_reply = pending.query.staleness_without_reply;
+        self.reloads.pending.remove(&node);
         let Some(Takeovers { keys, forgotten }) = takeovers else {
-            return self.mark_all(unanswered, u64::MAX);
+            return self.mark_all_stale(staleness_without_reply, u64::MAX);
         };
-        self.mark_all(Staleness::Likely, forgotten);
+        self.mark_all_stale(Staleness::Likely, forgotten);
         let (core, mut entities) = (&self.parts.core, 0);
         core.host.observe_epoch(keys.values().copied().fold(forgotten, u64::max));
         for (key, until) in keys {
             if let Some(entity) = self.entities.get_mut(&*key) {
-                entities += u64::from(entity.mark(Staleness::Certain, until));
+                entities += u64::from(entity.mark_stale(Staleness::Certain, until));
             }
         }
         if entities > 0 {
@@ -171,10 +176,10 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
     }
 
     /// Marks the activations that started before the given epoch as stale.
-    fn mark_all(&mut self, staleness: Staleness, before: u64) {
+    fn mark_all_stale(&mut self, staleness: Staleness, before: u64) {
         if staleness != Staleness::None && before > 0 {
             for entity in self.entities.values_mut() {
-                entity.mark(staleness, before);
+                entity.mark_stale(staleness, before);
             }
         }
     }

@@ -18,22 +18,22 @@ struct Call {
 }
 
 /// A request from one instance to another, and its reply once there is one.
-struct Question {
+struct Request {
     by: Call,
     to: usize,
     view: View,
     is_clear: Option<bool>,
 }
 
-/// A change that a node has not received yet.
-struct News {
+/// A directory update that a node has not received yet.
+struct Update {
     to: usize,
-    about: Listed,
+    listing: Listing,
 }
 
 /// An instance in a directory.
 #[derive(Clone, Copy)]
-struct Listed {
+struct Listing {
     instance: Instance,
     /// False while its node drains.
     is_ready: bool,
@@ -42,18 +42,18 @@ struct Listed {
 }
 
 struct Mesh {
-    directories: Vec<Vec<Listed>>,
+    directories: Vec<Vec<Listing>>,
     tables: Vec<KeyTable>,
     running: Vec<Call>,
     waiting: Vec<Call>,
-    questions: Vec<Question>,
-    news: Vec<News>,
+    requests: Vec<Request>,
+    updates: Vec<Update>,
     calls: usize,
 }
 
 impl Mesh {
     fn new() -> Self {
-        let listed = |number: u8| Listed {
+        let listed = |number: u8| Listing {
             instance: Instance {
                 candidate: Candidate { node: node(number.into()), weight: 1 },
                 incarnation: 1,
@@ -64,31 +64,32 @@ impl Mesh {
         let all: Vec<_> = (0..3).map(listed).collect();
         let tables = (0..3).map(|own| KeyTable::new(instances(own, &all))).collect();
         let directories = vec![all.clone(); 3];
-        let (running, waiting, questions, news) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-        Self { directories, tables, running, waiting, questions, news, calls: 0 }
+        let (running, waiting, requests, updates) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        Self { directories, tables, running, waiting, requests, updates, calls: 0 }
     }
 
-    /// Runs one event. `what` selects the kind of event, and `which` selects its target.
-    fn step(&mut self, what: u8, at: usize, which: usize) {
-        match what % 8 {
-            0 | 1 => self.call(at, KEYS[which % KEYS.len()]),
+    /// Runs one event. `event_kind` selects the kind of event, and `target` selects its target.
+    fn step(&mut self, event_kind: u8, at: usize, target: usize) {
+        match event_kind % 8 {
+            0 | 1 => self.call(at, KEYS[target % KEYS.len()]),
             2 if !self.running.is_empty() => {
-                let ended = self.running.swap_remove(which % self.running.len());
+                let ended = self.running.swap_remove(target % self.running.len());
                 self.tables[ended.at].leave(&ended.key.into());
             }
-            3 => self.change(at, which),
-            4 if !self.news.is_empty() => {
+            3 => self.change(at, target),
+            4 if !self.updates.is_empty() => {
                 // A node's announcements arrive in order.
-                let News { to, about } = &self.news[which % self.news.len()];
-                let (to, node) = (*to, about.instance.candidate.node);
-                let is_next = |news: &News| news.to == to && news.about.instance.candidate.node == node;
-                let next = self.news.iter().position(is_next).unwrap();
-                let News { about, .. } = self.news.remove(next);
-                self.learn(to, about);
+                let Update { to, listing } = &self.updates[target % self.updates.len()];
+                let (to, node) = (*to, listing.instance.candidate.node);
+                let is_next =
+                    |updates: &Update| updates.to == to && updates.listing.instance.candidate.node == node;
+                let next = self.updates.iter().position(is_next).unwrap();
+                let Update { listing, .. } = self.updates.remove(next);
+                self.apply_update(to, listing);
             }
-            5 if !self.waiting.is_empty() => self.go_on(which % self.waiting.len()),
-            6 if !self.questions.is_empty() => self.answer(which % self.questions.len()),
-            7 if !self.questions.is_empty() => self.hear(which % self.questions.len()),
+            5 if !self.waiting.is_empty() => self.advance_claim(target % self.waiting.len()),
+            6 if !self.requests.is_empty() => self.answer(target % self.requests.len()),
+            7 if !self.requests.is_empty() => self.receive_reply(target % self.requests.len()),
             _ => {}
         }
         for key in KEYS {
@@ -104,34 +105,34 @@ impl Mesh {
         let call = Call { number: self.calls, at, key };
         match self.tables[at].enter(&key.into(), &|_| Some(SESSION)) {
             Entry::Held => self.running.push(call),
-            Entry::Waits(_) => self.waiting.push(call),
+            Entry::Pending(_) => self.waiting.push(call),
             Entry::Elsewhere(_) => {}
         }
     }
 
     /// Changes a node: toggles whether it accepts calls or its service is restarting, or changes its weight.
-    fn change(&mut self, at: usize, which: usize) {
-        let mut about = self.directories[at][at];
-        let weight = &mut about.instance.candidate.weight;
-        match which % 3 {
-            0 => about.is_ready = !about.is_ready,
-            1 => about.is_offered = !about.is_offered,
+    fn change(&mut self, at: usize, target: usize) {
+        let mut listing = self.directories[at][at];
+        let weight = &mut listing.instance.candidate.weight;
+        match target % 3 {
+            0 => listing.is_ready = !listing.is_ready,
+            1 => listing.is_offered = !listing.is_offered,
             _ => *weight = if *weight == 1 { 3 } else { 1 },
         }
-        self.learn(at, about);
-        self.news.extend((0..3).filter(|to| *to != at).map(|to| News { to, about }));
+        self.apply_update(at, listing);
+        self.updates.extend((0..3).filter(|to| *to != at).map(|to| Update { to, listing }));
     }
 
-    fn learn(&mut self, at: usize, about: Listed) {
-        let (directory, changed) = (&mut self.directories[at], about.instance.candidate.node);
+    fn apply_update(&mut self, at: usize, listing: Listing) {
+        let (directory, changed) = (&mut self.directories[at], listing.instance.candidate.node);
         for listed in directory.iter_mut().filter(|one| one.instance.candidate.node == changed) {
-            *listed = about;
+            *listed = listing;
         }
-        self.tables[at].see(instances(at, directory), &|_| true);
+        self.tables[at].update(instances(at, directory), &|_| true);
     }
 
     /// Checks whether a waiting call may start, and sends the requests that it needs.
-    fn go_on(&mut self, waiting: usize) {
+    fn advance_claim(&mut self, waiting: usize) {
         let call = self.waiting[waiting];
         match self.tables[call.at].claim(&call.key.into(), &|_| Some(SESSION)) {
             Claim::Held => self.running.push(self.waiting.remove(waiting)),
@@ -139,19 +140,19 @@ impl Mesh {
                 self.waiting.remove(waiting);
                 self.tables[call.at].leave(&call.key.into());
             }
-            Claim::Waits(others, view) => {
+            Claim::Pending(others, view) => {
                 for other in others {
                     let to = (0..3).find(|number| node(*number) == other.candidate.node).unwrap();
-                    if !self.questions.iter().any(|question| question.by == call && question.to == to) {
-                        self.questions.push(Question { by: call, to, view, is_clear: None });
+                    if !self.requests.iter().any(|request| request.by == call && request.to == to) {
+                        self.requests.push(Request { by: call, to, view, is_clear: None });
                     }
                 }
             }
         }
     }
 
-    fn answer(&mut self, question: usize) {
-        let Question { by, to, view, is_clear } = &mut self.questions[question];
+    fn answer(&mut self, request: usize) {
+        let Request { by, to, view, is_clear } = &mut self.requests[request];
         if is_clear.is_none()
             && let Release::Free { is_clear: answer } =
                 self.tables[*to].release(by.key, node(by.at), view.hash)
@@ -160,9 +161,9 @@ impl Mesh {
         }
     }
 
-    fn hear(&mut self, question: usize) {
-        let Question { by, to, view, is_clear: Some(is_clear) } = self.questions[question] else { return };
-        self.questions.remove(question);
+    fn receive_reply(&mut self, request: usize) {
+        let Request { by, to, view, is_clear: Some(is_clear) } = self.requests[request] else { return };
+        self.requests.remove(request);
         // A call that stopped waiting gets no reply.
         if self.waiting.contains(&by) {
             self.tables[by.at].yielded(&by.key.into(), node(to), is_clear.then_some(SESSION), view);
@@ -171,7 +172,7 @@ impl Mesh {
 }
 
 /// The instances according to this node's directory.
-fn instances(own: usize, directory: &[Listed]) -> Instances {
+fn instances(own: usize, directory: &[Listing]) -> Instances {
     let offered = || directory.iter().filter(|listed| listed.is_offered);
     let ready = offered().filter(|listed| listed.is_ready).map(|listed| listed.instance.candidate);
     let serves = directory[own].is_offered.then(|| node(own));
@@ -192,23 +193,23 @@ fn a_change_that_moves_no_key_does_not_scan_the_keys() {
     let owner = mesh.tables[0].owner(&key).unwrap();
     let at = (0..3).find(|number| node(*number) == owner).unwrap();
     mesh.call(at, "ada");
-    // A scan of the keys would correct this.
-    mesh.tables[at].held.get_mut(&key).unwrap().is_stray = true;
+    // Set a wrong flag, which a scan of the keys would correct.
+    mesh.tables[at].held.get_mut(&key).unwrap().is_foreign = true;
     let mut other = mesh.directories[at][(at + 1) % 3];
     other.instance.incarnation = 2;
-    mesh.learn(at, other);
-    assert!(mesh.tables[at].held[&key].is_stray);
+    mesh.apply_update(at, other);
+    assert!(mesh.tables[at].held[&key].is_foreign);
     other.instance.candidate.weight = 0;
-    mesh.learn(at, other);
-    assert!(!mesh.tables[at].held[&key].is_stray);
+    mesh.apply_update(at, other);
+    assert!(!mesh.tables[at].held[&key].is_foreign);
 }
 
 proptest! {
     #[test]
     fn a_key_is_at_one_instance_at_a_time(steps in vec(any::<[u8; 3]>(), 300)) {
         let mut mesh = Mesh::new();
-        for [what, at, which] in steps {
-            mesh.step(what, usize::from(at) % 3, which.into());
+        for [event_kind, at, target] in steps {
+            mesh.step(event_kind, usize::from(at) % 3, target.into());
         }
     }
 }
