@@ -75,17 +75,17 @@ impl Clock for ClockService {
         cx.spawn(async move {
             // With a count, the caller gets all ticks. Without one, the stream may end when the node
             // drains.
-            let ends = async {
+            let stop = async {
                 match count {
                     None => draining.await,
                     Some(_) => std::future::pending().await,
                 }
             };
-            tokio::pin!(ends);
+            tokio::pin!(stop);
             for _ in 0..count.unwrap_or(u64::MAX) {
                 tokio::select! {
                     _ = timer.tick() => {}
-                    () = &mut ends => break,
+                    () = &mut stop => break,
                     () = sender.closed() => return,
                 }
                 if sender.send(Reading::at(Timestamp::now(), &node)).await.is_err() {

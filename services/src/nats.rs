@@ -152,6 +152,6 @@ async fn serve(listener: TcpListener, shared: Arc<Shared>) {
         last_id += 1;
         ready(Some(connection::serve(Arc::clone(&shared), stream, Accepted { id: last_id, ip, share })))
     });
-    // The shares reject clients before the limit is reached.
+    // This limit is never reached, because the fair shares reject clients earlier.
     accept::serve(clients, CLIENTS_MAX, pending()).await;
 }

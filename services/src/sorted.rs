@@ -73,7 +73,8 @@ impl<K: Copy + Ord, V> Sorted<K, V> {
             None => self.chunks.push_back([(key, value)].into()),
             Some(chunk) if chunk.len() < CHUNK => chunk.insert(at, (key, value)),
             Some(chunk) => {
-                // A chunk stays full if the key comes after all of its keys.
+                // Split the full chunk in half. If the key comes after all of its keys, start a new chunk
+                // instead.
                 let half = if at == CHUNK { CHUNK } else { CHUNK / 2 };
                 let mut next = VecDeque::with_capacity(CHUNK);
                 next.extend(chunk.drain(half..));
@@ -142,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_agrees_with_a_btree_map() {
+    fn sorted_behaves_like_a_btree_map() {
         let mut rng = StdRng::seed_from_u64(1);
         let (mut sorted, mut model) = (Sorted::default(), BTreeMap::new());
         for step in 0..20_000_u32 {

@@ -50,7 +50,7 @@ pub async fn serve<C: Future<Output = ()> + Send + 'static>(
         tokio::select! {
             biased;
             () = &mut stop => break,
-            // The panic hook has already reported a panic.
+            // Ignore the result: the panic hook has already reported any panic.
             Some(_finished) = open.join_next() => {}
             connection = connections.next(), if open.len() < limit => match connection {
                 Some(connection) => drop(open.spawn(connection)),

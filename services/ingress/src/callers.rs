@@ -103,9 +103,10 @@ impl Callers {
             let [name, token] = line.split_whitespace().collect::<Vec<_>>()[..] else {
                 return Err(wrong("write a name, a space and a token"));
             };
-            let caller = proven(name.strip_prefix("client/").unwrap_or(name)).ok_or_else(|| {
-                wrong("a name has 1 to 63 of a-z, 0-9, `-`, `_` and `.`, and is not `anonymous`")
-            })?;
+            let caller =
+                authenticated_caller(name.strip_prefix("client/").unwrap_or(name)).ok_or_else(|| {
+                    wrong("a name has 1 to 63 of a-z, 0-9, `-`, `_` and `.`, and is not `anonymous`")
+                })?;
             if token.len() < TOKEN_BYTES_MIN {
                 return Err(wrong(
                     "a token has at least 16 characters; generate one with `openssl rand -hex 16`",
@@ -162,14 +163,14 @@ impl Callers {
     /// # Errors
     /// Authentication failed. An invalid token does not fall back to anonymous access.
     pub fn name(&self, certificate: Option<&PeerIdentity>, token: Option<&str>) -> Result<Named, Unnamed> {
-        let lasting = |caller: &Caller| Named { caller: caller.clone(), until: None };
+        let without_expiry = |caller: &Caller| Named { caller: caller.clone(), until: None };
         match (certificate, token) {
             (Some(peer), _) => Ok(Named { caller: peer.clone().into(), until: peer.valid_until() }),
             (None, Some(token)) => {
-                let known = self.tokens.get(&hash(token)).map(lasting);
+                let known = self.tokens.get(&hash(token)).map(without_expiry);
                 known.or_else(|| self.jwt.as_ref()?.name(token)).ok_or(Unnamed::WrongToken)
             }
-            (None, None) => self.without_proof.as_ref().map(lasting).ok_or(Unnamed::NoProof),
+            (None, None) => self.without_proof.as_ref().map(without_expiry).ok_or(Unnamed::NoProof),
         }
     }
 
@@ -192,8 +193,12 @@ impl Jwt {
         });
         let Claims { sub, exp } = claims?.claims;
         let until = Duration::try_from_secs_f64(exp).ok().and_then(|since| UNIX_EPOCH.checked_add(since));
-        // Users may choose their own subjects, and these two names are reserved for operators.
-        Some(Named { caller: proven(&sub).filter(|_| sub != "cli" && sub != "console")?, until })
+        // Reject `cli` and `console`: users may choose their own subjects, and these names are reserved for
+        // operators.
+        Some(Named {
+            caller: authenticated_caller(&sub).filter(|_| sub != "cli" && sub != "console")?,
+            until,
+        })
     }
 }
 
@@ -212,7 +217,7 @@ pub fn check_proof(node: &NodeRef, caller: &Caller, until: Option<SystemTime>) -
     }
 }
 
-fn proven(name: &str) -> Option<Caller> {
+fn authenticated_caller(name: &str) -> Option<Caller> {
     Caller::outside(name).filter(|_| name != ANONYMOUS)
 }
 

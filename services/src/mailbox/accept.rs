@@ -28,7 +28,7 @@ pub(super) struct Accepted {
 }
 
 /// Validated messages from one sender to one mailbox.
-struct Sent<'a> {
+struct Submission<'a> {
     mailbox: &'a str,
     messages: &'a [Message],
     bodies: Vec<Bytes>,
@@ -36,7 +36,7 @@ struct Sent<'a> {
 }
 
 /// The results of offering messages to a mailbox.
-struct Taken {
+struct Admission {
     /// Whether each message was a duplicate.
     results: Vec<Result<bool, MailboxError>>,
     commit: Commit,
@@ -51,18 +51,18 @@ impl Instance {
         rights: &Rights,
     ) -> Result<Accepted, MailboxError> {
         let mailbox = &message.recipient;
-        let mut sent = self.encode(mailbox, slice::from_ref(&message), rights)?;
-        let taken = match self.enter(mailbox, |state| sent.store(state, self.now(), false)).await {
+        let mut submission = self.encode(mailbox, slice::from_ref(&message), rights)?;
+        let admission = match self.enter(mailbox, |state| submission.store(state, self.now(), false)).await {
             Err(MailboxError::Away(owner)) if message.allows_second_node => {
                 self.with(|state| match state.members.second_node(mailbox) {
-                    Some(second) if second == state.name => sent.store(state, self.now(), true),
+                    Some(second) if second == state.name => submission.store(state, self.now(), true),
                     Some(second) => Err(MailboxError::Elsewhere(second.to_owned())),
                     None => Err(MailboxError::Away(owner)),
                 })
             }
-            taken => taken,
+            admission => admission,
         };
-        let Taken { mut results, commit, is_on_second_node } = taken?;
+        let Admission { mut results, commit, is_on_second_node } = admission?;
         let receipt = Receipt::of(message, self.node.name(), results.remove(0)?);
         Ok(Accepted { commit, receipt: Receipt { is_on_second_node, ..receipt } })
     }
@@ -74,9 +74,9 @@ impl Instance {
         messages: &[Message],
         rights: &Rights,
     ) -> Result<Vec<Result<bool, MailboxError>>, MailboxError> {
-        let mut sent = self.encode(mailbox, messages, rights)?;
-        let taken = self.enter(mailbox, |state| sent.store(state, self.now(), false)).await?;
-        taken.commit.wait().await.map(|_no_rows| taken.results)
+        let mut submission = self.encode(mailbox, messages, rights)?;
+        let admission = self.enter(mailbox, |state| submission.store(state, self.now(), false)).await?;
+        admission.commit.wait().await.map(|_no_rows| admission.results)
     }
 
     fn encode<'a>(
@@ -84,7 +84,7 @@ impl Instance {
         mailbox: &'a str,
         messages: &'a [Message],
         rights: &'a Rights,
-    ) -> Result<Sent<'a>, MailboxError> {
+    ) -> Result<Submission<'a>, MailboxError> {
         let stored_ms = unix_ms(&self.node);
         let bodies = messages.iter().map(|message| Body {
             unix_ms: message.signature.as_ref().map_or(stored_ms, |signature| signature.unix_ms),
@@ -97,25 +97,25 @@ impl Instance {
             )));
         }
         let capacity = messages.iter().map(|message| message.bytes() + USUAL_BYTES).sum();
-        Ok(Sent { mailbox, messages, bodies: encode_each(bodies, capacity, append), rights })
+        Ok(Submission { mailbox, messages, bodies: encode_each(bodies, capacity, append), rights })
     }
 }
 
-impl Sent<'_> {
+impl Submission<'_> {
     fn store(
         &mut self,
         state: &mut InstanceState,
         now: u64,
         is_on_second_node: bool,
-    ) -> Result<Taken, MailboxError> {
+    ) -> Result<Admission, MailboxError> {
         let Self { mailbox, messages, rights, .. } = *self;
         rights.check_send(mailbox, state.settings(mailbox))?;
         if is_on_second_node {
             state.mark_stray(mailbox);
         }
-        let (sender, usual_ttl) = (Arc::from(rights.caller.as_str()), millis(state.limits.time_to_live));
+        let (sender, default_ttl) = (Arc::from(rights.caller.as_str()), millis(state.limits.time_to_live));
         let entry = |(message, body): (&Message, &Bytes)| {
-            let ttl = message.ttl_ms.unwrap_or(usual_ttl);
+            let ttl = message.ttl_ms.unwrap_or(default_ttl);
             let due = message.delay_ms.map_or(0, |delay| now.saturating_add(delay));
             Entry {
                 sender: Arc::clone(&sender),
@@ -143,7 +143,7 @@ impl Sent<'_> {
         let results = state.accept(mailbox, arrivals.collect(), now);
         let is_synced =
             messages.iter().zip(&results).any(|(message, result)| !message.is_buffered && result.is_ok());
-        Ok(Taken { results, commit: state.commit(mailbox, [], is_synced), is_on_second_node })
+        Ok(Admission { results, commit: state.commit(mailbox, [], is_synced), is_on_second_node })
     }
 }
 

@@ -120,7 +120,7 @@ impl Instances {
         if !is_node || cx.on_behalf_of().is_some() || !self.allow(name) {
             return Err(MailboxError::Refused(format!("only the instances of {SERVICE} may call this")));
         }
-        // The directory may not have the caller yet.
+        // The caller may not be in the directory yet, so return an error that it retries.
         if self.has_caller(cx) { Ok(name) } else { Err(MailboxError::Moving) }
     }
 }
@@ -129,20 +129,20 @@ impl Gateways {
     /// Returns the client on whose behalf an instance calls this mailbox method. That method's policies also
     /// apply.
     pub(super) fn acting(&self, cx: &Context, method: &str) -> Result<Acting, MailboxError> {
-        let (node, guest) = (cx.caller().to_string(), cx.on_behalf_of());
-        if let Some(guest) = guest
+        let (node, client) = (cx.caller().to_string(), cx.on_behalf_of());
+        if let Some(client) = client
             && !any_matches(&self.trusted, &node)
             && !self.instances.has_caller(cx)
         {
             return Err(MailboxError::Refused(format!(
-                "{node} calls for {guest}, and the mailboxes of {} do not trust it to name callers; start them with \
-                 `--trust-gateway {node}`, or `MailboxService::gateways`",
+                "{node} calls for {client}, and the mailboxes of {} do not trust it to name callers; start them \
+                 with `--trust-gateway {node}`, or `MailboxService::gateways`",
                 cx.node()
             )));
         }
-        let caller = guest.map_or(node, ToString::to_string);
+        let caller = client.map_or(node, ToString::to_string);
         if cx.decide_for(SERVICE, method) != Decision::Allow {
-            let through = guest.map(|_| format!(" through {}", cx.caller())).unwrap_or_default();
+            let through = client.map(|_| format!(" through {}", cx.caller())).unwrap_or_default();
             return Err(MailboxError::Refused(format!("{caller} may not call {SERVICE}/{method}{through}")));
         }
         Ok(Acting { caller, may_receive: false })
@@ -187,14 +187,14 @@ impl Rights {
         let (caller, may_receive) = match (acting, cx.on_behalf_of()) {
             (None, None) => (cx.caller().to_string(), false),
             (Some(Acting { caller, may_receive }), None) if instances.has_caller(cx) => (caller, may_receive),
-            (None, Some(guest)) if instances.has_caller(cx) => (guest.to_string(), false),
+            (None, Some(client)) if instances.has_caller(cx) => (client.to_string(), false),
             _ => return Err(unverified(&cx.caller().to_string(), cx.node())),
         };
-        let is_given = |owners: &Owners| {
+        let grants_ownership = |owners: &Owners| {
             any_matches(&owners.callers, &caller) && any_matches(&owners.mailboxes, name.mailbox)
         };
-        let is_owner =
-            caller.split_once('/').is_some_and(|(_, own)| own == name.owner()) || owners.iter().any(is_given);
+        let is_owner = caller.split_once('/').is_some_and(|(_, own)| own == name.owner())
+            || owners.iter().any(grants_ownership);
         Ok(Self { caller, is_owner, may_receive })
     }
 

@@ -9,7 +9,7 @@ use crate::mailbox::{
     MailboxError, Seq,
     instance::Instance,
     instance_state::InstanceState,
-    mailbox_state::{MailboxState, SETTINGS, Turn},
+    mailbox_state::{MailboxState, SETTINGS, StepContext},
     names::Side,
 };
 
@@ -24,7 +24,7 @@ impl Instance {
         mailbox: &str,
         side: Side,
         check: impl Fn(&InstanceState) -> Result<(), MailboxError>,
-        step: impl Fn(&mut MailboxState, Seq, &mut Turn<'_>) -> Result<bool, MailboxError>,
+        step: impl Fn(&mut MailboxState, Seq, &mut StepContext<'_>) -> Result<bool, MailboxError>,
     ) -> Result<u64, MailboxError> {
         let (mut count, mut after, mut end, mut refusal) = (0, SETTINGS, None, None);
         loop {
@@ -33,11 +33,11 @@ impl Instance {
                     check(state)?;
                 }
                 state.check_mailbox(mailbox)?;
-                let is_last = state.step(mailbox, self.now(), |queues, turn| {
+                let is_last = state.step(mailbox, self.now(), |queues, ctx| {
                     let end = *end.get_or_insert_with(|| queues.last(side).unwrap_or(SETTINGS));
                     let slice = queues.first(side, after, SLICE, u64::MAX);
                     for seq in slice.iter().copied().take_while(|seq| *seq <= end) {
-                        match step(queues, seq, turn) {
+                        match step(queues, seq, ctx) {
                             Ok(is_changed) => (count, after) = (count + u64::from(is_changed), seq),
                             Err(why) => {
                                 refusal = Some(why);

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 pub use self::{deliveries::Deliveries, delivery::Delivery};
 use self::{
     delivery::Leases,
-    outbox::{Dispatch, Outbox, Shared},
+    outbox::{BatchResult, Dispatch, Outbox},
 };
 use crate::mailbox::{
     Acting, Assembler, Ending, Envelope, Lease, MailboxClient, MailboxError, Message, NodeReport, Receipt,
@@ -27,9 +27,9 @@ use crate::mailbox::{
 /// Time that a client tries to reach the instance that owns a mailbox before the call fails.
 const RETRY_DEADLINE: Duration = Duration::from_secs(10);
 /// The delay before the client retries.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Maximum mailboxes whose owner the client caches.
-const KNOWN_MAX: usize = 10_000;
+const CACHED_OWNERS_MAX: usize = 10_000;
 
 /// A client that sends to and receives from mailboxes. Cheap to clone; clones share their cache of owners.
 ///
@@ -46,7 +46,7 @@ pub struct Mailboxes {
 
 /// Whether a call is retried if its outcome is unknown.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Repeat {
+enum RetryPolicy {
     Always,
     IfNotExecuted,
 }
@@ -94,15 +94,15 @@ impl Mailboxes {
         }
         message.check()?;
         let outbox = self.known.lock().get(&message.recipient).filter(|_| self.acting.is_none()).cloned();
-        let way = match outbox {
+        let dispatch = match outbox {
             Some(outbox) => outbox.offer(message, &self.node),
             None => Dispatch::Alone(message, None),
         };
-        let (message, error) = match way {
+        let (message, error) = match dispatch {
             Dispatch::Alone(message, _own_call) => return Box::pin(self.send_alone(message)).await,
-            Dispatch::Together(call) => match call.wait().await {
-                Shared::Answered(result) => return result,
-                Shared::Returned(message, error) => (*message, error),
+            Dispatch::Batched(call) => match call.wait().await {
+                BatchResult::Completed(result) => return result,
+                BatchResult::CallFailed(message, error) => (*message, error),
             },
         };
         // Retry the message unbatched, so that it finds the owner and gets its own reply.
@@ -127,7 +127,7 @@ impl Mailboxes {
             let payload = Receiver::of(pieces(std::mem::take(&mut message.payload)));
             Box::pin(client.send_large(message, acting, payload).fail_fast()).await
         };
-        self.at_owner(&message.recipient, Repeat::Always, &send).await
+        self.at_owner(&message.recipient, RetryPolicy::Always, &send).await
     }
 
     /// Receives messages as they arrive. The receiver reconnects automatically when the mailbox moves or is
@@ -168,19 +168,19 @@ impl Mailboxes {
             (Leases::begin(self.clone(), &request)?, Instant::now() + wait.min(Duration::from_secs(1 << 30)));
         let mut batch = Vec::new();
         loop {
-            let left = millis(until.saturating_duration_since(Instant::now()));
-            let mut stream = leases.open(&request, Some(left)).await?;
+            let remaining_ms = millis(until.saturating_duration_since(Instant::now()));
+            let mut stream = leases.open(&request, Some(remaining_ms)).await?;
             let ended = loop {
                 match stream.next().await {
                     Ok(Some(delivery)) => batch.push(delivery),
                     ended => break ended,
                 }
             };
-            // A stream also ends when its mailbox moves.
-            if !batch.is_empty() || Instant::now() + PAUSE >= until {
+            // Retry an empty batch until the deadline, because a stream also ends when its mailbox moves.
+            if !batch.is_empty() || Instant::now() + RETRY_DELAY >= until {
                 return if batch.is_empty() { ended.map(|_none| batch) } else { Ok(batch) };
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
@@ -210,7 +210,7 @@ impl Mailboxes {
         settlements: &[Settlement],
     ) -> Result<Vec<bool>, MailboxError> {
         let settle = |client: MailboxClient| client.settle(mailbox, settlements.to_vec()).fail_fast();
-        self.at_owner(mailbox, Repeat::IfNotExecuted, settle).await
+        self.at_owner(mailbox, RetryPolicy::IfNotExecuted, settle).await
     }
 
     /// Returns the first messages of a mailbox without leasing them. Use `NAME.dead` for the dead letters.
@@ -219,7 +219,7 @@ impl Mailboxes {
     /// Same as [`receive`](Self::receive).
     pub async fn peek(&self, mailbox: &str, max: u32) -> Result<Vec<Envelope>, MailboxError> {
         let peek = |client: MailboxClient| client.peek(mailbox, max).fail_fast();
-        let mut parts = Box::pin(self.at_owner(mailbox, Repeat::Always, peek)).await?;
+        let mut parts = Box::pin(self.at_owner(mailbox, RetryPolicy::Always, peek)).await?;
         let (mut assembler, mut envelopes) = (Assembler::default(), Vec::new());
         while envelopes.len() < max as usize
             && let Some(part) = parts.recv().await?
@@ -234,7 +234,7 @@ impl Mailboxes {
     /// # Errors
     /// Same as [`receive`](Self::receive).
     pub async fn purge(&self, mailbox: &str) -> Result<u64, MailboxError> {
-        self.at_owner(mailbox, Repeat::IfNotExecuted, |client| client.purge(mailbox).fail_fast()).await
+        self.at_owner(mailbox, RetryPolicy::IfNotExecuted, |client| client.purge(mailbox).fail_fast()).await
     }
 
     /// Requeues the dead letters of a mailbox, or only those with the given id, until the mailbox is full.
@@ -244,7 +244,7 @@ impl Mailboxes {
     /// As for [`receive`](Self::receive), or the mailbox is too full to requeue any.
     pub async fn retry(&self, mailbox: &str, id: Option<&str>) -> Result<u64, MailboxError> {
         let retry = |client: MailboxClient| client.retry(mailbox, id.map(str::to_owned)).fail_fast();
-        self.at_owner(mailbox, Repeat::IfNotExecuted, retry).await
+        self.at_owner(mailbox, RetryPolicy::IfNotExecuted, retry).await
     }
 
     /// Replaces the settings of a mailbox that this node owns. Its subscriptions are active when this
@@ -254,7 +254,7 @@ impl Mailboxes {
     /// Same as [`receive`](Self::receive); or a setting is not valid.
     pub async fn configure(&self, mailbox: &str, settings: Settings) -> Result<(), MailboxError> {
         let configure = |client: MailboxClient| client.configure(mailbox, Some(settings.clone())).fail_fast();
-        self.at_owner(mailbox, Repeat::Always, configure).await.map(drop)
+        self.at_owner(mailbox, RetryPolicy::Always, configure).await.map(drop)
     }
 
     /// Returns a report on the mailboxes of every instance.
@@ -269,7 +269,7 @@ impl Mailboxes {
     async fn at_owner<T, F>(
         &self,
         mailbox: &str,
-        repeat: Repeat,
+        repeat: RetryPolicy,
         call: impl Fn(MailboxClient) -> F,
     ) -> Result<T, MailboxError>
     where
@@ -290,14 +290,14 @@ impl Mailboxes {
                 unknown = Some(error.clone());
             }
             if !self.may_try_again(mailbox, &error)
-                || (unknown.is_some() && repeat == Repeat::IfNotExecuted)
+                || (unknown.is_some() && repeat == RetryPolicy::IfNotExecuted)
                 || Instant::now() >= until
             {
                 break error;
             }
             attempts += 1;
             if attempts > 1 || !matches!(error, MailboxError::Elsewhere(_)) {
-                sleep(PAUSE).await;
+                sleep(RETRY_DELAY).await;
             }
         };
         // If an attempt may have run, report that instead of any later error.
@@ -312,7 +312,8 @@ impl Mailboxes {
                 true
             }
             MailboxError::Moving | MailboxError::Store(_) => true,
-            // This instance has just joined, and is not yet in the other instance's directory.
+            // Retry if the rejection only means that this instance has just joined, and is not yet in the
+            // owner's directory.
             MailboxError::Refused(_) if self.acting.is_some() => {
                 let (own, known) = (format!("node/{}", self.node.name()), self.known.lock());
                 known.get(mailbox).is_some_and(|asked| *error == unverified(&own, &asked.node))
@@ -333,7 +334,7 @@ impl Mailboxes {
 
     fn remember(&self, mailbox: &str, node: &str) -> MailboxClient {
         let mut known = self.known.lock();
-        if known.len() >= KNOWN_MAX {
+        if known.len() >= CACHED_OWNERS_MAX {
             known.clear();
         }
         let client = self.any.at(node);
@@ -352,7 +353,7 @@ impl Mailboxes {
             {
                 return Ok(known.client.clone());
             }
-            // With all members alive, this is the owner.
+            // Guess the highest-ranked instance, which is the owner if all members are alive.
             if let Some(record) = live.iter().max_by_key(|record| rank(mailbox, &record.name)) {
                 return Ok(self.remember(mailbox, &record.name));
             }

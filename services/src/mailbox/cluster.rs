@@ -10,7 +10,7 @@ use crate::mailbox::{
     MailboxError, Meeting, Standing, StoreError,
     instance::Instance,
     instance_state::{InstancePhase, InstanceState, MEMBERS},
-    members::Place,
+    members::Location,
 };
 
 /// How often an idle instance checks for membership or handover work.
@@ -20,7 +20,7 @@ pub(super) const POLL_DELAY: Duration = Duration::from_millis(10);
 /// How often an instance lists its mailboxes in a shared store while the directory is unchanged.
 const LIST_EVERY: Duration = Duration::from_secs(10);
 /// Timeout for a membership exchange with another instance.
-pub(super) const MEETING_MAX: Duration = Duration::from_secs(2);
+pub(super) const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum concurrent mailbox handovers, and maximum concurrent membership exchanges.
 const MOVES_MAX: usize = 16;
 
@@ -36,11 +36,11 @@ impl Instance {
                     self.with(|state| state.members.restarted(&after.name));
                 }
             }
-            self.see_directory();
+            self.refresh_peers();
         }
     }
 
-    fn see_directory(&self) {
+    fn refresh_peers(&self) {
         let snapshot = self.node.directory().snapshot();
         let others =
             || snapshot.nodes().filter(|record| self.instances.has(record) && record.id != self.node.id());
@@ -48,14 +48,14 @@ impl Instance {
             others().filter(|record| record.state == NodeState::Ready).map(|record| record.name.clone());
         let present = others().map(|record| record.name.clone()).collect();
         self.with(|state| {
-            state.members.see(live.collect(), present);
+            state.members.update_peers(live.collect(), present);
             state.wake_receivers();
         });
         self.changed.notify_waiters();
     }
 
     /// Participates in the cluster until the node drains.
-    pub(super) async fn take_part(
+    pub(super) async fn participate(
         self: &Arc<Self>,
         draining: impl Future<Output = ()>,
     ) -> Result<(), StoreError> {
@@ -64,7 +64,7 @@ impl Instance {
             if !is_alone {
                 self.node.knows_mesh().await;
             }
-            self.see_directory();
+            self.refresh_peers();
             if is_shared { self.share_store().await } else { self.serve().await }
         };
         tokio::select! {
@@ -103,9 +103,10 @@ impl Instance {
         loop {
             let changed = pin!(self.changed.notified());
             self.with(|state| {
-                let is_elsewhere = |name: &&Arc<str>| matches!(state.place(name), Ok(Place::Elsewhere(_)));
+                let is_elsewhere =
+                    |name: &&Arc<str>| matches!(state.locate(name), Ok(Location::Elsewhere(_)));
                 for mailbox in state.mailboxes.keys().filter(is_elsewhere).cloned().collect::<Vec<_>>() {
-                    state.step(&mailbox, self.now(), |queues, turn| queues.release_all(turn));
+                    state.step(&mailbox, self.now(), |queues, ctx| queues.release_all(ctx));
                     state.unload(&mailbox);
                 }
             });
@@ -114,7 +115,7 @@ impl Instance {
                 Err(why) => return why,
             };
             for mailbox in stored {
-                if self.with(|state| state.place(&mailbox)) == Ok(Place::Load)
+                if self.with(|state| state.locate(&mailbox)) == Ok(Location::Load)
                     && self.load(&mailbox).await.is_err()
                 {
                     break;
@@ -130,7 +131,7 @@ impl Instance {
             let mut was_lost = false;
             loop {
                 let changed = pin!(self.changed.notified());
-                self.meet_all().await;
+                self.exchange_membership().await;
                 let is_lost = self.with(|state| state.has_lost_store());
                 if is_lost && !was_lost {
                     self.report_lost_store();
@@ -138,7 +139,8 @@ impl Instance {
                 was_lost = is_lost;
                 let has_joined = self.with(|state| {
                     let standing = state.members.own_standing();
-                    // An instance that was stopped while leaving still has messages.
+                    // An instance that was stopped while leaving rejoins at once, because it still has
+                    // messages.
                     let joins = standing == Some(Standing::Leaving)
                         || (standing != Some(Standing::Serving) && state.members.may_join());
                     let joins = joins && !state.has_lost_store();
@@ -148,7 +150,7 @@ impl Instance {
                     joins
                 });
                 if has_joined {
-                    self.meet_all().await;
+                    self.exchange_membership().await;
                 }
                 if has_joined || self.with(|state| state.phase == InstancePhase::Starting) {
                     self.enter_phase(InstancePhase::Serving);
@@ -172,13 +174,14 @@ impl Instance {
         }
     }
 
-    /// Hands over the mailboxes owned by other live members. Returns whether any moved.
+    /// Hands over stray mailboxes, which are held here but owned by another live member. Returns whether any
+    /// moved.
     pub(super) async fn move_strays(&self) -> bool {
         let strays: BTreeSet<_> = self.with(|state| {
             if state.has_lost_store() {
                 return BTreeSet::new();
             }
-            state.remove_spent_marks();
+            state.remove_obsolete_marks();
             let stray = |mailbox: &str| {
                 let owner = state.members.owner(mailbox)?;
                 (owner != state.name && state.members.is_live(owner))
@@ -202,8 +205,8 @@ impl Instance {
         has_moved
     }
 
-    pub(super) async fn meet_all(&self) {
-        let peers = stream::iter(self.with(|state| state.members.to_meet(&state.kept())));
+    pub(super) async fn exchange_membership(&self) {
+        let peers = stream::iter(self.with(|state| state.members.peers_to_update(&state.kept())));
         let meet = |peer: String| async move {
             match self.meet(&peer).await {
                 Ok(()) => {}
@@ -219,14 +222,14 @@ impl Instance {
     }
 
     async fn meet(&self, peer: &str) -> Result<(), MailboxError> {
-        let own = self.statement(peer).await?;
-        let theirs = self.client.at(peer).meet(own.clone()).timeout(MEETING_MAX).fail_fast().await?;
-        self.with(|state| state.members.told(peer, own));
-        self.hear(peer, &theirs)
+        let own = self.report_for(peer).await?;
+        let theirs = self.client.at(peer).meet(own.clone()).timeout(EXCHANGE_TIMEOUT).fail_fast().await?;
+        self.with(|state| state.members.record_sent(peer, own));
+        self.apply_report(peer, &theirs)
     }
 
     /// Returns the membership state to send to a peer, once that state is on disk.
-    pub(super) async fn statement(&self, peer: &str) -> Result<Meeting, MailboxError> {
+    pub(super) async fn report_for(&self, peer: &str) -> Result<Meeting, MailboxError> {
         let (meeting, commit) = self.with(|state| {
             let mut meeting = state.members.meeting(peer, state.held());
             meeting.kept = state.kept();
@@ -236,16 +239,16 @@ impl Instance {
     }
 
     /// Applies a peer's membership state.
-    pub(super) fn hear(&self, peer: &str, meeting: &Meeting) -> Result<(), MailboxError> {
-        let is_news = self.with(|state| {
+    pub(super) fn apply_report(&self, peer: &str, meeting: &Meeting) -> Result<(), MailboxError> {
+        let has_changed = self.with(|state| {
             let before = (state.members.stored.clone(), state.members.is_lost(peer));
-            state.learn(meeting)?;
-            if state.change_members(|members| members.hear(peer, meeting)) {
-                state.end_taking_all(peer);
+            state.merge_members(meeting)?;
+            if state.change_members(|members| members.apply_report(peer, meeting)) {
+                state.finish_transfers_from(peer);
             }
             Ok::<_, MailboxError>(state.members.stored != before.0 || state.members.is_lost(peer) != before.1)
         });
-        if is_news? {
+        if has_changed? {
             self.changed.notify_waiters();
         }
         Ok(())

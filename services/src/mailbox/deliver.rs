@@ -15,29 +15,29 @@ use crate::mailbox::{
     entry::envelope,
     instance::Instance,
     instance_state::Commit,
-    mailbox_state::{MailboxState, ReceiveParams, SETTINGS, Turn},
+    mailbox_state::{MailboxState, ReceiveParams, SETTINGS, StepContext},
     names::Name,
 };
 
 /// How long a fetch may wait for its first message. The client then polls again.
 const WAIT_MAX: Duration = Duration::from_secs(60 * 60);
-/// The number of parts buffered between the store and a stream.
+/// The number of stream items ([`Part`]) buffered between the store and a receiver.
 const PARTS: usize = 32;
 /// How many messages and bytes `peek` reads at a time.
 const PEEKED_MESSAGES: usize = 256;
 const PEEKED_BYTES: u64 = 4 << 20;
 
-/// A receiver. Dropping it closes the receiver.
-struct Receiving {
+/// A guard for one `receive` or `fetch` call. Dropping it closes the receiver.
+struct ReceiverGuard {
     instance: Arc<Instance>,
     mailbox: String,
     rights: Rights,
-    asked: ReceiveParams,
+    params: ReceiveParams,
 }
 
 /// The next step for a receiver.
-enum Round {
-    /// These messages, once their attempts are on disk.
+enum NextStep {
+    /// Deliver these messages, once their attempts are on disk.
     Leased(Vec<Lease>, Commit),
     Nothing(OwnedNotified),
     Closed,
@@ -64,8 +64,9 @@ pub(super) async fn begin(
             "the receiver {receiver} is in use; choose a random number"
         )));
     }
-    let asked = ReceiveParams { receiver, side, prefetch: request.prefetch, lease_ms: request.lease_ms };
-    let receiving = Receiving { instance: Arc::clone(instance), mailbox: mailbox.to_owned(), rights, asked };
+    let params = ReceiveParams { receiver, side, prefetch: request.prefetch, lease_ms: request.lease_ms };
+    let receiving =
+        ReceiverGuard { instance: Arc::clone(instance), mailbox: mailbox.to_owned(), rights, params };
     let (out, parts) = qmesh::stream(PARTS);
     let (draining, until) = (cx.draining(), wait.map(|wait| Instant::now() + wait.min(WAIT_MAX)));
     cx.spawn(async move {
@@ -83,7 +84,7 @@ fn end(out: Sender<Part>, result: Result<(), MailboxError>) {
     }
 }
 
-impl Receiving {
+impl ReceiverGuard {
     async fn deliver(
         &self,
         out: &Sender<Part>,
@@ -92,14 +93,14 @@ impl Receiving {
     ) -> Result<(), MailboxError> {
         let mut draining = std::pin::pin!(draining);
         let mut count = 0;
-        while until.is_none() || count < self.asked.prefetch as usize {
+        while until.is_none() || count < self.params.prefetch as usize {
             match self.lease(count, until.is_some()).await {
-                Ok(Round::Leased(leases, commit)) => {
-                    count += self.hand_out(&leases, commit.wait().await?, out).await;
-                    // A batch takes what is ready now.
+                Ok(NextStep::Leased(leases, commit)) => {
+                    count += self.send_leased(&leases, commit.wait().await?, out).await;
+                    // Once a batch has a message, stop waiting and add only the messages that are ready.
                     until = until.map(|until| if count > 0 { Instant::now() } else { until });
                 }
-                Ok(Round::Nothing(changed)) => tokio::select! {
+                Ok(NextStep::Nothing(changed)) => tokio::select! {
                     biased;
                     () = &mut draining => break,
                     () = out.closed() => break,
@@ -107,7 +108,7 @@ impl Receiving {
                     () = changed => continue,
                 },
                 // The receiver's next call returns the new owner or the rejection.
-                Ok(Round::Closed) | Err(_) => break,
+                Ok(NextStep::Closed) | Err(_) => break,
             }
             if out.is_closed() || (&mut draining).now_or_never().is_some() {
                 break;
@@ -116,27 +117,27 @@ impl Receiving {
         Ok(())
     }
 
-    async fn lease(&self, count: usize, is_batch: bool) -> Result<Round, MailboxError> {
+    async fn lease(&self, count: usize, is_batch: bool) -> Result<NextStep, MailboxError> {
         let mailbox = &self.mailbox;
         self.instance
             .enter(mailbox, |state| {
-                let round = state.look(mailbox, self.instance.now(), |queues, turn| {
+                let maybe_leases = state.step_quietly(mailbox, self.instance.now(), |queues, ctx| {
                     self.rights.check_receive(mailbox, &queues.settings)?;
                     let most = if is_batch {
-                        (self.asked.prefetch as usize).saturating_sub(count)
+                        (self.params.prefetch as usize).saturating_sub(count)
                     } else {
                         usize::MAX
                     };
-                    Ok::<_, MailboxError>(queues.lease(self.asked, most, turn))
+                    Ok::<_, MailboxError>(queues.lease(self.params, most, ctx))
                 })?;
-                Ok(match round {
-                    None => Round::Closed,
+                Ok(match maybe_leases {
+                    None => NextStep::Closed,
                     Some(leases) if leases.is_empty() => {
-                        Round::Nothing(Arc::clone(&state.mailboxes[&**mailbox].changed).notified_owned())
+                        NextStep::Nothing(Arc::clone(&state.mailboxes[&**mailbox].changed).notified_owned())
                     }
                     Some(leases) => {
                         let commit = state.commit(mailbox, leases.iter().map(|lease| lease.seq), true);
-                        Round::Leased(leases, commit)
+                        NextStep::Leased(leases, commit)
                     }
                 })
             })
@@ -145,29 +146,29 @@ impl Receiving {
 
     /// Sends messages to the receiver, and releases any that it does not accept. Returns the number of
     /// undamaged messages.
-    async fn hand_out(&self, leases: &[Lease], rows: Vec<Option<Row>>, out: &Sender<Part>) -> usize {
-        let mut sound = 0;
+    async fn send_leased(&self, leases: &[Lease], rows: Vec<Option<Row>>, out: &Sender<Part>) -> usize {
+        let mut intact = 0;
         for (lease, row) in leases.iter().zip(rows) {
             let Some(row) = row else {
-                self.step(|queues, turn| {
-                    if queues.settle(&Settlement { lease: *lease, ending: Ending::Renew }, turn) {
-                        queues.set_aside(lease.seq, &StoreError::new("its row is missing"), turn);
+                self.step(|queues, ctx| {
+                    if queues.settle(&Settlement { lease: *lease, ending: Ending::Renew }, ctx) {
+                        queues.quarantine(lease.seq, &StoreError::new("its row is missing"), ctx);
                     }
                 });
                 continue;
             };
             let Some(envelope) = self.instance.read(&self.mailbox, &row) else { continue };
-            sound += 1;
+            intact += 1;
             if !send(Leased { envelope, lease: Some(*lease) }, out).await {
                 let release = Settlement { lease: *lease, ending: Ending::Release };
-                self.step(|queues, turn| queues.settle(&release, turn));
+                self.step(|queues, ctx| queues.settle(&release, ctx));
             }
         }
-        sound
+        intact
     }
 
     /// Runs a state transition on the mailbox, if it is still in memory.
-    fn step<T>(&self, step: impl FnOnce(&mut MailboxState, &mut Turn<'_>) -> T) {
+    fn step<T>(&self, step: impl FnOnce(&mut MailboxState, &mut StepContext<'_>) -> T) {
         self.instance.with(|state| {
             if state.mailboxes.contains_key(&*self.mailbox) {
                 state.step(&self.mailbox, self.instance.now(), step);
@@ -182,7 +183,7 @@ impl Instance {
         envelope(mailbox, row).unwrap_or_else(|why| {
             self.with(|state| {
                 if state.mailboxes.contains_key(mailbox) {
-                    state.step(mailbox, self.now(), |queues, turn| queues.set_aside(row.seq, &why, turn));
+                    state.step(mailbox, self.now(), |queues, ctx| queues.quarantine(row.seq, &why, ctx));
                 }
             });
             None
@@ -211,22 +212,22 @@ pub(super) async fn peek(
     let mut rows = peek_after(instance, &rights, &name, SETTINGS, max as usize).await?;
     let (instance, (out, parts)) = (Arc::clone(instance), qmesh::stream(PARTS));
     cx.spawn(async move {
-        let mut left = max as usize;
-        let shown = async {
+        let mut remaining = max as usize;
+        let streamed = async {
             while let Some(last) = rows.iter().flatten().last().map(|row| row.seq) {
-                left = left.saturating_sub(rows.len());
+                remaining = remaining.saturating_sub(rows.len());
                 let mailbox = Name::parse(&name)?.mailbox;
                 for envelope in rows.into_iter().flatten().filter_map(|row| instance.read(mailbox, &row)) {
                     if !send(Leased { envelope, lease: None }, &out).await {
                         return Ok(());
                     }
                 }
-                rows = peek_after(&instance, &rights, &name, last, left).await?;
+                rows = peek_after(&instance, &rights, &name, last, remaining).await?;
             }
             Ok(())
         };
-        let shown = shown.await;
-        end(out, shown);
+        let streamed = streamed.await;
+        end(out, streamed);
     });
     Ok(parts)
 }
@@ -248,10 +249,10 @@ async fn peek_after(
     commit.await?.wait().await
 }
 
-// === impl Receiving ===
+// === impl ReceiverGuard ===
 
-impl Drop for Receiving {
+impl Drop for ReceiverGuard {
     fn drop(&mut self) {
-        self.step(|queues, _| queues.close(self.asked.receiver));
+        self.step(|queues, _| queues.close(self.params.receiver));
     }
 }

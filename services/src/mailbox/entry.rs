@@ -138,7 +138,8 @@ pub(super) fn encode_each<T>(
     lengths.into_iter().map(|length| all.split_to(length)).collect()
 }
 
-/// Whether a row, with its body, passes its checks. Rows whose `at` is 0 are settings, or other records without a body.
+/// Whether a row and its body pass their checks. Rows whose `at` is 0 are settings, or other records without
+/// a body.
 pub(crate) fn is_sound(row: &Row) -> bool {
     if row.seq.at == 0 { unseal::<IgnoredAny>(&row.entry).is_ok() } else { envelope("", row).is_ok() }
 }
@@ -188,7 +189,7 @@ mod tests {
             alone: true,
         };
         let fullest = Entry { damaged: true, ..entry.clone() };
-        assert_eq!(decode::<Entry>(&seal(&fullest)), Ok(fullest), "a reader that knows no checksum reads it");
+        assert_eq!(decode::<Entry>(&seal(&fullest)), Ok(fullest), "an older reader ignores the checksum");
         let (sealed, seq) = (seal(&entry), Seq { at: 1, origin: 0 });
         let whole = [&sealed[..], &body].concat();
         for bit in 0..whole.len() * 8 {

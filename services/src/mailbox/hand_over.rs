@@ -37,16 +37,16 @@ impl Instance {
                 }
                 let (mut list, mut moved) = (state.members.list(), Vec::new());
                 if state.has_rows(mailbox) {
-                    list.is_whole = state.begin_to_give(mailbox, owner);
-                    moved = state.step(mailbox, self.now(), |queues, turn| {
-                        queues.release_all(turn);
+                    list.is_whole = state.begin_transfer_out(mailbox, owner);
+                    moved = state.step(mailbox, self.now(), |queues, ctx| {
+                        queues.release_all(ctx);
                         queues.next_to_move()
                     });
                 } else {
                     list.is_whole = state.marks.is_split_with(mailbox, owner);
                 }
-                let has_news = state.marks.has(mailbox);
-                Ok((has_news.then_some(list), moved.clone(), state.commit(mailbox, moved, true)))
+                let is_marked = state.marks.has(mailbox);
+                Ok((is_marked.then_some(list), moved.clone(), state.commit(mailbox, moved, true)))
             })?;
             let rows: Vec<_> = commit.wait().await?.into_iter().flatten().collect();
             let Some(list) = list else { return Ok(()) };
@@ -56,7 +56,7 @@ impl Instance {
                 if let Err(error) = self.client.at(owner).take(list, mailbox, rows).fail_fast().await {
                     let error = MailboxError::from(error);
                     if is_first && error.outcome() != Outcome::Unknown {
-                        self.with(|state| state.cancel_giving(mailbox, owner));
+                        self.with(|state| state.cancel_transfer_out(mailbox, owner));
                     }
                     return Err(error);
                 }
@@ -68,7 +68,7 @@ impl Instance {
                     return;
                 }
                 if !moved.is_empty() {
-                    state.step(mailbox, self.now(), |queues, turn| queues.moved(&moved, turn));
+                    state.step(mailbox, self.now(), |queues, ctx| queues.moved(&moved, ctx));
                 } else if !state.has_rows(mailbox) {
                     state.unmark(mailbox);
                 }
@@ -91,17 +91,18 @@ impl Instance {
         let rows = decode::<Vec<Row>>(&join(rows, ROWS_BYTES_MAX).await?);
         let rows = rows.map_err(|why| MailboxError::Invalid(why.to_string()))?;
         let commit = self.with(|state| {
-            state.learn(list)?;
+            state.merge_members(list)?;
             state.check_store()?;
             if state.members.owner(mailbox) != Some(&state.name) {
                 return Err(MailboxError::Moving);
             }
             state.members.note_rows(holder, list, mailbox, !rows.is_empty());
             if rows.is_empty() {
-                state.end_taking(mailbox, holder, list.is_whole);
+                state.finish_transfer_in(mailbox, holder, list.is_whole);
             } else {
-                // If the holder crashes before it has deleted the rows, it sends them again.
-                state.begin_to_take(mailbox, holder, list.is_whole);
+                // Importing is idempotent, because the holder resends the rows if it crashes before it has
+                // deleted them.
+                state.begin_transfer_in(mailbox, holder, list.is_whole);
                 state.import(mailbox, rows, self.now())?;
             }
             Ok(state.commit(mailbox, [], true))
@@ -118,7 +119,7 @@ impl InstanceState {
     }
 
     /// Merges another instance's member list.
-    pub(super) fn learn(&mut self, list: &Meeting) -> Result<(), MailboxError> {
+    pub(super) fn merge_members(&mut self, list: &Meeting) -> Result<(), MailboxError> {
         if self.is_shared {
             return Err(MailboxError::Invalid(format!(
                 "{} has a shared store; all instances need the same kind",

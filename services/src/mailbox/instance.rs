@@ -22,8 +22,8 @@ use crate::{
         access::Instances,
         instance_state::{InstancePhase, InstanceState, MEMBERS},
         limits::millis,
-        members::Place,
-        store_record::Remembered,
+        members::Location,
+        store_record::LastStore,
     },
     rate::RATE_PERIOD,
 };
@@ -62,7 +62,7 @@ impl Instance {
         shared: SharedStore,
         limits: Limits,
         instances: Instances,
-        remembered: &Remembered,
+        last_store: &LastStore,
     ) -> Result<Self, StoreError> {
         let mut store = shared.lock().await;
         store.open(node.folder()).await?;
@@ -79,7 +79,7 @@ impl Instance {
             warned_of_stores: Once::new(),
             node,
         };
-        Box::pin(instance.recover(&mut **store, remembered)).await?;
+        Box::pin(instance.recover(&mut **store, last_store)).await?;
         Ok(instance)
     }
 
@@ -142,7 +142,7 @@ impl Instance {
             state.take_work()
         };
         work.batch.is_synced |= is_synced;
-        let mut applied = self.watched(store.apply(std::mem::take(&mut work.batch))).await;
+        let mut applied = self.timed(store.apply(std::mem::take(&mut work.batch))).await;
         self.state.lock().finish_work(work, &mut applied);
         applied.map(drop)
     }
@@ -152,7 +152,7 @@ impl Instance {
         let mut store = self.store.lock().await;
         self.with(|state| {
             for mailbox in state.mailboxes.keys().cloned().collect::<Vec<_>>() {
-                state.step(&mailbox, self.now(), |queues, turn| queues.release_all(turn));
+                state.step(&mailbox, self.now(), |queues, ctx| queues.release_all(ctx));
             }
         });
         self.flush(&mut **store, true).await?;
@@ -162,7 +162,7 @@ impl Instance {
 
     /// The names of all mailboxes in the store.
     pub(super) async fn stored_mailboxes(&self) -> Result<Vec<String>, StoreError> {
-        self.watched(self.store.lock().await.mailboxes()).await
+        self.timed(self.store.lock().await.mailboxes()).await
     }
 
     /// Stops the instance after a store failure.
@@ -172,7 +172,7 @@ impl Instance {
     }
 
     /// Awaits a store operation, tracking its duration for reports.
-    pub(super) async fn watched<T>(&self, operation: impl Future<Output = T>) -> T {
+    pub(super) async fn timed<T>(&self, operation: impl Future<Output = T>) -> T {
         *self.store_busy_since.lock() = Some(Instant::now());
         let result = operation.await;
         *self.store_busy_since.lock() = None;
@@ -195,22 +195,22 @@ impl Instance {
             // Create this before checking the state, so that a change in between is not missed.
             let changed = pin!(self.changed.notified());
             let mut result = None;
-            let place = self.with(|state| {
-                let place = state.place(mailbox)?;
-                result = work.take_if(|_| place == Place::Here).map(|work| work(state));
-                Ok::<_, MailboxError>(place)
+            let location = self.with(|state| {
+                let location = state.locate(mailbox)?;
+                result = work.take_if(|_| location == Location::Here).map(|work| work(state));
+                Ok::<_, MailboxError>(location)
             })?;
             if let Some(result) = result {
                 return result;
             }
             let until = *until.get_or_insert_with(|| Instant::now() + ARRIVAL_MAX);
             let arrival = Box::pin(async {
-                match place {
-                    Place::Elsewhere(node) => return Err(MailboxError::Elsewhere(node)),
-                    Place::Away(node) => return Err(MailboxError::Away(node)),
-                    Place::Load => self.load(mailbox).await?,
-                    Place::Claim(holder) => self.claim(&holder, mailbox).await,
-                    Place::Here | Place::Wait => changed.await,
+                match location {
+                    Location::Elsewhere(node) => return Err(MailboxError::Elsewhere(node)),
+                    Location::Away(node) => return Err(MailboxError::Away(node)),
+                    Location::Load => self.load(mailbox).await?,
+                    Location::Claim(holder) => self.claim(&holder, mailbox).await,
+                    Location::Here | Location::Wait => changed.await,
                 }
                 Ok(())
             });
@@ -221,7 +221,7 @@ impl Instance {
     /// Asks another instance to hand a mailbox over.
     async fn claim(&self, holder: &str, mailbox: &str) {
         let claimed = async {
-            // A version must be on disk before other instances see it.
+            // Sync the member list first: an entry's version must be on disk before other instances see it.
             let (list, commit) = self.with(|state| (state.members.list(), state.commit(MEMBERS, [], true)));
             commit.wait().await?;
             self.client.at(holder).claim(list.clone(), mailbox).fail_fast().await?;
@@ -230,7 +230,7 @@ impl Instance {
         match claimed.await {
             Ok(list) => self.with(|state| {
                 state.members.note_rows(holder, &list, mailbox, false);
-                state.end_taking(mailbox, holder, false);
+                state.finish_transfer_in(mailbox, holder, false);
             }),
             Err(error) => {
                 tracing::debug!(target: "qmesh::mailbox", mailbox, holder, %error, "the mailbox was not handed over");

@@ -12,13 +12,14 @@ use tokio::sync::oneshot;
 use crate::mailbox::{
     Applied, Batch, Change, Limits, MailboxError, Row, RowKey, Seq, Settings, Standing, StoreError,
     entry::seal,
-    mailbox_state::{Arrival, Counts, MailboxState, SETTINGS, Turn},
-    members::{Members, Place, Stored, rank},
+    mailbox_state::{Arrival, Counts, MailboxState, SETTINGS, StepContext},
+    members::{Location, Members, StoredMembers, rank},
     partial::Marks,
     store_record::StoreRecord,
 };
 
-/// The mailbox whose rows are the list of members and the [`Marks`]. No message can have this recipient.
+/// The reserved mailbox that stores the member list and the [`Marks`] of partially held mailboxes. No message
+/// can have this recipient.
 pub(super) const MEMBERS: &str = "";
 /// Maximum bytes waiting to be written to the store. Further sends are *not executed: full*.
 const UNSTORED_BYTES_MAX: u64 = 256 << 20;
@@ -43,7 +44,7 @@ pub(super) struct InstanceState {
     /// Timer deadlines. Each mailbox with a timer has one entry, no later than its next timer.
     timers: BTreeSet<(u64, Arc<str>)>,
     scheduled: BTreeMap<Arc<str>, u64>,
-    /// The rows of all mailboxes.
+    /// The total number of rows in all mailboxes.
     rows: usize,
     last_at: u64,
     pub(super) counts: Counts,
@@ -91,7 +92,7 @@ impl InstanceState {
             limits,
             is_shared,
             phase: InstancePhase::Starting,
-            members: Members::new(name, None, Stored::default()),
+            members: Members::new(name, None, StoredMembers::default()),
             marks: Marks::default(),
             store: None,
             has_lost_database: false,
@@ -109,20 +110,20 @@ impl InstanceState {
     }
 
     /// Returns where a mailbox is, or the step needed before this instance can serve it.
-    pub(super) fn place(&self, mailbox: &str) -> Result<Place, MailboxError> {
+    pub(super) fn locate(&self, mailbox: &str) -> Result<Location, MailboxError> {
         match &self.phase {
-            // The call has changed nothing, regardless of why the instance stopped.
+            // Report `Moving` regardless of why the instance stopped, because the call has changed nothing.
             InstancePhase::Ended(_) => Err(MailboxError::Moving),
-            InstancePhase::Starting => Ok(Place::Wait),
+            InstancePhase::Starting => Ok(Location::Wait),
             InstancePhase::Serving | InstancePhase::Stopping if !self.is_shared => {
-                Ok(self.place_among_members(mailbox))
+                Ok(self.locate_among_members(mailbox))
             }
             phase => Ok(match self.members.live_owner(mailbox, *phase == InstancePhase::Stopping) {
-                Some(owner) if owner != self.name => Place::Elsewhere(owner.to_owned()),
-                _ if self.has_lost_database => Place::Away(self.name.clone()),
-                _ if self.loading.contains_key(mailbox) => Place::Wait,
-                _ if self.mailboxes.contains_key(mailbox) => Place::Here,
-                _ => Place::Load,
+                Some(owner) if owner != self.name => Location::Elsewhere(owner.to_owned()),
+                _ if self.has_lost_database => Location::Away(self.name.clone()),
+                _ if self.loading.contains_key(mailbox) => Location::Wait,
+                _ if self.mailboxes.contains_key(mailbox) => Location::Here,
+                _ => Location::Load,
             }),
         }
     }
@@ -151,10 +152,10 @@ impl InstanceState {
         &mut self,
         mailbox: &str,
         now: u64,
-        step: impl FnOnce(&mut MailboxState, &mut Turn<'_>) -> T,
+        step: impl FnOnce(&mut MailboxState, &mut StepContext<'_>) -> T,
     ) -> T {
-        self.look(mailbox, now, |queues, turn| {
-            let result = step(queues, turn);
+        self.step_quietly(mailbox, now, |queues, ctx| {
+            let result = step(queues, ctx);
             queues.wake_if_ready();
             result
         })
@@ -162,25 +163,25 @@ impl InstanceState {
 
     /// Like [`step`](Self::step), but wakes receivers only if a row changed. Otherwise receivers that find no
     /// message would wake each other forever.
-    pub(super) fn look<T>(
+    pub(super) fn step_quietly<T>(
         &mut self,
         mailbox: &str,
         now: u64,
-        step: impl FnOnce(&mut MailboxState, &mut Turn<'_>) -> T,
+        step: impl FnOnce(&mut MailboxState, &mut StepContext<'_>) -> T,
     ) -> T {
         if !self.mailboxes.contains_key(mailbox) {
             let name = Arc::<str>::from(mailbox);
             self.mailboxes.insert(Arc::clone(&name), MailboxState::new(name));
         }
-        let queues = self.mailboxes.get_mut(mailbox).expect("it was just made");
+        let queues = self.mailboxes.get_mut(mailbox).expect("the mailbox was just inserted");
         let (rows, changes) = (queues.rows(), self.next.batch.changes.len());
-        let mut turn = Turn {
+        let mut ctx = StepContext {
             now,
             limits: &self.limits,
             changes: &mut self.next.batch.changes,
             counts: &mut self.counts,
         };
-        let result = step(queues, &mut turn);
+        let result = step(queues, &mut ctx);
         self.rows = self.rows + queues.rows() - rows;
         if let Some(at) = queues.next_timer()
             && self.scheduled.get(mailbox).is_none_or(|known| at < *known)
@@ -209,17 +210,17 @@ impl InstanceState {
         self.last_at = first + count as u64 - 1;
         let [origin @ .., _, _, _, _] = rank("", &self.name).to_be_bytes();
         let seqs = (first..).map(|at| Seq { at, origin: u32::from_be_bytes(origin) });
-        let mut room = self.check_mailbox(mailbox).and_then(|()| self.check_room(bytes));
+        let mut capacity = self.check_mailbox(mailbox).and_then(|()| self.check_capacity(bytes));
         let mut rows_left = self.limits.rows.saturating_sub(self.rows);
-        let no_rows = (rows_left < count).then(|| self.no_rows());
-        let results = match &room {
+        let row_limit_error = (rows_left < count).then(|| self.row_limit_error());
+        let results = match &capacity {
             Err(full) if !self.mailboxes.contains_key(mailbox) => vec![Err(full.clone()); count],
-            _ => self.step(mailbox, now, |queues, turn| {
+            _ => self.step(mailbox, now, |queues, ctx| {
                 let accept = |(seq, arrival)| {
-                    if let Some(full) = no_rows.as_ref().filter(|_| rows_left == 0) {
-                        room = Err(full.clone());
+                    if let Some(full) = row_limit_error.as_ref().filter(|_| rows_left == 0) {
+                        capacity = Err(full.clone());
                     }
-                    let result = queues.accept(seq, arrival, &room, turn);
+                    let result = queues.accept(seq, arrival, &capacity, ctx);
                     rows_left -= usize::from(result == Ok(false));
                     result
                 };
@@ -228,15 +229,15 @@ impl InstanceState {
         };
         self.counts.refused += results.iter().filter(|result| result.is_err()).count() as u64;
         if results.contains(&Ok(false)) {
-            // The bodies share one buffer.
+            // Count the bytes of all bodies, even rejected ones, because they share one buffer.
             self.add_bytes(bytes);
         }
         results
     }
 
-    /// Checks that the instance and its disk have room for more.
-    pub(super) fn check_room(&self, bytes: u64) -> Result<(), MailboxError> {
-        if self.rows >= self.limits.rows { Err(self.no_rows()) } else { self.check_disk(bytes) }
+    /// Checks that the instance and its disk have capacity for a message of this size.
+    pub(super) fn check_capacity(&self, bytes: u64) -> Result<(), MailboxError> {
+        if self.rows >= self.limits.rows { Err(self.row_limit_error()) } else { self.check_disk(bytes) }
     }
 
     /// Whether the row limit is reached, mostly with rows kept only for deduplication.
@@ -245,7 +246,7 @@ impl InstanceState {
             && self.mailboxes.values().map(|queues| queues.done).sum::<usize>() > self.rows / 2
     }
 
-    fn no_rows(&self) -> MailboxError {
+    fn row_limit_error(&self) -> MailboxError {
         MailboxError::Full(format!(
             "{} has {} messages and recent ids",
             self.name,
@@ -257,7 +258,7 @@ impl InstanceState {
         if self.unstored_bytes >= UNSTORED_BYTES_MAX {
             return Err(MailboxError::Full(format!("the store of {} cannot keep up", self.name)));
         }
-        // Pages are half empty at worst.
+        // Reserve twice the size, because the store's pages may be half empty.
         let needed = self.limits.disk_reserve.saturating_add(2 * (self.unstored_bytes + bytes));
         match self.free_bytes.filter(|free| *free < needed) {
             Some(free) => Err(MailboxError::Full(format!(
@@ -276,11 +277,11 @@ impl InstanceState {
 
     /// Loads a page of a mailbox from the store. The last page is empty.
     pub(super) fn restore(&mut self, mailbox: &str, rows: &[Row], now: u64) {
-        self.follow(rows);
-        self.step(mailbox, now, |queues, turn| {
-            rows.iter().for_each(|row| queues.restore(row, turn));
+        self.order_after(rows);
+        self.step(mailbox, now, |queues, ctx| {
+            rows.iter().for_each(|row| queues.restore(row, ctx));
             if rows.is_empty() {
-                queues.end_restore(turn);
+                queues.end_restore(ctx);
             }
         });
     }
@@ -290,13 +291,13 @@ impl InstanceState {
         let bytes = rows.iter().map(|row| row.body.len() as u64).sum();
         self.check_disk(bytes)?;
         self.add_bytes(bytes);
-        self.follow(&rows);
-        self.step(mailbox, now, |queues, turn| rows.into_iter().for_each(|row| queues.import(row, turn)));
+        self.order_after(&rows);
+        self.step(mailbox, now, |queues, ctx| rows.into_iter().for_each(|row| queues.import(row, ctx)));
         Ok(())
     }
 
     /// Orders later messages after these rows, regardless of clock skew.
-    fn follow(&mut self, rows: &[Row]) {
+    fn order_after(&mut self, rows: &[Row]) {
         // Cap far beyond any real timestamp, so that a peer cannot exhaust the sequence numbers.
         self.last_at = rows.iter().map(|row| row.seq.at.min(1 << 62)).fold(self.last_at, u64::max);
     }
@@ -421,7 +422,7 @@ impl InstanceState {
         lost.iter().for_each(|mailbox| self.unload(mailbox));
         for Waiter { mailbox, reads, done } in work.waiters {
             let read = || rows.get_mut(reads).unwrap_or_default().iter_mut().map(Option::take).collect();
-            // The caller may have gone.
+            // Ignore a failure: the caller may have been cancelled.
             drop(done.send((!lost.contains(&mailbox)).then(read).ok_or(MailboxError::Moving)));
         }
     }

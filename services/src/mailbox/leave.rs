@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::mailbox::{
     Standing,
-    cluster::{MEETING_MAX, POLL_DELAY},
+    cluster::{EXCHANGE_TIMEOUT, POLL_DELAY},
     instance::Instance,
     instance_state::InstanceState,
 };
@@ -14,7 +14,7 @@ use crate::mailbox::{
 /// The part of the drain timeout reserved for closing the store.
 const TIME_TO_CLOSE: Duration = Duration::from_secs(1);
 
-/// Whether the instance owns no share, and holds no mailbox.
+/// Whether the instance is no longer a member, and holds no mailbox.
 fn has_left(state: &InstanceState) -> bool {
     state.members.own_standing().is_none_or(|own| own == Standing::Left) && state.held().next().is_none()
 }
@@ -30,8 +30,8 @@ impl Instance {
             return;
         }
         let why = if let Some(away) = away {
-            // Changing this instance's entry would invalidate that member's confirmation, and make empty
-            // mailboxes unavailable after a restart.
+            // Do not leave while a member is away. Changing this instance's entry would invalidate that
+            // member's confirmation, and make empty mailboxes unavailable after a restart.
             format!("{away} is unavailable")
         } else {
             let time = self.node.time_to_stop().saturating_sub(TIME_TO_CLOSE);
@@ -60,8 +60,8 @@ impl Instance {
             }
         });
         let mut progress_at = Instant::now();
-        while progress_at.elapsed() < MEETING_MAX {
-            self.meet_all().await;
+        while progress_at.elapsed() < EXCHANGE_TIMEOUT {
+            self.exchange_membership().await;
             if self.move_strays().await {
                 progress_at = Instant::now();
             }

@@ -40,7 +40,7 @@ pub struct Limits {
 
 impl Limits {
     /// The backoff after this attempt in milliseconds, jittered to between 75% and 100%.
-    pub(super) fn pause_ms(&self, attempt: u32, random: u64) -> u64 {
+    pub(super) fn backoff_ms(&self, attempt: u32, random: u64) -> u64 {
         let doubled = self.first_pause.saturating_mul(1 << attempt.saturating_sub(1).min(30));
         let full = millis(doubled.min(self.longest_pause));
         full - random % (full / 4 + 1)

@@ -22,7 +22,7 @@ use tokio::sync::Notify;
 pub(super) use self::receiving::ReceiveParams;
 use self::{
     queue::{Phase, Queue, Usage},
-    receiving::Receiving,
+    receiving::ReceiverState,
     recent::RecentIds,
     settings::Origin,
 };
@@ -42,7 +42,7 @@ pub(super) const SETTINGS: Seq = Seq { at: 0, origin: 0 };
 /// The longest reason of a dead letter in bytes.
 const DETAIL_BYTES_MAX: usize = 1024;
 /// Maximum timers of a mailbox handled in one step.
-const TIMERS_PER_TURN: usize = 4096;
+const TIMERS_PER_STEP: usize = 4096;
 
 /// A mailbox with its dead letters.
 #[derive(Debug)]
@@ -52,7 +52,7 @@ pub(super) struct MailboxState {
     origin: Origin,
     live: Queue,
     dead: Queue,
-    /// The live messages that wait for room among the dead letters.
+    /// The stuck messages: undeliverable, but still in the live queue because the dead-letter queue is full.
     stuck: BTreeSet<Seq>,
     senders: BTreeMap<Arc<str>, Usage>,
     recent: RecentIds,
@@ -62,7 +62,7 @@ pub(super) struct MailboxState {
     damaged: u64,
     /// Why the mailbox last rejected a message as full. Cleared when a message leaves.
     refusal: Option<String>,
-    receivers: BTreeMap<u64, Receiving>,
+    receivers: BTreeMap<u64, ReceiverState>,
     sent: Rate,
     acked: Rate,
     /// Wakes the receivers.
@@ -78,7 +78,7 @@ pub(super) struct Arrival {
 }
 
 /// The context of a mailbox state transition.
-pub(super) struct Turn<'a> {
+pub(super) struct StepContext<'a> {
     /// Unix milliseconds, advanced by a monotonic clock.
     pub(super) now: u64,
     pub(super) limits: &'a Limits,
@@ -134,36 +134,36 @@ impl MailboxState {
         }
     }
 
-    /// Stores a new message if the instance has `room` and the message is not a duplicate. Returns whether it
+    /// Stores a new message, unless it is a duplicate or the instance has no `capacity`. Returns whether it
     /// was a duplicate.
     pub(super) fn accept(
         &mut self,
         seq: Seq,
         Arrival { entry, change }: Arrival,
-        room: &Result<(), MailboxError>,
-        turn: &mut Turn<'_>,
+        capacity: &Result<(), MailboxError>,
+        ctx: &mut StepContext<'_>,
     ) -> Result<bool, MailboxError> {
-        let id = self.recent.id_of(&entry, turn.limits);
-        if self.recent.has_id(id, turn.now) {
+        let id = self.recent.id_of(&entry, ctx.limits);
+        if self.recent.has_id(id, ctx.now) {
             return Ok(true);
         }
-        room.clone()?;
-        if let Err(full) = self.check_room(&entry, turn.limits) {
+        capacity.clone()?;
+        if let Err(full) = self.check_capacity(&entry, ctx.limits) {
             // A single oversized message does not mean that the mailbox is full.
             if let (MailboxError::Full(why), false) = (&full, self.live.items.is_empty()) {
                 self.refusal = Some(why.clone());
             }
             return Err(full);
         }
-        self.write(seq, change, turn);
-        self.recent.insert(seq, id, turn.now, turn.limits);
-        self.add_live(seq, entry, turn);
+        self.write(seq, change, ctx);
+        self.recent.insert(seq, id, ctx.now, ctx.limits);
+        self.add_live(seq, entry, ctx);
         self.sent.total += 1;
-        turn.counts.accepted += 1;
+        ctx.counts.accepted += 1;
         Ok(false)
     }
 
-    fn check_room(&self, entry: &Entry, limits: &Limits) -> Result<(), MailboxError> {
+    fn check_capacity(&self, entry: &Entry, limits: &Limits) -> Result<(), MailboxError> {
         let (name, all) = (&self.name, self.live.usage);
         if !all.fits(entry.bytes, limits.messages, limits.bytes) {
             return Err(MailboxError::Full(format!(
@@ -181,11 +181,11 @@ impl MailboxState {
         Ok(())
     }
 
-    /// The first messages of a side, up to a number and a size.
+    /// Returns the first messages of one queue after `after`, up to a count and a total size.
     pub(super) fn first(&self, side: Side, after: Seq, count: usize, mut bytes: u64) -> Vec<Seq> {
         let mut fits = |item: &queue::Item| {
             let has_room = bytes > 0;
-            // The size is unknown if the entry was unreadable.
+            // Assume the maximum size if the entry was unreadable.
             let is_unknown = item.entry.damaged && item.entry.bytes == 0;
             bytes =
                 bytes.saturating_sub(if is_unknown { PAYLOAD_BYTES_MAX as u64 } else { item.entry.bytes });
@@ -200,9 +200,9 @@ impl MailboxState {
     }
 
     /// Deletes a message without a delivery.
-    pub(super) fn purge(&mut self, side: Side, seq: Seq, turn: &mut Turn<'_>) {
-        self.finish(side, seq, turn);
-        self.dead_letter_stuck(turn);
+    pub(super) fn purge(&mut self, side: Side, seq: Seq, ctx: &mut StepContext<'_>) {
+        self.finish(side, seq, ctx);
+        self.dead_letter_stuck(ctx);
     }
 
     /// Requeues a dead letter if it has this id, resetting its attempts and time to live. Returns whether it
@@ -211,7 +211,7 @@ impl MailboxState {
         &mut self,
         seq: Seq,
         id: Option<&str>,
-        turn: &mut Turn<'_>,
+        ctx: &mut StepContext<'_>,
     ) -> Result<bool, MailboxError> {
         let entry = &self.dead.items[seq].entry;
         if entry.damaged || id.is_some_and(|id| *entry.id != *id) {
@@ -220,14 +220,14 @@ impl MailboxState {
         // A stuck message will take the freed dead-letter slot and free a live slot. Skipping the check
         // avoids a deadlock when both queues are full.
         if self.stuck.is_empty() {
-            self.check_room(entry, turn.limits)?;
+            self.check_capacity(entry, ctx.limits)?;
         }
         let Some(entry) = self.remove(Side::Dead, seq) else { return Ok(false) };
-        let ends = turn.now.saturating_add(entry.ttl);
+        let ends = ctx.now.saturating_add(entry.ttl);
         let entry = Entry { fate: MessageState::Live, attempts: 0, due: 0, ends, ..entry };
-        self.write(seq, Change::Set { entry: seal(&entry), body: None }, turn);
-        self.add_live(seq, entry, turn);
-        self.dead_letter_stuck(turn);
+        self.write(seq, Change::Set { entry: seal(&entry), body: None }, ctx);
+        self.add_live(seq, entry, ctx);
+        self.dead_letter_stuck(ctx);
         Ok(true)
     }
 
@@ -236,86 +236,91 @@ impl MailboxState {
         self.dead.usage.bytes.min(self.dead.usage.messages * SMALL_BODY_BYTES as u64)
     }
 
-    /// When [`run_timers`](Self::run_timers) has something to do.
+    /// The time at which [`run_timers`](Self::run_timers) next has work to do.
     pub(super) fn next_timer(&self) -> Option<u64> {
         [self.live.next_timer(), self.dead.next_timer(), self.recent.next_timer()].into_iter().flatten().min()
     }
 
     /// Handles expired delays, backoffs, leases and times to live.
-    pub(super) fn run_timers(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn run_timers(&mut self, ctx: &mut StepContext<'_>) {
         for side in [Side::Live, Side::Dead] {
-            for _ in 0..TIMERS_PER_TURN {
-                let Some(seq) = self.queue(side).first_due(turn.now) else { break };
-                self.end_phase(side, seq, turn);
+            for _ in 0..TIMERS_PER_STEP {
+                let Some(seq) = self.queue(side).first_due(ctx.now) else { break };
+                self.end_phase(side, seq, ctx);
             }
         }
-        for _ in 0..TIMERS_PER_TURN {
-            let Some(seq) = self.recent.first_due(turn.now) else { break };
+        for _ in 0..TIMERS_PER_STEP {
+            let Some(seq) = self.recent.first_due(ctx.now) else { break };
             self.recent.remove(seq);
             if self.side_of(seq).is_none() {
                 self.done -= 1;
-                self.write(seq, Change::Delete, turn);
+                self.write(seq, Change::Delete, ctx);
             }
         }
     }
 
-    fn end_phase(&mut self, side: Side, seq: Seq, turn: &mut Turn<'_>) {
+    fn end_phase(&mut self, side: Side, seq: Seq, ctx: &mut StepContext<'_>) {
         match self.queue(side).items[seq].phase {
-            Phase::Leased(holder) => self.lose_lease(side, seq, holder, turn),
-            Phase::Aside | Phase::Waiting | Phase::Paused => self.schedule(side, seq, turn),
+            Phase::Leased(holder) => self.lose_lease(side, seq, holder, ctx),
+            Phase::Parked | Phase::Waiting | Phase::BackingOff => self.schedule(side, seq, ctx),
         }
     }
 
-    fn add_live(&mut self, seq: Seq, mut entry: Entry, turn: &mut Turn<'_>) {
+    fn add_live(&mut self, seq: Seq, mut entry: Entry, ctx: &mut StepContext<'_>) {
         if let Some((known, _)) = self.senders.get_key_value(&entry.sender) {
             entry.sender = Arc::clone(known);
         }
         self.senders.entry(Arc::clone(&entry.sender)).or_default().add(entry.bytes);
         if entry.attempts > 0 {
             // Setting the clock back must not extend the backoff.
-            entry.due = entry.due.min(turn.now.saturating_add(millis(turn.limits.longest_pause)));
+            entry.due = entry.due.min(ctx.now.saturating_add(millis(ctx.limits.longest_pause)));
         }
         let is_stuck = matches!(entry.fate, MessageState::Stuck(_));
         self.live.insert(seq, entry);
         if is_stuck {
             self.stuck.insert(seq);
         } else {
-            self.schedule(Side::Live, seq, turn);
+            self.schedule(Side::Live, seq, ctx);
         }
     }
 
     /// Moves an unleased message to the phase implied by its entry and the current time.
-    fn schedule(&mut self, side: Side, seq: Seq, turn: &mut Turn<'_>) {
+    fn schedule(&mut self, side: Side, seq: Seq, ctx: &mut StepContext<'_>) {
         self.unlease(side, seq);
         let Entry { due, ends, attempts, .. } = self.queue(side).items[seq].entry;
         let ends = (side == Side::Live).then_some(ends);
-        if side == Side::Live && attempts >= turn.limits.attempts {
-            return self.kill(seq, DeadReason::Attempts, "its node ended during the last attempt", turn);
+        if side == Side::Live && attempts >= ctx.limits.attempts {
+            return self.dead_letter(
+                seq,
+                DeadReason::Attempts,
+                "its node ended during the last attempt",
+                ctx,
+            );
         }
-        if ends.is_some_and(|ends| ends <= turn.now) {
-            return self.kill(seq, DeadReason::Expired, "", turn);
+        if ends.is_some_and(|ends| ends <= ctx.now) {
+            return self.dead_letter(seq, DeadReason::Expired, "", ctx);
         }
-        if due <= turn.now {
+        if due <= ctx.now {
             return self.queue_mut(side).enter(seq, Phase::Waiting, ends);
         }
-        let phase = if attempts > 0 { Phase::Paused } else { Phase::Aside };
+        let phase = if attempts > 0 { Phase::BackingOff } else { Phase::Parked };
         self.queue_mut(side).enter(seq, phase, Some(ends.map_or(due, |ends| ends.min(due))));
     }
 
     /// Makes a live message a dead letter. If the dead-letter queue is full, the message stays but is not
     /// delivered.
-    fn kill(&mut self, seq: Seq, reason: DeadReason, detail: &str, turn: &mut Turn<'_>) {
+    fn dead_letter(&mut self, seq: Seq, reason: DeadReason, detail: &str, ctx: &mut StepContext<'_>) {
         self.unlease(Side::Live, seq);
         let dead = Dead { reason, detail: detail[..detail.floor_char_boundary(DETAIL_BYTES_MAX)].to_owned() };
-        self.live.enter(seq, Phase::Aside, None);
-        self.change(Side::Live, seq, turn, |entry| entry.fate = MessageState::Stuck(Box::new(dead)));
+        self.live.enter(seq, Phase::Parked, None);
+        self.change(Side::Live, seq, ctx, |entry| entry.fate = MessageState::Stuck(Box::new(dead)));
         self.stuck.insert(seq);
-        self.dead_letter_stuck(turn);
+        self.dead_letter_stuck(ctx);
     }
 
     /// Moves stuck messages to the dead-letter queue until it is full.
-    fn dead_letter_stuck(&mut self, turn: &mut Turn<'_>) {
-        let Limits { dead_messages, dead_bytes, .. } = *turn.limits;
+    fn dead_letter_stuck(&mut self, ctx: &mut StepContext<'_>) {
+        let Limits { dead_messages, dead_bytes, .. } = *ctx.limits;
         while let Some(seq) = self.stuck.first().copied()
             && self.dead.usage.fits(self.live.items[seq].entry.bytes, dead_messages, dead_bytes)
             && let Some(mut entry) = self.remove(Side::Live, seq)
@@ -323,22 +328,22 @@ impl MailboxState {
             if let MessageState::Stuck(dead) = entry.fate {
                 (entry.fate, entry.due, entry.alone) = (MessageState::Dead(dead), 0, false);
             }
-            self.write(seq, Change::Set { entry: seal(&entry), body: None }, turn);
+            self.write(seq, Change::Set { entry: seal(&entry), body: None }, ctx);
             self.dead.insert(seq, entry);
             self.dead.enter(seq, Phase::Waiting, None);
-            turn.counts.dead += 1;
+            ctx.counts.dead += 1;
         }
     }
 
     /// Deletes a message. Its row is kept for the deduplication window.
-    fn finish(&mut self, side: Side, seq: Seq, turn: &mut Turn<'_>) {
+    fn finish(&mut self, side: Side, seq: Seq, ctx: &mut StepContext<'_>) {
         let Some(entry) = self.remove(side, seq) else { return };
         if !self.recent.has_row(seq) {
-            return self.write(seq, Change::Delete, turn);
+            return self.write(seq, Change::Delete, ctx);
         }
         self.done += 1;
         let entry = seal(&Entry { fate: MessageState::Done, key: None, ..entry });
-        self.write(seq, Change::Set { entry, body: Some(Bytes::new()) }, turn);
+        self.write(seq, Change::Set { entry, body: Some(Bytes::new()) }, ctx);
     }
 
     /// Takes a message out of memory.
@@ -360,15 +365,15 @@ impl MailboxState {
     }
 
     /// Changes the entry of a message, in memory and in the store.
-    fn change(&mut self, side: Side, seq: Seq, turn: &mut Turn<'_>, change: impl FnOnce(&mut Entry)) {
+    fn change(&mut self, side: Side, seq: Seq, ctx: &mut StepContext<'_>, change: impl FnOnce(&mut Entry)) {
         let Some(item) = self.queue_mut(side).items.get_mut(seq) else { return };
         change(&mut item.entry);
         let entry = seal(&item.entry);
-        self.write(seq, Change::Set { entry, body: None }, turn);
+        self.write(seq, Change::Set { entry, body: None }, ctx);
     }
 
-    fn write(&self, seq: Seq, change: Change, turn: &mut Turn<'_>) {
-        turn.changes.push((RowKey { mailbox: Arc::clone(&self.name), seq }, change));
+    fn write(&self, seq: Seq, change: Change, ctx: &mut StepContext<'_>) {
+        ctx.changes.push((RowKey { mailbox: Arc::clone(&self.name), seq }, change));
     }
 
     fn side_of(&self, seq: Seq) -> Option<Side> {
@@ -401,7 +406,7 @@ impl MailboxState {
         let due = leased
             .chain(self.stuck.first().copied())
             .chain(self.live.first_ready())
-            .chain(self.live.first_paused());
+            .chain(self.live.first_backing_off());
         // The time to live started when the message first became due, or was requeued.
         let due_at = |item: &queue::Item| item.entry.at.max(item.entry.ends.saturating_sub(item.entry.ttl));
         let oldest_ms = due

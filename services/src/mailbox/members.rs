@@ -72,7 +72,7 @@ pub struct Meeting {
 pub(super) struct Members {
     own: String,
     store: Option<StoreId>,
-    pub(super) stored: Stored,
+    pub(super) stored: StoredMembers,
     /// The other instances that accept calls.
     live: BTreeSet<String>,
     /// The other instances in the directory, including draining ones.
@@ -82,7 +82,7 @@ pub(super) struct Members {
 
 /// The state that survives a restart.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Stored {
+pub(super) struct StoredMembers {
     pub(super) members: BTreeMap<String, Member>,
     /// The entry versions at which each member last reported that it is clear.
     settled: BTreeMap<String, Versions>,
@@ -100,18 +100,19 @@ struct Versions {
 /// The state that a peer has reported since it was last absent.
 #[derive(Debug, Default)]
 struct Peer {
-    /// Even a settled member may have stored messages for this instance while this instance was away.
+    /// Whether the peer has reported that it is clear. A stored report is not enough, since the peer may have
+    /// accepted messages for this instance while this instance was away.
     is_clear: bool,
-    handed: BTreeSet<String>,
+    handed_over: BTreeSet<String>,
     is_lost: bool,
     kept: BTreeSet<u64>,
     /// The state last sent to the peer.
-    told: Option<Meeting>,
+    last_sent: Option<Meeting>,
 }
 
 /// The location of a mailbox, or the step needed before this instance can serve it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum Location {
     Here,
     Elsewhere(String),
     /// This member has the mailbox or some of its rows, and is away.
@@ -128,8 +129,8 @@ pub(super) fn rank(mailbox: &str, node: &str) -> u64 {
     xxh3_64_with_seed(node.as_bytes(), xxh3_64(mailbox.as_bytes()))
 }
 
-/// The name of a mailbox in [`Meeting::kept`].
-pub(super) fn short_name(mailbox: &str) -> u64 {
+/// The hash that identifies a mailbox in [`Meeting::kept`].
+pub(super) fn mailbox_hash(mailbox: &str) -> u64 {
     xxh3_64(mailbox.as_bytes())
 }
 
@@ -144,7 +145,7 @@ impl Member {
 }
 
 impl Members {
-    pub(super) fn new(own: &str, store: Option<StoreId>, stored: Stored) -> Self {
+    pub(super) fn new(own: &str, store: Option<StoreId>, stored: StoredMembers) -> Self {
         Self { own: own.to_owned(), store, stored, ..Self::default() }
     }
 
@@ -174,8 +175,9 @@ impl Members {
     }
 
     /// Updates the peers from the directory: `live` peers accept calls, and `present` lists all peers.
-    pub(super) fn see(&mut self, live: BTreeSet<String>, present: BTreeSet<String>) {
-        // An instance that drained and now accepts calls again has restarted.
+    pub(super) fn update_peers(&mut self, live: BTreeSet<String>, present: BTreeSet<String>) {
+        // Discard the state of absent peers, and of any that drained and now accept calls again, since those
+        // have restarted.
         self.peers
             .retain(|name, _| present.contains(name) && (self.live.contains(name) || !live.contains(name)));
         (self.live, self.present) = (live, present);
@@ -242,15 +244,16 @@ impl Members {
 
     /// The live member that serves a mailbox while its owner is away.
     pub(super) fn stand_in(&self, mailbox: &str) -> Option<&String> {
-        let name = short_name(mailbox);
+        let name = mailbox_hash(mailbox);
         self.live.iter().find(|node| self.peers.get(*node).is_some_and(|peer| peer.kept.contains(&name)))
     }
 
-    /// Locates a mailbox from the members' reports. `sharers` hold part of it, unless they have left.
-    pub(super) fn place(&self, mailbox: &str, sharers: &BTreeSet<String>) -> Place {
+    /// Locates a mailbox from the members' reports. `sharers` are the members that hold part of it, unless
+    /// they have left.
+    pub(super) fn locate(&self, mailbox: &str, sharers: &BTreeSet<String>) -> Location {
         match self.owner(mailbox) {
-            None => self.away().next().cloned().map_or(Place::Wait, Place::Away),
-            Some(owner) if owner != self.own || self.is_lost(owner) => self.reach(owner, Place::Elsewhere),
+            None => self.away().next().cloned().map_or(Location::Wait, Location::Away),
+            Some(owner) if owner != self.own || self.is_lost(owner) => self.reach(owner, Location::Elsewhere),
             Some(_) => {
                 let holders = self.stored.members.iter().filter(|(name, member)| {
                     let shares = member.standing != Standing::Left && sharers.contains(*name);
@@ -259,17 +262,17 @@ impl Members {
                 // Prefer a live holder: it may complete the mailbox, which makes the other members' reports
                 // unnecessary.
                 let holder = holders.map(|(name, _)| name).min_by_key(|name| !self.is_live(name));
-                holder.map_or(Place::Here, |holder| self.reach(holder, Place::Claim))
+                holder.map_or(Location::Here, |holder| self.reach(holder, Location::Claim))
             }
         }
     }
 
-    fn reach(&self, node: &str, if_live: fn(String) -> Place) -> Place {
+    fn reach(&self, node: &str, if_live: fn(String) -> Location) -> Location {
         match (self.live.contains(node), self.present.contains(node)) {
-            _ if self.is_lost(node) => Place::Away(node.to_owned()),
+            _ if self.is_lost(node) => Location::Away(node.to_owned()),
             (true, _) => if_live(node.to_owned()),
-            (false, true) => Place::Wait,
-            (false, false) => Place::Away(node.to_owned()),
+            (false, true) => Location::Wait,
+            (false, false) => Location::Away(node.to_owned()),
         }
     }
 
@@ -277,7 +280,7 @@ impl Members {
         let peer = self.peers.get(name);
         if name == self.own
             || member.standing == Standing::Left
-            || peer.is_some_and(|peer| peer.handed.contains(mailbox))
+            || peer.is_some_and(|peer| peer.handed_over.contains(mailbox))
         {
             return false;
         }
@@ -307,7 +310,7 @@ impl Members {
     fn replace(&mut self, node: &str, member: Member) {
         self.stored.members.insert(node.to_owned(), member);
         for (_, peer) in self.peers.iter_mut().filter(|(name, _)| *name == node || node == self.own) {
-            peer.handed.clear();
+            peer.handed_over.clear();
         }
     }
 
@@ -321,7 +324,7 @@ impl Members {
     /// Returns only the member list, without a report on held rows.
     pub(super) fn list(&self) -> Meeting {
         let (mut members, is_lost) = (self.stored.members.clone(), self.is_lost(&self.own));
-        // A node that has lost its store has a less reliable copy of its own entry than its peers do.
+        // A node that has lost its store omits its own entry, because its peers have a more reliable copy.
         members.retain(|name, _| !is_lost || *name != self.own);
         Meeting { members, is_lost, ..Meeting::default() }
     }
@@ -349,8 +352,8 @@ impl Members {
             };
             if is_newer {
                 let mut member = *member;
-                // Only the node itself creates such an entry, and it stores the entry first. So this store is
-                // new or an older copy.
+                // Mark the store as lost. Only the node itself creates such an entry, and it stores the entry
+                // first, so the local store must be new or an older copy.
                 if is_own && member.standing != Standing::Left && !are_different(member.store, self.store) {
                     member.store = self.store.map(StoreId::other);
                 }
@@ -360,7 +363,7 @@ impl Members {
     }
 
     /// Returns the versions of both instances' entries, if the peer's list matches the local list.
-    fn agrees(&self, peer: &str, meeting: &Meeting) -> Option<Versions> {
+    fn agreed_versions(&self, peer: &str, meeting: &Meeting) -> Option<Versions> {
         let store = |members: &BTreeMap<String, Member>| members.get(peer).and_then(|member| member.store);
         let has_its_store = !are_different(store(&self.stored.members), store(&meeting.members));
         self.versions(peer)
@@ -368,9 +371,9 @@ impl Members {
     }
 
     /// Records a peer's report. Returns whether the peer holds no rows of mailboxes owned here.
-    pub(super) fn hear(&mut self, peer: &str, meeting: &Meeting) -> bool {
+    pub(super) fn apply_report(&mut self, peer: &str, meeting: &Meeting) -> bool {
         self.merge(meeting);
-        let settled = self.agrees(peer, meeting).filter(|_| meeting.is_clear);
+        let settled = self.agreed_versions(peer, meeting).filter(|_| meeting.is_clear);
         self.stored.settled.extend(settled.map(|versions| (peer.to_owned(), versions)));
         let peer = self.peers.entry(peer.to_owned()).or_default();
         (peer.is_clear, peer.is_lost) = (settled.is_some(), meeting.is_lost);
@@ -379,41 +382,49 @@ impl Members {
     }
 
     /// Records that a peer has received this state.
-    pub(super) fn told(&mut self, peer: &str, meeting: Meeting) {
-        self.peers.entry(peer.to_owned()).or_default().told = Some(meeting);
+    pub(super) fn record_sent(&mut self, peer: &str, meeting: Meeting) {
+        self.peers.entry(peer.to_owned()).or_default().last_sent = Some(meeting);
     }
 
     /// Records whether a peer still has rows of a mailbox, as of its member list.
     pub(super) fn note_rows(&mut self, peer: &str, meeting: &Meeting, mailbox: &str, has_rows: bool) {
-        let agrees = self.agrees(peer, meeting).is_some();
+        let agreed_versions = self.agreed_versions(peer, meeting).is_some();
         let peer = self.peers.entry(peer.to_owned()).or_default();
-        if peer.handed.len() >= HANDED_MAX {
-            peer.handed.clear();
+        if peer.handed_over.len() >= HANDED_MAX {
+            peer.handed_over.clear();
         }
         if has_rows {
             peer.is_clear = false;
-            peer.handed.remove(mailbox);
-        } else if agrees {
-            peer.handed.insert(mailbox.to_owned());
+            peer.handed_over.remove(mailbox);
+        } else if agreed_versions {
+            peer.handed_over.insert(mailbox.to_owned());
         }
     }
 
-    /// Returns the live peers that need an exchange: they are unsettled, or lack the current `kept` set.
-    pub(super) fn to_meet(&self, kept: &BTreeSet<u64>) -> Vec<String> {
+    /// Returns the live peers that need an exchange: they have no valid clear report, or have not received
+    /// this instance's current state.
+    pub(super) fn peers_to_update(&self, kept: &BTreeSet<u64>) -> Vec<String> {
         let is_settled = |name: &String| {
-            let Some(Peer { is_clear, told: Some(told), .. }) = self.peers.get(name) else { return false };
-            let has_their_word = self
+            let Some(Peer { is_clear, last_sent: Some(last_sent), .. }) = self.peers.get(name) else {
+                return false;
+            };
+            let has_clear_report = self
                 .versions(name)
                 .is_none_or(|now| *is_clear && self.stored.settled.get(name) == Some(&now));
-            has_their_word && told.is_clear && told.members == self.stored.members && told.kept == *kept
+            has_clear_report
+                && last_sent.is_clear
+                && last_sent.members == self.stored.members
+                && last_sent.kept == *kept
         };
         self.live.iter().filter(|name| !is_settled(name)).cloned().collect()
     }
 
     /// Whether every live instance has received the current list.
     pub(super) fn is_known_to_all(&self) -> bool {
-        let told = |name: &String| self.peers.get(name).and_then(|peer| peer.told.as_ref());
-        self.live.iter().all(|name| told(name).is_some_and(|told| told.members == self.stored.members))
+        let last_sent = |name: &String| self.peers.get(name).and_then(|peer| peer.last_sent.as_ref());
+        self.live
+            .iter()
+            .all(|name| last_sent(name).is_some_and(|last_sent| last_sent.members == self.stored.members))
     }
 
     /// Whether a non-serving instance may start serving. While a member is away, joining would move mailboxes

@@ -12,7 +12,7 @@ use crate::mailbox::{
     Change, Row, Seq, StoreError,
     entry::{seal, unseal},
     instance_state::InstanceState,
-    members::{Place, short_name},
+    members::{Location, mailbox_hash},
 };
 
 /// The marks of an instance, by mailbox. Each is a row beside the list of members.
@@ -28,7 +28,7 @@ struct Mark {
     #[serde(skip)]
     number: u32,
     mailbox: String,
-    /// The members with which rows were exchanged.
+    /// The other members that may hold part of the mailbox, because rows were exchanged with them.
     sharers: BTreeSet<String>,
     extent: Extent,
 }
@@ -70,17 +70,19 @@ impl Marks {
 
 impl InstanceState {
     /// Locates a mailbox when each instance has its own store.
-    pub(super) fn place_among_members(&self, mailbox: &str) -> Place {
-        match self.place_by_statements(mailbox) {
-            Place::Away(_) | Place::Wait if self.has_whole(mailbox) => Place::Here,
-            away @ Place::Away(_) => self.members.stand_in(mailbox).cloned().map_or(away, Place::Elsewhere),
-            place => place,
+    pub(super) fn locate_among_members(&self, mailbox: &str) -> Location {
+        match self.locate_by_reports(mailbox) {
+            Location::Away(_) | Location::Wait if self.has_whole(mailbox) => Location::Here,
+            away @ Location::Away(_) => {
+                self.members.stand_in(mailbox).cloned().map_or(away, Location::Elsewhere)
+            }
+            location => location,
         }
     }
 
-    fn place_by_statements(&self, mailbox: &str) -> Place {
+    fn locate_by_reports(&self, mailbox: &str) -> Location {
         static NONE: BTreeSet<String> = BTreeSet::new();
-        self.members.place(mailbox, self.marks.by_mailbox.get(mailbox).map_or(&NONE, |mark| &mark.sharers))
+        self.members.locate(mailbox, self.marks.by_mailbox.get(mailbox).map_or(&NONE, |mark| &mark.sharers))
     }
 
     pub(super) fn has_rows(&self, mailbox: &str) -> bool {
@@ -98,10 +100,10 @@ impl InstanceState {
         }
         let is_orphan =
             |mailbox: &&str| self.members.owner(mailbox).is_some_and(|owner| !self.members.is_live(owner));
-        self.held().filter(is_orphan).filter(|mailbox| self.has_whole(mailbox)).map(short_name).collect()
+        self.held().filter(is_orphan).filter(|mailbox| self.has_whole(mailbox)).map(mailbox_hash).collect()
     }
 
-    /// Marks a mailbox that receives rows but is not served here, as on a second node.
+    /// Marks a mailbox that receives rows but is not served here, as on a second (fallback) node.
     pub(super) fn mark_stray(&mut self, mailbox: &str) {
         self.mark(mailbox, None, |extent| extent);
     }
@@ -109,7 +111,7 @@ impl InstanceState {
     /// Marks the mailboxes that an earlier version may have left half moved.
     pub(super) fn mark_unmarked_parts(&mut self) {
         if !self.members.stored.marks_parts {
-            let doubtful = self.held().filter(|mailbox| self.place_by_statements(mailbox) != Place::Here);
+            let doubtful = self.held().filter(|mailbox| self.locate_by_reports(mailbox) != Location::Here);
             for mailbox in Vec::from_iter(doubtful.map(str::to_owned)) {
                 self.mark_stray(&mailbox);
             }
@@ -118,7 +120,7 @@ impl InstanceState {
     }
 
     /// Marks a mailbox whose rows are about to leave. Returns whether it was whole.
-    pub(super) fn begin_to_give(&mut self, mailbox: &str, peer: &str) -> bool {
+    pub(super) fn begin_transfer_out(&mut self, mailbox: &str, peer: &str) -> bool {
         let is_whole = self.has_whole(mailbox);
         self.mark(
             mailbox,
@@ -128,8 +130,8 @@ impl InstanceState {
         is_whole
     }
 
-    /// Notes that the first rows of a whole mailbox have not reached the peer.
-    pub(super) fn cancel_giving(&mut self, mailbox: &str, peer: &str) {
+    /// Removes the mark after the first rows of a whole mailbox have failed to reach the peer.
+    pub(super) fn cancel_transfer_out(&mut self, mailbox: &str, peer: &str) {
         if self.marks.is_split_with(mailbox, peer) {
             self.unmark(mailbox);
         }
@@ -144,7 +146,7 @@ impl InstanceState {
 
     /// Marks a mailbox whose rows are about to arrive from a peer. `was_whole` is whether the peer held all
     /// of it.
-    pub(super) fn begin_to_take(&mut self, mailbox: &str, peer: &str, was_whole: bool) {
+    pub(super) fn begin_transfer_in(&mut self, mailbox: &str, peer: &str, was_whole: bool) {
         let least = match (was_whole, self.has_whole(mailbox)) {
             (true, _) => Extent::Split,
             (false, true) => Extent::Growing,
@@ -181,7 +183,7 @@ impl InstanceState {
 
     /// Records that a peer has no rows of a mailbox left. `is_whole` is whether it reported the mailbox as
     /// complete here.
-    pub(super) fn end_taking(&mut self, mailbox: &str, peer: &str, is_whole: bool) {
+    pub(super) fn finish_transfer_in(&mut self, mailbox: &str, peer: &str, is_whole: bool) {
         let is_whole = is_whole && self.marks.is_split_with(mailbox, peer);
         let Some(mark) = self.marks.by_mailbox.get_mut(mailbox) else { return };
         if !mark.sharers.remove(peer) {
@@ -191,7 +193,7 @@ impl InstanceState {
         if mark.extent == Extent::Split {
             mark.extent = Extent::Unknown;
         }
-        if is_whole || has_grown || self.place_by_statements(mailbox) == Place::Here {
+        if is_whole || has_grown || self.locate_by_reports(mailbox) == Location::Here {
             self.unmark(mailbox);
         } else {
             self.store_mark(mailbox);
@@ -199,22 +201,22 @@ impl InstanceState {
     }
 
     /// Notes that a peer has no rows of the mailboxes that belong here.
-    pub(super) fn end_taking_all(&mut self, peer: &str) {
+    pub(super) fn finish_transfers_from(&mut self, peer: &str) {
         let shared = self.marks.by_mailbox.values().filter(|mark| mark.sharers.contains(peer));
         let own = shared.filter(|mark| self.members.owner(&mark.mailbox) == Some(&self.name));
         for mailbox in Vec::from_iter(own.map(|mark| mark.mailbox.clone())) {
-            self.end_taking(&mailbox, peer, false);
+            self.finish_transfer_in(&mailbox, peer, false);
         }
     }
 
     /// Removes the marks of mailboxes that are complete according to the members' reports, or have nothing to
     /// move.
-    pub(super) fn remove_spent_marks(&mut self) {
-        let spent = self.marks.by_mailbox.values().filter(|Mark { mailbox, sharers, .. }| {
+    pub(super) fn remove_obsolete_marks(&mut self) {
+        let obsolete = self.marks.by_mailbox.values().filter(|Mark { mailbox, sharers, .. }| {
             (sharers.is_empty() && !self.has_rows(mailbox))
-                || self.place_by_statements(mailbox) == Place::Here
+                || self.locate_by_reports(mailbox) == Location::Here
         });
-        for mailbox in Vec::from_iter(spent.map(|mark| mark.mailbox.clone())) {
+        for mailbox in Vec::from_iter(obsolete.map(|mark| mark.mailbox.clone())) {
             self.unmark(&mailbox);
         }
     }

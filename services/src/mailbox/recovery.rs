@@ -11,8 +11,8 @@ use crate::{
         instance::Instance,
         instance_state::{InstanceState, MEMBERS},
         mailbox_state::SETTINGS,
-        members::{Members, Place, Stored},
-        store_record::{Remembered, StoreId, StoreRecord},
+        members::{Location, Members, StoredMembers},
+        store_record::{LastStore, StoreId, StoreRecord},
     },
     overview::{REPORT_MAX, reports},
 };
@@ -22,11 +22,11 @@ impl Instance {
     pub(super) async fn recover(
         &self,
         store: &mut dyn Store,
-        remembered: &Remembered,
+        last_store: &LastStore,
     ) -> Result<(), StoreError> {
         let record = StoreRecord::of(store);
         let (id, earlier) = match &record {
-            Some(record) => (Some(record.id), remembered.earlier(&self.node, record).await?),
+            Some(record) => (Some(record.id), last_store.earlier(&self.node, record).await?),
             None => (None, None),
         };
         let is_lost = if store.is_shared() {
@@ -44,9 +44,10 @@ impl Instance {
         };
         self.flush(store, true).await?;
         self.with(|state| (state.store, state.has_lost_database) = (record.clone(), is_lost));
-        // For a file, this instance's member entry now shows whether it is the right store.
+        // Record the store unless it is the wrong database. For a file, this instance's member entry now
+        // shows whether it is the right store.
         match record.filter(|_| !is_lost) {
-            Some(record) => remembered.set(&self.node, record).await,
+            Some(record) => last_store.set(&self.node, record).await,
             None => Ok(()),
         }
     }
@@ -84,7 +85,7 @@ impl Instance {
     ) -> Result<(), StoreError> {
         let rows = store.load(MEMBERS).await?;
         let restored = self.with(|state| {
-            let mut stored = Stored::default();
+            let mut stored = StoredMembers::default();
             for row in &rows {
                 if row.seq == SETTINGS {
                     stored = unseal(&row.entry)?;
@@ -111,7 +112,7 @@ impl Instance {
         if self.with(|state| state.has_work()) {
             self.flush(store, false).await?;
         }
-        let rows = self.watched(store.load_page(mailbox, after)).await?;
+        let rows = self.timed(store.load_page(mailbox, after)).await?;
         self.with(|state| state.restore(mailbox, &rows, self.now()));
         Ok(rows.last().map(|row| row.seq))
     }
@@ -130,14 +131,14 @@ impl Instance {
 
     async fn load_pages(&self, mailbox: &str) -> Result<(), StoreError> {
         let begins = self.with(|state| {
-            state.place(mailbox) == Ok(Place::Load)
+            state.locate(mailbox) == Ok(Location::Load)
                 && state.loading.insert(mailbox.to_owned(), true).is_none()
         });
         if !begins {
             return Ok(());
         }
         let mut after = None;
-        // Other mailboxes' batches can use the store between pages.
+        // Lock the store for each page, so that other mailboxes' batches can run in between.
         while let Some(last) = self.restore_page(&mut **self.store.lock().await, mailbox, after).await?
             && self.with(|state| state.loading[mailbox])
         {

@@ -95,7 +95,7 @@ pub struct MailboxRow {
 }
 
 /// The currently running instance, for metrics.
-pub(super) type Observed = Arc<Mutex<Weak<Instance>>>;
+pub(super) type CurrentInstance = Arc<Mutex<Weak<Instance>>>;
 
 impl Instance {
     fn rows(&self) -> Vec<MailboxRow> {
@@ -121,7 +121,7 @@ impl Instance {
             silent: None,
             mailboxes,
             unlisted,
-            full: state.check_room(0).err().map(|full| full.to_string()),
+            full: state.check_capacity(0).err().map(|full| full.to_string()),
             is_full_of_ids: state.is_full_of_ids(),
             store: state.store.as_ref().map(|store| store.id.to_string()),
             has_lost_store: state.has_lost_store(),
@@ -134,7 +134,7 @@ impl Instance {
 }
 
 /// Registers an instance's metrics with its node.
-pub(super) fn observe(node: &NodeRef, observed: &Observed) {
+pub(super) fn observe(node: &NodeRef, observed: &CurrentInstance) {
     let observe = |name, unit, kind, description, read: fn(&Instance) -> Vec<Reading>| {
         let observed = Arc::clone(observed);
         let read = move || observed.lock().upgrade().map_or_else(Vec::new, |instance| read(&instance));

@@ -24,12 +24,12 @@ use crate::{
         instance::{Instance, SharedStore},
         instance_state::{InstanceState, MEMBERS},
         lease::{Ending, PREFETCH_MAX},
-        mailbox_state::{MailboxState, Turn},
+        mailbox_state::{MailboxState, StepContext},
         messages,
         names::{Name, Side},
         parts::join,
-        report::{Observed, observe},
-        store_record::Remembered,
+        report::{CurrentInstance, observe},
+        store_record::LastStore,
         subscriptions::Subscriptions,
         trace,
     },
@@ -77,10 +77,10 @@ struct Handler {
 /// The state that survives restarts of the service.
 struct Setup {
     service: MailboxService,
-    observed: Observed,
+    observed: CurrentInstance,
     is_observed: Once,
     uploads: Semaphore,
-    remembered: Remembered,
+    last_store: LastStore,
 }
 
 struct Running {
@@ -156,7 +156,8 @@ impl MailboxService {
     /// Returns the service for a node to [serve](qmesh::NodeBuilder::serve). It appears in the directory once
     /// its store is open. The node does not start if a setting is invalid.
     pub fn server(self) -> Server<MailboxContract, impl Mailbox> {
-        // A database may be down for a long time. A file is never reopened after a failure.
+        // Restart forever with a database, which may be down for a long time. A file is never reopened after
+        // a failure.
         let restart = if self.is_shared {
             RestartPolicy::forever()
         } else {
@@ -165,10 +166,10 @@ impl MailboxService {
         let gateways = Gateways { instances: self.instances.clone(), trusted: self.gateways.clone() };
         let setup = Arc::new(Setup {
             service: self,
-            observed: Observed::default(),
+            observed: CurrentInstance::default(),
             is_observed: Once::new(),
             uploads: Semaphore::new(UPLOADS_MAX),
-            remembered: Remembered::default(),
+            last_store: LastStore::default(),
         });
         let backups = backup::server(&setup.observed, &setup.service.owners, setup.service.topics.is_some());
         let make =
@@ -201,31 +202,31 @@ impl MailboxService {
 
 impl Handler {
     async fn open(&mut self, cx: &Context) -> Result<(), StoreError> {
-        let Setup { service, observed, is_observed, remembered, .. } = &*self.setup;
+        let Setup { service, observed, is_observed, last_store, .. } = &*self.setup;
         let instance = Arc::new(
             Instance::open(
                 cx.node_ref(),
                 Arc::clone(&service.store),
                 service.limits.clone(),
                 service.instances.clone(),
-                remembered,
+                last_store,
             )
             .await?,
         );
         *observed.lock() = Arc::downgrade(&instance);
         is_observed.call_once(|| observe(&instance.node, observed));
-        let ends = StopGuard(Arc::clone(&instance));
+        let guard = StopGuard(Arc::clone(&instance));
         cx.spawn_vital(async move {
             tokio::select! {
                 biased;
-                written = ends.0.write() => written,
-                () = ends.0.watch_directory() => Ok(()),
+                written = guard.0.write() => written,
+                () = guard.0.watch_directory() => Ok(()),
             }
         });
         let (member, draining, (left, has_left)) = (Arc::clone(&instance), cx.draining(), oneshot::channel());
         let hands_over = !service.is_shared && !service.keeps_on_stop;
         cx.spawn_vital(async move {
-            member.take_part(draining).await?;
+            member.participate(draining).await?;
             if hands_over {
                 member.leave().await;
             }
@@ -256,7 +257,7 @@ impl Handler {
     }
 
     fn running(&self) -> &Running {
-        self.running.as_ref().expect("calls begin after the job at the start")
+        self.running.as_ref().expect("the `started` hook runs before any call")
     }
 
     fn instance(&self) -> &Arc<Instance> {
@@ -271,7 +272,7 @@ impl Handler {
     async fn change<T>(
         &self,
         mailbox: &str,
-        step: impl FnOnce(&mut MailboxState, &mut Turn<'_>) -> T,
+        step: impl FnOnce(&mut MailboxState, &mut StepContext<'_>) -> T,
     ) -> Result<T, MailboxError> {
         let instance = self.instance();
         let changed = instance.enter(mailbox, |state| {
@@ -322,7 +323,7 @@ impl Mailbox for Handler {
         message.check()?;
         check_may_send(cx)?;
         let upload = async {
-            let _place = self.setup.uploads.acquire().await;
+            let _permit = self.setup.uploads.acquire().await;
             join(payload, PAYLOAD_BYTES_MAX).await
         };
         let late = |_late| MailboxError::Full("the payload has not arrived within a minute".to_owned());
@@ -357,9 +358,9 @@ impl Mailbox for Handler {
             return Err(MailboxError::Invalid(format!("a call settles at most {PREFETCH_MAX} leases")));
         }
         let (mailbox, instance) = (Name::parse(&mailbox)?.mailbox, self.instance());
-        let settle = |queues: &mut MailboxState, turn: &mut Turn<'_>| {
-            queues.run_timers(turn);
-            settlements.iter().map(|settlement| queues.settle(settlement, turn)).collect()
+        let settle = |queues: &mut MailboxState, ctx: &mut StepContext<'_>| {
+            queues.run_timers(ctx);
+            settlements.iter().map(|settlement| queues.settle(settlement, ctx)).collect()
         };
         if settlements.iter().all(|settlement| settlement.ending == Ending::Renew) {
             // Leases are not stored, so their renewal does not wait for a slow disk.
@@ -369,9 +370,9 @@ impl Mailbox for Handler {
     }
 
     async fn close(&self, mailbox: String, receiver: u64, kept: Vec<Lease>) -> Result<(), MailboxError> {
-        let close = |queues: &mut MailboxState, turn: &mut Turn<'_>| {
+        let close = |queues: &mut MailboxState, ctx: &mut StepContext<'_>| {
             queues.close(receiver);
-            queues.release_others(receiver, &kept, turn);
+            queues.release_others(receiver, &kept, ctx);
         };
         self.change(Name::parse(&mailbox)?.mailbox, close).await
     }
@@ -383,8 +384,8 @@ impl Mailbox for Handler {
     async fn purge(&self, cx: &Context, mailbox: String) -> Result<u64, MailboxError> {
         let (rights, Name { mailbox, side }) = (self.rights(cx, &mailbox, None)?, Name::parse(&mailbox)?);
         let check = |state: &InstanceState| rights.check_receive(mailbox, state.settings(mailbox));
-        let purge = |queues: &mut MailboxState, seq, turn: &mut Turn<'_>| {
-            queues.purge(side, seq, turn);
+        let purge = |queues: &mut MailboxState, seq, ctx: &mut StepContext<'_>| {
+            queues.purge(side, seq, ctx);
             Ok(true)
         };
         self.instance().change_all(mailbox, side, check, purge).await
@@ -394,12 +395,13 @@ impl Mailbox for Handler {
         let (rights, mailbox) = (self.rights(cx, &mailbox, None)?, Name::parse(&mailbox)?.mailbox);
         let check = |state: &InstanceState| {
             rights.check_receive(mailbox, state.settings(mailbox))?;
-            // A store may write a small message, or the end of a large one, again when its entry changes.
+            // Check for disk space, because a store may rewrite a small message, or the end of a large one,
+            // when its entry changes.
             let all = state.mailboxes.get(mailbox).filter(|_| id.is_none());
             all.map_or(Ok(()), |queues| state.check_disk(queues.small_dead_bytes()))
         };
         let retry =
-            |queues: &mut MailboxState, seq, turn: &mut Turn<'_>| queues.retry(seq, id.as_deref(), turn);
+            |queues: &mut MailboxState, seq, ctx: &mut StepContext<'_>| queues.retry(seq, id.as_deref(), ctx);
         self.instance().change_all(mailbox, Side::Dead, check, retry).await
     }
 
@@ -416,7 +418,7 @@ impl Mailbox for Handler {
             return instance.enter(mailbox, |state| Ok(state.settings(mailbox).clone())).await;
         };
         settings.check()?;
-        let configure = self.change(mailbox, |queues, turn| queues.configure(settings.clone(), turn));
+        let configure = self.change(mailbox, |queues, ctx| queues.configure(settings.clone(), ctx));
         let may_subscribe =
             |caller| instance.node.decide(caller, topics::SERVICE, "subscribe") == Decision::Allow;
         if !settings.topics.is_empty()
@@ -449,7 +451,7 @@ impl Mailbox for Handler {
         let instance = self.instance();
         let replaced = instance.with(|state| state.store.clone().filter(|_| state.has_lost_database));
         if let Some(record) = replaced.filter(|_| node == cx.node()) {
-            let stored = self.setup.remembered.set(&instance.node, record).await;
+            let stored = self.setup.last_store.set(&instance.node, record).await;
             stored.map_err(|why| MailboxError::Store(why.to_string()))?;
             instance.with(|state| state.has_lost_database = false);
             instance.changed.notify_waiters();
@@ -472,13 +474,13 @@ impl Mailbox for Handler {
 
     async fn meet(&self, cx: &Context, meeting: Meeting) -> Result<Meeting, MailboxError> {
         let peer = self.instance().instances.caller(cx)?;
-        self.instance().hear(peer, &meeting)?;
-        self.instance().statement(peer).await
+        self.instance().apply_report(peer, &meeting)?;
+        self.instance().report_for(peer).await
     }
 
     async fn claim(&self, cx: &Context, meeting: Meeting, mailbox: String) -> Result<(), MailboxError> {
         let owner = self.instance().instances.caller(cx)?;
-        self.instance().with(|state| state.learn(&meeting))?;
+        self.instance().with(|state| state.merge_members(&meeting))?;
         self.instance().hand_over(Name::parse(&mailbox)?.mailbox, owner).await
     }
 

@@ -37,24 +37,24 @@ pub(super) struct StoreRecord {
 /// A node's latest record. It survives service restarts, and is saved in the node's data directory if there
 /// is one.
 #[derive(Debug, Default)]
-pub(super) struct Remembered(Mutex<Option<StoreRecord>>);
+pub(super) struct LastStore(Mutex<Option<StoreRecord>>);
 
 impl StoreId {
-    /// An identity that stands for some other store.
+    /// Returns an arbitrary identity that differs from this one.
     pub(super) const fn other(self) -> Self {
         Self(!self.0)
     }
 }
 
 impl StoreRecord {
-    /// The record of an open store, if that has an identity.
+    /// Returns the record of an open store, or `None` if the store has no identity.
     pub(super) fn of(store: &dyn Store) -> Option<Self> {
         let location = if store.is_shared() { DATABASE.to_owned() } else { store.location() };
         Some(Self { format: FORMAT, id: StoreId(store.id()?), location })
     }
 }
 
-impl Remembered {
+impl LastStore {
     /// Returns the store that the node last had at this store's location. Warns if the location has changed.
     pub(super) async fn earlier(
         &self,
@@ -63,15 +63,16 @@ impl Remembered {
     ) -> Result<Option<StoreId>, StoreError> {
         let mut record = self.0.lock().clone();
         if record.is_none() {
-            record = in_folder(node, read).await?.flatten();
+            record = with_record_file(node, read).await?.flatten();
         }
         let before = match &record {
             Some(StoreRecord { id, location, .. }) => {
                 (*location != now.location && *id != now.id).then_some(&**location)
             }
-            // Earlier versions kept no record.
+            // Earlier versions kept no record, so look for their store file instead.
             None if now.location == DATABASE => {
-                let has_file = in_folder(node, |record| record.with_extension("db").try_exists()).await?;
+                let has_file =
+                    with_record_file(node, |record| record.with_extension("db").try_exists()).await?;
                 (has_file == Some(true)).then_some("")
             }
             None => None,
@@ -89,12 +90,12 @@ impl Remembered {
 
     pub(super) async fn set(&self, node: &NodeRef, record: StoreRecord) -> Result<(), StoreError> {
         *self.0.lock() = Some(record.clone());
-        in_folder(node, move |path| write(path, &record)).await.map(drop)
+        with_record_file(node, move |path| write(path, &record)).await.map(drop)
     }
 }
 
 /// Runs an operation on the record's file, if the node has a data directory.
-async fn in_folder<T: Send + 'static>(
+async fn with_record_file<T: Send + 'static>(
     node: &NodeRef,
     work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
 ) -> Result<Option<T>, StoreError> {

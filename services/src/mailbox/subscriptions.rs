@@ -11,7 +11,7 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
-    mailbox::{MailboxError, Message, access::Rights, instance::Instance, members::Place},
+    mailbox::{MailboxError, Message, access::Rights, instance::Instance, members::Location},
     topics::{self, Item, Subscribe, Subscription, Topics, WhenSlow},
 };
 
@@ -22,25 +22,25 @@ const MISSED: &str = "qmesh-missed";
 /// Maximum topic messages stored in one batch.
 const STORED_TOGETHER: usize = 256;
 /// The delay before a full mailbox is retried.
-const FULL_PAUSE: Duration = Duration::from_millis(100);
+const FULL_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The minimum time between two warnings about one full mailbox.
-const WARNING_PAUSE: Duration = Duration::from_secs(60);
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The subscriptions of the mailboxes of one instance.
 pub(super) struct Subscriptions {
     topics: Topics,
     /// The tasks that store messages.
-    running: Mutex<BTreeMap<Binding, Storing>>,
+    running: Mutex<BTreeMap<Binding, StoreTask>>,
 }
 
-struct Storing {
+struct StoreTask {
     task: AbortOnDropHandle<()>,
     writer: Arc<Mutex<Writer>>,
 }
 
 /// The state shared by one mailbox's subscriptions, which take turns storing messages.
 struct Writer {
-    /// Also used to mark the publications that the mailbox has already stored.
+    /// The mailbox name. It also marks the publications that the mailbox has already stored.
     mailbox: Arc<str>,
     warned_at: Option<Instant>,
 }
@@ -93,14 +93,14 @@ impl Subscriptions {
                 store(Arc::clone(instance), binding.clone(), Arc::clone(&writer), subscription, has_gap);
             running.insert(
                 binding,
-                Storing { task: AbortOnDropHandle::new(instance.node.spawn(storing)), writer },
+                StoreTask { task: AbortOnDropHandle::new(instance.node.spawn(storing)), writer },
             );
         }
         Ok(())
     }
 }
 
-fn writer_of(mailbox: &str, running: &BTreeMap<Binding, Storing>) -> Arc<Mutex<Writer>> {
+fn writer_of(mailbox: &str, running: &BTreeMap<Binding, StoreTask>) -> Arc<Mutex<Writer>> {
     match running.range(Binding { mailbox: mailbox.to_owned(), filter: String::new() }..).next() {
         Some((binding, storing)) if binding.mailbox == mailbox => Arc::clone(&storing.writer),
         _ => Arc::new(Mutex::new(Writer { mailbox: mailbox.into(), warned_at: None })),
@@ -113,7 +113,7 @@ fn bindings(instance: &Instance) -> Vec<Binding> {
     instance.with(|state| {
         let subscribing = state.mailboxes.values().filter(|queues| !queues.settings.topics.is_empty());
         for queues in subscribing
-            .filter(|queues| matches!(state.place(&queues.name), Ok(Place::Here | Place::Claim(_))))
+            .filter(|queues| matches!(state.locate(&queues.name), Ok(Location::Here | Location::Claim(_))))
         {
             let binding =
                 |filter: &String| Binding { mailbox: queues.name.to_string(), filter: filter.clone() };
@@ -143,13 +143,13 @@ async fn store(
             let Ok(item) = subscription.next().await else { return };
             batch.push(forwarded(&instance, &binding, item));
         } else if let Err(error) = store_all(&instance, &writer, std::mem::take(&mut batch)).await {
-            // The next subscription begins with a notice of the gap.
+            // Exit. The next subscription starts with a gap marker.
             return tracing::debug!(target: "qmesh::mailbox", mailbox = binding.mailbox, %error, "a subscription has ended");
         }
     }
 }
 
-/// Stores what no other subscription of the mailbox has stored, in order.
+/// Stores the messages in order, skipping any that another subscription of the mailbox has stored.
 async fn store_all(
     instance: &Arc<Instance>,
     writer: &Mutex<Writer>,
@@ -163,7 +163,7 @@ async fn store_all(
         let rights = Rights::of_publisher(&publisher);
         loop {
             match instance.accept(message.clone(), &rights).await {
-                Err(MailboxError::Full(why)) => writer.wait_for_room(&why).await,
+                Err(MailboxError::Full(why)) => writer.wait_for_capacity(&why).await,
                 accepted => break receipts.push(accepted?.receipt()),
             }
         }
@@ -174,13 +174,13 @@ async fn store_all(
 }
 
 impl Writer {
-    /// Publishers are blocked during this wait (backpressure).
-    async fn wait_for_room(&mut self, why: &str) {
-        if self.warned_at.is_none_or(|at| at.elapsed() >= WARNING_PAUSE) {
+    /// Waits before a full mailbox is retried. Publishers are blocked during this wait (backpressure).
+    async fn wait_for_capacity(&mut self, why: &str) {
+        if self.warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
             self.warned_at = Some(Instant::now());
             tracing::warn!(target: "qmesh::mailbox", mailbox = &*self.mailbox, why, "a full mailbox holds up the publishers of its topics");
         }
-        sleep(FULL_PAUSE).await;
+        sleep(FULL_RETRY_DELAY).await;
     }
 }
 
@@ -196,7 +196,7 @@ fn forwarded(instance: &Instance, binding: &Binding, item: Item) -> Forwarded {
         .fold(message, |message, (name, value)| message.header(name, value))
         .header(TOPIC, published.topic());
     if message.check().is_err() {
-        // Its headers are too large.
+        // Store a gap marker instead of a message whose headers are too large.
         return Forwarded { published: Some(published), ..gap(instance, binding, "1") };
     }
     Forwarded { publisher: published.publisher().to_owned(), message, published: Some(published) }

@@ -41,16 +41,16 @@ pub(super) enum Violation {
     #[error("Authorization Violation")]
     Unauthorized,
     #[error("Authentication Timeout")]
-    Late,
+    AuthenticationTimeout,
     #[error("User Authentication Expired")]
     Expired,
     #[error("Stale Connection")]
     Stale,
     #[error("maximum connections exceeded")]
-    Crowded,
+    TooManyConnections,
     /// Not reported to the client, which would otherwise close permanently instead of reconnecting.
     #[error("Slow Consumer")]
-    Slow,
+    SlowConsumer,
 }
 
 /// Parses and consumes one command. Returns `None`, consuming nothing, if the command is incomplete.
@@ -67,8 +67,8 @@ pub(super) fn take<'a>(bytes: &mut &'a [u8]) -> Result<Option<Command<'a>>, Viol
         Command::Connect(arguments)
     } else {
         let (mut words, mut count) = ([""; 5], 0);
-        for (place, word) in words.iter_mut().zip(arguments.split_ascii_whitespace()) {
-            (*place, count) = (word, count + 1);
+        for (slot, word) in words.iter_mut().zip(arguments.split_ascii_whitespace()) {
+            (*slot, count) = (word, count + 1);
         }
         let published = match words[..count] {
             [topic, bytes] if is("PUB") => publish(topic, "", "0", bytes, &mut rest),
@@ -77,7 +77,7 @@ pub(super) fn take<'a>(bytes: &mut &'a [u8]) -> Result<Option<Command<'a>>, Viol
             [topic, reply_to, headers, bytes] if is("HPUB") => {
                 publish(topic, reply_to, headers, bytes, &mut rest)
             }
-            ref words => other(is, words).map(Some),
+            ref words => parse_other(is, words).map(Some),
         };
         let Some(command) = published? else { return Ok(None) };
         command
@@ -102,7 +102,7 @@ fn take_unreadable<'a>(
     Ok(Some(Command::Unreadable))
 }
 
-fn other<'a>(is: impl Fn(&str) -> bool, words: &[&'a str]) -> Result<Command<'a>, Violation> {
+fn parse_other<'a>(is: impl Fn(&str) -> bool, words: &[&'a str]) -> Result<Command<'a>, Violation> {
     Ok(match *words {
         [filter, sid] if is("SUB") => Command::Subscribe { filter, group: None, sid },
         [filter, group, sid] if is("SUB") => Command::Subscribe { filter, group: Some(group), sid },

@@ -25,8 +25,8 @@ use crate::{
     nats::{
         Shared,
         command::{self, Command, Violation},
-        output::{Outlet, Output},
-        request::{Answer, NO_RESPONDERS, Request},
+        output::{Output, SubscriptionSink},
+        request::{NO_RESPONDERS, Reply, Request},
     },
     outside::{Lapsed, Named, Share, check_proof},
     topics::{
@@ -41,7 +41,7 @@ const FLUSH_MAX: Duration = Duration::from_secs(2);
 /// How often a client's permissions are rechecked.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Idle time after which a client is pinged. After twice this time, it is disconnected.
-const SILENCE_MAX: Duration = Duration::from_secs(120);
+const IDLE_MAX: Duration = Duration::from_secs(120);
 /// Maximum calls in flight per client. Further calls are rejected.
 const CALLS_MAX: usize = 256;
 /// Maximum length of a subscription id. Longer ones are rejected.
@@ -74,28 +74,29 @@ struct Client {
     output: Arc<Output>,
     /// Its slot among the port's clients.
     share: Option<Share>,
-    /// Tags this client's messages. The upper half identifies its name.
+    /// Tags this client's messages. The upper 32 bits are a hash of the client's name.
     origin: u64,
     certificate: Option<PeerIdentity>,
     options: Options,
     named: Option<Named>,
     may_publish: bool,
-    subscriptions: BTreeMap<String, Subscribed>,
-    calls: JoinSet<Answer>,
+    subscriptions: BTreeMap<String, ClientSubscription>,
+    calls: JoinSet<Reply>,
     connected_at: Instant,
     checked_at: Instant,
-    heard_at: Instant,
-    /// The latest subscription, until the client has waited for other nodes to confirm it.
+    last_received_at: Instant,
+    /// The id of the latest subscription, if the client has not yet waited for other nodes to confirm it.
     unconfirmed: Option<u64>,
-    /// Whether a node failed to confirm last time. Waiting a full second each time would add up.
-    is_hurried: bool,
+    /// Whether a node failed to confirm last time. The next wait is then shorter, since waiting a full second
+    /// each time would add up.
+    has_confirmation_failed: bool,
     is_pinged: bool,
 }
 
-struct Subscribed {
+struct ClientSubscription {
     filter: String,
     group: Option<String>,
-    outlet: Arc<Outlet>,
+    sink: Arc<SubscriptionSink>,
     _subscription: Subscription,
 }
 
@@ -119,13 +120,13 @@ async fn greet(shared: Arc<Shared>, mut stream: TcpStream, accepted: Accepted) -
     stream.set_nodelay(true)?;
     timeout(GREETING_MAX, stream.write_all(format!("INFO {info}\r\n").as_bytes())).await??;
     let Some(certificate) = &settings.certificate else {
-        return talk(shared, stream, None, accepted.share).await;
+        return run_session(shared, stream, None, accepted.share).await;
     };
     let secured = timeout(GREETING_MAX, certificate.accept(stream, node.credentials())).await??;
-    talk(shared, secured.stream, secured.peer, accepted.share).await
+    run_session(shared, secured.stream, secured.peer, accepted.share).await
 }
 
-async fn talk(
+async fn run_session(
     shared: Arc<Shared>,
     stream: impl AsyncRead + AsyncWrite,
     certificate: Option<PeerIdentity>,
@@ -146,34 +147,34 @@ async fn talk(
         calls: JoinSet::new(),
         connected_at: now,
         checked_at: now,
-        heard_at: now,
+        last_received_at: now,
         unconfirmed: None,
-        is_hurried: false,
+        has_confirmation_failed: false,
         is_pinged: false,
     };
     let mut written = pin!(output.write_to(writing));
     let violation = tokio::select! {
         biased;
-        () = output.overflowed.notified() => Some(Violation::Slow),
+        () = output.overflowed.notified() => Some(Violation::SlowConsumer),
         // Poll the writer first, or a client that publishes continuously would starve it.
         failed = &mut written => return failed,
         read = client.read(reading) => read.err(),
     };
     if let Some(violation) = violation {
         let caller = client.named.as_ref().map(|named| named.caller.to_string());
-        if matches!(violation, Violation::Slow | Violation::Crowded) {
+        if matches!(violation, Violation::SlowConsumer | Violation::TooManyConnections) {
             tracing::info!(target: "qmesh::nats", caller, %violation, "a client is disconnected");
         } else {
             tracing::debug!(target: "qmesh::nats", caller, %violation, "a client is disconnected");
         }
     }
     drop(client);
-    output.end(violation.filter(|violation| *violation != Violation::Slow));
+    output.end(violation.filter(|violation| *violation != Violation::SlowConsumer));
     timeout(FLUSH_MAX, written).await?
 }
 
 impl Client {
-    /// Handles commands until the client has closed its half.
+    /// Handles commands until the client closes its side of the connection.
     async fn read(&mut self, mut stream: impl AsyncRead + Unpin) -> Result<(), Violation> {
         let (mut buffer, mut checks) = (BytesMut::new(), interval(CHECK_EVERY));
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -183,8 +184,10 @@ impl Client {
                 biased;
                 _ = checks.tick() => self.check()?,
                 // Unsubscribe promptly, or other nodes keep sending messages that no subscriber accepts.
-                () = self.output.used_up.notified() => self.drop_used_up(),
-                Some(answer) = self.calls.join_next() => answer.iter().for_each(|answer| self.answer(answer.parts())),
+                () = self.output.exhausted.notified() => self.drop_exhausted(),
+                Some(reply) = self.calls.join_next() => {
+                    reply.iter().for_each(|reply| self.reply(reply.parts()));
+                }
                 read = stream.read_buf(&mut buffer) => {
                     if !read.is_ok_and(|bytes| bytes > 0) {
                         return Ok(());
@@ -192,14 +195,15 @@ impl Client {
                     let mut rest = &buffer[..];
                     while let Some(command) = command::take(&mut rest)? {
                         self.handle(command).await?;
-                        // A command may block for seconds, and a buffer holds many commands.
+                        // Run the checks here too, because a command may block for seconds and a buffer holds
+                        // many commands.
                         if self.checked_at.elapsed() > CHECK_EVERY {
-                            self.heard_at = Instant::now();
+                            self.last_received_at = Instant::now();
                             self.check()?;
                         }
                     }
                     buffer.advance(buffer.len() - rest.len());
-                    (self.heard_at, self.is_pinged) = (Instant::now(), false);
+                    (self.last_received_at, self.is_pinged) = (Instant::now(), false);
                 }
             }
         }
@@ -212,31 +216,31 @@ impl Client {
             && self.connected_at.elapsed() > GREETING_MAX
             && self.shared.settings.callers.asks_for_proof()
         {
-            return Err(Violation::Late);
+            return Err(Violation::AuthenticationTimeout);
         }
         self.check_proof()?;
-        if !(self.subscriptions.is_empty() || self.may("subscribe")) {
-            for Subscribed { filter, group, .. } in std::mem::take(&mut self.subscriptions).values() {
+        if !(self.subscriptions.is_empty() || self.is_allowed("subscribe")) {
+            for ClientSubscription { filter, group, .. } in std::mem::take(&mut self.subscriptions).values() {
                 self.output.refuse(&subscription_to(filter, group.as_deref()), NOT_ALLOWED);
             }
         }
-        self.may_publish = self.may("publish");
-        if self.heard_at.elapsed() > SILENCE_MAX && !std::mem::replace(&mut self.is_pinged, true) {
+        self.may_publish = self.is_allowed("publish");
+        if self.last_received_at.elapsed() > IDLE_MAX && !std::mem::replace(&mut self.is_pinged, true) {
             self.output.line("PING");
         }
-        if self.heard_at.elapsed() > 2 * SILENCE_MAX { Err(Violation::Stale) } else { Ok(()) }
+        if self.last_received_at.elapsed() > 2 * IDLE_MAX { Err(Violation::Stale) } else { Ok(()) }
     }
 
-    fn drop_used_up(&mut self) {
-        for sid in self.output.take_used_up() {
-            if self.subscriptions.get(&sid).is_some_and(|subscribed| subscribed.outlet.is_used_up()) {
+    fn drop_exhausted(&mut self) {
+        for sid in self.output.take_exhausted() {
+            if self.subscriptions.get(&sid).is_some_and(|subscribed| subscribed.sink.is_exhausted()) {
                 self.subscriptions.remove(&sid);
             }
         }
     }
 
     /// Whether the node's rules let the client call this method of the topics.
-    fn may(&self, method: &str) -> bool {
+    fn is_allowed(&self, method: &str) -> bool {
         let decide = |named: &Named| self.shared.node.decide(&named.caller, topics::SERVICE, method);
         self.named.as_ref().map(decide) == Some(Decision::Allow)
     }
@@ -254,7 +258,7 @@ impl Client {
 
     async fn handle(&mut self, command: Command<'_>) -> Result<(), Violation> {
         if self.named.is_none() {
-            self.name(command)?;
+            self.authenticate(command)?;
         }
         // Subscriptions are not confirmed one by one. Only commands that could depend on them wait.
         if matches!(command, Command::Publish(_) | Command::Ping) {
@@ -293,12 +297,12 @@ impl Client {
     /// Waits until the other nodes have the subscriptions of this client.
     async fn confirm(&mut self) {
         let Some(id) = self.unconfirmed.take() else { return };
-        let limit = if self.is_hurried { CONFIRMATION_MAX / 50 } else { CONFIRMATION_MAX };
-        self.is_hurried = !Box::pin(self.shared.topics.confirm(id, limit)).await.is_empty();
+        let limit = if self.has_confirmation_failed { CONFIRMATION_MAX / 50 } else { CONFIRMATION_MAX };
+        self.has_confirmation_failed = !Box::pin(self.shared.topics.confirm(id, limit)).await.is_empty();
     }
 
     /// Authenticates the client on its first command.
-    fn name(&mut self, first: Command<'_>) -> Result<(), Violation> {
+    fn authenticate(&mut self, first: Command<'_>) -> Result<(), Violation> {
         if let Command::Connect(options) = first {
             self.options = serde_json::from_str(options).map_err(|_no_json| Violation::Malformed)?;
         }
@@ -313,10 +317,10 @@ impl Client {
             named.inspect_err(|why| tracing::info!(target: "qmesh::nats", %why, "a client is refused"));
         let name = self.named.insert(named.map_err(|_unnamed| Violation::Unauthorized)?).caller.to_string();
         self.share = None;
-        self.share = Some(self.shared.clients.take(&name, 1).ok_or(Violation::Crowded)?);
+        self.share = Some(self.shared.clients.take(&name, 1).ok_or(Violation::TooManyConnections)?);
         self.origin |= xxh3_64(name.as_bytes()) << 32;
-        self.may_publish = self.may("publish");
-        // The first command may come long after the handshake.
+        self.may_publish = self.is_allowed("publish");
+        // Check the credentials again, because the first command may come long after the handshake.
         self.check_proof()
     }
 
@@ -336,7 +340,7 @@ impl Client {
                     let call = request.call(Arc::clone(&self.shared), caller.clone());
                     self.calls.spawn(call.inspect(move |_| drop(share)));
                 }
-                None => self.answer(request.refuse("this client has too many calls in flight").parts()),
+                None => self.reply(request.refuse("this client has too many calls in flight").parts()),
             }
             return Ok(());
         }
@@ -353,51 +357,51 @@ impl Client {
             && self.options.no_responders
             && self.options.headers
         {
-            self.answer(Parts { topic: parts.reply_to, reply_to: "", headers: NO_RESPONDERS, payload: &[] });
+            self.reply(Parts { topic: parts.reply_to, reply_to: "", headers: NO_RESPONDERS, payload: &[] });
         }
         Ok(())
     }
 
     /// Sends a message to this client only.
-    fn answer(&self, parts: Parts<'_>) {
+    fn reply(&self, parts: Parts<'_>) {
         for subscribed in self.subscriptions.values().filter(|one| matches(&one.filter, parts.topic)) {
-            subscribed.outlet.send(parts);
+            subscribed.sink.send(parts);
         }
     }
 
     async fn subscribe(&mut self, filter: &str, group: Option<&str>, sid: &str) -> Result<(), String> {
-        self.drop_used_up();
-        let named = self.named.as_ref().filter(|_| self.may("subscribe")).ok_or(NOT_ALLOWED)?;
+        self.drop_exhausted();
+        let named = self.named.as_ref().filter(|_| self.is_allowed("subscribe")).ok_or(NOT_ALLOWED)?;
         if sid.len() > SID_BYTES_MAX {
             return Err(format!("the id of a subscription has at most {SID_BYTES_MAX} bytes"));
         }
         if self.subscriptions.contains_key(sid) {
             return Ok(());
         }
-        let outlet = Arc::new(Outlet {
+        let sink = Arc::new(SubscriptionSink {
             output: Arc::clone(&self.output),
             sid: sid.to_owned(),
             takes_headers: self.options.headers,
             not_from: (!self.options.echo).then_some(self.origin),
             delivered: AtomicU64::new(0),
-            most: AtomicU64::new(u64::MAX),
+            max_messages: AtomicU64::new(u64::MAX),
         });
         let request = group.into_iter().fold(Subscribe::to(filter).live_only(), Subscribe::group);
         let subscribed = self.shared.topics.subscribe_for(
             request,
             named.caller.to_string(),
-            Some(Box::new(Arc::clone(&outlet))),
+            Some(Box::new(Arc::clone(&sink))),
         );
         let subscription = subscribed.await.map_err(|error| error.to_string())?;
         self.unconfirmed = Some(subscription.id());
         let (filter, group) = (filter.to_owned(), group.map(str::to_owned));
         self.subscriptions
-            .insert(sid.to_owned(), Subscribed { filter, group, outlet, _subscription: subscription });
+            .insert(sid.to_owned(), ClientSubscription { filter, group, sink, _subscription: subscription });
         Ok(())
     }
 
     fn unsubscribe(&mut self, sid: &str, after: u64) {
-        if self.subscriptions.get(sid).is_some_and(|subscribed| subscribed.outlet.limit(after)) {
+        if self.subscriptions.get(sid).is_some_and(|subscribed| subscribed.sink.limit(after)) {
             self.subscriptions.remove(sid);
         }
     }

@@ -2,7 +2,7 @@
 
 use crate::nats::command::take;
 
-/// The commands of a client.
+/// Parses the bytes as the commands of a client.
 ///
 /// # Panics
 /// If appending bytes changes what was already parsed.

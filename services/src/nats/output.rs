@@ -28,18 +28,18 @@ pub(super) struct Output {
     /// Notified when the client has become a slow consumer.
     pub(super) overflowed: Notify,
     /// Notified when a subscription has had its last message.
-    pub(super) used_up: Notify,
+    pub(super) exhausted: Notify,
 }
 
 #[derive(Default)]
 struct State {
     bytes: Vec<u8>,
-    used_up: Vec<String>,
+    exhausted: Vec<String>,
     is_last: bool,
 }
 
 /// A subscription of a client.
-pub(super) struct Outlet {
+pub(super) struct SubscriptionSink {
     pub(super) output: Arc<Output>,
     pub(super) sid: String,
     pub(super) takes_headers: bool,
@@ -47,12 +47,12 @@ pub(super) struct Outlet {
     pub(super) not_from: Option<u64>,
     pub(super) delivered: AtomicU64,
     /// The subscription ends after this many messages.
-    pub(super) most: AtomicU64,
+    pub(super) max_messages: AtomicU64,
 }
 
 impl Output {
-    /// The state, if further bytes may be appended.
-    fn with_room(&self) -> Option<MutexGuard<'_, State>> {
+    /// Locks the state, or returns `None` if the output is closed or has overflowed.
+    fn lock_if_writable(&self) -> Option<MutexGuard<'_, State>> {
         let state = self.state.lock();
         if state.bytes.len() > UNWRITTEN_BYTES_MAX && !self.has_overflowed.swap(true, Relaxed) {
             self.overflowed.notify_one();
@@ -67,7 +67,7 @@ impl Output {
     }
 
     pub(super) fn line(&self, line: &str) {
-        if let Some(mut state) = self.with_room() {
+        if let Some(mut state) = self.lock_if_writable() {
             put_line(&mut state.bytes, format_args!("{line}"));
         }
     }
@@ -80,15 +80,15 @@ impl Output {
     }
 
     /// The ids of the subscriptions that have had their last message since the last call.
-    pub(super) fn take_used_up(&self) -> Vec<String> {
-        std::mem::take(&mut self.state.lock().used_up)
+    pub(super) fn take_exhausted(&self) -> Vec<String> {
+        std::mem::take(&mut self.state.lock().exhausted)
     }
 
     /// Closes the output. Only the reason, if any, is still appended.
     pub(super) fn end(&self, reason: Option<impl std::fmt::Display>) {
         let mut state = self.state.lock();
         if self.has_overflowed.load(Relaxed) {
-            // Only whole messages are dropped.
+            // Drop the backlog. The buffer holds only whole messages, so the stream stays well formed.
             state.bytes = Vec::new();
         }
         reason.into_iter().for_each(|reason| put_line(&mut state.bytes, format_args!("-ERR '{reason}'")));
@@ -114,12 +114,12 @@ impl Output {
 }
 
 fn put_line(bytes: &mut Vec<u8>, line: std::fmt::Arguments<'_>) {
-    write!(bytes, "{line}\r\n").expect("a vector takes all bytes");
+    write!(bytes, "{line}\r\n").expect("writing to a Vec cannot fail");
 }
 
-impl Outlet {
-    pub(super) fn is_used_up(&self) -> bool {
-        self.delivered.load(Relaxed) >= self.most.load(Relaxed)
+impl SubscriptionSink {
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.delivered.load(Relaxed) >= self.max_messages.load(Relaxed)
     }
 
     /// Writes a message, unless the subscription is used up. Returns whether it did.
@@ -128,11 +128,13 @@ impl Outlet {
         let (sid, space, bytes) =
             (&self.sid, if reply_to.is_empty() { "" } else { " " }, headers.len() + payload.len());
         // Counted under the lock, so that no message follows the `PONG` after an `UNSUB`.
-        let Some(mut state) = self.output.with_room().filter(|_| !self.is_used_up()) else { return false };
+        let Some(mut state) = self.output.lock_if_writable().filter(|_| !self.is_exhausted()) else {
+            return false;
+        };
         self.delivered.fetch_add(1, Relaxed);
-        if self.is_used_up() {
-            state.used_up.push(sid.clone());
-            self.output.used_up.notify_one();
+        if self.is_exhausted() {
+            state.exhausted.push(sid.clone());
+            self.output.exhausted.notify_one();
         }
         let out = &mut state.bytes;
         if headers.is_empty() {
@@ -147,18 +149,18 @@ impl Outlet {
     }
 
     /// Limits the subscription to this many messages in total. Returns whether the limit is already reached.
-    pub(super) fn limit(&self, most: u64) -> bool {
+    pub(super) fn limit(&self, max_messages: u64) -> bool {
         let _no_message_meanwhile = self.output.state.lock();
-        self.most.store(most, Relaxed);
-        self.is_used_up()
+        self.max_messages.store(max_messages, Relaxed);
+        self.is_exhausted()
     }
 }
 
-// === impl Outlet ===
+// === impl SubscriptionSink ===
 
-impl Sink for Arc<Outlet> {
+impl Sink for Arc<SubscriptionSink> {
     fn wants(&self, origin: u64) -> bool {
-        self.not_from != Some(origin) && !self.is_used_up() && !self.output.has_overflowed.load(Relaxed)
+        self.not_from != Some(origin) && !self.is_exhausted() && !self.output.has_overflowed.load(Relaxed)
     }
 
     fn take(&self, message: &Message) -> bool {

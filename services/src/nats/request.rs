@@ -23,7 +23,7 @@ pub(super) struct Request {
 }
 
 /// The reply to a request.
-pub(super) struct Answer {
+pub(super) struct Reply {
     reply_to: String,
     headers: String,
     payload: String,
@@ -55,11 +55,11 @@ impl Request {
     }
 
     /// Rejects the request without making a call.
-    pub(super) fn refuse(self, why: &str) -> Answer {
-        Answer::of(self.reply_to, Err(Failure::new(Outcome::NotSent, Reason::Overloaded, why).into()))
+    pub(super) fn refuse(self, why: &str) -> Reply {
+        Reply::of(self.reply_to, Err(Failure::new(Outcome::NotSent, Reason::Overloaded, why).into()))
     }
 
-    pub(super) async fn call(self, shared: Arc<Shared>, caller: Caller) -> Answer {
+    pub(super) async fn call(self, shared: Arc<Shared>, caller: Caller) -> Reply {
         let node = &shared.node;
         let allowed = self.arguments.and_then(|arguments| {
             let checked = shared.check_rules(&caller, &self.service, &self.method);
@@ -72,12 +72,12 @@ impl Request {
             }
             Err(failure) => Err(failure.into()),
         };
-        Answer::of(self.reply_to, result)
+        Reply::of(self.reply_to, result)
     }
 }
 
-impl Answer {
-    /// Errors use the standard error headers of NATS services.
+impl Reply {
+    /// Builds the reply from a call's result. Errors use the standard error headers of NATS services.
     fn of(reply_to: String, result: Result<Json, CallError<ServiceError<Json>>>) -> Self {
         let error = |code: u16, text: &str| {
             let text: String = text.chars().filter(|character| !character.is_control()).take(1024).collect();
@@ -110,7 +110,7 @@ impl Answer {
     }
 }
 
-/// Only 500 means that the call may have run.
+/// Maps a failure to an error code. Only 500 means that the call may have run.
 fn code(failure: &Failure) -> u16 {
     match failure.reason() {
         _ if failure.outcome() == Outcome::Unknown => 500,

@@ -64,7 +64,7 @@ impl<'a> Command<'a> {
 }
 
 impl<'a> Envelope<'a> {
-    /// The format is not tagged, so pick the format whose lengths add up.
+    /// Parses either format. The format is not tagged, so this picks the one whose lengths add up.
     fn parse(bytes: &'a [u8]) -> Option<Self> {
         Self::with_keys(bytes).or_else(|| Self::with_texts(bytes))
     }
@@ -121,7 +121,7 @@ impl<'a> Envelope<'a> {
     }
 
     /// Whether the signature is valid. The older envelope has no signature.
-    pub(super) fn is_genuine(&self) -> bool {
+    pub(super) fn has_valid_signature(&self) -> bool {
         let Names::Keys { sender_key, signature, .. } = &self.names else { return true };
         UnparsedPublicKey::new(&ED25519, sender_key).verify(self.payload, signature).is_ok()
     }
@@ -137,8 +137,8 @@ impl<'a> Envelope<'a> {
             Names::Texts { id, recipient } => Message::to(*recipient, payload).id(*id),
         };
         // A sender's clock that runs ahead must not extend the time to live.
-        let left = u64::from(self.ttl_secs).saturating_sub(now_secs.saturating_sub(self.unix_secs));
-        let message = message.header(SENDER, self.sender).ttl(Duration::from_secs(left));
+        let remaining_secs = u64::from(self.ttl_secs).saturating_sub(now_secs.saturating_sub(self.unix_secs));
+        let message = message.header(SENDER, self.sender).ttl(Duration::from_secs(remaining_secs));
         message.header(TIME, self.unix_secs.to_string()).header(TTL, self.ttl_secs.to_string())
     }
 
@@ -214,9 +214,9 @@ mod tests {
     #[test]
     fn a_qight_envelope_is_verified_and_round_trips() {
         let sent = [b"SEND", &vector()[..]].concat();
-        let Some(Command::Send(envelope)) = Command::parse(&sent) else { panic!("it is an envelope") };
-        assert!(envelope.is_genuine());
-        assert!(!Envelope { payload: b"ho", ..envelope.clone() }.is_genuine());
+        let Some(Command::Send(envelope)) = Command::parse(&sent) else { panic!("expected a SEND command") };
+        assert!(envelope.has_valid_signature());
+        assert!(!Envelope { payload: b"ho", ..envelope.clone() }.has_valid_signature());
         let message = envelope.to_message(0);
         assert_eq!((message.recipient.clone(), message.ttl_ms), ("02".repeat(32), Some(60_000)));
         let stored = mailbox::Envelope {

@@ -2,7 +2,7 @@
 
 use crate::qight::envelope::Command;
 
-/// All bytes of one stream.
+/// Parses the bytes as the contents of one stream.
 ///
 /// # Panics
 /// If an envelope does not round-trip.

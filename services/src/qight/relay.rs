@@ -32,7 +32,7 @@ const COMMAND_MAX: Duration = Duration::from_secs(60);
 const COMMANDS_MAX: usize = 4;
 /// Maximum size of a command before authentication, which is enough for a token. Larger commands are
 /// rejected.
-const UNNAMED_BYTES_MAX: usize = 16 << 10;
+const UNAUTHENTICATED_BYTES_MAX: usize = 16 << 10;
 /// Maximum messages that one `FETCH` returns. The rest need another `FETCH`.
 const FETCHED_MAX: u32 = 1000;
 
@@ -61,21 +61,22 @@ impl Relay {
             failed => return tracing::debug!(target: "qmesh::qight", ?failed, "a handshake has failed"),
         };
         let (client, mut commands) = (Client { visitor, token: Mutex::default() }, FuturesUnordered::new());
-        let mut naming = std::pin::pin!(tokio::time::sleep(HANDSHAKE_MAX));
+        let mut auth_deadline = std::pin::pin!(tokio::time::sleep(HANDSHAKE_MAX));
         loop {
             tokio::select! {
                 biased;
                 Some(ended) = commands.next() => if let Ok(Err(error)) = ended {
                     tracing::debug!(target: "qmesh::qight", %error, "a command has failed");
                 },
-                () = &mut naming, if self.caller(&client).is_err() => return,
+                () = &mut auth_deadline, if self.caller(&client).is_err() => return,
                 stream = client.visitor.accept(), if commands.len() < COMMANDS_MAX => match stream {
                     Some(stream) => commands.push(timeout(COMMAND_MAX, Box::pin(self.answer(&client, stream)))),
                     None => break,
                 },
             }
         }
-        // A client may close as soon as it has its messages, which are acknowledged here.
+        // Finish the pending commands: a client may close as soon as it has its messages, before they are
+        // acknowledged here.
         commands.count().await;
     }
 
@@ -96,14 +97,16 @@ impl Relay {
     }
 
     async fn answer(&self, client: &Client, mut stream: QuicStream) -> io::Result<()> {
-        let limit = UNNAMED_BYTES_MAX + if self.caller(client).is_ok() { PAYLOAD_BYTES_MAX } else { 0 };
+        let limit =
+            UNAUTHENTICATED_BYTES_MAX + if self.caller(client).is_ok() { PAYLOAD_BYTES_MAX } else { 0 };
         let bytes = stream.read_to_end(limit).await;
         let answer = match bytes.as_deref().map(Command::parse) {
             Err(_) => "ERROR: the command is too large or truncated\n".to_owned(),
             Ok(None) => String::new(),
             Ok(Some(Command::Unknown)) => "ERROR: Unknown command\n".to_owned(),
             Ok(Some(Command::Hello(id))) => {
-                // Any other id is only a name that the client has chosen.
+                // Keep the id only if it is a valid token. Any other id is just a name that the client has
+                // chosen.
                 if self.settings.callers.name(None, Some(id)).is_ok() {
                     *client.token.lock() = Some(id.to_owned());
                 }
@@ -127,7 +130,7 @@ impl Relay {
 
     async fn send(&self, client: &Client, envelope: &Envelope<'_>) -> Result<(), String> {
         let mailboxes = self.mailboxes(client, "send", false)?;
-        if !envelope.is_genuine() {
+        if !envelope.has_valid_signature() {
             return Err("Invalid signature".to_owned());
         }
         let now = self.node.now().duration_since(UNIX_EPOCH).unwrap_or_default();

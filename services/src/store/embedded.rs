@@ -88,8 +88,8 @@ impl Embedded {
         &mut self,
         work: impl FnOnce(&mut Rows) -> Result<T, redb::Error> + Send + 'static,
     ) -> Result<T, StoreError> {
-        let done = self.run(|open| open.as_mut().map(work).transpose()).await?;
-        done.ok_or_else(|| StoreError::new("the store is closed"))
+        let result = self.run(|open| open.as_mut().map(work).transpose()).await?;
+        result.ok_or_else(|| StoreError::new("the store is closed"))
     }
 
     /// Runs blocking work. Corruption closes the store, so that the next `open` can assess it. Any other
@@ -100,14 +100,14 @@ impl Embedded {
     ) -> Result<T, StoreError> {
         self.failure.clone().map_or(Ok(()), Err)?;
         let open = Arc::clone(&self.open);
-        let done = blocking(move || {
+        let result = blocking(move || {
             let mut open = open.lock();
-            let done = work(&mut open);
-            drop(open.take_if(|_| done.as_ref().is_err_and(is_damage)));
-            done
+            let result = work(&mut open);
+            drop(open.take_if(|_| result.as_ref().is_err_and(is_damage)));
+            result
         });
-        let done = done.await.inspect_err(|why| self.failure = Some(why.clone()))?;
-        done.map_err(|why| {
+        let result = result.await.inspect_err(|why| self.failure = Some(why.clone()))?;
+        result.map_err(|why| {
             let error = explain(self.opened.as_ref().map_or_else(|| Path::new(FILE), |(path, _)| path), &why);
             self.failure = (!is_damage(&why)).then(|| error.clone());
             error
@@ -159,7 +159,7 @@ impl Store for Embedded {
     async fn open(&mut self, folder: Option<&Path>) -> Result<(), StoreError> {
         self.failure.clone().map_or(Ok(()), Err)?;
         let open = Arc::clone(&self.open);
-        // Waits for work left over from an earlier run of the service.
+        // Taking the lock waits for any work left over from an earlier run of the service.
         if blocking(move || open.lock().is_some()).await? {
             return Ok(());
         }

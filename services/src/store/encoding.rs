@@ -7,11 +7,11 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::store::StoreError;
 
 pub(crate) fn encode(value: &impl Serialize) -> Bytes {
-    Codec::MessagePack.encode(value).expect("texts, numbers and bytes can be encoded").into()
+    Codec::MessagePack.encode(value).expect("rows serialize as MessagePack").into()
 }
 
 pub(crate) fn append(value: &impl Serialize, bytes: &mut Vec<u8>) {
-    Codec::MessagePack.append(value, bytes).expect("texts, numbers and bytes can be encoded");
+    Codec::MessagePack.append(value, bytes).expect("rows serialize as MessagePack");
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, StoreError> {

@@ -91,7 +91,7 @@ async fn suite<S: Store>(make: impl Fn() -> S) {
         assert_eq!(
             apply(&mut next, Vec::new(), &[one]).await,
             [row("kept", "1")],
-            "who has lost a mailbox changes nothing"
+            "a store that lost the mailbox must not change it"
         );
     }
 }
@@ -201,11 +201,11 @@ async fn a_power_cut_at_any_sync_of_an_upgrade_loses_nothing() {
 async fn upgrade_with_power_cuts(packed: &[u8], count: usize) {
     let old = zstd::decode_all(packed).unwrap();
     let disk = |fails_at| {
-        Disk(Arc::new(Mutex::new(Platter {
+        Disk(Arc::new(Mutex::new(DiskState {
             cached: old.clone(),
             synced: old.clone(),
             fails_at,
-            ..Platter::default()
+            ..DiskState::default()
         })))
     };
     let rows = async |disk: Disk| {
@@ -254,16 +254,16 @@ async fn a_foreign_file_is_left_unchanged() {
 
 /// A disk whose sync fails after a while, and which then loses power.
 #[derive(Clone, Debug, Default)]
-struct Disk(Arc<Mutex<Platter>>);
+struct Disk(Arc<Mutex<DiskState>>);
 
 #[derive(Debug, Default)]
-struct Platter {
+struct DiskState {
     cached: Vec<u8>,
     synced: Vec<u8>,
     /// The number of the sync that fails.
     fails_at: Option<u32>,
     syncs: u32,
-    /// Whether it never loses power, so that `synced` is not needed.
+    /// Whether the disk never loses power, so that `synced` is not needed.
     keeps_power: bool,
 }
 
@@ -275,18 +275,22 @@ impl Disk {
 
     /// The disk after a power loss. Each unsynced sector, and any unsynced tail, is randomly kept or lost.
     fn after_power_cut(&self, rng: &mut StdRng) -> Self {
-        let platter = self.0.lock();
-        let mut left = platter.synced.clone();
+        let state = self.0.lock();
+        let mut survived = state.synced.clone();
         if rng.random() {
-            left.resize(platter.cached.len().max(left.len()), 0);
+            survived.resize(state.cached.len().max(survived.len()), 0);
         }
         let share = [0.0, 0.5, 0.95][rng.random_range(0..3)];
-        for (old, new) in left.chunks_exact_mut(512).zip(platter.cached.chunks_exact(512)) {
+        for (old, new) in survived.chunks_exact_mut(512).zip(state.cached.chunks_exact(512)) {
             if old != new && rng.random_bool(share) {
                 old.copy_from_slice(new);
             }
         }
-        Self(Arc::new(Mutex::new(Platter { cached: left.clone(), synced: left, ..Platter::default() })))
+        Self(Arc::new(Mutex::new(DiskState {
+            cached: survived.clone(),
+            synced: survived,
+            ..DiskState::default()
+        })))
     }
 }
 
@@ -296,9 +300,9 @@ impl StorageBackend for Disk {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
-        let (platter, offset) = (self.0.lock(), usize::try_from(offset).unwrap());
+        let (state, offset) = (self.0.lock(), usize::try_from(offset).unwrap());
         out.copy_from_slice(
-            platter.cached.get(offset..offset + out.len()).ok_or_else(|| io::Error::other("past the end"))?,
+            state.cached.get(offset..offset + out.len()).ok_or_else(|| io::Error::other("past the end"))?,
         );
         Ok(())
     }
@@ -309,13 +313,13 @@ impl StorageBackend for Disk {
     }
 
     fn sync_data(&self) -> Result<(), BackendError> {
-        let platter = &mut *self.0.lock();
-        platter.syncs += 1;
-        if platter.fails_at == Some(platter.syncs) {
+        let state = &mut *self.0.lock();
+        state.syncs += 1;
+        if state.fails_at == Some(state.syncs) {
             return Err(io::Error::other("the disk is on fire").into());
         }
-        if !platter.keeps_power {
-            platter.synced.clone_from(&platter.cached);
+        if !state.keeps_power {
+            state.synced.clone_from(&state.cached);
         }
         Ok(())
     }
@@ -338,15 +342,19 @@ async fn node_on(disk: &Disk) -> Node {
 #[tokio::test(start_paused = true)]
 async fn a_failed_sync_ends_the_endpoint_and_a_power_cut_loses_nothing_that_was_confirmed() {
     let (mut rng, mut disk) = (StdRng::seed_from_u64(1), Disk::default());
-    let (mut owed, mut acked) = (BTreeSet::new(), BTreeSet::new());
+    let (mut unacked, mut acked) = (BTreeSet::new(), BTreeSet::new());
     for _ in 0..25 {
         let node = node_on(&disk).await;
         let mailboxes = Mailboxes::new(&node);
         let peeked = |name| mailboxes.peek(name, u32::MAX);
         let kept = [peeked("post").await.unwrap(), peeked("post.dead").await.unwrap()].concat();
         let kept: BTreeSet<_> = kept.into_iter().map(|envelope| envelope.message.id).collect();
-        assert!(owed.is_subset(&kept), "lost: {:?}", owed.difference(&kept));
-        assert!(acked.is_disjoint(&kept), "back again: {:?}", acked.intersection(&kept));
+        assert!(unacked.is_subset(&kept), "lost: {:?}", unacked.difference(&kept));
+        assert!(
+            acked.is_disjoint(&kept),
+            "acknowledged messages reappeared: {:?}",
+            acked.intersection(&kept)
+        );
 
         let fails_at = disk.0.lock().syncs + rng.random_range(1..20);
         disk.0.lock().fails_at = Some(fails_at);
@@ -355,7 +363,7 @@ async fn a_failed_sync_ends_the_endpoint_and_a_power_cut_loses_nothing_that_was_
             let largest = if rng.random_ratio(1, 8) { 300_000 } else { 9000 };
             let sends =
                 (0..3).map(|_| mailboxes.send(Message::to("post", vec![7; rng.random_range(0..largest)])));
-            owed.extend(
+            unacked.extend(
                 futures_util::future::join_all(sends).await.into_iter().flatten().map(|receipt| receipt.id),
             );
             let batch = mailboxes
@@ -363,7 +371,7 @@ async fn a_failed_sync_ends_the_endpoint_and_a_power_cut_loses_nothing_that_was_
                 .await;
             for delivery in batch.into_iter().flatten() {
                 let id = delivery.id.clone();
-                owed.remove(&id);
+                unacked.remove(&id);
                 acked.extend(delivery.ack().await.ok().map(|()| id));
             }
         }
@@ -377,5 +385,5 @@ async fn a_failed_sync_ends_the_endpoint_and_a_power_cut_loses_nothing_that_was_
         assert_eq!(disk.0.lock().syncs, fails_at, "a failed sync is never retried");
         disk = disk.after_power_cut(&mut rng);
     }
-    assert!(owed.len() > 20 && acked.len() > 20, "{} owed, {} acknowledged", owed.len(), acked.len());
+    assert!(unacked.len() > 20 && acked.len() > 20, "{} owed, {} acknowledged", unacked.len(), acked.len());
 }

@@ -14,21 +14,21 @@ pub(super) const SHORT_BYTES_MAX: usize = 256;
 /// Maximum levels wherever [`SHORT_BYTES_MAX`] applies.
 const SHORT_LEVELS_MAX: usize = 32;
 /// Matches one level.
-const ONE: &str = "*";
+const ANY_LEVEL: &str = "*";
 /// Matches one or more remaining levels.
-const REST: &str = ">";
+const REMAINING_LEVELS: &str = ">";
 
 /// A trie of values, keyed by filter.
 #[derive(Debug)]
 pub(super) struct FilterTree<T> {
     values: Vec<T>,
-    below: BTreeMap<Box<str>, Self>,
+    children: BTreeMap<Box<str>, Self>,
 }
 
 /// Checks the name of a topic.
 pub(crate) fn check_topic(topic: &str) -> Result<(), TopicError> {
     check_levels(topic)?;
-    if topic.split('.').any(|level| level == ONE || level == REST) {
+    if topic.split('.').any(|level| level == ANY_LEVEL || level == REMAINING_LEVELS) {
         return Err(invalid(topic, "`*` and `>` are for subscribers; publish to one topic"));
     }
     Ok(())
@@ -37,7 +37,7 @@ pub(crate) fn check_topic(topic: &str) -> Result<(), TopicError> {
 /// Checks a filter.
 pub(crate) fn check_filter(filter: &str) -> Result<(), TopicError> {
     check_levels(filter)?;
-    if filter.rsplit('.').skip(1).any(|level| level == REST) {
+    if filter.rsplit('.').skip(1).any(|level| level == REMAINING_LEVELS) {
         return Err(invalid(filter, "`>` stands for all further levels, so it comes last"));
     }
     Ok(())
@@ -77,8 +77,8 @@ pub(crate) fn matches(filter: &str, topic: &str) -> bool {
     let mut levels = topic.split('.');
     for wanted in filter.split('.') {
         match levels.next() {
-            Some(_) if wanted == REST => return true,
-            Some(level) if wanted == ONE || wanted == level => {}
+            Some(_) if wanted == REMAINING_LEVELS => return true,
+            Some(level) if wanted == ANY_LEVEL || wanted == level => {}
             _ => return false,
         }
     }
@@ -87,31 +87,31 @@ pub(crate) fn matches(filter: &str, topic: &str) -> bool {
 
 impl<T> FilterTree<T> {
     pub(super) fn insert(&mut self, filter: &str, value: T) {
-        let node = filter.split('.').fold(self, |node, level| node.below.entry(level.into()).or_default());
+        let node = filter.split('.').fold(self, |node, level| node.children.entry(level.into()).or_default());
         node.values.push(value);
     }
 
-    /// Removes the values of a filter for which `is_meant` returns `true`.
-    pub(super) fn remove(&mut self, filter: &str, is_meant: &impl Fn(&T) -> bool) {
+    /// Removes the values of a filter for which `should_remove` returns `true`.
+    pub(super) fn remove(&mut self, filter: &str, should_remove: &impl Fn(&T) -> bool) {
         let (level, rest) = first_level(filter);
-        let Some(below) = self.below.get_mut(level) else { return };
+        let Some(children) = self.children.get_mut(level) else { return };
         match rest {
-            Some(rest) => below.remove(rest, is_meant),
-            None => below.values.retain(|value| !is_meant(value)),
+            Some(rest) => children.remove(rest, should_remove),
+            None => children.values.retain(|value| !should_remove(value)),
         }
-        if below.values.is_empty() && below.below.is_empty() {
-            self.below.remove(level);
+        if children.values.is_empty() && children.children.is_empty() {
+            self.children.remove(level);
         }
     }
 
     /// Passes the values of all filters that match a valid topic to `found`.
     pub(super) fn find(&self, topic: &str, found: &mut impl FnMut(&T)) {
         let (level, rest) = first_level(topic);
-        self.below.get(REST).into_iter().flat_map(|all| &all.values).for_each(&mut *found);
-        for below in [level, ONE].into_iter().filter_map(|level| self.below.get(level)) {
+        self.children.get(REMAINING_LEVELS).into_iter().flat_map(|all| &all.values).for_each(&mut *found);
+        for children in [level, ANY_LEVEL].into_iter().filter_map(|level| self.children.get(level)) {
             match rest {
-                Some(rest) => below.find(rest, found),
-                None => below.values.iter().for_each(&mut *found),
+                Some(rest) => children.find(rest, found),
+                None => children.values.iter().for_each(&mut *found),
             }
         }
     }
@@ -125,7 +125,7 @@ fn first_level(name: &str) -> (&str, Option<&str>) {
 
 impl<T> Default for FilterTree<T> {
     fn default() -> Self {
-        Self { values: Vec::new(), below: BTreeMap::new() }
+        Self { values: Vec::new(), children: BTreeMap::new() }
     }
 }
 
@@ -167,7 +167,7 @@ mod tests {
             for (number, filter) in filters.iter().enumerate() {
                 tree.remove(filter, &|value| *value == number);
             }
-            assert!(tree.below.is_empty());
+            assert!(tree.children.is_empty());
         });
     }
 }

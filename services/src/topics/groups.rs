@@ -13,12 +13,12 @@ use crate::topics::{
 
 /// The groups of members that left recently. Other nodes may still send messages for them.
 #[derive(Default)]
-pub(super) struct Departed {
+pub(super) struct DepartedMembers {
     groups: BTreeMap<u64, String>,
     order: VecDeque<(Instant, u64)>,
 }
 
-impl Departed {
+impl DepartedMembers {
     pub(super) fn add(&mut self, subscriber: &Subscriber, now: Instant) {
         if let Some(group) = &subscriber.request.group {
             self.groups.insert(subscriber.id, group.clone());
@@ -39,11 +39,11 @@ impl Departed {
 
 impl Hub {
     /// Redirects a message for member `id` to another member. `hops` nodes have already redirected it.
-    pub(super) fn pass_on(&self, id: u64, message: &Message, hops: u8) {
+    pub(super) fn redirect(&self, id: u64, message: &Message, hops: u8) {
         let present = self.subscriber(id).and_then(|member| member.request.group.clone());
         let mut subscribers = self.subscribers.lock();
         let group = present.as_ref().or_else(|| subscribers.departed.groups.get(&id));
-        if !group.is_some_and(|group| self.publishing.lock().table.pass_on(group, message, 0, hops)) {
+        if !group.is_some_and(|group| self.publishing.lock().table.redirect(group, message, 0, hops)) {
             subscribers.dropped = subscribers.dropped.saturating_add(1);
         }
     }
@@ -54,7 +54,7 @@ impl Hub {
         subscriber.end();
         if subscriber.request.group.is_some() {
             for message in subscriber.change(|queue| queue.take_all()) {
-                self.pass_on(subscriber.id, &message, 0);
+                self.redirect(subscriber.id, &message, 0);
             }
         }
         self.unsubscribe(subscriber);

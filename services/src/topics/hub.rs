@@ -24,7 +24,7 @@ use crate::{
     topics::{
         Interest, Parts, Publication, Published, SERVICE, Sink, Subscribe, SubscriberRow, Subscription,
         TopicError, WhenSlow,
-        groups::Departed,
+        groups::DepartedMembers,
         link::{ChangeStream, Link},
         subscriber::Subscriber,
         table::{Offer, SUBSCRIPTIONS_MAX, Table},
@@ -78,7 +78,7 @@ pub(super) enum Phase {
 pub(super) struct Subscribers {
     all: BTreeMap<u64, Arc<Subscriber>>,
     last_id: u64,
-    pub(super) departed: Departed,
+    pub(super) departed: DepartedMembers,
     /// The nodes that this node follows.
     pub(super) links: BTreeMap<Arc<str>, Arc<Link>>,
     /// Totals of the subscriptions that have ended.
@@ -178,7 +178,7 @@ impl Topics {
     /// nodes that have not done so in time.
     pub(crate) async fn confirm(&self, id: u64, limit: Duration) -> Vec<String> {
         let mut unconfirmed = Vec::new();
-        // Topics that have stopped follow no node.
+        // If the topics have stopped, there are no nodes to wait for.
         let Ok(node) = self.0.node().await else { return unconfirmed };
         let all_confirm = || {
             let links = &self.0.subscribers.lock().links;
@@ -226,33 +226,33 @@ pub(super) fn peers(node: &NodeRef) -> Vec<String> {
 }
 
 impl Hub {
-    /// Calls `look` after each change, until it returns a value or the timeout expires.
+    /// Calls `probe` after each change, until it returns a value or the timeout expires.
     pub(super) async fn wait_for<T>(
         &self,
         limit: Duration,
-        mut look: impl FnMut() -> Option<T>,
+        mut probe: impl FnMut() -> Option<T>,
     ) -> Option<T> {
         let until = Instant::now() + limit;
         loop {
             // Create this before checking, so that a change in between is not missed.
             let changed = pin!(self.changed.notified());
-            if let Some(found) = look() {
+            if let Some(found) = probe() {
                 return Some(found);
             }
             if timeout_at(until, changed).await.is_err() {
-                return look();
+                return probe();
             }
         }
     }
 
     /// The node, once the topics run.
     pub(super) async fn node(&self) -> Result<NodeRef, TopicError> {
-        let look = || match &self.publishing.lock().phase {
+        let probe = || match &self.publishing.lock().phase {
             Phase::Starting => None,
             Phase::Running { node, .. } => Some(Some(node.clone())),
             Phase::Stopped => Some(None),
         };
-        self.wait_for(WAIT_MAX, look).await.flatten().ok_or(TopicError::Stopped)
+        self.wait_for(WAIT_MAX, probe).await.flatten().ok_or(TopicError::Stopped)
     }
 
     async fn publish(&self, offer: Offer<'_>) -> Result<Published, TopicError> {
@@ -265,17 +265,20 @@ impl Hub {
         }
         Box::pin(async {
             let node = self.node().await?;
-            let is_in_vain = offer.origin != 0 && self.publishing.lock().table.is_stuck(offer);
-            let waited =
-                if is_in_vain { None } else { self.wait_for(WAIT_MAX, || self.try_publish(offer)).await };
-            waited.unwrap_or_else(|| Err(self.give_up(offer, node.name())))
+            let is_stuck_already = offer.origin != 0 && self.publishing.lock().table.is_stuck(offer);
+            let waited = if is_stuck_already {
+                None
+            } else {
+                self.wait_for(WAIT_MAX, || self.try_publish(offer)).await
+            };
+            waited.unwrap_or_else(|| Err(self.record_timeout(offer, node.name())))
         })
         .await
     }
 
-    fn give_up(&self, offer: Offer<'_>, node: &str) -> TopicError {
+    fn record_timeout(&self, offer: Offer<'_>, node: &str) -> TopicError {
         let (topic, mut publishing) = (offer.parts.topic, self.publishing.lock());
-        let is_due = publishing.table.give_up(offer, Instant::now());
+        let is_due = publishing.table.record_timeout(offer, Instant::now());
         if let Some(subscriber) = is_due.then(|| publishing.table.blocked_by(offer, node)).flatten() {
             drop(publishing);
             tracing::warn!(target: "qmesh::topics", topic, subscriber, "publishing fails: a subscriber that makes publishers wait has a full queue");
@@ -309,13 +312,13 @@ impl Hub {
         let subscriber = Arc::new(Subscriber::new(id, request, owner, sink));
         let credit = subscriber.credit(move |weight| {
             let Some(hub) = hub.upgrade() else { return };
-            hub.publishing.lock().table.read_own(id, weight);
+            hub.publishing.lock().table.credit_local(id, weight);
             hub.changed.notify_waiters();
         });
-        publishing.table.add_own(&subscriber, credit);
+        publishing.table.add_local(&subscriber, credit);
         drop(publishing);
         subscribers.all.insert(id, Arc::clone(&subscriber));
-        subscribers.tell(&Interest::Add { id, request: subscriber.request.clone() });
+        subscribers.announce(&Interest::Add { id, request: subscriber.request.clone() });
         Ok(subscriber)
     }
 
@@ -324,9 +327,9 @@ impl Hub {
         subscriber.end();
         let mut subscribers = self.subscribers.lock();
         if subscribers.all.remove(&subscriber.id).is_some() {
-            self.publishing.lock().table.remove_own(subscriber.id);
+            self.publishing.lock().table.remove_local(subscriber.id);
             subscribers.departed.add(subscriber, Instant::now());
-            subscribers.tell(&Interest::Remove { id: subscriber.id });
+            subscribers.announce(&Interest::Remove { id: subscriber.id });
             let SubscriberRow { delivered, dropped, waiting, .. } = subscriber.row();
             subscribers.delivered += delivered;
             subscribers.dropped = subscribers.dropped.saturating_add(dropped).saturating_add(waiting);
@@ -343,12 +346,13 @@ impl Hub {
         self.subscribers.lock().all.values().cloned().collect()
     }
 
-    /// Starts sending all subscriptions to a node. Those that the node `knows` have already received its last
-    /// values.
+    /// Starts sending all subscriptions to a node. `knows` selects the subscriptions that have already
+    /// received that node's last values.
     pub(super) fn open(&self, link: &Link, change_stream: ChangeStream, knows: impl Fn(u64) -> bool) {
         let add = |(id, subscriber): (&u64, &Arc<Subscriber>)| {
             let request = subscriber.request.clone();
-            // A last value that comes late could be older than what the subscriber has read.
+            // Request no last values for an established subscription: they could be older than what it has
+            // already read.
             let is_late = knows(*id) || subscriber.is_established.load(Relaxed);
             Interest::Add { id: *id, request: if is_late { request.live_only() } else { request } }
         };
@@ -369,8 +373,8 @@ impl Hub {
 }
 
 impl Subscribers {
-    fn tell(&self, interest: &Interest) {
-        self.links.values().for_each(|link| link.tell(interest.clone()));
+    fn announce(&self, interest: &Interest) {
+        self.links.values().for_each(|link| link.announce(interest.clone()));
     }
 
     pub(super) fn rows(&self) -> impl Iterator<Item = SubscriberRow> {

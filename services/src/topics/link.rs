@@ -35,11 +35,11 @@ const CHANGES_MAX: usize = 262_144;
 /// ones, which causes a warning.
 const OLD_SUBSCRIPTIONS_MAX: usize = 10_000;
 /// Timeout for a node's response.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The initial and maximum backoff between attempts.
-const PAUSES: [Duration; 2] = [Duration::from_millis(20), Duration::from_secs(2)];
+const BACKOFF_RANGE: [Duration; 2] = [Duration::from_millis(20), Duration::from_secs(2)];
 /// After this many messages, the task yields to their subscribers.
-const MESSAGES_PER_TURN: u32 = 128;
+const MESSAGES_PER_YIELD: u32 = 128;
 
 /// A subscription change that a node sends to the nodes it follows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,8 +81,8 @@ pub(super) struct ChangeStream {
     node: Arc<str>,
     sender: Sender<Vec<Interest>>,
     /// Whether the node has announced revision 2 or later. The other fields apply only to older nodes.
-    is_current: bool,
-    told: usize,
+    has_revision_2: bool,
+    announced: usize,
     withheld: BTreeSet<u64>,
     has_warned: bool,
 }
@@ -93,20 +93,20 @@ struct Reader {
     link: Arc<Link>,
     node: Arc<str>,
     /// The current change stream, held until the node's hello, by which time its revision is known.
-    opening: Option<ChangeStream>,
+    pending_stream: Option<ChangeStream>,
     epoch: Option<u64>,
     has_published: bool,
     /// The subscriptions that the node has confirmed in this epoch.
-    taps: BTreeMap<u64, Arc<Tap>>,
+    feeds: BTreeMap<u64, Arc<Feed>>,
     /// The subscriptions outside groups that the node has confirmed on the current stream.
-    tree: FilterTree<Arc<Tap>>,
-    routes: HashMap<Box<str>, Vec<Arc<Tap>>>,
-    /// How many subscriptions had ended when `taps` was last pruned.
+    tree: FilterTree<Arc<Feed>>,
+    routes: HashMap<Box<str>, Vec<Arc<Feed>>>,
+    /// How many subscriptions had ended when `feeds` was last pruned.
     ended: u64,
 }
 
 /// A subscription's state with respect to one publishing node.
-struct Tap {
+struct Feed {
     subscriber: Arc<Subscriber>,
     credit: Option<Arc<Credit>>,
     /// How many of the node's messages have arrived, or were reported as missed.
@@ -114,19 +114,20 @@ struct Tap {
 }
 
 impl Link {
-    pub(super) fn tell(&self, interest: Interest) {
-        let mut present = self.change_stream.lock();
-        let Some(change_stream) = present.as_mut() else { return };
+    /// Sends a change on the current stream, if there is one.
+    pub(super) fn announce(&self, interest: Interest) {
+        let mut current = self.change_stream.lock();
+        let Some(change_stream) = current.as_mut() else { return };
         if change_stream.admits(&interest) && change_stream.sender.try_send(vec![interest]).is_err() {
-            // Aborts the stream.
-            *present = None;
+            // The queue is full or closed. Dropping the sender aborts the stream, which then restarts.
+            *current = None;
         }
     }
 
     /// Starts the change stream to a node with these initial subscriptions.
-    pub(super) fn open(&self, change_stream: ChangeStream, present: impl Iterator<Item = Interest>) {
+    pub(super) fn open(&self, change_stream: ChangeStream, current: impl Iterator<Item = Interest>) {
         *self.change_stream.lock() = Some(change_stream);
-        present.chain([Interest::Complete]).for_each(|interest| self.tell(interest));
+        current.chain([Interest::Complete]).for_each(|interest| self.announce(interest));
     }
 
     pub(super) fn has_confirmed(&self, id: u64) -> bool {
@@ -148,21 +149,21 @@ impl ChangeStream {
     /// Whether the node supports a change. A revision 1 node would close the stream on some subscriptions.
     fn admits(&mut self, interest: &Interest) -> bool {
         match interest {
-            _ if self.is_current => {}
+            _ if self.has_revision_2 => {}
             Interest::Add { id, request } if !is_short(&request.filter) => {
                 self.withheld.insert(*id);
                 return false;
             }
-            Interest::Add { id, .. } if self.told >= OLD_SUBSCRIPTIONS_MAX => {
+            Interest::Add { id, .. } if self.announced >= OLD_SUBSCRIPTIONS_MAX => {
                 if !std::mem::replace(&mut self.has_warned, true) {
                     tracing::warn!(target: "qmesh::topics", node = &*self.node, "further subscriptions get no messages from this node, whose version supports only {OLD_SUBSCRIPTIONS_MAX}: update it");
                 }
                 self.withheld.insert(*id);
                 return false;
             }
-            Interest::Add { .. } => self.told += 1,
+            Interest::Add { .. } => self.announced += 1,
             Interest::Remove { id } if self.withheld.remove(id) => return false,
-            Interest::Remove { .. } => self.told -= 1,
+            Interest::Remove { .. } => self.announced -= 1,
             Interest::Read { .. } | Interest::Complete => {}
         }
         true
@@ -172,36 +173,36 @@ impl ChangeStream {
 /// Follows a node until it has been unreachable for too long. `run` identifies this run of the hub.
 pub(super) async fn follow(hub: Arc<Hub>, own: NodeRef, link: Arc<Link>, node: Arc<str>, run: u64) {
     let client = own.client::<TopicExchangeClient>().at(&node);
-    let (taps, tree, routes) = Default::default();
+    let (feeds, tree, routes) = Default::default();
     let mut reader = Reader {
         hub,
         link,
         node,
-        opening: None,
+        pending_stream: None,
         epoch: None,
         has_published: false,
-        taps,
+        feeds,
         tree,
         routes,
         ended: 0,
     };
-    let mut pause = PAUSES[0];
-    while is_there(&own, &reader.node).await {
+    let mut backoff = BACKOFF_RANGE[0];
+    while wait_for_node(&own, &reader.node).await {
         let interest = reader.begin_stream();
-        if let Ok(Ok(items)) = timeout(ANSWER_MAX, client.follow(run, interest).fail_fast()).await {
+        if let Ok(Ok(items)) = timeout(RESPONSE_TIMEOUT, client.follow(run, interest).fail_fast()).await {
             let begun = Instant::now();
             let is_complete = reader.read(items).await.is_some();
             reader.end_stream(is_complete);
-            pause = if begun.elapsed() > PAUSES[1] { PAUSES[0] } else { pause };
+            backoff = if begun.elapsed() > BACKOFF_RANGE[1] { BACKOFF_RANGE[0] } else { backoff };
         }
-        (*reader.link.change_stream.lock(), reader.opening) = (None, None);
-        sleep(pause).await;
-        pause = (pause * 2).min(PAUSES[1]);
+        (*reader.link.change_stream.lock(), reader.pending_stream) = (None, None);
+        sleep(backoff).await;
+        backoff = (backoff * 2).min(BACKOFF_RANGE[1]);
     }
 }
 
 /// Waits until the node serves topics. Returns `false` if that takes too long.
-async fn is_there(own: &NodeRef, node: &str) -> bool {
+async fn wait_for_node(own: &NodeRef, node: &str) -> bool {
     let (mut changes, until) = (own.directory().watch(), Instant::now() + ABSENCE_MAX);
     while !own.directory().snapshot().endpoints(SERVICE).iter().any(|record| record.name == node) {
         if timeout_at(until, changes.next()).await.is_err() {
@@ -215,10 +216,16 @@ impl Reader {
     fn begin_stream(&mut self) -> Receiver<Vec<Interest>> {
         let ((sender, receiver), node) = (qmesh::stream(CHANGES_MAX), Arc::clone(&self.node));
         let revision = Interest::Read { id: REVISION_ID, weight: REVISION.into() };
-        assert!(sender.try_send(vec![revision]).is_ok(), "a new stream has room");
+        assert!(sender.try_send(vec![revision]).is_ok(), "a new stream has capacity");
         let withheld = BTreeSet::new();
-        self.opening =
-            Some(ChangeStream { node, sender, is_current: false, told: 0, withheld, has_warned: false });
+        self.pending_stream = Some(ChangeStream {
+            node,
+            sender,
+            has_revision_2: false,
+            announced: 0,
+            withheld,
+            has_warned: false,
+        });
         receiver
     }
 
@@ -232,7 +239,7 @@ impl Reader {
                 let frame = Frame::take(&mut rest)?;
                 self.handle(frame, &item, item.len() - rest.len())?;
                 messages = messages.wrapping_add(1);
-                if messages.is_multiple_of(MESSAGES_PER_TURN) {
+                if messages.is_multiple_of(MESSAGES_PER_YIELD) {
                     yield_now().await;
                 }
             }
@@ -252,15 +259,15 @@ impl Reader {
         match frame {
             Frame::Hello { epoch, has_published } => {
                 if self.epoch.replace(epoch) != Some(epoch) {
-                    self.taps.clear();
+                    self.feeds.clear();
                 }
                 self.has_published = has_published;
-                if let Some(change_stream) = self.opening.take() {
-                    self.hub.open(&self.link, change_stream, |id| self.taps.contains_key(&id));
+                if let Some(change_stream) = self.pending_stream.take() {
+                    self.hub.open(&self.link, change_stream, |id| self.feeds.contains_key(&id));
                 }
             }
             Frame::Count { id: REVISION_ID, offered } => {
-                self.opening.as_mut()?.is_current = offered >= REVISION.into()
+                self.pending_stream.as_mut()?.has_revision_2 = offered >= REVISION.into()
             }
             Frame::Count { id, offered } => self.confirm(id, offered),
             Frame::Message { picked, parts } => {
@@ -292,13 +299,13 @@ impl Reader {
 
     fn confirm(&mut self, id: u64, offered: u64) {
         let is_new_on_stream = self.link.confirmed.load(Relaxed) < id;
-        if let Some(tap) = self.taps.get(&id).cloned().or_else(|| self.add_tap(id)) {
-            let missed = offered.saturating_sub(tap.accounted.swap(offered, Relaxed));
+        if let Some(feed) = self.feeds.get(&id).cloned().or_else(|| self.add_feed(id)) {
+            let missed = offered.saturating_sub(feed.accounted.swap(offered, Relaxed));
             if missed > 0 {
-                tap.subscriber.change(|queue| queue.miss(missed));
+                feed.subscriber.change(|queue| queue.miss(missed));
             }
-            if is_new_on_stream && tap.subscriber.request.group.is_none() {
-                self.tree.insert(&tap.subscriber.request.filter, Arc::clone(&tap));
+            if is_new_on_stream && feed.subscriber.request.group.is_none() {
+                self.tree.insert(&feed.subscriber.request.filter, Arc::clone(&feed));
                 self.routes.clear();
             }
         }
@@ -306,33 +313,33 @@ impl Reader {
         self.hub.changed.notify_waiters();
     }
 
-    fn add_tap(&mut self, id: u64) -> Option<Arc<Tap>> {
+    fn add_feed(&mut self, id: u64) -> Option<Arc<Feed>> {
         let subscriber = self.hub.subscriber(id)?;
         if self.has_published && subscriber.is_established.load(Relaxed) {
             subscriber.change(|queue| queue.interrupt(&self.node));
         }
         let link = Arc::clone(&self.link);
-        let credit = subscriber.credit(move |weight| link.tell(Interest::Read { id, weight }));
-        let tap = Arc::new(Tap { subscriber, credit, accounted: AtomicU64::new(0) });
-        self.taps.insert(id, Arc::clone(&tap));
-        Some(tap)
+        let credit = subscriber.credit(move |weight| link.announce(Interest::Read { id, weight }));
+        let feed = Arc::new(Feed { subscriber, credit, accounted: AtomicU64::new(0) });
+        self.feeds.insert(id, Arc::clone(&feed));
+        Some(feed)
     }
 
     fn deliver(&mut self, message: &Message, topic: &str, picked: &[u8]) -> Option<()> {
-        let plain = match self.routes.get(topic) {
-            Some(plain) => plain,
+        let ungrouped = match self.routes.get(topic) {
+            Some(ungrouped) => ungrouped,
             None => {
                 check_topic(topic).ok()?;
                 if self.routes.len() >= ROUTES_MAX {
                     self.routes.clear();
                 }
-                let plain = self.routes.entry(topic.into()).or_default();
-                self.tree.find(topic, &mut |tap| plain.push(Arc::clone(tap)));
-                plain
+                let ungrouped = self.routes.entry(topic.into()).or_default();
+                self.tree.find(topic, &mut |feed| ungrouped.push(Arc::clone(feed)));
+                ungrouped
             }
         };
-        for tap in plain {
-            tap.push(message);
+        for feed in ungrouped {
+            feed.push(message);
         }
         picked
             .as_chunks()
@@ -343,28 +350,29 @@ impl Reader {
     }
 
     fn deliver_to_member(&self, id: u64, message: &Message, hops: u8) {
-        let is_settled = self.taps.get(&id).is_some_and(|tap| tap.push(message) || tap.subscriber.wants(0));
+        let is_settled =
+            self.feeds.get(&id).is_some_and(|feed| feed.push(message) || feed.subscriber.wants(0));
         if !is_settled {
-            self.hub.pass_on(id, message, hops);
+            self.hub.redirect(id, message, hops);
         }
     }
 
     /// Removes ended subscriptions, once there are enough to amortize the scan.
     fn prune(&mut self) {
         let ended = self.hub.ended.load(Relaxed);
-        if ended - self.ended <= self.taps.len() as u64 / 64 {
+        if ended - self.ended <= self.feeds.len() as u64 / 64 {
             return;
         }
         self.ended = ended;
-        for (_, tap) in self.taps.extract_if(.., |_, tap| tap.subscriber.has_ended()) {
-            self.tree.remove(&tap.subscriber.request.filter, &|other| other.subscriber.has_ended());
+        for (_, feed) in self.feeds.extract_if(.., |_, feed| feed.subscriber.has_ended()) {
+            self.tree.remove(&feed.subscriber.request.filter, &|other| other.subscriber.has_ended());
         }
         self.routes.clear();
     }
 
     fn end_stream(&mut self, is_complete: bool) {
         if !is_complete && self.link.confirmed.load(Relaxed) > 0 {
-            self.taps.values().for_each(|tap| tap.subscriber.change(|queue| queue.interrupt(&self.node)));
+            self.feeds.values().for_each(|feed| feed.subscriber.change(|queue| queue.interrupt(&self.node)));
         }
         self.link.confirmed.store(0, Relaxed);
         self.tree = FilterTree::default();
@@ -372,11 +380,11 @@ impl Reader {
     }
 }
 
-impl Tap {
+impl Feed {
     /// Delivers a message. Returns whether the subscriber accepted it.
     fn push(&self, message: &Message) -> bool {
         let Self { subscriber, credit, accounted } = self;
-        // Only the task that reads the node changes the count.
+        // A load and a store suffice, because only the task that reads the node changes the count.
         accounted.store(accounted.load(Relaxed).saturating_add(1), Relaxed);
         let is_passed_on = subscriber.request.group.is_some() && !subscriber.wants(0);
         let is_taken = !is_passed_on && subscriber.push(message, credit.as_ref());
@@ -397,8 +405,8 @@ mod tests {
         let mut old = ChangeStream {
             node: "bob".into(),
             sender,
-            is_current: false,
-            told: 0,
+            has_revision_2: false,
+            announced: 0,
             withheld,
             has_warned: false,
         };

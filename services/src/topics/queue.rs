@@ -62,7 +62,7 @@ impl<C> Queue<C> {
 
     /// Adds a message. Returns whether it is queued; otherwise it is counted as dropped.
     pub(super) fn push(&mut self, message: Message, credit: Option<C>) -> bool {
-        if !self.make_room(&message) {
+        if !self.apply_overflow_policy(&message) {
             self.miss(1);
             return false;
         }
@@ -94,8 +94,8 @@ impl<C> Queue<C> {
             self.last_values.insert(topic.to_vec(), unix_ms);
         }
         self.weight += message.weight();
-        let place = self.entries.iter().take_while(|entry| entry.is_last_value).count();
-        self.entries.insert(place, Entry { missed: 0, message, credit: None, is_last_value: true });
+        let index = self.entries.iter().take_while(|entry| entry.is_last_value).count();
+        self.entries.insert(index, Entry { missed: 0, message, credit: None, is_last_value: true });
     }
 
     /// Counts messages that were dropped after the queued messages.
@@ -145,7 +145,7 @@ impl<C> Queue<C> {
     }
 
     /// Drops messages according to the policy. Returns whether the new message may be queued.
-    fn make_room(&mut self, message: &Message) -> bool {
+    fn apply_overflow_policy(&mut self, message: &Message) -> bool {
         if self.when_slow == WhenSlow::Newest {
             let is_older = |entry: &Entry<C>| entry.message.topic_bytes() == message.topic_bytes();
             if let Some(older) = self.entries.iter().rposition(is_older) {

@@ -68,7 +68,7 @@ struct Watch {
 struct Running(Arc<Hub>);
 
 /// Records an aborted stream when the stream to a follower is dropped.
-struct Followed {
+struct FollowerGuard {
     hub: Arc<Hub>,
     stream: FollowerStream,
 }
@@ -135,8 +135,8 @@ async fn follow_all(hub: &Arc<Hub>, node: &NodeRef, links: &mut JoinSet<Arc<str>
     let (mut changes, run) = (node.directory().watch(), node.random());
     loop {
         for peer in peers(node).into_iter().map(Arc::<str>::from) {
-            if let Entry::Vacant(place) = hub.subscribers.lock().links.entry(Arc::clone(&peer)) {
-                let link = Arc::clone(place.insert(Arc::default()));
+            if let Entry::Vacant(slot) = hub.subscribers.lock().links.entry(Arc::clone(&peer)) {
+                let link = Arc::clone(slot.insert(Arc::default()));
                 let following = link::follow(Arc::clone(hub), node.clone(), link, Arc::clone(&peer), run);
                 links.spawn(following.map(|()| peer));
             }
@@ -160,7 +160,7 @@ async fn tick(hub: &Hub, watches: &Mutex<BTreeMap<WatchKey, Watch>>) -> String {
         hub.publishing.lock().table.tick(now);
         hub.subscribers.lock().departed.expire(now);
         watches.lock().retain(|_, watch| now - watch.used_at < WATCH_IDLE);
-        // A subscription that has ended gets no more messages from other nodes, even if it is not dropped.
+        // Unsubscribe ended subscriptions that are not yet dropped, so that other nodes stop sending to them.
         hub.all_subscribers().iter().filter(|one| one.has_ended()).for_each(|one| hub.unsubscribe(one));
     }
 }
@@ -183,7 +183,8 @@ impl TopicExchange for Exchange {
     }
 
     async fn subscribe(&self, cx: &Context, request: Subscribe) -> Result<Receiver<Event>, TopicError> {
-        // A listener derives its caller's id from the name, whereas a certificate derives it from a key.
+        // Recognize an external client by its id: a listener derives the id from the name, whereas a
+        // certificate derives it from a key.
         let caller = cx.on_behalf_of().unwrap_or_else(|| cx.caller());
         let is_outside =
             qmesh::Caller::outside(caller.name()).is_some_and(|outside| outside.id() == caller.id());
@@ -255,12 +256,13 @@ impl TopicExchange for Exchange {
         }
         let hub = Arc::clone(&self.topics.0);
         let stream = hub.publishing.lock().table.attach(cx.caller().name(), run, cx.node_ref().random());
-        let (reading, writing) = (Followed { hub: Arc::clone(&hub), stream }, Followed { hub, stream });
+        let (reading, writing) =
+            (FollowerGuard { hub: Arc::clone(&hub), stream }, FollowerGuard { hub, stream });
         cx.spawn(async move {
             while let Ok(changes) = interest.recv().await {
                 let table = &mut reading.hub.publishing.lock().table;
                 let Some(changes) = changes else { return table.detach(stream, None) };
-                if changes.into_iter().try_for_each(|change| table.hear(stream, change)).is_err() {
+                if changes.into_iter().try_for_each(|change| table.apply_interest(stream, change)).is_err() {
                     return;
                 }
                 reading.hub.changed.notify_waiters();
@@ -270,14 +272,14 @@ impl TopicExchange for Exchange {
     }
 }
 
-impl Followed {
+impl FollowerGuard {
     /// Returns the stream to the follower. It completes only when this node is draining and nothing is
     /// queued.
     fn into_bytes(self, draining: impl Future<Output = ()> + Send + 'static) -> Receiver<Bytes> {
         let hub = Arc::clone(&self.hub);
         let draining = async move {
             draining.await;
-            // Until the hub stops, it passes on the messages of its queue groups.
+            // Wait for the hub to stop, since it redirects the messages of its queue groups until then.
             let has_stopped = || matches!(hub.publishing.lock().phase, Phase::Stopped).then_some(());
             hub.wait_for(2 * CONFIRMATION_MAX, has_stopped).await;
         };
@@ -285,7 +287,7 @@ impl Followed {
         Receiver::from_stream(stream::poll_fn(move |cx| {
             let Self { hub, stream } = &self;
             if !is_last && draining.poll_unpin(cx).is_ready() {
-                // No message may follow the end of the stream.
+                // Stop publishing, because no message may follow the end of the stream.
                 hub.enter(Phase::Stopped);
                 is_last = true;
             }
@@ -325,7 +327,7 @@ fn event(item: Item, bytes_max: usize) -> Event {
     }
 }
 
-// === impl Running, Followed ===
+// === impl Running, FollowerGuard ===
 
 impl Drop for Running {
     fn drop(&mut self) {
@@ -333,7 +335,7 @@ impl Drop for Running {
     }
 }
 
-impl Drop for Followed {
+impl Drop for FollowerGuard {
     fn drop(&mut self) {
         self.hub.publishing.lock().table.detach(self.stream, Some(Instant::now()));
         self.hub.changed.notify_waiters();

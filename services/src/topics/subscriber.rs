@@ -46,7 +46,7 @@ struct State {
 pub(super) struct Credit {
     owed: AtomicUsize,
     step: usize,
-    tell: Box<dyn Fn(usize) + Send + Sync>,
+    send_credit: Box<dyn Fn(usize) + Send + Sync>,
 }
 
 impl Subscriber {
@@ -56,9 +56,10 @@ impl Subscriber {
     }
 
     /// The credit for one publisher, if this subscriber makes publishers wait.
-    pub(super) fn credit(&self, tell: impl Fn(usize) + Send + Sync + 'static) -> Option<Arc<Credit>> {
+    pub(super) fn credit(&self, send_credit: impl Fn(usize) + Send + Sync + 'static) -> Option<Arc<Credit>> {
         let step = self.request.capacity.div_ceil(4);
-        let credit = || Arc::new(Credit { owed: AtomicUsize::new(0), step, tell: Box::new(tell) });
+        let credit =
+            || Arc::new(Credit { owed: AtomicUsize::new(0), step, send_credit: Box::new(send_credit) });
         (self.request.when_slow == WhenSlow::Wait).then(credit)
     }
 
@@ -134,7 +135,7 @@ impl Subscriber {
 impl Credit {
     pub(super) fn give(&self, weight: usize) {
         if self.owed.fetch_add(weight, Relaxed) + weight >= self.step {
-            (self.tell)(self.owed.swap(0, Relaxed));
+            (self.send_credit)(self.owed.swap(0, Relaxed));
         }
     }
 }

@@ -46,7 +46,7 @@ pub(super) struct Table {
     own: BTreeMap<u64, usize>,
     followers: Slab<Follower>,
     routes: HashMap<Box<str>, Route>,
-    counted: Slab<Counted>,
+    counted: Slab<TopicCounter>,
     last_values: LastValues,
     /// The group members that the current message goes to.
     picked: Vec<usize>,
@@ -54,8 +54,8 @@ pub(super) struct Table {
     reached: Vec<usize>,
     /// How many streams to followers have begun.
     streams: u64,
-    /// Counts the picks in groups.
-    turns: u64,
+    /// A logical clock that orders the picks in groups, for round robin.
+    pick_clock: u64,
     pub(super) published: u64,
 }
 
@@ -63,35 +63,35 @@ pub(super) struct Table {
 struct Target {
     id: u64,
     request: Subscribe,
-    place: Place,
+    location: Location,
     /// The number of messages offered to it.
     offered: u64,
     /// The weight of its unread messages, if it is a blocking subscription.
     unread: usize,
     /// Whether its node has announced it on the current stream.
     is_live: bool,
-    /// When it was last picked in its group.
-    turn: u64,
+    /// The value of `pick_clock` when it was last picked in its group.
+    picked_at: u64,
     /// Whether a publisher has timed out on it since it last accepted a message.
     is_stuck: bool,
     warned_at: Option<Instant>,
 }
 
-enum Place {
-    Here { subscriber: Arc<Subscriber>, credit: Option<Arc<Credit>> },
-    At(usize),
+enum Location {
+    Local { subscriber: Arc<Subscriber>, credit: Option<Arc<Credit>> },
+    Remote(usize),
 }
 
 /// The targets of one topic.
 struct Route {
-    plain: Vec<usize>,
+    ungrouped: Vec<usize>,
     groups: Vec<Vec<usize>>,
-    /// The blocking targets among `plain`.
-    waited_for: Vec<usize>,
+    /// The blocking targets among `ungrouped`.
+    blocking_targets: Vec<usize>,
     counted: Option<usize>,
 }
 
-struct Counted {
+struct TopicCounter {
     topic: String,
     messages: Rate,
 }
@@ -142,23 +142,23 @@ impl Table {
         if let Some(counted) = route.counted {
             self.counted[counted].messages.total += 1;
         }
-        self.turns += 1;
-        let (mut here, mut elsewhere, mut left) = (0, 0, Vec::new());
-        for key in route.plain.iter().chain(&self.picked) {
+        self.pick_clock += 1;
+        let (mut here, mut elsewhere, mut to_redirect) = (0, 0, Vec::new());
+        for key in route.ungrouped.iter().chain(&self.picked) {
             let target = &mut targets[*key];
             target.offered += 1;
-            let is_taken = match &target.place {
-                Place::Here { subscriber, credit } => {
+            let is_taken = match &target.location {
+                Location::Local { subscriber, credit } => {
                     let mut shared = || message.get_or_insert_with(|| Message::copy_of(parts, node)).clone();
                     let is_taken = subscriber.wants(origin) && subscriber.push(&shared(), credit.as_ref());
                     here += u32::from(is_taken);
                     if !is_taken && !subscriber.wants(origin) {
-                        // A member has left since it was picked.
-                        left.extend(target.request.group.clone().map(|group| (group, shared())));
+                        // If a group member has left since it was picked, redirect its message below.
+                        to_redirect.extend(target.request.group.clone().map(|group| (group, shared())));
                     }
                     is_taken
                 }
-                Place::At(follower) => {
+                Location::Remote(follower) => {
                     let picked = target.request.group.is_some().then_some(target.id);
                     let is_taken = target.is_live
                         && followers[*follower].offer(offer, picked, || self.reached.push(*follower));
@@ -167,12 +167,12 @@ impl Table {
                 }
             };
             if is_taken {
-                target.took(parts, self.turns);
+                target.record_accepted(parts, self.pick_clock);
             }
         }
         let nodes = self.reached.drain(..).map(|follower| followers[follower].put_message(offer)).count();
-        for (group, message) in left {
-            here += u32::from(self.pass_on(&group, &message, origin, 0));
+        for (group, message) in to_redirect {
+            here += u32::from(self.redirect(&group, &message, origin, 0));
         }
         let nodes = u32::try_from(nodes).unwrap_or(u32::MAX) + u32::from(here > 0);
         Ok(Some(Published { nodes, subscribers: here + elsewhere }))
@@ -180,63 +180,64 @@ impl Table {
 
     fn add_route(&mut self, topic: &str) -> Result<(), TopicError> {
         check_topic(topic)?;
-        let (mut plain, mut groups) = (Vec::new(), BTreeMap::<&str, Vec<usize>>::new());
+        let (mut ungrouped, mut groups) = (Vec::new(), BTreeMap::<&str, Vec<usize>>::new());
         self.tree.find(topic, &mut |key| match &self.targets[*key].request.group {
             Some(group) => groups.entry(group).or_default().push(*key),
-            None => plain.push(*key),
+            None => ungrouped.push(*key),
         });
-        let waited_for = plain.iter().copied().filter(|key| self.targets[*key].waits()).collect();
+        let blocking_targets =
+            ungrouped.iter().copied().filter(|key| self.targets[*key].is_blocking()).collect();
         let groups = groups.into_values().collect();
-        // Reply topics are used only once.
+        // Do not count reply topics, which are used only once.
         let counted = if topic.starts_with("_INBOX.") { None } else { self.count(topic) };
         if self.routes.len() >= ROUTES_MAX {
             self.routes.clear();
         }
-        self.routes.insert(topic.into(), Route { plain, groups, waited_for, counted });
+        self.routes.insert(topic.into(), Route { ungrouped, groups, blocking_targets, counted });
         Ok(())
     }
 
     fn count(&mut self, topic: &str) -> Option<usize> {
         let known = self.counted.iter().find(|(_, counted)| counted.topic == topic).map(|(key, _)| key);
-        let has_room = self.counted.len() < COUNTED_MAX;
-        let counted = || Counted { topic: topic.to_owned(), messages: Rate::default() };
-        known.or_else(|| has_room.then(|| self.counted.insert(counted())))
+        let has_capacity = self.counted.len() < COUNTED_MAX;
+        let counted = || TopicCounter { topic: topic.to_owned(), messages: Rate::default() };
+        known.or_else(|| has_capacity.then(|| self.counted.insert(counted())))
     }
 
     /// Adds a subscription of this node, and hands it the last values.
-    pub(super) fn add_own(&mut self, subscriber: &Arc<Subscriber>, credit: Option<Arc<Credit>>) {
+    pub(super) fn add_local(&mut self, subscriber: &Arc<Subscriber>, credit: Option<Arc<Credit>>) {
         for last in self.last_values.of(&subscriber.request) {
             subscriber.change(|queue| queue.push_last_value(last.message.clone(), last.unix_ms));
         }
-        let place = Place::Here { subscriber: Arc::clone(subscriber), credit };
-        let key = self.add(subscriber.id, subscriber.request.clone(), place);
+        let location = Location::Local { subscriber: Arc::clone(subscriber), credit };
+        let key = self.add(subscriber.id, subscriber.request.clone(), location);
         self.own.insert(subscriber.id, key);
     }
 
-    pub(super) fn remove_own(&mut self, id: u64) {
+    pub(super) fn remove_local(&mut self, id: u64) {
         if let Some(key) = self.own.remove(&id) {
             self.remove(key);
         }
     }
 
     /// Records capacity freed by a local subscriber.
-    pub(super) fn read_own(&mut self, id: u64, weight: usize) {
+    pub(super) fn credit_local(&mut self, id: u64, weight: usize) {
         if let Some(key) = self.own.get(&id) {
             self.targets[*key].unread = self.targets[*key].unread.saturating_sub(weight);
         }
     }
 
-    fn add(&mut self, id: u64, request: Subscribe, place: Place) -> usize {
+    fn add(&mut self, id: u64, request: Subscribe, location: Location) -> usize {
         self.tree.insert(&request.filter, self.targets.vacant_key());
         self.routes.clear();
         self.targets.insert(Target {
             id,
             request,
-            place,
+            location,
             offered: 0,
             unread: 0,
             is_live: true,
-            turn: 0,
+            picked_at: 0,
             is_stuck: false,
             warned_at: None,
         })
@@ -260,25 +261,25 @@ impl Table {
             }
         };
         self.streams += 1;
-        self.silence(follower);
+        self.deactivate_targets(follower);
         self.followers[follower].begin(self.streams, self.published > 0);
         FollowerStream { follower, number: self.streams }
     }
 
     /// Closes a stream. If it was aborted, messages for the node's subscriptions are still counted for a
     /// while.
-    pub(super) fn detach(&mut self, stream: FollowerStream, cut_at: Option<Instant>) {
+    pub(super) fn detach(&mut self, stream: FollowerStream, aborted_at: Option<Instant>) {
         let Some(follower) = self.follower(stream) else { return };
-        match cut_at {
+        match aborted_at {
             Some(now) => {
                 follower.lose(now);
-                self.silence(stream.follower);
+                self.deactivate_targets(stream.follower);
             }
             None => self.forget(stream.follower),
         }
     }
 
-    fn silence(&mut self, follower: usize) {
+    fn deactivate_targets(&mut self, follower: usize) {
         for key in self.followers[follower].targets.values() {
             let target = &mut self.targets[*key];
             (target.is_live, target.unread) = (false, 0);
@@ -296,14 +297,18 @@ impl Table {
     }
 
     /// Applies a change to a follower's subscriptions.
-    pub(super) fn hear(&mut self, stream: FollowerStream, interest: Interest) -> Result<(), TopicError> {
+    pub(super) fn apply_interest(
+        &mut self,
+        stream: FollowerStream,
+        interest: Interest,
+    ) -> Result<(), TopicError> {
         let follower = self.follower(stream).ok_or(TopicError::Stopped)?;
         match interest {
-            Interest::Add { id, request } => return self.hear_of(stream.follower, id, request),
+            Interest::Add { id, request } => return self.add_remote(stream.follower, id, request),
             Interest::Remove { id } => {
                 follower.targets.remove(&id).into_iter().for_each(|key| self.remove(key))
             }
-            Interest::Read { id: REVISION_ID, weight } => follower.is_current = weight >= REVISION.into(),
+            Interest::Read { id: REVISION_ID, weight } => follower.has_revision_2 = weight >= REVISION.into(),
             Interest::Read { id, weight } => {
                 if let Some(key) = follower.targets.get(&id).copied() {
                     self.targets[key].unread = self.targets[key].unread.saturating_sub(weight);
@@ -319,9 +324,9 @@ impl Table {
         Ok(())
     }
 
-    fn hear_of(&mut self, at: usize, id: u64, request: Subscribe) -> Result<(), TopicError> {
+    fn add_remote(&mut self, at: usize, id: u64, request: Subscribe) -> Result<(), TopicError> {
         request.check()?;
-        self.followers[at].check_room()?;
+        self.followers[at].check_capacity()?;
         if let Some(key) = self.followers[at].targets.get(&id).copied() {
             self.targets[key].is_live = true;
             self.followers[at].put(Frame::Count { id, offered: self.targets[key].offered });
@@ -329,12 +334,13 @@ impl Table {
         }
         let follower = &mut self.followers[at];
         if !follower.is_complete {
-            // This node may have published since the stream began.
-            follower.greet(self.published > 0);
+            // Send the hello again, because this node may have published since the stream began.
+            follower.put_hello(self.published > 0);
         }
         let mut dropped = 0;
         let mut last_values = self.last_values.of(&request);
-        // Before the confirmation, so that the subscriber has the values when `subscribe` returns.
+        // Send the last values before the confirmation, so that the subscriber has them when `subscribe`
+        // returns.
         for last in last_values.by_ref() {
             if follower.is_full() {
                 dropped += 1;
@@ -344,7 +350,7 @@ impl Table {
         }
         drop(last_values);
         follower.put(Frame::Count { id, offered: dropped });
-        let key = self.add(id, request, Place::At(at));
+        let key = self.add(id, request, Location::Remote(at));
         self.targets[key].offered = dropped;
         self.followers[at].targets.insert(id, key);
         Ok(())
@@ -359,9 +365,9 @@ impl Table {
         cx: &Context<'_>,
     ) -> Poll<Option<Bytes>> {
         let Some(follower) = self.follower(stream) else { return Poll::Ready(None) };
-        let closes_gap = follower.closes_gap();
+        let take_counts_due = follower.take_counts_due();
         let follower = &mut self.followers[stream.follower];
-        if closes_gap {
+        if take_counts_due {
             let live =
                 follower.targets.values().map(|key| &self.targets[*key]).filter(|target| target.is_live);
             let counts: Vec<_> =
@@ -395,7 +401,7 @@ impl Table {
     }
 
     pub(super) fn rows(&self) -> Vec<TopicRow> {
-        let row = |Counted { topic, messages }: &Counted| {
+        let row = |TopicCounter { topic, messages }: &TopicCounter| {
             let mut subscribers = 0;
             self.tree.find(topic, &mut |key| subscribers += u64::from(self.targets[*key].is_live));
             let (published, per_second, is_retained) =
@@ -423,20 +429,20 @@ impl Route {
         picked: &mut Vec<usize>,
     ) -> Result<(), usize> {
         let wants = |key: &&usize| targets[**key].wants(offer, followers);
-        let is_full = |key: &usize| !targets[*key].has_room(followers);
-        if let Some(key) = self.waited_for.iter().filter(wants).find(|key| is_full(key)) {
+        let is_full = |key: &usize| !targets[*key].has_capacity(followers);
+        if let Some(key) = self.blocking_targets.iter().filter(wants).find(|key| is_full(key)) {
             return Err(*key);
         }
         picked.clear();
         for members in &self.groups {
-            match members.iter().filter(wants).min_by_key(|key| (is_full(key), targets[**key].turn)) {
-                Some(key) if targets[*key].waits() && is_full(key) => return Err(*key),
+            match members.iter().filter(wants).min_by_key(|key| (is_full(key), targets[**key].picked_at)) {
+                Some(key) if targets[*key].is_blocking() && is_full(key) => return Err(*key),
                 Some(key) => picked.push(*key),
                 // Pick a member whose stream was aborted, so that it gets the count of messages that the
                 // group missed.
-                None => {
-                    picked.extend(members.iter().find(|key| matches!(targets[**key].place, Place::At(_))))
-                }
+                None => picked.extend(
+                    members.iter().find(|key| matches!(targets[**key].location, Location::Remote(_))),
+                ),
             }
         }
         Ok(())
@@ -444,26 +450,27 @@ impl Route {
 }
 
 impl Target {
-    fn took(&mut self, parts: Parts<'_>, turn: u64) {
-        (self.turn, self.is_stuck) = (turn, false);
-        if self.waits() {
+    fn record_accepted(&mut self, parts: Parts<'_>, picked_at: u64) {
+        (self.picked_at, self.is_stuck) = (picked_at, false);
+        if self.is_blocking() {
             self.unread += parts.weight();
         }
     }
 
-    fn waits(&self) -> bool {
+    fn is_blocking(&self) -> bool {
         self.request.when_slow == WhenSlow::Wait
     }
 
     fn wants(&self, offer: Offer<'_>, followers: &Slab<Follower>) -> bool {
-        match &self.place {
-            Place::Here { subscriber, .. } => subscriber.wants(offer.origin),
-            Place::At(at) => self.is_live && followers[*at].reads(offer.parts),
+        match &self.location {
+            Location::Local { subscriber, .. } => subscriber.wants(offer.origin),
+            Location::Remote(at) => self.is_live && followers[*at].supports(offer.parts),
         }
     }
 
-    fn has_room(&self, followers: &Slab<Follower>) -> bool {
-        let is_crowded = matches!(self.place, Place::At(follower) if followers[follower].is_crowded());
-        self.unread < self.request.capacity && !is_crowded
+    fn has_capacity(&self, followers: &Slab<Follower>) -> bool {
+        let is_congested =
+            matches!(self.location, Location::Remote(follower) if followers[follower].is_congested());
+        self.unread < self.request.capacity && !is_congested
     }
 }

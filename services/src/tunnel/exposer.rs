@@ -36,7 +36,7 @@ const RETRY_EVERY: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub struct Exposure {
     address: Address,
-    tells_callers: bool,
+    sends_proxy_header: bool,
     check_every: Duration,
     connections_max: usize,
 }
@@ -49,10 +49,10 @@ struct Backend {
     tunnel: String,
     exposure: Exposure,
     /// One permit per connection.
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     ledger: Arc<Ledger>,
     /// Notified when the server has not accepted a connection.
-    doubted: Notify,
+    connect_failed: Notify,
     /// Whether the server has accepted a connection since the last check.
     has_accepted: AtomicBool,
 }
@@ -62,7 +62,7 @@ impl Exposure {
     #[must_use]
     pub const fn of(address: Address) -> Self {
         let check_every = Duration::from_secs(10);
-        Self { address, tells_callers: false, check_every, connections_max: CONNECTIONS_MAX }
+        Self { address, sends_proxy_header: false, check_every, connections_max: CONNECTIONS_MAX }
     }
 
     /// Sets whether each connection starts with a PROXY protocol version 2 header (default: no). The header
@@ -73,7 +73,7 @@ impl Exposure {
     /// the server to the local host only.
     #[must_use]
     pub const fn proxy_header(mut self, is_sent: bool) -> Self {
-        self.tells_callers = is_sent;
+        self.sends_proxy_header = is_sent;
         self
     }
 
@@ -102,10 +102,10 @@ impl Exposure {
         let name = name.into();
         let backend = Arc::new(Backend {
             tunnel: name.clone(),
-            places: Arc::new(Semaphore::new(self.connections_max.min(Semaphore::MAX_PERMITS))),
+            permits: Arc::new(Semaphore::new(self.connections_max.min(Semaphore::MAX_PERMITS))),
             exposure: self,
             ledger: Arc::default(),
-            doubted: Notify::new(),
+            connect_failed: Notify::new(),
             has_accepted: AtomicBool::new(false),
         });
         let awaited = Arc::clone(&backend);
@@ -148,21 +148,21 @@ impl Tunnel for Exposer {
         sent: Receiver<Bytes>,
     ) -> Result<Receiver<Bytes>, ConnectError> {
         let backend = Arc::clone(&self.0);
-        let place = Arc::clone(&backend.places).try_acquire_owned();
-        let place = place.map_err(|_full| ConnectError::Full(backend.exposure.connections_max))?;
-        let socket = backend.connect(|| proxy_header::of_client(origin, &identity(cx.caller()))).await;
+        let permit = Arc::clone(&backend.permits).try_acquire_owned();
+        let permit = permit.map_err(|_full| ConnectError::Full(backend.exposure.connections_max))?;
+        let socket = backend.connect(|| proxy_header::for_client(origin, &identity(cx.caller()))).await;
         let socket = socket.map_err(|error| {
-            backend.doubted.notify_one();
+            backend.connect_failed.notify_one();
             ConnectError::Unreachable(error.to_string())
         })?;
         backend.has_accepted.store(true, Relaxed);
         let client = origin.client.map(|client| client.to_string());
-        let account = backend.ledger.begin(cx.caller().to_string(), client);
+        let stats = backend.ledger.begin(cx.caller().to_string(), client);
         let (to, received) = stream(CHUNKS);
         cx.spawn(async move {
-            let end = relay::join(socket, Streams { to, from: sent }, Side::Server, &account).await;
-            account.close(end);
-            drop(place);
+            let end = relay::join(socket, Streams { to, from: sent }, Side::Server, &stats).await;
+            stats.close(end);
+            drop(permit);
         });
         Ok(received)
     }
@@ -183,7 +183,7 @@ impl Backend {
     async fn connect(&self, header: impl FnOnce() -> Vec<u8>) -> io::Result<Socket> {
         let connected = timeout(CONNECT_MAX, async {
             let socket = Socket::connect(&self.exposure.address).await?;
-            if self.exposure.tells_callers {
+            if self.exposure.sends_proxy_header {
                 socket.write_all(&header()).await?;
             }
             Ok(socket)
@@ -192,14 +192,14 @@ impl Backend {
     }
 
     async fn check(&self) -> io::Result<()> {
-        self.connect(proxy_header::of_check).await.map(Socket::finish)
+        self.connect(proxy_header::for_health_check).await.map(Socket::finish)
     }
 
     /// Waits until the server stops accepting connections.
     async fn wait_for_failure(&self) {
         loop {
             tokio::select! {
-                () = self.doubted.notified() => {}
+                () = self.connect_failed.notified() => {}
                 () = sleep(self.exposure.check_every) => if self.has_accepted.swap(false, Relaxed) {
                     continue;
                 },

@@ -24,7 +24,7 @@ const EXPOSER_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Timeout for an exposer to connect to its server.
 const ATTEMPT_MAX: Duration = Duration::from_secs(7);
 /// After this time without a reply, the next exposer is tried concurrently.
-const HEAD_START: Duration = Duration::from_millis(500);
+const HEDGE_DELAY: Duration = Duration::from_millis(500);
 
 type Exposer = qmesh::Candidate<TunnelClient>;
 
@@ -45,25 +45,25 @@ type OpenConnections = BTreeMap<NodeId, usize>;
 pub(super) struct Connected {
     pub(super) exposer: Arc<NodeRecord>,
     pub(super) streams: Streams,
-    pub(super) place: Place,
+    pub(super) guard: ConnectionGuard,
 }
 
 /// Counts a connection of an exposer until it is dropped.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct ConnectionGuard {
     open: Arc<Mutex<OpenConnections>>,
     exposer: NodeId,
 }
 
 /// The reason why no server could be reached.
 #[derive(Clone, Debug, thiserror::Error)]
-pub(super) enum NotConnected {
+pub(super) enum ConnectFailure {
     #[error("no node exposes {0}")]
     NoExposer(String),
     #[error("{exposer} has no connection for {tunnel}: {why}")]
     Failed { tunnel: String, exposer: String, why: CallError<ConnectError> },
     #[error("{exposer} did not connect {tunnel} with its server in time")]
-    Late { tunnel: String, exposer: String },
+    TimedOut { tunnel: String, exposer: String },
 }
 
 impl Exposers {
@@ -78,7 +78,7 @@ impl Exposers {
         tunnel: &str,
         preferred: Option<NodeId>,
         origin: Origin,
-    ) -> Result<Connected, NotConnected> {
+    ) -> Result<Connected, ConnectFailure> {
         let deadline = Instant::now() + EXPOSER_WAIT_MAX;
         let mut directory = self.node.directory().watch();
         let (mut tried, mut last, mut attempts) = (Vec::new(), None, FuturesUnordered::new());
@@ -91,13 +91,13 @@ impl Exposers {
             }
             // The preferred exposer may be the only one that can serve the connection, so give it the full
             // timeout.
-            let head_start = if preferred.is_some() { ATTEMPT_MAX } else { HEAD_START };
-            match timeout(head_start, attempts.next()).await {
+            let hedge_delay = if preferred.is_some() { ATTEMPT_MAX } else { HEDGE_DELAY };
+            match timeout(hedge_delay, attempts.next()).await {
                 Ok(Some(Ok(connected))) => return Ok(connected),
                 Ok(Some(Err(why))) => last = Some(why),
                 Err(_silent) => {}
                 Ok(None) if last.is_none() && timeout_at(deadline, directory.next()).await.is_ok() => {}
-                Ok(None) => return Err(last.unwrap_or_else(|| NotConnected::NoExposer(tunnel.to_owned()))),
+                Ok(None) => return Err(last.unwrap_or_else(|| ConnectFailure::NoExposer(tunnel.to_owned()))),
             }
         }
     }
@@ -108,18 +108,18 @@ impl Exposers {
     }
 
     fn pick(&self, tunnel: &str, preferred: Option<NodeId>, tried: &[NodeId]) -> Option<Exposer> {
-        let mut left = self.node.candidates(tunnel);
-        left.retain(|exposer| !tried.contains(&exposer.node.id));
+        let mut untried = self.node.candidates(tunnel);
+        untried.retain(|exposer| !tried.contains(&exposer.node.id));
         let open = self.open.lock();
         let candidate = |Exposer { node, rank, .. }: &Exposer| Candidate {
-            is_first: preferred == Some(node.id),
+            is_preferred: preferred == Some(node.id),
             rank: *rank,
-            is_own: node.id == self.node.id(),
+            is_local: node.id == self.node.id(),
             connections: open.get(&node.id).copied().unwrap_or_default(),
             weight: node.services.iter().find(|one| one.name == tunnel).map_or(0, |one| one.weight),
         };
-        let candidates: Vec<_> = left.iter().map(candidate).collect();
-        Some(left.swap_remove(pick(&candidates, self.turn.fetch_add(1, Relaxed))?))
+        let candidates: Vec<_> = untried.iter().map(candidate).collect();
+        Some(untried.swap_remove(pick(&candidates, self.turn.fetch_add(1, Relaxed))?))
     }
 
     async fn connect_by(
@@ -127,15 +127,15 @@ impl Exposers {
         Exposer { node: exposer, client, .. }: Exposer,
         tunnel: &str,
         origin: Origin,
-    ) -> Result<Connected, NotConnected> {
+    ) -> Result<Connected, ConnectFailure> {
         let (to, sent) = stream(CHUNKS);
-        let place = Place::take(&self.open, exposer.id);
+        let guard = ConnectionGuard::take(&self.open, exposer.id);
         let answer = timeout(ATTEMPT_MAX, client.connect(origin, sent).fail_fast()).await;
         let (tunnel, name) = (tunnel.to_owned(), exposer.name.clone());
         match answer {
-            Ok(Ok(from)) => Ok(Connected { exposer, streams: Streams { to, from }, place }),
-            Ok(Err(why)) => Err(NotConnected::Failed { tunnel, exposer: name, why }),
-            Err(_late) => Err(NotConnected::Late { tunnel, exposer: name }),
+            Ok(Ok(from)) => Ok(Connected { exposer, streams: Streams { to, from }, guard }),
+            Ok(Err(why)) => Err(ConnectFailure::Failed { tunnel, exposer: name, why }),
+            Err(_late) => Err(ConnectFailure::TimedOut { tunnel, exposer: name }),
         }
     }
 }
@@ -143,11 +143,11 @@ impl Exposers {
 /// The properties by which an exposer is chosen.
 #[derive(Clone, Copy, Debug)]
 struct Candidate {
-    is_first: bool,
-    /// By health and distance. The lowest is the best.
+    is_preferred: bool,
+    /// The rank by health and distance. Lower is better.
     rank: u32,
-    /// On the node of the forwarder.
-    is_own: bool,
+    /// Whether the exposer is on the forwarder's node.
+    is_local: bool,
     connections: usize,
     weight: u32,
 }
@@ -155,20 +155,20 @@ struct Candidate {
 /// Picks the requested exposer, or else one with the best rank. `turn` drives a weighted round robin. Among
 /// equal weights, the local exposer comes first, then the exposer with the fewest connections.
 fn pick(candidates: &[Candidate], turn: usize) -> Option<usize> {
-    if let Some(asked_for) = candidates.iter().position(|one| one.is_first) {
+    if let Some(asked_for) = candidates.iter().position(|one| one.is_preferred) {
         return Some(asked_for);
     }
-    let weighty = candidates.iter().enumerate().filter(|(_, one)| one.weight > 0);
-    let rank = weighty.clone().map(|(_, one)| one.rank).min()?;
-    let best = weighty.filter(|(_, one)| one.rank == rank);
+    let weighted = candidates.iter().enumerate().filter(|(_, one)| one.weight > 0);
+    let rank = weighted.clone().map(|(_, one)| one.rank).min()?;
+    let best = weighted.filter(|(_, one)| one.rank == rank);
     let (point, mut sum) = (interleave(turn, best.clone().map(|(_, one)| one.weight as usize).sum()), 0);
     let weight = best.clone().map(|(_, one)| one.weight).find(|weight| {
         sum += *weight as usize;
         sum > point
     })?;
     let equal = best.filter(|(_, one)| one.weight == weight);
-    let picked =
-        equal.min_by_key(|(number, one)| (!one.is_own, one.connections, (number + turn) % candidates.len()));
+    let picked = equal
+        .min_by_key(|(number, one)| (!one.is_local, one.connections, (number + turn) % candidates.len()));
     picked.map(|(number, _)| number)
 }
 
@@ -182,21 +182,21 @@ fn interleave(turn: usize, total: usize) -> usize {
         }
         one == 1
     };
-    // The golden ratio spreads best.
+    // A stride near the golden ratio spreads the points most evenly.
     let stride = (total * 618 / 1000..total).find(is_coprime).unwrap_or(1);
     ((turn % total) as u128 * stride as u128 % total as u128) as usize
 }
 
-// === impl Place ===
+// === impl ConnectionGuard ===
 
-impl Place {
+impl ConnectionGuard {
     fn take(open: &Arc<Mutex<OpenConnections>>, exposer: NodeId) -> Self {
         *open.lock().entry(exposer).or_default() += 1;
         Self { open: Arc::clone(open), exposer }
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         let mut open = self.open.lock();
         if let Some(count) = open.get_mut(&self.exposer) {
@@ -212,7 +212,8 @@ impl Drop for Place {
 mod tests {
     use super::*;
 
-    const ONE: Candidate = Candidate { is_first: false, rank: 2, is_own: false, connections: 0, weight: 1 };
+    const ONE: Candidate =
+        Candidate { is_preferred: false, rank: 2, is_local: false, connections: 0, weight: 1 };
 
     #[test]
     fn connections_spread_by_weight() {
@@ -225,14 +226,14 @@ mod tests {
 
     #[test]
     fn short_connections_spread_by_weight_among_the_best_rank() {
-        let exposers = [Candidate { weight: 19, ..ONE }, ONE, Candidate { rank: 8, is_own: true, ..ONE }];
+        let exposers = [Candidate { weight: 19, ..ONE }, ONE, Candidate { rank: 8, is_local: true, ..ONE }];
         let mut counts = [0; 3];
         (0..100).for_each(|turn| counts[pick(&exposers, turn).unwrap()] += 1);
         assert_eq!(counts, [95, 5, 0]);
     }
 
     #[test]
-    fn large_weights_are_shares_of_few_connections() {
+    fn large_weights_split_even_a_few_connections_proportionally() {
         let exposers = [Candidate { weight: 900, ..ONE }, Candidate { weight: 100, ..ONE }];
         let second = (0..50).filter(|turn| pick(&exposers, *turn) == Some(1)).count();
         assert!((4..=6).contains(&second), "{second}");
@@ -246,8 +247,8 @@ mod tests {
 
     #[test]
     fn a_requested_exposer_comes_first_and_then_the_nearest() {
-        let near = Candidate { is_own: true, connections: 9, ..ONE };
-        let asked_for = Candidate { is_first: true, connections: 99, ..ONE };
+        let near = Candidate { is_local: true, connections: 9, ..ONE };
+        let asked_for = Candidate { is_preferred: true, connections: 99, ..ONE };
         assert_eq!(pick(&[ONE, near, asked_for], 0), Some(2));
         assert_eq!(pick(&[ONE, near], 0), Some(1));
         assert_eq!(pick(&[], 0), None);

@@ -15,18 +15,18 @@ use tokio::{
 
 use crate::tunnel::{
     CONNECTIONS_MAX, ConnectError, Connections, DRAIN_MAX, Origin,
-    exposers::{Connected, Exposers, NotConnected},
+    exposers::{ConnectFailure, Connected, Exposers},
     ledger::Ledger,
     postgres::Sessions,
     relay::{self, Side},
     socket::{AcceptedSocket, Listener, ReadBuffer, Socket},
-    socks::{self, Answer, Read},
+    socks::{self, Read, ReplyCode},
 };
 
 /// The minimum time between two log lines about failed connections.
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for a SOCKS or PostgreSQL client to name its destination. After it, the connection is closed.
-const OPENING_MAX: Duration = Duration::from_secs(60);
+const HANDSHAKE_MAX: Duration = Duration::from_secs(60);
 
 /// The settings of a local port that forwards to a tunnel.
 #[derive(Clone, Debug)]
@@ -63,15 +63,15 @@ struct Port {
     ledger: Arc<Ledger>,
     /// Notified to stop accepting connections.
     closing: Notify,
-    told: Mutex<Option<Instant>>,
+    logged_at: Mutex<Option<Instant>>,
 }
 
 /// The reason why a client was not connected to a server.
 #[derive(Debug)]
-pub(super) enum Unserved {
+pub(super) enum ServeError {
     /// The client disconnected, or does not speak the protocol.
     Client,
-    Tunnel(NotConnected),
+    Tunnel(ConnectFailure),
 }
 
 impl Forwarding {
@@ -120,7 +120,7 @@ impl Forwarding {
             sessions: Arc::default(),
             ledger: Arc::default(),
             closing: Notify::new(),
-            told: Mutex::default(),
+            logged_at: Mutex::default(),
         });
         let listening = node.spawn(Arc::clone(&port).listen(listener));
         Ok(Forwarder { address, port, listening })
@@ -158,7 +158,7 @@ impl Port {
             let attempt = listener.accept().await;
             Some((attempt, listener))
         });
-        let connections = accept::with_backoff(attempts, |error| self.tell(&error))
+        let connections = accept::with_backoff(attempts, |error| self.log_failure(&error))
             .map(|AcceptedSocket { socket, origin }| Arc::clone(&self).serve(socket, origin));
         accept::serve(connections, self.forwarding.connections_max, self.closing.notified()).await;
     }
@@ -168,73 +168,74 @@ impl Port {
         let connected = match (&self.forwarding.tunnel, self.forwarding.protocol) {
             (None, _) => return self.serve_by_name(socket, origin).await,
             (Some(tunnel), Protocol::Any) => {
-                self.exposers.connect(tunnel, None, origin).await.map_err(Unserved::Tunnel)
+                self.exposers.connect(tunnel, None, origin).await.map_err(ServeError::Tunnel)
             }
             (Some(tunnel), Protocol::Postgres) => {
                 let connecting = self.sessions.connect(&self.exposers, tunnel, &socket, origin);
-                timeout(OPENING_MAX, connecting).await.unwrap_or(Err(Unserved::Client))
+                timeout(HANDSHAKE_MAX, connecting).await.unwrap_or(Err(ServeError::Client))
             }
         };
         match connected {
             Ok(connected) => self.join(socket, connected, origin).await,
-            Err(Unserved::Tunnel(why)) => self.tell(&why),
-            Err(Unserved::Client) => {}
+            Err(ServeError::Tunnel(why)) => self.log_failure(&why),
+            Err(ServeError::Client) => {}
         }
     }
 
     /// Serves a client that names its tunnel.
     async fn serve_by_name(&self, socket: Socket, origin: Origin) {
-        let mut begun = BytesMut::new();
-        let opening = timeout(OPENING_MAX, read_name(&socket, &mut begun));
-        let Ok(Ok(tunnel)) = opening.await else { return socket.finish() };
+        let mut received = BytesMut::new();
+        let handshake = timeout(HANDSHAKE_MAX, read_name(&socket, &mut received));
+        let Ok(Ok(tunnel)) = handshake.await else { return socket.finish() };
         let connected = match self.exposers.connect(&tunnel, None, origin).await {
             Ok(connected) => connected,
             Err(why) => {
-                self.tell(&why);
-                // The client may have left.
-                let _left = socket.write_all(&why.answer().bytes()).await;
+                self.log_failure(&why);
+                // Ignore a failed write: the client may have disconnected.
+                let _disconnected = socket.write_all(&why.answer().bytes()).await;
                 return socket.finish();
             }
         };
-        let is_told = socket.write_all(&Answer::Connected.bytes()).await.is_ok();
-        if is_told && (begun.is_empty() || connected.streams.to.send(begun.freeze()).await.is_ok()) {
+        let has_replied = socket.write_all(&ReplyCode::Connected.bytes()).await.is_ok();
+        if has_replied && (received.is_empty() || connected.streams.to.send(received.freeze()).await.is_ok())
+        {
             self.join(socket, connected, origin).await;
         }
     }
 
     async fn join(&self, socket: Socket, connected: Connected, origin: Origin) {
-        let Connected { exposer, streams, place } = connected;
+        let Connected { exposer, streams, guard } = connected;
         let client = origin.client.map(|client| client.to_string());
-        let account = self.ledger.begin(format!("node/{}", exposer.name), client);
-        let end = relay::join(socket, streams, Side::Client, &account).await;
-        account.close(end);
-        drop(place);
+        let stats = self.ledger.begin(format!("node/{}", exposer.name), client);
+        let end = relay::join(socket, streams, Side::Client, &stats).await;
+        stats.close(end);
+        drop(guard);
     }
 
     /// Logs why a connection failed, unless another one was just reported.
-    fn tell(&self, why: &dyn fmt::Display) {
-        let mut told = self.told.lock();
-        if told.is_none_or(|told| told.elapsed() >= LOG_INTERVAL) {
-            *told = Some(Instant::now());
+    fn log_failure(&self, why: &dyn fmt::Display) {
+        let mut logged_at = self.logged_at.lock();
+        if logged_at.is_none_or(|logged_at| logged_at.elapsed() >= LOG_INTERVAL) {
+            *logged_at = Some(Instant::now());
             tracing::warn!(target: "qmesh::tunnel", "a client was not connected: {why}");
         }
     }
 }
 
-/// Reads the tunnel name that a SOCKS client requests. Any further bytes stay in `begun`.
-async fn read_name(socket: &Socket, begun: &mut BytesMut) -> io::Result<String> {
-    read(socket, begun, socks::greeting).await?;
-    socket.write_all(&socks::WELCOME).await?;
-    read(socket, begun, socks::request).await
+/// Reads the tunnel name that a SOCKS client requests. Any further bytes stay in `received`.
+async fn read_name(socket: &Socket, received: &mut BytesMut) -> io::Result<String> {
+    read(socket, received, socks::greeting).await?;
+    socket.write_all(&socks::GREETING_REPLY).await?;
+    read(socket, received, socks::request).await
 }
 
-async fn read<T>(socket: &Socket, begun: &mut BytesMut, parse: fn(&[u8]) -> Read<T>) -> io::Result<T> {
+async fn read<T>(socket: &Socket, received: &mut BytesMut, parse: fn(&[u8]) -> Read<T>) -> io::Result<T> {
     let mut buffer = ReadBuffer::new();
     loop {
-        match parse(begun) {
-            Read::More => socket.read_more(&mut buffer, begun).await?,
+        match parse(received) {
+            Read::More => socket.read_more(&mut buffer, received).await?,
             Read::Done(read, length) => {
-                drop(begun.split_to(length));
+                drop(received.split_to(length));
                 return Ok(read);
             }
             Read::Refused(answer) => {
@@ -245,31 +246,31 @@ async fn read<T>(socket: &Socket, begun: &mut BytesMut, parse: fn(&[u8]) -> Read
     }
 }
 
-// === impl NotConnected, Unserved, Forwarder ===
+// === impl ConnectFailure, ServeError, Forwarder ===
 
-impl NotConnected {
+impl ConnectFailure {
     /// The reply to a SOCKS client.
-    fn answer(&self) -> Answer {
+    fn answer(&self) -> ReplyCode {
         match self {
             Self::Failed { why: CallError::Service(ConnectError::Unreachable(_)), .. } => {
-                Answer::ConnectionRefused
+                ReplyCode::ConnectionRefused
             }
             Self::Failed { why: CallError::Failed(why), .. } if why.reason() == Reason::Refused => {
-                Answer::NotAllowed
+                ReplyCode::NotAllowed
             }
-            Self::NoExposer(_) | Self::Late { .. } | Self::Failed { .. } => Answer::HostUnreachable,
+            Self::NoExposer(_) | Self::TimedOut { .. } | Self::Failed { .. } => ReplyCode::HostUnreachable,
         }
     }
 }
 
-impl From<io::Error> for Unserved {
+impl From<io::Error> for ServeError {
     fn from(_: io::Error) -> Self {
         Self::Client
     }
 }
 
-impl From<NotConnected> for Unserved {
-    fn from(why: NotConnected) -> Self {
+impl From<ConnectFailure> for ServeError {
+    fn from(why: ConnectFailure) -> Self {
         Self::Tunnel(why)
     }
 }

@@ -1,7 +1,7 @@
 //! Fuzz targets for the protocol parsers of tunnels.
 
 use crate::tunnel::{
-    postgres::{KeySearch, Opening, opening},
+    postgres::{FirstMessage, KeySearch, first_message},
     socks::{self, Read},
 };
 
@@ -17,21 +17,21 @@ pub fn services_postgres(bytes: &[u8]) {
     };
     assert_eq!(in_pieces(usize::from(*piece)), in_pieces(bytes.len()), "in pieces of {piece}");
     for length in 0..bytes.len().min(300) {
-        let (sooner, later) = (opening(&bytes[..length]), opening(bytes));
+        let (sooner, later) = (first_message(&bytes[..length]), first_message(bytes));
         // A client that requests encryption and does not wait for the reply is treated as starting a session.
-        let may_change = matches!(sooner, Opening::More | Opening::AsksForEncryption);
+        let may_change = matches!(sooner, FirstMessage::More | FirstMessage::EncryptionRequest);
         assert!(may_change || sooner == later, "{sooner:?} became {later:?} after {length} bytes");
     }
 }
 
-/// The greeting and the request of a client of SOCKS.
+/// Parses the bytes as the greeting and as the request of a SOCKS client.
 pub fn services_socks(bytes: &[u8]) {
-    steady(bytes, socks::greeting);
-    steady(bytes, socks::request);
+    check_prefixes(bytes, socks::greeting);
+    check_prefixes(bytes, socks::request);
 }
 
 /// Checks that appending bytes does not change what was already parsed.
-fn steady<T: PartialEq + std::fmt::Debug>(bytes: &[u8], parse: fn(&[u8]) -> Read<T>) {
+fn check_prefixes<T: PartialEq + std::fmt::Debug>(bytes: &[u8], parse: fn(&[u8]) -> Read<T>) {
     let whole = parse(bytes);
     if let Read::Done(_, length) = &whole {
         assert!(*length <= bytes.len().min(socks::BYTES_MAX));

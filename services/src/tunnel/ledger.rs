@@ -77,7 +77,7 @@ pub(super) struct Ledger(Mutex<Entries>);
 struct Entries {
     /// In the order in which they were opened.
     open: BTreeMap<u64, Arc<Entry>>,
-    begun: u64,
+    next_number: u64,
     ended: VecDeque<Connection>,
     ends: BTreeMap<End, u64>,
     /// The total of the closed connections.
@@ -96,7 +96,7 @@ struct Entry {
 
 /// The counters of one connection. If dropped without being closed, the connection counts as `End::Cut`.
 #[derive(Debug)]
-pub(super) struct Account {
+pub(super) struct ConnectionStats {
     ledger: Arc<Ledger>,
     number: u64,
     entry: Arc<Entry>,
@@ -105,14 +105,14 @@ pub(super) struct Account {
 
 impl Ledger {
     /// Starts tracking a newly opened connection.
-    pub(super) fn begin(self: &Arc<Self>, peer: String, client: Option<String>) -> Account {
+    pub(super) fn begin(self: &Arc<Self>, peer: String, client: Option<String>) -> ConnectionStats {
         let (sent_bytes, received_bytes) = Default::default();
         let entry = Arc::new(Entry { peer, client, since: Instant::now(), sent_bytes, received_bytes });
         let mut entries = self.0.lock();
-        let number = entries.begun;
-        entries.begun += 1;
+        let number = entries.next_number;
+        entries.next_number += 1;
         entries.open.insert(number, Arc::clone(&entry));
-        Account { ledger: Arc::clone(self), number, entry, end: End::Cut }
+        ConnectionStats { ledger: Arc::clone(self), number, entry, end: End::Cut }
     }
 
     pub(super) fn connections(&self) -> Connections {
@@ -129,7 +129,7 @@ impl Ledger {
     }
 }
 
-impl Account {
+impl ConnectionStats {
     /// Counts bytes that came from this side.
     pub(super) fn count(&self, from: Side, bytes: usize) {
         let counter = match from {
@@ -139,18 +139,18 @@ impl Account {
         counter.fetch_add(u64::try_from(bytes).unwrap_or(u64::MAX), Relaxed);
     }
 
-    /// All bytes so far.
-    pub(super) fn carried(&self) -> u64 {
+    /// The total bytes transferred in both directions.
+    pub(super) fn total_bytes(&self) -> u64 {
         self.entry.sent_bytes.load(Relaxed) + self.entry.received_bytes.load(Relaxed)
     }
 
-    /// Closes the account.
+    /// Records how the connection ended.
     pub(super) fn close(mut self, end: End) {
         self.end = end;
     }
 }
 
-// === impl Entry, Account ===
+// === impl Entry, ConnectionStats ===
 
 impl Entry {
     fn connection(&self, end: Option<End>) -> Connection {
@@ -165,7 +165,7 @@ impl Entry {
     }
 }
 
-impl Drop for Account {
+impl Drop for ConnectionStats {
     fn drop(&mut self) {
         let ended = self.entry.connection(Some(self.end));
         tracing::debug!(

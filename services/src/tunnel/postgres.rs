@@ -28,16 +28,16 @@ const ERROR: u8 = b'E';
 
 /// A client's first message, or its next message after the server has replied to an encryption request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Opening {
+pub(super) enum FirstMessage {
     /// More bytes are needed.
     More,
     /// The client requests encryption. The server replies with one byte.
-    AsksForEncryption,
-    /// It asks to cancel the query of the connection with this key.
-    Cancels(Vec<u8>),
-    /// It encrypts from the first byte on.
-    IsEncrypted,
-    /// It begins a session.
+    EncryptionRequest,
+    /// The client requests cancellation of the query on the connection with this key.
+    CancelRequest(Vec<u8>),
+    /// The client starts with direct TLS.
+    DirectTls,
+    /// The client starts a session.
     Session,
 }
 
@@ -46,28 +46,28 @@ pub(super) const fn is_encrypting(answer: u8) -> bool {
     matches!(answer, b'S' | b'G')
 }
 
-/// Reads what a client has sent so far.
-pub(super) fn opening(bytes: &[u8]) -> Opening {
+/// Classifies the bytes that a client has sent so far.
+pub(super) fn first_message(bytes: &[u8]) -> FirstMessage {
     if bytes.first() == Some(&TLS_HANDSHAKE) {
-        return Opening::IsEncrypted;
+        return FirstMessage::DirectTls;
     }
     let Some((length, code)) =
         bytes.get(..HEAD_BYTES).and_then(|head| Some((number(head)?, number(&head[4..])?)))
     else {
-        return Opening::More;
+        return FirstMessage::More;
     };
     let Some(key_bytes) = usize::try_from(length).ok().and_then(|length| length.checked_sub(HEAD_BYTES))
     else {
-        return Opening::Session;
+        return FirstMessage::Session;
     };
     match code {
         // The client waits for the answer. If it has sent more, leave the interpretation to the server.
-        TLS | GSS if bytes.len() == HEAD_BYTES => Opening::AsksForEncryption,
+        TLS | GSS if bytes.len() == HEAD_BYTES => FirstMessage::EncryptionRequest,
         CANCEL if (KEY_BYTES_MIN..=KEY_BYTES_MAX).contains(&key_bytes) => {
             let key = bytes.get(HEAD_BYTES..HEAD_BYTES + key_bytes);
-            key.map_or(Opening::More, |key| Opening::Cancels(key.to_vec()))
+            key.map_or(FirstMessage::More, |key| FirstMessage::CancelRequest(key.to_vec()))
         }
-        _ => Opening::Session,
+        _ => FirstMessage::Session,
     }
 }
 
@@ -78,14 +78,14 @@ fn number(bytes: &[u8]) -> Option<u32> {
 /// Searches the server's messages before the first query for the connection's cancel key.
 #[derive(Debug)]
 pub(super) enum KeySearch {
-    /// In the kind and the length of a message.
+    /// Reading the kind and length of a message.
     Head(Vec<u8>),
-    /// In a message that has no key, with this many bytes left.
+    /// Skipping a message that has no key, with this many bytes left.
     Other(usize),
-    /// In the key, which has this many bytes.
+    /// Reading the key, which has this many bytes.
     Key(Vec<u8>, usize),
     /// The key was found, or there is none.
-    Over,
+    Done,
 }
 
 impl KeySearch {
@@ -117,11 +117,11 @@ impl KeySearch {
                     take(&mut bytes, *length - key.len(), key);
                     if key.len() == *length {
                         let key = std::mem::take(key);
-                        *self = Self::Over;
+                        *self = Self::Done;
                         return Some(key);
                     }
                 }
-                Self::Over => return None,
+                Self::Done => return None,
             }
         }
         None
@@ -135,7 +135,7 @@ impl KeySearch {
                 Self::Key(Vec::with_capacity(body), body)
             }
             // The server sent no key before the first query, or the message is invalid.
-            (READY | ERROR, _) | (_, None) => Self::Over,
+            (READY | ERROR, _) | (_, None) => Self::Done,
             (_, Some(body)) => Self::Other(body),
         }
     }
@@ -160,21 +160,29 @@ mod tests {
     #[test]
     fn a_client_is_known_by_its_first_message() {
         let cancels = *b"\0\0\0\x10\x04\xd2\x16\x2e\0\0\x01\x02abcd";
-        assert_eq!(opening(&cancels), Opening::Cancels(b"\0\0\x01\x02abcd".to_vec()));
+        assert_eq!(first_message(&cancels), FirstMessage::CancelRequest(b"\0\0\x01\x02abcd".to_vec()));
         for length in 0..cancels.len() {
-            assert_eq!(opening(&cancels[..length]), Opening::More);
+            assert_eq!(first_message(&cancels[..length]), FirstMessage::More);
         }
         let asks = *b"\0\0\0\x08\x04\xd2\x16\x2f";
-        assert_eq!(opening(&asks), Opening::AsksForEncryption);
-        assert_eq!(opening(&[&asks[..], b"x"].concat()), Opening::Session, "it did not wait");
-        assert_eq!(opening(b"\0\0\0\x0a\0\x03\0\0x\0"), Opening::Session);
-        assert_eq!(opening(b"\x16\x03"), Opening::IsEncrypted);
-        assert_eq!(opening(b"GET / HTTP/1.1"), Opening::Session, "the server is to say that this is nothing");
+        assert_eq!(first_message(&asks), FirstMessage::EncryptionRequest);
+        assert_eq!(
+            first_message(&[&asks[..], b"x"].concat()),
+            FirstMessage::Session,
+            "the client sent more without waiting"
+        );
+        assert_eq!(first_message(b"\0\0\0\x0a\0\x03\0\0x\0"), FirstMessage::Session);
+        assert_eq!(first_message(b"\x16\x03"), FirstMessage::DirectTls);
+        assert_eq!(
+            first_message(b"GET / HTTP/1.1"),
+            FirstMessage::Session,
+            "the server rejects other protocols"
+        );
     }
 
     #[test]
-    fn the_key_is_found_in_whatever_pieces_it_comes() {
-        let said = [
+    fn the_key_is_found_for_every_chunk_size() {
+        let server_bytes = [
             message(b'R', &[0; 4]),
             message(b'S', b"server_version\x0015.3\0"),
             message(b'N', &[]),
@@ -182,9 +190,9 @@ mod tests {
             message(b'Z', b"I"),
         ]
         .concat();
-        for piece in 1..=said.len() {
+        for piece in 1..=server_bytes.len() {
             let mut search = KeySearch::new();
-            let found: Vec<_> = said.chunks(piece).filter_map(|bytes| search.read(bytes)).collect();
+            let found: Vec<_> = server_bytes.chunks(piece).filter_map(|bytes| search.read(bytes)).collect();
             assert_eq!(found, [b"\0\0\x01\x02abcd".to_vec()], "in pieces of {piece}");
         }
     }

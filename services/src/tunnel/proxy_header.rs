@@ -17,8 +17,8 @@ const TCP_OVER_IPV6: u8 = 0x21;
 const IDENTITY: u8 = 0xD0;
 
 /// The header of a connection for a client of the mesh.
-pub(super) fn of_client(origin: Origin, identity: &str) -> Vec<u8> {
-    let (kind, mut facts) = match (origin.client, origin.server) {
+pub(super) fn for_client(origin: Origin, identity: &str) -> Vec<u8> {
+    let (kind, mut fields) = match (origin.client, origin.server) {
         (Some(SocketAddr::V4(client)), Some(SocketAddr::V4(server))) => {
             (TCP_OVER_IPV4, [client.ip().octets(), server.ip().octets()].concat())
         }
@@ -26,25 +26,25 @@ pub(super) fn of_client(origin: Origin, identity: &str) -> Vec<u8> {
         _ => (UNKNOWN, Vec::new()),
     };
     if let (Some(client), Some(server)) = (origin.client, origin.server) {
-        facts.extend(client.port().to_be_bytes());
-        facts.extend(server.port().to_be_bytes());
+        fields.extend(client.port().to_be_bytes());
+        fields.extend(server.port().to_be_bytes());
     }
     if let Ok(length) = u16::try_from(identity.len()) {
-        facts.push(IDENTITY);
-        facts.extend(length.to_be_bytes());
-        facts.extend(identity.as_bytes());
+        fields.push(IDENTITY);
+        fields.extend(length.to_be_bytes());
+        fields.extend(identity.as_bytes());
     }
-    header(PROXY, kind, &facts)
+    header(PROXY, kind, &fields)
 }
 
 /// The header of a health check connection.
-pub(super) fn of_check() -> Vec<u8> {
+pub(super) fn for_health_check() -> Vec<u8> {
     header(LOCAL, UNKNOWN, &[])
 }
 
-fn header(command: u8, kind: u8, facts: &[u8]) -> Vec<u8> {
-    let length = u16::try_from(facts.len()).expect("an identity has less than 1 KiB");
-    [&SIGNATURE[..], &[command, kind], &length.to_be_bytes(), facts].concat()
+fn header(command: u8, kind: u8, fields: &[u8]) -> Vec<u8> {
+    let length = u16::try_from(fields.len()).expect("an identity has less than 1 KiB");
+    [&SIGNATURE[..], &[command, kind], &length.to_be_bytes(), fields].concat()
 }
 
 fn in_ipv6(address: SocketAddr) -> [u8; 16] {
@@ -64,23 +64,23 @@ mod tests {
 
     #[test]
     fn a_header_has_the_addresses_and_the_caller() {
-        let told = of_client(origin("10.1.2.3:258", "127.0.0.1:5432"), "spiffe://m/node/a");
-        let facts = [&[10, 1, 2, 3, 127, 0, 0, 1, 1, 2, 21, 56][..], &[0xD0, 0, 17], b"spiffe://m/node/a"];
-        let expected = [&b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x20"[..], &facts.concat()].concat();
-        assert_eq!(told, expected);
+        let encoded = for_client(origin("10.1.2.3:258", "127.0.0.1:5432"), "spiffe://m/node/a");
+        let fields = [&[10, 1, 2, 3, 127, 0, 0, 1, 1, 2, 21, 56][..], &[0xD0, 0, 17], b"spiffe://m/node/a"];
+        let expected = [&b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x20"[..], &fields.concat()].concat();
+        assert_eq!(encoded, expected);
     }
 
     #[test]
     fn mixed_address_families_are_sent_as_ipv6() {
-        let told = of_client(origin("[2001:db8::1]:1", "127.0.0.1:2"), "");
-        assert_eq!(told[12..16], [0x21, 0x21, 0, 39]);
-        assert_eq!(told[32..48], [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff, 127, 0, 0, 1]);
-        assert_eq!(told[48..], [0, 1, 0, 2, 0xD0, 0, 0]);
+        let encoded = for_client(origin("[2001:db8::1]:1", "127.0.0.1:2"), "");
+        assert_eq!(encoded[12..16], [0x21, 0x21, 0, 39]);
+        assert_eq!(encoded[32..48], [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff, 127, 0, 0, 1]);
+        assert_eq!(encoded[48..], [0, 1, 0, 2, 0xD0, 0, 0]);
     }
 
     #[test]
     fn a_client_without_an_address_still_has_a_name() {
-        assert_eq!(of_client(Origin::default(), "x")[12..], [0x21, 0, 0, 4, 0xD0, 0, 1, b'x']);
-        assert_eq!(of_check()[12..], [0x20, 0, 0, 0]);
+        assert_eq!(for_client(Origin::default(), "x")[12..], [0x21, 0, 0, 4, 0xD0, 0, 1, b'x']);
+        assert_eq!(for_health_check()[12..], [0x20, 0, 0, 0]);
     }
 }

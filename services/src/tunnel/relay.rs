@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::tunnel::{
     End,
-    ledger::Account,
+    ledger::ConnectionStats,
     socket::{ReadBuffer, Socket},
 };
 
@@ -43,20 +43,20 @@ pub(super) struct Streams {
 }
 
 /// Why a connection ended before both directions did.
-enum Broken {
+enum Abort {
     /// The connection at this end was reset.
-    Here,
+    Local,
     /// The other end aborted, with its reason if it gave one.
-    There(Option<Failure>),
+    Remote(Option<Failure>),
     HalfOpen,
 }
 
 /// Passes bytes on in both directions until both have ended, or the connection is broken at either end.
-pub(super) async fn join(socket: Socket, streams: Streams, side: Side, account: &Account) -> End {
+pub(super) async fn join(socket: Socket, streams: Streams, side: Side, stats: &ConnectionStats) -> End {
     let broken = {
         let is_reset = AtomicBool::new(false);
-        let reading = read(&socket, streams.to, side, account, &is_reset);
-        let writing = write(&socket, streams.from, side, account);
+        let reading = read(&socket, streams.to, side, stats, &is_reset);
+        let writing = write(&socket, streams.from, side, stats);
         tokio::pin!(reading, writing);
         tokio::select! {
             biased;
@@ -64,12 +64,12 @@ pub(super) async fn join(socket: Socket, streams: Streams, side: Side, account: 
                 Ok(()) => tokio::select! {
                     biased;
                     ended = &mut reading => ended,
-                    () = idle_timeout(account) => Err(Broken::HalfOpen),
+                    () = idle_timeout(stats) => Err(Abort::HalfOpen),
                 },
-                Err(Broken::Here) => {
+                Err(Abort::Local) => {
                     is_reset.store(true, Relaxed);
                     let _either_way = timeout(CLOSE_GRACE, reading).await;
-                    Err(Broken::Here)
+                    Err(Abort::Local)
                 }
                 broken => broken,
             },
@@ -78,10 +78,10 @@ pub(super) async fn join(socket: Socket, streams: Streams, side: Side, account: 
                     biased;
                     ended = &mut writing => ended,
                     // The read side is closed, so a read can no longer report a reset.
-                    () = socket.was_reset() => Err(Broken::Here),
-                    () = idle_timeout(account) => Err(Broken::HalfOpen),
+                    () = socket.was_reset() => Err(Abort::Local),
+                    () = idle_timeout(stats) => Err(Abort::HalfOpen),
                 },
-                broken @ Err(Broken::There(_)) => {
+                broken @ Err(Abort::Remote(_)) => {
                     let _either_way = timeout(CLOSE_GRACE, writing).await;
                     broken
                 }
@@ -94,11 +94,11 @@ pub(super) async fn join(socket: Socket, streams: Streams, side: Side, account: 
             socket.finish();
             End::Finished
         }
-        (Err(Broken::Here), Side::Client) => End::ClientReset,
-        (Err(Broken::Here), Side::Server) => End::ServerReset,
-        (Err(Broken::HalfOpen), _) => End::HalfOpen,
-        (Err(Broken::There(why)), _) => match (why.map(|why| why.reason()), side) {
-            // The end whose connection is reset drops its streams.
+        (Err(Abort::Local), Side::Client) => End::ClientReset,
+        (Err(Abort::Local), Side::Server) => End::ServerReset,
+        (Err(Abort::HalfOpen), _) => End::HalfOpen,
+        (Err(Abort::Remote(why)), _) => match (why.map(|why| why.reason()), side) {
+            // A cancelled stream means a reset at the other end, which drops its streams in that case.
             (None | Some(Reason::Cancelled), Side::Client) => End::ServerReset,
             (None | Some(Reason::Cancelled), Side::Server) => End::ClientReset,
             (Some(_), _) => End::Cut,
@@ -111,22 +111,22 @@ async fn read(
     socket: &Socket,
     to: Sender<Bytes>,
     side: Side,
-    account: &Account,
+    stats: &ConnectionStats,
     is_reset: &AtomicBool,
-) -> Result<(), Broken> {
+) -> Result<(), Abort> {
     let mut buffer = ReadBuffer::new();
     loop {
         let read = tokio::select! {
             biased;
             read = socket.read(&mut buffer) => read,
-            () = to.closed() => return Err(Broken::There(None)),
+            () = to.closed() => return Err(Abort::Remote(None)),
         };
-        let Some(bytes) = read.map_err(|_reset| Broken::Here)? else { break };
-        account.count(side, bytes.len());
-        to.send(bytes).await.map_err(|why| Broken::There(Some(why)))?;
+        let Some(bytes) = read.map_err(|_reset| Abort::Local)? else { break };
+        stats.count(side, bytes.len());
+        to.send(bytes).await.map_err(|why| Abort::Remote(Some(why)))?;
     }
     if is_reset.load(Relaxed) {
-        return Err(Broken::Here);
+        return Err(Abort::Local);
     }
     to.finish();
     Ok(())
@@ -137,23 +137,23 @@ async fn write(
     socket: &Socket,
     mut from: Receiver<Bytes>,
     side: Side,
-    account: &Account,
-) -> Result<(), Broken> {
-    while let Some(bytes) = from.recv().await.map_err(|why| Broken::There(Some(why)))? {
-        socket.write_all(&bytes).await.map_err(|_reset| Broken::Here)?;
-        account.count(side.other(), bytes.len());
+    stats: &ConnectionStats,
+) -> Result<(), Abort> {
+    while let Some(bytes) = from.recv().await.map_err(|why| Abort::Remote(Some(why)))? {
+        socket.write_all(&bytes).await.map_err(|_reset| Abort::Local)?;
+        stats.count(side.other(), bytes.len());
     }
-    socket.end_writing().map_err(|_reset| Broken::Here)
+    socket.end_writing().map_err(|_reset| Abort::Local)
 }
 
 /// Resolves when the connection has carried nothing for [`HALF_OPEN_MAX`].
-async fn idle_timeout(account: &Account) {
-    let (mut carried, mut looks) = (account.carried(), 0);
-    while looks < IDLE_CHECKS {
+async fn idle_timeout(stats: &ConnectionStats) {
+    let (mut total_bytes, mut idle_checks) = (stats.total_bytes(), 0);
+    while idle_checks < IDLE_CHECKS {
         sleep(HALF_OPEN_MAX / IDLE_CHECKS).await;
-        let now = account.carried();
-        looks = if now == carried { looks + 1 } else { 0 };
-        carried = now;
+        let now = stats.total_bytes();
+        idle_checks = if now == total_bytes { idle_checks + 1 } else { 0 };
+        total_bytes = now;
     }
 }
 

@@ -24,7 +24,7 @@ use crate::tunnel::Origin;
 /// Idle time before the first TCP keepalive probe.
 const KEEPALIVE: Duration = Duration::from_secs(60);
 /// The interval between keepalive probes, and the maximum number of unanswered probes.
-const KEEPALIVE_AGAIN: (Duration, u32) = (Duration::from_secs(15), 4);
+const KEEPALIVE_PROBES: (Duration, u32) = (Duration::from_secs(15), 4);
 /// Maximum bytes per read. Including its frame, a chunk stays below the size of a [large
 /// item](qmesh::Receiver).
 const READ_BYTES_MAX: usize = 64 * 1024 - 64;
@@ -54,7 +54,7 @@ enum Stream {
 pub(super) struct ReadBuffer {
     bytes: BytesMut,
     /// The buffer size for the next read.
-    room: usize,
+    read_size: usize,
 }
 
 /// Accepts connections.
@@ -119,7 +119,7 @@ impl Socket {
 
     fn tcp(stream: TcpStream) -> io::Result<Self> {
         stream.set_nodelay(true)?;
-        let (interval, retries) = KEEPALIVE_AGAIN;
+        let (interval, retries) = KEEPALIVE_PROBES;
         let keepalive =
             TcpKeepalive::new().with_time(KEEPALIVE).with_interval(interval).with_retries(retries);
         SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
@@ -139,11 +139,11 @@ impl Socket {
     pub(super) async fn read(&self, buffer: &mut ReadBuffer) -> io::Result<Option<Bytes>> {
         loop {
             on_either!(&self.stream, stream => stream.readable().await)?;
-            let room = buffer.make_room();
-            let mut bytes = (&mut buffer.bytes).limit(room);
+            let read_size = buffer.reserve_for_read();
+            let mut bytes = (&mut buffer.bytes).limit(read_size);
             match on_either!(&self.stream, stream => stream.try_read_buf(&mut bytes)) {
                 Ok(0) => return Ok(None),
-                Ok(_) => return Ok(Some(buffer.take(room))),
+                Ok(_) => return Ok(Some(buffer.take(read_size))),
                 Err(error) if is_transient(&error) => {}
                 Err(error) => return Err(error),
             }
@@ -201,24 +201,24 @@ fn is_transient(error: &io::Error) -> bool {
 
 impl ReadBuffer {
     pub(super) fn new() -> Self {
-        Self { bytes: BytesMut::new(), room: READ_BYTES_MIN }
+        Self { bytes: BytesMut::new(), read_size: READ_BYTES_MIN }
     }
 
     /// Reserves space for a read, and returns its size.
-    fn make_room(&mut self) -> usize {
-        if self.bytes.capacity() < self.room / 2 {
-            self.bytes.reserve(self.room);
+    fn reserve_for_read(&mut self) -> usize {
+        if self.bytes.capacity() < self.read_size / 2 {
+            self.bytes.reserve(self.read_size);
         }
         self.bytes.capacity().min(READ_BYTES_MAX)
     }
 
     /// Takes the bytes read into the reserved space.
-    fn take(&mut self, room: usize) -> Bytes {
+    fn take(&mut self, read_size: usize) -> Bytes {
         let read = self.bytes.len();
-        if read == room {
-            self.room = (self.room * 2).min(READ_BYTES_MAX);
-        } else if read < self.room / 4 {
-            self.room = (self.room / 2).max(READ_BYTES_MIN);
+        if read == read_size {
+            self.read_size = (self.read_size * 2).min(READ_BYTES_MAX);
+        } else if read < self.read_size / 4 {
+            self.read_size = (self.read_size / 2).max(READ_BYTES_MIN);
         }
         self.bytes.split().freeze()
     }
@@ -290,7 +290,7 @@ fn remove_dead_socket(path: &str) -> io::Result<()> {
 impl Drop for Socket {
     fn drop(&mut self) {
         if let (Stream::Tcp(stream), false) = (&self.stream, self.is_finished) {
-            // Fails only if the connection is gone already.
+            // Send a reset. This fails only if the connection is already gone.
             let _gone = stream.set_zero_linger();
         }
     }
@@ -299,7 +299,7 @@ impl Drop for Socket {
 #[cfg(unix)]
 impl Drop for SocketFile {
     fn drop(&mut self) {
-        // Another process may have removed it.
+        // Ignore a failure: another process may have removed the file.
         let _gone = std::fs::remove_file(&self.0);
     }
 }

@@ -8,8 +8,8 @@ const CONNECT: u8 = 1;
 const IPV4: u8 = 1;
 const NAME: u8 = 3;
 const IPV6: u8 = 4;
-/// The methods "no authentication" and "no acceptable methods", the reply to a greeting that lacks the
-/// former.
+/// The method "no authentication", and the reply "no acceptable methods" to a greeting that does not offer
+/// it.
 const NO_AUTHENTICATION: u8 = 0;
 const NO_METHOD: u8 = 0xFF;
 /// The suffix that distinguishes tunnel names from other hosts.
@@ -33,7 +33,7 @@ pub(super) enum Read<T> {
 /// The reply code for a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub(super) enum Answer {
+pub(super) enum ReplyCode {
     Connected = 0,
     NotAllowed = 2,
     HostUnreachable = 4,
@@ -43,7 +43,7 @@ pub(super) enum Answer {
 }
 
 /// The reply to an accepted greeting.
-pub(super) const WELCOME: [u8; 2] = [VERSION, NO_AUTHENTICATION];
+pub(super) const GREETING_REPLY: [u8; 2] = [VERSION, NO_AUTHENTICATION];
 
 /// Parses the greeting, which lists the client's authentication methods.
 pub(super) fn greeting(bytes: &[u8]) -> Read<()> {
@@ -54,7 +54,7 @@ pub(super) fn greeting(bytes: &[u8]) -> Read<()> {
             Some(methods) if methods.contains(&NO_AUTHENTICATION) => Read::Done((), 2 + methods.len()),
             Some(_) => Read::Refused(vec![VERSION, NO_METHOD]),
         },
-        // Another protocol, whose client would not understand a reply.
+        // Close without a reply: the client speaks another protocol, and would not understand one.
         _ => Read::Refused(Vec::new()),
     }
 }
@@ -66,16 +66,16 @@ pub(super) fn request(bytes: &[u8]) -> Read<String> {
         [] | [VERSION] | [VERSION, _] | [VERSION, _, _] => return Read::More,
         _ => return Read::Refused(Vec::new()),
     };
-    let refused = |answer: Answer| Read::Refused(answer.bytes().to_vec());
+    let refused = |answer: ReplyCode| Read::Refused(answer.bytes().to_vec());
     if command != CONNECT {
-        return refused(Answer::CommandNotSupported);
+        return refused(ReplyCode::CommandNotSupported);
     }
     if matches!(kind, IPV4 | IPV6) {
-        // The client resolved the name itself.
-        return refused(Answer::NotAllowed);
+        // Reject an IP address, which means that the client resolved the name itself.
+        return refused(ReplyCode::NotAllowed);
     }
     if kind != NAME {
-        return refused(Answer::AddressNotSupported);
+        return refused(ReplyCode::AddressNotSupported);
     }
     let Some((length, rest)) = rest.split_first() else { return Read::More };
     let length = usize::from(*length);
@@ -83,7 +83,7 @@ pub(super) fn request(bytes: &[u8]) -> Read<String> {
         return Read::More;
     }
     let name = str::from_utf8(&rest[..length]).ok().and_then(tunnel);
-    name.map_or_else(|| refused(Answer::NotAllowed), |name| Read::Done(name, 5 + length + 2))
+    name.map_or_else(|| refused(ReplyCode::NotAllowed), |name| Read::Done(name, 5 + length + 2))
 }
 
 /// The tunnel that a host name refers to.
@@ -93,9 +93,9 @@ fn tunnel(host: &str) -> Option<String> {
     (domain.eq_ignore_ascii_case(DOMAIN) && !name.is_empty()).then(|| name.to_owned())
 }
 
-// === impl Answer ===
+// === impl ReplyCode ===
 
-impl Answer {
+impl ReplyCode {
     /// Encodes the reply. It has no bound address, since the connection has no address here.
     pub(super) const fn bytes(self) -> [u8; 10] {
         [VERSION, self as u8, 0, IPV4, 0, 0, 0, 0, 0, 0]
@@ -106,7 +106,7 @@ impl Answer {
 mod tests {
     use super::*;
 
-    fn asked(host: &str) -> Vec<u8> {
+    fn request_for(host: &str) -> Vec<u8> {
         let length = u8::try_from(host.len()).unwrap();
         [&[5, 1, 0, 3, length][..], host.as_bytes(), &[0x15, 0x38]].concat()
     }
@@ -114,23 +114,27 @@ mod tests {
     #[test]
     fn a_host_of_the_mesh_is_a_tunnel_at_any_port() {
         for (host, tunnel) in [("db.mesh", "db"), ("eu.db.mesh.", "eu.db"), ("DB.Mesh", "DB")] {
-            let request_bytes = asked(host);
+            let request_bytes = request_for(host);
             assert_eq!(request(&request_bytes), Read::Done(tunnel.to_owned(), request_bytes.len()), "{host}");
             for length in 0..request_bytes.len() {
                 assert_eq!(request(&request_bytes[..length]), Read::More);
             }
         }
         for host in ["example.com", "mesh", ".mesh", "", "dbmesh"] {
-            assert_eq!(request(&asked(host)), Read::Refused(Answer::NotAllowed.bytes().to_vec()), "{host}");
+            assert_eq!(
+                request(&request_for(host)),
+                Read::Refused(ReplyCode::NotAllowed.bytes().to_vec()),
+                "{host}"
+            );
         }
     }
 
     #[test]
     fn only_connections_by_name_are_made() {
-        let refused = |answer: Answer| Read::Refused(answer.bytes().to_vec());
-        assert_eq!(request(&[5, 2, 0, 3]), refused(Answer::CommandNotSupported));
-        assert_eq!(request(&[5, 1, 0, 1, 127, 0, 0, 1, 0, 80]), refused(Answer::NotAllowed));
-        assert_eq!(request(&[5, 1, 0, 9]), refused(Answer::AddressNotSupported));
+        let refused = |answer: ReplyCode| Read::Refused(answer.bytes().to_vec());
+        assert_eq!(request(&[5, 2, 0, 3]), refused(ReplyCode::CommandNotSupported));
+        assert_eq!(request(&[5, 1, 0, 1, 127, 0, 0, 1, 0, 80]), refused(ReplyCode::NotAllowed));
+        assert_eq!(request(&[5, 1, 0, 9]), refused(ReplyCode::AddressNotSupported));
         assert_eq!(request(b"GET /"), Read::Refused(Vec::new()));
     }
 

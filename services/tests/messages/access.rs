@@ -12,7 +12,7 @@ fn is_refused<T>(result: Result<T, MailboxError>) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_the_owner_and_those_that_it_allows_read_and_send() {
+async fn only_the_owner_and_allowed_callers_can_read_and_send() {
     let scene = Scene::new();
     let (_post, ada, eve) =
         (scene.post("post", |_| {}).await, scene.user("ada").await, scene.user("eve").await);
@@ -52,7 +52,7 @@ async fn a_node_cannot_send_under_another_name_or_pose_as_an_instance() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_serves_mailboxes_against_the_list_of_instances_gets_none_and_forgets_nobody() {
+async fn an_unlisted_instance_gets_no_mailboxes_and_cannot_forget_members() {
     let scene = Scene::new();
     let _post = scene
         .builder("post")
@@ -112,5 +112,7 @@ async fn a_signature_survives_storage_and_covers_the_whole_envelope() {
     ada.mail.send(genuine.message.id("altered")).await.unwrap();
     assert!(bob.ready().await.is_empty(), "the receiver gets no message with a wrong signature");
     sleep(secs(1)).await;
-    assert!(bob.peek("bob.dead").await[0].dead.as_ref().unwrap().detail.contains("signed"));
+    assert!(
+        bob.peek("bob.dead").await[0].dead.as_ref().unwrap().detail.contains("do not match its signature")
+    );
 }

@@ -14,7 +14,7 @@ async fn row(user: &User) -> MailboxRow {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_that_crashes_its_receiver_takes_no_neighbour_along() {
+async fn only_the_message_that_crashes_its_receiver_is_dead_lettered() {
     for attempts in [1, 5] {
         let scene = Scene::new();
         let (_post, bob) =
@@ -49,7 +49,7 @@ async fn a_purge_lets_other_calls_in_and_spares_later_messages() {
     for _ in 0..40 {
         try_join_all((0..500).map(|_| bob.mail.send(Message::to("bob", "old")))).await.unwrap();
     }
-    let meanwhile = async {
+    let concurrent = async {
         let mut left = 20_000;
         while left == 20_000 {
             left = row(&bob).await.messages;
@@ -57,13 +57,13 @@ async fn a_purge_lets_other_calls_in_and_spares_later_messages() {
         bob.send(&["new"]).await;
         left
     };
-    let (purged, seen) = tokio::join!(bob.mail.purge("bob"), meanwhile);
+    let (purged, seen) = tokio::join!(bob.mail.purge("bob"), concurrent);
     assert!(purged == Ok(20_000) && seen > 0, "{purged:?}, and the first change left {seen}");
     assert_eq!(Vec::from_iter(bob.peek("bob").await.iter().map(text)), ["new"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_delayed_message_is_no_lag_until_it_is_due() {
+async fn a_delayed_message_does_not_count_as_lag_until_it_is_due() {
     let scene = Scene::new();
     let (_post, bob) = (scene.post("post", |_| {}).await, scene.user("bob").await);
     bob.mail.send(Message::to("bob", "later").delay(secs(100))).await.unwrap();

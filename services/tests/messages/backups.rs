@@ -120,7 +120,7 @@ async fn write_a_backup_of_the_present_format() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_backup_of_format_1_opens_whole() {
+async fn a_backup_of_format_1_is_imported_completely() {
     let (scene, _nodes, bob) = mesh(&["post"]).await;
     let imported = bob.import(include_bytes!("backup-1.jsonl")).await.unwrap();
     assert_eq!((imported.stored, imported.settings), (5, 1));
@@ -137,8 +137,8 @@ async fn a_backup_of_format_1_opens_whole() {
     assert_eq!((dead.reason, &*dead.detail), (DeadReason::Rejected, "no"));
     assert_eq!(bytes[0].payload, [0, 255, 10][..]);
     let ada = scene.user("ada").await;
-    assert!(ada.mail.send(Message::to("bob", "")).await.is_err(), "the rule for senders is there");
-    assert_eq!(ada.peek("bob").await.len(), 3, "the rule for receivers is there");
+    assert!(ada.mail.send(Message::to("bob", "")).await.is_err(), "the sender rule was restored");
+    assert_eq!(ada.peek("bob").await.len(), 3, "the receiver rule was restored");
     assert!(bob.ready().await.iter().all(|delivery| delivery.id != "delayed"));
 }
 
@@ -173,7 +173,7 @@ async fn more_mailboxes_than_a_report_or_a_page_lists_are_exported() {
     assert!(records(&bob.export().await.unwrap()) == records(&backup));
 }
 
-/// Exports into a pipe that is read only after each of the changes.
+/// Exports into a pipe that is read in chunks, and calls `change` after each chunk.
 async fn export_slowly(bob: &User, mut change: impl AsyncFnMut(usize)) -> Result<Vec<u8>, BackupError> {
     let ((output, mut input), mut backup) = (duplex(1024), Vec::new());
     let read = async {
@@ -190,13 +190,14 @@ async fn export_slowly(bob: &User, mut change: impl AsyncFnMut(usize)) -> Result
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_export_under_load_has_every_receipt_while_nodes_join_and_leave_and_letters_die_and_return() {
+async fn an_export_is_complete_despite_load_rebalancing_and_requeued_dead_letters() {
     let (scene, mut nodes, bob) = mesh(&["post"]).await;
     scene.network.set_default_link(Link { delay: Duration::from_millis(3), ..Link::default() });
     let names = || (0..4).map(|number| format!("box-{number}"));
     bob.import(&old_backup(4, 1500)).await.unwrap();
-    let (owed, is_over) = (&RefCell::new(BTreeSet::new()), &Cell::new(false));
-    owed.borrow_mut()
+    let (expected, is_over) = (&RefCell::new(BTreeSet::new()), &Cell::new(false));
+    expected
+        .borrow_mut()
         .extend(names().flat_map(|name| (1..=1500).map(move |id| (name.clone(), id.to_string()))));
     let (mail, has_begun) = (&bob.mail, &Cell::new(false));
     let load = names().map(|name| async move {
@@ -204,13 +205,13 @@ async fn an_export_under_load_has_every_receipt_while_nodes_join_and_leave_and_l
             if let Ok(receipt) = mail.send(Message::to(&name, "new")).await
                 && !has_begun.get()
             {
-                owed.borrow_mut().insert((name.clone(), receipt.id));
+                expected.borrow_mut().insert((name.clone(), receipt.id));
             }
             let batch = mail.fetch(Receive::of(&name).prefetch(8), Duration::ZERO).await.unwrap_or_default();
             for (number, delivery) in batch.into_iter().enumerate() {
-                // A lease is lost when its mailbox moves.
+                // Ignore errors, because a lease is lost when its mailbox moves.
                 let _either_way = if number == 0 {
-                    owed.borrow_mut().remove(&(name.clone(), delivery.id.clone()));
+                    expected.borrow_mut().remove(&(name.clone(), delivery.id.clone()));
                     delivery.ack().await
                 } else {
                     delivery.reject("no").await
@@ -245,18 +246,18 @@ async fn an_export_under_load_has_every_receipt_while_nodes_join_and_leave_and_l
 
     let (_scene, _nodes, bob) = mesh(&["east", "west"]).await;
     bob.import(&backup).await.unwrap();
-    let mut owed = owed.take();
-    assert!(owed.len() > 5000 && owed.iter().any(|(_, id)| id.len() == 32));
+    let mut expected = expected.take();
+    assert!(expected.len() > 5000 && expected.iter().any(|(_, id)| id.len() == 32));
     for name in names() {
         for id in [bob.ids(&name).await, bob.ids(&format!("{name}.dead")).await].concat() {
-            owed.remove(&(name.clone(), id));
+            expected.remove(&(name.clone(), id));
         }
     }
-    assert_eq!(owed, BTreeSet::new());
+    assert_eq!(expected, BTreeSet::new());
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_export_ends_although_senders_are_faster_and_misses_no_letter_that_returns() {
+async fn an_export_finishes_despite_faster_senders_and_includes_requeued_dead_letters() {
     let (_scene, _nodes, bob) = mesh(&["post"]).await;
     bob.import(&old_backup(1, 1100)).await.unwrap();
     let batch = bob.mail.fetch(Receive::of("box-0").prefetch(1100), Duration::ZERO).await.unwrap();
@@ -270,7 +271,7 @@ async fn an_export_ends_although_senders_are_faster_and_misses_no_letter_that_re
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_export_names_a_node_that_is_away_and_has_what_a_second_node_kept_once_it_is_back() {
+async fn an_export_names_an_unavailable_node_and_later_includes_fallback_messages() {
     let (scene, mut nodes, bob) = mesh(&["post", "north"]).await;
     bob.import(&old_backup(8, 1000)).await.unwrap();
     let crash = async |_| {
@@ -334,7 +335,7 @@ async fn a_node_without_backups_is_named() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_repeated_import_doubles_nothing_and_leaves_out_what_was_acknowledged() {
+async fn a_repeated_import_skips_present_and_acknowledged_messages() {
     let (scene, mut nodes, bob) = mesh(&["post"]).await;
     let backup = old_backup(1, 100);
     let import =
@@ -375,7 +376,7 @@ async fn an_import_goes_on_while_nodes_join_crash_and_leave() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_import_stops_at_a_bound_and_keeps_settings_that_are_there() {
+async fn an_import_stops_at_a_limit_and_keeps_existing_settings() {
     let backup = include_bytes!("backup-1.jsonl");
     let bounds: [(fn(&mut Limits), _); 5] = [
         (|limits| limits.messages = 2, "the mailbox bob has 2 messages"),

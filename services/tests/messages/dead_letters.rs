@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep};
 use crate::scene::{Scene, secs, text, texts};
 
 #[tokio::test(start_paused = true)]
-async fn five_failures_with_growing_pauses_make_a_dead_letter_that_can_be_retried() {
+async fn five_failures_with_backoff_create_a_dead_letter_that_can_be_retried() {
     let scene = Scene::new();
     let (_post, bob) = (scene.post("post", |_| {}).await, scene.user("bob").await);
     bob.send(&["poison"]).await;
@@ -68,7 +68,7 @@ async fn a_message_that_crashes_its_node_is_not_tried_for_ever() {
     assert_eq!((bob.ready().await.len(), bob.peek("bob.dead").await.len()), (0, 1));
 }
 
-/// The paused clock advances only when all tasks are idle.
+/// A busy loop would hang this test, because the paused clock advances only when all tasks are idle.
 #[tokio::test(start_paused = true)]
 async fn receivers_that_find_nothing_do_not_wake_each_other() {
     let scene = Scene::new();

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::scene::{Scene, secs, text, texts};
 
 #[tokio::test(start_paused = true)]
-async fn a_message_waits_for_its_recipient_with_all_that_it_has() {
+async fn a_message_is_stored_and_delivered_with_all_its_fields() {
     let scene = Scene::new();
     let (_post, ada) = (scene.post("post", |_| {}).await, scene.user("ada").await);
     let payload: Vec<u8> = (0..251).cycle().take(PAYLOAD_BYTES_MAX).collect();
@@ -84,7 +84,7 @@ async fn a_release_and_a_drop_do_not_count_and_a_panic_does() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_prefetch_is_the_credit_and_a_receiver_that_goes_gives_back_what_it_took_ahead() {
+async fn prefetch_limits_leases_and_closing_releases_prefetched_messages() {
     let scene = Scene::new();
     let (_post, bob) = (scene.post("post", |_| {}).await, scene.user("bob").await);
     bob.send(&["1", "2", "3", "4"]).await;
@@ -101,7 +101,7 @@ async fn the_prefetch_is_the_credit_and_a_receiver_that_goes_gives_back_what_it_
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_that_comes_again_holds_up_only_those_with_its_key() {
+async fn a_retried_message_blocks_only_messages_with_its_key() {
     let scene = Scene::new();
     let (_post, bob) = (scene.post("post", |_| {}).await, scene.user("bob").await);
     for name in ["a1", "a2", "b1", "b2"] {
@@ -132,7 +132,7 @@ async fn a_delay_holds_a_message_back_and_a_fetch_waits_for_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_mailbox_refuses_by_number_and_bytes_for_all_and_for_each_sender() {
+async fn count_and_byte_limits_apply_per_mailbox_and_per_sender() {
     let scene = Scene::new();
     let limit = |limits: &mut qmesh_services::mailbox::Limits| {
         (limits.messages, limits.sender_messages, limits.bytes, limits.sender_bytes) = (3, 2, 9000, 6000);

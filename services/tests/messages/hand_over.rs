@@ -25,26 +25,26 @@ async fn start(scene: &Scene, names: &[&str]) -> Vec<Node> {
 }
 
 /// Sends to each mailbox. Returns the mailboxes that accepted the message, with their nodes.
-async fn open(user: &User) -> Vec<(String, String)> {
-    let mut open = Vec::new();
+async fn reachable(user: &User) -> Vec<(String, String)> {
+    let mut reachable = Vec::new();
     for name in names() {
         match user.mail.send(Message::to(&name, "x")).await {
-            Ok(receipt) => open.push((name, receipt.node)),
+            Ok(receipt) => reachable.push((name, receipt.node)),
             Err(error) => assert!(matches!(error, MailboxError::Away(_)), "{name}: {error}"),
         }
     }
-    open
+    reachable
 }
 
-fn of<'a>(node: &str, open: &'a [(String, String)]) -> Vec<&'a str> {
-    open.iter().filter(|(_, at)| at == node).map(|(name, _)| &**name).collect()
+fn mailboxes_on<'a>(node: &str, reachable: &'a [(String, String)]) -> Vec<&'a str> {
+    reachable.iter().filter(|(_, at)| at == node).map(|(name, _)| &**name).collect()
 }
 
 async fn report(user: &User, node: &str) -> NodeReport {
     user.node.client::<MailboxClient>().at(node).report().await.unwrap()
 }
 
-/// Fills a mailbox so that it moves in several parts, over a link that takes a second for each.
+/// Fills a mailbox so that it moves in several transfers, over a link that takes a second for each.
 async fn slow_to_move(scene: &Scene, user: &User, mailbox: &str) {
     try_join_all((0..40).map(|_| user.mail.send(Message::to(mailbox, vec![0; 500_000])))).await.unwrap();
     scene.network.set_link("post", "north", Link { delay: Duration::from_millis(20), ..Link::default() });
@@ -55,8 +55,8 @@ async fn slow_to_move(scene: &Scene, user: &User, mailbox: &str) {
 async fn after_a_kill_during_a_leave_only_the_half_moved_mailbox_waits() {
     let scene = Scene::new();
     let (mut nodes, bob) = (start(&scene, &NODES[..2]).await, scene.user("bob").await);
-    let before = open(&bob).await;
-    let large = of("north", &before)[0];
+    let before = reachable(&bob).await;
+    let large = mailboxes_on("north", &before)[0];
     slow_to_move(&scene, &bob, large).await;
     // An empty mailbox on the remaining node must work too.
     let mut others = (0..).map(|number| format!("empty-{number}"));
@@ -74,7 +74,10 @@ async fn after_a_kill_during_a_leave_only_the_half_moved_mailbox_waits() {
     }
     scene.crash(north).await;
     sleep(secs(10)).await;
-    assert_eq!(of("post", &open(&bob).await), Vec::from_iter(names().filter(|name| name != large)));
+    assert_eq!(
+        mailboxes_on("post", &reachable(&bob).await),
+        Vec::from_iter(names().filter(|name| name != large))
+    );
     bob.mail.send(Message::to(empty, "x")).await.unwrap();
     nodes.extend(start(&scene, &["north"]).await);
     sleep(secs(20)).await;
@@ -106,17 +109,17 @@ async fn after_a_kill_during_a_join_the_mailboxes_that_had_not_begun_to_move_sta
 async fn a_forgotten_node_does_not_serve_its_old_rows_in_place_of_their_new_owner() {
     let scene = Scene::new();
     let (mut nodes, bob) = (start(&scene, &NODES).await, scene.user("bob").await);
-    let before = open(&bob).await;
+    let before = reachable(&bob).await;
     scene.crash(nodes.remove(2)).await;
     sleep(secs(10)).await;
     bob.node.client::<MailboxClient>().at("post").forget("south").await.unwrap();
     sleep(secs(3)).await;
-    let after = open(&bob).await;
+    let after = reachable(&bob).await;
     scene.crash(nodes.remove(1)).await;
     sleep(secs(10)).await;
     nodes.extend(start(&scene, &["south"]).await);
-    assert!(of("south", &before).iter().any(|name| of("north", &after).contains(name)));
-    assert_eq!(of("south", &open(&bob).await), [""; 0]);
+    assert!(mailboxes_on("south", &before).iter().any(|name| mailboxes_on("north", &after).contains(name)));
+    assert_eq!(mailboxes_on("south", &reachable(&bob).await), [""; 0]);
     let south = nodes.remove(1);
     south.shutdown().await;
     assert!(south.unfinished().concat().contains("north is unavailable"));
@@ -127,8 +130,8 @@ async fn a_forgotten_node_does_not_bring_its_old_settings_back() {
     let scene = Scene::new();
     let (mut nodes, ada, bob) =
         (start(&scene, &NODES[..2]).await, scene.user("ada").await, scene.user("bob").await);
-    let before = open(&bob).await;
-    let guarded = of("north", &before)[0];
+    let before = reachable(&bob).await;
+    let guarded = mailboxes_on("north", &before)[0];
     bob.mail.configure(guarded, Settings::default().receiver("node/ada")).await.unwrap();
     scene.crash(nodes.remove(1)).await;
     sleep(secs(10)).await;
@@ -140,12 +143,12 @@ async fn a_forgotten_node_does_not_bring_its_old_settings_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_part_that_stays_after_a_broken_move_keeps_its_settings() {
+async fn rows_left_by_an_interrupted_handover_keep_their_settings() {
     let scene = Scene::new();
     let (mut nodes, ada, bob) =
         (start(&scene, &NODES[..2]).await, scene.user("ada").await, scene.user("bob").await);
-    let before = open(&bob).await;
-    let large = of("north", &before)[0];
+    let before = reachable(&bob).await;
+    let large = mailboxes_on("north", &before)[0];
     nodes.remove(1).shutdown().await;
     bob.mail.configure(large, Settings::default().sender("node/shop")).await.unwrap();
     slow_to_move(&scene, &bob, large).await;
@@ -166,14 +169,17 @@ async fn a_hand_over_that_outlasts_the_drain_is_reported() {
     let north = scene.builder("north").config(config).serve(scene.service("north").server());
     let north = north.start().await.unwrap();
     sleep(secs(3)).await;
-    slow_to_move(&scene, &bob, of("north", &open(&bob).await)[0]).await;
+    slow_to_move(&scene, &bob, mailboxes_on("north", &reachable(&bob).await)[0]).await;
     north.shutdown().await;
-    let said = north.unfinished().concat();
-    assert!(said.contains("drain timeout") && said.contains("1 stay"), "{said}");
+    let unfinished_text = north.unfinished().concat();
+    assert!(
+        unfinished_text.contains("drain timeout") && unfinished_text.contains("1 stay"),
+        "{unfinished_text}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_restart_beside_a_dead_node_closes_nothing_more() {
+async fn a_restart_while_a_peer_is_down_leaves_the_other_mailboxes_available() {
     let scene = Scene::new();
     let (mut nodes, bob) = (start(&scene, &NODES).await, scene.user("bob").await);
     scene.crash(nodes.remove(2)).await;
@@ -182,11 +188,11 @@ async fn a_restart_beside_a_dead_node_closes_nothing_more() {
     north.shutdown().await;
     assert!(north.unfinished().concat().contains("south is unavailable"));
     nodes.extend(start(&scene, &["north"]).await);
-    let without_south = open(&bob).await;
+    let without_south = reachable(&bob).await;
     nodes.extend(start(&scene, &["south"]).await);
-    let mut all = open(&bob).await;
+    let mut all = reachable(&bob).await;
     all.retain(|(_, node)| node != "south");
-    assert!(without_south == all && !of("north", &all).is_empty(), "{without_south:?}");
+    assert!(without_south == all && !mailboxes_on("north", &all).is_empty(), "{without_south:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -196,12 +202,12 @@ async fn a_node_that_keeps_its_mailboxes_moves_nothing_and_a_finished_hand_over_
     let north = scene.builder("north").serve(scene.service("north").keep_on_stop().server());
     let north = north.start().await.unwrap();
     sleep(secs(3)).await;
-    let before = open(&bob).await;
+    let before = reachable(&bob).await;
     north.shutdown().await;
     assert_eq!(north.unfinished(), [""; 0]);
-    assert_eq!(report(&bob, "post").await.mailboxes.len(), of("post", &before).len());
+    assert_eq!(report(&bob, "post").await.mailboxes.len(), mailboxes_on("post", &before).len());
     let north = start(&scene, &["north"]).await.remove(0);
-    assert_eq!(open(&bob).await, before);
+    assert_eq!(reachable(&bob).await, before);
     for node in [&north, &post[0]] {
         node.shutdown().await;
         assert_eq!(node.unfinished(), [""; 0]);
@@ -217,15 +223,15 @@ async fn a_member_with_a_new_or_outdated_store_serves_nothing_until_it_is_forgot
         let copy = std::fs::read(scene.file("north")).unwrap();
         nodes.remove(1).shutdown().await;
         nodes.extend(start(&scene, &["north"]).await);
-        let before = open(&bob).await;
-        let guarded = of("north", &before)[0];
+        let before = reachable(&bob).await;
+        let guarded = mailboxes_on("north", &before)[0];
         bob.mail.configure(guarded, Settings::default().sender("node/shop")).await.unwrap();
         scene.crash(nodes.remove(1)).await;
         std::fs::remove_file(scene.file("north")).unwrap();
         if is_outdated {
             std::fs::write(scene.file("north"), copy).unwrap();
         }
-        // This state survives a restart.
+        // The node still counts as having lost its store after restarts.
         for _ in 0..2 {
             start(&scene, &["north"]).await.remove(0).shutdown().await;
         }
@@ -234,13 +240,13 @@ async fn a_member_with_a_new_or_outdated_store_serves_nothing_until_it_is_forgot
             ada.mail.send(Message::to(guarded, "x")).await,
             Err(MailboxError::Away("north".to_owned()))
         );
-        assert_eq!(of("post", &open(&bob).await), of("post", &before));
+        assert_eq!(mailboxes_on("post", &reachable(&bob).await), mailboxes_on("post", &before));
         assert!(report(&bob, "north").await.has_lost_store);
 
         let asked = if is_outdated { "north" } else { "post" };
         bob.node.client::<MailboxClient>().at(asked).forget("north").await.unwrap();
         sleep(secs(5)).await;
-        assert_eq!(open(&bob).await, before);
+        assert_eq!(reachable(&bob).await, before);
         assert!(!report(&bob, "north").await.has_lost_store);
     }
 }

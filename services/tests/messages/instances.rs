@@ -46,10 +46,7 @@ async fn under_load(ada: &User, bob: &User, changes: impl Future<Output = ()>) -
                 let Ok(delivery) = timeout(secs(1), deliveries.next()).await else { continue };
                 let delivery = delivery.unwrap();
                 let number: u32 = text(&delivery).parse().unwrap();
-                assert!(
-                    number <= next && !acked.contains(&number),
-                    "{name}: {number} came, and {next} is next"
-                );
+                assert!(number <= next && !acked.contains(&number), "{name}: got {number}, expected {next}");
                 next = next.max(number + 1);
                 sleep(Duration::from_millis(if is_over.get() { 0 } else { 130 })).await;
                 acked.extend(delivery.ack().await.ok().map(|()| number));
@@ -98,7 +95,7 @@ async fn messages_move_first_and_in_order_when_nodes_join_leave_and_crash_under_
 }
 
 /// Starts two instances, and returns them with one mailbox owned by each.
-async fn two(scene: &Scene, ada: &User) -> ([Node; 2], [String; 2]) {
+async fn two_instances(scene: &Scene, ada: &User) -> ([Node; 2], [String; 2]) {
     let nodes = [scene.post("post", |_| {}).await, scene.post("north", |_| {}).await];
     sleep(secs(3)).await;
     let mut found = [String::new(), String::new()];
@@ -113,45 +110,45 @@ async fn two(scene: &Scene, ada: &User) -> ([Node; 2], [String; 2]) {
 async fn a_first_receive_waits_ten_seconds_for_an_owner_that_starts() {
     let scene = Scene::new();
     let (ada, bob) = (scene.user("ada").await, scene.user("bob").await);
-    let ([_post, north], [_, there]) = two(&scene, &ada).await;
+    let ([_post, north], [_, on_north]) = two_instances(&scene, &ada).await;
     drop(north);
     sleep(secs(3)).await;
-    let never = timeout(secs(12), bob.mail.receive(Receive::of(&there))).await.unwrap();
+    let never = timeout(secs(12), bob.mail.receive(Receive::of(&on_north))).await.unwrap();
     assert_eq!(never.unwrap_err(), MailboxError::Away("north".to_owned()));
     let start = async {
         sleep(secs(2)).await;
         Box::pin(scene.post("north", |_| {})).await
     };
-    let (deliveries, _north) = tokio::join!(bob.mail.receive(Receive::of(&there)), start);
+    let (deliveries, _north) = tokio::join!(bob.mail.receive(Receive::of(&on_north)), start);
     assert_eq!(text(&deliveries.unwrap().next().await.unwrap()), "1");
 }
 
 #[tokio::test(start_paused = true)]
-async fn while_an_owner_is_away_senders_learn_it_at_once_or_a_second_node_keeps_the_message() {
+async fn sends_to_an_unavailable_owner_fail_fast_or_use_the_second_node() {
     let scene = Scene::new();
     let (ada, bob) = (scene.user("ada").await, scene.user("bob").await);
-    let ([_post, north], [here, there]) = two(&scene, &ada).await;
-    bob.mail.configure(&there, Settings::default().sender("node/ada")).await.unwrap();
+    let ([_post, north], [on_post, on_north]) = two_instances(&scene, &ada).await;
+    bob.mail.configure(&on_north, Settings::default().sender("node/ada")).await.unwrap();
     drop(north);
     sleep(secs(3)).await;
     let asked_at = Instant::now();
-    assert_eq!(ada.mail.send(Message::to(&there, "x")).await, Err(MailboxError::Away("north".to_owned())));
+    assert_eq!(ada.mail.send(Message::to(&on_north, "x")).await, Err(MailboxError::Away("north".to_owned())));
     assert!(asked_at.elapsed() < Duration::from_millis(50));
-    ada.mail.send(Message::to(&here, "the other mailboxes work")).await.unwrap();
+    ada.mail.send(Message::to(&on_post, "the other mailboxes work")).await.unwrap();
     assert_eq!(bob.mail.overview().await.unwrap()[0].away, ["north"]);
 
-    let kept = Message::to(&there, "2").or_second_node();
+    let kept = Message::to(&on_north, "2").or_second_node();
     let receipt = ada.mail.send(kept.clone()).await.unwrap();
     assert_eq!((&*receipt.node, receipt.is_on_second_node), ("post", true));
-    scene.user("eve").await.mail.send(Message::to(&there, "spam").or_second_node()).await.unwrap();
+    scene.user("eve").await.mail.send(Message::to(&on_north, "spam").or_second_node()).await.unwrap();
     let _north = scene.post("north", |_| {}).await;
-    while ada.mail.send(Message::to(&there, "3")).await.is_err() {
+    while ada.mail.send(Message::to(&on_north, "3")).await.is_err() {
         sleep(Duration::from_millis(5)).await;
     }
     assert!(ada.mail.send(kept).await.unwrap().is_repeat);
-    assert_eq!(bob.peek(&there).await.iter().map(text).collect::<Vec<_>>(), ["1", "2", "3"]);
+    assert_eq!(bob.peek(&on_north).await.iter().map(text).collect::<Vec<_>>(), ["1", "2", "3"]);
     assert_eq!(
-        bob.peek(&format!("{there}.dead")).await[0].dead.as_ref().unwrap().reason,
+        bob.peek(&format!("{on_north}.dead")).await[0].dead.as_ref().unwrap().reason,
         DeadReason::Refused
     );
 }
@@ -162,19 +159,19 @@ async fn a_crash_while_a_second_node_hands_its_messages_back_loses_and_repeats_n
     for crash_after_ms in [0, 10, 25, 40] {
         let scene = Scene::new();
         let (ada, bob) = (scene.user("ada").await, scene.user("bob").await);
-        let ([post, north], [_, there]) = two(&scene, &ada).await;
+        let ([post, north], [_, on_north]) = two_instances(&scene, &ada).await;
         scene.crash(north).await;
         sleep(secs(10)).await;
-        // They move in three parts.
+        // These messages need three transfers to move.
         for number in 2..=20_u8 {
-            let message = Message::to(&there, vec![b'0'; 500_000]).id(number.to_string());
+            let message = Message::to(&on_north, vec![b'0'; 500_000]).id(number.to_string());
             assert!(ada.mail.send(message.or_second_node()).await.unwrap().is_on_second_node);
         }
         scene.network.set_link("post", "north", Link { delay: Duration::from_millis(5), ..Link::default() });
         let north = scene.post("north", |_| {}).await;
         let held = async || {
             let report = north.client::<MailboxClient>().at("north").report().await.unwrap();
-            report.mailboxes.iter().find(|row| row.name == there).unwrap().messages
+            report.mailboxes.iter().find(|row| row.name == on_north).unwrap().messages
         };
         while held().await == 1 {
             sleep(Duration::from_millis(1)).await;
@@ -185,7 +182,7 @@ async fn a_crash_while_a_second_node_hands_its_messages_back_loses_and_repeats_n
         let _post = scene.post("post", |_| {}).await;
         sleep(secs(5)).await;
         let ids =
-            bob.peek(&there).await.into_iter().skip(1).map(|envelope| envelope.id.parse::<u8>().unwrap());
+            bob.peek(&on_north).await.into_iter().skip(1).map(|envelope| envelope.id.parse::<u8>().unwrap());
         assert_eq!(Vec::from_iter(ids), Vec::from_iter(2..=20), "{crash_after_ms}");
     }
     assert!(crashes_in_between > 0);
@@ -195,20 +192,20 @@ async fn a_crash_while_a_second_node_hands_its_messages_back_loses_and_repeats_n
 async fn a_node_that_was_forgotten_brings_its_messages_back() {
     let scene = Scene::new();
     let (ada, bob) = (scene.user("ada").await, scene.user("bob").await);
-    let ([post, north], [here, there]) = two(&scene, &ada).await;
+    let ([post, north], [on_post, on_north]) = two_instances(&scene, &ada).await;
     let client = bob.node.client::<MailboxClient>();
-    assert!(client.forget("north").await.is_err(), "it is not away");
+    assert!(client.forget("north").await.is_err(), "an available node cannot be forgotten");
     drop((post, north));
     sleep(secs(3)).await;
     let _post = scene.post("post", |_| {}).await;
     sleep(secs(3)).await;
-    assert_eq!(bob.peek(&here).await.len(), 1, "a node serves its own mailboxes without the others");
-    assert_eq!(bob.mail.peek(&there, 1).await, Err(MailboxError::Away("north".to_owned())));
+    assert_eq!(bob.peek(&on_post).await.len(), 1, "a node serves its own mailboxes without the others");
+    assert_eq!(bob.mail.peek(&on_north, 1).await, Err(MailboxError::Away("north".to_owned())));
     client.forget("north").await.unwrap();
-    ada.mail.send(Message::to(&there, "2")).await.unwrap();
+    ada.mail.send(Message::to(&on_north, "2")).await.unwrap();
     let _north = scene.post("north", |_| {}).await;
     sleep(secs(3)).await;
-    assert_eq!(bob.peek(&there).await.iter().map(text).collect::<Vec<_>>(), ["1", "2"]);
+    assert_eq!(bob.peek(&on_north).await.iter().map(text).collect::<Vec<_>>(), ["1", "2"]);
 }
 
 #[tokio::test]

@@ -81,7 +81,7 @@ async fn the_rules_of_the_listener_restrict_requests() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_port_opens_when_a_subscription_need_not_wait() {
+async fn the_port_opens_only_after_topics_have_started() {
     let scene = Scene::new();
     let (node, topics) = scene.topics("ada").await;
     let listener = NatsListener::new(Callers::new());

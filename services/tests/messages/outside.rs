@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::scene::{Scene, secs, text};
 
-/// The answer, or the service's error.
+/// Calls a method through a gateway. Returns the reply, or the service's error.
 async fn call(gateway: &Node, caller: &str, method: &str, arguments: Value) -> Result<Value, Value> {
     let (caller, arguments) =
         (Caller::outside(caller).unwrap(), serde_json::from_str::<Json>(&arguments.to_string()).unwrap());
@@ -86,7 +86,7 @@ async fn a_fetch_that_waits_answers_before_its_deadline_and_does_not_hold_up_a_s
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_trusted_node_names_callers_and_it_lends_them_no_rights() {
+async fn only_a_trusted_gateway_acts_for_clients_and_they_do_not_get_its_rights() {
     let scene = Scene::new();
     let (post, ada, bob) = (post(&scene, "post").await, scene.user("ada").await, scene.user("bob").await);
     let error = call(&bob.node, "shop", "send", job("ada")).await.unwrap_err();
@@ -102,7 +102,7 @@ async fn only_a_trusted_node_names_callers_and_it_lends_them_no_rights() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_policy_that_keeps_a_caller_from_the_mailboxes_holds_for_their_companion() {
+async fn a_policy_of_the_mailbox_service_also_applies_to_the_messages_service() {
     let scene = Scene::new();
     let server = scene.service("post").server().authorize(|caller, service, _| {
         if (caller.name(), service) == ("eve", "mailbox.Mailbox") { Decision::Deny } else { Decision::Allow }
@@ -114,7 +114,7 @@ async fn a_policy_that_keeps_a_caller_from_the_mailboxes_holds_for_their_compani
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_answer_takes_what_fits_and_a_message_too_large_for_any_answer_fails() {
+async fn a_fetch_returns_the_messages_that_fit_and_fails_an_oversized_one() {
     let scene = Scene::new();
     let (post, bob) = (post(&scene, "post").await, scene.user("bob").await);
     for kib in [4096, 400, 400, 400, 2048] {

@@ -53,7 +53,7 @@ async fn each_send_of_a_shared_call_gets_its_own_answer() {
     calls.store(0, Relaxed);
     let sent = [1, 2, 2, 0].into_iter().chain(3..205);
     let results = send_all(&ada, sent.clone()).await;
-    assert_eq!(calls.load(Relaxed), 5, "one alone, and 205 in calls of 64");
+    assert_eq!(calls.load(Relaxed), 5, "expected one unbatched send, and 205 in batches of 64");
     for (at, (number, result)) in sent.zip(results).enumerate() {
         if number >= 200 {
             assert!(matches!(result, Err(MailboxError::Full(_))), "{number}: {result:?}");
@@ -69,7 +69,7 @@ async fn each_send_of_a_shared_call_gets_its_own_answer() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn sends_go_alone_where_a_node_takes_no_shared_calls() {
+async fn sends_are_retried_unbatched_if_send_many_is_denied() {
     let scene = Scene::new();
     let (_post, ada, bob) =
         (denying(&scene, "send_many").await, scene.user("ada").await, scene.user("bob").await);
@@ -92,7 +92,7 @@ async fn a_rule_against_send_also_binds_the_other_methods_that_send() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shared_call_cannot_reach_a_second_mailbox_or_have_any_length() {
+async fn send_many_rejects_mixed_mailboxes_and_oversized_batches() {
     let scene = Scene::new();
     let (_post, ada) = (scene.post("post", |_| {}).await, scene.user("ada").await);
     for messages in [vec![Message::to("ada", ""), Message::to("bob", "")], vec![Message::to("ada", ""); 257]]
@@ -114,7 +114,7 @@ async fn when_the_instance_crashes_before_its_answer_arrives_each_outcome_is_unk
         scene.crash(post).await;
     };
     let (results, ()) = tokio::join!(send_all(&ada, 1..100), crash);
-    // The later attempts were not executed, since the instance is down.
+    // The outcome stays unknown, although the retries were not executed because the instance is down.
     assert!(
         results.iter().all(|result| result.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown))
     );
@@ -151,7 +151,7 @@ impl Notifier for Sends {
 }
 
 #[tokio::test(start_paused = true)]
-async fn overlapping_sends_of_a_handler_end_in_time_for_its_answer() {
+async fn concurrent_sends_of_a_handler_inherit_its_deadline() {
     let scene = Scene::new();
     let (_post, ada) = (scene.post("post", |_| {}).await, scene.user("ada").await);
     send_all(&ada, [0]).await;
@@ -162,7 +162,7 @@ async fn overlapping_sends_of_a_handler_end_in_time_for_its_answer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_runtime_that_stands_still_holds_up_no_send_of_another_one() {
+async fn a_stalled_runtime_does_not_block_sends_from_another_runtime() {
     let scene = Scene::new();
     let (_post, ada) = (scene.post("post", |_| {}).await, scene.user("ada").await);
     send_all(&ada, [0]).await;

@@ -107,17 +107,17 @@ async fn the_identity_in_postgres_survives_a_dump_and_other_tables_are_refused()
 async fn pages_from_postgres_are_in_order_and_only_the_first_takes_the_mailbox() {
     let server = Server::start();
     let mut store = open(&server.url()).await;
-    let places = (0..3000).flat_map(|at| [0, 1 << 31, u32::MAX].map(|origin| Seq { at, origin }));
-    let places = Vec::from_iter(places);
-    let changes = places.iter().map(|&seq| set(RowKey { seq, ..key(0) })).collect();
+    let seqs = (0..3000).flat_map(|at| [0, 1 << 31, u32::MAX].map(|origin| Seq { at, origin }));
+    let seqs = Vec::from_iter(seqs);
+    let changes = seqs.iter().map(|&seq| set(RowKey { seq, ..key(0) })).collect();
     store.apply(Batch { changes, ..Batch::default() }).await.unwrap();
 
     let first = store.load_page("a", None).await.unwrap();
     let mut other = try_open(&server.url()).await.unwrap();
-    assert!(other.load("a").await.unwrap().iter().map(|row| row.seq).eq(places.iter().copied()));
+    assert!(other.load("a").await.unwrap().iter().map(|row| row.seq).eq(seqs.iter().copied()));
     let second = store.load_page("a", first.last().map(|row| row.seq)).await.unwrap();
-    assert!(first.iter().chain(&second).map(|row| row.seq).eq(places[..8192].iter().copied()));
-    assert_eq!(store.load_page("a", places.last().copied()).await.unwrap(), []);
+    assert!(first.iter().chain(&second).map(|row| row.seq).eq(seqs[..8192].iter().copied()));
+    assert_eq!(store.load_page("a", seqs.last().copied()).await.unwrap(), []);
     assert_eq!(try_write(&mut store, 1).await.unwrap().lost, [Arc::from("a")]);
 }
 
@@ -160,7 +160,7 @@ async fn stores_share_the_connections_of_pgbouncer_and_leave_nothing_in_postgres
     let connections = "SELECT count(*) - 1 FROM pg_stat_activity WHERE backend_type = 'client backend'";
     assert_ne!(server.query(connections), "1", "the stores have moved between connections");
     for _ in 0..3 {
-        assert!(pooler.query(state) == before, "another client inherits something");
+        assert!(pooler.query(state) == before, "session state leaked to another client");
     }
     server.restart();
     assert_eq!(stores[0].mailboxes().await.unwrap().len(), 8);

@@ -55,12 +55,12 @@ async fn a_message_that_a_node_has_passed_on_names_both_nodes() {
     here.publish("jobs", b"").await.unwrap();
     let mut staying = member(&here, WhenSlow::DropOldest).await;
     drop(leaving);
-    let Item::Message(message) = staying.next().await.unwrap() else { panic!("nothing was missed") };
+    let Item::Message(message) = staying.next().await.unwrap() else { panic!("expected a message") };
     assert_eq!(message.publisher(), "ada via bob");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_shuts_down_passes_on_what_is_on_its_way() {
+async fn a_node_that_shuts_down_redirects_in_flight_messages() {
     let scene = Scene::new();
     let ((_ada, here), (bob, there)) = (scene.topics("ada").await, scene.topics("bob").await);
     let (mut leaving, mut staying) =

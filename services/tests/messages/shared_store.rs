@@ -60,7 +60,7 @@ async fn changed_and_deleted_rows_of_postgres_are_set_aside_and_weaken_no_rule()
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/run runs it"]
-async fn another_postgres_database_is_refused_beside_peers_and_needs_a_forget_alone() {
+async fn a_different_postgres_database_is_rejected_by_peers_or_needs_a_forget() {
     let (scene, first, second) = (Scene::new(), Server::start(), Server::start());
     let (post, bob) = (instance(&scene, "post", &first).await, scene.user("bob").await);
     bob.send(&["1"]).await;

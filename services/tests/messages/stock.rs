@@ -35,7 +35,7 @@ impl Mesh {
 }
 
 #[tokio::test(start_paused = true)]
-async fn echo_answers_what_it_is_told() {
+async fn echo_returns_its_argument() {
     let mesh = Mesh::new();
     let (lobby, guest) = mesh.lobby_and_guest().await;
     for node in [&lobby, &guest] {
@@ -72,7 +72,7 @@ async fn the_clock_tells_the_time_of_its_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_clock_waits_as_long_as_it_is_told() {
+async fn the_clock_waits_for_the_requested_time() {
     let mesh = Mesh::new();
     let (_lobby, guest) = mesh.lobby_and_guest().await;
     let clock = guest.client::<ClockClient>();
@@ -122,8 +122,8 @@ async fn the_clock_ticks_until_its_node_drains() {
     let counted = clock.ticks(100_u64, Some(30)).await.unwrap();
     tokio::time::sleep(Duration::from_secs(1)).await;
     let (without_end, counted, ()) = tokio::join!(without_end.collect(), counted.collect(), lobby.shutdown());
-    assert!((10..13).contains(&without_end.unwrap().len()), "it ends in order");
-    assert_eq!(counted.unwrap().len(), 30, "what was promised comes");
+    assert!((10..13).contains(&without_end.unwrap().len()), "the endless stream completes at the drain");
+    assert_eq!(counted.unwrap().len(), 30, "the counted stream delivers all ticks");
 }
 
 #[tokio::test(start_paused = true)]
@@ -139,7 +139,7 @@ async fn tools_reach_the_stock_by_name() {
 }
 
 #[test]
-fn a_service_that_is_not_in_stock_is_answered_with_those_that_are() {
+fn an_unknown_service_name_lists_the_built_in_services() {
     assert_eq!("echo.Echo".parse(), Ok(Stock::Echo));
     let error = "echo.Ego".parse::<Stock>().unwrap_err().to_string();
     assert_eq!(
@@ -157,5 +157,5 @@ async fn every_stock_service_has_a_call_to_try_it_with() {
     }
     lobby.shutdown().await;
     let soon = tokio::time::timeout(Duration::from_secs(1), Stock::Echo.call(&guest)).await;
-    assert!(!matches!(soon, Ok(Ok(()))), "nobody is left to answer");
+    assert!(!matches!(soon, Ok(Ok(()))), "no node serves echo after the shutdown");
 }

@@ -43,36 +43,36 @@ async fn write_a_file_of_the_present_format() {
     bob.mail.clone().signing().send(whole).await.unwrap();
     bob.mail.send(message("delayed").delay(FOR_EVER)).await.unwrap();
     // Copy the file as a crash would leave it, with messages in the journal.
-    let left = std::fs::read(scene.file("post")).unwrap();
+    let crash_image = std::fs::read(scene.file("post")).unwrap();
     post.shutdown().await;
-    let packed = zstd::encode_all(&left[..], 19).unwrap();
+    let packed = zstd::encode_all(&crash_image[..], 19).unwrap();
     std::fs::write(std::env::var_os("QMESH_WRITE_MAILBOXES").unwrap(), packed).unwrap();
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_file_of_format_1_opens_whole() {
-    opens_whole(include_bytes!("mailboxes-1.db.zst")).await;
+    check_contents(include_bytes!("mailboxes-1.db.zst")).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_file_of_format_2_opens_whole() {
-    opens_whole(include_bytes!("mailboxes-2.db.zst")).await;
+    check_contents(include_bytes!("mailboxes-2.db.zst")).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_file_of_format_3_opens_whole() {
-    let tails = opens_whole(include_bytes!("mailboxes-3.db.zst")).await;
+    let tails = check_contents(include_bytes!("mailboxes-3.db.zst")).await;
     assert!(tails == [with_a_tail()]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_file_of_format_4_opens_whole() {
-    let tails = opens_whole(include_bytes!("mailboxes-4.db.zst")).await;
+    let tails = check_contents(include_bytes!("mailboxes-4.db.zst")).await;
     assert!(tails == [with_a_tail()]);
 }
 
 /// Checks the contents that the files of all formats share. Returns the payloads of `bob/tail`.
-async fn opens_whole(packed: &[u8]) -> Vec<Bytes> {
+async fn check_contents(packed: &[u8]) -> Vec<Bytes> {
     let scene = Scene::new();
     std::fs::write(scene.file("post"), zstd::decode_all(packed).unwrap()).unwrap();
     assert!(Embedded::verify(&scene.file("post")).unwrap().is_sound());
@@ -94,7 +94,7 @@ async fn opens_whole(packed: &[u8]) -> Vec<Bytes> {
     let dead = bob.peek("bob.dead").await.remove(0).dead.unwrap();
     assert_eq!((dead.reason, &*dead.detail), (DeadReason::Rejected, "no"));
     assert_eq!(bob.peek("bob/large").await[0].payload, vec![7; 20_000]);
-    assert!(ada.mail.send(Message::to("bob", "")).await.is_err(), "the rule for senders is there");
+    assert!(ada.mail.send(Message::to("bob", "")).await.is_err(), "the sender rule was restored");
     bob.peek("bob/tail").await.into_iter().map(|one| one.message.payload).collect()
 }
 
@@ -154,6 +154,6 @@ async fn a_clock_that_jumps_loses_and_reorders_nothing() {
     assert_eq!(
         peek("node-1.dead").await,
         ["2", "3"],
-        "their time is over by the new clock, and they are kept"
+        "the messages expired by the new clock, and became dead letters"
     );
 }

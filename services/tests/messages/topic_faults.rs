@@ -16,14 +16,14 @@ const STEADY: usize = 3;
 const MESSAGES: u64 = 400;
 
 #[derive(Debug, Default)]
-struct Books {
+struct Tally {
     delivered: u64,
     missed: u64,
 }
 
 /// Reads until the subscription is idle, and checks the order of each publisher's messages.
-async fn read(mut subscription: Subscription, pause: Duration) -> Books {
-    let (mut books, mut next) = (Books::default(), BTreeMap::new());
+async fn read(mut subscription: Subscription, pause: Duration) -> Tally {
+    let (mut tally, mut next) = (Tally::default(), BTreeMap::new());
     while let Ok(item) = timeout(secs(30), subscription.next()).await {
         match item.unwrap() {
             Item::Message(message) => {
@@ -31,17 +31,17 @@ async fn read(mut subscription: Subscription, pause: Duration) -> Books {
                 let before = next.insert(message.publisher().to_owned(), number + 1);
                 assert!(
                     before.is_none_or(|next| number >= next),
-                    "{number} of {} is late",
+                    "message {number} of {} is out of order",
                     message.publisher()
                 );
-                books.delivered += 1;
+                tally.delivered += 1;
                 sleep(pause).await;
             }
-            Item::Missed(count) => books.missed += count,
+            Item::Missed(count) => tally.missed += count,
             Item::Interrupted(_) => {}
         }
     }
-    books
+    tally
 }
 
 #[test]
@@ -88,22 +88,22 @@ fn every_message_is_delivered_or_counted_as_dropped() {
                 mesh.play(&plan).await;
                 mesh.mend().await;
             };
-            let (books, ..) = tokio::join!(join_all(readers), join_all(steady.iter().map(publish)), faults);
-            for (reader, books) in books.iter().enumerate() {
+            let (tally, ..) = tokio::join!(join_all(readers), join_all(steady.iter().map(publish)), faults);
+            for (reader, tally) in tally.iter().enumerate() {
                 assert_eq!(
-                    books.delivered + books.missed,
+                    tally.delivered + tally.missed,
                     MESSAGES * STEADY as u64,
-                    "reader {reader}: {books:?}"
+                    "reader {reader}: {tally:?}"
                 );
             }
-            missed_by_fast.set(missed_by_fast.get() + books[0].missed);
+            missed_by_fast.set(missed_by_fast.get() + tally[0].missed);
         }
     });
     assert!(missed_by_fast.get() > 0 || replay.is_some(), "no fault has cost a message");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_publisher_that_dies_is_an_item_and_a_node_that_stands_still_slows_nobody() {
+async fn a_stalled_node_does_not_block_publishers_and_a_dead_publisher_is_reported() {
     let scene = Scene::new();
     let ((ada, here), (_bob, there)) = (scene.topics("ada").await, scene.topics("bob").await);
     let mut far = there.subscribe("n").await.unwrap();
@@ -113,7 +113,7 @@ async fn a_publisher_that_dies_is_an_item_and_a_node_that_stands_still_slows_nob
     for _ in 0..30 {
         taken += timeout(Duration::ZERO, here.publish("n", &payload)).await.unwrap().unwrap().subscribers;
     }
-    assert!((15..25).contains(&taken), "the queue for a node is bounded: it took {taken}");
+    assert!((15..25).contains(&taken), "the bounded queue for a node accepted {taken} messages");
     scene.network.heal_all();
     let mut accounted = 0;
     while accounted < 30 {

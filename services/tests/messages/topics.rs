@@ -39,7 +39,7 @@ async fn a_message_reaches_those_that_match_with_its_headers_and_publishing_coun
         Publication::new("orders.eu.created", "pear").header("a", "1").header("a", "2").reply_to("answers");
     let published = here.publish_with(&order).await.unwrap();
     assert_eq!((published.nodes, published.subscribers), (2, 2));
-    let Item::Message(message) = created.next().await.unwrap() else { panic!("nothing was missed") };
+    let Item::Message(message) = created.next().await.unwrap() else { panic!("expected a message") };
     assert_eq!(
         (message.topic(), message.publisher(), message.reply_to()),
         ("orders.eu.created", "ada", Some("answers"))
@@ -59,7 +59,7 @@ async fn a_message_reaches_those_that_match_with_its_headers_and_publishing_coun
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_copy_crosses_to_a_node_and_none_where_nobody_listens() {
+async fn a_node_gets_one_copy_and_only_if_it_subscribes() {
     let scene = Scene::new();
     let (_ada, topics) = scene.topics("ada").await;
     let mut followers = Vec::new();
@@ -125,7 +125,7 @@ async fn a_late_subscriber_gets_the_last_value_once_and_then_new_messages() {
         [(&there, "t.a", "old"), (&here, "t.a", "a"), (&here, "t.b", "b"), (&here, "t.b", "")]
     {
         topics.publish_with(&Publication::new(topic, value).retain()).await.unwrap();
-        // Last values of two nodes are ordered by the system's clock.
+        // Sleep in real time, because the last values of two nodes are ordered by the system clock.
         std::thread::sleep(Duration::from_millis(3));
     }
     for topics in [&here, &there] {
@@ -140,7 +140,7 @@ async fn a_late_subscriber_gets_the_last_value_once_and_then_new_messages() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_slow_subscriber_gets_what_it_asked_for_and_slows_no_other() {
+async fn each_overflow_policy_affects_only_its_own_subscriber() {
     let scene = Scene::new();
     let ((_ada, here), (_bob, there)) = (scene.topics("ada").await, scene.topics("bob").await);
     for topics in [&here, &there] {
@@ -164,7 +164,7 @@ async fn each_slow_subscriber_gets_what_it_asked_for_and_slows_no_other() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_subscriber_that_asks_for_it_makes_the_publisher_wait_and_misses_nothing() {
+async fn a_blocking_subscriber_applies_backpressure_and_misses_nothing() {
     let scene = Scene::new();
     let ((_ada, here), (_bob, there)) = (scene.topics("ada").await, scene.topics("bob").await);
     for topics in [&here, &there] {
@@ -212,7 +212,7 @@ async fn a_group_whose_members_are_cut_off_learns_how_many_it_has_missed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_blocked_publisher_learns_for_whom_it_has_waited() {
+async fn the_error_of_a_blocked_publisher_names_the_subscriber() {
     let scene = Scene::new();
     let ((ada, here), (_bob, there)) = (scene.topics("ada").await, scene.topics("bob").await);
     let mut slow = there.subscribe(Subscribe::to("n").capacity(1).when_slow(WhenSlow::Wait)).await.unwrap();

@@ -81,7 +81,7 @@ async fn a_publication_gets_the_trace_unless_it_has_one_or_no_room() {
     within(PARENT, publisher.publish_with(&own)).await.unwrap();
     within(PARENT, publisher.publish("news", &vec![0; 1 << 20])).await.unwrap();
     for trace in [None, Some(TRACE), Some(&OTHER[3..35]), None] {
-        let Item::Message(message) = news.next().await.unwrap() else { panic!("nothing is missed") };
+        let Item::Message(message) = news.next().await.unwrap() else { panic!("expected a message") };
         assert_eq!(message.trace_parent().trace_id().as_deref(), trace);
         assert_eq!(message.headers().count(), usize::from(trace.is_some()));
     }

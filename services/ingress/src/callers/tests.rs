@@ -14,7 +14,7 @@ fn name(callers: &Callers, token: Option<&str>) -> Result<String, Unnamed> {
 }
 
 #[test]
-fn a_caller_without_proof_needs_a_rule_and_a_wrong_token_never_gets_in() {
+fn anonymous_access_is_opt_in_and_never_admits_an_invalid_token() {
     let callers = Callers::new().tokens(&format!("\u{feff}# ours\r\n\r\n client/ada\t{TOKEN} \r\n")).unwrap();
     assert_eq!(name(&callers, Some(TOKEN)).unwrap(), "client/ada");
     assert_eq!(name(&callers, None), Err(Unnamed::NoProof));
@@ -34,7 +34,7 @@ fn a_certificate_names_its_owner_until_it_expires() {
 }
 
 #[test]
-fn a_wrong_line_of_tokens_is_named_without_its_token() {
+fn a_token_file_error_names_the_line_but_not_the_token() {
     for wrong in [
         "TOKEN",
         "TOKEN ada",

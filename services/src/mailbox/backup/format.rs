@@ -20,8 +20,8 @@ const FORMAT: u64 = 1;
 const MAGIC: &str = r#"{"header":{"qmesh_mailbox_backup":"#;
 /// The longest line in bytes. It has room for the largest payload in base64. Longer lines are rejected.
 const LINE_BYTES_MAX: u64 = 6 << 20;
-/// The length of what [`ending`] returns.
-const ENDING_BYTES: usize = r#","checksum":"0123456789abcdef"}"#.len() + 1;
+/// The length of a line's [`checksum_suffix`].
+const SUFFIX_BYTES: usize = r#","checksum":"0123456789abcdef"}"#.len() + 1;
 
 /// A summary of a backup's contents.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -89,7 +89,7 @@ pub async fn verify(input: impl AsyncRead + Unpin) -> Result<Contents, BackupErr
 }
 
 /// The checksum suffix of a line.
-fn ending(checksum: u64) -> String {
+fn checksum_suffix(checksum: u64) -> String {
     format!(",\"checksum\":\"{checksum:016x}\"}}\n")
 }
 
@@ -103,7 +103,7 @@ impl Contents {
 
 impl Tally {
     fn add(&mut self, record: &Record) -> Result<(), String> {
-        let (mailbox, seq) = record.place();
+        let (mailbox, seq) = record.position();
         if mailbox != self.last.0 && self.mailboxes.insert(mailbox.to_owned()) {
             self.contents.mailboxes += 1;
             mailbox.clone_into(&mut self.last.0);
@@ -152,10 +152,10 @@ impl Writer {
     /// Adds a JSON object, with the checksum as its last member.
     pub(super) fn line(&mut self, object: &impl Serialize) {
         let start = self.lines.len();
-        serde_json::to_writer(&mut self.lines, object).expect("texts and numbers have a form in JSON");
+        serde_json::to_writer(&mut self.lines, object).expect("backup lines serialize as JSON");
         self.lines.pop();
         self.checksum = xxh3_64_with_seed(&self.lines[start..], self.checksum);
-        self.lines.extend(ending(self.checksum).as_bytes());
+        self.lines.extend(checksum_suffix(self.checksum).as_bytes());
     }
 }
 
@@ -222,9 +222,9 @@ impl<R: AsyncRead + Unpin> Reader<R> {
                 self.damaged("it is too long")
             });
         }
-        let (checked, rest) = self.line.split_at(self.line.len().saturating_sub(ENDING_BYTES));
+        let (checked, rest) = self.line.split_at(self.line.len().saturating_sub(SUFFIX_BYTES));
         self.checksum = xxh3_64_with_seed(checked, self.checksum);
-        if rest != ending(self.checksum).as_bytes() {
+        if rest != checksum_suffix(self.checksum).as_bytes() {
             return Err(self.damaged("its checksum is wrong, or the line before it is missing"));
         }
         self.line.truncate(checked.len());
@@ -233,7 +233,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
     }
 
     fn parse<T: DeserializeOwned>(&self) -> Result<T, BackupError> {
-        // The text of the error could quote a payload.
+        // Report only the column, because serde's message could quote a payload.
         let unknown =
             |why: serde_json::Error| format!("it is not a record of this format (column {})", why.column());
         serde_json::from_slice(&self.line).map_err(|why| self.damaged(unknown(why)))

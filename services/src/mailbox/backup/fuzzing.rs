@@ -21,15 +21,17 @@ pub fn services_backup(bytes: &[u8]) {
         }
     }
     for backup in [bytes, &writer.take()] {
-        let _whole_or_refused = read(backup).now_or_never().expect("a slice never waits");
+        let _whole_or_refused = read(backup).now_or_never().expect("reading a slice never blocks");
     }
 }
 
 async fn read(backup: &[u8]) -> Result<(), BackupError> {
     let mut reader = Reader::open(backup).await?;
     while let Some(record) = reader.next().await? {
-        if let Restored::Message(_, row) = record.restored().expect("the reader has checked it") {
-            let exported = Record::of(record.place().0, &row).expect("it is sound").expect("it is a message");
+        if let Restored::Message(_, row) = record.restored().expect("the reader validated the record") {
+            let exported = Record::of(record.position().0, &row)
+                .expect("the row is intact")
+                .expect("the row is a message");
             assert!(matches!(exported.restored(), Ok(Restored::Message(_, again)) if again == row));
         }
     }

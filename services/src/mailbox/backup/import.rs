@@ -90,9 +90,9 @@ impl<T: Transport> Backups<T> {
     async fn store(&mut self, mut records: Vec<Record>, run: &mut Run) -> Result<(), BackupError> {
         while let Some(first) = records.first() {
             let view = &run.survey.view;
-            let node = view.owner(first.place().0);
+            let node = view.owner(first.position().0);
             let (mut own, others): (Vec<_>, Vec<_>) =
-                records.into_iter().partition(|record| view.owner(record.place().0) == node);
+                records.into_iter().partition(|record| view.owner(record.position().0) == node);
             let error = match call(node, self.transport.import(node, &run.name, split(&own))).await {
                 Ok(Written { done, counts, error }) => {
                     if done > 0 {

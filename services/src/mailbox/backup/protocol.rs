@@ -56,7 +56,7 @@ pub trait Backup {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Status {
     pub(super) view: View,
-    /// The number of rows it holds that belong to other instances.
+    /// The number of stray rows: rows that this instance holds but another instance owns.
     pub(super) stray_rows: u64,
     /// The number of messages and dead letters it has in memory.
     pub(super) messages: u64,
@@ -116,7 +116,7 @@ pub struct Written {
 
 /// Serializes a value as JSON and splits it into chunks.
 pub(super) fn split(value: &impl Serialize) -> Receiver<String> {
-    let text = serde_json::to_string(value).expect("texts and numbers have a form in JSON");
+    let text = serde_json::to_string(value).expect("backup pages serialize as JSON");
     let mut start = 0;
     Receiver::of(std::iter::from_fn(move || {
         let piece = &text[start..text.floor_char_boundary(start + PIECE_BYTES)];

@@ -23,11 +23,11 @@ struct PageBudget {
 }
 
 /// The part of one mailbox in a page, while the store reads its rows.
-struct Chosen {
+struct Selection {
     settings: Option<Record>,
     seqs: Vec<Seq>,
     commit: Commit,
-    /// Set if the mailbox has more.
+    /// The resume position, if the mailbox has more messages.
     cursor: Option<Cursor>,
 }
 
@@ -35,23 +35,23 @@ impl Instance {
     /// Reads the first mailbox, and as many others as are local and fit. Their reads share one store batch.
     pub(super) async fn read_page(self: &Arc<Self>, wanted: Wanted) -> Result<Page, MailboxError> {
         let Wanted { mailboxes, mut cursor } = wanted;
-        let (mut room, began) =
+        let (mut budget, began) =
             (PageBudget { records: PAGE_RECORDS_MAX, bytes: PAGE_BYTES_MAX as u64 }, Instant::now());
-        let mut parts = Vec::new();
+        let mut selections = Vec::new();
         for mailbox in mailboxes.iter().take(PAGE_RECORDS_MAX) {
             let mailbox = Name::parse(mailbox)?.mailbox;
-            match self.enter(mailbox, |state| Ok(choose(state, mailbox, cursor.take(), &mut room))).await {
-                Ok(chosen) => parts.push((mailbox, chosen)),
-                Err(error) if parts.is_empty() => return Err(error),
+            match self.enter(mailbox, |state| Ok(select(state, mailbox, cursor.take(), &mut budget))).await {
+                Ok(selection) => selections.push((mailbox, selection)),
+                Err(error) if selections.is_empty() => return Err(error),
                 // The next call starts with this mailbox and returns the error.
                 Err(_) => break,
             }
-            if room.is_used() || began.elapsed() >= PAGE_TIME {
+            if budget.is_exhausted() || began.elapsed() >= PAGE_TIME {
                 break;
             }
         }
         let mut page = Page::default();
-        for (mailbox, Chosen { settings, seqs, commit, cursor }) in parts {
+        for (mailbox, Selection { settings, seqs, commit, cursor }) in selections {
             page.records.extend(settings);
             for (seq, row) in seqs.into_iter().zip(commit.wait().await?) {
                 page.records.extend(self.record(mailbox, seq, row).await?);
@@ -74,25 +74,30 @@ impl Instance {
             Ok(record) => return Ok(record),
             Err(why) => why,
         };
-        let set_aside = |state: &mut InstanceState| {
+        let quarantine = |state: &mut InstanceState| {
             let entry = state.mailboxes.get(mailbox)?.entry(seq)?;
             let (sender, id) = (entry.sender.to_string(), entry.id.to_string());
             if !entry.damaged {
-                state.step(mailbox, self.now(), |queues, turn| queues.set_aside(seq, &why, turn));
+                state.step(mailbox, self.now(), |queues, ctx| queues.quarantine(seq, &why, ctx));
             }
             Some(Record::Damaged { mailbox: mailbox.to_owned(), seq, sender, id })
         };
-        self.enter(mailbox, |state| Ok(set_aside(state))).await
+        self.enter(mailbox, |state| Ok(quarantine(state))).await
     }
 }
 
 /// Selects the next messages of a mailbox and requests them from the store.
-fn choose(state: &mut InstanceState, mailbox: &str, cursor: Option<Cursor>, room: &mut PageBudget) -> Chosen {
+fn select(
+    state: &mut InstanceState,
+    mailbox: &str,
+    cursor: Option<Cursor>,
+    budget: &mut PageBudget,
+) -> Selection {
     let (queues, settings) = (state.mailboxes.get(mailbox), state.settings(mailbox));
-    // The in-memory settings were verified when they were loaded.
+    // Export the in-memory settings, which were verified when they were loaded.
     let settings = (cursor.is_none() && *settings != Settings::default()).then(|| {
         let Settings { receivers, senders, topics } = settings.clone();
-        room.take(receivers.iter().chain(&senders).chain(&topics).map(|text| text.len() as u64).sum());
+        budget.take(receivers.iter().chain(&senders).chain(&topics).map(|text| text.len() as u64).sum());
         Record::Settings { mailbox: mailbox.to_owned(), receivers, senders, topics }
     });
     let until =
@@ -101,18 +106,18 @@ fn choose(state: &mut InstanceState, mailbox: &str, cursor: Option<Cursor>, room
     let (mut seqs, mut cursor) = (Vec::new(), None);
     let later = queues.into_iter().flat_map(|queues| queues.all_after(after));
     for (seq, bytes) in later.take_while(|(seq, _)| *seq <= until) {
-        if room.is_used() {
+        if budget.is_exhausted() {
             cursor = Some(Cursor { after: seqs.last().copied().unwrap_or(after), until });
             break;
         }
-        room.take(bytes);
+        budget.take(bytes);
         seqs.push(seq);
     }
-    Chosen { settings, commit: state.commit(mailbox, seqs.iter().copied(), false), seqs, cursor }
+    Selection { settings, commit: state.commit(mailbox, seqs.iter().copied(), false), seqs, cursor }
 }
 
 impl PageBudget {
-    const fn is_used(&self) -> bool {
+    const fn is_exhausted(&self) -> bool {
         self.records == 0 || self.bytes == 0
     }
 

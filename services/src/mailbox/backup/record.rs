@@ -14,7 +14,8 @@ use crate::{
     },
 };
 
-/// Far beyond any real timestamp, and small enough for PostgreSQL to order correctly.
+/// The largest valid `at` of a sequence number. It is far beyond any real timestamp, and small enough for
+/// PostgreSQL to order correctly.
 const LATEST_AT: u64 = 1 << 62;
 /// The longest sender, and the longest reason of a dead letter, in bytes. Longer ones are rejected.
 const TEXT_BYTES_MAX: usize = 1024;
@@ -104,7 +105,7 @@ impl Record {
         if entry.damaged {
             return Err(StoreError::new("it was set aside as damaged"));
         }
-        // A row of an earlier version has no checksums.
+        // Validate the message, because rows written by earlier versions have no checksums.
         message.check().map_err(StoreError::new)?;
         Ok(Some(Self::Message(Box::new(MessageRecord {
             mailbox: mailbox.to_owned(),
@@ -132,7 +133,7 @@ impl Record {
     }
 
     /// Returns the mailbox and the sequence number.
-    pub(super) fn place(&self) -> (&str, Seq) {
+    pub(super) fn position(&self) -> (&str, Seq) {
         match self {
             Self::Settings { mailbox, .. } => (mailbox, SETTINGS),
             Self::Message(message) => (&message.mailbox, message.seq),
@@ -167,7 +168,7 @@ impl Record {
     }
 
     fn check_name(&self) -> Result<(), MailboxError> {
-        match Name::parse(self.place().0)?.side {
+        match Name::parse(self.position().0)?.side {
             Side::Live => Ok(()),
             Side::Dead => Err(invalid("the name of a mailbox does not end with .dead")),
         }

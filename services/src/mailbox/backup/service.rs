@@ -20,7 +20,7 @@ use crate::{
         instance::{Instance, unix_ms},
         instance_state::{InstancePhase, InstanceState},
         mailbox_state::MailboxState,
-        report::Observed,
+        report::CurrentInstance,
     },
     topics,
 };
@@ -33,7 +33,7 @@ const NAMES_MAX: usize = 8192;
 /// The state of the service.
 #[derive(Clone)]
 struct Handler {
-    instance: Observed,
+    instance: CurrentInstance,
     owners: Vec<Owners>,
     has_topics: bool,
     pages: Arc<Semaphore>,
@@ -42,7 +42,7 @@ struct Handler {
 
 /// The backup service that runs alongside an instance.
 pub(in crate::mailbox) fn server(
-    instance: &Observed,
+    instance: &CurrentInstance,
     owners: &[Owners],
     has_topics: bool,
 ) -> Server<BackupContract, impl Backup + use<>> {
@@ -162,7 +162,7 @@ impl Backup for Handler {
         wanted: Wanted,
     ) -> Result<Receiver<String>, MailboxError> {
         let instance = self.admit(cx, &node, &["peek"])?;
-        let _place = self.pages.acquire().await;
+        let _permit = self.pages.acquire().await;
         let page = Box::pin(instance.read_page(wanted)).await?;
         Ok(split(&(instance.with(|state| instance.view(state))?, page)))
     }
@@ -175,14 +175,14 @@ impl Backup for Handler {
         records: Receiver<String>,
     ) -> Result<Written, MailboxError> {
         let instance = self.admit(cx, &node, &["send", "configure"])?;
-        let place = Arc::clone(&self.pages).acquire_owned().await;
+        let permit = Arc::clone(&self.pages).acquire_owned().await;
         let late = |_late| MailboxError::Invalid("the page has not arrived within a minute".to_owned());
         let records: Vec<Record> = timeout(CALL_MAX, join(records)).await.map_err(late)??;
         records.iter().try_for_each(|record| self.check_topics(cx, record))?;
         let checkpoints = Arc::clone(&self.checkpoints);
         // Run this in a task, so that the checkpoints advance even if the call is cancelled.
         let writing = cx.node_ref().spawn(async move {
-            let _place = place;
+            let _permit = permit;
             instance.write_page(&records, &run, &checkpoints).await
         });
         writing.await.map_err(|_ended| MailboxError::Store("the service has ended".to_owned()))?

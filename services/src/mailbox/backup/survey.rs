@@ -23,12 +23,12 @@ use crate::mailbox::{
 /// an error that names the node.
 const LAG_MAX: Duration = Duration::from_secs(3);
 /// The delay before the instances are queried again.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A snapshot of the instances, taken while no mailbox was moving.
 pub(super) struct Survey {
     pub(super) view: View,
-    /// How many messages and dead letters they have in memory.
+    /// The number of messages and dead letters that the instances have in memory.
     pub(super) messages: u64,
     pub(super) unix_ms: u64,
 }
@@ -40,7 +40,8 @@ pub(super) struct RetryDeadline {
     stalled_at: Option<Instant>,
     /// The time since which every attempt has found an instance without backup support.
     unsupported_at: Option<Instant>,
-    /// The fewest stray rows that each node has reported since then.
+    /// The fewest stray rows (rows that another instance owns) that each node has reported since the last
+    /// reset.
     stray_rows: BTreeMap<String, u64>,
 }
 
@@ -48,7 +49,7 @@ impl<T: Transport> Backups<T> {
     /// Waits until all instances reply, agree, and hold only their own mailboxes.
     pub(super) async fn survey(&mut self, retry_deadline: &mut RetryDeadline) -> Result<Survey, BackupError> {
         loop {
-            match Box::pin(self.ask_all(retry_deadline)).await {
+            match Box::pin(self.query_all(retry_deadline)).await {
                 Ok(survey) => return Ok(survey),
                 Err(error) => retry_deadline.wait(error, self.retry_deadline).await?,
             }
@@ -65,7 +66,7 @@ impl<T: Transport> Backups<T> {
         self.survey(retry_deadline).await
     }
 
-    async fn ask_all(&mut self, retry_deadline: &mut RetryDeadline) -> Result<Survey, BackupError> {
+    async fn query_all(&mut self, retry_deadline: &mut RetryDeadline) -> Result<Survey, BackupError> {
         let instances = self.transport.instances().await.map_err(BackupError::Directory)?;
         if let Some((node, _)) = instances.iter().find(|(_, has_backups)| !**has_backups) {
             return Err(BackupError::Unsupported(node.clone()));
@@ -75,7 +76,7 @@ impl<T: Transport> Backups<T> {
             let status = call(node, self.transport.status(node, None)).await?;
             messages += status.messages;
             if status.stray_rows > 0 {
-                retry_deadline.see_strays(node, status.stray_rows);
+                retry_deadline.record_stray_rows(node, status.stray_rows);
                 obstacle = Some(BackupError::HandOver(node.clone()));
             }
             match &first {
@@ -143,7 +144,7 @@ impl RetryDeadline {
         *self = Self::default();
     }
 
-    fn see_strays(&mut self, node: &str, rows: u64) {
+    fn record_stray_rows(&mut self, node: &str, rows: u64) {
         let fewest = self.stray_rows.entry(node.to_owned()).or_insert(rows);
         if rows < *fewest {
             (*fewest, self.stalled_at) = (rows, None);
@@ -154,18 +155,18 @@ impl RetryDeadline {
     async fn wait(&mut self, error: BackupError, limit: Duration) -> Result<(), BackupError> {
         let is_unsupported = matches!(error, BackupError::Unsupported(_));
         self.unsupported_at = is_unsupported.then(|| self.unsupported_at.unwrap_or_else(Instant::now));
-        if !may_pass(&error)
+        if !is_transient(&error)
             || self.stalled_at.get_or_insert_with(Instant::now).elapsed() >= limit
             || self.unsupported_at.is_some_and(|at| at.elapsed() >= LAG_MAX)
         {
             return Err(error);
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_DELAY).await;
         Ok(())
     }
 }
 
-fn may_pass(error: &BackupError) -> bool {
+fn is_transient(error: &BackupError) -> bool {
     match error {
         BackupError::Directory(error) | BackupError::Instance { error, .. } => match error {
             MailboxError::Failed(failure) => !matches!(

@@ -40,8 +40,8 @@ pub(super) struct Checkpoints {
     reached: BTreeMap<String, Seq>,
 }
 
-/// The records of one mailbox in a page.
-struct Part<'a> {
+/// Imports the records of one mailbox in a page.
+struct MailboxImport<'a> {
     mailbox: &'a str,
     checkpoint: Option<Seq>,
     now: u64,
@@ -62,13 +62,15 @@ impl Instance {
         checkpoints.lock().begin(self, members, run);
         let (mut restored, mut commits, began) = (restored.into_iter(), Vec::new(), Instant::now());
         let mut all = Written::default();
-        for records in records.chunk_by(|one, next| one.place().0 == next.place().0) {
-            let mailbox = records[0].place().0;
+        for records in records.chunk_by(|one, next| one.position().0 == next.position().0) {
+            let mailbox = records[0].position().0;
             let checkpoint = checkpoints.lock().reached(run, mailbox);
             let stored = self.enter(mailbox, |state| {
-                let mut part = Part { mailbox, checkpoint, now: self.now(), written: Written::default() };
-                let stored = restored.by_ref().take(records.len()).try_for_each(|one| part.store(state, one));
-                Ok((Written { error: stored.err(), ..part.written }, state.commit(mailbox, [], true)))
+                let mut importer =
+                    MailboxImport { mailbox, checkpoint, now: self.now(), written: Written::default() };
+                let stored =
+                    restored.by_ref().take(records.len()).try_for_each(|one| importer.store(state, one));
+                Ok((Written { error: stored.err(), ..importer.written }, state.commit(mailbox, [], true)))
             });
             match stored.await {
                 Ok((Written { done, counts, error }, commit)) => {
@@ -84,7 +86,7 @@ impl Instance {
         }
         for (commit, last) in commits {
             commit.wait().await?;
-            if let Some((mailbox, seq)) = last.map(Record::place) {
+            if let Some((mailbox, seq)) = last.map(Record::position) {
                 checkpoints.lock().advance(run, mailbox, seq);
             }
         }
@@ -92,7 +94,7 @@ impl Instance {
     }
 }
 
-impl Part<'_> {
+impl MailboxImport<'_> {
     fn store(&mut self, state: &mut InstanceState, restored: Restored) -> Result<(), MailboxError> {
         self.written.counts += match restored {
             Restored::Settings(settings) => self.configure(state, &settings)?,
@@ -124,7 +126,7 @@ impl Part<'_> {
         let present = queues.and_then(|queues| queues.entry(row.seq));
         if present.is_some_and(|present| present.damaged) {
             state.check_disk(entry.bytes)?;
-            state.step(mailbox, now, |queues, turn| queues.delete_rows(&[row.seq], turn));
+            state.step(mailbox, now, |queues, ctx| queues.delete_rows(&[row.seq], ctx));
             state.import(mailbox, vec![row], now)?;
             return Ok(Imported { stored: 1, ..Imported::default() });
         }
@@ -137,8 +139,8 @@ impl Part<'_> {
             return Ok(Imported { handled: 1, ..Imported::default() });
         }
         state.check_mailbox(mailbox)?;
-        state.check_room(entry.bytes)?;
-        state.look(mailbox, now, |queues, turn| queues.check_room_for(entry, turn.limits))?;
+        state.check_capacity(entry.bytes)?;
+        state.step_quietly(mailbox, now, |queues, ctx| queues.check_capacity_for(entry, ctx.limits))?;
         state.import(mailbox, vec![row], now)?;
         Ok(Imported { stored: 1, ..Imported::default() })
     }

@@ -25,44 +25,44 @@ use crate::mailbox::{
 };
 
 /// The initial and maximum backoff for reconnecting to an unavailable mailbox.
-const PAUSES: [Duration; 2] = [Duration::from_millis(20), Duration::from_secs(1)];
+const BACKOFF_RANGE: [Duration; 2] = [Duration::from_millis(20), Duration::from_secs(1)];
 
 /// A receiver of a mailbox's messages. It is also a [`Stream`], whose last item is an error. Dropping it
 /// releases the prefetched messages.
 pub struct Deliveries {
-    // Aborted before the prefetched messages are released.
+    // The reading task. Declared first, so that it is aborted before the prefetched messages are released.
     reading: AbortOnDropHandle<()>,
-    ahead: Arc<Mutex<Ahead>>,
+    buffer: Arc<Mutex<PrefetchBuffer>>,
     leases: Leases,
     has_ended: bool,
 }
 
 #[derive(Default)]
-struct Ahead {
+struct PrefetchBuffer {
     deliveries: VecDeque<Delivery>,
     end: Option<MailboxError>,
     waker: Option<Waker>,
 }
 
 /// Closes the deliveries when the reading task exits.
-struct Reader(Arc<Mutex<Ahead>>);
+struct Reader(Arc<Mutex<PrefetchBuffer>>);
 
 impl Deliveries {
     pub(super) async fn begin(mailboxes: Mailboxes, request: Receive) -> Result<Self, MailboxError> {
         let (node, leases) = (mailboxes.node.clone(), Leases::begin(mailboxes, &request)?);
-        let (until, mut pause) = (Instant::now() + RETRY_DEADLINE, PAUSES[0]);
+        let (until, mut backoff) = (Instant::now() + RETRY_DEADLINE, BACKOFF_RANGE[0]);
         let stream = loop {
             match leases.open(&request, None).await {
-                // An instance that is starting or warming up is missing from the directory, just like a
-                // crashed one.
-                Err(MailboxError::Away(_)) if Instant::now() < until => sleep(pause).await,
+                // Retry, because an instance that is starting or warming up is missing from the directory,
+                // just like a crashed one.
+                Err(MailboxError::Away(_)) if Instant::now() < until => sleep(backoff).await,
                 opened => break opened?,
             }
-            pause = (pause * 2).min(PAUSES[1]);
+            backoff = (backoff * 2).min(BACKOFF_RANGE[1]);
         };
-        let ahead = Arc::<Mutex<Ahead>>::default();
-        let reading = node.spawn(Reader(Arc::clone(&ahead)).read(leases.clone(), request, stream));
-        Ok(Self { reading: AbortOnDropHandle::new(reading), ahead, leases, has_ended: false })
+        let buffer = Arc::<Mutex<PrefetchBuffer>>::default();
+        let reading = node.spawn(Reader(Arc::clone(&buffer)).read(leases.clone(), request, stream));
+        Ok(Self { reading: AbortOnDropHandle::new(reading), buffer, leases, has_ended: false })
     }
 
     /// Returns the next delivery, waiting while the mailbox is unavailable.
@@ -79,21 +79,22 @@ impl Deliveries {
     /// Stops receiving, and waits until the prefetched messages are released. Call this before the node shuts
     /// down. Otherwise their leases expire, which counts as an attempt.
     pub async fn close(self) {
-        let Self { reading, ahead, leases, .. } = self;
+        let Self { reading, buffer, leases, .. } = self;
         reading.abort();
         let _cancelled = reading.await;
-        drop(ahead);
-        leases.tell().await;
+        drop(buffer);
+        leases.report_dropped().await;
     }
 
     fn poll(&self, cx: &Context<'_>) -> Poll<Result<Delivery, MailboxError>> {
-        let mut ahead = self.ahead.lock();
-        if let Some(mut next) = ahead.deliveries.pop_front().map(Ok).or_else(|| ahead.end.clone().map(Err)) {
-            drop(ahead);
+        let mut buffer = self.buffer.lock();
+        if let Some(mut next) = buffer.deliveries.pop_front().map(Ok).or_else(|| buffer.end.clone().map(Err))
+        {
+            drop(buffer);
             next.iter_mut().for_each(Delivery::begin_processing);
             return Poll::Ready(next);
         }
-        ahead.waker = Some(cx.waker().clone());
+        buffer.waker = Some(cx.waker().clone());
         Poll::Pending
     }
 }
@@ -102,37 +103,39 @@ impl Reader {
     async fn read(self, leases: Leases, request: Receive, mut stream: LeaseStream) {
         loop {
             while let Ok(Some(delivery)) = stream.next().await {
-                self.change(|ahead| {
-                    // The mailbox exceeds the prefetch limit only after leases have expired.
-                    if ahead.deliveries.len() >= request.prefetch as usize {
-                        ahead.deliveries.pop_front();
+                self.change(|buffer| {
+                    // Drop the oldest delivery: the mailbox exceeds the prefetch limit only after leases have
+                    // expired.
+                    if buffer.deliveries.len() >= request.prefetch as usize {
+                        buffer.deliveries.pop_front();
                     }
-                    ahead.deliveries.push_back(delivery);
+                    buffer.deliveries.push_back(delivery);
                 });
             }
             drop(stream);
-            // These leases may have expired, and another receiver may have the messages.
-            self.change(|ahead| ahead.deliveries.clear());
-            leases.tell().await;
-            let mut pause = PAUSES[0];
+            // Drop the prefetched deliveries: their leases may have expired, and another receiver may have
+            // the messages.
+            self.change(|buffer| buffer.deliveries.clear());
+            leases.report_dropped().await;
+            let mut backoff = BACKOFF_RANGE[0];
             stream = loop {
-                sleep(pause).await;
+                sleep(backoff).await;
                 match leases.open(&request, None).await {
                     Ok(stream) => break stream,
-                    Err(error) if is_final(&error) => return self.change(|ahead| ahead.end = Some(error)),
+                    Err(error) if is_final(&error) => return self.change(|buffer| buffer.end = Some(error)),
                     Err(error) => {
                         tracing::debug!(target: "qmesh::mailbox", mailbox = request.mailbox, %error, "the receiver waits")
                     }
                 }
-                pause = (pause * 2).min(PAUSES[1]);
+                backoff = (backoff * 2).min(BACKOFF_RANGE[1]);
             };
         }
     }
 
-    fn change(&self, change: impl FnOnce(&mut Ahead)) {
-        let mut ahead = self.0.lock();
-        change(&mut ahead);
-        ahead.waker.take().into_iter().for_each(Waker::wake);
+    fn change(&self, change: impl FnOnce(&mut PrefetchBuffer)) {
+        let mut buffer = self.0.lock();
+        change(&mut buffer);
+        buffer.waker.take().into_iter().for_each(Waker::wake);
     }
 }
 
@@ -167,6 +170,6 @@ impl fmt::Debug for Deliveries {
 impl Drop for Reader {
     fn drop(&mut self) {
         let stopped = || Failure::new(Outcome::NotSent, Reason::Unavailable, "this node has stopped").into();
-        self.change(|ahead| ahead.end = ahead.end.take().or_else(|| Some(stopped())));
+        self.change(|buffer| buffer.end = buffer.end.take().or_else(|| Some(stopped())));
     }
 }

@@ -21,7 +21,7 @@ use tokio::{
 use crate::mailbox::{
     Assembler, Ending, Envelope, Lease, Leased, MailboxClient, MailboxError, Mailboxes, Part, Receive,
     Settlement,
-    client::Repeat,
+    client::RetryPolicy,
     lease::PREFETCH_MAX,
     names::{Name, Side},
     trace,
@@ -64,7 +64,7 @@ struct State {
     /// The leases of deliveries that were dropped.
     dropped: Vec<Settlement>,
     /// Receivers whose streams were dropped early. Messages may still have been in flight to them.
-    left: Vec<u64>,
+    aborted: Vec<u64>,
 }
 
 /// The stream of one call of `receive` or `fetch`.
@@ -137,13 +137,13 @@ impl Delivery {
     }
 
     /// Passes the lease to another program. This node no longer renews or settles it.
-    pub(in crate::mailbox) fn hand_on(mut self) {
+    pub(in crate::mailbox) fn detach(mut self) {
         self.is_settled = true;
     }
 
     async fn end(mut self, ending: Ending) -> Result<(), MailboxError> {
         // If this is cancelled, the lease expires.
-        self.note_end(&ending);
+        self.mark_settled(&ending);
         let Shared { mailboxes, mailbox, .. } = &*self.leases.0.0;
         match &self.span {
             Some(span) => span.within(mailboxes.settle(mailbox, self.lease, ending)).await,
@@ -151,7 +151,7 @@ impl Delivery {
         }
     }
 
-    fn note_end(&mut self, ending: &Ending) {
+    fn mark_settled(&mut self, ending: &Ending) {
         self.is_settled = true;
         if let (Some(span), Ending::Fail(_) | Ending::Reject(_)) = (&mut self.span, ending) {
             span.fail(None);
@@ -159,8 +159,8 @@ impl Delivery {
     }
 
     /// Settles the lease in the background task.
-    pub(in crate::mailbox) fn end_later(&mut self, ending: Ending) {
-        self.note_end(&ending);
+    pub(in crate::mailbox) fn settle_later(&mut self, ending: Ending) {
+        self.mark_settled(&ending);
         let shared = &self.leases.0.0;
         shared.state.lock().dropped.push(Settlement { lease: self.lease, ending });
         shared.changed.notify_one();
@@ -174,7 +174,7 @@ impl Leases {
         let (state, changed, reporting) = Default::default();
         let shared = Arc::new(Shared { mailboxes, mailbox, state, changed, reporting });
         let handle = Arc::new(Handle(Arc::clone(&shared)));
-        drop(node.spawn(shared.keep(Arc::downgrade(&handle), request.renewal_period())));
+        drop(node.spawn(shared.run(Arc::downgrade(&handle), request.renewal_period())));
         Ok(Self(handle))
     }
 
@@ -197,22 +197,22 @@ impl Leases {
             stream.parts = Some(parts?);
             Ok(stream)
         };
-        Box::pin(self.0.0.mailboxes.at_owner(&request.mailbox, Repeat::Always, &open)).await
+        Box::pin(self.0.0.mailboxes.at_owner(&request.mailbox, RetryPolicy::Always, &open)).await
     }
 
     /// Reports all dropped deliveries and streams to the mailbox.
-    pub(super) async fn tell(&self) {
-        self.0.0.tell().await;
+    pub(super) async fn report_dropped(&self) {
+        self.0.0.report_dropped().await;
     }
 }
 
 impl Shared {
-    async fn keep(self: Arc<Self>, handle: Weak<Handle>, period: Duration) {
+    async fn run(self: Arc<Self>, handle: Weak<Handle>, period: Duration) {
         let mut renew_at = Instant::now() + period;
         loop {
             let _either_way = timeout_at(renew_at, self.changed.notified()).await;
             let is_last = handle.strong_count() == 0;
-            self.tell().await;
+            self.report_dropped().await;
             if is_last {
                 return;
             }
@@ -225,32 +225,32 @@ impl Shared {
         }
     }
 
-    async fn tell(&self) {
+    async fn report_dropped(&self) {
         let _reporting = self.reporting.lock().await;
-        let (dropped, left, kept) = {
+        let (dropped, aborted, kept) = {
             let mut state = self.state.lock();
-            let (dropped, left) = (std::mem::take(&mut state.dropped), std::mem::take(&mut state.left));
+            let (dropped, aborted) = (std::mem::take(&mut state.dropped), std::mem::take(&mut state.aborted));
             let kept = state.held.iter().copied().chain(dropped.iter().map(|settlement| settlement.lease));
-            let kept: Vec<_> = if left.is_empty() { Vec::new() } else { kept.collect() };
-            (dropped, left, kept)
+            let kept: Vec<_> = if aborted.is_empty() { Vec::new() } else { kept.collect() };
+            (dropped, aborted, kept)
         };
         // Close these first, or the receiver would get the released messages again.
-        for receiver in left {
+        for receiver in aborted {
             let close =
                 |client: MailboxClient| client.close(&self.mailbox, receiver, kept.clone()).fail_fast();
-            self.note(self.mailboxes.at_owner(&self.mailbox, Repeat::Always, close).await);
+            self.log_failure(self.mailboxes.at_owner(&self.mailbox, RetryPolicy::Always, close).await);
         }
         self.settle_all(&dropped).await;
     }
 
     async fn settle_all(&self, settlements: &[Settlement]) {
-        for some in settlements.chunks(PREFETCH_MAX as usize) {
-            self.note(self.mailboxes.settle_many(&self.mailbox, some).await);
+        for chunk in settlements.chunks(PREFETCH_MAX as usize) {
+            self.log_failure(self.mailboxes.settle_many(&self.mailbox, chunk).await);
         }
     }
 
     /// A lease that cannot be settled or renewed expires. Its receiver gets an error when it acks.
-    fn note<T>(&self, result: Result<T, MailboxError>) {
+    fn log_failure<T>(&self, result: Result<T, MailboxError>) {
         if let Err(error) = result {
             tracing::debug!(target: "qmesh::mailbox", mailbox = self.mailbox, %error, "leases run out");
         }
@@ -276,9 +276,9 @@ impl LeaseStream {
             let name = Name::parse(&shared.mailbox)?;
             match signer {
                 _ if delivery.recipient != name.mailbox => {
-                    delivery.end_later(Ending::Reject("it is for another mailbox".to_owned()))
+                    delivery.settle_later(Ending::Reject("it is for another mailbox".to_owned()))
                 }
-                Err(why) if name.side == Side::Live => delivery.end_later(Ending::Reject(why)),
+                Err(why) if name.side == Side::Live => delivery.settle_later(Ending::Reject(why)),
                 signer => {
                     delivery.signer = signer.unwrap_or_default();
                     return Ok(Some(delivery));
@@ -304,7 +304,7 @@ impl Drop for Delivery {
     fn drop(&mut self) {
         if !self.is_settled {
             let panics = std::thread::panicking();
-            self.end_later(if panics {
+            self.settle_later(if panics {
                 Ending::Fail("its handler panicked".to_owned())
             } else {
                 Ending::Release
@@ -329,7 +329,7 @@ impl Drop for Handle {
 impl Drop for LeaseStream {
     fn drop(&mut self) {
         if !self.is_complete {
-            self.leases.0.0.state.lock().left.push(self.receiver);
+            self.leases.0.0.state.lock().aborted.push(self.receiver);
             self.leases.0.0.changed.notify_one();
         }
     }

@@ -42,32 +42,32 @@ struct State {
     task: Option<runtime::Id>,
     /// The number of calls that the task has in flight.
     calls: usize,
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<QueuedSend>,
 }
 
-struct Waiting {
+struct QueuedSend {
     message: Message,
-    done: oneshot::Sender<Shared>,
+    done: oneshot::Sender<BatchResult>,
 }
 
 /// How a message is sent.
 pub(super) enum Dispatch {
     /// In its own call. Further sends are batched until the guard is dropped.
     Alone(Message, Option<OwnCall>),
-    Together(SharedCall),
+    Batched(BatchedCall),
 }
 
 /// Marks that a send makes its own call.
 pub(super) struct OwnCall(Arc<Outbox>);
 
 /// A message in a batched call.
-pub(super) struct SharedCall(oneshot::Receiver<Shared>);
+pub(super) struct BatchedCall(oneshot::Receiver<BatchResult>);
 
 /// The result for one message of a batched call.
-pub(super) enum Shared {
-    Answered(Result<Receipt, MailboxError>),
+pub(super) enum BatchResult {
+    Completed(Result<Receipt, MailboxError>),
     /// The call has failed as a whole.
-    Returned(Box<Message>, MailboxError),
+    CallFailed(Box<Message>, MailboxError),
 }
 
 /// The batching task. If the node stops first, dropping this value notifies the waiting sends.
@@ -91,8 +91,8 @@ impl Outbox {
             drop(state);
             return Dispatch::Alone(message, Some(OwnCall(self)));
         }
-        let (done, shared) = oneshot::channel();
-        state.waiting.push_back(Waiting { message, done });
+        let (done, outcome) = oneshot::channel();
+        state.waiting.push_back(QueuedSend { message, done });
         let (is_first, has_task) = (state.waiting.len() == 1, state.task.replace(runtime).is_some());
         drop(state);
         if !has_task {
@@ -100,13 +100,13 @@ impl Outbox {
         } else if is_first {
             self.arrived.notify_one();
         }
-        Dispatch::Together(SharedCall(shared))
+        Dispatch::Batched(BatchedCall(outcome))
     }
 
     /// Sends messages in one call, and completes each send.
-    async fn call(&self, batch: Vec<Waiting>) {
+    async fn call(&self, batch: Vec<QueuedSend>) {
         let (messages, senders): (Vec<_>, Vec<_>) =
-            batch.into_iter().map(|Waiting { message, done }| (message, done)).unzip();
+            batch.into_iter().map(|QueuedSend { message, done }| (message, done)).unzip();
         let messages = Arc::new(messages);
         let mut results = match self.client.send_many(Arc::clone(&messages)).fail_fast().await {
             Ok(results) if results.len() == messages.len() => Ok(results.into_iter()),
@@ -114,24 +114,26 @@ impl Outbox {
             Err(error) => Err(MailboxError::from(error)),
         };
         for (message, done) in Arc::unwrap_or_clone(messages).into_iter().zip(senders) {
-            let shared = match &mut results {
+            let outcome = match &mut results {
                 Ok(results) => {
-                    let result = results.next().expect("there is one for each message");
-                    Shared::Answered(result.map(|is_repeat| Receipt::of(message, &self.node, is_repeat)))
+                    let result = results.next().expect("the reply has one result per message");
+                    BatchResult::Completed(
+                        result.map(|is_repeat| Receipt::of(message, &self.node, is_repeat)),
+                    )
                 }
-                Err(error) => Shared::Returned(Box::new(message), error.clone()),
+                Err(error) => BatchResult::CallFailed(Box::new(message), error.clone()),
             };
-            // The send may have been dropped.
-            drop(done.send(shared));
+            // Ignore a failure: the send may have been dropped.
+            drop(done.send(outcome));
         }
     }
 }
 
 impl State {
     /// The messages of the next call.
-    fn take_batch(&mut self) -> Option<Vec<Waiting>> {
+    fn take_batch(&mut self) -> Option<Vec<QueuedSend>> {
         let mut bytes = 0;
-        let fits = |waiting: &&Waiting| {
+        let fits = |waiting: &&QueuedSend| {
             bytes += waiting.message.bytes();
             bytes <= CALL_BYTES
         };
@@ -164,11 +166,11 @@ impl Task {
     }
 }
 
-impl SharedCall {
-    pub(super) async fn wait(self) -> Shared {
+impl BatchedCall {
+    pub(super) async fn wait(self) -> BatchResult {
         let ended =
             || Failure::new(Outcome::Unknown, Reason::Cancelled, "the sender's node or runtime has ended");
-        self.0.await.unwrap_or_else(|_dropped| Shared::Answered(Err(ended().into())))
+        self.0.await.unwrap_or_else(|_dropped| BatchResult::Completed(Err(ended().into())))
     }
 }
 

@@ -34,7 +34,7 @@ impl MailboxState {
     }
 
     /// Checks the limits for a message or a dead letter.
-    pub(in crate::mailbox) fn check_room_for(
+    pub(in crate::mailbox) fn check_capacity_for(
         &self,
         entry: &Entry,
         limits: &Limits,
@@ -48,7 +48,7 @@ impl MailboxState {
                 "the mailbox {} has {} dead letters of {} bytes",
                 self.name, dead.messages, dead.bytes
             ))),
-            _ => self.check_room(entry, limits),
+            _ => self.check_capacity(entry, limits),
         }
     }
 }

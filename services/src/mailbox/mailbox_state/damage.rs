@@ -3,7 +3,7 @@
 use crate::mailbox::{
     Change, Dead, DeadReason, Seq, Settings, StoreError,
     entry::{Entry, MessageState, seal},
-    mailbox_state::{MailboxState, Turn},
+    mailbox_state::{MailboxState, StepContext},
     names::Side,
 };
 
@@ -11,15 +11,16 @@ use crate::mailbox::{
 pub(super) const LOST_SETTINGS: Seq = Seq { at: 1, origin: 0 };
 
 impl MailboxState {
-    /// Makes a message whose row is damaged a dead letter, unless it is gone. The row keeps its body.
-    pub(in crate::mailbox) fn set_aside(&mut self, seq: Seq, why: &StoreError, turn: &mut Turn<'_>) {
+    /// Turns a message whose row is damaged into a dead letter, unless the message is gone. The row keeps its
+    /// body.
+    pub(in crate::mailbox) fn quarantine(&mut self, seq: Seq, why: &StoreError, ctx: &mut StepContext<'_>) {
         if let Some(entry) = self.side_of(seq).and_then(|side| self.remove(side, seq)) {
-            self.add_damaged(seq, entry, &why.to_string(), turn);
+            self.add_damaged(seq, entry, &why.to_string(), ctx);
         }
     }
 
-    /// Makes a dead letter of a row whose entry cannot be read.
-    pub(super) fn add_unreadable(&mut self, seq: Seq, why: &str, turn: &mut Turn<'_>) {
+    /// Adds a dead letter for a row whose entry cannot be read.
+    pub(super) fn add_unreadable(&mut self, seq: Seq, why: &str, ctx: &mut StepContext<'_>) {
         let entry = Entry {
             sender: "node/unknown".into(),
             id: format!("damaged-{}-{}", seq.at, seq.origin).into(),
@@ -36,20 +37,21 @@ impl MailboxState {
             damaged: false,
             alone: false,
         };
-        self.add_damaged(seq, entry, why, turn);
+        self.add_damaged(seq, entry, why, ctx);
     }
 
     /// Returns the strictest settings, to replace unreadable ones: only the owner may use the mailbox.
-    pub(super) fn settings_after_damage(&mut self, turn: &mut Turn<'_>) -> Settings {
+    pub(super) fn settings_after_damage(&mut self, ctx: &mut StepContext<'_>) -> Settings {
         if self.side_of(LOST_SETTINGS).is_none() {
             let why = "the settings of the mailbox are lost, and only its owner may use it until they are set again";
-            self.add_unreadable(LOST_SETTINGS, why, turn);
+            self.add_unreadable(LOST_SETTINGS, why, ctx);
         }
         Settings::default().sender(format!("node/{}", self.name.split('/').next().unwrap_or_default()))
     }
 
-    /// The dead-letter limit does not apply, because the row is already stored.
-    fn add_damaged(&mut self, seq: Seq, entry: Entry, why: &str, turn: &mut Turn<'_>) {
+    /// Adds a damaged message to the dead letters. Their limit does not apply, because the row is already
+    /// stored.
+    fn add_damaged(&mut self, seq: Seq, entry: Entry, why: &str, ctx: &mut StepContext<'_>) {
         if self.damaged == 0 {
             let mailbox = &*self.name;
             tracing::error!(target: "qmesh::mailbox", mailbox, why, "a stored row is damaged, and is set aside as a dead letter");
@@ -57,14 +59,14 @@ impl MailboxState {
         // Older versions cannot decode a new `DeadReason`, so reuse an existing variant.
         let dead = Dead { reason: DeadReason::Rejected, detail: format!("damaged in the store: {why}") };
         let entry = Entry { fate: MessageState::Dead(Box::new(dead)), damaged: true, key: None, ..entry };
-        self.write(seq, Change::Set { entry: seal(&entry), body: None }, turn);
-        self.add_dead(seq, entry, turn);
-        turn.counts.dead += 1;
+        self.write(seq, Change::Set { entry: seal(&entry), body: None }, ctx);
+        self.add_dead(seq, entry, ctx);
+        ctx.counts.dead += 1;
     }
 
-    pub(super) fn add_dead(&mut self, seq: Seq, entry: Entry, turn: &mut Turn<'_>) {
+    pub(super) fn add_dead(&mut self, seq: Seq, entry: Entry, ctx: &mut StepContext<'_>) {
         self.damaged += u64::from(entry.damaged);
         self.dead.insert(seq, Entry { due: 0, alone: false, ..entry });
-        self.schedule(Side::Dead, seq, turn);
+        self.schedule(Side::Dead, seq, ctx);
     }
 }

@@ -3,7 +3,7 @@
 use crate::mailbox::{
     Change, DeadReason, Row, Seq, Settings,
     entry::{Entry, MessageState, unseal},
-    mailbox_state::{MailboxState, SETTINGS, Turn},
+    mailbox_state::{MailboxState, SETTINGS, StepContext},
     names::Side,
 };
 
@@ -14,45 +14,46 @@ const MOVED_BYTES: u64 = 4 << 20;
 
 impl MailboxState {
     /// Loads a row from the store.
-    pub(in crate::mailbox) fn restore(&mut self, row: &Row, turn: &mut Turn<'_>) {
+    pub(in crate::mailbox) fn restore(&mut self, row: &Row, ctx: &mut StepContext<'_>) {
         if row.seq == SETTINGS {
-            self.restore_settings(row, turn);
-        // The report of damaged settings may be there already.
+            self.restore_settings(row, ctx);
+        // Skip a row that is already in memory, such as the dead letter that reports damaged settings.
         } else if self.side_of(row.seq).is_none() {
             match unseal(&row.entry) {
-                Ok(entry) => self.place(row.seq, entry, turn),
-                Err(why) => self.add_unreadable(row.seq, &why.to_string(), turn),
+                Ok(entry) => self.add_entry(row.seq, entry, ctx),
+                Err(why) => self.add_unreadable(row.seq, &why.to_string(), ctx),
             }
         }
     }
 
     /// Dead-letters the messages that were stuck when the mailbox was loaded, if the limits now allow it.
-    pub(in crate::mailbox) fn end_restore(&mut self, turn: &mut Turn<'_>) {
-        self.dead_letter_stuck(turn);
+    pub(in crate::mailbox) fn end_restore(&mut self, ctx: &mut StepContext<'_>) {
+        self.dead_letter_stuck(ctx);
     }
 
-    fn place(&mut self, seq: Seq, mut entry: Entry, turn: &mut Turn<'_>) {
-        // The node stopped during an attempt, possibly because of this message.
+    fn add_entry(&mut self, seq: Seq, mut entry: Entry, ctx: &mut StepContext<'_>) {
+        // If the node stopped during an attempt, deliver the message alone: it may have caused the crash.
         entry.alone |= entry.attempts > 0 && entry.due == 0;
         let is_remembered =
-            self.recent.insert(seq, self.recent.id_of(&entry, turn.limits), turn.now, turn.limits);
+            self.recent.insert(seq, self.recent.id_of(&entry, ctx.limits), ctx.now, ctx.limits);
         match entry.fate {
             MessageState::Done if is_remembered => self.done += 1,
-            MessageState::Done => self.write(seq, Change::Delete, turn),
-            MessageState::Live | MessageState::Stuck(_) => self.add_live(seq, entry, turn),
-            MessageState::Dead(_) => self.add_dead(seq, entry, turn),
+            MessageState::Done => self.write(seq, Change::Delete, ctx),
+            MessageState::Live | MessageState::Stuck(_) => self.add_live(seq, entry, ctx),
+            MessageState::Dead(_) => self.add_dead(seq, entry, ctx),
         }
     }
 
     /// Imports a row from another instance. Duplicate rows and duplicate ids are stored only once.
-    pub(in crate::mailbox) fn import(&mut self, row: Row, turn: &mut Turn<'_>) {
+    pub(in crate::mailbox) fn import(&mut self, row: Row, ctx: &mut StepContext<'_>) {
         let seq = row.seq;
         if seq == SETTINGS {
-            if self.merge_settings(&row, turn) {
-                // This instance may have been the second node for the mailbox.
+            if self.merge_settings(&row, ctx) {
+                // Check the senders of any messages that this instance accepted as the second (fallback)
+                // node.
                 let unchecked = self.live.items.iter().filter(|(_, item)| item.entry.unchecked);
                 for seq in unchecked.map(|(seq, _)| seq).collect::<Vec<_>>() {
-                    self.check_sender(seq, turn);
+                    self.check_sender(seq, ctx);
                 }
             }
             return;
@@ -61,35 +62,35 @@ impl MailboxState {
             Ok(entry) => entry,
             Err(_) if self.side_of(seq).is_some() || self.recent.has_row(seq) => return,
             Err(why) => {
-                self.write(seq, Change::Set { entry: row.entry, body: Some(row.body) }, turn);
-                return self.add_unreadable(seq, &why.to_string(), turn);
+                self.write(seq, Change::Set { entry: row.entry, body: Some(row.body) }, ctx);
+                return self.add_unreadable(seq, &why.to_string(), ctx);
             }
         };
         if let Some(side) = self.side_of(seq) {
             if entry.fate == MessageState::Done {
-                self.finish(side, seq, turn);
+                self.finish(side, seq, ctx);
             }
             return;
         }
-        if self.recent.has_row(seq) || self.recent.has_id(self.recent.id_of(&entry, turn.limits), turn.now) {
+        if self.recent.has_row(seq) || self.recent.has_id(self.recent.id_of(&entry, ctx.limits), ctx.now) {
             return;
         }
-        self.write(seq, Change::Set { entry: row.entry, body: Some(row.body) }, turn);
-        self.place(seq, entry, turn);
-        self.check_sender(seq, turn);
+        self.write(seq, Change::Set { entry: row.entry, body: Some(row.body) }, ctx);
+        self.add_entry(seq, entry, ctx);
+        self.check_sender(seq, ctx);
     }
 
     /// Applies the sender rules to a message that a second (fallback) node accepted without knowing them.
-    fn check_sender(&mut self, seq: Seq, turn: &mut Turn<'_>) {
+    fn check_sender(&mut self, seq: Seq, ctx: &mut StepContext<'_>) {
         let Some(item) = self.live.items.get(seq).filter(|item| item.entry.unchecked) else { return };
-        // The settings may still come from a third instance.
+        // Leave the message unchecked for now, since the settings may still come from a third instance.
         if self.settings == Settings::default() {
             return;
         }
         let is_refused = !self.settings.allow_sender(&item.entry.sender);
-        self.change(Side::Live, seq, turn, |entry| entry.unchecked = false);
+        self.change(Side::Live, seq, ctx, |entry| entry.unchecked = false);
         if is_refused {
-            self.kill(seq, DeadReason::Refused, "", turn);
+            self.dead_letter(seq, DeadReason::Refused, "", ctx);
         }
     }
 
@@ -99,7 +100,7 @@ impl MailboxState {
         let mut rows = Vec::from_iter((self.settings != Settings::default()).then_some(SETTINGS));
         let side = if self.live.items.is_empty() { Side::Dead } else { Side::Live };
         rows.extend(self.first(side, SETTINGS, MOVED_ROWS, MOVED_BYTES));
-        // With many messages, scanning for deduplication-only rows would be slow.
+        // Add deduplication-only rows once few messages remain. With many messages, the scan would be slow.
         if self.live.items.len() + self.dead.items.len() <= MOVED_ROWS {
             let done = self.recent.rows().filter(|seq| self.side_of(*seq).is_none());
             rows.extend(done.take(MOVED_ROWS.saturating_sub(rows.len())));
@@ -108,24 +109,24 @@ impl MailboxState {
     }
 
     /// Deletes rows that another instance has stored. The settings guard the other rows, so they go last.
-    pub(in crate::mailbox) fn moved(&mut self, rows: &[Seq], turn: &mut Turn<'_>) {
+    pub(in crate::mailbox) fn moved(&mut self, rows: &[Seq], ctx: &mut StepContext<'_>) {
         let others = rows.strip_prefix(&[SETTINGS]);
-        self.delete_rows(others.unwrap_or(rows), turn);
+        self.delete_rows(others.unwrap_or(rows), ctx);
         if others.is_some() && self.rows() == 1 && self.settings != Settings::default() {
             (self.settings, self.origin) = Default::default();
-            self.write(SETTINGS, Change::Delete, turn);
+            self.write(SETTINGS, Change::Delete, ctx);
         }
     }
 
     /// Deletes the rows of messages, and forgets their ids.
-    pub(in crate::mailbox) fn delete_rows(&mut self, rows: &[Seq], turn: &mut Turn<'_>) {
+    pub(in crate::mailbox) fn delete_rows(&mut self, rows: &[Seq], ctx: &mut StepContext<'_>) {
         for seq in rows.iter().copied() {
             match self.side_of(seq) {
                 Some(side) => drop(self.remove(side, seq)),
                 None => self.done -= usize::from(self.recent.has_row(seq)),
             }
             self.recent.remove(seq);
-            self.write(seq, Change::Delete, turn);
+            self.write(seq, Change::Delete, ctx);
         }
     }
 }

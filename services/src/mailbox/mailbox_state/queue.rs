@@ -1,4 +1,4 @@
-//! The messages on one side of a mailbox, and which of them may be delivered. Pure.
+//! One queue of a mailbox (live or dead letters), and which of its messages may be delivered. Pure.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,10 +17,10 @@ pub(super) struct Queue {
     pub(super) usage: Usage,
     /// The messages that may be delivered now, at most one per key.
     ready: Sorted<Seq>,
-    keys: BTreeMap<Arc<str>, KeyLine>,
+    keys: BTreeMap<Arc<str>, KeyQueue>,
     /// When the phase of a message ends.
     timers: Sorted<(u64, Seq)>,
-    paused: Sorted<Seq>,
+    backing_off: Sorted<Seq>,
     /// How many messages wait for the end of their delay.
     pub(super) delayed: u64,
 }
@@ -35,11 +35,11 @@ pub(super) struct Item {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     /// Delayed, or waiting for space in the dead-letter queue. It blocks no other message.
-    Aside,
-    /// It waits for a receiver, or for the messages before it with its key.
+    Parked,
+    /// Waiting for a receiver, or for earlier messages with the same key.
     Waiting,
     /// Backing off before its next attempt. It blocks other messages with the same key.
-    Paused,
+    BackingOff,
     Leased(Holder),
 }
 
@@ -60,21 +60,21 @@ pub(super) struct Usage {
 
 /// The messages with one key.
 #[derive(Debug, Default)]
-struct KeyLine {
+struct KeyQueue {
     waiting: BTreeSet<Seq>,
-    /// How many are leased or paused.
+    /// How many are leased or backing off.
     busy: usize,
 }
 
 impl Queue {
-    /// Adds a message. It is set aside until it [enters](Self::enter) a phase.
+    /// Adds a message. It is parked until it [enters](Self::enter) another phase.
     pub(super) fn insert(&mut self, seq: Seq, entry: Entry) {
         self.usage.add(entry.bytes);
-        self.items.insert(seq, Item { entry, phase: Phase::Aside, timer: None });
+        self.items.insert(seq, Item { entry, phase: Phase::Parked, timer: None });
     }
 
     pub(super) fn remove(&mut self, seq: Seq) -> Option<Entry> {
-        self.enter(seq, Phase::Aside, None);
+        self.enter(seq, Phase::Parked, None);
         let entry = self.items.remove(seq)?.entry;
         self.usage.remove(entry.bytes);
         Some(entry)
@@ -83,13 +83,13 @@ impl Queue {
     /// Puts a message into a phase, which ends at `timer`.
     pub(super) fn enter(&mut self, seq: Seq, phase: Phase, timer: Option<u64>) {
         let Some(item) = self.items.get_mut(seq) else { return };
-        let is_delayed = |phase, timer: Option<u64>| u64::from(phase == Phase::Aside && timer.is_some());
+        let is_delayed = |phase, timer: Option<u64>| u64::from(phase == Phase::Parked && timer.is_some());
         self.delayed = self.delayed + is_delayed(phase, timer) - is_delayed(item.phase, item.timer);
-        if item.phase == Phase::Paused {
-            self.paused.remove(seq);
+        if item.phase == Phase::BackingOff {
+            self.backing_off.remove(seq);
         }
-        if phase == Phase::Paused {
-            self.paused.insert(seq, ());
+        if phase == Phase::BackingOff {
+            self.backing_off.insert(seq, ());
         }
         if let Some(before) = std::mem::replace(&mut item.timer, timer) {
             self.timers.remove((before, seq));
@@ -106,17 +106,17 @@ impl Queue {
             }
             return;
         };
-        let line = self.keys.entry(Arc::clone(key)).or_default();
-        if let Some(next) = line.next() {
+        let key_queue = self.keys.entry(Arc::clone(key)).or_default();
+        if let Some(next) = key_queue.next() {
             self.ready.remove(next);
         }
-        line.waiting.remove(&seq);
-        line.waiting.extend((phase == Phase::Waiting).then_some(seq));
-        line.busy = line.busy + usize::from(phase.is_busy()) - usize::from(before.is_busy());
-        if let Some(next) = line.next() {
+        key_queue.waiting.remove(&seq);
+        key_queue.waiting.extend((phase == Phase::Waiting).then_some(seq));
+        key_queue.busy = key_queue.busy + usize::from(phase.is_busy()) - usize::from(before.is_busy());
+        if let Some(next) = key_queue.next() {
             self.ready.insert(next, ());
         }
-        if line.busy == 0 && line.waiting.is_empty() {
+        if key_queue.busy == 0 && key_queue.waiting.is_empty() {
             self.keys.remove(key);
         }
     }
@@ -125,8 +125,8 @@ impl Queue {
         self.ready.first().map(|(seq, ())| seq)
     }
 
-    pub(super) fn first_paused(&self) -> Option<Seq> {
-        self.paused.first().map(|(seq, ())| seq)
+    pub(super) fn first_backing_off(&self) -> Option<Seq> {
+        self.backing_off.first().map(|(seq, ())| seq)
     }
 
     pub(super) fn next_timer(&self) -> Option<u64> {
@@ -141,11 +141,11 @@ impl Queue {
 
 impl Phase {
     const fn is_busy(self) -> bool {
-        matches!(self, Self::Paused | Self::Leased(_))
+        matches!(self, Self::BackingOff | Self::Leased(_))
     }
 }
 
-impl KeyLine {
+impl KeyQueue {
     fn next(&self) -> Option<Seq> {
         self.waiting.first().copied().filter(|_| self.busy == 0)
     }

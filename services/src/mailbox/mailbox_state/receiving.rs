@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::mailbox::{
     DeadReason, Ending, Lease, Seq, Settlement,
     mailbox_state::{
-        MailboxState, Turn,
+        MailboxState, StepContext,
         queue::{Holder, Phase, Usage},
     },
     names::Side,
@@ -18,7 +18,7 @@ const ROUND_BYTES: u64 = 8 << 20;
 
 /// A receiver: one call of `receive` or `fetch`.
 #[derive(Debug)]
-pub(super) struct Receiving {
+pub(super) struct ReceiverState {
     pub(super) usage: Usage,
     /// Whether it accepts more messages.
     pub(super) is_open: bool,
@@ -45,7 +45,7 @@ impl MailboxState {
         if is_new {
             self.receivers.insert(
                 receiver,
-                Receiving {
+                ReceiverState {
                     usage: Usage::default(),
                     is_open: true,
                     leased: BTreeSet::new(),
@@ -70,7 +70,12 @@ impl MailboxState {
     }
 
     /// Releases all leases of a receiver except those in `kept`.
-    pub(in crate::mailbox) fn release_others(&mut self, receiver: u64, kept: &[Lease], turn: &mut Turn<'_>) {
+    pub(in crate::mailbox) fn release_others(
+        &mut self,
+        receiver: u64,
+        kept: &[Lease],
+        ctx: &mut StepContext<'_>,
+    ) {
         let kept: BTreeSet<_> = kept.iter().map(|lease| lease.seq).collect();
         let leased = self
             .receivers
@@ -78,14 +83,14 @@ impl MailboxState {
             .into_iter()
             .flat_map(|receiving| receiving.leased.difference(&kept));
         for seq in leased.copied().collect::<Vec<_>>() {
-            self.side_of(seq).into_iter().for_each(|side| self.release(side, seq, turn));
+            self.side_of(seq).into_iter().for_each(|side| self.release(side, seq, ctx));
         }
     }
 
     /// Closes all receivers, and releases their leases.
-    pub(in crate::mailbox) fn release_all(&mut self, turn: &mut Turn<'_>) {
+    pub(in crate::mailbox) fn release_all(&mut self, ctx: &mut StepContext<'_>) {
         for receiver in self.receivers.keys().copied().collect::<Vec<_>>() {
-            self.release_others(receiver, &[], turn);
+            self.release_others(receiver, &[], ctx);
             self.close(receiver);
         }
     }
@@ -93,12 +98,12 @@ impl MailboxState {
     /// Leases up to `most` messages and counts an attempt for each. Returns `None` if the receiver is closed.
     pub(in crate::mailbox) fn lease(
         &mut self,
-        asked: ReceiveParams,
+        params: ReceiveParams,
         most: usize,
-        turn: &mut Turn<'_>,
+        ctx: &mut StepContext<'_>,
     ) -> Option<Vec<Lease>> {
-        let ReceiveParams { receiver, side, prefetch, lease_ms } = asked;
-        self.run_timers(turn);
+        let ReceiveParams { receiver, side, prefetch, lease_ms } = params;
+        self.run_timers(ctx);
         let (mut leases, mut round_bytes) = (Vec::new(), 0);
         loop {
             let next = self.queue(side).first_ready().map(|seq| {
@@ -116,18 +121,18 @@ impl MailboxState {
             receiving.usage.add(bytes);
             receiving.leased.insert(seq);
             let holder = Holder { receiver, token: rand::random(), lease_ms };
-            self.queue_mut(side).enter(seq, Phase::Leased(holder), Some(turn.now + lease_ms));
-            self.change(side, seq, turn, |entry| {
+            self.queue_mut(side).enter(seq, Phase::Leased(holder), Some(ctx.now + lease_ms));
+            self.change(side, seq, ctx, |entry| {
                 (entry.attempts, entry.due) = (entry.attempts.saturating_add(1), 0)
             });
             leases.push(Lease { seq, token: holder.token });
             round_bytes += bytes;
-            turn.counts.delivered += 1;
+            ctx.counts.delivered += 1;
         }
     }
 
     /// Settles or renews a lease. Returns whether it was still valid; otherwise nothing changes.
-    pub(in crate::mailbox) fn settle(&mut self, settlement: &Settlement, turn: &mut Turn<'_>) -> bool {
+    pub(in crate::mailbox) fn settle(&mut self, settlement: &Settlement, ctx: &mut StepContext<'_>) -> bool {
         let Lease { seq, token } = settlement.lease;
         let Some(side) = self.side_of(seq) else { return false };
         let Phase::Leased(holder) = self.queue(side).items[seq].phase else { return false };
@@ -136,61 +141,62 @@ impl MailboxState {
         }
         match (&settlement.ending, side) {
             (Ending::Ack, _) => {
-                self.finish(side, seq, turn);
-                self.dead_letter_stuck(turn);
+                self.finish(side, seq, ctx);
+                self.dead_letter_stuck(ctx);
                 self.acked.total += 1;
-                turn.counts.acked += 1;
+                ctx.counts.acked += 1;
             }
-            (Ending::Release, _) => self.release(side, seq, turn),
-            // A dead letter has nowhere else to go.
+            (Ending::Release, _) => self.release(side, seq, ctx),
+            // Rejecting a dead letter counts as a failure, because there is no further queue to move it to.
             (Ending::Fail(why), _) | (Ending::Reject(why), Side::Dead) => {
-                self.fail(side, seq, Some(why), turn)
+                self.fail(side, seq, Some(why), ctx)
             }
-            (Ending::Reject(why), Side::Live) => self.kill(seq, DeadReason::Rejected, why, turn),
+            (Ending::Reject(why), Side::Live) => self.dead_letter(seq, DeadReason::Rejected, why, ctx),
             (Ending::Renew, _) => {
-                self.queue_mut(side).enter(seq, Phase::Leased(holder), Some(turn.now + holder.lease_ms))
+                self.queue_mut(side).enter(seq, Phase::Leased(holder), Some(ctx.now + holder.lease_ms))
             }
         }
         true
     }
 
-    fn release(&mut self, side: Side, seq: Seq, turn: &mut Turn<'_>) {
-        self.change(side, seq, turn, |entry| {
+    fn release(&mut self, side: Side, seq: Seq, ctx: &mut StepContext<'_>) {
+        self.change(side, seq, ctx, |entry| {
             entry.attempts -= 1;
-            // An attempt without a due date counts as lost when the mailbox is loaded.
+            // Set a past due time, because an attempt without a due time counts as lost when the mailbox is
+            // loaded.
             entry.due = u64::from(entry.attempts > 0);
         });
-        self.schedule(side, seq, turn);
+        self.schedule(side, seq, ctx);
     }
 
     /// Handles an expired lease. Any of the receiver's messages may have crashed it, so each is redelivered
     /// alone. Only an attempt in which a message was alone can be its last.
-    pub(super) fn lose_lease(&mut self, side: Side, seq: Seq, holder: Holder, turn: &mut Turn<'_>) {
+    pub(super) fn lose_lease(&mut self, side: Side, seq: Seq, holder: Holder, ctx: &mut StepContext<'_>) {
         let is_one_of_several =
             self.receivers.get(&holder.receiver).is_some_and(|receiving| receiving.has_several);
         if is_one_of_several
             && side == Side::Live
-            && self.live.items[seq].entry.attempts >= turn.limits.attempts
+            && self.live.items[seq].entry.attempts >= ctx.limits.attempts
         {
-            turn.counts.failed += 1;
-            self.change(side, seq, turn, |entry| entry.alone = true);
-            return self.release(side, seq, turn);
+            ctx.counts.failed += 1;
+            self.change(side, seq, ctx, |entry| entry.alone = true);
+            return self.release(side, seq, ctx);
         }
-        self.fail(side, seq, None, turn);
+        self.fail(side, seq, None, ctx);
     }
 
     /// Counts an attempt as failed, with the receiver's reason if it gave one.
-    fn fail(&mut self, side: Side, seq: Seq, why: Option<&str>, turn: &mut Turn<'_>) {
-        turn.counts.failed += 1;
+    fn fail(&mut self, side: Side, seq: Seq, why: Option<&str>, ctx: &mut StepContext<'_>) {
+        ctx.counts.failed += 1;
         let attempts = self.queue(side).items[seq].entry.attempts;
-        if side == Side::Live && attempts >= turn.limits.attempts {
-            return self.kill(seq, DeadReason::Attempts, why.unwrap_or("the lease ran out"), turn);
+        if side == Side::Live && attempts >= ctx.limits.attempts {
+            return self.dead_letter(seq, DeadReason::Attempts, why.unwrap_or("the lease ran out"), ctx);
         }
-        let due = turn.now + turn.limits.pause_ms(attempts, seq.at.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 16);
-        self.change(side, seq, turn, |entry| {
+        let due = ctx.now + ctx.limits.backoff_ms(attempts, seq.at.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 16);
+        self.change(side, seq, ctx, |entry| {
             (entry.due, entry.alone) = (due, why.is_none() && side == Side::Live)
         });
-        self.schedule(side, seq, turn);
+        self.schedule(side, seq, ctx);
     }
 
     /// Returns the credit to the receiver that holds the message, if any. The caller moves the message to its

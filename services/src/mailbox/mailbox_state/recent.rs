@@ -29,7 +29,7 @@ pub(super) struct Id {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct IdHash([u64; 2]);
 
-/// Gives the set the first half of an [`IdHash`].
+/// A pass-through hasher that returns the first half of an [`IdHash`].
 #[derive(Default)]
 struct AlreadyHashed(u64);
 
@@ -44,7 +44,7 @@ impl RecentIds {
         Id { hash, until: entry.at.saturating_add(millis(limits.deduplication)) }
     }
 
-    /// Whether the id is recent, and another recent message has it.
+    /// Whether the id is within its deduplication window and belongs to an earlier message.
     pub(super) fn has_id(&self, id: Id, now: u64) -> bool {
         id.until > now && self.hashes.contains(&id.hash)
     }

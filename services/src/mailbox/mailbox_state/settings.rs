@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::mailbox::{
     Change, Row, Settings,
     entry::{seal, unseal},
-    mailbox_state::{MailboxState, SETTINGS, Turn, damage::LOST_SETTINGS},
+    mailbox_state::{MailboxState, SETTINGS, StepContext, damage::LOST_SETTINGS},
 };
 
 /// The fields of [`Settings`], and their [`Origin`].
@@ -29,25 +29,25 @@ pub(in crate::mailbox) struct Origin {
 }
 
 impl MailboxState {
-    pub(in crate::mailbox) fn configure(&mut self, settings: Settings, turn: &mut Turn<'_>) {
-        let set_at = turn.now.max(self.origin.set_at.saturating_add(1));
-        self.store_settings(settings, Origin { set_at, is_lost: false }, turn);
+    pub(in crate::mailbox) fn configure(&mut self, settings: Settings, ctx: &mut StepContext<'_>) {
+        let set_at = ctx.now.max(self.origin.set_at.saturating_add(1));
+        self.store_settings(settings, Origin { set_at, is_lost: false }, ctx);
     }
 
     /// Loads the settings from the store.
-    pub(super) fn restore_settings(&mut self, row: &Row, turn: &mut Turn<'_>) {
-        let (settings, origin, is_sound) = self.read_settings(row, turn);
-        if is_sound {
+    pub(super) fn restore_settings(&mut self, row: &Row, ctx: &mut StepContext<'_>) {
+        let (settings, origin, is_intact) = self.read_settings(row, ctx);
+        if is_intact {
             (self.settings, self.origin) = (settings, origin);
         } else {
-            self.store_settings(settings, origin, turn);
+            self.store_settings(settings, origin, ctx);
         }
     }
 
     /// Adopts settings from another instance, unless the local settings are newer. Returns whether it adopted
     /// them.
-    pub(super) fn merge_settings(&mut self, row: &Row, turn: &mut Turn<'_>) -> bool {
-        let (settings, origin, _) = self.read_settings(row, turn);
+    pub(super) fn merge_settings(&mut self, row: &Row, ctx: &mut StepContext<'_>) -> bool {
+        let (settings, origin, _) = self.read_settings(row, ctx);
         let has_own = self.settings != Settings::default();
         if has_own && settings != self.settings {
             let mailbox = &*self.name;
@@ -55,31 +55,31 @@ impl MailboxState {
         }
         let is_taken = !has_own || origin.set_at > self.origin.set_at;
         if is_taken {
-            self.store_settings(settings, origin, turn);
+            self.store_settings(settings, origin, ctx);
         }
         is_taken
     }
 
     /// Drops the placeholder for damaged settings, so that an import can restore them.
-    pub(in crate::mailbox) fn drop_lost_settings(&mut self, turn: &mut Turn<'_>) {
+    pub(in crate::mailbox) fn drop_lost_settings(&mut self, ctx: &mut StepContext<'_>) {
         if self.origin.is_lost {
-            self.store_settings(Settings::default(), Origin::default(), turn);
+            self.store_settings(Settings::default(), Origin::default(), ctx);
         }
     }
 
     /// Decodes the settings, and also returns whether the row is intact.
-    fn read_settings(&mut self, row: &Row, turn: &mut Turn<'_>) -> (Settings, Origin, bool) {
+    fn read_settings(&mut self, row: &Row, ctx: &mut StepContext<'_>) -> (Settings, Origin, bool) {
         match unseal(&row.entry) {
             Ok(SettingsRow { receivers, senders, topics, set_at, is_lost }) => {
                 (Settings { receivers, senders, topics }, Origin { set_at, is_lost }, true)
             }
             Err(_damaged) => {
-                (self.settings_after_damage(turn), Origin { set_at: turn.now, is_lost: true }, false)
+                (self.settings_after_damage(ctx), Origin { set_at: ctx.now, is_lost: true }, false)
             }
         }
     }
 
-    fn store_settings(&mut self, settings: Settings, origin: Origin, turn: &mut Turn<'_>) {
+    fn store_settings(&mut self, settings: Settings, origin: Origin, ctx: &mut StepContext<'_>) {
         let (Settings { receivers, senders, topics }, Origin { set_at, is_lost }) =
             (settings.clone(), origin);
         let entry = seal(&SettingsRow { receivers, senders, topics, set_at, is_lost });
@@ -87,10 +87,10 @@ impl MailboxState {
         self.write(
             SETTINGS,
             if is_default { Change::Delete } else { Change::Set { entry, body: None } },
-            turn,
+            ctx,
         );
         if self.origin.is_lost && !is_lost && self.side_of(LOST_SETTINGS).is_some() {
-            self.delete_rows(&[LOST_SETTINGS], turn);
+            self.delete_rows(&[LOST_SETTINGS], ctx);
         }
         (self.settings, self.origin) = (settings, origin);
     }

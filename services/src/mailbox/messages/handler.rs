@@ -28,7 +28,7 @@ const BATCH_BYTES_MAX: usize = 1000 << 10;
 /// Maximum size of one message as JSON, so that it fits into a reply. Delivery of a larger message fails.
 const FETCHED_BYTES_MAX: usize = 4090 << 10;
 /// How long before its deadline a fetch stops waiting, capped at a quarter of the call's timeout.
-const ANSWER_TIME: Duration = Duration::from_secs(1);
+const REPLY_MARGIN: Duration = Duration::from_secs(1);
 
 struct Handler {
     gateways: Gateways,
@@ -95,14 +95,15 @@ impl Messages for Handler {
         let time = |ms: u32| Duration::from_millis(ms.into());
         let request =
             lease_ms.map(time).into_iter().fold(Receive::of(&mailbox).prefetch(max), Receive::lease);
-        let left =
-            cx.remaining().map_or(Duration::MAX, |left| left.saturating_sub((left / 4).min(ANSWER_TIME)));
+        let remaining_time = cx.remaining().map_or(Duration::MAX, |remaining_time| {
+            remaining_time.saturating_sub((remaining_time / 4).min(REPLY_MARGIN))
+        });
         let batch = tokio::select! {
             biased;
-            batch = Box::pin(client.lease(request, time(wait_ms.unwrap_or(0)).min(left))) => batch?,
+            batch = Box::pin(client.lease(request, time(wait_ms.unwrap_or(0)).min(remaining_time))) => batch?,
             () = cx.draining() => Vec::new(),
         };
-        Ok(hand_out(cx, &mailbox, batch))
+        Ok(build_reply(cx, &mailbox, batch))
     }
 
     async fn extend(&self, cx: &Context, lease: String) -> Result<(), MessagesError> {
@@ -127,27 +128,28 @@ impl Messages for Handler {
 }
 
 /// Returns the messages that fit in one reply and passes their leases to the caller. Releases the rest.
-fn hand_out(cx: &Context, mailbox: &str, batch: Vec<Delivery>) -> Vec<Fetched> {
-    let (node, mut answer, mut answer_bytes) = (cx.node_ref(), Vec::new(), 0);
+fn build_reply(cx: &Context, mailbox: &str, batch: Vec<Delivery>) -> Vec<Fetched> {
+    let (node, mut reply, mut reply_bytes) = (cx.node_ref(), Vec::new(), 0);
     for mut delivery in batch {
         let mut fetched = fetched(mailbox, &delivery);
         let bytes = serde_json::to_vec(&fetched).map_or(usize::MAX, |json| json.len());
         if bytes > FETCHED_BYTES_MAX {
-            delivery
-                .end_later(Ending::fail("it is too large for mailbox.Messages; use `qmesh mailbox receive`"));
+            delivery.settle_later(Ending::fail(
+                "it is too large for mailbox.Messages; use `qmesh mailbox receive`",
+            ));
             continue;
         }
-        answer_bytes += bytes;
-        if answer_bytes > BATCH_BYTES_MAX && !answer.is_empty() {
+        reply_bytes += bytes;
+        if reply_bytes > BATCH_BYTES_MAX && !reply.is_empty() {
             break;
         }
         if let Some(span) = trace::begin_receiving(&node, OperationType::Receive, "fetch", &delivery) {
             fetched.traceparent = traceparent(&span.as_parent());
         }
-        delivery.hand_on();
-        answer.push(fetched);
+        delivery.detach();
+        reply.push(fetched);
     }
-    answer
+    reply
 }
 
 fn traceparent(parent: &TraceParent) -> Option<String> {

@@ -11,16 +11,17 @@ use super::{
 };
 use crate::store::Seq;
 
-/// The bytes of a block before its rows: the number of the commit that wrote it.
+/// The size of a block's prefix, which is the number of the commit that wrote the block.
 pub(super) const COMMIT_BYTES: usize = 8;
-/// The bytes of a row before its entry: `at`, `origin`, and the lengths and checksums of entry and body.
+/// The size of a row's head, which precedes its entry: `at`, `origin`, and the lengths and checksums of entry
+/// and body.
 pub(super) const HEAD_BYTES: usize = 28;
-/// Before format 4, a head ends before the checksums.
+/// The size of a row's head before format 4, which had no checksums.
 const EARLIER_HEAD_BYTES: usize = 20;
 
 /// A row in a block.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Packed<'a> {
+pub(super) struct PackedRow<'a> {
     pub(super) seq: Seq,
     pub(super) entry: &'a [u8],
     /// Whether the body begins with pieces in the table of bodies.
@@ -32,7 +33,7 @@ pub(super) struct Packed<'a> {
     pub(super) body_sum: u32,
 }
 
-impl<'a> Packed<'a> {
+impl<'a> PackedRow<'a> {
     pub(super) const fn bytes(&self) -> usize {
         HEAD_BYTES + self.entry.len() + self.tail.len()
     }
@@ -67,19 +68,19 @@ impl<'a> Packed<'a> {
 }
 
 /// The rows of a block, in order.
-pub(super) fn rows(block: &[u8]) -> io::Result<Vec<Packed<'_>>> {
+pub(super) fn rows(block: &[u8]) -> io::Result<Vec<PackedRow<'_>>> {
     unpack(block.get(COMMIT_BYTES..).unwrap_or_default(), HEAD_BYTES)
 }
 
 /// The rows of a block of format 2 or 3. They have no checksums.
-pub(super) fn earlier_rows(block: &[u8]) -> io::Result<Vec<Packed<'_>>> {
+pub(super) fn earlier_rows(block: &[u8]) -> io::Result<Vec<PackedRow<'_>>> {
     unpack(block, EARLIER_HEAD_BYTES)
 }
 
-fn unpack(mut bytes: &[u8], head_bytes: usize) -> io::Result<Vec<Packed<'_>>> {
+fn unpack(mut bytes: &[u8], head_bytes: usize) -> io::Result<Vec<PackedRow<'_>>> {
     let mut rows = Vec::new();
     while !bytes.is_empty() {
-        let row = bytes.split_off(..head_bytes).and_then(|head| Packed::take(head, &mut bytes));
+        let row = bytes.split_off(..head_bytes).and_then(|head| PackedRow::take(head, &mut bytes));
         rows.push(row.ok_or_else(|| damage("a block of rows cannot be read"))?);
     }
     Ok(rows)
@@ -91,10 +92,10 @@ fn unpack(mut bytes: &[u8], head_bytes: usize) -> io::Result<Vec<Packed<'_>>> {
 /// If writing and reading disagree.
 #[cfg(any(test, feature = "__fuzzing"))]
 pub fn services_block(bytes: &[u8]) {
-    let written = |rows: &[Packed<'_>]| {
+    let written = |rows: &[PackedRow<'_>]| {
         let mut block = vec![0; COMMIT_BYTES];
         rows.iter().for_each(|row| row.put(&mut block));
-        assert_eq!(block.len() - COMMIT_BYTES, rows.iter().map(Packed::bytes).sum::<usize>());
+        assert_eq!(block.len() - COMMIT_BYTES, rows.iter().map(PackedRow::bytes).sum::<usize>());
         block
     };
     if let Ok(rows) = rows(bytes) {
@@ -105,7 +106,7 @@ pub fn services_block(bytes: &[u8]) {
     }
     let (seq, (entry, tail)) = (Seq { at: 1, origin: 2 }, bytes.split_at(bytes.len() / 3));
     let both =
-        [true, false].map(|has_pieces| Packed { seq, entry, has_pieces, tail, entry_sum: 3, body_sum: 4 });
+        [true, false].map(|has_pieces| PackedRow { seq, entry, has_pieces, tail, entry_sum: 3, body_sum: 4 });
     let block = written(&both);
     assert_eq!(rows(&block).ok(), Some(both.to_vec()));
     assert!(rows(&block[..block.len() - 1]).is_err());

@@ -7,7 +7,7 @@
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{
-    block::Packed,
+    block::PackedRow,
     numbers::{length_bytes, low_half},
 };
 use crate::store::Seq;
@@ -28,7 +28,7 @@ impl Seed {
     }
 
     /// A row's contribution to the digest.
-    pub(super) fn row(self, row: &Packed<'_>) -> u64 {
+    pub(super) fn row(self, row: &PackedRow<'_>) -> u64 {
         self.hash(row.seq, &row.head())
     }
 

@@ -5,10 +5,10 @@ use std::ops::Bound::{Excluded, Unbounded};
 use redb::{ReadableTable as _, Table, TableHandle as _, WriteTransaction};
 
 use super::{
-    block::{Packed, earlier_rows, rows},
+    block::{PackedRow, earlier_rows, rows},
     checksum::Seed,
     file::PAGE_BYTES,
-    memtable::Latest,
+    memtable::LatestChange,
     tables::{BLOCKS, BODIES, BlockKey, ENTRIES, PieceKey, blocks_from},
 };
 use crate::store::{SMALL_BODY_BYTES, Seq};
@@ -21,7 +21,7 @@ const BLOCK_BYTES: usize = (32 << 10) - PAGE_OVERHEAD;
 /// The numbers that each commit stores beside the rows.
 #[derive(Default)]
 pub(super) struct Totals {
-    /// Counts the commits.
+    /// The number of the latest commit.
     pub(super) commit: u64,
     pub(super) salt: u64,
     pub(super) digest: u64,
@@ -39,8 +39,8 @@ pub(super) struct Writer<'t> {
     /// The mailbox whose rows are written.
     mailbox: String,
     seed: Seed,
-    /// The next block, and its last row.
-    open: Vec<u8>,
+    /// The block being built, and its last row.
+    block: Vec<u8>,
     last: Seq,
 }
 
@@ -78,16 +78,16 @@ impl<'t> Writer<'t> {
     ) -> Result<Self, redb::Error> {
         let (blocks, bodies) = (transaction.open_table(BLOCKS)?, transaction.open_table(BODIES)?);
         let (mailbox, seed) = (String::new(), Seed::new(totals.salt, ""));
-        Ok(Self { blocks, bodies, totals, mailbox, seed, open: Vec::new(), last: Seq::default() })
+        Ok(Self { blocks, bodies, totals, mailbox, seed, block: Vec::new(), last: Seq::default() })
     }
 
     /// Applies the changes of one mailbox, which are sorted.
     pub(super) fn change<'a>(
         &mut self,
         mailbox: &str,
-        changes: impl Iterator<Item = (Seq, Latest<'a>)>,
+        changes: impl Iterator<Item = (Seq, LatestChange<'a>)>,
     ) -> Result<(), redb::Error> {
-        self.turn_to(mailbox)?;
+        self.switch_mailbox(mailbox)?;
         let mut changes = changes.peekable();
         while let Some((first, _)) = changes.peek() {
             let block = self.take_block(*first)?;
@@ -96,17 +96,17 @@ impl<'t> Writer<'t> {
             let mut old = old.into_iter().peekable();
             while let Some((seq, change)) = changes.next_if(|(seq, _)| end.is_none_or(|end| *seq <= end)) {
                 while let Some(row) = old.next_if(|row| row.seq < seq) {
-                    self.keep(row)?;
+                    self.append(row)?;
                 }
                 self.change_row(seq, old.next_if(|row| row.seq == seq), change)?;
             }
-            old.try_for_each(|row| self.keep(row))?;
+            old.try_for_each(|row| self.append(row))?;
             self.end_block()?;
         }
         Ok(())
     }
 
-    fn turn_to(&mut self, mailbox: &str) -> Result<(), redb::Error> {
+    fn switch_mailbox(&mut self, mailbox: &str) -> Result<(), redb::Error> {
         if mailbox != self.mailbox {
             self.end_block()?;
             mailbox.clone_into(&mut self.mailbox);
@@ -129,15 +129,15 @@ impl<'t> Writer<'t> {
     fn change_row(
         &mut self,
         seq: Seq,
-        old: Option<Packed<'_>>,
-        change: Latest<'_>,
+        old: Option<PackedRow<'_>>,
+        change: LatestChange<'_>,
     ) -> Result<(), redb::Error> {
         let seed = self.seed;
         if let Some(old) = &old {
             self.totals.remove(seed.row(old), 0);
         }
-        if let (Latest::Set { entry, body: None }, Some(old)) = (change, old) {
-            return self.add(Packed { entry, entry_sum: seed.sum(seq, entry), ..old });
+        if let (LatestChange::Set { entry, body: None }, Some(old)) = (change, old) {
+            return self.add(PackedRow { entry, entry_sum: seed.sum(seq, entry), ..old });
         }
         let mut number = 0;
         while old.is_some_and(|old| old.has_pieces)
@@ -146,7 +146,7 @@ impl<'t> Writer<'t> {
             self.totals.remove(seed.piece(seq, number, piece.value()), piece.value().len());
             number += 1;
         }
-        let Latest::Set { entry, body } = change else { return Ok(()) };
+        let LatestChange::Set { entry, body } = change else { return Ok(()) };
         let body = body.unwrap_or_default();
         let mut tail = body;
         for (number, piece) in (0..).zip(std::iter::from_fn(|| take_piece(&mut tail))) {
@@ -154,40 +154,41 @@ impl<'t> Writer<'t> {
             self.totals.add(seed.piece(seq, number, piece), piece.len());
         }
         let (entry_sum, body_sum) = (seed.sum(seq, entry), seed.sum(seq, body));
-        self.add(Packed { seq, entry, has_pieces: tail.len() < body.len(), tail, entry_sum, body_sum })
+        self.add(PackedRow { seq, entry, has_pieces: tail.len() < body.len(), tail, entry_sum, body_sum })
     }
 
     /// Writes a row that is not yet included in the digest.
-    fn add(&mut self, row: Packed<'_>) -> Result<(), redb::Error> {
+    fn add(&mut self, row: PackedRow<'_>) -> Result<(), redb::Error> {
         self.totals.add(self.seed.row(&row), 0);
-        self.keep(row)
+        self.append(row)
     }
 
-    fn keep(&mut self, row: Packed<'_>) -> Result<(), redb::Error> {
-        if self.open.len() + row.bytes() > BLOCK_BYTES {
+    fn append(&mut self, row: PackedRow<'_>) -> Result<(), redb::Error> {
+        if self.block.len() + row.bytes() > BLOCK_BYTES {
             self.end_block()?;
         }
-        if self.open.is_empty() {
-            self.open.extend(self.totals.commit.to_le_bytes());
+        if self.block.is_empty() {
+            self.block.extend(self.totals.commit.to_le_bytes());
         }
-        row.put(&mut self.open);
+        row.put(&mut self.block);
         self.last = row.seq;
         Ok(())
     }
 
     fn end_block(&mut self) -> Result<(), redb::Error> {
-        if !self.open.is_empty() {
-            self.blocks.insert((&*self.mailbox, self.last.at, self.last.origin), &self.open[..])?;
-            self.totals.add(self.seed.block(self.last), self.open.len());
-            self.totals.block_bytes += self.open.len() as u64;
-            self.open.clear();
+        if !self.block.is_empty() {
+            self.blocks.insert((&*self.mailbox, self.last.at, self.last.origin), &self.block[..])?;
+            self.totals.add(self.seed.block(self.last), self.block.len());
+            self.totals.block_bytes += self.block.len() as u64;
+            self.block.clear();
         }
         Ok(())
     }
 
     /// Packs the rows of an earlier format into new blocks. The pieces of their bodies stay where they are.
     pub(super) fn upgrade(&mut self, transaction: &WriteTransaction) -> Result<(), redb::Error> {
-        // No new block has a later key than the old block that was taken last.
+        // Resume after the old block that was taken last. No new block has a later key, so none is upgraded
+        // twice.
         let mut taken: Option<(String, u64, u32)> = None;
         loop {
             let after =
@@ -206,7 +207,8 @@ impl<'t> Writer<'t> {
             for found in entries.iter()? {
                 let (key, entry) = found?;
                 let ((mailbox, at, origin), entry) = (key.value(), entry.value());
-                let row = Packed { seq: Seq { at, origin }, entry, has_pieces: true, ..Packed::default() };
+                let row =
+                    PackedRow { seq: Seq { at, origin }, entry, has_pieces: true, ..PackedRow::default() };
                 self.upgrade_row(mailbox, row)?;
             }
             transaction.delete_table(entries)?;
@@ -214,8 +216,8 @@ impl<'t> Writer<'t> {
         self.end_block()
     }
 
-    fn upgrade_row(&mut self, mailbox: &str, row: Packed<'_>) -> Result<(), redb::Error> {
-        self.turn_to(mailbox)?;
+    fn upgrade_row(&mut self, mailbox: &str, row: PackedRow<'_>) -> Result<(), redb::Error> {
+        self.switch_mailbox(mailbox)?;
         let (seed, seq, mut body) = (self.seed, row.seq, Vec::new());
         if row.has_pieces {
             let key = |number| (mailbox, seq.at, seq.origin, number);
@@ -226,7 +228,7 @@ impl<'t> Writer<'t> {
             }
         }
         body.extend_from_slice(row.tail);
-        self.add(Packed { entry_sum: seed.sum(seq, row.entry), body_sum: seed.sum(seq, &body), ..row })
+        self.add(PackedRow { entry_sum: seed.sum(seq, row.entry), body_sum: seed.sum(seq, &body), ..row })
     }
 }
 

@@ -21,8 +21,9 @@ use rustix::{
 use super::file::PAGE_BYTES;
 
 /// Maximum bytes of pages buffered for direct writes. Beyond it, they are written early.
-const GATHERED_BYTES_MAX: usize = 8 << 20;
-/// Shorter runs of pages go through the cache, from where the sync writes them all at once.
+const BUFFERED_BYTES_MAX: usize = 8 << 20;
+/// Runs of adjacent pages that are shorter than this go through the page cache, and the sync writes them all
+/// at once.
 const RUN_BYTES_MIN: usize = 32 << 10;
 /// Maximum buffers that the OS accepts in one vectored write.
 const PIECES_MAX: usize = 1024;
@@ -44,7 +45,7 @@ impl Direct {
     pub(super) fn open(path: &Path, cached: File) -> Option<Self> {
         let flags = OFlags::DIRECT.bits().cast_signed();
         let direct = OpenOptions::new().write(true).custom_flags(flags).open(path).ok()?;
-        let buffer = Vec::with_capacity(GATHERED_BYTES_MAX + PAGE_BYTES);
+        let buffer = Vec::with_capacity(BUFFERED_BYTES_MAX + PAGE_BYTES);
         let mut this = Self { direct: Some(direct), cached, buffer, pieces: BTreeMap::new() };
         this.buffer.resize(this.start(), 0);
         Some(this)
@@ -60,7 +61,7 @@ impl Direct {
             self.flush()?;
         }
         let is_aligned = offset.is_multiple_of(PAGE_BYTES as u64) && data.len().is_multiple_of(PAGE_BYTES);
-        if !is_aligned || !(1..=GATHERED_BYTES_MAX).contains(&data.len()) {
+        if !is_aligned || !(1..=BUFFERED_BYTES_MAX).contains(&data.len()) {
             return self.cached.write_all_at(data, offset);
         }
         self.pieces.insert(offset, self.buffer.len()..self.buffer.len() + data.len());
@@ -84,7 +85,8 @@ impl Direct {
                 write_all(file, &mut Vec::from_iter(slices), run[0].0)
             };
             match self.direct.as_ref().filter(|_| pieces.len() == 1 || bytes >= RUN_BYTES_MIN).map(write_to) {
-                // Some file systems allow opening a file for direct I/O, but then reject this page size.
+                // Fall back to the page cache: some file systems allow opening a file for direct I/O, but
+                // then reject this page size.
                 Some(Err(refused)) if refused.kind() == io::ErrorKind::InvalidInput => {
                     write_to(&self.cached)?;
                     self.direct = None;
@@ -117,7 +119,8 @@ mod tests {
 
     #[test]
     fn the_file_has_the_last_write_of_each_byte() {
-        // The temporary directory may be in memory, without support for direct I/O.
+        // Use the directory of the test binary, because the temporary directory may be in memory, without
+        // support for direct I/O.
         let folder = std::env::current_exe().unwrap().parent().unwrap().to_owned();
         let file = tempfile::NamedTempFile::new_in(folder).unwrap();
         let mut model = vec![0; 24 << 20];
@@ -131,7 +134,7 @@ mod tests {
         (0..3000_u16)
             .rev()
             .for_each(|page| write(usize::from(page) * PAGE_BYTES, page.to_le_bytes().repeat(2048)));
-        write(PAGE_BYTES, vec![1; GATHERED_BYTES_MAX + PAGE_BYTES]);
+        write(PAGE_BYTES, vec![1; BUFFERED_BYTES_MAX + PAGE_BYTES]);
         let mut rng = StdRng::seed_from_u64(1);
         for _ in 0..300 {
             let unit = if rng.random_ratio(1, 5) { 1000 } else { PAGE_BYTES };

@@ -43,7 +43,7 @@ impl Disk {
     }
 
     #[cfg(target_os = "linux")]
-    fn writing_by(self, direct: Option<Direct>) -> Self {
+    fn with_direct_io(self, direct: Option<Direct>) -> Self {
         Self { direct: direct.map(|direct| Arc::new(Mutex::new(direct))), ..self }
     }
 
@@ -105,7 +105,7 @@ impl Disk {
         Ok(())
     }
 
-    /// After a failure, no further writes or syncs are attempted, even when redb is dropped.
+    /// Runs a write or sync. After a failure, no further ones are attempted, even when redb is dropped.
     fn change(&self, change: impl FnOnce() -> Result<(), BackendError>) -> Result<(), BackendError> {
         if self.has_failed.load(Relaxed) {
             return Err(io::Error::other("an earlier write or sync has failed").into());
@@ -146,7 +146,7 @@ pub(super) fn create<T>(
     let mut draft = path.as_os_str().to_owned();
     draft.push(".qmesh-partial");
     let (disk, file) = writable(draft.as_ref(), options().create(true).truncate(false).open(&draft)?)?;
-    // Another process may have created the file before this process acquired the lock.
+    // Check again: another process may have created the file before this process acquired the lock.
     let filled = path.try_exists().map_err(redb::Error::from).and_then(|exists| {
         if exists {
             return Ok(None);
@@ -180,11 +180,12 @@ fn writable(
     expect_lock(backend.try_lock_range(Unbounded, Unbounded))?;
     let disk = Disk::new(backend);
     #[cfg(target_os = "linux")]
-    let disk = disk.writing_by(Direct::open(path, file.try_clone()?));
+    let disk = disk.with_direct_io(Direct::open(path, file.try_clone()?));
     Ok((disk, file))
 }
 
-/// On a file system without locks, the operator must ensure that only one process uses the file.
+/// Checks that the lock was acquired. On a file system without locks this succeeds, and the operator must
+/// ensure that only one process uses the file.
 fn expect_lock(locked: Result<bool, BackendError>) -> Result<(), redb::Error> {
     match locked.map_err(io::Error::from) {
         Ok(false) => Err(redb::Error::DatabaseAlreadyOpen),
@@ -207,11 +208,11 @@ pub(super) fn free_bytes(_file: &File) -> io::Result<Option<u64>> {
 
 /// Whether an open file is still linked in a directory.
 #[cfg(unix)]
-pub(super) fn has_name(file: &File) -> io::Result<bool> {
+pub(super) fn is_linked(file: &File) -> io::Result<bool> {
     Ok(std::os::unix::fs::MetadataExt::nlink(&file.metadata()?) > 0)
 }
 
 #[cfg(not(unix))]
-pub(super) fn has_name(_file: &File) -> io::Result<bool> {
+pub(super) fn is_linked(_file: &File) -> io::Result<bool> {
     Ok(true)
 }

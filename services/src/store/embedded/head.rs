@@ -14,7 +14,7 @@ use crate::store::check_format;
 pub(super) const FORMAT: u32 = 4;
 /// The first bytes of the head. The format follows.
 const MAGIC: &[u8; 16] = b"qmesh mailboxes\n";
-/// The head fits in one sector, so it is written atomically.
+/// The size of the head. It fits in one sector, so the head is written atomically.
 const HEAD_BYTES: u64 = 56;
 
 /// The head of a file in the current format.
@@ -32,16 +32,17 @@ pub(super) struct Head {
 /// The last recorded lifecycle state of the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
-    /// Damaged pages may have new checksums already. A commit later than the head's has no journal yet.
+    /// Recovery is in progress. Damaged pages may already have new checksums, and a commit later than the
+    /// head's has no journal yet.
     Opening = 1,
     Open = 2,
-    /// The journal is empty.
+    /// The file was closed cleanly, so the journal is empty.
     Closed = 3,
 }
 
 /// The result of parsing the start of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Beginning {
+pub(super) enum ParsedHead {
     Present(Head),
     /// The head of an older format, which contains only the format number.
     Earlier(u32),
@@ -76,8 +77,8 @@ impl Head {
     }
 }
 
-impl Beginning {
-    /// Fails for a format that this version does not know.
+impl ParsedHead {
+    /// Reads the head. Fails for a format that this version does not know.
     pub(super) fn read(disk: &Disk) -> io::Result<Self> {
         if disk.len()? == 0 {
             return Ok(Self::Damaged("the file is empty"));

@@ -6,7 +6,7 @@ use super::{
     block,
     checksum::Seed,
     file::{Disk, JOURNAL},
-    head::{Beginning, State},
+    head::{ParsedHead, State},
     journal::Sectors,
     page::{self, Key},
     pages::PageSums,
@@ -15,7 +15,7 @@ use super::{
 };
 
 pub(super) struct Inspection {
-    pub(super) beginning: Beginning,
+    pub(super) parsed_head: ParsedHead,
     /// `None` if the tables have a format before 4.
     pub(super) salt: Option<u64>,
     /// The latest commit, or what is left of it.
@@ -31,9 +31,9 @@ pub(super) struct Inspection {
 
 impl Inspection {
     pub(super) fn of(disk: &Disk) -> io::Result<Self> {
-        let (beginning, sectors, mut sums) =
-            (Beginning::read(disk)?, Sectors::read(disk)?, PageSums::default());
-        let head = beginning.head();
+        let (parsed_head, sectors, mut sums) =
+            (ParsedHead::read(disk)?, Sectors::read(disk)?, PageSums::default());
+        let head = parsed_head.head();
         let synced = head.map_or(0, |head| head.commit).max(sectors.latest_commit());
         let mut snapshot = latest_snapshot(disk, synced, &mut sums)?;
         let salt =
@@ -51,24 +51,24 @@ impl Inspection {
             _ => Replay::default(),
         };
         let mut problems = Vec::new();
-        match beginning {
-            Beginning::Damaged(why) => problems.push(why.to_owned()),
-            Beginning::Earlier(_) if salt.is_some() => problems.push("the head is out of date".to_owned()),
-            Beginning::Earlier(_) | Beginning::Present(_) => {}
+        match parsed_head {
+            ParsedHead::Damaged(why) => problems.push(why.to_owned()),
+            ParsedHead::Earlier(_) if salt.is_some() => problems.push("the head is out of date".to_owned()),
+            ParsedHead::Earlier(_) | ParsedHead::Present(_) => {}
         }
-        if salt.is_none() && snapshot.commit().is_none() && beginning.format().is_none() {
-            // The format of its blocks is unknown.
+        if salt.is_none() && snapshot.commit().is_none() && parsed_head.format().is_none() {
+            // Discard the snapshot, because the format of its blocks is unknown.
             snapshot = Snapshot::default();
         }
         let (is_whole, has_damaged_sectors) = (tables.is_none(), sectors.has_damage());
         problems.extend(tables);
         problems.extend(replay.has_loss.then(|| "records of the journal are lost".to_owned()));
-        Ok(Self { beginning, salt, snapshot, is_whole, sums, replay, has_damaged_sectors, problems })
+        Ok(Self { parsed_head, salt, snapshot, is_whole, sums, replay, has_damaged_sectors, problems })
     }
 
     /// Whether every row's checksums must be verified to show that its entry and body are intact.
     pub(super) fn may_have_damaged_rows(&self) -> bool {
-        let was_opening = self.beginning.head().is_some_and(|head| head.state == State::Opening);
+        let was_opening = self.parsed_head.head().is_some_and(|head| head.state == State::Opening);
         was_opening || !self.snapshot.is_sound() || self.replay.damage.iter().any(|damage| damage.is_any())
     }
 }

@@ -31,7 +31,7 @@ const CAPACITY: usize = ((4 << 20) / PAGE_BYTES - 1) * PAGE_DATA_BYTES;
 /// The fill byte of unused sectors. Lost sectors tend to read as `00` or `ff`.
 const BLANK: u8 = 0xa5;
 
-/// The journal of one epoch.
+/// The journal of one epoch, which is the time between two table commits.
 pub(super) struct Journal {
     disk: Disk,
     epoch: Epoch,
@@ -56,7 +56,7 @@ pub(super) struct Sectors {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Sector {
     Blank,
-    Sound(Trailer),
+    Intact(Trailer),
     Damaged,
 }
 
@@ -162,10 +162,11 @@ impl Sectors {
                 return Sector::Blank;
             }
             let is_in_place = |trailer: &Trailer| trailer.end.div_ceil(DATA_BYTES) == index + 1;
-            let is_sound = || u32_at(sector, CHECKSUM_AT) == Some(low_half(xxh3_64(&sector[..CHECKSUM_AT])));
+            let has_valid_checksum =
+                || u32_at(sector, CHECKSUM_AT) == Some(low_half(xxh3_64(&sector[..CHECKSUM_AT])));
             Trailer::of(sector)
-                .filter(|it| is_in_place(it) && is_sound())
-                .map_or(Sector::Damaged, Sector::Sound)
+                .filter(|it| is_in_place(it) && has_valid_checksum())
+                .map_or(Sector::Damaged, Sector::Intact)
         };
         let states = bytes.chunks(SECTOR_BYTES).enumerate().map(state).collect();
         Ok(Self { bytes, states })
@@ -214,9 +215,9 @@ impl Sectors {
         let mut written = 0;
         for state in &self.states {
             match state {
-                Sector::Sound(trailer) if trailer.commit == commit => written = trailer.end,
+                Sector::Intact(trailer) if trailer.commit == commit => written = trailer.end,
                 Sector::Damaged => written += DATA_BYTES,
-                Sector::Sound(_) | Sector::Blank => break,
+                Sector::Intact(_) | Sector::Blank => break,
             }
             if !written.is_multiple_of(DATA_BYTES) {
                 break;
@@ -228,6 +229,6 @@ impl Sectors {
     fn trailers(&self) -> impl Iterator<Item = Trailer> {
         self.states
             .iter()
-            .filter_map(|state| if let Sector::Sound(trailer) = state { Some(*trailer) } else { None })
+            .filter_map(|state| if let Sector::Intact(trailer) = state { Some(*trailer) } else { None })
     }
 }

@@ -9,25 +9,26 @@ use crate::{
     store::{Change, RowKey, SMALL_BODY_BYTES, Seq},
 };
 
-/// How much memory is kept from one commit to the next.
+/// The buffer capacity that is retained from one commit to the next.
 const KEPT_BYTES: usize = 8 << 20;
 
 #[derive(Default)]
 pub(super) struct Memtable {
-    /// Copies of entries and bodies: the bytes of a change may be a small part of a large buffer.
+    /// Copies of entries and bodies. Copying avoids pinning a large buffer of which a change is only a small
+    /// part.
     bytes: Vec<u8>,
     /// `None` is a deleted row.
-    mailboxes: BTreeMap<Arc<str>, Sorted<Seq, Option<Places>>>,
+    mailboxes: BTreeMap<Arc<str>, Sorted<Seq, Option<RowLocation>>>,
 }
 
 /// The locations of a row's parts.
-struct Places {
+struct RowLocation {
     entry: Range<usize>,
-    body: Option<BodyPlace>,
+    body: Option<BodyLocation>,
 }
 
 #[derive(Clone)]
-enum BodyPlace {
+enum BodyLocation {
     Copied(Range<usize>),
     /// A large body from a batch that goes directly to the tables.
     Shared(Bytes),
@@ -35,7 +36,7 @@ enum BodyPlace {
 
 /// The last change of a row.
 #[derive(Clone, Copy)]
-pub(super) enum Latest<'a> {
+pub(super) enum LatestChange<'a> {
     /// If there is no body, the row keeps the body stored in the tables.
     Set {
         entry: &'a [u8],
@@ -64,27 +65,27 @@ impl Memtable {
                 };
                 let body = match body {
                     Some(body) if !is_kept && body.len() > SMALL_BODY_BYTES => {
-                        Some(BodyPlace::Shared(body.clone()))
+                        Some(BodyLocation::Shared(body.clone()))
                     }
-                    Some(body) => Some(BodyPlace::Copied(keep(body))),
+                    Some(body) => Some(BodyLocation::Copied(keep(body))),
                     None => rows.get(*seq).and_then(|known| match known {
                         Some(known) => known.body.clone(),
-                        None => Some(BodyPlace::Copied(0..0)),
+                        None => Some(BodyLocation::Copied(0..0)),
                     }),
                 };
-                rows.insert(*seq, Some(Places { entry: keep(entry), body }));
+                rows.insert(*seq, Some(RowLocation { entry: keep(entry), body }));
             }
         }
     }
 
-    pub(super) fn get(&self, key: &RowKey) -> Option<Latest<'_>> {
+    pub(super) fn get(&self, key: &RowKey) -> Option<LatestChange<'_>> {
         Some(self.latest(self.mailboxes.get(&key.mailbox)?.get(key.seq)?.as_ref()))
     }
 
     /// The changed rows of each mailbox, in order.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&str, impl Iterator<Item = (Seq, Latest<'_>)>)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&str, impl Iterator<Item = (Seq, LatestChange<'_>)>)> {
         self.mailboxes.iter().map(|(mailbox, rows)| {
-            (&**mailbox, rows.iter().map(|(seq, places)| (seq, self.latest(places.as_ref()))))
+            (&**mailbox, rows.iter().map(|(seq, location)| (seq, self.latest(location.as_ref()))))
         })
     }
 
@@ -94,12 +95,12 @@ impl Memtable {
         self.bytes.shrink_to(KEPT_BYTES);
     }
 
-    fn latest<'a>(&'a self, places: Option<&'a Places>) -> Latest<'a> {
-        places.map_or(Latest::Deleted, |Places { entry, body }| Latest::Set {
+    fn latest<'a>(&'a self, location: Option<&'a RowLocation>) -> LatestChange<'a> {
+        location.map_or(LatestChange::Deleted, |RowLocation { entry, body }| LatestChange::Set {
             entry: &self.bytes[entry.clone()],
             body: body.as_ref().map(|body| match body {
-                BodyPlace::Copied(range) => &self.bytes[range.clone()],
-                BodyPlace::Shared(body) => body,
+                BodyLocation::Copied(range) => &self.bytes[range.clone()],
+                BodyLocation::Shared(body) => body,
             }),
         })
     }

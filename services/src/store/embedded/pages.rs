@@ -59,7 +59,8 @@ impl StorageBackend for Pages {
 // === impl PageSums ===
 
 impl PageSums {
-    /// `offset` must be page-aligned. Only redb's header is shorter than a page, and it has no checksum.
+    /// Records the checksums of these pages. `offset` must be page-aligned. Only redb's header is shorter
+    /// than a page, and it has no checksum.
     pub(super) fn note(&mut self, offset: u64, data: &[u8]) {
         let (first, pages) = (index(offset), data.chunks(PAGE_BYTES));
         self.0.resize(self.0.len().max(first + pages.len()), 0);

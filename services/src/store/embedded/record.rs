@@ -1,8 +1,8 @@
 //! A record of the journal: one batch. Pure.
 //!
-//! The keys, lengths and checksums of all changes come first, under one checksum. The entries and bodies
-//! follow, each with its own checksum. Damage to an entry or body therefore does not affect the rest of the
-//! batch.
+//! The *heads* (keys, lengths and checksums) of all changes come first, under one checksum. The entries and
+//! bodies follow, each with its own checksum. Damage to an entry or body therefore does not affect the rest
+//! of the batch.
 
 use std::{io, sync::Arc};
 
@@ -11,14 +11,15 @@ use serde::Deserialize;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{
-    block::{HEAD_BYTES, Packed},
+    block::{HEAD_BYTES, PackedRow},
     checksum::Seed,
     file::damage,
     numbers::{length_at, length_bytes, low_half, u32_at, u64_at},
 };
 use crate::store::{Change, RowKey, Seq, encoding::decode};
 
-/// The length of the heads, its checksum, and their checksum.
+/// The size of a record's prefix: the length of the heads, the checksum of that length, and the checksum of
+/// the heads.
 const PREFIX_BYTES: usize = 16;
 /// The kinds of changes.
 const DELETE: u8 = 0;
@@ -75,8 +76,9 @@ impl Epoch {
                 bytes.push(kind);
                 bytes.extend(length_bytes(mailbox.len()));
                 bytes.extend_from_slice(mailbox.as_bytes());
-                bytes
-                    .extend(Packed { seq: *seq, entry, has_pieces: false, tail, entry_sum, body_sum }.head());
+                bytes.extend(
+                    PackedRow { seq: *seq, entry, has_pieces: false, tail, entry_sum, body_sum }.head(),
+                );
             }
         }
         let (prefix, heads) = bytes[start..].split_at_mut(PREFIX_BYTES);
@@ -102,7 +104,7 @@ impl Epoch {
         while let Some(kind) = heads.split_off_first() {
             let length = length_at(heads.split_off(..4)?, 0)?;
             let mailbox = str::from_utf8(heads.split_off(..length)?).ok()?;
-            changes.push((*kind, mailbox, Packed::take(heads.split_off(..HEAD_BYTES)?, &mut rest)?));
+            changes.push((*kind, mailbox, PackedRow::take(heads.split_off(..HEAD_BYTES)?, &mut rest)?));
         }
         for (kind, mailbox, row) in changes {
             let seed = Seed::new(self.salt, mailbox);

@@ -7,14 +7,14 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::{
-    file::{Disk, damage, free_bytes, has_name},
+    file::{Disk, damage, free_bytes, is_linked},
     head::{Head, State},
     inspection::Inspection,
     journal::Journal,
-    memtable::{Latest, Memtable},
+    memtable::{LatestChange, Memtable},
     pages::{PageSums, Pages},
     record::Epoch,
-    scan::{Found, scan},
+    scan::{FoundRow, scan},
     tables::{Reader, Tables},
 };
 use crate::{
@@ -36,7 +36,7 @@ pub(super) struct Rows {
     /// Whether the last batch was empty.
     is_idle: bool,
     /// When the file was last confirmed to be linked. `None` if it was deleted.
-    named_at: Option<Instant>,
+    linked_at: Option<Instant>,
 }
 
 impl Rows {
@@ -53,12 +53,13 @@ impl Rows {
             return Err(damage(inspection.problems.join(", and ")).into());
         }
         let damaged = damaged_rows(&disk, &inspection)?;
-        let Inspection { beginning, snapshot, sums, mut replay, has_damaged_sectors, .. } = inspection;
+        let Inspection { parsed_head, snapshot, sums, mut replay, has_damaged_sectors, .. } = inspection;
         replay.changes.extend(damaged);
-        let mut head = beginning.head().unwrap_or_else(Head::new);
+        let mut head = parsed_head.head().unwrap_or_else(Head::new);
         if head.state != State::Opening {
             (head.state, head.commit) = (State::Opening, snapshot.commit().unwrap_or(0));
-            // After a kill, the commit that the head is about to record may still be only in the page cache.
+            // Sync first: after a kill, the commit that the head is about to record may still be only in the
+            // page cache.
             disk.sync_data().map_err(io::Error::from)?;
         }
         head.write(&disk)?;
@@ -94,7 +95,7 @@ impl Rows {
             memtable: Memtable::default(),
             file: None,
             is_idle: false,
-            named_at: Some(Instant::now()),
+            linked_at: Some(Instant::now()),
         })
     }
 
@@ -115,7 +116,7 @@ impl Rows {
             self.journal.sync()?;
         }
         if was_idle && self.is_idle {
-            self.tidy()?;
+            self.compact()?;
         }
         let free_bytes = self.file.as_ref().map(free_bytes).transpose()?.flatten();
         let free_bytes = free_bytes.map(|free| free.saturating_sub(self.tables.rewrite_bytes()));
@@ -127,16 +128,16 @@ impl Rows {
     /// a second.
     fn is_deleted(&mut self) -> io::Result<bool> {
         if let Some(file) = &self.file
-            && self.named_at.is_some_and(|at| at.elapsed() >= Duration::from_secs(1))
+            && self.linked_at.is_some_and(|at| at.elapsed() >= Duration::from_secs(1))
         {
-            self.named_at = has_name(file)?.then(Instant::now);
-            if self.named_at.is_none() {
+            self.linked_at = is_linked(file)?.then(Instant::now);
+            if self.linked_at.is_none() {
                 tracing::error!(
                     "the mailbox file is deleted, so sends are refused; export the messages before the node stops"
                 );
             }
         }
-        Ok(self.named_at.is_none())
+        Ok(self.linked_at.is_none())
     }
 
     /// Returns the tables, after committing all pending changes.
@@ -172,7 +173,7 @@ impl Rows {
         };
         let read = |key| {
             let Some(change) = self.memtable.get(key) else { return stored(key) };
-            let Latest::Set { entry, body } = change else { return Ok(None) };
+            let LatestChange::Set { entry, body } = change else { return Ok(None) };
             let body = match body {
                 Some(body) => Bytes::copy_from_slice(body),
                 None => stored(key)?.map(|row| row.body).unwrap_or_default(),
@@ -183,7 +184,7 @@ impl Rows {
     }
 
     /// Returns the space of deleted messages to the file system.
-    fn tidy(&mut self) -> Result<(), redb::Error> {
+    fn compact(&mut self) -> Result<(), redb::Error> {
         let bytes = self.file.as_ref().map(File::metadata).transpose()?.map_or(0, |file| file.len());
         if bytes < COMPACT_BYTES_MIN { Ok(()) } else { self.tables()?.compact_if_drained() }
     }
@@ -194,7 +195,7 @@ impl Rows {
 fn damaged_rows(disk: &Disk, inspection: &Inspection) -> Result<Vec<(RowKey, Change)>, redb::Error> {
     let mut changes = Vec::new();
     if inspection.may_have_damaged_rows() {
-        scan(disk, inspection, &mut |Found { mailbox, row, damage, .. }| {
+        scan(disk, inspection, &mut |FoundRow { mailbox, row, damage, .. }| {
             if damage.is_any() {
                 let entry = if is_sound(&row) { Bytes::new() } else { row.entry };
                 changes.push((RowKey { mailbox, seq: row.seq }, Change::Set { entry, body: Some(row.body) }));

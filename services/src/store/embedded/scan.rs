@@ -14,47 +14,47 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    block::{self, HEAD_BYTES, Packed},
+    block::{self, HEAD_BYTES, PackedRow},
     checksum::Seed,
     file::{Disk, JOURNAL, PAGE_BYTES},
     inspection::Inspection,
     numbers::u64_at,
     page::{self, Key, Pair},
     record::{Damage, Replay},
-    snapshot::{Leaf, STRAY_PAGE_BYTES_MAX},
+    snapshot::{Leaf, ORPHAN_PAGE_BYTES_MAX},
 };
 use crate::store::{Change, Row, RowKey};
 
 /// A row as found in the file.
-pub(super) struct Found {
+pub(super) struct FoundRow {
     pub(super) mailbox: Arc<str>,
     pub(super) row: Row,
     pub(super) damage: Damage,
     /// Whether it is from a lost part of the tables. It may have been changed or deleted since.
-    pub(super) is_stray: bool,
+    pub(super) is_orphan: bool,
 }
 
-type Visit<'a> = dyn FnMut(Found) -> Result<(), redb::Error> + 'a;
+type Visit<'a> = dyn FnMut(FoundRow) -> Result<(), redb::Error> + 'a;
 
 struct Scan<'a> {
     disk: &'a Disk,
     salt: Option<u64>,
     /// Where the pieces of bodies are.
     pieces: BTreeMap<(RowKey, u8), Range<u64>>,
-    strays: Vec<Stray>,
-    /// In order.
+    orphans: Vec<Orphan>,
+    /// The key ranges whose leaves are lost, in order.
     gaps: Vec<Gap>,
 }
 
 /// Bytes that may hold rows, but that no intact page references.
-struct Stray {
+struct Orphan {
     commit: u64,
     /// `None` if the rows may belong to any mailbox.
     mailbox: Option<Arc<str>>,
     range: Range<u64>,
 }
 
-/// The rows between two sound leaves. `None` is the beginning or end of the table.
+/// The key range between two intact leaves. `None` is the beginning or end of the table.
 struct Gap {
     after: Option<RowKey>,
     before: Option<RowKey>,
@@ -67,11 +67,11 @@ pub(super) fn scan(disk: &Disk, inspection: &Inspection, visit: &mut Visit<'_>) 
     for ((key, change), damage) in replay.changes.iter().zip(&replay.damage) {
         changes.entry(key.clone()).or_default().push((change, *damage));
     }
-    let mut visit_changed = |found: Found| {
+    let mut visit_changed = |found: FoundRow| {
         let key = RowKey { mailbox: Arc::clone(&found.mailbox), seq: found.row.seq };
-        changed(&key, Some(found), changes.remove(&key).unwrap_or_default()).map_or(Ok(()), &mut *visit)
+        apply_changes(&key, Some(found), changes.remove(&key).unwrap_or_default()).map_or(Ok(()), &mut *visit)
     };
-    let mut scan = Scan { disk, salt: *salt, pieces: BTreeMap::new(), strays: Vec::new(), gaps: Vec::new() };
+    let mut scan = Scan { disk, salt: *salt, pieces: BTreeMap::new(), orphans: Vec::new(), gaps: Vec::new() };
     if !is_whole && salt.is_some() {
         scan.search()?;
     }
@@ -86,22 +86,26 @@ pub(super) fn scan(disk: &Disk, inspection: &Inspection, visit: &mut Visit<'_>) 
     scan.table(leaves, *is_whole, false, &mut visit_changed)?;
     scan.table(snapshot.leaves("entries"), *is_whole, true, &mut visit_changed)?;
     scan.fill_gaps(replay, &mut visit_changed)?;
-    changes.into_iter().filter_map(|(key, changes)| changed(&key, None, changes)).try_for_each(visit)
+    changes.into_iter().filter_map(|(key, changes)| apply_changes(&key, None, changes)).try_for_each(visit)
 }
 
 /// Applies the journal's changes to a row.
-fn changed(key: &RowKey, stored: Option<Found>, changes: Vec<(&Change, Damage)>) -> Option<Found> {
+fn apply_changes(
+    key: &RowKey,
+    stored: Option<FoundRow>,
+    changes: Vec<(&Change, Damage)>,
+) -> Option<FoundRow> {
     changes.into_iter().fold(stored, |before, (change, mut damage)| {
         let Change::Set { entry, body } = change else { return None };
-        let (body, is_stray) = match (body, before) {
+        let (body, is_orphan) = match (body, before) {
             (None, Some(before)) => {
                 damage.body = before.damage.body;
-                (before.row.body, before.is_stray)
+                (before.row.body, before.is_orphan)
             }
             (body, _) => (body.clone().unwrap_or_default(), false),
         };
         let row = Row { seq: key.seq, entry: entry.clone(), body };
-        Some(Found { mailbox: Arc::clone(&key.mailbox), row, damage, is_stray })
+        Some(FoundRow { mailbox: Arc::clone(&key.mailbox), row, damage, is_orphan })
     })
 }
 
@@ -111,22 +115,22 @@ impl Scan<'_> {
         for start in (JOURNAL.end..self.disk.len()?).step_by(PAGE_BYTES) {
             let first = self.disk.bytes(start..start + PAGE_BYTES as u64)?;
             let length = page::used_bytes(&first, None).filter(|_| page::is_leaf(&first)).map(|it| it as u64);
-            if let Some(length) = length.filter(|length| *length <= STRAY_PAGE_BYTES_MAX) {
+            if let Some(length) = length.filter(|length| *length <= ORPHAN_PAGE_BYTES_MAX) {
                 self.note_leaf(start, &self.disk.bytes(start..start + length)?, true);
             }
         }
         Ok(())
     }
 
-    /// Notes where the pieces of a leaf are, and the blocks of a stray leaf.
-    fn note_leaf(&mut self, start: u64, leaf: &[u8], is_stray: bool) {
+    /// Records the locations of a leaf's body pieces. For an orphaned leaf, also records its blocks.
+    fn note_leaf(&mut self, start: u64, leaf: &[u8], is_orphan: bool) {
         for Pair { key, value, offset } in page::pairs(leaf, None).unwrap_or_default() {
             let Some(Key { mailbox, seq, piece }) = Key::of(key) else { continue };
             let range = start + offset as u64..start + (offset + value.len()) as u64;
             if let Some(number) = piece {
                 self.pieces.insert((RowKey { mailbox: mailbox.into(), seq }, number), range);
-            } else if let Some(commit) = u64_at(value, 0).filter(|_| is_stray) {
-                self.strays.push(Stray { commit, mailbox: Some(mailbox.into()), range });
+            } else if let Some(commit) = u64_at(value, 0).filter(|_| is_orphan) {
+                self.orphans.push(Orphan { commit, mailbox: Some(mailbox.into()), range });
             }
         }
     }
@@ -142,7 +146,7 @@ impl Scan<'_> {
         let (mut last, mut is_in_gap) = (None, false);
         for leaf in leaves {
             if !leaf.is_sound && !is_whole {
-                self.strays.push(Stray { commit: u64::MAX, mailbox: None, range: leaf.range.clone() });
+                self.orphans.push(Orphan { commit: u64::MAX, mailbox: None, range: leaf.range.clone() });
                 is_in_gap = true;
                 continue;
             }
@@ -152,7 +156,7 @@ impl Scan<'_> {
                 let rows = match self.salt {
                     Some(_) => block::rows(value)?,
                     None if has_entries => {
-                        vec![Packed { seq, entry: value, has_pieces: true, ..Packed::default() }]
+                        vec![PackedRow { seq, entry: value, has_pieces: true, ..PackedRow::default() }]
                     }
                     None => block::earlier_rows(value)?,
                 };
@@ -171,18 +175,18 @@ impl Scan<'_> {
         Ok(())
     }
 
-    /// Visits the latest intact version of each stray row that falls in a gap.
+    /// Visits the latest intact version of each orphaned row that falls in a gap.
     fn fill_gaps(&mut self, replay: &Replay, visit: &mut Visit<'_>) -> Result<(), redb::Error> {
         let Some(salt) = self.salt.filter(|_| !self.gaps.is_empty()) else { return Ok(()) };
-        self.strays.sort_by_key(|stray| Reverse(stray.commit));
+        self.orphans.sort_by_key(|orphan| Reverse(orphan.commit));
         // A leaf that has lost its keys may belong to any mailbox whose name is still known.
         let keys = self.pieces.keys().map(|(key, _)| key).chain(replay.changes.iter().map(|(key, _)| key));
-        let names = self.strays.iter().filter_map(|stray| stray.mailbox.as_ref());
+        let names = self.orphans.iter().filter_map(|orphan| orphan.mailbox.as_ref());
         let names = BTreeSet::from_iter(names.chain(keys.map(|key| &key.mailbox)));
         let mut seen = BTreeSet::new();
-        for stray in &self.strays {
-            let bytes = self.disk.bytes(stray.range.clone())?;
-            let names = stray
+        for orphan in &self.orphans {
+            let bytes = self.disk.bytes(orphan.range.clone())?;
+            let names = orphan
                 .mailbox
                 .as_ref()
                 .map_or_else(|| Vec::from_iter(names.iter().copied()), |name| vec![name]);
@@ -200,7 +204,7 @@ impl Scan<'_> {
                     if !found.damage.is_any() {
                         at += row.tail.len();
                         seen.insert(key);
-                        visit(Found { is_stray: true, ..found })?;
+                        visit(FoundRow { is_orphan: true, ..found })?;
                     }
                 }
             }
@@ -213,7 +217,7 @@ impl Scan<'_> {
         self.gaps.get(next).is_some_and(|gap| gap.after.as_ref().is_none_or(|after| after < key))
     }
 
-    fn found(&self, mailbox: &Arc<str>, packed: Packed<'_>) -> io::Result<Found> {
+    fn found(&self, mailbox: &Arc<str>, packed: PackedRow<'_>) -> io::Result<FoundRow> {
         let (seq, mut body) = (packed.seq, Vec::new());
         if packed.has_pieces {
             let piece = |number| (RowKey { mailbox: Arc::clone(mailbox), seq }, number);
@@ -228,13 +232,13 @@ impl Scan<'_> {
                 body: seed.sum(seq, &body) != packed.body_sum,
             });
         let row = Row { seq, entry: Bytes::copy_from_slice(packed.entry), body: body.into() };
-        Ok(Found { mailbox: Arc::clone(mailbox), row, damage, is_stray: false })
+        Ok(FoundRow { mailbox: Arc::clone(mailbox), row, damage, is_orphan: false })
     }
 }
 
 /// The row that `bytes` begin with, if its entry has the right checksum for one of these mailboxes.
-fn row_at<'a, 'n>(bytes: &'a [u8], seeds: &[(&'n Arc<str>, Seed)]) -> Option<(&'n Arc<str>, Packed<'a>)> {
+fn row_at<'a, 'n>(bytes: &'a [u8], seeds: &[(&'n Arc<str>, Seed)]) -> Option<(&'n Arc<str>, PackedRow<'a>)> {
     let (head, mut rest) = bytes.split_at_checked(HEAD_BYTES)?;
-    let row = Packed::take(head, &mut rest).filter(|row| !row.entry.is_empty())?;
+    let row = PackedRow::take(head, &mut rest).filter(|row| !row.entry.is_empty())?;
     seeds.iter().find(|(_, seed)| seed.sum(row.seq, row.entry) == row.entry_sum).map(|(name, _)| (*name, row))
 }

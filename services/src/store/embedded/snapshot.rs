@@ -16,7 +16,7 @@ use super::{
 };
 
 /// Maximum size of a page to read if only a damaged page points to it. A body piece can be up to 4 MiB.
-pub(super) const STRAY_PAGE_BYTES_MAX: u64 = 8 << 20;
+pub(super) const ORPHAN_PAGE_BYTES_MAX: u64 = 8 << 20;
 
 /// The first bytes of redb's header.
 const MAGIC: &[u8] = b"redb\x1a\n\xa9\r\n";
@@ -102,7 +102,8 @@ impl Slot {
         let checksum = xxh3_128(&slot[..SLOT_CHECKSUM_AT]);
         slot[SLOT_CHECKSUM_AT..].copy_from_slice(&checksum.to_le_bytes());
         let mut header = [MAGIC, &[RECOVERY_REQUIRED, 0, 0]].concat();
-        // The bytes of a page, the pages in a region's header and in a region, and a size that redb corrects.
+        // The page size, the number of pages in a region's header and in a region, and a file size that redb
+        // corrects.
         header.extend([4096, 0, REGION_PAGES, 0, 1].map(u32::to_le_bytes).as_flattened());
         header.resize(SLOTS_AT, 0);
         [header, slot.repeat(2)].concat()
@@ -167,14 +168,15 @@ impl Walk<'_> {
     ) -> io::Result<bool> {
         let pointer = u64_at(parent, link.number_at).zip(u128_at(parent, link.checksum_at));
         let (number, expected) = pointer.unwrap_or_default();
-        let checksum = self.visit(place(number), expected, tree, is_trusted)?.filter(|now| *now != expected);
+        let checksum =
+            self.visit(page_range(number), expected, tree, is_trusted)?.filter(|now| *now != expected);
         if let Some(checksum) = checksum {
             parent[link.checksum_at..][..16].copy_from_slice(&checksum.to_le_bytes());
         }
         Ok(checksum.is_some())
     }
 
-    /// Returns the checksum that the page has now, unless it is lost.
+    /// Visits a page and its descendants. Returns the page's current checksum, or `None` if the page is lost.
     fn visit(
         &mut self,
         range: Range<u64>,
@@ -182,9 +184,9 @@ impl Walk<'_> {
         tree: Tree<'_>,
         is_trusted: bool,
     ) -> io::Result<Option<u128>> {
-        if range.start >= self.end || (!is_trusted && range.end - range.start > STRAY_PAGE_BYTES_MAX) {
+        if range.start >= self.end || (!is_trusted && range.end - range.start > ORPHAN_PAGE_BYTES_MAX) {
             self.found.lost.extend(is_trusted.then_some(range.start));
-            self.note(tree, Leaf::default());
+            self.add_leaf(tree, Leaf::default());
             return Ok(None);
         }
         let mut page = self.disk.bytes(range.clone())?;
@@ -209,7 +211,7 @@ impl Walk<'_> {
                 false
             }
             _ => {
-                self.note(tree, Leaf { range: range.clone(), is_sound });
+                self.add_leaf(tree, Leaf { range: range.clone(), is_sound });
                 false
             }
         };
@@ -221,8 +223,8 @@ impl Walk<'_> {
         Ok(found)
     }
 
-    /// In a damaged branch, only children that match their recorded checksum are trusted. Children before and
-    /// after them may be lost.
+    /// Visits the children of a branch. In a damaged branch, only children that match their recorded checksum
+    /// are trusted, and children before and after them may be lost.
     fn branch(
         &mut self,
         page: &mut [u8],
@@ -232,13 +234,13 @@ impl Walk<'_> {
     ) -> io::Result<bool> {
         let mut is_resealed = false;
         if !is_sound {
-            self.note(tree, Leaf::default());
+            self.add_leaf(tree, Leaf::default());
         }
         for child in children {
             is_resealed |= self.follow(page, *child, tree, is_sound)?;
         }
         if !is_sound {
-            self.note(tree, Leaf::default());
+            self.add_leaf(tree, Leaf::default());
         }
         Ok(is_resealed)
     }
@@ -256,7 +258,7 @@ impl Walk<'_> {
         Ok(is_resealed)
     }
 
-    fn note(&mut self, tree: Tree<'_>, leaf: Leaf) {
+    fn add_leaf(&mut self, tree: Tree<'_>, leaf: Leaf) {
         let name = if let Tree::Table { name, .. } = tree { name } else { "blocks" };
         self.found.tables.entry(name.to_owned()).or_default().push(leaf);
     }
@@ -267,7 +269,7 @@ fn name(key: &[u8]) -> String {
 }
 
 /// The byte range of the page with this number.
-fn place(number: u64) -> Range<u64> {
+fn page_range(number: u64) -> Range<u64> {
     let (order, mask) = (number >> 59, u64::from(REGION_PAGES - 1));
     let first = ((number >> 20) & mask) * u64::from(REGION_PAGES) + ((number & (mask >> order)) << order);
     let start = JOURNAL.end + (1 + first) * PAGE_BYTES as u64;

@@ -41,9 +41,9 @@ pub(super) struct Tables {
     database: Database,
     totals: Totals,
     /// The peak size of all blocks and bodies since the last compaction.
-    most_bytes: u64,
+    peak_bytes: u64,
     /// Whether the tables have a format before 4. The first commit upgrades them.
-    is_earlier: bool,
+    needs_upgrade: bool,
 }
 
 /// The tables as of one commit.
@@ -59,22 +59,22 @@ pub(super) const fn blocks_from(mailbox: &str, seq: Seq) -> RangeInclusive<(&str
 
 impl Tables {
     pub(super) fn open(pages: Pages, salt: u64) -> Result<Self, redb::Error> {
-        // redb grows its file by doubling it.
-        let most_bytes = pages.len().map_err(std::io::Error::other)? / 2;
+        // Estimate the peak as half the file, because redb grows its file by doubling it.
+        let peak_bytes = pages.len().map_err(std::io::Error::other)? / 2;
         let database = Builder::new().set_cache_size(CACHE_BYTES).create_with_backend(pages)?;
         let mut totals = Totals { salt, ..Totals::default() };
-        let is_earlier = match database.begin_read()?.open_table(META) {
+        let needs_upgrade = match database.begin_read()?.open_table(META) {
             Err(TableError::TableDoesNotExist(_)) => false,
             meta => {
                 let meta = meta?;
-                let is_earlier = meta.get("epoch")?.is_some();
-                for (name, total) in totals.by_name().into_iter().filter(|_| !is_earlier) {
+                let needs_upgrade = meta.get("epoch")?.is_some();
+                for (name, total) in totals.by_name().into_iter().filter(|_| !needs_upgrade) {
                     *total = meta.get(name)?.map_or(0, |number| number.value());
                 }
-                is_earlier
+                needs_upgrade
             }
         };
-        Ok(Self { database, totals, most_bytes, is_earlier })
+        Ok(Self { database, totals, peak_bytes, needs_upgrade })
     }
 
     /// The disk space needed by a commit that changes all blocks. redb writes the new pages before it frees
@@ -89,13 +89,13 @@ impl Tables {
         self.totals.commit += 1;
         let mut meta = transaction.open_table(META)?;
         let mut writer = Writer::new(&transaction, &mut self.totals)?;
-        if std::mem::take(&mut self.is_earlier) {
+        if std::mem::take(&mut self.needs_upgrade) {
             writer.upgrade(&transaction)?;
             meta.remove("epoch")?;
         }
         changes.iter().try_for_each(|(mailbox, rows)| writer.change(mailbox, rows))?;
         drop(writer);
-        self.most_bytes = self.most_bytes.max(self.totals.bytes);
+        self.peak_bytes = self.peak_bytes.max(self.totals.bytes);
         for (name, total) in self.totals.by_name() {
             meta.insert(name, *total)?;
         }
@@ -111,9 +111,9 @@ impl Tables {
 
     /// Compacts the file if 80% of its data was deleted.
     pub(super) fn compact_if_drained(&mut self) -> Result<(), redb::Error> {
-        if self.totals.bytes < (self.most_bytes / 5).min(COMPACT_BYTES_MAX) {
+        if self.totals.bytes < (self.peak_bytes / 5).min(COMPACT_BYTES_MAX) {
             self.database.compact(CompactionMode::Balanced)?;
-            self.most_bytes = self.totals.bytes;
+            self.peak_bytes = self.totals.bytes;
         }
         Ok(())
     }

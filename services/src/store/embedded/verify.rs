@@ -9,7 +9,7 @@ use super::{
     file::{self, Disk},
     inspection::Inspection,
     rows::Rows,
-    scan::{Found, scan},
+    scan::{FoundRow, scan},
 };
 use crate::{
     mailbox::is_sound,
@@ -81,7 +81,7 @@ impl Embedded {
 pub(in crate::store) fn salvage(disk: &Disk, new_disk: Disk) -> Result<Verification, redb::Error> {
     let (mut rows, mut changes, mut bytes) = (Rows::create(new_disk, None)?, Vec::new(), 0);
     let mut write = |changes| rows.apply(Batch { changes, ..Batch::default() }).map(drop);
-    let verification = Verification::of(disk, |Found { mailbox, row, .. }| {
+    let verification = Verification::of(disk, |FoundRow { mailbox, row, .. }| {
         bytes += size_of::<(RowKey, Change)>() + row.entry.len() + row.body.len();
         changes
             .push((RowKey { mailbox, seq: row.seq }, Change::Set { entry: row.entry, body: Some(row.body) }));
@@ -103,18 +103,22 @@ impl Verification {
         self.problems.is_empty() && self.damaged_rows == 0
     }
 
-    fn of(disk: &Disk, mut keep: impl FnMut(Found) -> Result<(), redb::Error>) -> Result<Self, redb::Error> {
+    fn of(
+        disk: &Disk,
+        mut keep: impl FnMut(FoundRow) -> Result<(), redb::Error>,
+    ) -> Result<Self, redb::Error> {
         let inspection = Inspection::of(disk)?;
-        let (format, problems) = (inspection.beginning.format(), inspection.problems.clone());
+        let (format, problems) = (inspection.parsed_head.format(), inspection.problems.clone());
         let mut verification = Self { format, problems, ..Self::default() };
         scan(disk, &inspection, &mut |found| if verification.count(&found) { keep(found) } else { Ok(()) })?;
         Ok(verification)
     }
 
-    /// Returns whether the row is sound.
-    fn count(&mut self, Found { mailbox, row, damage, is_stray }: &Found) -> bool {
-        // An outdated member list would claim mailboxes that have moved since.
-        if damage.is_any() || !is_sound(row) || (*is_stray && mailbox.is_empty()) {
+    /// Counts a row. Returns whether it is intact.
+    fn count(&mut self, FoundRow { mailbox, row, damage, is_orphan }: &FoundRow) -> bool {
+        // An orphaned member list counts as damaged: if outdated, it would claim mailboxes that have moved
+        // since.
+        if damage.is_any() || !is_sound(row) || (*is_orphan && mailbox.is_empty()) {
             self.damaged_rows += 1;
             let problem = "the list of instances, or the mark of a move, is damaged";
             if mailbox.is_empty() && !self.problems.iter().any(|known| known == problem) {
@@ -126,8 +130,8 @@ impl Verification {
             return false;
         }
         self.sound_rows += 1;
-        self.stray_rows += u64::from(*is_stray);
-        self.stray_settings.extend((*is_stray && row.seq.at == 0).then(|| mailbox.to_string()));
+        self.stray_rows += u64::from(*is_orphan);
+        self.stray_settings.extend((*is_orphan && row.seq.at == 0).then(|| mailbox.to_string()));
         true
     }
 }

@@ -44,7 +44,7 @@ async fn read<T: Send + 'static>(
 }
 
 /// The TLS modes to try for a TCP address, in order. Plaintext is used only for the local host.
-fn ways(mode: Mode, is_local: bool) -> &'static [SslMode] {
+fn ssl_modes(mode: Mode, is_local: bool) -> &'static [SslMode] {
     match mode {
         Mode::Disable if is_local => &[SslMode::Disable],
         Mode::Allow if is_local => &[SslMode::Disable, SslMode::Prefer],
@@ -97,7 +97,7 @@ impl Connection {
     ) -> Self {
         let mut driver = JoinSet::new();
         driver.spawn(async move {
-            // The next statement fails, too.
+            // Log only at debug level, because the next statement reports the failure too.
             if let Err(error) = driving.await {
                 tracing::debug!(why = describe(&error), "the connection to PostgreSQL has ended");
             }
@@ -125,8 +125,10 @@ impl Dialer<'_> {
         for address in self.addresses().await? {
             let mut config = config.clone();
             config.hostaddr(address);
-            for way in ways(self.settings.tls.mode, self.host.is_local() && address.is_loopback()) {
-                if let Some(connection) = self.attempt(config.ssl_mode(*way)).await? {
+            for mode_to_try in
+                ssl_modes(self.settings.tls.mode, self.host.is_local() && address.is_loopback())
+            {
+                if let Some(connection) = self.attempt(config.ssl_mode(*mode_to_try)).await? {
                     return Ok(Some(connection));
                 }
             }

@@ -7,7 +7,7 @@ use super::{
     tls::Mode,
 };
 
-/// A connection string, and the same bytes as a password file.
+/// Parses the bytes as a connection string, and as a password file.
 ///
 /// # Panics
 /// If the settings have no host or disable TLS to a remote host, or the pairs do not round-trip through
@@ -20,7 +20,7 @@ pub fn services_connection_string(bytes: &[u8]) {
     let Ok(settings) = read.and_then(|parameters| Settings::new(&parameters)) else { return };
     assert!(!settings.hosts.is_empty());
     assert!(settings.tls.mode != Mode::Disable || settings.hosts.iter().all(Host::is_local));
-    let pairs = parameters::parse(&text).expect("it was read before");
+    let pairs = parameters::parse(&text).expect("the string has already parsed once");
     let quote = |(name, value): &parameters::Pair| {
         let value = str::from_utf8(value).ok()?.replace('\\', r"\\").replace('\'', r"\'");
         Some(format!("{name}='{value}' "))

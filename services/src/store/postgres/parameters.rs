@@ -48,7 +48,8 @@ const SUPPORTED: [(&str, &str); 32] = [
     ("krbsrvname", ""),
     ("sslcompression", ""),
 ];
-/// Ignoring any of these would weaken a check or select a different database.
+/// The parameters that are rejected, because ignoring any of them would weaken a check or select a different
+/// database.
 const UNSUPPORTED: [(&str, &str); 10] = [
     ("min_protocol_version", "PGMINPROTOCOLVERSION"),
     ("require_auth", "PGREQUIREAUTH"),
@@ -83,7 +84,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Pair>, String> {
     url.map_or_else(|| parse_words(text), parse_url)
 }
 
-/// `name = value name='a \' b'`
+/// Parses the keyword format: `name = value name='a \' b'`.
 fn parse_words(text: &str) -> Result<Vec<Pair>, String> {
     let (mut pairs, mut rest) = (Vec::new(), text.trim_start());
     while !rest.is_empty() {

@@ -44,12 +44,14 @@ const SET_ENTRY: &str = "
 const READ: &str = "
     SELECT r.entry, r.body FROM unnest($1, $2, $3) WITH ORDINALITY AS k (mailbox, at, origin, number)
     LEFT JOIN qmesh_rows r USING (mailbox, at, origin) ORDER BY number";
-/// The column `origin` is signed, but [`Seq`] orders it as unsigned.
+/// Reads a page of rows. It masks the column `origin`, which is signed, because [`Seq`] orders it as
+/// unsigned.
 const PAGE: &str = "
     SELECT at, origin, entry FROM qmesh_rows
     WHERE mailbox = $1 AND at >= $2 AND (at > $2 OR origin & 4294967295 > $3)
     ORDER BY at, origin & 4294967295 LIMIT $4";
-/// With statistics from before a mailbox grew, the planner would sort all of it for each page.
+/// Forces an index scan. With statistics from before a mailbox grew, the planner would sort all of it for
+/// each page.
 const BY_INDEX: &str = "SET LOCAL enable_sort = off";
 
 /// Rows as the arrays of a statement.

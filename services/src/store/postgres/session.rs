@@ -26,25 +26,25 @@ use super::{connection::Connection, failure::Failure, settings::Settings, tables
 use crate::store::StoreError;
 
 /// Timeout for one transaction. After it, the node reconnects.
-pub(super) const ANSWER_MAX: Duration = Duration::from_secs(60);
+pub(super) const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time after its first failure for which a transaction is retried. After it, the service restarts.
 const OUTAGE_MAX: Duration = Duration::from_secs(30);
 /// The first retry is immediate. After that, the backoff starts at this value and doubles.
-const FIRST_PAUSE: Duration = Duration::from_millis(25);
+const FIRST_BACKOFF: Duration = Duration::from_millis(25);
 /// Maximum backoff between attempts of a transaction.
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// How long the counter of an idle session is guaranteed to exist. It is deleted after an hour.
-const COUNTER_KEPT: Duration = Duration::from_secs(50 * 60);
+const COUNTER_LIFETIME: Duration = Duration::from_secs(50 * 60);
 
-/// Each statement must see what was committed while the previous statement waited for a lock. The timeout
-/// frees the mailboxes of an instance that stalls in a transaction.
+/// Starts a transaction. Each statement must see what was committed while the previous statement waited for a
+/// lock. The timeout frees the mailboxes of an instance that stalls in a transaction.
 const BEGIN: &str = "
     BEGIN ISOLATION LEVEL READ COMMITTED;
     SET LOCAL idle_in_transaction_session_timeout = '10s'";
-/// Only `remote_apply` is stronger than `on`.
+/// Makes the commit synchronous. It keeps `remote_apply`, the only setting that is stronger than `on`.
 const SYNCED: &str = "SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') <> 'remote_apply'";
-/// If a crash loses such a commit, the counter reveals it.
+/// Makes the commit asynchronous. If a crash loses the commit, the counter reveals it.
 const BUFFERED: &str = "SET LOCAL synchronous_commit = off";
 /// Returns the number of this transaction, and the identity of the store.
 const COUNT: &str = "
@@ -73,9 +73,9 @@ struct Unconfirmed<T> {
     result: T,
 }
 
-async fn in_time<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-    let late = |_late| Failure::Transient(format!("no answer within {} s", ANSWER_MAX.as_secs()));
-    timeout(ANSWER_MAX, work).await.map_err(late)?
+async fn with_timeout<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    let late = |_late| Failure::Transient(format!("no answer within {} s", TRANSACTION_TIMEOUT.as_secs()));
+    timeout(TRANSACTION_TIMEOUT, work).await.map_err(late)?
 }
 
 // === impl Session ===
@@ -84,7 +84,7 @@ impl Session {
     /// Connects once and checks the tables. Their identity must match `known`.
     pub(super) async fn open(settings: Arc<Settings>, known: Option<u64>) -> Result<Self, StoreError> {
         let connection = Connection::open(&settings).await?;
-        let id = in_time(async {
+        let id = with_timeout(async {
             connection.client.batch_execute(&format!("{BEGIN}; {SYNCED}")).await?;
             let id = tables::open(&connection.client, known).await?;
             connection.client.batch_execute("COMMIT").await?;
@@ -110,11 +110,11 @@ impl Session {
     where
         F: Future<Output = Result<T, tokio_postgres::Error>>,
     {
-        let (mut unconfirmed, mut failed_at, mut pause) = (None, None, Duration::ZERO);
+        let (mut unconfirmed, mut failed_at, mut backoff) = (None, None, Duration::ZERO);
         loop {
             let why = match Box::pin(self.attempt(is_synced, &work, &mut unconfirmed)).await {
                 Ok(result) => {
-                    if pause > FIRST_PAUSE {
+                    if backoff > FIRST_BACKOFF {
                         tracing::info!("PostgreSQL is back");
                     }
                     return Ok(result);
@@ -127,14 +127,15 @@ impl Session {
                     Failure::Transient(format!("unavailable for {} s: {why}", OUTAGE_MAX.as_secs())).into()
                 );
             }
-            // One failure is routine: servers and poolers close idle connections.
-            if pause == FIRST_PAUSE {
+            // Warn only on the second failure. One is routine, since servers and poolers close idle
+            // connections.
+            if backoff == FIRST_BACKOFF {
                 tracing::warn!(%why, "PostgreSQL is unavailable; reconnecting");
             } else {
                 tracing::debug!(%why, "reconnecting to PostgreSQL");
             }
-            sleep(pause).await;
-            pause = (pause * 2).clamp(FIRST_PAUSE, PAUSE_MAX);
+            sleep(backoff).await;
+            backoff = (backoff * 2).clamp(FIRST_BACKOFF, BACKOFF_MAX);
         }
     }
 
@@ -165,7 +166,7 @@ impl Session {
             Some(connection) => connection,
             None => Connection::open(&self.settings).await?,
         };
-        let number = in_time(async {
+        let number = with_timeout(async {
             let number = self.begin(&connection.client, is_synced).await?;
             // If the earlier attempt committed, this attempt only waits for that commit to be as durable as
             // any other.
@@ -179,13 +180,13 @@ impl Session {
         });
         (self.confirmed, self.confirmed_at) = (number.await?, Instant::now());
         self.connection = Some(connection);
-        Ok(unconfirmed.take().expect("a commit follows a result").result)
+        Ok(unconfirmed.take().expect("a result is stored before its commit").result)
     }
 
     /// Begins a transaction, and returns its number.
     async fn begin(&self, client: &Client, is_synced: bool) -> Result<i64, Failure> {
         let (counter, next) = (format!("qmesh commits of {}", self.holder), self.confirmed + 1);
-        let first = if self.confirmed_at.elapsed() < COUNTER_KEPT { 1 } else { next };
+        let first = if self.confirmed_at.elapsed() < COUNTER_LIFETIME { 1 } else { next };
         let parameters: [(&(dyn ToSql + Sync), Type); 3] =
             [(&counter, Type::TEXT), (&first, Type::INT8), (&tables::ID_ROW, Type::TEXT)];
         let begin = format!("{BEGIN}; {}", if is_synced { SYNCED } else { BUFFERED });

@@ -9,7 +9,7 @@ use tokio_postgres::{
 
 use super::{
     parameters::Parameters,
-    session::ANSWER_MAX,
+    session::TRANSACTION_TIMEOUT,
     tls::{Mode, Tls},
 };
 
@@ -20,7 +20,7 @@ const DEFAULT_PORT: u16 = 5432;
 /// The default of `connect_timeout`.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The default of `tcp_user_timeout`. The defaults of keepalive add up to about the same.
-const SILENCE: Duration = Duration::from_secs(10);
+const TCP_USER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Default idle time before the first TCP keepalive probe.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(4);
 /// Default interval between TCP keepalive probes.
@@ -122,7 +122,7 @@ fn config(parameters: &Parameters) -> Result<Config, String> {
     config.ssl_negotiation(
         parameters.choice("sslnegotiation", &negotiations)?.unwrap_or(SslNegotiation::Postgres),
     );
-    // GSSAPI is not supported, and a read-only server is useless here.
+    // Only validate these two: GSSAPI is not supported, and a read-only server is useless here.
     parameters.choice("gssencmode", &[("disable", ()), ("prefer", ())])?;
     parameters.choice("target_session_attrs", &[("any", ()), ("read-write", ()), ("primary", ())])?;
     config.target_session_attrs(TargetSessionAttrs::ReadWrite);
@@ -143,8 +143,10 @@ fn keep_alive(config: &mut Config, parameters: &Parameters) -> Result<(), String
     if count != Some(0) {
         config.keepalives_retries(count.unwrap_or(KEEPALIVE_COUNT));
     }
-    if let Some(silence) = time(parameters, "tcp_user_timeout", Duration::from_millis(1), SILENCE)? {
-        config.tcp_user_timeout(silence);
+    if let Some(user_timeout) =
+        time(parameters, "tcp_user_timeout", Duration::from_millis(1), TCP_USER_TIMEOUT)?
+    {
+        config.tcp_user_timeout(user_timeout);
     }
     Ok(())
 }
@@ -169,7 +171,8 @@ impl Settings {
             hosts,
             shuffles: parameters.choice("load_balance_hosts", &[("disable", false), ("random", true)])?
                 == Some(true),
-            connect_timeout: connect_timeout.map_or(ANSWER_MAX, |time| time.min(ANSWER_MAX)),
+            connect_timeout: connect_timeout
+                .map_or(TRANSACTION_TIMEOUT, |time| time.min(TRANSACTION_TIMEOUT)),
             user: config.get_user().map(str::to_owned).or_else(|| parameters.login.clone()),
             passfile: passfile.or_else(|| parameters.home.as_ref().map(|home| home.join(".pgpass"))),
             config,

@@ -15,7 +15,7 @@ pub(super) const ID_ROW: &str = "qmesh store id";
 const LOCK: &str = "SELECT pg_advisory_xact_lock(hashtext('qmesh_mailboxes'))";
 const TABLES: [&str; 3] = ["qmesh_format", "qmesh_mailboxes", "qmesh_rows"];
 const MISSING: &str = "SELECT name FROM unnest($1) AS name WHERE to_regclass(name) IS NULL";
-/// It needs the privilege CREATE even if the tables exist.
+/// Creates the tables. This needs the privilege CREATE even if they exist.
 const CREATE: &str = "
     CREATE TABLE IF NOT EXISTS qmesh_format (version integer PRIMARY KEY);
     CREATE TABLE IF NOT EXISTS qmesh_mailboxes (name text PRIMARY KEY, holder bigint NOT NULL, since timestamptz NOT NULL);
@@ -36,7 +36,7 @@ pub(super) async fn open(client: &Client, known: Option<u64>) -> Result<u64, Fai
         client.batch_execute(CREATE).await?;
         missing.clear();
     }
-    // A later format may have other tables.
+    // Check the format before reporting missing tables, because a later format may have other tables.
     if !missing.contains(&TABLES[0]) {
         check_format(format(client).await?, FORMAT).map_err(|why| Failure::Permanent(why.to_string()))?;
     }

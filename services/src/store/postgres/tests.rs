@@ -68,7 +68,7 @@ fn environment_variables_supply_missing_parameters() {
 }
 
 #[test]
-fn a_silent_server_is_noticed_unless_that_is_turned_off() {
+fn tcp_keepalive_is_on_by_default_and_can_be_disabled() {
     let config = &settings("host=db", &[]).config;
     let probes = config.get_keepalives_interval().unwrap() * config.get_keepalives_retries().unwrap();
     assert!(config.get_keepalives());
@@ -120,7 +120,7 @@ fn an_unsupported_security_variable_is_not_ignored() {
 }
 
 #[test]
-fn only_an_unverified_other_host_is_worth_a_warning() {
+fn only_an_unverified_remote_host_causes_a_warning() {
     assert!(settings("host=db sslmode=require", &[]).trusts_any_server());
     for text in [
         "host=localhost",

@@ -88,14 +88,14 @@ pub(super) fn with_advice(why: String, is_local: bool) -> String {
     format!("{why} ({advice})")
 }
 
-fn about(path: &Path, why: impl Display) -> String {
+fn file_error(path: &Path, why: impl Display) -> String {
     format!("{}: {why}", path.display())
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let read = read.map_err(|why| about(path, why))?;
-    if read.is_empty() { Err(about(path, "it has no certificate in PEM")) } else { Ok(read) }
+    let read = read.map_err(|why| file_error(path, why))?;
+    if read.is_empty() { Err(file_error(path, "it has no certificate in PEM")) } else { Ok(read) }
 }
 
 /// Decodes certificates that webpki rejects: X.509 version 1 and CA certificates.
@@ -143,7 +143,7 @@ impl Tls {
         self.mode >= Mode::VerifyCa || self.authorities.is_some()
     }
 
-    /// Reads the files.
+    /// Builds a TLS connector from the current contents of the files.
     pub(super) fn connector(&self) -> Result<MakeRustlsConnect, String> {
         let provider = Arc::new(default_provider());
         let verifier = Verifier {
@@ -165,18 +165,18 @@ impl Tls {
         Ok(MakeRustlsConnect::new(config))
     }
 
-    fn in_folder(&self, name: &str) -> Option<PathBuf> {
+    fn default_file(&self, name: &str) -> Option<PathBuf> {
         self.folder.as_ref().map(|folder| folder.join(name)).filter(|path| path.exists())
     }
 
     fn authorities(&self) -> Result<Option<Authorities>, String> {
-        let Some(path) = self.authorities.clone().or_else(|| self.in_folder("root.crt")) else {
+        let Some(path) = self.authorities.clone().or_else(|| self.default_file("root.crt")) else {
             let why = "sslmode asks to verify the server, and there is no ~/.postgresql/root.crt; set \
                        sslrootcert=FILE, or sslrootcert=system for a public authority";
             return if self.demands_authorities() { Err(why.to_owned()) } else { Ok(None) };
         };
-        if let Some(revocations) = self.in_folder("root.crl") {
-            return Err(about(&revocations, "revocation lists are not supported; remove the file"));
+        if let Some(revocations) = self.default_file("root.crl") {
+            return Err(file_error(&revocations, "revocation lists are not supported; remove the file"));
         }
         let (certificates, unread) = if path == Path::new(SYSTEM) {
             let found = rustls_native_certs::load_native_certs();
@@ -188,23 +188,24 @@ impl Tls {
         roots.add_parsable_certificates(certificates.iter().cloned());
         if roots.is_empty() {
             let why = unread.first().map(|why| format!(": {why}")).unwrap_or_default();
-            return Err(about(&path, format!("it has no usable authority{why}")));
+            return Err(file_error(&path, format!("it has no usable authority{why}")));
         }
         Ok(Some(Authorities { roots, certificates }))
     }
 
     /// Loads the client's certificate and key. The server validates them, so webpki need not support them.
     fn identity(&self, provider: &CryptoProvider) -> Result<Option<CertifiedKey>, String> {
-        let Some(certificate) = self.certificate.clone().or_else(|| self.in_folder("postgresql.crt")) else {
+        let Some(certificate) = self.certificate.clone().or_else(|| self.default_file("postgresql.crt"))
+        else {
             return Ok(None);
         };
-        let path = self.key.clone().or_else(|| self.in_folder("postgresql.key"));
-        let path = path.ok_or_else(|| about(&certificate, "its key is missing; set sslkey=FILE"))?;
-        let key = read_secret(&path).map_err(|why| about(&path, why))?;
-        // The error of the parser may quote the file.
+        let path = self.key.clone().or_else(|| self.default_file("postgresql.key"));
+        let path = path.ok_or_else(|| file_error(&certificate, "its key is missing; set sslkey=FILE"))?;
+        let key = read_secret(&path).map_err(|why| file_error(&path, why))?;
+        // Drop the parser's error, which may quote the key file.
         let key = PrivateKeyDer::from_pem_slice(&key)
-            .map_err(|_secret| about(&path, "it has no unencrypted key in PEM"))?;
-        let key = provider.key_provider.load_private_key(key).map_err(|why| about(&path, why))?;
+            .map_err(|_secret| file_error(&path, "it has no unencrypted key in PEM"))?;
+        let key = provider.key_provider.load_private_key(key).map_err(|why| file_error(&path, why))?;
         Ok(Some(CertifiedKey::new(certificates(&certificate)?, key)))
     }
 }

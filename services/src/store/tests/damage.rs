@@ -20,20 +20,20 @@ struct Sample {
     bytes: Vec<u8>,
     rows: Rows,
     /// The payload of each message that has a receipt and is not acknowledged, by id.
-    owed: BTreeMap<String, Bytes>,
+    unacked: BTreeMap<String, Bytes>,
     /// The pages of the head, of the journal's records, and of the tables unless they are empty.
     used: Vec<usize>,
 }
 
 #[derive(Debug)]
-enum Harm {
+enum Corruption {
     Flip(usize, u8),
     Zero(Range<usize>),
     Cut(usize),
 }
 
 fn disk_with(bytes: Vec<u8>) -> Disk {
-    Disk(Arc::new(Mutex::new(Platter { cached: bytes, keeps_power: true, ..Platter::default() })))
+    Disk(Arc::new(Mutex::new(DiskState { cached: bytes, keeps_power: true, ..DiskState::default() })))
 }
 
 fn bytes_of(disk: &Disk) -> Vec<u8> {
@@ -63,13 +63,13 @@ async fn salvaged(bytes: Vec<u8>) -> (Verification, Rows) {
 /// Three files: killed after a table commit, killed after journal writes, and closed cleanly.
 async fn samples() -> Vec<Sample> {
     let (disk, mut rng) = (disk_with(Vec::new()), StdRng::seed_from_u64(5));
-    let (node, mut owed, mut samples) = (node_on(&disk).await, BTreeMap::new(), Vec::new());
+    let (node, mut unacked, mut samples) = (node_on(&disk).await, BTreeMap::new(), Vec::new());
     let mail = Mailboxes::new(&node);
     mail.configure("post/a", Settings::default().sender("node/shop")).await.unwrap();
     let rounds = [(100, Some(270_000)), (20, None)];
     for (count, last) in rounds {
         for delivery in mail.fetch(Receive::of("post").prefetch(5), Duration::ZERO).await.unwrap() {
-            owed.remove(&delivery.id);
+            unacked.remove(&delivery.id);
             delivery.ack().await.unwrap();
         }
         let sizes = Vec::from_iter((0..count).map(|_| [20, 300, 900, 900, 2500][rng.random_range(0..5)]));
@@ -78,30 +78,34 @@ async fn samples() -> Vec<Sample> {
             let mut payload = Vec::from_iter((0..size.min(5000)).map(|_| rng.random::<u8>()));
             payload.resize(size, 0);
             let receipt = mail.send(Message::to(MAILBOXES[number % 3], payload.clone())).await.unwrap();
-            owed.insert(receipt.id, Bytes::from(payload));
+            unacked.insert(receipt.id, Bytes::from(payload));
         }
-        samples.push(Sample::new(bytes_of(&disk), &owed).await);
+        samples.push(Sample::new(bytes_of(&disk), &unacked).await);
     }
     node.shutdown().await;
-    samples.push(Sample::new(bytes_of(&disk), &owed).await);
+    samples.push(Sample::new(bytes_of(&disk), &unacked).await);
     samples
 }
 
 impl Sample {
-    async fn new(bytes: Vec<u8>, owed: &BTreeMap<String, Bytes>) -> Self {
+    async fn new(bytes: Vec<u8>, unacked: &BTreeMap<String, Bytes>) -> Self {
         let is_used = |start: &usize| {
             let (page, commit) = (&bytes[*start..][..PAGE], &bytes[40..48]);
             let is_old_journal = (2 * PAGE..TABLES).contains(start) && page[492..500] != *commit;
             !is_old_journal && page != [0; PAGE] && page != [0xff; PAGE]
         };
         let used = (0..bytes.len()).step_by(PAGE).filter(is_used).collect();
-        let sample =
-            Self { rows: rows_on(&disk_with(bytes.clone())).await.unwrap(), bytes, owed: owed.clone(), used };
-        assert_eq!(sample.set_aside_by_a_node(&disk_with(sample.bytes.clone())).await, 0);
+        let sample = Self {
+            rows: rows_on(&disk_with(bytes.clone())).await.unwrap(),
+            bytes,
+            unacked: unacked.clone(),
+            used,
+        };
+        assert_eq!(sample.count_quarantined(&disk_with(sample.bytes.clone())).await, 0);
         sample
     }
 
-    fn harm(&self, rng: &mut StdRng) -> Harm {
+    fn corruption(&self, rng: &mut StdRng) -> Corruption {
         let page = self.used[rng.random_range(0..self.used.len())];
         let at = match rng.random_range(0..20) {
             0 => rng.random_range(0..self.bytes.len()),
@@ -112,33 +116,33 @@ impl Sample {
             _ => page + rng.random_range(0..PAGE),
         };
         match rng.random_range(0..10) {
-            0 => Harm::Cut(at),
-            1 => Harm::Zero(at / 512 * 512..(at / 512 + 1) * 512),
-            2 | 3 => Harm::Zero(at / PAGE * PAGE..(at / PAGE + 1) * PAGE),
-            _ => Harm::Flip(at, 1 << rng.random_range(0..8)),
+            0 => Corruption::Cut(at),
+            1 => Corruption::Zero(at / 512 * 512..(at / 512 + 1) * 512),
+            2 | 3 => Corruption::Zero(at / PAGE * PAGE..(at / PAGE + 1) * PAGE),
+            _ => Corruption::Flip(at, 1 << rng.random_range(0..8)),
         }
     }
 
-    fn after(&self, harm: &Harm) -> Vec<u8> {
+    fn after(&self, corruption: &Corruption) -> Vec<u8> {
         let mut bytes = self.bytes.clone();
-        match harm {
-            Harm::Flip(at, bit) => bytes[*at] ^= bit,
-            Harm::Zero(range) => bytes[range.clone()].fill(0),
-            Harm::Cut(length) => bytes.truncate(*length),
+        match corruption {
+            Corruption::Flip(at, bit) => bytes[*at] ^= bit,
+            Corruption::Zero(range) => bytes[range.clone()].fill(0),
+            Corruption::Cut(length) => bytes.truncate(*length),
         }
         bytes
     }
 
     /// Checks that a node either delivers each message unchanged or has a marked dead letter for it. Returns
     /// the number of those dead letters.
-    async fn set_aside_by_a_node(&self, disk: &Disk) -> usize {
-        let (node, mut owed, mut marked) = (node_on(disk).await, self.owed.clone(), 0);
+    async fn count_quarantined(&self, disk: &Disk) -> usize {
+        let (node, mut unacked, mut marked) = (node_on(disk).await, self.unacked.clone(), 0);
         let mail = Mailboxes::new(&node);
         for mailbox in MAILBOXES {
             for _ in 0..2 {
                 for delivery in mail.fetch(Receive::of(mailbox).prefetch(100), Duration::ZERO).await.unwrap()
                 {
-                    assert!(owed.remove(&delivery.id).as_ref() == Some(&delivery.payload));
+                    assert!(unacked.remove(&delivery.id).as_ref() == Some(&delivery.payload));
                     delivery.ack().await.unwrap();
                 }
             }
@@ -146,7 +150,7 @@ impl Sample {
             assert!(dead.iter().all(|letter| letter.dead.as_ref().unwrap().detail.contains("damaged")));
             marked += dead.len();
         }
-        assert!(owed.len() <= marked, "{} are missing, and {marked} marked", owed.len());
+        assert!(unacked.len() <= marked, "{} are missing, and {marked} marked", unacked.len());
         node.shutdown().await;
         marked
     }
@@ -156,62 +160,62 @@ impl Sample {
 #[tokio::test(start_paused = true)]
 async fn after_any_damage_each_message_is_unchanged_or_its_loss_is_reported() {
     let (samples, mut rng) = (samples().await, StdRng::seed_from_u64(6));
-    let (mut refused, mut set_aside) = (0, 0);
+    let (mut refused, mut quarantined) = (0, 0);
     for number in 0..1000 {
         let sample = &samples[number % samples.len()];
-        let harm = sample.harm(&mut rng);
-        let (case, disk) = (format!("damage {number}: {harm:?}"), disk_with(sample.after(&harm)));
+        let corruption = sample.corruption(&mut rng);
+        let (case, disk) = (format!("damage {number}: {corruption:?}"), disk_with(sample.after(&corruption)));
         match rows_on(&disk).await {
             Ok(rows) => {
                 assert!(rows.keys().eq(sample.rows.keys()), "{case}");
                 let changed = Vec::from_iter(rows.iter().filter(|(key, row)| sample.rows[key] != **row));
                 assert!(changed.iter().all(|(_, row)| !is_sound(row)), "{case}");
-                set_aside += usize::from(!changed.is_empty());
-                if !changed.is_empty() && set_aside % 25 == 0 {
-                    let found = salvaged(sample.after(&harm)).await.0;
+                quarantined += usize::from(!changed.is_empty());
+                if !changed.is_empty() && quarantined % 25 == 0 {
+                    let found = salvaged(sample.after(&corruption)).await.0;
                     assert_eq!(
                         (found.problems.len(), found.damaged_rows),
                         (0, changed.len() as u64),
                         "{case}"
                     );
-                    sample.set_aside_by_a_node(&disk_with(sample.after(&harm))).await;
+                    sample.count_quarantined(&disk_with(sample.after(&corruption))).await;
                 }
             }
             Err(why) => {
                 assert!(why.to_string().contains("`qmesh mailbox verify mailboxes.db`"), "{case}: {why}");
-                assert!(disk.0.lock().cached == sample.after(&harm), "{case}: the file has changed");
+                assert!(disk.0.lock().cached == sample.after(&corruption), "{case}: the file has changed");
                 refused += 1;
                 if refused % 25 == 0 {
-                    let (found, rows) = salvaged(sample.after(&harm)).await;
+                    let (found, rows) = salvaged(sample.after(&corruption)).await;
                     assert!(!found.problems.is_empty() && found.sound_rows == rows.len() as u64, "{case}");
                 }
             }
         }
     }
-    assert!(refused > 150 && set_aside > 150, "{refused} refused, {set_aside} with rows set aside");
+    assert!(refused > 150 && quarantined > 150, "{refused} refused, {quarantined} with rows set aside");
 }
 
 #[tokio::test(start_paused = true)]
 async fn salvage_loses_only_the_rows_of_a_zeroed_page_or_of_a_lost_end() {
     let sample = samples().await.remove(1);
-    let payloads = Vec::from_iter(sample.owed.values().map(|payload| {
+    let payloads = Vec::from_iter(sample.unacked.values().map(|payload| {
         let has_it = |row: &&Row| row.body.windows(20).take(100).any(|part| part == &payload[..20]);
         sample.rows.values().find(has_it).unwrap()
     }));
     let pages = Vec::from_iter(sample.used.iter().copied().filter(|page| sample.bytes[*page] == 2));
     assert!(pages.iter().any(|page| *page > TABLES), "the tables have a branch");
     let pages = pages.into_iter().chain([TABLES]).chain(sample.used.iter().copied().step_by(4));
-    let zeroed = pages.map(|page| (Harm::Zero(page..page + PAGE), payloads.len() - 12));
+    let zeroed = pages.map(|page| (Corruption::Zero(page..page + PAGE), payloads.len() - 12));
     let last = sample.used[sample.used.len() - 2];
-    for (harm, at_least) in zeroed.chain([(Harm::Cut(last), payloads.len() / 2)]) {
-        let (found, rows) = salvaged(sample.after(&harm)).await;
+    for (corruption, at_least) in zeroed.chain([(Corruption::Cut(last), payloads.len() / 2)]) {
+        let (found, rows) = salvaged(sample.after(&corruption)).await;
         let bodies = BTreeSet::from_iter(rows.values().map(|row| &row.body));
         let kept = payloads.iter().filter(|row| bodies.contains(&row.body)).count();
-        assert!(kept >= at_least, "{harm:?}: {kept} of {}", payloads.len());
-        assert!(kept == payloads.len() || !found.is_sound(), "{harm:?}");
+        assert!(kept >= at_least, "{corruption:?}: {kept} of {}", payloads.len());
+        assert!(kept == payloads.len() || !found.is_sound(), "{corruption:?}");
         assert!(
             rows.keys().all(|key| sample.rows.contains_key(key)) && rows.values().all(is_sound),
-            "{harm:?}"
+            "{corruption:?}"
         );
     }
 }
@@ -228,7 +232,7 @@ async fn three_batches() -> (Disk, Vec<Vec<u8>>) {
 }
 
 #[tokio::test]
-async fn a_sector_with_its_earlier_bytes_is_a_torn_write_only_in_the_last_batch() {
+async fn a_stale_sector_counts_as_a_torn_write_only_in_the_last_batch() {
     let (disk, before) = three_batches().await;
     let without = |sector: usize, batch: usize| {
         let (mut bytes, range) = (bytes_of(&disk), PAGE + sector * 512..PAGE + (sector + 1) * 512);
@@ -255,14 +259,14 @@ async fn an_earlier_commit_of_the_tables_is_no_substitute_for_the_latest() {
 #[tokio::test(start_paused = true)]
 async fn a_power_cut_while_a_damaged_row_is_set_aside_never_hides_the_damage() {
     let (sample, mut rng) = (samples().await.remove(0), StdRng::seed_from_u64(7));
-    let payload = sample.owed.values().find(|payload| payload.len() > 5000).unwrap();
-    let bytes = sample.after(&Harm::Flip(find(&sample.bytes, &payload[..20]), 1));
+    let payload = sample.unacked.values().find(|payload| payload.len() > 5000).unwrap();
+    let bytes = sample.after(&Corruption::Flip(find(&sample.bytes, &payload[..20]), 1));
     let disk = |fails_at| {
-        Disk(Arc::new(Mutex::new(Platter {
+        Disk(Arc::new(Mutex::new(DiskState {
             cached: bytes.clone(),
             synced: bytes.clone(),
             fails_at,
-            ..Platter::default()
+            ..DiskState::default()
         })))
     };
     let mut opened = 0;

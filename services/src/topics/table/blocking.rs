@@ -4,18 +4,18 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::topics::table::{Offer, Place, Table};
+use crate::topics::table::{Location, Offer, Table};
 
 /// The minimum time between two warnings about one subscriber.
-const WARNING_PAUSE: Duration = Duration::from_secs(60);
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Table {
     /// Returns a human-readable name of the subscriber that has no capacity for a message.
     pub(in crate::topics) fn blocked_by(&mut self, offer: Offer<'_>, own_node: &str) -> Option<String> {
         let key = self.blocker(offer)?;
-        let node = match self.targets[key].place {
-            Place::Here { .. } => own_node,
-            Place::At(at) => &self.followers[at].node,
+        let node = match self.targets[key].location {
+            Location::Local { .. } => own_node,
+            Location::Remote(at) => &self.followers[at].node,
         };
         Some(format!("{} on {node}", self.targets[key].request.owner.as_deref().unwrap_or("a subscriber")))
     }
@@ -27,11 +27,11 @@ impl Table {
     }
 
     /// Records that a publisher timed out. Returns whether a warning is due.
-    pub(in crate::topics) fn give_up(&mut self, offer: Offer<'_>, now: Instant) -> bool {
+    pub(in crate::topics) fn record_timeout(&mut self, offer: Offer<'_>, now: Instant) -> bool {
         let Some(key) = self.blocker(offer) else { return false };
         let target = &mut self.targets[key];
         target.is_stuck = true;
-        let is_due = target.warned_at.is_none_or(|at| now - at >= WARNING_PAUSE);
+        let is_due = target.warned_at.is_none_or(|at| now - at >= WARNING_INTERVAL);
         if is_due {
             target.warned_at = Some(now);
         }

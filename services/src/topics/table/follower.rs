@@ -17,10 +17,10 @@ use crate::topics::{
 /// An item of the stream is complete at this size.
 const ITEM_BYTES: usize = 64 << 10;
 /// When this many bytes are queued for a node, publishers wait for its blocking subscribers.
-const CROWDED_BYTES: usize = 1 << 20;
+const CONGESTED_BYTES: usize = 1 << 20;
 /// When this many bytes are queued for a node, its messages are dropped and counted.
 const WAITING_BYTES_MAX: usize = 16 << 20;
-/// Reserve capacity for publishers that did not fill the queue.
+/// The extra capacity that is reserved for publishers that did not fill the queue.
 const RESERVE_BYTES_MAX: usize = 8 << 20;
 /// A publisher may no longer use the reserve once it has added this many bytes to a half-full queue.
 const RESERVE_SHARE_BYTES: usize = 1 << 20;
@@ -38,12 +38,12 @@ pub(super) struct Follower {
     /// Whether the node has sent all its subscriptions on the current stream.
     pub(super) is_complete: bool,
     /// Whether the node has announced revision 2 or later on the current stream.
-    pub(super) is_current: bool,
+    pub(super) has_revision_2: bool,
     /// The keys of its targets, by its ids.
     pub(super) targets: BTreeMap<u64, usize>,
     complete: VecDeque<Bytes>,
     complete_bytes: usize,
-    open: Vec<u8>,
+    partial_item: Vec<u8>,
     /// Whether the queue was full, and has not been half empty since.
     has_overflowed: bool,
     /// The bytes that each publisher has added since the queue was last half empty.
@@ -68,8 +68,8 @@ impl Follower {
             targets: BTreeMap::new(),
             complete: VecDeque::new(),
             complete_bytes: 0,
-            open: Vec::new(),
-            is_current: false,
+            partial_item: Vec::new(),
+            has_revision_2: false,
             has_overflowed: false,
             added: BTreeMap::new(),
             owes_counts: false,
@@ -84,10 +84,10 @@ impl Follower {
         self.reset();
         self.stream = Some(stream);
         self.put(Frame::Count { id: REVISION_ID, offered: REVISION.into() });
-        self.greet(has_published);
+        self.put_hello(has_published);
     }
 
-    pub(super) fn greet(&mut self, has_published: bool) {
+    pub(super) fn put_hello(&mut self, has_published: bool) {
         self.put(Frame::Hello { epoch: self.epoch, has_published });
     }
 
@@ -104,8 +104,8 @@ impl Follower {
         };
     }
 
-    pub(super) const fn is_crowded(&self) -> bool {
-        self.complete_bytes >= CROWDED_BYTES
+    pub(super) const fn is_congested(&self) -> bool {
+        self.complete_bytes >= CONGESTED_BYTES
     }
 
     pub(super) const fn is_full(&self) -> bool {
@@ -118,7 +118,7 @@ impl Follower {
 
     /// Checks that the node may add another subscription. After an aborted stream, its old subscriptions
     /// still count.
-    pub(super) fn check_room(&self) -> Result<(), TopicError> {
+    pub(super) fn check_capacity(&self) -> Result<(), TopicError> {
         if self.targets.len() >= 2 * SUBSCRIPTIONS_MAX || self.complete_bytes >= 2 * WAITING_BYTES_MAX {
             return Err(TopicError::Full(format!(
                 "{} has too many subscriptions, or does not read",
@@ -129,8 +129,8 @@ impl Follower {
     }
 
     /// Whether the node can read a message.
-    pub(super) fn reads(&self, parts: Parts<'_>) -> bool {
-        self.is_current || parts.is_short()
+    pub(super) fn supports(&self, parts: Parts<'_>) -> bool {
+        self.has_revision_2 || parts.is_short()
     }
 
     fn has_reserve_for(&self, publisher: u64) -> bool {
@@ -149,7 +149,7 @@ impl Follower {
     /// capacity. Calls `first` for the first match.
     pub(super) fn offer(&mut self, offer: Offer<'_>, picked: Option<u64>, first: impl FnOnce()) -> bool {
         self.has_overflowed |= self.is_full();
-        if !self.reads(offer.parts) || (self.has_overflowed && !self.has_reserve_for(offer.publisher())) {
+        if !self.supports(offer.parts) || (self.has_overflowed && !self.has_reserve_for(offer.publisher())) {
             self.owe_counts();
             return false;
         }
@@ -174,10 +174,11 @@ impl Follower {
     }
 
     pub(super) fn put(&mut self, frame: Frame<'_>) {
-        frame.put(&mut self.open);
-        if self.open.len() >= ITEM_BYTES {
-            // More is likely to follow.
-            let item = std::mem::replace(&mut self.open, Vec::with_capacity(ITEM_BYTES + ITEM_BYTES / 2));
+        frame.put(&mut self.partial_item);
+        if self.partial_item.len() >= ITEM_BYTES {
+            // Preallocate the next item, since more frames are likely to follow.
+            let item =
+                std::mem::replace(&mut self.partial_item, Vec::with_capacity(ITEM_BYTES + ITEM_BYTES / 2));
             self.complete_bytes += item.len();
             self.complete.push_back(item.into());
         }
@@ -187,8 +188,8 @@ impl Follower {
     /// Takes the next item of the stream.
     pub(super) fn take(&mut self) -> Option<Bytes> {
         let Some(item) = self.complete.pop_front() else {
-            let open = std::mem::take(&mut self.open);
-            return (!open.is_empty()).then(|| open.into());
+            let item = std::mem::take(&mut self.partial_item);
+            return (!item.is_empty()).then(|| item.into());
         };
         self.complete_bytes -= item.len();
         if self.is_half_empty() {
@@ -199,7 +200,7 @@ impl Follower {
     }
 
     /// Whether messages were dropped and capacity is available again. The node must then be sent all counts.
-    pub(super) const fn closes_gap(&mut self) -> bool {
+    pub(super) const fn take_counts_due(&mut self) -> bool {
         let closes = self.owes_counts && self.is_half_empty();
         self.owes_counts &= !closes;
         closes

@@ -3,7 +3,7 @@
 use crate::topics::{
     Message,
     frames::Frame,
-    table::{Offer, Place, Table},
+    table::{Location, Offer, Table},
 };
 
 /// Maximum times that a message is redirected because its group member left. It is then dropped and counted.
@@ -12,7 +12,7 @@ const HOPS_MAX: u8 = 16;
 impl Table {
     /// Gives a message to one group member, preferring a local member with capacity. Never waits. Returns
     /// whether a member gets the message or is notified that it missed it.
-    pub(in crate::topics) fn pass_on(
+    pub(in crate::topics) fn redirect(
         &mut self,
         group: &str,
         message: &Message,
@@ -26,22 +26,25 @@ impl Table {
         });
         members.sort_by_cached_key(|key| {
             let member = &self.targets[*key];
-            let is_full = matches!(&member.place, Place::Here { subscriber, .. } if subscriber.change(|queue| queue.is_full()));
-            (is_full, !member.has_room(&self.followers), matches!(member.place, Place::At(_)), member.turn)
+            let (is_full, is_remote) = match &member.location {
+                Location::Local { subscriber, .. } => (subscriber.change(|queue| queue.is_full()), false),
+                Location::Remote(_) => (false, true),
+            };
+            (is_full, !member.has_capacity(&self.followers), is_remote, member.picked_at)
         });
-        self.turns += 1;
+        self.pick_clock += 1;
         for key in &members {
             let member = &mut self.targets[*key];
             let is_taken = member.wants(offer, &self.followers)
-                && match &member.place {
+                && match &member.location {
                     // A redirected message must not close this member or evict its own messages.
-                    Place::Here { subscriber, credit } => {
+                    Location::Local { subscriber, credit } => {
                         !subscriber.change(|queue| queue.is_full())
                             && subscriber.push(message, credit.as_ref())
                     }
-                    Place::At(at) => {
+                    Location::Remote(at) => {
                         let follower = &mut self.followers[*at];
-                        let takes = hops < HOPS_MAX && follower.is_current && !follower.is_full();
+                        let takes = hops < HOPS_MAX && follower.has_revision_2 && !follower.is_full();
                         if takes {
                             let publisher = message.first_publisher();
                             follower.put(Frame::Passed { id: member.id, hops: hops + 1, publisher, parts });
@@ -51,15 +54,15 @@ impl Table {
                 };
             if is_taken {
                 member.offered += 1;
-                member.took(parts, self.turns);
+                member.record_accepted(parts, self.pick_clock);
                 return true;
             }
         }
         for key in members {
-            match &self.targets[key].place {
-                Place::Here { subscriber, .. } if !subscriber.wants(origin) => continue,
-                Place::Here { subscriber, .. } => subscriber.change(|queue| queue.miss(1)),
-                Place::At(at) => self.followers[*at].owe_counts(),
+            match &self.targets[key].location {
+                Location::Local { subscriber, .. } if !subscriber.wants(origin) => continue,
+                Location::Local { subscriber, .. } => subscriber.change(|queue| queue.miss(1)),
+                Location::Remote(at) => self.followers[*at].owe_counts(),
             }
             self.targets[key].offered += 1;
             return true;

@@ -7,11 +7,11 @@ use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use qmesh::{CallError, Failure, NodeId, Reason};
 
-use super::{KeySearch, Opening, is_encrypting, opening};
+use super::{FirstMessage, KeySearch, first_message, is_encrypting};
 use crate::tunnel::{
     Origin,
-    exposers::{Connected, Exposers, NotConnected},
-    forwarder::Unserved,
+    exposers::{ConnectFailure, Connected, Exposers},
+    forwarder::ServeError,
     socket::{ReadBuffer, Socket},
 };
 
@@ -21,7 +21,7 @@ pub(in crate::tunnel) struct Sessions {
     /// The exposer behind each open session, by the session's key.
     keys: Mutex<BTreeMap<Vec<u8>, NodeId>>,
     /// The exposer of all encrypted sessions. Their keys are not visible, so they must all use one server.
-    of_encrypted: Mutex<Option<NodeId>>,
+    encrypted_exposer: Mutex<Option<NodeId>>,
 }
 
 /// A session whose key is being searched for, or stays registered until this is dropped.
@@ -40,44 +40,46 @@ impl Sessions {
         tunnel: &str,
         socket: &Socket,
         origin: Origin,
-    ) -> Result<Connected, Unserved> {
-        let (mut buffer, mut begun) = (ReadBuffer::new(), BytesMut::new());
-        let mut asked: Option<Connected> = None;
+    ) -> Result<Connected, ServeError> {
+        let (mut buffer, mut received) = (ReadBuffer::new(), BytesMut::new());
+        let mut negotiated: Option<Connected> = None;
         loop {
-            let opening = opening(&begun);
-            if opening == Opening::More {
-                socket.read_more(&mut buffer, &mut begun).await?;
+            let first_message = first_message(&received);
+            if first_message == FirstMessage::More {
+                socket.read_more(&mut buffer, &mut received).await?;
                 continue;
             }
-            let wanted = self.exposer_of(&opening);
-            let asked_right = asked.take().filter(|asked| wanted.is_none_or(|id| id == asked.exposer.id));
-            let mut server = match asked_right {
+            let wanted = self.exposer_of(&first_message);
+            let reusable =
+                negotiated.take().filter(|negotiated| wanted.is_none_or(|id| id == negotiated.exposer.id));
+            let mut server = match reusable {
                 Some(server) => server,
                 None => exposers.connect(tunnel, wanted, origin).await?,
             };
             let lost = |why| lost(tunnel, &server.exposer.name, why);
-            server.streams.to.send(begun.clone().freeze()).await.map_err(lost)?;
-            // The exposer of the encrypted sessions keeps them if it is only full or slow.
+            server.streams.to.send(received.clone().freeze()).await.map_err(lost)?;
+            // If the exposer of the encrypted sessions is only full or slow, this one is a temporary stand-in
+            // and must not take them over.
             let is_stand_in = wanted.is_some_and(|id| id != server.exposer.id && exposers.has(tunnel, id));
-            match opening {
-                Opening::More | Opening::Cancels(_) => {}
-                Opening::IsEncrypted if is_stand_in => {}
-                Opening::IsEncrypted => *self.of_encrypted.lock() = Some(server.exposer.id),
-                Opening::Session => {
+            match first_message {
+                FirstMessage::More | FirstMessage::CancelRequest(_) => {}
+                FirstMessage::DirectTls if is_stand_in => {}
+                FirstMessage::DirectTls => *self.encrypted_exposer.lock() = Some(server.exposer.id),
+                FirstMessage::Session => {
                     let mut session = Session::new(Arc::clone(self), server.exposer.id);
                     server.streams.from = server.streams.from.map(move |bytes| session.read(bytes));
                 }
-                Opening::AsksForEncryption => {
+                FirstMessage::EncryptionRequest => {
                     let answer =
                         server.streams.from.recv().await.map_err(lost)?.ok_or_else(|| lost(ended()))?;
                     let can_encrypt = matches!(answer[..], [byte] if is_encrypting(byte));
-                    if can_encrypt && !is_stand_in && !self.keep_encrypted_at(server.exposer.id, wanted) {
+                    if can_encrypt && !is_stand_in && !self.pin_encrypted_to(server.exposer.id, wanted) {
                         continue;
                     }
                     socket.write_all(&answer).await?;
                     if answer.len() == 1 && !can_encrypt {
-                        begun.clear();
-                        asked = Some(server);
+                        received.clear();
+                        negotiated = Some(server);
                         continue;
                     }
                 }
@@ -88,30 +90,30 @@ impl Sessions {
 
     /// Assigns an encrypted session to this exposer. Returns `false` if another exposer has the encrypted
     /// sessions.
-    fn keep_encrypted_at(&self, exposer: NodeId, wanted: Option<NodeId>) -> bool {
-        let mut kept = self.of_encrypted.lock();
-        if kept.is_none() || *kept == wanted {
-            // If this is a different exposer, the previous exposer is gone.
-            *kept = Some(exposer);
+    fn pin_encrypted_to(&self, exposer: NodeId, wanted: Option<NodeId>) -> bool {
+        let mut pinned = self.encrypted_exposer.lock();
+        if pinned.is_none() || *pinned == wanted {
+            // Replacing the wanted exposer is safe here: if this one differs, the wanted one is gone.
+            *pinned = Some(exposer);
         }
-        *kept == Some(exposer)
+        *pinned == Some(exposer)
     }
 
-    /// The exposer that must serve a client with this opening, or `None` if any exposer can.
-    fn exposer_of(&self, opening: &Opening) -> Option<NodeId> {
-        match opening {
-            Opening::More | Opening::Session => None,
-            Opening::AsksForEncryption | Opening::IsEncrypted => *self.of_encrypted.lock(),
-            Opening::Cancels(key) => {
+    /// The exposer that must serve a client with this first message, or `None` if any exposer can.
+    fn exposer_of(&self, first_message: &FirstMessage) -> Option<NodeId> {
+        match first_message {
+            FirstMessage::More | FirstMessage::Session => None,
+            FirstMessage::EncryptionRequest | FirstMessage::DirectTls => *self.encrypted_exposer.lock(),
+            FirstMessage::CancelRequest(key) => {
                 let known = self.keys.lock().get(key).copied();
-                known.or_else(|| *self.of_encrypted.lock())
+                known.or_else(|| *self.encrypted_exposer.lock())
             }
         }
     }
 }
 
-fn lost(tunnel: &str, exposer: &str, why: Failure) -> NotConnected {
-    NotConnected::Failed {
+fn lost(tunnel: &str, exposer: &str, why: Failure) -> ConnectFailure {
+    ConnectFailure::Failed {
         tunnel: tunnel.to_owned(),
         exposer: exposer.to_owned(),
         why: CallError::Failed(why),

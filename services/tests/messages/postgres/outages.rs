@@ -88,7 +88,7 @@ async fn a_store_outlives_its_connections_to_postgres_and_stays_fenced() {
 
     server.crash();
     tokio::time::pause();
-    assert_fails(try_write(&mut next, 5).await, "away for 30 s");
+    assert_fails(try_write(&mut next, 5).await, "unavailable for 30 s");
 }
 
 #[tokio::test]
@@ -191,21 +191,21 @@ async fn no_send_fails_and_no_receipt_is_lost_when_postgres_restarts_and_its_sta
         }
         ids
     });
-    let more = async || {
+    let wait_for_sends = async || {
         let before = sent.get();
         eventually(secs(60), "sends succeed", async || sent.get() > before + 40).await;
     };
-    let meanwhile = async |server: &Arc<Server>, change: fn(&Server)| {
+    let apply_fault = async |server: &Arc<Server>, change: fn(&Server)| {
         let server = Arc::clone(server);
         spawn_blocking(move || change(&server)).await.unwrap();
     };
     let changes = async {
-        more().await;
-        meanwhile(&primary, Server::restart).await;
-        more().await;
-        meanwhile(&primary, Server::crash).await;
-        meanwhile(&standby, Server::promote).await;
-        more().await;
+        wait_for_sends().await;
+        apply_fault(&primary, Server::restart).await;
+        wait_for_sends().await;
+        apply_fault(&primary, Server::crash).await;
+        apply_fault(&standby, Server::promote).await;
+        wait_for_sends().await;
         is_over.set(true);
     };
     let (receipts, ()) = tokio::join!(join_all(senders), changes);

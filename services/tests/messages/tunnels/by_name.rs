@@ -29,9 +29,9 @@ async fn a_client_of_socks_reaches_the_tunnel_that_it_names() {
     soon(client.read_exact(&mut answer)).await.unwrap();
     assert_eq!(answer[..2], [5, 0]);
     let mut stream = accept(&server).await;
-    let mut said = [0; 5];
-    soon(stream.read_exact(&mut said)).await.unwrap();
-    assert_eq!(&said, b"hello");
+    let mut received = [0; 5];
+    soon(stream.read_exact(&mut received)).await.unwrap();
+    assert_eq!(&received, b"hello");
 }
 
 #[tokio::test]

@@ -132,7 +132,7 @@ async fn a_client_that_reads_nothing_stops_the_server() {
     let (mut sent, chunk) = (0, vec![1; 64 * 1024]);
     while let Ok(written) = timeout(Duration::from_secs(1), stream.write(&chunk)).await {
         sent += written.unwrap();
-        assert!(sent < 64 << 20, "nothing stops the server");
+        assert!(sent < 64 << 20, "backpressure did not stop the server");
     }
     drop(stream);
     let mut rest = Vec::new();

@@ -47,7 +47,7 @@ async fn connections_go_to_the_exposer_with_the_fewest() {
 }
 
 #[tokio::test]
-async fn a_server_that_refuses_costs_no_connection_and_leaves_the_directory_until_it_is_back() {
+async fn a_refusing_server_is_skipped_and_leaves_the_directory_until_it_recovers() {
     let scene = Scene::new();
     let ((server, address), (gone, gone_address)) = (listener().await, listener().await);
     let _hosts = [

@@ -76,7 +76,7 @@ async fn a_request_to_cancel_reaches_the_server_that_runs_the_query() {
         sessions.push((client, number, server));
     }
     let at: Vec<_> = sessions.iter().map(|(_, number, _)| *number).collect();
-    assert_eq!(at.iter().sum::<usize>(), 2, "they are spread: {at:?}");
+    assert_eq!(at.iter().sum::<usize>(), 2, "sessions are spread over both servers: {at:?}");
     for wanted in [0, 1, 1, 0, 0] {
         let (_client, number, _server) = servers.connect(&cancel(wanted)).await;
         assert_eq!(number, wanted);
@@ -98,7 +98,7 @@ async fn encrypted_sessions_stay_with_one_server() {
     }
     let (_client, of_cancel, _server) = servers.connect(&cancel(7)).await;
     let at: Vec<_> = sessions.iter().map(|(_, number, _)| *number).collect();
-    assert_eq!(at, [of_cancel; 4], "a key that nobody saw is theirs");
+    assert_eq!(at, [of_cancel; 4], "an unknown key goes to the server of the encrypted sessions");
 }
 
 #[tokio::test]
@@ -114,5 +114,5 @@ async fn a_server_without_encryption_gets_the_rest_in_plaintext() {
         expect(&mut server, START).await;
         at.push((number, client, server));
     }
-    assert_ne!(at[0].0, at[1].0, "they are spread");
+    assert_ne!(at[0].0, at[1].0, "sessions are spread over both servers");
 }

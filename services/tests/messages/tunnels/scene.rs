@@ -36,7 +36,7 @@ pub(crate) fn any_port() -> Address {
 
 /// Awaits a future that must complete.
 pub(crate) async fn soon<T>(what: impl Future<Output = T>) -> T {
-    timeout(WAIT_MAX, what).await.expect("it happens in time")
+    timeout(WAIT_MAX, what).await.expect("the operation completes within WAIT_MAX")
 }
 
 /// Sends `question`, closes the write half, and reads to the end.

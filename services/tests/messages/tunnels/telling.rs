@@ -71,7 +71,7 @@ async fn both_ends_may_be_unix_sockets() {
 }
 
 #[tokio::test]
-async fn an_address_of_nodes_is_refused_with_what_to_write() {
+async fn a_quic_address_is_rejected_with_advice() {
     let scene = Scene::new();
     let wrong: Address = "quic://127.0.0.1:1".parse().unwrap();
     let started = scene.node("host").serve(Exposure::of(wrong.clone()).server("db")).start().await;

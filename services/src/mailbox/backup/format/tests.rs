@@ -17,7 +17,7 @@ fn message(mailbox: &str, at: u64) -> Value {
     }})
 }
 
-fn sound() -> Vec<u8> {
+fn valid_backup() -> Vec<u8> {
     let mut writer = Writer::new(7, 8);
     for record in [message("a", 1), message("a", 2), message("b", 1)] {
         writer.add(&serde_json::from_value(record).unwrap()).unwrap();
@@ -27,7 +27,7 @@ fn sound() -> Vec<u8> {
 }
 
 /// The error with which the reader rejects lines that have valid checksums.
-fn refusal(records: &[Value]) -> String {
+fn rejection(records: &[Value]) -> String {
     let mut writer = Writer::new(7, 8);
     for record in records {
         writer.line(record);
@@ -38,7 +38,7 @@ fn refusal(records: &[Value]) -> String {
 
 #[test]
 fn every_flipped_bit_and_every_truncation_is_rejected() {
-    let backup = sound();
+    let backup = valid_backup();
     assert_eq!(read(&backup).unwrap(), Contents { mailboxes: 2, messages: 3, ..Contents::default() });
     for bit in 0..backup.len() * 8 {
         let mut flipped = backup.clone();
@@ -52,8 +52,8 @@ fn every_flipped_bit_and_every_truncation_is_rejected() {
 }
 
 #[test]
-fn a_line_that_is_missing_doubled_or_moved_is_refused_where_it_happens() {
-    let backup = sound();
+fn a_missing_duplicated_or_moved_line_is_reported_with_its_number() {
+    let backup = valid_backup();
     let lines: Vec<_> = backup.split_inclusive(|byte| *byte == b'\n').collect();
     for (order, wrong) in
         [(&[0, 1, 3, 4][..], 3), (&[0, 1, 1, 2], 3), (&[0, 2, 1], 2), (&[0, 1, 2, 3, 4, 0], 6)]
@@ -95,13 +95,13 @@ fn a_record_is_checked_as_a_send_is() {
     for (field, value, why) in wrong {
         let mut record = message("a", 1);
         record["message"][field] = value;
-        let refusal = refusal(&[record]);
-        assert!(refusal.contains("in line 2") && refusal.contains(why), "{field}: {refusal}");
+        let rejection = rejection(&[record]);
+        assert!(rejection.contains("in line 2") && rejection.contains(why), "{field}: {rejection}");
     }
     let settings =
         |sender| json!({ "settings": { "mailbox": "a", "receivers": [], "senders": [sender], "topics": [] }});
-    assert!(refusal(&[settings("ada")]).contains("names no callers"));
-    assert!(refusal(&[message("a", 1), settings("node/ada")]).contains("out of order"));
-    assert!(refusal(&[message("a", 1), message("b", 1), message("a", 2)]).contains("out of order"));
-    assert!(refusal(&[message("a", 1)]).contains("the trailer's counts do not match"));
+    assert!(rejection(&[settings("ada")]).contains("names no callers"));
+    assert!(rejection(&[message("a", 1), settings("node/ada")]).contains("out of order"));
+    assert!(rejection(&[message("a", 1), message("b", 1), message("a", 2)]).contains("out of order"));
+    assert!(rejection(&[message("a", 1)]).contains("the trailer's counts do not match"));
 }
