@@ -44,7 +44,8 @@ pub struct GatewayArgs {
     #[arg(long, env = "QMESH_GATEWAY_KEY", value_name = "FILE", value_parser = paths::parser())]
     #[arg(requires = "gateway_cert")]
     gateway_key: Option<PathBuf>,
-    /// Let the pages of this origin use the gateway (CORS), for example `https://shop.example`. May be repeated.
+    /// Let the pages of this origin use the gateway (CORS), for example `https://shop.example`. May be
+    /// repeated.
     #[arg(long, env = "QMESH_GATEWAY_ORIGIN", value_name = "ORIGIN", value_delimiter = ',')]
     gateway_origin: Vec<String>,
     /// Accept plaintext requests for this host name, for a proxy on this host. May be repeated.
@@ -97,18 +98,18 @@ pub struct CallerArgs {
 ///
 /// # Errors
 /// The string has neither form.
-pub fn parse_address(typed: &str) -> Result<SocketAddr, String> {
-    let port = typed.strip_prefix("localhost:").unwrap_or(typed).parse::<u16>();
-    let address = port.map(|port| (Ipv4Addr::LOCALHOST, port).into()).or_else(|_no_port| typed.parse());
+pub fn parse_address(input: &str) -> Result<SocketAddr, String> {
+    let port = input.strip_prefix("localhost:").unwrap_or(input).parse::<u16>();
+    let address = port.map(|port| (Ipv4Addr::LOCALHOST, port).into()).or_else(|_no_port| input.parse());
     address.map_err(|_no_address| "write a port, or IP:PORT".to_owned())
 }
 
-fn wrong_file(path: &Path, why: impl Display) -> ProgramError {
+fn file_error(path: &Path, why: impl Display) -> ProgramError {
     ProgramError::usage(format!("{}: {why}", path.display()))
 }
 
 fn read(path: &Path) -> Result<String, ProgramError> {
-    encoding::read_file(path).map_err(|error| wrong_file(path, error))
+    encoding::read_file(path).map_err(|error| file_error(path, error))
 }
 
 impl GatewayArgs {
@@ -169,20 +170,22 @@ impl GatewayArgs {
         })
     }
 
-    /// Rejects a listener at which no peer could authenticate.
+    /// Rejects a second `stdio:` listener, and any listener at which no peer could authenticate.
     fn check_qtalk(&self, trusts_loopback: bool) -> Result<(), ProgramError> {
         if self.qtalk.iter().filter(|settings| settings.address == Address::Stdio).count() > 1 {
             return Err(ProgramError::usage("--qtalk stdio: is given twice").hint("leave one out"));
         }
-        let is_shut = |settings: &&ListenAddress| match settings.address {
+        let admits_no_peer = |settings: &&ListenAddress| match settings.address {
             _ if settings.peer_name.is_some() => false,
             Address::Ws(..) => self.callers.need_certificates(),
             _ => !settings.carries_proof() && self.callers.without_proof.is_none(),
         };
-        let Some(shut) = self.qtalk.iter().find(is_shut).filter(|_| !trusts_loopback) else { return Ok(()) };
+        let Some(unusable) = self.qtalk.iter().find(admits_no_peer).filter(|_| !trusts_loopback) else {
+            return Ok(());
+        };
         let hint = "name its peers: ?as=NAME behind the address, or --without-proof NAME for all ports, makes them client/NAME\n\
                     or listen where they can show proof: a certificate at tls:// and quic://, --tokens at ws://";
-        Err(ProgramError::usage(format!("no qtalk peer could get in at {}", shut.address)).hint(hint))
+        Err(ProgramError::usage(format!("no qtalk peer could get in at {}", unusable.address)).hint(hint))
     }
 
     fn allow_publishing(&self, gateway: Gateway) -> Result<Gateway, ProgramError> {
@@ -198,6 +201,7 @@ impl GatewayArgs {
         })
     }
 
+    /// Rejects `--gateway-…` flags that were given without a port.
     fn check_unused(&self) -> Result<(), ProgramError> {
         let given = [
             ("allow", !self.gateway_allow.is_empty()),
@@ -213,9 +217,11 @@ impl GatewayArgs {
     }
 
     fn lock(&self) -> Result<Lock, ProgramError> {
-        let here = || Some(Path::new(LOCK_FILE)).filter(|path| path.exists());
-        let Some(path) = self.gateway_contracts.as_deref().or_else(here) else { return Ok(Lock::default()) };
-        Lock::parse(&read(path)?).map_err(|why| wrong_file(path, why))
+        let default_path = || Some(Path::new(LOCK_FILE)).filter(|path| path.exists());
+        let Some(path) = self.gateway_contracts.as_deref().or_else(default_path) else {
+            return Ok(Lock::default());
+        };
+        Lock::parse(&read(path)?).map_err(|why| file_error(path, why))
     }
 }
 
@@ -251,12 +257,12 @@ impl CallerArgs {
     pub fn read(&self) -> Result<Callers, ProgramError> {
         let mut callers = Callers::new();
         if let Some(path) = &self.tokens {
-            callers = callers.tokens(&read(path)?).map_err(|why| wrong_file(path, why))?;
+            callers = callers.tokens(&read(path)?).map_err(|why| file_error(path, why))?;
         }
         if let (Some(path), Some(issuer), Some(audience)) =
             (&self.jwt_keys, &self.jwt_issuer, &self.jwt_audience)
         {
-            callers = callers.jwt(&read(path)?, issuer, audience).map_err(|why| wrong_file(path, why))?;
+            callers = callers.jwt(&read(path)?, issuer, audience).map_err(|why| file_error(path, why))?;
         }
         match &self.without_proof {
             Some(name) => callers.without_proof(name).map_err(|why| ProgramError::usage(why.to_string())),

@@ -5,12 +5,11 @@
 //! - `status`, `metadata`: status codes of failed calls, and the headers that are call metadata
 //! - `access`, `catalog`: callers and rules, and the contracts of the services in the directory
 //! - `shared`: the state of one gateway, with its access checks
-//! - `asked`, `built_in`, `positional`: method lookup, and its errors
+//! - `requested`, `built_in`, `positional`: method lookup and its errors
 //! - `call`: one call, with its conversions and streams
 //! - `quota`, `metrics`: each caller's share of session memory, and the export of the counters
 
 pub(crate) mod access;
-pub(crate) mod asked;
 pub(crate) mod built_in;
 pub(crate) mod call;
 pub(crate) mod catalog;
@@ -20,5 +19,6 @@ pub(crate) mod metadata;
 pub(crate) mod metrics;
 pub(crate) mod positional;
 pub(crate) mod quota;
+pub(crate) mod requested;
 pub(crate) mod shared;
 pub(crate) mod status;

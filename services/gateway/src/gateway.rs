@@ -183,8 +183,8 @@ impl Gateway {
             limits: self.limits,
             counters: Counters::default(),
             shares: Mutex::default(),
-            drain_begun: CancellationToken::new(),
-            streams_cut: CancellationToken::new(),
+            drain_started: CancellationToken::new(),
+            streams_aborted: CancellationToken::new(),
             closed: CancellationToken::new(),
             input_ended: CancellationToken::new(),
         }))

@@ -137,15 +137,15 @@ impl Import {
             link.read_token().await.map_err(|source| ImportError::Token { path: path.to_owned(), source })?;
         }
         let found = reflection::find(&link, self.target.service()).await?;
-        // The node reconnects on its own runtime.
-        link.hang_up().await;
+        // Close the discovery connection, so that the node reconnects on its own runtime.
+        link.disconnect().await;
         let service = ImportedService::new(Arc::clone(&link), &found, self.check_every);
         let codecs = [Codec::Protobuf, Codec::Json];
         let server = RawServer::new(description::of(name, &found), &codecs, move || service.clone())?;
         let warm_up = move |_| {
             let link = Arc::clone(&link);
             async move {
-                link.wait_until_it_answers().await;
+                link.wait_until_healthy().await;
                 Ok::<_, Infallible>(())
             }
         };

@@ -18,7 +18,7 @@ use crate::{
     dispatch::shared::Shared,
     http::{certificate::Certificate, connection, files::Files, origins::Origins, router::Router},
     protocols::{
-        Arrivals, gopherpipe,
+        IncomingConnections, gopherpipe,
         qtalk::{self, publish::Publisher},
     },
 };
@@ -44,7 +44,7 @@ pub struct Ports {
     _serving: AbortOnDropHandle<()>,
 }
 
-/// The resources that the ports of a gateway share in front of `dispatch`.
+/// The resources that all ports of a gateway share, apart from the state in `dispatch`.
 pub(crate) struct Frontend {
     pub(crate) certificate: Arc<Certificate>,
     pub(crate) origins: Arc<Origins>,
@@ -102,7 +102,11 @@ impl Ports {
 }
 
 /// Binds one port, and updates `address` with the bound address.
-async fn bind(address: &mut PortAddress, shared: Arc<Shared>, frontend: &Frontend) -> io::Result<Arrivals> {
+async fn bind(
+    address: &mut PortAddress,
+    shared: Arc<Shared>,
+    frontend: &Frontend,
+) -> io::Result<IncomingConnections> {
     let (certificate, origins) = (Arc::clone(&frontend.certificate), Arc::clone(&frontend.origins));
     match address {
         PortAddress::Qtalk(settings) => {
@@ -128,7 +132,7 @@ async fn bind(address: &mut PortAddress, shared: Arc<Shared>, frontend: &Fronten
 async fn tcp<F: Future<Output = ()> + Send + 'static>(
     address: &mut SocketAddr,
     serve: impl Fn(TcpStream, SocketAddr) -> F + Send + 'static,
-) -> io::Result<Arrivals> {
+) -> io::Result<IncomingConnections> {
     let listener = TcpListener::bind(*address).await?;
     *address = listener.local_addr()?;
     let accepted = accept::tcp(listener, |error| {
@@ -137,37 +141,43 @@ async fn tcp<F: Future<Output = ()> + Send + 'static>(
     Ok(accepted.map(move |(stream, remote)| serve(stream, remote).boxed()).boxed())
 }
 
-async fn serve(ports: Vec<Arrivals>, shared: Arc<Shared>, certificate: Arc<Certificate>, hold: DrainHold) {
-    let _closes = shared.closed.clone().drop_guard();
+async fn serve(
+    ports: Vec<IncomingConnections>,
+    shared: Arc<Shared>,
+    certificate: Arc<Certificate>,
+    hold: DrainHold,
+) {
+    let _close_on_drop = shared.closed.clone().drop_guard();
     let mut finished = pin!(async {
         join_all(ports.into_iter().map(|arrivals| serve_port(arrivals, &shared))).await;
         shared.draining().await;
-        while shared.counters.websockets.now() > 0 {
+        while shared.counters.websockets.current() > 0 {
             sleep(DRAIN_CHECK).await;
         }
     });
-    let steer = async {
+    let control = async {
         tokio::select! {
             biased;
             () = hold.begun() => {}
             () = Box::pin(shared.catalog.follow()) => {}
             () = Box::pin(certificate.follow()) => {}
         }
-        shared.drain_begun.cancel();
+        shared.drain_started.cancel();
         hold.cut().await;
-        // The streams report the error to their callers. The node aborts this task if they take too long.
-        shared.streams_cut.cancel();
+        // Abort the streams, which report the error to their callers. The node aborts this task if they take
+        // too long.
+        shared.streams_aborted.cancel();
         pending().await
     };
     tokio::select! {
         biased;
-        () = steer => {}
+        () = control => {}
         () = &mut finished => {}
     }
 }
 
 /// Serves the connections of one port until the node drains and they have ended.
-async fn serve_port(arrivals: Arrivals, shared: &Shared) {
+async fn serve_port(arrivals: IncomingConnections, shared: &Shared) {
     let node = shared.node.clone();
     // `NodeRef::spawn` spreads the connections over the node's shards.
     let spawned = arrivals.map(move |served| AbortOnDropHandle::new(node.spawn(served)).map(drop)).boxed();

@@ -1,4 +1,5 @@
-//! One adapter for each protocol. An adapter decodes a request, passes it to `dispatch`, and encodes the reply.
+//! One adapter for each protocol. An adapter decodes a request, passes it to `dispatch`, and encodes the
+//! reply.
 //!
 //! # Modules, in reading order
 //! - `cbor`, `value_types`: value conversions that `browser` and `qtalk` share
@@ -20,4 +21,4 @@ mod value_types;
 use futures_util::{future::BoxFuture, stream::BoxStream};
 
 /// The incoming connections of one port, each as the future that serves it.
-pub(crate) type Arrivals = BoxStream<'static, BoxFuture<'static, ()>>;
+pub(crate) type IncomingConnections = BoxStream<'static, BoxFuture<'static, ()>>;

@@ -55,10 +55,10 @@ pub fn run_with(work: impl AsyncFnOnce(Program) -> ProgramResult) -> ExitCode {
             let name = if matches!(address, PortAddress::Http(_)) { "gateway" } else { address.protocol() };
             tracing::info!(target: "qmesh::run", "{name}: {address}");
         }
-        // The ports outlive the work, so that their calls finish while the node drains.
-        let kept = Arc::clone(&ports);
+        // Keep the ports open after the work ends, so that their calls finish while the node drains.
+        let open_ports = Arc::clone(&ports);
         node.spawn(async move {
-            let _open = kept;
+            let _open = open_ports;
             pending::<()>().await;
         });
         tokio::select! {

@@ -32,10 +32,11 @@ pub struct Break {
     pub new_callers: Vec<Client>,
 }
 
-/// The broken callers, keyed by location and change.
+/// The broken callers, keyed by [`Break::place`] and [`Break::change`].
 #[derive(Default)]
 struct Findings(BTreeMap<(String, String), Impact>);
 
+/// The kinds of old and new callers that one change breaks.
 #[derive(Clone, Copy, Default)]
 struct Impact {
     old_callers: Clients,
@@ -106,14 +107,17 @@ impl Findings {
         for after in new.description().methods.iter().filter(|after| described(old, &after.name).is_none()) {
             self.add(&after.name, "is new", Impact::new(callers(new, &after.name)));
         }
-        for method in new.rust_only().iter().filter(|method| served(old, &method.name).is_some()) {
+        for method in new.rust_only().iter().filter(|method| external_method(old, &method.name).is_some()) {
             self.add(&method.name, "works from Rust only now", Impact::old(Clients::OUTSIDE));
         }
-        for method in old.rust_only().iter().filter(|method| served(new, &method.name).is_some()) {
+        for method in old.rust_only().iter().filter(|method| external_method(new, &method.name).is_some()) {
             self.add(&method.name, "worked from Rust only", Impact::new(Clients::OUTSIDE));
         }
-        let pairs: Vec<_> =
-            old.methods().iter().filter_map(|before| Some((before, served(new, &before.name)?))).collect();
+        let pairs: Vec<_> = old
+            .methods()
+            .iter()
+            .filter_map(|before| Some((before, external_method(new, &before.name)?)))
+            .collect();
         let mut comparison = Comparison::new(old, new, self);
         for (before, after) in &pairs {
             methods(&mut comparison, before, after);
@@ -132,7 +136,7 @@ impl Findings {
             let place = format!("{name}({})", before.name);
             match new.parameters.iter().find(|after| after.name == before.name) {
                 Some(after) => self.differs(&place, &before.ty.rust, &after.ty.rust, Clients::RUST),
-                None => self.add(&place, "is removed", only_one_has(&before.ty)),
+                None => self.add(&place, "is removed", removed_parameter_impact(&before.ty)),
             }
         }
         for after in new
@@ -140,7 +144,11 @@ impl Findings {
             .iter()
             .filter(|after| old.parameters.iter().all(|before| before.name != after.name))
         {
-            self.add(&format!("{name}({})", after.name), "is new", only_one_has(&after.ty).reversed());
+            self.add(
+                &format!("{name}({})", after.name),
+                "is new",
+                removed_parameter_impact(&after.ty).reversed(),
+            );
         }
         let spelling = |ty: Option<&TypeDescription>| ty.map_or("none", |ty| &ty.rust).to_owned();
         if let (Some(before), Some(after)) = (&old.upload, &new.upload) {
@@ -193,16 +201,16 @@ fn methods(comparison: &mut Comparison<'_>, old: &Method, new: &Method) {
     findings.differs(name, stream(old), stream(new), Clients::GRPC | Clients::JSON);
     comparison.parameters(name, &old.parameters, &new.parameters);
     if let (Some(before), Some(after)) = (&old.upload_item, &new.upload_item) {
-        comparison.whole(&format!("{name}, item"), before, after, Flow::ToService);
+        comparison.top_level(&format!("{name}, item"), before, after, Flow::ToService);
     }
-    comparison.whole(&format!("{name}, answer"), &old.answer, &new.answer, Flow::ToCaller);
+    comparison.top_level(&format!("{name}, answer"), &old.answer, &new.answer, Flow::ToCaller);
     if let (Some(before), Some(after)) = (&old.error, &new.error) {
-        comparison.whole(&format!("{name}, error"), before, after, Flow::Error);
+        comparison.top_level(&format!("{name}, error"), before, after, Flow::Error);
     }
 }
 
 /// The impact on Rust callers of a parameter that exists only in the old contract.
-fn only_one_has(ty: &TypeDescription) -> Impact {
+fn removed_parameter_impact(ty: &TypeDescription) -> Impact {
     // A service passes `None` for an optional parameter that the caller omits.
     if ty.rust.starts_with("Option<") { Impact::old(Clients::RUST) } else { Impact::both(Clients::RUST) }
 }
@@ -218,10 +226,10 @@ fn shape(method: &MethodDescription) -> &'static str {
 }
 
 fn callers(contract: &Contract, method: &str) -> Clients {
-    if served(contract, method).is_some() { Clients::ALL } else { Clients::RUST }
+    if external_method(contract, method).is_some() { Clients::ALL } else { Clients::RUST }
 }
 
-fn served<'a>(contract: &'a Contract, name: &str) -> Option<&'a Method> {
+fn external_method<'a>(contract: &'a Contract, name: &str) -> Option<&'a Method> {
     contract.methods().iter().find(|method| *method.name == *name)
 }
 

@@ -32,7 +32,7 @@ pub struct Contract {
     methods: Vec<Method>,
     rust_only: Vec<RustOnly>,
     protobuf: ServiceDescriptor,
-    /// The numbers of the lock, with those that this description adds and removes.
+    /// The lock's field numbers, updated with the fields that this description adds and removes.
     pub(crate) numbers: Numbers,
 }
 
@@ -57,8 +57,8 @@ pub struct Method {
     pub reads_only: bool,
     /// A call may be repeated when its outcome is unknown.
     pub idempotent: bool,
-    /// The method takes parameters and a stream. Where a call is one stream of messages, the first
-    /// message is [`Part::Arguments`](crate::Part::Arguments).
+    /// The method takes parameters and a stream. In protocols that send a call as one stream of messages, the
+    /// first message is [`Part::Arguments`](crate::Part::Arguments).
     pub opens_with_arguments: bool,
     /// The parameters, without the stream.
     pub parameters: Record,
@@ -84,7 +84,7 @@ pub(crate) struct Messages {
 pub struct RustOnly {
     /// The name in the mesh.
     pub name: String,
-    /// The types that lack the derive, as the contract spells them.
+    /// The types that do not derive `Describe`, as the contract spells them.
     pub lacking: Vec<String>,
 }
 
@@ -229,7 +229,8 @@ fn is_too_deep(description: &Description) -> bool {
             .chain(value.as_object().into_iter().flat_map(|map| map.values()));
         inner.any(|inner| levels == 0 || exceeds(inner, levels - 1))
     }
-    let of_methods = description.methods.iter().flat_map(from_rust::type_descriptions);
-    let mut schemas = of_methods.filter_map(|ty| ty.schema.as_ref()).chain(description.definitions.values());
+    let method_types = description.methods.iter().flat_map(from_rust::type_descriptions);
+    let mut schemas =
+        method_types.filter_map(|ty| ty.schema.as_ref()).chain(description.definitions.values());
     schemas.any(|schema| exceeds(schema, SCHEMA_DEPTH_MAX))
 }

@@ -209,16 +209,16 @@ impl ValueError {
     /// Prepends an object field to the error's path.
     #[must_use]
     pub fn within(self, field: &str) -> Self {
-        self.behind(excerpt(field))
+        self.prepend(excerpt(field))
     }
 
     /// Prepends an array index to the error's path.
     #[must_use]
     pub fn at(self, index: usize) -> Self {
-        self.behind(format!("[{index}]"))
+        self.prepend(format!("[{index}]"))
     }
 
-    fn behind(self, step: String) -> Self {
+    fn prepend(self, step: String) -> Self {
         let dot = if self.path.is_empty() || self.path.starts_with('[') { "" } else { "." };
         Self { path: step + dot + &self.path, problem: self.problem }
     }

@@ -38,7 +38,7 @@ pub fn schema_values(bytes: &[u8]) {
         && contract.description().protobuf.is_none()
     {
         assert_json(&inside);
-        // Protobuf and JSON count levels differently.
+        // Only a nesting error is acceptable, because Protobuf and JSON count levels differently.
         if let Err(error) = contract.from_mesh(method, part, Form::Json, inside) {
             assert!(error.problem.contains("nest"), "{error}");
         }
@@ -63,7 +63,7 @@ pub fn schema_lock(bytes: &[u8]) {
 /// A Rust contract gives descriptors that are not valid.
 pub fn schema_description(bytes: &[u8]) {
     let Ok(description) = serde_json::from_slice::<Description>(bytes) else { return };
-    // Protobuf reserves these names.
+    // Exempt names that start with `google`, which Protobuf reserves.
     let has_to_be_valid = description.protobuf.is_none() && !description.service.starts_with("google");
     match Contract::new(description, &Lock::default()) {
         Ok(contract) => use_fully(&contract),

@@ -76,11 +76,11 @@ pub enum Type {
     Named(usize),
     /// A list.
     List(Box<Self>),
-    /// A list of entries with a key and a value. JSON has an object.
+    /// A list of entries with a key and a value. In JSON, this is an object.
     Map(Box<Self>),
-    /// Nullable, and JSON may have `null`.
+    /// Nullable. In JSON, the value may be `null`.
     Optional(Box<Self>),
-    /// Nullable, and `null` stands for a value that JSON leaves out.
+    /// Nullable. `null` stands for a value that is omitted in JSON.
     Omissible(Box<Self>),
 }
 
@@ -89,9 +89,9 @@ pub enum Type {
 pub enum Scalar {
     /// `Boolean`.
     Boolean,
-    /// `()`: the Boolean `true`. JSON has `null`.
+    /// `()`, represented as the Boolean `true`. In JSON, it is `null`.
     Unit,
-    /// A record without fields: the Boolean `true`. JSON has `{}`.
+    /// A record without fields, represented as the Boolean `true`. In JSON, it is `{}`.
     Empty,
     /// `Int`, for integers that fit into `i32`.
     Int,
@@ -138,7 +138,7 @@ impl Schema {
     pub fn name_of(&self, ty: &Type) -> &str {
         match ty {
             Type::Scalar(scalar) => scalar.name(),
-            Type::Named(place) => &self.definitions[*place].name,
+            Type::Named(index) => &self.definitions[*index].name,
             Type::List(inner) | Type::Map(inner) | Type::Optional(inner) | Type::Omissible(inner) => {
                 self.name_of(inner)
             }
@@ -185,7 +185,7 @@ impl Type {
     pub fn definition(&self) -> Option<usize> {
         match self {
             Self::Scalar(_) => None,
-            Self::Named(place) => Some(*place),
+            Self::Named(index) => Some(*index),
             Self::List(inner) | Self::Map(inner) | Self::Optional(inner) | Self::Omissible(inner) => {
                 inner.definition()
             }

@@ -180,7 +180,7 @@ fn enumeration(variants: &[Variant]) -> Value {
 }
 
 fn integer(range: Integer) -> Value {
-    // As a number, an integer has 64 bits at most.
+    // Clamp the numeric limits to 64 bits, because larger integers must be strings.
     let minimum = match u64::try_from(range.min) {
         Ok(minimum) => json!(minimum),
         Err(_) => json!(i64::try_from(range.min).unwrap_or(i64::MIN)),

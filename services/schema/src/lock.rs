@@ -79,7 +79,7 @@ struct StoredContract {
 #[serde(deny_unknown_fields)]
 struct StoredOrigin {
     service: String,
-    /// In base64.
+    /// The encoded descriptors, in base64.
     files: String,
 }
 

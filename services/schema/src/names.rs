@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use heck::{ToSnakeCase, ToUpperCamelCase};
 
-/// Longer identifiers are truncated.
+/// Maximum length of an identifier. Longer ones are truncated.
 const IDENTIFIER_BYTES_MAX: usize = 100;
 
 /// The identifiers of one scope. Any two differ in more than case and underscores, as Protobuf requires for

@@ -45,7 +45,7 @@ fn document(
     let mut schemas = reachable(&paths, definitions);
     schemas.insert("Problem".to_owned(), problem());
     let title = if let [only] = contracts { only.name() } else { "qmesh" };
-    // Contracts have no versions. This one changes when a method or a type does.
+    // Contracts have no versions, so use a hash that changes when a method or a type does.
     let version = format!("{:016x}", xxh3_64(json!([&paths, &schemas]).to_string().as_bytes()));
     json!({
         "openapi": "3.1.0",
@@ -58,7 +58,8 @@ fn document(
         },
         "tags": tags,
         "paths": paths,
-        // A caller without a token can be identified by a certificate or a rule.
+        // The empty entry makes the token optional, because a certificate or a rule can also identify a
+        // caller.
         "security": [{ "bearer": [] }, {}],
         "components": {
             "schemas": schemas,

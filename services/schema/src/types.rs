@@ -230,17 +230,17 @@ impl Integer {
     /// The integers that have 64 bits, signed or not.
     pub(crate) const ANY_64_BITS: Self = Self { max: u64::MAX as u128, ..Self::of(64, true) };
 
-    /// All integers of a width.
+    /// The full range of integers with this width.
     pub(crate) const fn of(bits: u32, signed: bool) -> Self {
-        let spare = 128 - bits;
+        let unused_bits = 128 - bits;
         if signed {
-            Self { bits, signed, min: i128::MIN >> spare, max: u128::MAX >> (spare + 1) }
+            Self { bits, signed, min: i128::MIN >> unused_bits, max: u128::MAX >> (unused_bits + 1) }
         } else {
-            Self { bits, signed, min: 0, max: u128::MAX >> spare }
+            Self { bits, signed, min: 0, max: u128::MAX >> unused_bits }
         }
     }
 
-    /// All integers of this width, whatever range was declared.
+    /// The full range of this integer's width, ignoring any declared range.
     pub(crate) const fn unrestricted(self) -> Self {
         Self::of(self.bits, self.signed)
     }

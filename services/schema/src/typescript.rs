@@ -36,7 +36,7 @@ const RESERVED: [&str; 8] =
 
 /// The side that writes a value.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Author {
+enum Writer {
     Caller,
     Service,
 }
@@ -45,7 +45,7 @@ enum Author {
 struct Service<'a> {
     contract: &'a Contract,
     name: String,
-    /// The types that are different if the caller writes them.
+    /// The names of the types that need a separate `Input` form.
     inputs: BTreeSet<&'a str>,
 }
 
@@ -89,9 +89,9 @@ impl Service<'_> {
 
         let all = || contract.types().iter();
         let mut types: Vec<_> =
-            all().map(|definition| self.definition(definition, Author::Service)).collect();
+            all().map(|definition| self.definition(definition, Writer::Service)).collect();
         let inputs = all().filter(|definition| self.inputs.contains(definition.name.as_str()));
-        let inputs: Vec<_> = inputs.map(|definition| self.definition(definition, Author::Caller)).collect();
+        let inputs: Vec<_> = inputs.map(|definition| self.definition(definition, Writer::Caller)).collect();
         if !inputs.is_empty() {
             let docs = comment("The types as callers write them.");
             types.push(format!("{docs}export namespace Input {}\n", block(&inputs.join("\n"))));
@@ -105,24 +105,24 @@ impl Service<'_> {
     fn method(&self, method: &Method) -> String {
         let fields = &method.parameters.fields;
         let is_optional = !method.upload && fields.iter().all(|field| !field.required);
-        let arguments = self.record(&method.parameters, Author::Caller);
+        let arguments = self.record(&method.parameters, Writer::Caller);
         let arguments = if fields.is_empty() { "Record<string, never>" } else { &arguments };
         let upload = method.upload_item.as_ref().map_or_else(String::new, |item| {
-            let item = self.ty(item, Author::Caller);
+            let item = self.ty(item, Writer::Caller);
             format!(", items: AsyncIterable<{item}> | Iterable<{item}>")
         });
         let answer = match (method.download, &method.answer) {
-            (true, item) => format!("AsyncIterable<{}>", self.ty(item, Author::Service)),
+            (true, item) => format!("AsyncIterable<{}>", self.ty(item, Writer::Service)),
             (false, Type::Unit) => "Promise<void>".to_owned(),
-            (false, answer) => format!("Promise<{}>", self.ty(answer, Author::Service)),
+            (false, answer) => format!("Promise<{}>", self.ty(answer, Writer::Service)),
         };
         let throws = method.error.as_ref().map_or_else(String::new, |error| {
-            format!("\n@throws `QmeshError<{}>`", self.ty(error, Author::Service))
+            format!("\n@throws `QmeshError<{}>`", self.ty(error, Writer::Service))
         });
         let name = match method.camel_name.as_str() {
-            // Without quotes this would be a constructor.
+            // Quote `new`, which would otherwise declare a constructor.
             "new" => quoted("new"),
-            // With a method `then`, a client would look like a promise.
+            // Rename `then`, which would make a client look like a promise.
             "then" => key(&method.pascal_name),
             name => key(name),
         };
@@ -130,24 +130,24 @@ impl Service<'_> {
         format!("{docs}{name}(args{mark}: {arguments}{upload}, options?: CallOptions): {answer};\n")
     }
 
-    fn definition(&self, definition: &Definition, author: Author) -> String {
+    fn definition(&self, definition: &Definition, writer: Writer) -> String {
         let (name, docs) = (&definition.name, comment(&definition.docs));
         let (tagging, variants) = match &definition.shape {
             Shape::Record(record) => {
-                return format!("{docs}export interface {name} {}\n", block(&self.fields(record, author)));
+                return format!("{docs}export interface {name} {}\n", block(&self.fields(record, writer)));
             }
             Shape::Enum(variants) => (&Tagging::External, variants),
             Shape::Union(tagging, variants) => (tagging, variants),
         };
         let variants = variants.iter().map(|variant| {
-            format!("{}| {}\n", comment(&variant.docs), self.variant(tagging, variant, author))
+            format!("{}| {}\n", comment(&variant.docs), self.variant(tagging, variant, writer))
         });
         format!("{docs}export type {name} =\n{};\n", indent(&variants.collect::<String>()).trim_end())
     }
 
-    fn variant(&self, tagging: &Tagging, variant: &Variant, author: Author) -> String {
+    fn variant(&self, tagging: &Tagging, variant: &Variant, writer: Writer) -> String {
         let name = quoted(&variant.name);
-        match (tagging, variant.payload.as_ref().map(|payload| self.ty(payload, author))) {
+        match (tagging, variant.payload.as_ref().map(|payload| self.ty(payload, writer))) {
             (Tagging::External, None) => name,
             (Tagging::External, Some(payload)) => format!("{{ {}: {payload} }}", key(&variant.name)),
             (Tagging::Internal { tag }, None) => {
@@ -159,24 +159,29 @@ impl Service<'_> {
     }
 
     /// A record without a name: on one line, unless its fields have comments.
-    fn record(&self, record: &Record, author: Author) -> String {
+    fn record(&self, record: &Record, writer: Writer) -> String {
         if record.fields.iter().any(|field| !field.docs.is_empty()) {
-            return block(&self.fields(record, author));
+            return block(&self.fields(record, writer));
         }
-        let fields: Vec<_> = record.fields.iter().map(|field| self.field(field, author)).collect();
+        let fields: Vec<_> = record.fields.iter().map(|field| self.field(field, writer)).collect();
         format!("{{ {} }}", fields.join("; "))
     }
 
-    fn fields(&self, record: &Record, author: Author) -> String {
-        record.fields.iter().map(|field| comment(&field.docs) + &self.field(field, author) + ";\n").collect()
+    fn fields(&self, record: &Record, writer: Writer) -> String {
+        record.fields.iter().map(|field| comment(&field.docs) + &self.field(field, writer) + ";\n").collect()
     }
 
-    fn field(&self, field: &Field, author: Author) -> String {
-        let is_there = if author == Author::Caller { field.required } else { field.always_sent };
-        format!("{}{}: {}", key(&field.name), if is_there { "" } else { "?" }, self.ty(&field.ty, author))
+    fn field(&self, field: &Field, writer: Writer) -> String {
+        let is_always_present = if writer == Writer::Caller { field.required } else { field.always_sent };
+        format!(
+            "{}{}: {}",
+            key(&field.name),
+            if is_always_present { "" } else { "?" },
+            self.ty(&field.ty, writer)
+        )
     }
 
-    fn ty(&self, ty: &Type, author: Author) -> String {
+    fn ty(&self, ty: &Type, writer: Writer) -> String {
         match ty {
             Type::Unit => "null".to_owned(),
             Type::Bool => "boolean".to_owned(),
@@ -187,16 +192,16 @@ impl Service<'_> {
                 "globalThis.Uint8Array".to_owned()
             }
             Type::Bytes => "Uint8Array".to_owned(),
-            Type::Optional(inner) => format!("{} | null", self.ty(inner, author)),
+            Type::Optional(inner) => format!("{} | null", self.ty(inner, writer)),
             Type::List(item, _) if matches!(**item, Type::Optional(_)) => {
-                format!("({})[]", self.ty(item, author))
+                format!("({})[]", self.ty(item, writer))
             }
-            Type::List(item, _) => format!("{}[]", self.ty(item, author)),
+            Type::List(item, _) => format!("{}[]", self.ty(item, writer)),
             Type::Tuple(items) => {
-                format!("[{}]", items.iter().map(|item| self.ty(item, author)).collect::<Vec<_>>().join(", "))
+                format!("[{}]", items.iter().map(|item| self.ty(item, writer)).collect::<Vec<_>>().join(", "))
             }
-            Type::Map(_, value) => format!("{{ [key: string]: {} }}", self.ty(value, author)),
-            Type::Named(name) if author == Author::Caller && self.inputs.contains(name.as_str()) => {
+            Type::Map(_, value) => format!("{{ [key: string]: {} }}", self.ty(value, writer)),
+            Type::Named(name) if writer == Writer::Caller && self.inputs.contains(name.as_str()) => {
                 format!("{}.Input.{name}", self.name)
             }
             Type::Named(name) => format!("{}.{name}", self.name),
@@ -223,9 +228,9 @@ fn inputs(contract: &Contract) -> BTreeSet<&str> {
     let mut inputs = BTreeSet::new();
     loop {
         let differs = |definition: &&&Definition| {
-            let is_uneven =
+            let differs_by_writer =
                 |record: &Record| record.fields.iter().any(|field| field.required != field.always_sent);
-            matches!(&definition.shape, Shape::Record(record) if is_uneven(record))
+            matches!(&definition.shape, Shape::Record(record) if differs_by_writer(record))
                 || names_in(definition).iter().any(|name| inputs.contains(name))
         };
         let more: BTreeSet<_> = written.iter().filter(differs).map(|&definition| &*definition.name).collect();

@@ -1,4 +1,5 @@
-//! The inputs of an access check: the gateway's rules, the remote end of a connection, and a request's credentials.
+//! The inputs of an access check: the gateway's rules, the remote end of a connection, and a request's
+//! credentials.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -49,9 +50,9 @@ pub(crate) struct RequestAuth {
 }
 
 impl Peer {
-    /// Peeks at the first byte to distinguish TLS from plaintext. Returns `None` for a port probe that sends
-    /// nothing. Cancel safe.
-    pub(crate) async fn greet(stream: &TcpStream, remote: SocketAddr) -> io::Result<Option<Self>> {
+    /// Configures the socket, and peeks at the first byte to distinguish TLS from plaintext. Returns `None`
+    /// for a port probe that sends nothing. Cancel safe.
+    pub(crate) async fn detect(stream: &TcpStream, remote: SocketAddr) -> io::Result<Option<Self>> {
         stream.set_nodelay(true)?;
         SockRef::from(stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(PING_EVERY))?;
         let mut first = [0];
@@ -67,13 +68,14 @@ impl Peer {
     }
 }
 
-/// A socket bound to `[::]` sees IPv4 peers as IPv4-mapped addresses.
+/// Canonicalizes the address first, because a socket bound to `[::]` sees IPv4 peers as IPv4-mapped
+/// addresses.
 const fn is_loopback(address: SocketAddr) -> bool {
     address.ip().to_canonical().is_loopback()
 }
 
 impl RequestAuth {
-    /// The bearer token. Other schemes are meant for a proxy.
+    /// Returns the bearer token. Ignores other authorization schemes, which are meant for a proxy.
     pub(super) fn bearer(&self) -> Option<&str> {
         let (scheme, token) = self.authorization.as_ref()?.as_bytes().split_at_checked("bearer".len())?;
         scheme.eq_ignore_ascii_case(b"bearer").then(|| str::from_utf8(token).unwrap_or_default().trim())

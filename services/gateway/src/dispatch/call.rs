@@ -18,7 +18,7 @@ use qmesh_schema::{Contract, Form, Method, Part};
 use self::streams::Streams;
 use crate::dispatch::{
     catalog::Service,
-    counters::{Counters, Taken},
+    counters::{Counters, Reservation},
     metadata::{is_metadata, text_of},
     shared::Shared,
     status::Status,
@@ -29,7 +29,7 @@ const FREE_ARGUMENT_BYTES: usize = 16 << 10;
 
 /// A caller's request, in its protocol's encoding.
 #[derive(Default)]
-pub(crate) struct OutsideCall {
+pub(crate) struct ExternalCall {
     pub(crate) arguments: Bytes,
     pub(crate) upload: Option<Receiver<Bytes>>,
     /// The response timeout. `None` uses the node's call timeout.
@@ -43,12 +43,12 @@ pub(crate) struct OutsideCall {
 }
 
 /// Counts a finished call. A call that is dropped early counts as cancelled.
-struct Counted<'a> {
+struct CallCounter<'a> {
     counters: &'a Counters,
     code: Option<Code>,
 }
 
-impl OutsideCall {
+impl ExternalCall {
     /// Creates a call with the metadata, trace context and key from `headers`.
     ///
     /// # Errors
@@ -79,9 +79,9 @@ pub(crate) async fn call(
     service: &Arc<Service>,
     method: &Method,
     form: Form,
-    call: OutsideCall,
+    call: ExternalCall,
 ) -> Result<RawAnswer, Status> {
-    let mut counted = Counted { counters: &shared.counters, code: Some(Code::Cancelled) };
+    let mut counter = CallCounter { counters: &shared.counters, code: Some(Code::Cancelled) };
     let until = call.until;
     let answer = match request(shared, caller, service, method, form, call) {
         Ok(request) if method.upload || method.download => {
@@ -89,13 +89,13 @@ pub(crate) async fn call(
             let streams = Streams { shared, caller, until, service, method: method.clone(), form };
             Box::pin(streams.call(request)).await
         }
-        Ok(request) => call_plain(shared, caller, service, method, form, request).await,
+        Ok(request) => call_unary(shared, caller, service, method, form, request).await,
         Err(status) => Err(status),
     };
     match &answer {
         // The response stream counts the call when it finishes.
-        Ok(RawAnswer { body: RawBody::Items(_), .. }) => std::mem::forget(counted),
-        ended => counted.code = ended.as_ref().err().map(|status| status.code),
+        Ok(RawAnswer { body: RawBody::Items(_), .. }) => std::mem::forget(counter),
+        finished => counter.code = finished.as_ref().err().map(|status| status.code),
     }
     answer
 }
@@ -107,12 +107,12 @@ fn request(
     service: &Service,
     method: &Method,
     form: Form,
-    call: OutsideCall,
+    call: ExternalCall,
 ) -> Result<RawRequest, Status> {
     let contract = &service.contract;
     shared.check_proof(caller, call.until)?;
     shared.check_rules(caller, contract.name(), &method.name)?;
-    // Otherwise the node would wait for an endpoint until the call times out.
+    // Fail early: otherwise the node would wait for an endpoint until the call times out.
     if !shared.catalog.is_offered(service) {
         shared.node.note_unserved(contract.name());
         let text = format!("no node serves {} at present", contract.name());
@@ -137,7 +137,7 @@ fn request(
 }
 
 /// Counts a call's converted arguments against the total body size limit.
-fn take_arguments(shared: &Shared, request: &RawRequest) -> Result<Option<Taken>, Status> {
+fn reserve_arguments(shared: &Shared, request: &RawRequest) -> Result<Option<Reservation>, Status> {
     let (bytes, bytes_max) = (request.arguments.len(), shared.limits.bodies_bytes_max);
     if bytes <= FREE_ARGUMENT_BYTES {
         return Ok(None);
@@ -146,11 +146,11 @@ fn take_arguments(shared: &Shared, request: &RawRequest) -> Result<Option<Taken>
         let text = format!("the arguments have more than {bytes_max} bytes after their conversion");
         return Err(Status::refusal(Code::ResourceExhausted, text));
     }
-    let taken = shared.counters.body_bytes.take(bytes, bytes_max);
-    taken.map(Some).ok_or_else(|| Status::overloaded("the gateway has too many large calls in flight"))
+    let reservation = shared.counters.body_bytes.reserve(bytes, bytes_max);
+    reservation.map(Some).ok_or_else(|| Status::overloaded("the gateway has too many large calls in flight"))
 }
 
-async fn call_plain(
+async fn call_unary(
     shared: &Shared,
     caller: &Caller,
     service: &Service,
@@ -158,9 +158,10 @@ async fn call_plain(
     form: Form,
     request: RawRequest,
 ) -> Result<RawAnswer, Status> {
-    let taken = shared.counters.calls.take(1, shared.limits.calls);
-    let _taken = taken.ok_or_else(|| Status::overloaded("the gateway has too many calls in flight"))?;
-    let _arguments = take_arguments(shared, &request)?;
+    let reservation = shared.counters.calls.reserve(1, shared.limits.calls);
+    let _reservation =
+        reservation.ok_or_else(|| Status::overloaded("the gateway has too many calls in flight"))?;
+    let _arguments = reserve_arguments(shared, &request)?;
     let answer = service.client(&shared.node, caller).call(request).await;
     converted(&service.contract, method, form, answer)
 }
@@ -199,9 +200,9 @@ fn to_outside(contract: &Contract, method: &Method, form: Form, value: Bytes) ->
     })
 }
 
-// === impl Counted ===
+// === impl CallCounter ===
 
-impl Drop for Counted<'_> {
+impl Drop for CallCounter<'_> {
     fn drop(&mut self) {
         self.counters.count_call(self.code);
     }

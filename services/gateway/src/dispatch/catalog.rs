@@ -104,7 +104,7 @@ impl Catalog {
         let decided = async {
             tokio::select! {
                 _ = changes.wait_for(|services| services.get(name).is_some()) => {}
-                _ = progress.wait_for(|progress| !self.may_come(name, progress)) => {}
+                _ = progress.wait_for(|progress| !self.may_appear(name, progress)) => {}
             }
         };
         let _late = timeout(DESCRIPTION_WAIT_MAX, decided).await;
@@ -116,7 +116,7 @@ impl Catalog {
         let progress = self.progress.borrow();
         if let Some(why) = progress.failures.get(name) {
             Status::refusal(Code::Unavailable, format!("the gateway has no contract of {name}: {why}"))
-        } else if self.may_come(name, &progress) {
+        } else if self.may_appear(name, &progress) {
             Status::refusal(Code::Unavailable, format!("the gateway does not know {name} yet"))
         } else {
             let refusal = Status::refusal(Code::Unimplemented, format!("the mesh has no service {name}"));
@@ -129,7 +129,7 @@ impl Catalog {
         self.has_endpoint(service.contract.name())
     }
 
-    fn may_come(&self, name: &str, progress: &Progress) -> bool {
+    fn may_appear(&self, name: &str, progress: &Progress) -> bool {
         !progress.failures.contains_key(name) && (!progress.knows_mesh || self.has_endpoint(name))
     }
 
@@ -167,9 +167,10 @@ impl Service {
 
     /// Returns the client that makes calls on behalf of `caller`.
     pub(crate) fn client(&self, node: &NodeRef, caller: &Caller) -> Arc<RawClient> {
-        // One key may have certificates for several names.
-        let is_same = |known: &Caller| known.name() == caller.name() && known.role() == caller.role();
-        if let Some((_, client)) = self.clients.read().get(&caller.id()).filter(|(known, _)| is_same(known)) {
+        // Compare the name and role too, because one key may have certificates for several names.
+        let is_same = |cached: &Caller| cached.name() == caller.name() && cached.role() == caller.role();
+        if let Some((_, client)) = self.clients.read().get(&caller.id()).filter(|(cached, _)| is_same(cached))
+        {
             return Arc::clone(client);
         }
         let client = Arc::new(node.raw(self.contract.name(), self.contract.codec(), caller));

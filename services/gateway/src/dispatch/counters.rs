@@ -15,16 +15,16 @@ pub(crate) const PEER_CALLBACKS_MAX: usize = 1024;
 /// The counters of one gateway.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
-    pub(crate) connections: Level,
-    pub(crate) websockets: Level,
-    pub(crate) qtalk_sessions: Level,
-    pub(crate) gopherpipe_connections: Level,
-    pub(crate) qtalk_callbacks: Level,
+    pub(crate) connections: Usage,
+    pub(crate) websockets: Usage,
+    pub(crate) qtalk_sessions: Usage,
+    pub(crate) gopherpipe_connections: Usage,
+    pub(crate) qtalk_callbacks: Usage,
     pub(crate) qtalk_callback_shares: Shares<PEER_CALLBACKS_MAX>,
-    pub(crate) calls: Level,
-    pub(crate) streams: Level,
-    pub(crate) body_bytes: Level,
-    pub(crate) session_bytes: Level,
+    pub(crate) calls: Usage,
+    pub(crate) streams: Usage,
+    pub(crate) body_bytes: Usage,
+    pub(crate) session_bytes: Usage,
     /// Indexed by status code. 0 is success.
     pub(super) ended_calls: [AtomicU64; 17],
     pub(super) refused_requests: AtomicU64,
@@ -33,12 +33,12 @@ pub(crate) struct Counters {
 
 /// Current usage of a resource.
 #[derive(Debug, Default)]
-pub(crate) struct Level(Arc<AtomicUsize>);
+pub(crate) struct Usage(Arc<AtomicUsize>);
 
-/// A reservation in a [`Level`], released on drop.
+/// A reservation in a [`Usage`], released on drop.
 #[derive(Debug)]
-pub(crate) struct Taken {
-    level: Arc<AtomicUsize>,
+pub(crate) struct Reservation {
+    usage: Arc<AtomicUsize>,
     amount: usize,
 }
 
@@ -57,30 +57,30 @@ impl Counters {
     }
 }
 
-impl Level {
-    /// Reserves `amount`, unless the level would exceed `most`.
-    pub(crate) fn take(&self, amount: usize, most: usize) -> Option<Taken> {
-        let mut taken = Taken { level: Arc::clone(&self.0), amount: 0 };
-        taken.add(amount, most).then_some(taken)
+impl Usage {
+    /// Reserves `amount`, unless usage would exceed `limit`.
+    pub(crate) fn reserve(&self, amount: usize, limit: usize) -> Option<Reservation> {
+        let mut reservation = Reservation { usage: Arc::clone(&self.0), amount: 0 };
+        reservation.add(amount, limit).then_some(reservation)
     }
 
-    pub(crate) fn now(&self) -> usize {
+    pub(crate) fn current(&self) -> usize {
         self.0.load(Relaxed)
     }
 }
 
-impl Taken {
-    /// Grows the reservation. Returns whether the level is still at or below `most`.
-    pub(crate) fn add(&mut self, amount: usize, most: usize) -> bool {
+impl Reservation {
+    /// Grows the reservation. Returns whether usage is still at or below `limit`.
+    pub(crate) fn add(&mut self, amount: usize, limit: usize) -> bool {
         self.amount += amount;
-        self.level.fetch_add(amount, Relaxed) + amount <= most
+        self.usage.fetch_add(amount, Relaxed) + amount <= limit
     }
 }
 
-// === impl Taken ===
+// === impl Reservation ===
 
-impl Drop for Taken {
+impl Drop for Reservation {
     fn drop(&mut self) {
-        self.level.fetch_sub(self.amount, Relaxed);
+        self.usage.fetch_sub(self.amount, Relaxed);
     }
 }

@@ -9,9 +9,9 @@ use crate::dispatch::status::Status;
 /// belong to HTTP, the browser or a gateway protocol.
 pub(crate) fn is_metadata(name: &str) -> bool {
     let first_word = name.split_once('-').map_or(name, |(first, _)| first);
-    let is_of_family =
+    let has_reserved_prefix =
         matches!(first_word, "accept" | "connect" | "content" | "grpc" | "proxy" | "qmesh" | "sec");
-    let is_of_http = matches!(
+    let is_http_header = matches!(
         name,
         "alt-svc"
             | "authorization"
@@ -41,7 +41,10 @@ pub(crate) fn is_metadata(name: &str) -> bool {
             | "x-user-agent"
     );
     // nginx interprets `x-accel-…` response headers as commands.
-    !is_of_family && !is_of_http && !name.starts_with("access-control-") && !name.starts_with("x-accel-")
+    !has_reserved_prefix
+        && !is_http_header
+        && !name.starts_with("access-control-")
+        && !name.starts_with("x-accel-")
 }
 
 /// Returns a header's value. Repeated values are joined with commas.
@@ -50,10 +53,11 @@ pub(crate) fn is_metadata(name: &str) -> bool {
 /// A value is not UTF-8.
 pub(crate) fn text_of(headers: &HeaderMap, name: &HeaderName) -> Result<String, Status> {
     let mut text = String::new();
-    for (place, value) in headers.get_all(name).iter().enumerate() {
-        let wrong = |_| Status::refusal(Code::InvalidArgument, format!("the header `{name}` is not UTF-8"));
-        text.push_str(if place == 0 { "" } else { "," });
-        text.push_str(str::from_utf8(value.as_bytes()).map_err(wrong)?);
+    for (index, value) in headers.get_all(name).iter().enumerate() {
+        let not_utf8 =
+            |_| Status::refusal(Code::InvalidArgument, format!("the header `{name}` is not UTF-8"));
+        text.push_str(if index == 0 { "" } else { "," });
+        text.push_str(str::from_utf8(value.as_bytes()).map_err(not_utf8)?);
     }
     Ok(text)
 }

@@ -8,7 +8,7 @@ use qmesh::{
 };
 
 use crate::dispatch::{
-    counters::{Counters, Level},
+    counters::{Counters, Usage},
     shared::Shared,
 };
 
@@ -91,6 +91,6 @@ fn ended_calls(counters: &Counters) -> Vec<Reading> {
     counts.filter(|(number, count)| *number == 0 || *count > 0).map(reading).collect()
 }
 
-fn reading(level: &Level) -> Vec<Reading> {
-    vec![Reading::alone(level.now() as u64)]
+fn reading(usage: &Usage) -> Vec<Reading> {
+    vec![Reading::alone(usage.current() as u64)]
 }

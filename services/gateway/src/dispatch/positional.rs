@@ -8,13 +8,15 @@ use qmesh::{Caller, Code};
 use qmesh_schema::{Contract, Method, types::Field};
 use serde_json::value::RawValue;
 
-use crate::dispatch::{asked::Asked, built_in, catalog::Service, shared::Shared, status::Status};
+use crate::dispatch::{
+    built_in, catalog::Service, requested::RequestedMethod, shared::Shared, status::Status,
+};
 
 /// The type name, in a description, of a variadic parameter that receives all arguments as a list.
 const ALL_ARGUMENTS: &str = "..";
 
 /// A method that a caller may call.
-pub(crate) struct Found {
+pub(crate) struct ResolvedMethod {
     pub(crate) service: Arc<Service>,
     /// The method's index in the contract.
     index: usize,
@@ -30,15 +32,15 @@ pub(crate) async fn find(
     caller: &Caller,
     service: &str,
     method: &str,
-) -> Result<Found, Status> {
-    let asked = Asked { shared, caller, service, method };
-    let service = shared.catalog.service(service).await.map_err(|why| asked.missing(why))?;
+) -> Result<ResolvedMethod, Status> {
+    let requested = RequestedMethod { shared, caller, service, method };
+    let service = shared.catalog.service(service).await.map_err(|why| requested.missing(why))?;
     let contract = &service.contract;
     let known = contract.method(method).or_else(|| contract.method(&method.to_snake_case()));
-    let known = known.ok_or_else(|| asked.missing(no_method(contract, method)))?;
-    asked.check(&service, known)?;
+    let known = known.ok_or_else(|| requested.missing(no_method(contract, method)))?;
+    requested.check(&service, known)?;
     let index = contract.methods().iter().position(|method| method.name == known.name);
-    Ok(Found { index: index.expect("the method is one of the contract"), service })
+    Ok(ResolvedMethod { index: index.expect("the method was found in this contract"), service })
 }
 
 fn no_method(contract: &Contract, name: &str) -> Status {
@@ -52,7 +54,7 @@ fn no_method(contract: &Contract, name: &str) -> Status {
     }
 }
 
-impl Found {
+impl ResolvedMethod {
     pub(crate) fn method(&self) -> &Method {
         &self.service.contract.methods()[self.index]
     }
@@ -65,7 +67,7 @@ impl Found {
     pub(crate) fn parameters(&self, arguments: &[&RawValue]) -> Result<Bytes, Status> {
         let fields = &self.method().parameters.fields;
         if self.takes_all_arguments() {
-            let list = serde_json::to_string(arguments).expect("JSON can be written");
+            let list = serde_json::to_string(arguments).expect("raw JSON values serialize");
             return Ok(object(fields, [list.as_str()]));
         }
         if let [request] = arguments
@@ -74,9 +76,9 @@ impl Found {
         {
             return Ok(Bytes::copy_from_slice(request.get().as_bytes()));
         }
-        let least = fields.iter().rposition(|field| field.required).map_or(0, |last| last + 1);
-        if !(least..=fields.len()).contains(&arguments.len()) {
-            return Err(Status::refusal(Code::InvalidArgument, self.wrong_count(least, arguments.len())));
+        let min_count = fields.iter().rposition(|field| field.required).map_or(0, |last| last + 1);
+        if !(min_count..=fields.len()).contains(&arguments.len()) {
+            return Err(Status::refusal(Code::InvalidArgument, self.wrong_count(min_count, arguments.len())));
         }
         Ok(object(fields, arguments.iter().map(|argument| argument.get())))
     }
@@ -89,19 +91,20 @@ impl Found {
             .is_some_and(|method| matches!(&method.parameters[..], [only] if only.ty.rust == ALL_ARGUMENTS))
     }
 
-    /// Whether the parameters are the fields of a message. A well-known type is one required parameter instead.
+    /// Whether the parameters are the fields of a message. A well-known type is one required parameter
+    /// instead.
     fn takes_request(&self) -> bool {
         self.service.contract.description().protobuf.is_some()
             && self.method().parameters.fields.iter().all(|field| !field.required)
     }
 
-    fn wrong_count(&self, least: usize, given: usize) -> String {
+    fn wrong_count(&self, min_count: usize, given: usize) -> String {
         let Method { name, parameters, upload, .. } = self.method();
         let wanted = match parameters.fields.len() {
             0 => "no arguments".to_owned(),
-            1 if least == 1 => "1 argument".to_owned(),
-            most if least == most => format!("{most} arguments"),
-            most => format!("{least} to {most} arguments"),
+            1 if min_count == 1 => "1 argument".to_owned(),
+            max_count if min_count == max_count => format!("{max_count} arguments"),
+            max_count => format!("{min_count} to {max_count} arguments"),
         };
         let fields: Vec<_> =
             parameters.fields.iter().map(|field| format!("{}: {}", field.name, field.ty)).collect();
@@ -116,7 +119,7 @@ fn object<'a>(fields: &[Field], values: impl IntoIterator<Item = &'a str>) -> By
         if json.len() > 1 {
             json.push(b',');
         }
-        serde_json::to_writer(&mut json, &field.name).expect("a text can be written into memory");
+        serde_json::to_writer(&mut json, &field.name).expect("writing a string to a Vec cannot fail");
         json.push(b':');
         json.extend_from_slice(value.as_bytes());
     }

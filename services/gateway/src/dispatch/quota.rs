@@ -1,23 +1,23 @@
 //! Divides the session memory limit among callers.
 //!
-//! A caller's sessions may use as much as they leave free. The first caller gets at most half of the limit
-//! and the next gets half of the rest, so capacity remains for small callers.
+//! A caller's sessions may use at most as much memory as remains free afterwards. The first caller therefore
+//! gets at most half of the limit and the next gets half of the rest, so capacity remains for small callers.
 
 use std::sync::Arc;
 
-use crate::dispatch::{counters::Taken, shared::Shared};
+use crate::dispatch::{counters::Reservation, shared::Shared};
 
 /// One session's memory reservation, released on drop.
 pub(crate) struct Quota {
     shared: Arc<Shared>,
     caller: String,
     bytes: usize,
-    taken: Option<Taken>,
+    reservation: Option<Reservation>,
 }
 
 impl Quota {
     pub(crate) fn new(shared: &Arc<Shared>, caller: String) -> Self {
-        Self { shared: Arc::clone(shared), caller, bytes: 0, taken: None }
+        Self { shared: Arc::clone(shared), caller, bytes: 0, reservation: None }
     }
 
     /// Resizes the reservation, and returns whether it fits. A session may always keep its current size.
@@ -25,9 +25,9 @@ impl Quota {
         if bytes == self.bytes {
             return true;
         }
-        let (mut shares, level) = (self.shared.shares.lock(), &self.shared.counters.session_bytes);
+        let (mut shares, usage) = (self.shared.shares.lock(), &self.shared.counters.session_bytes);
         let share = shares.get(&self.caller).copied().unwrap_or_default() - self.bytes + bytes;
-        let free = self.shared.limits.sessions_bytes_max.saturating_sub(level.now() - self.bytes + bytes);
+        let free = self.shared.limits.sessions_bytes_max.saturating_sub(usage.current() - self.bytes + bytes);
         if bytes > self.bytes && share > free {
             return false;
         }
@@ -36,7 +36,7 @@ impl Quota {
         } else {
             shares.insert(self.caller.clone(), share);
         }
-        (self.bytes, self.taken) = (bytes, level.take(bytes, usize::MAX));
+        (self.bytes, self.reservation) = (bytes, usage.reserve(bytes, usize::MAX));
         true
     }
 }

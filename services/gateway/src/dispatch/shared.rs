@@ -28,9 +28,9 @@ pub(crate) struct Shared {
     /// The bytes that the sessions of each caller hold, by caller name.
     pub(crate) shares: Mutex<HashMap<String, usize>>,
     /// Cancelled when the node starts draining.
-    pub(crate) drain_begun: CancellationToken,
+    pub(crate) drain_started: CancellationToken,
     /// Cancelled when the drain timeout has passed.
-    pub(crate) streams_cut: CancellationToken,
+    pub(crate) streams_aborted: CancellationToken,
     /// Cancelled when the port is closed.
     pub(crate) closed: CancellationToken,
     /// Cancelled when the session on standard input has ended.
@@ -41,7 +41,7 @@ impl Shared {
     /// Resolves when the node starts draining. The node then waits for all requests and WebSockets, so
     /// open-ended ones must stop. Cancel safe.
     pub(crate) async fn draining(&self) {
-        self.drain_begun.cancelled().await;
+        self.drain_started.cancelled().await;
     }
 
     /// Authenticates a caller by the first that applies: its certificate, `token`, its bearer token, or the
@@ -49,13 +49,14 @@ impl Shared {
     ///
     /// # Errors
     /// Authentication failed.
-    pub(crate) fn name(&self, auth: &RequestAuth, token: Option<&str>) -> Result<Named, Status> {
+    pub(crate) fn authenticate(&self, auth: &RequestAuth, token: Option<&str>) -> Result<Named, Status> {
         let (certificate, token) = (auth.peer.certificate.as_ref(), token.or_else(|| auth.bearer()));
         let named = self.callers.name(certificate, token).and_then(|named| {
-            // With `trusts_loopback`, the anonymous caller has all permissions.
-            let is_kept =
+            // With `trusts_loopback`, the anonymous caller has all permissions, so reject it from other
+            // hosts.
+            let is_remote_anonymous =
                 self.access.trusts_loopback && is_anonymous(&named.caller) && !auth.peer.is_on_loopback;
-            if is_kept { Err(Unnamed::NoProof) } else { Ok(named) }
+            if is_remote_anonymous { Err(Unnamed::NoProof) } else { Ok(named) }
         });
         let named = named.map_err(|why| {
             let hint =
@@ -72,11 +73,11 @@ impl Shared {
     /// The name is not valid for this port.
     pub(crate) fn port_rule(&self, name: Option<&str>, is_loopback: bool) -> io::Result<Option<Named>> {
         let Some(name) = name else { return Ok(None) };
-        let wrong = |why: String| io::Error::new(io::ErrorKind::InvalidInput, why);
-        let callers = Callers::new().without_proof(name).map_err(|why| wrong(why.to_string()))?;
-        let named = callers.name(None, None).map_err(|why| wrong(why.to_string()))?;
+        let invalid = |why: String| io::Error::new(io::ErrorKind::InvalidInput, why);
+        let callers = Callers::new().without_proof(name).map_err(|why| invalid(why.to_string()))?;
+        let named = callers.name(None, None).map_err(|why| invalid(why.to_string()))?;
         if self.access.trusts_loopback && is_anonymous(&named.caller) && !is_loopback {
-            return Err(wrong(
+            return Err(invalid(
                 "client/anonymous has all rights here, and is for this host alone: choose another name"
                     .into(),
             ));
@@ -94,7 +95,8 @@ impl Shared {
         let has_rule = match &self.access.rules {
             _ if self.access.trusts_loopback && is_anonymous(caller) => true,
             Some(rules) => rules.decide(caller, service, method) == Decision::Allow,
-            // A node without rules allows everything, which is meant for members.
+            // Require the node to have rules: without any, it allows everything, which is meant only for
+            // members.
             None => self.node.has_rules(),
         };
         has_rule && self.node.decide(caller, service, method) == Decision::Allow
@@ -123,7 +125,7 @@ impl Shared {
     }
 
     /// Resolves when the caller's credentials expire or its certificate is revoked. Cancel safe.
-    pub(crate) async fn lapse(&self, named: &Named) -> Status {
+    pub(crate) async fn auth_expiry(&self, named: &Named) -> Status {
         loop {
             if let Err(status) = self.check_proof(&named.caller, named.until) {
                 return status;

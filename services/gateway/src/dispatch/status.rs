@@ -52,10 +52,10 @@ impl Status {
 
     /// The message for protocols whose errors are plain strings. It starts with the outcome, unless it is the
     /// service's own error.
-    pub(crate) fn sentence(&self) -> String {
+    pub(crate) fn message_with_outcome(&self) -> String {
         let Some(outcome) = self.outcome else {
-            // A service may propagate the failure of a nested call. The peer must not mistake that for the
-            // outcome of its own call.
+            // Prefix a message that starts like an outcome. A service may propagate the failure of a nested
+            // call, and the peer must not mistake that for the outcome of its own call.
             let misleads = ["not sent", "not executed", "the call was not"]
                 .iter()
                 .any(|start| self.text.starts_with(start));
@@ -65,12 +65,13 @@ impl Status {
                 self.text.clone()
             };
         };
-        // A failure's message has the outcome after the method name.
+        // A failure's message has the outcome after the method name, so move the outcome to the front.
         format!("{outcome}: {}", self.text.replacen(&format!("{outcome}: "), "", 1))
     }
 }
 
-/// UNAVAILABLE tells clients to retry, so only a call that did not run gets that code.
+/// Maps a failure to a status code. `UNAVAILABLE` tells clients to retry, so only a call that did not run
+/// gets that code.
 const fn code_of(reason: Reason, outcome: Outcome) -> Code {
     match (reason, outcome) {
         (Reason::DeadlineExceeded | Reason::Idle, _) => Code::DeadlineExceeded,
@@ -92,7 +93,7 @@ pub(crate) const fn outcome_name(outcome: Outcome) -> &'static str {
     }
 }
 
-const fn name_of(reason: Reason) -> &'static str {
+const fn reason_name(reason: Reason) -> &'static str {
     match reason {
         Reason::NoEndpoint => "no_endpoint",
         Reason::DeadlineExceeded => "deadline_exceeded",
@@ -132,7 +133,7 @@ impl From<Failure> for Status {
             Reason::Panicked => format!("{outcome}: the handler panicked"),
             _ => failure.to_string(),
         };
-        Self::new(code_of(reason, outcome), text, Some(outcome), name_of(reason))
+        Self::new(code_of(reason, outcome), text, Some(outcome), reason_name(reason))
     }
 }
 

@@ -68,21 +68,21 @@ async fn collect(shared: &Shared, body: Incoming, bytes_max: usize) -> Result<By
     if body.size_hint().lower() > bytes_max as u64 {
         return Err(too_large());
     }
-    let mut taken = shared.counters.body_bytes.take(0, usize::MAX).ok_or_else(overloaded)?;
-    let (mut body, mut whole) = (pin!(body), BytesMut::new());
+    let mut reservation = shared.counters.body_bytes.reserve(0, usize::MAX).ok_or_else(overloaded)?;
+    let (mut body, mut buffer) = (pin!(body), BytesMut::new());
     while let Some(frame) = body.frame().await {
         let broken = |error| Status::refusal(Code::InvalidArgument, format!("the body broke off: {error}"));
-        let Ok(part) = frame.map_err(broken)?.into_data() else { continue };
-        if whole.len() + part.len() > bytes_max {
+        let Ok(chunk) = frame.map_err(broken)?.into_data() else { continue };
+        if buffer.len() + chunk.len() > bytes_max {
             return Err(too_large());
         }
-        if whole.is_empty() && body.is_end_stream() {
-            return Ok(part);
+        if buffer.is_empty() && body.is_end_stream() {
+            return Ok(chunk);
         }
-        if !taken.add(part.len(), shared.limits.bodies_bytes_max) {
+        if !reservation.add(chunk.len(), shared.limits.bodies_bytes_max) {
             return Err(overloaded());
         }
-        whole.extend_from_slice(&part);
+        buffer.extend_from_slice(&chunk);
     }
-    Ok(whole.freeze())
+    Ok(buffer.freeze())
 }

@@ -32,7 +32,7 @@ impl Certificate {
         Ok(Self { current: RwLock::new(source.read().await?), source })
     }
 
-    /// `None` stands for the node's certificate.
+    /// Returns the certificate to present. `None` stands for the node's certificate.
     pub(crate) fn current(&self) -> Option<PortCertificate> {
         self.current.read().clone()
     }
@@ -53,7 +53,8 @@ impl Certificate {
                 }
                 Err(error) => {
                     failures += 1;
-                    // A single failure can occur when only one of the two files has been renewed so far.
+                    // Warn at the second failure: one failure is normal when only one of the two files has
+                    // been renewed so far.
                     if failures == 2 {
                         tracing::warn!(target: "qmesh::gateway", %error, "the gateway keeps its old certificate");
                     }
@@ -70,11 +71,11 @@ impl Source {
             Self::Fixed(certificate) => return Ok(Some(certificate.clone())),
             Self::Files { chain, key } => (chain, key),
         };
-        let of = |path: &PathBuf, error: io::Error| {
+        let with_path = |path: &PathBuf, error: io::Error| {
             io::Error::new(error.kind(), format!("{}: {error}", path.display()))
         };
-        let chain_text = fs::read_to_string(chain).await.map_err(|error| of(chain, error))?;
-        let key_text = fs::read_to_string(key).await.map_err(|error| of(key, error))?;
-        PortCertificate::from_pem(&chain_text, &key_text).map(Some).map_err(|error| of(chain, error))
+        let chain_text = fs::read_to_string(chain).await.map_err(|error| with_path(chain, error))?;
+        let key_text = fs::read_to_string(key).await.map_err(|error| with_path(key, error))?;
+        PortCertificate::from_pem(&chain_text, &key_text).map(Some).map_err(|error| with_path(chain, error))
     }
 }

@@ -48,14 +48,14 @@ use crate::{
 /// Maximum size of a request head. A larger one gets status 431.
 const HEAD_BYTES_MAX: usize = 64 << 10;
 /// Time for a connection without requests to close gracefully. It is dropped after at most twice this time.
-const GOODBYE_MAX: Duration = Duration::from_secs(2);
+const GRACEFUL_CLOSE_MAX: Duration = Duration::from_secs(2);
 
 const NO_PLAINTEXT: &[u8] =
     b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\nconnection: close\r\n\r\n\
     This port speaks TLS to other hosts: use https://\n";
 
 /// State shared by the requests of a connection.
-struct Served {
+struct ConnectionState {
     router: Arc<Router>,
     peer: Arc<Peer>,
     /// Whether a request has arrived since the last idle check.
@@ -71,90 +71,95 @@ pub(crate) async fn serve(
     remote: SocketAddr,
 ) {
     let counters = &router.shared.counters;
-    let _counted = counters.connections.take(1, usize::MAX);
-    if let Err(error) = Box::pin(greet(&router, &certificate, stream, remote)).await {
+    let _counted = counters.connections.reserve(1, usize::MAX);
+    if let Err(error) = Box::pin(handshake_and_serve(&router, &certificate, stream, remote)).await {
         counters.count_broken_connection();
         tracing::debug!(target: "qmesh::gateway", %remote, %error, "a connection has failed");
     }
 }
 
-async fn greet(
+async fn handshake_and_serve(
     router: &Arc<Router>,
     certificate: &Certificate,
     mut stream: TcpStream,
     remote: SocketAddr,
 ) -> Result<(), BoxError> {
     let shared = &router.shared;
-    let end = Instant::now() + shared.limits.handshake_time;
-    let greeted = shared.drain_begun.run_until_cancelled(timeout_at(end, Peer::greet(&stream, remote))).await;
-    let Some(greeted) = greeted else { return Ok(()) };
-    let Some(mut peer) = greeted?? else { return Ok(()) };
+    let deadline = Instant::now() + shared.limits.handshake_time;
+    let detected =
+        shared.drain_started.run_until_cancelled(timeout_at(deadline, Peer::detect(&stream, remote))).await;
+    let Some(detected) = detected else { return Ok(()) };
+    let Some(mut peer) = detected?? else { return Ok(()) };
     if !peer.is_plaintext {
         let certificate = certificate.current();
         let handshake =
-            timeout_at(end, accept_https(stream, certificate.as_ref(), shared.node.credentials()));
-        let Some(secured) = shared.drain_begun.run_until_cancelled(handshake).await else { return Ok(()) };
+            timeout_at(deadline, accept_https(stream, certificate.as_ref(), shared.node.credentials()));
+        let Some(secured) = shared.drain_started.run_until_cancelled(handshake).await else { return Ok(()) };
         let secured = secured??;
         peer.certificate = secured.peer;
-        return Box::pin(speak(router, secured.stream, peer)).await;
+        return Box::pin(serve_http(router, secured.stream, peer)).await;
     }
     if peer.is_on_loopback {
-        return Box::pin(speak(router, stream, peer)).await;
+        return Box::pin(serve_http(router, stream, peer)).await;
     }
-    timeout_at(end, refuse_plaintext(&mut stream)).await??;
+    timeout_at(deadline, refuse_plaintext(&mut stream)).await??;
     Err(io::Error::other("another host speaks plaintext").into())
 }
 
 async fn refuse_plaintext(stream: &mut TcpStream) -> io::Result<()> {
     stream.write_all(NO_PLAINTEXT).await?;
     stream.shutdown().await?;
-    // Closing with unread bytes would reset the connection and lose the response.
+    // Drain the input, because closing with unread bytes would reset the connection and lose the response.
     tokio::io::copy(&mut stream.take(HEAD_BYTES_MAX as u64), &mut tokio::io::sink()).await?;
     Ok(())
 }
 
-async fn speak(
+async fn serve_http(
     router: &Arc<Router>,
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     peer: Peer,
 ) -> Result<(), BoxError> {
     let shared = &router.shared;
-    // A client must reconnect to present a renewed certificate.
+    // Limit the age of a connection with a client certificate, so that the client reconnects with a renewed
+    // one.
     let stale_at = peer.certificate.as_ref().map(|certificate| {
-        let left = certificate.valid_until().map(|until| until.duration_since(shared.node.now()));
+        let remaining = certificate.valid_until().map(|until| until.duration_since(shared.node.now()));
         Instant::now()
-            + left.map_or(CERTIFIED_AGE_MAX, |left| left.unwrap_or_default().min(CERTIFIED_AGE_MAX))
+            + remaining
+                .map_or(CERTIFIED_AGE_MAX, |remaining| remaining.unwrap_or_default().min(CERTIFIED_AGE_MAX))
     });
-    let next_look = || {
+    let next_idle_check = || {
         let usual = Instant::now() + shared.limits.idle_time;
         stale_at.map_or(usual, |stale_at| stale_at.min(usual))
     };
     let (router, peer) = (Arc::clone(router), Arc::new(peer));
-    let served = Arc::new(Served { router, peer, was_used: false.into(), is_http1: false.into() });
+    let state = Arc::new(ConnectionState { router, peer, was_used: false.into(), is_http1: false.into() });
     let service = service_fn({
-        let served = Arc::clone(&served);
-        move |request| Arc::clone(&served).answer(request)
+        let state = Arc::clone(&state);
+        move |request| Arc::clone(&state).answer(request)
     });
     let mut requests = Requests::default();
     let builder = builder(requests.spawner(), &shared.limits);
     let stream = TokioIo::new(StallLimit::new(stream, shared.limits.idle_time));
     let mut connection = pin!(builder.serve_connection_with_upgrades(stream, service));
-    let (mut draining, mut look) = (pin!(shared.draining()), pin!(sleep_until(next_look())));
+    let (mut draining, mut idle_check) = (pin!(shared.draining()), pin!(sleep_until(next_idle_check())));
     let mut is_closing = false;
     loop {
         let driven = poll_fn(|cx| {
             requests.drive(cx);
             let polled = connection.as_mut().poll(cx);
-            requests.begin(cx);
+            requests.start_next(cx);
             polled
         });
-        let closes = tokio::select! {
+        let must_close = tokio::select! {
             biased;
-            ended = driven => return ended.or_else(|error| if is_closing || is_pause(&error) { Ok(()) } else { Err(error) }),
+            ended = driven => return ended.or_else(|error| {
+                if is_closing || is_idle_timeout(&error) { Ok(()) } else { Err(error) }
+            }),
             () = &mut draining, if !is_closing => true,
-            () = &mut look => {
-                // hyper enforces the HTTP/1 idle timeout itself.
-                let is_used = served.was_used.swap(false, Relaxed) || served.is_http1.load(Relaxed);
+            () = &mut idle_check => {
+                // Never treat HTTP/1 as idle here, because hyper enforces that timeout itself.
+                let is_used = state.was_used.swap(false, Relaxed) || state.is_http1.load(Relaxed);
                 let is_idle = !is_used && requests.are_done();
                 if is_idle && is_closing {
                     return Ok(());
@@ -162,17 +167,22 @@ async fn speak(
                 is_idle || stale_at.is_some_and(|stale_at| stale_at <= Instant::now())
             }
         };
-        if closes && !std::mem::replace(&mut is_closing, true) {
+        if must_close && !std::mem::replace(&mut is_closing, true) {
             connection.as_mut().graceful_shutdown();
         }
-        // The last responses may still be in the HTTP/2 buffers.
-        served.was_used.fetch_or(!requests.are_done(), Relaxed);
-        look.as_mut().reset(if is_closing { Instant::now() + GOODBYE_MAX } else { next_look() });
+        // Count running requests as use at the next check, because their responses may then still be in the
+        // HTTP/2 buffers.
+        state.was_used.fetch_or(!requests.are_done(), Relaxed);
+        idle_check.as_mut().reset(if is_closing {
+            Instant::now() + GRACEFUL_CLOSE_MAX
+        } else {
+            next_idle_check()
+        });
     }
 }
 
 /// Whether hyper closed the connection because the peer was idle.
-fn is_pause(error: &BoxError) -> bool {
+fn is_idle_timeout(error: &BoxError) -> bool {
     error.downcast_ref().is_some_and(hyper::Error::is_timeout)
 }
 
@@ -192,7 +202,7 @@ fn builder(spawner: Spawner, limits: &Limits) -> Builder<Spawner> {
     builder
 }
 
-impl Served {
+impl ConnectionState {
     async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
         self.was_used.store(true, Relaxed);
         self.is_http1.store(request.version() < Version::HTTP_2, Relaxed);

@@ -22,7 +22,7 @@ use crate::{
 pub(crate) const OPENAPI_PATH: &str = "/openapi.json";
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 const SEC_FETCH_DEST: HeaderName = HeaderName::from_static("sec-fetch-dest");
-/// The wildcard covers service metadata.
+/// The response headers that cross-origin pages may read. The wildcard covers service metadata.
 const EXPOSED: &str = "grpc-status, grpc-message, grpc-status-details-bin, grpc-retry-pushback-ms, grpc-encoding, \
                        connect-content-encoding, content-encoding, retry-after, *";
 
@@ -40,15 +40,15 @@ impl Origins {
     pub(crate) fn new(origins: &[String], hosts: &[String]) -> Result<Self, String> {
         let mut allowed = Self { origins: Vec::new(), hosts: Vec::new() };
         for text in origins {
-            let wrong = || {
+            let invalid = || {
                 format!("`{text}` is not an origin: write a scheme and one host, as in https://shop.example")
             };
-            let uri = text.to_ascii_lowercase().parse::<Uri>().map_err(|_no_uri| wrong())?;
+            let uri = text.to_ascii_lowercase().parse::<Uri>().map_err(|_no_uri| invalid())?;
             let (Some(scheme), Some(authority)) = (uri.scheme_str(), uri.authority()) else {
-                return Err(wrong());
+                return Err(invalid());
             };
             if uri.path() != "/" || uri.query().is_some() || text.contains(['*', '@', '#']) {
-                return Err(wrong());
+                return Err(invalid());
             }
             allowed.origins.push(format!("{scheme}://{}", without_default_port(scheme, authority.as_str())));
             allowed.hosts.push(authority.host().to_owned());
@@ -75,8 +75,8 @@ impl Origins {
         let in_header = || headers.get(HOST).and_then(|host| host.to_str().ok());
         let authority =
             request.uri().authority().map(Authority::as_str).or_else(in_header).unwrap_or_default();
-        // DNS rebinding: a site can point its own name at 127.0.0.1. With TLS, the browser would reject the
-        // certificate.
+        // Check the host of plaintext requests against DNS rebinding, in which a site points its own name at
+        // 127.0.0.1. With TLS, the browser would reject the certificate.
         if is_plaintext && !self.is_own_host(authority) {
             return Err(refused(format!(
                 "this port takes plaintext only for localhost and IP addresses, not for `{authority}`; \
@@ -89,7 +89,8 @@ impl Origins {
         }
         // Go's WebSocket dialer appends a slash to the origin.
         let origin = origin.to_str().unwrap_or_default().trim_end_matches('/');
-        // A proxy on this host may have terminated TLS.
+        // Accept `https` even on a plaintext connection, because a proxy on this host may have terminated
+        // TLS.
         let is_own = origin.split_once("://").is_some_and(|(scheme, host)| {
             (scheme == "https" || (scheme == "http" && is_plaintext))
                 && host.eq_ignore_ascii_case(without_default_port(scheme, authority))
@@ -114,7 +115,8 @@ impl Origins {
     }
 }
 
-/// Images, scripts and links of other sites send no `Origin`. Only a link to the OpenAPI document is harmless.
+/// Rejects the requests of other sites' images, scripts and links, which send no `Origin`. A link to the
+/// OpenAPI document is harmless, and is allowed.
 fn check_without_origin<B>(request: &Request<B>) -> Result<(), Status> {
     let headers = request.headers();
     let Some(site) = headers.get(SEC_FETCH_SITE) else { return Ok(()) };
@@ -146,7 +148,8 @@ pub(crate) fn preflight<B>(request: &Request<B>) -> Option<Response<Body>> {
     let mut response = body::empty(StatusCode::NO_CONTENT);
     let headers = response.headers_mut();
     headers.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, POST"));
-    // Any header may be metadata, so the gRPC-Web and Connect headers need no separate list.
+    // Allow all requested headers, because any header may be metadata. This includes the gRPC-Web and Connect
+    // headers.
     if let Some(wanted) = request.headers().get(ACCESS_CONTROL_REQUEST_HEADERS) {
         headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, wanted.clone());
     }

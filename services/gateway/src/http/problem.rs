@@ -64,7 +64,7 @@ impl Status {
             outcome: self.outcome.map(outcome_name),
             error: self.error.as_ref().and_then(|error| serde_json::from_slice(error).ok()),
         };
-        serde_json::to_vec(&problem).expect("texts and numbers can be written")
+        serde_json::to_vec(&problem).expect("strings and numbers serialize")
     }
 
     pub(crate) fn http_status(&self) -> StatusCode {
@@ -72,10 +72,10 @@ impl Status {
         match self.code {
             Code::Unimplemented if self.outcome.is_some() => StatusCode::NOT_FOUND,
             Code::ResourceExhausted if has_not_run => StatusCode::PAYLOAD_TOO_LARGE,
-            // Clients retry after 429, and this call may have run.
+            // Not 429: clients would retry, and this call may have run.
             Code::ResourceExhausted if self.outcome.is_some() => StatusCode::INTERNAL_SERVER_ERROR,
             Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
-            Code::Cancelled => StatusCode::from_u16(499).expect("it has three digits"),
+            Code::Cancelled => StatusCode::from_u16(499).expect("499 is a valid status code"),
             Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
             Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
             Code::NotFound => StatusCode::NOT_FOUND,

@@ -53,7 +53,7 @@ impl Router {
     }
 
     pub(crate) async fn route(&self, peer: &Arc<Peer>, request: Request<Incoming>) -> Response<Body> {
-        // Files are public, and other sites may link to them.
+        // Serve files before any check: they are public, and other sites may link to them.
         if let Some(file) = self.files.serve(&request) {
             return file;
         }
@@ -61,7 +61,7 @@ impl Router {
             Ok(origin) => origin,
             Err(status) => {
                 self.shared.counters.count_refused_request();
-                if Grpc::takes(&request) {
+                if Grpc::is_grpc_request(&request) {
                     return Box::pin(Grpc::refuse(status, request)).await;
                 }
                 Box::pin(body::discard(request.into_body())).await;
@@ -82,7 +82,8 @@ impl Router {
         response
     }
 
-    /// Each protocol's future is boxed, so that a request does not carry the state of all protocols.
+    /// Passes a request to its protocol. Each protocol's future is boxed, so that a request does not carry
+    /// the state of all protocols.
     async fn serve(&self, auth: RequestAuth, request: Request<Incoming>) -> Response<Body> {
         if request.uri().path() == graphql::PATH {
             return Box::pin(self.graphql.serve(auth, request)).await;
@@ -90,13 +91,13 @@ impl Router {
         if request.uri().path() == browser::PATH {
             return self.browser.serve(auth, request);
         }
-        if Grpc::takes(&request) {
+        if Grpc::is_grpc_request(&request) {
             return Box::pin(self.grpc.serve(auth, request)).await;
         }
         Box::pin(self.json.serve(auth, request)).await
     }
 
-    /// Returns the origin for the CORS response headers.
+    /// Rejects cross-site requests and tokens in URLs. Returns the origin for the CORS response headers.
     fn check(&self, peer: &Peer, request: &Request<Incoming>) -> Result<Option<HeaderValue>, Status> {
         let origin = self.origins.check(request, peer.is_plaintext)?;
         let mut parameters = form_urlencoded::parse(request.uri().query().unwrap_or_default().as_bytes());

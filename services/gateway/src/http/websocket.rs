@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// Maximum bytes that a client may send before it authenticates. Beyond it, the WebSocket is closed.
-const NAMELESS_BYTES_MAX: u64 = 64 << 10;
+const UNAUTHENTICATED_BYTES_MAX: u64 = 64 << 10;
 /// The version of RFC 6455.
 const VERSION: HeaderValue = HeaderValue::from_static("13");
 
@@ -51,7 +51,7 @@ pub(crate) fn upgrade<F: Future<Output = ()> + Send + 'static>(
         response.headers_mut().insert(SEC_WEBSOCKET_VERSION, VERSION);
         return response;
     };
-    let Some(taken) = shared.counters.websockets.take(1, shared.limits.websockets) else {
+    let Some(reservation) = shared.counters.websockets.reserve(1, shared.limits.websockets) else {
         return Status::overloaded("the gateway has too many WebSockets").problem();
     };
     let mut response = body::empty(StatusCode::SWITCHING_PROTOCOLS);
@@ -64,11 +64,11 @@ pub(crate) fn upgrade<F: Future<Output = ()> + Send + 'static>(
     }
     let upgraded = hyper::upgrade::on(&mut request);
     let serve = async move {
-        let _taken = taken;
+        let _reservation = reservation;
         match upgraded.await {
             Ok(stream) => {
                 let mut socket = WebSocket::upgraded(TokioIo::new(stream), message_bytes_max).await;
-                socket.limit_reading(Some(NAMELESS_BYTES_MAX));
+                socket.limit_reading(Some(UNAUTHENTICATED_BYTES_MAX));
                 Box::pin(run(socket)).await;
             }
             Err(error) => tracing::debug!(target: "qmesh::gateway", %error, "an upgrade has failed"),

@@ -42,7 +42,8 @@ struct Executor(Weak<Mutex<JoinSet<()>>>);
 impl Connection {
     /// Connects to the server, without a timeout.
     pub(super) async fn open(target: &Target, tls: Option<&WebConnector>) -> io::Result<Self> {
-        // A resolver may give any address for `localhost`.
+        // Allow plaintext only to loopback addresses, because a resolver may return any address for
+        // `localhost`.
         let is_allowed = |addr: &SocketAddr| tls.is_some() || addr.ip().is_loopback();
         let addrs: Vec<_> = lookup_host((target.host(), target.port())).await?.filter(is_allowed).collect();
         let stream = TcpStream::connect(&addrs[..]).await?;

@@ -26,7 +26,7 @@ fn describe(method: &MethodDescriptor) -> MethodDescription {
     let name = method.name().to_snake_case();
     let (request, answer) = (ty(&method.input()), ty(&method.output()));
     let (has_upload, download) = (method.is_client_streaming(), method.is_server_streaming());
-    let takes = if has_upload {
+    let input_signature = if has_upload {
         format!("requests: Receiver<{}>", request.rust)
     } else {
         format!("request: {}", request.rust)
@@ -34,7 +34,7 @@ fn describe(method: &MethodDescriptor) -> MethodDescription {
     let returns = if download { format!("Receiver<{}>", answer.rust) } else { answer.rust.clone() };
     let parameter = ParameterDescription { name: "request".to_owned(), ty: request.clone() };
     MethodDescription {
-        signature: format!("{name}({takes}) -> Result<{returns},Status>"),
+        signature: format!("{name}({input_signature}) -> Result<{returns},Status>"),
         name,
         docs: String::new(),
         parameters: if has_upload { Vec::new() } else { vec![parameter] },
@@ -44,12 +44,12 @@ fn describe(method: &MethodDescriptor) -> MethodDescription {
         download,
         one_way: false,
         idempotent: !has_upload && !download && level(method) != IdempotencyLevel::IdempotencyUnknown,
-        exclusive: may_change(method),
+        exclusive: may_have_side_effects(method),
     }
 }
 
 /// Whether the method may have side effects.
-pub(super) fn may_change(method: &MethodDescriptor) -> bool {
+pub(super) fn may_have_side_effects(method: &MethodDescriptor) -> bool {
     level(method) != IdempotencyLevel::NoSideEffects
 }
 
@@ -58,7 +58,7 @@ fn level(method: &MethodDescriptor) -> IdempotencyLevel {
     options.map_or(IdempotencyLevel::IdempotencyUnknown, MethodOptions::idempotency_level)
 }
 
-/// A message has no schema, because the file descriptors describe it.
+/// Describes a message type. It has no schema, because the file descriptors define it.
 fn ty(message: &MessageDescriptor) -> TypeDescription {
     TypeDescription { rust: message.name().to_upper_camel_case(), schema: None }
 }

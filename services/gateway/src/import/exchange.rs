@@ -55,7 +55,7 @@ pub(super) enum Next {
 
 /// The whole reply of a method that returns one message.
 #[derive(Debug)]
-pub(super) struct Ending {
+pub(super) struct UnaryReply {
     pub(super) result: Result<Bytes, Status>,
     pub(super) headers: HeaderMap,
     pub(super) trailers: HeaderMap,
@@ -77,7 +77,7 @@ pub(super) fn request(
     })?;
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     headers.insert(TE, HeaderValue::from_static("trailers"));
-    let messages = messages.map_err(|cut| tonic::Status::cancelled(cut.to_string()));
+    let messages = messages.map_err(|aborted| tonic::Status::cancelled(aborted.to_string()));
     let mut request = Request::new(Body::new(EncodeBody::new_client(Verbatim, messages, None, None)));
     (*request.method_mut(), *request.version_mut()) = (Method::POST, Version::HTTP_2);
     (*request.uri_mut(), *request.headers_mut()) = (uri, headers);
@@ -118,11 +118,11 @@ impl Reply {
         } else if head.status != StatusCode::OK || !content_type.starts_with(b"application/grpc") {
             return Err(bad_reply(&format!("it is not gRPC, and has the HTTP status {}", head.status)));
         }
-        let seen = Arc::clone(&trailers);
+        let received_trailers = Arc::clone(&trailers);
         let body = body.map_frame(move |mut frame| {
             if let Some(trailers) = frame.trailers_mut() {
                 trailers.remove(DETAILS);
-                seen.get_or_init(|| trailers.clone());
+                received_trailers.get_or_init(|| trailers.clone());
             }
             frame
         });
@@ -159,7 +159,7 @@ impl Reply {
     ///
     /// # Errors
     /// As [`next`](Self::next), and if the server returns `OK` without a message, or sends several.
-    pub(super) async fn single(mut self) -> Result<Ending, Failure> {
+    pub(super) async fn single(mut self) -> Result<UnaryReply, Failure> {
         let mut first = None;
         let result = loop {
             match self.next().await? {
@@ -169,7 +169,7 @@ impl Reply {
                 Next::End(Err(status)) => break Err(status),
             }
         };
-        Ok(Ending {
+        Ok(UnaryReply {
             result,
             headers: self.headers,
             trailers: self.trailers.get().cloned().unwrap_or_default(),

@@ -27,14 +27,14 @@ const RESERVED: [&str; 14] = [
     "transfer-encoding",
     "upgrade",
 ];
-/// `grpc-timeout` has at most eight digits.
+/// Exclusive upper limit of the number in `grpc-timeout`, which has at most eight digits.
 const TIMEOUT_DIGITS_END: u128 = 100_000_000;
 
 /// The headers of a call.
 ///
 /// # Errors
 /// *Not executed* if a metadata value is not a valid header value.
-pub(super) fn of_call(
+pub(super) fn for_request(
     metadata: &Metadata,
     call: &RawCall,
     remaining: Option<Duration>,
@@ -58,7 +58,7 @@ pub(super) fn of_call(
 }
 
 /// Selects the response headers and trailers to forward to the caller.
-pub(super) fn of_reply(headers: &HeaderMap, trailers: &HeaderMap) -> AnswerMetadata {
+pub(super) fn response_metadata(headers: &HeaderMap, trailers: &HeaderMap) -> AnswerMetadata {
     let entries = |all: &HeaderMap| {
         let passed = all.iter().filter(|(name, _)| !is_reserved(name.as_str()));
         passed.filter_map(|(name, value)| Some((name.to_string(), value.to_str().ok()?.to_owned()))).collect()

@@ -23,15 +23,15 @@ use tonic::body::Body;
 use super::{
     Target,
     connection::Connection,
-    exchange::{self, Ending, Reply},
+    exchange::{self, Reply, UnaryReply},
 };
 
 /// Timeout for connecting to the server, and for a health check. After it, the endpoint is withdrawn.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before an unresponsive server is checked again.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 /// Minimum delay between checks, so that a server that closes every connection is not flooded.
-const CHECK_PAUSE: Duration = Duration::from_millis(100);
+const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Maximum length of the bearer token. A longer one is rejected.
 const TOKEN_BYTES_MAX: u64 = 16 * 1024;
 /// `ServingStatus.NOT_SERVING` of gRPC's health service.
@@ -122,25 +122,25 @@ impl Link {
     /// # Errors
     /// The server cannot be reached: *not executed*.
     pub(super) async fn connection(&self) -> Result<Arc<Connection>, Failure> {
-        let mut present = self.connection.lock().await;
-        if let Some(open) = present.as_ref().filter(|open| !open.is_closed()) {
+        let mut current = self.connection.lock().await;
+        if let Some(open) = current.as_ref().filter(|open| !open.is_closed()) {
             return Ok(Arc::clone(open));
         }
-        *present = None;
-        match timeout(ANSWER_MAX, Box::pin(Connection::open(&self.target, self.tls.as_ref()))).await {
-            Ok(Ok(open)) => Ok(Arc::clone(present.insert(Arc::new(open)))),
+        *current = None;
+        match timeout(RESPONSE_TIMEOUT, Box::pin(Connection::open(&self.target, self.tls.as_ref()))).await {
+            Ok(Ok(open)) => Ok(Arc::clone(current.insert(Arc::new(open)))),
             Ok(Err(error)) => Err(self.unreachable(&error.to_string())),
             Err(_late) => Err(self.unreachable("no connection in time")),
         }
     }
 
     /// Makes the next call reconnect. Calls in flight keep their connection.
-    pub(super) async fn hang_up(&self) {
+    pub(super) async fn disconnect(&self) {
         *self.connection.lock().await = None;
     }
 
     /// Resolves when a health check succeeds.
-    pub(super) async fn wait_until_it_answers(&self) {
+    pub(super) async fn wait_until_healthy(&self) {
         while self.check().await.is_err() {
             sleep(RETRY_AFTER).await;
         }
@@ -148,22 +148,22 @@ impl Link {
 
     /// Keeps the endpoint in the directory only while the server is healthy.
     pub(super) async fn watch(&self, readiness: Readiness, check_every: Duration) {
-        let (mut has_answered, mut has_token) = (true, true);
+        let (mut was_healthy, mut had_token) = (true, true);
         loop {
             let read = self.read_token().await;
-            if let (Err(error), true) = (&read, has_token) {
+            if let (Err(error), true) = (&read, had_token) {
                 tracing::warn!(target: "qmesh::import", %error, "the token's file cannot be read; the last token stays");
             }
             let checked = self.check().await;
             readiness.set(checked.is_ok());
-            if let (Err(failure), true) = (&checked, has_answered) {
+            if let (Err(failure), true) = (&checked, was_healthy) {
                 let (server, why) = (self.target.to_string(), failure.detail());
                 tracing::warn!(target: "qmesh::import", server, why, "the endpoint is withdrawn");
             }
-            (has_answered, has_token) = (checked.is_ok(), read.is_ok());
+            (was_healthy, had_token) = (checked.is_ok(), read.is_ok());
             match checked {
                 Ok(connection) => {
-                    drop(tokio::join!(sleep(CHECK_PAUSE), timeout(check_every, connection.closed())));
+                    drop(tokio::join!(sleep(CHECK_INTERVAL_MIN), timeout(check_every, connection.closed())));
                 }
                 Err(_) => sleep(RETRY_AFTER).await,
             }
@@ -172,13 +172,13 @@ impl Link {
 
     /// Queries the server's health service. A server that responds that it has none counts as healthy.
     async fn check(&self) -> Result<Arc<Connection>, Failure> {
-        let asking = async {
+        let querying = async {
             let request =
                 self.request("/grpc.health.v1.Health/Check", HeaderMap::new(), Receiver::of([Bytes::new()]))?;
             self.send(request).await?.single().await
         };
-        match timeout(ANSWER_MAX, asking).await {
-            Ok(Ok(Ending { result: Ok(health), .. }))
+        match timeout(RESPONSE_TIMEOUT, querying).await {
+            Ok(Ok(UnaryReply { result: Ok(health), .. }))
                 if Health::decode(&health[..]).is_ok_and(|health| health.status == NOT_SERVING) =>
             {
                 Err(self.unreachable("its health service says NOT_SERVING"))
@@ -186,7 +186,7 @@ impl Link {
             Ok(Ok(_answer)) => self.connection().await,
             Ok(Err(failure)) => Err(failure),
             Err(_late) => {
-                self.hang_up().await;
+                self.disconnect().await;
                 Err(self.unreachable("no answer in time"))
             }
         }

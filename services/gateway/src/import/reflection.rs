@@ -29,7 +29,7 @@ const IMPORTED_FILES_BYTES_MAX: usize = 2 << 20;
 
 /// `ServerReflectionRequest`, with one field set.
 #[derive(Clone, Message)]
-struct Question {
+struct ReflectionRequest {
     #[prost(string, optional, tag = "3")]
     file_by_filename: Option<String>,
     #[prost(string, optional, tag = "4")]
@@ -40,13 +40,13 @@ struct Question {
 
 /// `ServerReflectionResponse`.
 #[derive(Clone, Message)]
-struct Answer {
+struct ReflectionResponse {
     #[prost(message, optional, tag = "4")]
     files: Option<Files>,
     #[prost(message, optional, tag = "6")]
     services: Option<Services>,
     #[prost(message, optional, tag = "7")]
-    error: Option<ErrorAnswer>,
+    error: Option<ErrorResponse>,
 }
 
 /// `FileDescriptorResponse`. A `FileDescriptorSet` has the same bytes.
@@ -70,7 +70,7 @@ struct ServiceName {
 }
 
 #[derive(Clone, Message)]
-struct ErrorAnswer {
+struct ErrorResponse {
     #[prost(int32, tag = "1")]
     code: i32,
     #[prost(string, tag = "2")]
@@ -86,7 +86,7 @@ struct Reflection<'a> {
 
 /// The files that a server has sent so far.
 #[derive(Default)]
-struct Gathered {
+struct FetchedFiles {
     files: BTreeMap<String, Bytes>,
     /// The names of the files that `files` import.
     imports: BTreeSet<String>,
@@ -94,7 +94,7 @@ struct Gathered {
 
 /// Fetches a service's descriptor, in a pool with all of its dependencies.
 pub(super) async fn find(link: &Link, service: &str) -> Result<ServiceDescriptor, ImportError> {
-    let asking = async {
+    let querying = async {
         for path in VERSIONS {
             match (Reflection { link, path }).find(service).await {
                 Err(ImportError::Refused(Status { code: Code::Unimplemented, .. })) => {}
@@ -105,31 +105,38 @@ pub(super) async fn find(link: &Link, service: &str) -> Result<ServiceDescriptor
     };
     let late =
         |_elapsed| ImportError::Unreachable("the server's reflection does not answer in time".to_owned());
-    timeout(REFLECTION_MAX, asking).await.map_err(late)?
+    timeout(REFLECTION_MAX, querying).await.map_err(late)?
 }
 
 impl Reflection<'_> {
     async fn find(self, service: &str) -> Result<ServiceDescriptor, ImportError> {
-        let mut gathered = Gathered::default();
+        let mut fetched = FetchedFiles::default();
         match self
-            .ask(Question { file_containing_symbol: Some(service.to_owned()), ..Question::default() })
+            .query(ReflectionRequest {
+                file_containing_symbol: Some(service.to_owned()),
+                ..ReflectionRequest::default()
+            })
             .await
         {
             Err(ImportError::Refused(Status { code: Code::NotFound, .. })) => {
                 return Err(self.unknown(service).await);
             }
-            answer => gathered.add(answer?)?,
+            response => fetched.add(response?)?,
         }
-        while let Some(name) = gathered.missing() {
-            gathered.add(
-                self.ask(Question { file_by_filename: Some(name.clone()), ..Question::default() }).await?,
+        while let Some(name) = fetched.missing() {
+            fetched.add(
+                self.query(ReflectionRequest {
+                    file_by_filename: Some(name.clone()),
+                    ..ReflectionRequest::default()
+                })
+                .await?,
             )?;
-            if !gathered.files.contains_key(&name) {
-                return Err(wrong(&format!("the server does not send the file {name:?}")));
+            if !fetched.files.contains_key(&name) {
+                return Err(invalid_descriptors(&format!("the server does not send the file {name:?}")));
             }
         }
-        let set = Files { encoded: gathered.files.into_values().collect() }.encode_to_vec();
-        let pool = DescriptorPool::decode(&set[..]).map_err(|error| wrong(&error))?;
+        let set = Files { encoded: fetched.files.into_values().collect() }.encode_to_vec();
+        let pool = DescriptorPool::decode(&set[..]).map_err(|error| invalid_descriptors(&error))?;
         match pool.get_service_by_name(service) {
             Some(found) => Ok(found),
             None => Err(self.unknown(service).await),
@@ -138,45 +145,54 @@ impl Reflection<'_> {
 
     /// The error for a service that the server does not have.
     async fn unknown(self, service: &str) -> ImportError {
-        match self.ask(Question { list_services: Some(String::new()), ..Question::default() }).await {
-            Ok(answer) => {
-                let known = answer.services.unwrap_or_default().all.into_iter().map(|service| service.name);
+        match self
+            .query(ReflectionRequest { list_services: Some(String::new()), ..ReflectionRequest::default() })
+            .await
+        {
+            Ok(response) => {
+                let known = response.services.unwrap_or_default().all.into_iter().map(|service| service.name);
                 ImportError::UnknownService { service: service.to_owned(), known: known.collect() }
             }
             Err(error) => error,
         }
     }
 
-    async fn ask(self, question: Question) -> Result<Answer, ImportError> {
-        let asking = async {
-            let question = Receiver::of([Bytes::from(question.encode_to_vec())]);
-            self.link.send(self.link.request(self.path, HeaderMap::new(), question)?).await?.single().await
+    async fn query(self, reflection_request: ReflectionRequest) -> Result<ReflectionResponse, ImportError> {
+        let querying = async {
+            let reflection_request = Receiver::of([Bytes::from(reflection_request.encode_to_vec())]);
+            self.link
+                .send(self.link.request(self.path, HeaderMap::new(), reflection_request)?)
+                .await?
+                .single()
+                .await
         };
-        let ending =
-            asking.await.map_err(|failure: Failure| ImportError::Unreachable(failure.detail().to_owned()))?;
-        let answer =
-            Answer::decode(ending.result.map_err(ImportError::Refused)?).map_err(|error| wrong(&error))?;
-        match answer.error {
-            Some(ErrorAnswer { code, message }) => {
+        let unary_reply = querying
+            .await
+            .map_err(|failure: Failure| ImportError::Unreachable(failure.detail().to_owned()))?;
+        let response = ReflectionResponse::decode(unary_reply.result.map_err(ImportError::Refused)?)
+            .map_err(|error| invalid_descriptors(&error))?;
+        match response.error {
+            Some(ErrorResponse { code, message }) => {
                 let code = Code::from_number(code.unsigned_abs()).unwrap_or(Code::Unknown);
                 Err(ImportError::Refused(Status::new(code, message)))
             }
-            None => Ok(answer),
+            None => Ok(response),
         }
     }
 }
 
-impl Gathered {
-    fn add(&mut self, answer: Answer) -> Result<(), ImportError> {
-        for encoded in answer.files.unwrap_or_default().encoded {
+impl FetchedFiles {
+    fn add(&mut self, response: ReflectionResponse) -> Result<(), ImportError> {
+        for encoded in response.files.unwrap_or_default().encoded {
             let bytes: usize = self.files.values().map(Bytes::len).sum();
             if self.files.len() >= IMPORTED_FILES_MAX || bytes + encoded.len() > IMPORTED_FILES_BYTES_MAX {
                 let limits = format!(
                     "it has more than {IMPORTED_FILES_MAX} files or {IMPORTED_FILES_BYTES_MAX} bytes"
                 );
-                return Err(wrong(&limits));
+                return Err(invalid_descriptors(&limits));
             }
-            let file = FileDescriptorProto::decode(&encoded[..]).map_err(|error| wrong(&error))?;
+            let file =
+                FileDescriptorProto::decode(&encoded[..]).map_err(|error| invalid_descriptors(&error))?;
             // Copy, because a slice would keep the whole response alive.
             self.files.insert(file.name().to_owned(), Bytes::copy_from_slice(&encoded));
             self.imports.extend(file.dependency);
@@ -190,6 +206,6 @@ impl Gathered {
     }
 }
 
-fn wrong(why: &dyn std::fmt::Display) -> ImportError {
+fn invalid_descriptors(why: &dyn std::fmt::Display) -> ImportError {
     ImportError::Descriptors(why.to_string())
 }

@@ -14,7 +14,7 @@ use tonic::body::Body;
 
 use super::{
     description,
-    exchange::{Ending, Next, Reply},
+    exchange::{Next, Reply, UnaryReply},
     headers,
     json::Converter,
     link::Link,
@@ -24,14 +24,14 @@ use super::{
 #[derive(Clone, Debug)]
 pub struct ImportedService {
     link: Arc<Link>,
-    /// In the order of the description.
+    /// The methods, in the order of the description.
     methods: Arc<[ImportedMethod]>,
     check_every: Duration,
 }
 
 #[derive(Debug)]
 struct ImportedMethod {
-    /// Such as `/orders.v1.Orders/GetOrder`.
+    /// The HTTP/2 path, such as `/orders.v1.Orders/GetOrder`.
     path: String,
     descriptor: MethodDescriptor,
 }
@@ -72,7 +72,7 @@ impl ImportedService {
         let next = |(mut reply, answers, changes): (Reply, Converter, StreamChanges)| async move {
             match reply.next().await? {
                 Next::Message(message) => {
-                    changes.tell();
+                    changes.notify();
                     Ok(Some((for_caller(&answers, message)?, (reply, answers, changes))))
                 }
                 Next::End(Err(status)) if status.code == Code::Unavailable => Err(unavailable(&status)),
@@ -137,25 +137,28 @@ impl RawService for ImportedService {
     async fn call(&self, cx: &Context, call: RawCall) -> Result<RawAnswer, RawError> {
         let (ImportedMethod { path, descriptor }, codec) = (&self.methods[call.method], call.codec);
         let has_download = descriptor.is_server_streaming();
-        // The deadline covers only the response, not the stream items that follow it.
-        let headers = headers::of_call(cx.metadata(), &call, cx.remaining().filter(|_| !has_download))?;
+        // Send no deadline with a streaming call: the mesh deadline covers only the response, but gRPC's
+        // would also cover the items.
+        let headers = headers::for_request(cx.metadata(), &call, cx.remaining().filter(|_| !has_download))?;
         let messages = messages(call, Converter::new(codec, || descriptor.input()))?;
         let request = self.link.request(path, headers, messages)?;
         let answers = Converter::new(codec, || descriptor.output());
         if has_download {
-            let changes = StreamChanges(description::may_change(descriptor).then(|| cx.change_signal()));
+            let changes =
+                StreamChanges(description::may_have_side_effects(descriptor).then(|| cx.change_signal()));
             return Ok(RawBody::Items(self.download(request, answers, changes).await?).into());
         }
-        let ending = self.link.send(request).and_then(Reply::single).await.map_err(|failure| {
-            // Some servers reset an expired call without sending a status.
+        let unary_reply = self.link.send(request).and_then(Reply::single).await.map_err(|failure| {
+            // Report a timeout if the deadline has passed, because some servers reset an expired call without
+            // sending a status.
             if cx.remaining() == Some(Duration::ZERO) {
                 Failure::new(failure.outcome(), Reason::DeadlineExceeded, "no answer before the deadline")
             } else {
                 failure
             }
         });
-        let Ending { result, headers, trailers } = ending?;
-        let metadata = headers::of_reply(&headers, &trailers);
+        let UnaryReply { result, headers, trailers } = unary_reply?;
+        let metadata = headers::response_metadata(&headers, &trailers);
         match result {
             Ok(message) => Ok(RawAnswer { body: RawBody::Value(for_caller(&answers, message)?), metadata }),
             Err(status) if status.code == Code::Unavailable => Err(unavailable(&status).into()),
@@ -167,7 +170,7 @@ impl RawService for ImportedService {
 // === impl StreamChanges ===
 
 impl StreamChanges {
-    fn tell(&self) {
+    fn notify(&self) {
         if let Some(signal) = &self.0 {
             signal.changed();
         }
@@ -176,6 +179,6 @@ impl StreamChanges {
 
 impl Drop for StreamChanges {
     fn drop(&mut self) {
-        self.tell();
+        self.notify();
     }
 }

@@ -77,8 +77,9 @@ impl FromStr for Target {
         if authority.as_str().contains('@') {
             return Err(ParseTargetError::Credentials);
         }
-        let usual = (has_tls && authority.as_str() == authority.host()).then_some(443);
-        let port = authority.port_u16().or(usual).filter(|port| *port != 0).ok_or(ParseTargetError::Port)?;
+        let default_port = (has_tls && authority.as_str() == authority.host()).then_some(443);
+        let port =
+            authority.port_u16().or(default_port).filter(|port| *port != 0).ok_or(ParseTargetError::Port)?;
         let service = uri.path().strip_prefix('/').unwrap_or_default();
         let is_word = |word: &str| {
             !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
@@ -87,9 +88,9 @@ impl FromStr for Target {
             return Err(ParseTargetError::Service);
         }
         let target = Self { has_tls, authority, port, service: service.to_owned() };
-        let is_here = target.host().eq_ignore_ascii_case("localhost")
+        let is_local = target.host().eq_ignore_ascii_case("localhost")
             || target.host().parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
-        if has_tls || is_here { Ok(target) } else { Err(ParseTargetError::Plaintext) }
+        if has_tls || is_local { Ok(target) } else { Err(ParseTargetError::Plaintext) }
     }
 }
 

@@ -50,13 +50,13 @@ pub(crate) struct Browser {
 
 /// A session table entry, through which a new connection resumes the session.
 struct Entry {
-    /// The name of the caller. Its token or certificate may change.
+    /// The caller's name. Sessions are matched by name, because a caller's token or certificate may change.
     caller: String,
     links: mpsc::Sender<Link>,
 }
 
 /// Keeps a session in the table until it is dropped.
-struct Listed {
+struct SessionGuard {
     browser: Browser,
     id: SessionId,
 }
@@ -79,12 +79,12 @@ impl Browser {
 
     /// Serves one connection: lends it to a session, and closes it afterwards.
     async fn connect(self, auth: RequestAuth, mut socket: WebSocket) {
-        let greeted = tokio::select! {
+        let authenticated = tokio::select! {
             biased;
             () = self.shared.draining() => Err(Status::refusal(Code::Unavailable, "the gateway is stopping")),
-            greeted = self.greet(&auth, &mut socket) => greeted,
+            authenticated = self.authenticate(&auth, &mut socket) => authenticated,
         };
-        let (mut socket, refusal, CloseReason { code, reason }) = match greeted {
+        let (mut socket, refusal, CloseReason { code, reason }) = match authenticated {
             Ok((hello, named)) => {
                 let (link, returned) = Link::new(socket, hello, named);
                 self.attach(link).await;
@@ -101,7 +101,8 @@ impl Browser {
                 socket.send(Message::Binary(refusal)).await?;
             }
             socket.send(Message::Close { code, reason }).await?;
-            // Closing with unread bytes resets the connection, and the client may lose the last frames.
+            // Drain the input: closing with unread bytes resets the connection, and the client may lose the
+            // last frames.
             while socket.next().await.transpose()?.is_some() {}
             io::Result::Ok(())
         };
@@ -109,7 +110,11 @@ impl Browser {
     }
 
     /// Reads the first frame, and authenticates the caller.
-    async fn greet(&self, auth: &RequestAuth, socket: &mut WebSocket) -> Result<(Hello, Named), Status> {
+    async fn authenticate(
+        &self,
+        auth: &RequestAuth,
+        socket: &mut WebSocket,
+    ) -> Result<(Hello, Named), Status> {
         let first = async {
             loop {
                 match socket.next().await {
@@ -134,7 +139,7 @@ impl Browser {
             Err(_late) => Err(Status::refusal(Code::Unavailable, "no hello has come in time")),
         };
         let mut hello = hello.inspect_err(|_| self.shared.counters.count_broken_connection())?;
-        let named = self.shared.name(auth, hello.token.take().as_deref())?;
+        let named = self.shared.authenticate(auth, hello.token.take().as_deref())?;
         socket.limit_reading(None);
         Ok((hello, named))
     }
@@ -154,24 +159,24 @@ impl Browser {
             let Err(mpsc::error::SendError(unsent)) = links.send(link).await else { return };
             link = unsent;
         }
-        // The thread-local generator is cryptographically secure.
+        // The id is a secret. The thread-local generator is cryptographically secure.
         let id: SessionId = rand::random();
         let (links, later_links) = mpsc::channel(1);
         let quota = Quota::new(&self.shared, caller.clone());
         self.sessions.lock().insert(id, Entry { caller, links });
-        let (listed, driver) =
-            (Listed { browser: self.clone(), id }, Driver::new(&self.shared, id, link, quota));
+        let (guard, driver) =
+            (SessionGuard { browser: self.clone(), id }, Driver::new(&self.shared, id, link, quota));
         let run = async move {
-            let _listed = listed;
+            let _guard = guard;
             Box::pin(driver.run(later_links)).await;
         };
         drop(self.shared.node.spawn(self.shared.closed.clone().run_until_cancelled_owned(run)));
     }
 }
 
-// === impl Listed ===
+// === impl SessionGuard ===
 
-impl Drop for Listed {
+impl Drop for SessionGuard {
     fn drop(&mut self) {
         self.browser.sessions.lock().remove(&self.id);
     }

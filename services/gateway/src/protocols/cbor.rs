@@ -34,7 +34,7 @@ pub(crate) struct Writer(Vec<u8>);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Malformed {
     #[error("the bytes end in the middle of an item")]
-    Cut,
+    Truncated,
     #[error("{0} was expected")]
     Expected(&'static str),
     #[error("lists and maps are nested more than {DEPTH_MAX} deep")]
@@ -50,7 +50,7 @@ pub(crate) fn to_json(value: &[u8]) -> Result<Vec<u8>, Malformed> {
 }
 
 fn push_json(json: &mut Vec<u8>, value: &(impl serde::Serialize + ?Sized)) {
-    serde_json::to_writer(json, value).expect("texts and numbers can be written into memory");
+    serde_json::to_writer(json, value).expect("strings and numbers serialize to a Vec");
 }
 
 // === impl Reader ===
@@ -112,7 +112,7 @@ impl<'a> Reader<'a> {
     }
 
     fn json(&mut self, json: &mut Vec<u8>, depth: usize) -> Result<(), Malformed> {
-        let first = *self.0.first().ok_or(Malformed::Cut)?;
+        let first = *self.0.first().ok_or(Malformed::Truncated)?;
         match (first, first >> 5) {
             (FALSE | TRUE, _) => push_json(json, &self.boolean()?),
             (NULL, _) => push_json(json, &self.optional(Self::boolean)?),
@@ -193,14 +193,14 @@ impl<'a> Reader<'a> {
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
-        let (array, rest) = self.0.split_first_chunk().ok_or(Malformed::Cut)?;
+        let (array, rest) = self.0.split_first_chunk().ok_or(Malformed::Truncated)?;
         self.0 = rest;
         Ok(*array)
     }
 
     fn take(&mut self, length: u64) -> Result<&'a [u8], Malformed> {
-        let length = usize::try_from(length).or(Err(Malformed::Cut))?;
-        self.0.split_off(..length).ok_or(Malformed::Cut)
+        let length = usize::try_from(length).or(Err(Malformed::Truncated))?;
+        self.0.split_off(..length).ok_or(Malformed::Truncated)
     }
 }
 

@@ -57,78 +57,82 @@ struct Connection<'a, S> {
     quota: Quota,
 }
 
-/// Serves a connection until it closes. `rule` is the port's own identity for callers without a certificate,
-/// if any.
+/// Serves a connection until it closes. `default_identity` is the port's own identity for callers without a
+/// certificate, if any.
 pub(crate) async fn serve(
     shared: Arc<Shared>,
     certificate: Arc<Certificate>,
-    rule: Option<Named>,
+    default_identity: Option<Named>,
     stream: TcpStream,
     remote: SocketAddr,
 ) {
-    let _counted = shared.counters.gopherpipe_connections.take(1, usize::MAX);
-    if let Err(error) = Box::pin(greet(&shared, &certificate, rule, stream, remote)).await {
+    let _counted = shared.counters.gopherpipe_connections.reserve(1, usize::MAX);
+    if let Err(error) =
+        Box::pin(handshake_and_serve(&shared, &certificate, default_identity, stream, remote)).await
+    {
         shared.counters.count_broken_connection();
         tracing::debug!(target: "qmesh::gateway", %remote, %error, "a GopherPipe connection failed");
     }
 }
 
-async fn greet(
+async fn handshake_and_serve(
     shared: &Arc<Shared>,
     certificate: &Certificate,
-    rule: Option<Named>,
+    default_identity: Option<Named>,
     stream: TcpStream,
     remote: SocketAddr,
 ) -> Result<(), FrameError> {
     let time = shared.limits.handshake_time;
     let is_on_loopback = Peer::is_on_loopback(&stream, remote)?;
-    // A local program may connect long before its first call. A TLS handshake starts immediately.
-    let late = async { if is_on_loopback { crowded(shared, time).await } else { sleep(time).await } };
-    let greeted = tokio::select! {
+    // A local program may connect long before its first call, so time it out only when slots run low. Other
+    // hosts must use TLS, whose handshake starts immediately.
+    let timed_out =
+        async { if is_on_loopback { slots_run_low(shared, time).await } else { sleep(time).await } };
+    let detected = tokio::select! {
         biased;
         () = shared.draining() => None,
-        peer = Peer::greet(&stream, remote) => peer?,
-        () = late => return Err(io::Error::from(io::ErrorKind::TimedOut).into()),
+        peer = Peer::detect(&stream, remote) => peer?,
+        () = timed_out => return Err(io::Error::from(io::ErrorKind::TimedOut).into()),
     };
-    let Some(mut peer) = greeted else { return Ok(()) };
+    let Some(mut peer) = detected else { return Ok(()) };
     if peer.is_plaintext {
-        return Box::pin(speak(shared, stream, peer, rule)).await;
+        return Box::pin(serve_frames(shared, stream, peer, default_identity)).await;
     }
     let mesh = shared.node.credentials();
     let tls = match certificate.current() {
         Some(own) => PortTls::Own(own, mesh),
         None => PortTls::Mesh(mesh),
     };
-    let handshake = shared.drain_begun.run_until_cancelled(timeout(time, tls.accept(stream)));
+    let handshake = shared.drain_started.run_until_cancelled(timeout(time, tls.accept(stream)));
     let Some(secured) = handshake.await else { return Ok(()) };
     let secured = secured.map_err(io::Error::from)??;
     peer.certificate = secured.peer;
-    Box::pin(speak(shared, secured.stream, peer, rule)).await
+    Box::pin(serve_frames(shared, secured.stream, peer, default_identity)).await
 }
 
 /// Checks every `time`, and resolves once more than half of the connection slots are in use. GopherPipe's
 /// client sends no heartbeats and never reconnects, so an idle connection is kept while there is spare
 /// capacity.
-async fn crowded(shared: &Shared, time: Duration) {
+async fn slots_run_low(shared: &Shared, time: Duration) {
     loop {
         sleep(time).await;
-        if shared.counters.gopherpipe_connections.now() > shared.limits.connections / 2 {
+        if shared.counters.gopherpipe_connections.current() > shared.limits.connections / 2 {
             return;
         }
     }
 }
 
-async fn speak(
+async fn serve_frames(
     shared: &Arc<Shared>,
     stream: impl AsyncRead + AsyncWrite + Unpin,
     peer: Peer,
-    rule: Option<Named>,
+    default_identity: Option<Named>,
 ) -> Result<(), FrameError> {
     let frames = Frames::new(stream, &shared.limits);
-    let named = match name(shared, peer, rule) {
+    let named = match name(shared, peer, default_identity) {
         Ok(named) => named,
         Err(status) => {
-            frames.end(Kind::Error, &status.sentence()).await;
+            frames.end(Kind::Error, &status.message_with_outcome()).await;
             return Ok(());
         }
     };
@@ -143,19 +147,19 @@ async fn speak(
     served
 }
 
-fn name(shared: &Shared, peer: Peer, rule: Option<Named>) -> Result<Named, Status> {
+fn name(shared: &Shared, peer: Peer, default_identity: Option<Named>) -> Result<Named, Status> {
     if peer.is_plaintext && !peer.is_on_loopback {
         shared.counters.count_refused_request();
         return Err(Status::refusal(Code::Unauthenticated, NO_PLAINTEXT));
     }
     let has_certificate = peer.certificate.is_some();
-    if let Some(named) = rule.filter(|_| !has_certificate) {
+    if let Some(named) = default_identity.filter(|_| !has_certificate) {
         return Ok(named);
     }
-    // The usual message asks for a token, but the envelope cannot carry one.
+    // Replace the usual message, which asks for a token that the envelope cannot carry.
     let explain =
         |status| if has_certificate { status } else { Status::refusal(Code::Unauthenticated, NO_NAME) };
-    shared.name(&RequestAuth { peer: Arc::new(peer), authorization: None }, None).map_err(explain)
+    shared.authenticate(&RequestAuth { peer: Arc::new(peer), authorization: None }, None).map_err(explain)
 }
 
 // === impl Connection ===
@@ -163,22 +167,22 @@ fn name(shared: &Shared, peer: Peer, rule: Option<Named>) -> Result<Named, Statu
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     /// Responds to frames in order, until either side closes.
     async fn serve(&mut self) -> Result<(), FrameError> {
-        let (shared, began) = (self.shared, Instant::now());
+        let (shared, started) = (self.shared, Instant::now());
         loop {
-            // Buffered frames would otherwise monopolize the thread.
+            // Yield now and then, because buffered frames would otherwise monopolize the thread.
             consume_budget().await;
             let header = tokio::select! {
                 biased;
                 () = shared.draining() => None,
                 header = self.frames.header() => header?,
-                () = crowded(shared, shared.limits.idle_time) => None,
+                () = slots_run_low(shared, shared.limits.idle_time) => None,
             };
-            let is_stale = self.named.caller.identity().is_some() && began.elapsed() > CERTIFIED_AGE_MAX;
+            let is_stale = self.named.caller.identity().is_some() && started.elapsed() > CERTIFIED_AGE_MAX;
             let Some(header) = header.filter(|_| !is_stale) else { return Ok(()) };
             match header.kind {
                 Kind::Close => return Ok(()),
                 Kind::Data => self.answer(header).await?,
-                // GopherPipe's client would mistake any reply for the response to its next call.
+                // Send no reply, which GopherPipe's client would mistake for the response to its next call.
                 Kind::Heartbeat | Kind::Error | Kind::Register | Kind::LookUp => {
                     self.frames.discard(header).await?
                 }
@@ -191,13 +195,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             Ok(payload) => tokio::select! {
                 biased;
                 answer = Box::pin(call::answer(self.shared, &self.named, payload, &mut self.quota)) => answer,
-                gone = self.frames.gone() => return Err(gone.into()),
+                disconnected = self.frames.disconnected() => return Err(disconnected.into()),
             },
             Err(status) => Err(call::refused(self.shared, status)),
         };
         match answer {
             Ok(payload) => self.frames.write(Kind::Data, &payload).await?,
-            Err(status) => self.frames.write_text(Kind::Error, &status.sentence()).await?,
+            Err(status) => self.frames.write_text(Kind::Error, &status.message_with_outcome()).await?,
         }
         self.quota.resize(0);
         Ok(())

@@ -31,7 +31,7 @@ use self::{
     routes::Route,
 };
 use crate::{
-    dispatch::{access::RequestAuth, asked::Asked, shared::Shared, status::Status},
+    dispatch::{access::RequestAuth, requested::RequestedMethod, shared::Shared, status::Status},
     http::body::{self, Body, discard},
 };
 
@@ -54,12 +54,12 @@ impl Grpc {
 
     /// Whether a request uses one of the three protocols. Only a header distinguishes Connect's JSON from
     /// plain HTTP with JSON.
-    pub(crate) fn takes<B>(request: &Request<B>) -> bool {
+    pub(crate) fn is_grpc_request<B>(request: &Request<B>) -> bool {
         let headers = request.headers();
         let content_type = headers.get(CONTENT_TYPE).map_or(&[][..], HeaderValue::as_bytes);
-        let own = ["application/grpc", "application/proto", "application/connect+"];
+        let media_types = ["application/grpc", "application/proto", "application/connect+"];
         let mut query = request.uri().query().unwrap_or_default().split('&');
-        own.iter().any(|start| content_type.starts_with(start.as_bytes()))
+        media_types.iter().any(|start| content_type.starts_with(start.as_bytes()))
             || headers.contains_key("connect-protocol-version")
             || (request.method() == Method::GET && query.any(|parameter| parameter == "connect=v1"))
     }
@@ -90,7 +90,7 @@ impl Grpc {
             Err(refusal) => ConnectError::from(refusal).into_http_response(&head.headers),
         };
         if is_get {
-            // The response depends on the caller's identity, which a cache may not see.
+            // Forbid caching: the response depends on the caller's identity, which a cache may not see.
             response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
         }
         finish(response, is_text).await
@@ -111,27 +111,29 @@ impl Grpc {
         let Dispatch { shared, routes } = self.protocols.dispatcher();
         let path = uri.path().strip_prefix('/').unwrap_or_else(|| uri.path());
         let route = routes.find(path);
-        // Kubernetes and load balancer probes have no token. They get no information about services.
+        // Admit health checks without a token, for Kubernetes and load balancer probes. These get no
+        // information about services.
         if matches!(route, Some(Route::HealthCheck)) && auth.authorization.is_none() {
             let has_name = shared.callers.name(auth.peer.certificate.as_ref(), None).is_ok();
-            let named = has_name.then(|| shared.name(auth, None).ok()).flatten();
+            let named = has_name.then(|| shared.authenticate(auth, None).ok()).flatten();
             return Ok(Admitted { route: Route::HealthCheck, named });
         }
-        let named = shared.name(auth, None)?;
+        let named = shared.authenticate(auth, None)?;
         let (service, method) = path.split_once('/').unwrap_or((path, ""));
-        let asked = Asked { shared, caller: &named.caller, service, method };
+        let requested = RequestedMethod { shared, caller: &named.caller, service, method };
         let (route, exact) = match route {
             Some(route) => (route, None),
             None => {
                 let services = shared.catalog.snapshot();
-                let meant = routes::meant(shared, &services, &named.caller, service)?;
-                let path = format!("{}/{method}", meant.map_or(service, |meant| meant.contract.name()));
-                let route = Box::pin(routes.wait_for(&path)).await.map_err(|why| asked.missing(why))?;
+                let resolved = routes::resolve_service(shared, &services, &named.caller, service)?;
+                let path =
+                    format!("{}/{method}", resolved.map_or(service, |resolved| resolved.contract.name()));
+                let route = Box::pin(routes.wait_for(&path)).await.map_err(|why| requested.missing(why))?;
                 (route, Some(path))
             }
         };
         if let Route::Method(target) = &route {
-            asked.check(&target.service, target.method())?;
+            requested.check(&target.service, target.method())?;
         }
         if let Some(path) = exact {
             let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
@@ -152,7 +154,7 @@ impl Grpc {
         let shared = &self.protocols.dispatcher().shared;
         let bytes_max =
             route.shape().limits.as_ref().unwrap_or_else(|| self.protocols.limits()).max_request_body_size();
-        let whole = match (route.takes_stream(), is_text) {
+        let message = match (route.takes_stream(), is_text) {
             (false, false) => body::read(shared, body, bytes_max).await?,
             (false, true) => web_text::decode(&body::read(shared, body, web_text::length(bytes_max)).await?)?,
             (true, false) => return Ok(Either::Right(body)),
@@ -161,7 +163,7 @@ impl Grpc {
                 return Err(Status::refusal(Code::Unimplemented, text));
             }
         };
-        Ok(Either::Left(Full::new(whole)))
+        Ok(Either::Left(Full::new(message)))
     }
 }
 
@@ -170,7 +172,7 @@ async fn finish(mut response: Response<ConnectRpcBody>, is_text: bool) -> Respon
         return Box::pin(error::early(response)).await;
     }
     if matches!(response.body(), ConnectRpcBody::Streaming(_)) {
-        // nginx would otherwise hold the items until its buffer is full.
+        // Disable nginx's buffering, which would hold the items until its buffer is full.
         response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
     }
     let response = response.map(|body| body.map_err(|never| match never {}).boxed_unsync());

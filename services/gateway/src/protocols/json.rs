@@ -19,11 +19,11 @@ use self::download::Framing;
 use crate::{
     dispatch::{
         access::RequestAuth,
-        asked::Asked,
         built_in,
-        call::{self, OutsideCall},
+        call::{self, ExternalCall},
         catalog::Service,
         metadata,
+        requested::RequestedMethod,
         shared::Shared,
         status::Status,
     },
@@ -62,28 +62,28 @@ impl Json {
         response
     }
 
-    /// Consumes the body only once the request has passed its checks.
+    /// Handles a request. Consumes the body only once the request has passed its checks.
     async fn answer(
         &self,
         auth: &RequestAuth,
         head: &Parts,
         body: &mut Option<Incoming>,
     ) -> Result<Response<Body>, Status> {
-        let named = self.shared.name(auth, None)?;
+        let named = self.shared.authenticate(auth, None)?;
         if head.uri.path() == OPENAPI_PATH {
-            let reads = head.method == http::Method::GET || head.method == http::Method::HEAD;
-            return Ok(if reads { self.openapi(&named.caller) } else { wrong_http_method("GET, HEAD") });
+            let is_read = head.method == http::Method::GET || head.method == http::Method::HEAD;
+            return Ok(if is_read { self.openapi(&named.caller) } else { wrong_http_method("GET, HEAD") });
         }
         let Some((service, method)) = head.uri.path().strip_prefix('/').and_then(|path| path.split_once('/'))
         else {
             let text = format!("a call is POST /SERVICE/METHOD; GET {OPENAPI_PATH} lists them");
             return Err(Status::refusal(Code::Unimplemented, text));
         };
-        let asked = Asked { shared: &self.shared, caller: &named.caller, service, method };
-        let service = self.shared.catalog.service(service).await.map_err(|why| asked.missing(why))?;
-        let method = self.method(&named.caller, &service, method).map_err(|why| asked.missing(why))?;
+        let requested = RequestedMethod { shared: &self.shared, caller: &named.caller, service, method };
+        let service = self.shared.catalog.service(service).await.map_err(|why| requested.missing(why))?;
+        let method = self.method(&named.caller, &service, method).map_err(|why| requested.missing(why))?;
         // Check the rules first, so that no body is buffered for an unauthorized caller.
-        asked.check(&service, method)?;
+        requested.check(&service, method)?;
         if head.method != http::Method::POST {
             return Ok(wrong_http_method("POST"));
         }
@@ -98,9 +98,9 @@ impl Json {
         {
             return Ok(status.problem_as(StatusCode::UNSUPPORTED_MEDIA_TYPE));
         }
-        let mut call = OutsideCall::from_headers(&head.headers)?;
+        let mut call = ExternalCall::from_headers(&head.headers)?;
         (call.timeout, call.until) = (timeout(&head.headers)?, named.until);
-        let body = body.take().expect("nothing has taken the body");
+        let body = body.take().expect("the body is taken only here");
         if method.upload {
             Box::pin(upload::read(&self.shared.limits, method, body, &mut call)).await?;
         } else {
@@ -123,24 +123,27 @@ impl Json {
             let allowed =
                 contract.methods().iter().filter(|method| self.shared.allows(caller, service, method));
             let allowed: Vec<_> = allowed.map(|method| method.pascal_name.as_str()).collect();
-            let is_meant = |known: &str| known.replace('_', "").eq_ignore_ascii_case(&name.replace('_', ""));
-            let may_know = |known: &str| self.shared.check_rules(caller, contract.name(), known).is_ok();
-            let why =
-                match contract.rust_only().iter().find(|only| is_meant(&only.name) && may_know(&only.name)) {
-                    Some(only) => match built_in::advice(contract.name(), &only.name) {
-                        Some(advice) => format!("; {advice}"),
-                        None => format!(
-                            "; it works from Rust only, until {} derives Describe",
-                            only.lacking.join(", ")
-                        ),
-                    },
-                    None if name.is_empty() => {
-                        "; a path is /SERVICE/METHOD, and `qmesh forward` reaches an exposed server"
-                            .to_owned()
-                    }
-                    None if allowed.is_empty() => String::new(),
-                    None => format!("; it has {}", allowed.join(", ")),
-                };
+            let matches_name =
+                |known: &str| known.replace('_', "").eq_ignore_ascii_case(&name.replace('_', ""));
+            let may_reveal = |known: &str| self.shared.check_rules(caller, contract.name(), known).is_ok();
+            let why = match contract
+                .rust_only()
+                .iter()
+                .find(|only| matches_name(&only.name) && may_reveal(&only.name))
+            {
+                Some(only) => match built_in::advice(contract.name(), &only.name) {
+                    Some(advice) => format!("; {advice}"),
+                    None => format!(
+                        "; it works from Rust only, until {} derives Describe",
+                        only.lacking.join(", ")
+                    ),
+                },
+                None if name.is_empty() => {
+                    "; a path is /SERVICE/METHOD, and `qmesh forward` reaches an exposed server".to_owned()
+                }
+                None if allowed.is_empty() => String::new(),
+                None => format!("; it has {}", allowed.join(", ")),
+            };
             Status::refusal(
                 Code::Unimplemented,
                 format!("{} has no method {name} for HTTP{why}", contract.name()),

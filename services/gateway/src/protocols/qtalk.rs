@@ -30,26 +30,26 @@ use self::publish::Publisher;
 #[doc(hidden)]
 pub use self::values::{frame_of_json, json_of_frame};
 use crate::{
-    dispatch::{counters::Level, limits::Limits, shared::Shared},
+    dispatch::{counters::Usage, limits::Limits, shared::Shared},
     http::{certificate::Certificate, origins::Origins},
-    protocols::Arrivals,
+    protocols::IncomingConnections,
 };
 
 /// Maximum unread bytes per session, in addition to 8 KiB per channel. Beyond it, the peer waits. A session
 /// may have twice as many channels as `requests_per_connection`.
 const SESSION_WINDOW_BYTES_MAX: u32 = 2 << 20;
 /// Time for a peer to read the last responses of its session.
-const FAREWELL_MAX: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// State shared by the sessions of one listener.
-struct Listening {
+struct ListenerState {
     shared: Arc<Shared>,
     certificate: Arc<Certificate>,
     publisher: Publisher,
     settings: ListenAddress,
     /// The identity of peers without credentials, if the listener has its own rule.
     without_proof: Option<Named>,
-    sessions: Level,
+    sessions: Usage,
     /// The memory budget for large frames from peers.
     room: Room,
 }
@@ -61,7 +61,7 @@ pub(crate) async fn bind(
     certificate: Arc<Certificate>,
     origins: Arc<Origins>,
     publisher: Publisher,
-) -> io::Result<Arrivals> {
+) -> io::Result<IncomingConnections> {
     let without_proof = shared.port_rule(settings.peer_name.as_deref(), settings.address.is_loopback())?;
     if !settings.carries_proof() && without_proof.is_none() && shared.callers.name(None, None).is_err() {
         let text = "no peer could authenticate, because this transport carries no credentials: \
@@ -75,8 +75,8 @@ pub(crate) async fn bind(
     };
     let listener = Listener::bind(&settings.address, options).await?;
     settings.address = listener.address().clone();
-    let (sessions, room) = (Level::default(), Room::new(shared.limits.bodies_bytes_max));
-    let listening = Listening {
+    let (sessions, room) = (Usage::default(), Room::new(shared.limits.bodies_bytes_max));
+    let listener_state = ListenerState {
         shared,
         certificate,
         publisher,
@@ -85,23 +85,25 @@ pub(crate) async fn bind(
         sessions,
         room,
     };
-    let next = |(listener, listening): (Arc<Mutex<Listener>>, Arc<Listening>)| async move {
+    let next = |(listener, listener_state): (Arc<Mutex<Listener>>, Arc<ListenerState>)| async move {
         let arrival = listener.lock().await.accept().await?;
         // QUIC sessions close with their listener, so keep it alive while they drain.
-        let kept = matches!(listening.settings.address, Address::Quic(_)).then(|| Arc::clone(&listener));
-        let served = session::serve(Arc::clone(&listening), arrival).map(move |()| drop(kept));
-        Some((served.boxed(), (listener, listening)))
+        let quic_listener =
+            matches!(listener_state.settings.address, Address::Quic(_)).then(|| Arc::clone(&listener));
+        let served = session::serve(Arc::clone(&listener_state), arrival).map(move |()| drop(quic_listener));
+        Some((served.boxed(), (listener, listener_state)))
     };
-    Ok(stream::unfold((Arc::new(Mutex::new(listener)), Arc::new(listening)), next).boxed())
+    Ok(stream::unfold((Arc::new(Mutex::new(listener)), Arc::new(listener_state)), next).boxed())
 }
 
 fn config(limits: &Limits) -> Config {
     let mut config = Config::default();
-    // A call beyond the limit still needs a channel to receive its error.
+    // Allow twice as many channels as calls, because a call beyond the limit still needs a channel to receive
+    // its error.
     config.channels_max = (limits.requests_per_connection as usize).saturating_mul(2);
     config.accept_queue_max = config.channels_max;
     config.shared_window_bytes = SESSION_WINDOW_BYTES_MAX;
-    (config.stall_timeout, config.close_timeout) = (limits.idle_time, FAREWELL_MAX);
+    (config.stall_timeout, config.close_timeout) = (limits.idle_time, CLOSE_TIMEOUT);
     config
 }
 

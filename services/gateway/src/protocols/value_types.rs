@@ -9,19 +9,19 @@ const UNTAGGED_LEVELS: usize = 8;
 
 /// Resolves `ty` through options and untagged enums to the value's concrete type.
 pub(crate) fn type_of<'a>(types: &'a Types, ty: &'a Type, value: &Value) -> &'a Type {
-    settle(types, ty, value, UNTAGGED_LEVELS).unwrap_or(ty)
+    resolve(types, ty, value, UNTAGGED_LEVELS).unwrap_or(ty)
 }
 
 /// Resolves options and untagged enums to the value's concrete type. `None` if no variant matches.
-fn settle<'a>(types: &'a Types, ty: &'a Type, value: &Value, levels: usize) -> Option<&'a Type> {
+fn resolve<'a>(types: &'a Types, ty: &'a Type, value: &Value, levels: usize) -> Option<&'a Type> {
     match (ty, shape(types, ty)) {
         (Type::Optional(_), _) if value.is_null() => Some(&Type::Unit),
-        (Type::Optional(inner), _) => settle(types, inner, value, levels),
+        (Type::Optional(inner), _) => resolve(types, inner, value, levels),
         (_, Some(Shape::Union(Tagging::Untagged, variants))) => {
             let levels = levels.checked_sub(1)?;
             let payloads = variants.iter().flat_map(|variant| &variant.payload);
             payloads
-                .filter_map(|payload| settle(types, payload, value, levels))
+                .filter_map(|payload| resolve(types, payload, value, levels))
                 .find(|ty| fits(types, ty, value))
         }
         _ => Some(ty),
@@ -52,7 +52,7 @@ fn fits(types: &Types, ty: &Type, value: &Value) -> bool {
             _ => false,
         },
         (Type::Map(..) | Type::Named(_), Value::Object(object)) => {
-            let has_its_keys = match shape(types, ty) {
+            let has_expected_keys = match shape(types, ty) {
                 Some(Shape::Record(Record { fields, closed })) => {
                     fields.iter().all(|field| !field.always_sent || object.contains_key(&field.name))
                         && !(*closed
@@ -62,7 +62,7 @@ fn fits(types: &Types, ty: &Type, value: &Value) -> bool {
                 Some(Shape::Enum(_)) => false,
                 None => true,
             };
-            has_its_keys
+            has_expected_keys
                 && object
                     .iter()
                     .all(|(key, field)| part_fits(types, field_type(types, ty, object, key), field))
@@ -72,11 +72,11 @@ fn fits(types: &Types, ty: &Type, value: &Value) -> bool {
 }
 
 fn part_fits(types: &Types, ty: &Type, part: &Value) -> bool {
-    // The variant of an untagged enum was checked when it was chosen.
-    let is_chosen = matches!(shape(types, ty), Some(Shape::Union(Tagging::Untagged, _)));
+    // Do not recheck an untagged enum: `resolve` checks the variant when it selects it.
+    let is_untagged = matches!(shape(types, ty), Some(Shape::Union(Tagging::Untagged, _)));
     match ty {
         Type::Optional(inner) => part.is_null() || part_fits(types, inner, part),
-        _ if is_chosen => settle(types, ty, part, UNTAGGED_LEVELS).is_some(),
+        _ if is_untagged => resolve(types, ty, part, UNTAGGED_LEVELS).is_some(),
         _ => fits(types, ty, part),
     }
 }
@@ -102,16 +102,16 @@ pub(crate) fn field_type<'a>(
     object: &Map<String, Value>,
     key: &str,
 ) -> &'a Type {
-    let of_record =
+    let type_in_record =
         |record: &'a Record| record.fields.iter().find(|field| field.name == key).map(|field| &field.ty);
     let found = match (ty, shape(types, ty)) {
         (Type::Map(_, value), _) => Some(&**value),
-        (_, Some(Shape::Record(record))) => of_record(record),
+        (_, Some(Shape::Record(record))) => type_in_record(record),
         (_, Some(Shape::Union(tagging, variants))) => {
             let payload = variant(tagging, variants, object).and_then(|variant| variant.payload.as_ref());
             match tagging {
                 Tagging::Internal { .. } => {
-                    payload.and_then(|payload| types.record(payload)).and_then(of_record)
+                    payload.and_then(|payload| types.record(payload)).and_then(type_in_record)
                 }
                 Tagging::External | Tagging::Untagged => payload,
             }

@@ -30,7 +30,7 @@ async fn paths(mesh: &Fixture, headers: &[(&str, &str)]) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_token_names_its_caller_and_a_wrong_one_does_not_fall_back() {
+async fn a_token_identifies_its_caller_and_an_invalid_token_is_not_anonymous() {
     let gateway =
         Gateway::new(callers().without_proof("anonymous").unwrap()).authorize_by(allow("*", &["*"]));
     let mesh = Fixture::start(gateway, with_cart).await;
@@ -50,7 +50,7 @@ async fn a_token_names_its_caller_and_a_wrong_one_does_not_fall_back() {
 
 #[tokio::test]
 async fn without_a_rule_nothing_can_be_called_or_seen() {
-    // A policy function may only be meant to exclude individual members.
+    // A policy function does not count as a rule, because it may only be meant to exclude individual members.
     let front = |node: qmesh::NodeBuilder| node.authorize(|_, _, _| Decision::Allow);
     let mesh = Fixture::start_with(Gateway::new(callers()), front, with_cart).await;
     assert_eq!(mesh.post("/shop.Cart/Total", "{}").await.status, StatusCode::UNAUTHORIZED);
@@ -64,10 +64,11 @@ async fn without_a_rule_nothing_can_be_called_or_seen() {
 async fn a_caller_sees_and_calls_what_the_rules_of_gateway_node_and_service_all_allow() {
     let gateway =
         Gateway::new(callers()).authorize_by(allow("client/billing", &["*/total", "*/item", "*/whoami"]));
-    let of_node = allow("*", &["*"]).deny(["client/*"], ["*/item"]).unwrap();
-    let of_service = allow("*", &["*"]).deny(["client/billing"], ["*/whoami"]).unwrap();
-    let cart = CartServer::new(Basket::default).authorize_by(of_service);
-    let mesh = Fixture::start_with(gateway, |node| node.authorize_by(of_node), |node| node.serve(cart)).await;
+    let node_rules = allow("*", &["*"]).deny(["client/*"], ["*/item"]).unwrap();
+    let service_rules = allow("*", &["*"]).deny(["client/billing"], ["*/whoami"]).unwrap();
+    let cart = CartServer::new(Basket::default).authorize_by(service_rules);
+    let mesh =
+        Fixture::start_with(gateway, |node| node.authorize_by(node_rules), |node| node.serve(cart)).await;
     assert_eq!(paths(&mesh, &BILLING).await, ["/shop.Cart/Total", "/shop.Cart/Whoami"]);
     assert_eq!(mesh.post_with("/shop.Cart/Total", &BILLING, "{}").await.status, StatusCode::OK);
     for method in ["Items", "Item", "Whoami"] {
@@ -77,7 +78,7 @@ async fn a_caller_sees_and_calls_what_the_rules_of_gateway_node_and_service_all_
 }
 
 #[tokio::test]
-async fn a_refusal_does_not_tell_whether_a_hidden_service_or_method_exists() {
+async fn a_rejection_does_not_reveal_whether_a_hidden_service_or_method_exists() {
     let gateway = Gateway::new(callers()).authorize_by(allow("client/billing", &["*/total", "*/new_total"]));
     let mesh = Fixture::start(gateway, with_cart).await;
     for protocol in [("accept", "*/*"), ("connect-protocol-version", "1")] {
@@ -99,7 +100,7 @@ async fn a_refusal_does_not_tell_whether_a_hidden_service_or_method_exists() {
 }
 
 #[tokio::test]
-async fn the_rules_of_the_node_apply_at_once_and_end_streams() {
+async fn changed_node_rules_apply_immediately_and_abort_streams() {
     let front = |node: qmesh::NodeBuilder| node.authorize_by(allow("*", &["*/count"]));
     let mesh = Fixture::start_with(Gateway::new(callers()), front, with_cart).await;
     let stream =
@@ -119,7 +120,7 @@ async fn trust_in_loopback_gives_no_rights_to_other_names() {
 }
 
 #[tokio::test]
-async fn pages_of_other_sites_are_kept_out() {
+async fn cross_site_requests_are_rejected() {
     let mesh = Fixture::start(open_gateway().allow_host("api.shop.example"), with_cart).await;
     let own = format!("http://{}", mesh.address());
     let cases: [(&[(&str, &str)], u16); 13] = [
@@ -149,7 +150,7 @@ async fn pages_of_other_sites_are_kept_out() {
 }
 
 #[tokio::test]
-async fn cors_is_for_allowed_origins_alone() {
+async fn cors_is_enabled_only_for_allowed_origins() {
     let mesh = Fixture::start(open_gateway().allow_origin("HTTPS://Shop.example:443/"), with_cart).await;
     let wanted = "content-type,authorization,x-grpc-web,grpc-timeout,connect-timeout-ms";
     let ask = async |origin| {

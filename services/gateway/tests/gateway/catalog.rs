@@ -48,19 +48,19 @@ async fn describes(mesh: &Fixture, text: &str) -> bool {
 async fn a_service_is_unknown_then_served_then_unavailable_then_served_again() {
     let mesh = Fixture::start(open_gateway(), |node| node).await;
     let total = async || mesh.post("/shop.Cart/Total", "{}").await;
-    eventually("it is unknown", async || total().await.json()["reason"] == "unknown_service").await;
+    eventually("the service is unknown", async || total().await.json()["reason"] == "unknown_service").await;
     assert_eq!(total().await.status, StatusCode::NOT_FOUND);
 
     let shop = mesh.join("shop", with_cart).await;
     // Calls must succeed as soon as the service is in the directory.
-    eventually("it is announced", async || {
+    eventually("the service is in the directory", async || {
         !mesh.front.directory().snapshot().endpoints("shop.Cart").is_empty()
     })
     .await;
     assert_eq!(total().await.status, StatusCode::OK);
 
     shop.shutdown().await;
-    eventually("it has gone", async || !describes(&mesh, "shop.Cart").await).await;
+    eventually("the service is no longer described", async || !describes(&mesh, "shop.Cart").await).await;
     let gone = total().await;
     assert_eq!((gone.status, gone.header("retry-after")), (StatusCode::SERVICE_UNAVAILABLE, "1"));
     assert_eq!([&gone.json()["code"], &gone.json()["outcome"]], ["UNAVAILABLE", "not_sent"]);
@@ -68,7 +68,7 @@ async fn a_service_is_unknown_then_served_then_unavailable_then_served_again() {
     assert!(findings.iter().any(|it| it.what.contains("shop.Cart, which no node serves")), "{findings:?}");
 
     let _shop = mesh.join("shop-2", with_cart).await;
-    eventually("it is back", async || total().await.status == StatusCode::OK).await;
+    eventually("the service is available again", async || total().await.status == StatusCode::OK).await;
 }
 
 #[tokio::test]
@@ -81,14 +81,14 @@ async fn the_contract_follows_an_upgrade_and_its_rollback_and_no_call_fails() {
     };
     assert_eq!(profile().await, json!({ "age": 0 }));
     let upgraded = mesh.join("upgraded", new::serve).await;
-    eventually("the new field comes", async || profile().await.get("visits").is_some()).await;
+    eventually("responses have the new field", async || profile().await.get("visits").is_some()).await;
     eventually("the new field is described", async || describes(&mesh, "visits").await).await;
     // Both versions answer now.
     for _ in 0..20 {
         assert_eq!(profile().await["age"], 0);
     }
     upgraded.shutdown().await;
-    eventually("the new field goes", async || !describes(&mesh, "visits").await).await;
+    eventually("the new field is no longer described", async || !describes(&mesh, "visits").await).await;
     assert_eq!(profile().await, json!({ "age": 0 }));
 }
 

@@ -26,7 +26,7 @@ async fn lots() -> Fixture {
 }
 
 #[tokio::test]
-async fn a_call_without_a_key_is_told_of_the_header() {
+async fn the_error_for_a_missing_key_names_the_header() {
     let answer = lots().await.post("/test.Lot/Label", r#"{"key":"a"}"#).await;
     assert!(answer.text().contains("the header `qmesh-key`"), "{}", answer.text());
 }

@@ -20,7 +20,7 @@ use tokio::{net::TcpStream, time::timeout};
 use crate::{basket::Basket, contract::CartServer};
 
 /// Timeout for each step. It is long, because the machine may be busy.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Two nodes: `front` has the gateway, and `back` the services.
 pub(crate) struct Fixture {
@@ -52,7 +52,7 @@ pub(crate) fn with_cart(node: NodeBuilder) -> NodeBuilder {
 
 /// Waits until a condition holds.
 pub(crate) async fn eventually(what: &str, holds: impl AsyncFn() -> bool) {
-    wait::eventually(PATIENCE, what, holds).await;
+    wait::eventually(STEP_TIMEOUT, what, holds).await;
 }
 
 impl Fixture {
@@ -80,7 +80,7 @@ impl Fixture {
         let names =
             |node: &Node| node.directory().snapshot().service_names().map(str::to_owned).collect::<Vec<_>>();
         let knows_back = || front.directory().snapshot().node(back.id()).is_some();
-        eventually("the nodes meet", async || {
+        eventually("the front node knows the back node's services", async || {
             knows_back() && names(&back).iter().all(|name| names(&front).contains(name))
         })
         .await;
@@ -124,7 +124,7 @@ impl Fixture {
         let (mut sender, connection) = http1::handshake(self.connect().await).await.unwrap();
         TokioExecutor::new().execute(connection.with_upgrades());
         request.headers_mut().entry(HOST).or_insert_with(|| self.address().to_string().parse().unwrap());
-        timeout(PATIENCE, sender.send_request(request)).await.unwrap().unwrap()
+        timeout(STEP_TIMEOUT, sender.send_request(request)).await.unwrap().unwrap()
     }
 
     /// Like [`http1`](Self::http1), over HTTP/2.
@@ -133,7 +133,7 @@ impl Fixture {
             http2::handshake(TokioExecutor::new(), self.connect().await).await.unwrap();
         TokioExecutor::new().execute(connection);
         *request.uri_mut() = format!("http://{}{}", self.address(), request.uri()).parse().unwrap();
-        timeout(PATIENCE, sender.send_request(request)).await.unwrap().unwrap()
+        timeout(STEP_TIMEOUT, sender.send_request(request)).await.unwrap().unwrap()
     }
 
     async fn connect(&self) -> TokioIo<TcpStream> {
@@ -172,7 +172,7 @@ fn builder(name: &str, identity: &Identity, network: &MemoryNetwork) -> NodeBuil
 impl Answer {
     pub(crate) async fn read(response: Response<Incoming>) -> Self {
         let (head, body) = response.into_parts();
-        let body = timeout(PATIENCE, body.collect()).await.unwrap().unwrap();
+        let body = timeout(STEP_TIMEOUT, body.collect()).await.unwrap().unwrap();
         let trailers = body.trailers().cloned().unwrap_or_default();
         Self { status: head.status, headers: head.headers, body: body.to_bytes(), trailers }
     }

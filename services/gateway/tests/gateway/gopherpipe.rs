@@ -7,7 +7,7 @@ mod limits;
 use qmesh::{NodeBuilder, Rules};
 use qmesh_gateway::{Callers, Gateway};
 
-use self::client::{CLOSE, DATA, ERROR, HEARTBEAT, Stage, call, call_as, frame, text};
+use self::client::{CLOSE, DATA, ERROR, HEARTBEAT, Harness, call, call_as, frame, text};
 use crate::{
     fixture::{eventually, open_gateway},
     probe::Signals,
@@ -72,8 +72,8 @@ async fn the_call_of_the_real_client_gets_the_answer_of_the_real_server() {
                 65010c00010a4d6574686f644e616d65010c00010643616c6c49440106000104426f6479010a00000026ff860101010b4368\
                 61745365727669636501054c6f67696e01010109080c0005616c69636500";
     assert_eq!(data_encoding::HEXLOWER.encode(&login(1)), real);
-    let stage = Stage::start(open_gateway(), with_chat).await;
-    let mut client = stage.connect().await;
+    let harness = Harness::start(open_gateway(), with_chat).await;
+    let mut client = harness.connect().await;
     for byte in login(1) {
         client.send(&[byte]).await;
     }
@@ -84,8 +84,8 @@ async fn the_call_of_the_real_client_gets_the_answer_of_the_real_server() {
 #[tokio::test]
 async fn responses_keep_their_order_and_an_error_fails_only_its_call() {
     let signals = Signals::new();
-    let stage = Stage::start(open_gateway(), |node| with_chat(signals.serve()(node))).await;
-    let mut client = stage.connect().await;
+    let harness = Harness::start(open_gateway(), |node| with_chat(signals.serve()(node))).await;
+    let mut client = harness.connect().await;
     let unanswered =
         [frame(HEARTBEAT, b""), frame(ERROR, b"oh"), frame(5, b"name"), frame(6, b"name")].concat();
     let refused = [
@@ -106,73 +106,76 @@ async fn responses_keep_their_order_and_an_error_fails_only_its_call() {
     signals.begun().await;
     signals.allow();
     assert_eq!(client.frame().await, call("Probe", "Wait", 1, TRUE));
-    for (_, sentence) in refused {
-        client.hears(sentence).await;
+    for (_, message) in refused {
+        client.expect_error(message).await;
     }
     assert_eq!(client.frame().await, logged_in(7));
     assert_eq!(client.rest().await, frame(CLOSE, b""));
 }
 
 #[tokio::test]
-async fn a_short_name_has_to_mean_one_service_that_the_caller_may_call() {
-    let stage = Stage::start(open_gateway(), with_namesakes).await;
-    let mut client = stage.connect().await;
+async fn a_short_name_must_match_exactly_one_allowed_service() {
+    let harness = Harness::start(open_gateway(), with_namesakes).await;
+    let mut client = harness.connect().await;
     client.send(&login(1)).await;
-    client.hears("ChatService can mean chat.Chat or other.ChatService; write the whole name").await;
+    client.expect_error("ChatService can mean chat.Chat or other.ChatService; write the whole name").await;
     for service in ["Chat", "chat.Chat"] {
         client.send(&call(service, "login", 2, &text("alice"))).await;
         assert_eq!(client.frame().await, call(service, "login", 2, TRUE));
     }
 
     let rules = Rules::new().allow(["client/gopher"], ["chat.Chat/login"]).unwrap();
-    let ruled = stage.beside(Gateway::new(gopher()).authorize_by(rules)).await;
-    let mut client = client::connect(&ruled).await;
+    let with_rules = harness.open_second_gateway(Gateway::new(gopher()).authorize_by(rules)).await;
+    let mut client = client::connect(&with_rules).await;
     client.send(&login(1)).await;
     assert_eq!(client.frame().await, logged_in(1));
     // A hidden service is indistinguishable from a missing one.
     for (service, method) in [("other.ChatService", "Login"), ("Nobody", "Login"), ("Chat", "LongText")] {
         client.send(&call(service, method, 2, &text("1"))).await;
-        client.hears(&format!("not sent: no rule of the gateway lets client/gopher call {service}/")).await;
+        client
+            .expect_error(&format!("not sent: no rule of the gateway lets client/gopher call {service}/"))
+            .await;
     }
 }
 
 #[tokio::test]
 async fn a_call_needs_authentication_and_a_rule() {
     let everything = Rules::new().allow(["*"], ["*"]).unwrap();
-    let stage = Stage::start(Gateway::new(Callers::new()).authorize_by(everything), with_chat).await;
-    let mut client = stage.connect().await;
+    let harness = Harness::start(Gateway::new(Callers::new()).authorize_by(everything), with_chat).await;
+    let mut client = harness.connect().await;
     client.send(&login(1)).await;
-    client.hears("not sent: the caller has no name").await;
+    client.expect_error("not sent: the caller has no name").await;
     assert_eq!(client.rest().await, b"");
-    assert_eq!(stage.metric("requests_refused_total", ""), 1);
+    assert_eq!(harness.metric("requests_refused_total", ""), 1);
 
-    let unruled = stage.beside(Gateway::new(gopher())).await;
-    let mut client = client::connect(&unruled).await;
+    let without_rules = harness.open_second_gateway(Gateway::new(gopher())).await;
+    let mut client = client::connect(&without_rules).await;
     client.send(&call("chat.Chat", "Login", 1, &text("alice"))).await;
-    client.hears("not sent: no rule of the gateway lets client/gopher call chat.Chat/login").await;
+    client.expect_error("not sent: no rule of the gateway lets client/gopher call chat.Chat/login").await;
 }
 
 #[tokio::test]
-async fn a_caller_that_goes_away_cancels_its_call() {
+async fn a_disconnect_cancels_the_call() {
     let signals = Signals::new();
-    let stage = Stage::start(open_gateway(), signals.serve()).await;
-    for further in [0, 3] {
-        let mut client = stage.connect().await;
-        client.send(&call("Probe", "Wait", 1, b"").repeat(1 + further)).await;
+    let harness = Harness::start(open_gateway(), signals.serve()).await;
+    for queued_calls in [0, 3] {
+        let mut client = harness.connect().await;
+        client.send(&call("Probe", "Wait", 1, b"").repeat(1 + queued_calls)).await;
         signals.begun().await;
         drop(client);
-        // The node's call timeout would also end the call, but with a different code.
-        let cancelled = async || stage.metric("calls_ended_total", "CANCELLED") == 1 + u64::from(further > 0);
+        // Check the status code, because the node's call timeout would also end the call.
+        let cancelled =
+            async || harness.metric("calls_ended_total", "CANCELLED") == 1 + u64::from(queued_calls > 0);
         eventually("the call is cancelled", cancelled).await;
         signals.dropped().await;
     }
 }
 
 #[tokio::test]
-async fn a_drain_lets_the_running_call_finish_and_begins_no_other() {
+async fn a_drain_finishes_the_running_call_and_starts_no_new_call() {
     let signals = Signals::new();
-    let stage = Stage::start(open_gateway(), |node| with_chat(signals.serve()(node))).await;
-    let (mut idle, mut busy) = (stage.connect().await, stage.connect().await);
+    let harness = Harness::start(open_gateway(), |node| with_chat(signals.serve()(node))).await;
+    let (mut idle, mut busy) = (harness.connect().await, harness.connect().await);
     idle.send(&login(1)).await;
     assert_eq!(idle.frame().await, logged_in(1));
     busy.send(&[call("Probe", "Wait", 1, b""), login(2)].concat()).await;
@@ -182,5 +185,5 @@ async fn a_drain_lets_the_running_call_finish_and_begins_no_other() {
         signals.allow();
         assert_eq!(busy.rest().await, [call("Probe", "Wait", 1, TRUE), frame(CLOSE, b"")].concat());
     };
-    tokio::join!(Box::pin(stage.node.shutdown()), callers);
+    tokio::join!(Box::pin(harness.node.shutdown()), callers);
 }

@@ -41,7 +41,7 @@ async fn values_come_back_as_they_were_sent() {
 }
 
 #[tokio::test]
-async fn an_own_error_has_its_text_its_value_and_no_outcome() {
+async fn a_service_error_has_a_message_and_a_value_but_no_outcome() {
     let mesh = Fixture::cart().await;
     let aborted = mesh.post("/shop.Cart/AddItem", &json!({ "item": item(1, "") }).to_string()).await;
     assert_eq!(aborted.header("content-type"), "application/problem+json");
@@ -59,7 +59,7 @@ async fn an_own_error_has_its_text_its_value_and_no_outcome() {
 }
 
 #[tokio::test]
-async fn a_wrong_request_is_told_what_to_do() {
+async fn an_invalid_request_gets_a_hint() {
     let mesh = Fixture::cart().await;
     let form = [("content-type", "application/x-www-form-urlencoded")];
     for (answer, status, hint) in [
@@ -97,7 +97,7 @@ async fn a_stream_comes_as_lines_or_as_events() {
 }
 
 #[tokio::test]
-async fn an_upload_is_lines_and_a_wrong_line_is_named() {
+async fn an_upload_is_json_lines_and_an_error_names_the_invalid_line() {
     let mesh = Fixture::cart().await;
     let two = format!("{}\r\n\n{}", item(1, "pear"), item(2, "plum"));
     assert_eq!(mesh.post_with("/shop.Cart/AddMany", &LINES, &two).await.text(), "2");
@@ -127,7 +127,7 @@ async fn both_directions_stream_at_once() {
 }
 
 #[tokio::test]
-async fn a_stream_whose_node_dies_says_so_in_its_last_line() {
+async fn the_last_line_of_a_stream_reports_a_node_failure() {
     let mesh = Fixture::cart().await;
     let response =
         mesh.http1(post("/shop.Cart/Count", &[], Full::from(r#"{"to":100000,"every_ms":10}"#))).await;
@@ -141,14 +141,14 @@ async fn a_stream_whose_node_dies_says_so_in_its_last_line() {
 }
 
 #[tokio::test]
-async fn a_silent_stream_is_kept_alive() {
+async fn an_idle_stream_sends_keepalives() {
     let mesh = Fixture::cart().await;
     let open = async |accept| {
         let request =
             post("/shop.Cart/Count", &[("accept", accept)], Full::from(r#"{"to":1,"every_ms":60000}"#));
         mesh.http1(request).await.into_body()
     };
-    for (mut body, sign) in [(open("text/event-stream").await, ":\n\n"), (open("*/*").await, " ")] {
-        assert_eq!(body.frame().await.unwrap().unwrap().into_data().unwrap(), sign);
+    for (mut body, keepalive) in [(open("text/event-stream").await, ":\n\n"), (open("*/*").await, " ")] {
+        assert_eq!(body.frame().await.unwrap().unwrap().into_data().unwrap(), keepalive);
     }
 }

@@ -1,6 +1,6 @@
 //! The gateway as its callers see it: real sockets on loopback, in front of a mesh in memory.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by it")]
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 #[path = "../../../../examples/examples/gateway/basket.rs"]
 mod basket;

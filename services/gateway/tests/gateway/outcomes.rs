@@ -8,13 +8,13 @@ use crate::{
     probe::Signals,
 };
 
-fn facts(answer: &Answer) -> Value {
+fn status_code_and_outcome(answer: &Answer) -> Value {
     let problem = answer.json();
     json!([answer.status.as_u16(), problem["code"], problem["outcome"]])
 }
 
 #[tokio::test]
-async fn a_session_that_breaks_under_a_call_is_unknown_and_never_unavailable() {
+async fn a_crash_during_a_call_is_unknown_and_never_unavailable() {
     let signals = Signals::new();
     let mesh = Fixture::start(open_gateway(), signals.serve()).await;
     let crash = async {
@@ -22,7 +22,7 @@ async fn a_session_that_breaks_under_a_call_is_unknown_and_never_unavailable() {
         mesh.network.crash("back");
     };
     let (answer, ()) = tokio::join!(mesh.post("/tests.Probe/Wait", "{}"), crash);
-    assert_eq!(facts(&answer), json!([500, "UNKNOWN", "unknown"]));
+    assert_eq!(status_code_and_outcome(&answer), json!([500, "UNKNOWN", "unknown"]));
     assert_eq!(answer.header("retry-after"), "");
 }
 
@@ -31,7 +31,7 @@ async fn a_timeout_is_a_deadline_and_cancels_the_handler() {
     let signals = Signals::new();
     let mesh = Fixture::start(open_gateway(), signals.serve()).await;
     let late = mesh.post_with("/tests.Probe/Wait", &[("qmesh-timeout-ms", "500")], "{}").await;
-    assert_eq!(facts(&late), json!([504, "DEADLINE_EXCEEDED", "unknown"]));
+    assert_eq!(status_code_and_outcome(&late), json!([504, "DEADLINE_EXCEEDED", "unknown"]));
     signals.dropped().await;
 }
 
@@ -39,14 +39,14 @@ async fn a_timeout_is_a_deadline_and_cancels_the_handler() {
 async fn a_panic_is_unknown_and_hides_its_message() {
     let mesh = Fixture::start(open_gateway(), Signals::new().serve()).await;
     let answer = mesh.post("/tests.Probe/Panic", "{}").await;
-    assert_eq!(facts(&answer), json!([500, "UNKNOWN", "unknown"]));
+    assert_eq!(status_code_and_outcome(&answer), json!([500, "UNKNOWN", "unknown"]));
     assert!(!answer.text().contains("hunter2"), "{answer:?}");
 }
 
 #[tokio::test]
 async fn a_stream_that_has_begun_never_ends_as_unavailable() {
     let signals = Signals::new();
-    // On the gateway's own node, the handler's failure arrives unchanged.
+    // Serve on the gateway's own node, where the handler's failure arrives unchanged.
     let mesh = Fixture::start_with(open_gateway(), signals.serve(), |node| node).await;
     let answer = mesh.post("/tests.Probe/Relay", "{}").await;
     let last: Value = serde_json::from_str(answer.text().lines().nth(1).unwrap()).unwrap();
@@ -66,6 +66,6 @@ async fn metadata_and_the_trace_pass_and_secrets_do_not() {
     let answer = mesh.post_with("/tests.Probe/Seen", &headers, "{}").await;
     assert_eq!(answer.status, StatusCode::OK);
     assert_eq!(answer.json(), json!(["tenant=blue,green", "0af7651916cd43dd8448eb211c80319c"]));
-    let told = ["served-by", "trailer-cost", "set-cookie"].map(|name| answer.header(name));
-    assert_eq!((told, answer.headers.get_all("content-type").iter().count()), (["probe", "3", ""], 1));
+    let forwarded = ["served-by", "trailer-cost", "set-cookie"].map(|name| answer.header(name));
+    assert_eq!((forwarded, answer.headers.get_all("content-type").iter().count()), (["probe", "3", ""], 1));
 }

@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use crate::{
-    fixture::{Answer, Fixture, PATIENCE, eventually, open_gateway, post, with_cart},
+    fixture::{Answer, Fixture, STEP_TIMEOUT, eventually, open_gateway, post, with_cart},
     probe::Signals,
 };
 
@@ -33,19 +33,19 @@ fn endless(arguments: &'static str) -> http::Request<Full<Bytes>> {
 }
 
 #[tokio::test]
-async fn a_connection_that_falls_silent_at_any_point_is_closed() {
+async fn a_connection_that_goes_idle_at_any_stage_is_closed() {
     let (mesh, _) = limited(|limits| (limits.handshake_time, limits.idle_time) = (SHORT, SHORT)).await;
     let whole = b"GET /openapi.json HTTP/1.1\r\nhost: localhost\r\n\r\n";
     let closed = [&b""[..], b"\x16\x03\x01", b"PRI * HT", &whole[..30], whole, PREFACE].map(async |bytes| {
         let mut stream = TcpStream::connect(mesh.address()).await.unwrap();
         stream.write_all(bytes).await.unwrap();
-        assert!(timeout(PATIENCE, stream.read_to_end(&mut Vec::new())).await.is_ok(), "{bytes:?}");
+        assert!(timeout(STEP_TIMEOUT, stream.read_to_end(&mut Vec::new())).await.is_ok(), "{bytes:?}");
     });
     futures_util::future::join_all(closed).await;
 }
 
 #[tokio::test]
-async fn a_call_may_take_longer_than_a_connection_may_be_idle() {
+async fn a_call_may_outlast_the_idle_timeout() {
     let (mesh, _) = limited(|limits| limits.idle_time = SHORT).await;
     let slow = || post("/shop.Cart/Count", &[], Full::from(r#"{"to":1,"every_ms":5500}"#));
     let (first, second) = tokio::join!(mesh.http1(slow()), mesh.http2(slow()));
@@ -55,7 +55,7 @@ async fn a_call_may_take_longer_than_a_connection_may_be_idle() {
 }
 
 #[tokio::test]
-async fn a_connection_beyond_the_limit_waits_for_its_turn() {
+async fn a_connection_beyond_the_limit_is_queued() {
     let (mesh, _) = limited(|limits| limits.connections = 1).await;
     let first = mesh.http1(endless("{}")).await;
     let mut second = Box::pin(mesh.post("/shop.Cart/Total", "{}"));
@@ -65,7 +65,7 @@ async fn a_connection_beyond_the_limit_waits_for_its_turn() {
 }
 
 #[tokio::test]
-async fn a_caller_that_leaves_or_does_not_read_loses_its_stream() {
+async fn a_disconnected_or_stalled_caller_loses_its_stream() {
     let (mesh, signals) = limited(|limits| limits.idle_time = SHORT).await;
     drop(mesh.http1(endless("{}")).await);
     signals.dropped().await;
@@ -95,12 +95,14 @@ async fn calls_and_streams_beyond_the_limit_are_unavailable_and_not_sent() {
     assert_eq!(tokio::join!(mesh.post("/tests.Probe/Wait", "{}"), second).0.text(), "true");
     assert_eq!(mesh.post("/shop.Cart/Total", "{}").await.status, StatusCode::OK);
     drop(stream);
-    eventually("there is room", async || mesh.post("/shop.Cart/List", "{}").await.status == StatusCode::OK)
-        .await;
+    eventually("the stream slot is free", async || {
+        mesh.post("/shop.Cart/List", "{}").await.status == StatusCode::OK
+    })
+    .await;
 }
 
 #[tokio::test]
-async fn bodies_are_bounded_in_size_in_sum_and_in_time() {
+async fn bodies_are_limited_in_size_total_size_and_read_time() {
     let (mesh, _) = limited(|limits| {
         (limits.message_bytes_max, limits.bodies_bytes_max, limits.body_time) = (100, 50, SHORT);
     })
@@ -120,7 +122,7 @@ async fn bodies_are_bounded_in_size_in_sum_and_in_time() {
 }
 
 #[tokio::test]
-async fn the_arguments_of_calls_under_way_are_bounded_in_sum() {
+async fn the_total_size_of_in_flight_arguments_is_limited() {
     let (mesh, signals) = limited(|limits| limits.bodies_bytes_max = 50_000).await;
     let large = format!(r#"{{"text":"{}"}}"#, "x".repeat(30_000));
     let keep = async || mesh.post("/tests.Probe/Keep", &large).await;
@@ -137,7 +139,7 @@ async fn the_arguments_of_calls_under_way_are_bounded_in_sum() {
 }
 
 #[tokio::test]
-async fn a_websocket_needs_a_valid_handshake_and_room() {
+async fn a_websocket_needs_a_valid_handshake_and_a_free_slot() {
     let (mesh, _) = limited(|limits| limits.websockets = 1).await;
     let upgrade = async |version| {
         let request = http::Request::get("/qmesh/socket").header("connection", "keep-alive, Upgrade");
@@ -153,12 +155,14 @@ async fn a_websocket_needs_a_valid_handshake_and_room() {
     let socket = hyper::upgrade::on(first).await.unwrap();
     assert_eq!(upgrade("13").await.status(), StatusCode::SERVICE_UNAVAILABLE);
     drop(socket);
-    eventually("there is room", async || upgrade("13").await.status() == StatusCode::SWITCHING_PROTOCOLS)
-        .await;
+    eventually("the WebSocket slot is free", async || {
+        upgrade("13").await.status() == StatusCode::SWITCHING_PROTOCOLS
+    })
+    .await;
 }
 
 #[tokio::test]
-async fn a_timeout_is_cut_to_the_limit() {
+async fn a_timeout_is_capped_at_the_limit() {
     let (mesh, _) = limited(|limits| limits.call_time = SHORT).await;
     let answer =
         mesh.post_with("/tests.Probe/Wait", &[("qmesh-timeout-ms", &u64::MAX.to_string())], "{}").await;
@@ -166,7 +170,7 @@ async fn a_timeout_is_cut_to_the_limit() {
 }
 
 #[tokio::test]
-async fn a_drain_closes_the_port_finishes_calls_and_tells_streams() {
+async fn a_drain_closes_the_port_finishes_calls_and_fails_streams() {
     let (mesh, signals) = limited(|_| {}).await;
     let _silent = TcpStream::connect(mesh.address()).await.unwrap();
     let streams = [mesh.http1(endless("{}")).await, mesh.http2(endless("{}")).await];
@@ -187,8 +191,9 @@ async fn a_drain_closes_the_port_finishes_calls_and_tells_streams() {
 
 #[tokio::test]
 async fn a_drain_does_not_wait_for_idle_connections() {
-    let patient = |node: qmesh::NodeBuilder| node.configure(|config| config.drain_timeout = 2 * PATIENCE);
-    let mesh = Fixture::start_with(open_gateway(), patient, with_cart).await;
+    let long_drain =
+        |node: qmesh::NodeBuilder| node.configure(|config| config.drain_timeout = 2 * STEP_TIMEOUT);
+    let mesh = Fixture::start_with(open_gateway(), long_drain, with_cart).await;
     let mut idle = Vec::new();
     for bytes in [&b""[..], b"\x16", b"GET / HTTP/1.1\r\nhost: localhost\r\n\r\n", PREFACE] {
         let mut stream = TcpStream::connect(mesh.address()).await.unwrap();
@@ -196,7 +201,7 @@ async fn a_drain_does_not_wait_for_idle_connections() {
         idle.push(stream);
     }
     assert_eq!(mesh.post("/shop.Cart/Total", "{}").await.status, StatusCode::OK);
-    timeout(PATIENCE, mesh.front.shutdown()).await.unwrap();
+    timeout(STEP_TIMEOUT, mesh.front.shutdown()).await.unwrap();
 }
 
 #[tokio::test]
@@ -204,6 +209,6 @@ async fn a_dropped_port_ends_its_connections_and_their_calls() {
     let (mesh, signals) = limited(|_| {}).await;
     let stream = mesh.http2(endless("{}")).await;
     drop(mesh.port);
-    assert!(timeout(PATIENCE, stream.into_body().collect()).await.unwrap().is_err());
+    assert!(timeout(STEP_TIMEOUT, stream.into_body().collect()).await.unwrap().is_err());
     signals.dropped().await;
 }

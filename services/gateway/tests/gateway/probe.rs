@@ -5,7 +5,7 @@ use std::{future::pending, sync::Arc};
 use qmesh::{NodeBuilder, Reason, prelude::*};
 use tokio::sync::Semaphore;
 
-use crate::fixture::PATIENCE;
+use crate::fixture::STEP_TIMEOUT;
 
 #[qmesh::service(name = "tests.Probe")]
 pub(crate) trait Probe {
@@ -45,17 +45,17 @@ impl Signals {
 
     /// Resolves when a call of `wait` has begun.
     pub(crate) async fn begun(&self) {
-        tokio::time::timeout(PATIENCE, self.begun.acquire()).await.unwrap().unwrap().forget();
+        tokio::time::timeout(STEP_TIMEOUT, self.begun.acquire()).await.unwrap().unwrap().forget();
     }
 
-    /// Lets a call of `wait` answer.
+    /// Lets one call of `wait` return.
     pub(crate) fn allow(&self) {
         self.allowed.add_permits(1);
     }
 
-    /// Resolves when a call of `wait` or a stream of `endless` is gone.
+    /// Resolves when a call of `wait` or a stream of `endless` is dropped.
     pub(crate) async fn dropped(&self) {
-        tokio::time::timeout(PATIENCE, self.dropped.acquire()).await.unwrap().unwrap().forget();
+        tokio::time::timeout(STEP_TIMEOUT, self.dropped.acquire()).await.unwrap().unwrap().forget();
     }
 }
 

@@ -2,6 +2,6 @@
 
 mod callbacks;
 mod calls;
+mod harness;
 mod killed;
-mod lives;
-mod stage;
+mod lifecycle;

@@ -3,6 +3,6 @@
 mod access;
 mod bounds;
 mod calls;
-mod stage;
+mod harness;
 mod streams;
 mod values;

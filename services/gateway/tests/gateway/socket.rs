@@ -12,7 +12,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::fixture::{Fixture, PATIENCE, eventually, open_gateway};
+use crate::fixture::{Fixture, STEP_TIMEOUT, eventually, open_gateway};
 
 const ADA: &str = "the-token-of-ada";
 const BOB: &str = "the-token-of-bob";
@@ -34,10 +34,10 @@ pub trait Gate {
 
 /// Each call in flight holds a clone of the inner `Arc`.
 #[derive(Clone, Debug)]
-#[expect(clippy::redundant_allocation, reason = "the count of the inner one is that of the calls")]
-struct Keeper(Arc<Arc<Semaphore>>);
+#[expect(clippy::redundant_allocation, reason = "the inner `Arc`'s reference count tracks the calls")]
+struct GateService(Arc<Arc<Semaphore>>);
 
-impl Gate for Keeper {
+impl Gate for GateService {
     async fn pass(&self) -> bool {
         Arc::clone(&*self.0).acquire().await.is_ok()
     }
@@ -55,17 +55,20 @@ impl Gate for Keeper {
     }
 }
 
-impl Keeper {
-    async fn has_calls(&self, calls: usize) {
-        eventually("the handlers begin or end", async || Arc::strong_count(&*self.0) == calls + 1).await;
+impl GateService {
+    async fn wait_for_calls(&self, calls: usize) {
+        eventually("the expected number of calls is running", async || {
+            Arc::strong_count(&*self.0) == calls + 1
+        })
+        .await;
     }
 }
 
-async fn start() -> (Fixture, Keeper) {
-    let keeper = Keeper(Arc::new(Arc::new(Semaphore::new(0))));
+async fn start() -> (Fixture, GateService) {
+    let gate = GateService(Arc::new(Arc::new(Semaphore::new(0))));
     let server = GateServer::new({
-        let keeper = keeper.clone();
-        move || keeper.clone()
+        let gate = gate.clone();
+        move || gate.clone()
     });
     let mut limits = Limits::default();
     limits.message_bytes_max = 100;
@@ -73,7 +76,7 @@ async fn start() -> (Fixture, Keeper) {
     limits.sessions_bytes_max = 200_000;
     let callers = Callers::new().tokens(&format!("ada {ADA}\nbob {BOB}")).unwrap();
     let gateway = Gateway::new(callers).authorize_by(Rules::new().allow(["client/ada"], ["*"]).unwrap());
-    (Fixture::start_with(gateway.limits(limits), |front| front.serve(server), |back| back).await, keeper)
+    (Fixture::start_with(gateway.limits(limits), |front| front.serve(server), |back| back).await, gate)
 }
 
 fn text(text: &str) -> Vec<u8> {
@@ -97,7 +100,7 @@ fn long_head(length: u64) -> Vec<u8> {
 }
 
 /// Advances the gateway's clock.
-async fn pass(seconds: u64) {
+async fn advance_clock(seconds: u64) {
     tokio::time::pause();
     tokio::time::sleep(Duration::from_secs(seconds)).await;
     tokio::time::resume();
@@ -126,7 +129,7 @@ impl Client {
     }
 
     /// Also returns the session id from the welcome.
-    async fn greet(fixture: &Fixture, hello: &[u8]) -> (Self, Vec<u8>) {
+    async fn handshake(fixture: &Fixture, hello: &[u8]) -> (Self, Vec<u8>) {
         let mut client = Self::connect(fixture).await;
         client.send(BINARY, hello).await;
         let welcome = client.read(BINARY).await;
@@ -143,7 +146,8 @@ impl Client {
     /// Reads the next message, skipping pings and acknowledgements, and asserts its opcode.
     async fn read(&mut self, opcode: u8) -> Vec<u8> {
         loop {
-            let [first, length] = timeout(PATIENCE, self.0.read_u16()).await.unwrap().unwrap().to_be_bytes();
+            let [first, length] =
+                timeout(STEP_TIMEOUT, self.0.read_u16()).await.unwrap().unwrap().to_be_bytes();
             let length: u64 = match length {
                 126 => self.0.read_u16().await.unwrap().into(),
                 127 => self.0.read_u64().await.unwrap(),
@@ -159,7 +163,7 @@ impl Client {
     }
 
     /// Disconnects, and returns once the gateway has noticed.
-    async fn cut(mut self) {
+    async fn disconnect(mut self) {
         self.0.shutdown().await.unwrap();
         drop(self.0.read_to_end(&mut Vec::new()).await);
     }
@@ -171,19 +175,19 @@ impl Client {
 
 #[tokio::test]
 async fn only_the_same_caller_resumes_a_session() {
-    let (fixture, keeper) = start().await;
-    let (mut ada, session) = Client::greet(&fixture, &hello(ADA, None, 1)).await;
+    let (fixture, gate) = start().await;
+    let (mut ada, session) = Client::handshake(&fixture, &hello(ADA, None, 1)).await;
     ada.send(BINARY, &call(1, "pass")).await;
-    keeper.has_calls(1).await;
+    gate.wait_for_calls(1).await;
     drop(ada);
 
-    let (mut bob, of_bob) = Client::greet(&fixture, &hello(BOB, Some(&session), 9)).await;
-    assert_ne!(of_bob, session);
+    let (mut bob, bob_session) = Client::handshake(&fixture, &hello(BOB, Some(&session), 9)).await;
+    assert_ne!(bob_session, session);
     bob.send(BINARY, &call(1, "pass")).await;
     assert!(has(&bob.read(BINARY).await, "PERMISSION_DENIED"));
 
-    keeper.0.add_permits(1);
-    let (mut ada, resumed) = Client::greet(&fixture, &hello(ADA, Some(&session), 3)).await;
+    gate.0.add_permits(1);
+    let (mut ada, resumed) = Client::handshake(&fixture, &hello(ADA, Some(&session), 3)).await;
     assert_eq!((resumed, ada.read(BINARY).await), (session.clone(), vec![11, 1, 0xf5]));
 
     let mut late = Client::connect(&fixture).await;
@@ -194,66 +198,66 @@ async fn only_the_same_caller_resumes_a_session() {
 }
 
 #[tokio::test]
-async fn a_cancel_and_a_goodbye_end_the_handler() {
-    let (fixture, keeper) = start().await;
-    let (mut ada, session) = Client::greet(&fixture, &hello(ADA, None, 1)).await;
+async fn a_cancel_and_a_normal_close_stop_the_handler() {
+    let (fixture, gate) = start().await;
+    let (mut ada, session) = Client::handshake(&fixture, &hello(ADA, None, 1)).await;
     ada.send(BINARY, &call(1, "pass")).await;
     ada.send(BINARY, &call(2, "pass")).await;
-    keeper.has_calls(2).await;
+    gate.wait_for_calls(2).await;
     ada.send(BINARY, &[6, 1]).await;
     assert!(ada.read(BINARY).await.starts_with(&[12, 1]));
-    keeper.has_calls(1).await;
+    gate.wait_for_calls(1).await;
     ada.send(CLOSE, &1000_u16.to_be_bytes()).await;
-    keeper.has_calls(0).await;
-    assert_ne!(Client::greet(&fixture, &hello(ADA, Some(&session), 2)).await.1, session);
+    gate.wait_for_calls(0).await;
+    assert_ne!(Client::handshake(&fixture, &hello(ADA, Some(&session), 2)).await.1, session);
 }
 
 #[tokio::test]
-async fn a_session_waits_a_minute_and_then_its_calls_are_cancelled() {
-    let (fixture, keeper) = start().await;
-    let (mut ada, session) = Client::greet(&fixture, &hello(ADA, None, 1)).await;
+async fn a_disconnected_session_expires_after_a_minute_and_cancels_its_calls() {
+    let (fixture, gate) = start().await;
+    let (mut ada, session) = Client::handshake(&fixture, &hello(ADA, None, 1)).await;
     ada.send(BINARY, &call(1, "pass")).await;
-    keeper.has_calls(1).await;
-    for (seconds, is_kept, attempt) in [(55, true, 2), (61, false, 3)] {
-        ada.cut().await;
-        pass(seconds).await;
-        keeper.has_calls(is_kept.into()).await;
+    gate.wait_for_calls(1).await;
+    for (seconds, is_resumable, attempt) in [(55, true, 2), (61, false, 3)] {
+        ada.disconnect().await;
+        advance_clock(seconds).await;
+        gate.wait_for_calls(is_resumable.into()).await;
         let welcomed;
-        (ada, welcomed) = Client::greet(&fixture, &hello(ADA, Some(&session), attempt)).await;
-        assert_eq!(welcomed == session, is_kept);
+        (ada, welcomed) = Client::handshake(&fixture, &hello(ADA, Some(&session), attempt)).await;
+        assert_eq!(welcomed == session, is_resumable);
     }
 }
 
 #[tokio::test]
-async fn a_session_that_does_not_fit_into_the_bound_ends() {
-    let (fixture, _keeper) = start().await;
-    let (first, of_first) = Client::greet(&fixture, &hello(ADA, None, 1)).await;
-    let (second, of_second) = Client::greet(&fixture, &hello(ADA, None, 1)).await;
-    first.cut().await;
-    second.cut().await;
-    let (_second, welcomed) = Client::greet(&fixture, &hello(ADA, Some(&of_second), 2)).await;
-    assert_ne!(welcomed, of_second);
-    let (mut first, welcomed) = Client::greet(&fixture, &hello(ADA, Some(&of_first), 2)).await;
-    assert_eq!(welcomed, of_first);
+async fn a_session_that_exceeds_the_memory_limit_is_closed() {
+    let (fixture, _gate) = start().await;
+    let (first, first_session) = Client::handshake(&fixture, &hello(ADA, None, 1)).await;
+    let (second, second_session) = Client::handshake(&fixture, &hello(ADA, None, 1)).await;
+    first.disconnect().await;
+    second.disconnect().await;
+    let (_second, welcomed) = Client::handshake(&fixture, &hello(ADA, Some(&second_session), 2)).await;
+    assert_ne!(welcomed, second_session);
+    let (mut first, welcomed) = Client::handshake(&fixture, &hello(ADA, Some(&first_session), 2)).await;
+    assert_eq!(welcomed, first_session);
     first.send(BINARY, &call(1, "large")).await;
     assert_eq!(first.close_code().await, 1013);
 }
 
 #[tokio::test]
-async fn the_waiting_sessions_of_one_caller_leave_room_for_another() {
-    let (fixture, _keeper) = start().await;
+async fn one_callers_parked_sessions_leave_capacity_for_another() {
+    let (fixture, _gate) = start().await;
     for _ in 0..4 {
-        Client::greet(&fixture, &hello(ADA, None, 1)).await.0.cut().await;
+        Client::handshake(&fixture, &hello(ADA, None, 1)).await.0.disconnect().await;
     }
-    let (bob, session) = Client::greet(&fixture, &hello(BOB, None, 1)).await;
-    bob.cut().await;
-    assert_eq!(Client::greet(&fixture, &hello(BOB, Some(&session), 2)).await.1, session);
+    let (bob, session) = Client::handshake(&fixture, &hello(BOB, None, 1)).await;
+    bob.disconnect().await;
+    assert_eq!(Client::handshake(&fixture, &hello(BOB, Some(&session), 2)).await.1, session);
 }
 
 #[tokio::test]
-async fn a_refusal_does_not_tell_whether_a_hidden_method_exists() {
-    let (fixture, _keeper) = start().await;
-    let (mut bob, _session) = Client::greet(&fixture, &hello(BOB, None, 1)).await;
+async fn a_rejection_does_not_reveal_whether_a_hidden_method_exists() {
+    let (fixture, _gate) = start().await;
+    let (mut bob, _session) = Client::handshake(&fixture, &hello(BOB, None, 1)).await;
     bob.send(BINARY, &call(1, "pass")).await;
     let hidden = bob.read(BINARY).await;
     bob.send(BINARY, &call(2, "fail")).await;
@@ -263,64 +267,64 @@ async fn a_refusal_does_not_tell_whether_a_hidden_method_exists() {
 }
 
 #[tokio::test]
-async fn an_answer_may_be_far_larger_than_a_call_and_take_longer_than_a_silence() {
-    let (fixture, keeper) = start().await;
-    let (mut ada, _session) = Client::greet(&fixture, &hello(ADA, None, 1)).await;
+async fn a_large_unacknowledged_response_extends_the_idle_timeout() {
+    let (fixture, gate) = start().await;
+    let (mut ada, _session) = Client::handshake(&fixture, &hello(ADA, None, 1)).await;
     ada.send(BINARY, &call(1, "medium")).await;
     // The response leaves the gateway immediately, as it would to a proxy in front of a slow link.
     assert!(ada.read(BINARY).await.len() > 512 << 10);
-    pass(90).await;
-    keeper.0.add_permits(1);
+    advance_clock(90).await;
+    gate.0.add_permits(1);
     ada.send(BINARY, &call(2, "pass")).await;
     assert_eq!(ada.read(BINARY).await, [11, 2, 0xf5]);
 }
 
 #[tokio::test]
-async fn the_bytes_of_a_slow_frame_are_signs_of_life() {
-    let (fixture, keeper) = start().await;
-    let (mut ada, _session) = Client::greet(&fixture, &hello(ADA, None, 1)).await;
-    keeper.0.add_permits(1);
+async fn the_bytes_of_a_slow_frame_count_as_activity() {
+    let (fixture, gate) = start().await;
+    let (mut ada, _session) = Client::handshake(&fixture, &hello(ADA, None, 1)).await;
+    gate.0.add_permits(1);
     let call = call(1, "pass");
     ada.0.write_all(&long_head(call.len() as u64)).await.unwrap();
     for piece in call.chunks(8) {
-        pass(25).await;
+        advance_clock(25).await;
         ada.0.write_all(piece).await.unwrap();
     }
     assert_eq!(ada.read(BINARY).await, [11, 1, 0xf5]);
 }
 
 #[tokio::test]
-async fn a_client_that_pings_and_does_not_read_is_cut() {
-    let (fixture, _keeper) = start().await;
-    let (mut ada, _session) = Client::greet(&fixture, &hello(ADA, None, 1)).await;
+async fn a_client_that_pings_without_reading_is_disconnected() {
+    let (fixture, _gate) = start().await;
+    let (mut ada, _session) = Client::handshake(&fixture, &hello(ADA, None, 1)).await;
     let pings = [&[0x80 | PING, 0x80 | 0x64][..], &[0; 4 + 0x64]].concat().repeat(10_000);
     for _ in 0..48 {
-        if timeout(PATIENCE, ada.0.write_all(&pings)).await.unwrap().is_err() {
+        if timeout(STEP_TIMEOUT, ada.0.write_all(&pings)).await.unwrap().is_err() {
             return;
         }
     }
-    panic!("the gateway takes any number of pings");
+    panic!("the gateway accepted unlimited pings from a client that does not read");
 }
 
 #[tokio::test]
-async fn only_a_client_with_a_name_may_send_much() {
+async fn only_an_authenticated_client_may_send_large_messages() {
     let callers = Callers::new().tokens(&format!("ada {ADA}")).unwrap();
     let fixture = Fixture::start(Gateway::new(callers), |back| back).await;
     let mut message = long_head(1 << 20);
     message.resize(message.len() + (1 << 20), 0xff);
 
-    let mut nameless = Client::connect(&fixture).await;
-    nameless.0.write_all(&message[..64 << 10]).await.unwrap();
-    assert!(has(&nameless.read(BINARY).await, "the hello is too large"));
+    let mut unauthenticated = Client::connect(&fixture).await;
+    unauthenticated.0.write_all(&message[..64 << 10]).await.unwrap();
+    assert!(has(&unauthenticated.read(BINARY).await, "the hello is too large"));
 
-    let (mut ada, _session) = Client::greet(&fixture, &hello(ADA, None, 1)).await;
+    let (mut ada, _session) = Client::handshake(&fixture, &hello(ADA, None, 1)).await;
     ada.0.write_all(&message).await.unwrap();
-    assert_eq!(ada.close_code().await, 1002, "the message is read, and is no frame");
+    assert_eq!(ada.close_code().await, 1002, "the message must be read in full, then rejected as malformed");
 }
 
 #[tokio::test]
 async fn a_wrong_hello_is_refused_with_its_reason() {
-    let (fixture, _keeper) = start().await;
+    let (fixture, _gate) = start().await;
     for (opcode, first, words) in [
         (BINARY, hello("nobody-has-this", None, 1), "UNAUTHENTICATED"),
         (BINARY, vec![0, 2, 3], "the gateway speaks version 1"),
@@ -341,38 +345,38 @@ async fn a_wrong_hello_is_refused_with_its_reason() {
 }
 
 #[tokio::test]
-async fn a_broken_rule_ends_the_session_and_its_calls() {
-    let (fixture, keeper) = start().await;
+async fn a_protocol_violation_ends_the_session_and_its_calls() {
+    let (fixture, gate) = start().await;
     for (opcode, frame, code) in [
         (BINARY, vec![0xff], 1002),
         (BINARY, call(1, "pass"), 1002),
         (1, vec![], 1002),
         (BINARY, vec![0; 101], 1009),
     ] {
-        let (mut ada, _session) = Client::greet(&fixture, &hello(ADA, None, 1)).await;
+        let (mut ada, _session) = Client::handshake(&fixture, &hello(ADA, None, 1)).await;
         ada.send(BINARY, &call(1, "pass")).await;
-        keeper.has_calls(1).await;
+        gate.wait_for_calls(1).await;
         ada.send(opcode, &frame).await;
         assert_eq!(ada.close_code().await, code);
-        keeper.has_calls(0).await;
+        gate.wait_for_calls(0).await;
     }
 }
 
 #[tokio::test]
-async fn a_draining_gateway_ends_streams_refuses_new_calls_and_answers_those_under_way() {
-    let (fixture, keeper) = start().await;
-    let (mut ada, _session) = Client::greet(&fixture, &hello(ADA, None, 1)).await;
+async fn a_drain_fails_streams_rejects_new_calls_and_finishes_running_calls() {
+    let (fixture, gate) = start().await;
+    let (mut ada, _session) = Client::handshake(&fixture, &hello(ADA, None, 1)).await;
     ada.send(BINARY, &call(1, "pass")).await;
     ada.send(BINARY, &call(2, "watch")).await;
     assert_eq!(ada.read(BINARY).await, [10, 2]);
-    keeper.has_calls(1).await;
+    gate.wait_for_calls(1).await;
     let client = async {
         let ended = ada.read(BINARY).await;
         assert!(ended.starts_with(&[12, 2]) && has(&ended, "unknown"));
         ada.send(BINARY, &call(3, "pass")).await;
         let refused = ada.read(BINARY).await;
         assert!(refused.starts_with(&[12, 3]) && has(&refused, "UNAVAILABLE") && has(&refused, "notSent"));
-        keeper.0.add_permits(1);
+        gate.0.add_permits(1);
         assert_eq!(ada.read(BINARY).await, [11, 1, 0xf5]);
         assert_eq!(ada.close_code().await, 1001);
         drop(ada);

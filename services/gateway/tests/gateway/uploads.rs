@@ -72,7 +72,7 @@ fn upload(path: &str, lines: Receiver<Frame<Bytes>>) -> Request<StreamBody<Recei
 }
 
 /// Asserts that an endless upload fails for `reason` and unblocks the service.
-async fn ends_as(mesh: &Fixture, reason: &str) {
+async fn assert_upload_fails(mesh: &Fixture, reason: &str) {
     for path in ["/tests.Tally/Add", "/tests.Tally/Peek"] {
         let (sender, lines) = qmesh::stream(1);
         sender.send(Frame::data(Bytes::from("1\n"))).await.unwrap();
@@ -83,13 +83,13 @@ async fn ends_as(mesh: &Fixture, reason: &str) {
 }
 
 #[tokio::test]
-async fn a_silent_upload_is_cut() {
-    ends_as(&start(|limits| limits.idle_time = SHORT).await, "idle").await;
+async fn an_idle_upload_is_aborted() {
+    assert_upload_fails(&start(|limits| limits.idle_time = SHORT).await, "idle").await;
 }
 
 #[tokio::test]
-async fn an_upload_ends_at_the_longest_time_of_a_call() {
-    ends_as(&start(|limits| limits.call_time = SHORT).await, "deadline_exceeded").await;
+async fn an_upload_is_aborted_at_the_call_time_limit() {
+    assert_upload_fails(&start(|limits| limits.call_time = SHORT).await, "deadline_exceeded").await;
 }
 
 #[tokio::test]
@@ -98,11 +98,11 @@ async fn an_upload_to_the_gateways_own_node_also_times_out() {
     limits.call_time = SHORT;
     let front = |node: qmesh::NodeBuilder| node.serve(TallyServer::new(|| Sums));
     let mesh = Fixture::start_with(open_gateway().limits(limits), front, |back| back).await;
-    ends_as(&mesh, "deadline_exceeded").await;
+    assert_upload_fails(&mesh, "deadline_exceeded").await;
 }
 
 #[tokio::test]
-async fn an_upload_that_holds_up_nobody_may_be_silent() {
+async fn an_upload_that_blocks_no_other_call_may_be_idle() {
     let mesh = start(|limits| limits.idle_time = 3 * SHORT).await;
     let late = async |path| {
         let (sender, lines) = qmesh::stream(1);

@@ -27,9 +27,10 @@ enum Position {
     Single,
 }
 
-/// The location at which two types are compared.
+/// The location at which two types are compared. `place` is reported as
+/// [`Break::place`](super::Break::place).
 #[derive(Clone, Copy)]
-struct Spot<'a> {
+struct Location<'a> {
     place: &'a str,
     flow: Flow,
     /// The outermost types at this location, used to describe a change.
@@ -43,14 +44,14 @@ pub(super) struct Comparison<'a> {
     pub(super) findings: &'a mut Findings,
     /// A work queue for pairs of named types, which can be recursive.
     waiting: Vec<(Type, Type, Flow)>,
-    met: BTreeSet<(Type, Type, Flow)>,
+    visited: BTreeSet<(Type, Type, Flow)>,
 }
 
 // === impl Comparison ===
 
 impl<'a> Comparison<'a> {
     pub(super) fn new(old: &'a Contract, new: &'a Contract, findings: &'a mut Findings) -> Self {
-        Self { old, new, findings, waiting: Vec::new(), met: BTreeSet::new() }
+        Self { old, new, findings, waiting: Vec::new(), visited: BTreeSet::new() }
     }
 
     pub(super) fn parameters(&mut self, method: &str, old: &Record, new: &Record) {
@@ -58,12 +59,12 @@ impl<'a> Comparison<'a> {
     }
 
     /// Compares the types of top-level values.
-    pub(super) fn whole(&mut self, place: &str, old: &Type, new: &Type, flow: Flow) {
-        let spot = Spot { place, flow, old, new };
+    pub(super) fn top_level(&mut self, place: &str, old: &Type, new: &Type, flow: Flow) {
+        let location = Location { place, flow, old, new };
         if is_message(old, self.old.types()) != is_message(new, self.new.types()) {
-            self.changed(spot, Impact::both(Clients::GRPC));
+            self.changed(location, Impact::both(Clients::GRPC));
         }
-        self.types(spot, old, new, Position::Field);
+        self.types(location, old, new, Position::Field);
     }
 
     /// Compares the named types encountered so far.
@@ -96,11 +97,11 @@ impl<'a> Comparison<'a> {
                 }
                 (Shape::Record(_), _) | (_, Shape::Record(_)) => {}
                 (
-                    Shape::Enum(those) | Shape::Union(_, those),
-                    Shape::Enum(these) | Shape::Union(_, these),
+                    Shape::Enum(old_variants) | Shape::Union(_, old_variants),
+                    Shape::Enum(new_variants) | Shape::Union(_, new_variants),
                 ) => {
                     let has_tag = |shape: &Shape| matches!(shape, Shape::Union(Tagging::Internal { .. }, _));
-                    self.variants(name, those, these, flow, has_tag(before) && has_tag(after));
+                    self.variants(name, old_variants, new_variants, flow, has_tag(before) && has_tag(after));
                 }
             }
         }
@@ -112,10 +113,15 @@ impl<'a> Comparison<'a> {
             match members {
                 (Some(before), Some(after)) => self.fields(&place(&after.name), before, after, flow),
                 (Some(before), None) => {
-                    self.add(&place(&before.name), "is removed", flow, only_old_has(before, new, flow))
+                    self.add(&place(&before.name), "is removed", flow, removal_impact(before, new, flow))
                 }
                 (None, Some(after)) => {
-                    self.add(&place(&after.name), "is new", flow, only_old_has(after, old, flow).reversed());
+                    self.add(
+                        &place(&after.name),
+                        "is new",
+                        flow,
+                        removal_impact(after, old, flow).reversed(),
+                    );
                 }
                 (None, None) => {}
             }
@@ -124,21 +130,22 @@ impl<'a> Comparison<'a> {
 
     fn fields(&mut self, place: &str, old: &Field, new: &Field, flow: Flow) {
         self.identities(place, (&old.name, old.number), (&new.name, new.number), flow);
-        self.types(Spot { place, flow, old: &old.ty, new: &new.ty }, &old.ty, &new.ty, Position::Field);
-        let (was_needed, is_needed) = (is_needed(old, flow), is_needed(new, flow));
-        // Adding or removing `Option` is reported as a type change.
-        if was_needed != is_needed && old.ty.takes_null() == new.ty.takes_null() {
-            let change = if is_needed { "is required now" } else { "may be left out now" };
-            let impact = flow.judge(was_needed, is_needed, |written, read| {
+        self.types(Location { place, flow, old: &old.ty, new: &new.ty }, &old.ty, &new.ty, Position::Field);
+        let (was_mandatory, is_mandatory) = (is_mandatory(old, flow), is_mandatory(new, flow));
+        // Skip a change that adds or removes `Option`, which is already reported as a type change.
+        if was_mandatory != is_mandatory && old.ty.takes_null() == new.ty.takes_null() {
+            let change = if is_mandatory { "is required now" } else { "may be left out now" };
+            let impact = flow.impact_of(was_mandatory, is_mandatory, |written, read| {
                 (Clients::ALL - Clients::GRPC).when(read && !written)
             });
             self.add(place, change, flow, impact);
         }
     }
 
-    /// With an internal tag, a variant without a payload equals a variant without fields.
+    /// Compares the variants of an enum. With an internal tag, a variant without a payload equals a variant
+    /// without fields.
     fn variants(&mut self, owner: &str, old: &[Variant], new: &[Variant], flow: Flow, have_tag: bool) {
-        let only_old_has = flow.judge(true, false, |written, read| Clients::ALL.when(written && !read));
+        let removal_impact = flow.impact_of(true, false, |written, read| Clients::ALL.when(written && !read));
         for members in pair(old, new, |variant| (&variant.name, variant.number)) {
             let Some(place) = members.1.or(members.0).map(|variant| format!("{owner}::{}", variant.name))
             else {
@@ -146,9 +153,9 @@ impl<'a> Comparison<'a> {
             };
             let (Some(before), Some(after)) = members else {
                 let (change, impact) = if members.0.is_some() {
-                    ("is removed", only_old_has)
+                    ("is removed", removal_impact)
                 } else {
-                    ("is new", only_old_has.reversed())
+                    ("is new", removal_impact.reversed())
                 };
                 self.add(&place, change, flow, impact);
                 continue;
@@ -157,7 +164,7 @@ impl<'a> Comparison<'a> {
             match (&before.payload, &after.payload) {
                 (None, None) => {}
                 (Some(old), Some(new)) => {
-                    self.types(Spot { place: &place, flow, old, new }, old, new, Position::Single)
+                    self.types(Location { place: &place, flow, old, new }, old, new, Position::Single)
                 }
                 (old, new) if have_tag => {
                     let none = Record::default();
@@ -168,13 +175,14 @@ impl<'a> Comparison<'a> {
                 (old, new) => {
                     let (old, new) =
                         (old.as_ref().unwrap_or(&Type::Unit), new.as_ref().unwrap_or(&Type::Unit));
-                    self.changed(Spot { place: &place, flow, old, new }, Impact::both(Clients::ALL));
+                    self.changed(Location { place: &place, flow, old, new }, Impact::both(Clients::ALL));
                 }
             }
         }
     }
 
-    /// Protobuf identifies a member by number. All other formats identify it by name.
+    /// Compares a member's name and number. Protobuf identifies a member by number, and all other formats by
+    /// name.
     fn identities(&mut self, place: &str, old: (&str, u32), new: (&str, u32), flow: Flow) {
         if old.0 != new.0 {
             self.add(
@@ -194,78 +202,83 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    fn types(&mut self, spot: Spot<'_>, old: &Type, new: &Type, position: Position) {
-        let flow = spot.flow;
+    fn types(&mut self, location: Location<'_>, old: &Type, new: &Type, position: Position) {
+        let flow = location.flow;
         match (old, new) {
-            (Type::Optional(old), Type::Optional(new)) => self.types(spot, old, new, Position::Single),
+            (Type::Optional(old), Type::Optional(new)) => self.types(location, old, new, Position::Single),
             (Type::Optional(inner), plain) | (plain, Type::Optional(inner)) => {
                 let was_optional = matches!(old, Type::Optional(_));
                 let is_wrapped =
                     position == Position::Single || matches!(plain, Type::List(..) | Type::Map(..));
-                // A client of proto3 leaves out a zero, which the service then reads as `None`.
+                // A proto3 client omits a zero, which the service then reads as `None`.
                 let loses_zero = flow == Flow::ToService && !matches!(plain, Type::Named(_) | Type::Tuple(_));
-                let impact = flow.judge(was_optional, !was_optional, |writes_null, _| {
+                let impact = flow.impact_of(was_optional, !was_optional, |writes_null, _| {
                     Clients::ALL.when(writes_null) | Clients::GRPC.when(is_wrapped || loses_zero)
                 });
-                self.changed(spot, impact);
+                self.changed(location, impact);
                 let (old, new) = if was_optional { (&**inner, plain) } else { (plain, &**inner) };
-                self.types(spot, old, new, Position::Single);
+                self.types(location, old, new, Position::Single);
             }
             (Type::List(old, before), Type::List(new, after)) => {
-                self.lengths(spot, *before, *after);
-                self.types(spot, old, new, Position::Single);
+                self.lengths(location, *before, *after);
+                self.types(location, old, new, Position::Single);
             }
             (Type::Tuple(old), Type::Tuple(new)) if old.len() == new.len() => {
-                old.iter().zip(new).for_each(|(old, new)| self.types(spot, old, new, Position::Field));
+                old.iter().zip(new).for_each(|(old, new)| self.types(location, old, new, Position::Field));
             }
             (Type::Map(before, old), Type::Map(after, new)) => {
-                self.types(spot, &before.ty(), &after.ty(), Position::Single);
-                self.types(spot, old, new, Position::Single);
+                self.types(location, &before.ty(), &after.ty(), Position::Single);
+                self.types(location, old, new, Position::Single);
             }
             (Type::Named(_), Type::Named(_)) => {
                 let pair = (old.clone(), new.clone(), flow);
-                if self.met.insert(pair.clone()) {
+                if self.visited.insert(pair.clone()) {
                     self.waiting.push(pair);
                 }
             }
             (Type::Integer(old), Type::Integer(new)) => {
-                let impact = flow.judge(*old, *new, |written, read| integers(written, read, flow));
-                if spot.old.to_string() == spot.new.to_string() {
+                let impact = flow.impact_of(*old, *new, |written, read| integers(written, read, flow));
+                if location.old.to_string() == location.new.to_string() {
                     let change = format!(
                         "changes its range from {}..={} to {}..={}",
                         old.min, old.max, new.min, new.max
                     );
-                    self.add(spot.place, &change, flow, impact);
+                    self.add(location.place, &change, flow, impact);
                 } else {
-                    self.changed(spot, impact);
+                    self.changed(location, impact);
                 }
             }
             (Type::String(old), Type::String(new)) => {
-                self.lengths(spot, old.length, new.length);
-                let impact = flow.judge(&old.format, &new.format, |written, read| {
+                self.lengths(location, old.length, new.length);
+                let impact = flow.impact_of(&old.format, &new.format, |written, read| {
                     Clients::ALL.when(read.is_some() && read != written)
                 });
                 let [old, new] = [old, new].map(|text| text.format.as_deref().unwrap_or("any text"));
-                self.add(spot.place, &format!("changes from {old} to {new}"), flow, impact);
+                self.add(location.place, &format!("changes from {old} to {new}"), flow, impact);
             }
             (Type::Float, Type::Double) | (Type::Double, Type::Float) => {
-                self.changed(spot, Impact::both(Clients::GRPC))
+                self.changed(location, Impact::both(Clients::GRPC))
             }
-            _ => self.changed(spot, Impact::both(Clients::ALL.when(old != new))),
+            _ => self.changed(location, Impact::both(Clients::ALL.when(old != new))),
         }
     }
 
-    fn lengths(&mut self, spot: Spot<'_>, old: Length, new: Length) {
-        let impact = spot.flow.judge(old, new, |written, read| {
+    fn lengths(&mut self, location: Location<'_>, old: Length, new: Length) {
+        let impact = location.flow.impact_of(old, new, |written, read| {
             Clients::ALL.when(
                 written.min < read.min || written.max.unwrap_or(u64::MAX) > read.max.unwrap_or(u64::MAX),
             )
         });
-        self.add(spot.place, &format!("changes its length from {old} to {new}"), spot.flow, impact);
+        self.add(location.place, &format!("changes its length from {old} to {new}"), location.flow, impact);
     }
 
-    fn changed(&mut self, spot: Spot<'_>, impact: Impact) {
-        self.add(spot.place, &format!("changes from {} to {}", spot.old, spot.new), spot.flow, impact);
+    fn changed(&mut self, location: Location<'_>, impact: Impact) {
+        self.add(
+            location.place,
+            &format!("changes from {} to {}", location.old, location.new),
+            location.flow,
+            impact,
+        );
     }
 
     fn add(&mut self, place: &str, change: &str, flow: Flow, impact: Impact) {
@@ -286,20 +299,20 @@ impl<'a> Comparison<'a> {
 
 impl Flow {
     /// Calls `breaks` with the writing side and the reading side, once for old and once for new callers.
-    fn judge<T: Copy>(self, old: T, new: T, breaks: impl Fn(T, T) -> Clients) -> Impact {
+    fn impact_of<T: Copy>(self, old: T, new: T, breaks: impl Fn(T, T) -> Clients) -> Impact {
         let impact = Impact { old_callers: breaks(old, new), new_callers: breaks(new, old) };
         if self == Self::ToService { impact } else { impact.reversed() }
     }
 }
 
 /// The impact of a field that is in the old record but not in `other`.
-fn only_old_has(field: &Field, other: &Record, flow: Flow) -> Impact {
-    let mut impact = flow.judge(true, false, |is_written, _| match is_written {
+fn removal_impact(field: &Field, other: &Record, flow: Flow) -> Impact {
+    let mut impact = flow.impact_of(true, false, |is_written, _| match is_written {
         true if other.closed && flow == Flow::ToService => Clients::ALL - Clients::GRPC,
         true => Clients::RUST.when(other.closed),
         false => {
             Clients::ALL.when(field.required)
-                | (Clients::OUTSIDE - Clients::GRPC).when(is_needed(field, flow))
+                | (Clients::OUTSIDE - Clients::GRPC).when(is_mandatory(field, flow))
         }
     });
     // GraphQL rejects a query that names an unknown field.
@@ -307,7 +320,7 @@ fn only_old_has(field: &Field, other: &Record, flow: Flow) -> Impact {
     impact
 }
 
-fn is_needed(field: &Field, flow: Flow) -> bool {
+fn is_mandatory(field: &Field, flow: Flow) -> bool {
     if flow == Flow::ToService { field.required } else { field.always_sent }
 }
 
@@ -316,7 +329,8 @@ fn integers(written: Integer, read: Integer, flow: Flow) -> Clients {
     let scalar = |integer: Integer| {
         (integer.unrestricted().max > i32::MAX as u128).then_some((integer.bits, integer.signed))
     };
-    // The gateway reads a number where it would write a string.
+    // A narrow integer still works as an argument for a wide one, because the gateway also accepts numbers
+    // where it writes strings.
     let spelling_differs =
         written.is_wide() != read.is_wide() && (written.is_wide() || flow != Flow::ToService);
     Clients::ALL.when(written.min < read.min || written.max > read.max)
@@ -351,7 +365,7 @@ fn pair<'m, T>(
     new: &'m [T],
     identity: impl Fn(&'m T) -> (&'m String, u32),
 ) -> Vec<(Option<&'m T>, Option<&'m T>)> {
-    let (mut pairs, mut left): (Vec<_>, Vec<_>) =
+    let (mut pairs, mut unpaired): (Vec<_>, Vec<_>) =
         (old.iter().map(|before| (before, None)).collect(), new.iter().collect());
     for by_name in [true, false] {
         for (before, after) in pairs.iter_mut().filter(|(_, after)| after.is_none()) {
@@ -359,9 +373,9 @@ fn pair<'m, T>(
             let is_same = |other: &&'m T| {
                 if by_name { identity(*other).0 == name } else { identity(*other).1 == number }
             };
-            *after = left.iter().position(is_same).map(|index| left.remove(index));
+            *after = unpaired.iter().position(is_same).map(|index| unpaired.remove(index));
         }
     }
     let pairs = pairs.into_iter().map(|(before, after)| (Some(before), after));
-    pairs.chain(left.into_iter().map(|after| (None, Some(after)))).collect()
+    pairs.chain(unpaired.into_iter().map(|after| (None, Some(after)))).collect()
 }

@@ -15,9 +15,9 @@ pub(super) fn compare(methods: &[(&Method, &Method)], findings: &mut Findings) {
             [(old.request.clone(), new.request.clone()), (old.response.clone(), new.response.clone())]
         })
         .collect();
-    let mut met = BTreeSet::new();
+    let mut visited = BTreeSet::new();
     while let Some((old, new)) = waiting.pop() {
-        if !met.insert((old.full_name().to_owned(), new.full_name().to_owned())) {
+        if !visited.insert((old.full_name().to_owned(), new.full_name().to_owned())) {
             continue;
         }
         for (before, after) in
@@ -30,12 +30,12 @@ pub(super) fn compare(methods: &[(&Method, &Method)], findings: &mut Findings) {
             } else if let (Kind::Message(before), Kind::Message(after)) = (before.kind(), after.kind()) {
                 waiting.push((before, after));
             }
-            findings.differs(&place, &rivals(&before, &new), &rivals(&after, &old), binary);
+            findings.differs(&place, &oneof_siblings(&before, &new), &oneof_siblings(&after, &old), binary);
         }
     }
 }
 
-/// Kinds with the same encoding are wire-compatible.
+/// Names the wire encoding of a kind. Kinds with the same encoding are wire-compatible.
 fn encoding(kind: &Kind) -> String {
     match kind {
         Kind::Int32 | Kind::Int64 | Kind::Uint32 | Kind::Uint64 | Kind::Enum(_) => "varint".to_owned(),
@@ -54,8 +54,9 @@ fn spelling(kind: &Kind) -> String {
 }
 
 /// The other fields of this field's `oneof` that also exist in the other version.
-fn rivals(field: &FieldDescriptor, other: &MessageDescriptor) -> String {
-    let members = field.containing_oneof().map(|oneof| oneof.fields().map(|rival| rival.number()).collect());
+fn oneof_siblings(field: &FieldDescriptor, other: &MessageDescriptor) -> String {
+    let members =
+        field.containing_oneof().map(|oneof| oneof.fields().map(|sibling| sibling.number()).collect());
     let mut numbers: BTreeSet<u32> = members.unwrap_or_default();
     numbers.retain(|number| *number != field.number() && other.get_field(*number).is_some());
     if numbers.is_empty() {

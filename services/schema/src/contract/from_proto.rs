@@ -17,19 +17,21 @@ pub(super) fn resolve(
     let service = pool
         .get_service_by_name(&origin.service)
         .ok_or_else(|| ContractError::NotInFiles(origin.service.clone()))?;
-    // Generators differ in where they put underscores, and append one to Rust keywords.
-    let letters = |name: &str| name.replace('_', "").to_ascii_lowercase();
+    // Match names without underscores or case: generators differ in where they put underscores, and append
+    // one to Rust keywords.
+    let normalized = |name: &str| name.replace('_', "").to_ascii_lowercase();
     let mut rpcs = BTreeMap::<_, Vec<_>>::new();
     for rpc in service.methods() {
-        rpcs.entry(letters(rpc.name())).or_default().push(rpc);
+        rpcs.entry(normalized(rpc.name())).or_default().push(rpc);
     }
     let (mut reader, mut methods) = (Reader::new(&pool), Vec::new());
     for described in &description.methods {
-        let alike = rpcs.get_mut(&letters(&described.name)).filter(|alike| !alike.is_empty());
-        let alike = alike.ok_or_else(|| ContractError::NotInFiles(described.name.clone()))?;
+        let candidates =
+            rpcs.get_mut(&normalized(&described.name)).filter(|candidates| !candidates.is_empty());
+        let candidates = candidates.ok_or_else(|| ContractError::NotInFiles(described.name.clone()))?;
         let exact =
-            alike.iter().position(|rpc| heck::ToSnakeCase::to_snake_case(rpc.name()) == described.name);
-        let rpc = alike.remove(exact.unwrap_or(0));
+            candidates.iter().position(|rpc| heck::ToSnakeCase::to_snake_case(rpc.name()) == described.name);
+        let rpc = candidates.remove(exact.unwrap_or(0));
         let mut method = Method::new(described, rpc.name().to_owned());
         (method.upload, method.download) = (rpc.is_client_streaming(), rpc.is_server_streaming());
         if method.upload {

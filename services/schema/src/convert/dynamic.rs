@@ -35,7 +35,7 @@ pub(super) fn read(descriptor: &MessageDescriptor, json: &[u8]) -> Result<Vec<u8
         Ok(message) => reader.end().map(|()| message.encode_to_vec()).map_err(not_json),
         Err(error) if error.is_data() => {
             let (path, problem) = (track.path().to_string(), error.to_string());
-            // The problem quotes the value, which can be long.
+            // Truncate the problem, because it quotes the value, which can be long.
             let problem = problem[..problem.floor_char_boundary(300)].to_owned();
             Err(ValueError { path: if path == "." { String::new() } else { excerpt(&path) }, problem })
         }
@@ -47,7 +47,7 @@ pub(super) fn read(descriptor: &MessageDescriptor, json: &[u8]) -> Result<Vec<u8
 /// call would otherwise run with a default in place of a misspelled value.
 pub(super) fn read_parameters(descriptor: &MessageDescriptor, json: &[u8]) -> Result<Vec<u8>, ValueError> {
     let message = read(descriptor, json)?;
-    // The well-known types have forms of their own in JSON.
+    // Skip the check for well-known types, which have their own JSON forms.
     if descriptor.package_name() == "google.protobuf" {
         return Ok(message);
     }

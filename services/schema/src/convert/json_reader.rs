@@ -14,17 +14,17 @@ use serde_json::value::RawValue;
 
 use super::{
     VALUE_DEPTH_MAX, ValueError, excerpt, octets, too_deep,
-    whole::{Whole, out_of_range},
+    whole::{BigInteger, out_of_range},
 };
 use crate::types::{Field, Integer, Key, Length, Record, Shape, Tagging, Text, Type, Types, Variant};
 
-/// How often each byte of a value may be read. Each level reads it once, and so does each variant of an
-/// untagged enum that is tried. This is an average, and values that exceed it are rejected.
+/// Maximum average number of reads of each byte of a value. A byte is read once per nesting level, and once
+/// per attempted variant of an untagged enum. Values that exceed the limit are rejected.
 const READS_OF_A_BYTE_MAX: usize = 128;
 /// The base work budget of every value, regardless of its length.
 const FREE_WORK: usize = 1 << 20;
 /// The work charged for a variant that does not match, in addition to the bytes it reads.
-const FAILED_TRIAL_WORK: usize = 32;
+const FAILED_VARIANT_WORK: usize = 32;
 /// The largest `f32`, as written in JSON.
 pub(crate) const FLOAT_LIMIT: f64 = 3.402_823_5e38;
 
@@ -43,7 +43,8 @@ pub(super) enum Direction {
     FromMesh,
 }
 
-/// Each `json` is the text of one valid value, without space around it.
+/// Reads JSON according to a contract's types. Each `json` argument is the text of one valid value, without
+/// surrounding whitespace.
 pub(super) struct Reader<'a> {
     pub(super) types: &'a Types,
     pub(super) direction: Direction,
@@ -81,20 +82,21 @@ impl<'a> Reader<'a> {
         self.types.shape(ty).expect("each name in a contract has a definition")
     }
 
-    pub(super) fn integer(&self, range: Integer, json: &str) -> Result<Whole, ValueError> {
-        let is_outside = self.direction == Direction::ToMesh;
-        let range = if is_outside { range } else { range.unrestricted() };
-        let is_string = is_outside && range.is_wide() && json.starts_with('"');
-        let whole = if is_string { Whole::from_digits(&string(json)?) } else { Whole::from_json(json) };
+    pub(super) fn integer(&self, range: Integer, json: &str) -> Result<BigInteger, ValueError> {
+        let is_from_client = self.direction == Direction::ToMesh;
+        let range = if is_from_client { range } else { range.unrestricted() };
+        let is_string = is_from_client && range.is_wide() && json.starts_with('"');
+        let whole =
+            if is_string { BigInteger::from_digits(&string(json)?) } else { BigInteger::from_json(json) };
         let whole =
             whole.filter(|whole| whole.is_within(range)).ok_or_else(|| out_of_range(range, found(json)))?;
-        if is_outside && !is_string && !whole.is_within(Integer::ANY_64_BITS) {
+        if is_from_client && !is_string && !whole.is_within(Integer::ANY_64_BITS) {
             return Err(ValueError::new("write an integer of more than 64 bits as a string"));
         }
         Ok(whole)
     }
 
-    /// serde writes `null` for a float that is not finite.
+    /// Reads a float. serde writes `null` for a float that is not finite.
     pub(super) fn float(&self, ty: &Type, json: &str) -> Result<f64, ValueError> {
         let limit = if *ty == Type::Float { FLOAT_LIMIT } else { f64::MAX };
         match json.parse::<f64>() {
@@ -119,7 +121,7 @@ impl<'a> Reader<'a> {
         if self.direction == Direction::FromMesh {
             return octets::read(json).ok_or_else(|| expected("an array of bytes", json));
         }
-        // data-encoding would also accept concatenated padded strings.
+        // Reject padding in the middle, because data-encoding would accept concatenated padded strings.
         let text = string(json).ok().filter(|text| !text.trim_end_matches('=').contains('='));
         let bytes = text.and_then(|text| LENIENT_BASE64.decode(text.as_bytes()).ok());
         bytes.ok_or_else(|| expected("a string in base64 with padding", json))
@@ -158,14 +160,14 @@ impl<'a> Reader<'a> {
         &self,
         key: Key,
         json: &'j str,
-        mut each: impl FnMut(&str, Option<Whole>, &'j str) -> Result<(), ValueError>,
+        mut each: impl FnMut(&str, Option<BigInteger>, &'j str) -> Result<(), ValueError>,
     ) -> Result<(), ValueError> {
         self.members('{', json, &mut |name, value| {
             let number =
                 match key {
                     Key::String => None,
                     Key::Integer(range) => {
-                        let number = Whole::from_digits(name).filter(|number| number.is_within(range));
+                        let number = BigInteger::from_digits(name).filter(|number| number.is_within(range));
                         Some(number.ok_or_else(|| {
                             out_of_range(range, format_args!("the key {:?}", excerpt(name)))
                         })?)
@@ -175,7 +177,8 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Calls `each` for every known field. `tag` is the key of the variant that the record belongs to.
+    /// Calls `each` for every known field. `tag` is the tag's key, if the record is an internally tagged
+    /// variant.
     pub(super) fn record<'j>(
         &self,
         record: &Record,
@@ -183,13 +186,13 @@ impl<'a> Reader<'a> {
         json: &'j str,
         mut each: impl FnMut(&Field, &'j str) -> Result<(), ValueError>,
     ) -> Result<(), ValueError> {
-        let (fields, is_outside) = (&record.fields, self.direction == Direction::ToMesh);
+        let (fields, is_from_client) = (&record.fields, self.direction == Direction::ToMesh);
         let (mut seen, mut next) = (vec![false; fields.len()], 0);
         self.members('{', json, &mut |name, value| {
-            // Fields usually arrive in declaration order.
+            // Start the search after the previous field, because fields usually arrive in declaration order.
             let Some(index) = (next..fields.len()).chain(0..next).find(|index| fields[*index].name == name)
             else {
-                let is_refused = tag != Some(name) && (self.exact.get() || (record.closed && is_outside));
+                let is_refused = tag != Some(name) && (self.exact.get() || (record.closed && is_from_client));
                 let refusal = || unknown_field(name, fields.iter().map(|field| &field.name));
                 return if is_refused { Err(refusal()) } else { Ok(()) };
             };
@@ -199,7 +202,7 @@ impl<'a> Reader<'a> {
             next = index + 1;
             each(&fields[index], value).map_err(|error| error.within(name))
         })?;
-        let is_needed = |field: &Field| if is_outside { field.required } else { field.always_sent };
+        let is_needed = |field: &Field| if is_from_client { field.required } else { field.always_sent };
         match fields.iter().zip(seen).find(|(field, seen)| !seen && is_needed(field)) {
             Some((field, _)) => Err(ValueError::new("the field is missing").within(&field.name)),
             None => Ok(()),
@@ -275,7 +278,7 @@ impl<'a> Reader<'a> {
             if fits {
                 return Ok(());
             }
-            self.spend(FAILED_TRIAL_WORK)?;
+            self.spend(FAILED_VARIANT_WORK)?;
         }
         let types = names(variants.iter().map(|variant| &variant.name));
         Err(expected(format_args!("a value of one of the types {types}"), json))
@@ -323,7 +326,7 @@ impl<'a> Reader<'a> {
 // === impl Members ===
 
 impl<'j> Members<'_, 'j> {
-    fn hand_over<E: de::Error>(&mut self, key: &str, value: &'j RawValue) -> Result<(), E> {
+    fn visit_member<E: de::Error>(&mut self, key: &str, value: &'j RawValue) -> Result<(), E> {
         (self.each)(key, value.get()).map_err(|error| {
             *self.error = Some(error);
             E::custom("a member does not fit")
@@ -340,14 +343,14 @@ impl<'j> Visitor<'j> for Members<'_, 'j> {
 
     fn visit_seq<A: SeqAccess<'j>>(mut self, mut items: A) -> Result<(), A::Error> {
         while let Some(item) = items.next_element()? {
-            self.hand_over::<A::Error>("", item)?;
+            self.visit_member::<A::Error>("", item)?;
         }
         Ok(())
     }
 
     fn visit_map<A: MapAccess<'j>>(mut self, mut entries: A) -> Result<(), A::Error> {
         while let Some((Borrowed(key), value)) = entries.next_entry()? {
-            self.hand_over::<A::Error>(&key, value)?;
+            self.visit_member::<A::Error>(&key, value)?;
         }
         Ok(())
     }

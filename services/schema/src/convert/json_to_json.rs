@@ -31,21 +31,21 @@ pub(super) fn convert(
 }
 
 fn value(reader: &Reader<'_>, ty: &Type, json: &str, out: &mut Output) -> Result<(), ValueError> {
-    let goes_outside = reader.direction == Direction::FromMesh;
+    let is_for_client = reader.direction == Direction::FromMesh;
     match ty {
         Type::Unit => unit(json).map(|()| out.raw(json))?,
         Type::Bool => boolean(json).map(|_| out.raw(json))?,
         Type::Float | Type::Double => reader.float(ty, json).map(|_| out.raw(json))?,
         Type::String(text) => reader.text(text, json).map(|_| out.raw(json))?,
-        Type::Integer(range) if range.is_wide() && goes_outside => {
+        Type::Integer(range) if range.is_wide() && is_for_client => {
             out.display(format_args!("\"{}\"", reader.integer(*range, json)?));
         }
         Type::Integer(range) => out.display(reader.integer(*range, json)?),
-        Type::Bytes if goes_outside => {
+        Type::Bytes if is_for_client => {
             out.display(format_args!("\"{}\"", BASE64.encode(&reader.bytes(json)?)))
         }
         Type::Bytes => octets::write(&reader.bytes(json)?, &mut out.0),
-        // In valid JSON, a line break is always insignificant whitespace.
+        // Drop line breaks, which in valid JSON are always insignificant whitespace.
         Type::Any => out.0.extend(json.bytes().filter(|byte| !matches!(byte, b'\n' | b'\r'))),
         Type::Optional(_) if json == "null" => out.raw(json),
         Type::Optional(inner) => value(reader, inner, json, out)?,
@@ -115,11 +115,11 @@ impl Output {
     }
 
     pub(super) fn display(&mut self, json: impl fmt::Display) {
-        write!(self.0, "{json}").expect("a vector takes all bytes");
+        write!(self.0, "{json}").expect("writing to a Vec cannot fail");
     }
 
     pub(super) fn json<T: Serialize + ?Sized>(&mut self, value: &T) {
-        serde_json::to_writer(&mut self.0, value).expect("JSON has strings, numbers and their lists");
+        serde_json::to_writer(&mut self.0, value).expect("strings, numbers and lists serialize");
     }
 
     pub(super) fn array(
@@ -140,7 +140,7 @@ impl Output {
 
     /// Begins the next item of an array.
     pub(super) fn item(&mut self) -> &mut Self {
-        // No value ends in an opening bracket.
+        // Write a comma unless this is the first item. No complete value ends in an opening bracket.
         if !matches!(self.0.last(), Some(b'[' | b'{')) {
             self.0.push(b',');
         }

@@ -19,7 +19,8 @@ use crate::{
 /// A double represents all integers up to this value exactly.
 pub(super) const EXACT_IN_DOUBLE: u64 = 1 << 53;
 
-/// `envelope` is the message field that holds the content, if the content is wrapped.
+/// Converts serde's JSON to a message. `envelope` is the number of the field that holds the content, if the
+/// content is wrapped.
 pub(super) fn convert(
     types: &Types,
     content: Content<'_>,
@@ -155,15 +156,15 @@ fn nested(
     contents: impl FnOnce(&mut Vec<u8>) -> Result<(), ValueError>,
 ) -> Result<(), ValueError> {
     encode_key(number, WireType::LengthDelimited, out);
-    let place = out.len();
+    let length_offset = out.len();
     out.push(0);
     contents(out)?;
-    match u8::try_from(out.len() - place - 1) {
-        Ok(length @ ..0x80) => out[place] = length,
+    match u8::try_from(out.len() - length_offset - 1) {
+        Ok(length @ ..0x80) => out[length_offset] = length,
         _ => {
             let mut length = Vec::new();
-            encode_varint((out.len() - place - 1) as u64, &mut length);
-            drop(out.splice(place..=place, length));
+            encode_varint((out.len() - length_offset - 1) as u64, &mut length);
+            drop(out.splice(length_offset..=length_offset, length));
         }
     }
     Ok(())

@@ -15,7 +15,7 @@ use super::{
     json_to_json::Output,
     json_to_protobuf::EXACT_IN_DOUBLE,
     octets, too_deep,
-    whole::{Whole, out_of_range},
+    whole::{BigInteger, out_of_range},
 };
 use crate::{
     protobuf::{ARGUMENTS, MAP_KEY, MAP_VALUE, WRAPPED, is_message, is_packed},
@@ -27,7 +27,7 @@ use crate::{
 struct Entry<'m> {
     number: u32,
     wire_type: WireType,
-    /// Without the key and the length.
+    /// The field's value, without its key and length.
     bytes: &'m [u8],
 }
 
@@ -41,7 +41,8 @@ struct Walk<'a> {
     depth: usize,
 }
 
-/// `envelope` is the message field that holds the content, if the content is wrapped.
+/// Converts a message to serde's JSON. `envelope` is the number of the field that holds the content, if the
+/// content is wrapped.
 pub(super) fn convert(
     types: &Types,
     content: Content<'_>,
@@ -50,7 +51,7 @@ pub(super) fn convert(
 ) -> Result<Vec<u8>, ValueError> {
     let message = [Entry { number: 0, wire_type: WireType::LengthDelimited, bytes }];
     let (walk, mut out) = (Walk { types, depth: 0 }, Output(Vec::with_capacity(bytes.len() * 2 + 32)));
-    let enveloped = envelope.map(|number| open(&message, number)).transpose()?;
+    let enveloped = envelope.map(|number| unwrap_envelope(&message, number)).transpose()?;
     let entries = enveloped.as_deref().unwrap_or(&message);
     match content {
         Content::Parameters(parameters) => out.object(|out| walk.members(parameters, entries, out))?,
@@ -62,7 +63,7 @@ pub(super) fn convert(
     Ok(out.0)
 }
 
-fn open<'m>(message: &[Entry<'m>], number: u32) -> Result<Vec<Entry<'m>>, ValueError> {
+fn unwrap_envelope<'m>(message: &[Entry<'m>], number: u32) -> Result<Vec<Entry<'m>>, ValueError> {
     let entries = Fields::of(message)?.get(number).to_vec();
     match number {
         _ if !entries.is_empty() => Ok(entries),
@@ -194,14 +195,14 @@ impl Walk<'_> {
         entries: &[Entry<'_>],
         out: &mut Output,
     ) -> Result<(), ValueError> {
-        // The last variant wins, with its occurrences since another variant was set.
-        let (mut chosen, mut own) = (None::<&Variant>, Vec::new());
+        // The last variant wins. Keep only its occurrences after the last occurrence of another variant.
+        let (mut chosen, mut occurrences) = (None::<&Variant>, Vec::new());
         for entry in split(entries)? {
             if let Some(variant) = variants.iter().find(|variant| variant.number == entry.number) {
                 if chosen.replace(variant).is_some_and(|before| before.number != variant.number) {
-                    own.clear();
+                    occurrences.clear();
                 }
-                own.push(entry);
+                occurrences.push(entry);
             }
         }
         let Variant { name, payload, .. } = chosen.ok_or_else(|| no_variant(variants))?;
@@ -209,11 +210,13 @@ impl Walk<'_> {
             (Tagging::Internal { tag }, payload) => out.object(|out| {
                 out.key(tag).json(name);
                 let record = payload.as_ref().and_then(|payload| self.types.record(payload));
-                record.map_or(Ok(()), |record| self.members(record, &own, out))
+                record.map_or(Ok(()), |record| self.members(record, &occurrences, out))
             }),
-            (Tagging::External, Some(payload)) => out.object(|out| self.single(payload, &own, out.key(name))),
-            (Tagging::Untagged, Some(payload)) => self.single(payload, &own, out),
-            (Tagging::External | Tagging::Untagged, None) => Fields::of(&own).map(|_| out.json(name)),
+            (Tagging::External, Some(payload)) => {
+                out.object(|out| self.single(payload, &occurrences, out.key(name)))
+            }
+            (Tagging::Untagged, Some(payload)) => self.single(payload, &occurrences, out),
+            (Tagging::External | Tagging::Untagged, None) => Fields::of(&occurrences).map(|_| out.json(name)),
         };
         written.map_err(|error| error.within(name))
     }
@@ -286,16 +289,16 @@ fn string<'m>(entries: &[Entry<'m>]) -> Result<&'m str, ValueError> {
         .map_err(|error| ValueError::new(format!("the string is not UTF-8: {error}")))
 }
 
-fn integer(range: Integer, entries: &[Entry<'_>]) -> Result<Whole, ValueError> {
+fn integer(range: Integer, entries: &[Entry<'_>]) -> Result<BigInteger, ValueError> {
     let whole = match (range.bits, range.signed) {
         (128, _) => match string(entries)? {
-            "" => Whole::from(0_u64),
-            digits => Whole::from_digits(digits)
+            "" => BigInteger::from(0_u64),
+            digits => BigInteger::from_digits(digits)
                 .ok_or_else(|| out_of_range(range, format_args!("{:?}", excerpt(digits))))?,
         },
         (64, true) => varint(entries)?.cast_signed().into(),
         (_, true) => {
-            // Some encoders write a negative `int32` with 32 bits.
+            // Sign-extend, because some encoders write a negative `int32` with only 32 bits.
             let bits = varint(entries)?;
             u32::try_from(bits).map_or_else(|_| bits.cast_signed(), |bits| bits.cast_signed().into()).into()
         }

@@ -7,12 +7,12 @@ use crate::types::Integer;
 
 /// An integer. Zero is not negative.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Whole {
+pub(super) struct BigInteger {
     negative: bool,
     magnitude: u128,
 }
 
-impl Whole {
+impl BigInteger {
     /// Parses an integer in canonical form: no plus sign and no leading zero.
     pub(super) fn from_digits(text: &str) -> Option<Self> {
         let digits = text.strip_prefix('-').unwrap_or(text);
@@ -62,21 +62,21 @@ pub(super) fn out_of_range(range: Integer, found: impl fmt::Display) -> ValueErr
     ValueError::new(format!("expected an integer from {} to {}, found {found}", range.min, range.max))
 }
 
-// === impl Whole ===
+// === impl BigInteger ===
 
-impl From<u64> for Whole {
+impl From<u64> for BigInteger {
     fn from(value: u64) -> Self {
         Self { negative: false, magnitude: value.into() }
     }
 }
 
-impl From<i64> for Whole {
+impl From<i64> for BigInteger {
     fn from(value: i64) -> Self {
         Self { negative: value < 0, magnitude: value.unsigned_abs().into() }
     }
 }
 
-impl fmt::Display for Whole {
+impl fmt::Display for BigInteger {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.negative {
             f.write_str("-")?;

@@ -57,9 +57,9 @@ fn ascii(name: &str) -> String {
     name.replace(|character: char| !character.is_ascii_alphanumeric(), "_")
 }
 
-fn valid(name: String, instead_of_nothing: &str) -> String {
+fn valid(name: String, fallback: &str) -> String {
     match name.chars().next() {
-        None => instead_of_nothing.to_owned(),
+        None => fallback.to_owned(),
         Some('0'..='9') => format!("_{name}"),
         Some(_) => name,
     }

@@ -8,12 +8,12 @@ use super::{Definition, Field, Kind, Schema};
 impl Display for Schema {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let roots = [Some(Self::QUERY), self.mutation, Some(self.subscription)];
-        let others = (0..self.definitions.len()).filter(|place| !roots.contains(&Some(*place)));
-        for place in roots.into_iter().flatten().chain(others) {
-            if place != Self::QUERY {
+        let others = (0..self.definitions.len()).filter(|index| !roots.contains(&Some(*index)));
+        for index in roots.into_iter().flatten().chain(others) {
+            if index != Self::QUERY {
                 writeln!(f)?;
             }
-            self.write_definition(f, &self.definitions[place])?;
+            self.write_definition(f, &self.definitions[index])?;
         }
         for scalar in &self.scalars {
             writeln!(f)?;
@@ -63,12 +63,12 @@ impl Schema {
     }
 }
 
-/// Writes a description that has no white space at its ends.
+/// Writes a description. `docs` must have no leading or trailing whitespace.
 fn write_docs(f: &mut Formatter<'_>, docs: &str, indent: &str) -> fmt::Result {
     if docs.is_empty() {
         return Ok(());
     }
-    // Block strings cannot escape these characters. GraphQL's ordinary strings use JSON's escapes.
+    // Use an ordinary string, which has JSON's escapes, for characters that a block string cannot escape.
     let needs_escapes = docs.contains(r#"""""#) || docs.contains(|it: char| it.is_control() && it != '\n');
     if needs_escapes || !docs.contains('\n') {
         return writeln!(f, "{indent}{}", serde_json::Value::from(docs));

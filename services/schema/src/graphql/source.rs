@@ -43,7 +43,7 @@ pub enum Source {
     Live,
 }
 
-/// The key of [`Source::Key`] that stands for the key of the call. No parameter has such a name.
+/// The name in [`Source::Key`] that marks the entity key argument. No parameter can have this name.
 pub(super) const ENTITY_KEY: &str = "qmesh-key";
 
 impl Source {
@@ -56,7 +56,7 @@ impl Source {
     pub fn read<'a>(&self, object: &'a Value) -> Option<&'a Value> {
         match self {
             Self::Key { name, .. } => object.get(name),
-            Self::Position(place) => object.get(place),
+            Self::Position(index) => object.get(index),
             Self::Variant { tagging, name, .. } => {
                 let is_tag = |tag: &Value| tag.as_str() == Some(name);
                 match tagging {

@@ -19,9 +19,9 @@ const UPLOAD_DOCS: &str = "The items of the stream that the method takes.";
 const UNION_DOCS: &str = "Exactly one field is not null.";
 /// Built-in services whose methods take `&self` only to run concurrently. They are not queries, because a
 /// query must be safe to repeat.
-const WRITERS: [&str; 2] = ["mailbox.Messages", "topics.Topics"];
+const MUTATING_SERVICES: [&str; 2] = ["mailbox.Messages", "topics.Topics"];
 
-/// GraphQL has different types for arguments and for answers.
+/// Whether a type is for arguments or for responses. GraphQL has separate types for the two.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Side {
     Input,
@@ -35,7 +35,7 @@ struct Translation<'a> {
     prefix: &'a str,
     names: Scope,
     /// The indexes of the definitions started so far, keyed by the full description of their type.
-    places: BTreeMap<(String, Side), usize>,
+    indexes: BTreeMap<(String, Side), usize>,
     /// Definitions that have no fields yet. A work list avoids recursion, since a chain of named types can be
     /// arbitrarily long.
     unfinished: Vec<(usize, types::Type, Side)>,
@@ -48,23 +48,23 @@ pub(super) fn schema(contracts: &[&Contract], shows: &dyn Fn(usize, usize) -> bo
     let definitions = vec![root("Query", vec![services]), root("Subscription", vec![live])];
     let mut schema = Schema { definitions, mutation: None, subscription: 1, scalars: BTreeSet::new() };
 
-    let is_shown = |&place: &usize| (0..contracts[place].methods().len()).any(|method| shows(place, method));
+    let is_shown = |&index: &usize| (0..contracts[index].methods().len()).any(|method| shows(index, method));
     let shown: Vec<_> = (0..contracts.len()).filter(is_shown).collect();
-    let prefixes = names::prefixes(&shown.iter().map(|&place| contracts[place].name()).collect::<Vec<_>>());
+    let prefixes = names::prefixes(&shown.iter().map(|&index| contracts[index].name()).collect::<Vec<_>>());
     for (&contract, prefix) in shown.iter().zip(&prefixes) {
         let mut translation = Translation::new(&mut schema, contracts[contract].types(), prefix);
         let mut scope = Scope::default();
-        for (place, method) in contracts[contract].methods().iter().enumerate() {
+        for (index, method) in contracts[contract].methods().iter().enumerate() {
             // Hidden methods also reserve their names, so that all callers see the same names.
             let name = format!("{prefix}_{}", scope.take(&names::field(&method.name)));
-            if shows(contract, place) {
-                let source = Source::Method { contract, method: place };
+            if shows(contract, index) {
+                let source = Source::Method { contract, method: index };
                 translation.method(name, method, source, contracts[contract]);
             }
         }
         translation.finish();
     }
-    open_circles(&mut schema.definitions);
+    break_input_cycles(&mut schema.definitions);
     schema
 }
 
@@ -76,22 +76,23 @@ fn field(name: String, docs: &str, ty: Type, source: Source) -> Field {
     Field { name, docs: docs.trim().to_owned(), ty, arguments: Vec::new(), source }
 }
 
-/// GraphQL rejects a schema with an input type that must contain itself. Such a type has no values, so making
-/// its fields nullable loses nothing.
-fn open_circles(definitions: &mut [Definition]) {
-    let mut possible: Vec<_> = definitions.iter().map(|it| it.kind != Kind::Input).collect();
-    let can_be = |field: &Field, possible: &[bool]| !matches!(field.ty, Type::Named(it) if !possible[it]);
+/// Makes the fields of cyclic input types nullable. GraphQL rejects a schema with an input type that must
+/// contain itself. Such a type has no values, so nothing is lost.
+fn break_input_cycles(definitions: &mut [Definition]) {
+    let mut has_values: Vec<_> = definitions.iter().map(|it| it.kind != Kind::Input).collect();
+    let is_valid =
+        |field: &Field, has_values: &[bool]| !matches!(field.ty, Type::Named(it) if !has_values[it]);
     let mut has_grown = true;
     while std::mem::take(&mut has_grown) {
-        // Inner types come after outer ones.
-        for (place, definition) in definitions.iter().enumerate().rev() {
-            if !possible[place] && definition.fields.iter().all(|field| can_be(field, &possible)) {
-                (possible[place], has_grown) = (true, true);
+        // Iterate in reverse to converge faster, because inner types come after outer ones.
+        for (index, definition) in definitions.iter().enumerate().rev() {
+            if !has_values[index] && definition.fields.iter().all(|field| is_valid(field, &has_values)) {
+                (has_values[index], has_grown) = (true, true);
             }
         }
     }
     for field in definitions.iter_mut().flat_map(|definition| &mut definition.fields) {
-        if !can_be(field, &possible) {
+        if !is_valid(field, &has_values) {
             field.ty = field.ty.clone().omissible();
         }
     }
@@ -99,12 +100,13 @@ fn open_circles(definitions: &mut [Definition]) {
 
 impl<'a> Translation<'a> {
     fn new(schema: &'a mut Schema, types: &'a Types, prefix: &'a str) -> Self {
-        // The contract's own names take precedence over derived names such as `ItemInput`.
+        // Reserve the contract's own names first, so that they take precedence over derived names such as
+        // `ItemInput`.
         let mut names = Scope::default();
         for definition in types.iter() {
             names.take(&definition.name);
         }
-        Self { schema, types, prefix, names, places: BTreeMap::new(), unfinished: Vec::new() }
+        Self { schema, types, prefix, names, indexes: BTreeMap::new(), unfinished: Vec::new() }
     }
 
     fn method(&mut self, name: String, method: &Method, source: Source, contract: &Contract) {
@@ -126,12 +128,12 @@ impl<'a> Translation<'a> {
         // Nullable, so that a failed call does not null out the rest of the response.
         let answer = self.ty(&method.answer, Side::Output).omissible();
         let Schema { definitions, mutation, subscription, .. } = &mut *self.schema;
-        let place = if method.download {
+        let index = if method.download {
             *subscription
         } else if method.reads_only
             && !method.one_way
             && !method.upload
-            && !WRITERS.contains(&contract.name())
+            && !MUTATING_SERVICES.contains(&contract.name())
         {
             Schema::QUERY
         } else {
@@ -140,12 +142,12 @@ impl<'a> Translation<'a> {
                 definitions.len() - 1
             })
         };
-        definitions[place].fields.push(Field { arguments, ..field(name, &method.docs, answer, source) });
+        definitions[index].fields.push(Field { arguments, ..field(name, &method.docs, answer, source) });
     }
 
     fn finish(mut self) {
-        while let Some((place, ty, side)) = self.unfinished.pop() {
-            self.schema.definitions[place].fields = self.fields(&ty, side);
+        while let Some((index, ty, side)) = self.unfinished.pop() {
+            self.schema.definitions[index].fields = self.fields(&ty, side);
         }
     }
 
@@ -167,7 +169,7 @@ impl<'a> Translation<'a> {
             types::Type::Tuple(_) => return self.named(ty, side),
             types::Type::Named(name) => match self.types.get(name).map(|definition| &definition.shape) {
                 Some(Shape::Record(record)) if record.fields.is_empty() => Scalar::Empty,
-                // The JSON of an untagged enum does not identify the variant.
+                // Use raw JSON for an untagged enum, whose value does not identify the variant.
                 Some(Shape::Union(Tagging::Untagged, _)) | None => Scalar::Json,
                 Some(Shape::Enum(_)) => return self.named(ty, Side::Output),
                 Some(_) => return self.named(ty, side),
@@ -180,12 +182,12 @@ impl<'a> Translation<'a> {
         if scalar == Scalar::Json { Type::Optional(Box::new(ty)) } else { ty }
     }
 
-    /// The definition for a named type, for a tuple, for the entries of a map, or else for an
-    /// object with one field of the type.
+    /// Returns the definition for `ty`, creating it if necessary. A named type, a tuple and a map's entries
+    /// each get their own. Any other type is wrapped in an object with one field.
     fn named(&mut self, ty: &types::Type, side: Side) -> Type {
         let key = (format!("{ty:?}"), side);
-        if let Some(&place) = self.places.get(&key) {
-            return Type::Named(place);
+        if let Some(&index) = self.indexes.get(&key) {
+            return Type::Named(index);
         }
         let own = if let types::Type::Named(name) = ty { self.types.get(name) } else { None };
         let mut docs = own.map_or("", |own| own.docs.trim()).to_owned();
@@ -209,11 +211,11 @@ impl<'a> Translation<'a> {
             Side::Output => self.names.take(&label),
             Side::Input => self.names.take(&format!("{label}Input")),
         };
-        let (name, place) = (names::of_type(self.prefix, &name), self.schema.definitions.len());
+        let (name, index) = (names::of_type(self.prefix, &name), self.schema.definitions.len());
         self.schema.definitions.push(Definition { name, docs, kind, fields: Vec::new() });
-        self.places.insert(key, place);
-        self.unfinished.push((place, ty.clone(), side));
-        Type::Named(place)
+        self.indexes.insert(key, index);
+        self.unfinished.push((index, ty.clone(), side));
+        Type::Named(index)
     }
 
     fn fields(&mut self, ty: &types::Type, side: Side) -> Vec<Field> {
@@ -229,7 +231,7 @@ impl<'a> Translation<'a> {
                 vec![field("key".to_owned(), "", self.ty(&key.ty(), side), Source::Position(0)), value]
             }
             (None, types::Type::Tuple(items)) => {
-                let item = |(place, ty)| plain(&format!("_{place}"), ty, Source::Position(place));
+                let item = |(index, ty)| plain(&format!("_{index}"), ty, Source::Position(index));
                 items.iter().enumerate().map(item).collect()
             }
             (None, _) => vec![plain("value", ty, Source::Whole)],
@@ -239,8 +241,8 @@ impl<'a> Translation<'a> {
     fn record(&mut self, record: &Record, side: Side, scope: &mut Scope) -> Vec<Field> {
         let translated = |own: &types::Field| {
             let ty = self.ty(&own.ty, side);
-            let is_there = if side == Side::Input { own.required } else { own.always_sent };
-            let ty = if is_there { ty } else { ty.omissible() };
+            let is_always_present = if side == Side::Input { own.required } else { own.always_sent };
+            let ty = if is_always_present { ty } else { ty.omissible() };
             let source = Source::Key { name: own.name.clone(), required: own.required };
             field(scope.take(&names::field(&own.name)), &own.docs, ty, source)
         };

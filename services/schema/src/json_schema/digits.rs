@@ -20,34 +20,34 @@ pub(super) fn pattern(range: Integer) -> String {
 fn positive(min: u128, max: u128) -> Vec<String> {
     let (low, high, mut options) = (min.to_string(), max.to_string(), Vec::new());
     if low.len() == high.len() {
-        of_one_length("", &low, &high, &mut options);
+        add_fixed_length_range("", &low, &high, &mut options);
         return options;
     }
-    of_one_length("", &low, &"9".repeat(low.len()), &mut options);
+    add_fixed_length_range("", &low, &"9".repeat(low.len()), &mut options);
     if high.len() - low.len() > 1 {
         options.push(format!("[1-9][0-9]{{{},{}}}", low.len(), high.len() - 2));
     }
-    of_one_length("", &format!("1{}", "0".repeat(high.len() - 1)), &high, &mut options);
+    add_fixed_length_range("", &format!("1{}", "0".repeat(high.len() - 1)), &high, &mut options);
     options
 }
 
 /// Adds alternatives that match `prefix` followed by digits from `low` to `high`, which have equal length.
-fn of_one_length(prefix: &str, low: &str, high: &str, options: &mut Vec<String>) {
+fn add_fixed_length_range(prefix: &str, low: &str, high: &str, options: &mut Vec<String>) {
     let (Some(mut first), Some(mut last)) = (low.bytes().next(), high.bytes().next()) else {
         return options.push(prefix.to_owned());
     };
     let (low_rest, high_rest) = (&low[1..], &high[1..]);
     let with = |digit: u8| format!("{prefix}{}", char::from(digit));
     if first == last {
-        return of_one_length(&with(first), low_rest, high_rest, options);
+        return add_fixed_length_range(&with(first), low_rest, high_rest, options);
     }
     let (zeros, nines) = ("0".repeat(low_rest.len()), "9".repeat(low_rest.len()));
     if low_rest != zeros {
-        of_one_length(&with(first), low_rest, &nines, options);
+        add_fixed_length_range(&with(first), low_rest, &nines, options);
         first += 1;
     }
     if high_rest != nines {
-        of_one_length(&with(last), &zeros, high_rest, options);
+        add_fixed_length_range(&with(last), &zeros, high_rest, options);
         last -= 1;
     }
     if first <= last {

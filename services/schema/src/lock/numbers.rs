@@ -16,14 +16,15 @@ use crate::{
     types::{Field, Shape, Types},
 };
 
-/// The numbers of fields in Protobuf.
+/// The range of Protobuf field numbers.
 const ALLOWED: RangeInclusive<u32> = 1..=536_870_911;
 /// The numbers that Protobuf reserves.
 const FORBIDDEN: RangeInclusive<u32> = 19_000..=19_999;
 /// The count of field numbers whose encoded key fits in three bytes.
 const SHORT_NUMBERS: u32 = (1 << 18) - 1;
 
-/// The numbers by their owner: a type such as `Item`, or the parameters of `add_item()`.
+/// Field numbers, keyed by owner. An owner is a type such as `Item`, or a method's parameter list such as
+/// `add_item()`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct Numbers(BTreeMap<String, Owner>);
@@ -104,8 +105,9 @@ pub(crate) fn parameters_of(method: &Method) -> String {
 
 fn hashed(name: &str) -> u32 {
     let hash = xxh3_64(name.as_bytes()) % u64::from(SHORT_NUMBERS);
-    let number = 1 + u32::try_from(hash).expect("it has 18 bits");
-    // The next allowed number would be the same for all of these names.
+    let number = 1 + u32::try_from(hash).expect("the hash has at most 18 bits");
+    // Shift a forbidden number instead of probing: the next allowed number would be the same for all
+    // forbidden hashes.
     if FORBIDDEN.contains(&number) { number + SHORT_NUMBERS } else { number }
 }
 

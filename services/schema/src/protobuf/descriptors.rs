@@ -42,7 +42,7 @@ struct Builder<'a> {
     types: &'a Types,
     numbers: &'a Numbers,
     /// The full name of the enclosing message, with a leading dot.
-    holder: String,
+    outer_message: String,
     names: Scope,
     /// The messages of types that have no name.
     wrappers: BTreeMap<Type, String>,
@@ -54,7 +54,7 @@ struct Builder<'a> {
 
 /// A message under construction.
 #[derive(Default)]
-struct Draft {
+struct MessageDraft {
     message: DescriptorProto,
     names: Scope,
     /// The comment of each field.
@@ -106,7 +106,7 @@ pub(crate) fn build(
 // === impl Builder ===
 
 impl<'a> Builder<'a> {
-    fn new(types: &'a Types, numbers: &'a Numbers, holder: String) -> Self {
+    fn new(types: &'a Types, numbers: &'a Numbers, outer_message: String) -> Self {
         let mut names = Scope::default();
         for definition in types.iter() {
             names.take(&definition.name);
@@ -115,7 +115,7 @@ impl<'a> Builder<'a> {
         Self {
             types,
             numbers,
-            holder,
+            outer_message,
             names,
             wrappers: BTreeMap::new(),
             messages,
@@ -125,16 +125,16 @@ impl<'a> Builder<'a> {
         }
     }
 
-    /// The rpc, and the message of the service's own error.
+    /// Returns the method's descriptor, and the message name of the service's own error.
     fn method(&mut self, index: i32, method: &Method) -> (MethodDescriptorProto, Option<String>) {
         let name = &method.pascal_name;
         let request = match &method.upload_item {
             None => self.parameters(method, "Request"),
             Some(item) if method.opens_with_arguments => self.arguments_or_item(method, item),
-            Some(item) => self.whole(item, &format!("{name}Request")),
+            Some(item) => self.top_level_message(item, &format!("{name}Request")),
         };
-        let response = self.whole(&method.answer, &format!("{name}Response"));
-        let error = method.error.as_ref().map(|error| self.whole(error, &format!("{name}Error")));
+        let response = self.top_level_message(&method.answer, &format!("{name}Response"));
+        let error = method.error.as_ref().map(|error| self.top_level_message(error, &format!("{name}Error")));
         let one_way =
             if method.one_way { "One-way: the response does not say that the method has run." } else { "" };
         self.comment(vec![FILE_SERVICE, 0, MEMBER, index], format!("{}\n\n{one_way}", method.docs).trim());
@@ -160,7 +160,7 @@ impl<'a> Builder<'a> {
     }
 
     fn arguments_or_item(&mut self, method: &Method, item: &Type) -> String {
-        let mut draft = Draft::new(&self.names.take(&format!("{}Request", method.pascal_name)));
+        let mut draft = MessageDraft::new(&self.names.take(&format!("{}Request", method.pascal_name)));
         let arguments = named(Kind::Message, self.parameters(method, "Arguments"));
         draft.push("arguments", ARGUMENTS, "The first message has the arguments.", arguments);
         draft.push("item", ITEM, "Each later message has an item.", self.single(item));
@@ -169,13 +169,13 @@ impl<'a> Builder<'a> {
     }
 
     /// The request or response message for a top-level value of the type.
-    fn whole(&mut self, ty: &Type, wanted: &str) -> String {
+    fn top_level_message(&mut self, ty: &Type, wanted: &str) -> String {
         if let Type::Named(name) = ty
             && is_message(ty, self.types)
         {
-            return format!("{}.{name}", self.holder);
+            return format!("{}.{name}", self.outer_message);
         }
-        let mut draft = Draft::new(&self.names.take(wanted));
+        let mut draft = MessageDraft::new(&self.names.take(wanted));
         if *ty != Type::Unit {
             let field = self.field(&mut draft, ty, true);
             draft.push("value", WRAPPED, "", field);
@@ -188,7 +188,7 @@ impl<'a> Builder<'a> {
             Shape::Enum(variants) => return self.enumeration(name, docs, variants),
             Shape::Record(record) => self.record(name, record, name),
             Shape::Union(_, variants) => {
-                let mut draft = Draft::new(name);
+                let mut draft = MessageDraft::new(name);
                 for variant in variants {
                     let field = self.single(variant.payload.as_ref().unwrap_or(&Type::Unit));
                     draft.push(&snake_case(&variant.name, "variant"), variant.number, &variant.docs, field);
@@ -201,8 +201,8 @@ impl<'a> Builder<'a> {
         self.add(draft, docs);
     }
 
-    fn record(&mut self, name: &str, record: &Record, owner: &str) -> Draft {
-        let mut draft = Draft::new(name);
+    fn record(&mut self, name: &str, record: &Record, owner: &str) -> MessageDraft {
+        let mut draft = MessageDraft::new(name);
         for field in &record.fields {
             let descriptor = self.field(&mut draft, &field.ty, field.required);
             draft.push(&snake_case(&field.name, "field"), field.number, &field.docs, descriptor);
@@ -237,13 +237,13 @@ impl<'a> Builder<'a> {
         });
     }
 
-    /// The label and the type of a field. The entry of a map goes into the draft.
-    fn field(&mut self, draft: &mut Draft, ty: &Type, required: bool) -> FieldDescriptorProto {
+    /// Returns a field's label and type. For a map, also adds the entry message to `draft`.
+    fn field(&mut self, draft: &mut MessageDraft, ty: &Type, required: bool) -> FieldDescriptorProto {
         let repeated = Some(Label::Repeated.into());
         match ty {
             Type::List(item, _) => FieldDescriptorProto { label: repeated, ..self.single(item) },
             Type::Map(key, value) => {
-                let mut entry = Draft::default();
+                let mut entry = MessageDraft::default();
                 entry.push("key", MAP_KEY, "", self.single(&key.ty()));
                 entry.push("value", MAP_VALUE, "", self.single(value));
                 entry.message.options =
@@ -276,7 +276,7 @@ impl<'a> Builder<'a> {
             }
             Type::Named(name) => {
                 let kind = if is_message(ty, self.types) { Kind::Message } else { Kind::Enum };
-                named(kind, format!("{}.{name}", self.holder))
+                named(kind, format!("{}.{name}", self.outer_message))
             }
             Type::Unit | Type::Optional(_) | Type::List(..) | Type::Tuple(_) | Type::Map(..) => {
                 named(Kind::Message, self.wrapper(ty))
@@ -289,22 +289,22 @@ impl<'a> Builder<'a> {
             return name.clone();
         }
         let name = if let Type::Tuple(items) = ty {
-            let mut draft = Draft::new(&self.names.take(&ty.label()));
+            let mut draft = MessageDraft::new(&self.names.take(&ty.label()));
             for (number, item) in (1..).zip(items) {
                 let field = self.field(&mut draft, item, true);
                 draft.push(&format!("item{number}"), number, "", field);
             }
             self.add(draft, "")
         } else {
-            self.whole(ty, &ty.label())
+            self.top_level_message(ty, &ty.label())
         };
         self.wrappers.insert(ty.clone(), name.clone());
         name
     }
 
     /// Adds a message to the file and returns its full name.
-    fn add(&mut self, mut draft: Draft, docs: &str) -> String {
-        let full_name = format!("{}.{}", self.holder, draft.message.name());
+    fn add(&mut self, mut draft: MessageDraft, docs: &str) -> String {
+        let full_name = format!("{}.{}", self.outer_message, draft.message.name());
         draft.finish(&full_name);
         let path = [FILE_MESSAGE, 0, NESTED_MESSAGE, count(&self.messages)];
         self.comment(path.to_vec(), docs);
@@ -329,9 +329,9 @@ impl<'a> Builder<'a> {
     }
 }
 
-// === impl Draft ===
+// === impl MessageDraft ===
 
-impl Draft {
+impl MessageDraft {
     fn new(name: &str) -> Self {
         Self {
             message: DescriptorProto { name: Some(name.to_owned()), ..DescriptorProto::default() },
@@ -396,7 +396,7 @@ fn named(kind: Kind, full_name: String) -> FieldDescriptorProto {
 }
 
 fn count<T>(elements: &[T]) -> i32 {
-    i32::try_from(elements.len()).expect("the steps of a contract are bounded")
+    i32::try_from(elements.len()).expect("TYPE_STEPS_MAX limits the number of elements")
 }
 
 /// Converts a segment of a service name to a valid Protobuf identifier.

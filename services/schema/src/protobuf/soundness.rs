@@ -25,7 +25,7 @@ pub(crate) fn decode(files: &[u8]) -> Result<DescriptorPool, ContractError> {
     for file in &set.file {
         check_file(file).map_err(|problem| invalid(&format_args!("{:?} has {problem}", file.name())))?;
     }
-    if !public_imports_end(&set) {
+    if !public_imports_are_finite(&set) {
         return Err(invalid(&format_args!(
             "its public imports form a circle, or more than {PUBLIC_IMPORTS_MAX} chains"
         )));
@@ -44,7 +44,7 @@ pub(crate) fn decode(files: &[u8]) -> Result<DescriptorPool, ContractError> {
     Ok(pool)
 }
 
-fn public_imports_end(set: &FileDescriptorSet) -> bool {
+fn public_imports_are_finite(set: &FileDescriptorSet) -> bool {
     let mut imports = BTreeMap::<&str, Vec<&str>>::new();
     for file in &set.file {
         let public = file
@@ -76,7 +76,7 @@ fn check_file(file: &FileDescriptorProto) -> Result<(), String> {
     file.message_type.iter().try_for_each(check_message)
 }
 
-/// prost limits the nesting depth of messages.
+/// Checks the names in a message. The recursion is safe, because prost limits the nesting depth of messages.
 fn check_message(message: &DescriptorProto) -> Result<(), String> {
     check_name(message.name())?;
     message.field.iter().try_for_each(|field| check_name(field.name()))?;
@@ -93,7 +93,7 @@ fn check_enum(enumeration: &EnumDescriptorProto) -> Result<(), String> {
     enumeration.value.iter().try_for_each(|value| check_name(value.name()))
 }
 
-/// Names go into paths and into generated source text.
+/// Requires an identifier, because names are used in paths and in generated source code.
 fn check_name(name: &str) -> Result<(), String> {
     let is_identifier = name.starts_with(|first: char| !first.is_ascii_digit())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');

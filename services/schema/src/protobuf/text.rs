@@ -125,7 +125,7 @@ impl Printer<'_> {
     }
 
     fn body(&mut self, message: &MessageDescriptor) {
-        // In declaration order, not by field number.
+        // Print the fields in declaration order, not by field number.
         let declared = &message.descriptor_proto().field;
         let fields: Vec<_> =
             declared.iter().filter_map(|field| message.get_field_by_name(field.name())).collect();
@@ -326,11 +326,11 @@ fn options(field: &FieldDescriptor) -> String {
         options.push(format!("packed = {packed}"));
     }
     let mut words = field.name().split('_');
-    let mut usual = words.next().unwrap_or_default().to_owned();
+    let mut default_json_name = words.next().unwrap_or_default().to_owned();
     for word in words.filter(|word| !word.is_empty()) {
-        usual.extend([&word[..1].to_ascii_uppercase(), &word[1..]]);
+        default_json_name.extend([&word[..1].to_ascii_uppercase(), &word[1..]]);
     }
-    if field.json_name() != usual {
+    if field.json_name() != default_json_name {
         options.push(format!("json_name = {}", quoted(field.json_name())));
     }
     if options.is_empty() { String::new() } else { format!(" [{}]", options.join(", ")) }

@@ -175,7 +175,8 @@ impl<'a> Classifier<'a> {
         Some(Properties { fields, closed: others.is_some() })
     }
 
-    /// An enum with a tag among its fields. A struct into which it is flattened adds its own fields.
+    /// Classifies an internally tagged enum. If the enum is flattened into a struct, each variant also gets
+    /// the struct's fields.
     fn tagged(&self, schema: &'a Value) -> Option<Class<'a>> {
         let (options, common) = (array(schema, "oneOf"), self.properties(schema)?);
         let name_in = |option: &'a Value, tag: &str| option["properties"][tag]["const"].as_str();
@@ -220,7 +221,8 @@ impl<'a> Classifier<'a> {
         if let [only] = options[..] {
             return Some(Class::Same(only));
         }
-        // External clients send wide integers and bytes as strings, indistinguishable from other strings.
+        // Give up on an ambiguous enum: external clients send wide integers and bytes as strings, which look
+        // like any other string.
         let (mut strings, mut converted) = (0, 0);
         for option in &options {
             let schema = self.target(option).map_or(*option, |(_, target)| target);
@@ -247,13 +249,13 @@ pub(super) fn is_nullable(schema: &Value) -> bool {
         || array(schema, "anyOf").iter().any(|option| option["type"] == "null")
 }
 
-/// The doc comment. schemars makes a heading in its first line the title.
+/// Returns the doc comment. schemars stores a heading in the comment's first line as the `title`.
 pub(super) fn docs(schema: &Value) -> String {
     let parts: Vec<_> = ["title", "description"].iter().filter_map(|key| schema[key].as_str()).collect();
     parts.join("\n\n")
 }
 
-/// An enum as serde writes it by default.
+/// Classifies an externally tagged enum, which is serde's default.
 fn external(schema: &Value) -> Option<Class<'_>> {
     let mut choices = Vec::new();
     for option in array(schema, "oneOf") {
@@ -308,10 +310,10 @@ fn is_byte(schema: &Value) -> bool {
 }
 
 fn integer(schema: &Value, constants: &[&Value]) -> Option<Integer> {
-    let whole = |value: &Value| value.as_number()?.as_i128();
-    let constants = constants.iter().map(|constant| whole(constant)).collect::<Option<Vec<_>>>()?;
-    let min = whole(&schema["minimum"]).or_else(|| constants.iter().copied().min());
-    let max = whole(&schema["maximum"]).or_else(|| constants.iter().copied().max());
+    let as_integer = |value: &Value| value.as_number()?.as_i128();
+    let constants = constants.iter().map(|constant| as_integer(constant)).collect::<Option<Vec<_>>>()?;
+    let min = as_integer(&schema["minimum"]).or_else(|| constants.iter().copied().min());
+    let max = as_integer(&schema["maximum"]).or_else(|| constants.iter().copied().max());
     let format = schema["format"].as_str().unwrap_or_default();
     let is_small = |bound: Option<i128>| bound.is_some_and(|bound| i32::try_from(bound).is_ok());
     let mut integer = match format.strip_prefix('u').unwrap_or(format).strip_prefix("int") {

@@ -16,8 +16,8 @@ use crate::{
 
 /// Maximum nesting of lists, maps, tuples and newtypes. Deeper values are treated as arbitrary JSON.
 const TYPE_DEPTH_MAX: usize = 32;
-/// The work for one contract: a step is a type, a field, a variant or 64 bytes of text. A contract that needs
-/// more is rejected.
+/// Maximum work to resolve one contract, in steps. A step is a type, a field, a variant or 64 bytes of text.
+/// A contract that needs more is rejected.
 pub(crate) const TYPE_STEPS_MAX: usize = 200_000;
 
 /// Reads the schemas of one description. Fields and variants have no numbers yet.
@@ -25,16 +25,16 @@ pub(crate) struct Reader<'a> {
     classifier: Classifier<'a>,
     names: Scope,
     /// The names reserved for definitions, keyed by schema address.
-    kept_names: BTreeMap<*const Value, String>,
+    reserved_names: BTreeMap<*const Value, String>,
     /// The named types encountered so far, keyed by schema address.
     named: BTreeMap<*const Value, Type>,
     /// A work queue of named types, so that a long chain cannot overflow the stack.
-    waiting: VecDeque<Waiting<'a>>,
-    /// The schemas around the one that is being read.
+    waiting: VecDeque<PendingType<'a>>,
+    /// The schemas that enclose the one being read.
     enclosing: Vec<*const Value>,
 }
 
-struct Waiting<'a> {
+struct PendingType<'a> {
     name: String,
     docs: String,
     members: Members<'a>,
@@ -43,14 +43,14 @@ struct Waiting<'a> {
 impl<'a> Reader<'a> {
     pub(crate) fn new(definitions: &'a Map<String, Value>) -> Self {
         let mut names = Scope::default();
-        let kept_names = definitions
+        let reserved_names = definitions
             .iter()
             .map(|(key, schema)| (std::ptr::from_ref(schema), names.take(&pascal_case(key, "Type"))))
             .collect();
         Self {
             classifier: Classifier::new(definitions, TYPE_STEPS_MAX),
             names,
-            kept_names,
+            reserved_names,
             named: BTreeMap::new(),
             waiting: VecDeque::new(),
             enclosing: Vec::new(),
@@ -82,7 +82,7 @@ impl<'a> Reader<'a> {
                 Type::Tuple(items.iter().map(|item| self.ty(item, hint)).collect())
             }
             Class::Map(key, value) => Type::Map(key, Box::new(self.ty(value, hint))),
-            Class::Named(members) => match self.kept_names.remove(&address) {
+            Class::Named(members) => match self.reserved_names.remove(&address) {
                 Some(name) => self.define(name, docs(schema), members),
                 None => self.define_unnamed(hint, members),
             },
@@ -98,7 +98,7 @@ impl<'a> Reader<'a> {
     /// A parameter of the method `owner`, if it has a schema. A caller may leave out an `Option`.
     pub(crate) fn parameter(&mut self, parameter: &'a ParameterDescription, owner: &str) -> Option<Field> {
         let schema = parameter.ty.schema.as_ref()?;
-        // `Option<serde_json::Value>` has the schema of any value.
+        // Also check the Rust type, because the schema of `Option<serde_json::Value>` is just "any value".
         let is_option = is_nullable(schema) || parameter.ty.rust.starts_with("Option<");
         Some(self.field(Property { name: &parameter.name, schema, required: !is_option }, owner))
     }
@@ -106,7 +106,7 @@ impl<'a> Reader<'a> {
     /// Returns all named types encountered, including nested ones.
     pub(crate) fn finish(mut self) -> Result<Types, ContractError> {
         let mut types = Types::default();
-        while let Some(Waiting { name, docs, members }) = self.waiting.pop_front() {
+        while let Some(PendingType { name, docs, members }) = self.waiting.pop_front() {
             self.classifier.spend(1 + docs.len() / 64).ok_or(ContractError::TooLarge)?;
             let shape = match members {
                 Members::Fields(Properties { fields, closed }) => {
@@ -121,7 +121,7 @@ impl<'a> Reader<'a> {
     }
 
     fn define(&mut self, name: String, docs: String, members: Members<'a>) -> Type {
-        self.waiting.push_back(Waiting { name: name.clone(), docs, members });
+        self.waiting.push_back(PendingType { name: name.clone(), docs, members });
         Type::Named(name)
     }
 

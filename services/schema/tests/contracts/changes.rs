@@ -111,7 +111,7 @@ fn line(found: &Break) -> String {
 }
 
 #[test]
-fn each_change_names_whom_it_breaks() {
+fn each_change_reports_the_callers_that_it_breaks() {
     let (old, new) = locks();
     let lines: Vec<_> = check(&old, &new).unwrap().iter().map(line).collect();
     assert_eq!(
@@ -144,7 +144,7 @@ fn a_contract_does_not_break_itself_but_its_removal_breaks_all() {
 }
 
 #[test]
-fn a_lost_derive_breaks_the_callers_from_outside() {
+fn removing_a_derive_breaks_external_clients() {
     let (old, _) = locks();
     let (mut description, mut new) = (old.description("shop.Cart").unwrap().clone(), old.clone());
     description.methods[2].answer.schema = None;
@@ -154,7 +154,7 @@ fn a_lost_derive_breaks_the_callers_from_outside() {
 }
 
 #[test]
-fn messages_of_old_and_new_callers_arrive_when_parameters_move_or_come() {
+fn reordered_and_added_parameters_stay_wire_compatible() {
     let (old, new) = locks();
     let [old, new] = [old, new].map(|lock| {
         qmesh_schema::Contract::new(lock.description("shop.Cart").unwrap().clone(), &lock).unwrap()

@@ -50,7 +50,7 @@ fn each_kind_of_type_is_recognized() {
 }
 
 #[test]
-fn what_the_model_cannot_express_is_any_json() {
+fn unsupported_schemas_become_any_json() {
     let odd = fields("Odd");
     for field in
         ["open: Json", "either: Json", "forest: Vec<Json>", "twice: Option<u8>", "größe: ResultOfGrEOrString"]
@@ -82,7 +82,7 @@ fn doc_comments_reach_the_model() {
 }
 
 #[test]
-fn a_method_with_a_type_without_the_derive_is_marked() {
+fn a_method_with_an_undescribed_type_is_rust_only() {
     let contract = zoo::contract();
     assert!(contract.method("unlock").is_none());
     let marked: Vec<_> = contract.rust_only().iter().map(ToString::to_string).collect();
@@ -90,7 +90,7 @@ fn a_method_with_a_type_without_the_derive_is_marked() {
 }
 
 #[test]
-fn a_long_chain_of_types_needs_no_stack() {
+fn a_long_chain_of_types_does_not_overflow_the_stack() {
     let link = |index: usize| {
         (format!("T{index}"), json!({ "type": "object", "properties": { "next": reference(index + 1) } }))
     };
@@ -99,7 +99,7 @@ fn a_long_chain_of_types_needs_no_stack() {
 }
 
 #[test]
-fn a_description_that_would_take_too_long_or_contradicts_itself_is_refused() {
+fn an_oversized_or_inconsistent_description_is_rejected() {
     let refusal = |description| Contract::new(description, &Lock::default()).unwrap_err();
     let doubling = |index: usize| {
         let items = vec![reference(index + 1); 16];

@@ -86,7 +86,7 @@ fn the_types_come_from_the_descriptors() {
 }
 
 #[test]
-fn protobuf_passes_unread_and_json_is_that_of_protobuf() {
+fn protobuf_passes_through_and_json_follows_the_protobuf_mapping() {
     let contract = contract();
     assert_eq!(to_mesh(&contract, "send", Part::Arguments, Form::Protobuf, b"\xff").unwrap(), &b"\xff"[..]);
     let message =
@@ -160,7 +160,7 @@ fn numbers_matter_to_binary_callers_and_names_to_the_others() {
 }
 
 #[test]
-fn files_that_would_end_the_process_are_refused() {
+fn descriptors_that_would_crash_the_process_are_rejected() {
     let refusal = |change: fn(&mut prost_types::FileDescriptorProto)| {
         let mut description = description();
         let files = &mut description.protobuf.as_mut().unwrap().files;
@@ -176,7 +176,7 @@ fn files_that_would_end_the_process_are_refused() {
 }
 
 #[test]
-fn an_any_inside_of_many_others_is_refused() {
+fn a_deeply_nested_any_is_rejected() {
     let text = POST
         .replace("wrappers", "any")
         .replace("UInt64Value", "Any")

@@ -97,13 +97,13 @@ fn unknown_fields_are_ignored_unless_the_type_or_the_method_refuses_them() {
 }
 
 #[test]
-fn no_body_is_no_arguments() {
+fn an_empty_body_means_no_arguments() {
     assert_eq!(arguments("watch", " ").unwrap(), "{}");
     assert_eq!(arguments("chat", "").unwrap(), "{}");
 }
 
 #[test]
-fn an_untagged_answer_loses_no_field_to_an_earlier_variant() {
+fn an_untagged_response_uses_the_variant_with_all_its_fields() {
     let answer = from_mesh(&contract(), "measure", Part::Answer, Form::Json, r#"{"x":1,"z":2}"#);
     assert_eq!(parse(answer), json!({ "x": 1, "z": 2 }));
 }
@@ -124,7 +124,7 @@ fn depth_and_work_are_bounded() {
 }
 
 #[test]
-fn an_answer_with_numbers_that_are_no_bytes_is_refused() {
+fn a_byte_array_with_invalid_items_is_rejected() {
     let sound = |bytes: &str| {
         from_mesh(
             &contract(),

@@ -59,7 +59,7 @@ fn a_byte_order_mark_and_crlf_change_nothing() {
 }
 
 #[test]
-fn numbers_depend_on_no_order_and_on_no_lock() {
+fn numbers_are_independent_of_order_and_of_the_lock() {
     let first = numbers(with_parameters(["a", "b"]), &locked(&[with_parameters(["a", "b"])]));
     let mut later = numbers(with_parameters(["c", "b", "a"]), &Lock::default());
     later.remove("c");
@@ -79,7 +79,10 @@ fn a_lock_keeps_numbers_when_hashes_collide() {
     let lock = locked(std::slice::from_ref(&few));
     let before = numbers(few, &lock);
     let are_kept = |after: BTreeMap<_, _>| before.iter().all(|(name, number)| after[name] == *number);
-    assert!(!are_kept(numbers(many.clone(), &Lock::default())), "no hashes meet, so this test shows nothing");
+    assert!(
+        !are_kept(numbers(many.clone(), &Lock::default())),
+        "the test needs a hash collision, but there is none"
+    );
     assert!(are_kept(numbers(many, &lock)));
 }
 
@@ -91,11 +94,11 @@ fn a_removed_number_is_reserved_for_its_own_name() {
     lock.update(&[names(0..0)]).unwrap();
     lock.retain(|_| false);
     let lock = Lock::parse(&lock.to_string()).unwrap();
-    let takes_one = |lock: &Lock| {
+    let reuses_a_number = |lock: &Lock| {
         numbers(names(1500..3000), lock).values().any(|new| removed.values().any(|old| old == new))
     };
-    assert!(takes_one(&Lock::default()) && !takes_one(&lock));
-    // An endpoint of the older version still serves, or comes back.
+    assert!(reuses_a_number(&Lock::default()) && !reuses_a_number(&lock));
+    // Names that are added again get their old numbers, which endpoints of the older version still use.
     assert_eq!(numbers(names(0..1500), &lock), removed);
     let contract = Contract::new(names(1..1500), &lock).unwrap();
     assert!(proto(&contract).contains(&format!("reserved {};", removed["p0"])));
@@ -128,7 +131,7 @@ fn numbers_can_be_chosen_in_the_file_if_protobuf_allows_them() {
 }
 
 #[test]
-fn a_file_that_cannot_be_read_says_why() {
+fn an_invalid_file_gets_a_specific_error() {
     for (text, why) in [
         ("", "not a lock file"),
         (r#"{"version":2,"other":[]}"#, "has version 2"),

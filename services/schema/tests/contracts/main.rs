@@ -1,7 +1,7 @@
 //! Contracts as a gateway and the command line use them: types, conversions, Protobuf, the lock
 //! file, OpenAPI, and the check of changes.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by it")]
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod changes;
 mod descriptions;

@@ -22,7 +22,7 @@ pub(crate) fn compile(files: &[ProtoFile]) -> DescriptorPool {
     if let Err(error) = compiler.include_source_info(true).open_file(&files[0].name) {
         panic!("{error:?}\n{}", files[0].text);
     }
-    // The compiler's own pool does not apply `packed`.
+    // Re-decode the pool, because the compiler's own pool does not apply `packed`.
     DescriptorPool::decode(&compiler.descriptor_pool().encode_to_vec()[..]).unwrap()
 }
 

@@ -35,7 +35,7 @@ fn lock_of(description: Description) -> Lock {
 fn the_type_of_a_reference_leads_to_the_description_of_its_contract() {
     let room = Contract::new(Description::of::<RoomContract>(), &Lock::default()).unwrap();
     let Type::String(text) = &room.method("join").unwrap().parameters.fields[0].ty else {
-        panic!("no string")
+        panic!("expected a string type")
     };
     assert_eq!(text.remote_contract(), Some("chat.Guest"));
 
@@ -64,7 +64,7 @@ fn every_output_has_a_reference_as_a_string() {
 }
 
 #[test]
-fn a_lock_keeps_references_and_a_reference_of_another_contract_is_a_break() {
+fn references_round_trip_in_a_lock_and_changing_their_contract_is_breaking() {
     let description = Description::of::<RoomContract>();
     let lock = lock_of(description.clone());
     assert_eq!(check(&Lock::parse(&lock.to_string()).unwrap(), &lock).unwrap(), []);

@@ -23,18 +23,18 @@ struct Count {
 }
 
 #[test]
-fn animals_survive_each_form() {
+fn animals_round_trip_in_each_form() {
     let contract = contract();
-    seeded::run(&animals(), |animal| survives(&contract, "admit", Part::Answer, &animal));
+    seeded::run(&animals(), |animal| assert_round_trips(&contract, "admit", Part::Answer, &animal));
 }
 
 #[test]
-fn numbers_and_collections_survive_each_form() {
+fn numbers_and_collections_round_trip_in_each_form() {
     let contract = contract();
     let trees = Just(Tree { children: Vec::new() })
         .prop_recursive(4, 8, 3, |tree| vec(tree, 0..3).prop_map(|children| Tree { children }));
     seeded::run(&(numbers(), lists(), trees, any::<u64>(), events()), |(numbers, lists, tree, at, event)| {
-        survives(
+        assert_round_trips(
             &contract,
             "count",
             Part::Arguments,
@@ -44,20 +44,20 @@ fn numbers_and_collections_survive_each_form() {
 }
 
 #[test]
-fn values_that_are_no_messages_survive_each_form() {
+fn non_message_values_round_trip_in_each_form() {
     let contract = contract();
     let values = (option::of(vec(doubles(), 0..20)), vec(any::<u32>(), 0..40), diets(), sounds());
     seeded::run(&values, |(weights, portion, diet, sound)| {
-        survives(&contract, "weigh", Part::Answer, &weights);
-        survives(&contract, "feed", Part::UploadItem, &portion);
-        survives(&contract, "admit", Part::Error, &diet);
-        survives(&contract, "chat", Part::UploadItem, &sound);
+        assert_round_trips(&contract, "weigh", Part::Answer, &weights);
+        assert_round_trips(&contract, "feed", Part::UploadItem, &portion);
+        assert_round_trips(&contract, "admit", Part::Error, &diet);
+        assert_round_trips(&contract, "chat", Part::UploadItem, &sound);
     });
 }
 
-/// For `ProtoJson`, prost-reflect reads and writes each message using the descriptors, so this also checks
-/// that the conversions match the descriptors.
-fn survives<T: Debug + PartialEq + Serialize + DeserializeOwned>(
+/// Asserts that a value round-trips through each form. For `ProtoJson`, prost-reflect reads and writes each
+/// message using the descriptors, so this also checks that the conversions match the descriptors.
+fn assert_round_trips<T: Debug + PartialEq + Serialize + DeserializeOwned>(
     contract: &Contract,
     method: &str,
     part: Part,

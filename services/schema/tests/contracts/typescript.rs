@@ -90,7 +90,7 @@ fn from_proto() -> Description {
         message Stamp { bytes picture = 1; }
         service Post { rpc New(Letter) returns (Letter); }";
     let mut file = protox::file::File::from_source("post.proto", text)
-        .expect("it parses")
+        .expect("the .proto text is valid")
         .file_descriptor_proto()
         .clone();
     file.source_code_info = None;

@@ -18,9 +18,10 @@ use qmesh_schema::{Form, Method, Part};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use super::{converted, take_arguments, to_outside};
+use super::{converted, reserve_arguments, to_outside};
 use crate::dispatch::{
-    access::CHECK_EVERY, catalog::Service, counters::Taken, limits::Limits, shared::Shared, status::Status,
+    access::CHECK_EVERY, catalog::Service, counters::Reservation, limits::Limits, shared::Shared,
+    status::Status,
 };
 
 /// State shared by the streams of one call.
@@ -46,33 +47,38 @@ struct Download {
 
 struct Running {
     items: Receiver<Bytes>,
-    lapse: BoxFuture<'static, Failure>,
-    _taken: (Taken, Option<Taken>),
+    abort_reason: BoxFuture<'static, Failure>,
+    _reservation: (Reservation, Option<Reservation>),
 }
 
 impl Streams {
     pub(super) async fn call(self, mut request: RawRequest) -> Result<RawAnswer, Status> {
-        let taken = self.shared.counters.streams.take(1, self.shared.limits.streams);
-        let taken = taken.ok_or_else(|| Status::overloaded("the gateway has too many streams in flight"))?;
-        let taken = (taken, take_arguments(&self.shared, &request)?);
+        let reservation = self.shared.counters.streams.reserve(1, self.shared.limits.streams);
+        let reservation =
+            reservation.ok_or_else(|| Status::overloaded("the gateway has too many streams in flight"))?;
+        let reservation = (reservation, reserve_arguments(&self.shared, &request)?);
         let answered = CancellationToken::new();
-        if self.holds_up_others() {
-            request.upload = request.upload.map(|items| self.timed(items, answered.clone()));
+        if self.may_block_other_calls() {
+            request.upload = request.upload.map(|items| self.limit_upload_time(items, answered.clone()));
         }
         let (call, upload_failure) = (Arc::new(self), UploadFailure::default());
         request.upload =
             request.upload.map(|items| Arc::clone(&call).upload(items, Arc::clone(&upload_failure)));
-        let mut lapse = Arc::clone(&call).lapse().boxed();
+        let mut abort_reason = Arc::clone(&call).abort_reason().boxed();
         let client = call.service.client(&call.shared.node, &call.caller);
         let answer = tokio::select! {
             biased;
             answer = client.call(request) => answer,
-            failure = &mut lapse => return Err(failure.into()),
+            failure = &mut abort_reason => return Err(failure.into()),
         };
         answered.cancel();
         let mut answer = converted(&call.service.contract, &call.method, call.form, answer);
         if let Ok(RawAnswer { body: RawBody::Items(items), .. }) = &mut answer {
-            let running = Running { items: std::mem::replace(items, Receiver::of([])), lapse, _taken: taken };
+            let running = Running {
+                items: std::mem::replace(items, Receiver::of([])),
+                abort_reason,
+                _reservation: reservation,
+            };
             *items = Receiver::from_stream(Download { call, running: Some(running), upload_failure });
         } else if let Some(failure) = upload_failure.get() {
             return Err(failure.clone().into());
@@ -82,14 +88,14 @@ impl Streams {
 
     /// Whether the handler may block other calls while it reads the upload. A `&mut self` method runs
     /// exclusively, so it also waits for `&self` handlers.
-    fn holds_up_others(&self) -> bool {
+    fn may_block_other_calls(&self) -> bool {
         self.method.upload
             && self.service.contract.description().methods.iter().any(|method| method.exclusive)
     }
 
     /// Aborts an upload that is idle or runs too long before the handler responds. Cancelling the call is not
     /// enough, because a `&mut self` handler would keep running.
-    fn timed(&self, items: Receiver<Bytes>, answered: CancellationToken) -> Receiver<Bytes> {
+    fn limit_upload_time(&self, items: Receiver<Bytes>, answered: CancellationToken) -> Receiver<Bytes> {
         let Limits { idle_time, call_time, .. } = self.shared.limits;
         let deadline = Instant::now() + call_time;
         let next = move |(mut items, answered): (Receiver<Bytes>, CancellationToken)| async move {
@@ -111,9 +117,9 @@ impl Streams {
     }
 
     fn upload(self: Arc<Self>, items: Receiver<Bytes>, failed: UploadFailure) -> Receiver<Bytes> {
-        Receiver::from_stream(items.enumerate().map(move |(place, item)| {
-            let item = item.and_then(|item| self.to_mesh(place + 1, item));
-            item.map_err(|failure| failed.get_or_init(|| under_way(failure)).clone())
+        Receiver::from_stream(items.enumerate().map(move |(index, item)| {
+            let item = item.and_then(|item| self.to_mesh(index + 1, item));
+            item.map_err(|failure| failed.get_or_init(|| with_unknown_outcome(failure)).clone())
         }))
     }
 
@@ -130,9 +136,9 @@ impl Streams {
     }
 
     /// Resolves when the streams must be aborted.
-    async fn lapse(self: Arc<Self>) -> Failure {
+    async fn abort_reason(self: Arc<Self>) -> Failure {
         let Self { shared, caller, until, service, method, .. } = &*self;
-        while shared.streams_cut.run_until_cancelled(sleep(CHECK_EVERY)).await.is_some() {
+        while shared.streams_aborted.run_until_cancelled(sleep(CHECK_EVERY)).await.is_some() {
             let checked = shared.check_proof(caller, *until);
             if let Err(status) =
                 checked.and_then(|()| shared.check_rules(caller, service.contract.name(), &method.name))
@@ -147,7 +153,7 @@ impl Streams {
 
 /// Marks a failure as occurring after the call started. A stream can fail with a *not sent* error from a
 /// nested call that its handler made.
-fn under_way(failure: Failure) -> Failure {
+fn with_unknown_outcome(failure: Failure) -> Failure {
     if failure.outcome() == Outcome::Unknown || failure.code().is_some() {
         return failure;
     }
@@ -162,14 +168,14 @@ impl Stream for Download {
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let Self { call, running: state, upload_failure } = &mut *self;
         let Some(running) = state else { return Poll::Ready(None) };
-        let next = match running.lapse.poll_unpin(cx) {
+        let next = match running.abort_reason.poll_unpin(cx) {
             Poll::Ready(failure) => Err(failure),
             Poll::Pending => ready!(running.items.poll_recv(cx)),
         };
         let convert = |item| to_outside(&call.service.contract, &call.method, call.form, item);
         let failure = match next.and_then(|item| item.map(convert).transpose()) {
             Ok(Some(item)) => return Poll::Ready(Some(Ok(item))),
-            ended => upload_failure.get().cloned().or_else(|| ended.err().map(under_way)),
+            ended => upload_failure.get().cloned().or_else(|| ended.err().map(with_unknown_outcome)),
         };
         *state = None;
         call.shared.counters.count_call(failure.clone().map(|failure| Status::from(failure).code));

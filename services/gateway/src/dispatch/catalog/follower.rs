@@ -16,14 +16,14 @@ use super::{Catalog, Progress, Service};
 /// Maximum services in the catalog. Further ones are `UNAVAILABLE`.
 const SERVICES_MAX: usize = 4096;
 /// Maximum concurrent contract queries.
-const QUESTIONS_MAX: usize = 8;
+const QUERIES_MAX: usize = 8;
 /// Time that a service stays in the catalog after its last endpoint. Until then calls fail with
 /// `UNAVAILABLE`, and afterwards with `UNIMPLEMENTED`.
 const GONE_MAX: Duration = Duration::from_mins(5);
 /// Initial backoff after a failed query. It doubles with each failure.
-const PAUSE: Duration = Duration::from_millis(250);
+const BACKOFF_INITIAL: Duration = Duration::from_millis(250);
 /// Maximum backoff. Also the interval at which a service with several endpoints is queried again.
-const PAUSE_MAX: Duration = Duration::from_secs(60);
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// Number of consecutive failures after which a warning is logged.
 const WARN_AFTER: u32 = 4;
 
@@ -32,7 +32,7 @@ pub(super) struct Follower<'a> {
     catalog: &'a Catalog,
     node: &'a NodeRef,
     entries: BTreeMap<String, Entry>,
-    questions: FuturesUnordered<BoxFuture<'a, Answer>>,
+    queries: FuturesUnordered<BoxFuture<'a, QueryResponse>>,
     knows_mesh: bool,
     /// Whether the entries have changed since the catalog was last updated.
     is_changed: bool,
@@ -44,7 +44,7 @@ struct Entry {
     endpoints: Vec<Endpoint>,
     /// Whether the contract must be fetched again at `due`.
     is_outdated: bool,
-    is_asked: bool,
+    has_query_in_flight: bool,
     failures: u32,
     failure: Option<String>,
     /// Time of the next query or, if there are no endpoints, of the service's removal.
@@ -56,20 +56,21 @@ struct Entry {
 struct Endpoint {
     incarnation: u64,
     node: NodeId,
-    /// A draining node may still serve its contract, so its exit also counts as a change.
+    /// Part of the comparison, because a draining node may still serve its contract, so its exit must trigger
+    /// a new query.
     state: NodeState,
     fingerprint: u64,
 }
 
-struct Answer {
+struct QueryResponse {
     name: String,
     description: Result<Description, Failure>,
 }
 
 impl<'a> Follower<'a> {
     pub(super) fn new(catalog: &'a Catalog, node: &'a NodeRef) -> Self {
-        let (entries, questions) = (BTreeMap::new(), FuturesUnordered::new());
-        Self { catalog, node, entries, questions, knows_mesh: false, is_changed: false }
+        let (entries, queries) = (BTreeMap::new(), FuturesUnordered::new());
+        Self { catalog, node, entries, queries, knows_mesh: false, is_changed: false }
     }
 
     pub(super) async fn run(mut self) {
@@ -78,13 +79,13 @@ impl<'a> Follower<'a> {
         self.read_directory();
         loop {
             let now = Instant::now();
-            self.forget_and_ask(now);
+            self.evict_and_query(now);
             self.publish();
-            // Overdue entries wait for a running query to finish.
+            // Ignore overdue entries: they are queried when a running query finishes.
             let due = self.entries.values().filter_map(|entry| entry.due).filter(|due| *due > now).min();
             tokio::select! {
                 biased;
-                Some(answer) = self.questions.next() => self.take(answer),
+                Some(response) = self.queries.next() => self.on_response(response),
                 _ = changes.next() => self.read_directory(),
                 () = &mut knows_mesh, if !self.knows_mesh => self.knows_mesh = true,
                 () = sleep_until(due.unwrap_or(now)), if due.is_some() => {}
@@ -117,34 +118,38 @@ impl<'a> Follower<'a> {
         }
     }
 
-    fn forget_and_ask(&mut self, now: Instant) {
+    fn evict_and_query(&mut self, now: Instant) {
         let is_due = |entry: &Entry| entry.due.is_none_or(|due| due <= now);
         let known = self.entries.len();
-        self.entries.retain(|_, entry| !entry.endpoints.is_empty() || entry.is_asked || !is_due(entry));
+        self.entries
+            .retain(|_, entry| !entry.endpoints.is_empty() || entry.has_query_in_flight || !is_due(entry));
         if self.entries.len() < known {
             self.is_changed = true;
             self.read_directory();
         }
         for (name, entry) in &mut self.entries {
-            if !entry.is_outdated || entry.is_asked || !is_due(entry) || self.questions.len() >= QUESTIONS_MAX
+            if !entry.is_outdated
+                || entry.has_query_in_flight
+                || !is_due(entry)
+                || self.queries.len() >= QUERIES_MAX
             {
                 continue;
             }
-            (entry.is_outdated, entry.is_asked) = (false, true);
+            (entry.is_outdated, entry.has_query_in_flight) = (false, true);
             let (node, name) = (self.node, name.clone());
-            let question = async move {
+            let query = async move {
                 let description = node.describe(&name).await;
-                Answer { name, description }
+                QueryResponse { name, description }
             };
-            self.questions.push(question.boxed());
+            self.queries.push(query.boxed());
         }
     }
 
-    fn take(&mut self, Answer { name, description }: Answer) {
+    fn on_response(&mut self, QueryResponse { name, description }: QueryResponse) {
         let Some(entry) = self.entries.get_mut(&name) else { return };
-        entry.is_asked = false;
-        let taken = description.map_err(|failure| failure.to_string()).and_then(|mut description| {
-            // A node must not describe one service as another one.
+        entry.has_query_in_flight = false;
+        let result = description.map_err(|failure| failure.to_string()).and_then(|mut description| {
+            // Overwrite the name, so that a node cannot describe one service as another.
             description.service.clone_from(&name);
             if entry.service.as_ref().is_none_or(|known| *known.contract.description() != description) {
                 let contract =
@@ -154,24 +159,25 @@ impl<'a> Follower<'a> {
             }
             Ok(())
         });
-        match taken {
+        match result {
             Ok(()) => {
                 (entry.failure, entry.failures) = (None, 0);
-                // An older endpoint may have responded because the newest was unreachable.
+                // Query again later: an older endpoint may have responded because the newest was unreachable.
                 if entry.endpoints.len() > 1 && !entry.is_outdated {
-                    (entry.is_outdated, entry.due) = (true, Some(Instant::now() + PAUSE_MAX));
+                    (entry.is_outdated, entry.due) = (true, Some(Instant::now() + BACKOFF_MAX));
                 }
             }
-            // The endpoints changed during the query.
+            // Ignore the failure, because the endpoints changed during the query.
             Err(_) if entry.is_outdated || entry.endpoints.is_empty() => {}
             Err(why) => {
-                let pause = PAUSE.saturating_mul(2_u32.saturating_pow(entry.failures)).min(PAUSE_MAX);
+                let backoff =
+                    BACKOFF_INITIAL.saturating_mul(2_u32.saturating_pow(entry.failures)).min(BACKOFF_MAX);
                 entry.failures = entry.failures.saturating_add(1);
                 if entry.failures == WARN_AFTER {
                     tracing::warn!(target: "qmesh::gateway", service = name, why, "the gateway cannot read a contract");
                 }
                 (entry.is_outdated, entry.failure, entry.due) =
-                    (true, Some(why), Some(Instant::now() + pause));
+                    (true, Some(why), Some(Instant::now() + backoff));
             }
         }
     }
@@ -184,7 +190,7 @@ impl<'a> Follower<'a> {
         }
         let failures =
             self.entries.iter().filter_map(|(name, entry)| Some((name.clone(), entry.failure.clone()?)));
-        let (is_settled, knows_mesh) = (self.questions.is_empty(), self.knows_mesh);
+        let (is_settled, knows_mesh) = (self.queries.is_empty(), self.knows_mesh);
         self.catalog.progress.send_replace(Progress { is_settled, knows_mesh, failures: failures.collect() });
     }
 }

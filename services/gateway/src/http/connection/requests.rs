@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 /// Number of requests to start before yielding to the service and the connection. Early responses are then
 /// sent while later requests start, so client and gateway work in parallel.
-const BEGUN_AT_ONCE: usize = 16;
+const START_BATCH_SIZE: usize = 16;
 /// Maximum requests queued for a later poll. Further requests start immediately, because HTTP/2's stream
 /// limit does not count requests that the client has reset.
 const WAITING_MAX: usize = 256;
@@ -34,15 +34,15 @@ impl Requests {
     }
 
     /// Starts the next requests. Call this after each poll of the connection.
-    pub(super) fn begin(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn start_next(&mut self, cx: &mut Context<'_>) {
         let mut new = self.new.0.lock();
-        let count = new.len().saturating_sub(WAITING_MAX).max(BEGUN_AT_ONCE).min(new.len());
+        let count = new.len().saturating_sub(WAITING_MAX).max(START_BATCH_SIZE).min(new.len());
         self.running.extend(new.drain(..count));
         let has_more = !new.is_empty();
         drop(new);
         self.drive(cx);
         if has_more {
-            // Wake after `drive`, so that the services it woke run first.
+            // Wake this task only after `drive`, so that the services that `drive` woke run first.
             cx.waker().wake_by_ref();
         }
     }

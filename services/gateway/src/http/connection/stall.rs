@@ -25,7 +25,7 @@ impl<S: Unpin> StallLimit<S> {
         Self { stream, limit, stalled: None }
     }
 
-    fn limited<T>(&mut self, cx: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+    fn enforce_limit<T>(&mut self, cx: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if polled.is_ready() {
             return polled;
         }
@@ -33,12 +33,13 @@ impl<S: Unpin> StallLimit<S> {
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the peer does not read")))
     }
 
-    /// Only written bytes count as progress, because a TCP flush is always ready.
-    fn written(&mut self, cx: &mut Context<'_>, polled: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+    /// Resets the stall timer when a write completes. A flush does not count as progress, because a TCP flush
+    /// is always ready.
+    fn on_write(&mut self, cx: &mut Context<'_>, polled: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         if polled.is_ready() {
             self.stalled = None;
         }
-        self.limited(cx, polled)
+        self.enforce_limit(cx, polled)
     }
 }
 
@@ -57,7 +58,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for StallLimit<S> {
 impl<S: AsyncWrite + Unpin> AsyncWrite for StallLimit<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.stream).poll_write(cx, bytes);
-        self.written(cx, polled)
+        self.on_write(cx, polled)
     }
 
     fn poll_write_vectored(
@@ -66,7 +67,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for StallLimit<S> {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
-        self.written(cx, polled)
+        self.on_write(cx, polled)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -75,11 +76,11 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for StallLimit<S> {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let polled = Pin::new(&mut self.stream).poll_flush(cx);
-        self.limited(cx, polled)
+        self.enforce_limit(cx, polled)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let polled = Pin::new(&mut self.stream).poll_shutdown(cx);
-        self.limited(cx, polled)
+        self.enforce_limit(cx, polled)
     }
 }

@@ -21,7 +21,7 @@ async fn trusting_loopback() -> (Node, Arc<Shared>) {
 }
 
 #[tokio::test]
-async fn plaintext_is_for_loopback_alone() {
+async fn plaintext_is_accepted_only_on_loopback() {
     let (_node, shared) = trusting_loopback().await;
     let origins = Arc::new(Origins::new(&[], &[]).unwrap());
     let (router, certificate) = (
@@ -53,10 +53,13 @@ async fn plaintext_is_for_loopback_alone() {
 }
 
 #[tokio::test]
-async fn the_trusted_name_is_for_loopback_alone() {
+async fn the_anonymous_caller_is_trusted_only_on_loopback() {
     let (_node, shared) = trusting_loopback().await;
     for is_on_loopback in [true, false] {
         let peer = Arc::new(Peer { is_on_loopback, certificate: None, is_plaintext: false });
-        assert_eq!(shared.name(&RequestAuth { peer, authorization: None }, None).is_ok(), is_on_loopback);
+        assert_eq!(
+            shared.authenticate(&RequestAuth { peer, authorization: None }, None).is_ok(),
+            is_on_loopback
+        );
     }
 }

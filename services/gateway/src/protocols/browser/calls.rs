@@ -14,15 +14,15 @@ use qmesh_schema::{Form, Method};
 
 use super::{
     frame::Call,
-    session::{Ending, Piece, Session},
+    session::{CallResult, Session, UploadEvent},
     value,
 };
 use crate::{
     dispatch::{
-        asked::Asked,
-        call::{self, OutsideCall},
+        call::{self, ExternalCall},
         catalog::Service,
         metadata::is_metadata,
+        requested::RequestedMethod,
         shared::Shared,
         status::Status,
     },
@@ -43,12 +43,12 @@ struct Running {
     is_open: bool,
     download: Option<Receiver<Bytes>>,
     upload: Option<Sender<Bytes>>,
-    reading: Option<Cancel>,
-    feeding: Option<Cancel>,
+    reading: Option<AbortGuard>,
+    uploading: Option<AbortGuard>,
 }
 
 /// Aborts a step on drop.
-struct Cancel(AbortHandle);
+struct AbortGuard(AbortHandle);
 
 /// A completed asynchronous operation of a call.
 pub(super) struct Step {
@@ -60,8 +60,8 @@ enum Progress {
     Opened(Receiver<Bytes>),
     Item(Bytes, Receiver<Bytes>),
     /// The service has accepted an item. `None` means that it accepts no more.
-    Fed(Option<Sender<Bytes>>),
-    Ended(Ending),
+    Uploaded(Option<Sender<Bytes>>),
+    Ended(CallResult),
 }
 
 impl Calls {
@@ -79,7 +79,7 @@ impl Calls {
         let (upload, items) = call.upload.then(|| qmesh::stream(1)).unzip();
         let begun =
             async move { begin(&shared, &named, call, items).await.unwrap_or_else(|status| failed(&status)) };
-        let reading = Some(wait_for(&self.steps, id, begun));
+        let reading = Some(start_step(&self.steps, id, begun));
         self.running.insert(id, Running { upload, reading, ..Running::default() });
     }
 
@@ -87,15 +87,17 @@ impl Calls {
     pub(super) fn advance(&mut self, session: &mut Session) {
         for (&id, call) in &mut self.running {
             if let Some(items) = call.download.take_if(|_| session.wants_item(id)) {
-                call.reading = Some(wait_for(&self.steps, id, read(items)));
+                call.reading = Some(start_step(&self.steps, id, read(items)));
             }
             if call.upload.is_some()
-                && let Some(piece) = session.take_upload(id)
+                && let Some(upload_event) = session.take_upload(id)
                 && let Some(sender) = call.upload.take()
             {
-                match piece {
-                    Piece::Item(item) => call.feeding = Some(wait_for(&self.steps, id, feed(sender, item))),
-                    Piece::End => sender.finish(),
+                match upload_event {
+                    UploadEvent::Item(item) => {
+                        call.uploading = Some(start_step(&self.steps, id, upload_item(sender, item)))
+                    }
+                    UploadEvent::End => sender.finish(),
                 }
             }
         }
@@ -111,7 +113,7 @@ impl Calls {
     }
 
     /// Applies a completed step to the session.
-    pub(super) fn take(&mut self, Step { id, progress }: Step, session: &mut Session) {
+    pub(super) fn apply(&mut self, Step { id, progress }: Step, session: &mut Session) {
         let Some(call) = self.running.get_mut(&id) else { return };
         match progress {
             Progress::Opened(items) => {
@@ -125,7 +127,7 @@ impl Calls {
                 call.download = Some(items);
                 session.item(id, item);
             }
-            Progress::Fed(sender) => call.upload = sender,
+            Progress::Uploaded(sender) => call.upload = sender,
             Progress::Ended(ending) => {
                 self.running.remove(&id);
                 session.end(id, ending);
@@ -133,9 +135,9 @@ impl Calls {
         }
     }
 
-    /// Cancels a call.
+    /// Cancels a call, and reports `status` to the client.
     pub(super) fn fail(&mut self, id: u64, status: &Status, session: &mut Session) {
-        self.take(Step { id, progress: failed(status) }, session);
+        self.apply(Step { id, progress: failed(status) }, session);
     }
 
     /// Aborts response streams, which may be endless. Other calls may finish.
@@ -149,14 +151,14 @@ impl Calls {
     }
 }
 
-fn wait_for(
+fn start_step(
     steps: &FuturesUnordered<Abortable<BoxFuture<'static, Step>>>,
     id: u64,
     progress: impl Future<Output = Progress> + Send + 'static,
-) -> Cancel {
+) -> AbortGuard {
     let (handle, registration) = AbortHandle::new_pair();
     steps.push(Abortable::new(progress.map(move |progress| Step { id, progress }).boxed(), registration));
-    Cancel(handle)
+    AbortGuard(handle)
 }
 
 async fn begin(
@@ -165,14 +167,15 @@ async fn begin(
     call: Call,
     upload: Option<Receiver<Bytes>>,
 ) -> Result<Progress, Status> {
-    if shared.drain_begun.is_cancelled() {
+    if shared.drain_started.is_cancelled() {
         return Err(Status::refusal(Code::Unavailable, "the gateway is stopping"));
     }
-    // The call outlives the token, because the client may resume with a new token.
+    // Check the token only here: the call may outlive it, because the client may resume with a new token.
     shared.check_proof(&named.caller, named.until)?;
-    let asked = Asked { shared, caller: &named.caller, service: &call.service, method: &call.method };
-    let service = shared.catalog.service(&call.service).await.map_err(|why| asked.missing(why))?;
-    let method = method(&asked, &service, &call)?;
+    let requested =
+        RequestedMethod { shared, caller: &named.caller, service: &call.service, method: &call.method };
+    let service = shared.catalog.service(&call.service).await.map_err(|why| requested.missing(why))?;
+    let method = method(&requested, &service, &call)?;
     let arguments = cbor::to_json(&call.arguments).map_err(|why| {
         Status::refusal(Code::InvalidArgument, format!("the arguments are malformed: {why}"))
     })?;
@@ -180,10 +183,10 @@ async fn begin(
     let Call { timeout, key, traceparent, metadata, .. } = call;
     let arguments = arguments.into();
     let call =
-        OutsideCall { arguments, upload, timeout, key, traceparent, metadata, ..OutsideCall::default() };
+        ExternalCall { arguments, upload, timeout, key, traceparent, metadata, ..ExternalCall::default() };
     Ok(match Box::pin(call::call(shared, &named.caller, &service, method, Form::Json, call)).await {
         Ok(answer) => match answer.body {
-            RawBody::Value(json) => Progress::Ended(Ending::Answer(value::answer(
+            RawBody::Value(json) => Progress::Ended(CallResult::Answer(value::answer(
                 service.contract.types(),
                 &method.answer,
                 &json,
@@ -197,25 +200,29 @@ async fn begin(
         },
         Err(status) => {
             let own = method.error.as_ref().map(|ty| (service.contract.types(), ty));
-            Progress::Ended(Ending::Failed(value::error(&status, own)))
+            Progress::Ended(CallResult::Failed(value::error(&status, own)))
         }
     })
 }
 
 /// Looks up a call's method, and checks that the call matches it.
-fn method<'a>(asked: &Asked<'_>, service: &'a Service, call: &Call) -> Result<&'a Method, Status> {
-    let (name, wrong) = (&call.method, |text: String| Err(Status::refusal(Code::InvalidArgument, text)));
+fn method<'a>(
+    requested: &RequestedMethod<'_>,
+    service: &'a Service,
+    call: &Call,
+) -> Result<&'a Method, Status> {
+    let (name, invalid) = (&call.method, |text: String| Err(Status::refusal(Code::InvalidArgument, text)));
     let Some(method) = service.contract.method(name) else {
         let text = format!("{} has no method {name} that can be called from outside", call.service);
-        return Err(asked.missing(Status::refusal(Code::Unimplemented, text)));
+        return Err(requested.missing(Status::refusal(Code::Unimplemented, text)));
     };
-    asked.check(service, method)?;
+    requested.check(service, method)?;
     if let Some((key, _)) = call.metadata.iter().find(|(key, _)| !is_metadata(&key.to_ascii_lowercase())) {
-        return wrong(format!("`{key}` belongs to HTTP or to the gateway: give the metadata another key"));
+        return invalid(format!("`{key}` belongs to HTTP or to the gateway: give the metadata another key"));
     }
     match (method.upload, call.upload) {
-        (true, false) => wrong(format!("{name} takes a stream: pass an iterable after the arguments")),
-        (false, true) => wrong(format!("{name} takes no stream")),
+        (true, false) => invalid(format!("{name} takes a stream: pass an iterable after the arguments")),
+        (false, true) => invalid(format!("{name} takes no stream")),
         _ => Ok(method),
     }
 }
@@ -223,14 +230,14 @@ fn method<'a>(asked: &Asked<'_>, service: &'a Service, call: &Call) -> Result<&'
 async fn read(mut items: Receiver<Bytes>) -> Progress {
     match items.recv().await {
         Ok(Some(item)) => Progress::Item(item, items),
-        Ok(None) => Progress::Ended(Ending::Complete),
+        Ok(None) => Progress::Ended(CallResult::Complete),
         Err(failure) => failed(&failure.into()),
     }
 }
 
-async fn feed(sender: Sender<Bytes>, item: Bytes) -> Progress {
+async fn upload_item(sender: Sender<Bytes>, item: Bytes) -> Progress {
     match cbor::to_json(&item) {
-        Ok(json) => Progress::Fed(sender.send(json.into()).await.is_ok().then_some(sender)),
+        Ok(json) => Progress::Uploaded(sender.send(json.into()).await.is_ok().then_some(sender)),
         Err(why) => failed(
             &Failure::new(Outcome::Unknown, Reason::BadArguments, format!("an item is malformed: {why}"))
                 .into(),
@@ -239,12 +246,12 @@ async fn feed(sender: Sender<Bytes>, item: Bytes) -> Progress {
 }
 
 fn failed(status: &Status) -> Progress {
-    Progress::Ended(Ending::Failed(value::error(status, None)))
+    Progress::Ended(CallResult::Failed(value::error(status, None)))
 }
 
-// === impl Cancel ===
+// === impl AbortGuard ===
 
-impl Drop for Cancel {
+impl Drop for AbortGuard {
     fn drop(&mut self) {
         self.0.abort();
     }

@@ -19,14 +19,14 @@ use super::{
     calls::{Calls, Step},
     frame::{Incoming, Outgoing, SessionId, Welcome},
     link::{CloseReason, Link, LinkEvent},
-    session::{CALLS_MAX, Due, Order, PARKED_TIME_MAX, PING_INTERVAL, Session},
+    session::{CALLS_MAX, Command, PARKED_TIME_MAX, PING_INTERVAL, Session, TimerEvent},
 };
 use crate::dispatch::{quota::Quota, shared::Shared, status::Status};
 
 /// Bytes that a connected session may buffer before it counts against the session memory limit. This keeps a
 /// few stalled clients from closing healthy sessions.
 const FREE_BYTES: usize = 2 * 1024 * 1024;
-/// Fixed overhead charged for a parked session, in addition to its frames and items.
+/// Fixed overhead charged for a parked (disconnected) session, in addition to its frames and items.
 const PARKED_OVERHEAD_BYTES: usize = 64 * 1024;
 
 pub(super) struct Driver {
@@ -36,7 +36,7 @@ pub(super) struct Driver {
     calls: Calls,
     link: Option<Link>,
     /// Resolves when the credentials of the link's caller expire or are revoked.
-    lapse: BoxFuture<'static, Status>,
+    auth_expiry: BoxFuture<'static, Status>,
     /// The session's memory reservation.
     quota: Quota,
     is_draining: bool,
@@ -45,7 +45,7 @@ pub(super) struct Driver {
 enum Event {
     Drain,
     Link(Box<Link>),
-    Lapse(Status),
+    AuthExpired(Status),
     Time,
     Step(Step),
     FromLink(LinkEvent),
@@ -59,7 +59,7 @@ impl Driver {
             session: Session::new(link.hello.attempt, Instant::now()),
             calls: Calls::new(shared),
             link: None,
-            lapse: pending().boxed(),
+            auth_expiry: pending().boxed(),
             quota,
             is_draining: false,
         };
@@ -72,7 +72,7 @@ impl Driver {
         while !(self.is_draining && (self.link.is_none() || self.calls.is_empty())) {
             self.calls.advance(&mut self.session);
             if !self.resize_quota() {
-                return self.unlink(Some(CloseReason::full()));
+                return self.disconnect(Some(CloseReason::full()));
             }
             let wake_at = self.session.wake_at();
             let exchange = |cx: &mut Context<'_>| match &mut self.link {
@@ -83,10 +83,10 @@ impl Driver {
                 biased;
                 () = self.shared.draining(), if !self.is_draining => Event::Drain,
                 Some(link) = links.recv() => Event::Link(Box::new(link)),
-                status = &mut self.lapse => Event::Lapse(status),
+                status = &mut self.auth_expiry => Event::AuthExpired(status),
                 () = sleep_until(wake_at) => Event::Time,
                 Some(step) = self.calls.next() => Event::Step(step),
-                heard = poll_fn(exchange) => Event::FromLink(heard),
+                link_event = poll_fn(exchange) => Event::FromLink(link_event),
             };
             if self.handle(event).is_break() {
                 return;
@@ -103,7 +103,7 @@ impl Driver {
         let now = Instant::now();
         // A large frame may arrive slowly, so every byte counts as activity.
         if self.link.as_mut().is_some_and(Link::has_read_more) {
-            self.session.hear(now);
+            self.session.record_activity(now);
         }
         match event {
             Event::Drain => {
@@ -116,29 +116,29 @@ impl Driver {
             },
             // The calls continue, and their frames are buffered until the client reconnects with new
             // credentials.
-            Event::Lapse(status) => self.unlink(Some(CloseReason::lapsed(&status.text))),
+            Event::AuthExpired(status) => self.disconnect(Some(CloseReason::auth_expired(&status.text))),
             Event::Time => match self.session.tick(now) {
-                Some(Due::Deadline(id)) => {
+                Some(TimerEvent::Deadline(id)) => {
                     self.fail(id, Reason::DeadlineExceeded, "the time of the call is over")
                 }
-                Some(Due::Silence) => self.unlink(None),
-                Some(Due::Expiry) => return Break(()),
+                Some(TimerEvent::Unresponsive) => self.disconnect(None),
+                Some(TimerEvent::Expiry) => return Break(()),
                 None => {}
             },
-            Event::Step(step) => self.calls.take(step, &mut self.session),
+            Event::Step(step) => self.calls.apply(step, &mut self.session),
             Event::FromLink(LinkEvent::Frame(frame)) => {
                 if let Err(close_reason) = self.receive(&frame, now) {
-                    return self.handle(Event::FromLink(LinkEvent::Wrong(close_reason)));
+                    return self.handle(Event::FromLink(LinkEvent::ProtocolError(close_reason)));
                 }
             }
-            Event::FromLink(LinkEvent::Cut) => self.unlink(None),
-            Event::FromLink(LinkEvent::Goodbye) => {
-                self.unlink(Some(CloseReason::goodbye()));
+            Event::FromLink(LinkEvent::Disconnected) => self.disconnect(None),
+            Event::FromLink(LinkEvent::ClosedByClient) => {
+                self.disconnect(Some(CloseReason::normal()));
                 return Break(());
             }
-            Event::FromLink(LinkEvent::Wrong(close_reason)) => {
+            Event::FromLink(LinkEvent::ProtocolError(close_reason)) => {
                 self.shared.counters.count_broken_connection();
-                self.unlink(Some(close_reason));
+                self.disconnect(Some(close_reason));
                 return Break(());
             }
         }
@@ -148,11 +148,13 @@ impl Driver {
     fn receive(&mut self, frame: &[u8], now: Instant) -> Result<(), CloseReason> {
         let frame = Incoming::decode(frame).map_err(|error| CloseReason::broken(&error))?;
         match self.session.receive(frame, now).map_err(|violation| CloseReason::broken(&violation))? {
-            Some(Order::Begin(call)) => {
-                let link = self.link.as_ref().expect("frames come from a link");
+            Some(Command::Begin(call)) => {
+                let link = self.link.as_ref().expect("a session that receives a frame has a connection");
                 self.calls.begin(*call, link.named.clone());
             }
-            Some(Order::Cancel(id)) => self.fail(id, Reason::Cancelled, "the client has cancelled the call"),
+            Some(Command::Cancel(id)) => {
+                self.fail(id, Reason::Cancelled, "the client has cancelled the call")
+            }
             None => {}
         }
         Ok(())
@@ -174,16 +176,16 @@ impl Driver {
         };
         link.welcome = Some(Outgoing::Welcome(welcome).encode());
         let (shared, named) = (Arc::clone(&self.shared), link.named.clone());
-        self.lapse = async move { shared.lapse(&named).await }.boxed();
+        self.auth_expiry = async move { shared.auth_expiry(&named).await }.boxed();
         self.link = Some(link);
     }
 
     /// Closes the connection, or drops it if there is no close reason.
-    fn unlink(&mut self, close_reason: Option<CloseReason>) {
+    fn disconnect(&mut self, close_reason: Option<CloseReason>) {
         if let (Some(link), Some(close_reason)) = (self.link.take(), close_reason) {
             link.close(close_reason);
         }
-        self.lapse = pending().boxed();
+        self.auth_expiry = pending().boxed();
         self.session.park(Instant::now());
     }
 

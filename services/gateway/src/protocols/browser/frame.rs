@@ -44,7 +44,8 @@ pub(super) struct Hello {
     pub received: u64,
 }
 
-/// A client frame after the hello. All except `Ping` and `Ack` are counted.
+/// A client frame after the hello. All except `Ping` and `Ack` are counted: they are acknowledged, and
+/// retransmitted after a reconnect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Incoming {
     Ping,
@@ -136,7 +137,7 @@ impl Hello {
         let session = reader.optional(|reader| {
             reader.bytes()?.try_into().or(Err(Malformed::Expected("a session of 16 bytes")))
         })?;
-        // A client that also supports later versions may append their fields.
+        // Ignore trailing bytes, because a client that also supports later versions may append their fields.
         Ok(Self { token, session, attempt: reader.unsigned()?, received: reader.unsigned()? })
     }
 }

@@ -4,7 +4,7 @@ use tokio::time::Instant;
 
 use super::{
     frame::{Hello, Incoming},
-    session::{Ending, Order, Piece, Session},
+    session::{CallResult, Command, Session, UploadEvent},
 };
 use crate::protocols::cbor;
 
@@ -23,15 +23,15 @@ pub fn gateway_socket(bytes: &[u8]) {
         rest = tail;
         let Ok(frame) = Incoming::decode(frame) else { continue };
         match session.receive(frame, now) {
-            Ok(Some(Order::Begin(call))) => {
+            Ok(Some(Command::Begin(call))) => {
                 newest = call.id;
                 convert(&call.arguments);
             }
-            Ok(Some(Order::Cancel(id))) => session.end(id, Ending::Complete),
+            Ok(Some(Command::Cancel(id))) => session.end(id, CallResult::Complete),
             Ok(None) => {}
             Err(_violation) => return,
         }
-        if let Some(Piece::Item(item)) = session.take_upload(newest) {
+        if let Some(UploadEvent::Item(item)) = session.take_upload(newest) {
             convert(&item);
         }
         assert!(session.wake_at() > now);
@@ -41,6 +41,6 @@ pub fn gateway_socket(bytes: &[u8]) {
 
 fn convert(value: &[u8]) {
     if let Ok(json) = cbor::to_json(value) {
-        serde_json::from_slice::<serde::de::IgnoredAny>(&json).expect("a value becomes JSON");
+        serde_json::from_slice::<serde::de::IgnoredAny>(&json).expect("the converted value is valid JSON");
     }
 }

@@ -14,7 +14,7 @@ use super::{frame::Hello, session::Session};
 use crate::http::websocket::{Message, WebSocket};
 
 /// The close code with which a client ends its session.
-const GOODBYE: u16 = 1000;
+const NORMAL_CLOSURE: u16 = 1000;
 /// Maximum length of the reason in a close frame.
 const REASON_BYTES: usize = 123;
 
@@ -34,11 +34,11 @@ pub(super) struct Link {
 pub(super) enum LinkEvent {
     Frame(Bytes),
     /// The connection is lost, and the client may reconnect.
-    Cut,
+    Disconnected,
     /// The client ends the session.
-    Goodbye,
+    ClosedByClient,
     /// The client violated the protocol.
-    Wrong(CloseReason),
+    ProtocolError(CloseReason),
 }
 
 /// The code and reason with which the gateway closes a connection.
@@ -50,7 +50,7 @@ pub(super) struct CloseReason {
 // === impl Link ===
 
 impl Link {
-    /// The receiver gets the connection back if it must be closed gracefully.
+    /// Creates a link, and a receiver that gets the socket back if it must be closed gracefully.
     pub(super) fn new(
         socket: WebSocket,
         hello: Hello,
@@ -62,7 +62,7 @@ impl Link {
 
     /// Returns the connection to the accepting task for closing, so that the session need not wait.
     pub(super) fn close(self, close_reason: CloseReason) {
-        // That task only exits early if the port is closed.
+        // Ignore a failure: the accepting task only exits early if the port is closed.
         drop(self.owner.send((self.socket, close_reason)));
     }
 
@@ -78,19 +78,19 @@ impl Link {
             return Poll::Ready(match message {
                 Some(Ok(Message::Ping(_) | Message::Pong(_))) => continue,
                 Some(Ok(Message::Binary(frame))) => LinkEvent::Frame(frame),
-                Some(Ok(Message::Close { code: GOODBYE, .. })) => LinkEvent::Goodbye,
+                Some(Ok(Message::Close { code: NORMAL_CLOSURE, .. })) => LinkEvent::ClosedByClient,
                 Some(Ok(Message::Text(_))) => {
-                    LinkEvent::Wrong(CloseReason::broken(&"frames are binary messages"))
+                    LinkEvent::ProtocolError(CloseReason::broken(&"frames are binary messages"))
                 }
-                Some(Err(error)) if error.kind() == io::ErrorKind::FileTooLarge => {
-                    LinkEvent::Wrong(CloseReason::new(1009, "a frame is larger than the welcome allows"))
-                }
-                Some(Ok(Message::Close { .. }) | Err(_)) | None => LinkEvent::Cut,
+                Some(Err(error)) if error.kind() == io::ErrorKind::FileTooLarge => LinkEvent::ProtocolError(
+                    CloseReason::new(1009, "a frame is larger than the welcome allows"),
+                ),
+                Some(Ok(Message::Close { .. }) | Err(_)) | None => LinkEvent::Disconnected,
             });
         }
         match ready!(self.poll_write(cx, session)) {
             Ok(()) => Poll::Pending,
-            Err(_lost) => Poll::Ready(LinkEvent::Cut),
+            Err(_lost) => Poll::Ready(LinkEvent::Disconnected),
         }
     }
 
@@ -109,8 +109,8 @@ impl Link {
 // === impl CloseReason ===
 
 impl CloseReason {
-    pub(super) fn goodbye() -> Self {
-        Self::new(GOODBYE, "")
+    pub(super) fn normal() -> Self {
+        Self::new(NORMAL_CLOSURE, "")
     }
 
     pub(super) fn stopping() -> Self {
@@ -129,7 +129,7 @@ impl CloseReason {
         Self::new(1013, "the gateway has no room for what the session holds")
     }
 
-    pub(super) fn lapsed(why: &str) -> Self {
+    pub(super) fn auth_expired(why: &str) -> Self {
         Self::new(4001, why)
     }
 

@@ -26,8 +26,8 @@ pub(super) const PARKED_TIME_MAX: Duration = Duration::from_secs(60);
 pub(super) const PING_INTERVAL: Duration = Duration::from_secs(15);
 /// Idle time after which a client's connection is considered lost.
 const SILENCE_MAX: Duration = Duration::from_secs(45);
-/// A ping queues behind earlier frames, so the idle timeout grows by one second per this many unacknowledged
-/// bytes.
+/// Assumed minimum throughput. A ping queues behind earlier frames, so the idle timeout grows by the time
+/// needed to send the unacknowledged bytes at this rate.
 const SLOW_BYTES_PER_SECOND: usize = 8 * 1024;
 /// Maximum unacknowledged bytes before a session's streams pause.
 const BACKLOG_BYTES_MAX: usize = 1024 * 1024;
@@ -43,9 +43,9 @@ const DEADLINE_GRACE: Duration = Duration::from_millis(200);
 #[derive(Debug)]
 pub(super) struct Session {
     link: Link,
-    /// The attempt of the newest connection.
+    /// The attempt number in the hello of the newest connection.
     attempt: u64,
-    calls: BTreeMap<u64, Open>,
+    calls: BTreeMap<u64, OpenCall>,
     last_id: u64,
     /// Number of counted frames received.
     received: u64,
@@ -56,13 +56,13 @@ pub(super) struct Session {
 
 #[derive(Clone, Copy, Debug)]
 enum Link {
-    Connected { heard: Instant, pinged: Instant },
+    Connected { last_activity: Instant, last_ping: Instant },
     Parked { since: Instant },
 }
 
 /// A call in flight.
 #[derive(Debug)]
-struct Open {
+struct OpenCall {
     deadline: Option<Instant>,
     /// Remaining credit of the response stream. The last item may overdraw it.
     credit: i64,
@@ -75,32 +75,32 @@ struct Upload {
     /// The client's remaining credit. The last item may overdraw it.
     credit: i64,
     /// Credit for the items that the service has consumed since the last grant.
-    owed: u64,
+    ungranted_credit: u64,
     has_ended: bool,
 }
 
 /// The counted frames that the client has not acknowledged.
 #[derive(Debug, Default)]
 struct Backlog {
-    frames: VecDeque<Kept>,
+    frames: VecDeque<UnackedFrame>,
     /// How many frames came before `frames`.
     acknowledged: u64,
     /// Number of `frames` written to the current connection.
     written: usize,
     bytes: usize,
     /// How many of `frames` are the last of their call.
-    ends: usize,
+    final_frames: usize,
 }
 
 #[derive(Debug)]
-struct Kept {
+struct UnackedFrame {
     frame: Bytes,
     is_last: bool,
 }
 
 /// A command for the driver, caused by a frame.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Order {
+pub(super) enum Command {
     Begin(Box<Call>),
     /// The driver must drop the call and [`end`](Session::end) it.
     Cancel(u64),
@@ -108,26 +108,26 @@ pub(super) enum Order {
 
 /// A timer event for the driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Due {
+pub(super) enum TimerEvent {
     /// A call's deadline has passed. The driver must drop the call and [`end`](Session::end) it.
     Deadline(u64),
     /// The client is unresponsive. The driver must drop the connection and [`park`](Session::park) the
     /// session.
-    Silence,
+    Unresponsive,
     /// The client did not reconnect in time. The session has expired.
     Expiry,
 }
 
-/// The next piece of a client's stream.
+/// The next item or the end of a client's stream.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Piece {
+pub(super) enum UploadEvent {
     Item(Bytes),
     End,
 }
 
 /// How a call ends.
 #[derive(Debug)]
-pub(super) enum Ending {
+pub(super) enum CallResult {
     Answer(Bytes),
     /// The service's stream is complete.
     Complete,
@@ -163,7 +163,7 @@ impl Session {
     /// A new session on its first connection.
     pub(super) fn new(attempt: u64, now: Instant) -> Self {
         Self {
-            link: Link::Connected { heard: now, pinged: now },
+            link: Link::Connected { last_activity: now, last_ping: now },
             attempt,
             calls: BTreeMap::new(),
             last_id: 0,
@@ -174,8 +174,8 @@ impl Session {
         }
     }
 
-    /// Resumes the session on a new connection, whose client has `received` frames. The driver must stop
-    /// reading the old connection. On error, the session is unchanged.
+    /// Resumes the session on a new connection. `received` is the number of counted frames that the client
+    /// has received. The driver must stop reading the old connection. On error, the session is unchanged.
     pub(super) fn resume(&mut self, attempt: u64, received: u64, now: Instant) -> Result<(), Violation> {
         if attempt <= self.attempt {
             return Err(Violation::OldAttempt);
@@ -183,7 +183,7 @@ impl Session {
         self.backlog.acknowledge(received, self.backlog.frames.len())?;
         self.backlog.written = 0;
         self.attempt = attempt;
-        self.link = Link::Connected { heard: now, pinged: now };
+        self.link = Link::Connected { last_activity: now, last_ping: now };
         (self.is_ack_due, self.is_ping_due) = (false, false);
         Ok(())
     }
@@ -203,22 +203,23 @@ impl Session {
         let uploads = self.calls.values().filter_map(|call| call.upload.as_ref());
         // Buffered bytes are the granted credit that is neither unused nor consumed by the service.
         let waiting = |upload: &Upload| {
-            let waiting = UPLOAD_BYTES_MAX.saturating_sub_signed(upload.credit).saturating_sub(upload.owed);
+            let waiting =
+                UPLOAD_BYTES_MAX.saturating_sub_signed(upload.credit).saturating_sub(upload.ungranted_credit);
             usize::try_from(waiting).unwrap_or(usize::MAX)
         };
         self.backlog.bytes + uploads.map(waiting).sum::<usize>()
     }
 
     /// Records activity from the client.
-    pub(super) fn hear(&mut self, now: Instant) {
-        if let Link::Connected { heard, .. } = &mut self.link {
-            *heard = now;
+    pub(super) fn record_activity(&mut self, now: Instant) {
+        if let Link::Connected { last_activity, .. } = &mut self.link {
+            *last_activity = now;
         }
     }
 
     /// Handles a client frame. An error is fatal to the session.
-    pub(super) fn receive(&mut self, frame: Incoming, now: Instant) -> Result<Option<Order>, Violation> {
-        self.hear(now);
+    pub(super) fn receive(&mut self, frame: Incoming, now: Instant) -> Result<Option<Command>, Violation> {
+        self.record_activity(now);
         self.is_ack_due |= !matches!(frame, Incoming::Ack { .. });
         self.received += u64::from(!matches!(frame, Incoming::Ack { .. } | Incoming::Ping));
         match frame {
@@ -226,9 +227,9 @@ impl Session {
             Incoming::Ack { received } => self.backlog.acknowledge(received, self.backlog.written)?,
             Incoming::Call(call) => {
                 self.begin(&call, now)?;
-                return Ok(Some(Order::Begin(call)));
+                return Ok(Some(Command::Begin(call)));
             }
-            Incoming::Cancel { id } => return Ok(self.call(id)?.map(|_| Order::Cancel(id))),
+            Incoming::Cancel { id } => return Ok(self.call(id)?.map(|_| Command::Cancel(id))),
             Incoming::Credit { id, bytes } => {
                 if let Some(call) = self.call(id)? {
                     call.credit = call.credit.saturating_add_unsigned(bytes);
@@ -253,16 +254,17 @@ impl Session {
     }
 
     /// Takes the next piece of the client's stream for the service, and grants the client credit for it.
-    pub(super) fn take_upload(&mut self, id: u64) -> Option<Piece> {
+    pub(super) fn take_upload(&mut self, id: u64) -> Option<UploadEvent> {
         let upload = self.calls.get_mut(&id)?.upload.as_mut()?;
         let item = upload.items.pop_front();
-        upload.owed += item.as_ref().map_or(0, cost) as u64;
-        if !upload.has_ended && upload.owed >= UPLOAD_BYTES_MAX / 2 && self.backlog.has_room() {
-            let bytes = std::mem::take(&mut upload.owed);
+        upload.ungranted_credit += item.as_ref().map_or(0, cost) as u64;
+        if !upload.has_ended && upload.ungranted_credit >= UPLOAD_BYTES_MAX / 2 && self.backlog.has_capacity()
+        {
+            let bytes = std::mem::take(&mut upload.ungranted_credit);
             upload.credit = upload.credit.saturating_add_unsigned(bytes);
             self.backlog.push(&Outgoing::Credit { id, bytes }, false);
         }
-        item.map(Piece::Item).or_else(|| upload.has_ended.then_some(Piece::End))
+        item.map(UploadEvent::Item).or_else(|| upload.has_ended.then_some(UploadEvent::End))
     }
 
     /// Notifies the client that the service responded with a stream.
@@ -274,7 +276,7 @@ impl Session {
 
     /// Whether the driver may wait for one more item of the service's stream.
     pub(super) fn wants_item(&self, id: u64) -> bool {
-        self.backlog.has_room() && self.calls.get(&id).is_some_and(|call| call.credit > 0)
+        self.backlog.has_capacity() && self.calls.get(&id).is_some_and(|call| call.credit > 0)
     }
 
     /// Sends an item of the service's stream.
@@ -286,12 +288,12 @@ impl Session {
     }
 
     /// Ends a call. Only the first ending of a call counts.
-    pub(super) fn end(&mut self, id: u64, ending: Ending) {
+    pub(super) fn end(&mut self, id: u64, ending: CallResult) {
         if self.calls.remove(&id).is_some() {
             let frame = match ending {
-                Ending::Answer(value) => Outgoing::Answer { id, value },
-                Ending::Complete => Outgoing::End { id },
-                Ending::Failed(error) => Outgoing::Failed { id, error },
+                CallResult::Answer(value) => Outgoing::Answer { id, value },
+                CallResult::Complete => Outgoing::End { id },
+                CallResult::Failed(error) => Outgoing::Failed { id, error },
             };
             self.backlog.push(&frame, true);
         }
@@ -313,26 +315,30 @@ impl Session {
     /// Returns the next time at which to call [`tick`](Self::tick).
     pub(super) fn wake_at(&self) -> Instant {
         let link = match self.link {
-            Link::Connected { heard, pinged } => (heard + self.idle_timeout()).min(pinged + PING_INTERVAL),
+            Link::Connected { last_activity, last_ping } => {
+                (last_activity + self.idle_timeout()).min(last_ping + PING_INTERVAL)
+            }
             Link::Parked { since } => since + PARKED_TIME_MAX,
         };
         self.calls.values().filter_map(|call| call.deadline).fold(link, Instant::min)
     }
 
     /// Returns one expired timer event.
-    pub(super) fn tick(&mut self, now: Instant) -> Option<Due> {
+    pub(super) fn tick(&mut self, now: Instant) -> Option<TimerEvent> {
         let idle_timeout = self.idle_timeout();
         match &mut self.link {
-            Link::Parked { since } if now >= *since + PARKED_TIME_MAX => return Some(Due::Expiry),
-            Link::Connected { heard, .. } if now >= *heard + idle_timeout => return Some(Due::Silence),
-            Link::Connected { pinged, .. } if now >= *pinged + PING_INTERVAL => {
-                *pinged = now;
+            Link::Parked { since } if now >= *since + PARKED_TIME_MAX => return Some(TimerEvent::Expiry),
+            Link::Connected { last_activity, .. } if now >= *last_activity + idle_timeout => {
+                return Some(TimerEvent::Unresponsive);
+            }
+            Link::Connected { last_ping, .. } if now >= *last_ping + PING_INTERVAL => {
+                *last_ping = now;
                 self.is_ping_due = true;
             }
             Link::Parked { .. } | Link::Connected { .. } => {}
         }
         let late = self.calls.iter().find(|(_, call)| call.deadline.is_some_and(|deadline| now >= deadline));
-        late.map(|(id, _)| Due::Deadline(*id))
+        late.map(|(id, _)| TimerEvent::Deadline(*id))
     }
 
     /// The client's current idle timeout.
@@ -344,13 +350,17 @@ impl Session {
         if call.id <= self.last_id {
             return Err(Violation::OldId);
         }
-        if self.calls.len() + self.backlog.ends >= CALLS_MAX {
+        if self.calls.len() + self.backlog.final_frames >= CALLS_MAX {
             return Err(Violation::TooManyCalls);
         }
         self.last_id = call.id;
-        let upload =
-            || Upload { items: VecDeque::new(), credit: 0, owed: UPLOAD_BYTES_MAX, has_ended: false };
-        let open = Open {
+        let upload = || Upload {
+            items: VecDeque::new(),
+            credit: 0,
+            ungranted_credit: UPLOAD_BYTES_MAX,
+            has_ended: false,
+        };
+        let open = OpenCall {
             deadline: call.timeout.and_then(|time| now.checked_add(time.saturating_add(DEADLINE_GRACE))),
             credit: 0_i64.saturating_add_unsigned(call.credit),
             upload: call.upload.then(upload),
@@ -360,7 +370,7 @@ impl Session {
     }
 
     /// Returns the call, or `None` if it has finished: client frames may race with the gateway's last frame.
-    fn call(&mut self, id: u64) -> Result<Option<&mut Open>, Violation> {
+    fn call(&mut self, id: u64) -> Result<Option<&mut OpenCall>, Violation> {
         if id > self.last_id { Err(Violation::UnknownId) } else { Ok(self.calls.get_mut(&id)) }
     }
 
@@ -373,24 +383,25 @@ impl Session {
 // === impl Backlog ===
 
 impl Backlog {
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         self.bytes < BACKLOG_BYTES_MAX
     }
 
     fn push(&mut self, frame: &Outgoing, is_last: bool) {
         let frame = frame.encode();
         self.bytes += cost(&frame);
-        self.ends += usize::from(is_last);
-        self.frames.push_back(Kept { frame, is_last });
+        self.final_frames += usize::from(is_last);
+        self.frames.push_back(UnackedFrame { frame, is_last });
     }
 
-    /// Drops acknowledged frames. The client can only acknowledge the first `sent` of `frames`.
+    /// Drops the frames that the client's total count `received` acknowledges. Fails if that is more than the
+    /// first `sent` of `frames`.
     fn acknowledge(&mut self, received: u64, sent: usize) -> Result<(), Violation> {
         let count = received.checked_sub(self.acknowledged).and_then(|count| usize::try_from(count).ok());
         let count = count.filter(|count| *count <= sent).ok_or(Violation::WrongCount)?;
-        for kept in self.frames.drain(..count) {
-            self.bytes -= cost(&kept.frame);
-            self.ends -= usize::from(kept.is_last);
+        for unacked in self.frames.drain(..count) {
+            self.bytes -= cost(&unacked.frame);
+            self.final_frames -= usize::from(unacked.is_last);
         }
         self.acknowledged = received;
         self.written = self.written.saturating_sub(count);

@@ -66,7 +66,7 @@ fn write(out: &mut Writer, types: &Types, ty: &Type, value: &Value) {
                 Err(_) => out.text(text),
             };
         }
-        // Protobuf's JSON uses "NaN" and "Infinity".
+        // Parse strings too, because Protobuf's JSON writes "NaN" and "Infinity" as strings.
         (Type::Float | Type::Double, _) if let Some(float) = float(value) => {
             out.float(float);
         }

@@ -15,7 +15,7 @@ use qmesh_schema::{
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use self::layout::{Layout, Place, in_field, is_byte};
+use self::layout::{FieldNumbers, Layout, field_type, is_byte};
 use super::gob::{self, Writer};
 
 /// Maximum reads of each byte of a response. It is read once per nesting level, per field spelling, and per
@@ -25,13 +25,13 @@ const ANSWER_READS_MAX: usize = 256;
 /// Additional fixed work budget per response.
 const FREE_WORK: usize = 1 << 20;
 
-type Written = Result<(), ValueError>;
+type WriteResult = Result<(), ValueError>;
 type Members<'j> = BTreeMap<String, &'j RawValue>;
 
 /// The state of one response conversion. Each `json` argument is one valid JSON value.
 struct Conversion<'a> {
     types: &'a Types,
-    places: &'a BTreeMap<&'a str, Vec<Place>>,
+    field_numbers: &'a BTreeMap<&'a str, Vec<FieldNumbers>>,
     gob: Writer,
     bytes_max: usize,
     work_left: usize,
@@ -58,7 +58,7 @@ pub(super) fn to_gob(types: &Types, ty: &Type, json: &[u8], bytes_max: usize) ->
     let layout = Layout::new(types, ty);
     let mut conversion = Conversion {
         types,
-        places: &layout.places,
+        field_numbers: &layout.field_numbers,
         gob: Writer::default(),
         bytes_max,
         work_left: json.get().len().saturating_mul(ANSWER_READS_MAX).saturating_add(FREE_WORK),
@@ -70,7 +70,7 @@ pub(super) fn to_gob(types: &Types, ty: &Type, json: &[u8], bytes_max: usize) ->
 }
 
 impl Conversion<'_> {
-    fn value(&mut self, ty: &Type, json: &str) -> Written {
+    fn value(&mut self, ty: &Type, json: &str) -> WriteResult {
         self.work_left = self.work_left.saturating_sub(json.len());
         if self.work_left == 0 {
             return Err(ValueError::new("it takes too much work to convert"));
@@ -81,11 +81,12 @@ impl Conversion<'_> {
             // `Form::Json` encodes only wide integers as strings.
             Type::Integer(integer) if integer.is_wide() => self.integer(*integer, parse(json)?)?,
             Type::Integer(integer) => self.integer(*integer, json)?,
-            // Go rejects a float32 whose digits, parsed as 64 bits, are slightly out of range.
+            // Parse as `f32` first: parsed as 64 bits, the digits may be slightly out of range, and Go would
+            // reject the float32.
             Type::Float => self.gob.float(self.float::<f32>(json)?.into()),
             Type::Double => self.gob.float(self.float(json)?),
             Type::String(_) => self.gob.bytes(parse::<String>(json)?.as_bytes()),
-            Type::Bytes => self.gob.bytes(&BASE64.decode(parse::<&str>(json)?.as_bytes()).map_err(misfit)?),
+            Type::Bytes => self.gob.bytes(&BASE64.decode(parse::<&str>(json)?.as_bytes()).map_err(mismatch)?),
             Type::Any => self.gob.bytes(json.as_bytes()),
             Type::Optional(_) if json == "null" => self.gob.uint(0),
             Type::Optional(inner) => {
@@ -114,28 +115,30 @@ impl Conversion<'_> {
         Ok(())
     }
 
-    fn integer(&mut self, integer: Integer, digits: &str) -> Written {
-        let spare = 128 - integer.bits;
+    fn integer(&mut self, integer: Integer, digits: &str) -> WriteResult {
+        let unused_bits = 128 - integer.bits;
         let fits = match integer.signed {
-            true => digits.parse::<i128>().is_ok_and(|number| number << spare >> spare == number),
-            false => digits.parse::<u128>().is_ok_and(|number| number << spare >> spare == number),
+            true => digits.parse::<i128>().is_ok_and(|number| number << unused_bits >> unused_bits == number),
+            false => {
+                digits.parse::<u128>().is_ok_and(|number| number << unused_bits >> unused_bits == number)
+            }
         };
         match integer {
-            _ if !fits => return Err(misfit("no such integer")),
+            _ if !fits => return Err(mismatch("no such integer")),
             Integer { bits: 65.., .. } => self.gob.bytes(digits.as_bytes()),
-            Integer { signed: true, .. } => self.gob.int(digits.parse().map_err(misfit)?),
-            Integer { .. } => self.gob.uint(digits.parse().map_err(misfit)?),
+            Integer { signed: true, .. } => self.gob.int(digits.parse().map_err(mismatch)?),
+            Integer { .. } => self.gob.uint(digits.parse().map_err(mismatch)?),
         }
         Ok(())
     }
 
-    /// For a float that is not finite, serde writes `null`, and Protobuf a string.
+    /// Parses a float. For a float that is not finite, serde writes `null`, and Protobuf a string.
     fn float<F: FromStr<Err: ToString>>(&self, json: &str) -> Result<F, ValueError> {
         let digits = if self.is_trial { json } else { json.trim_matches('"') };
-        (if json == "null" { "NaN" } else { digits }).parse().map_err(misfit)
+        (if json == "null" { "NaN" } else { digits }).parse().map_err(mismatch)
     }
 
-    fn list(&mut self, item: &Type, length: Length, json: &str) -> Written {
+    fn list(&mut self, item: &Type, length: Length, json: &str) -> WriteResult {
         let is_array = length.max == Some(length.min);
         if is_byte(item) && !is_array {
             self.gob.bytes(&parse::<Vec<u8>>(json)?);
@@ -143,16 +146,16 @@ impl Conversion<'_> {
         }
         let items: Vec<&RawValue> = parse(json)?;
         if is_array && items.len() as u64 != length.min {
-            return Err(misfit(format!("expected {length} items")));
+            return Err(mismatch(format!("expected {length} items")));
         }
         self.gob.count(items.len());
         items.iter().try_for_each(|json| self.value(item, json.get()))
     }
 
-    fn tuple(&mut self, types: &[Type], json: &str) -> Written {
+    fn tuple(&mut self, types: &[Type], json: &str) -> WriteResult {
         let (items, mut next) = (parse::<Vec<&RawValue>>(json)?, 0);
         if items.len() != types.len() {
-            return Err(misfit(format!("expected {} items", types.len())));
+            return Err(mismatch(format!("expected {} items", types.len())));
         }
         for (number, (ty, json)) in types.iter().zip(items).enumerate() {
             self.field(&mut next, number, ty, json.get())?;
@@ -161,7 +164,7 @@ impl Conversion<'_> {
         Ok(())
     }
 
-    fn map(&mut self, key: Key, value: &Type, json: &str) -> Written {
+    fn map(&mut self, key: Key, value: &Type, json: &str) -> WriteResult {
         let members: Members<'_> = parse(json)?;
         self.gob.count(members.len());
         for (name, json) in members {
@@ -174,49 +177,49 @@ impl Conversion<'_> {
         Ok(())
     }
 
-    fn record(&mut self, name: &str, record: &Record, mut members: Members<'_>) -> Written {
+    fn record(&mut self, name: &str, record: &Record, mut members: Members<'_>) -> WriteResult {
         let mut next = 0;
-        for (field, place) in record.fields.iter().zip(&self.places[name]) {
+        for (field, numbers) in record.fields.iter().zip(&self.field_numbers[name]) {
             match members.remove(&field.name) {
-                Some(json) => self.named_field(&mut next, *place, &field.ty, json.get())?,
-                None if field.always_sent && self.is_trial => return Err(misfit("a field is missing")),
+                Some(json) => self.named_field(&mut next, *numbers, &field.ty, json.get())?,
+                None if field.always_sent && self.is_trial => return Err(mismatch("a field is missing")),
                 None => {}
             }
         }
         self.gob.uint(0);
-        if self.is_trial && !members.is_empty() { Err(misfit("a field is unknown")) } else { Ok(()) }
+        if self.is_trial && !members.is_empty() { Err(mismatch("a field is unknown")) } else { Ok(()) }
     }
 
-    fn union(&mut self, name: &str, tagging: &Tagging, variants: &[Variant], json: &str) -> Written {
-        let places = &self.places[name];
+    fn union(&mut self, name: &str, tagging: &Tagging, variants: &[Variant], json: &str) -> WriteResult {
+        let field_numbers = &self.field_numbers[name];
         let fields;
         let (chosen, payload): (String, _) = match tagging {
-            Tagging::Untagged => return self.untagged(variants, places, json),
+            Tagging::Untagged => return self.untagged(variants, field_numbers, json),
             Tagging::External if json.starts_with('"') => (parse(json)?, "null"),
             Tagging::External => {
                 let mut members: Members<'_> = parse(json)?;
                 let only = members.pop_first().filter(|_| members.is_empty());
-                only.map(|(name, json)| (name, json.get())).ok_or_else(|| misfit("expected one variant"))?
+                only.map(|(name, json)| (name, json.get())).ok_or_else(|| mismatch("expected one variant"))?
             }
             Tagging::Internal { tag } => {
                 let mut members: Members<'_> = parse(json)?;
-                let name = members.remove(tag).ok_or_else(|| misfit("the tag is missing"))?;
-                fields = serde_json::to_string(&members).map_err(misfit)?;
+                let name = members.remove(tag).ok_or_else(|| mismatch("the tag is missing"))?;
+                fields = serde_json::to_string(&members).map_err(mismatch)?;
                 (parse(name.get())?, fields.as_str())
             }
         };
         let index = position(variants, &chosen)?;
-        self.variant(&variants[index], places[index], payload)
+        self.variant(&variants[index], field_numbers[index], payload)
     }
 
-    /// Uses the first variant that matches.
-    fn untagged(&mut self, variants: &[Variant], places: &[Place], json: &str) -> Written {
+    /// Writes an untagged enum, using the first variant that matches.
+    fn untagged(&mut self, variants: &[Variant], field_numbers: &[FieldNumbers], json: &str) -> WriteResult {
         let (start, spelling, was_trial) = (self.gob.0.len(), self.spelling, self.is_trial);
         let mut tried = Ok(());
-        for (variant, place) in variants.iter().zip(places) {
+        for (variant, numbers) in variants.iter().zip(field_numbers) {
             self.gob.0.truncate(start);
             (self.spelling, self.is_trial) = (spelling, true);
-            tried = self.variant(variant, *place, json);
+            tried = self.variant(variant, *numbers, json);
             if tried.is_ok() || self.work_left == 0 {
                 break;
             }
@@ -225,20 +228,20 @@ impl Conversion<'_> {
         tried
     }
 
-    fn variant(&mut self, variant: &Variant, place: Place, payload: &str) -> Written {
+    fn variant(&mut self, variant: &Variant, numbers: FieldNumbers, payload: &str) -> WriteResult {
         let mut next = 0;
         self.gob.field(&mut next, 0).bytes(variant.name.as_bytes());
         if let Some(ty) = &variant.payload {
-            self.named_field(&mut next, place, ty, payload)?;
+            self.named_field(&mut next, numbers, ty, payload)?;
         }
         self.gob.uint(0);
         Ok(())
     }
 
-    fn named_field(&mut self, next: &mut usize, place: Place, ty: &Type, json: &str) -> Written {
-        let Some(plain) = place.plain else { return self.field(next, place.styled, ty, json) };
+    fn named_field(&mut self, next: &mut usize, numbers: FieldNumbers, ty: &Type, json: &str) -> WriteResult {
+        let Some(plain) = numbers.plain else { return self.field(next, numbers.styled, ty, json) };
         let outer = self.spelling;
-        for (spelling, number) in [(Spelling::Styled, place.styled), (Spelling::Plain, plain)] {
+        for (spelling, number) in [(Spelling::Styled, numbers.styled), (Spelling::Plain, plain)] {
             if outer == Spelling::Both || outer == spelling {
                 self.spelling = spelling;
                 self.field(next, number, ty, json)?;
@@ -248,14 +251,15 @@ impl Conversion<'_> {
         Ok(())
     }
 
-    /// Omits `None` and, as Go does, zero values. `Some(0)` is sent, so that Go sets its pointer.
-    fn field(&mut self, next: &mut usize, number: usize, ty: &Type, json: &str) -> Written {
+    /// Writes a struct field. Omits `None` and, as Go does, zero values. `Some(0)` is sent, so that Go sets
+    /// its pointer.
+    fn field(&mut self, next: &mut usize, number: usize, ty: &Type, json: &str) -> WriteResult {
         if matches!(ty, Type::Optional(_)) && json == "null" {
             return Ok(());
         }
         let (before, next_before) = (self.gob.0.len(), *next);
         let start = self.gob.field(next, number).0.len();
-        self.value(in_field(ty), json)?;
+        self.value(field_type(ty), json)?;
         if self.gob.0[start..] == [0] && !matches!(ty, Type::Optional(_) | Type::Named(_) | Type::Tuple(_)) {
             self.gob.0.truncate(before);
             *next = next_before;
@@ -265,13 +269,13 @@ impl Conversion<'_> {
 }
 
 fn position(variants: &[Variant], name: &str) -> Result<usize, ValueError> {
-    variants.iter().position(|variant| variant.name == name).ok_or_else(|| misfit("no such variant"))
+    variants.iter().position(|variant| variant.name == name).ok_or_else(|| mismatch("no such variant"))
 }
 
 fn parse<'j, T: Deserialize<'j>>(json: &'j str) -> Result<T, ValueError> {
-    serde_json::from_str(json).map_err(misfit)
+    serde_json::from_str(json).map_err(mismatch)
 }
 
-fn misfit(why: impl ToString) -> ValueError {
+fn mismatch(why: impl ToString) -> ValueError {
     ValueError::new(format!("it does not fit the contract: {:.200}", why.to_string()))
 }

@@ -27,11 +27,11 @@ const GOB_GROWTH_MAX: usize = 64;
 /// Additional fixed JSON budget per argument.
 const FREE_JSON_BYTES: usize = 256 << 10;
 
-type Converted = Result<(), ValueError>;
+type ConvertResult = Result<(), ValueError>;
 
 /// A method's parameters.
 #[derive(Clone, Copy)]
-pub(super) enum Takes<'a> {
+pub(super) enum Signature<'a> {
     Parameters(&'a Record),
     /// This parameter is the list of all arguments, as in a published method that names no parameters.
     List(&'a Field),
@@ -51,7 +51,7 @@ struct Conversion<'a> {
 /// The body is not valid gob, does not match the parameters, or converts to more than `bytes_max` bytes.
 pub(super) fn to_json(
     types: &Types,
-    takes: Takes<'_>,
+    signature: Signature<'_>,
     body: &[u8],
     bytes_max: usize,
 ) -> Result<Vec<u8>, ValueError> {
@@ -62,16 +62,16 @@ pub(super) fn to_json(
     let json =
         Json::new(bytes_max.min(body.len().saturating_mul(GOB_GROWTH_MAX).saturating_add(FREE_JSON_BYTES)));
     let mut conversion = Conversion { types, gob: stream.decoder(), json, matcher: Matcher::default() };
-    match takes {
-        Takes::Parameters(parameters) => conversion.parameters(stream.ty, parameters)?,
-        Takes::List(list) => conversion.only_argument(stream.ty, list)?,
+    match signature {
+        Signature::Parameters(parameters) => conversion.parameters(stream.ty, parameters)?,
+        Signature::List(list) => conversion.only_argument(stream.ty, list)?,
     }
     conversion.gob.finish()?;
     Ok(conversion.json.into_bytes())
 }
 
 impl<'a> Conversion<'a> {
-    fn parameters(&mut self, id: TypeId, parameters: &'a Record) -> Converted {
+    fn parameters(&mut self, id: TypeId, parameters: &'a Record) -> ConvertResult {
         self.json.put("{")?;
         match (self.gob.types.get(id)?, &parameters.fields[..]) {
             (GoType::Struct { fields, .. }, [only]) if !self.wraps(fields, parameters, only) => {
@@ -87,15 +87,16 @@ impl<'a> Conversion<'a> {
             }
             (_, []) => Err(ValueError::new("the method has no parameter; pass struct{}{}")),
             (found, _) => {
-                let names = matching::listed(&names::of_fields(parameters));
+                let names = matching::list_names(&names::of_fields(parameters));
                 Err(ValueError::new(format!("expected a struct with the fields {names}, found {found}")))
             }
         }?;
         self.json.put("}")
     }
 
-    /// GopherPipe has one argument, and `struct{}{}` stands for none.
-    fn only_argument(&mut self, id: TypeId, list: &Field) -> Converted {
+    /// Writes the list of all arguments. A GopherPipe call has one argument, and `struct{}{}` stands for
+    /// none.
+    fn only_argument(&mut self, id: TypeId, list: &Field) -> ConvertResult {
         self.json.put("{")?;
         self.json.key(&list.name)?;
         self.json.put("[")?;
@@ -106,7 +107,8 @@ impl<'a> Conversion<'a> {
         self.json.put("]}")
     }
 
-    /// Whether a struct has the only parameter as its field. Otherwise, the struct is that parameter.
+    /// Whether the Go struct wraps the method's only parameter in a field. Otherwise, the struct itself is
+    /// that parameter.
     fn wraps(&self, fields: &[GoField], parameters: &Record, only: &Field) -> bool {
         let [field] = fields else { return fields.is_empty() && !only.required };
         let key = names::key(&field.name);
@@ -120,19 +122,19 @@ impl<'a> Conversion<'a> {
             }
     }
 
-    fn member(&mut self, id: TypeId, field: &'a Field) -> Converted {
+    fn member(&mut self, id: TypeId, field: &'a Field) -> ConvertResult {
         self.json.key(&field.name)?;
         self.value(id, &field.ty).map_err(|error| error.within(&field.name))
     }
 
-    fn value(&mut self, id: TypeId, ty: &'a Type) -> Converted {
+    fn value(&mut self, id: TypeId, ty: &'a Type) -> ConvertResult {
         self.gob.enter()?;
         self.convert(id, ty)?;
         self.gob.leave();
         Ok(())
     }
 
-    fn convert(&mut self, id: TypeId, ty: &'a Type) -> Converted {
+    fn convert(&mut self, id: TypeId, ty: &'a Type) -> ConvertResult {
         let go = self.gob.types.get(id)?;
         match (ty, go) {
             (_, GoType::Interface) => Err(GobError::Interface.into()),
@@ -167,7 +169,7 @@ impl<'a> Conversion<'a> {
             (Type::Map(_, ty), GoType::Map { key, value }) => self.map(*key, *value, ty),
             (Type::Any, GoType::Map { key, value }) => self.map(*key, *value, ty),
             (_, GoType::Struct { fields, .. }) => self.structure(id, fields, ty),
-            _ => Err(self.misfit(ty, go)),
+            _ => Err(self.mismatch(ty, go)),
         }
     }
 
@@ -179,8 +181,8 @@ impl<'a> Conversion<'a> {
         }
     }
 
-    /// A `json.RawMessage`, which gob cannot tell from other bytes.
-    fn raw_json(&mut self) -> Converted {
+    /// Writes a `[]byte` as a `json.RawMessage`, which gob cannot distinguish from other bytes.
+    fn raw_json(&mut self) -> ConvertResult {
         match self.gob.reader.bytes()? {
             [] => self.json.put("null"),
             bytes => self.json.value(serde_json::from_slice::<&RawValue>(bytes).map_err(|why| {
@@ -189,7 +191,7 @@ impl<'a> Conversion<'a> {
         }
     }
 
-    fn list(&mut self, go: &GoType, item: TypeId, ty: &'a Type) -> Converted {
+    fn list(&mut self, go: &GoType, item: TypeId, ty: &'a Type) -> ConvertResult {
         self.json.put("[")?;
         for index in 0..self.gob.count(go)? {
             self.json.item()?;
@@ -198,7 +200,7 @@ impl<'a> Conversion<'a> {
         self.json.put("]")
     }
 
-    fn map(&mut self, key: TypeId, value: TypeId, ty: &'a Type) -> Converted {
+    fn map(&mut self, key: TypeId, value: TypeId, ty: &'a Type) -> ConvertResult {
         self.json.put("{")?;
         for _ in 0..self.gob.reader.count()? {
             let key = match self.gob.types.get(key)? {
@@ -220,7 +222,7 @@ impl<'a> Conversion<'a> {
         Some(&self.types.get(name)?.shape)
     }
 
-    fn misfit(&self, ty: &Type, found: &GoType) -> ValueError {
+    fn mismatch(&self, ty: &Type, found: &GoType) -> ValueError {
         let expected = match (ty, self.shape(ty)) {
             (_, Some(Shape::Record(_))) => format!("a struct for {ty}"),
             (_, Some(Shape::Enum(_))) => format!("a string with the name of a variant of {ty}"),

@@ -9,14 +9,14 @@ use qmesh_schema::Form;
 
 use super::{
     answer,
-    arguments::{self, Takes},
+    arguments::{self, Signature},
     envelope::{Envelope, EnvelopeError, UNARY},
-    frames::hold,
+    frames::reserve_frame,
     gob::Stream,
 };
 use crate::dispatch::{
-    call::{self, OutsideCall},
-    positional::{self, Found},
+    call::{self, ExternalCall},
+    positional::{self, ResolvedMethod},
     quota::Quota,
     shared::Shared,
     status::Status,
@@ -24,7 +24,7 @@ use crate::dispatch::{
 
 /// A call that is ready to run. It does not retain its payload.
 struct Prepared {
-    found: Found,
+    found: ResolvedMethod,
     arguments: Vec<u8>,
     service: String,
     method: String,
@@ -47,24 +47,30 @@ pub(super) async fn answer(
     let Prepared { found, arguments, service, method, call_id } =
         prepared.inspect_err(|status| log("", status))?;
     let (contract, called) = (&found.service.contract, found.method());
-    let call = OutsideCall { arguments: arguments.into(), until: named.until, ..OutsideCall::default() };
+    let call = ExternalCall { arguments: arguments.into(), until: named.until, ..ExternalCall::default() };
     let answer = call::call(shared, &named.caller, &found.service, called, Form::Json, call).await;
     let RawBody::Value(json) = answer.inspect_err(|status| log(&called.name, status))?.body else {
-        unreachable!("a method without streams answers with a value")
+        unreachable!("a method without streams returns a single value")
     };
-    let lost = |reason, why: &str| {
+    let undeliverable = |reason, why: &str| {
         let text = format!("the call has run, but its answer cannot be sent: {why}");
         Status::from(Failure::new(Outcome::Unknown, reason, text))
     };
     let body = answer::to_gob(contract.types(), &called.answer, &json, PAYLOAD_BYTES_MAX as usize);
-    let body = body.map_err(|why| lost(Reason::BadReply, &why.to_string()))?;
+    let body = body.map_err(|why| undeliverable(Reason::BadReply, &why.to_string()))?;
     let payload =
         Envelope { call_type: UNARY, service: &service, method: &method, call_id, body: &body }.encode();
     if payload.len() > PAYLOAD_BYTES_MAX as usize {
-        return Err(lost(Reason::TooLarge, &format!("it has more than {PAYLOAD_BYTES_MAX} bytes as gob")));
+        return Err(undeliverable(
+            Reason::TooLarge,
+            &format!("it has more than {PAYLOAD_BYTES_MAX} bytes as gob"),
+        ));
     }
-    if !hold(quota, payload.len()) {
-        return Err(lost(Reason::Overloaded, "the gateway holds too many large frames of this caller"));
+    if !reserve_frame(quota, payload.len()) {
+        return Err(undeliverable(
+            Reason::Overloaded,
+            "the gateway holds too many large frames of this caller",
+        ));
     }
     Ok(payload)
 }
@@ -94,7 +100,7 @@ async fn prepare(shared: &Shared, caller: &Caller, payload: Vec<u8>) -> Result<P
             format!("this port serves unary calls (RPCType 1), and the call has the RPCType {call_type}");
         return Err(refusal(Code::Unimplemented, text));
     }
-    let found = match &meant(shared, caller, service, method)[..] {
+    let found = match &candidates(shared, caller, service, method)[..] {
         [] => positional::find(shared, caller, service, method).await,
         [only] => positional::find(shared, caller, only, method).await,
         [one, other, ..] => {
@@ -112,18 +118,18 @@ async fn prepare(shared: &Shared, caller: &Caller, payload: Vec<u8>) -> Result<P
             format!("{}/{} has a stream, and GopherPipe has only unary calls", contract.name(), called.name);
         return Err(refusal(Code::Unimplemented, text));
     }
-    let takes = match &called.parameters.fields[..] {
-        [list] if found.takes_all_arguments() => Takes::List(list),
-        _ => Takes::Parameters(&called.parameters),
+    let signature = match &called.parameters.fields[..] {
+        [list] if found.takes_all_arguments() => Signature::List(list),
+        _ => Signature::Parameters(&called.parameters),
     };
-    let arguments = arguments::to_json(contract.types(), takes, body, shared.limits.message_bytes_max);
+    let arguments = arguments::to_json(contract.types(), signature, body, shared.limits.message_bytes_max);
     let arguments = arguments.map_err(|why| refusal(Code::InvalidArgument, why.to_string()))?;
     Ok(Prepared { found, arguments, service: service.to_owned(), method: method.to_owned(), call_id })
 }
 
 /// Resolves a name without a dot. An exact match wins. Otherwise, returns every service whose last segment is
 /// the name, with or without its `Service` suffix. Services that the rules hide from the caller are ignored.
-fn meant(shared: &Shared, caller: &Caller, name: &str, method: &str) -> Vec<String> {
+fn candidates(shared: &Shared, caller: &Caller, name: &str, method: &str) -> Vec<String> {
     if name.contains('.') {
         return Vec::new();
     }
@@ -131,11 +137,11 @@ fn meant(shared: &Shared, caller: &Caller, name: &str, method: &str) -> Vec<Stri
     // The catalog retains a service for a few minutes, so a restart does not redirect its calls to a
     // similarly named service.
     let known = directory.service_names().chain(catalog.iter().map(|service| service.contract.name()));
-    let is_meant = |known: &&str| {
+    let is_candidate = |known: &&str| {
         let last = known.rsplit('.').next();
         (last == Some(name) || last == name.strip_suffix("Service"))
             && shared.allows_named(caller, known, &method.to_snake_case())
     };
-    let meant: BTreeSet<_> = known.filter(is_meant).collect();
-    if meant.contains(name) { Vec::new() } else { meant.into_iter().map(str::to_owned).collect() }
+    let candidates: BTreeSet<_> = known.filter(is_candidate).collect();
+    if candidates.contains(name) { Vec::new() } else { candidates.into_iter().map(str::to_owned).collect() }
 }

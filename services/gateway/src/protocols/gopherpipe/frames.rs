@@ -18,20 +18,20 @@ use crate::dispatch::{limits::Limits, quota::Quota, status::Status};
 /// after the call.
 const READ_AHEAD_BYTES_MAX: usize = 16 << 10;
 /// Frames up to this size count only against the connection limit, so that large calls cannot starve small
-/// ones. One caller's larger frames may use half of what other sessions leave of `sessions_bytes_max`. Beyond
-/// that, the caller gets an Error frame, which for a reply means *unknown*.
+/// ones. One caller's larger frames may use half of the `sessions_bytes_max` that other sessions leave free.
+/// Beyond that, the caller gets an Error frame. If the frame was a reply, the outcome is *unknown*.
 const FREE_FRAME_BYTES: usize = 16 << 10;
 /// Maximum length of the message in an Error frame. Longer messages are truncated.
-const SENTENCE_BYTES_MAX: usize = 4 << 10;
+const ERROR_TEXT_BYTES_MAX: usize = 4 << 10;
 /// Grace period for calls after the caller has stopped sending, and for the caller to read the last frame.
 /// The connection is then closed, and the call is cancelled.
-const PARTING_TIME_MAX: Duration = Duration::from_millis(500);
+const CLOSE_GRACE_MAX: Duration = Duration::from_millis(500);
 
 /// The frames of one connection.
 pub(super) struct Frames<S> {
     stream: S,
     /// Bytes read but not yet consumed.
-    ahead: BytesMut,
+    read_ahead: BytesMut,
     /// When the peer stopped sending.
     ended_at: Option<Instant>,
     payload_bytes_max: usize,
@@ -49,11 +49,11 @@ pub(super) enum FrameError {
     )]
     NoFrame,
     #[error("the frame did not arrive within {0}")]
-    Late(HumanDuration),
+    TimedOut(HumanDuration),
 }
 
 /// Resizes `quota` for a frame of this size. Returns whether it fits.
-pub(super) fn hold(quota: &mut Quota, bytes: usize) -> bool {
+pub(super) fn reserve_frame(quota: &mut Quota, bytes: usize) -> bool {
     quota.resize(if bytes > FREE_FRAME_BYTES { bytes } else { 0 })
 }
 
@@ -61,7 +61,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
     pub(super) fn new(stream: S, limits: &Limits) -> Self {
         Self {
             stream,
-            ahead: BytesMut::new(),
+            read_ahead: BytesMut::new(),
             ended_at: None,
             payload_bytes_max: limits.message_bytes_max,
             read_time: limits.body_time,
@@ -72,12 +72,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
     /// Reads the next frame's header, or `None` at end of stream. Cancel safe.
     pub(super) async fn header(&mut self) -> Result<Option<Header>, FrameError> {
         loop {
-            if let Some(bytes) = self.ahead.first_chunk::<HEADER_BYTES>().copied() {
-                self.ahead.advance(HEADER_BYTES);
+            if let Some(bytes) = self.read_ahead.first_chunk::<HEADER_BYTES>().copied() {
+                self.read_ahead.advance(HEADER_BYTES);
                 return Header::decode(bytes).map(Some).ok_or(FrameError::NoFrame);
             }
             if !self.fill().await? {
-                return if self.ahead.is_empty() { Ok(None) } else { Err(broke_off().into()) };
+                return if self.read_ahead.is_empty() { Ok(None) } else { Err(unexpected_eof().into()) };
             }
         }
     }
@@ -89,28 +89,28 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
         header: Header,
         quota: &mut Quota,
     ) -> Result<Result<Vec<u8>, Status>, FrameError> {
-        let (whole, most) = (header.payload_bytes as usize, self.payload_bytes_max);
-        if whole > most {
+        let (payload_len, limit) = (header.payload_bytes as usize, self.payload_bytes_max);
+        if payload_len > limit {
             self.discard(header).await?;
             return Ok(Err(Status::refusal(
                 Code::ResourceExhausted,
-                format!("the call has more than {most} bytes"),
+                format!("the call has more than {limit} bytes"),
             )));
         }
         let mut payload = Some(Vec::new());
-        self.read(header, |part| {
+        self.read(header, |chunk| {
             let Some(bytes) = &mut payload else { return };
-            let needed = bytes.len() + part.len();
+            let needed = bytes.len() + chunk.len();
             if needed > bytes.capacity() {
-                let capacity = whole.min(needed * 2);
-                if !hold(quota, capacity) {
+                let capacity = payload_len.min(needed * 2);
+                if !reserve_frame(quota, capacity) {
                     quota.resize(0);
                     payload = None;
                     return;
                 }
                 bytes.reserve_exact(capacity - bytes.len());
             }
-            bytes.extend_from_slice(part);
+            bytes.extend_from_slice(chunk);
         })
         .await?;
         Ok(payload
@@ -123,11 +123,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
 
     /// Resolves when the peer has disconnected. A half-close looks the same, so the peer gets a grace period
     /// for its responses. Cancel safe.
-    pub(super) async fn gone(&mut self) -> io::Error {
-        while self.ahead.len() < READ_AHEAD_BYTES_MAX {
+    pub(super) async fn disconnected(&mut self) -> io::Error {
+        while self.read_ahead.len() < READ_AHEAD_BYTES_MAX {
             if let Some(ended_at) = self.ended_at {
-                sleep_until(ended_at + PARTING_TIME_MAX).await;
-                return broke_off();
+                sleep_until(ended_at + CLOSE_GRACE_MAX).await;
+                return unexpected_eof();
             }
             if let Err(error) = self.fill().await {
                 return error;
@@ -137,7 +137,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
     }
 
     pub(super) async fn write(&mut self, kind: Kind, payload: &[u8]) -> io::Result<()> {
-        let payload_bytes = u32::try_from(payload.len()).expect("the callers bound their payloads");
+        let payload_bytes = u32::try_from(payload.len()).expect("payloads are limited to PAYLOAD_BYTES_MAX");
         let header = Header { kind, payload_bytes }.encode();
         let written = async {
             self.stream.write_all_buf(&mut bytes::Buf::chain(&header[..], payload)).await?;
@@ -147,50 +147,52 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
     }
 
     pub(super) async fn write_text(&mut self, kind: Kind, text: &str) -> io::Result<()> {
-        self.write(kind, &text.as_bytes()[..text.floor_char_boundary(SENTENCE_BYTES_MAX)]).await
+        self.write(kind, &text.as_bytes()[..text.floor_char_boundary(ERROR_TEXT_BYTES_MAX)]).await
     }
 
     /// Writes a final frame, unless the peer has already closed.
     pub(super) async fn end(mut self, kind: Kind, text: &str) {
-        let parting = async {
+        let closing = async {
             if kind == Kind::Error || self.ended_at.is_none() {
                 self.write_text(kind, text).await?;
             }
             self.stream.shutdown().await?;
-            // Closing with unread bytes would reset the connection and lose the last frames.
+            // Drain the input, because closing with unread bytes would reset the connection and lose the last
+            // frames.
             let mut unread = (&mut self.stream).take(PAYLOAD_BYTES_MAX.into());
             tokio::io::copy(&mut unread, &mut tokio::io::sink()).await
         };
-        let _gone_or_late = timeout(PARTING_TIME_MAX, parting).await;
+        let _gone_or_late = timeout(CLOSE_GRACE_MAX, closing).await;
     }
 
     /// Passes the payload after a header to `each`, in chunks.
     async fn read(&mut self, header: Header, mut each: impl FnMut(&[u8])) -> Result<(), FrameError> {
-        let (time, mut left) = (self.read_time, header.payload_bytes as usize);
+        let (time, mut remaining) = (self.read_time, header.payload_bytes as usize);
         let end = Instant::now() + time;
         loop {
-            let length = left.min(self.ahead.len());
-            each(&self.ahead[..length]);
-            self.ahead.advance(length);
-            left -= length;
-            if left == 0 {
+            let length = remaining.min(self.read_ahead.len());
+            each(&self.read_ahead[..length]);
+            self.read_ahead.advance(length);
+            remaining -= length;
+            if remaining == 0 {
                 return Ok(());
             }
             if !timeout_at(end, self.fill())
                 .await
-                .map_err(|_late| FrameError::Late(HumanDuration(time)))??
+                .map_err(|_late| FrameError::TimedOut(HumanDuration(time)))??
             {
-                return Err(broke_off().into());
+                return Err(unexpected_eof().into());
             }
         }
     }
 
     /// Reads more. Returns false if the peer has stopped sending. Cancel safe.
     async fn fill(&mut self) -> io::Result<bool> {
-        self.ahead.reserve(READ_AHEAD_BYTES_MAX - self.ahead.len());
-        match self.stream.read_buf(&mut self.ahead).await {
+        self.read_ahead.reserve(READ_AHEAD_BYTES_MAX - self.read_ahead.len());
+        match self.stream.read_buf(&mut self.read_ahead).await {
             Ok(1..) => return Ok(true),
-            // Frames are length-prefixed, so truncation is detected even without TLS `close_notify`.
+            // Treat a missing TLS `close_notify` as a normal end: frames are length-prefixed, so truncation
+            // is still detected.
             Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => return Err(error),
             Ok(0) | Err(_) => self.ended_at.get_or_insert_with(Instant::now),
         };
@@ -198,7 +200,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
     }
 }
 
-fn broke_off() -> io::Error {
+fn unexpected_eof() -> io::Error {
     io::Error::new(io::ErrorKind::UnexpectedEof, "the peer has left in the middle of a call")
 }
 
@@ -207,16 +209,16 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_caller_that_has_stopped_sending_gets_a_moment_for_all_its_answers() {
+    async fn a_half_closed_caller_gets_one_grace_period_for_all_responses() {
         let (mut caller, stream) = tokio::io::duplex(100);
         let mut frames = Frames::new(stream, &Limits::default());
         caller.write_all(b"\x01\0\0\0\0").await.unwrap();
-        assert!(timeout(Duration::from_hours(1), frames.gone()).await.is_err());
+        assert!(timeout(Duration::from_hours(1), frames.disconnected()).await.is_err());
         caller.shutdown().await.unwrap();
         let began = Instant::now();
-        assert!(timeout(PARTING_TIME_MAX / 2, frames.gone()).await.is_err());
+        assert!(timeout(CLOSE_GRACE_MAX / 2, frames.disconnected()).await.is_err());
         assert_eq!(frames.header().await.unwrap(), Some(Header { kind: Kind::Data, payload_bytes: 0 }));
-        frames.gone().await;
-        assert_eq!(began.elapsed(), PARTING_TIME_MAX);
+        frames.disconnected().await;
+        assert_eq!(began.elapsed(), CLOSE_GRACE_MAX);
     }
 }

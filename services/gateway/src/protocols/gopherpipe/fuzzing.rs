@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::{
     answer,
-    arguments::{self, Takes},
+    arguments::{self, Signature},
     envelope::Envelope,
     gob::Stream,
 };
@@ -87,7 +87,7 @@ pub fn gateway_gob(bytes: &[u8]) {
     let _skipped = stream.decoder().skip(stream.ty);
     let Ok(envelope) = Envelope::decode(&stream) else { return };
     let written = envelope.encode();
-    let stream = Stream::open(&written).expect("an envelope is gob");
+    let stream = Stream::open(&written).expect("an encoded envelope is valid gob");
     assert_eq!(Envelope::decode(&stream).as_ref(), Ok(&envelope));
     convert(envelope.body);
 }
@@ -95,18 +95,20 @@ pub fn gateway_gob(bytes: &[u8]) {
 fn convert(body: &[u8]) {
     for method in MIRROR.methods() {
         let Ok(json) =
-            arguments::to_json(MIRROR.types(), Takes::Parameters(&method.parameters), body, JSON_BYTES)
+            arguments::to_json(MIRROR.types(), Signature::Parameters(&method.parameters), body, JSON_BYTES)
         else {
             continue;
         };
-        serde_json::from_slice::<IgnoredAny>(&json).expect("an argument becomes JSON");
-        let Ok(inside) = MIRROR.to_mesh(method, Part::Arguments, Form::Json, json.into()) else { continue };
-        if !inside.starts_with(br#"{"value":"#) {
+        serde_json::from_slice::<IgnoredAny>(&json).expect("the converted argument is valid JSON");
+        let Ok(mesh_json) = MIRROR.to_mesh(method, Part::Arguments, Form::Json, json.into()) else {
+            continue;
+        };
+        if !mesh_json.starts_with(br#"{"value":"#) {
             continue;
         }
-        let value = inside.slice(r#"{"value":"#.len()..inside.len() - 1);
-        let Ok(outside) = MIRROR.from_mesh(method, Part::Answer, Form::Json, value) else { continue };
-        let gob = answer::to_gob(MIRROR.types(), &method.answer, &outside, usize::MAX);
-        Stream::open(&gob.expect("a value of the contract is an answer")).expect("an answer is gob");
+        let value = mesh_json.slice(r#"{"value":"#.len()..mesh_json.len() - 1);
+        let Ok(client_json) = MIRROR.from_mesh(method, Part::Answer, Form::Json, value) else { continue };
+        let gob = answer::to_gob(MIRROR.types(), &method.answer, &client_json, usize::MAX);
+        Stream::open(&gob.expect("a valid value encodes")).expect("the response is valid gob");
     }
 }

@@ -72,9 +72,9 @@ pub(super) struct GoTypes(BTreeMap<TypeId, GoType>);
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum GobError {
     #[error("the gob ends too early")]
-    Short,
+    Truncated,
     #[error("the gob goes on after its value")]
-    Long,
+    TrailingBytes,
     #[error("this is not gob: {0}")]
     Malformed(&'static str),
     #[error("the gob uses the type {0}, and does not define it; use a new gob.Encoder for each value")]

@@ -41,7 +41,7 @@ pub(super) fn of_variants(variants: &[Variant]) -> Vec<GoName> {
     distinct(variants.iter().map(|variant| variant.name.as_str()), [key(VARIANT)].into())
 }
 
-/// Appends a number to any name whose key is already taken.
+/// Converts names to exported Go names. Appends a number to any name whose key is already taken.
 fn distinct<'a>(names: impl Iterator<Item = &'a str>, mut taken: BTreeSet<String>) -> Vec<GoName> {
     let exported = |(index, name): (usize, &str)| {
         let (mut styled, mut plain) = (String::new(), String::new());
@@ -52,13 +52,13 @@ fn distinct<'a>(names: impl Iterator<Item = &'a str>, mut taken: BTreeSet<String
             styled += &in_capitals(word).unwrap_or_else(|| capitalized.clone());
             plain += &capitalized;
         }
-        let start = if plain.starts_with(char::is_uppercase) { "" } else { "X" };
-        let mut end = String::new();
-        while !taken.insert(key(&format!("{start}{plain}{end}"))) {
-            end += &(index + 1).to_string();
+        let prefix = if plain.starts_with(char::is_uppercase) { "" } else { "X" };
+        let mut suffix = String::new();
+        while !taken.insert(key(&format!("{prefix}{plain}{suffix}"))) {
+            suffix += &(index + 1).to_string();
         }
-        let whole = |name: &str| format!("{start}{name}{end}");
-        GoName { styled: whole(&styled), plain: (plain != styled).then(|| whole(&plain)) }
+        let with_affixes = |name: &str| format!("{prefix}{name}{suffix}");
+        GoName { styled: with_affixes(&styled), plain: (plain != styled).then(|| with_affixes(&plain)) }
     };
     names.enumerate().map(exported).collect()
 }

@@ -16,7 +16,7 @@ use tokio::{
 };
 
 use super::{
-    arguments::Takes,
+    arguments::Signature,
     envelope::{Envelope, EnvelopeError, UNARY},
     fuzzing::{Colour, Event, Kind as TreeKind, Label, MIRROR, Tree},
     gob::{GoField, GoType, GoTypes, Stream, TypeId, Writer},
@@ -37,7 +37,7 @@ fn unhex(text: &str) -> Vec<u8> {
 fn to_json(method: &str, body: &[u8]) -> Result<String, String> {
     let json = arguments::to_json(
         MIRROR.types(),
-        Takes::Parameters(&MIRROR.method(method).unwrap().parameters),
+        Signature::Parameters(&MIRROR.method(method).unwrap().parameters),
         body,
         4 << 20,
     );
@@ -113,7 +113,7 @@ fn the_envelope_of_a_real_client_is_read_and_written_byte_for_byte() {
 
 #[test]
 fn a_method_that_takes_a_list_of_arguments_gets_the_one_argument_or_none() {
-    let list = Takes::List(&MIRROR.method("any").unwrap().parameters.fields[0]);
+    let list = Signature::List(&MIRROR.method("any").unwrap().parameters.fields[0]);
     let unit = answer::to_gob(MIRROR.types(), &Type::Unit, b"null", 100).unwrap();
     for (body, expected) in [
         (unhex("080c0005616c696365"), r#"{"value":["alice"]}"#),
@@ -145,17 +145,17 @@ fn an_envelope_may_have_any_id_any_order_and_further_fields() {
 }
 
 #[test]
-fn an_answer_comes_back_as_the_same_argument() {
+fn a_value_round_trips_from_response_to_argument() {
     let method = MIRROR.method("tree").unwrap();
     seeded::run(&trees(), |tree| {
         let json = to_json("tree", &to_gob(&tree, usize::MAX).unwrap()).unwrap();
-        let inside = MIRROR.to_mesh(method, Part::Arguments, Form::Json, json.into()).unwrap();
-        assert_eq!(serde_json::from_slice::<BTreeMap<String, Tree>>(&inside).unwrap()["value"], tree);
+        let mesh_json = MIRROR.to_mesh(method, Part::Arguments, Form::Json, json.into()).unwrap();
+        assert_eq!(serde_json::from_slice::<BTreeMap<String, Tree>>(&mesh_json).unwrap()["value"], tree);
     });
 }
 
 #[test]
-fn two_spellings_double_an_answer_only_once() {
+fn nested_fields_with_two_spellings_at_most_double_a_response() {
     let leaf = Tree { user_name: "x".repeat(10_000), ..Tree::default() };
     let tree = (0..20).fold(leaf, |tree, _| Tree { api_children: vec![tree], ..Tree::default() });
     assert!((20_000..23_000).contains(&to_gob(&tree, usize::MAX).unwrap().len()));
@@ -177,7 +177,7 @@ fn omitted_fields_cannot_make_a_small_argument_large() {
 }
 
 #[test]
-fn a_deep_argument_is_refused_before_the_stack_ends() {
+fn a_deep_argument_is_rejected_before_the_stack_overflows() {
     let mut types = GoTypes::default();
     types.define(TypeId(64), structure([("APIChildren", TypeId(65))]));
     types.define(TypeId(65), GoType::Slice { item: TypeId(64) });
@@ -188,7 +188,7 @@ fn a_deep_argument_is_refused_before_the_stack_ends() {
 }
 
 #[tokio::test]
-async fn plaintext_is_for_loopback_alone() {
+async fn plaintext_is_accepted_only_on_loopback() {
     let identity = Identity::issued_by(&Authority::ephemeral("test").unwrap());
     let node = Node::builder("front").identity(identity).memory(&MemoryNetwork::new(1));
     let node = Box::pin(node.start()).await.unwrap();

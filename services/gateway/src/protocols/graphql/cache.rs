@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::{
     error::Error,
     prepared::Prepared,
-    view::{Rights, View},
+    view::{Permissions, View},
 };
 use crate::dispatch::{access::CHECK_EVERY, shared::Shared};
 
@@ -26,14 +26,15 @@ const DOCUMENTS_WEIGHT_MAX: usize = 2 << 20;
 /// Fixed weight of an operation and of each selection, in addition to the document's size.
 const SELECTION_WEIGHT: usize = 32;
 
-/// Each part evicts its least recently used entry when full.
+/// Three LRU caches: each caller's view (its schema), the view for each set of permissions, and prepared
+/// operations.
 pub(super) struct Cache {
     /// The catalog version that the views were built from.
     version: Option<u64>,
-    views_made: u64,
-    callers: LruCache<(NodeId, String), Seen>,
-    views: LruCache<Rights, Arc<View>>,
-    documents: LruCache<Document, Kept>,
+    views_built: u64,
+    callers: LruCache<(NodeId, String), CachedView>,
+    views: LruCache<Permissions, Arc<View>>,
+    documents: LruCache<Document, CachedOperation>,
     weight: usize,
 }
 
@@ -47,24 +48,24 @@ pub(super) struct Document {
 }
 
 /// A caller's cached view. It expires quickly, because the rules may change at any time.
-struct Seen {
+struct CachedView {
     view: Weak<View>,
     until: Instant,
 }
 
-struct Kept {
+struct CachedOperation {
     prepared: Arc<Prepared>,
     weight: usize,
 }
 
 impl Cache {
     pub(super) fn new() -> Self {
-        let room = |count| NonZero::new(count).expect("the bounds are not zero");
+        let capacity = |count| NonZero::new(count).expect("the cache limits are not zero");
         Self {
             version: None,
-            views_made: 0,
-            callers: LruCache::new(room(CALLERS_MAX)),
-            views: LruCache::new(room(VIEWS_MAX)),
+            views_built: 0,
+            callers: LruCache::new(capacity(CALLERS_MAX)),
+            views: LruCache::new(capacity(VIEWS_MAX)),
             documents: LruCache::unbounded(),
             weight: 0,
         }
@@ -78,36 +79,38 @@ impl Cache {
             self.documents.clear();
             self.weight = 0;
         }
-        let (who, now) = ((caller.id(), caller.to_string()), Instant::now());
+        let (caller_key, now) = ((caller.id(), caller.to_string()), Instant::now());
         if let Some(view) =
-            self.callers.get(&who).filter(|seen| now < seen.until).and_then(|it| it.view.upgrade())
+            self.callers.get(&caller_key).filter(|cached| now < cached.until).and_then(|it| it.view.upgrade())
         {
             return Ok(view);
         }
-        let rights = catalog.iter().map(|service| {
+        let permissions = catalog.iter().map(|service| {
             service.contract.methods().iter().map(|method| shared.allows(caller, service, method)).collect()
         });
-        let rights: Rights = rights.collect();
-        let view = if let Some(view) = self.views.get(&rights) {
+        let permissions: Permissions = permissions.collect();
+        let view = if let Some(view) = self.views.get(&permissions) {
             Arc::clone(view)
         } else {
-            self.views_made += 1;
-            let view = Arc::new(View::new(self.views_made, catalog.iter().cloned().collect(), &rights)?);
-            self.views.put(rights, Arc::clone(&view));
+            self.views_built += 1;
+            let view =
+                Arc::new(View::new(self.views_built, catalog.iter().cloned().collect(), &permissions)?);
+            self.views.put(permissions, Arc::clone(&view));
             view
         };
-        self.callers.put(who, Seen { view: Arc::downgrade(&view), until: now + CHECK_EVERY });
+        self.callers.put(caller_key, CachedView { view: Arc::downgrade(&view), until: now + CHECK_EVERY });
         Ok(view)
     }
 
     pub(super) fn prepared(&mut self, document: &Document) -> Option<Arc<Prepared>> {
-        self.documents.get(document).map(|kept| Arc::clone(&kept.prepared))
+        self.documents.get(document).map(|entry| Arc::clone(&entry.prepared))
     }
 
-    pub(super) fn keep(&mut self, document: Document, prepared: Arc<Prepared>, selections: usize) {
+    pub(super) fn insert_prepared(&mut self, document: Document, prepared: Arc<Prepared>, selections: usize) {
         let weight = document.text.len() + (selections + 1) * SELECTION_WEIGHT;
         self.weight += weight;
-        self.weight -= self.documents.put(document, Kept { prepared, weight }).map_or(0, |old| old.weight);
+        self.weight -=
+            self.documents.put(document, CachedOperation { prepared, weight }).map_or(0, |old| old.weight);
         while self.weight > DOCUMENTS_WEIGHT_MAX
             && let Some((_, oldest)) = self.documents.pop_lru()
         {

@@ -1,8 +1,8 @@
 //! An async-graphql schema, used for validation and introspection.
 //!
-//! async-graphql does not execute calls. Its executor for dynamic schemas runs a mutation field twice if it
-//! is named twice, omits failed fields, orders the response by completion time, and revalidates every
-//! request.
+//! The gateway does not use async-graphql to execute calls. Its executor for dynamic schemas runs a mutation
+//! field twice if it is named twice, omits failed fields, orders the response by completion time, and
+//! revalidates every request.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ use super::{cost::NESTING_MAX, error::Refusal};
 pub(super) struct Checker(dynamic::Schema);
 
 /// Stops each request after validation, unless it is an introspection.
-struct Stop;
+struct StopAfterValidation;
 
 /// Marks a request that asks for introspection.
 struct Introspect;
@@ -32,14 +32,14 @@ struct Introspect;
 
 impl Checker {
     pub(super) fn new(schema: &Schema) -> Result<Self, SchemaError> {
-        let name = |place: usize| schema.definitions[place].name.as_str();
+        let name = |index: usize| schema.definitions[index].name.as_str();
         let (mutation, subscription) = (schema.mutation.map(name), name(schema.subscription));
         let mut builder = dynamic::Schema::build(name(Schema::QUERY), mutation, Some(subscription))
             .limit_recursive_depth(NESTING_MAX)
-            .extension(Stop);
-        for (place, definition) in schema.definitions.iter().enumerate() {
+            .extension(StopAfterValidation);
+        for (index, definition) in schema.definitions.iter().enumerate() {
             builder = builder.register(match definition.kind {
-                Kind::Object if place == schema.subscription => subscriptions(schema, definition),
+                Kind::Object if index == schema.subscription => subscriptions(schema, definition),
                 Kind::Object => object(schema, definition),
                 Kind::Input | Kind::OneOf => input(schema, definition),
                 Kind::Enum => enumeration(definition),
@@ -135,16 +135,16 @@ fn type_ref(schema: &Schema, ty: &Type) -> TypeRef {
     if ty.is_nullable() { nullable } else { TypeRef::NonNull(Box::new(nullable)) }
 }
 
-// === impl Stop ===
+// === impl StopAfterValidation ===
 
-impl ExtensionFactory for Stop {
+impl ExtensionFactory for StopAfterValidation {
     fn create(&self) -> Arc<dyn Extension> {
         Arc::new(Self)
     }
 }
 
 #[async_trait::async_trait]
-impl Extension for Stop {
+impl Extension for StopAfterValidation {
     async fn execute(
         &self,
         cx: &ExtensionContext<'_>,

@@ -32,20 +32,20 @@ const INTROSPECTION_ALIASES_MAX: usize = 16;
 const TYPE_LISTS_MAX: usize = 2;
 
 /// A document that is within the limits.
-pub(super) struct Counted {
+pub(super) struct CostedDocument {
     pub(super) document: ExecutableDocument,
     /// Number of fields, fragments and directives.
     pub(super) selections: usize,
 }
 
-struct Count<'a> {
+struct CostCounter<'a> {
     document: &'a ExecutableDocument,
     limits: &'a Limits,
     selections: usize,
     values: usize,
     used: BTreeSet<&'a Name>,
     /// The fragments that enclose the current selection.
-    around: Vec<&'a Name>,
+    enclosing_fragments: Vec<&'a Name>,
     /// The response keys that require a call, in this operation.
     calls: BTreeSet<&'a Name>,
     /// The aliases of each field, in this operation.
@@ -56,7 +56,7 @@ struct Count<'a> {
 
 /// A selection's position in the document.
 #[derive(Clone, Copy, Default)]
-struct Place {
+struct Location {
     /// Number of enclosing fields and fragments.
     nesting: usize,
     /// Number of enclosing fields.
@@ -67,18 +67,19 @@ struct Place {
     type_lists: Option<usize>,
 }
 
-/// Fragments count once per use, regardless of `@skip` and `@include`.
-pub(super) fn parse(text: &str, limits: &Limits) -> Result<Counted, Error> {
+/// Parses a document, and checks it against the limits. Fragments count once per use, regardless of `@skip`
+/// and `@include`.
+pub(super) fn parse(text: &str, limits: &Limits) -> Result<CostedDocument, Error> {
     if text.len() > limits.graphql_document_bytes_max {
         let (length, limit) = (text.len(), limits.graphql_document_bytes_max);
-        return Err(Error::too_much(format!(
+        return Err(Error::limit_exceeded(format!(
             "the document has {length} bytes, and the limit is {limit}: send large values as variables"
         )));
     }
     check_brackets(text.as_bytes())?;
     let document = parse_query(text).map_err(ServerError::from)?;
-    let selections = Count::all(&document, limits)?;
-    Ok(Counted { document, selections })
+    let selections = CostCounter::all(&document, limits)?;
+    Ok(CostedDocument { document, selections })
 }
 
 /// Rejects input that would make the parser recurse too deeply. Strings and comments are delimited as in the
@@ -91,11 +92,10 @@ fn check_brackets(mut text: &[u8]) -> Result<(), Error> {
             [b'#', rest @ ..] => {
                 &rest[rest.iter().position(|byte| b"\r\n".contains(byte)).unwrap_or(rest.len())..]
             }
-            // The parser would read the start of an unterminated block string as two strings.
-            [b'"', b'"', b'"', rest @ ..] => {
-                behind_block(rest).ok_or_else(|| Error::invalid(r#"a block string has no closing """"#))?
-            }
-            [b'"', rest @ ..] => behind_string(rest),
+            // Reject an unterminated block string, whose start the parser would read as two strings.
+            [b'"', b'"', b'"', rest @ ..] => after_block_string(rest)
+                .ok_or_else(|| Error::invalid(r#"a block string has no closing """"#))?,
+            [b'"', rest @ ..] => after_string(rest),
             [b'{' | b'[' | b'(', ..] if open == NESTING_MAX => return Err(too_nested()),
             [b'{' | b'[' | b'(', rest @ ..] => {
                 open += 1;
@@ -110,7 +110,7 @@ fn check_brackets(mut text: &[u8]) -> Result<(), Error> {
     }
 }
 
-fn behind_block(mut text: &[u8]) -> Option<&[u8]> {
+fn after_block_string(mut text: &[u8]) -> Option<&[u8]> {
     loop {
         text = match text {
             [] => return None,
@@ -120,7 +120,7 @@ fn behind_block(mut text: &[u8]) -> Option<&[u8]> {
     }
 }
 
-fn behind_string(mut text: &[u8]) -> &[u8] {
+fn after_string(mut text: &[u8]) -> &[u8] {
     loop {
         text = match text {
             [] => return text,
@@ -131,10 +131,10 @@ fn behind_string(mut text: &[u8]) -> &[u8] {
 }
 
 fn too_nested() -> Error {
-    Error::too_much(format!("the document nests more than {NESTING_MAX} levels deep"))
+    Error::limit_exceeded(format!("the document nests more than {NESTING_MAX} levels deep"))
 }
 
-impl<'a> Count<'a> {
+impl<'a> CostCounter<'a> {
     /// Counts every operation, since validation walks them all.
     fn all(document: &'a ExecutableDocument, limits: &'a Limits) -> Result<usize, Error> {
         let (used, calls, aliases) = Default::default();
@@ -144,7 +144,7 @@ impl<'a> Count<'a> {
             selections: 0,
             values: 0,
             used,
-            around: Vec::new(),
+            enclosing_fragments: Vec::new(),
             calls,
             aliases,
             introspection_aliases: 0,
@@ -154,9 +154,9 @@ impl<'a> Count<'a> {
             count.aliases.clear();
             count.introspection_aliases = 0;
             let may_be_live = operation.node.ty == OperationType::Subscription;
-            count.set(&operation.node.selection_set.node, Place { may_be_live, ..Place::default() })?;
+            count.set(&operation.node.selection_set.node, Location { may_be_live, ..Location::default() })?;
         }
-        // An unused fragment has not been counted, so it must not reach validation.
+        // Reject unused fragments: they have not been counted, so they must not reach validation.
         let unused = document.fragments.iter().filter(|(name, _)| !count.used.contains(name));
         match unused.min_by_key(|(_, fragment)| fragment.pos) {
             Some((name, fragment)) => {
@@ -166,17 +166,19 @@ impl<'a> Count<'a> {
         }
     }
 
-    fn set(&mut self, set: &'a SelectionSet, place: Place) -> Result<(), Error> {
-        let place = Place { nesting: place.nesting + 1, ..place };
+    fn set(&mut self, set: &'a SelectionSet, location: Location) -> Result<(), Error> {
+        let location = Location { nesting: location.nesting + 1, ..location };
         for selection in &set.items {
-            if place.nesting > NESTING_MAX {
+            if location.nesting > NESTING_MAX {
                 return Err(too_nested().at(selection.pos));
             }
             self.selection(selection.node.directives(), selection.pos)?;
             match &selection.node {
-                Selection::Field(field) => self.field(field, place)?,
-                Selection::FragmentSpread(spread) => self.spread(spread, place)?,
-                Selection::InlineFragment(fragment) => self.set(&fragment.node.selection_set.node, place)?,
+                Selection::Field(field) => self.field(field, location)?,
+                Selection::FragmentSpread(spread) => self.spread(spread, location)?,
+                Selection::InlineFragment(fragment) => {
+                    self.set(&fragment.node.selection_set.node, location)?
+                }
             }
         }
         Ok(())
@@ -187,68 +189,72 @@ impl<'a> Count<'a> {
         if self.selections > self.limits.graphql_selections {
             let limit = self.limits.graphql_selections;
             let text = format!("the document has more than {limit} fields once its fragments are expanded");
-            return Err(Error::too_much(text).at(at));
+            return Err(Error::limit_exceeded(text).at(at));
         }
         directives.iter().try_for_each(|directive| self.arguments(&directive.node.arguments))
     }
 
-    fn spread(&mut self, spread: &'a Positioned<FragmentSpread>, place: Place) -> Result<(), Error> {
+    fn spread(&mut self, spread: &'a Positioned<FragmentSpread>, location: Location) -> Result<(), Error> {
         let name = &spread.node.fragment_name.node;
         let Some(fragment) = self.document.fragments.get(name) else {
             return Err(Error::invalid(format!("the document has no fragment `{name}`")).at(spread.pos));
         };
-        if self.around.contains(&name) {
+        if self.enclosing_fragments.contains(&name) {
             return Err(Error::invalid(format!("the fragment `{name}` contains itself")).at(spread.pos));
         }
         self.used.insert(name);
-        self.around.push(name);
-        self.set(&fragment.node.selection_set.node, place)?;
-        self.around.pop();
+        self.enclosing_fragments.push(name);
+        self.set(&fragment.node.selection_set.node, location)?;
+        self.enclosing_fragments.pop();
         Ok(())
     }
 
-    fn field(&mut self, field: &'a Positioned<Field>, place: Place) -> Result<(), Error> {
+    fn field(&mut self, field: &'a Positioned<Field>, location: Location) -> Result<(), Error> {
         let Field { alias, name: Positioned { node: name, .. }, arguments, selection_set, .. } = &field.node;
-        let too_much = |text: String| Err(Error::too_much(text).at(field.pos));
+        let limit_exceeded = |text: String| Err(Error::limit_exceeded(text).at(field.pos));
         self.arguments(arguments)?;
         if let Some(alias) = alias {
             if alias.node.len() > ALIAS_BYTES_MAX {
-                return too_much(format!("an alias has more than {ALIAS_BYTES_MAX} bytes"));
+                return limit_exceeded(format!("an alias has more than {ALIAS_BYTES_MAX} bytes"));
             }
             let aliases = self.aliases.entry(name).or_default();
             aliases.insert(&alias.node);
             if aliases.len() > ALIASES_MAX {
-                return too_much(format!("the field `{name}` has more than {ALIASES_MAX} aliases"));
+                return limit_exceeded(format!("the field `{name}` has more than {ALIASES_MAX} aliases"));
             }
         }
-        let mut inside = Place { depth: place.depth + 1, may_be_live: false, ..place };
-        match (name.as_str(), &mut inside.type_lists) {
-            ("live", _) if place.may_be_live => inside.depth = 0,
+        let mut child_location = Location { depth: location.depth + 1, may_be_live: false, ..location };
+        match (name.as_str(), &mut child_location.type_lists) {
+            ("live", _) if location.may_be_live => child_location.depth = 0,
             ("__schema" | "__type", lists @ None) => *lists = Some(0),
             ("types" | "fields" | "inputFields" | "interfaces" | "possibleTypes", Some(lists)) => *lists += 1,
             ("__typename" | "services", _) => {}
-            _ if place.depth == 0 => {
+            _ if location.depth == 0 => {
                 self.calls.insert(&field.node.response_key().node);
             }
             _ => {}
         }
-        self.introspection_aliases += usize::from(alias.is_some() && inside.type_lists.is_some());
+        self.introspection_aliases += usize::from(alias.is_some() && child_location.type_lists.is_some());
         let Limits { graphql_calls: calls, graphql_depth: depth, .. } = *self.limits;
-        match inside.type_lists {
-            _ if self.calls.len() > calls => too_much(format!("the operation makes more than {calls} calls")),
-            None if inside.depth > depth => too_much(format!("fields nest more than {depth} levels deep")),
-            Some(lists) if lists > TYPE_LISTS_MAX => too_much(format!(
+        match child_location.type_lists {
+            _ if self.calls.len() > calls => {
+                limit_exceeded(format!("the operation makes more than {calls} calls"))
+            }
+            None if child_location.depth > depth => {
+                limit_exceeded(format!("fields nest more than {depth} levels deep"))
+            }
+            Some(lists) if lists > TYPE_LISTS_MAX => limit_exceeded(format!(
                 "the introspection nests more than {TYPE_LISTS_MAX} lists of types or fields"
             )),
-            Some(_) if self.introspection_aliases > INTROSPECTION_ALIASES_MAX => too_much(format!(
+            Some(_) if self.introspection_aliases > INTROSPECTION_ALIASES_MAX => limit_exceeded(format!(
                 "the introspection has more than {INTROSPECTION_ALIASES_MAX} aliases once its fragments are expanded"
             )),
-            _ => self.set(&selection_set.node, inside),
+            _ => self.set(&selection_set.node, child_location),
         }
     }
 
-    /// A document without fragments has fewer values than bytes. Fragment expansion must not exceed that
-    /// limit.
+    /// Counts the values in arguments. A document without fragments has fewer values than bytes, so the
+    /// document size limit also serves as the limit on values after fragment expansion.
     fn arguments(&mut self, arguments: &[(Positioned<Name>, Positioned<Value>)]) -> Result<(), Error> {
         for (_, value) in arguments {
             self.values += values_in(&value.node);
@@ -256,7 +262,7 @@ impl<'a> Count<'a> {
                 let limit = self.limits.graphql_document_bytes_max;
                 let text =
                     format!("the document has more than {limit} values once its fragments are expanded");
-                return Err(Error::too_much(text).at(value.pos));
+                return Err(Error::limit_exceeded(text).at(value.pos));
             }
         }
         Ok(())

@@ -49,12 +49,12 @@ impl Error {
     }
 
     /// The request exceeds a limit.
-    pub(super) fn too_much(message: impl Into<String>) -> Self {
+    pub(super) fn limit_exceeded(message: impl Into<String>) -> Self {
         Self::new(Code::ResourceExhausted, Some(Outcome::NotSent), message.into())
     }
 
     /// A method has returned, but its result cannot be sent.
-    pub(super) fn of_answer(code: Code, message: impl Into<String>) -> Self {
+    pub(super) fn unsendable_result(code: Code, message: impl Into<String>) -> Self {
         Self::new(code, None, message.into())
     }
 
@@ -65,13 +65,13 @@ impl Error {
     }
 
     /// Adds a location in the document.
-    pub(super) fn at(mut self, place: Pos) -> Self {
-        self.locations.push(place);
+    pub(super) fn at(mut self, position: Pos) -> Self {
+        self.locations.push(position);
         self
     }
 
     /// Sets the path in the response.
-    pub(super) fn in_answer(self, path: Vec<Value>) -> Self {
+    pub(super) fn with_path(self, path: Vec<Value>) -> Self {
         Self { path, ..self }
     }
 }

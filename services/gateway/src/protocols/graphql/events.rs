@@ -13,11 +13,11 @@ use tokio_util::sync::CancellationToken;
 use super::{
     Engine,
     live::Live,
-    operation::{Asker, Operation},
+    operation::{Operation, RequestContext},
     parameters::Parameters,
     protocol::Event,
 };
-use crate::dispatch::{counters::Taken, status::Status};
+use crate::dispatch::{counters::Reservation, status::Status};
 
 /// Streams an operation's events. The consumer must stop at the first error or `Complete`.
 ///
@@ -26,54 +26,63 @@ use crate::dispatch::{counters::Taken, status::Status};
 /// clients resubscribe on their next socket.
 pub(super) fn events(
     engine: Arc<Engine>,
-    asker: Arc<Asker>,
+    context: Arc<RequestContext>,
     parameters: Parameters,
     ending: CancellationToken,
 ) -> BoxStream<'static, Event> {
     let begun = async move {
-        let operation = match Operation::new(&engine.cache, &asker, parameters).await {
+        let operation = match Operation::new(&engine.cache, &context, parameters).await {
             Ok(operation) => operation,
             Err(refusal) => return stream::iter([Event::Error(refusal)]).boxed(),
         };
         if operation.live().is_some() {
-            let Some(taken) = asker.shared.counters.streams.take(1, asker.shared.limits.streams) else {
+            let Some(reservation) = context.shared.counters.streams.reserve(1, context.shared.limits.streams)
+            else {
                 let status = Status::overloaded("the gateway has too many streams in flight");
                 return stream::iter([Event::Error(operation.broken(&status))]).boxed();
             };
-            let live = Live::new(&operation, &asker, &engine.watches);
-            until_ending(changes(operation, Arc::clone(&asker), live, taken), asker, ending)
+            let live = Live::new(&operation, &context, &engine.watches);
+            until_ending(changes(operation, Arc::clone(&context), live, reservation), context, ending)
         } else if operation.kind == OperationType::Subscription && operation.services().count() == 1 {
-            until_ending(items(operation, Arc::clone(&asker)).flatten_stream(), asker, ending)
+            until_ending(items(operation, Arc::clone(&context)).flatten_stream(), context, ending)
         } else {
-            stream::iter([Event::Next(operation.run(&asker).await), Event::Complete]).boxed()
+            stream::iter([Event::Next(operation.run(&context).await), Event::Complete]).boxed()
         }
     };
     begun.flatten_stream().boxed()
 }
 
-/// A client would not retry a subscription that failed because its credentials expired, so that failure
-/// closes the socket instead.
+/// Stops a subscription when `ending` is cancelled. If the caller's credentials are no longer valid, cancels
+/// `ending` to close the socket, because a client would not retry a subscription that merely failed.
 fn until_ending(
     events: impl Stream<Item = Event> + Send + 'static,
-    asker: Arc<Asker>,
+    context: Arc<RequestContext>,
     ending: CancellationToken,
 ) -> BoxStream<'static, Event> {
     let events = events.take_until(ending.clone().cancelled_owned());
-    events.take_while(move |_| ready(asker.check_proof().inspect_err(|_| ending.cancel()).is_ok())).boxed()
+    events.take_while(move |_| ready(context.check_proof().inspect_err(|_| ending.cancel()).is_ok())).boxed()
 }
 
-fn changes(operation: Operation, asker: Arc<Asker>, live: Live, taken: Taken) -> impl Stream<Item = Event> {
-    stream::unfold((operation, asker, live, taken), |(operation, asker, mut live, taken)| async move {
-        let event = match live.next(&operation, &asker).await {
-            Ok(response) => Event::Next(response),
-            Err(status) => Event::Error(operation.broken(&status)),
-        };
-        Some((event, (operation, asker, live, taken)))
-    })
+fn changes(
+    operation: Operation,
+    context: Arc<RequestContext>,
+    live: Live,
+    reservation: Reservation,
+) -> impl Stream<Item = Event> {
+    stream::unfold(
+        (operation, context, live, reservation),
+        |(operation, context, mut live, reservation)| async move {
+            let event = match live.next(&operation, &context).await {
+                Ok(response) => Event::Next(response),
+                Err(status) => Event::Error(operation.broken(&status)),
+            };
+            Some((event, (operation, context, live, reservation)))
+        },
+    )
 }
 
-async fn items(operation: Operation, asker: Arc<Asker>) -> BoxStream<'static, Event> {
-    let items = match operation.call(0, &asker).await {
+async fn items(operation: Operation, context: Arc<RequestContext>) -> BoxStream<'static, Event> {
+    let items = match operation.call(0, &context).await {
         Ok(RawBody::Items(items)) => items,
         Ok(RawBody::Value(json)) => Receiver::of([json]),
         Err(status) => return stream::iter([Event::Error(operation.broken(&status))]).boxed(),

@@ -16,9 +16,9 @@ use super::{
     input::Input,
     output,
     parameters::Parameters,
-    plan::Selected,
+    plan::PlannedField,
     prepared::{self, Prepared},
-    protocol::{Event, Machine, OPERATIONS_MAX, Step},
+    protocol::{Event, OPERATIONS_MAX, ProtocolState, Step},
     web::Media,
 };
 use crate::dispatch::limits::Limits;
@@ -48,9 +48,10 @@ trait Trees {
 }
 
 static TREES: LazyLock<(Contract, Schema, Checker)> = LazyLock::new(|| {
-    let contract = Contract::new(Description::of::<TreesContract>(), &Lock::default()).expect("it is valid");
+    let contract =
+        Contract::new(Description::of::<TreesContract>(), &Lock::default()).expect("the contract is valid");
     let schema = Schema::new(&[&contract], |_, _| true);
-    let checker = Checker::new(&schema).expect("it is valid");
+    let checker = Checker::new(&schema).expect("the schema is valid");
     (contract, schema, checker)
 });
 
@@ -65,9 +66,11 @@ pub fn gateway_graphql_document(bytes: &[u8]) {
 fn answer(document: &str, variables: &str) -> Result<(), Refusal> {
     let (contract, schema, checker) = &*TREES;
     let limits = Limits { graphql_calls: 3, graphql_depth: 5, graphql_selections: 100, ..Limits::default() };
-    let counted = cost::parse(document, &limits)?;
-    let selections = counted.selections;
-    let prepared = Prepared::new(counted, None, schema, checker).now_or_never().expect("nothing waits")?;
+    let costed = cost::parse(document, &limits)?;
+    let selections = costed.selections;
+    let prepared = Prepared::new(costed, None, schema, checker)
+        .now_or_never()
+        .expect("validation completes without waiting")?;
     let values = prepared.variables.bind(serde_json::from_str(variables).unwrap_or_default(), schema)?;
     let plan = prepared.plan(&values, schema)?;
     let parts = prepared::parts(&plan, schema);
@@ -79,9 +82,11 @@ fn answer(document: &str, variables: &str) -> Result<(), Refusal> {
     assert!(calls.clone().count() <= limits.graphql_calls);
     for call in calls {
         let json = Input { schema, variables: &values }.arguments(call)?.json;
-        // The call would be rejected for exceeding JSON's depth limit.
+        // Skip arguments that exceed JSON's depth limit, for which the call would be rejected.
         let Ok(arguments) = serde_json::from_slice::<Value>(&json) else { continue };
-        contract.to_mesh(&contract.methods()[0], Part::Arguments, Form::Json, json).expect("it fits");
+        contract
+            .to_mesh(&contract.methods()[0], Part::Arguments, Form::Json, json)
+            .expect("the contract accepts the arguments");
         let answer = Ok(Bytes::from(arguments["tree"].to_string()));
         let response = output::response(schema, None, std::slice::from_ref(call), &[answer]);
         let response: BTreeMap<String, serde::de::IgnoredAny> =
@@ -91,19 +96,19 @@ fn answer(document: &str, variables: &str) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn size(plan: &[Selected]) -> usize {
-    plan.iter().map(|selected| 1 + size(&selected.inside)).sum()
+fn size(plan: &[PlannedField]) -> usize {
+    plan.iter().map(|selected| 1 + size(&selected.children)).sum()
 }
 
-fn depth(plan: &[Selected]) -> usize {
-    plan.iter().map(|selected| 1 + depth(&selected.inside)).max().unwrap_or(0)
+fn depth(plan: &[PlannedField]) -> usize {
+    plan.iter().map(|selected| 1 + depth(&selected.children)).max().unwrap_or(0)
 }
 
 /// The input is an `Accept` header, a URL query and a body. Checks that both ways of sending a document
 /// agree.
 ///
 /// # Panics
-/// They differ.
+/// The query parsed from a URL differs from the original.
 pub fn gateway_graphql_request(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     if Media::accepted([&*text].into_iter()) == Some(Media::GraphQlResponse) {
@@ -123,18 +128,18 @@ pub fn gateway_graphql_request(bytes: &[u8]) {
 /// # Panics
 /// One of these rules is broken.
 pub fn gateway_graphql_socket(bytes: &[u8]) {
-    let (mut machine, mut admissions, mut running) = (Machine::default(), 0, BTreeMap::new());
+    let (mut protocol_state, mut admissions, mut running) = (ProtocolState::default(), 0, BTreeMap::new());
     let check =
         |text: String| assert!(serde_json::from_str::<Value>(&text).expect("JSON")["type"].is_string());
     for line in String::from_utf8_lossy(bytes).lines() {
-        match machine.receive(line) {
+        match protocol_state.receive(line) {
             Err(_close) => return,
             Ok(Step::Nothing) => {}
             Ok(Step::Send(text)) => check(text),
             Ok(Step::Admit { .. }) => admissions += 1,
             Ok(Step::Start { id, stop, .. }) => {
                 assert_eq!(admissions, 1);
-                check(machine.tell(&id, Event::Next(b"{}".to_vec())));
+                check(protocol_state.encode_event(&id, Event::Next(b"{}".to_vec())));
                 assert!(running.insert(id, stop.handle()).is_none_or(|earlier| earlier.is_aborted()));
             }
         }

@@ -8,7 +8,7 @@ use qmesh_schema::{
 };
 use serde_json::{Map, Value as Json};
 
-use super::{error::Error, plan::Selected, variables::Values};
+use super::{error::Error, plan::PlannedField, variables::Values};
 
 /// Reads the values of one request.
 pub(super) struct Input<'a> {
@@ -26,7 +26,7 @@ pub(super) struct Arguments {
 }
 
 impl Input<'_> {
-    pub(super) fn arguments(&self, selected: &Selected) -> Result<Arguments, Error> {
+    pub(super) fn arguments(&self, selected: &PlannedField) -> Result<Arguments, Error> {
         let (mut object, mut upload, mut key) = (Json::Object(Map::new()), None, None);
         for argument in selected.field(self.schema).map_or(&[][..], |field| &field.arguments) {
             let given = selected.arguments.iter().find(|(name, _)| name.node == argument.name);
@@ -44,7 +44,7 @@ impl Input<'_> {
         Ok(Arguments { json: bytes(&object), upload, key })
     }
 
-    /// `None` is an omitted value, in both the input and the result.
+    /// Converts a value of type `ty`. `None` is an omitted value, in both the input and the result.
     pub(super) fn read(&self, value: Option<&Value>, ty: &Type) -> Result<Option<Json>, ValueError> {
         match (self.substituted(value), ty) {
             (Some(Value::Null), Type::Optional(_)) => Ok(Some(Json::Null)),
@@ -71,17 +71,17 @@ impl Input<'_> {
         match ty {
             Type::Optional(inner) | Type::Omissible(inner) => self.non_null(value, inner),
             Type::Scalar(Scalar::Json) => Ok(self.any(value)),
-            Type::Scalar(scalar) => read_scalar(value, *scalar).ok_or_else(|| not_of(*scalar)),
+            Type::Scalar(scalar) => read_scalar(value, *scalar).ok_or_else(|| invalid_scalar(*scalar)),
             Type::List(item) => self.list(value, item).map(Json::Array),
             Type::Map(entry) => map(self.list(value, entry)?),
-            Type::Named(place) => match &self.schema.definitions[*place] {
+            Type::Named(definition_index) => match &self.schema.definitions[*definition_index] {
                 definition @ Definition { kind: Kind::Enum, .. } => enum_value(value, definition),
                 definition => self.object(value, definition),
             },
         }
     }
 
-    /// A single value is coerced to a one-item list.
+    /// Converts a list. A single value is coerced to a one-item list.
     fn list(&self, value: &Value, ty: &Type) -> Result<Vec<Json>, ValueError> {
         let items = if let Value::List(items) = value { &items[..] } else { std::slice::from_ref(value) };
         let item = |(index, item)| self.read(Some(item), ty).map_err(|error| error.at(index));
@@ -123,7 +123,7 @@ impl Input<'_> {
 }
 
 fn bytes(json: &Json) -> Bytes {
-    serde_json::to_vec(json).expect("a value of JSON can be written").into()
+    serde_json::to_vec(json).expect("a JSON value serializes").into()
 }
 
 fn read_scalar(value: &Value, scalar: Scalar) -> Option<Json> {
@@ -143,7 +143,8 @@ fn read_scalar(value: &Value, scalar: Scalar) -> Option<Json> {
     }
 }
 
-/// A number that was read as a float has lost precision, and fails to parse.
+/// Converts a wide integer to a string of digits. A number that was read as a float has lost precision, and
+/// fails to parse.
 fn digits<T: std::str::FromStr + ToString>(value: &Value) -> Option<Json> {
     let integer = match value {
         Value::String(text) => text.parse::<T>(),
@@ -153,7 +154,7 @@ fn digits<T: std::str::FromStr + ToString>(value: &Value) -> Option<Json> {
     Some(integer.ok()?.to_string().into())
 }
 
-fn not_of(scalar: Scalar) -> ValueError {
+fn invalid_scalar(scalar: Scalar) -> ValueError {
     let problem =
         format!("the value is not a valid `{}`. {}", scalar.name(), scalar.docs().unwrap_or_default());
     ValueError::new(problem.trim_end_matches([' ', '.']).to_owned())
@@ -174,7 +175,7 @@ fn enum_value(value: &Value, definition: &Definition) -> Result<Json, ValueError
     Ok(json)
 }
 
-/// Each entry is an array of a key and a value.
+/// Builds a JSON object from entries, each of which is an array of a key and a value.
 fn map(entries: Vec<Json>) -> Result<Json, ValueError> {
     let mut map = Map::new();
     for (index, mut entry) in entries.into_iter().enumerate() {

@@ -20,20 +20,20 @@ use super::{
     input::{Arguments, Input},
     output::{self, Answer},
     parameters::Parameters,
-    plan::{Selected, Target},
+    plan::{PlannedField, Target},
     prepared::{self, Prepared},
     variables::Values,
     view::View,
 };
 use crate::dispatch::{
-    call::{self, OutsideCall},
+    call::{self, ExternalCall},
     catalog::Service,
     shared::Shared,
     status::Status,
 };
 
 /// The caller, and the context passed to each call of the request.
-pub(super) struct Asker {
+pub(super) struct RequestContext {
     pub(super) shared: Arc<Shared>,
     pub(super) named: Named,
     metadata: Vec<(String, String)>,
@@ -45,11 +45,12 @@ pub(super) struct Asker {
 pub(super) struct Operation {
     view: Arc<View>,
     pub(super) kind: OperationType,
-    plan: Arc<[Selected]>,
-    /// The source of each part's result.
+    plan: Arc<[PlannedField]>,
+    /// One part per root field, or per child of `live` in a live query.
     parts: Vec<Part>,
 }
 
+/// The source of one top-level field's result.
 enum Part {
     /// The JSON is known without a call.
     Known(Bytes),
@@ -60,12 +61,13 @@ enum Part {
     },
 }
 
-// === impl Asker ===
+// === impl RequestContext ===
 
-impl Asker {
-    /// `labels` comes from the request headers.
-    pub(super) fn new(shared: &Arc<Shared>, named: Named, labels: OutsideCall) -> Self {
-        let OutsideCall { metadata, traceparent, tracestate, key, .. } = labels;
+impl RequestContext {
+    /// Takes the metadata, trace context and key from `call_headers`, which was built from the request
+    /// headers.
+    pub(super) fn new(shared: &Arc<Shared>, named: Named, call_headers: ExternalCall) -> Self {
+        let ExternalCall { metadata, traceparent, tracestate, key, .. } = call_headers;
         Self { shared: Arc::clone(shared), named, metadata, traceparent, tracestate, key }
     }
 
@@ -74,8 +76,8 @@ impl Asker {
         self.shared.check_proof(&self.named.caller, self.named.until)
     }
 
-    fn call(&self, arguments: &Arguments) -> OutsideCall {
-        OutsideCall {
+    fn call(&self, arguments: &Arguments) -> ExternalCall {
+        ExternalCall {
             arguments: arguments.json.clone(),
             upload: arguments.upload.clone().map(Receiver::of),
             metadata: self.metadata.clone(),
@@ -83,7 +85,7 @@ impl Asker {
             tracestate: self.tracestate.clone(),
             key: arguments.key.as_ref().or(self.key.as_ref()).cloned(),
             until: self.named.until,
-            ..OutsideCall::default()
+            ..ExternalCall::default()
         }
     }
 }
@@ -94,16 +96,16 @@ impl Operation {
     /// Validates a request, including its arguments, without calling any method.
     pub(super) async fn new(
         cache: &Mutex<Cache>,
-        asker: &Asker,
+        context: &RequestContext,
         parameters: Parameters,
     ) -> Result<Self, Refusal> {
         let Parameters { query, operation_name, variables, .. } = parameters;
-        let view = cache.lock().view(&asker.shared, &asker.named.caller)?;
+        let view = cache.lock().view(&context.shared, &context.named.caller)?;
         let document = Document { view: view.number, text: query, operation_name };
-        let kept = cache.lock().prepared(&document);
-        let prepared = match kept {
+        let cached = cache.lock().prepared(&document);
+        let prepared = match cached {
             Some(prepared) => prepared,
-            None => Box::pin(prepare(cache, document, &view, &asker.shared)).await?,
+            None => Box::pin(prepare(cache, document, &view, &context.shared)).await?,
         };
         let schema = &view.schema;
         let values = prepared.variables.bind(variables.unwrap_or_default(), schema)?;
@@ -114,7 +116,7 @@ impl Operation {
         } else {
             Value::Null
         };
-        let part = |part: &Selected| -> Result<Part, Error> {
+        let part = |part: &PlannedField| -> Result<Part, Error> {
             Ok(match (part.field(schema).map(|field| &field.source), &introspection) {
                 (Some(&Source::Method { contract, method }), _) => {
                     let arguments = Input { schema, variables: &values }.arguments(part)?;
@@ -122,7 +124,7 @@ impl Operation {
                 }
                 (Some(_), _) => Part::Known(view.names.clone()),
                 (None, Value::Object(data)) => Part::Known(
-                    serde_json::to_vec(&data.get(&part.key)).expect("values have text keys").into(),
+                    serde_json::to_vec(&data.get(&part.key)).expect("GraphQL values have string keys").into(),
                 ),
                 (None, _) => Part::Known(Bytes::new()),
             })
@@ -132,22 +134,22 @@ impl Operation {
     }
 
     /// Runs a query or a mutation, and returns the response.
-    pub(super) async fn run(&self, asker: &Asker) -> Vec<u8> {
+    pub(super) async fn run(&self, context: &RequestContext) -> Vec<u8> {
         let parts = 0..self.parts.len();
         let mut answers = Vec::new();
         if self.kind == OperationType::Mutation || parts.len() == 1 {
             for part in parts {
-                answers.push(self.answer(part, asker).await);
+                answers.push(self.answer(part, context).await);
             }
         } else {
-            answers = join_all(parts.map(|part| self.answer(part, asker))).await;
+            answers = join_all(parts.map(|part| self.answer(part, context))).await;
         }
         self.response(&answers)
     }
 
     /// Runs one non-streaming part.
-    pub(super) async fn answer(&self, part: usize, asker: &Asker) -> Answer {
-        match self.call(part, asker).await? {
+    pub(super) async fn answer(&self, part: usize, context: &RequestContext) -> Answer {
+        match self.call(part, context).await? {
             RawBody::Value(json) => Ok(json),
             RawBody::Items(_) => {
                 Err(Status::refusal(Code::Internal, "only a subscription has a stream").into())
@@ -155,15 +157,22 @@ impl Operation {
         }
     }
 
-    pub(super) async fn call(&self, part: usize, asker: &Asker) -> Result<RawBody, Status> {
+    pub(super) async fn call(&self, part: usize, context: &RequestContext) -> Result<RawBody, Status> {
         let (service, method, arguments) = match &self.parts[part] {
             Part::Known(json) => return Ok(RawBody::Value(json.clone())),
             Part::Call { service, method, arguments } => (&self.view.services[*service], *method, arguments),
         };
         let method = &service.contract.methods()[method];
-        Ok(call::call(&asker.shared, &asker.named.caller, service, method, Form::Json, asker.call(arguments))
-            .await?
-            .body)
+        Ok(call::call(
+            &context.shared,
+            &context.named.caller,
+            service,
+            method,
+            Form::Json,
+            context.call(arguments),
+        )
+        .await?
+        .body)
     }
 
     /// Builds the response from each part's result.
@@ -172,7 +181,7 @@ impl Operation {
     }
 
     /// The field `live`, if the operation is a live query.
-    pub(super) fn live(&self) -> Option<&Selected> {
+    pub(super) fn live(&self) -> Option<&PlannedField> {
         self.plan.first().filter(|first| first.is(&Source::Live, self.schema()))
     }
 
@@ -186,8 +195,9 @@ impl Operation {
 
     /// The error for a subscription that failed midstream.
     pub(super) fn broken(&self, status: &Status) -> Refusal {
-        let in_field =
-            |error: Error, field: &Selected| error.at(field.at).in_answer(vec![field.key.as_str().into()]);
+        let in_field = |error: Error, field: &PlannedField| {
+            error.at(field.at).with_path(vec![field.key.as_str().into()])
+        };
         self.plan.iter().fold(Error::from(status), in_field).into()
     }
 
@@ -202,10 +212,10 @@ async fn prepare(
     view: &View,
     shared: &Shared,
 ) -> Result<Arc<Prepared>, Refusal> {
-    let counted = cost::parse(&document.text, &shared.limits)?;
-    let (selections, name) = (counted.selections, document.operation_name.as_deref());
-    let prepared = Arc::new(Prepared::new(counted, name, &view.schema, &view.checker).await?);
-    cache.lock().keep(document, Arc::clone(&prepared), selections);
+    let costed = cost::parse(&document.text, &shared.limits)?;
+    let (selections, name) = (costed.selections, document.operation_name.as_deref());
+    let prepared = Arc::new(Prepared::new(costed, name, &view.schema, &view.checker).await?);
+    cache.lock().insert_prepared(document, Arc::clone(&prepared), selections);
     Ok(prepared)
 }
 

@@ -10,7 +10,7 @@ use serde_json::Value as Json;
 
 use super::{
     error::Error,
-    plan::{Selected, Target},
+    plan::{PlannedField, Target},
 };
 use crate::dispatch::status::Status;
 
@@ -18,7 +18,7 @@ use crate::dispatch::status::Status;
 /// an error.
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// Maximum type mismatch errors per response. Further mismatched values become null without an error.
-const MISFITS_MAX: usize = 16;
+const MISMATCHES_MAX: usize = 16;
 
 /// The JSON of a root field, or its call's error.
 pub(super) type Answer = Result<Bytes, Arc<Status>>;
@@ -29,31 +29,32 @@ struct Output<'a> {
     errors: Vec<Error>,
     /// The path of the value being written.
     path: Vec<Step<'a>>,
-    misfits: usize,
+    mismatches: usize,
 }
 
 enum Step<'a> {
-    Key(&'a Selected),
+    Key(&'a PlannedField),
     Index(usize),
 }
 
 /// The reason a value was not written.
-enum Gap {
+enum WriteError {
     /// The value does not match its type. The nearest enclosing nullable value becomes null.
-    Misfit,
+    Mismatch,
     /// The response is full. The field at the root becomes null.
     Full,
 }
 
-/// Builds the response from each part's result. `live` is the field that encloses the parts of a live query.
+/// Builds the response from the result of each part (top-level field). `live` is the field that encloses the
+/// parts of a live query.
 pub(super) fn response(
     schema: &Schema,
-    live: Option<&Selected>,
-    parts: &[Selected],
+    live: Option<&PlannedField>,
+    parts: &[PlannedField],
     answers: &[Answer],
 ) -> Vec<u8> {
     let json = Vec::with_capacity(256);
-    let mut output = Output { schema, json, errors: Vec::new(), path: Vec::new(), misfits: 0 };
+    let mut output = Output { schema, json, errors: Vec::new(), path: Vec::new(), mismatches: 0 };
     output.put(r#"{"data":{"#);
     if let Some(live) = live {
         output.key(0, live);
@@ -75,23 +76,25 @@ pub(super) fn response(
 }
 
 impl<'a> Output<'a> {
-    fn part(&mut self, part: &'a Selected, answer: &Answer) {
+    fn part(&mut self, part: &'a PlannedField, answer: &Answer) {
         let (length, depth) = (self.json.len(), self.path.len());
         let error = match (answer, part.field(self.schema)) {
             (Err(status), _) => Error::from(&**status),
             (Ok(_), None) if part.target == Target::TypeName => return self.type_name(part),
-            (Ok(json), None) if length + json.len() > RESPONSE_BYTES_MAX => Error::of_answer(
+            (Ok(json), None) if length + json.len() > RESPONSE_BYTES_MAX => Error::unsendable_result(
                 Code::ResourceExhausted,
                 format!("the response would pass {RESPONSE_BYTES_MAX} bytes"),
             ),
             (Ok(json), None) => return self.json.extend_from_slice(json),
             (Ok(json), Some(field)) => match serde_json::from_slice(json) {
-                Ok(value) if self.value(Some(&value), &field.ty, &part.inside).is_ok() => return,
-                Ok(_) => Error::of_answer(
+                Ok(value) if self.value(Some(&value), &field.ty, &part.children).is_ok() => return,
+                Ok(_) => Error::unsendable_result(
                     Code::ResourceExhausted,
                     format!("the method has run, but the response would pass {RESPONSE_BYTES_MAX} bytes"),
                 ),
-                Err(error) => Error::of_answer(Code::Internal, format!("the answer cannot be read: {error}")),
+                Err(error) => {
+                    Error::unsendable_result(Code::Internal, format!("the answer cannot be read: {error}"))
+                }
             },
         };
         self.json.truncate(length);
@@ -100,17 +103,22 @@ impl<'a> Output<'a> {
         self.report(error);
     }
 
-    /// `None` is a value that the JSON leaves out.
-    fn value(&mut self, value: Option<&Json>, ty: &Type, inside: &'a [Selected]) -> Result<(), Gap> {
+    /// Writes a value of type `ty`. `None` is a value that the JSON omits.
+    fn value(
+        &mut self,
+        value: Option<&Json>,
+        ty: &Type,
+        children: &'a [PlannedField],
+    ) -> Result<(), WriteError> {
         if self.json.len() > RESPONSE_BYTES_MAX {
-            return Err(Gap::Full);
+            return Err(WriteError::Full);
         }
         match (ty, value) {
             (Type::Optional(_), None | Some(Json::Null)) | (Type::Omissible(_), None) => self.put("null"),
             (Type::Optional(inner) | Type::Omissible(inner), _) => {
                 let (length, depth) = (self.json.len(), self.path.len());
-                match self.value(value, inner, inside) {
-                    Err(Gap::Misfit) => {
+                match self.value(value, inner, children) {
+                    Err(WriteError::Mismatch) => {
                         self.json.truncate(length);
                         self.path.truncate(depth);
                         self.put("null");
@@ -119,23 +127,23 @@ impl<'a> Output<'a> {
                 }
             }
             (Type::Scalar(Scalar::Unit | Scalar::Empty), _) => self.put("true"),
-            (Type::Scalar(scalar), Some(value)) if is_of(*scalar, value) => self.put_json(value),
+            (Type::Scalar(scalar), Some(value)) if matches_scalar(*scalar, value) => self.put_json(value),
             (Type::List(item), Some(Json::Array(items))) => {
-                self.list(items, |output, value| output.value(Some(value), item, inside))?;
+                self.list(items, |output, value| output.value(Some(value), item, children))?;
             }
             (Type::Map(entry), Some(Json::Object(entries))) => {
-                self.list(entries, |output, (key, value)| output.entry(entry, key, value, inside))?;
+                self.list(entries, |output, (key, value)| output.entry(entry, key, value, children))?;
             }
-            (Type::Named(place), Some(value)) => {
-                let definition = &self.schema.definitions[*place];
+            (Type::Named(definition_index), Some(value)) => {
+                let definition = &self.schema.definitions[*definition_index];
                 if definition.kind == Kind::Object {
-                    return self.object(inside, |source| source.read(value));
+                    return self.object(children, |source| source.read(value));
                 }
                 let found = definition.fields.iter().find(|field| field.source.read(value).is_some());
-                let found = found.ok_or_else(|| self.misfit(ty))?;
+                let found = found.ok_or_else(|| self.mismatch(ty))?;
                 self.put_json(&found.name);
             }
-            _ => return Err(self.misfit(ty)),
+            _ => return Err(self.mismatch(ty)),
         }
         Ok(())
     }
@@ -143,8 +151,8 @@ impl<'a> Output<'a> {
     fn list<T>(
         &mut self,
         items: impl IntoIterator<Item = T>,
-        mut write: impl FnMut(&mut Self, T) -> Result<(), Gap>,
-    ) -> Result<(), Gap> {
+        mut write: impl FnMut(&mut Self, T) -> Result<(), WriteError>,
+    ) -> Result<(), WriteError> {
         self.put("[");
         for (index, item) in items.into_iter().enumerate() {
             self.put(if index == 0 { "" } else { "," });
@@ -156,53 +164,59 @@ impl<'a> Output<'a> {
         Ok(())
     }
 
-    fn entry(&mut self, entry: &Type, key: &str, value: &Json, inside: &'a [Selected]) -> Result<(), Gap> {
+    fn entry(
+        &mut self,
+        entry: &Type,
+        key: &str,
+        value: &Json,
+        children: &'a [PlannedField],
+    ) -> Result<(), WriteError> {
         let key_type = entry.definition().map(|entry| &self.schema.definitions[entry].fields[0].ty);
         let key = match key_type {
             Some(Type::Scalar(Scalar::Int | Scalar::UInt32)) => key.parse::<i64>().ok().into(),
             _ => Json::from(key),
         };
-        self.object(inside, |source| Some(if *source == Source::Position(0) { &key } else { value }))
+        self.object(children, |source| Some(if *source == Source::Position(0) { &key } else { value }))
     }
 
     fn object<'v>(
         &mut self,
-        inside: &'a [Selected],
+        children: &'a [PlannedField],
         read: impl Fn(&Source) -> Option<&'v Json>,
-    ) -> Result<(), Gap> {
+    ) -> Result<(), WriteError> {
         self.put("{");
-        for (index, selected) in inside.iter().enumerate() {
+        for (index, selected) in children.iter().enumerate() {
             self.key(index, selected);
             match selected.field(self.schema) {
-                Some(field) => self.value(read(&field.source), &field.ty, &selected.inside)?,
+                Some(field) => self.value(read(&field.source), &field.ty, &selected.children)?,
                 None => self.type_name(selected),
             }
             self.path.pop();
         }
         self.put("}");
-        if self.json.len() > RESPONSE_BYTES_MAX { Err(Gap::Full) } else { Ok(()) }
+        if self.json.len() > RESPONSE_BYTES_MAX { Err(WriteError::Full) } else { Ok(()) }
     }
 
     /// Starts a field. GraphQL names need no escaping.
-    fn key(&mut self, index: usize, selected: &'a Selected) {
+    fn key(&mut self, index: usize, selected: &'a PlannedField) {
         self.put(if index == 0 { "\"" } else { ",\"" });
         self.put(&selected.key);
         self.put("\":");
         self.path.push(Step::Key(selected));
     }
 
-    fn type_name(&mut self, selected: &Selected) {
+    fn type_name(&mut self, selected: &PlannedField) {
         self.put_json(&self.schema.definitions[selected.parent].name);
     }
 
-    fn misfit(&mut self, ty: &Type) -> Gap {
-        self.misfits += 1;
-        if self.misfits <= MISFITS_MAX {
+    fn mismatch(&mut self, ty: &Type) -> WriteError {
+        self.mismatches += 1;
+        if self.mismatches <= MISMATCHES_MAX {
             let text =
                 format!("the method returned a value that is not a valid `{}`", self.schema.written(ty));
-            self.report(Error::of_answer(Code::Internal, text));
+            self.report(Error::unsendable_result(Code::Internal, text));
         }
-        Gap::Misfit
+        WriteError::Mismatch
     }
 
     fn report(&mut self, error: Error) {
@@ -216,7 +230,7 @@ impl<'a> Output<'a> {
                 Step::Index(index) => (*index).into(),
             });
         }
-        self.errors.push(at.into_iter().fold(error.in_answer(path), Error::at));
+        self.errors.push(at.into_iter().fold(error.with_path(path), Error::at));
     }
 
     fn put(&mut self, text: &str) {
@@ -228,8 +242,9 @@ impl<'a> Output<'a> {
     }
 }
 
-/// The contract has checked the ranges. A non-finite float does not arrive as a number.
-fn is_of(scalar: Scalar, value: &Json) -> bool {
+/// Whether a value has the JSON type of a scalar. The contract has already checked the ranges. A non-finite
+/// float fails, because it does not arrive as a number.
+fn matches_scalar(scalar: Scalar, value: &Json) -> bool {
     match scalar {
         Scalar::Json | Scalar::Unit | Scalar::Empty => true,
         Scalar::Boolean => value.is_boolean(),

@@ -22,7 +22,7 @@ pub(super) struct Parameters {
 impl Parameters {
     pub(super) fn from_json(json: &[u8]) -> Result<Self, Error> {
         const FORM: &str = r#"send one object such as {"query": "{ services }", "variables": {}}"#;
-        // serde would read the fields from an array, too.
+        // Reject arrays explicitly, because serde would read the fields from an array too.
         if json.trim_ascii_start().starts_with(b"[") {
             return Err(Error::invalid(format!("batches are not supported: {FORM}")));
         }

@@ -12,14 +12,14 @@ use super::error::Error;
 pub(super) type Arguments = Vec<(Positioned<Name>, Positioned<Value>)>;
 
 /// One key of an object in the response.
-pub(super) struct Selected {
+pub(super) struct PlannedField {
     pub(super) key: Name,
     pub(super) at: Pos,
     /// The index of the object's type in the schema.
     pub(super) parent: usize,
     pub(super) target: Target,
     pub(super) arguments: Arguments,
-    pub(super) inside: Vec<Self>,
+    pub(super) children: Vec<Self>,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -37,19 +37,19 @@ pub(super) struct Planner<'a> {
     pub(super) schema: &'a Schema,
     pub(super) document: &'a ExecutableDocument,
     /// Evaluates `@skip` or `@include`, and returns whether to keep the selection.
-    pub(super) keeps: &'a mut dyn FnMut(&Directive) -> bool,
+    pub(super) is_included: &'a mut dyn FnMut(&Directive) -> bool,
 }
 
 /// The fields of one object by their keys, in the order in which the keys first appear.
 type Groups<'a> = Vec<Vec<&'a Positioned<Field>>>;
 
-// === impl Selected ===
+// === impl PlannedField ===
 
-impl Selected {
+impl PlannedField {
     /// The field of the schema, unless GraphQL itself defines the field.
     pub(super) fn field<'a>(&self, schema: &'a Schema) -> Option<&'a graphql::Field> {
-        let Target::Field(place) = self.target else { return None };
-        Some(&schema.definitions[self.parent].fields[place])
+        let Target::Field(index) = self.target else { return None };
+        Some(&schema.definitions[self.parent].fields[index])
     }
 
     pub(super) fn is(&self, source: &Source, schema: &Schema) -> bool {
@@ -65,7 +65,7 @@ impl<'a> Planner<'a> {
         &mut self,
         parent: usize,
         sets: &[&'a SelectionSet],
-    ) -> Result<Vec<Selected>, Error> {
+    ) -> Result<Vec<PlannedField>, Error> {
         let (mut groups, mut spread) = (Groups::new(), Vec::new());
         for set in sets {
             self.collect(set, &mut groups, &mut spread);
@@ -73,10 +73,11 @@ impl<'a> Planner<'a> {
         groups.iter().map(|group| self.merge(parent, group)).collect()
     }
 
-    /// Every valid fragment applies, since the schema has neither interfaces nor unions.
+    /// Groups the fields of `set` by response key, expanding fragments. Every valid fragment applies, because
+    /// the schema has neither interfaces nor unions.
     fn collect(&mut self, set: &'a SelectionSet, groups: &mut Groups<'a>, spread: &mut Vec<&'a Name>) {
         for selection in &set.items {
-            if !selection.node.directives().iter().all(|directive| (self.keeps)(&directive.node)) {
+            if !selection.node.directives().iter().all(|directive| (self.is_included)(&directive.node)) {
                 continue;
             }
             match &selection.node {
@@ -103,10 +104,10 @@ impl<'a> Planner<'a> {
         }
     }
 
-    fn merge(&mut self, parent: usize, group: &[&'a Positioned<Field>]) -> Result<Selected, Error> {
+    fn merge(&mut self, parent: usize, group: &[&'a Positioned<Field>]) -> Result<PlannedField, Error> {
         let Positioned { node: first, pos: at } = group[0];
         let (key, name) = (first.response_key().node.clone(), first.name.node.as_str());
-        // async-graphql does not check for conflicts across fragments or merged objects.
+        // Check for conflicts here, because async-graphql does not check across fragments or merged objects.
         if let Some(other) = group[1..].iter().find(|other| !are_alike(first, &other.node)) {
             let text = format!("`{key}` stands for different fields or arguments: give one of them an alias");
             return Err(Error::invalid(text).at(*at).at(other.pos));
@@ -115,22 +116,22 @@ impl<'a> Planner<'a> {
         let definition = &schema.definitions[parent];
         let sets: Vec<_> = group.iter().map(|field| &field.node.selection_set.node).collect();
         let is_bare = first.arguments.is_empty() && sets.iter().all(|set| set.items.is_empty());
-        let (target, inside) = match (name, definition.fields.iter().position(|field| field.name == name)) {
+        let (target, children) = match (name, definition.fields.iter().position(|field| field.name == name)) {
             ("__typename", _) if is_bare => (Target::TypeName, Vec::new()),
             ("__typename", _) => {
                 return Err(Error::invalid("`__typename` has no arguments and no fields").at(*at));
             }
             ("__schema" | "__type", _) if parent == Schema::QUERY => (Target::Introspection, Vec::new()),
-            (_, Some(place)) => {
-                let inner = definition.fields[place].ty.definition();
+            (_, Some(index)) => {
+                let inner = definition.fields[index].ty.definition();
                 let object = inner.filter(|&inner| schema.definitions[inner].kind == Kind::Object);
-                (Target::Field(place), object.map_or(Ok(Vec::new()), |object| self.select(object, &sets))?)
+                (Target::Field(index), object.map_or(Ok(Vec::new()), |object| self.select(object, &sets))?)
             }
             (_, None) => {
                 return Err(Error::invalid(format!("`{}` has no field `{name}`", definition.name)).at(*at));
             }
         };
-        Ok(Selected { key, at: *at, parent, target, arguments: first.arguments.clone(), inside })
+        Ok(PlannedField { key, at: *at, parent, target, arguments: first.arguments.clone(), children })
     }
 }
 

@@ -11,9 +11,9 @@ use qmesh_schema::graphql::{Scalar, Schema, Source, Type};
 
 use super::{
     checker::Checker,
-    cost::Counted,
+    cost::CostedDocument,
     error::{Error, Refusal},
-    plan::{Planner, Selected, Target},
+    plan::{PlannedField, Planner, Target},
     variables::{Values, Variables},
 };
 
@@ -25,17 +25,18 @@ pub(super) struct Prepared {
     /// The index of the operation's root type in the schema.
     root: usize,
     /// The plan, unless `@skip` or `@include` make it depend on the request.
-    fixed: Option<Arc<[Selected]>>,
+    fixed: Option<Arc<[PlannedField]>>,
 }
 
 impl Prepared {
     pub(super) async fn new(
-        Counted { document, .. }: Counted,
+        CostedDocument { document, .. }: CostedDocument,
         name: Option<&str>,
         schema: &Schema,
         checker: &Checker,
     ) -> Result<Self, Refusal> {
-        // async-graphql panics if a variable with a default has an unknown type.
+        // Check the variable types first, because async-graphql panics if a variable with a default has an
+        // unknown type.
         for (_, other) in document.operations.iter() {
             Variables::of(&other.node, schema)?;
         }
@@ -51,19 +52,19 @@ impl Prepared {
         checker.validate(&document, name).await?;
 
         let mut conditions = Vec::new();
-        let mut keeps = |directive: &Directive| {
+        let mut is_included = |directive: &Directive| {
             conditions.extend(directive.get_argument("if").cloned());
             true
         };
-        let everything = Planner { schema, document: &document, keeps: &mut keeps }
+        let everything = Planner { schema, document: &document, is_included: &mut is_included }
             .select(root, &[&operation.node.selection_set.node])?;
         if kind == OperationType::Subscription && everything.len() != 1 {
             return Err(Error::invalid("a subscription has exactly one field").at(operation.pos).into());
         }
         let mut variables = Variables::of(&operation.node, schema)?;
         for Positioned { node, pos } in &conditions {
-            let noted = variables.note(node, Some(&Type::Scalar(Scalar::Boolean)), schema);
-            noted.map_err(|text| Error::invalid(text).at(*pos))?;
+            let recorded = variables.record_uses(node, Some(&Type::Scalar(Scalar::Boolean)), schema);
+            recorded.map_err(|text| Error::invalid(text).at(*pos))?;
         }
         for part in parts(&everything, schema) {
             check_part(part, kind, &mut variables, schema)?;
@@ -73,11 +74,11 @@ impl Prepared {
     }
 
     /// Returns the root fields for these variable values.
-    pub(super) fn plan(&self, values: &Values, schema: &Schema) -> Result<Arc<[Selected]>, Error> {
+    pub(super) fn plan(&self, values: &Values, schema: &Schema) -> Result<Arc<[PlannedField]>, Error> {
         if let Some(fixed) = &self.fixed {
             return Ok(Arc::clone(fixed));
         }
-        let mut keeps = |directive: &Directive| {
+        let mut is_included = |directive: &Directive| {
             let condition = match directive.get_argument("if").map(|condition| &condition.node) {
                 Some(Value::Variable(name)) => values.get(name),
                 literal => literal,
@@ -85,7 +86,9 @@ impl Prepared {
             (condition == Some(&Value::Boolean(true))) == (directive.name.node == "include")
         };
         let set = &operation(&self.document, self.name.as_deref())?.node.selection_set.node;
-        Ok(Planner { schema, document: &self.document, keeps: &mut keeps }.select(self.root, &[set])?.into())
+        Ok(Planner { schema, document: &self.document, is_included: &mut is_included }
+            .select(self.root, &[set])?
+            .into())
     }
 }
 
@@ -106,16 +109,17 @@ pub(super) fn operation<'a>(
     found.map(|(_, operation)| operation).ok_or_else(unknown)
 }
 
-/// Returns the fields that map to calls: the children of a live query, or else the root fields.
-pub(super) fn parts<'a>(plan: &'a [Selected], schema: &Schema) -> &'a [Selected] {
+/// Returns the parts of an operation, which are the fields that map to calls: the children of a live query,
+/// or else the root fields.
+pub(super) fn parts<'a>(plan: &'a [PlannedField], schema: &Schema) -> &'a [PlannedField] {
     match plan {
-        [live] if live.is(&Source::Live, schema) => &live.inside,
+        [live] if live.is(&Source::Live, schema) => &live.children,
         _ => plan,
     }
 }
 
 fn check_part(
-    part: &Selected,
+    part: &PlannedField,
     kind: OperationType,
     variables: &mut Variables,
     schema: &Schema,
@@ -129,8 +133,11 @@ fn check_part(
     }
     let arguments = part.field(schema).map_or(&[][..], |field| &field.arguments);
     for (name, value) in &part.arguments {
-        let place = arguments.iter().find(|argument| argument.name == name.node).map(|argument| &argument.ty);
-        variables.note(&value.node, place, schema).map_err(|text| Error::invalid(text).at(value.pos))?;
+        let expected_type =
+            arguments.iter().find(|argument| argument.name == name.node).map(|argument| &argument.ty);
+        variables
+            .record_uses(&value.node, expected_type, schema)
+            .map_err(|text| Error::invalid(text).at(value.pos))?;
     }
     Ok(())
 }

@@ -20,7 +20,7 @@ const ID_BYTES_MAX: usize = 256;
 
 /// The protocol state of one socket.
 #[derive(Default)]
-pub(super) struct Machine {
+pub(super) struct ProtocolState {
     is_initialised: bool,
     running: BTreeMap<String, AbortHandle>,
 }
@@ -33,7 +33,8 @@ pub(super) enum Step {
     Admit {
         token: Option<String>,
     },
-    /// Run an operation until the registration stops it, and pass its events to [`Machine::tell`].
+    /// Run an operation until the registration stops it, and pass its events to
+    /// [`ProtocolState::encode_event`].
     Start {
         id: String,
         parameters: Parameters,
@@ -56,7 +57,7 @@ pub(super) enum Close {
     #[error("The gateway is stopping")]
     Stopping,
     #[error("The client does not read or does not answer pings")]
-    Silent,
+    Unresponsive,
     #[error("The message is too long")]
     TooLong,
     #[error("{0}")]
@@ -70,7 +71,7 @@ pub(super) enum Close {
     #[error("Subprotocol not acceptable")]
     WrongProtocol,
     #[error("Connection initialisation timeout")]
-    InitialisedLate,
+    InitialisationTimeout,
     #[error("Subscriber for {0} already exists")]
     IdInUse(String),
     #[error("Too many initialisation requests")]
@@ -90,11 +91,11 @@ pub(super) fn acknowledgement() -> String {
     r#"{"type":"connection_ack"}"#.to_owned()
 }
 
-// === impl Machine ===
+// === impl ProtocolState ===
 
-impl Machine {
+impl ProtocolState {
     pub(super) fn receive(&mut self, text: &str) -> Result<Step, Close> {
-        // serde would read the fields from an array, too.
+        // Require an object, because serde would read the fields from an array too.
         let message = serde_json::from_str(text).ok().filter(|_| text.trim_start().starts_with('{'));
         let Message { kind, id, payload } =
             message.ok_or(Close::BadMessage("A message is an object in JSON with a type"))?;
@@ -123,7 +124,7 @@ impl Machine {
     }
 
     /// Encodes an event of an operation that has not been stopped.
-    pub(super) fn tell(&mut self, id: &str, event: Event) -> String {
+    pub(super) fn encode_event(&mut self, id: &str, event: Event) -> String {
         if !matches!(event, Event::Next(_)) {
             self.running.remove(id).inspect(AbortHandle::abort);
         }
@@ -150,9 +151,10 @@ impl Machine {
             return Err(Close::IdInUse(id));
         }
         if self.running.len() == OPERATIONS_MAX {
-            let error =
-                Error::too_much(format!("{OPERATIONS_MAX} operations run on this socket: end one first"));
-            return Ok(Step::Send(self.tell(&id, Event::Error(error.into()))));
+            let error = Error::limit_exceeded(format!(
+                "{OPERATIONS_MAX} operations run on this socket: end one first"
+            ));
+            return Ok(Step::Send(self.encode_event(&id, Event::Error(error.into()))));
         }
         let (handle, stop) = AbortHandle::new_pair();
         self.running.insert(id.clone(), handle);
@@ -173,7 +175,7 @@ fn token(payload: &str) -> Result<Option<String>, Close> {
         let (scheme, token) = header.split_once(' ')?;
         scheme.eq_ignore_ascii_case("bearer").then(|| token.trim().to_owned())
     };
-    // A malformed token must not fall back to anonymous access.
+    // Reject a malformed token, which must not fall back to anonymous access.
     match (under("token"), under("authorization")) {
         (Some(token), _) => token.map(|token| Some(token.to_owned())).ok_or(Close::Forbidden),
         (None, Some(header)) => header.and_then(bearer).map(Some).ok_or(Close::Forbidden),
@@ -186,14 +188,14 @@ fn token(payload: &str) -> Result<Option<String>, Close> {
 impl Close {
     pub(super) fn code(&self) -> u16 {
         match self {
-            Self::Stopping | Self::Silent => 1001,
+            Self::Stopping | Self::Unresponsive => 1001,
             Self::TooLong => 1009,
             Self::BadMessage(_) => 4400,
             Self::NotInitialised => 4401,
             // Clients reconnect after 4403, and can then present a new token.
             Self::Forbidden | Self::Expired => 4403,
             Self::WrongProtocol => 4406,
-            Self::InitialisedLate => 4408,
+            Self::InitialisationTimeout => 4408,
             Self::IdInUse(_) => 4409,
             Self::InitialisedTwice => 4429,
         }

@@ -16,11 +16,11 @@ use tokio_util::sync::CancellationToken;
 use super::{
     Engine,
     events::events,
-    operation::Asker,
-    protocol::{self, Close, Event, Machine, PROTOCOL, Step},
+    operation::RequestContext,
+    protocol::{self, Close, Event, PROTOCOL, ProtocolState, Step},
 };
 use crate::{
-    dispatch::{access::RequestAuth, call::OutsideCall},
+    dispatch::{access::RequestAuth, call::ExternalCall},
     http::{
         body::Body,
         websocket::{self, Message, WebSocket},
@@ -37,14 +37,14 @@ const CLOSING_MAX: Duration = Duration::from_secs(2);
 
 struct Socket {
     socket: WebSocket,
-    machine: Machine,
+    protocol_state: ProtocolState,
     engine: Arc<Engine>,
 }
 
 /// The reason the socket's loop ended.
 enum End {
     /// The client has closed the socket, or the connection is broken.
-    Gone,
+    Disconnected,
     Close(Close),
 }
 
@@ -54,16 +54,19 @@ type Received = Option<io::Result<Message>>;
 type Operations = SelectAll<BoxStream<'static, (Arc<str>, Event)>>;
 
 pub(super) fn open(engine: &Arc<Engine>, auth: RequestAuth, request: Request<Incoming>) -> Response<Body> {
-    let labels = match OutsideCall::from_headers(request.headers()) {
-        // A socket's operations are not part of the trace that opened it.
-        Ok(labels) => OutsideCall { traceparent: None, tracestate: None, ..labels },
+    let call_headers = match ExternalCall::from_headers(request.headers()) {
+        // Drop the trace context: a socket's operations are not part of the trace that opened it.
+        Ok(call_headers) => ExternalCall { traceparent: None, tracestate: None, ..call_headers },
         Err(status) => return status.problem(),
     };
-    let (speaks_protocol, own) = (websocket::offers(&request, PROTOCOL), Arc::clone(engine));
+    let (speaks_protocol, socket_engine) = (websocket::offers(&request, PROTOCOL), Arc::clone(engine));
     let run = move |socket| async move {
-        let mut socket = Socket { socket, machine: Machine::default(), engine: own };
-        let end =
-            if speaks_protocol { socket.serve(&auth, labels).await } else { Close::WrongProtocol.into() };
+        let mut socket = Socket { socket, protocol_state: ProtocolState::default(), engine: socket_engine };
+        let end = if speaks_protocol {
+            socket.serve(&auth, call_headers).await
+        } else {
+            Close::WrongProtocol.into()
+        };
         let _late = timeout(CLOSING_MAX, socket.close(end)).await;
     };
     websocket::upgrade(&engine.shared, request, PROTOCOL, engine.shared.limits.message_bytes_max, run)
@@ -72,16 +75,16 @@ pub(super) fn open(engine: &Arc<Engine>, auth: RequestAuth, request: Request<Inc
 // === impl Socket ===
 
 impl Socket {
-    async fn serve(&mut self, auth: &RequestAuth, labels: OutsideCall) -> End {
+    async fn serve(&mut self, auth: &RequestAuth, call_headers: ExternalCall) -> End {
         let shared = Arc::clone(&self.engine.shared);
         let named = match timeout(INITIALISATION_MAX, self.admit(auth)).await {
             Ok(Ok(named)) => named,
             Ok(Err(end)) => return end,
-            Err(_late) => return Close::InitialisedLate.into(),
+            Err(_late) => return Close::InitialisationTimeout.into(),
         };
-        let asker = Arc::new(Asker::new(&shared, named, labels));
-        match self.converse(&asker).await {
-            Ok(()) if shared.drain_begun.is_cancelled() => Close::Stopping.into(),
+        let context = Arc::new(RequestContext::new(&shared, named, call_headers));
+        match self.run_operations(&context).await {
+            Ok(()) if shared.drain_started.is_cancelled() => Close::Stopping.into(),
             Ok(()) => Close::Expired.into(),
             Err(end) => end,
         }
@@ -92,7 +95,8 @@ impl Socket {
             let message = self.socket.next().await;
             match self.receive(message)? {
                 Step::Admit { token } => {
-                    let named = self.engine.shared.name(auth, token.as_deref()).or(Err(Close::Forbidden))?;
+                    let named =
+                        self.engine.shared.authenticate(auth, token.as_deref()).or(Err(Close::Forbidden))?;
                     self.send(Message::Text(protocol::acknowledgement())).await?;
                     self.socket.limit_reading(None);
                     return Ok(named);
@@ -103,46 +107,51 @@ impl Socket {
         }
     }
 
-    /// Returns once the gateway is stopping or the caller's credentials are no longer valid, and no operation
-    /// is left. Clients resend unfinished operations, so a mutation must finish before the socket closes.
-    async fn converse(&mut self, asker: &Arc<Asker>) -> Result<(), End> {
+    /// Runs operations. Returns once the gateway is stopping or the caller's credentials are no longer valid,
+    /// and no operation is left. Clients resend unfinished operations, so a mutation must finish before the
+    /// socket closes.
+    async fn run_operations(&mut self, context: &Arc<RequestContext>) -> Result<(), End> {
         let mut operations = Operations::new();
         let mut pings = interval_at(Instant::now() + PING_EVERY, PING_EVERY);
         pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut bytes_read = 0;
-        let ending = asker.shared.drain_begun.child_token();
-        let mut lapse = pin!(asker.shared.lapse(&asker.named));
+        let ending = context.shared.drain_started.child_token();
+        let mut auth_expiry = pin!(context.shared.auth_expiry(&context.named));
         loop {
             let is_idle = operations.is_empty();
             tokio::select! {
-                message = self.socket.next() => self.obey(message, asker, &ending, &mut operations).await?,
-                event = operations.next(), if !is_idle => self.tell(event).await?,
+                message = self.socket.next() => {
+                    self.handle_message(message, context, &ending, &mut operations).await?;
+                }
+                event = operations.next(), if !is_idle => self.send_event(event).await?,
                 _ = pings.tick() => {
                     // A pong can queue behind a large frame, so any received byte counts as a reply.
                     if std::mem::replace(&mut bytes_read, self.socket.bytes_read()) == bytes_read {
-                        return Err(Close::Silent.into());
+                        return Err(Close::Unresponsive.into());
                     }
                     self.send(Message::Ping(Bytes::new())).await?;
                 }
-                _status = &mut lapse, if !ending.is_cancelled() => ending.cancel(),
+                _status = &mut auth_expiry, if !ending.is_cancelled() => ending.cancel(),
                 () = ending.cancelled(), if is_idle => return Ok(()),
             }
         }
     }
 
-    async fn obey(
+    async fn handle_message(
         &mut self,
         message: Received,
-        asker: &Arc<Asker>,
+        context: &Arc<RequestContext>,
         ending: &CancellationToken,
         operations: &mut Operations,
     ) -> Result<(), End> {
         match self.receive(message)? {
             Step::Send(text) => return self.send(Message::Text(text)).await,
-            // After the close, the client retries with a new token.
-            Step::Start { .. } if asker.check_proof().is_err() => ending.cancel(),
+            // Close the socket instead of starting the operation, so that the client retries with a new
+            // token.
+            Step::Start { .. } if context.check_proof().is_err() => ending.cancel(),
             Step::Start { id, parameters, stop } => {
-                let events = events(Arc::clone(&self.engine), Arc::clone(asker), parameters, ending.clone());
+                let events =
+                    events(Arc::clone(&self.engine), Arc::clone(context), parameters, ending.clone());
                 let events = Abortable::new(events, stop);
                 let id = Arc::<str>::from(id);
                 operations.push(events.map(move |event| (Arc::clone(&id), event)).boxed());
@@ -152,31 +161,31 @@ impl Socket {
         Ok(())
     }
 
-    async fn tell(&mut self, event: Option<(Arc<str>, Event)>) -> Result<(), End> {
+    async fn send_event(&mut self, event: Option<(Arc<str>, Event)>) -> Result<(), End> {
         let Some((id, event)) = event else { return Ok(()) };
-        let text = self.machine.tell(&id, event);
+        let text = self.protocol_state.encode_event(&id, event);
         self.send(Message::Text(text)).await
     }
 
     fn receive(&mut self, message: Received) -> Result<Step, End> {
         match message {
-            Some(Ok(Message::Text(text))) => Ok(self.machine.receive(&text)?),
+            Some(Ok(Message::Text(text))) => Ok(self.protocol_state.receive(&text)?),
             Some(Ok(Message::Binary(_))) => Err(Close::BadMessage("A message is text").into()),
             Some(Ok(Message::Ping(_) | Message::Pong(_))) => Ok(Step::Nothing),
             Some(Err(error)) if error.kind() == io::ErrorKind::FileTooLarge => Err(Close::TooLong.into()),
-            Some(Ok(Message::Close { .. }) | Err(_)) | None => Err(End::Gone),
+            Some(Ok(Message::Close { .. }) | Err(_)) | None => Err(End::Disconnected),
         }
     }
 
     async fn send(&mut self, message: Message) -> Result<(), End> {
         match timeout(self.engine.shared.limits.idle_time, self.socket.send(message)).await {
-            Ok(sent) => sent.or(Err(End::Gone)),
-            Err(_late) => Err(Close::Silent.into()),
+            Ok(sent) => sent.or(Err(End::Disconnected)),
+            Err(_late) => Err(Close::Unresponsive.into()),
         }
     }
 
-    /// Keeps reading after sending the close frame, because unread bytes would reset the connection and the
-    /// client could miss the code. Reading also replies to a client's close.
+    /// Closes the socket. Keeps reading after sending the close frame, because unread bytes would reset the
+    /// connection and the client could miss the code. Reading also replies to a client's close.
     async fn close(&mut self, end: End) {
         let is_too_long = matches!(end, End::Close(Close::TooLong));
         if let End::Close(close) = end {

@@ -47,13 +47,13 @@ impl Variables {
 
     /// Records the variables used in a value, and checks each against the expected type. There is no expected
     /// type inside a `JSON` value.
-    pub(super) fn note(
+    pub(super) fn record_uses(
         &mut self,
         value: &Value,
-        place: Option<&Type>,
+        expected: Option<&Type>,
         schema: &Schema,
     ) -> Result<(), String> {
-        let definition = place.and_then(Type::definition).map(|inner| &schema.definitions[inner]);
+        let definition = expected.and_then(Type::definition).map(|inner| &schema.definitions[inner]);
         match value {
             Value::Variable(name) => {
                 let variable = self.0.get_mut(name).ok_or_else(|| format!("`${name}` is not declared"))?;
@@ -61,9 +61,9 @@ impl Variables {
                 let has_default =
                     variable.default.as_ref().is_some_and(|default| *default != ConstValue::Null);
                 let given = if has_default { variable.ty.non_null() } else { &variable.ty };
-                match place.filter(|place| !fits(given, place, schema)) {
-                    Some(place) => {
-                        let (given, needed) = (schema.written(&variable.ty), schema.written(place));
+                match expected.filter(|expected| !fits(given, expected, schema)) {
+                    Some(expected) => {
+                        let (given, needed) = (schema.written(&variable.ty), schema.written(expected));
                         Err(format!(
                             "`${name}` has the type `{given}`, but stands where `{needed}` is needed"
                         ))
@@ -72,15 +72,15 @@ impl Variables {
                 }
             }
             Value::List(items) => {
-                let item = match place.map(Type::non_null) {
+                let item = match expected.map(Type::non_null) {
                     Some(Type::List(item) | Type::Map(item)) => Some(&**item),
                     _ => None,
                 };
-                items.iter().try_for_each(|value| self.note(value, item, schema))
+                items.iter().try_for_each(|value| self.record_uses(value, item, schema))
             }
             Value::Object(fields) => fields.iter().try_for_each(|(name, value)| {
                 let field = definition.and_then(|it| it.fields.iter().find(|field| field.name == *name));
-                self.note(value, field.map(|field| &field.ty), schema)
+                self.record_uses(value, field.map(|field| &field.ty), schema)
             }),
             Value::String(_) if definition.is_some_and(|it| it.kind == Kind::Enum) => {
                 Err("write a value of an enum without quotes".to_owned())
@@ -102,7 +102,7 @@ impl Variables {
             if bytes > SUBSTITUTED_BYTES_MAX {
                 let text =
                     format!("the variables add more than {SUBSTITUTED_BYTES_MAX} bytes to the arguments");
-                return Err(Error::too_much(text).at(*at));
+                return Err(Error::limit_exceeded(text).at(*at));
             }
             let value = value.map(ConstValue::into_value);
             Input { schema, variables: &Values::new() }
@@ -114,7 +114,7 @@ impl Variables {
     }
 }
 
-/// The error is the unknown type name.
+/// Resolves a variable's declared type. The error is the unknown type name.
 fn resolve<'a>(ty: &'a types::Type, schema: &Schema) -> Result<Type, &'a Name> {
     let non_null = match &ty.base {
         BaseType::Named(name) => schema.input_type(name).ok_or(name)?,
@@ -123,12 +123,12 @@ fn resolve<'a>(ty: &'a types::Type, schema: &Schema) -> Result<Type, &'a Name> {
     Ok(if ty.nullable { Type::Optional(Box::new(non_null)) } else { non_null })
 }
 
-fn fits(given: &Type, place: &Type, schema: &Schema) -> bool {
-    (place.is_nullable() || !given.is_nullable())
-        && match (given.non_null(), place.non_null()) {
-            (Type::List(given), Type::List(place) | Type::Map(place)) => fits(given, place, schema),
+fn fits(given: &Type, expected: &Type, schema: &Schema) -> bool {
+    (expected.is_nullable() || !given.is_nullable())
+        && match (given.non_null(), expected.non_null()) {
+            (Type::List(given), Type::List(expected) | Type::Map(expected)) => fits(given, expected, schema),
             (Type::List(_), _) | (_, Type::List(_) | Type::Map(_)) => false,
-            (given, place) => schema.name_of(given) == schema.name_of(place),
+            (given, expected) => schema.name_of(given) == schema.name_of(expected),
         }
 }
 

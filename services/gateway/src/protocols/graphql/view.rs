@@ -10,9 +10,9 @@ use super::{checker::Checker, error::Error};
 use crate::dispatch::{catalog::Service, status::Status};
 
 /// For each service, whether the caller may call each of its methods.
-pub(super) type Rights = Vec<Vec<bool>>;
+pub(super) type Permissions = Vec<Vec<bool>>;
 
-/// A schema. Callers with the same rights share one.
+/// The schema for one set of permissions. Callers with the same permissions share a view.
 pub(super) struct View {
     /// An id that is unique within the gateway.
     pub(super) number: u64,
@@ -25,14 +25,19 @@ pub(super) struct View {
 }
 
 impl View {
-    pub(super) fn new(number: u64, services: Vec<Arc<Service>>, rights: &Rights) -> Result<Self, Error> {
+    pub(super) fn new(
+        number: u64,
+        services: Vec<Arc<Service>>,
+        permissions: &Permissions,
+    ) -> Result<Self, Error> {
         let contracts: Vec<_> = services.iter().map(|service| &service.contract).collect();
-        let schema = Schema::new(&contracts, |contract, method| rights[contract][method]);
+        let schema = Schema::new(&contracts, |contract, method| permissions[contract][method]);
         let checker = Checker::new(&schema).map_err(|error| {
             Error::from(&Status::refusal(Code::Internal, format!("the schema is not valid: {error}")))
         })?;
-        let seen = contracts.iter().zip(rights).filter(|(_, rights)| rights.contains(&true));
-        let names: serde_json::Value = seen.map(|(contract, _)| contract.name()).collect();
+        let visible =
+            contracts.iter().zip(permissions).filter(|(_, permissions)| permissions.contains(&true));
+        let names: serde_json::Value = visible.map(|(contract, _)| contract.name()).collect();
         Ok(Self { number, schema, checker, services, names: names.to_string().into() })
     }
 }

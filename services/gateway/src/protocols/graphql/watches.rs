@@ -15,7 +15,7 @@ use crate::dispatch::status::Status;
 #[derive(Default)]
 pub(super) struct Watches(Mutex<BTreeMap<String, Weak<Watch>>>);
 
-/// The watch ends when its last watcher is dropped.
+/// The task that counts one service's changes. It stops when its last watcher is dropped.
 struct Watch {
     state: watch::Receiver<State>,
     _task: AbortOnDropHandle<()>,
@@ -42,7 +42,8 @@ pub(super) struct Watcher {
 impl Watches {
     pub(super) fn watcher(&self, node: &NodeRef, service: &str) -> Watcher {
         let mut watches = self.0.lock();
-        // A task that has ended has dropped its sender.
+        // Reuse a watch only if its task is running. `has_changed` fails once the task has dropped its
+        // sender.
         let running =
             watches.get(service).and_then(Weak::upgrade).filter(|it| it.state.has_changed().is_ok());
         let watch = running.unwrap_or_else(|| {
@@ -75,15 +76,16 @@ async fn count(node: NodeRef, service: String, state: watch::Sender<State>) {
 // === impl Watcher ===
 
 impl Watcher {
-    /// Waits until the service is watched, and may have changed since the last [`take`](Self::take).
+    /// Waits until the service is watched, and may have changed since the last
+    /// [`take_change`](Self::take_change).
     pub(super) async fn changed(&mut self) -> Result<(), Status> {
         let seen = self.seen;
-        let is_news = |state: &State| match state {
+        let is_update = |state: &State| match state {
             State::Starting => false,
             State::Counting(count) => seen != Some(*count),
             State::Broken(_) => true,
         };
-        match self.state.wait_for(is_news).await.map(|state| state.clone()) {
+        match self.state.wait_for(is_update).await.map(|state| state.clone()) {
             Ok(State::Broken(failure)) => Err(failure.into()),
             Ok(_) => Ok(()),
             Err(_ended) => Err(Status::refusal(Code::Unavailable, "the node of the gateway has stopped")),
@@ -92,7 +94,7 @@ impl Watcher {
 
     /// Returns whether the service must be read again. Call this before reading, so that a change during the
     /// read triggers another run.
-    pub(super) fn take(&mut self) -> bool {
+    pub(super) fn take_change(&mut self) -> bool {
         let State::Counting(count) = *self.state.borrow() else { return false };
         self.seen.replace(count) != Some(count)
     }
@@ -114,6 +116,6 @@ mod tests {
         drop(first);
         state.wait_for(|state| matches!(state, State::Counting(0))).await.unwrap();
         drop(second);
-        assert!(state.changed().await.is_err(), "the task has ended");
+        assert!(state.changed().await.is_err(), "the watch task outlived its last watcher");
     }
 }

@@ -11,24 +11,25 @@ use hyper::body::Incoming;
 use super::{
     Engine,
     error::{Error, Refusal},
-    operation::{Asker, Operation},
+    operation::{Operation, RequestContext},
     parameters::Parameters,
 };
 use crate::{
-    dispatch::{access::RequestAuth, call::OutsideCall, status::Status},
+    dispatch::{access::RequestAuth, call::ExternalCall, status::Status},
     http::body::{self, Body},
 };
 
 /// The media type of a response.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Media {
-    /// Older clients read the errors of a document only from a response with the status 200.
+    /// `application/json`, for older clients. They read a document's errors only from a response with status
+    /// 200.
     Json,
     GraphQlResponse,
 }
 
 /// The reason a request returns no data.
-enum Failed {
+enum Rejection {
     /// The request is well-formed, but its document or variables are rejected.
     Document(Refusal),
     Request(StatusCode, Error),
@@ -44,11 +45,11 @@ pub(super) async fn serve(engine: &Engine, auth: &RequestAuth, request: Request<
     let mut response = match Media::accepted(accepted) {
         Some(media) => match answer(engine, auth, &head, &mut unread).await {
             Ok(json) => body::typed(StatusCode::OK, media.name(), body::full(json)),
-            Err(failed) => failed.response(media),
+            Err(rejection) => rejection.response(media),
         },
         None => {
             let error = Error::invalid("accept application/graphql-response+json or application/json");
-            Failed::Request(StatusCode::NOT_ACCEPTABLE, error).response(Media::Json)
+            Rejection::Request(StatusCode::NOT_ACCEPTABLE, error).response(Media::Json)
         }
     };
     if let Some(body) = unread {
@@ -65,34 +66,34 @@ async fn answer(
     auth: &RequestAuth,
     head: &Parts,
     unread: &mut Option<Incoming>,
-) -> Result<Vec<u8>, Failed> {
+) -> Result<Vec<u8>, Rejection> {
     let shared = &engine.shared;
-    let named = shared.name(auth, None)?;
+    let named = shared.authenticate(auth, None)?;
     let parameters = match head.method {
         Method::GET => Parameters::from_url(head.uri.query().unwrap_or_default()),
         Method::POST => {
-            // Browsers send other media types cross-site without a preflight.
+            // Require JSON, because browsers send other media types cross-site without a preflight.
             let Some(body) = unread.take_if(|_| is_json(&head.headers)) else {
                 let text = "send `Content-Type: application/json`, in UTF-8 and not compressed";
-                return Err(Failed::Request(StatusCode::UNSUPPORTED_MEDIA_TYPE, Error::invalid(text)));
+                return Err(Rejection::Request(StatusCode::UNSUPPORTED_MEDIA_TYPE, Error::invalid(text)));
             };
             Parameters::from_json(&body::read(shared, body, shared.limits.message_bytes_max).await?)
         }
-        _ => return Err(Failed::Method("GET, POST", Error::invalid("GraphQL takes GET and POST"))),
+        _ => return Err(Rejection::Method("GET, POST", Error::invalid("GraphQL takes GET and POST"))),
     };
-    let parameters = parameters.map_err(|error| Failed::Request(StatusCode::BAD_REQUEST, error))?;
-    let asker = Asker::new(shared, named, OutsideCall::from_headers(&head.headers)?);
-    let operation = Operation::new(&engine.cache, &asker, parameters).await.map_err(Failed::Document)?;
+    let parameters = parameters.map_err(|error| Rejection::Request(StatusCode::BAD_REQUEST, error))?;
+    let context = RequestContext::new(shared, named, ExternalCall::from_headers(&head.headers)?);
+    let operation = Operation::new(&engine.cache, &context, parameters).await.map_err(Rejection::Document)?;
     match operation.kind {
         OperationType::Mutation if head.method == Method::GET => {
-            Err(Failed::Method("POST", Error::invalid("a mutation needs POST")))
+            Err(Rejection::Method("POST", Error::invalid("a mutation needs POST")))
         }
         OperationType::Subscription => {
             let text =
                 "a subscription needs a WebSocket at this path, with the protocol graphql-transport-ws";
-            Err(Failed::Document(Error::invalid(text).into()))
+            Err(Rejection::Document(Error::invalid(text).into()))
         }
-        OperationType::Query | OperationType::Mutation => Ok(operation.run(&asker).await),
+        OperationType::Query | OperationType::Mutation => Ok(operation.run(&context).await),
     }
 }
 
@@ -130,8 +131,8 @@ impl Media {
         let mut weights = [None; NAMES.len()];
         for range in ranges.filter(|range| is_utf8(range)) {
             let name = range.split(';').next().unwrap_or_default().trim();
-            if let Some(place) = NAMES.iter().position(|known| name.eq_ignore_ascii_case(known)) {
-                weights[place] = parameter(range, "q").map_or(Some(1.0), |weight| weight.parse::<f32>().ok());
+            if let Some(index) = NAMES.iter().position(|known| name.eq_ignore_ascii_case(known)) {
+                weights[index] = parameter(range, "q").map_or(Some(1.0), |weight| weight.parse::<f32>().ok());
             }
         }
         // The most specific range determines JSON's weight.
@@ -150,9 +151,9 @@ impl Media {
     }
 }
 
-// === impl Failed ===
+// === impl Rejection ===
 
-impl Failed {
+impl Rejection {
     fn response(self, media: Media) -> Response<Body> {
         let (mut response, refusal) = match self {
             Self::Document(refusal) if media == Media::Json => (body::empty(StatusCode::OK), refusal),
@@ -167,11 +168,11 @@ impl Failed {
             Self::Gateway(status) => (status.problem(), Error::from(&status).into()),
         };
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(media.name()));
-        response.map(|_| body::full(serde_json::to_vec(&refusal).expect("errors can be written")))
+        response.map(|_| body::full(serde_json::to_vec(&refusal).expect("errors serialize")))
     }
 }
 
-impl From<Status> for Failed {
+impl From<Status> for Rejection {
     fn from(status: Status) -> Self {
         Self::Gateway(status)
     }

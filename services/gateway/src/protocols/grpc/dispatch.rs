@@ -23,7 +23,7 @@ use super::{
     uncompressed,
 };
 use crate::dispatch::{
-    call::{self, OutsideCall},
+    call::{self, ExternalCall},
     metadata,
     shared::Shared,
     status::Status,
@@ -31,7 +31,7 @@ use crate::dispatch::{
 
 /// The mesh deadline is earlier than the client's by a sixteenth of the timeout, up to this maximum, so that
 /// the client receives the outcome.
-const EARLIER_MAX: Duration = Duration::from_millis(200);
+const DEADLINE_MARGIN_MAX: Duration = Duration::from_millis(200);
 /// The header that names a gRPC call's message compression. Handlers read it and may set it.
 const ENCODING: &str = "grpc-encoding";
 const GZIP: &str = "gzip";
@@ -77,15 +77,16 @@ impl Dispatch {
 
     /// Wraps a stream of the gateway's own services. It counts against the stream limit, and ends when the
     /// caller's credentials expire or are revoked.
-    fn own_stream(&self, named: Named, items: EncodedStream) -> ServiceResult<EncodedStream> {
+    fn built_in_stream(&self, named: Named, items: EncodedStream) -> ServiceResult<EncodedStream> {
         let shared = Arc::clone(&self.shared);
-        let taken = shared.counters.streams.take(1, shared.limits.streams);
-        let taken = taken.ok_or_else(|| Status::overloaded("the gateway has too many streams in flight"))?;
-        let lapse = stream::once(async move {
-            let _taken = taken;
-            Some(Err(shared.lapse(&named).await.into()))
+        let reservation = shared.counters.streams.reserve(1, shared.limits.streams);
+        let reservation =
+            reservation.ok_or_else(|| Status::overloaded("the gateway has too many streams in flight"))?;
+        let auth_expiry = stream::once(async move {
+            let _reservation = reservation;
+            Some(Err(shared.auth_expiry(&named).await.into()))
         });
-        let marked = stream::select(items.map(Some).chain(stream::iter([None])), lapse);
+        let marked = stream::select(items.map(Some).chain(stream::iter([None])), auth_expiry);
         Response::stream_ok(marked.scan((), |(), item| ready(item)))
     }
 }
@@ -97,7 +98,7 @@ fn admitted(context: &mut RequestContext, kind: MethodKind) -> Option<(Route, Op
 }
 
 /// The error for a streaming method that was called as unary, or a method that has just changed.
-fn other_shape<T: Send + 'static>(path: &str) -> BoxFuture<'static, ServiceResult<T>> {
+fn wrong_method_kind<T: Send + 'static>(path: &str) -> BoxFuture<'static, ServiceResult<T>> {
     let text = format!(
         "{path} has other streams than the request; Connect has the content type application/connect+proto for streams"
     );
@@ -126,7 +127,7 @@ impl Dispatcher for Dispatch {
                 let caller = named.as_ref().map(|named| &named.caller);
                 Box::pin(ready(health::check(&self.shared, caller, request)))
             }
-            _ => other_shape(path),
+            _ => wrong_method_kind(path),
         }
     }
 
@@ -144,9 +145,9 @@ impl Dispatcher for Dispatch {
             Some((Route::HealthWatch, Some(named))) => {
                 let (shared, caller) = (Arc::clone(&self.shared), named.caller.clone());
                 let statuses = health::watch(shared, caller, Payload::new(request, format));
-                Box::pin(ready(statuses.and_then(|statuses| self.own_stream(named, statuses))))
+                Box::pin(ready(statuses.and_then(|statuses| self.built_in_stream(named, statuses))))
             }
-            _ => other_shape(path),
+            _ => wrong_method_kind(path),
         }
     }
 
@@ -161,7 +162,7 @@ impl Dispatcher for Dispatch {
             Some((Route::Method(target), Some(named))) => {
                 Box::pin(self.call(target, named, cx, format).value(Input::Messages(requests)))
             }
-            _ => other_shape(path),
+            _ => wrong_method_kind(path),
         }
     }
 
@@ -179,10 +180,10 @@ impl Dispatcher for Dispatch {
             Some((Route::Reflection, Some(named))) => {
                 let (shared, caller) = (Arc::clone(&self.shared), named.caller.clone());
                 Box::pin(ready(
-                    self.own_stream(named, reflection::answers(shared, caller, path, requests, format)),
+                    self.built_in_stream(named, reflection::answers(shared, caller, path, requests, format)),
                 ))
             }
-            _ => other_shape(path),
+            _ => wrong_method_kind(path),
         }
     }
 }
@@ -192,22 +193,24 @@ impl Dispatcher for Dispatch {
 impl Call {
     /// Calls a method that returns one value.
     async fn value(self, input: Input) -> ServiceResult<EncodedBody> {
-        match self.make(input).await? {
+        match self.invoke(input).await? {
             (RawBody::Value(value), response) => Ok(response.map_body(|()| value.into())),
-            (RawBody::Items(_), _) => Err(wrong_answer()),
+            (RawBody::Items(_), _) => Err(wrong_response_kind()),
         }
     }
 
     /// Calls a method that returns a stream.
     async fn items(self, input: Input) -> ServiceResult<EncodedStream> {
-        let (RawBody::Items(items), response) = self.make(input).await? else { return Err(wrong_answer()) };
+        let (RawBody::Items(items), response) = self.invoke(input).await? else {
+            return Err(wrong_response_kind());
+        };
         let items = items.map_ok(EncodedBody::from).map_err(|failure| Status::from(failure).into());
         Ok(response.map_body(|()| items.boxed()))
     }
 
-    /// Returns the result, and a response with its metadata.
-    async fn make(&self, input: Input) -> Result<(RawBody, Response<()>), Status> {
-        let mut call = OutsideCall::from_headers(self.context.headers())?;
+    /// Makes the call. Returns the result, and a response with its metadata.
+    async fn invoke(&self, input: Input) -> Result<(RawBody, Response<()>), Status> {
+        let mut call = ExternalCall::from_headers(self.context.headers())?;
         let is_gzip = self.context.header(ENCODING).is_some_and(|encoding| encoding == GZIP);
         call.metadata.extend(is_gzip.then(|| (ENCODING.to_owned(), GZIP.to_owned())));
         match input {
@@ -216,11 +219,14 @@ impl Call {
                 if self.target.method().opens_with_arguments {
                     call.arguments = Box::pin(self.arguments(&mut messages)).await?;
                 }
-                let messages = messages.map_err(|error| unread(&error, Outcome::Unknown));
+                let messages = messages.map_err(|error| upload_failure(&error, Outcome::Unknown));
                 call.upload = Some(Receiver::from_stream(messages));
             }
         }
-        call.timeout = self.context.time_remaining().map(|left| left - (left / 16).min(EARLIER_MAX));
+        call.timeout = self
+            .context
+            .time_remaining()
+            .map(|remaining| remaining - (remaining / 16).min(DEADLINE_MARGIN_MAX));
         call.until = self.named.until;
 
         let (caller, service, method) = (&self.named.caller, &self.target.service, self.target.method());
@@ -229,7 +235,8 @@ impl Call {
         let mut response = Response::new(());
         response.compress = match metadata.headers.iter().find(|(name, _)| name == ENCODING) {
             Some((_, chosen)) => Some(chosen == GZIP),
-            // Most gRPC clients advertise gzip, but few want its CPU cost.
+            // Do not compress unless the request was compressed: most gRPC clients advertise gzip, but few
+            // want its CPU cost.
             None if !is_gzip && self.context.protocol() == Some(Protocol::Grpc) => Some(false),
             None => None,
         };
@@ -252,13 +259,15 @@ impl Call {
             |code| Status::refusal(code, "the first message of the stream, with the `arguments`, is missing");
         let first = timeout(self.shared.limits.body_time, messages.try_next()).await;
         let first = first.map_err(|_late| missing(Code::DeadlineExceeded))?;
-        first.map_err(|error| unread(&error, Outcome::NotSent))?.ok_or_else(|| missing(Code::InvalidArgument))
+        first
+            .map_err(|error| upload_failure(&error, Outcome::NotSent))?
+            .ok_or_else(|| missing(Code::InvalidArgument))
     }
 }
 
 /// Converts a read error on the client's stream. The failure aborts the upload, so that it never looks
 /// complete.
-fn unread(error: &ConnectError, outcome: Outcome) -> Failure {
+fn upload_failure(error: &ConnectError, outcome: Outcome) -> Failure {
     let reason =
         if error.code == ErrorCode::ResourceExhausted { Reason::TooLarge } else { Reason::BadArguments };
     Failure::new(
@@ -268,7 +277,7 @@ fn unread(error: &ConnectError, outcome: Outcome) -> Failure {
     )
 }
 
-fn wrong_answer() -> ConnectError {
+fn wrong_response_kind() -> ConnectError {
     Status::from(Failure::new(
         Outcome::Unknown,
         Reason::BadReply,

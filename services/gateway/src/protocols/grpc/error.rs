@@ -123,7 +123,7 @@ impl From<Status> for ConnectError {
         if let Some(error) = status.error.filter(|error| error.len() <= ERROR_BYTES_MAX) {
             info.metadata.insert("error".to_owned(), String::from_utf8_lossy(&error).into_owned());
         }
-        // A header value must not have leading or trailing spaces.
+        // Trim the message, because a header value must not have leading or trailing spaces.
         let text = status.text[..status.text.floor_char_boundary(ERROR_BYTES_MAX)].trim_matches(' ');
         let code = ErrorCode::from_grpc_code(status.code.number()).unwrap_or(ErrorCode::Unknown);
         let mut error = Self::new(code, text).with_detail(info.detail());

@@ -15,7 +15,7 @@ use prost_types::{
 };
 use qmesh::{Caller, Code};
 
-use super::routes::meant;
+use super::routes::resolve_service;
 use crate::dispatch::{catalog::Services, shared::Shared, status::Status};
 
 /// The full names of the methods.
@@ -60,7 +60,7 @@ pub(super) fn watch(
     let format = request.format();
     let HealthCheckRequest { service, .. } = request.take_message()?;
     let (catalog, directory) = (shared.catalog.watch(), shared.node.directory().watch());
-    let watch = Watch { shared, caller, service, catalog, directory, told: None };
+    let watch = Watch { shared, caller, service, catalog, directory, last_sent: None };
     Ok(Box::pin(stream::unfold(watch, move |mut watch| async move {
         let status = watch.next().await?;
         Some((answer(status, format).map(|answer| answer.body), watch))
@@ -73,19 +73,19 @@ struct Watch {
     service: String,
     catalog: tokio::sync::watch::Receiver<Arc<Services>>,
     directory: qmesh::Watch,
-    told: Option<ServingStatus>,
+    last_sent: Option<ServingStatus>,
 }
 
 impl Watch {
     async fn next(&mut self) -> Option<ServingStatus> {
         loop {
             // Check this first, so that the final status is sent before the stream ends.
-            let is_over = self.shared.drain_begun.is_cancelled();
+            let is_draining = self.shared.drain_started.is_cancelled();
             let status = health(&self.shared, Some(&self.caller), &self.service);
-            if self.told.replace(status) != Some(status) {
+            if self.last_sent.replace(status) != Some(status) {
                 return Some(status);
             }
-            if is_over {
+            if is_draining {
                 return None;
             }
             tokio::select! {
@@ -101,7 +101,7 @@ impl Watch {
 /// call none of its methods. An ambiguous name is not serving, because its calls are rejected.
 fn health(shared: &Shared, caller: Option<&Caller>, name: &str) -> ServingStatus {
     let serving = |is_served: bool| {
-        if is_served && !shared.drain_begun.is_cancelled() {
+        if is_served && !shared.drain_started.is_cancelled() {
             ServingStatus::SERVING
         } else {
             ServingStatus::NOT_SERVING
@@ -111,7 +111,7 @@ fn health(shared: &Shared, caller: Option<&Caller>, name: &str) -> ServingStatus
         return serving(true);
     }
     let services = shared.catalog.snapshot();
-    match caller.map_or(Ok(None), |caller| meant(shared, &services, caller, name)) {
+    match caller.map_or(Ok(None), |caller| resolve_service(shared, &services, caller, name)) {
         Ok(Some(service)) => serving(shared.catalog.is_offered(service)),
         Ok(None) => ServingStatus::SERVICE_UNKNOWN,
         Err(_several) => ServingStatus::NOT_SERVING,

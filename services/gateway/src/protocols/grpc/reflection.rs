@@ -25,11 +25,11 @@ struct Reflection {
     /// The path of the version that the client speaks.
     path: String,
     format: CodecFormat,
-    made: Option<Made>,
+    cached: Option<CachedReflector>,
 }
 
 /// A cached reflector, and the inputs it was built from.
-struct Made {
+struct CachedReflector {
     version: u64,
     callable: BTreeSet<String>,
     router: Router,
@@ -40,39 +40,39 @@ pub(super) fn answers(
     shared: Arc<Shared>,
     caller: Caller,
     path: &str,
-    questions: RequestStream,
+    requests: RequestStream,
     format: CodecFormat,
 ) -> EncodedStream {
-    let reflection = Reflection { shared, caller, path: path.to_owned(), format, made: None };
-    Box::pin(stream::unfold((reflection, questions), |(mut reflection, mut questions)| async move {
-        let question = tokio::select! {
-            question = questions.next() => question?,
+    let reflection = Reflection { shared, caller, path: path.to_owned(), format, cached: None };
+    Box::pin(stream::unfold((reflection, requests), |(mut reflection, mut requests)| async move {
+        let request = tokio::select! {
+            request = requests.next() => request?,
             () = reflection.shared.draining() => {
                 Err(Status::refusal(Code::Unavailable, "the gateway is stopping").into())
             }
         };
-        let answer = match question {
-            Ok(question) => reflection.answer(question).await,
+        let answer = match request {
+            Ok(request) => reflection.answer(request).await,
             Err(error) => Err(error),
         };
-        Some((answer, (reflection, questions)))
+        Some((answer, (reflection, requests)))
     }))
 }
 
 impl Reflection {
-    async fn answer(&mut self, question: Bytes) -> Result<EncodedBody, ConnectError> {
+    async fn answer(&mut self, request: Bytes) -> Result<EncodedBody, ConnectError> {
         let services = self.shared.catalog.snapshot();
         let (version, callable) = (services.version(), self.callable(&services));
-        let made = match self.made.take() {
-            Some(made) if made.version == version && made.callable == callable => made,
+        let cached = match self.cached.take() {
+            Some(cached) if cached.version == version && cached.callable == callable => cached,
             _ => {
                 let router = connectrpc_reflection::install(Router::new(), reflector(&services, &callable)?);
-                Made { version, callable, router }
+                CachedReflector { version, callable, router }
             }
         };
-        let (context, question) = (RequestContext::default(), Box::pin(stream::iter([Ok(question)])));
+        let (context, request) = (RequestContext::default(), Box::pin(stream::iter([Ok(request)])));
         let answers =
-            self.made.insert(made).router.call_bidi_streaming(&self.path, context, question, self.format);
+            self.cached.insert(cached).router.call_bidi_streaming(&self.path, context, request, self.format);
         answers.await?.body.next().await.ok_or_else(|| ConnectError::internal("reflection has no answer"))?
     }
 

@@ -91,7 +91,7 @@ impl Routes {
 ///
 /// # Errors
 /// Several services with an endpoint share this Protobuf name.
-pub(super) fn meant<'a>(
+pub(super) fn resolve_service<'a>(
     shared: &Shared,
     services: &'a Services,
     caller: &Caller,
@@ -104,7 +104,7 @@ pub(super) fn meant<'a>(
         return Ok(Some(service).filter(is_visible));
     }
     let named = services.iter().filter(|service| service.contract.protobuf().full_name() == name);
-    let (offered, gone): (Vec<_>, Vec<_>) =
+    let (offered, unserved): (Vec<_>, Vec<_>) =
         named.filter(is_visible).partition(|service| shared.catalog.is_offered(service));
     if offered.len() > 1 {
         let names = offered.iter().map(|service| service.contract.name()).collect::<Vec<_>>().join(" and ");
@@ -113,7 +113,7 @@ pub(super) fn meant<'a>(
         );
         return Err(Status::refusal(Code::FailedPrecondition, text));
     }
-    Ok(offered.into_iter().chain(gone).next())
+    Ok(offered.into_iter().chain(unserved).next())
 }
 
 impl Table {

@@ -38,19 +38,19 @@ pub(super) fn response(framing: Framing, items: Receiver<Bytes>) -> Response<Bod
         if next.is_none() {
             out.extend_from_slice(framing.keep_alive());
         }
-        let mut goes_on = true;
+        let mut continues = true;
         while let Some(received) = next {
-            goes_on = framing.write(received, &mut out);
-            next = if goes_on && out.len() < BATCH_BYTES { items.recv().now_or_never() } else { None };
+            continues = framing.write(received, &mut out);
+            next = if continues && out.len() < BATCH_BYTES { items.recv().now_or_never() } else { None };
         }
-        Some((Ok(Frame::data(Bytes::from(out))), goes_on.then_some(items)))
+        Some((Ok(Frame::data(Bytes::from(out))), continues.then_some(items)))
     });
     let media_type = match framing {
         Framing::Events => EVENT_STREAM,
         Framing::Lines(media_type) => media_type,
     };
     let mut response = body::typed(StatusCode::OK, media_type, StreamBody::new(frames).boxed_unsync());
-    // nginx would otherwise hold the items until its buffer is full.
+    // Disable nginx's buffering, which would hold the items until its buffer is full.
     response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
     response
 }
@@ -69,7 +69,8 @@ impl Framing {
         framing.unwrap_or(Self::Lines(JSON_LINES))
     }
 
-    /// A comment, or a space before the next line. Some JSON lines parsers reject an empty line.
+    /// The keepalive bytes: a comment, or a space before the next line. Some JSON lines parsers reject an
+    /// empty line.
     const fn keep_alive(self) -> &'static [u8] {
         match self {
             Self::Events => b":\n\n",
@@ -93,7 +94,7 @@ impl Framing {
             Self::Lines(_) => (&["{\"", name, "\":"], "}\n"),
         };
         out.extend(before.iter().flat_map(|part| part.bytes()));
-        // JSON only has line breaks where a space is equivalent.
+        // Replace line breaks with spaces. This is safe, because JSON has raw line breaks only as whitespace.
         out.extend(json.iter().map(|&byte| if matches!(byte, b'\n' | b'\r') { b' ' } else { byte }));
         out.extend_from_slice(after.as_bytes());
         name == "item"

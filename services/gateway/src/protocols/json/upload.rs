@@ -13,7 +13,7 @@ use tokio_util::{
     io::StreamReader,
 };
 
-use crate::dispatch::{call::OutsideCall, limits::Limits, status::Status};
+use crate::dispatch::{call::ExternalCall, limits::Limits, status::Status};
 
 /// Streams the lines of a body to a call. The first line holds the arguments, if the method has parameters
 /// besides its stream.
@@ -24,7 +24,7 @@ pub(super) async fn read(
     limits: &Limits,
     method: &Method,
     body: Incoming,
-    call: &mut OutsideCall,
+    call: &mut ExternalCall,
 ) -> Result<(), Status> {
     let bytes_max = limits.message_bytes_max;
     let bytes = StreamReader::new(body.into_data_stream().map_err(io::Error::other));

@@ -8,14 +8,14 @@ use serde_json::{Map, Value, value::RawValue};
 
 use super::values::to_json;
 use crate::{
-    dispatch::{positional::Found, status::Status},
+    dispatch::{positional::ResolvedMethod, status::Status},
     protocols::value_types::{field_type, item_type},
 };
 
 /// Converts a call's arguments. The frame is an array of arguments, or null for none. Any other value is the
 /// only argument, with one exception: an object that the first parameter cannot accept holds the parameters
 /// by name.
-pub(super) fn parameters(found: &Found, codec: Codec, frame: &Bytes) -> Result<Bytes, Status> {
+pub(super) fn parameters(found: &ResolvedMethod, codec: Codec, frame: &Bytes) -> Result<Bytes, Status> {
     let malformed =
         |why| Status::refusal(Code::InvalidArgument, format!("the arguments are malformed: {why}"));
     let (types, fields) = (found.service.contract.types(), &found.method().parameters.fields);
@@ -37,15 +37,16 @@ pub(super) fn parameters(found: &Found, codec: Codec, frame: &Bytes) -> Result<B
     Ok(without_nil(parameters, |parameters| {
         let mut is_changed = false;
         for field in fields {
-            is_changed |= parameters.get_mut(&field.name).is_some_and(|value| fill(types, &field.ty, value));
+            is_changed |=
+                parameters.get_mut(&field.name).is_some_and(|value| replace_nulls(types, &field.ty, value));
         }
         is_changed
     }))
 }
 
 /// Converts an upload item. The error explains why the frame is invalid.
-pub(super) fn item(found: &Found, ty: &Type, codec: Codec, frame: &Bytes) -> Result<Bytes, String> {
-    Ok(without_nil(to_json(codec, frame)?, |item| fill(found.service.contract.types(), ty, item)))
+pub(super) fn item(found: &ResolvedMethod, ty: &Type, codec: Codec, frame: &Bytes) -> Result<Bytes, String> {
+    Ok(without_nil(to_json(codec, frame)?, |item| replace_nulls(found.service.contract.types(), ty, item)))
 }
 
 fn takes_object(types: &Types, ty: &Type) -> bool {
@@ -56,31 +57,35 @@ fn takes_object(types: &Types, ty: &Type) -> bool {
     }
 }
 
-/// Re-encodes the JSON if `fill` changes it. Invalid JSON is left for the contract to report.
-fn without_nil(json: Bytes, fill: impl FnOnce(&mut Value) -> bool) -> Bytes {
+/// Applies `replace` to JSON that contains a null, and re-encodes the JSON if it changed. Invalid JSON is
+/// left for the contract to report.
+fn without_nil(json: Bytes, replace: impl FnOnce(&mut Value) -> bool) -> Bytes {
     if !str::from_utf8(&json).is_ok_and(|text| text.contains("null")) {
         return json;
     }
     let Ok(mut value) = serde_json::from_slice(&json) else { return json };
-    if fill(&mut value) { value.to_string().into() } else { json }
+    if replace(&mut value) { value.to_string().into() } else { json }
 }
 
 /// Replaces the null that Go writes for an empty slice or map. Returns whether anything changed.
-fn fill(types: &Types, ty: &Type, value: &mut Value) -> bool {
+fn replace_nulls(types: &Types, ty: &Type, value: &mut Value) -> bool {
     let empty = match (ty, &mut *value) {
         (Type::Optional(_), Value::Null) => return false,
-        (Type::Optional(inner), value) => return fill(types, inner, value),
+        (Type::Optional(inner), value) => return replace_nulls(types, inner, value),
         (Type::List(..), Value::Null) => Value::Array(Vec::new()),
         (Type::Map(..), Value::Null) => Value::Object(Map::new()),
         (Type::Bytes, Value::Null) => Value::String(String::new()),
         (Type::List(..) | Type::Tuple(_), Value::Array(items)) => {
-            let filled =
-                items.iter_mut().enumerate().map(|(index, item)| fill(types, item_type(ty, index), item));
+            let filled = items
+                .iter_mut()
+                .enumerate()
+                .map(|(index, item)| replace_nulls(types, item_type(ty, index), item));
             return filled.filter(|is_changed| *is_changed).count() > 0;
         }
         (Type::Map(..) | Type::Named(_), Value::Object(object)) => {
-            let of_members: Vec<_> = object.keys().map(|key| field_type(types, ty, object, key)).collect();
-            let filled = object.values_mut().zip(of_members).map(|(member, ty)| fill(types, ty, member));
+            let member_types: Vec<_> = object.keys().map(|key| field_type(types, ty, object, key)).collect();
+            let filled =
+                object.values_mut().zip(member_types).map(|(member, ty)| replace_nulls(types, ty, member));
             return filled.filter(|is_changed| *is_changed).count() > 0;
         }
         _ => return false,

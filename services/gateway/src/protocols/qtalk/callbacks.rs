@@ -20,12 +20,12 @@ use tokio_util::task::TaskTracker;
 
 use super::{
     publish::{PeerMethod, exchange, values::CODECS},
-    session::Served,
+    session::SessionState,
 };
 use crate::{
     dispatch::{
-        counters::{PEER_CALLBACKS_MAX, Taken},
-        positional::Found,
+        counters::{PEER_CALLBACKS_MAX, Reservation},
+        positional::ResolvedMethod,
         status::Status,
     },
     protocols::value_types::{field_type, item_type, type_of},
@@ -53,7 +53,7 @@ struct Function {
 #[derive(Debug)]
 struct Running {
     callback: Callback<RawClient>,
-    _counted: Taken,
+    _counted: Reservation,
     _share: Share,
 }
 
@@ -61,7 +61,7 @@ struct Running {
 #[derive(Clone)]
 struct PeerCallback {
     peer: Peer,
-    /// In the order of the contract.
+    /// The methods, in the order of the contract.
     methods: Arc<[CallbackMethod]>,
     /// The calls that keep the session open while the node drains.
     session_calls: TaskTracker,
@@ -69,7 +69,8 @@ struct PeerCallback {
 
 struct CallbackMethod {
     method: PeerMethod,
-    /// Whether the contract returns `()`. JavaScript functions often return a value unintentionally.
+    /// Whether the contract returns `()`. The peer's value is then discarded, because JavaScript functions
+    /// often return one unintentionally.
     returns_nothing: bool,
 }
 
@@ -79,10 +80,10 @@ impl Callbacks {
     ///
     /// # Errors
     /// There are too many callbacks, or the service does not describe their contract.
-    pub(super) async fn refer(
+    pub(super) async fn replace_functions(
         &self,
-        served: &Served,
-        found: &Found,
+        state: &SessionState,
+        found: &ResolvedMethod,
         peer: &Peer,
         arguments: Bytes,
     ) -> Result<Bytes, Status> {
@@ -112,15 +113,15 @@ impl Callbacks {
         let mut started = BTreeMap::new();
         for function in functions {
             let description = function.description(found.service.contract.description())?;
-            let handler = PeerCallback::new(&function.id, &description, peer, &served.calls);
-            let callback = Running::start(served, description, handler).await?;
+            let handler = PeerCallback::new(&function.id, &description, peer, &state.calls);
+            let callback = Running::start(state, description, handler).await?;
             started.insert(function, callback);
         }
         running.append(&mut started);
-        let referring = visit_arguments(found, &arguments, &mut |function, place| {
-            *place = running[&function].callback.remote().to_string().into();
+        let rewritten = visit_arguments(found, &arguments, &mut |function, slot| {
+            *slot = running[&function].callback.remote().to_string().into();
         })?;
-        Ok(referring.to_string().into())
+        Ok(rewritten.to_string().into())
     }
 
     /// Stops the callbacks named in the arguments of `qmesh.Release`.
@@ -128,14 +129,14 @@ impl Callbacks {
     /// # Errors
     /// The error message for the peer.
     pub(super) async fn release(&self, arguments: &[u8]) -> Result<(), String> {
-        let wrong =
+        let usage =
             || "qmesh.Release takes the functions that are not needed any longer, or their ids".to_owned();
         if arguments.len() > 2 * SESSION_CALLBACKS_MAX * CALLBACK_ID_BYTES_MAX {
-            return Err(wrong());
+            return Err(usage());
         }
-        let functions: Vec<Value> = serde_json::from_slice(arguments).map_err(|_malformed| wrong())?;
+        let functions: Vec<Value> = serde_json::from_slice(arguments).map_err(|_malformed| usage())?;
         let ids = functions.iter().map(|function| function.as_str().or_else(|| id_of(function)));
-        let ids: Vec<_> = ids.collect::<Option<_>>().ok_or_else(wrong)?;
+        let ids: Vec<_> = ids.collect::<Option<_>>().ok_or_else(usage)?;
         self.0.lock().await.retain(|function, _| !ids.contains(&function.id.as_str()));
         Ok(())
     }
@@ -147,7 +148,7 @@ impl Callbacks {
 
 /// Parses the arguments, and calls `each` for every function in a reference position.
 fn visit_arguments(
-    found: &Found,
+    found: &ResolvedMethod,
     arguments: &[u8],
     each: &mut dyn FnMut(Function, &mut Value),
 ) -> Result<Value, Status> {
@@ -165,7 +166,8 @@ fn visit_arguments(
     Ok(Value::Object(values))
 }
 
-/// JSON is at most 128 levels deep.
+/// Calls `each` for every function in `value`. The recursion is limited, because parsed JSON is at most 128
+/// levels deep.
 fn visit_value(types: &Types, ty: &Type, value: &mut Value, each: &mut dyn FnMut(Function, &mut Value)) {
     let ty = type_of(types, ty, value);
     if let Type::String(text) = ty
@@ -209,11 +211,15 @@ impl Function {
 }
 
 impl Running {
-    async fn start(served: &Served, description: Description, handler: PeerCallback) -> Result<Self, Status> {
-        let shared = &served.listening.shared;
-        let share = shared.counters.qtalk_callback_shares.take(served.named.caller.name(), 1);
-        let taken = share.zip(shared.counters.qtalk_callbacks.take(1, PEER_CALLBACKS_MAX));
-        let (share, counted) = taken
+    async fn start(
+        state: &SessionState,
+        description: Description,
+        handler: PeerCallback,
+    ) -> Result<Self, Status> {
+        let shared = &state.listener_state.shared;
+        let share = shared.counters.qtalk_callback_shares.take(state.named.caller.name(), 1);
+        let reservation = share.zip(shared.counters.qtalk_callbacks.reserve(1, PEER_CALLBACKS_MAX));
+        let (share, counted) = reservation
             .ok_or_else(|| Status::overloaded("this caller has its share of the gateway's callbacks"))?;
         let server = RawServer::new(description, &CODECS, move || handler.clone())
             .map_err(|why| Status::refusal(Code::FailedPrecondition, why.to_string()))?;
@@ -226,7 +232,8 @@ impl Running {
 }
 
 impl PeerCallback {
-    /// A contract's only method uses the id as its selector. With several methods, each uses `id.method`.
+    /// Creates the handler for the function `id`. A contract's only method uses the id as its selector. With
+    /// several methods, each uses `id.method`.
     fn new(id: &str, contract: &Description, peer: &Peer, calls: &TaskTracker) -> Self {
         let methods = contract.methods.iter().map(|method| {
             let selector =

@@ -10,10 +10,10 @@ use qmesh::{
 use qmesh_qtalk::{Call, Codec, HandlerError, Peer};
 use qmesh_schema::Form;
 
-use super::{arguments, offers::Offers, session::Served, streams, values};
+use super::{arguments, offers::Offers, session::SessionState, streams, values};
 use crate::dispatch::{
-    call::{self, OutsideCall},
-    positional::{self, Found},
+    call::{self, ExternalCall},
+    positional::{self, ResolvedMethod},
     quota::Quota,
     shared::Shared,
     status::Status,
@@ -27,29 +27,29 @@ const FREE_FRAME_BYTES: usize = 16 << 10;
 
 /// A call whose method is known and allowed.
 pub(super) struct Exchange {
-    pub(super) served: Arc<Served>,
-    pub(super) found: Found,
+    pub(super) state: Arc<SessionState>,
+    pub(super) found: ResolvedMethod,
 }
 
 /// Serves a call, unless the peer cancels it first. Fails if the response could not be delivered.
-pub(super) async fn answer(served: Arc<Served>, call: Call) -> Result<(), HandlerError> {
+pub(super) async fn answer(state: Arc<SessionState>, call: Call) -> Result<(), HandlerError> {
     tokio::select! {
         biased;
         () = call.cancelled() => Ok(()),
-        answered = Box::pin(run(served, call)) => answered,
+        answered = Box::pin(run(state, call)) => answered,
     }
 }
 
-async fn run(served: Arc<Served>, call: Call) -> Result<(), HandlerError> {
-    let Some(offers) = served.offers.upgrade() else {
+async fn run(state: Arc<SessionState>, call: Call) -> Result<(), HandlerError> {
+    let Some(offers) = state.offers.upgrade() else {
         return Ok(call.fail("not sent: the session ends").await?);
     };
     let (peer, selector, frame) = (call.peer(), call.selector(), call.arguments());
-    let changed = offers.change(&served, peer, selector, frame).await;
+    let changed = offers.change(&state, peer, selector, frame).await;
     let begun = match changed {
         Some(Ok(())) => return Ok(call.answer(&()).await?),
         Some(Err(text)) => Err(text),
-        None => Exchange::begin(served, &offers, peer, selector, frame).await,
+        None => Exchange::begin(state, &offers, peer, selector, frame).await,
     };
     drop(offers);
     let (exchange, arguments) = match begun {
@@ -68,22 +68,22 @@ async fn run(served: Arc<Served>, call: Call) -> Result<(), HandlerError> {
         frames.and_then(|frames| Ok((exchange.quota_for(frames.iter().map(Bytes::len).sum())?, frames)));
     match frames {
         Ok((_quota, frames)) => Ok(call.answer_frames(&frames).await?),
-        Err(status) => Ok(call.fail(&status.sentence()).await?),
+        Err(status) => Ok(call.fail(&status.message_with_outcome()).await?),
     }
 }
 
 impl Exchange {
     /// Looks up the method, and converts the arguments. The error is the message for the peer.
     async fn begin(
-        served: Arc<Served>,
+        state: Arc<SessionState>,
         offers: &Offers,
         peer: &Peer,
         selector: &str,
         frame: &Bytes,
-    ) -> Result<(Self, OutsideCall), String> {
-        let (shared, named) = (&served.listening.shared, &served.named);
-        let refused = |status: Status| status.sentence();
-        if shared.drain_begun.is_cancelled() {
+    ) -> Result<(Self, ExternalCall), String> {
+        let (shared, named) = (&state.listener_state.shared, &state.named);
+        let refused = |status: Status| status.message_with_outcome();
+        if shared.drain_started.is_cancelled() {
             return Err(refused(Status::refusal(Code::Unavailable, "the gateway is stopping")));
         }
         shared.check_proof(&named.caller, named.until).map_err(refused)?;
@@ -98,24 +98,24 @@ impl Exchange {
                 |status| if status.code == Code::Unimplemented { not_found() } else { refused(status) },
             )?;
         let arguments =
-            arguments::parameters(&found, served.listening.settings.codec, frame).map_err(refused)?;
-        let arguments = offers.callbacks.refer(&served, &found, peer, arguments);
+            arguments::parameters(&found, state.listener_state.settings.codec, frame).map_err(refused)?;
+        let arguments = offers.callbacks.replace_functions(&state, &found, peer, arguments);
         let arguments = Box::pin(arguments).await.map_err(refused)?;
-        let call = OutsideCall { arguments, until: named.until, ..OutsideCall::default() };
-        Ok((Self { served, found }, call))
+        let call = ExternalCall { arguments, until: named.until, ..ExternalCall::default() };
+        Ok((Self { state, found }, call))
     }
 
     pub(super) fn shared(&self) -> &Arc<Shared> {
-        &self.served.listening.shared
+        &self.state.listener_state.shared
     }
 
     pub(super) fn codec(&self) -> Codec {
-        self.served.listening.settings.codec
+        self.state.listener_state.settings.codec
     }
 
     /// Makes the call in the mesh.
-    pub(super) async fn call(&self, call: OutsideCall) -> Result<RawAnswer, Status> {
-        let (caller, found) = (&self.served.named.caller, &self.found);
+    pub(super) async fn call(&self, call: ExternalCall) -> Result<RawAnswer, Status> {
+        let (caller, found) = (&self.state.named.caller, &self.found);
         Box::pin(call::call(self.shared(), caller, &found.service, found.method(), Form::Json, call)).await
     }
 
@@ -133,7 +133,7 @@ impl Exchange {
         if bytes <= FREE_FRAME_BYTES {
             return Ok(None);
         }
-        let mut quota = Quota::new(self.shared(), self.served.named.caller.to_string());
+        let mut quota = Quota::new(self.shared(), self.state.named.caller.to_string());
         if quota.resize(bytes) {
             return Ok(Some(quota));
         }

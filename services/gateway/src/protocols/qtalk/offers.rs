@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use qmesh_qtalk::Peer;
 
-use super::{callbacks::Callbacks, publish::request::Publications, session::Served, values::to_json};
+use super::{callbacks::Callbacks, publish::request::Publications, session::SessionState, values::to_json};
 
 /// The services and callbacks of one session. Dropping this stops them.
 #[derive(Debug, Default)]
@@ -17,7 +17,7 @@ impl Offers {
     /// message for the peer.
     pub(super) async fn change(
         &self,
-        served: &Served,
+        state: &SessionState,
         peer: &Peer,
         selector: &str,
         frame: &Bytes,
@@ -27,13 +27,13 @@ impl Offers {
             "/qmesh/Release" => false,
             _ => return None,
         };
-        let (shared, named) = (&served.listening.shared, &served.named);
+        let (shared, named) = (&state.listener_state.shared, &state.named);
         let changed = async {
-            shared.check_proof(&named.caller, named.until).map_err(|status| status.sentence())?;
+            shared.check_proof(&named.caller, named.until).map_err(|status| status.message_with_outcome())?;
             let arguments = to_json(peer.codec(), frame)?;
             if is_publish {
                 self.publications
-                    .publish(&served.listening, &named.caller, peer, &served.calls, &arguments)
+                    .publish(&state.listener_state, &named.caller, peer, &state.calls, &arguments)
                     .await
             } else {
                 self.callbacks.release(&arguments).await

@@ -150,16 +150,16 @@ impl Publisher {
         self.accept(Offer::new(name, methods.into_iter().collect(), peer, TaskTracker::new())?).await
     }
 
-    /// Spawns the task that owns a publication, so that cancellation cannot leave a service half started.
+    /// Publishes an offer on a spawned task, so that cancellation cannot leave a service half started.
     async fn accept(&self, offer: Offer) -> Result<Publication, PublishError> {
         let (withdrawn, ended) = (CancellationToken::new(), CancellationToken::new());
         let publication = Publication { ended: ended.clone(), _withdraws: withdrawn.clone().drop_guard() };
-        let (publisher, ended, (tell, joined)) = (self.clone(), ended.drop_guard(), oneshot::channel());
+        let (publisher, ended, (result_tx, joined)) = (self.clone(), ended.drop_guard(), oneshot::channel());
         self.node.spawn(async move {
             let _ended = ended;
             let joined = publisher.join(&offer).await;
             // Sending fails only after a cancellation, which has already withdrawn the peer.
-            let _cancelled = tell.send(joined.clone());
+            let _cancelled = result_tx.send(joined.clone());
             if joined.is_ok() {
                 withdrawn.run_until_cancelled(offer.member.peer().closed()).await;
                 publisher.leave(&offer).await;
@@ -174,8 +174,9 @@ impl Publisher {
         if member.peer().session().is_closed() {
             return Err(PublishError::SessionEnded);
         }
-        // A program that restarts with new methods may reconnect before its old session is cleaned up.
-        state.stop_if_deserted(name).await;
+        // Stop a service without live peers first: a program that restarts with new methods may reconnect
+        // before its old session is cleaned up.
+        state.stop_if_no_live_peers(name).await;
         if let Some(published) = state.services.get(name) {
             if published.description != *description {
                 return Err(PublishError::OtherMethods(name.clone()));
@@ -214,14 +215,14 @@ impl Publisher {
         if let Some(published) = state.services.get(name) {
             published.pool.remove(member);
         }
-        state.stop_if_deserted(name).await;
+        state.stop_if_no_live_peers(name).await;
         tracing::info!(target: "qmesh::gateway", service = name, caller, "a qtalk peer is withdrawn");
     }
 }
 
 impl State {
-    async fn stop_if_deserted(&mut self, name: &str) {
-        if self.services.get(name).is_some_and(|published| published.pool.is_deserted())
+    async fn stop_if_no_live_peers(&mut self, name: &str) {
+        if self.services.get(name).is_some_and(|published| published.pool.has_no_live_peers())
             && let Some(published) = self.services.remove(name)
         {
             published.served.stop().await;
@@ -240,7 +241,7 @@ impl Offer {
             return Err(PublishError::NoMethods);
         }
         methods.iter().try_for_each(PeerMethod::check)?;
-        // Peers may list their methods in any order.
+        // Sort the methods, because peers may list them in any order.
         methods.sort_by(|one, other| one.name.cmp(&other.name));
         let description = method::description(name, &methods);
         Ok(Self { description, member: Arc::new(Member::new(peer, methods, calls)), caller: None })

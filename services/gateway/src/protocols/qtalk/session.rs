@@ -11,23 +11,23 @@ use qmesh_qtalk::{Address, Arrival, Call, Handlers, Peer, PeerConfig, Session, V
 use tokio::time::{sleep, timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::{Listening, exchange, offers::Offers};
+use super::{ListenerState, exchange, offers::Offers};
 use crate::dispatch::{
     access::{self, CHECK_EVERY, RequestAuth},
     status::Status,
 };
 
 /// Maximum frame size for an unauthenticated peer. A larger call is not read.
-const NAMELESS_FRAME_BYTES_MAX: usize = 16 << 10;
+const UNAUTHENTICATED_FRAME_BYTES_MAX: usize = 16 << 10;
 
-/// When frames above 16 KiB have filled the listener's `bodies_bytes_max`, each session may still use that
-/// limit divided by this number. Beyond that, the call fails. A session never holds more than four times
-/// `message_bytes_max`.
+/// Each session is guaranteed `bodies_bytes_max` divided by this number, even when frames above 16 KiB have
+/// used up the listener's `bodies_bytes_max`. Beyond that, the call fails. A session never holds more than
+/// four times `message_bytes_max`.
 const RESERVE_DIVISOR: usize = 256;
 
 /// State shared by the calls of one session.
-pub(super) struct Served {
-    pub(super) listening: Arc<Listening>,
+pub(super) struct SessionState {
+    pub(super) listener_state: Arc<ListenerState>,
     pub(super) named: Named,
     /// The calls in flight. The drain waits for them.
     pub(super) calls: TaskTracker,
@@ -38,20 +38,22 @@ pub(super) struct Served {
 }
 
 /// Closes a session on drop, because its call tasks would otherwise keep it open.
-struct Ending(Session);
+struct CloseOnDrop(Session);
 
 /// Serves a peer until its session ends.
-pub(super) async fn serve(listening: Arc<Listening>, arrival: Arrival) {
-    let shared = &listening.shared;
-    let _counted =
-        (listening.sessions.take(1, usize::MAX), shared.counters.qtalk_sessions.take(1, usize::MAX));
+pub(super) async fn serve(listener_state: Arc<ListenerState>, arrival: Arrival) {
+    let shared = &listener_state.shared;
+    let _counted = (
+        listener_state.sessions.reserve(1, usize::MAX),
+        shared.counters.qtalk_sessions.reserve(1, usize::MAX),
+    );
     let _ends_input =
-        (listening.settings.address == Address::Stdio).then(|| shared.input_ended.drop_guard_ref());
+        (listener_state.settings.address == Address::Stdio).then(|| shared.input_ended.drop_guard_ref());
     let remote = arrival.remote_address();
     let handshake =
-        arrival.present(listening.certificate.current()).handshake(Some(shared.node.credentials()));
+        arrival.present(listener_state.certificate.current()).handshake(Some(shared.node.credentials()));
     let handshake = timeout(shared.limits.handshake_time, Box::pin(handshake));
-    let Some(visitor) = shared.drain_begun.run_until_cancelled(handshake).await else { return };
+    let Some(visitor) = shared.drain_started.run_until_cancelled(handshake).await else { return };
     let visitor = match visitor.unwrap_or_else(|late| Err(late.into())) {
         Ok(visitor) => visitor,
         Err(error) => {
@@ -59,17 +61,17 @@ pub(super) async fn serve(listening: Arc<Listening>, arrival: Arrival) {
             return tracing::debug!(target: "qmesh::gateway", ?remote, %error, "a qtalk handshake has failed");
         }
     };
-    let ending = Ending(visitor.session.clone());
-    match name(&listening, &visitor) {
-        Ok(named) => Box::pin(answer_calls(Arc::clone(&listening), visitor.session, named)).await,
-        Err(status) => Box::pin(refuse(&listening, visitor.session, status)).await,
+    let session_guard = CloseOnDrop(visitor.session.clone());
+    match name(&listener_state, &visitor) {
+        Ok(named) => Box::pin(answer_calls(Arc::clone(&listener_state), visitor.session, named)).await,
+        Err(status) => Box::pin(refuse(&listener_state, visitor.session, status)).await,
     }
-    ending.0.close();
-    ending.0.closed().await;
+    session_guard.0.close();
+    session_guard.0.closed().await;
 }
 
-fn name(listening: &Listening, visitor: &Visitor) -> Result<Named, Status> {
-    if let (Some(named), None, None) = (&listening.without_proof, &visitor.certificate, &visitor.token) {
+fn name(listener_state: &ListenerState, visitor: &Visitor) -> Result<Named, Status> {
+    if let (Some(named), None, None) = (&listener_state.without_proof, &visitor.certificate, &visitor.token) {
         return Ok(named.clone());
     }
     let peer = access::Peer {
@@ -78,8 +80,8 @@ fn name(listening: &Listening, visitor: &Visitor) -> Result<Named, Status> {
         is_plaintext: false,
     };
     let auth = RequestAuth { peer: Arc::new(peer), authorization: None };
-    let takes_tokens = matches!(listening.settings.address, Address::Ws(..) | Address::Wss(..));
-    let named = listening.shared.name(&auth, visitor.token.as_deref());
+    let takes_tokens = matches!(listener_state.settings.address, Address::Ws(..) | Address::Wss(..));
+    let named = listener_state.shared.authenticate(&auth, visitor.token.as_deref());
     named.map_err(|status| match visitor.certificate {
         None if !takes_tokens => {
             Status::refusal(Code::Unauthenticated, "a certificate of the mesh is needed")
@@ -89,48 +91,54 @@ fn name(listening: &Listening, visitor: &Visitor) -> Result<Named, Status> {
 }
 
 /// Reports an authentication failure to the peer. qtalk can only do so in the response to a call.
-async fn refuse(listening: &Listening, session: Session, why: Status) {
-    let mut config = PeerConfig::new(listening.settings.codec);
-    (config.frame_bytes_max, config.held_bytes_max) = (NAMELESS_FRAME_BYTES_MAX, NAMELESS_FRAME_BYTES_MAX);
-    let (told, text) = (CancellationToken::new(), why.sentence());
-    let tells = told.clone();
+async fn refuse(listener_state: &ListenerState, session: Session, why: Status) {
+    let mut config = PeerConfig::new(listener_state.settings.codec);
+    (config.frame_bytes_max, config.held_bytes_max) =
+        (UNAUTHENTICATED_FRAME_BYTES_MAX, UNAUTHENTICATED_FRAME_BYTES_MAX);
+    let (reported, text) = (CancellationToken::new(), why.message_with_outcome());
+    let on_report = reported.clone();
     let handlers = Handlers::new().raw("", move |call: Call| {
-        let (tells, text) = (tells.clone().drop_guard(), text.clone());
+        let (on_report, text) = (on_report.clone().drop_guard(), text.clone());
         async move {
-            let _tells = tells;
+            let _on_report = on_report;
             Ok(call.fail(&text).await?)
         }
     });
-    let (peer, shared) = (Peer::new(session, config, handlers), &listening.shared);
+    let (peer, shared) = (Peer::new(session, config, handlers), &listener_state.shared);
     tokio::select! {
         _ = peer.closed() => {}
-        () = told.cancelled() => {}
+        () = reported.cancelled() => {}
         () = shared.draining() => {}
         () = sleep(shared.limits.handshake_time) => {}
     }
 }
 
-/// Returns when the session has ended, or has to end.
-async fn answer_calls(listening: Arc<Listening>, session: Session, named: Named) {
+/// Serves calls. Returns when the session has ended, or must be closed.
+async fn answer_calls(listener_state: Arc<ListenerState>, session: Session, named: Named) {
     let (offers, calls) = (Arc::<Offers>::default(), TaskTracker::new());
-    let served =
-        Arc::new(Served { listening, named, calls, offers: Arc::downgrade(&offers), was_used: false.into() });
+    let state = Arc::new(SessionState {
+        listener_state,
+        named,
+        calls,
+        offers: Arc::downgrade(&offers),
+        was_used: false.into(),
+    });
     let handlers = Handlers::new().raw("", {
-        let served = Arc::clone(&served);
+        let state = Arc::clone(&state);
         move |call: Call| {
-            served.was_used.store(true, Relaxed);
-            served.calls.track_future(exchange::answer(Arc::clone(&served), call))
+            state.was_used.store(true, Relaxed);
+            state.calls.track_future(exchange::answer(Arc::clone(&state), call))
         }
     });
-    let (shared, caller) = (&served.listening.shared, &served.named.caller);
-    let peer = Peer::new(session, config(&served.listening), handlers);
-    served.calls.close();
+    let (shared, caller) = (&state.listener_state.shared, &state.named.caller);
+    let peer = Peer::new(session, config(&state.listener_state), handlers);
+    state.calls.close();
     let drained = async {
         shared.draining().await;
-        served.calls.wait().await;
+        state.calls.wait().await;
     };
-    let lapsed = async {
-        let status = shared.lapse(&served.named).await;
+    let auth_expired = async {
+        let status = shared.auth_expiry(&state.named).await;
         // Streams detect invalid credentials themselves, so give them time to report it. New calls are
         // already rejected.
         sleep(2 * CHECK_EVERY).await;
@@ -140,42 +148,43 @@ async fn answer_calls(listening: Arc<Listening>, session: Session, named: Named)
         biased;
         error = peer.closed() => error.to_string(),
         () = drained => "the gateway is stopping".to_owned(),
-        why = lapsed => why,
-        () = served.is_in_the_way(&offers) => "the listener is full, and the session is idle".to_owned(),
+        why = auth_expired => why,
+        () = state.should_evict(&offers) => "the listener is full, and the session is idle".to_owned(),
     };
     tracing::debug!(target: "qmesh::gateway", %caller, why, "a qtalk session has ended");
 }
 
-fn config(listening: &Listening) -> PeerConfig {
-    let (mut config, limits) = (PeerConfig::new(listening.settings.codec), &listening.shared.limits);
+fn config(listener_state: &ListenerState) -> PeerConfig {
+    let (mut config, limits) =
+        (PeerConfig::new(listener_state.settings.codec), &listener_state.shared.limits);
     config.frame_bytes_max = limits.message_bytes_max;
     config.held_bytes_max = limits.message_bytes_max.saturating_mul(4);
     config.calls_max = limits.requests_per_connection as usize;
-    config.shared_room = Some(listening.room.clone());
+    config.shared_room = Some(listener_state.room.clone());
     config.reserved_bytes = limits.bodies_bytes_max / RESERVE_DIVISOR;
     (config.request_timeout, config.answer_timeout) = (limits.body_time, limits.idle_time);
     config
 }
 
-impl Served {
+impl SessionState {
     /// Resolves when the session is idle while new peers wait for a slot. qtalk has no pings, so an idle
     /// session is kept while the listener has capacity. A peer with services or callbacks is never idle.
-    async fn is_in_the_way(&self, offers: &Offers) {
-        let limits = &self.listening.shared.limits;
+    async fn should_evict(&self, offers: &Offers) {
+        let limits = &self.listener_state.shared.limits;
         loop {
             sleep(limits.handshake_time).await;
             let is_idle =
                 !self.was_used.swap(false, Relaxed) && self.calls.is_empty() && offers.is_empty().await;
-            if is_idle && self.listening.sessions.now() >= limits.connections {
+            if is_idle && self.listener_state.sessions.current() >= limits.connections {
                 return;
             }
         }
     }
 }
 
-// === impl Ending ===
+// === impl CloseOnDrop ===
 
-impl Drop for Ending {
+impl Drop for CloseOnDrop {
     fn drop(&mut self) {
         self.0.close();
     }

@@ -22,7 +22,7 @@ use tokio::{
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::{arguments, exchange::Exchange, values};
-use crate::dispatch::{call::OutsideCall, status::Status};
+use crate::dispatch::{call::ExternalCall, status::Status};
 
 /// How long `Continue` is delayed for the response of a bidirectional method. An error within that time is a
 /// plain error. A later error arrives as the last frame.
@@ -40,57 +40,58 @@ struct Upload {
     /// Raw bytes that did not fit into the last item.
     rest: Bytes,
     cancelled: BoxFuture<'static, ()>,
-    /// An upload may continue after the download has ended.
-    _under_way: TaskTrackerToken,
+    /// Keeps the session open during a drain, because an upload may continue after the download has ended.
+    _in_flight: TaskTrackerToken,
 }
 
 /// The reason a response was not fully delivered.
-enum Cut {
+enum DeliveryError {
     Call(Status),
     Peer(FrameError),
 }
 
 pub(super) async fn run(
     exchange: Arc<Exchange>,
-    mut arguments: OutsideCall,
+    mut arguments: ExternalCall,
     call: Call,
 ) -> Result<(), HandlerError> {
     let method = exchange.found.method();
-    let (hand_over, handed) = oneshot::channel();
-    arguments.upload = method.upload.then(|| Upload::items(&exchange, handed, call.cancelled().boxed()));
+    let (reader_tx, reader_rx) = oneshot::channel();
+    arguments.upload = method.upload.then(|| Upload::items(&exchange, reader_rx, call.cancelled().boxed()));
     let is_raw = method.download && exchange.is_raw(&method.answer);
     let mut answer = pin!(exchange.call(arguments));
-    let is_late = async {
+    let continue_due = async {
         match (method.upload, method.download) {
             (true, true) => sleep(if is_raw { RAW_ANSWER_WAIT_MAX } else { ANSWER_WAIT_MAX }).await,
             (true, false) => {}
             (false, _) => pending().await,
         }
     };
-    // The gateway's own rejections are ready at the first poll.
+    // Poll the call first: the gateway's own rejections are ready at the first poll, and must precede
+    // `Continue`.
     let early = tokio::select! {
         biased;
         answer = &mut answer => Some(answer),
-        () = is_late => None,
+        () = continue_due => None,
     };
     if let Some(Err(status)) = early {
-        return Ok(call.fail(&status.sentence()).await?);
+        return Ok(call.fail(&status.message_with_outcome()).await?);
     }
     let (reader, mut writer) = call.proceed(exchange.codec().null()).await?;
-    // Without an upload, the receiver is already dropped.
-    drop(hand_over.send(reader));
+    // Ignore a failure: without an upload, the receiver is already dropped.
+    drop(reader_tx.send(reader));
     let answer = match early {
         Some(answer) => answer,
         None => answer.await,
     };
     match send(&exchange, answer, &mut writer).await {
         Ok(()) => {}
-        Err(Cut::Peer(error)) => return Err(error.into()),
-        Err(Cut::Call(status)) if is_raw => {
-            let (service, why) = (exchange.found.service.contract.name(), status.sentence());
+        Err(DeliveryError::Peer(error)) => return Err(error.into()),
+        Err(DeliveryError::Call(status)) if is_raw => {
+            let (service, why) = (exchange.found.service.contract.name(), status.message_with_outcome());
             tracing::debug!(target: "qmesh::gateway", service, why, "raw bytes for a qtalk peer were cut");
         }
-        Err(Cut::Call(status)) => writer.fail(&status.sentence()).await?,
+        Err(DeliveryError::Call(status)) => writer.fail(&status.message_with_outcome()).await?,
     }
     writer.close_write();
     Ok(())
@@ -102,9 +103,9 @@ async fn send(
     exchange: &Exchange,
     answer: Result<RawAnswer, Status>,
     writer: &mut FrameWriter,
-) -> Result<(), Cut> {
+) -> Result<(), DeliveryError> {
     let (types, ty) = (exchange.found.service.contract.types(), &exchange.found.method().answer);
-    match answer.map_err(Cut::Call)?.body {
+    match answer.map_err(DeliveryError::Call)?.body {
         RawBody::Value(value) => {
             let frames = exchange.return_values(value)?;
             let _quota = exchange.quota_for(frames.iter().map(Bytes::len).sum())?;
@@ -137,7 +138,7 @@ fn raw_bytes(json: Bytes) -> Result<Bytes, Failure> {
 impl Exchange {
     /// Whether a stream of this item type is sent as raw bytes.
     fn is_raw(&self, item: &Type) -> bool {
-        *item == Type::Bytes && !self.served.listening.settings.frames_bytes
+        *item == Type::Bytes && !self.state.listener_state.settings.frames_bytes
     }
 }
 
@@ -148,11 +149,11 @@ impl Upload {
         reader: oneshot::Receiver<FrameReader>,
         cancelled: BoxFuture<'static, ()>,
     ) -> Receiver<Bytes> {
-        let (exchange, under_way) = (Arc::clone(exchange), exchange.served.calls.token());
+        let (exchange, in_flight) = (Arc::clone(exchange), exchange.state.calls.token());
         let items = reader.map(move |reader| {
             let reader =
                 reader.map_err(|_no_continue| broken("the call has ended before its upload began"))?;
-            let upload = Self { exchange, reader, rest: Bytes::new(), cancelled, _under_way: under_way };
+            let upload = Self { exchange, reader, rest: Bytes::new(), cancelled, _in_flight: in_flight };
             Ok::<_, Failure>(stream::try_unfold(upload, |mut upload| async move {
                 Ok(upload.next().await?.map(|item| (item, upload)))
             }))
@@ -172,21 +173,23 @@ impl Upload {
                 Failure::new(Outcome::Unknown, Reason::BadArguments, format!("an item is malformed: {why}"))
             })?
         };
-        // A reader ends the same way after EOF and CLOSE, but only EOF means that the upload is complete.
+        // Check for cancellation: a reader ends the same way after EOF and CLOSE, but only EOF means that the
+        // upload is complete.
         if item.is_none() && (&mut self.cancelled).now_or_never().is_some() {
             return Err(broken("the peer has closed the channel"));
         }
         Ok(item)
     }
 
-    /// An upload may be idle between items, but a partial item holds memory that other sessions need.
+    /// Reads the next frame. An upload may be idle between items, but a partial item times out, because it
+    /// holds memory that other sessions need.
     async fn next_frame(&mut self) -> Result<Option<Bytes>, Failure> {
-        let (body_time, mut was_begun) = (self.exchange.shared().limits.body_time, false);
+        let (body_time, mut is_partial) = (self.exchange.shared().limits.body_time, false);
         loop {
             match timeout(body_time, self.reader.receive()).await {
                 Ok(frame) => return frame.map_err(broken),
-                Err(_) if was_begun => return Err(broken("an item has stalled")),
-                Err(_) => was_begun = self.reader.waiting() > 0,
+                Err(_) if is_partial => return Err(broken("an item has stalled")),
+                Err(_) => is_partial = self.reader.waiting() > 0,
             }
         }
     }
@@ -196,9 +199,9 @@ impl Upload {
             let Some(bytes) = self.reader.read_raw().await? else { return Ok(None) };
             self.rest = bytes;
         }
-        // An item has to fit into a message as base64.
-        let most = RAW_ITEM_BYTES_MAX.min(self.exchange.shared().limits.message_bytes_max.div_ceil(2));
-        let bytes = self.rest.split_to(self.rest.len().min(most));
+        // Limit the chunk, so that the item fits into a message as base64.
+        let limit = RAW_ITEM_BYTES_MAX.min(self.exchange.shared().limits.message_bytes_max.div_ceil(2));
+        let bytes = self.rest.split_to(self.rest.len().min(limit));
         Ok(Some(format!("\"{}\"", BASE64.encode(&bytes)).into()))
     }
 }
@@ -207,15 +210,15 @@ fn broken(why: impl std::fmt::Display) -> Failure {
     Failure::new(Outcome::Unknown, Reason::Cancelled, format!("the upload broke off: {why}"))
 }
 
-// === impl Cut ===
+// === impl DeliveryError ===
 
-impl From<Failure> for Cut {
+impl From<Failure> for DeliveryError {
     fn from(failure: Failure) -> Self {
         Self::Call(failure.into())
     }
 }
 
-impl From<FrameError> for Cut {
+impl From<FrameError> for DeliveryError {
     fn from(error: FrameError) -> Self {
         Self::Peer(error)
     }

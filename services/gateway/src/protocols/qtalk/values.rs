@@ -103,7 +103,7 @@ impl Serialize for Typed<'_> {
             {
                 out.serialize_bytes(&bytes)
             }
-            // Protobuf's JSON uses "NaN" and "Infinity".
+            // Protobuf's JSON writes "NaN" and "Infinity" as strings. CBOR can carry them as floats.
             (Type::Float | Type::Double, Value::String(text)) if is_cbor && let Ok(float) = text.parse() => {
                 out.serialize_f64(float)
             }

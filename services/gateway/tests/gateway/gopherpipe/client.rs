@@ -8,7 +8,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::fixture::PATIENCE;
+use crate::fixture::STEP_TIMEOUT;
 
 pub(super) const DATA: u8 = 1;
 pub(super) const HEARTBEAT: u8 = 2;
@@ -19,7 +19,7 @@ pub(super) const CLOSE: u8 = 4;
 const ENVELOPE: &[u8] = b"\x55\xff\x85\x03\x01\x01\x08Envelope\x01\xff\x86\0\x01\x05\x01\x07RPCType\x01\x06\0\
     \x01\x0bServiceName\x01\x0c\0\x01\x0aMethodName\x01\x0c\0\x01\x06CallID\x01\x06\0\x01\x04Body\x01\x0a\0\0\0";
 
-pub(super) struct Stage {
+pub(super) struct Harness {
     pub(super) node: Node,
     export: Export,
     ports: Ports,
@@ -37,18 +37,19 @@ pub(super) fn call(service: &str, method: &str, id: u8, body: &[u8]) -> Vec<u8> 
 }
 
 pub(super) fn call_as(call_type: u8, service: &str, method: &str, id: u8, body: &[u8]) -> Vec<u8> {
-    let (service, method, body) = (counted(service.as_bytes()), counted(method.as_bytes()), counted(body));
+    let (service, method, body) =
+        (length_prefixed(service.as_bytes()), length_prefixed(method.as_bytes()), length_prefixed(body));
     let value =
         [&[0xff, 0x86, 1, call_type, 1][..], &service, &[1], &method, &[1, id, 1], &body, &[0]].concat();
-    frame(DATA, &[ENVELOPE, &counted(&value)].concat())
+    frame(DATA, &[ENVELOPE, &length_prefixed(&value)].concat())
 }
 
 /// A short string as gob.
 pub(super) fn text(text: &str) -> Vec<u8> {
-    counted(&[&[0x0c, 0][..], &counted(text.as_bytes())].concat())
+    length_prefixed(&[&[0x0c, 0][..], &length_prefixed(text.as_bytes())].concat())
 }
 
-fn counted(bytes: &[u8]) -> Vec<u8> {
+fn length_prefixed(bytes: &[u8]) -> Vec<u8> {
     [&[i8::try_from(bytes.len()).unwrap().cast_unsigned()][..], bytes].concat()
 }
 
@@ -67,7 +68,7 @@ async fn open(gateway: Gateway, node: &Node) -> Ports {
     .unwrap()
 }
 
-impl Stage {
+impl Harness {
     pub(super) async fn start(gateway: Gateway, serve: impl FnOnce(NodeBuilder) -> NodeBuilder) -> Self {
         let identity = Identity::issued_by(&Authority::ephemeral("test").unwrap());
         let export = Export::new([], "test", true).unwrap();
@@ -77,7 +78,7 @@ impl Stage {
     }
 
     /// Opens the port of a second gateway.
-    pub(super) async fn beside(&self, gateway: Gateway) -> Ports {
+    pub(super) async fn open_second_gateway(&self, gateway: Gateway) -> Ports {
         open(gateway, &self.node).await
     }
 
@@ -96,7 +97,7 @@ impl Stage {
 
 impl Client {
     pub(super) async fn send(&mut self, bytes: &[u8]) {
-        timeout(PATIENCE, self.0.write_all(bytes)).await.unwrap().unwrap();
+        timeout(STEP_TIMEOUT, self.0.write_all(bytes)).await.unwrap().unwrap();
     }
 
     /// The next frame, with its header.
@@ -107,20 +108,20 @@ impl Client {
             self.0.read_exact(&mut payload).await.unwrap();
             frame(kind, &payload)
         };
-        timeout(PATIENCE, read).await.unwrap()
+        timeout(STEP_TIMEOUT, read).await.unwrap()
     }
 
     /// Asserts that the next frame is an error that contains `words`.
-    pub(super) async fn hears(&mut self, words: &str) {
+    pub(super) async fn expect_error(&mut self, words: &str) {
         let frame = self.frame().await;
-        let sentence = String::from_utf8_lossy(&frame[5..]);
-        assert!(frame[0] == ERROR && sentence.contains(words), "expected {words:?}, found {sentence:?}");
+        let message = String::from_utf8_lossy(&frame[5..]);
+        assert!(frame[0] == ERROR && message.contains(words), "expected {words:?}, found {message:?}");
     }
 
     /// All bytes until the gateway closes the connection.
     pub(super) async fn rest(mut self) -> Vec<u8> {
         let mut rest = Vec::new();
-        timeout(PATIENCE, self.0.read_to_end(&mut rest)).await.unwrap().unwrap();
+        timeout(STEP_TIMEOUT, self.0.read_to_end(&mut rest)).await.unwrap().unwrap();
         rest
     }
 }

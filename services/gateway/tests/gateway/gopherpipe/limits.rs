@@ -6,7 +6,7 @@ use qmesh_gateway::Limits;
 use tokio::time::sleep;
 
 use super::{
-    client::{CLOSE, DATA, Stage, call, frame, text},
+    client::{CLOSE, DATA, Harness, call, frame, text},
     logged_in, login, with_chat,
 };
 use crate::fixture::{eventually, open_gateway};
@@ -16,75 +16,76 @@ const CONNECTIONS: &str = "gopherpipe_connections";
 const BROKEN: &str = "connections_broken_total";
 const HELD: &str = "sessions_held_bytes";
 
-async fn limited(change: impl FnOnce(&mut Limits)) -> Stage {
+async fn limited(change: impl FnOnce(&mut Limits)) -> Harness {
     let mut limits = Limits::default();
     change(&mut limits);
-    Stage::start(open_gateway().limits(limits), with_chat).await
+    Harness::start(open_gateway().limits(limits), with_chat).await
 }
 
 #[tokio::test]
 async fn an_invalid_header_closes_the_connection_before_any_payload() {
-    let stage = limited(|_| {}).await;
+    let harness = limited(|_| {}).await;
     for bytes in
         [&b"\x01\x00\xa0\x00\x01"[..], b"\x02\xff\xff\xff\xff", b"\x07\0\0\0\0", b"GET / HTTP/1.1\r\n\r\n"]
     {
-        let mut client = stage.connect().await;
+        let mut client = harness.connect().await;
         client.send(bytes).await;
-        client.hears("not sent: this is not a GopherPipe frame").await;
+        client.expect_error("not sent: this is not a GopherPipe frame").await;
         assert_eq!(client.rest().await, b"");
     }
-    eventually("they are counted", async || stage.metric(BROKEN, "") == 4).await;
+    eventually("all four connections are counted as broken", async || harness.metric(BROKEN, "") == 4).await;
 }
 
 #[tokio::test]
-async fn a_call_or_an_answer_that_is_too_large_is_an_error_and_the_connection_goes_on() {
-    let stage =
+async fn an_oversized_request_or_response_fails_but_the_connection_stays_open() {
+    let harness =
         limited(|limits| (limits.message_bytes_max, limits.sessions_bytes_max) = (1000, 100_000)).await;
-    let mut client = stage.connect().await;
+    let mut client = harness.connect().await;
     client
         .send(
             &[frame(DATA, &vec![0; 10 << 20]), call("Chat", "LongText", 1, &text("60000")), login(2)]
                 .concat(),
         )
         .await;
-    client.hears("not sent: the call has more than 1000 bytes").await;
-    client.hears("the call has run, but its answer cannot be sent").await;
+    client.expect_error("not sent: the call has more than 1000 bytes").await;
+    client.expect_error("the call has run, but its answer cannot be sent").await;
     assert_eq!(client.frame().await, logged_in(2));
-    assert_eq!(stage.metric("calls_ended_total", "RESOURCE_EXHAUSTED"), 1);
+    assert_eq!(harness.metric("calls_ended_total", "RESOURCE_EXHAUSTED"), 1);
 }
 
 #[tokio::test]
-async fn unfinished_frames_take_only_their_callers_share_and_keep_no_small_call_out() {
-    let stage = limited(|limits| limits.sessions_bytes_max = 300_000).await;
+async fn partial_frames_use_only_their_callers_share_and_do_not_block_small_calls() {
+    let harness = limited(|limits| limits.sessions_bytes_max = 300_000).await;
     let large = frame(DATA, &vec![0; 100_000]);
-    let (mut promising, mut holding, mut other) =
-        (stage.connect().await, stage.connect().await, stage.connect().await);
-    promising.send(&large[..100]).await;
-    holding.send(&large[..large.len() - 1]).await;
-    eventually("one frame is held", async || stage.metric(HELD, "") == 100_000).await;
+    let (mut header_only, mut almost_complete, mut other) =
+        (harness.connect().await, harness.connect().await, harness.connect().await);
+    header_only.send(&large[..100]).await;
+    almost_complete.send(&large[..large.len() - 1]).await;
+    eventually("one frame is held", async || harness.metric(HELD, "") == 100_000).await;
     other.send(&[large, login(1)].concat()).await;
-    other.hears("not sent: the gateway holds too many large frames of this caller").await;
+    other.expect_error("not sent: the gateway holds too many large frames of this caller").await;
     assert_eq!(other.frame().await, logged_in(1));
-    drop(holding);
-    eventually("the memory is free", async || stage.metric(HELD, "") == 0).await;
+    drop(almost_complete);
+    eventually("the memory is free", async || harness.metric(HELD, "") == 0).await;
 }
 
 #[tokio::test]
-async fn a_slow_frame_a_slow_handshake_and_a_caller_that_does_not_read_are_cut_off() {
-    let stage = limited(|it| (it.body_time, it.handshake_time, it.idle_time) = (SHORT, SHORT, SHORT)).await;
-    let (mut slow, mut shy, mut deaf) = (stage.connect().await, stage.connect().await, stage.connect().await);
+async fn slow_frames_slow_handshakes_and_stalled_readers_time_out() {
+    let harness = limited(|it| (it.body_time, it.handshake_time, it.idle_time) = (SHORT, SHORT, SHORT)).await;
+    let (mut slow, mut slow_handshake, mut not_reading) =
+        (harness.connect().await, harness.connect().await, harness.connect().await);
     slow.send(&login(1)[..20]).await;
-    shy.send(b"\x16\x03\x01").await;
-    deaf.send(&call("Chat", "LongText", 1, &text("1000000")).repeat(100)).await;
-    slow.hears("not sent: the frame did not arrive within 100").await;
-    assert_eq!(shy.rest().await, b"");
-    eventually("all three are cut off", async || stage.metric(BROKEN, "") == 3).await;
+    slow_handshake.send(b"\x16\x03\x01").await;
+    not_reading.send(&call("Chat", "LongText", 1, &text("1000000")).repeat(100)).await;
+    slow.expect_error("not sent: the frame did not arrive within 100").await;
+    assert_eq!(slow_handshake.rest().await, b"");
+    eventually("all three connections are closed", async || harness.metric(BROKEN, "") == 3).await;
 }
 
 #[tokio::test]
 async fn idle_connections_stay_open_until_slots_run_low() {
-    let stage = limited(|it| (it.connections, it.handshake_time, it.idle_time) = (4, SHORT, SHORT)).await;
-    let (mut early, mut pausing) = (stage.connect().await, stage.connect().await);
+    let harness = limited(|it| (it.connections, it.handshake_time, it.idle_time) = (4, SHORT, SHORT)).await;
+    let (mut early, mut pausing) = (harness.connect().await, harness.connect().await);
     pausing.send(&login(1)).await;
     assert_eq!(pausing.frame().await, logged_in(1));
     // Wait for several multiples of both timeouts.
@@ -93,14 +94,14 @@ async fn idle_connections_stay_open_until_slots_run_low() {
         client.send(&login(2)).await;
         assert_eq!(client.frame().await, logged_in(2));
     }
-    assert_eq!(stage.metric(CONNECTIONS, ""), 2);
+    assert_eq!(harness.metric(CONNECTIONS, ""), 2);
 
     let mut crowd = Vec::new();
     for bytes in [&b""[..], b"", b"\x01\0", b"\x01\0", b"", b"\x02\0\0\0\0"] {
-        crowd.push(stage.connect().await);
+        crowd.push(harness.connect().await);
         crowd.last_mut().unwrap().send(bytes).await;
     }
-    let mut late = stage.connect().await;
+    let mut late = harness.connect().await;
     late.send(&[login(3), frame(CLOSE, b"")].concat()).await;
     assert_eq!(late.frame().await, logged_in(3));
 }

@@ -99,7 +99,7 @@ pub(super) trait Board {
 }
 
 /// State shared between a test and its service instances.
-pub(super) struct Inside {
+pub(super) struct Internals {
     /// Number of calls to read-only methods.
     pub(super) reads: AtomicU64,
     /// Number of items that `flood` has produced.
@@ -110,11 +110,11 @@ pub(super) struct Inside {
 }
 
 pub(super) struct Instance {
-    pub(super) inside: Arc<Inside>,
+    pub(super) internals: Arc<Internals>,
     pub(super) total: Mutex<i32>,
 }
 
-impl Inside {
+impl Internals {
     pub(super) fn new() -> Arc<Self> {
         let (reads, flooded, notes) = Default::default();
         Arc::new(Self { reads, flooded, notes, gate: Semaphore::new(0), meeting: Barrier::new(3) })
@@ -128,7 +128,7 @@ impl Inside {
 impl Board for Instance {
     async fn total(&self) -> i32 {
         let total = *self.total.lock();
-        self.inside.reads.fetch_add(1, SeqCst);
+        self.internals.reads.fetch_add(1, SeqCst);
         total
     }
 
@@ -138,7 +138,7 @@ impl Board for Instance {
 
     async fn held_total(&self) -> i32 {
         let total = self.total().await;
-        self.inside.gate.acquire().await.unwrap().forget();
+        self.internals.gate.acquire().await.unwrap().forget();
         total
     }
 
@@ -156,11 +156,11 @@ impl Board for Instance {
 
     async fn note(&mut self, text: String, after_millis: u32) {
         sleep(Duration::from_millis(after_millis.into())).await;
-        self.inside.notes.lock().push(text);
+        self.internals.notes.lock().push(text);
     }
 
     async fn meet(&self) {
-        self.inside.meeting.wait().await;
+        self.internals.meeting.wait().await;
     }
 
     async fn echo(&self, sample: Sample) -> Sample {
@@ -179,7 +179,7 @@ impl Board for Instance {
     }
 
     async fn explode(&self) {
-        panic!("as asked");
+        panic!("deliberate panic for the test");
     }
 
     async fn who(&self, cx: &Context) -> String {
@@ -200,7 +200,7 @@ impl Board for Instance {
     }
 
     async fn flood(&self) -> Receiver<String> {
-        let flooded = Arc::clone(&self.inside.flooded);
+        let flooded = Arc::clone(&self.internals.flooded);
         Receiver::of(std::iter::repeat_with(move || {
             flooded.fetch_add(1, SeqCst);
             "x".repeat(64 << 10)

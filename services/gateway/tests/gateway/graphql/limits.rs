@@ -3,9 +3,9 @@
 use qmesh_gateway::Limits;
 use serde_json::json;
 
-use super::stage::Stage;
+use super::harness::Harness;
 
-const TOO_MUCH: &str = "RESOURCE_EXHAUSTED";
+const EXHAUSTED: &str = "RESOURCE_EXHAUSTED";
 
 fn repeated(count: usize, part: impl Fn(usize) -> String) -> String {
     (0..count).map(part).collect::<Vec<_>>().join(" ")
@@ -26,18 +26,18 @@ fn calls(more: &str) -> String {
 
 #[tokio::test]
 async fn a_request_at_the_limits_runs() {
-    let stage = Stage::new().await;
+    let harness = Harness::new().await;
     let selections = format!("{{ {} }}", "testBoard_total ".repeat(1000));
     let bytes = format!("{{ testBoard_total }}{}", " ".repeat((64 << 10) - 19));
     for query in [deep(12), calls("__typename a0: testBoard_total"), selections, bytes] {
-        assert_eq!(stage.ask(&query).await.get("errors"), None);
+        assert_eq!(harness.ask(&query).await.get("errors"), None);
     }
-    assert_eq!(stage.inside.reads(), 1 + 32 + 1 + 1);
+    assert_eq!(harness.internals.reads(), 1 + 32 + 1 + 1);
 }
 
 #[tokio::test]
 async fn a_request_past_a_limit_runs_nothing() {
-    let stage = Stage::new().await;
+    let harness = Harness::new().await;
     let doubling =
         repeated(40, |number| format!("fragment F{number} on Query {{ ...F{0} ...F{0} }}", number + 1));
     let chain = repeated(1500, |number| format!("fragment F{number} on Query{{...F{}}}", number + 1));
@@ -69,96 +69,102 @@ async fn a_request_past_a_limit_runs_nothing() {
             "2 lists",
         ),
     ] {
-        stage.refuses(&query, json!({}), TOO_MUCH, named).await;
+        harness.assert_rejected(&query, json!({}), EXHAUSTED, named).await;
     }
     let multiplying = format!(
         "query($t: String!) {{ testBoard_tree(bytes: 0, texts: [{}]) {{ text }} }}",
         "$t ".repeat(1000)
     );
-    stage.refuses(&multiplying, json!({"t": "x".repeat(10_000)}), TOO_MUCH, "the variables add").await;
-    assert_eq!(stage.inside.reads(), 0);
+    harness
+        .assert_rejected(&multiplying, json!({"t": "x".repeat(10_000)}), EXHAUSTED, "the variables add")
+        .await;
+    assert_eq!(harness.internals.reads(), 0);
 }
 
 #[tokio::test]
 async fn aliases_cannot_multiply_an_introspection() {
-    let stage = Stage::new().await;
+    let harness = Harness::new().await;
     let named = |bytes| format!("{{ __schema {{ types {{ {}: name }} }} }}", "a".repeat(bytes));
-    assert_eq!(stage.ask(&named(128)).await.get("errors"), None);
-    stage.refuses(&named(129), json!({}), TOO_MUCH, "more than 128 bytes").await;
+    assert_eq!(harness.ask(&named(128)).await.get("errors"), None);
+    harness.assert_rejected(&named(129), json!({}), EXHAUSTED, "more than 128 bytes").await;
     let multiplied = |schemas| {
         let schemas = repeated(schemas, |number| format!("s{number}: __schema {{ ...S }}"));
         let types = repeated(3, |number| format!("t{number}: types {{ name }}"));
         format!("{{ {schemas} }} fragment S on __Schema {{ {types} }}")
     };
-    assert_eq!(stage.ask(&multiplied(4)).await.get("errors"), None);
-    stage.refuses(&multiplied(5), json!({}), TOO_MUCH, "introspection has more than 16 aliases").await;
+    assert_eq!(harness.ask(&multiplied(4)).await.get("errors"), None);
+    harness
+        .assert_rejected(&multiplied(5), json!({}), EXHAUSTED, "introspection has more than 16 aliases")
+        .await;
 }
 
 #[tokio::test]
 async fn small_values_of_a_variable_count_as_the_memory_that_they_take() {
-    let stage = Stage::new().await;
+    let harness = Harness::new().await;
     let sum = "mutation($v: [Int!]!) { testBoard_sum(items: $v) }";
-    assert_eq!(stage.ask_with(sum, json!({"v": vec![1; 1000]})).await["data"]["testBoard_sum"], 1000);
-    stage.refuses(sum, json!({"v": vec![0; 1 << 18]}), TOO_MUCH, "the variables add").await;
+    assert_eq!(harness.query_with(sum, json!({"v": vec![1; 1000]})).await["data"]["testBoard_sum"], 1000);
+    harness.assert_rejected(sum, json!({"v": vec![0; 1 << 18]}), EXHAUSTED, "the variables add").await;
 }
 
 #[tokio::test]
 async fn a_live_query_counts_as_a_stream_until_it_ends() {
     let mut limits = Limits::default();
     limits.streams = 1;
-    let stage = Stage::with(|gateway| gateway.limits(limits)).await;
-    let (mut client, live) = (stage.client().await, "subscription { live { testBoard_total } }");
+    let harness = Harness::with(|gateway| gateway.limits(limits)).await;
+    let (mut client, live) = (harness.client().await, "subscription { live { testBoard_total } }");
     client.subscribe("a", live).await;
     client.next("a").await;
     client.subscribe("b", live).await;
     let refusal = client.error("b").await;
     assert_eq!(refusal["extensions"]["code"], "UNAVAILABLE", "{refusal}");
-    assert_eq!(stage.inside.reads(), 1);
+    assert_eq!(harness.internals.reads(), 1);
     client.send(json!({"type": "complete", "id": "a"})).await;
-    client.has_got_nothing().await;
+    client.assert_no_message().await;
     client.subscribe("b", live).await;
     client.next("b").await;
 }
 
 #[tokio::test]
 async fn deep_nesting_does_not_overflow_the_stack() {
-    let stage = Stage::new().await;
+    let harness = Harness::new().await;
     for (start, step) in [("", "{a"), ("{a(b:", "["), ("{a(b:", "{c:"), ("query($a:", "["), ("{", "...{")] {
         let query = format!("{start}{}", step.repeat(16_000));
-        stage.refuses(&query, json!({}), TOO_MUCH, "more than 48 levels").await;
+        harness.assert_rejected(&query, json!({}), EXHAUSTED, "more than 48 levels").await;
     }
-    let behind_a_false_block = format!(r#"{{a(b:["""a" {}"#, "[".repeat(60_000));
-    stage.refuses(&behind_a_false_block, json!({}), "INVALID_ARGUMENT", "block string").await;
+    let after_unterminated_block = format!(r#"{{a(b:["""a" {}"#, "[".repeat(60_000));
+    harness.assert_rejected(&after_unterminated_block, json!({}), "INVALID_ARGUMENT", "block string").await;
     let variables = format!(r#"{{"query":"{{ services }}","variables":{{"a":{}"#, "[".repeat(100_000));
-    assert_eq!(stage.post(&[], &variables).await.status.as_u16(), 400);
+    assert_eq!(harness.post(&[], &variables).await.status.as_u16(), 400);
 
     let deepest = format!("{}testBoard_total{}", "{ ... ".repeat(47) + "{", "}".repeat(48));
-    assert_eq!(stage.ask(&deepest).await, json!({"data": {"testBoard_total": 0}}));
+    assert_eq!(harness.ask(&deepest).await, json!({"data": {"testBoard_total": 0}}));
     let brackets = "[".repeat(100);
     let in_texts = format!(
         "# {brackets}\n{{ testBoard_tree(bytes: 0, texts: [\"\\\"{brackets}\", \"\"\"\"{brackets}\"\"\"]) {{ text }} }}"
     );
-    assert_eq!(stage.ask(&in_texts).await.get("errors"), None);
+    assert_eq!(harness.ask(&in_texts).await.get("errors"), None);
 }
 
 #[tokio::test]
 async fn aliases_cannot_multiply_an_answer_past_the_size_of_a_response() {
-    let stage = Stage::new().await;
+    let harness = Harness::new().await;
     let texts = repeated(16, |number| format!("t{number}: text"));
-    let answer = stage
+    let answer = harness
         .ask(&format!("{{ testBoard_tree(texts: [], bytes: 1200000) {{ {texts} }} testBoard_total }}"))
         .await;
     assert_eq!(answer["data"], json!({"testBoard_tree": null, "testBoard_total": 0}));
-    assert_eq!(answer["errors"][0]["extensions"], json!({"code": TOO_MUCH}));
+    assert_eq!(answer["errors"][0]["extensions"], json!({"code": EXHAUSTED}));
 }
 
 #[tokio::test]
-async fn a_program_can_set_the_limits_and_introspection_is_not_held_to_the_depth() {
+async fn the_limits_are_configurable_and_introspection_is_exempt_from_the_depth_limit() {
     let mut limits = Limits::default();
     (limits.graphql_depth, limits.graphql_calls) = (2, 1);
-    let stage = Stage::with(|gateway| gateway.limits(limits)).await;
-    stage.refuses(&deep(3), json!({}), TOO_MUCH, "more than 2 levels").await;
-    stage.refuses("{ testBoard_total testOther_total }", json!({}), TOO_MUCH, "more than 1 calls").await;
-    let answer = stage.ask("{ __schema { types { fields { args { type { ofType { name } } } } } } }").await;
+    let harness = Harness::with(|gateway| gateway.limits(limits)).await;
+    harness.assert_rejected(&deep(3), json!({}), EXHAUSTED, "more than 2 levels").await;
+    harness
+        .assert_rejected("{ testBoard_total testOther_total }", json!({}), EXHAUSTED, "more than 1 calls")
+        .await;
+    let answer = harness.ask("{ __schema { types { fields { args { type { ofType { name } } } } } } }").await;
     assert_eq!(answer.get("errors"), None);
 }

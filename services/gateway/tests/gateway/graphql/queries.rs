@@ -3,7 +3,7 @@
 use http::Request;
 use serde_json::{Value, json};
 
-use super::stage::{Stage, TOKEN};
+use super::harness::{Harness, TOKEN};
 
 const ALL_OF_A_SAMPLE: &str = "fragment All on TestBoard_Sample { itemId small ratio blob colour
     shapes { point label { value } circle { radius } } stock { key value } pair { _0 _1 }
@@ -20,7 +20,7 @@ fn sample() -> Value {
 
 #[tokio::test]
 async fn values_of_every_kind_round_trip() {
-    let stage = Stage::new().await;
+    let harness = Harness::new().await;
     let mut expected = sample();
     expected["shapes"] = json!([
         {"point": true, "label": null, "circle": null},
@@ -31,19 +31,19 @@ async fn values_of_every_kind_round_trip() {
     let query = format!(
         "query($s: TestBoard_SampleInput!) {{ e: testBoard_echo(sample: $s) {{ ...All }} }} {ALL_OF_A_SAMPLE}"
     );
-    assert_eq!(stage.ask_with(&query, json!({"s": sample()})).await, json!({"data": {"e": expected}}));
+    assert_eq!(harness.query_with(&query, json!({"s": sample()})).await, json!({"data": {"e": expected}}));
 
     let literal = r#"{ testBoard_echo(sample: { itemId: 9007199254740993, small: 1, ratio: 2, blob: "", colour: GREEN,
         shapes: { point: true }, stock: [], pair: { _0: 1, _1: false }, event: { wasReset: true } }) {
         itemId shapes { point } event { wasReset } inner { small } extra __typename } }"#;
     let echoed = json!({"itemId": "9007199254740993", "shapes": [{"point": true}], "event": {"wasReset": true},
         "inner": null, "extra": null, "__typename": "TestBoard_Sample"});
-    assert_eq!(stage.ask(literal).await, json!({"data": {"testBoard_echo": echoed}}));
+    assert_eq!(harness.ask(literal).await, json!({"data": {"testBoard_echo": echoed}}));
 }
 
 #[tokio::test]
-async fn a_wrong_value_is_named_by_its_path_and_nothing_runs() {
-    let stage = Stage::new().await;
+async fn an_invalid_value_is_reported_with_its_path_and_nothing_runs() {
+    let harness = Harness::new().await;
     let query = "query($s: TestBoard_SampleInput!) { testBoard_total testBoard_echo(sample: $s) { small } }";
     for (field, value, named) in [
         ("itemId", json!("-1"), "$s.itemId"),
@@ -56,14 +56,14 @@ async fn a_wrong_value_is_named_by_its_path_and_nothing_runs() {
     ] {
         let mut sample = sample();
         sample[field] = value;
-        stage.refuses(query, json!({"s": sample}), "INVALID_ARGUMENT", named).await;
+        harness.assert_rejected(query, json!({"s": sample}), "INVALID_ARGUMENT", named).await;
     }
-    assert_eq!(stage.inside.reads(), 0);
+    assert_eq!(harness.internals.reads(), 0);
 }
 
 #[tokio::test]
 async fn a_document_that_is_not_valid_is_refused_and_nothing_runs() {
-    let stage = Stage::new().await;
+    let harness = Harness::new().await;
     for (query, named) in [
         ("{ testBoard_total", "expected"),
         ("{ testBoard_total testBoard_totl }", "Did you mean \"testBoard_total\""),
@@ -76,46 +76,46 @@ async fn a_document_that_is_not_valid_is_refused_and_nothing_runs() {
         ("{ testBoard_total } fragment A on Query { ...A }", "no operation uses"),
         ("subscription { live { testBoard_total } }", "needs a WebSocket"),
     ] {
-        stage.refuses(query, json!({"i": "1"}), "INVALID_ARGUMENT", named).await;
+        harness.assert_rejected(query, json!({"i": "1"}), "INVALID_ARGUMENT", named).await;
     }
-    assert_eq!(stage.inside.reads(), 0);
+    assert_eq!(harness.internals.reads(), 0);
 }
 
 #[tokio::test]
-async fn the_parts_of_a_query_run_at_once_and_keep_their_order_in_the_answer() {
-    let stage = Stage::new().await;
+async fn root_fields_run_concurrently_and_keep_their_order_in_the_response() {
+    let harness = Harness::new().await;
     let query =
         json!({"query": "{ z: testBoard_meet y: testOther_meet a: testBoard_total x: testBoard_meet }"});
-    let answer = stage.post(&[], &query.to_string()).await;
+    let answer = harness.post(&[], &query.to_string()).await;
     assert_eq!(answer.text(), r#"{"data":{"z":true,"y":true,"a":0,"x":true}}"#);
 }
 
 #[tokio::test]
 async fn mutations_run_in_order_and_a_key_runs_once() {
-    let stage = Stage::new().await;
+    let harness = Harness::new().await;
     let mutation = r#"mutation {
         testBoard_note(text: "slow", afterMillis: 200) testOther_note(text: "fast", afterMillis: 0)
         testBoard_add(amount: 1) ... on Mutation { testBoard_add(amount: 1) } again: testBoard_add(amount: 1)
         testBoard_sum(items: [1, 2, 3]) }"#;
     let data = json!({"testBoard_note": true, "testOther_note": true, "testBoard_add": 1, "again": 2, "testBoard_sum": 6});
-    assert_eq!(stage.ask(mutation).await, json!({"data": data}));
-    assert_eq!(*stage.inside.notes.lock(), ["slow", "fast"]);
+    assert_eq!(harness.ask(mutation).await, json!({"data": data}));
+    assert_eq!(*harness.internals.notes.lock(), ["slow", "fast"]);
 }
 
 #[tokio::test]
 async fn skip_and_include_follow_the_variables_of_each_request() {
-    let stage = Stage::new().await;
+    let harness = Harness::new().await;
     let query =
         "query($b: Boolean = true) { a: testBoard_total @skip(if: $b) ... @include(if: $b) { __typename } }";
-    assert_eq!(stage.ask(query).await, json!({"data": {"__typename": "Query"}}));
-    assert_eq!(stage.inside.reads(), 0);
-    assert_eq!(stage.ask_with(query, json!({"b": false})).await, json!({"data": {"a": 0}}));
+    assert_eq!(harness.ask(query).await, json!({"data": {"__typename": "Query"}}));
+    assert_eq!(harness.internals.reads(), 0);
+    assert_eq!(harness.query_with(query, json!({"b": false})).await, json!({"data": {"a": 0}}));
 }
 
 #[tokio::test]
 async fn a_call_that_fails_is_null_with_its_code_and_its_outcome() {
-    let stage = Stage::new().await;
-    let answer = stage.ask("{ testBoard_find(id: 7) bang: testOther_explode testBoard_total }").await;
+    let harness = Harness::new().await;
+    let answer = harness.ask("{ testBoard_find(id: 7) bang: testOther_explode testBoard_total }").await;
     assert_eq!(answer["data"], json!({"testBoard_find": null, "bang": null, "testBoard_total": 0}));
     let own = json!({
         "message": "7 is not on the board", "locations": [{"line": 1, "column": 3}], "path": ["testBoard_find"],
@@ -130,12 +130,12 @@ async fn a_call_that_fails_is_null_with_its_code_and_its_outcome() {
 }
 
 #[tokio::test]
-async fn a_call_has_the_name_and_the_metadata_of_its_request() {
-    let stage = Stage::new().await;
+async fn a_call_carries_the_caller_and_metadata_of_its_request() {
+    let harness = Harness::new().await;
     let (query, bearer) = (r#"{"query":"{ testBoard_who }"}"#, format!("Bearer {TOKEN}"));
-    let answer = stage.post(&[("authorization", &bearer), ("x-tenant", "eu")], query).await;
+    let answer = harness.post(&[("authorization", &bearer), ("x-tenant", "eu")], query).await;
     assert_eq!(answer.json(), json!({"data": {"testBoard_who": "client/reader eu"}}));
-    let answer = stage.post(&[("authorization", "Bearer 0123456789abcdef0")], query).await;
+    let answer = harness.post(&[("authorization", "Bearer 0123456789abcdef0")], query).await;
     assert_eq!((answer.status.as_u16(), answer.header("www-authenticate")), (401, "Bearer"));
     assert_eq!(answer.json()["errors"][0]["extensions"]["code"], "UNAUTHENTICATED");
 }
@@ -143,7 +143,7 @@ async fn a_call_has_the_name_and_the_metadata_of_its_request() {
 #[tokio::test]
 async fn media_types_and_methods_decide_the_status() {
     const NEWER: &str = "application/graphql-response+json";
-    let stage = Stage::new().await;
+    let harness = Harness::new().await;
     for (accept, status, media_type) in [
         (NEWER, 400, NEWER),
         ("application/json, application/graphql-response+json", 400, NEWER),
@@ -152,7 +152,7 @@ async fn media_types_and_methods_decide_the_status() {
         ("text/html", 406, "application/json"),
         ("*/*, application/json;q=0", 406, "application/json"),
     ] {
-        let answer = stage.post(&[("accept", accept)], r#"{"query":"{ nothing }"}"#).await;
+        let answer = harness.post(&[("accept", accept)], r#"{"query":"{ nothing }"}"#).await;
         let media_type = format!("{media_type}; charset=utf-8");
         assert_eq!(
             (answer.status.as_u16(), answer.header("content-type")),
@@ -161,16 +161,20 @@ async fn media_types_and_methods_decide_the_status() {
         );
     }
     let failing = r#"{"query":"{ testBoard_find(id: 1) }"}"#;
-    assert_eq!(stage.post(&[("accept", NEWER)], failing).await.status.as_u16(), 200, "the response has data");
+    assert_eq!(
+        harness.post(&[("accept", NEWER)], failing).await.status.as_u16(),
+        200,
+        "the response has data"
+    );
     for other in ["text/plain", "application/x-www-form-urlencoded", "application/json; charset=latin1"] {
-        assert_eq!(stage.post(&[("content-type", other)], failing).await.status.as_u16(), 415, "{other}");
+        assert_eq!(harness.post(&[("content-type", other)], failing).await.status.as_u16(), 415, "{other}");
     }
-    assert_eq!(stage.post(&[], &format!("[{failing}]")).await.status.as_u16(), 400);
+    assert_eq!(harness.post(&[], &format!("[{failing}]")).await.status.as_u16(), 400);
 
-    let answer = stage.fixture.get("/graphql?query=mutation%7BtestBoard_add(amount:1)%7D", &[]).await;
+    let answer = harness.fixture.get("/graphql?query=mutation%7BtestBoard_add(amount:1)%7D", &[]).await;
     assert_eq!((answer.status.as_u16(), answer.header("allow")), (405, "POST"));
-    let answer = stage.fixture.get("/graphql?query=%7BtestBoard_total%7D", &[]).await;
+    let answer = harness.fixture.get("/graphql?query=%7BtestBoard_total%7D", &[]).await;
     assert_eq!((answer.status.as_u16(), answer.json()), (200, json!({"data": {"testBoard_total": 0}})));
-    let answer = stage.fixture.send(Request::put("/graphql").body(failing.into()).unwrap()).await;
+    let answer = harness.fixture.send(Request::put("/graphql").body(failing.into()).unwrap()).await;
     assert_eq!((answer.status.as_u16(), answer.header("allow")), (405, "GET, POST"));
 }

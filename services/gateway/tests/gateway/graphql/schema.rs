@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::{
     board::BoardContract,
-    stage::{Stage, TOKEN},
+    harness::{Harness, TOKEN},
 };
 use crate::fixture::eventually;
 
@@ -70,49 +70,49 @@ impl Odd for Oddity {
 }
 
 #[tokio::test]
-async fn names_that_graphql_cannot_take_are_changed_and_lead_to_the_right_fields() {
-    let stage = Stage::new().await;
-    let _odd = stage.fixture.join("odd", |node| node.serve(OddServer::new(|| Oddity))).await;
-    stage.wait_for("odd").await;
+async fn names_invalid_in_graphql_are_rewritten_and_map_to_the_right_fields() {
+    let harness = Harness::new().await;
+    let _odd = harness.fixture.join("odd", |node| node.serve(OddServer::new(|| Oddity))).await;
+    harness.wait_for("odd").await;
     let query = "query($i: Odd_ItemInput2!) { odd_echo(item: $i) { _0 { itemId itemId2 _2GrE unnamed } _1 { __typename nothing } } }";
     let item = json!({"itemId": 1, "itemId2": 2, "_2GrE": 3, "unnamed": "TRUE2"});
     let echoed = json!({"_0": item, "_1": {"__typename": "Odd_ItemInput", "nothing": true}});
-    assert_eq!(stage.ask_with(query, json!({"i": item})).await, json!({"data": {"odd_echo": echoed}}));
+    assert_eq!(harness.query_with(query, json!({"i": item})).await, json!({"data": {"odd_echo": echoed}}));
 }
 
 #[tokio::test]
 async fn services_whose_names_clash_both_get_a_suffix_and_others_are_left_alone() {
-    let stage = Stage::new().await;
-    stage.ask("mutation { testOther_add(amount: 5) }").await;
-    let _twin = stage.serve("test_other").await;
-    let root = stage.ask(r#"{ __type(name: "Query") { fields { name } } }"#).await;
+    let harness = Harness::new().await;
+    harness.ask("mutation { testOther_add(amount: 5) }").await;
+    let _twin = harness.serve("test_other").await;
+    let root = harness.ask(r#"{ __type(name: "Query") { fields { name } } }"#).await;
     let totals = names(&root["data"]["__type"]["fields"]).into_iter().filter(|name| name.ends_with("_total"));
     let [board, other, twin] = totals.collect::<Vec<_>>()[..] else { panic!("{root}") };
     assert!(board == "testBoard_total" && other.starts_with("testOther_") && twin.starts_with("testOther_"));
-    let answer = stage.ask(&format!("{{ a: {board} b: {other} c: {twin} }}")).await;
+    let answer = harness.ask(&format!("{{ a: {board} b: {other} c: {twin} }}")).await;
     assert_eq!(answer, json!({"data": {"a": 0, "b": 5, "c": 0}}));
-    stage.refuses("{ testOther_total }", json!({}), "INVALID_ARGUMENT", "Unknown field").await;
+    harness.assert_rejected("{ testOther_total }", json!({}), "INVALID_ARGUMENT", "Unknown field").await;
 }
 
 #[tokio::test]
 async fn a_service_that_appears_is_in_the_schema() {
-    let stage = Stage::new().await;
-    stage.refuses("{ testLate_total }", json!({}), "INVALID_ARGUMENT", "Unknown field").await;
-    let _late = stage.serve("test.Late").await;
-    assert_eq!(stage.ask("{ testLate_total }").await, json!({"data": {"testLate_total": 0}}));
+    let harness = Harness::new().await;
+    harness.assert_rejected("{ testLate_total }", json!({}), "INVALID_ARGUMENT", "Unknown field").await;
+    let _late = harness.serve("test.Late").await;
+    assert_eq!(harness.ask("{ testLate_total }").await, json!({"data": {"testLate_total": 0}}));
 }
 
 #[tokio::test]
 async fn a_caller_sees_and_calls_only_what_the_rules_allow() {
-    let stage = Stage::new().await;
+    let harness = Harness::new().await;
     let bearer = format!("Bearer {TOKEN}");
     let ask = async |query: &str| {
-        stage.post(&[("authorization", &bearer)], &json!({"query": query}).to_string()).await
+        harness.post(&[("authorization", &bearer)], &json!({"query": query}).to_string()).await
     };
     let introspection = "{ services __schema { types { name fields { name } } mutationType { name } } }";
     // The same documents are in the cache for a caller who may do everything.
     for query in [introspection, "{ testOther_total }", "mutation { testBoard_add(amount: 0) }"] {
-        assert_eq!(stage.ask(query).await.get("errors"), None);
+        assert_eq!(harness.ask(query).await.get("errors"), None);
     }
     let answer = ask(introspection).await;
     assert_eq!(answer.json()["data"]["services"], json!(["test.Board"]));
@@ -129,18 +129,18 @@ async fn a_caller_sees_and_calls_only_what_the_rules_allow() {
             answer.text()
         );
     }
-    assert_eq!(stage.inside.reads(), 1);
+    assert_eq!(harness.internals.reads(), 1);
 }
 
 #[tokio::test]
-async fn new_rules_of_the_node_hold_at_once_and_soon_change_the_schema() {
-    let stage = Stage::new().await;
-    assert_eq!(stage.ask("{ testOther_total }").await.get("errors"), None);
-    stage.fixture.front.authorize_by(Rules::new().allow(["*"], ["test.Board/*"]).unwrap());
-    assert!(stage.ask("{ testOther_total }").await.get("errors").is_some());
+async fn new_node_rules_apply_immediately_and_eventually_change_the_schema() {
+    let harness = Harness::new().await;
+    assert_eq!(harness.ask("{ testOther_total }").await.get("errors"), None);
+    harness.fixture.front.authorize_by(Rules::new().allow(["*"], ["test.Board/*"]).unwrap());
+    assert!(harness.ask("{ testOther_total }").await.get("errors").is_some());
     eventually("the schema changes", async || {
-        stage.ask("{ services }").await["data"]["services"] == json!(["test.Board"])
+        harness.ask("{ services }").await["data"]["services"] == json!(["test.Board"])
     })
     .await;
-    assert_eq!(stage.inside.reads(), 1);
+    assert_eq!(harness.internals.reads(), 1);
 }

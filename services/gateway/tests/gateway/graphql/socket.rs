@@ -8,7 +8,7 @@ use std::{
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::stage::{Stage, TOKEN, expiring_token};
+use super::harness::{Harness, TOKEN, expiring_token};
 use crate::fixture::eventually;
 
 const PROTOCOL: &str = "graphql-transport-ws";
@@ -19,9 +19,9 @@ fn subscribe(id: &str) -> Value {
 }
 
 #[tokio::test]
-async fn a_socket_serves_streams_queries_and_mutations_and_an_id_is_free_after_its_end() {
-    let stage = Stage::new().await;
-    let mut client = stage.client().await;
+async fn a_socket_serves_every_kind_of_operation_and_ids_are_reusable() {
+    let harness = Harness::new().await;
+    let mut client = harness.client().await;
     client
         .subscribe(
             "a",
@@ -41,9 +41,9 @@ async fn a_socket_serves_streams_queries_and_mutations_and_an_id_is_free_after_i
 }
 
 #[tokio::test]
-async fn an_operation_that_is_refused_or_breaks_ends_with_an_error_and_the_socket_stays() {
-    let stage = Stage::new().await;
-    let mut client = stage.client().await;
+async fn a_rejected_or_failed_operation_gets_an_error_and_the_socket_stays_open() {
+    let harness = Harness::new().await;
+    let mut client = harness.client().await;
     for query in [
         "{ nothing }",
         "subscription { a: testBoard_flood b: testBoard_flood }",
@@ -59,12 +59,12 @@ async fn an_operation_that_is_refused_or_breaks_ends_with_an_error_and_the_socke
     client.next("a").await;
     let error = client.error("a").await;
     assert_eq!([&error["message"], &error["extensions"]["code"]], ["the rest is lost", "DATA_LOSS"]);
-    client.has_got_nothing().await;
+    client.assert_no_message().await;
 }
 
 #[tokio::test]
-async fn each_breach_of_the_protocol_has_its_code() {
-    let stage = Stage::new().await;
+async fn each_protocol_violation_has_its_close_code() {
+    let harness = Harness::new().await;
     let init = || json!({"type": "connection_init"});
     let with = |payload| json!({"type": "connection_init", "payload": payload});
     for (messages, code) in [
@@ -82,20 +82,20 @@ async fn each_breach_of_the_protocol_has_its_code() {
         (vec![init(), subscribe(&"ä".repeat(100)), subscribe(&"ä".repeat(100))], 4409),
         (vec![init(), init()], 4429),
     ] {
-        let mut client = stage.socket(PROTOCOL).await;
+        let mut client = harness.socket(PROTOCOL).await;
         for message in &messages {
             client.send(message.clone()).await;
         }
         assert_eq!(client.closed().await, code, "{messages:?}");
     }
-    assert_eq!(stage.socket("graphql-ws").await.closed().await, 4406);
+    assert_eq!(harness.socket("graphql-ws").await.closed().await, 4406);
 }
 
 #[tokio::test]
 async fn the_token_of_the_first_message_names_the_caller() {
-    let stage = Stage::new().await;
+    let harness = Harness::new().await;
     for payload in [json!({"token": TOKEN}), json!({"authorization": format!("Bearer {TOKEN}")})] {
-        let mut client = stage.client_with(payload).await;
+        let mut client = harness.client_with(payload).await;
         client.subscribe("a", "{ testBoard_who }").await;
         assert_eq!(client.next("a").await, json!({"data": {"testBoard_who": "client/reader -"}}));
     }
@@ -103,17 +103,17 @@ async fn the_token_of_the_first_message_names_the_caller() {
 
 #[tokio::test]
 async fn a_socket_is_closed_when_its_token_expires() {
-    let stage = Stage::new().await;
-    let mut client = stage.client_with(json!({"token": expiring_token(Duration::from_secs(4))})).await;
+    let harness = Harness::new().await;
+    let mut client = harness.client_with(json!({"token": expiring_token(Duration::from_secs(4))})).await;
     client.subscribe("a", LIVE).await;
     client.next("a").await;
     assert_eq!(client.receive().await, Err(4403));
 }
 
 #[tokio::test]
-async fn a_mutation_under_way_ends_before_an_expired_token_closes_the_socket_and_no_other_begins() {
-    let stage = Stage::new().await;
-    let mut client = stage.client_with(json!({"token": expiring_token(Duration::from_secs(4))})).await;
+async fn an_expired_token_closes_the_socket_only_after_the_running_mutation() {
+    let harness = Harness::new().await;
+    let mut client = harness.client_with(json!({"token": expiring_token(Duration::from_secs(4))})).await;
     client.subscribe("live", LIVE).await;
     client.next("live").await;
     client.subscribe("a", r#"mutation { n: testBoard_note(text: "begun", afterMillis: 7000) }"#).await;
@@ -122,20 +122,20 @@ async fn a_mutation_under_way_ends_before_an_expired_token_closes_the_socket_and
     assert_eq!(client.next("a").await, json!({"data": {"n": true}}));
     assert_eq!(client.receive().await, Ok(json!({"type": "complete", "id": "a"})));
     assert_eq!(client.receive().await, Err(4403));
-    assert_eq!(*stage.inside.notes.lock(), ["begun"]);
+    assert_eq!(*harness.internals.notes.lock(), ["begun"]);
 }
 
 #[tokio::test]
 async fn an_operation_past_the_hundredth_is_refused_until_another_has_ended() {
-    let stage = Stage::new().await;
-    let mut client = stage.client().await;
+    let harness = Harness::new().await;
+    let mut client = harness.client().await;
     for id in (0..100).map(|id| id.to_string()) {
         client.send(subscribe(&id)).await;
         client.next(&id).await;
     }
     client.subscribe("more", LIVE).await;
     assert_eq!(client.error("more").await["extensions"]["code"], "RESOURCE_EXHAUSTED");
-    assert_eq!(stage.inside.reads(), 0);
+    assert_eq!(harness.internals.reads(), 0);
     client.send(json!({"type": "complete", "id": "7"})).await;
     client.subscribe("more", LIVE).await;
     client.next("more").await;
@@ -143,33 +143,33 @@ async fn an_operation_past_the_hundredth_is_refused_until_another_has_ended() {
 
 #[tokio::test]
 async fn a_stalled_client_applies_backpressure_and_its_disconnect_ends_the_stream() {
-    let stage = Stage::on_one_node().await;
-    let mut client = stage.client().await;
+    let harness = Harness::on_one_node().await;
+    let mut client = harness.client().await;
     client.subscribe("a", "subscription { testBoard_flood }").await;
     client.next("a").await;
-    let flooded = || stage.inside.flooded.load(SeqCst);
-    eventually("the service waits", async || {
+    let flooded = || harness.internals.flooded.load(SeqCst);
+    eventually("backpressure stops the service", async || {
         let before = flooded();
         sleep(Duration::from_millis(500)).await;
-        assert!(flooded() < 1000, "items of 64 KiB pile up");
+        assert!(flooded() < 1000, "items are buffered without a limit");
         flooded() == before
     })
     .await;
     drop(client);
-    eventually("the stream ends", async || Arc::strong_count(&stage.inside.flooded) == 1).await;
+    eventually("the stream ends", async || Arc::strong_count(&harness.internals.flooded) == 1).await;
 }
 
 #[tokio::test]
-async fn a_gateway_that_stops_answers_what_is_under_way_and_then_closes() {
-    let stage = Stage::new().await;
-    let mut client = stage.client().await;
+async fn a_draining_gateway_finishes_running_queries_and_then_closes() {
+    let harness = Harness::new().await;
+    let mut client = harness.client().await;
     client.subscribe("live", LIVE).await;
     client.next("live").await;
     client.subscribe("held", "{ total: testBoard_heldTotal }").await;
-    eventually("the service is read", async || stage.inside.reads() == 2).await;
-    tokio::join!(stage.fixture.front.shutdown(), async {
+    eventually("the service is read", async || harness.internals.reads() == 2).await;
+    tokio::join!(harness.fixture.front.shutdown(), async {
         sleep(Duration::from_millis(300)).await;
-        stage.inside.gate.add_permits(1);
+        harness.internals.gate.add_permits(1);
         assert_eq!(client.next("held").await, json!({"data": {"total": 0}}));
         assert_eq!(client.receive().await, Ok(json!({"type": "complete", "id": "held"})));
         assert_eq!(client.receive().await, Err(1001));

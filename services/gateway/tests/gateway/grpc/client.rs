@@ -14,7 +14,7 @@ use qmesh::{Code, Receiver};
 use serde_json::Value;
 use tokio::time::timeout;
 
-use crate::fixture::{Fixture, PATIENCE, post};
+use crate::fixture::{Fixture, STEP_TIMEOUT, post};
 
 /// A call whose response headers have arrived.
 pub(super) struct Call {
@@ -113,7 +113,7 @@ impl Call {
                     CompressionRegistry::default().decompress_with_limit(encoding, message, 1 << 24);
                 return Some(serde_json::from_slice(&message.unwrap()).unwrap());
             }
-            match timeout(PATIENCE, self.body.frame()).await.unwrap()?.unwrap().into_data() {
+            match timeout(STEP_TIMEOUT, self.body.frame()).await.unwrap()?.unwrap().into_data() {
                 Ok(data) => self.unread.extend_from_slice(&data),
                 Err(frame) => self.trailers = frame.into_trailers().unwrap(),
             }
@@ -136,7 +136,7 @@ impl Call {
         assert_eq!(self.next().await, None);
         let status = if self.trailers.is_empty() { &self.headers } else { &self.trailers };
         let code = Code::from_number(status["grpc-status"].to_str().unwrap().parse().unwrap());
-        let code = code.expect("the call has not failed");
+        let code = code.expect("expected the call to fail");
         let details = BASE64_NOPAD.decode(status["grpc-status-details-bin"].as_bytes()).unwrap();
         let RpcStatus { message, details } = RpcStatus::decode(&details[..]).unwrap();
         let info =
@@ -148,7 +148,7 @@ impl Call {
 
 impl Error {
     /// The code, and the outcome that the details name.
-    pub(super) fn verdict(&self) -> (Code, &str) {
+    pub(super) fn code_and_outcome(&self) -> (Code, &str) {
         (self.code, &self.info.reason)
     }
 }

@@ -37,7 +37,7 @@ impl Last for Both {
     }
 }
 
-/// Ada may call both services, Bob the last one, and Eve none. The node serves the last one.
+/// Ada may call both services, Bob only `Last`, and Eve neither. The returned node serves `Last`.
 async fn start() -> (Fixture, Node) {
     let tokens = "ada 0123456789abcdef\nbob 1123456789abcdef\neve 2123456789abcdef";
     let rules = Rules::new().allow(["client/ada"], ["test.1._2/which"]).unwrap();
@@ -65,7 +65,7 @@ async fn health(fixture: &Fixture, token: &str, service: &str) -> Value {
 async fn a_shared_name_means_the_one_service_that_is_allowed_and_offered() {
     let (fixture, last) = start().await;
     let refused = which(&fixture, ADA, SHARED).await.error().await;
-    assert_eq!(refused.verdict(), (Code::FailedPrecondition, "NOT_SENT"));
+    assert_eq!(refused.code_and_outcome(), (Code::FailedPrecondition, "NOT_SENT"));
     assert!(refused.text.contains("test.1._2 and test._1.2"), "{refused:?}");
     assert_eq!(health(&fixture, ADA, SHARED).await, "NOT_SERVING");
     assert_eq!(which(&fixture, ADA, "test.1._2").await.rest().await, [json!({"value": "first"})]);

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::{
     client::{Call, frame, gzipped},
-    probe::Notes,
+    probe::EventLog,
 };
 use crate::fixture::{Fixture, eventually, open_gateway};
 
@@ -21,19 +21,19 @@ const ADA: (&str, &str) = ("authorization", "Bearer 0123456789abcdef");
 
 /// One stream of reflection.
 struct Reflection {
-    questions: Sender<Bytes>,
+    requests: Sender<Bytes>,
     answers: Call,
 }
 
 impl Reflection {
     async fn open(fixture: &Fixture, version: &str, headers: &[(&str, &str)]) -> Self {
-        let (questions, body) = qmesh::stream(1);
+        let (requests, body) = qmesh::stream(1);
         let path = format!("/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo");
-        Self { questions, answers: Call::open(fixture, &path, headers, body).await }
+        Self { requests, answers: Call::open(fixture, &path, headers, body).await }
     }
 
-    async fn ask(&mut self, question: Value) -> Value {
-        self.questions.send(frame(&question)).await.unwrap();
+    async fn ask(&mut self, request: Value) -> Value {
+        self.requests.send(frame(&request)).await.unwrap();
         self.answers.next().await.unwrap()
     }
 
@@ -60,7 +60,7 @@ impl Reflection {
 async fn guarded() -> Fixture {
     let callers = Callers::new().tokens("ada 0123456789abcdef").unwrap();
     let rules = Rules::new().allow(["client/ada"], ["shop.Cart/total", "shop.Cart/count"]).unwrap();
-    Notes::behind(Gateway::new(callers).authorize_by(rules)).await.0
+    EventLog::with_gateway(Gateway::new(callers).authorize_by(rules)).await.0
 }
 
 async fn health(fixture: &Fixture, headers: &[(&str, &str)], service: &str) -> Call {
@@ -84,9 +84,10 @@ async fn reflection_shows_only_what_the_caller_may_call_with_its_comments() {
         }
         let cart = reflection.pool("shop.Cart").await.unwrap().get_service_by_name("shop.Cart").unwrap();
         let file = cart.parent_file();
-        let places = &file.file_descriptor_proto().source_code_info.as_ref().unwrap().location;
-        let comment =
-            |path: &[i32]| places.iter().find(|place| place.path == path).unwrap().leading_comments();
+        let locations = &file.file_descriptor_proto().source_code_info.as_ref().unwrap().location;
+        let comment = |path: &[i32]| {
+            locations.iter().find(|location_entry| location_entry.path == path).unwrap().leading_comments()
+        };
         let methods: Vec<_> = cart
             .methods()
             .map(|method| format!("{}: {}", method.name(), comment(method.path()).trim()))
@@ -100,7 +101,7 @@ async fn reflection_shows_only_what_the_caller_may_call_with_its_comments() {
         );
         assert!(
             !String::from_utf8_lossy(&file.encode_to_vec()).contains("catalogue"),
-            "a hidden type has left a comment"
+            "the comment of a hidden type is visible"
         );
     }
     let refused = Reflection::open(&fixture, "v1", &[]).await.answers.error().await;
@@ -141,7 +142,7 @@ async fn reflection_and_health_follow_the_directory_within_one_stream() {
     assert!(reflection.pool("shop.CartTypes.Item").await.is_some());
     assert_eq!(watch.next().await, Some(status("SERVICE_UNKNOWN")));
 
-    let node = Notes::default().join(&fixture).await;
+    let node = EventLog::default().join(&fixture).await;
     assert_eq!(watch.next().await, Some(status("SERVING")));
     assert_eq!(reflection.services().await, ["shop.Cart", "test.Probe"]);
     assert_eq!(health(&fixture, &[], "test.Probe").await.rest().await, [status("SERVING")]);
@@ -152,7 +153,7 @@ async fn reflection_and_health_follow_the_directory_within_one_stream() {
 }
 
 #[tokio::test]
-async fn a_probe_without_a_token_learns_of_the_gateway_and_of_no_service() {
+async fn a_probe_without_a_token_can_check_only_the_gateway() {
     let fixture = guarded().await;
     assert_eq!(health(&fixture, &[], "").await.rest().await, [status("SERVING")]);
     assert_eq!(health(&fixture, &[ADA], "shop.Cart").await.rest().await, [status("SERVING")]);
@@ -163,7 +164,7 @@ async fn a_probe_without_a_token_learns_of_the_gateway_and_of_no_service() {
 }
 
 #[tokio::test]
-async fn a_gateway_that_stops_tells_its_watchers_and_ends_their_streams() {
+async fn a_draining_gateway_notifies_watchers_and_ends_their_streams() {
     let fixture = Fixture::cart().await;
     let mut reflection = Reflection::open(&fixture, "v1", &[]).await;
     let mut watch = Call::with(&fixture, WATCH, &[], json!({})).await;
@@ -176,13 +177,13 @@ async fn a_gateway_that_stops_tells_its_watchers_and_ends_their_streams() {
 }
 
 #[tokio::test]
-async fn the_streams_of_the_gateways_own_services_count_against_its_bound() {
+async fn health_streams_count_against_the_stream_limit() {
     let mut limits = Limits::default();
     limits.streams = 1;
-    let (fixture, _) = Notes::behind(open_gateway().limits(limits)).await;
+    let (fixture, _) = EventLog::with_gateway(open_gateway().limits(limits)).await;
     let watch = async || Call::with(&fixture, WATCH, &[], json!({})).await;
     let first = watch().await;
-    assert_eq!(watch().await.error().await.verdict(), (Code::Unavailable, "NOT_SENT"));
+    assert_eq!(watch().await.error().await.code_and_outcome(), (Code::Unavailable, "NOT_SENT"));
     drop(first);
-    eventually("the place is free", async || watch().await.next().await.is_some()).await;
+    eventually("the stream slot is free", async || watch().await.next().await.is_some()).await;
 }

@@ -6,7 +6,7 @@ use qmesh::{Code, Context, Failure, Node, NodeBuilder, Outcome, Reason, Receiver
 use qmesh_gateway::Gateway;
 use tokio::{sync::watch, time::timeout};
 
-use crate::fixture::{Fixture, PATIENCE, open_gateway, with_cart};
+use crate::fixture::{Fixture, STEP_TIMEOUT, open_gateway, with_cart};
 
 #[qmesh::service(name = "test.Probe")]
 pub(crate) trait Probe {
@@ -31,20 +31,20 @@ pub(crate) trait Probe {
 
 /// A log of handler events.
 #[derive(Clone, Default)]
-pub(super) struct Notes(watch::Sender<Vec<&'static str>>);
+pub(super) struct EventLog(watch::Sender<Vec<&'static str>>);
 
 /// Records when it is dropped.
-struct Held(Notes);
+struct DropSignal(EventLog);
 
-impl Notes {
+impl EventLog {
     /// The probe and the cart behind a gateway that allows everything.
     pub(super) async fn start() -> (Fixture, Self) {
-        Self::behind(open_gateway()).await
+        Self::with_gateway(open_gateway()).await
     }
 
-    pub(super) async fn behind(gateway: Gateway) -> (Fixture, Self) {
-        let notes = Self::default();
-        (Box::pin(Fixture::start(gateway, |node| with_cart(notes.serve(node)))).await, notes)
+    pub(super) async fn with_gateway(gateway: Gateway) -> (Fixture, Self) {
+        let events = Self::default();
+        (Box::pin(Fixture::start(gateway, |node| with_cart(events.serve(node)))).await, events)
     }
 
     /// Starts a further node with the probe.
@@ -52,10 +52,11 @@ impl Notes {
         fixture.join("more", |node| self.serve(node)).await
     }
 
-    pub(super) async fn wait_for(&self, note: &str) {
-        let mut notes = self.0.subscribe();
-        let is_noted = timeout(PATIENCE, notes.wait_for(|notes| notes.contains(&note))).await.is_ok();
-        assert!(is_noted, "no note {note:?} in {:?}", self.all());
+    pub(super) async fn wait_for(&self, event: &str) {
+        let mut events = self.0.subscribe();
+        let is_recorded =
+            timeout(STEP_TIMEOUT, events.wait_for(|events| events.contains(&event))).await.is_ok();
+        assert!(is_recorded, "no event {event:?} in {:?}", self.all());
     }
 
     pub(super) fn all(&self) -> Vec<&'static str> {
@@ -63,27 +64,27 @@ impl Notes {
     }
 
     fn serve(&self, node: NodeBuilder) -> NodeBuilder {
-        let notes = self.clone();
-        node.serve(ProbeServer::new(move || notes.clone()))
+        let events = self.clone();
+        node.serve(ProbeServer::new(move || events.clone()))
     }
 
-    fn note(&self, note: &'static str) {
-        self.0.send_modify(|notes| notes.push(note));
+    fn record_event(&self, event: &'static str) {
+        self.0.send_modify(|events| events.push(event));
     }
 
-    fn hold(&self) -> Held {
-        self.note("began");
-        Held(self.clone())
+    fn hold(&self) -> DropSignal {
+        self.record_event("began");
+        DropSignal(self.clone())
     }
 }
 
-impl Drop for Held {
+impl Drop for DropSignal {
     fn drop(&mut self) {
-        self.0.note("dropped");
+        self.0.record_event("dropped");
     }
 }
 
-impl Probe for Notes {
+impl Probe for EventLog {
     async fn hang(&self) {
         let _held = self.hold();
         pending().await
@@ -96,7 +97,7 @@ impl Probe for Notes {
     async fn look(&self, cx: &Context) -> BTreeMap<String, String> {
         cx.add_header("shelf", "high").unwrap();
         cx.add_trailer("sum-bin", "q6ur").unwrap();
-        // No handler can write the gateway's own headers.
+        // Try to set the gateway's own headers, which it must drop.
         cx.add_header("content-type", "text/html").unwrap();
         cx.add_trailer("grpc-status", "14").unwrap();
         let entries = cx.metadata().iter().map(|(key, value)| (key.to_owned(), value.to_owned()));
@@ -112,7 +113,7 @@ impl Probe for Notes {
     }
 
     async fn echo(&self, text: String) -> String {
-        self.note("echo");
+        self.record_event("echo");
         text
     }
 
@@ -136,13 +137,13 @@ impl Probe for Notes {
         let (_held, mut count) = (self.hold(), 0);
         let end = loop {
             match texts.recv().await {
-                Ok(Some(_)) => self.note("text"),
+                Ok(Some(_)) => self.record_event("text"),
                 Ok(None) => break "complete",
                 Err(_) => break "cut",
             }
             count += 1;
         };
-        self.note(end);
+        self.record_event(end);
         count
     }
 }

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::{
     client::{Call, frame, framed, gzipped},
-    probe::Notes,
+    probe::EventLog,
 };
 use crate::fixture::{Fixture, open_gateway, post};
 
@@ -17,8 +17,8 @@ const ECHO: &str = "/test.Probe/Echo";
 const CONNECT: (&str, &str) = ("connect-protocol-version", "1");
 
 #[tokio::test]
-async fn metadata_travels_in_both_directions_and_the_trace_goes_on() {
-    let (fixture, _) = Notes::start().await;
+async fn metadata_propagates_in_both_directions_and_the_trace_continues() {
+    let (fixture, _) = EventLog::start().await;
     let headers = [
         ("tenant", "blue"),
         ("key-bin", "AAEC"),
@@ -34,12 +34,12 @@ async fn metadata_travels_in_both_directions_and_the_trace_goes_on() {
 
 #[tokio::test]
 async fn an_answer_of_grpc_is_compressed_if_its_request_was() {
-    let (fixture, _) = Notes::start().await;
-    let (text, takes) = ("a".repeat(5000), ("grpc-accept-encoding", "gzip"));
+    let (fixture, _) = EventLog::start().await;
+    let (text, accepts_gzip) = ("a".repeat(5000), ("grpc-accept-encoding", "gzip"));
     let request = json!({"text": text});
     let calls = [
-        (vec![takes], frame(&request), false),
-        (vec![takes, ("grpc-encoding", "gzip")], gzipped(&request), true),
+        (vec![accepts_gzip], frame(&request), false),
+        (vec![accepts_gzip, ("grpc-encoding", "gzip")], gzipped(&request), true),
     ];
     for (headers, body, is_compressed) in calls {
         let mut call = Call::open(&fixture, ECHO, &headers, Receiver::of([body])).await;
@@ -49,22 +49,22 @@ async fn an_answer_of_grpc_is_compressed_if_its_request_was() {
 }
 
 #[tokio::test]
-async fn the_limit_of_a_message_counts_after_inflating() {
+async fn the_message_size_limit_applies_after_decompression() {
     let mut limits = Limits::default();
     limits.message_bytes_max = 1000;
-    let (fixture, notes) = Notes::behind(open_gateway().limits(limits)).await;
+    let (fixture, events) = EventLog::with_gateway(open_gateway().limits(limits)).await;
     let long = json!({"text": "a".repeat(50_000)});
     assert!(gzipped(&long).len() < 1000);
     for body in [gzipped(&long), frame(&long)] {
         let mut call = Call::open(&fixture, ECHO, &[("grpc-encoding", "gzip")], Receiver::of([body])).await;
         assert_eq!(call.error().await.code, Code::ResourceExhausted);
     }
-    assert!(notes.all().is_empty());
+    assert!(events.all().is_empty());
 }
 
 #[tokio::test]
 async fn a_malformed_request_is_refused_and_reaches_no_handler() {
-    let (fixture, notes) = Notes::start().await;
+    let (fixture, events) = EventLog::start().await;
     let good = frame(&json!({}));
     let requests = [
         ("identity", vec![], Code::Unimplemented),
@@ -81,7 +81,7 @@ async fn a_malformed_request_is_refused_and_reaches_no_handler() {
             .await;
         assert_eq!(refused.code, code, "{refused:?}");
     }
-    assert!(notes.all().is_empty());
+    assert!(events.all().is_empty());
 }
 
 #[tokio::test]
@@ -111,8 +111,8 @@ async fn grpc_web_as_text_is_the_same_in_base64() {
 }
 
 #[tokio::test]
-async fn connect_takes_get_only_for_what_reads_and_may_be_repeated() {
-    let (fixture, _) = Notes::start().await;
+async fn connect_allows_get_only_for_read_only_idempotent_methods() {
+    let (fixture, _) = EventLog::start().await;
     let query = "?connect=v1&encoding=json&message=%7B%22text%22%3A%22hi%22%7D";
     let answer = fixture.get(&format!("{ECHO}{query}"), &[]).await;
     assert_eq!((answer.json(), answer.header("cache-control")), (json!({"value": "hi"}), "no-store"));
@@ -122,7 +122,7 @@ async fn connect_takes_get_only_for_what_reads_and_may_be_repeated() {
 }
 
 #[tokio::test]
-async fn connect_tells_errors_as_json_and_calls_no_stream_as_a_unary_method() {
+async fn connect_reports_errors_as_json_and_rejects_unary_calls_of_streaming_methods() {
     let fixture = Fixture::cart().await;
     let missing = fixture.post_with("/shop.Cart/RemoveItem", &[CONNECT], r#"{"id":"7"}"#).await;
     assert_eq!((missing.status.as_u16(), &missing.json()["code"]), (404, &json!("not_found")));

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::{
     client::{Call, frame, framed, gzipped},
-    probe::Notes,
+    probe::EventLog,
 };
 use crate::fixture::{Fixture, open_gateway};
 
@@ -28,63 +28,65 @@ async fn a_stream_in_both_directions_opens_with_its_arguments_and_answers_each_i
     for messages in [vec![], vec![frame(&json!({"item": "1"}))]] {
         let refused =
             Call::open(&fixture, "/shop.Cart/Discount", &[], Receiver::of(messages)).await.error().await;
-        assert_eq!(refused.verdict(), (Code::InvalidArgument, "NOT_SENT"), "{refused:?}");
+        assert_eq!(refused.code_and_outcome(), (Code::InvalidArgument, "NOT_SENT"), "{refused:?}");
     }
 }
 
 #[tokio::test]
-async fn a_deadline_cancels_the_handler_and_tells_the_outcome() {
-    let (fixture, notes) = Notes::start().await;
+async fn a_deadline_cancels_the_handler_and_reports_the_outcome() {
+    let (fixture, events) = EventLog::start().await;
     let late =
         Call::with(&fixture, "/test.Probe/Hang", &[("grpc-timeout", "2S")], json!({})).await.error().await;
-    assert_eq!(late.verdict(), (Code::DeadlineExceeded, "UNKNOWN"));
-    notes.wait_for("dropped").await;
+    assert_eq!(late.code_and_outcome(), (Code::DeadlineExceeded, "UNKNOWN"));
+    events.wait_for("dropped").await;
 }
 
 #[tokio::test]
 async fn a_deadline_covers_a_whole_stream_in_either_direction() {
-    let (fixture, notes) = Notes::start().await;
+    let (fixture, events) = EventLog::start().await;
     let mut call = Call::with(&fixture, "/test.Probe/Drip", &[("grpc-timeout", "1S")], json!({})).await;
     call.next().await.unwrap();
     assert_eq!(call.error().await.code, Code::DeadlineExceeded);
-    notes.wait_for("dropped").await;
+    events.wait_for("dropped").await;
 
     let (_texts, body) = qmesh::stream(1);
     let late = Call::open(&fixture, TALLY, &[("grpc-timeout", "500m")], body).await.error().await;
     assert_eq!(late.code, Code::DeadlineExceeded);
-    assert!(!notes.all().contains(&"complete"));
+    assert!(!events.all().contains(&"complete"));
 }
 
 #[tokio::test]
-async fn a_client_that_leaves_cancels_the_handler() {
-    let (fixture, notes) = Notes::start().await;
+async fn a_client_disconnect_cancels_the_handler() {
+    let (fixture, events) = EventLog::start().await;
     tokio::select! {
-        _ = Call::with(&fixture, "/test.Probe/Hang", &[("grpc-timeout", "5M")], json!({})) => panic!("it has ended"),
-        () = notes.wait_for("began") => notes.wait_for("dropped").await,
+        _ = Call::with(&fixture, "/test.Probe/Hang", &[("grpc-timeout", "5M")], json!({})) => {
+            panic!("the hanging call returned")
+        }
+        () = events.wait_for("began") => events.wait_for("dropped").await,
     }
-    let (fixture, notes) = Notes::start().await;
+    let (fixture, events) = EventLog::start().await;
     Call::with(&fixture, "/test.Probe/Drip", &[], json!({})).await.next().await.unwrap();
-    notes.wait_for("dropped").await;
+    events.wait_for("dropped").await;
 }
 
 #[tokio::test]
 async fn an_upload_that_the_client_resets_never_looks_complete() {
-    let (fixture, notes) = Notes::start().await;
+    let (fixture, events) = EventLog::start().await;
     let (texts, body) = qmesh::stream(1);
     texts.send(frame(&json!({"value": "a"}))).await.unwrap();
     tokio::select! {
-        _ = Call::open(&fixture, TALLY, &[], body) => panic!("it has ended"),
-        () = notes.wait_for("text") => drop(texts),
+        _ = Call::open(&fixture, TALLY, &[], body) => panic!("the call returned before its upload ended"),
+        () = events.wait_for("text") => drop(texts),
     }
-    notes.wait_for("dropped").await;
-    assert!(!notes.all().contains(&"complete"));
+    events.wait_for("dropped").await;
+    assert!(!events.all().contains(&"complete"));
 }
 
 #[tokio::test]
 async fn an_upload_that_breaks_never_looks_complete() {
     let mut limits = Limits::default();
     limits.message_bytes_max = 1000;
-    let (fixture, notes) = Notes::behind(open_gateway().limits(limits)).await;
+    let (fixture, events) = EventLog::with_gateway(open_gateway().limits(limits)).await;
     let (good, long) = (frame(&json!({"value": "a"})), json!({"value": "a".repeat(2000)}));
     let breaks = [
         (frame(&long), Code::ResourceExhausted),
@@ -96,12 +98,12 @@ async fn an_upload_that_breaks_never_looks_complete() {
     for (bad, code) in breaks {
         let body = Receiver::of([good.clone(), bad]);
         let broken = Call::open(&fixture, TALLY, &[("grpc-encoding", "gzip")], body).await.error().await;
-        assert_eq!(broken.verdict(), (code, "UNKNOWN"), "{broken:?}");
+        assert_eq!(broken.code_and_outcome(), (code, "UNKNOWN"), "{broken:?}");
     }
-    notes.wait_for("cut").await;
-    assert!(!notes.all().contains(&"complete"));
+    events.wait_for("cut").await;
+    assert!(!events.all().contains(&"complete"));
 
     let whole = Call::open(&fixture, TALLY, &[], Receiver::of([good.clone(), good])).await.rest().await;
     assert_eq!(whole, [json!({"value": 2})]);
-    notes.wait_for("complete").await;
+    events.wait_for("complete").await;
 }

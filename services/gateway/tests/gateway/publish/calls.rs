@@ -13,8 +13,8 @@ use tokio::{
     time::timeout,
 };
 
-use super::stage::{CODECS, Stage, text};
-use crate::fixture::{PATIENCE, eventually};
+use super::harness::{CODECS, Harness, text};
+use crate::fixture::{STEP_TIMEOUT, eventually};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Parcel {
@@ -94,7 +94,7 @@ fn functions() -> Handlers {
         })
 }
 
-/// Adds `sum`, which reports each zero, and why its stream broke.
+/// Adds `sum`, which sends an error to `broken` for each zero item, and when its stream fails.
 fn with_sum(handlers: Handlers, broken: mpsc::Sender<FrameError>) -> Handlers {
     handlers.raw("sum", move |call: Call| {
         let broken = broken.clone();
@@ -117,16 +117,16 @@ fn with_sum(handlers: Handlers, broken: mpsc::Sender<FrameError>) -> Handlers {
     })
 }
 
-fn facts(failure: &Failure) -> (Outcome, Reason) {
+fn outcome_and_reason(failure: &Failure) -> (Outcome, Reason) {
     (failure.outcome(), failure.reason())
 }
 
 #[tokio::test]
 async fn a_typed_client_calls_a_peer_from_any_node_in_both_codecs() {
     for codec in CODECS {
-        let stage = Stage::start().await;
-        let _peer = stage.published(codec, functions(), "peer.Tools", methods()).await;
-        for node in [&stage.mesh.front, &stage.mesh.back] {
+        let harness = Harness::start().await;
+        let _peer = harness.published(codec, functions(), "peer.Tools", methods()).await;
+        for node in [&harness.mesh.front, &harness.mesh.back] {
             let tools: ToolsClient = node.client();
             assert_eq!(tools.upper("hi").await.unwrap(), "HI");
             assert_eq!(tools.subtract(2, 9).await.unwrap(), -7);
@@ -146,15 +146,19 @@ async fn a_typed_client_calls_a_peer_from_any_node_in_both_codecs() {
                 tools.divide(7, 0).await.unwrap_err(),
                 CallError::Service("division by zero".to_owned())
             );
-            let unforeseen = tools.fail().await.unwrap_err();
+            let undeclared = tools.fail().await.unwrap_err();
             assert!(
-                unforeseen.outcome() == Outcome::Unknown && unforeseen.detail().contains("boom"),
-                "{unforeseen}"
+                undeclared.outcome() == Outcome::Unknown && undeclared.detail().contains("boom"),
+                "{undeclared}"
             );
 
             let swapped: SwappedClient = node.client();
             let other_order = swapped.subtract(9, 2).await.unwrap_err();
-            assert_eq!(facts(&other_order), (Outcome::NotExecuted, Reason::Incompatible), "{other_order}");
+            assert_eq!(
+                outcome_and_reason(&other_order),
+                (Outcome::NotExecuted, Reason::Incompatible),
+                "{other_order}"
+            );
             assert_eq!(swapped.count(1).await.unwrap_err().reason(), Reason::Incompatible);
         }
     }
@@ -163,26 +167,29 @@ async fn a_typed_client_calls_a_peer_from_any_node_in_both_codecs() {
 #[tokio::test]
 async fn clients_without_a_contract_call_a_peer() {
     for (codec, other_codec) in [(Codec::Json, Codec::Cbor), (Codec::Cbor, Codec::Json)] {
-        let stage = Stage::start().await;
-        let _peer = stage.published(codec, functions(), "peer.Tools", methods()).await;
+        let harness = Harness::start().await;
+        let _peer = harness.published(codec, functions(), "peer.Tools", methods()).await;
 
-        let tools = stage.mesh.back.dynamic("peer.Tools");
+        let tools = harness.mesh.back.dynamic("peer.Tools");
         for arguments in [json!({"args": ["hi"]}), json!(["hi"]), json!({"text": "hi"})] {
             assert_eq!(tools.call("upper", &arguments).await.unwrap(), "HI");
         }
         assert_eq!(tools.call("subtract", &json!({"amount": 9, "from": 2})).await.unwrap(), -7);
         for (method, arguments) in [("divide", json!({"b": 7, "a": 2})), ("subtract", json!({"from": 2}))] {
             let refused = tools.call(method, &arguments).await.unwrap_err();
-            assert_eq!(facts(refused.failure().unwrap()), (Outcome::NotExecuted, Reason::BadArguments));
+            assert_eq!(
+                outcome_and_reason(refused.failure().unwrap()),
+                (Outcome::NotExecuted, Reason::BadArguments)
+            );
         }
 
-        assert_eq!(stage.mesh.post("/peer.Tools/Upper", r#"{"args":["hi"]}"#).await.json(), "HI");
-        assert_eq!(stage.mesh.post("/peer.Tools/Subtract", r#"{"amount":9,"from":2}"#).await.json(), -7);
-        assert_eq!(stage.mesh.post("/peer.Tools/Nothing", "{}").await.json(), Value::Null);
-        let failed = stage.mesh.post("/peer.Tools/Fail", "").await;
+        assert_eq!(harness.mesh.post("/peer.Tools/Upper", r#"{"args":["hi"]}"#).await.json(), "HI");
+        assert_eq!(harness.mesh.post("/peer.Tools/Subtract", r#"{"amount":9,"from":2}"#).await.json(), -7);
+        assert_eq!(harness.mesh.post("/peer.Tools/Nothing", "{}").await.json(), Value::Null);
+        let failed = harness.mesh.post("/peer.Tools/Fail", "").await;
         assert!(!failed.status.is_success() && failed.text().contains("boom"), "{failed:?}");
 
-        let other = stage.listeners.dial(other_codec, Handlers::new()).await;
+        let other = harness.listeners.dial(other_codec, Handlers::new()).await;
         assert_eq!(other.call::<String>("peer.Tools.Upper", &("hi",)).await.unwrap(), "HI");
         assert_eq!(other.call::<i64>("peer.Tools.Subtract", &(2, 9)).await.unwrap(), -7);
         assert_eq!(other.call::<(u32, u32)>("peer.Tools.Divide", &(7, 2)).await.unwrap(), (3, 1));
@@ -197,11 +204,11 @@ async fn clients_without_a_contract_call_a_peer() {
 }
 
 #[tokio::test]
-async fn streams_are_frames_after_continue_and_a_cut_stream_is_never_complete() {
-    let (stage, (broken, mut told)) = (Stage::start().await, mpsc::channel(1));
-    let peer = stage.published(Codec::Cbor, with_sum(functions(), broken), "peer.Tools", methods()).await;
+async fn streams_are_frames_after_continue_and_an_aborted_stream_is_never_complete() {
+    let (harness, (broken, mut errors)) = (Harness::start().await, mpsc::channel(1));
+    let peer = harness.published(Codec::Cbor, with_sum(functions(), broken), "peer.Tools", methods()).await;
     let mut open = Vec::new();
-    for node in [&stage.mesh.front, &stage.mesh.back] {
+    for node in [&harness.mesh.front, &harness.mesh.back] {
         let tools: ToolsClient = node.client();
         let counted: Vec<_> = tools.count(1000).await.unwrap().try_collect().await.unwrap();
         assert_eq!(counted, Vec::from_iter(0..1000));
@@ -210,18 +217,21 @@ async fn streams_are_frames_after_continue_and_a_cut_stream_is_never_complete() 
         let cut = [Ok(1), Err(Failure::new(Outcome::Unknown, Reason::Other, "the disk broke"))];
         let failure = tools.sum(0, Receiver::from_stream(futures_util::stream::iter(cut))).await.unwrap_err();
         assert_eq!(failure.outcome(), Outcome::Unknown);
-        let heard = timeout(PATIENCE, told.recv()).await.unwrap().unwrap();
-        assert!(matches!(&heard, FrameError::Failed(why) if why.contains("the disk broke")), "{heard}");
+        let reported = timeout(STEP_TIMEOUT, errors.recv()).await.unwrap().unwrap();
+        assert!(matches!(&reported, FrameError::Failed(why) if why.contains("the disk broke")), "{reported}");
 
         // The call is cancelled while its stream is open.
         let (_numbers, upload) = qmesh::stream::<u32>(1);
         let upload = Receiver::from_stream(futures_util::StreamExt::chain(Receiver::of([0]), upload));
         tokio::select! {
             sum = tools.sum(0, upload) => panic!("{sum:?}"),
-            begun = told.recv() => assert!(matches!(begun, Some(FrameError::Missing(_)))),
+            begun = errors.recv() => assert!(matches!(begun, Some(FrameError::Missing(_)))),
         }
-        let heard = timeout(PATIENCE, told.recv()).await.unwrap().unwrap();
-        assert!(matches!(heard, FrameError::Failed(_)), "a cancel looks like {heard}");
+        let reported = timeout(STEP_TIMEOUT, errors.recv()).await.unwrap().unwrap();
+        assert!(
+            matches!(reported, FrameError::Failed(_)),
+            "expected an error frame after the cancellation, got {reported}"
+        );
 
         let (numbers, upload) = qmesh::stream(1);
         let mut doubled = tools.double(upload).await.unwrap();
@@ -233,15 +243,15 @@ async fn streams_are_frames_after_continue_and_a_cut_stream_is_never_complete() 
     }
     peer.session().close();
     for (_numbers, mut doubled) in open {
-        let failure = timeout(PATIENCE, doubled.recv()).await.unwrap().unwrap_err();
-        assert_eq!(facts(&failure), (Outcome::Unknown, Reason::ConnectionLost));
+        let failure = timeout(STEP_TIMEOUT, doubled.recv()).await.unwrap().unwrap_err();
+        assert_eq!(outcome_and_reason(&failure), (Outcome::Unknown, Reason::ConnectionLost));
     }
 }
 
 #[tokio::test]
 async fn a_deadline_and_a_cancel_close_the_channel() {
-    let (stage, begun, closed) =
-        (Stage::start().await, Arc::new(Semaphore::new(0)), Arc::new(Semaphore::new(0)));
+    let (harness, begun, closed) =
+        (Harness::start().await, Arc::new(Semaphore::new(0)), Arc::new(Semaphore::new(0)));
     let signals = (Arc::clone(&begun), Arc::clone(&closed));
     let handlers = functions().raw("Wait", move |call: Call| {
         let (begun, closed) = signals.clone();
@@ -252,17 +262,17 @@ async fn a_deadline_and_a_cancel_close_the_channel() {
             Ok(())
         }
     });
-    let _peer = stage.published(Codec::Json, handlers, "peer.Tools", methods()).await;
+    let _peer = harness.published(Codec::Json, handlers, "peer.Tools", methods()).await;
     let next =
-        async |signal: &Semaphore| timeout(PATIENCE, signal.acquire()).await.unwrap().unwrap().forget();
-    for node in [&stage.mesh.front, &stage.mesh.back] {
+        async |signal: &Semaphore| timeout(STEP_TIMEOUT, signal.acquire()).await.unwrap().unwrap().forget();
+    for node in [&harness.mesh.front, &harness.mesh.back] {
         let tools: ToolsClient = node.client();
         tokio::select! {
-            answer = tools.wait().timeout(2 * PATIENCE) => panic!("{answer:?}"),
+            answer = tools.wait().timeout(2 * STEP_TIMEOUT) => panic!("{answer:?}"),
             () = next(&begun) => next(&closed).await,
         }
-        // On a busy machine the time may be over before the call reaches the peer.
-        eventually("a call is late at the peer", async || {
+        // Retry, because on a busy machine the deadline may pass before the call reaches the peer.
+        eventually("a call times out at the peer", async || {
             let late = tools.wait().timeout(Duration::from_millis(200)).await.unwrap_err();
             assert_eq!(late.reason(), Reason::DeadlineExceeded);
             begun.forget_permits(1) == 1 && late.outcome() == Outcome::Unknown
@@ -276,12 +286,12 @@ async fn a_deadline_and_a_cancel_close_the_channel() {
 #[tokio::test]
 async fn the_call_of_a_peer_has_a_span_in_the_trace_of_its_caller() {
     const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
-    let stage = Stage::start().await;
-    let _peer = stage.published(Codec::Json, functions(), "peer.Tools", methods()).await;
-    let tools: ToolsClient = stage.mesh.back.client();
+    let harness = Harness::start().await;
+    let _peer = harness.published(Codec::Json, functions(), "peer.Tools", methods()).await;
+    let tools: ToolsClient = harness.mesh.back.client();
     tools.divide(1, 0).traceparent(&format!("00-{TRACE}-00f067aa0ba902b7-01")).await.unwrap_err();
-    eventually("the node of the peer keeps the span", async || {
-        let spans = stage.mesh.front.trace(TRACE);
+    eventually("the peer's node retains the span", async || {
+        let spans = harness.mesh.front.trace(TRACE);
         spans.iter().any(|span| {
             (&*span.name, &*span.kind, &*span.status) == ("peer.Tools/divide", "server", "service_error")
         })

@@ -26,8 +26,8 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::stage::{Listeners, Stage, dial, endpoints, publish};
-use crate::fixture::{PATIENCE, eventually, open_gateway};
+use super::harness::{Harness, Listeners, dial, endpoints, publish};
+use crate::fixture::{STEP_TIMEOUT, eventually, open_gateway};
 
 /// Environment variables that make the test binary a peer: the address to dial, and the file that logs its
 /// calls.
@@ -47,8 +47,9 @@ pub(super) trait Ledger {
     async fn again(&self, id: u64) -> u64;
 }
 
+/// The location of the second peer.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Second {
+enum SecondPeer {
     AtTheSameNode,
     AtAnotherNode,
     Missing,
@@ -59,9 +60,9 @@ async fn callers_of_a_killed_peer_fail_over_or_get_a_true_outcome() {
     if let (Ok(address), Ok(ledger)) = (env::var(ADDRESS), env::var(LEDGER)) {
         return serve(&address.parse().unwrap(), Path::new(&ledger)).await;
     }
-    for second in [Second::AtTheSameNode, Second::AtAnotherNode, Second::Missing] {
-        // Calls may take longer than this, so no deadline ends them.
-        timeout(2 * PATIENCE, Box::pin(kill_under_load(second))).await.expect("nobody waits");
+    for second in [SecondPeer::AtTheSameNode, SecondPeer::AtAnotherNode, SecondPeer::Missing] {
+        // The calls' timeouts are longer than this one, so the test cannot pass by calls timing out.
+        timeout(2 * STEP_TIMEOUT, Box::pin(kill_under_load(second))).await.expect("no call hangs");
     }
 }
 
@@ -95,7 +96,7 @@ fn start_peer(listeners: &Listeners, ledger: &Path) -> Child {
 }
 
 /// The ids of the calls that a peer has run.
-fn ran(ledger: &Path) -> Vec<u64> {
+fn executed_ids(ledger: &Path) -> Vec<u64> {
     let text = fs::read_to_string(ledger).unwrap_or_default();
     text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n')?.parse().ok()).collect()
 }
@@ -104,28 +105,31 @@ const fn is_idempotent(id: u64) -> bool {
     id % 2 == 1
 }
 
-async fn call(client: LedgerClient, id: u64, second: Second) -> (u64, Result<u64, Failure>) {
-    // Like any call, it would otherwise wait for a new endpoint until its deadline.
+async fn call(client: LedgerClient, id: u64, second: SecondPeer) -> (u64, Result<u64, Failure>) {
+    // Without a second peer, fail fast: a call would otherwise wait for a new endpoint until its deadline.
     let answer = match (is_idempotent(id), second) {
-        (true, Second::Missing) => client.again(id).timeout(4 * PATIENCE).fail_fast().await,
-        (false, Second::Missing) => client.once(id).timeout(4 * PATIENCE).fail_fast().await,
-        (true, _) => client.again(id).timeout(4 * PATIENCE).await,
-        (false, _) => client.once(id).timeout(4 * PATIENCE).await,
+        (true, SecondPeer::Missing) => client.again(id).timeout(4 * STEP_TIMEOUT).fail_fast().await,
+        (false, SecondPeer::Missing) => client.once(id).timeout(4 * STEP_TIMEOUT).fail_fast().await,
+        (true, _) => client.again(id).timeout(4 * STEP_TIMEOUT).await,
+        (false, _) => client.once(id).timeout(4 * STEP_TIMEOUT).await,
     };
     (id, answer)
 }
 
-async fn kill_under_load(second: Second) {
-    let (stage, folder) = (Stage::start().await, tempfile::tempdir().unwrap());
-    let (first_ledger, second_ledger) = (folder.path().join("first"), folder.path().join("second"));
-    let third = stage.mesh.join("third", |node| node).await;
-    let nodes = [&stage.mesh.front, &stage.mesh.back];
-    let mut first = start_peer(&stage.listeners, &first_ledger);
+async fn kill_under_load(second: SecondPeer) {
+    let (harness, directory) = (Harness::start().await, tempfile::tempdir().unwrap());
+    let (first_ledger, second_ledger) = (directory.path().join("first"), directory.path().join("second"));
+    let third = harness.mesh.join("third", |node| node).await;
+    let nodes = [&harness.mesh.front, &harness.mesh.back];
+    let mut first = start_peer(&harness.listeners, &first_ledger);
     eventually("the peer is published", async || endpoints(nodes[1], "peer.Ledger") == 1).await;
     // Ensures that each node has one call of each method in flight at the kill.
     let held = (0..HELD).map(|id| third.spawn(call(nodes[usize::from(id >= HELD / 2)].client(), id, second)));
     let held: Vec<_> = held.collect();
-    eventually("the peer holds them", async || ran(&first_ledger).len() == held.len()).await;
+    eventually("the first peer has received the held calls", async || {
+        executed_ids(&first_ledger).len() == held.len()
+    })
+    .await;
 
     let (next_id, is_killed) = (Arc::new(AtomicU64::new(HELD)), Arc::new(AtomicBool::new(false)));
     let callers = nodes.repeat(CALLERS).into_iter().map(|node| {
@@ -136,55 +140,62 @@ async fn kill_under_load(second: Second) {
             while after_the_kill < 20 {
                 after_the_kill += u32::from(is_killed.load(SeqCst));
                 answers.push(call(client.clone(), next_id.fetch_add(1, SeqCst), second).await);
-                // A call that fails fast never yields, and would monopolize the thread.
+                // Yield, because a call that fails fast never does, and would monopolize the thread.
                 tokio::task::yield_now().await;
             }
-            assert_eq!(answers.last().unwrap().1.is_ok(), second != Second::Missing, "{:?}", answers.last());
+            assert_eq!(
+                answers.last().unwrap().1.is_ok(),
+                second != SecondPeer::Missing,
+                "{:?}",
+                answers.last()
+            );
             answers
         })
     });
     let callers: Vec<_> = callers.collect();
-    eventually("there is load", async || ran(&first_ledger).len() > 100).await;
+    eventually("there is load", async || executed_ids(&first_ledger).len() > 100).await;
     let other_listeners = Listeners::open(open_gateway(), &third).await;
     let _second = match second {
-        Second::AtTheSameNode => Some(start_peer(&stage.listeners, &second_ledger)),
-        Second::AtAnotherNode => Some(start_peer(&other_listeners, &second_ledger)),
-        Second::Missing => None,
+        SecondPeer::AtTheSameNode => Some(start_peer(&harness.listeners, &second_ledger)),
+        SecondPeer::AtAnotherNode => Some(start_peer(&other_listeners, &second_ledger)),
+        SecondPeer::Missing => None,
     };
-    eventually("both peers have load", async || second == Second::Missing || ran(&second_ledger).len() > 20)
-        .await;
+    eventually("both peers have load", async || {
+        second == SecondPeer::Missing || executed_ids(&second_ledger).len() > 20
+    })
+    .await;
 
     first.start_kill().unwrap();
     is_killed.store(true, SeqCst);
     let mut answers: BTreeMap<_, _> = join_all(held).await.into_iter().map(Result::unwrap).collect();
     answers.extend(join_all(callers).await.into_iter().flat_map(Result::unwrap));
-    check(second, &answers, &[ran(&first_ledger), ran(&second_ledger)].concat());
+    check(second, &answers, &[executed_ids(&first_ledger), executed_ids(&second_ledger)].concat());
 }
 
-fn check(second: Second, answers: &BTreeMap<u64, Result<u64, Failure>>, ran: &[u64]) {
+fn check(second: SecondPeer, answers: &BTreeMap<u64, Result<u64, Failure>>, executed_ids: &[u64]) {
     let mut runs = BTreeMap::<u64, usize>::new();
-    for id in ran {
+    for id in executed_ids {
         *runs.entry(*id).or_default() += 1;
     }
     for (&id, answer) in answers {
-        let (runs, most) = (runs.get(&id).copied().unwrap_or(0), if is_idempotent(id) { 2 } else { 1 });
-        let is_true = match answer {
-            Ok(value) => *value == id && (1..=most).contains(&runs),
+        let (runs, runs_max) = (runs.get(&id).copied().unwrap_or(0), if is_idempotent(id) { 2 } else { 1 });
+        let is_consistent = match answer {
+            Ok(value) => *value == id && (1..=runs_max).contains(&runs),
             Err(failure) if failure.reason() == Reason::DeadlineExceeded => false,
-            Err(failure) if failure.outcome() == Outcome::Unknown => runs <= most,
+            Err(failure) if failure.outcome() == Outcome::Unknown => runs <= runs_max,
             Err(_) => runs == 0,
         };
-        assert!(is_true, "{second:?}: call {id} ran {runs} times: {answer:?}");
+        assert!(is_consistent, "{second:?}: call {id} ran {runs} times: {answer:?}");
         if id < HELD {
             assert_eq!(
                 answer.is_ok(),
-                is_idempotent(id) && second != Second::Missing,
+                is_idempotent(id) && second != SecondPeer::Missing,
                 "{second:?}: {id}: {answer:?}"
             );
         }
         // With a second peer, only a call that may have run and must not run twice is lost.
         if let Err(failure) = answer
-            && second != Second::Missing
+            && second != SecondPeer::Missing
         {
             assert!(
                 failure.outcome() == Outcome::Unknown && !is_idempotent(id),

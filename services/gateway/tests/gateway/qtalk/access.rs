@@ -11,10 +11,10 @@ use tokio::{
     net::TcpStream,
 };
 
-use super::stage::{Stage, TCP, call, in_time, proceed, rest};
+use super::harness::{Harness, TCP, call, proceed, rest, with_timeout};
 use crate::{
     fixture::{eventually, open_gateway},
-    graphql::stage::{expiring_token, gateway},
+    graphql::harness::{expiring_token, gateway},
 };
 
 const WS: &str = "ws://127.0.0.1:0";
@@ -26,10 +26,10 @@ fn allow(caller: &str, calls: &[&str]) -> Rules {
 }
 
 #[tokio::test]
-async fn a_peer_is_the_caller_that_the_rule_names_and_learns_nothing_of_what_is_hidden() {
+async fn a_peer_gets_the_default_identity_and_cannot_discover_hidden_methods() {
     let tools = || Gateway::new(Callers::new().without_proof("tools").unwrap());
-    let stage = Stage::start(tools().authorize_by(allow("client/tools", &["*/whoami"])), &[TCP]).await;
-    let peer = stage.peer().await;
+    let harness = Harness::start(tools().authorize_by(allow("client/tools", &["*/whoami"])), &[TCP]).await;
+    let peer = harness.peer().await;
     assert_eq!(call(&peer, "shop.Cart.Whoami", Value::Null).await.unwrap(), "client/tools");
     for (selector, named) in [
         ("shop.Cart.Items", "shop.Cart/items"),
@@ -41,18 +41,18 @@ async fn a_peer_is_the_caller_that_the_rule_names_and_learns_nothing_of_what_is_
         assert_eq!(refused, format!("not sent: no rule of the gateway lets client/tools call {named}"));
     }
 
-    let stage = Stage::start(tools(), &[TCP]).await;
-    let refused = call(&stage.peer().await, "shop.Cart.Whoami", Value::Null).await.unwrap_err();
+    let harness = Harness::start(tools(), &[TCP]).await;
+    let refused = call(&harness.peer().await, "shop.Cart.Whoami", Value::Null).await.unwrap_err();
     assert!(refused.contains("no rule of the gateway"), "{refused}");
 }
 
 #[tokio::test]
-async fn the_rule_of_one_listener_opens_no_other() {
+async fn a_listeners_default_identity_does_not_apply_to_other_listeners() {
     let gateway = Gateway::new(Callers::new()).authorize_by(allow("*", &["*"]));
-    let stage = Stage::start(gateway, &["tcp://127.0.0.1:0?as=tools&codec=cbor", QUIC]).await;
-    assert!(stage.listener(0).to_string().ends_with("?codec=cbor&as=tools"));
-    assert_eq!(call(&stage.peer().await, "shop.Cart.Whoami", Value::Null).await.unwrap(), "client/tools");
-    let refused = call(&stage.peer_at(1, Dialer::new()).await, "shop.Cart.Whoami", Value::Null).await;
+    let harness = Harness::start(gateway, &["tcp://127.0.0.1:0?as=tools&codec=cbor", QUIC]).await;
+    assert!(harness.listener(0).to_string().ends_with("?codec=cbor&as=tools"));
+    assert_eq!(call(&harness.peer().await, "shop.Cart.Whoami", Value::Null).await.unwrap(), "client/tools");
+    let refused = call(&harness.peer_at(1, Dialer::new()).await, "shop.Cart.Whoami", Value::Null).await;
     assert_eq!(refused.unwrap_err(), "not sent: a certificate of the mesh is needed");
     assert!("tcp://127.0.0.1:0?as=No Name".parse::<qmesh_gateway::qtalk::ListenAddress>().is_err());
 }
@@ -61,24 +61,24 @@ async fn the_rule_of_one_listener_opens_no_other() {
 async fn an_unauthenticated_peer_gets_an_error_and_loses_its_session() {
     let callers = Callers::new().tokens(&format!("billing {TOKEN}")).unwrap();
     let gateway = Gateway::new(callers).authorize_by(allow("*", &["*"]));
-    let stage = Stage::start(gateway.clone(), &[WS, QUIC]).await;
-    let billing = stage.peer_at(0, Dialer::new().token(TOKEN)).await;
+    let harness = Harness::start(gateway.clone(), &[WS, QUIC]).await;
+    let billing = harness.peer_at(0, Dialer::new().token(TOKEN)).await;
     assert_eq!(call(&billing, "shop.Cart.Whoami", Value::Null).await.unwrap(), "client/billing");
     for (index, dialer, why) in [
         (0, Dialer::new(), "Authorization: Bearer"),
         (0, Dialer::new().token("5f1c0e7a9b3d4e2f8a6d"), "the token is unknown"),
         (1, Dialer::new(), "not sent: a certificate of the mesh is needed"),
     ] {
-        let peer = stage.peer_at(index, dialer).await;
+        let peer = harness.peer_at(index, dialer).await;
         let refused = call(&peer, "shop.Cart.Whoami", Value::Null).await.unwrap_err();
         assert!(refused.contains(why), "{refused}");
-        in_time(peer.closed()).await;
+        with_timeout(peer.closed()).await;
     }
 
     for (gateway, address, why) in
         [(gateway, TCP, "Callers::without_proof"), (open_gateway(), "tcp://0.0.0.0:0", "tls")]
     {
-        let opened = gateway.open(&stage.mesh.front, [PortAddress::Qtalk(address.parse().unwrap())]);
+        let opened = gateway.open(&harness.mesh.front, [PortAddress::Qtalk(address.parse().unwrap())]);
         let error = Box::pin(opened).await.unwrap_err().to_string();
         assert!(error.starts_with(address) && error.contains(why), "{error}");
     }
@@ -86,18 +86,18 @@ async fn an_unauthenticated_peer_gets_an_error_and_loses_its_session() {
 
 #[tokio::test]
 async fn an_expired_token_ends_streams_and_then_the_session() {
-    let stage = Stage::start(gateway().authorize_by(allow("client/writer", &["*"])), &[WS]).await;
-    let peer = stage.peer_at(0, Dialer::new().token(expiring_token(Duration::from_secs(3)))).await;
+    let harness = Harness::start(gateway().authorize_by(allow("client/writer", &["*"])), &[WS]).await;
+    let peer = harness.peer_at(0, Dialer::new().token(expiring_token(Duration::from_secs(3)))).await;
     let mut stream = proceed(&peer, "tests.Probe.Endless", Value::Null).await;
     let expired = "outcome unknown: the token has expired".to_owned();
     assert_eq!(rest(&mut stream.reader).await, (vec![], Some(expired)));
-    in_time(peer.closed()).await;
+    with_timeout(peer.closed()).await;
 }
 
 #[tokio::test]
 async fn pages_of_other_sites_get_no_websocket() {
-    let stage = Stage::start(open_gateway().allow_origin("https://shop.example"), &[WS]).await;
-    let own = stage.socket().to_string();
+    let harness = Harness::start(open_gateway().allow_origin("https://shop.example"), &[WS]).await;
+    let own = harness.socket().to_string();
     for (host, origin, status) in [
         // As Go's dialer writes it.
         (own.as_str(), format!("http://{own}/"), "101"),
@@ -112,49 +112,49 @@ async fn pages_of_other_sites_get_no_websocket() {
             "GET / HTTP/1.1\r\nHost: {host}\r\nOrigin: {origin}\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
              Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n"
         );
-        let (mut socket, mut head) = (TcpStream::connect(stage.socket()).await.unwrap(), [0; 12]);
+        let (mut socket, mut head) = (TcpStream::connect(harness.socket()).await.unwrap(), [0; 12]);
         socket.write_all(request.as_bytes()).await.unwrap();
-        in_time(socket.read_exact(&mut head)).await.unwrap();
+        with_timeout(socket.read_exact(&mut head)).await.unwrap();
         assert_eq!(&head[9..], status.as_bytes(), "{origin}");
     }
 }
 
 #[tokio::test]
-async fn a_drain_lets_calls_finish_refuses_new_ones_and_tells_streams_of_their_cut() {
-    let stage = Stage::open(&[TCP, QUIC]).await;
-    let (idle, streaming) = (stage.peer().await, stage.peer().await);
+async fn a_drain_finishes_calls_rejects_new_ones_and_fails_streams() {
+    let harness = Harness::open(&[TCP, QUIC]).await;
+    let (idle, streaming) = (harness.peer().await, harness.peer().await);
     call(&idle, "shop.Cart.Total", Value::Null).await.unwrap();
     let mut stream = proceed(&streaming, "tests.Probe.Endless", Value::Null).await;
-    let waiting = [stage.peer().await, stage.peer_at(1, Dialer::new()).await];
+    let waiting = [harness.peer().await, harness.peer_at(1, Dialer::new()).await];
     let calls = futures_util::future::join_all(
         waiting.iter().map(|peer| call(peer, "tests.Probe.Wait", Value::Null)),
     );
-    let meanwhile = async {
-        in_time(idle.closed()).await;
+    let during_drain = async {
+        with_timeout(idle.closed()).await;
         for peer in &waiting {
             let refused = call(peer, "shop.Cart.Total", Value::Null).await;
             assert_eq!(refused.unwrap_err(), "not sent: the gateway is stopping");
         }
-        waiting.iter().for_each(|_| stage.signals.allow());
+        waiting.iter().for_each(|_| harness.signals.allow());
     };
     let drain = async {
         for _ in &waiting {
-            stage.signals.begun().await;
+            harness.signals.begun().await;
         }
-        tokio::join!(stage.mesh.front.shutdown(), meanwhile)
+        tokio::join!(harness.mesh.front.shutdown(), during_drain)
     };
     assert_eq!(tokio::join!(calls, drain).0, [Ok(json!(true)), Ok(json!(true))]);
-    let cut = rest(&mut stream.reader).await.1.unwrap();
-    assert!(cut.starts_with("outcome unknown: "), "{cut}");
+    let failure = rest(&mut stream.reader).await.1.unwrap();
+    assert!(failure.starts_with("outcome unknown: "), "{failure}");
 }
 
 #[tokio::test]
 async fn dropping_the_ports_ends_sessions_and_their_calls() {
-    let stage = Stage::open(&[TCP]).await;
-    let (peer, socket) = (stage.peer().await, stage.socket());
+    let harness = Harness::open(&[TCP]).await;
+    let (peer, socket) = (harness.peer().await, harness.socket());
     let _stream = proceed(&peer, "tests.Probe.Endless", Value::Null).await;
-    drop(stage.ports);
-    stage.signals.dropped().await;
-    in_time(peer.closed()).await;
+    drop(harness.ports);
+    harness.signals.dropped().await;
+    with_timeout(peer.closed()).await;
     eventually("the port is free", async || tokio::net::TcpListener::bind(socket).await.is_ok()).await;
 }

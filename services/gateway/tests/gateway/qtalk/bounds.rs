@@ -10,7 +10,7 @@ use tokio::{
     net::TcpStream,
 };
 
-use super::stage::{CBOR, Stage, TCP, call, in_time, proceed};
+use super::harness::{CBOR, Harness, TCP, call, proceed, with_timeout};
 use crate::fixture::eventually;
 
 const SHORT: Duration = Duration::from_millis(300);
@@ -24,27 +24,28 @@ async fn assert_served(peer: &Peer) {
 async fn answer_to(peer: &Peer, bytes: &[u8]) -> String {
     let (mut channel, mut answer) = (peer.session().open().await.unwrap(), Vec::new());
     channel.write(Bytes::copy_from_slice(bytes)).await.unwrap();
-    in_time(channel.read_to_end(&mut answer)).await.unwrap();
+    with_timeout(channel.read_to_end(&mut answer)).await.unwrap();
     String::from_utf8_lossy(&answer).into_owned()
 }
 
 #[tokio::test]
 async fn invalid_qmux_closes_only_its_own_session() {
-    let stage = Stage::open(&[TCP]).await;
-    let other = stage.peer().await;
+    let harness = Harness::open(&[TCP]).await;
+    let other = harness.peer().await;
     let huge_data = b"\x64\0\0\0\0\x40\0\0\0\x01\0\0\0\x68\0\0\0\0\xff\xff\xff\xff";
     for bytes in [&b"POST /echo.Echo/Say HTTP/1.1\r\nhost: localhost\r\n\r\n"[..], &[0xff; 64], huge_data] {
-        let mut socket = TcpStream::connect(stage.socket()).await.unwrap();
+        let mut socket = TcpStream::connect(harness.socket()).await.unwrap();
         socket.write_all(bytes).await.unwrap();
-        let _ended_or_reset = in_time(socket.read_to_end(&mut Vec::new())).await;
+        let _ended_or_reset = with_timeout(socket.read_to_end(&mut Vec::new())).await;
         assert_served(&other).await;
     }
 }
 
 #[tokio::test]
-async fn a_call_that_is_malformed_too_large_or_unfinished_costs_only_itself() {
-    let stage = Stage::limited(|limits| (limits.message_bytes_max, limits.body_time) = (1000, SHORT)).await;
-    let (peer, other) = (stage.peer().await, stage.peer().await);
+async fn a_malformed_oversized_or_stalled_call_does_not_affect_others() {
+    let harness =
+        Harness::limited(|limits| (limits.message_bytes_max, limits.body_time) = (1000, SHORT)).await;
+    let (peer, other) = (harness.peer().await, harness.peer().await);
     let cases = [
         (b"\0\0\0\x02{]".to_vec(), "the call was not read"),
         (b"\xff\xff\xff\xff".to_vec(), "longer than the limit"),
@@ -63,22 +64,22 @@ async fn a_call_that_is_malformed_too_large_or_unfinished_costs_only_itself() {
 
 #[tokio::test]
 async fn an_item_that_never_ends_fails_its_upload() {
-    let mut stage = Stage::limited(|limits| limits.body_time = SHORT).await;
-    let peer = stage.peer().await;
+    let mut harness = Harness::limited(|limits| limits.body_time = SHORT).await;
+    let peer = harness.peer().await;
     let mut reply = proceed(&peer, "tests.Kinds.Observe", Value::Null).await;
     reply.writer.write_raw(Bytes::from_static(b"\0\0\0\x09123")).await.unwrap();
-    stage.observed().await.unwrap_err();
+    harness.observed().await.unwrap_err();
 }
 
 #[tokio::test]
 async fn deep_values_are_refused() {
-    let stage = Stage::open(&[TCP, CBOR]).await;
+    let harness = Harness::open(&[TCP, CBOR]).await;
     let json = format!("{}null{}", "[".repeat(50_000), "]".repeat(50_000));
     for (index, deep) in
         [json.into_bytes(), [vec![0x81; 50_000], vec![0xf6]].concat()].into_iter().enumerate()
     {
-        let peer = stage.peer_at(index, Dialer::new()).await;
-        let error = in_time(peer.call_frame("tests.Kinds.Mirror", deep.into())).await.unwrap_err();
+        let peer = harness.peer_at(index, Dialer::new()).await;
+        let error = with_timeout(peer.call_frame("tests.Kinds.Mirror", deep.into())).await.unwrap_err();
         assert!(error.to_string().contains("not sent: "), "{error}");
         assert_served(&peer).await;
     }
@@ -86,8 +87,8 @@ async fn deep_values_are_refused() {
 
 #[tokio::test]
 async fn calls_per_session_and_streams_per_gateway_are_limited() {
-    let stage = Stage::limited(|limits| (limits.requests_per_connection, limits.streams) = (2, 2)).await;
-    let (greedy, other) = (stage.peer().await, stage.peer().await);
+    let harness = Harness::limited(|limits| (limits.requests_per_connection, limits.streams) = (2, 2)).await;
+    let (greedy, other) = (harness.peer().await, harness.peer().await);
     let endless = || proceed(&greedy, "tests.Probe.Endless", Value::Null);
     let open = [endless().await, endless().await];
     let refused = call(&greedy, "echo.Echo.Say", json!(["hi"])).await.unwrap_err();
@@ -96,36 +97,41 @@ async fn calls_per_session_and_streams_per_gateway_are_limited() {
     let refused = call(&other, "shop.Cart.List", Value::Null).await.unwrap_err();
     assert_eq!(refused, "not sent: the gateway has too many streams in flight");
     drop(open);
-    eventually("there is room", async || call(&greedy, "shop.Cart.List", Value::Null).await.is_ok()).await;
+    eventually("a call slot is free", async || call(&greedy, "shop.Cart.List", Value::Null).await.is_ok())
+        .await;
 }
 
 #[tokio::test]
-async fn an_idle_session_makes_room_when_the_listener_is_full() {
-    let stage = Stage::limited(|limits| (limits.connections, limits.handshake_time) = (2, SHORT)).await;
-    let busy = stage.peer().await;
+async fn an_idle_session_is_evicted_when_the_listener_is_full() {
+    let harness = Harness::limited(|limits| (limits.connections, limits.handshake_time) = (2, SHORT)).await;
+    let busy = harness.peer().await;
     let _stream = proceed(&busy, "tests.Probe.Endless", Value::Null).await;
-    let mut silent = TcpStream::connect(stage.socket()).await.unwrap();
-    let waiting = stage.peer().await;
+    let mut silent = TcpStream::connect(harness.socket()).await.unwrap();
+    let waiting = harness.peer().await;
     assert_served(&waiting).await;
-    assert_eq!(silent.read(&mut [0]).await.unwrap(), 0, "the third peer was served beside the silent one");
+    assert_eq!(
+        silent.read(&mut [0]).await.unwrap(),
+        0,
+        "the idle connection must be closed before a third peer is served"
+    );
     assert_served(&busy).await;
 }
 
 #[tokio::test]
-async fn large_frames_that_wait_are_bounded_in_sum_and_small_calls_pass() {
-    let stage =
-        Stage::limited(|limits| (limits.bodies_bytes_max, limits.sessions_bytes_max) = (100_000, 150_000))
+async fn buffered_large_frames_are_limited_in_total_and_small_calls_succeed() {
+    let harness =
+        Harness::limited(|limits| (limits.bodies_bytes_max, limits.sessions_bytes_max) = (100_000, 150_000))
             .await;
-    let other = stage.peer().await;
+    let other = harness.peer().await;
     let refusal =
         async |selector, arguments| call(&other, selector, arguments).await.err().unwrap_or_default();
 
     // Incomplete arguments. The other peer's call may hold the memory budget at the wrong moment, so each
     // attempt sends new arguments.
-    let hoarder = stage.peer().await;
+    let hoarder = harness.peer().await;
     let unfinished = Bytes::from([SAY, &99_000_u32.to_be_bytes(), &[b' '; 90_000]].concat());
     let held = parking_lot::Mutex::new(Vec::new());
-    eventually("the room for arguments is full", async || {
+    eventually("the memory budget for arguments is used up", async || {
         let mut channel = hoarder.session().open().await.unwrap();
         let _refused = channel.write(unfinished.clone()).await;
         held.lock().push(channel);
@@ -138,12 +144,12 @@ async fn large_frames_that_wait_are_bounded_in_sum_and_small_calls_pass() {
     // Responses that are never read.
     let mut config = Config::default();
     config.window_bytes_max = 1000;
-    let deaf = stage.peer_at(0, Dialer::new().config(config)).await;
-    let _unread = proceed(&deaf, "tests.Probe.Endless", json!([70_000])).await;
+    let not_reading = harness.peer_at(0, Dialer::new().config(config)).await;
+    let _unread = proceed(&not_reading, "tests.Probe.Endless", json!([70_000])).await;
     let is_full =
         async || refusal("tests.Kinds.Text", json!([20_000])).await.contains("has no room for an answer");
-    eventually("the room for answers is full", is_full).await;
+    eventually("the memory budget for responses is used up", is_full).await;
     assert_served(&other).await;
-    deaf.session().close();
-    eventually("there is room again", async || !is_full().await).await;
+    not_reading.session().close();
+    eventually("the memory is released", async || !is_full().await).await;
 }

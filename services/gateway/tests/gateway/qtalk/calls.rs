@@ -1,4 +1,4 @@
-//! Calls without streams: carriers, selectors, arguments, answers and errors.
+//! Calls without streams: transports, selectors, arguments, responses and errors.
 
 use data_encoding::{BASE64, HEXLOWER};
 use qmesh::outside::PortCertificate;
@@ -7,13 +7,13 @@ use qmesh_qtalk::{Address, Dialer, Handlers, Peer, PeerConfig};
 use serde_json::{Value, json};
 use tokio::io::AsyncReadExt as _;
 
-use super::stage::{CBOR, Stage, TCP, call, in_time, proceed, rest};
+use super::harness::{CBOR, Harness, TCP, call, proceed, rest, with_timeout};
 use crate::fixture::open_gateway;
 
 #[tokio::test]
-async fn a_peer_calls_over_each_carrier_with_each_codec() {
-    let folder = tempfile::tempdir().unwrap();
-    let (chain, key) = (folder.path().join("certificate"), folder.path().join("key"));
+async fn a_peer_calls_over_each_transport_with_each_codec() {
+    let directory = tempfile::tempdir().unwrap();
+    let (chain, key) = (directory.path().join("certificate"), directory.path().join("key"));
     let gateway = open_gateway().tls(PortCertificate::self_signed(&chain, &key).unwrap());
     let pem = BASE64.encode(&std::fs::read(chain).unwrap());
     let pem = format!("-----BEGIN CERTIFICATE-----\n{pem}\n-----END CERTIFICATE-----\n");
@@ -23,15 +23,15 @@ async fn a_peer_calls_over_each_carrier_with_each_codec() {
             addresses.push(format!("{scheme}://localhost:0?codec={codec}"));
         }
         #[cfg(unix)]
-        addresses.push(format!("unix://{}/{codec}?codec={codec}", folder.path().display()));
+        addresses.push(format!("unix://{}/{codec}?codec={codec}", directory.path().display()));
     }
-    let stage = Stage::start(gateway, &addresses.iter().map(String::as_str).collect::<Vec<_>>()).await;
+    let harness = Harness::start(gateway, &addresses.iter().map(String::as_str).collect::<Vec<_>>()).await;
     for (index, address) in addresses.iter().enumerate() {
-        let listener = stage.listener(index);
+        let listener = harness.listener(index);
         let by_name =
             listener.address.to_string().replace("127.0.0.1", "localhost").replace("[::1]", "localhost");
         let dialer = Dialer::new().authorities(&pem);
-        let session = in_time(dialer.dial(&by_name.parse().unwrap())).await.expect(address);
+        let session = with_timeout(dialer.dial(&by_name.parse().unwrap())).await.expect(address);
         let peer = Peer::new(session, PeerConfig::new(listener.codec), Handlers::new());
         assert_eq!(call(&peer, "echo.Echo.Say", json!(["hi"])).await.unwrap(), "hi", "{address}");
         let mut reply = proceed(&peer, "echo.Echo.Count", Value::Null).await;
@@ -42,8 +42,8 @@ async fn a_peer_calls_over_each_carrier_with_each_codec() {
 }
 
 #[tokio::test]
-async fn the_answer_has_the_dialect_of_the_call_and_the_bytes_that_go_sends() {
-    let stage = Stage::open(&[TCP, CBOR]).await;
+async fn a_response_uses_the_header_style_of_the_call_and_matches_go_byte_for_byte() {
+    let harness = Harness::open(&[TCP, CBOR]).await;
     let text = |text: &str| text.as_bytes().to_vec();
     let hex = |hex: &str| HEXLOWER.decode(hex.as_bytes()).unwrap();
     let say = HEXLOWER.encode(b"echo.Echo.Say");
@@ -78,18 +78,18 @@ async fn the_answer_has_the_dialect_of_the_call_and_the_bytes_that_go_sends() {
     for (index, frames) in cases {
         let frames =
             frames.map(|frame| [&u32::try_from(frame.len()).unwrap().to_be_bytes()[..], &frame].concat());
-        let peer = stage.peer_at(index, Dialer::new()).await;
+        let peer = harness.peer_at(index, Dialer::new()).await;
         let (mut channel, mut answer) = (peer.session().open().await.unwrap(), Vec::new());
         channel.write(frames[..2].concat().into()).await.unwrap();
-        in_time(channel.read_to_end(&mut answer)).await.unwrap();
+        with_timeout(channel.read_to_end(&mut answer)).await.unwrap();
         assert_eq!(answer.escape_ascii().to_string(), frames[2..].concat().escape_ascii().to_string());
     }
 }
 
 #[tokio::test]
 async fn a_selector_names_a_method_in_each_spelling() {
-    let stage = Stage::open(&[TCP]).await;
-    let peer = stage.peer().await;
+    let harness = Harness::open(&[TCP]).await;
+    let peer = harness.peer().await;
     for selector in
         ["/tests.Kinds/GetUrl", "tests.Kinds.GetURL", "/tests/Kinds/getUrl", "tests.Kinds/get_url"]
     {
@@ -114,11 +114,11 @@ async fn a_selector_names_a_method_in_each_spelling() {
 
 #[tokio::test]
 async fn arguments_map_to_parameters_by_position() {
-    let stage = Stage::open(&[TCP, CBOR]).await;
+    let harness = Harness::open(&[TCP, CBOR]).await;
     let takes =
         "not sent: get_url(host: String, port: Option<u16>, path: Option<String>) takes 1 to 3 arguments";
     for index in 0..2 {
-        let peer = stage.peer_at(index, Dialer::new()).await;
+        let peer = harness.peer_at(index, Dialer::new()).await;
         for (arguments, expected) in [
             (json!(["a", 1, "b"]), Ok("a:1/b".to_owned())),
             (json!(["a", null, "b"]), Ok("a:80/b".to_owned())),
@@ -137,7 +137,7 @@ async fn arguments_map_to_parameters_by_position() {
         }
         let one = call(&peer, "shop.Cart.Total", json!([1])).await.unwrap_err();
         assert_eq!(one, "not sent: total() takes no arguments, and got 1");
-        // An object that the first parameter can take is that argument.
+        // An object that matches the first parameter's type is passed as that parameter.
         let item = json!({"id": 1, "name": "tea", "cents": 300});
         assert_eq!(call(&peer, "shop.Cart.AddItem", item).await.unwrap(), 1);
         for malformed in [&b"[1,"[..], b"\xff\xff", b"\"a"] {
@@ -149,8 +149,8 @@ async fn arguments_map_to_parameters_by_position() {
 
 #[tokio::test]
 async fn a_tuple_is_several_values_and_a_one_way_method_answers_null() {
-    let stage = Stage::open(&[TCP]).await;
-    let peer = stage.peer().await;
+    let harness = Harness::open(&[TCP]).await;
+    let peer = harness.peer().await;
     let mut reply = peer.call_frame("tests.Kinds.Divide", "[-7,2]".into()).await.unwrap();
     assert_eq!((reply.continues, &reply.value[..]), (false, &b"-3\n"[..]));
     assert_eq!(rest(&mut reply.reader).await, (vec![json!(-1)], None));
@@ -163,21 +163,21 @@ async fn a_tuple_is_several_values_and_a_one_way_method_answers_null() {
 }
 
 #[tokio::test]
-async fn an_error_is_the_text_of_the_service_and_a_failure_begins_with_its_outcome() {
-    let stage = Stage::open(&[TCP]).await;
-    let peer = stage.peer().await;
+async fn a_service_error_is_verbatim_and_a_failure_starts_with_its_outcome() {
+    let harness = Harness::open(&[TCP]).await;
+    let peer = harness.peer().await;
     assert_eq!(call(&peer, "shop.Cart.RemoveItem", json!([7])).await.unwrap_err(), "the cart has no item 7");
     let passed_on = call(&peer, "tests.Kinds.Refuse", json!(["not sent: no endpoint"])).await;
     assert_eq!(passed_on.unwrap_err(), "the service has run, and failed: not sent: no endpoint");
     let panicked = call(&peer, "tests.Probe.Panic", Value::Null).await.unwrap_err();
     assert_eq!(panicked, "outcome unknown: the handler panicked");
-    stage.mesh.back.shutdown().await;
+    harness.mesh.back.shutdown().await;
     let gone = call(&peer, "shop.Cart.Total", Value::Null).await.unwrap_err();
     assert!(gone.starts_with("not sent: ") && gone.matches("not sent").count() == 1, "{gone}");
 }
 
 #[test]
-fn an_address_has_its_settings_behind_a_question_mark() {
+fn an_address_has_its_settings_in_the_query_string() {
     for text in ["stdio:", "stdio:?codec=cbor", "tcp://127.0.0.1:1?codec=cbor&bytes=frames"] {
         assert_eq!(text.parse::<ListenAddress>().unwrap().to_string(), text);
     }

@@ -14,10 +14,10 @@ use qmesh::{
 };
 use serde_json::json;
 
-use super::stage::{CBOR, Stage, TCP, call};
+use super::harness::{CBOR, Harness, TCP, call};
 use crate::fixture::eventually;
 
-/// Answers with the request.
+/// Echoes the request.
 struct Mirror;
 
 impl RawService for Mirror {
@@ -26,7 +26,8 @@ impl RawService for Mirror {
     }
 }
 
-/// `message Letter { string to = 1; int64 weight = 2; }`, and `service Post { rpc Send(Letter) returns (Letter); }`.
+/// `message Letter { string to = 1; int64 weight = 2; }`, and `service Post { rpc Send(Letter) returns
+/// (Letter); }`.
 fn post() -> Description {
     let field = |name: &str, number, ty: Type| FieldDescriptorProto {
         name: Some(name.to_owned()),
@@ -75,9 +76,9 @@ fn map(entries: &[(&str, &str)]) -> String {
 }
 
 #[tokio::test]
-async fn json_has_integers_as_numbers_and_takes_the_nil_of_go() {
-    let stage = Stage::open(&[TCP]).await;
-    let peer = stage.peer().await;
+async fn json_writes_integers_as_numbers_and_accepts_go_nil() {
+    let harness = Harness::open(&[TCP]).await;
+    let peer = harness.peer().await;
     let mut parts = json!({
         "wide": u64::MAX, "widest": i128::MIN.to_string(), "digits": "12", "bytes": "AQI=", "list": [i64::MIN, 1],
         "by_number": {"7": "Aw=="}, "maybe": null,
@@ -95,14 +96,14 @@ async fn json_has_integers_as_numbers_and_takes_the_nil_of_go() {
 }
 
 #[tokio::test]
-async fn cbor_has_strings_of_bytes_and_plain_integers_and_takes_what_javascript_writes() {
-    let stage = Stage::open(&[CBOR]).await;
+async fn cbor_writes_byte_strings_and_plain_integers_and_accepts_javascript_encodings() {
+    let harness = Harness::open(&[CBOR]).await;
     let same = [("by_number", "a1074103"), ("digits", "623132"), ("list", "82201b7fffffffffffffff")];
     // A `Uint8Array` has a tag, `undefined` differs from null, and 2^40 is a float.
     let sent = [("bytes", "d840420102"), ("maybe", "f7"), ("wide", "fb4270000000000000"), ("widest", "05")];
     let sent = format!("81{}", map(&[&same[..], &sent].concat()));
     let sent = Bytes::from(HEXLOWER.decode(sent.as_bytes()).unwrap());
-    let reply = stage.peer().await.call_frame("tests.Kinds.Mirror", sent).await.unwrap();
+    let reply = harness.peer().await.call_frame("tests.Kinds.Mirror", sent).await.unwrap();
     let answer = HEXLOWER.encode(&reply.value);
     let changed = [("bytes", "420102"), ("maybe", "f6"), ("wide", "1b0000010000000000"), ("widest", "05")];
     for entry in same.into_iter().chain(changed) {
@@ -111,12 +112,13 @@ async fn cbor_has_strings_of_bytes_and_plain_integers_and_takes_what_javascript_
 }
 
 #[tokio::test]
-async fn a_method_from_a_proto_file_takes_its_request_or_the_fields_of_that() {
-    let stage = Stage::open(&[TCP]).await;
+async fn a_proto_method_accepts_a_whole_request_or_its_fields() {
+    let harness = Harness::open(&[TCP]).await;
     let server = RawServer::new(post(), &[Codec::Protobuf], || Mirror).unwrap();
-    let _post = stage.mesh.join("post", |node| node.serve(server)).await;
-    let (peer, letter) = (stage.peer().await, json!({"to": "Ada", "weight": 20}));
-    eventually("the post is there", async || call(&peer, "Post.Send", json!([])).await.is_ok()).await;
+    let _post = harness.mesh.join("post", |node| node.serve(server)).await;
+    let (peer, letter) = (harness.peer().await, json!({"to": "Ada", "weight": 20}));
+    eventually("the Post service is available", async || call(&peer, "Post.Send", json!([])).await.is_ok())
+        .await;
     for arguments in [json!([letter]), letter.clone(), json!(["Ada", 20])] {
         assert_eq!(call(&peer, "Post.Send", arguments).await.unwrap(), letter);
     }

@@ -21,7 +21,7 @@ fn vector(name: &str) -> Bytes {
 }
 
 #[test]
-fn the_frames_of_clients_are_read_as_the_manual_says() {
+fn client_frames_decode_as_documented() {
     let first = Hello { token: Some("secret".to_owned()), session: None, attempt: 1, received: 0 };
     assert!(!format!("{first:?}").contains("secret"));
     assert_eq!(Hello::decode(&vector("hello")), Ok(first));
@@ -55,7 +55,7 @@ fn the_frames_of_clients_are_read_as_the_manual_says() {
 }
 
 #[test]
-fn the_frames_of_the_gateway_are_written_as_the_manual_says() {
+fn gateway_frames_encode_as_documented() {
     let welcome = Welcome {
         session: SESSION,
         received: 7,
@@ -92,7 +92,7 @@ fn the_frames_of_the_gateway_are_written_as_the_manual_says() {
 }
 
 #[test]
-fn a_hello_of_later_versions_is_read_if_it_includes_ours() {
+fn a_hello_is_accepted_if_its_version_range_includes_ours() {
     assert!(Hello::decode(&bytes("00 01 03 f6 f6 01 00 6178")).is_ok());
     assert_eq!(Hello::decode(&bytes("00 02 03 ff")), Err(FrameError::Version { lowest: 2, highest: 3 }));
 }

@@ -21,7 +21,7 @@ enum Step {
     ToGateway(usize),
     ToClient(usize),
     /// Frames in flight are lost. The gateway may not notice.
-    Cut {
+    Disconnected {
         is_noticed: bool,
     },
     /// The client connects again. The welcome may be lost.
@@ -106,7 +106,7 @@ impl World {
             }
             Step::ToGateway(count) => (0..count).for_each(|_| self.gateway_reads()),
             Step::ToClient(count) => (0..count).for_each(|_| self.client_reads()),
-            Step::Cut { is_noticed } => {
+            Step::Disconnected { is_noticed } => {
                 self.is_connected = false;
                 self.up.clear();
                 self.down.clear();
@@ -124,8 +124,8 @@ impl World {
             Step::Call | Step::Acknowledge | Step::Reconnect { .. } => {}
         }
         let waiting = self.session.calls.values().flat_map(|call| &call.upload.as_ref().unwrap().items);
-        let kept = self.session.backlog.frames.iter().map(|kept| &kept.frame);
-        assert_eq!(self.session.held_bytes(), waiting.chain(kept).map(cost).sum::<usize>());
+        let unacked = self.session.backlog.frames.iter().map(|unacked| &unacked.frame);
+        assert_eq!(self.session.held_bytes(), waiting.chain(unacked).map(cost).sum::<usize>());
     }
 
     fn send(&mut self, frame: Incoming) {
@@ -150,11 +150,11 @@ impl World {
     fn serve(&mut self) {
         for (&id, call) in &mut self.served {
             match self.session.take_upload(id) {
-                Some(Piece::Item(value)) => {
+                Some(UploadEvent::Item(value)) => {
                     assert!(value == item(id, call.uploaded), "an upload lost or doubled an item");
                     call.uploaded += 1;
                 }
-                Some(Piece::End) => call.is_upload_complete = true,
+                Some(UploadEvent::End) => call.is_upload_complete = true,
                 None => {}
             }
             if call.downloaded < ITEMS && self.session.wants_item(id) {
@@ -162,14 +162,14 @@ impl World {
                 call.downloaded += 1;
             }
             if call.downloaded == ITEMS && call.is_upload_complete {
-                self.session.end(id, Ending::Complete);
+                self.session.end(id, CallResult::Complete);
             }
         }
     }
 
     fn gateway_reads(&mut self) {
         let Some(frame) = self.up.pop_front() else { return };
-        if let Some(Order::Begin(call)) = self.session.receive(frame, self.now).unwrap() {
+        if let Some(Command::Begin(call)) = self.session.receive(frame, self.now).unwrap() {
             assert!(self.served.insert(call.id, ServedCall::default()).is_none(), "a call ran twice");
         }
     }
@@ -193,7 +193,7 @@ impl World {
                 self.send(Incoming::Credit { id, bytes: cost(&value) as u64 });
             }
             9 => call.has_ended = true,
-            _ => panic!("a frame of kind {kind}"),
+            _ => panic!("unexpected frame of kind {kind}"),
         }
     }
 }
@@ -208,14 +208,14 @@ fn calls_and_items_are_delivered_once_and_in_order_despite_disconnects() {
         3 => (1..8_usize).prop_map(Step::Write),
         3 => (1..8_usize).prop_map(Step::ToGateway),
         3 => (1..8_usize).prop_map(Step::ToClient),
-        1 => any::<bool>().prop_map(|is_noticed| Step::Cut { is_noticed }),
+        1 => any::<bool>().prop_map(|is_noticed| Step::Disconnected { is_noticed }),
         4 => any::<bool>().prop_map(|is_welcomed| Step::Reconnect { is_welcomed }),
     ];
     seeded::run(&vec(step, 0..200), |steps| {
         let mut world = World::new();
         steps.into_iter().for_each(|step| world.step(step));
         world.step(Step::Reconnect { is_welcomed: true });
-        let calm = [
+        let fault_free_round = [
             Step::Upload,
             Step::Serve,
             Step::Write(20),
@@ -223,7 +223,11 @@ fn calls_and_items_are_delivered_once_and_in_order_despite_disconnects() {
             Step::Acknowledge,
             Step::ToGateway(40),
         ];
-        calm.into_iter().cycle().take(calm.len() * 30).for_each(|step| world.step(step));
+        fault_free_round
+            .into_iter()
+            .cycle()
+            .take(fault_free_round.len() * 30)
+            .for_each(|step| world.step(step));
         for (id, call) in &world.clients {
             assert!(call.has_ended && call.downloaded == ITEMS && world.served[id].uploaded == ITEMS);
         }
@@ -256,7 +260,7 @@ fn a_stream_pauses_without_credit_and_a_session_pauses_without_acknowledgements(
     }
     assert_eq!(items, 11);
     assert_eq!(session.take_upload(1), None);
-    assert_eq!(write_all(&mut session).len(), 1 + 11, "credit waits for room, too");
+    assert_eq!(write_all(&mut session).len(), 1 + 11, "no credit is granted while the backlog is full");
     session.receive(Incoming::Ack { received: 1 }, now).unwrap();
     assert!(session.wants_item(1));
 }
@@ -268,7 +272,7 @@ fn a_call_counts_until_its_end_is_acknowledged() {
         let mut session = Session::new(0, now);
         for id in 1..=CALLS_MAX as u64 {
             session.receive(call(id), now).unwrap();
-            session.end(id, Ending::Complete);
+            session.end(id, CallResult::Complete);
         }
         write_all(&mut session);
         session.receive(Incoming::Ack { received: acknowledges.into() }, now).unwrap();
@@ -279,14 +283,14 @@ fn a_call_counts_until_its_end_is_acknowledged() {
 
 #[test]
 fn each_broken_rule_is_a_violation() {
-    let piece = |id| Incoming::Item { id, value: Bytes::new() };
+    let upload_event = |id| Incoming::Item { id, value: Bytes::new() };
     let without_stream = Incoming::Call(Box::new(Call { id: 2, ..Call::default() }));
     for (frames, violation) in [
         (vec![call(1)], Violation::OldId),
         (vec![Incoming::Cancel { id: 2 }], Violation::UnknownId),
-        (vec![piece(1)], Violation::NoCredit),
-        (vec![Incoming::End { id: 1 }, piece(1)], Violation::NoStream),
-        (vec![without_stream, piece(2)], Violation::NoStream),
+        (vec![upload_event(1)], Violation::NoCredit),
+        (vec![Incoming::End { id: 1 }, upload_event(1)], Violation::NoStream),
+        (vec![without_stream, upload_event(2)], Violation::NoStream),
         (vec![Incoming::Ack { received: 1 }], Violation::WrongCount),
     ] {
         let (mut session, now) = with_a_call();
@@ -295,11 +299,11 @@ fn each_broken_rule_is_a_violation() {
 }
 
 #[test]
-fn frames_that_cross_the_end_of_their_call_are_dropped() {
+fn frames_that_race_with_the_end_of_their_call_are_dropped() {
     let (mut session, now) = with_a_call();
-    assert_eq!(session.receive(Incoming::Cancel { id: 1 }, now), Ok(Some(Order::Cancel(1))));
-    session.end(1, Ending::Complete);
-    session.end(1, Ending::Answer(Bytes::new()));
+    assert_eq!(session.receive(Incoming::Cancel { id: 1 }, now), Ok(Some(Command::Cancel(1))));
+    session.end(1, CallResult::Complete);
+    session.end(1, CallResult::Answer(Bytes::new()));
     for frame in [Incoming::Cancel { id: 1 }, Incoming::Item { id: 1, value: Bytes::new() }] {
         assert_eq!(session.receive(frame, now), Ok(None));
     }
@@ -321,21 +325,26 @@ fn a_late_hello_of_an_older_connection_changes_nothing() {
 }
 
 #[test]
-fn a_silent_client_is_pinged_then_parked_and_forgotten_a_minute_later() {
+fn an_unresponsive_client_is_pinged_then_parked_and_expires_a_minute_later() {
     let start = Instant::now();
     let mut session = Session::new(0, start);
     let mut happened = Vec::new();
     for _ in 0..4 {
         let now = session.wake_at();
         let due = session.tick(now);
-        if due == Some(Due::Silence) {
+        if due == Some(TimerEvent::Unresponsive) {
             session.park(now);
         }
         happened.push(((now - start).as_secs(), due, write_all(&mut session).len()));
     }
     assert_eq!(
         happened,
-        [(15, None, 1), (30, None, 1), (45, Some(Due::Silence), 0), (105, Some(Due::Expiry), 0)]
+        [
+            (15, None, 1),
+            (30, None, 1),
+            (45, Some(TimerEvent::Unresponsive), 0),
+            (105, Some(TimerEvent::Expiry), 0)
+        ]
     );
 }
 
@@ -349,5 +358,5 @@ fn a_deadline_passes_while_the_session_is_parked() {
     session.park(now);
     assert_eq!(session.tick(now + Duration::from_secs(1)), None);
     assert_eq!(session.wake_at(), now + Duration::from_secs(1) + DEADLINE_GRACE);
-    assert_eq!(session.tick(session.wake_at()), Some(Due::Deadline(2)));
+    assert_eq!(session.tick(session.wake_at()), Some(TimerEvent::Deadline(2)));
 }

@@ -67,8 +67,8 @@ fn the_contract_decides_what_is_a_big_integer_and_what_is_bytes() {
         (Any::Untagged(Untagged::B { v: 7 }), seven),
         (Any::Untagged(Untagged::Number(7)), seven),
     ] {
-        let of_mesh = serde_json::to_vec(&[&value]).unwrap().into();
-        let json = contract.from_mesh(method, Part::Answer, Form::Json, of_mesh).unwrap();
+        let mesh_json = serde_json::to_vec(&[&value]).unwrap().into();
+        let json = contract.from_mesh(method, Part::Answer, Form::Json, mesh_json).unwrap();
         let written =
             data_encoding::HEXLOWER.encode(&answer(contract.types(), &method.answer, &json).unwrap());
         assert!(written.ends_with(ending), "{value:?} became {written}");

@@ -14,15 +14,15 @@ pub(super) struct Layout<'a> {
     pub(super) go: GoTypes,
     /// The response's root type.
     pub(super) ty: TypeId,
-    /// The struct position of each record field or variant payload.
-    pub(super) places: BTreeMap<&'a str, Vec<Place>>,
+    /// The Go field numbers of each record field or variant payload, by type name.
+    pub(super) field_numbers: BTreeMap<&'a str, Vec<FieldNumbers>>,
 }
 
-/// The numbers of a field in Go.
+/// The numbers of one contract field in its Go struct. The field appears once per spelling of its name.
 #[derive(Clone, Copy)]
-pub(super) struct Place {
+pub(super) struct FieldNumbers {
     pub(super) styled: usize,
-    /// The number under the name's other spelling, if there is one.
+    /// The number under the plain spelling (`UserId`), if that differs from the styled spelling (`UserID`).
     pub(super) plain: Option<usize>,
 }
 
@@ -38,11 +38,11 @@ impl<'a> Layout<'a> {
     pub(super) fn new(types: &'a Types, answer: &'a Type) -> Self {
         let mut builder =
             Builder { types, go: GoTypes::default(), ids: BTreeMap::new(), waiting: Vec::new() };
-        let (ty, mut places) = (builder.id(answer), BTreeMap::new());
+        let (ty, mut field_numbers) = (builder.id(answer), BTreeMap::new());
         while let Some((id, name)) = builder.waiting.pop() {
-            places.insert(name, builder.define(id, name));
+            field_numbers.insert(name, builder.define(id, name));
         }
-        Self { go: builder.go, ty, places }
+        Self { go: builder.go, ty, field_numbers }
     }
 }
 
@@ -52,7 +52,7 @@ pub(super) fn shape<'a>(types: &'a Types, name: &str) -> &'a Shape {
 }
 
 /// The type of a field. An `Option` field is a pointer in Go, and gob sends the pointee.
-pub(super) fn in_field(ty: &Type) -> &Type {
+pub(super) fn field_type(ty: &Type) -> &Type {
     if let Type::Optional(inner) = ty { inner } else { ty }
 }
 
@@ -68,8 +68,11 @@ impl<'a> Builder<'a> {
         if let Some(id) = self.built_in(ty).or_else(|| self.ids.get(ty).copied()) {
             return id;
         }
-        let id =
-            TypeId(TypeId::FIRST_FREE.0 + 1 + i64::try_from(self.ids.len()).expect("a contract is bounded"));
+        let id = TypeId(
+            TypeId::FIRST_FREE.0
+                + 1
+                + i64::try_from(self.ids.len()).expect("the number of types fits in i64"),
+        );
         self.ids.insert(ty, id);
         let unnamed = |fields| GoType::Struct { name: String::new(), fields };
         let go = match ty {
@@ -90,7 +93,7 @@ impl<'a> Builder<'a> {
                 unnamed(vec![GoField::new(valid, TypeId::BOOL), GoField::new(value, self.id(inner))])
             }
             Type::Tuple(items) => {
-                let field = |(number, item)| GoField::new(format!("F{number}"), self.id(in_field(item)));
+                let field = |(number, item)| GoField::new(format!("F{number}"), self.id(field_type(item)));
                 unnamed(items.iter().enumerate().map(field).collect())
             }
             _ => unnamed(Vec::new()),
@@ -114,7 +117,7 @@ impl<'a> Builder<'a> {
     }
 
     /// Defines the struct of a record or of a union.
-    fn define(&mut self, id: TypeId, name: &str) -> Vec<Place> {
+    fn define(&mut self, id: TypeId, name: &str) -> Vec<FieldNumbers> {
         let (mut fields, names, types): (_, _, Vec<_>) = match shape(self.types, name) {
             Shape::Record(record) => (
                 Vec::new(),
@@ -126,15 +129,16 @@ impl<'a> Builder<'a> {
                 (vec![GoField::new(VARIANT, TypeId::STRING)], names::of_variants(variants), payloads)
             }
         };
-        let place = |(GoName { styled, plain }, ty): (_, Option<&'a Type>)| {
-            let place = Place { styled: fields.len(), plain: plain.as_ref().map(|_| fields.len() + 1) };
-            if let Some(id) = ty.map(|ty| self.id(in_field(ty))) {
+        let numbers = |(GoName { styled, plain }, ty): (_, Option<&'a Type>)| {
+            let numbers =
+                FieldNumbers { styled: fields.len(), plain: plain.as_ref().map(|_| fields.len() + 1) };
+            if let Some(id) = ty.map(|ty| self.id(field_type(ty))) {
                 fields.extend([styled].into_iter().chain(plain).map(|name| GoField::new(name, id)));
             }
-            place
+            numbers
         };
-        let places = names.into_iter().zip(types).map(place).collect();
+        let field_numbers = names.into_iter().zip(types).map(numbers).collect();
         self.go.define(id, GoType::Struct { name: name.to_owned(), fields });
-        places
+        field_numbers
     }
 }

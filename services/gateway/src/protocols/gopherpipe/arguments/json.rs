@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use qmesh_schema::ValueError;
 use serde::Serialize;
 
-use super::Converted;
+use super::ConvertResult;
 
 pub(super) struct Json {
     bytes: Vec<u8>,
@@ -21,22 +21,22 @@ impl Json {
         self.bytes
     }
 
-    pub(super) fn put(&mut self, json: &str) -> Converted {
+    pub(super) fn put(&mut self, json: &str) -> ConvertResult {
         self.write_all(json.as_bytes()).map_err(|_full| self.too_large())
     }
 
-    pub(super) fn value<T: Serialize + ?Sized>(&mut self, value: &T) -> Converted {
+    pub(super) fn value<T: Serialize + ?Sized>(&mut self, value: &T) -> ConvertResult {
         serde_json::to_writer(&mut *self, value).map_err(|_full| self.too_large())
     }
 
     /// Starts the next array item.
-    pub(super) fn item(&mut self) -> Converted {
-        // No value ends in an opening bracket.
+    pub(super) fn item(&mut self) -> ConvertResult {
+        // Write a comma unless this is the first item. No complete value ends in an opening bracket.
         if matches!(self.bytes.last(), Some(b'[' | b'{')) { Ok(()) } else { self.put(",") }
     }
 
     /// Starts the next object member.
-    pub(super) fn key(&mut self, key: &str) -> Converted {
+    pub(super) fn key(&mut self, key: &str) -> ConvertResult {
         self.item()?;
         self.value(key)?;
         self.put(":")

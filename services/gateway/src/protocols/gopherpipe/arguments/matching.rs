@@ -26,12 +26,12 @@ pub(super) struct Matcher {
 
 /// The mapping between a Go struct and a contract's fields or variants.
 pub(super) struct Matching {
-    /// For each field or variant of the contract, the number of its field in Go.
+    /// The Go field number of each field or variant of the contract.
     pub(super) numbers: Vec<Option<usize>>,
     /// Maps each matched Go field number to its index in the contract.
     pub(super) indexes: BTreeMap<usize, usize>,
     /// The indexes of the required fields that Go's struct does not have.
-    pub(super) lacking: Vec<usize>,
+    pub(super) missing: Vec<usize>,
     /// The number of the first field that the contract does not have.
     pub(super) unknown: Option<usize>,
 }
@@ -46,7 +46,7 @@ impl Matcher {
         self.find(id, std::ptr::from_ref(record).cast(), go, || {
             let mut matching = Matching::new(go, &names::of_fields(record));
             let lacks = |index: &usize| matching.numbers[*index].is_none() && record.fields[*index].required;
-            matching.lacking = (0..record.fields.len()).filter(lacks).collect();
+            matching.missing = (0..record.fields.len()).filter(lacks).collect();
             matching
         })
     }
@@ -86,22 +86,23 @@ impl Matcher {
 
 impl Matching {
     fn new(go: &[GoField], names: &[GoName]) -> Self {
-        let mut open: BTreeMap<_, _> = names.iter().map(|name| names::key(&name.styled)).zip(0..).collect();
+        let mut unmatched: BTreeMap<_, _> =
+            names.iter().map(|name| names::key(&name.styled)).zip(0..).collect();
         let (mut numbers, mut indexes, mut unknown) = (vec![None; names.len()], BTreeMap::new(), None);
         for (number, field) in go.iter().enumerate() {
-            if let Some(index) = open.remove(&names::key(&field.name)) {
+            if let Some(index) = unmatched.remove(&names::key(&field.name)) {
                 numbers[index] = Some(number);
                 indexes.insert(number, index);
             } else {
                 unknown = unknown.or(Some(number));
             }
         }
-        Self { numbers, indexes, lacking: Vec::new(), unknown }
+        Self { numbers, indexes, missing: Vec::new(), unknown }
     }
 }
 
 /// Lists the first few names, for an error message.
-pub(super) fn listed(names: &[GoName]) -> String {
+pub(super) fn list_names(names: &[GoName]) -> String {
     let shown: Vec<_> = names.iter().take(12).map(|name| name.styled.as_str()).collect();
     shown.join(", ") + if shown.len() < names.len() { ", …" } else { "" }
 }

@@ -5,14 +5,14 @@ use qmesh_schema::{
     types::{Record, Shape, Tagging, Type, Variant},
 };
 
-use super::{Conversion, Converted, matching};
+use super::{Conversion, ConvertResult, matching};
 use crate::protocols::gopherpipe::{
     gob::{Fields, GoField, TypeId},
     names::{self, OPTION_FIELDS, VARIANT},
 };
 
 impl<'a> Conversion<'a> {
-    pub(super) fn structure(&mut self, id: TypeId, go: &'a [GoField], ty: &'a Type) -> Converted {
+    pub(super) fn structure(&mut self, id: TypeId, go: &'a [GoField], ty: &'a Type) -> ConvertResult {
         let has_variant = go.first().is_some_and(|first| first.name == VARIANT && first.ty == TypeId::STRING);
         match (ty, self.shape(ty)) {
             (_, Some(Shape::Record(record))) => {
@@ -29,7 +29,7 @@ impl<'a> Conversion<'a> {
                 self.json.put("null")
             }
             (Type::Any, _) => self.any_object(go),
-            _ => Err(self.misfit(ty, self.gob.types.get(id)?)),
+            _ => Err(self.mismatch(ty, self.gob.types.get(id)?)),
         }
     }
 
@@ -40,16 +40,16 @@ impl<'a> Conversion<'a> {
         go: &'a [GoField],
         record: &'a Record,
         are_parameters: bool,
-    ) -> Converted {
+    ) -> ConvertResult {
         let matching = self.matcher.record(id, go, record)?;
         // Gob ignores unknown fields, and treats missing fields as zero. Both at once indicate a misspelled
         // name.
         let is_misspelled =
-            !matching.lacking.is_empty() || (matching.indexes.is_empty() && !record.fields.is_empty());
+            !matching.missing.is_empty() || (matching.indexes.is_empty() && !record.fields.is_empty());
         if let Some(unknown) = matching.unknown.filter(|_| are_parameters || record.closed || is_misspelled) {
             let known = match &record.fields[..] {
                 [] => "there are none".to_owned(),
-                _ => format!("the fields are: {}", matching::listed(&names::of_fields(record))),
+                _ => format!("the fields are: {}", matching::list_names(&names::of_fields(record))),
             };
             return Err(ValueError::new(format!("unknown field; {known}")).within(&go[unknown].name));
         }
@@ -62,14 +62,15 @@ impl<'a> Conversion<'a> {
                 self.zero_member(Some(go), field)?;
             }
         }
-        // `Contract::to_mesh` reports a parameter that is missing.
-        for index in matching.lacking.iter().filter(|_| !are_parameters) {
+        // Fill in zeros for missing record fields, but not for missing parameters, which `Contract::to_mesh`
+        // reports.
+        for index in matching.missing.iter().filter(|_| !are_parameters) {
             self.zero_member(None, &record.fields[*index])?;
         }
         Ok(self.gob.end(fields)?)
     }
 
-    fn tuple(&mut self, go: &'a [GoField], items: &'a [Type]) -> Converted {
+    fn tuple(&mut self, go: &'a [GoField], items: &'a [Type]) -> ConvertResult {
         let mut fields = Fields::new(go);
         self.json.put("[")?;
         for (number, ty) in items.iter().enumerate() {
@@ -80,7 +81,7 @@ impl<'a> Conversion<'a> {
         self.json.put("]")
     }
 
-    fn any_object(&mut self, go: &'a [GoField]) -> Converted {
+    fn any_object(&mut self, go: &'a [GoField]) -> ConvertResult {
         let mut fields = Fields::new(go);
         self.json.put("{")?;
         for (number, field) in go.iter().enumerate() {
@@ -104,7 +105,7 @@ impl<'a> Conversion<'a> {
                 .is_some_and(|record| OPTION_FIELDS.iter().all(|name| has(record, name)))
     }
 
-    pub(super) fn option(&mut self, go: &'a [GoField], inner: &'a Type) -> Converted {
+    pub(super) fn option(&mut self, go: &'a [GoField], inner: &'a Type) -> ConvertResult {
         let mut fields = Fields::new(go);
         if self.gob.seek(&mut fields, 0)? && self.gob.reader.uint()? != 0 {
             self.field(&mut fields, 1, go[1].ty, inner)?;
@@ -114,15 +115,15 @@ impl<'a> Conversion<'a> {
         Ok(self.gob.end(fields)?)
     }
 
-    /// The variant name comes first, because gob omits a zero payload and may send the payloads of other
-    /// variants.
+    /// Converts a struct to an enum with payloads. Its first field names the variant, because gob omits a
+    /// zero payload and may send the payloads of other variants.
     fn union(
         &mut self,
         id: TypeId,
         go: &'a [GoField],
         tagging: &Tagging,
         variants: &'a [Variant],
-    ) -> Converted {
+    ) -> ConvertResult {
         let mut fields = Fields::new(go);
         let name = if self.gob.seek(&mut fields, 0)? { self.gob.reader.text()? } else { "" };
         let Some(index) = variants.iter().position(|variant| variant.name == name) else {
@@ -167,7 +168,7 @@ impl<'a> Conversion<'a> {
     }
 
     /// Writes the value of a field, which gob may have omitted.
-    fn field(&mut self, fields: &mut Fields<'a>, number: usize, id: TypeId, ty: &'a Type) -> Converted {
+    fn field(&mut self, fields: &mut Fields<'a>, number: usize, id: TypeId, ty: &'a Type) -> ConvertResult {
         if self.gob.seek(fields, number)? { self.value(id, ty) } else { self.zero(Some(id), ty) }
     }
 }

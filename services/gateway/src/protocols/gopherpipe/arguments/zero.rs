@@ -5,14 +5,14 @@ use qmesh_schema::{
     types::{Field, Shape, Type},
 };
 
-use super::{Conversion, Converted};
+use super::{Conversion, ConvertResult};
 use crate::protocols::gopherpipe::gob::{GoType, TypeId};
 
 impl<'a> Conversion<'a> {
     /// Writes a field that was not sent. `go` is its type in Go, if Go's struct has the field.
-    pub(super) fn zero_member(&mut self, go: Option<TypeId>, field: &'a Field) -> Converted {
-        // For a nil pointer or an empty enum name, the service applies its default. 0 and false are explicit
-        // values.
+    pub(super) fn zero_member(&mut self, go: Option<TypeId>, field: &'a Field) -> ConvertResult {
+        // Omit an optional field that may be a nil pointer or an empty enum name, so that the service applies
+        // its default. 0 and false are written explicitly.
         if !field.required && (go.is_none() || matches!(field.ty, Type::Named(_) | Type::Tuple(_))) {
             return Ok(());
         }
@@ -20,7 +20,7 @@ impl<'a> Conversion<'a> {
         self.zero(go, &field.ty).map_err(|error| error.within(&field.name))
     }
 
-    pub(super) fn zero(&mut self, go: Option<TypeId>, ty: &'a Type) -> Converted {
+    pub(super) fn zero(&mut self, go: Option<TypeId>, ty: &'a Type) -> ConvertResult {
         self.gob.enter()?;
         match ty {
             Type::Unit | Type::Optional(_) => self.json.put("null"),
@@ -46,7 +46,7 @@ impl<'a> Conversion<'a> {
         Ok(())
     }
 
-    fn zeros(&mut self, items: impl Iterator<Item = &'a Type>) -> Converted {
+    fn zeros(&mut self, items: impl Iterator<Item = &'a Type>) -> ConvertResult {
         self.json.put("[")?;
         for (index, item) in items.enumerate() {
             self.json.item()?;
@@ -55,7 +55,7 @@ impl<'a> Conversion<'a> {
         self.json.put("]")
     }
 
-    fn named_zero(&mut self, ty: &Type) -> Converted {
+    fn named_zero(&mut self, ty: &Type) -> ConvertResult {
         let Some(Shape::Record(record)) = self.shape(ty) else {
             return Err(ValueError::new(format!(
                 "the enum {ty} has no zero value; name one of its variants"

@@ -175,7 +175,7 @@ impl<'a> Decoder<'a> {
 
     /// Checks that the value was the end of the stream.
     pub(in crate::protocols::gopherpipe) const fn finish(&self) -> Result<(), GobError> {
-        if self.reader.0.is_empty() && !self.has_more { Ok(()) } else { Err(GobError::Long) }
+        if self.reader.0.is_empty() && !self.has_more { Ok(()) } else { Err(GobError::TrailingBytes) }
     }
 }
 

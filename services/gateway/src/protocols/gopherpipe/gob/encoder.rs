@@ -28,7 +28,7 @@ fn definition(id: TypeId, ty: &GoType) -> Writer {
         GoType::Slice { item } => (1, "", [item.0, 0], &[][..]),
         GoType::Struct { name, fields } => (2, name.as_str(), [0, 0], &fields[..]),
         GoType::Map { key, value } => (3, "", [key.0, value.0], &[][..]),
-        _ => unreachable!("an answer defines no other types"),
+        _ => unreachable!("a response defines only arrays, slices, structs and maps"),
     };
     let (mut message, mut next) = (Writer::default(), 0);
     message.int(-id.0);

@@ -7,7 +7,8 @@ use super::GobError;
 pub(in crate::protocols::gopherpipe) struct Reader<'a>(pub(super) &'a [u8]);
 
 impl<'a> Reader<'a> {
-    /// A number below 128 is one byte. Any other number has its negated length first, and is big-endian.
+    /// Reads an unsigned integer. A number below 128 is one byte. Any other number is its negated byte
+    /// length, followed by its big-endian bytes.
     pub(in crate::protocols::gopherpipe) fn uint(&mut self) -> Result<u64, GobError> {
         let first = self.take(1)?[0];
         if first < 0x80 {
@@ -20,7 +21,7 @@ impl<'a> Reader<'a> {
         Ok(self.take(length.into())?.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)))
     }
 
-    /// The lowest bit indicates whether the other bits are complemented.
+    /// Reads a signed integer. The lowest bit indicates whether the other bits are complemented.
     pub(in crate::protocols::gopherpipe) fn int(&mut self) -> Result<i64, GobError> {
         let bits = self.uint()?;
         let rest = (bits >> 1).cast_signed();
@@ -34,7 +35,7 @@ impl<'a> Reader<'a> {
     /// Reads an item count. Every gob value takes at least one byte, even an empty struct, so a valid count
     /// never exceeds the remaining bytes.
     pub(in crate::protocols::gopherpipe) fn count(&mut self) -> Result<usize, GobError> {
-        usize::try_from(self.uint()?).ok().filter(|count| *count <= self.0.len()).ok_or(GobError::Short)
+        usize::try_from(self.uint()?).ok().filter(|count| *count <= self.0.len()).ok_or(GobError::Truncated)
     }
 
     pub(in crate::protocols::gopherpipe) fn bytes(&mut self) -> Result<&'a [u8], GobError> {
@@ -61,6 +62,6 @@ impl<'a> Reader<'a> {
     }
 
     fn take(&mut self, length: usize) -> Result<&'a [u8], GobError> {
-        self.0.split_off(..length).ok_or(GobError::Short)
+        self.0.split_off(..length).ok_or(GobError::Truncated)
     }
 }

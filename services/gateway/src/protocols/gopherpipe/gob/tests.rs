@@ -23,7 +23,7 @@ fn stream_of(ty: GoType, value: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn numbers_have_the_bytes_that_gos_documentation_shows() {
+fn numbers_encode_as_in_the_go_documentation() {
     let mut writer = Writer::default();
     [0, 7, 127, 128, 256].into_iter().for_each(|number| writer.uint(number));
     writer.int(-129);
@@ -48,7 +48,7 @@ fn numbers_and_strings_round_trip() {
 }
 
 #[test]
-fn streams_of_go_are_read_and_written_byte_for_byte() {
+fn streams_written_by_go_round_trip_byte_for_byte() {
     let message = "2eff83030101074d65737361676501ff8400010301024944010400010446726f6d010c000104426f6479010c000000\
                    12ff840154010474657374010568656c6c6f00";
     let slice = "0cff81020102ff820001040000\
@@ -60,7 +60,7 @@ fn streams_of_go_are_read_and_written_byte_for_byte() {
         let stream = Stream::open(&bytes).unwrap();
         assert_eq!(skip(&bytes), Ok(()), "{vector}");
         assert_eq!(HEXLOWER.encode(&encode(&stream.types, stream.ty, stream.value.0)), vector);
-        assert!((0..bytes.len()).all(|cut| skip(&bytes[..cut]) == Err(GobError::Short)), "{vector}");
+        assert!((0..bytes.len()).all(|cut| skip(&bytes[..cut]) == Err(GobError::Truncated)), "{vector}");
     }
 }
 
@@ -73,9 +73,9 @@ fn a_count_cannot_exceed_the_bytes_that_follow() {
         GoType::Array { item: empty, length: i64::MAX },
         GoType::Map { key: empty, value: empty },
     ] {
-        assert_eq!(skip(&stream_of(ty, &huge)), Err(GobError::Short));
+        assert_eq!(skip(&stream_of(ty, &huge)), Err(GobError::Truncated));
     }
-    assert_eq!(skip(&huge), Err(GobError::Short));
+    assert_eq!(skip(&huge), Err(GobError::Truncated));
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn the_definitions_are_bounded() {
 }
 
 #[test]
-fn a_malformed_stream_says_what_is_wrong() {
+fn a_malformed_stream_gets_a_specific_error() {
     let one_field =
         || GoType::Struct { name: String::new(), fields: vec![GoField::new("A", TypeId::INTERFACE)] };
     let mut redefined = GoTypes::default();

@@ -1,4 +1,5 @@
-//! Prunes Protobuf files of methods that the caller may not call, and of types that only those methods use.
+//! Prunes Protobuf files: removes the methods that the caller may not call, and the types that only those
+//! methods use.
 
 use std::collections::BTreeSet;
 
@@ -14,15 +15,15 @@ const NESTED_MESSAGES: i32 = 3;
 const NESTED_ENUMS: i32 = 4;
 
 /// Removes parts of one file.
-struct Pruning<'a> {
+struct Pruner<'a> {
     /// The full names of services, methods and types.
     hidden: &'a BTreeSet<String>,
     /// The paths that the removed parts had.
     removed: Vec<Vec<i32>>,
 }
 
-/// The files of `pool` for a caller who may call the methods with these full names. `derived` names the files of
-/// Rust contracts.
+/// The files of `pool` for a caller who may call the methods with these full names. `derived` names the files
+/// of Rust contracts.
 pub(super) fn files(
     pool: &DescriptorPool,
     callable: &BTreeSet<String>,
@@ -30,7 +31,7 @@ pub(super) fn files(
 ) -> FileDescriptorSet {
     let hidden = hidden(pool, callable, derived);
     let pruned =
-        |file: &FileDescriptorProto| Pruning { hidden: &hidden, removed: Vec::new() }.file(file.clone());
+        |file: &FileDescriptorProto| Pruner { hidden: &hidden, removed: Vec::new() }.file(file.clone());
     FileDescriptorSet { file: pool.file_descriptor_protos().map(pruned).collect() }
 }
 
@@ -40,26 +41,27 @@ fn hidden(
     callable: &BTreeSet<String>,
     derived: &BTreeSet<String>,
 ) -> BTreeSet<String> {
-    let is_open = |method: &MethodDescriptor| callable.contains(method.full_name());
+    let is_callable = |method: &MethodDescriptor| callable.contains(method.full_name());
     let methods = pool.services().flat_map(|service| service.methods().collect::<Vec<_>>());
-    let (open, closed): (Vec<_>, Vec<_>) = methods.partition(is_open);
-    let ends = |method: &MethodDescriptor| [method.input(), method.output()].map(Kind::Message);
-    let of_closed = used_by(closed.iter().flat_map(ends));
+    let (allowed, denied): (Vec<_>, Vec<_>) = methods.partition(is_callable);
+    let message_types = |method: &MethodDescriptor| [method.input(), method.output()].map(Kind::Message);
+    let used_by_denied = used_by(denied.iter().flat_map(message_types));
 
     let messages = pool.all_messages().map(|message| (message.parent_file(), Kind::Message(message)));
     let enums = pool.all_enums().map(|values| (values.parent_file(), Kind::Enum(values)));
     let all: Vec<_> = messages.chain(enums).collect();
-    // A type that no method uses may be sent in an `Any`. In a Rust contract, such a type belongs to a
-    // method's error, and errors are sent as JSON.
-    let written = all.iter().filter(|(file, _)| !derived.contains(file.name())).map(|(_, kind)| kind.clone());
-    let others = written.filter(|kind| name(kind).is_some_and(|name| !of_closed.contains(name)));
+    // Keep the types of handwritten files that no hidden method uses, because they may be sent in an `Any`.
+    // In a Rust contract, a type that no method uses belongs to an error, and errors are sent as JSON.
+    let handwritten =
+        all.iter().filter(|(file, _)| !derived.contains(file.name())).map(|(_, kind)| kind.clone());
+    let others = handwritten.filter(|kind| name(kind).is_some_and(|name| !used_by_denied.contains(name)));
     let extended =
         pool.all_extensions().flat_map(|field| [field.kind(), Kind::Message(field.containing_message())]);
-    let needed = used_by(open.iter().flat_map(ends).chain(others).chain(extended));
+    let needed = used_by(allowed.iter().flat_map(message_types).chain(others).chain(extended));
 
-    let services = pool.services().filter(|service| !service.methods().any(|method| is_open(&method)));
+    let services = pool.services().filter(|service| !service.methods().any(|method| is_callable(&method)));
     (all.iter().filter_map(|(_, kind)| name(kind)).filter(|name| !needed.contains(*name)).map(str::to_owned))
-        .chain(closed.iter().map(|method| method.full_name().to_owned()))
+        .chain(denied.iter().map(|method| method.full_name().to_owned()))
         .chain(services.map(|service| service.full_name().to_owned()))
         .collect()
 }
@@ -88,7 +90,7 @@ fn join(scope: &str, name: &str) -> String {
     if scope.is_empty() { name.to_owned() } else { format!("{scope}.{name}") }
 }
 
-impl Pruning<'_> {
+impl Pruner<'_> {
     fn file(mut self, mut file: FileDescriptorProto) -> FileDescriptorProto {
         let package = file.package().to_owned();
         for (service, index) in file.service.iter_mut().zip(0..) {
@@ -101,16 +103,16 @@ impl Pruning<'_> {
         self.remove(&mut file.enum_type, &package, &[FILE_ENUMS], EnumDescriptorProto::name);
         self.messages(&mut file.message_type, &package, &[FILE_MESSAGES]);
         if let Some(comments) = &mut file.source_code_info {
-            comments.location.retain_mut(|location| self.follow(&mut location.path));
+            comments.location.retain_mut(|location| self.adjust_path(&mut location.path));
         }
         file
     }
 
     fn messages(&mut self, messages: &mut Vec<DescriptorProto>, scope: &str, path: &[i32]) {
         for (message, index) in messages.iter_mut().zip(0..) {
-            let (scope, below) = (join(scope, message.name()), |field| [path, &[index, field]].concat());
-            self.remove(&mut message.enum_type, &scope, &below(NESTED_ENUMS), EnumDescriptorProto::name);
-            self.messages(&mut message.nested_type, &scope, &below(NESTED_MESSAGES));
+            let (scope, child_path) = (join(scope, message.name()), |field| [path, &[index, field]].concat());
+            self.remove(&mut message.enum_type, &scope, &child_path(NESTED_ENUMS), EnumDescriptorProto::name);
+            self.messages(&mut message.nested_type, &scope, &child_path(NESTED_MESSAGES));
         }
         self.remove(messages, scope, path, DescriptorProto::name);
     }
@@ -129,7 +131,7 @@ impl Pruning<'_> {
     }
 
     /// Updates a comment's path after pruning. Returns false if its part was removed.
-    fn follow(&self, path: &mut [i32]) -> bool {
+    fn adjust_path(&self, path: &mut [i32]) -> bool {
         let before = path.to_vec();
         for (index, list) in self.removed.iter().filter_map(|removed| removed.split_last()) {
             match before.strip_prefix(list).and_then(<[i32]>::first) {

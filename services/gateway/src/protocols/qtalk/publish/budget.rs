@@ -21,7 +21,7 @@ const METHOD_BYTES: usize = 32;
 pub(super) struct Budget {
     /// The hashes of the descriptions.
     known: HashSet<u128>,
-    /// Keyed by caller name.
+    /// Bytes charged so far, by caller name.
     spent: HashMap<String, usize>,
     spent_by_all: usize,
 }
@@ -57,15 +57,15 @@ mod tests {
     use crate::protocols::qtalk::publish::{PeerMethod, method::description};
 
     #[test]
-    fn all_callers_together_have_a_bound() {
+    fn the_total_across_callers_is_limited() {
         let mut budget = Budget::default();
         let methods: Vec<_> = (0..256).map(|number| PeerMethod::new(format!("m{number:063}"))).collect();
-        let mut is_taken = |number: &usize| {
+        let mut is_accepted = |number: &usize| {
             let service = format!("a.B{number}");
             budget.spend(&service, &description(&service, &methods))
         };
-        let taken = (0..100).take_while(&mut is_taken).count();
-        assert_eq!(taken, DESCRIPTIONS_BYTES_MAX / (256 * (64 + "(args: ..) -> _".len() + METHOD_BYTES)));
-        assert!(is_taken(&0));
+        let accepted = (0..100).take_while(&mut is_accepted).count();
+        assert_eq!(accepted, DESCRIPTIONS_BYTES_MAX / (256 * (64 + "(args: ..) -> _".len() + METHOD_BYTES)));
+        assert!(is_accepted(&0));
     }
 }

@@ -27,7 +27,7 @@ const ERROR_BYTES_MAX: usize = 4096;
 /// Timeout for a one-way send to a peer, which has no deadline of its own. After it, the channel is closed.
 const ONE_WAY_MAX: Duration = Duration::from_secs(60);
 /// Timeout for sending the frame that reports an aborted upload. After it, the channel is closed.
-const CUT_NOTICE_MAX: Duration = Duration::from_secs(1);
+const ABORT_NOTICE_MAX: Duration = Duration::from_secs(1);
 
 /// Reads a peer's frames after Continue, while the caller's stream is sent to the peer.
 struct Frames {
@@ -114,9 +114,9 @@ async fn send(
     let sent = ended.run_until_cancelled(send_items(items, &mut writer, converter)).await;
     let sent = sent
         .unwrap_or_else(|| Err(unknown(Reason::Cancelled, "the call has ended before the caller's stream")));
-    // The half-close that follows would look like the end of a complete stream.
+    // Send an error frame, because the half-close alone would look like the end of a complete stream.
     if let Err(failure) = &sent
-        && !matches!(timeout(CUT_NOTICE_MAX, writer.fail(failure.detail())).await, Ok(Ok(())))
+        && !matches!(timeout(ABORT_NOTICE_MAX, writer.fail(failure.detail())).await, Ok(Ok(())))
     {
         tracing::debug!(target: "qmesh::gateway", "a peer does not learn that its stream was cut");
     }
@@ -128,11 +128,13 @@ async fn send_items(
     writer: &mut FrameWriter,
     converter: Converter,
 ) -> Result<(), Failure> {
-    let cut = |cut: Failure| unknown(cut.reason(), format!("the caller's stream was cut: {}", cut.detail()));
-    let wrong =
+    let aborted = |aborted: Failure| {
+        unknown(aborted.reason(), format!("the caller's stream was cut: {}", aborted.detail()))
+    };
+    let invalid_item =
         |why: String| unknown(Reason::BadArguments, format!("an item of the stream cannot be read: {why}"));
-    while let Some(item) = items.recv().await.map_err(cut)? {
-        let frame = converter.for_peer(item).map_err(wrong)?;
+    while let Some(item) = items.recv().await.map_err(aborted)? {
+        let frame = converter.for_peer(item).map_err(invalid_item)?;
         match writer.send(frame).await {
             Ok(()) => {}
             // The peer has stopped accepting items, or disconnected. The reader detects which.

@@ -63,7 +63,7 @@ pub enum MethodError {
 /// A method as an object in the arguments of `qmesh.Publish`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Written {
+struct MethodObject {
     name: String,
     selector: Option<String>,
     params: Option<Vec<String>>,
@@ -138,8 +138,8 @@ impl PeerMethod {
         if let Ok(selector) = serde_json::from_str::<String>(json) {
             return Ok(Self::new(selector));
         }
-        let Written { name, selector, params, stream, idempotent } =
-            serde_json::from_str(json).map_err(|error| {
+        let MethodObject { name, selector, params, stream, idempotent } = serde_json::from_str(json)
+            .map_err(|error| {
                 let error = excerpt(&error.to_string(), 200);
                 MethodError::Syntax(format!("a method is a text, or an object with a name: {error}"))
             })?;
@@ -192,13 +192,14 @@ impl PeerMethod {
             download: self.download,
             one_way: false,
             idempotent: self.idempotent && !self.upload && !self.download,
-            // A peer cannot declare a function read-only.
+            // Assume side effects, because a peer cannot declare a function read-only.
             exclusive: true,
         }
     }
 }
 
-/// The description of a service with these methods. It leaves out the selectors, which may differ between peers.
+/// The description of a service with these methods. It leaves out the selectors, which may differ between
+/// peers.
 pub(super) fn description(service: &str, methods: &[PeerMethod]) -> Description {
     Description {
         service: service.to_owned(),
@@ -265,7 +266,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_method_reads_the_same_as_text_and_as_json() {
+    fn a_method_parses_the_same_from_a_string_and_from_json() {
         for (text, json, signature) in [
             ("svc.AddItem", r#""svc.AddItem""#, "add_item(args: ..) -> _"),
             ("now()", r#"{"name":"now","params":[]}"#, "now() -> _"),
@@ -290,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn any_text_is_a_method_with_sound_names_or_an_error() {
+    fn any_string_parses_to_valid_names_or_fails() {
         seeded::run(&"[aB_1.=/(),: é]{0,16}(:both)?", |text| {
             if let Ok(method) = text.parse::<PeerMethod>() {
                 assert!(

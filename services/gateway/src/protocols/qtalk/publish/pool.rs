@@ -22,7 +22,7 @@ pub(super) struct Pool(Arc<Mutex<VecDeque<Arc<Member>>>>);
 /// One peer of a pool.
 pub(super) struct Member {
     peer: Peer,
-    /// In the order of the description.
+    /// The methods, in the order of the description.
     methods: Vec<PeerMethod>,
     /// This service's calls in flight at the peer.
     load: TaskTracker,
@@ -54,7 +54,7 @@ impl Pool {
     }
 
     /// Whether every peer's session has ended.
-    pub(super) fn is_deserted(&self) -> bool {
+    pub(super) fn has_no_live_peers(&self) -> bool {
         !self.0.lock().iter().any(|member| member.is_alive())
     }
 
@@ -63,8 +63,8 @@ impl Pool {
         let mut members = self.0.lock();
         let is_new = |member: &Arc<Member>| !tried.iter().any(|other| Arc::ptr_eq(other, member));
         let candidates = members.iter().enumerate().filter(|(_, member)| member.is_alive() && is_new(member));
-        let (place, _) = candidates.min_by_key(|(_, member)| member.load.len())?;
-        let picked = members.remove(place)?;
+        let (index, _) = candidates.min_by_key(|(_, member)| member.load.len())?;
+        let picked = members.remove(index)?;
         members.push_back(Arc::clone(&picked));
         Some(picked)
     }
@@ -91,8 +91,8 @@ impl RawService for Pool {
             }
             tried.push(member);
         }
-        let deserted =
+        let no_peer =
             || Failure::new(Outcome::NotExecuted, Reason::Unavailable, "its last peer here is gone");
-        Err(refusal.unwrap_or_else(deserted).into())
+        Err(refusal.unwrap_or_else(no_peer).into())
     }
 }

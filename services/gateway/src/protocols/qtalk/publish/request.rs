@@ -9,7 +9,7 @@ use tokio::{sync::Mutex, time::timeout};
 use tokio_util::task::TaskTracker;
 
 use super::{Offer, PeerMethod, Publication, method::excerpt};
-use crate::protocols::qtalk::Listening;
+use crate::protocols::qtalk::ListenerState;
 
 /// Maximum services published by one session. Further ones are rejected.
 const SESSION_SERVICES_MAX: usize = 8;
@@ -30,7 +30,7 @@ impl Publications {
     /// The error message for the peer.
     pub(in crate::protocols::qtalk) async fn publish(
         &self,
-        Listening { shared, publisher, .. }: &Listening,
+        ListenerState { shared, publisher, .. }: &ListenerState,
         caller: &Caller,
         peer: &Peer,
         calls: &TaskTracker,
@@ -63,7 +63,8 @@ impl Publications {
         }
         let offered = signatures(&offer.description);
         published.insert(name.clone(), publisher.accept(offer).await.map_err(|why| why.to_string())?);
-        // The catalog may still have an earlier peer's methods, with a different parameter order.
+        // Wait for the catalog, which may still have an earlier peer's methods with a different parameter
+        // order.
         let mut catalog = shared.catalog.watch();
         let known = catalog.wait_for(|services| {
             services.get(&name).is_some_and(|service| signatures(service.contract.description()) == offered)

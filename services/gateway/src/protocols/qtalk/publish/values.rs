@@ -1,5 +1,5 @@
-//! Transcodes untyped values between a mesh call's codec and a peer's codec. Transcoding streams, so it uses
-//! no more memory than its result.
+//! Transcodes untyped values between a mesh call's codec and a peer's codec. No value tree is built, so
+//! transcoding uses no more memory than its result.
 
 use std::collections::BTreeMap;
 
@@ -133,8 +133,8 @@ impl<'de, const IS_CBOR: bool> Deserialize<'de> for ForPeer<IS_CBOR> {
 
 impl<'de, const IS_JSON: bool> Deserialize<'de> for ForMesh<IS_JSON> {
     fn deserialize<D: Deserializer<'de>>(value: D) -> Result<Self, D::Error> {
-        // `Codec::Exact` also reads plain MessagePack. Its encoder serializes some elements twice, which a
-        // transcoder cannot do.
+        // Write plain MessagePack for `Codec::Exact` too, which can read it. The `Exact` encoder serializes
+        // some elements twice, which a transcoder cannot do.
         let codec = if IS_JSON { Codec::Json } else { Codec::MessagePack };
         codec.encode(&Transcoder::new(value)).map(Self).map_err(D::Error::custom)
     }
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deep_value_of_a_caller_needs_no_deep_stack() {
+    fn a_deeply_nested_value_does_not_overflow_the_stack() {
         let deep = Bytes::from([vec![0x91; 1000], vec![1]].concat());
         for peer in [PeerCodec::Json, PeerCodec::Cbor] {
             assert!(Converter { mesh: Codec::Exact, peer }.for_peer(deep.clone()).unwrap().len() > 1000);

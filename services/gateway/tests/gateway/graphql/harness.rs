@@ -19,20 +19,20 @@ use tokio::{
     time::timeout,
 };
 
-use super::board::{BoardServer, Inside, Instance};
-use crate::fixture::{Answer, Fixture, PATIENCE, eventually};
+use super::board::{BoardServer, Instance, Internals};
+use crate::fixture::{Answer, Fixture, STEP_TIMEOUT, eventually};
 
 /// The token of `client/reader`, who may call two methods. `client/anonymous` may call all.
 pub(super) const TOKEN: &str = "5f1c0e7a9b3d4e2f8a6c";
 const SIGNING_KEY: &[u8] = b"a key of thirty-two bytes or so.";
 
 /// The mesh has the services `test.Board` and `test.Other`.
-pub(super) struct Stage {
+pub(super) struct Harness {
     pub(super) fixture: Fixture,
-    pub(super) inside: Arc<Inside>,
+    pub(super) internals: Arc<Internals>,
 }
 
-/// A WebSocket, with as little of RFC 6455 as the gateway uses.
+/// A minimal WebSocket client.
 pub(super) struct Client(TokioIo<Upgraded>);
 
 /// A token of `client/writer`, who may call `total` and `note`.
@@ -52,35 +52,36 @@ pub(crate) fn gateway() -> Gateway {
     Gateway::new(callers).trust_loopback().authorize_by(rules)
 }
 
-fn with_board(node: NodeBuilder, name: &str, inside: &Arc<Inside>) -> NodeBuilder {
-    let inside = Arc::clone(inside);
+fn with_board(node: NodeBuilder, name: &str, internals: &Arc<Internals>) -> NodeBuilder {
+    let internals = Arc::clone(internals);
     node.serve(
-        BoardServer::new(move || Instance { inside: Arc::clone(&inside), total: 0.into() }).named(name),
+        BoardServer::new(move || Instance { internals: Arc::clone(&internals), total: 0.into() }).named(name),
     )
 }
 
-fn with_boards(node: NodeBuilder, inside: &Arc<Inside>) -> NodeBuilder {
-    with_board(with_board(node, "test.Board", inside), "test.Other", inside)
+fn with_boards(node: NodeBuilder, internals: &Arc<Internals>) -> NodeBuilder {
+    with_board(with_board(node, "test.Board", internals), "test.Other", internals)
 }
 
-// === impl Stage ===
+// === impl Harness ===
 
-impl Stage {
+impl Harness {
     /// The services and the gateway run on different nodes.
     pub(super) async fn new() -> Self {
         Self::with(|gateway| gateway).await
     }
 
     pub(super) async fn with(change: impl FnOnce(Gateway) -> Gateway) -> Self {
-        let inside = Inside::new();
-        let fixture = Fixture::start(change(gateway()), |back| with_boards(back, &inside)).await;
-        Self { fixture, inside }.ready().await
+        let internals = Internals::new();
+        let fixture = Fixture::start(change(gateway()), |back| with_boards(back, &internals)).await;
+        Self { fixture, internals }.ready().await
     }
 
     pub(super) async fn on_one_node() -> Self {
-        let inside = Inside::new();
-        let fixture = Fixture::start_with(gateway(), |front| with_boards(front, &inside), |back| back).await;
-        Self { fixture, inside }.ready().await
+        let internals = Internals::new();
+        let fixture =
+            Fixture::start_with(gateway(), |front| with_boards(front, &internals), |back| back).await;
+        Self { fixture, internals }.ready().await
     }
 
     async fn ready(self) -> Self {
@@ -91,7 +92,7 @@ impl Stage {
 
     /// Starts a node with a further board.
     pub(super) async fn serve(&self, service: &str) -> Node {
-        let node = self.fixture.join("further", |node| with_board(node, service, &self.inside)).await;
+        let node = self.fixture.join("further", |node| with_board(node, service, &self.internals)).await;
         self.wait_for(service).await;
         node
     }
@@ -102,10 +103,10 @@ impl Stage {
     }
 
     pub(super) async fn ask(&self, query: &str) -> Value {
-        self.ask_with(query, json!({})).await
+        self.query_with(query, json!({})).await
     }
 
-    pub(super) async fn ask_with(&self, query: &str, variables: Value) -> Value {
+    pub(super) async fn query_with(&self, query: &str, variables: Value) -> Value {
         self.post(&[], &json!({"query": query, "variables": variables}).to_string()).await.json()
     }
 
@@ -114,8 +115,8 @@ impl Stage {
     }
 
     /// Asserts that the whole request is rejected with `code` and a message that contains `named`.
-    pub(super) async fn refuses(&self, query: &str, variables: Value, code: &str, named: &str) {
-        let answer = self.ask_with(query, variables).await;
+    pub(super) async fn assert_rejected(&self, query: &str, variables: Value, code: &str, named: &str) {
+        let answer = self.query_with(query, variables).await;
         let (error, shown) = (&answer["errors"][0], format!("{query:.200} gave {:.400}", answer.to_string()));
         assert!(
             answer.get("data").is_none() && error["message"].as_str().unwrap().contains(named),
@@ -170,10 +171,10 @@ impl Client {
     /// The next message, or the code with which the gateway closes.
     pub(super) async fn receive(&mut self) -> Result<Value, u16> {
         loop {
-            match timeout(PATIENCE, self.frame()).await.unwrap() {
+            match timeout(STEP_TIMEOUT, self.frame()).await.unwrap() {
                 (0x81, text) => return Ok(serde_json::from_slice(&text).unwrap()),
                 (0x88, close) => return Err(u16::from_be_bytes([close[0], close[1]])),
-                (first, _) => assert_eq!(first, 0x89, "only pings may come besides"),
+                (first, _) => assert_eq!(first, 0x89, "expected a text, close or ping frame"),
             }
         }
     }
@@ -207,7 +208,7 @@ impl Client {
     }
 
     /// Asserts that no message arrives before the reply to a ping.
-    pub(super) async fn has_got_nothing(&mut self) {
+    pub(super) async fn assert_no_message(&mut self) {
         self.send(json!({"type": "ping"})).await;
         assert_eq!(self.receive().await, Ok(json!({"type": "pong"})));
     }

@@ -14,8 +14,8 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::stage::{Listeners, Stage, endpoints, publish};
-use crate::fixture::{PATIENCE, eventually, with_cart};
+use super::harness::{Harness, Listeners, endpoints, publish};
+use crate::fixture::{STEP_TIMEOUT, eventually, with_cart};
 
 #[qmesh::service(name = "peer.Who")]
 pub(super) trait Who {
@@ -23,7 +23,7 @@ pub(super) trait Who {
     async fn hold(&self) -> String;
 }
 
-/// `hold` adds a permit to `held`, and never answers.
+/// Handlers for `peer.Who`. `name` returns `name`. `hold` adds a permit to `held`, and never returns.
 fn named(name: &'static str, held: &Arc<Semaphore>) -> Handlers {
     let held = Arc::clone(held);
     Handlers::new().function("name", move |_, _: Value| async move { Ok(name) }).function(
@@ -43,38 +43,38 @@ fn for_tools(names: &str) -> Gateway {
 
 #[tokio::test]
 async fn two_peers_at_one_node_share_the_calls_and_the_service_ends_with_the_last() {
-    let (stage, held) = (Stage::start().await, Arc::new(Semaphore::new(0)));
-    let ada = stage.published(Codec::Json, named("ada", &held), "peer.Who", json!(["name", "hold"])).await;
-    let bob = stage.published(Codec::Cbor, named("bob", &held), "peer.Who", json!(["hold", "name"])).await;
-    let who: WhoClient = stage.mesh.back.client();
+    let (harness, held) = (Harness::start().await, Arc::new(Semaphore::new(0)));
+    let ada = harness.published(Codec::Json, named("ada", &held), "peer.Who", json!(["name", "hold"])).await;
+    let bob = harness.published(Codec::Cbor, named("bob", &held), "peer.Who", json!(["hold", "name"])).await;
+    let who: WhoClient = harness.mesh.back.client();
     for name in ["ada", "bob", "ada", "bob"] {
         assert_eq!(who.name().await.unwrap(), name);
     }
-    let holding = stage.mesh.back.spawn(who.hold().timeout(2 * PATIENCE));
-    timeout(PATIENCE, held.acquire()).await.unwrap().unwrap().forget();
+    let holding = harness.mesh.back.spawn(who.hold().timeout(2 * STEP_TIMEOUT));
+    timeout(STEP_TIMEOUT, held.acquire()).await.unwrap().unwrap().forget();
     for _ in 0..3 {
-        assert_eq!(who.name().await.unwrap(), "bob", "ada is busy");
+        assert_eq!(who.name().await.unwrap(), "bob", "the idle peer must get the call");
     }
 
     ada.session().close();
-    let lost = timeout(PATIENCE, holding).await.unwrap().unwrap().unwrap_err();
+    let lost = timeout(STEP_TIMEOUT, holding).await.unwrap().unwrap().unwrap_err();
     assert_eq!((lost.outcome(), lost.reason()), (Outcome::Unknown, Reason::ConnectionLost));
     assert_eq!(who.name().await.unwrap(), "bob");
 
     bob.session().close();
-    eventually("the service is gone", async || endpoints(&stage.mesh.back, "peer.Who") == 0).await;
+    eventually("the service is gone", async || endpoints(&harness.mesh.back, "peer.Who") == 0).await;
     assert_eq!(who.name().fail_fast().await.unwrap_err().outcome(), Outcome::NotSent);
-    assert!(!stage.mesh.front.tree().iter().any(|actor| actor.path.contains("peer.Who")));
+    assert!(!harness.mesh.front.tree().iter().any(|actor| actor.path.contains("peer.Who")));
 }
 
 #[tokio::test]
-async fn a_peer_comes_back_with_other_methods_and_old_clients_reach_it() {
-    let (stage, held) = (Stage::start().await, Arc::new(Semaphore::new(0)));
-    let old = stage.published(Codec::Json, named("old", &held), "peer.Who", json!(["name"])).await;
-    let who: WhoClient = stage.mesh.back.client();
+async fn a_peer_restarts_with_other_methods_and_old_clients_reach_it() {
+    let (harness, held) = (Harness::start().await, Arc::new(Semaphore::new(0)));
+    let old = harness.published(Codec::Json, named("old", &held), "peer.Who", json!(["name"])).await;
+    let who: WhoClient = harness.mesh.back.client();
     assert_eq!(who.name().await.unwrap(), "old");
 
-    let new = stage.listeners.dial(Codec::Json, named("new", &held)).await;
+    let new = harness.listeners.dial(Codec::Json, named("new", &held)).await;
     let methods = || json!([{"name": "also", "selector": "name"}, "name"]);
     assert!(publish(&new, "peer.Who", methods()).await.unwrap_err().contains("with other methods"));
     old.session().close();
@@ -89,11 +89,11 @@ async fn a_peer_comes_back_with_other_methods_and_old_clients_reach_it() {
 }
 
 #[tokio::test]
-async fn a_question_that_waits_finds_a_peer_of_its_own_node() {
-    let stage = Stage::start().await;
-    let peer = stage.listeners.dial(Codec::Json, Handlers::new()).await;
+async fn a_pending_describe_finds_a_peer_published_at_the_same_node() {
+    let harness = Harness::start().await;
+    let peer = harness.listeners.dial(Codec::Json, Handlers::new()).await;
     let (described, published) = tokio::join!(
-        Box::pin(stage.mesh.front.describe("peer.Who")),
+        Box::pin(harness.mesh.front.describe("peer.Who")),
         publish(&peer, "peer.Who", json!(["name"]))
     );
     published.unwrap();
@@ -102,28 +102,28 @@ async fn a_question_that_waits_finds_a_peer_of_its_own_node() {
 
 #[tokio::test]
 async fn a_peer_publishes_only_the_names_of_its_rule() {
-    let stage = Stage::with(for_tools("peer.*"), with_cart).await;
-    let peer = stage.listeners.dial(Codec::Json, Handlers::new()).await;
+    let harness = Harness::with(for_tools("peer.*"), with_cart).await;
+    let peer = harness.listeners.dial(Codec::Json, Handlers::new()).await;
     let refused = publish(&peer, "shop.Cart", json!(["add_item"])).await.unwrap_err();
     assert!(refused.contains("client/tools may not publish \"shop.Cart\""), "{refused}");
-    assert_eq!(endpoints(&stage.mesh.front, "shop.Cart"), 1);
+    assert_eq!(endpoints(&harness.mesh.front, "shop.Cart"), 1);
     publish(&peer, "peer.Who", json!(["name"])).await.unwrap();
 
-    for (rule, part) in [("", "may not publish"), ("*", "already serves a service")] {
-        let listeners = Listeners::open(for_tools(rule), &stage.mesh.back).await;
+    for (rule, expected_text) in [("", "may not publish"), ("*", "already serves a service")] {
+        let listeners = Listeners::open(for_tools(rule), &harness.mesh.back).await;
         let peer = listeners.dial(Codec::Json, Handlers::new()).await;
         let refused = publish(&peer, "shop.Cart", json!(["add_item"])).await.unwrap_err();
-        assert!(refused.contains(part), "{refused}");
+        assert!(refused.contains(expected_text), "{refused}");
     }
-    assert!(!stage.mesh.back.describe("shop.Cart").await.unwrap().docs.contains("qtalk"));
+    assert!(!harness.mesh.back.describe("shop.Cart").await.unwrap().docs.contains("qtalk"));
 }
 
 #[tokio::test]
-async fn a_wrong_request_gets_a_text_that_says_what_is_wrong() {
-    let stage = Stage::start().await;
-    let peer = stage.published(Codec::Cbor, Handlers::new(), "peer.Who", json!(["name"])).await;
+async fn an_invalid_publish_request_gets_a_specific_error() {
+    let harness = Harness::start().await;
+    let peer = harness.published(Codec::Cbor, Handlers::new(), "peer.Who", json!(["name"])).await;
     let many: Vec<_> = (0..257).map(|number| format!("m{number}")).collect();
-    for (name, methods, part) in [
+    for (name, methods, expected_text) in [
         ("peer.Who", json!(["name"]), "publishes peer.Who already"),
         ("a b", json!(["name"]), "is not a valid service name"),
         ("a.B", json!("name"), "takes a name and a list of methods"),
@@ -137,37 +137,41 @@ async fn a_wrong_request_gets_a_text_that_says_what_is_wrong() {
         ("a.B", json!(["x".repeat(70_000)]), "more than 65536 bytes"),
     ] {
         let refused = publish(&peer, name, methods).await.unwrap_err();
-        assert!(refused.contains(part) && refused.len() < 400, "{part}: {refused}");
+        assert!(refused.contains(expected_text) && refused.len() < 400, "{expected_text}: {refused}");
     }
-    assert_eq!(stage.mesh.front.services().len(), 1);
+    assert_eq!(harness.mesh.front.services().len(), 1);
 }
 
 #[tokio::test]
-async fn sessions_and_callers_have_a_bound_on_their_services() {
-    let stage = Stage::start().await;
+async fn services_per_session_and_per_caller_are_limited() {
+    let harness = Harness::start().await;
     let (mut peers, name) = (Vec::new(), |number: usize| format!("{number:084}"));
     // Each of these names takes 100 bytes of the record.
-    for (numbers, part) in [(0..8, "at most 8 services"), (8..10, "as many published services")] {
-        let peer = stage.listeners.dial(Codec::Json, Handlers::new()).await;
+    for (numbers, expected_text) in [(0..8, "at most 8 services"), (8..10, "as many published services")] {
+        let peer = harness.listeners.dial(Codec::Json, Handlers::new()).await;
         for number in numbers {
             publish(&peer, &name(number), json!(["a"])).await.unwrap();
         }
-        assert!(publish(&peer, &name(99), json!(["a"])).await.unwrap_err().contains(part));
+        assert!(publish(&peer, &name(99), json!(["a"])).await.unwrap_err().contains(expected_text));
         peers.push(peer);
     }
-    eventually("all are announced", async || stage.mesh.back.services().len() == 10).await;
+    eventually("the other node sees all ten services", async || harness.mesh.back.services().len() == 10)
+        .await;
 }
 
 #[tokio::test]
 async fn a_caller_cannot_use_up_the_tables_of_methods() {
-    let stage = Stage::start().await;
+    let harness = Harness::start().await;
     let methods =
         |version: usize| Value::from_iter((0..256).map(|number| format!("m{version:03}{number:060}")));
     let try_version = async |version| {
-        let peer = stage.listeners.dial(Codec::Json, Handlers::new()).await;
+        let peer = harness.listeners.dial(Codec::Json, Handlers::new()).await;
         let published = publish(&peer, "peer.Large", methods(version)).await;
         peer.session().close();
-        eventually("it is gone", async || endpoints(&stage.mesh.front, "peer.Large") == 0).await;
+        eventually("the service leaves the directory", async || {
+            endpoints(&harness.mesh.front, "peer.Large") == 0
+        })
+        .await;
         published
     };
     for version in 0..4 {
@@ -179,31 +183,31 @@ async fn a_caller_cannot_use_up_the_tables_of_methods() {
 
 #[tokio::test]
 async fn a_program_publishes_a_peer_of_its_own_until_it_drops_the_publication() {
-    let (stage, held) = (Stage::start().await, Arc::new(Semaphore::new(0)));
+    let (harness, held) = (Harness::start().await, Arc::new(Semaphore::new(0)));
     let (ours, theirs) = tokio::io::duplex(4096);
     let peer = |io, handlers| Peer::new(Session::new(io, Config::default()), PeerConfig::default(), handlers);
     let (ours, theirs) = (peer(ours, Handlers::new()), peer(theirs, named("ada", &held)));
-    let (node, publisher) = (&stage.mesh.back, Publisher::new(&stage.mesh.back));
+    let (node, publisher) = (&harness.mesh.back, Publisher::new(&harness.mesh.back));
     let publish = async || publisher.publish("peer.Who", [PeerMethod::new("name")], ours.clone()).await;
 
     let publication = publish().await.unwrap();
-    assert_eq!(stage.mesh.front.client::<WhoClient>().name().await.unwrap(), "ada");
+    assert_eq!(harness.mesh.front.client::<WhoClient>().name().await.unwrap(), "ada");
     let second = Publisher::new(node).publish("peer.Who", [PeerMethod::new("name")], ours.clone()).await;
     assert_eq!(second.unwrap_err(), ServeError::NameTaken("peer.Who".to_owned()).into());
     drop(publication);
-    eventually("it is withdrawn", async || endpoints(node, "peer.Who") == 0).await;
+    eventually("the peer is withdrawn", async || endpoints(node, "peer.Who") == 0).await;
 
     let publication = publish().await.unwrap();
     theirs.session().close();
-    timeout(PATIENCE, publication.ended()).await.unwrap();
+    timeout(STEP_TIMEOUT, publication.ended()).await.unwrap();
     assert_eq!(endpoints(node, "peer.Who"), 0);
     assert_eq!(publish().await.unwrap_err(), PublishError::SessionEnded);
 }
 
 #[tokio::test]
 async fn a_node_that_drains_waits_for_the_calls_at_its_peers() {
-    let (stage, begun) = (Stage::start().await, Arc::new(Semaphore::new(0)));
-    let (signal, front) = (Arc::clone(&begun), NodeRef::from(&stage.mesh.front));
+    let (harness, begun) = (Harness::start().await, Arc::new(Semaphore::new(0)));
+    let (signal, front) = (Arc::clone(&begun), NodeRef::from(&harness.mesh.front));
     let handlers = Handlers::new().function("hold", move |_, _: Value| {
         signal.add_permits(1);
         let front = front.clone();
@@ -219,9 +223,9 @@ async fn a_node_that_drains_waits_for_the_calls_at_its_peers() {
             Ok("done")
         }
     });
-    let _peer = stage.published(Codec::Json, handlers, "peer.Who", json!(["hold"])).await;
-    let holding = stage.mesh.back.spawn(stage.mesh.back.client::<WhoClient>().hold());
-    timeout(PATIENCE, begun.acquire()).await.unwrap().unwrap().forget();
-    stage.mesh.front.shutdown().await;
+    let _peer = harness.published(Codec::Json, handlers, "peer.Who", json!(["hold"])).await;
+    let holding = harness.mesh.back.spawn(harness.mesh.back.client::<WhoClient>().hold());
+    timeout(STEP_TIMEOUT, begun.acquire()).await.unwrap().unwrap().forget();
+    harness.mesh.front.shutdown().await;
     assert_eq!(holding.await.unwrap().unwrap(), "done");
 }

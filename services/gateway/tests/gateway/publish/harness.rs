@@ -10,14 +10,14 @@ use crate::fixture::{Fixture, eventually, open_gateway};
 pub(super) const CODECS: [Codec; 2] = [Codec::Json, Codec::Cbor];
 
 /// The node `front` has a listener for each codec, beside its port for HTTP.
-pub(super) struct Stage {
+pub(super) struct Harness {
     pub(super) mesh: Fixture,
     pub(super) listeners: Listeners,
 }
 
 pub(super) struct Listeners(Ports);
 
-impl Stage {
+impl Harness {
     pub(super) async fn start() -> Self {
         Self::with(open_gateway(), |back| back).await
     }
@@ -38,7 +38,7 @@ impl Stage {
         let peer = self.listeners.dial(codec, handlers).await;
         publish(&peer, name, methods).await.unwrap();
         assert_eq!(endpoints(&self.mesh.front, name), 1);
-        eventually("the other node knows it", async || endpoints(&self.mesh.back, name) == 1).await;
+        eventually("the other node sees the service", async || endpoints(&self.mesh.back, name) == 1).await;
         peer
     }
 }
@@ -50,11 +50,11 @@ impl Listeners {
     }
 
     pub(super) fn address(&self, codec: Codec) -> &Address {
-        let of_codec = self.0.addresses().iter().find_map(|port| match port {
+        let found = self.0.addresses().iter().find_map(|port| match port {
             PortAddress::Qtalk(listener) if listener.codec == codec => Some(&listener.address),
             _ => None,
         });
-        of_codec.unwrap()
+        found.unwrap()
     }
 
     pub(super) async fn dial(&self, codec: Codec, handlers: Handlers) -> Peer {

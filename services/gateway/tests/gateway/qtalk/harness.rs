@@ -11,7 +11,7 @@ use serde_json::Value;
 use tokio::{sync::mpsc, time::timeout};
 
 use crate::{
-    fixture::{Fixture, PATIENCE, open_gateway, with_cart},
+    fixture::{Fixture, STEP_TIMEOUT, open_gateway, with_cart},
     probe::Signals,
 };
 
@@ -51,15 +51,16 @@ type Observed = Result<Option<u32>, Failure>;
 
 struct Service(mpsc::Sender<Observed>);
 
-/// The node `front` has the listeners, and `back` has `shop.Cart`, `echo.Echo`, `tests.Probe` and `tests.Kinds`.
-pub(super) struct Stage {
+/// The node `front` has the listeners, and `back` has `shop.Cart`, `echo.Echo`, `tests.Probe` and
+/// `tests.Kinds`.
+pub(super) struct Harness {
     pub(super) mesh: Fixture,
     pub(super) ports: Ports,
     pub(super) signals: Signals,
     observed: mpsc::Receiver<Observed>,
 }
 
-impl Stage {
+impl Harness {
     /// `client/anonymous` may call everything.
     pub(super) async fn open(addresses: &[&str]) -> Self {
         Self::start(open_gateway(), addresses).await
@@ -85,7 +86,7 @@ impl Stage {
 
     pub(super) fn listener(&self, index: usize) -> &ListenAddress {
         let PortAddress::Qtalk(listener) = &self.ports.addresses()[index] else {
-            panic!("it is no listener")
+            panic!("the port is not a qtalk listener")
         };
         listener
     }
@@ -102,31 +103,32 @@ impl Stage {
 
     pub(super) async fn peer_at(&self, index: usize, dialer: Dialer) -> Peer {
         let listener = self.listener(index);
-        let session = in_time(dialer.dial(&listener.address)).await.unwrap();
+        let session = with_timeout(dialer.dial(&listener.address)).await.unwrap();
         Peer::new(session, PeerConfig::new(listener.codec), Handlers::new())
     }
 
-    /// The next thing that `observe` has read.
+    /// The next result that `observe` has read from its upload.
     pub(super) async fn observed(&mut self) -> Observed {
-        in_time(self.observed.recv()).await.unwrap()
+        with_timeout(self.observed.recv()).await.unwrap()
     }
 }
 
-pub(super) async fn in_time<T>(work: impl Future<Output = T>) -> T {
-    timeout(PATIENCE, Box::pin(work)).await.expect("it takes too long")
+pub(super) async fn with_timeout<T>(work: impl Future<Output = T>) -> T {
+    timeout(STEP_TIMEOUT, Box::pin(work)).await.expect("the operation timed out")
 }
 
 /// Returns the first value of the response, or its error message.
 pub(super) async fn call(peer: &Peer, selector: &str, arguments: Value) -> Result<Value, String> {
-    in_time(peer.call(selector, &arguments)).await.map_err(|error| match error {
+    with_timeout(peer.call(selector, &arguments)).await.map_err(|error| match error {
         CallError::Remote(text) => text,
         other => panic!("{selector} has no answer: {other}"),
     })
 }
 
-/// A call that is answered with `Continue` and null.
+/// Makes a call, and asserts that the response is `Continue` with null.
 pub(super) async fn proceed(peer: &Peer, selector: &str, arguments: Value) -> Reply {
-    let reply = in_time(peer.call_frame(selector, peer.codec().encode(&arguments).unwrap())).await.unwrap();
+    let reply =
+        with_timeout(peer.call_frame(selector, peer.codec().encode(&arguments).unwrap())).await.unwrap();
     assert!(reply.continues && peer.codec().decode::<Value>(&reply.value).unwrap().is_null(), "{reply:?}");
     reply
 }
@@ -135,11 +137,11 @@ pub(super) async fn proceed(peer: &Peer, selector: &str, arguments: Value) -> Re
 pub(super) async fn rest(reader: &mut FrameReader) -> (Vec<Value>, Option<String>) {
     let mut values = Vec::new();
     loop {
-        match in_time(reader.receive_value()).await {
+        match with_timeout(reader.receive_value()).await {
             Ok(Some(value)) => values.push(value),
             Ok(None) => return (values, None),
             Err(FrameError::Failed(text)) => return (values, Some(text)),
-            Err(other) => panic!("the frames are cut after {values:?}: {other}"),
+            Err(other) => panic!("the stream failed after {values:?}: {other}"),
         }
     }
 }
