@@ -40,10 +40,10 @@ pub trait Account {
 
 /// The store that all nodes share. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub struct Store(Arc<Mutex<Saved>>);
+pub struct Store(Arc<Mutex<StoreState>>);
 
 #[derive(Debug, Default)]
-struct Saved {
+struct StoreState {
     accounts: BTreeMap<String, SavedAccount>,
     /// The current activations by key, as node and epoch.
     alive: BTreeMap<String, BTreeSet<(String, u64)>>,
@@ -52,11 +52,11 @@ struct Saved {
     /// Number of writes rejected because a later activation had already written.
     refused: usize,
     /// Number of upcoming writes that will fail.
-    broken: usize,
+    failing_writes: usize,
     /// All writes fail for keys with this prefix.
-    refused_keys: Option<String>,
+    failing_prefix: Option<String>,
     /// How long each write takes.
-    slowness: Duration,
+    write_delay: Duration,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -109,28 +109,28 @@ impl Store {
 
     /// Makes the next `writes` writes fail.
     pub fn fail(&self, writes: usize) {
-        self.0.lock().broken = writes;
+        self.0.lock().failing_writes = writes;
     }
 
     /// Makes all writes fail for keys with this prefix. `None` clears the fault.
-    pub fn refuse_keys(&self, beginning: Option<&str>) {
-        self.0.lock().refused_keys = beginning.map(str::to_owned);
+    pub fn refuse_keys(&self, prefix: Option<&str>) {
+        self.0.lock().failing_prefix = prefix.map(str::to_owned);
     }
 
     /// Makes each write take `time`.
     pub fn slow_down(&self, time: Duration) {
-        self.0.lock().slowness = time;
+        self.0.lock().write_delay = time;
     }
 
     async fn write(&self, cx: &Context, receipts: &BTreeSet<u64>) -> Result<(), String> {
-        let slowness = self.0.lock().slowness;
-        sleep(slowness).await;
+        let write_delay = self.0.lock().write_delay;
+        sleep(write_delay).await;
         let mut saved = self.0.lock();
-        if saved.broken > 0 {
-            saved.broken -= 1;
+        if saved.failing_writes > 0 {
+            saved.failing_writes -= 1;
             return Err("the disk is full".to_owned());
         }
-        if saved.refused_keys.as_ref().is_some_and(|beginning| cx.key().starts_with(beginning)) {
+        if saved.failing_prefix.as_ref().is_some_and(|prefix| cx.key().starts_with(prefix)) {
             return Err("the disk is full".to_owned());
         }
         let account = saved.accounts.entry(cx.key().to_owned()).or_default();
@@ -150,10 +150,10 @@ impl Ledger {
         yield_now().await;
         let (key, node, epoch) = (cx.key().to_owned(), cx.node().to_owned(), cx.epoch());
         let mut saved = self.store.0.lock();
-        let lives = saved.alive.entry(key.clone()).or_default();
-        lives.insert((node.clone(), epoch));
-        if lives.len() > 1 {
-            let overlap = format!("{key}: {lives:?}");
+        let activations = saved.alive.entry(key.clone()).or_default();
+        activations.insert((node.clone(), epoch));
+        if activations.len() > 1 {
+            let overlap = format!("{key}: {activations:?}");
             saved.overlaps.push(overlap);
         }
         let account = saved.accounts.entry(key.clone()).or_default();
@@ -210,8 +210,8 @@ impl Account for Ledger {
 impl Drop for Ledger {
     fn drop(&mut self) {
         let Some((key, node, epoch)) = self.life.take() else { return };
-        if let Some(lives) = self.store.0.lock().alive.get_mut(&key) {
-            lives.remove(&(node, epoch));
+        if let Some(activations) = self.store.0.lock().alive.get_mut(&key) {
+            activations.remove(&(node, epoch));
         }
     }
 }

@@ -73,13 +73,13 @@ impl Background {
         let enough = self.tally.answered() + more;
         let answered = tokio::time::timeout(Duration::from_secs(30), async {
             while self.tally.answered() < enough {
-                // This cannot fail, because `self` holds the sender.
+                // Ignore the result: this cannot fail, because `self` holds the sender.
                 drop(last.changed().await);
             }
         });
         assert!(
             answered.await.is_ok(),
-            "no {more} calls were answered within thirty seconds: {}",
+            "fewer than {more} calls were answered in thirty seconds: {}",
             self.tally
         );
     }
@@ -91,7 +91,7 @@ impl Background {
     pub async fn stop(self) -> Arc<Tally> {
         self.stop.store(true, Relaxed);
         let ended = tokio::time::timeout(Duration::from_secs(60), join_all(self.callers)).await;
-        for ended in ended.expect("every call has an end") {
+        for ended in ended.expect("the last calls finish within a minute") {
             ended.expect("a caller does not panic");
         }
         self.tally

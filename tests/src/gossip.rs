@@ -21,7 +21,7 @@ use self::{mesh::GossipMesh, processor::processor_time};
 const SETTLING_ROUNDS: u32 = 10;
 
 /// Number of rounds over which the cost is measured.
-const RESTING_ROUNDS: u32 = 20;
+const MEASURED_ROUNDS: u32 = 20;
 
 /// Number of nodes that join, and number that are killed, one at a time.
 const REPETITIONS: usize = 3;
@@ -91,21 +91,21 @@ async fn measured(shape: Shape) -> anyhow::Result<Figures> {
     sleep(interval * SETTLING_ROUNDS).await;
 
     let (before, began) = (mesh.sums(), processor_time()?);
-    sleep(interval * RESTING_ROUNDS).await;
+    sleep(interval * MEASURED_ROUNDS).await;
     let (after, cpu) = (mesh.sums(), processor_time()? - began);
-    let per_node_s = 1.0 / (shape.nodes as f64 * (interval * RESTING_ROUNDS).as_secs_f64());
+    let per_node_s = 1.0 / (shape.nodes as f64 * (interval * MEASURED_ROUNDS).as_secs_f64());
 
     let mut join = Duration::ZERO;
     for _ in 0..REPETITIONS {
         mesh.join().await?;
-        join = join.max(mesh.agreed().await.context("after a join")?);
+        join = join.max(mesh.wait_for_convergence().await.context("after a join")?);
     }
     let mut kill = Duration::ZERO;
     for _ in 0..REPETITIONS {
-        // A fraction of an interval, so that the kill does not coincide with a round.
+        // Wait a non-integer number of intervals, so that the kill does not coincide with a round.
         sleep(interval.mul_f64(5.37)).await;
         mesh.kill_one();
-        kill = kill.max(mesh.agreed().await.context("after a kill")?);
+        kill = kill.max(mesh.wait_for_convergence().await.context("after a kill")?);
     }
     Ok(Figures {
         shape,

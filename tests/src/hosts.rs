@@ -29,7 +29,7 @@ use crate::{Stalls, millis};
 /// The argument that indicates that the program is running inside its namespaces.
 pub const INSIDE: &str = "--inside";
 /// Timeout for all scenarios together.
-const RUN_MAX: Duration = Duration::from_secs(150);
+const RUN_TIMEOUT: Duration = Duration::from_secs(150);
 /// A machine pause of this length can close sessions, whose idle timeout is one second, and it skews all
 /// timings.
 const DISTURBANCE: Duration = Duration::from_millis(300);
@@ -60,16 +60,18 @@ pub async fn run() -> Result<()> {
     tokio::select! {
         biased;
         stopped = tokio::signal::ctrl_c() => Err(stopped.err().map_or_else(|| Error::msg("interrupted"), Error::new)),
-        ran = timeout(RUN_MAX, scenarios::run()) => ran.with_context(|| format!("not done within {RUN_MAX:?}")).flatten(),
+        result = timeout(RUN_TIMEOUT, scenarios::run()) => {
+            result.with_context(|| format!("not done within {RUN_TIMEOUT:?}")).flatten()
+        }
     }
 }
 
 /// Runs a scenario. Converts its error to [`Disturbed`] if the machine paused while it ran.
 async fn unless_disturbed(what: &'static str, scenario: impl Future<Output = Result<()>>) -> Result<()> {
     let stalls = Stalls::watch();
-    let ran = scenario.await.context(what);
-    // After a pause, this task may wake before the task that measures pauses.
+    let result = scenario.await.context(what);
+    // Sleep briefly first: after a pause, this task may wake before the task that measures pauses.
     sleep(millis(30)).await;
     let longest = stalls.longest();
-    ran.map_err(|error| if longest < DISTURBANCE { error } else { Disturbed(longest, error).into() })
+    result.map_err(|error| if longest < DISTURBANCE { error } else { Disturbed(longest, error).into() })
 }

@@ -39,7 +39,7 @@ use std::{panic, sync::Once, time::Duration};
 
 pub use self::{
     background::Background,
-    process::{Over, PATIENT, Process, ROLE, resident_bytes},
+    process::{LONG_TIMEOUTS, Over, Process, ROLE, resident_bytes},
     stalls::Stalls,
     tally::Tally,
     test_mesh::TestMesh,
@@ -67,7 +67,7 @@ pub fn spawn<T: Send + 'static>(
 
 /// The message of a panic that a test causes on purpose. After [`expect_panics`], it is not
 /// printed.
-pub const EXPECTED: &str = "a panic that the test wants";
+pub const EXPECTED: &str = "an intentional test panic";
 
 /// Hides panics with the message [`EXPECTED`]. Printing a thousand backtraces takes longer than the
 /// test.

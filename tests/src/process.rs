@@ -12,8 +12,8 @@ const READY: &str = "ready";
 /// The environment variable that selects what `qmesh-tests-node` does.
 pub const ROLE: &str = "TEST_ROLE";
 
-/// The argument for a process whose sessions survive pauses of the machine.
-pub const PATIENT: &str = "patient";
+/// The argument that selects long timeouts, so that the process's sessions survive pauses of the machine.
+pub const LONG_TIMEOUTS: &str = "long-timeouts";
 
 /// A process that serves [`work`](crate::work) and [`shapes`](crate::shapes), or calls
 /// [`shapes`](crate::shapes). The process exits when this value is dropped or its standard input is closed.
@@ -70,8 +70,8 @@ impl Process {
     ///
     /// # Errors
     /// See [`start`](Self::start).
-    pub async fn start_patient(binary: &str, data_dir: &Path, name: &str) -> Result<Self> {
-        Self::run(Command::new(binary).arg(data_dir).args([name, PATIENT]), name).await
+    pub async fn start_with_long_timeouts(binary: &str, data_dir: &Path, name: &str) -> Result<Self> {
+        Self::run(Command::new(binary).arg(data_dir).args([name, LONG_TIMEOUTS]), name).await
     }
 
     /// Starts `binary` as the node `name`, which makes an endless call to the method `shape` of
@@ -87,8 +87,8 @@ impl Process {
     async fn run(command: &mut Command, name: &str) -> Result<Self> {
         command.env(ROLE, "endpoint").stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = Subprocess::start(command);
-        let said = child.hear().await;
-        ensure!(said.as_deref() == Some(READY), "{name} said {said:?}");
+        let first_line = child.hear().await;
+        ensure!(first_line.as_deref() == Some(READY), "{name} said {first_line:?}");
         Ok(Self { child })
     }
 
@@ -103,7 +103,7 @@ impl Process {
     /// The longest time that the process did not run since the previous call. See [`Stalls`](crate::Stalls).
     ///
     /// # Errors
-    /// The process has exited.
+    /// Fails if the process has exited.
     pub async fn longest_pause(&mut self) -> Result<Duration> {
         self.child.say("").await;
         let micros = self.child.hear().await.context("the process has exited")?;
@@ -118,7 +118,7 @@ impl Process {
     /// Closes the process's standard input, so that its node shuts down gracefully, and waits for it to exit.
     ///
     /// # Errors
-    /// The process exited with an error.
+    /// Fails if the process exits with an error.
     pub async fn end(self) -> Result<()> {
         let code = self.child.ended().await.code;
         ensure!(code == 0, "the process exited with code {code}");

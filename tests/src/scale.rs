@@ -24,9 +24,9 @@ use tokio::{
 pub const MEMBER: &str = "--member";
 
 /// Timeout for the nodes to discover each other.
-const AGREEMENT_MAX: Duration = Duration::from_secs(300);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Timeout for the nodes to detect a killed node.
-const DEATH_MAX: Duration = Duration::from_secs(60);
+const DETECTION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// During an overload, a process runs for one burst in each round.
 const BURST: Duration = Duration::from_millis(400);
@@ -74,14 +74,14 @@ struct Member {
     _stdin: ChildStdin,
     /// The number of nodes that it lists, and the time of the last change in nanoseconds since the Unix
     /// epoch.
-    lists: usize,
+    node_count: usize,
     since: u64,
 }
 
 /// A line of output from a member.
-struct Said {
+struct CountReport {
     member: usize,
-    lists: usize,
+    node_count: usize,
     at: u64,
 }
 
@@ -91,36 +91,41 @@ struct Said {
 /// Fails if the nodes do not converge, or a process exits.
 pub async fn measure(plan: Plan) -> Result<Figures> {
     let data_dir = tempfile::tempdir()?;
-    let (say, mut said) = mpsc::channel(1024);
+    let (report_sender, mut reports) = mpsc::channel(1024);
     let mut members = Vec::new();
     for number in 0..plan.nodes {
-        members.push(start(data_dir.path(), number, say.clone())?);
+        members.push(start(data_dir.path(), number, report_sender.clone())?);
     }
     let last_start = now();
-    let agreed = until_all_list(&mut members, &mut said, plan.nodes, AGREEMENT_MAX).await;
-    let agreed_at = agreed.context("the nodes do not come to know each other")?;
+    let agreed = until_all_list(&mut members, &mut reports, plan.nodes, CONVERGENCE_TIMEOUT).await;
+    let agreed_at = agreed.context("the nodes did not discover each other")?;
     sleep(plan.settle).await;
 
     let (before, began) = (processor_time(&members)?, Instant::now());
     sleep(plan.measure).await;
     let cpu = (processor_time(&members)? - before).as_secs_f64() / began.elapsed().as_secs_f64();
     let resident = members.iter().map(resident_bytes).sum::<Result<u64>>()?;
-    while let Ok(said) = said.try_recv() {
-        ensure!(said.lists == plan.nodes, "a node lists {} nodes at rest, not {}", said.lists, plan.nodes);
+    while let Ok(report) = reports.try_recv() {
+        ensure!(
+            report.node_count == plan.nodes,
+            "a node lists {} nodes at rest, not {}",
+            report.node_count,
+            plan.nodes
+        );
     }
 
     let mut killed = members.swap_remove(plan.nodes / 2);
     let killed_at = now();
     killed.child.kill().await?;
-    let noticed = until_all_list(&mut members, &mut said, plan.nodes - 1, DEATH_MAX).await;
-    let last_notice = noticed.context("a death is not noticed")?;
+    let noticed = until_all_list(&mut members, &mut reports, plan.nodes - 1, DETECTION_TIMEOUT).await;
+    let last_notice = noticed.context("the kill was not detected")?;
     let first_notice = members.iter().map(|member| member.since).min().unwrap_or(last_notice);
     // Delayed heartbeats must not bring the killed node back.
     sleep(plan.settle).await;
-    if let Ok(said) = said.try_recv() {
-        bail!("after the kill, a node lists {} nodes, not {}", said.lists, plan.nodes - 1);
+    if let Ok(report) = reports.try_recv() {
+        bail!("after the kill, a node lists {} nodes, not {}", report.node_count, plan.nodes - 1);
     }
-    let recover_s = recovery(&mut members, &mut said, plan).await?.as_secs_f64();
+    let recover_s = recovery(&mut members, &mut reports, plan).await?.as_secs_f64();
     let millis = |at: u64| at.saturating_sub(killed_at) as f64 / 1e6;
     Ok(Figures {
         nodes: plan.nodes,
@@ -135,7 +140,11 @@ pub async fn measure(plan: Plan) -> Result<Figures> {
 
 /// Simulates an overloaded host: each process runs for a twentieth of the time, in bursts that are seconds
 /// apart. Returns the time that the mesh then takes to converge permanently.
-async fn recovery(members: &mut [Member], said: &mut mpsc::Receiver<Said>, plan: Plan) -> Result<Duration> {
+async fn recovery(
+    members: &mut [Member],
+    reports: &mut mpsc::Receiver<CountReport>,
+    plan: Plan,
+) -> Result<Duration> {
     let signal_all = |members: &[Member], signal| members.iter().try_for_each(|member| member.signal(signal));
     signal_all(members, Signal::STOP)?;
     let ends_at = Instant::now() + plan.overload;
@@ -151,17 +160,19 @@ async fn recovery(members: &mut [Member], said: &mut mpsc::Receiver<Said>, plan:
     let (relieved_at, nodes) = (now(), members.len());
     // A node is falsely declared dead only after a long silence, so the quiet period must be longer than
     // that.
-    let calm = plan.settle.max(plan.overload);
-    let calming = async {
+    let quiet_period = plan.settle.max(plan.overload);
+    let recovering = async {
         loop {
-            let agreed_at = until_all_list(members, said, nodes, AGREEMENT_MAX).await?;
-            match timeout(calm, said.recv()).await {
-                Ok(line) => line.context("all processes have ended")?.enter(members),
-                Err(_calm) => return Ok(Duration::from_nanos(agreed_at.saturating_sub(relieved_at))),
+            let agreed_at = until_all_list(members, reports, nodes, CONVERGENCE_TIMEOUT).await?;
+            match timeout(quiet_period, reports.recv()).await {
+                Ok(line) => line.context("all processes have ended")?.apply(members),
+                Err(_elapsed) => return Ok(Duration::from_nanos(agreed_at.saturating_sub(relieved_at))),
             }
         }
     };
-    timeout(AGREEMENT_MAX + calm, calming).await.context("the mesh does not recover from an overload")?
+    timeout(CONVERGENCE_TIMEOUT + quiet_period, recovering)
+        .await
+        .context("the mesh does not recover from an overload")?
 }
 
 /// The `main` of a member process. It prints the number of nodes that it lists whenever that changes, and
@@ -173,14 +184,14 @@ pub async fn member(data_dir: &str, name: &str) -> Result<()> {
     let node = Node::builder(name).identity(Identity::dev(data_dir)?).start().await?;
     let (mut watch, mut stdin, mut ignored) = (node.directory().watch(), tokio::io::stdin(), Vec::new());
     let report = async {
-        let mut lists = 0;
+        let mut node_count = 0;
         loop {
             watch.next().await;
-            let now_lists = node.directory().snapshot().nodes().len();
-            if now_lists != lists {
-                lists = now_lists;
-                // The reader is gone only if the measurement was abandoned.
-                if writeln!(std::io::stdout(), "{lists} {}", now()).is_err() {
+            let current_count = node.directory().snapshot().nodes().len();
+            if current_count != node_count {
+                node_count = current_count;
+                // Stop on a write error: the parent stops reading only if it has abandoned the measurement.
+                if writeln!(std::io::stdout(), "{node_count} {}", now()).is_err() {
                     return;
                 }
             }
@@ -193,42 +204,42 @@ pub async fn member(data_dir: &str, name: &str) -> Result<()> {
     Ok(())
 }
 
-fn start(data_dir: &Path, number: usize, say: mpsc::Sender<Said>) -> Result<Member> {
+fn start(data_dir: &Path, number: usize, report_sender: mpsc::Sender<CountReport>) -> Result<Member> {
     let mut command = Command::new(std::env::current_exe()?);
     command.arg(MEMBER).arg(data_dir).arg(format!("node-{number}"));
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
     let mut child = command.spawn().context("a node does not start")?;
     let (stdin, stdout) = (child.stdin.take(), child.stdout.take());
-    let mut lines = BufReader::new(stdout.context("its output is piped")?).lines();
+    let mut lines = BufReader::new(stdout.context("the output is not piped")?).lines();
     crate::spawn(async move {
         while let Ok(Some(line)) = lines.next_line().await {
-            let Some((lists, at)) = line.split_once(' ') else { return };
-            let (Ok(lists), Ok(at)) = (lists.parse(), at.parse()) else { return };
-            if say.send(Said { member: number, lists, at }).await.is_err() {
+            let Some((node_count, at)) = line.split_once(' ') else { return };
+            let (Ok(node_count), Ok(at)) = (node_count.parse(), at.parse()) else { return };
+            if report_sender.send(CountReport { member: number, node_count, at }).await.is_err() {
                 return;
             }
         }
     });
-    Ok(Member { number, child, _stdin: stdin.context("its input is piped")?, lists: 0, since: 0 })
+    Ok(Member { number, child, _stdin: stdin.context("the input is not piped")?, node_count: 0, since: 0 })
 }
 
 /// Waits until each member lists this many nodes. Returns the time at which the last member did.
 async fn until_all_list(
     members: &mut [Member],
-    said: &mut mpsc::Receiver<Said>,
-    lists: usize,
+    reports: &mut mpsc::Receiver<CountReport>,
+    node_count: usize,
     limit: Duration,
 ) -> Result<u64> {
     let agreeing = async {
-        while members.iter().any(|member| member.lists != lists) {
-            said.recv().await.context("all processes have ended")?.enter(members);
+        while members.iter().any(|member| member.node_count != node_count) {
+            reports.recv().await.context("all processes have ended")?.apply(members);
         }
         anyhow::Ok(())
     };
     let Ok(agreed) = timeout(limit, agreeing).await else {
-        let mut counts: Vec<_> = members.iter().map(|member| member.lists).collect();
+        let mut counts: Vec<_> = members.iter().map(|member| member.node_count).collect();
         counts.sort_unstable();
-        bail!("not within {limit:?}: the nodes list {counts:?} nodes, not {lists}");
+        bail!("not within {limit:?}: the nodes list {counts:?} nodes, not {node_count}");
     };
     agreed?;
     Ok(members.iter().map(|member| member.since).max().unwrap_or(0))
@@ -238,8 +249,8 @@ async fn until_all_list(
 fn processor_time(members: &[Member]) -> Result<Duration> {
     let ticks = |member: &Member| -> Result<u64> {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", member.id()?))?;
-        // The name of the program, in brackets, may contain spaces.
-        let fields = stat.rsplit_once(')').context("no name of a program")?.1;
+        // Skip the program name, which is in brackets and may contain spaces.
+        let fields = stat.rsplit_once(')').context("no program name")?.1;
         let fields: Vec<_> = fields.split_whitespace().collect();
         let field = |at: usize| fields.get(at).context("too few fields")?.parse::<u64>().context("no number");
         Ok(field(11)? + field(12)?)
@@ -258,10 +269,10 @@ fn now() -> u64 {
     u64::try_from(now.as_nanos()).unwrap_or(u64::MAX)
 }
 
-impl Said {
-    fn enter(self, members: &mut [Member]) {
+impl CountReport {
+    fn apply(self, members: &mut [Member]) {
         if let Some(member) = members.iter_mut().find(|member| member.number == self.member) {
-            (member.lists, member.since) = (self.lists, self.at);
+            (member.node_count, member.since) = (self.node_count, self.at);
         }
     }
 }

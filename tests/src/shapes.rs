@@ -1,5 +1,5 @@
-//! A service with a method for each shape of call. The calls last until their callers end them, and a
-//! [`Witness`] records what the handlers observed.
+//! A service with a method for each shape of call (unary, one-way, streaming). The calls last until their
+//! callers end them, and a [`Witness`] records what the handlers observed.
 
 use std::time::Duration;
 
@@ -26,17 +26,17 @@ pub trait Shapes {
 
 /// An event that a handler observed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Seen {
+pub enum HandlerEvent {
     /// A call started.
     Began,
     /// A one-way send with this number arrived.
-    Told(u64),
+    OneWay(u64),
     /// An item of the caller's stream arrived.
     Item,
     /// The caller's stream was aborted.
     Cut(Reason),
     /// The caller's stream finished normally.
-    Whole,
+    Finished,
     /// The caller stopped reading the service's stream.
     Gone(Reason),
     /// A `&self` handler was dropped.
@@ -47,39 +47,39 @@ pub enum Seen {
 
 /// Records the events that the handlers of a service observed, in order.
 #[derive(Clone, Debug, Default)]
-pub struct Witness(watch::Sender<Vec<Seen>>);
+pub struct Witness(watch::Sender<Vec<HandlerEvent>>);
 
 /// A server whose handlers report to `witness`.
 pub fn server(witness: Witness) -> qmesh::Server<ShapesContract, impl Shapes> {
-    ShapesServer::new(move || Shaped(witness.clone()))
+    ShapesServer::new(move || ShapesService(witness.clone()))
 }
 
-struct Shaped(Witness);
+struct ShapesService(Witness);
 
 /// A guard that reports when a handler that never responds is dropped.
-struct Running(Witness);
+struct DropGuard(Witness);
 
-impl Shapes for Shaped {
+impl Shapes for ShapesService {
     async fn ask(&self) -> u64 {
-        self.0.saw(Seen::Began);
-        let _running = Running(self.0.clone());
+        self.0.record(HandlerEvent::Began);
+        let _running = DropGuard(self.0.clone());
         std::future::pending().await
     }
 
     async fn alter(&mut self, cx: &Context, number: u64) -> u64 {
-        self.0.saw(Seen::Began);
+        self.0.record(HandlerEvent::Began);
         cx.cancelled().await;
-        self.0.saw(Seen::Cancelled);
+        self.0.record(HandlerEvent::Cancelled);
         number
     }
 
     async fn tell(&mut self, number: u64) {
-        self.0.saw(Seen::Told(number));
+        self.0.record(HandlerEvent::OneWay(number));
         sleep(Duration::from_millis(50)).await;
     }
 
     async fn upload(&mut self, mut numbers: Receiver<u64>) -> u64 {
-        self.0.saw(Seen::Began);
+        self.0.record(HandlerEvent::Began);
         let mut sum = 0;
         while let Some(number) = self.0.next(&mut numbers).await {
             sum += number;
@@ -88,13 +88,13 @@ impl Shapes for Shaped {
     }
 
     async fn download(&self, cx: &Context) -> Receiver<u64> {
-        self.0.saw(Seen::Began);
+        self.0.record(HandlerEvent::Began);
         let (sender, receiver) = stream(4);
         let witness = self.0.clone();
         cx.spawn(async move {
             for number in 0.. {
                 sleep(Duration::from_millis(1)).await;
-                // Keep reading: the caller's stream ends independently of this one.
+                // Keep sending after a failure, which `witness` records.
                 witness.send(&sender, number).await;
             }
         });
@@ -102,7 +102,7 @@ impl Shapes for Shaped {
     }
 
     async fn both(&self, cx: &Context, mut numbers: Receiver<u64>) -> Receiver<u64> {
-        self.0.saw(Seen::Began);
+        self.0.record(HandlerEvent::Began);
         let (sender, receiver) = stream(4);
         let witness = self.0.clone();
         cx.spawn(async move {
@@ -121,27 +121,27 @@ impl Shapes for Shaped {
 impl Witness {
     /// Returns all events so far.
     #[must_use]
-    pub fn seen(&self) -> Vec<Seen> {
+    pub fn seen(&self) -> Vec<HandlerEvent> {
         self.0.borrow().clone()
     }
 
     /// Waits until `holds` is true for the recorded events.
-    pub async fn until(&self, holds: impl Fn(&[Seen]) -> bool) {
-        // This cannot fail, because `self` holds the sender.
+    pub async fn until(&self, holds: impl Fn(&[HandlerEvent]) -> bool) {
+        // Ignore the result: this cannot fail, because `self` holds the sender.
         drop(self.0.subscribe().wait_for(|seen| holds(seen)).await);
     }
 
-    fn saw(&self, what: Seen) {
+    fn record(&self, what: HandlerEvent) {
         self.0.send_modify(|seen| seen.push(what));
     }
 
     /// Receives the next item of the caller's stream, if there is one.
     async fn next(&self, numbers: &mut Receiver<u64>) -> Option<u64> {
         let next = numbers.recv().await;
-        self.saw(match &next {
-            Ok(Some(_)) => Seen::Item,
-            Ok(None) => Seen::Whole,
-            Err(failure) => Seen::Cut(failure.reason()),
+        self.record(match &next {
+            Ok(Some(_)) => HandlerEvent::Item,
+            Ok(None) => HandlerEvent::Finished,
+            Err(failure) => HandlerEvent::Cut(failure.reason()),
         });
         next.unwrap_or_default()
     }
@@ -150,16 +150,16 @@ impl Witness {
     async fn send(&self, to: &Sender<u64>, number: u64) -> bool {
         let sent = to.send(number).await;
         if let Err(failure) = &sent {
-            self.saw(Seen::Gone(failure.reason()));
+            self.record(HandlerEvent::Gone(failure.reason()));
         }
         sent.is_ok()
     }
 }
 
-// === impl Running ===
+// === impl DropGuard ===
 
-impl Drop for Running {
+impl Drop for DropGuard {
     fn drop(&mut self) {
-        self.0.saw(Seen::Dropped);
+        self.0.record(HandlerEvent::Dropped);
     }
 }

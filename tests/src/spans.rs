@@ -42,7 +42,7 @@ impl Spans {
     #[must_use]
     pub fn all(&self) -> Vec<(String, SpanData)> {
         let spans = self.nodes.iter().flat_map(|(name, _, exporter)| {
-            let spans = exporter.get_finished_spans().expect("an exporter in memory works");
+            let spans = exporter.get_finished_spans().expect("the in-memory exporter returns its spans");
             spans.into_iter().map(|span| (name.clone(), span))
         });
         spans.collect()
@@ -67,19 +67,19 @@ impl Spans {
             spans.iter().map(|(_, span)| span.span_context.trace_id().to_bytes()).collect();
         assert!(traces.len() < 2, "spans of {} traces: {spans:#?}", traces.len());
         let mut lines = Vec::new();
-        below(&spans, SpanId::INVALID, 0, &mut lines);
+        render_children(&spans, SpanId::INVALID, 0, &mut lines);
         assert_eq!(lines.len(), spans.len(), "parents are missing: {lines:#?} of {spans:#?}");
         lines
     }
 }
 
-fn below(spans: &[(String, SpanData)], parent: SpanId, depth: usize, lines: &mut Vec<String>) {
+fn render_children(spans: &[(String, SpanData)], parent: SpanId, depth: usize, lines: &mut Vec<String>) {
     let mut children: Vec<_> = spans.iter().filter(|(_, span)| span.parent_span_id == parent).collect();
     children.sort_by_key(|(_, span)| span.start_time);
     for (node, span) in children {
         assert!(span.start_time <= span.end_time, "{span:?}");
         lines.push(format!("{}{}", "  ".repeat(depth), line(node, span)));
-        below(spans, span.span_context.span_id(), depth + 1, lines);
+        render_children(spans, span.span_context.span_id(), depth + 1, lines);
     }
 }
 

@@ -19,18 +19,18 @@ use crate::{millis, spawn};
 /// How long the task sleeps each time.
 const STEP: Duration = millis(10);
 /// The tolerated timer inaccuracy. Any longer delay counts as a pause.
-const LATE: Duration = millis(5);
+const TOLERANCE: Duration = millis(5);
 
 /// A task that repeatedly sleeps briefly and records how late it wakes.
 #[derive(Debug)]
 pub struct Stalls {
-    seen: Arc<Seen>,
+    pauses: Arc<Pauses>,
     task: JoinHandle<()>,
 }
 
-/// In microseconds.
+/// The total and the longest pause, in microseconds.
 #[derive(Debug, Default)]
-struct Seen {
+struct Pauses {
     lost: AtomicU64,
     longest: AtomicU64,
 }
@@ -39,33 +39,33 @@ impl Stalls {
     /// Measures until the value is dropped.
     #[must_use]
     pub fn watch() -> Self {
-        let seen = Arc::<Seen>::default();
-        let noted = Arc::clone(&seen);
+        let pauses = Arc::<Pauses>::default();
+        let task_pauses = Arc::clone(&pauses);
         let task = spawn(async move {
             loop {
                 let start = Instant::now();
                 sleep(STEP).await;
                 let late = start.elapsed().saturating_sub(STEP);
-                if late > LATE {
+                if late > TOLERANCE {
                     let micros = u64::try_from(late.as_micros()).unwrap_or(u64::MAX);
-                    noted.lost.fetch_add(micros, Relaxed);
-                    noted.longest.fetch_max(micros, Relaxed);
+                    task_pauses.lost.fetch_add(micros, Relaxed);
+                    task_pauses.longest.fetch_max(micros, Relaxed);
                 }
             }
         });
-        Self { seen, task }
+        Self { pauses, task }
     }
 
     /// The sum of all pauses so far.
     #[must_use]
     pub fn lost(&self) -> Duration {
-        Duration::from_micros(self.seen.lost.load(Relaxed))
+        Duration::from_micros(self.pauses.lost.load(Relaxed))
     }
 
     /// The longest pause so far.
     #[must_use]
     pub fn longest(&self) -> Duration {
-        Duration::from_micros(self.seen.longest.load(Relaxed))
+        Duration::from_micros(self.pauses.longest.load(Relaxed))
     }
 }
 

@@ -177,7 +177,7 @@ pub fn hello(protocol: u8, mesh: &str) -> Vec<u8> {
 
 /// Encodes the announcement that the sender has the revocation list with this number.
 #[must_use]
-pub fn told_list(authority: NodeId, number: u64) -> Bytes {
+pub fn list_announcement(authority: NodeId, number: u64) -> Bytes {
     let mut list = field(1, authority.as_bytes());
     list.push(0x10);
     let mut rest = number;

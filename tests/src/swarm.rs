@@ -81,7 +81,7 @@ impl Run {
 }
 
 /// The time that calls queued at slow services have to finish after all faults are repaired.
-const SETTLED_MAX: Duration = Duration::from_secs(180);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(180);
 /// The duration of the load in a real-time run.
 const REAL_MAX: Duration = Duration::from_secs(4);
 /// A run that takes longer than this is considered hung.
@@ -94,8 +94,8 @@ const VIRTUAL_MAX: Duration = Duration::from_secs(60 * 60);
 #[must_use]
 pub fn run(seed: u64, chitchat: bool) -> (Run, Log) {
     let (run, log) = simulate(async move {
-        let ran = timeout(VIRTUAL_MAX, Box::pin(run_both(seed, chitchat))).await;
-        ran.unwrap_or_else(|_| panic!("it hangs: an hour has passed"))
+        let result = timeout(VIRTUAL_MAX, Box::pin(run_both(seed, chitchat))).await;
+        result.unwrap_or_else(|_| panic!("the run hung for an hour of virtual time"))
     });
     (Run { fingerprint: log.fingerprint(), ..run }, log)
 }
@@ -107,19 +107,20 @@ pub fn run(seed: u64, chitchat: bool) -> (Run, Log) {
 /// See [`run`].
 #[must_use]
 pub fn run_over(seed: u64, path: &'static str) -> Run {
-    let folder = tempfile::tempdir().expect("a folder for sockets can be made");
+    let folder = tempfile::tempdir().expect("the socket directory is created");
     let (sockets, starts) = (folder.path().to_owned(), AtomicU64::new(0));
     let listen = move |site: &Site| {
-        // A node that was killed in this process holds on to its socket for a moment.
+        // Use a new name for each start, because a node that was killed in this process holds on to its
+        // socket for a moment.
         let name = format!("{}.{}", site.name(), starts.fetch_add(1, Relaxed));
         let address = match path {
             "unix" => format!("unix://{}", sockets.join(name).display()),
             path => format!("{path}://127.0.0.1:0"),
         };
-        address.parse().expect("it is an address")
+        address.parse().expect("the address is valid")
     };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-    runtime.expect("the system has threads").block_on(async {
+    runtime.expect("the runtime builds").block_on(async {
         let scenario = Scenario::draw(seed).within(REAL_MAX);
         run_on(scenario, |builder| builder.listen(listen)).await
     })
@@ -133,7 +134,7 @@ async fn run_both(seed: u64, chitchat: bool) -> Run {
     run.gray_calls = gray.calls;
     run.virtual_seconds += gray.virtual_seconds;
     run.violations.extend(gray.violations);
-    // Pausing a node does not stop chitchat's tasks.
+    // Skip the mailbox mesh with chitchat, because pausing a node does not stop chitchat's tasks.
     if !chitchat && seed.is_multiple_of(3) {
         let mailboxes = Box::pin(mailboxes::run(seed)).await;
         run.faults += mailboxes.faults;
@@ -161,22 +162,22 @@ async fn run_on(scenario: Scenario, connect: impl FnOnce(MeshBuilder) -> MeshBui
     let callers = (0..scenario.callers).map(|number| callers::run(&mesh, &scenario, number));
     join(mesh.play(&scenario.plan), join_all(callers)).await;
     let agreed_after = mesh.mend().await.as_secs_f64();
-    // Accepted one-way sends may still be queued.
-    let mut broken = mesh.settle(SETTLED_MAX).await;
+    // Wait for accepted one-way sends, which may still be queued.
+    let mut violations = mesh.settle(SETTLE_TIMEOUT).await;
     for number in 0..mesh.len() {
-        broken.extend(probe(&mesh, number).await);
+        violations.extend(probe(&mesh, number).await);
     }
     let virtual_seconds = mesh.elapsed().as_secs_f64();
     let mesh = Arc::into_inner(mesh).expect("the callers have ended, and nothing else holds the mesh");
     let report = mesh.finish().await;
-    broken.extend(report.violations);
+    violations.extend(report.violations);
     if report.lives_held > 0 {
-        broken.push(format!("{} lives of nodes are still held", report.lives_held));
+        violations.push(format!("{} node incarnations are still referenced", report.lives_held));
     }
     let sums = ledger.sums();
-    broken.extend(acknowledged_wrongly(&sums, &report.one_way));
+    violations.extend(acknowledged_wrongly(&sums, &report.one_way));
     if scenario.plan.steps.is_empty() && scenario.panics == 0.0 {
-        broken.extend(lost_without_a_fault(&sums, &report.one_way));
+        violations.extend(lost_without_a_fault(&sums, &report.one_way));
     }
     Run {
         seed: scenario.seed,
@@ -189,7 +190,7 @@ async fn run_on(scenario: Scenario, connect: impl FnOnce(MeshBuilder) -> MeshBui
         agreed_after,
         virtual_seconds,
         fingerprint: 0,
-        violations: broken,
+        violations,
     }
 }
 
@@ -205,15 +206,17 @@ async fn probe(mesh: &Mesh, number: usize) -> Option<String> {
 
 /// Checks that no node acknowledges a one-way send that was never accepted, or counts a send as handled when
 /// no handler started it.
-fn acknowledged_wrongly(sums: &Sums, told: &OneWayCounts) -> Option<String> {
-    let wrong = told.handled > sums.one_way_handled || told.accepted > sums.one_way;
-    wrong.then(|| format!("one-way sends: the nodes count {told:?}, the test counts {sums:?}"))
+fn acknowledged_wrongly(sums: &Sums, reported: &OneWayCounts) -> Option<String> {
+    let wrong = reported.handled > sums.one_way_handled || reported.accepted > sums.one_way;
+    wrong.then(|| format!("one-way sends: the nodes count {reported:?}, the test counts {sums:?}"))
 }
 
 /// Checks that every accepted one-way send is handled, in a run without faults.
-fn lost_without_a_fault(sums: &Sums, told: &OneWayCounts) -> Option<String> {
-    let lost = told.accepted > told.handled || sums.one_way > sums.one_way_handled;
+fn lost_without_a_fault(sums: &Sums, reported: &OneWayCounts) -> Option<String> {
+    let lost = reported.accepted > reported.handled || sums.one_way > sums.one_way_handled;
     lost.then(|| {
-        format!("one-way sends were lost without a fault: the nodes count {told:?}, the test counts {sums:?}")
+        format!(
+            "one-way sends were lost without a fault: the nodes count {reported:?}, the test counts {sums:?}"
+        )
     })
 }

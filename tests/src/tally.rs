@@ -61,7 +61,7 @@ impl Tally {
         let counts = self.0.lock();
         assert!(
             counts.failed.is_empty(),
-            "failed calls beside {} answered ones: {:#?}",
+            "{} calls succeeded, but these failed: {:#?}",
             counts.answered,
             counts.reasons
         );

@@ -27,7 +27,7 @@ impl TestMesh {
     /// If the CA cannot be created.
     #[must_use]
     pub fn new() -> Self {
-        let authority = Authority::ephemeral("tests").expect("an authority needs nothing but random numbers");
+        let authority = Authority::ephemeral("tests").expect("the CA is created");
         let identity = Identity::issued_by(&authority);
         Self { network: MemoryNetwork::new(7), authority, identity }
     }

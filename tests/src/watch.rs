@@ -23,7 +23,7 @@ pub async fn until(node: &Node, limit: Duration, what: &str, holds: impl Fn(&Sna
         }
     });
     if reached.await.is_err() {
-        panic!("{} does not see within {limit:?}: {what}; it sees {:?}", node.name(), view(node));
+        panic!("{} waited {limit:?} for: {what}; its directory has {:?}", node.name(), view(node));
     }
     start.elapsed()
 }
@@ -38,7 +38,7 @@ pub async fn agree(nodes: &[Node], limit: Duration) -> Duration {
     let wanted = own_records(nodes);
     let all = nodes
         .iter()
-        .map(|node| until(node, limit, "the same as all others", |snapshot| records(snapshot) == wanted));
+        .map(|node| until(node, limit, "all directories agree", |snapshot| records(snapshot) == wanted));
     join_all(all).await;
     start.elapsed()
 }
@@ -95,10 +95,10 @@ pub async fn events_until(
                 return;
             }
         }
-        panic!("the node has ended");
+        panic!("the node stopped before the event");
     });
     if all.await.is_err() {
-        panic!("the event did not come; these did: {seen:?}");
+        panic!("the event did not arrive; earlier events: {seen:?}");
     }
     seen
 }

@@ -1,4 +1,5 @@
-//! Runs a short comparison as a user would. `tests/long bench` checks that every cell works.
+//! Runs a short comparison as a user would. `tests/long bench` checks every cell (one system in one
+//! scenario).
 
 use std::process::Command;
 

@@ -38,12 +38,12 @@ fn at_most(limit: u64) -> LibraryBenchmarkConfig {
 }
 
 /// Both nodes serve, and the first one calls itself.
-fn here() -> World {
+fn local_service() -> World {
     World::new(false, |mesh| mesh.furnish(|_, node| node.serve(PeerServer::new(Sum::default))))
 }
 
 /// One node calls the other.
-fn there() -> World {
+fn remote_service() -> World {
     World::new(true, |mesh| {
         mesh.furnish(|site, node| match site.number() {
             0 => node.serve(PeerServer::new(Sum::default)),
@@ -53,7 +53,7 @@ fn there() -> World {
 }
 
 /// One node balances its calls across three others.
-fn among_three() -> World {
+fn three_instances() -> World {
     World::new(true, |mesh| {
         mesh.nodes(4).furnish(|site, node| match site.number() {
             1 => node,
@@ -84,8 +84,8 @@ fn unsampled() -> World {
 }
 
 /// One node calls the other. Both retain either no traces or all traces.
-fn keeping(per_second: u32) -> World {
-    World::keeping(per_second, true, |mesh| {
+fn retaining_traces(per_second: u32) -> World {
+    World::retaining_traces(per_second, true, |mesh| {
         mesh.furnish(|site, node| match site.number() {
             0 => node.serve(PeerServer::new(Sum::default)),
             _ => node,
@@ -113,43 +113,43 @@ fn admission(queue: Queue<PeerContract>) -> usize {
 }
 
 #[library_benchmark(config = within(170))]
-#[bench::one_service(there())]
+#[bench::one_service(remote_service())]
 fn directory_lookup(world: World) -> Counted<usize> {
     world.count(|world| world.look_up(black_box(TIMES as usize)))
 }
 
 #[library_benchmark(config = within(116))]
-#[bench::one_endpoint(there())]
+#[bench::one_endpoint(remote_service())]
 fn endpoint_pick(world: World) -> Counted<usize> {
     world.count(|world| pick(&world.client, black_box(TIMES as usize)))
 }
 
 #[library_benchmark(config = within(9_530))]
-#[bench::one_at_a_time(here())]
+#[bench::one_at_a_time(local_service())]
 fn call_in_one_node(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
 #[library_benchmark(config = within(22_783))]
-#[bench::one_at_a_time(there())]
+#[bench::one_at_a_time(remote_service())]
 fn call_between_nodes(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
 #[library_benchmark(config = within(24_691))]
-#[bench::one_at_a_time(among_three())]
+#[bench::one_at_a_time(three_instances())]
 fn call_balanced(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
 #[library_benchmark(config = within(22_803))]
-#[bench::one_at_a_time(keeping(0))]
+#[bench::one_at_a_time(retaining_traces(0))]
 fn call_unrecorded(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
 #[library_benchmark(config = within(50_770))]
-#[bench::one_at_a_time(keeping(1_000_000))]
+#[bench::one_at_a_time(retaining_traces(1_000_000))]
 fn call_kept(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
@@ -167,13 +167,13 @@ fn call_through_layers(world: World) -> Counted<u64> {
 }
 
 #[library_benchmark(config = within(3_830))]
-#[bench::flat_out(here())]
+#[bench::flat_out(local_service())]
 fn send_in_one_node(world: World) -> Counted<u64> {
     world.count(|world| world.send(black_box(TIMES)))
 }
 
 #[library_benchmark(config = within(889))]
-#[bench::flat_out(there())]
+#[bench::flat_out(remote_service())]
 fn send_between_nodes(world: World) -> Counted<u64> {
     world.count(|world| world.send(black_box(TIMES)))
 }

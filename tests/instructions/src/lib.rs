@@ -50,8 +50,8 @@ pub struct World {
     pub client: PeerClient,
 }
 
-/// The result of a path, and the mesh that it ran in. The mesh is dropped after counting stops, because
-/// dropping it takes more instructions than some paths.
+/// The result of a measured code path, and the mesh that it ran in. The mesh is dropped after counting stops,
+/// because dropping it takes more instructions than some paths.
 #[derive(Debug)]
 pub struct Counted<T> {
     /// The result of the path.
@@ -67,16 +67,20 @@ impl World {
     pub fn new(remote: bool, furnish: impl FnOnce(MeshBuilder) -> MeshBuilder) -> Self {
         // The nodes retain one trace per second. The first call uses that budget, and since virtual time
         // stands still, no other trace is retained.
-        Self::keeping(1, remote, furnish)
+        Self::retaining_traces(1, remote, furnish)
     }
 
     /// Like [`new`](Self::new), with nodes that retain `per_second` traces per second.
     #[must_use]
-    pub fn keeping(per_second: u32, remote: bool, furnish: impl FnOnce(MeshBuilder) -> MeshBuilder) -> Self {
+    pub fn retaining_traces(
+        per_second: u32,
+        remote: bool,
+        furnish: impl FnOnce(MeshBuilder) -> MeshBuilder,
+    ) -> Self {
         let mut config = Config::local();
         config.kept_traces_per_second = per_second;
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
-        let runtime = runtime.expect("a runtime in virtual time needs nothing");
+        let runtime = runtime.expect("a runtime without I/O builds");
         let (mesh, client) = runtime.block_on(async {
             let mesh = furnish(Mesh::builder().nodes(2).seed(7).config(config)).build().await;
             let client = mesh.client::<PeerClient>(usize::from(remote));
@@ -113,7 +117,7 @@ impl World {
         self.runtime.block_on(async {
             let client = self.client.pinned();
             for number in 0..count {
-                client.tell(number).await.expect("the service has room");
+                client.tell(number).await.expect("the send is accepted");
             }
             client.sum().await.expect("the service answers")
         })

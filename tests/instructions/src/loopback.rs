@@ -75,10 +75,10 @@ impl Loopback {
     /// Starts the servers and their caller, and warms them up with `path`.
     #[must_use]
     pub fn with_servers(servers: usize, path: fn(&Self, u64)) -> Self {
-        let runtime = Builder::new_current_thread().enable_all().build().expect("the system has sockets");
+        let runtime = Builder::new_current_thread().enable_all().build().expect("the runtime builds");
         let mut clock = JoinSet::new();
         let nodes = runtime.block_on(async {
-            let identity = Identity::issued_by(&Authority::ephemeral("counted").expect("it needs nothing"));
+            let identity = Identity::issued_by(&Authority::ephemeral("counted").expect("the CA is created"));
             let mut nodes = vec![node("caller", &identity).start().await.expect("a node starts on any port")];
             for name in (0..servers).map(|number| format!("server-{number}")) {
                 let server = node(&name, &identity).seeds(SeedSource::Addresses(nodes[0].addresses()));
@@ -116,7 +116,7 @@ impl Loopback {
         self.runtime.block_on(async {
             let client = self.client.pinned();
             for _ in 0..count {
-                client.tell(ByteArray::new([7; 64])).await.expect("the service has room");
+                client.tell(ByteArray::new([7; 64])).await.expect("the send is accepted");
             }
             assert_eq!(client.told().await, Ok(count));
         });

@@ -25,7 +25,7 @@ fn main() -> anyhow::Result<std::process::ExitCode> {
     Ok(qmesh_gateway::run(|node| {
         let interop = service::Interop(orca::Load::default());
         let node = node.serve(service::TestServiceServer::new(move || interop.clone()));
-        node.serve(mirror::MirrorServer::new(|| mirror::Glass))
+        node.serve(mirror::MirrorServer::new(|| mirror::MirrorService))
     }))
 }
 

@@ -110,13 +110,13 @@ pub(crate) enum Label {
 pub(crate) struct Refusal(String);
 
 /// The service has no state.
-pub(crate) struct Glass;
+pub(crate) struct MirrorService;
 
 const fn usual_retries() -> u8 {
     3
 }
 
-macro_rules! returning_their_value {
+macro_rules! echo_methods {
     ($($method:ident: $ty:ty),* $(,)?) => {
         $(async fn $method(&self, value: $ty) -> $ty {
             value
@@ -124,10 +124,10 @@ macro_rules! returning_their_value {
     };
 }
 
-// === impl Glass ===
+// === impl MirrorService ===
 
-impl Mirror for Glass {
-    returning_their_value! {
+impl Mirror for MirrorService {
+    echo_methods! {
         flag: bool, signed: i64, unsigned: u64, huge: i128, single: f32, double: f64, text: String, blob: Vec<u8>,
         byte_set: BTreeSet<u8>, rows: Vec<Vec<i64>>, corners: [Point; 2], index: BTreeMap<i64, Vec<String>>,
         pair: (String, i32), account: Account, tree: Tree, settings: Settings, maybe: Option<i32>,

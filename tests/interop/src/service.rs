@@ -36,8 +36,8 @@ impl TestService for Interop {
         echo_status(request.response_status)?;
         check_compression(cx, request.expect_compressed)?;
         compress_if(cx, is_set(request.response_compressed))?;
-        if let Some(wish) = request.orca_per_query_report {
-            orca::add_trailer(cx, &report(wish))?;
+        if let Some(requested) = request.orca_per_query_report {
+            orca::add_trailer(cx, &report(requested))?;
         }
         Ok(SimpleResponse { payload: Some(zeros(request.response_size)?), ..SimpleResponse::default() })
     }
@@ -51,8 +51,9 @@ impl TestService for Interop {
     }
 
     async fn streaming_output_call(&self, cx: &Context, request: StreamingOutputCallRequest) -> Responses {
-        let wishes = request.response_parameters.iter().map(|wish| is_set(wish.compressed));
-        let plain = wishes.enumerate().filter(|(_, is_wished)| !is_wished);
+        let compression_flags =
+            request.response_parameters.iter().map(|requested| is_set(requested.compressed));
+        let plain = compression_flags.enumerate().filter(|(_, should_compress)| !should_compress);
         let plain: Vec<_> = plain.map(|(position, _)| position.to_string()).collect();
         compress_if(cx, true)?;
         if !plain.is_empty() {
@@ -110,8 +111,8 @@ async fn respond(
 ) -> Result<(), Failure> {
     while let Some(request) = requests.recv().await? {
         echo_status(request.response_status)?;
-        if let Some(wish) = request.orca_oob_report {
-            load.0.send_replace(report(wish));
+        if let Some(requested) = request.orca_oob_report {
+            load.0.send_replace(report(requested));
         }
         for ResponseParameters { size, interval_us, .. } in request.response_parameters {
             tokio::time::sleep(Duration::from_micros(interval_us.unsigned_abs().into())).await;
@@ -121,8 +122,8 @@ async fn respond(
     Ok(())
 }
 
-fn report(wish: TestOrcaReport) -> Report {
-    let TestOrcaReport { cpu_utilization, memory_utilization, request_cost, utilization } = wish;
+fn report(requested: TestOrcaReport) -> Report {
+    let TestOrcaReport { cpu_utilization, memory_utilization, request_cost, utilization } = requested;
     Report { cpu_utilization, mem_utilization: memory_utilization, request_cost, utilization }
 }
 
@@ -136,13 +137,15 @@ fn echo_metadata(cx: &Context) -> Result<(), Status> {
     Ok(())
 }
 
-fn echo_status(wish: Option<EchoStatus>) -> Result<(), Status> {
-    let status =
-        wish.and_then(|wish| Some(Status::new(Code::from_number(wish.code.try_into().ok()?)?, wish.message)));
+fn echo_status(requested: Option<EchoStatus>) -> Result<(), Status> {
+    let status = requested.and_then(|requested| {
+        Some(Status::new(Code::from_number(requested.code.try_into().ok()?)?, requested.message))
+    });
     status.map_or(Ok(()), Err)
 }
 
-/// A handler learns whether a call is compressed, but not whether each of its messages is.
+/// Fails if the client expects compression but the call is uncompressed. A handler learns whether a call is
+/// compressed, but not whether each of its messages is.
 fn check_compression(cx: &Context, expected: Option<BoolValue>) -> Result<(), Status> {
     if is_set(expected) && cx.metadata().get(ENCODING).is_none() {
         return Err(Status::new(Code::InvalidArgument, "the request is not compressed"));
@@ -150,8 +153,8 @@ fn check_compression(cx: &Context, expected: Option<BoolValue>) -> Result<(), St
     Ok(())
 }
 
-fn compress_if(cx: &Context, is_wished: bool) -> Result<(), Status> {
-    cx.add_header(ENCODING, if is_wished { "gzip" } else { "identity" }).map_err(internal)
+fn compress_if(cx: &Context, should_compress: bool) -> Result<(), Status> {
+    cx.add_header(ENCODING, if should_compress { "gzip" } else { "identity" }).map_err(internal)
 }
 
 fn is_set(flag: Option<BoolValue>) -> bool {

@@ -13,7 +13,7 @@ use proc_macro::TokenStream;
 /// Panics if the path of the running rustc cannot be determined.
 #[proc_macro]
 pub fn rustc_command(_input: TokenStream) -> TokenStream {
-    let compiler = env::current_exe().expect("the system knows the path of a running program");
+    let compiler = env::current_exe().expect("the path of rustc is available");
     let mut command = vec![compiler.display().to_string()];
     let mut arguments = env::args().skip(1);
     while let Some(argument) = arguments.next() {
@@ -24,5 +24,5 @@ pub fn rustc_command(_input: TokenStream) -> TokenStream {
             command.extend(arguments.next());
         }
     }
-    format!("{command:?}").parse().expect("a list of strings has the same form in Rust")
+    format!("{command:?}").parse().expect("the Debug form of a list of strings is a Rust array")
 }

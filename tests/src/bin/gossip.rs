@@ -111,9 +111,9 @@ impl Options {
         while let Some(argument) = arguments.next() {
             let mut value = || arguments.next().with_context(|| format!("{argument} needs a value"));
             match argument.as_str() {
-                "--nodes" => options.nodes = listed(&value()?, nodes)?,
-                "--presets" => options.presets = listed(&value()?, preset)?,
-                "--protocols" => options.protocols = listed(&value()?, protocol)?,
+                "--nodes" => options.nodes = parse_list(&value()?, nodes)?,
+                "--presets" => options.presets = parse_list(&value()?, preset)?,
+                "--protocols" => options.protocols = parse_list(&value()?, protocol)?,
                 "--threads" => options.threads = value()?.parse().context("--threads needs a number")?,
                 "--beside" => options.beside = Some(value()?.into()),
                 "--chart" => options.chart = Some(value()?.into()),
@@ -126,7 +126,7 @@ impl Options {
     }
 }
 
-fn listed<T>(text: &str, item: impl Fn(&str) -> anyhow::Result<T>) -> anyhow::Result<Vec<T>> {
+fn parse_list<T>(text: &str, item: impl Fn(&str) -> anyhow::Result<T>) -> anyhow::Result<Vec<T>> {
     text.split(',').map(item).collect()
 }
 

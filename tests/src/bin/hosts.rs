@@ -16,7 +16,7 @@ Exit code 75 means that something did not hold while the machine itself paused. 
 It needs root, `ip` (iproute2), `nft` (nftables), `unshare` and `mount` (util-linux), and the binary `qmesh` in its own
 folder: cargo build, then target/debug/hosts.";
 
-/// `EX_TEMPFAIL` of BSD's sysexits.h.
+/// The exit code for a check that failed while the machine was paused: `EX_TEMPFAIL` of BSD's sysexits.h.
 const DISTURBED: u8 = 75;
 
 #[tokio::main]
@@ -29,7 +29,7 @@ async fn main() -> anyhow::Result<ExitCode> {
                 eprintln!("{error:#}");
                 Ok(ExitCode::from(DISTURBED))
             }
-            ran => ran.map(|()| ExitCode::SUCCESS),
+            result => result.map(|()| ExitCode::SUCCESS),
         },
         _ => bail!("{USAGE}"),
     }

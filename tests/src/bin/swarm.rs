@@ -118,11 +118,11 @@ impl Options {
 
 /// Runs a seed. A panic counts as an invariant violation.
 fn run(seed: u64, options: Options) -> Run {
-    let ran = panic::catch_unwind(|| match options.over {
+    let result = panic::catch_unwind(|| match options.over {
         Some(path) => swarm::run_over(seed, path),
         None => swarm::run(seed, options.chitchat).0,
     });
-    ran.unwrap_or_else(|_| Run::panicked(seed, PANIC.take()))
+    result.unwrap_or_else(|_| Run::panicked(seed, PANIC.take()))
 }
 
 fn replay(seed: u64, chitchat: bool) -> anyhow::Result<ExitCode> {
@@ -201,7 +201,7 @@ impl Totals {
 
     fn print(&self, took: f64, json: bool) -> anyhow::Result<()> {
         let Self { first_seed, seeds, failed, faults, calls, one_way, unaccounted, .. } = self;
-        let a_minute = *seeds as f64 * 60.0 / took;
+        let seeds_per_minute = *seeds as f64 * 60.0 / took;
         let mut out = std::io::stdout().lock();
         writeln!(out, "{seeds} seeds from {first_seed} on: {failed} failed, {faults} faults")?;
         writeln!(
@@ -215,7 +215,10 @@ impl Totals {
             self.agreed_after_max
         )?;
         let virtual_seconds = self.virtual_seconds;
-        writeln!(out, "{virtual_seconds:.0} virtual seconds in {took:.1} s, {a_minute:.0} seeds a minute")?;
+        writeln!(
+            out,
+            "{virtual_seconds:.0} virtual seconds in {took:.1} s, {seeds_per_minute:.0} seeds a minute"
+        )?;
         if json {
             writeln!(out, "{}", serde_json::to_string(self)?)?;
         }

@@ -60,8 +60,8 @@ fn lines(all: &[Figures]) -> Vec<Line<'_>> {
     let mut lines = Vec::new();
     for ((protocol, name), width) in PROTOCOLS.into_iter().zip(WIDTHS) {
         for (preset, colour) in Preset::ALL.into_iter().zip(COLOURS) {
-            let is_of = |shape: Shape| (shape.protocol, shape.preset) == (protocol, preset);
-            let figures: Vec<_> = all.iter().filter(|figures| is_of(figures.shape)).collect();
+            let is_on_line = |shape: Shape| (shape.protocol, shape.preset) == (protocol, preset);
+            let figures: Vec<_> = all.iter().filter(|figures| is_on_line(figures.shape)).collect();
             if let Some(first) = figures.first() {
                 let label = format!("{name}, {} ms", first.interval_ms);
                 lines.push(Line { label, style: colour.stroke_width(width), figures });

@@ -1,4 +1,5 @@
-//! A mesh of nodes that do nothing but gossip.
+//! A mesh of nodes that do nothing but gossip. Each node is only a [`GopherMap`], the gossip and membership
+//! layer.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -13,10 +14,10 @@ use tokio::{
 use super::network::{Link, Network};
 
 /// Interval for comparing the directories, and therefore the resolution of all times.
-const STEP: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Timeout for the directories to converge.
-const AGREEMENT_MAX: Duration = Duration::from_mins(2);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// The seed for the nodes' keys, which determine their ids.
 const SEED: u64 = 4;
@@ -51,13 +52,13 @@ impl GossipMesh {
         let identity = Identity::seeded(&Authority::ephemeral("scale")?, SEED);
         let (network, mut tasks) = (Arc::new(Network::default()), JoinSet::new());
         tasks.spawn(Arc::clone(&network).deliver());
-        let pause = config.interval * 2 / u32::try_from(nodes).context("that is too many nodes")?;
+        let start_interval = config.interval * 2 / u32::try_from(nodes).context("too many nodes")?;
         let mut mesh = Self { config, identity, network, nodes: BTreeMap::new(), ids: Vec::new(), tasks };
         for _ in 0..nodes {
             mesh.join().await?;
-            sleep(pause).await;
+            sleep(start_interval).await;
         }
-        mesh.agreed().await.context("at the start")?;
+        mesh.wait_for_convergence().await.context("at the start")?;
         Ok(mesh)
     }
 
@@ -84,7 +85,7 @@ impl GossipMesh {
 
     /// Stops a node without notifying its peers, as if its process were killed.
     pub(super) fn kill_one(&mut self) {
-        // The ids are hashes, so the first one is a random node.
+        // Kill the node with the lowest id. The ids are hashes, so this is a random node.
         if let Some((id, node)) = self.nodes.pop_first() {
             node.supervisor.abort();
             self.network.leave(id);
@@ -92,13 +93,13 @@ impl GossipMesh {
     }
 
     /// Waits until every directory lists exactly the live nodes. Returns how long that took.
-    pub(super) async fn agreed(&self) -> anyhow::Result<Duration> {
+    pub(super) async fn wait_for_convergence(&self) -> anyhow::Result<Duration> {
         let began = Instant::now();
-        while !self.agree() {
-            if began.elapsed() > AGREEMENT_MAX {
-                bail!("directories differ after {AGREEMENT_MAX:?}");
+        while !self.has_converged() {
+            if began.elapsed() > CONVERGENCE_TIMEOUT {
+                bail!("directories differ after {CONVERGENCE_TIMEOUT:?}");
             }
-            sleep(STEP).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(began.elapsed())
     }
@@ -114,7 +115,7 @@ impl GossipMesh {
         })
     }
 
-    fn agree(&self) -> bool {
+    fn has_converged(&self) -> bool {
         self.nodes.values().all(|node| {
             let snapshot = node.map.directory().snapshot();
             snapshot.nodes().map(|record| &record.id).eq(self.nodes.keys())
@@ -125,7 +126,7 @@ impl GossipMesh {
 /// Restarts gossip as the supervisor of the runtime does.
 async fn supervise(map: GopherMap) {
     while map.stopped().await != GossipStopped::InOrder {
-        map.restart().await.expect("a record that was announced is not too large, and nobody leaves");
+        map.restart().await.expect("gossip restarts with the same record");
     }
 }
 

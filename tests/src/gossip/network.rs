@@ -18,7 +18,7 @@ use tokio::{
 /// The delay of each message.
 const DELAY: Duration = Duration::from_millis(1);
 
-/// The messages in flight, and the live nodes.
+/// The messages in flight, and the [`GopherMap`] (gossip layer) of each live node.
 #[derive(Default)]
 pub(super) struct Network {
     queue: Mutex<VecDeque<Message>>,

@@ -11,7 +11,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::world::GUEST;
+use super::world::CLIENT_NAME;
 use crate::{Tally, millis, secs, spawn};
 
 /// Callers that each call an idempotent method in a loop. They stop when this value is dropped.
@@ -48,7 +48,7 @@ const DEADLINE: Duration = secs(2);
 /// The time by which a call may overrun its timeout, since the machine may be busy.
 const LATENESS_MAX: Duration = millis(500);
 /// A call that takes longer than this was disturbed by a fault.
-const SMOOTH_MAX: Duration = millis(250);
+const UNDISTURBED_MAX: Duration = millis(250);
 
 // === impl Callers ===
 
@@ -57,8 +57,8 @@ impl Callers {
     pub(super) async fn start(through: &Address, identity: &Identity) -> Result<Self> {
         let (calls, mut callers) = (Arc::default(), Vec::new());
         for _ in 0..CALLERS {
-            let client = ControlClient::connect(through, identity, GUEST).await?;
-            callers.push(spawn(call_on(client, Arc::clone(&calls))));
+            let client = ControlClient::connect(through, identity, CLIENT_NAME).await?;
+            callers.push(spawn(call_in_loop(client, Arc::clone(&calls))));
         }
         Ok(Self { calls, callers })
     }
@@ -83,7 +83,7 @@ impl Drop for Callers {
     }
 }
 
-async fn call_on(mut client: ControlClient, calls: Arc<Mutex<Vec<Call>>>) -> Result<()> {
+async fn call_in_loop(mut client: ControlClient, calls: Arc<Mutex<Vec<Call>>>) -> Result<()> {
     loop {
         let began = Instant::now();
         let answer = client.call("clock.Clock", "wait", json!({ "millis": WORK_MS }), DEADLINE).await?;
@@ -102,7 +102,8 @@ async fn call_on(mut client: ControlClient, calls: Arc<Mutex<Vec<Call>>>) -> Res
 impl Calls {
     /// The time until the end of the last call that failed or was disturbed.
     pub(super) fn disturbed_for(&self) -> Duration {
-        let disturbed = self.calls.iter().filter(|call| call.served_by.is_err() || call.took() > SMOOTH_MAX);
+        let disturbed =
+            self.calls.iter().filter(|call| call.served_by.is_err() || call.took() > UNDISTURBED_MAX);
         disturbed.map(|call| call.ended - self.since).max().unwrap_or_default()
     }
 
@@ -117,16 +118,16 @@ impl Calls {
     }
 
     /// Checks that there were calls, and that each ended within its timeout.
-    pub(super) fn check_ends(&self) -> Result<()> {
+    pub(super) fn check_deadlines(&self) -> Result<()> {
         ensure!(!self.calls.is_empty(), "there were no calls");
         let slowest = self.slowest();
-        ensure!(slowest <= DEADLINE + LATENESS_MAX, "a call with {DEADLINE:?} took {slowest:?}");
+        ensure!(slowest <= DEADLINE + LATENESS_MAX, "a call with timeout {DEADLINE:?} took {slowest:?}");
         Ok(())
     }
 
     /// Checks that no call failed.
-    pub(super) fn check_answers(&self) -> Result<()> {
-        self.check_ends()?;
+    pub(super) fn check_all_succeeded(&self) -> Result<()> {
+        self.check_deadlines()?;
         ensure!(self.calls.iter().all(|call| call.served_by.is_ok()), "calls failed: {}", self.tally());
         Ok(())
     }

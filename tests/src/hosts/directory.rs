@@ -9,22 +9,22 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::world::GUEST;
+use super::world::CLIENT_NAME;
 use crate::{millis, secs, spawn};
 
 /// Reads a host's directory every few milliseconds until it is dropped.
 #[derive(Debug)]
 pub(super) struct Directory {
-    seen: Arc<Mutex<Vec<(Instant, Sight)>>>,
+    history: Arc<Mutex<Vec<(Instant, Reading)>>>,
     watching: JoinHandle<()>,
 }
 
 /// The nodes in a directory, by name. `None` while the host is unresponsive.
-pub(super) type Sight = Option<BTreeMap<String, Known>>;
+pub(super) type Reading = Option<BTreeMap<String, NodeEntry>>;
 
 /// A directory's entry for one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Known {
+pub(super) struct NodeEntry {
     /// Whether the host has a session with the node.
     pub(super) connected: bool,
     /// Whether the node accepts calls.
@@ -35,30 +35,30 @@ pub(super) struct Known {
 }
 
 /// The poll interval.
-const PACE: Duration = millis(10);
+const POLL_INTERVAL: Duration = millis(10);
 /// Timeout for the host's response.
-const ANSWER_MAX: Duration = secs(1);
+const RESPONSE_TIMEOUT: Duration = secs(1);
 
 // === impl Directory ===
 
 impl Directory {
     /// Watches the directory of the node at `address`.
     pub(super) fn watch(address: Address, identity: Identity) -> Self {
-        let seen = Arc::new(Mutex::new(vec![(Instant::now(), None)]));
-        let watching = spawn(watch(address, identity, Arc::clone(&seen)));
-        Self { seen, watching }
+        let history = Arc::new(Mutex::new(vec![(Instant::now(), None)]));
+        let watching = spawn(watch(address, identity, Arc::clone(&history)));
+        Self { history, watching }
     }
 
     /// The latest reading.
-    pub(super) fn now(&self) -> Sight {
-        self.seen.lock().last().and_then(|(_, sight)| sight.clone())
+    pub(super) fn now(&self) -> Reading {
+        self.history.lock().last().and_then(|(_, reading)| reading.clone())
     }
 
     /// Whether `holds` was true for every reading since `then`.
-    pub(super) fn always(&self, then: Instant, holds: impl Fn(&Sight) -> bool) -> bool {
-        let seen = self.seen.lock();
-        let first = seen.partition_point(|(at, _)| *at <= then).saturating_sub(1);
-        seen[first..].iter().all(|(_, sight)| holds(sight))
+    pub(super) fn always(&self, then: Instant, holds: impl Fn(&Reading) -> bool) -> bool {
+        let history = self.history.lock();
+        let first = history.partition_point(|(at, _)| *at <= then).saturating_sub(1);
+        history[first..].iter().all(|(_, reading)| holds(reading))
     }
 }
 
@@ -68,28 +68,28 @@ impl Drop for Directory {
     }
 }
 
-async fn watch(address: Address, identity: Identity, seen: Arc<Mutex<Vec<(Instant, Sight)>>>) {
-    let note = |sight: Sight| {
-        let mut seen = seen.lock();
-        if seen.last().is_none_or(|(_, last)| *last != sight) {
-            seen.push((Instant::now(), sight));
+async fn watch(address: Address, identity: Identity, history: Arc<Mutex<Vec<(Instant, Reading)>>>) {
+    let record = |reading: Reading| {
+        let mut history = history.lock();
+        if history.last().is_none_or(|(_, last)| *last != reading) {
+            history.push((Instant::now(), reading));
         }
     };
     loop {
         if let Ok(Ok(mut client)) =
-            timeout(ANSWER_MAX, ControlClient::connect(&address, &identity, GUEST)).await
+            timeout(RESPONSE_TIMEOUT, ControlClient::connect(&address, &identity, CLIENT_NAME)).await
         {
-            while let Ok(Ok(nodes)) = timeout(ANSWER_MAX, client.nodes()).await {
-                note(Some(nodes.into_iter().map(known).collect()));
-                sleep(PACE).await;
+            while let Ok(Ok(nodes)) = timeout(RESPONSE_TIMEOUT, client.nodes()).await {
+                record(Some(nodes.into_iter().map(node_entry).collect()));
+                sleep(POLL_INTERVAL).await;
             }
         }
-        note(None);
-        sleep(PACE).await;
+        record(None);
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-fn known(node: NodeInfo) -> (String, Known) {
+fn node_entry(node: NodeInfo) -> (String, NodeEntry) {
     let NodeInfo { name, connected, state, addresses, path, .. } = node;
-    (name, Known { connected, ready: state == "ready", addresses, path })
+    (name, NodeEntry { connected, ready: state == "ready", addresses, path })
 }

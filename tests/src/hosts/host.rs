@@ -27,13 +27,13 @@ const START_STOP_MAX: Duration = Duration::from_secs(20);
 #[derive(Debug)]
 pub(super) struct Host {
     pub(super) network: Network,
-    serving: Serving,
+    serve_args: ServeArgs,
     process: Child,
 }
 
 /// The arguments of a node, the same for each start.
 #[derive(Debug)]
-pub(super) struct Serving {
+pub(super) struct ServeArgs {
     /// The binary `qmesh`.
     pub(super) qmesh: PathBuf,
     pub(super) service: &'static str,
@@ -46,9 +46,9 @@ pub(super) struct Serving {
 
 impl Host {
     /// Starts a node in `network`.
-    pub(super) async fn start(network: Network, serving: Serving) -> Result<Self> {
-        let process = serving.start(&network).await?;
-        Ok(Self { network, serving, process })
+    pub(super) async fn start(network: Network, serve_args: ServeArgs) -> Result<Self> {
+        let process = serve_args.start(&network).await?;
+        Ok(Self { network, serve_args, process })
     }
 
     pub(super) fn name(&self) -> &'static str {
@@ -63,9 +63,9 @@ impl Host {
     pub(super) async fn restart(&mut self) -> Result<()> {
         let id = self.process.id().context("the process has ended")?;
         tool(&format!("kill -TERM {id}"))?;
-        let ended = timeout(START_STOP_MAX, self.process.wait()).await.context("it does not end")??;
+        let ended = timeout(START_STOP_MAX, self.process.wait()).await.context("the node did not exit")??;
         ensure!(ended.success(), "{} ended with {ended}", self.name());
-        self.process = self.serving.start(&self.network).await?;
+        self.process = self.serve_args.start(&self.network).await?;
         Ok(())
     }
 
@@ -76,15 +76,15 @@ impl Host {
 
     /// The last lines of the node's log.
     pub(super) fn log(&self) -> String {
-        let log = fs::read_to_string(self.serving.log()).unwrap_or_else(|error| error.to_string());
+        let log = fs::read_to_string(self.serve_args.log()).unwrap_or_else(|error| error.to_string());
         let lines: Vec<_> = log.lines().collect();
         lines[lines.len().saturating_sub(40)..].join("\n")
     }
 }
 
-// === impl Serving ===
+// === impl ServeArgs ===
 
-impl Serving {
+impl ServeArgs {
     async fn start(&self, network: &Network) -> Result<Child> {
         let (name, url) = (network.name, format!("quic://{}:{PORT}", network.address));
         // Like real hosts, each host has its own files at the same path. Otherwise the nodes would talk over
@@ -103,11 +103,16 @@ impl Serving {
         let log = File::options().create(true).append(true).open(self.log())?;
         serve.env("RUST_LOG", "qmesh=info").stderr(log).stdout(Stdio::piped()).kill_on_drop(true);
         let mut process = serve.spawn()?;
-        let stdout = process.stdout.take().context("its output is piped")?;
+        let stdout = process.stdout.take().context("the node's output is not piped")?;
         let mut lines = BufReader::new(stdout).lines();
-        let said = timeout(START_STOP_MAX, lines.next_line()).await.context("it does not start")??;
-        let told = || fs::read_to_string(self.log()).unwrap_or_default();
-        ensure!(said.is_some_and(|said| said.contains(&url)), "{name} does not start: {}", told());
+        let first_line =
+            timeout(START_STOP_MAX, lines.next_line()).await.context("the node did not start")??;
+        let stderr_text = || fs::read_to_string(self.log()).unwrap_or_default();
+        ensure!(
+            first_line.is_some_and(|first_line| first_line.contains(&url)),
+            "{name} does not start: {}",
+            stderr_text()
+        );
         Ok(process)
     }
 

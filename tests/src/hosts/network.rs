@@ -4,7 +4,7 @@ use std::{net::Ipv4Addr, process::Command};
 
 use anyhow::{Context as _, Result, ensure};
 
-/// The address of the watchers, whose interface is the bridge itself.
+/// The address of the CLI clients that watch and call the hosts. Their interface is the bridge itself.
 const WATCHERS: &str = "10.0.0.254/24";
 const BRIDGE: &str = "cable";
 
@@ -18,11 +18,11 @@ pub(super) struct Network {
 /// Runs a tool and returns what it prints.
 pub(super) fn tool(line: &str) -> Result<String> {
     let mut words = line.split_whitespace();
-    let program = words.next().context("a tool has a name")?;
+    let program = words.next().context("the command line is empty")?;
     let output = Command::new(program).args(words).output();
     let output = output.with_context(|| format!("{program} does not start"))?;
-    let told = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "`{line}` ended with {}: {}", output.status, told.trim());
+    let stderr_text = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "`{line}` ended with {}: {}", output.status, stderr_text.trim());
     Ok(String::from_utf8(output.stdout)?)
 }
 

@@ -12,22 +12,22 @@ use super::{
 use crate::{millis, secs};
 
 /// How long a killed node may stay in the directories.
-const GONE_MAX: Duration = secs(2);
+const KILL_DETECTION_MAX: Duration = secs(2);
 /// How long a partitioned host may stay in the directories. Detection is slower than for a kill: no session
 /// closes, so the failure detector has to time out.
-const CUT_OFF_MAX: Duration = secs(3);
+const PARTITION_DETECTION_MAX: Duration = secs(3);
 /// How long a revoked host, and its streams, may stay in the mesh.
 const REVOKED_MAX: Duration = secs(5);
 /// Maximum time to fall back to TCP after UDP is blocked: one second to time out, and one to try the next
 /// path.
 const TCP_MAX: Duration = secs(3);
 /// How long a fault lasts after the hosts noticed it.
-const FAULT: Duration = secs(3);
+const FAULT_DURATION: Duration = secs(3);
 /// How long the mesh is watched after a repair.
-const CALM: Duration = secs(2);
+const OBSERVATION: Duration = secs(2);
 /// The time that the failure detector needs to learn its peers' heartbeat intervals, after which it detects
 /// failures promptly.
-const LEARNING: Duration = secs(4);
+const DETECTOR_WARM_UP: Duration = secs(4);
 /// The second address of `c`.
 const NEW_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 33);
 
@@ -35,24 +35,24 @@ const NEW_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 33);
 pub(super) async fn run() -> Result<()> {
     let began = Instant::now();
     let mut world = World::start().await.context("the hosts cannot be set up")?;
-    let ran = all(&mut world, began).await;
-    if ran.is_err() {
+    let result = all(&mut world, began).await;
+    if result.is_err() {
         for host in &world.hosts {
             eprintln!("--- {}:\n{}", host.name(), host.log());
         }
     }
-    ran
+    result
 }
 
 async fn all(world: &mut World, began: Instant) -> Result<()> {
     let starts =
-        async { print("three hosts start", &[("all know each other", world.until_whole(began).await?)]) };
+        async { print("three hosts start", &[("all know each other", world.until_converged(began).await?)]) };
     unless_disturbed("the hosts meet", starts).await?;
-    sleep(CALM).await;
+    sleep(OBSERVATION).await;
     unless_disturbed("a host is cut off", cut_both_ways(world)).await?;
     let one_way = cut_a_path(world, "what b sends to a is lost", &[(B, A)]);
     unless_disturbed("a path is cut one way", one_way).await?;
-    let both_ways = cut_a_path(world, "a and b reach c alone", &[(A, B), (B, A)]);
+    let both_ways = cut_a_path(world, "a and b reach only c", &[(A, B), (B, A)]);
     unless_disturbed("a path is cut both ways", both_ways).await?;
     unless_disturbed("UDP is blocked", block_udp(world)).await?;
     unless_disturbed("an address changes", change_address(world)).await?;
@@ -65,19 +65,19 @@ async fn all(world: &mut World, began: Instant) -> Result<()> {
 /// partition heals.
 async fn cut_both_ways(world: &World) -> Result<()> {
     let cut = world.cut(&[(A, B), (B, A), (A, C), (C, A)])?;
-    let a_knows = world.until(cut, "a sees itself alone", |world| world.sees_exactly(A, &[A])).await?;
-    let sides = |world: &World| {
-        world.sees_exactly(A, &[A]) && [B, C].iter().all(|who| world.sees_exactly(*who, &[B, C]))
+    let a_detected = world.until(cut, "a sees itself alone", |world| world.sees_exactly(A, &[A])).await?;
+    let is_partitioned = |world: &World| {
+        world.sees_exactly(A, &[A]) && [B, C].iter().all(|observer| world.sees_exactly(*observer, &[B, C]))
     };
-    let all_know = world.until(cut, "each side sees itself alone", sides).await?;
-    sleep(FAULT).await;
-    ensure!(sides(world), "a host came back through a cut");
+    let all_detected = world.until(cut, "each side sees itself alone", is_partitioned).await?;
+    sleep(FAULT_DURATION).await;
+    ensure!(is_partitioned(world), "a host reappeared during the partition");
     let calls = world.callers.since(cut)?;
-    calls.check_ends()?;
-    ensure!(calls.served_after(all_know).is_empty(), "calls passed through a cut: {calls}");
-    print("a is cut off from b and c", &[("a knows", a_knows), ("all know", all_know)])?;
+    calls.check_deadlines()?;
+    ensure!(calls.served_after(all_detected).is_empty(), "calls succeeded during the partition: {calls}");
+    print("a is cut off from b and c", &[("a knows", a_detected), ("all know", all_detected)])?;
     print_calls(&calls)?;
-    ensure!(all_know <= CUT_OFF_MAX, "it took {all_know:?} to notice");
+    ensure!(all_detected <= PARTITION_DETECTION_MAX, "it took {all_detected:?} to notice");
     heal(world, "a is back").await
 }
 
@@ -85,37 +85,37 @@ async fn cut_both_ways(world: &World) -> Result<()> {
 /// call may fail.
 async fn cut_a_path(world: &World, what: &str, links: &[(usize, usize)]) -> Result<()> {
     let cut = world.cut(links)?;
-    let a_knows = world.until(cut, "a has no session with b", |world| !world.has_session(A, B)).await?;
-    let parted = |world: &World| !world.has_session(A, B) && !world.has_session(B, A);
-    let both_know = world.until(cut, "a and b have no session", parted).await?;
-    sleep(FAULT).await;
-    world.check_nobody_missed(cut)?;
-    ensure!(parted(world), "a and b have a session through the cut");
+    let a_detected = world.until(cut, "a has no session with b", |world| !world.has_session(A, B)).await?;
+    let disconnected = |world: &World| !world.has_session(A, B) && !world.has_session(B, A);
+    let both_detected = world.until(cut, "a and b have no session", disconnected).await?;
+    sleep(FAULT_DURATION).await;
+    world.check_no_host_missing(cut)?;
+    ensure!(disconnected(world), "a and b have a session despite the partition");
     let calls = world.callers.since(cut)?;
     let disturbed = calls.disturbed_for();
-    print(what, &[("a knows", a_knows), ("both know", both_know), ("all calls go to c", disturbed)])?;
+    print(what, &[("a knows", a_detected), ("both know", both_detected), ("all calls go to c", disturbed)])?;
     print_calls(&calls)?;
-    calls.check_answers()?;
-    let served: Vec<_> = calls.served_after(both_know).into_keys().collect();
+    calls.check_all_succeeded()?;
+    let served: Vec<_> = calls.served_after(both_detected).into_keys().collect();
     ensure!(served == ["c"], "calls were served by {served:?}");
     heal(world, "the path is back").await?;
-    world.check_nobody_missed(cut)
+    world.check_no_host_missing(cut)
 }
 
 /// Heals all links. Once the hosts converge, calls must be as fast as before the fault.
 async fn heal(world: &World, what: &str) -> Result<()> {
     let healed = world.heal()?;
-    let agreed = world.until_whole(healed).await?;
+    let agreed = world.until_converged(healed).await?;
     sleep(millis(100)).await;
     let settled = Instant::now();
-    sleep(CALM).await;
+    sleep(OBSERVATION).await;
     let disturbed = world.callers.since(healed)?.disturbed_for();
     print(what, &[("all agree", agreed), ("calls are as before", disturbed)])?;
     let calls = world.callers.since(settled)?;
-    calls.check_answers()?;
+    calls.check_all_succeeded()?;
     let served: Vec<_> = calls.served_after(Duration::ZERO).into_keys().collect();
-    ensure!(served == ["b", "c"], "calls are served by {served:?} alone");
-    world.check_nobody_missed(settled)
+    ensure!(served == ["b", "c"], "calls are served only by {served:?}");
+    world.check_no_host_missing(settled)
 }
 
 /// Drops UDP between all hosts. Sessions fall back to TCP, including those of a host that starts during the
@@ -123,22 +123,23 @@ async fn heal(world: &World, what: &str) -> Result<()> {
 /// out.
 async fn block_udp(world: &mut World) -> Result<()> {
     let blocked = world.block_udp()?;
-    let moved = world.until(blocked, "all sessions take TCP", |world| world.all_talk_over("tcp")).await?;
-    let calm = Instant::now();
+    let moved = world.until(blocked, "all sessions take TCP", |world| world.all_sessions_use("tcp")).await?;
+    let on_tcp_since = Instant::now();
     world.hosts[C].restart().await?;
-    let joined = world.until(calm, "c is back over TCP", |world| world.all_talk_over("tcp")).await?;
-    sleep(CALM).await;
+    let joined =
+        world.until(on_tcp_since, "c is back over TCP", |world| world.all_sessions_use("tcp")).await?;
+    sleep(OBSERVATION).await;
     let opened = world.heal()?;
-    let back = world.until(opened, "all sessions take QUIC", |world| world.all_talk_over("quic")).await?;
-    sleep(CALM).await;
-    let calls = world.callers.since(calm)?;
+    let back = world.until(opened, "all sessions take QUIC", |world| world.all_sessions_use("quic")).await?;
+    sleep(OBSERVATION).await;
+    let calls = world.callers.since(on_tcp_since)?;
     print(
         "UDP is blocked",
         &[("TCP is in use", moved), ("c restarts by TCP", joined), ("QUIC is back", back)],
     )?;
     print_calls(&calls)?;
-    calls.check_answers()?;
-    ensure!(calls.served_after(joined).contains_key("c"), "no call found c: {calls}");
+    calls.check_all_succeeded()?;
+    ensure!(calls.served_after(joined).contains_key("c"), "c served no call: {calls}");
     ensure!(moved <= TCP_MAX, "it took {moved:?} until TCP was in use");
     Ok(())
 }
@@ -147,8 +148,8 @@ async fn block_udp(world: &mut World) -> Result<()> {
 /// restarted.
 async fn change_address(world: &mut World) -> Result<()> {
     let old = world.hosts[C].network.address;
-    for who in [A, B] {
-        world.hosts[who].network.count_to(old)?;
+    for observer in [A, B] {
+        world.hosts[observer].network.count_to(old)?;
     }
     let began = Instant::now();
     sleep(millis(500)).await;
@@ -158,17 +159,17 @@ async fn change_address(world: &mut World) -> Result<()> {
     world.move_to(C, NEW_ADDRESS)?;
     world.hosts[C].restart().await?;
     let restarted = moved.elapsed();
-    let agreed = world.until_whole(moved).await?;
-    // A dial that is already in progress may last until the handshake timeout.
+    let agreed = world.until_converged(moved).await?;
+    // Wait for dials that are already in progress, which may last until the handshake timeout.
     sleep(secs(5)).await;
     let dialled_then = dialled(world)?;
-    sleep(FAULT).await;
+    sleep(FAULT_DURATION).await;
     let calls = world.callers.since(began)?;
     print("c moves, and is restarted", &[("it runs again", restarted), ("all agree", agreed)])?;
     print_calls(&calls)?;
     ensure!(dialled(world)? == dialled_then, "{old} is still dialled");
-    calls.check_answers()?;
-    ensure!(calls.served_after(agreed + secs(1)).contains_key("c"), "no call found c: {calls}");
+    calls.check_all_succeeded()?;
+    ensure!(calls.served_after(agreed + secs(1)).contains_key("c"), "c served no call: {calls}");
     Ok(())
 }
 
@@ -182,20 +183,20 @@ fn dialled(world: &World) -> Result<[u64; 2]> {
 async fn revoke(world: &mut World) -> Result<()> {
     let stream = world.stream(A, C).await?;
     let revoked = world.revoke(C, B)?;
-    let out = |world: &World| [A, B].iter().all(|who| world.sees_exactly(*who, &[A, B]));
-    let all_know = world.until(revoked, "a and b see c gone", out).await?;
+    let out = |world: &World| [A, B].iter().all(|observer| world.sees_exactly(*observer, &[A, B]));
+    let all_detected = world.until(revoked, "a and b see c gone", out).await?;
     let cut = stream.await?.duration_since(revoked);
-    sleep(FAULT).await;
+    sleep(FAULT_DURATION).await;
     let calls = world.callers.since(revoked)?;
-    print("c is revoked", &[("all know", all_know), ("its stream ends", cut)])?;
+    print("c is revoked", &[("all know", all_detected), ("its stream ends", cut)])?;
     print_calls(&calls)?;
-    calls.check_answers()?;
-    ensure!(all_know.max(cut) <= REVOKED_MAX, "it took {all_know:?}, and {cut:?} for the stream");
+    calls.check_all_succeeded()?;
+    ensure!(all_detected.max(cut) <= REVOKED_MAX, "it took {all_detected:?}, and {cut:?} for the stream");
     ensure!(out(world), "c came back");
     let certified = Instant::now();
     world.certify(C).await?;
-    print("c has a new certificate", &[("all agree", world.until_whole(certified).await?)])?;
-    sleep(LEARNING).await;
+    print("c has a new certificate", &[("all agree", world.until_converged(certified).await?)])?;
+    sleep(DETECTOR_WARM_UP).await;
     Ok(())
 }
 
@@ -203,16 +204,19 @@ async fn revoke(world: &mut World) -> Result<()> {
 async fn kill(world: &mut World) -> Result<()> {
     let killed = Instant::now();
     world.hosts[B].kill().await?;
-    let a_knows = world.until(killed, "a sees b gone", |world| world.sees_exactly(A, &[A, C])).await?;
-    let gone = |world: &World| [A, C].iter().all(|who| world.sees_exactly(*who, &[A, C]));
-    let all_know = world.until(killed, "all see b gone", gone).await?;
-    sleep(CALM).await;
+    let a_detected = world.until(killed, "a sees b gone", |world| world.sees_exactly(A, &[A, C])).await?;
+    let gone = |world: &World| [A, C].iter().all(|observer| world.sees_exactly(*observer, &[A, C]));
+    let all_detected = world.until(killed, "all see b gone", gone).await?;
+    sleep(OBSERVATION).await;
     let calls = world.callers.since(killed)?;
     let disturbed = calls.disturbed_for();
-    print("b is killed", &[("a knows", a_knows), ("all know", all_know), ("all calls go to c", disturbed)])?;
+    print(
+        "b is killed",
+        &[("a knows", a_detected), ("all know", all_detected), ("all calls go to c", disturbed)],
+    )?;
     print_calls(&calls)?;
-    calls.check_answers()?;
-    ensure!(all_know <= GONE_MAX, "it took {all_know:?} to notice");
+    calls.check_all_succeeded()?;
+    ensure!(all_detected <= KILL_DETECTION_MAX, "it took {all_detected:?} to notice");
     ensure!(gone(world), "b came back");
     Ok(())
 }

@@ -12,14 +12,14 @@ use tokio::{
 
 use super::{
     callers::Callers,
-    directory::{Directory, Known},
-    host::{Host, PORT, Serving, certificate},
+    directory::{Directory, NodeEntry},
+    host::{Host, PORT, ServeArgs, certificate},
     network::{self, Network, tool},
 };
 use crate::{millis, secs, spawn};
 
 /// The name in the certificate of the watchers and callers.
-pub(super) const GUEST: &str = "guest";
+pub(super) const CLIENT_NAME: &str = "guest";
 
 /// The host that all calls go through. It does not serve `clock.Clock` itself.
 pub(super) const A: usize = 0;
@@ -31,7 +31,7 @@ pub(super) const C: usize = 2;
 /// The directory for all of the hosts' files, in the private `/run`.
 const FOLDER: &str = "/run/mesh";
 /// How long a host may take to open a stream.
-const ANSWER_MAX: Duration = secs(2);
+const RESPONSE_TIMEOUT: Duration = secs(2);
 /// Maximum number of streams to open while trying to reach a specific host.
 const STREAMS_MAX: usize = 32;
 /// Timeout for [`World::until`]. It exceeds the maximum backoff on a blocked path.
@@ -43,7 +43,7 @@ pub(super) struct World {
     pub(super) hosts: Vec<Host>,
     pub(super) callers: Callers,
     directories: Vec<Directory>,
-    guest: Identity,
+    client_identity: Identity,
 }
 
 // === impl World ===
@@ -54,12 +54,12 @@ impl World {
         let qmesh = std::env::current_exe()?.with_file_name("qmesh");
         ensure!(
             qmesh.exists(),
-            "there is no {}: cargo build -p qmesh-cli, as this was built",
+            "{} is missing: run cargo build -p qmesh-cli with the same profile",
             qmesh.display()
         );
         network::set_up()?;
         ca("init --mesh hosts")?;
-        ca(&format!("issue --out {FOLDER}/{GUEST} {GUEST} --client"))?;
+        ca(&format!("issue --out {FOLDER}/{CLIENT_NAME} {CLIENT_NAME} --client"))?;
         // `c` is not a seed, so the other hosts learn its address only from its record.
         let plans: [(_, _, _, &[usize]); 3] =
             [("a", A, "echo.Echo", &[B]), ("b", B, "clock.Clock", &[A]), ("c", C, "clock.Clock", &[A, B])];
@@ -68,17 +68,18 @@ impl World {
             ca(&format!("issue --out {FOLDER}/{name} {name}"))?;
             let seeds = seeds.iter().map(|seed| format!("quic://{}:{PORT}", address(*seed))).collect();
             let folder = Path::new(FOLDER).join(name);
-            let serving = Serving { qmesh: qmesh.clone(), service, seeds, folder };
-            hosts.push(Host::start(Network::add(name, address(number))?, serving).await?);
+            let serve_args = ServeArgs { qmesh: qmesh.clone(), service, seeds, folder };
+            hosts.push(Host::start(Network::add(name, address(number))?, serve_args).await?);
         }
-        let folder = Path::new(FOLDER).join(GUEST);
-        let own = certificate(&folder, GUEST);
-        let guest = Identity::pem_files(&own, own.with_extension("key.pem"), folder.join("authority.pem"))?;
-        let watch = |host: &Host| Ok(Directory::watch(host.url().parse()?, guest.clone()));
+        let folder = Path::new(FOLDER).join(CLIENT_NAME);
+        let own = certificate(&folder, CLIENT_NAME);
+        let client_identity =
+            Identity::pem_files(&own, own.with_extension("key.pem"), folder.join("authority.pem"))?;
+        let watch = |host: &Host| Ok(Directory::watch(host.url().parse()?, client_identity.clone()));
         let directories = hosts.iter().map(watch).collect::<Result<_>>()?;
         let through: Address = hosts[A].url().parse()?;
-        let callers = Callers::start(&through, &guest).await?;
-        Ok(Self { hosts, callers, directories, guest })
+        let callers = Callers::start(&through, &client_identity).await?;
+        Ok(Self { hosts, callers, directories, client_identity })
     }
 
     /// Revokes the certificates of `host`. The host `by` publishes the revocation to the mesh.
@@ -101,14 +102,14 @@ impl World {
     /// which the stream ended.
     pub(super) async fn stream(&self, through: usize, served_by: usize) -> Result<JoinHandle<Instant>> {
         let through: Address = self.hosts[through].url().parse()?;
-        let mut client = ControlClient::connect(&through, &self.guest, GUEST).await?;
-        let methods = client.methods("clock.Clock", ANSWER_MAX).await??;
-        let ticks = methods.into_iter().find(|method| method.name == "ticks").context("it has ticks")?;
-        let times = StreamTimes { answer: ANSWER_MAX, idle: None };
+        let mut client = ControlClient::connect(&through, &self.client_identity, CLIENT_NAME).await?;
+        let methods = client.methods("clock.Clock", RESPONSE_TIMEOUT).await??;
+        let ticks = methods.into_iter().find(|method| method.name == "ticks").context("no method ticks")?;
+        let times = StreamTimes { answer: RESPONSE_TIMEOUT, idle: None };
         for _ in 0..STREAMS_MAX {
             let opened = client.call_with_streams(&ticks, &json!({ "every_ms": 10 }), None, times).await?;
-            let StreamAnswer::Items(mut items) = opened else { bail!("ticks are a stream") };
-            let first = items.recv().await?.context("ticks have no end")?;
+            let StreamAnswer::Items(mut items) = opened else { bail!("ticks returned no stream") };
+            let first = items.recv().await?.context("the stream of ticks is empty")?;
             if first["node"] == self.hosts[served_by].name() {
                 return Ok(spawn(async move {
                     let _client = client;
@@ -140,13 +141,16 @@ impl World {
     }
 
     /// Whether all hosts know each other, and every session uses `path`.
-    pub(super) fn all_talk_over(&self, path: &str) -> bool {
-        let takes = |who: usize, other: usize| {
-            who == other || self.known(who, other).is_some_and(|known| known.path.as_deref() == Some(path))
+    pub(super) fn all_sessions_use(&self, path: &str) -> bool {
+        let uses_path = |observer: usize, other: usize| {
+            observer == other
+                || self
+                    .node_entry(observer, other)
+                    .is_some_and(|node_entry| node_entry.path.as_deref() == Some(path))
         };
-        [A, B, C]
-            .iter()
-            .all(|who| self.is_connected(*who) && [A, B, C].iter().all(|other| takes(*who, *other)))
+        [A, B, C].iter().all(|observer| {
+            self.is_connected(*observer) && [A, B, C].iter().all(|other| uses_path(*observer, *other))
+        })
     }
 
     /// Heals all links. Returns the time at which it started.
@@ -163,7 +167,7 @@ impl World {
     pub(super) fn move_to(&mut self, host: usize, address: Ipv4Addr) -> Result<()> {
         self.hosts[host].network.move_to(address)?;
         let url = self.hosts[host].url().parse()?;
-        self.directories[host] = Directory::watch(url, self.guest.clone());
+        self.directories[host] = Directory::watch(url, self.client_identity.clone());
         Ok(())
     }
 
@@ -175,10 +179,10 @@ impl World {
         holds: impl Fn(&Self) -> bool,
     ) -> Result<Duration> {
         while !holds(self) {
-            let sights: Vec<_> = self.directories.iter().map(Directory::now).collect();
+            let readings: Vec<_> = self.directories.iter().map(Directory::now).collect();
             ensure!(
                 since.elapsed() < UNTIL_MAX,
-                "not within {UNTIL_MAX:?}: {what}; the hosts see {sights:#?}"
+                "not within {UNTIL_MAX:?}: {what}; the hosts see {readings:#?}"
             );
             sleep(millis(5)).await;
         }
@@ -186,44 +190,47 @@ impl World {
     }
 
     /// Waits until all hosts know all hosts at their addresses, and have sessions with them.
-    pub(super) async fn until_whole(&self, since: Instant) -> Result<Duration> {
+    pub(super) async fn until_converged(&self, since: Instant) -> Result<Duration> {
         self.until(since, "all hosts know each other", |world| {
-            [A, B, C].iter().all(|who| world.sees_exactly(*who, &[A, B, C]) && world.is_connected(*who))
+            [A, B, C]
+                .iter()
+                .all(|observer| world.sees_exactly(*observer, &[A, B, C]) && world.is_connected(*observer))
         })
         .await
     }
 
-    /// Whether the directory of `who` has exactly these hosts.
-    pub(super) fn sees_exactly(&self, who: usize, others: &[usize]) -> bool {
+    /// Whether the directory of `observer` has exactly these hosts.
+    pub(super) fn sees_exactly(&self, observer: usize, others: &[usize]) -> bool {
         let wanted: Vec<_> = others.iter().map(|other| self.hosts[*other].name()).collect();
-        let seen = self.directories[who].now().map(|sight| sight.into_keys().collect::<Vec<_>>());
+        let seen = self.directories[observer].now().map(|reading| reading.into_keys().collect::<Vec<_>>());
         seen.is_some_and(|seen| seen == wanted)
     }
 
-    /// Returns the entry for `other` in the directory of `who`.
-    pub(super) fn known(&self, who: usize, other: usize) -> Option<Known> {
-        self.directories[who].now()?.remove(self.hosts[other].name())
+    /// Returns the entry for `other` in the directory of `observer`.
+    pub(super) fn node_entry(&self, observer: usize, other: usize) -> Option<NodeEntry> {
+        self.directories[observer].now()?.remove(self.hosts[other].name())
     }
 
-    /// Whether `who` has a session with `other`.
-    pub(super) fn has_session(&self, who: usize, other: usize) -> bool {
-        self.known(who, other).is_some_and(|known| known.connected)
+    /// Whether `observer` has a session with `other`.
+    pub(super) fn has_session(&self, observer: usize, other: usize) -> bool {
+        self.node_entry(observer, other).is_some_and(|node_entry| node_entry.connected)
     }
 
     /// Checks that no host has been missing in any directory since `then`.
-    pub(super) fn check_nobody_missed(&self, then: Instant) -> Result<()> {
+    pub(super) fn check_no_host_missing(&self, then: Instant) -> Result<()> {
         for (host, directory) in self.hosts.iter().zip(&self.directories) {
-            let full = directory.always(then, |sight| sight.as_ref().is_some_and(|sight| sight.len() == 3));
-            ensure!(full, "the directory of {} lacked a living host, or did not answer", host.name());
+            let full =
+                directory.always(then, |reading| reading.as_ref().is_some_and(|reading| reading.len() == 3));
+            ensure!(full, "the directory of {} lacked a live host, or did not answer", host.name());
         }
         Ok(())
     }
 
-    /// Whether `who` has a session with each host, and knows its current address.
-    fn is_connected(&self, who: usize) -> bool {
+    /// Whether `observer` has a session with each host, and knows its current address.
+    fn is_connected(&self, observer: usize) -> bool {
         self.hosts.iter().enumerate().all(|(other, host)| {
-            self.known(who, other).is_some_and(|known| {
-                known.connected && known.ready && known.addresses.first() == Some(&host.url())
+            self.node_entry(observer, other).is_some_and(|node_entry| {
+                node_entry.connected && node_entry.ready && node_entry.addresses.first() == Some(&host.url())
             })
         })
     }
@@ -232,12 +239,12 @@ impl World {
 /// Runs `qmesh ca` with the hosts' CA.
 fn ca(arguments: &str) -> Result<()> {
     let qmesh = std::env::current_exe()?.with_file_name("qmesh");
-    let (action, rest) = arguments.split_once(' ').context("an action has arguments")?;
+    let (action, rest) = arguments.split_once(' ').context("the action has no arguments")?;
     tool(&format!("{} ca {action} --dir {FOLDER}/authority {rest}", qmesh.display())).map(drop)
 }
 
 /// The first address of a host.
 fn address(host: usize) -> Ipv4Addr {
-    let last = u8::try_from(host + 1).expect("there are three");
+    let last = u8::try_from(host + 1).expect("there are only three hosts");
     Ipv4Addr::new(10, 0, 0, last)
 }

@@ -36,12 +36,12 @@ pub(super) async fn run(mesh: &Mesh, scenario: &Scenario, number: usize) {
         let limit = Duration::from_millis(rng.random_range(20..5_000));
         let millis = rng.random_range(0..scenario.work_ms);
         let kind = kinds.sample(&mut rng);
-        let given_up = rng.random_bool(scenario.given_up);
-        let patience = Duration::from_millis(rng.random_range(0..100));
-        let call = work.one(kind, (limit, millis), (&mut pinned, &mut rng));
-        if given_up {
+        let abandoned = rng.random_bool(scenario.abandoned);
+        let abandon_after = Duration::from_millis(rng.random_range(0..100));
+        let call = work.call_once(kind, (limit, millis), (&mut pinned, &mut rng));
+        if abandoned {
             // The caller abandons the call, so the response does not matter.
-            drop(timeout(patience, call).await);
+            drop(timeout(abandon_after, call).await);
         } else {
             call.await;
         }
@@ -57,7 +57,7 @@ struct Work<'a> {
 }
 
 impl Work<'_> {
-    async fn one(
+    async fn call_once(
         &self,
         kind: usize,
         (limit, millis): (Duration, u64),
@@ -115,7 +115,7 @@ async fn fetch(ledger: &Ledger, client: &WorkClient, limit: Duration, count: u64
     if let Ok(Ok(items)) = timeout(Duration::from_secs(60), items.collect()).await
         && !items.iter().copied().eq(0..count)
     {
-        ledger.violate(format!("a stream of {count} ended in order after {} items", items.len()));
+        ledger.violate(format!("a stream of {count} finished normally after {} items", items.len()));
     }
 }
 
@@ -140,6 +140,6 @@ async fn store(ledger: &Ledger, client: &WorkClient, limit: Duration, count: u64
         && stored != count
         && stored != u64::MAX
     {
-        ledger.violate(format!("{count} items were sent, and {stored} were stored in order"));
+        ledger.violate(format!("{count} items were sent, and {stored} arrived before the stream finished"));
     }
 }

@@ -1,6 +1,7 @@
-//! The second part of a seed: checks that a mesh with default settings keeps working under gray faults.
+//! The second mesh of a swarm run: checks that a mesh with default settings keeps working under gray faults
+//! (partial failures, such as a node that hangs).
 //!
-//! The first part checks that each call is accounted for. This part checks that calls succeed when they can:
+//! The first mesh checks that each call is accounted for. This one checks that calls succeed when they can:
 //!
 //! - **Availability.** While a healthy instance is reachable, 99 % of idempotent calls succeed, starting 2 s
 //!   after the onset of a fault.
@@ -32,7 +33,7 @@ const START: Duration = Duration::from_secs(3);
 /// How long calls run before a fault, and after its repair.
 const MARGIN: Duration = Duration::from_secs(2);
 
-/// The result of the second part.
+/// The result of the gray fault checks.
 #[derive(Debug, Default)]
 pub(super) struct Outcome {
     pub(super) faults: u64,
@@ -42,7 +43,8 @@ pub(super) struct Outcome {
     pub(super) violations: Vec<String>,
 }
 
-/// Runs the episodes of a seed, one after the other.
+/// Runs the episodes of a seed, one after the other. An episode is a set of faults that start and end
+/// together.
 pub(super) async fn run(seed: u64, builder: MeshBuilder) -> Outcome {
     let (scenario, store) = (Scenario::draw(seed), Store::default());
     let mesh = start(&scenario, &store, builder).await;
@@ -52,12 +54,14 @@ pub(super) async fn run(seed: u64, builder: MeshBuilder) -> Outcome {
     outcome.violations.extend(diagnosis::check_quiet(&mesh).await);
     for (number, episode) in scenario.episodes.iter().enumerate() {
         let load = Load::new(&mesh, &scenario, number);
-        let (mut broken, ()) = join(play(&mesh, episode, &load), load.run()).await;
-        broken.extend(load.check_availability());
-        broken.extend(recovery::check(&mesh, &scenario, &store, &load.payments()).await);
+        let (mut violations, ()) = join(play(&mesh, episode, &load), load.run()).await;
+        violations.extend(load.check_availability());
+        violations.extend(recovery::check(&mesh, &scenario, &store, &load.payments()).await);
         outcome.faults += episode.troubles.len() as u64;
         outcome.calls += load.counted_calls();
-        outcome.violations.extend(broken.into_iter().map(|rule| format!("{rule}; {:?}", episode.troubles)));
+        outcome
+            .violations
+            .extend(violations.into_iter().map(|rule| format!("{rule}; {:?}", episode.troubles)));
     }
     outcome.violations.extend(diagnosis::check_quiet_again(&mesh).await);
     outcome.virtual_seconds = mesh.elapsed().as_secs_f64();
@@ -91,14 +95,14 @@ async fn play(mesh: &Mesh, episode: &Episode, load: &Load<'_>) -> Vec<String> {
         sleep(episode.length).await;
         diagnosis::check_reported(mesh, episode).await
     };
-    let broken = tokio::select! {
+    let violations = tokio::select! {
         biased;
-        broken = lasting => broken,
+        violations = lasting => violations,
         _ = traffic => unreachable!("the traffic of a fault does not end"),
     };
     load.stop_writes();
     mesh.mend().await;
     sleep(MARGIN).await;
     load.stop();
-    broken
+    violations
 }

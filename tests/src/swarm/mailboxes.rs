@@ -1,4 +1,4 @@
-//! The third part of a seed: mailbox nodes join and leave, and are killed or paused during the handover.
+//! The third mesh of a swarm run: mailbox nodes join and leave, and are killed or paused during the handover.
 //!
 //! - **Safety.** Every message with a receipt is delivered, first deliveries are in order, and no message is
 //!   delivered after its acknowledgement. The access rule for senders always holds.
@@ -28,7 +28,7 @@ const EPISODES: usize = 3;
 /// The time that nodes get to detect a fault or its repair, and to finish their handovers.
 const SETTLE: Duration = Duration::from_secs(8);
 
-/// The result of the third part.
+/// The result of the mailbox checks.
 #[derive(Debug, Default)]
 pub(super) struct Outcome {
     pub(super) faults: u64,
@@ -47,11 +47,11 @@ struct Cluster {
     mailboxes: Vec<Traffic>,
 }
 
-/// Runs the episodes of a seed, one after the other.
+/// Runs the episodes of a seed, one after the other. An episode is one handover with one fault.
 pub(super) async fn run(seed: u64) -> Outcome {
     let mut rng = StdRng::seed_from_u64(seed ^ 0x3A11);
     let cluster = Cluster::start(seed, &mut rng).await;
-    let (mut outcome, stranger) = (Outcome::default(), Mailboxes::new(&cluster.mesh.node(1)));
+    let (mut outcome, unauthorized) = (Outcome::default(), Mailboxes::new(&cluster.mesh.node(1)));
     let episodes = async {
         for _ in 0..EPISODES {
             Box::pin(cluster.play(&mut rng, &mut outcome)).await;
@@ -60,14 +60,14 @@ pub(super) async fn run(seed: u64) -> Outcome {
     tokio::select! {
         biased;
         () = episodes => {}
-        _ = join_all(cluster.mailboxes.iter().map(|mailbox| mailbox.run(&cluster.owner, &stranger))) => {}
+        _ = join_all(cluster.mailboxes.iter().map(|mailbox| mailbox.run(&cluster.owner, &unauthorized))) => {}
     }
     // Wait for the leases of any dropped fetch to expire.
     sleep(Duration::from_secs(40)).await;
     join_all(cluster.mailboxes.iter().map(|mailbox| mailbox.drain(&cluster.owner))).await;
     let Cluster { mesh, mailboxes, owner, .. } = cluster;
-    drop((owner, stranger));
-    outcome.violations.extend(mailboxes.into_iter().flat_map(|mailbox| mailbox.broken.into_inner()));
+    drop((owner, unauthorized));
+    outcome.violations.extend(mailboxes.into_iter().flat_map(|mailbox| mailbox.violations.into_inner()));
     outcome.virtual_seconds = mesh.elapsed().as_secs_f64();
     outcome.violations.extend(mesh.finish().await.violations);
     outcome
@@ -83,7 +83,7 @@ impl Cluster {
         let (stores, serving) = (disks.clone(), Arc::clone(&members));
         let mesh = Mesh::builder().nodes(6).seed_nodes(2).seed(seed).link(link).furnish(move |site, node| {
             let service = MailboxService::new(stores[site.number()].clone()).owners("node/node-0", "*");
-            // Kills use up delivery attempts, and the check does not track dead letters.
+            // Allow many delivery attempts: kills use them up, and the check does not track dead letters.
             let service =
                 service.limits(|limits| (limits.attempts, limits.longest_pause) = (100, limits.first_pause));
             if serving.lock().contains(&site.number()) { node.serve(service.server()) } else { node }
@@ -108,9 +108,10 @@ impl Cluster {
         let joins = self.members.lock().insert(mover);
         let members = Vec::from_iter(self.members.lock().iter().copied());
         let victim = if rng.random_bool(0.5) { mover } else { members[rng.random_range(0..members.len())] };
-        // As documented, a new node that finds no instance assumes that it is the first.
+        // Never fail the only existing member during a join: as documented, a new node that finds no instance
+        // assumes that it is the first.
         let victim = if joins && members.len() == 2 { mover } else { victim };
-        // A joining node waits for the directory before it does anything else.
+        // Delay the fault further for a join, because a joining node first waits for the directory.
         let after = Duration::from_millis(
             rng.random_range(0..400) + if joins { rng.random_range(0..500) } else { 0 },
         );
@@ -143,7 +144,7 @@ impl Cluster {
         for mailbox in &self.mailboxes {
             let holders = self.disks.iter().filter(|disk| disk.has_rows(&mailbox.name)).count();
             if holders != 1 || self.disks.iter().any(|disk| disk.has_mark(&mailbox.name)) {
-                mailbox.note(&format!("stays half moved, on {holders} nodes"));
+                mailbox.record_violation(&format!("stays half moved, on {holders} nodes"));
             }
         }
     }
@@ -160,7 +161,9 @@ impl Cluster {
             }
             checks += 1;
             if let Err(error) = self.owner.peek(&mailbox.name, 0).await {
-                mailbox.note(&format!("lies whole on node-{node}, and does not answer: {error}"));
+                mailbox.record_violation(&format!(
+                    "is stored entirely on node-{node}, and does not answer: {error}"
+                ));
             }
         }
         checks

@@ -20,15 +20,15 @@ pub(super) struct Pinned {
     /// The index of the caller.
     caller: usize,
     /// Number of pinned clients that the caller had before this one.
-    former: u64,
+    generation: u64,
     client: Option<WorkClient>,
     /// The sequence number of the last call.
-    asked: u64,
+    last_number: u64,
 }
 
 impl Pinned {
     pub(super) const fn of(caller: usize) -> Self {
-        Self { caller, former: 0, client: None, asked: 0 }
+        Self { caller, generation: 0, client: None, last_number: 0 }
     }
 
     /// Makes a few calls at once. If their endpoint is lost, the next calls use a new client. If
@@ -41,15 +41,15 @@ impl Pinned {
         (limit, millis): (Duration, u64),
     ) {
         let client = self.client.get_or_insert_with(|| client.pinned()).clone();
-        let name = format!("caller {}, pin {}", self.caller, self.former);
+        let name = format!("caller {}, pin {}", self.caller, self.generation);
         let burst = (0..rng.random_range(1..=BURST)).map(|_| {
-            self.asked += 1;
-            one(ledger, &client, &name, (self.asked, rng.random_bool(0.5)), (limit, millis))
+            self.last_number += 1;
+            call_once(ledger, &client, &name, (self.last_number, rng.random_bool(0.5)), (limit, millis))
         });
         let burst: Vec<_> = burst.collect();
         let answers = join_all(burst).await;
         if answers.iter().flatten().any(is_lost) {
-            *self = Self { former: self.former + 1, ..Self::of(self.caller) };
+            *self = Self { generation: self.generation + 1, ..Self::of(self.caller) };
         }
     }
 }
@@ -61,7 +61,7 @@ fn is_lost(failure: &Failure) -> bool {
 }
 
 /// Makes one call, and returns its failure if it failed.
-async fn one(
+async fn call_once(
     ledger: &Ledger,
     client: &WorkClient,
     name: &str,

@@ -30,7 +30,7 @@ pub(super) struct Scenario {
     /// The maximum duration of a handler, in milliseconds.
     pub(super) work_ms: u64,
     /// The fraction of calls that the caller abandons before the response.
-    pub(super) given_up: f64,
+    pub(super) abandoned: f64,
     pub(super) duration: Duration,
     pub(super) plan: FaultPlan,
 }
@@ -64,7 +64,7 @@ impl Scenario {
             weights,
             pace: millis(&mut rng, 200) + Duration::from_millis(1),
             work_ms: rng.random_range(1..100),
-            given_up: if rng.random_bool(0.3) { 0.1 } else { 0.0 },
+            abandoned: if rng.random_bool(0.3) { 0.1 } else { 0.0 },
             duration,
             plan: FaultPlan::draw(seed, nodes, faults, duration),
         }

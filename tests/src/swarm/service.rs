@@ -60,8 +60,8 @@ pub(super) fn server(
     let worker = Worker { site: site.clone(), ledger: ledger.clone(), panics_every };
     let server = WorkServer::new(move || worker.clone()).queue(queue).restart(RestartPolicy::forever());
     server.authorize(|caller, _service, method| {
-        let may = !["vault", "archive"].contains(&method) || is_trusted(caller.name());
-        if may { Decision::Allow } else { Decision::Deny }
+        let is_allowed = !["vault", "archive"].contains(&method) || is_trusted(caller.name());
+        if is_allowed { Decision::Allow } else { Decision::Deny }
     })
 }
 
@@ -148,7 +148,7 @@ impl Work for Worker {
         loop {
             match items.recv().await {
                 Ok(Some(item)) if item == expected => expected += 1,
-                Ok(Some(item)) => self.ledger.violate(format!("call {id}: item {item} came as {expected}")),
+                Ok(Some(item)) => self.ledger.violate(format!("call {id}: got item {item}, not {expected}")),
                 Ok(None) => return expected,
                 // The stream was aborted, so there is no count.
                 Err(_) => return u64::MAX,

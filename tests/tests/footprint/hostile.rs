@@ -33,7 +33,7 @@ impl Target {
     async fn start() -> Result<Self> {
         let machine = MACHINE.read().await;
         let data_dir = tempfile::tempdir()?;
-        let process = Process::start_patient(BINARY, data_dir.path(), "target").await?;
+        let process = Process::start_with_long_timeouts(BINARY, data_dir.path(), "target").await?;
         let identity = Identity::dev(data_dir.path())?;
         let address = address(data_dir.path())?;
         let target = Self { process, address, identity, _data_dir: data_dir, _machine: machine };

@@ -153,7 +153,7 @@ async fn a_member_that_announces_lists_and_withholds_them_causes_no_delay() {
     let (_session, mut control) = liar.introduce("tests").await.unwrap();
     let authority = mesh.identity.credentials("node-0").unwrap().authority_ids().remove(0);
     for _ in 0..3 {
-        control.writer.write_all(stranger::told_list(authority, u64::MAX)).await.unwrap();
+        control.writer.write_all(stranger::list_announcement(authority, u64::MAX)).await.unwrap();
         // The host requests that list, and gets no response.
         sleep(millis(300)).await;
         let revoked = reports(&host);

@@ -5,7 +5,7 @@ use anyhow::{Context, Result};
 use qmesh::{Certainty, EndReason, Outcome, Reason, prelude::*, stream};
 use qmesh_tests::{
     Over, Process, Stalls, millis, secs,
-    shapes::{self, Seen, ShapesClient, Witness},
+    shapes::{self, HandlerEvent, ShapesClient, Witness},
     watch,
 };
 use tokio::time::{Instant, timeout};
@@ -196,9 +196,9 @@ async fn kill_monitored(over: Over) -> Result<()> {
 async fn kill_caller(
     over: Over,
     shape: &str,
-    middle: impl Fn(&[Seen]) -> bool,
-    end: impl Fn(&[Seen]) -> bool,
-) -> Result<Vec<Seen>> {
+    middle: impl Fn(&[HandlerEvent]) -> bool,
+    end: impl Fn(&[HandlerEvent]) -> bool,
+) -> Result<Vec<HandlerEvent>> {
     let data_dir = tempfile::tempdir()?;
     let (identity, witness) = (Identity::dev(data_dir.path())?, Witness::default());
     let server = Node::builder("server").identity(identity).config(Config::local());
@@ -220,11 +220,11 @@ async fn kill_caller(
     // One-way sends may remain in its queue. The test does not wait for them.
     drop(server);
     let seen = witness.seen();
-    assert!(!seen.contains(&Seen::Whole), "{shape}: a cut stream looks complete");
+    assert!(!seen.contains(&HandlerEvent::Finished), "{shape}: a cut stream looks complete");
     Ok(seen)
 }
 
-fn tail(witness: &Witness) -> Vec<Seen> {
+fn tail(witness: &Witness) -> Vec<HandlerEvent> {
     let seen = witness.seen();
     seen[seen.len().saturating_sub(5)..].to_vec()
 }
@@ -238,22 +238,26 @@ async fn a_killed_caller_is_known_to_every_handler() -> Result<()> {
 }
 
 async fn kill_each_caller(over: Over) -> Result<()> {
-    const CUT: Seen = Seen::Cut(Reason::ConnectionLost);
-    const GONE: Seen = Seen::Gone(Reason::ConnectionLost);
-    let count = |seen: &[Seen], what| seen.iter().filter(|seen| **seen == what).count();
-    let has = |what: Seen| move |seen: &[Seen]| seen.contains(&what);
-    let items = move |seen: &[Seen]| count(seen, Seen::Item) > 100;
+    const CUT: HandlerEvent = HandlerEvent::Cut(Reason::ConnectionLost);
+    const GONE: HandlerEvent = HandlerEvent::Gone(Reason::ConnectionLost);
+    let count = |seen: &[HandlerEvent], what| seen.iter().filter(|seen| **seen == what).count();
+    let has = |what: HandlerEvent| move |seen: &[HandlerEvent]| seen.contains(&what);
+    let items = move |seen: &[HandlerEvent]| count(seen, HandlerEvent::Item) > 100;
 
-    let asked = kill_caller(over, "ask", has(Seen::Began), has(Seen::Dropped));
-    let altered = kill_caller(over, "alter", has(Seen::Began), has(Seen::Cancelled));
+    let asked = kill_caller(over, "ask", has(HandlerEvent::Began), has(HandlerEvent::Dropped));
+    let altered = kill_caller(over, "alter", has(HandlerEvent::Began), has(HandlerEvent::Cancelled));
     let told = kill_caller(over, "tell", |seen| seen.len() > 20, |_| true);
     let uploaded = kill_caller(over, "upload", items, has(CUT));
-    let downloaded = kill_caller(over, "download", has(Seen::Began), has(GONE));
+    let downloaded = kill_caller(over, "download", has(HandlerEvent::Began), has(GONE));
     let both = kill_caller(over, "both", items, move |seen| seen.contains(&CUT) && seen.contains(&GONE));
     let (_, altered, told, ..) = tokio::try_join!(asked, altered, told, uploaded, downloaded, both)?;
 
-    assert_eq!(altered, [Seen::Began, Seen::Cancelled], "what waited in the queue never began");
-    let in_order = (0..).map(Seen::Told).zip(&told).all(|(expected, seen)| expected == *seen);
+    assert_eq!(
+        altered,
+        [HandlerEvent::Began, HandlerEvent::Cancelled],
+        "what waited in the queue never began"
+    );
+    let in_order = (0..).map(HandlerEvent::OneWay).zip(&told).all(|(expected, seen)| expected == *seen);
     assert!(in_order, "what was told came in order, and once: {told:?}");
     Ok(())
 }

@@ -33,7 +33,7 @@ struct Caller {
 }
 
 /// Timeout and poll interval for discovering the other node's actors.
-const JOINING_MAX: Duration = Duration::from_secs(10);
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// A one-way sender requests an acknowledgement after this many messages, and keeps at most two requests
 /// outstanding. This provides flow control, since all queues on the way are unbounded.
@@ -66,7 +66,7 @@ impl System for RactorCluster {
         client_connect(&node, target.address()).await?;
         let mut actors = Vec::new();
         for number in 0..target.scenario.services() {
-            actors.push(found(number).await?);
+            actors.push(wait_for_actor(number).await?);
         }
         Ok(Caller { actors })
     }
@@ -90,13 +90,13 @@ async fn node(name: &str, port: u16) -> Result<ActorRef<NodeServerMessage>> {
 }
 
 /// Waits for the actor of a service to appear.
-async fn found(number: usize) -> Result<ActorRef<Message>> {
+async fn wait_for_actor(number: usize) -> Result<ActorRef<Message>> {
     let begin = Instant::now();
     loop {
         if let Some(actor) = pg::get_members(&group(number)).into_iter().next() {
             return Ok(actor.into());
         }
-        ensure!(begin.elapsed() < JOINING_MAX, "the other node has no service {number}");
+        ensure!(begin.elapsed() < DISCOVERY_TIMEOUT, "the other node has no service {number}");
         sleep(POLL_INTERVAL).await;
     }
 }
@@ -113,15 +113,15 @@ impl Client for Caller {
 
     async fn send_all(&mut self, service: usize, mut flow: Flow) -> Result<()> {
         let actor = self.actors.get(service).context("no such service")?;
-        let mut word = None;
+        let mut pending_ack = None;
         for number in 1.. {
             let Some(message) = flow.next() else { break };
             actor.send_message(Message::Tell(message.to_vec())).ok().context("the actor has ended")?;
             if number % MESSAGES_PER_ACK == 0 {
-                let (asked, answer) = oneshot();
-                let question = Message::Echo(Vec::new(), asked.into());
-                actor.send_message(question).ok().context("the actor has ended")?;
-                if let Some(earlier) = word.replace(answer) {
+                let (ack_sender, answer) = oneshot();
+                let ack_request = Message::Echo(Vec::new(), ack_sender.into());
+                actor.send_message(ack_request).ok().context("the actor has ended")?;
+                if let Some(earlier) = pending_ack.replace(answer) {
                     earlier.await.context("the actor did not answer")?;
                 }
             }

@@ -33,7 +33,7 @@ impl Actor for Service {
         counter: &mut Counter,
     ) -> Result<(), ActorProcessingErr> {
         match message {
-            // The caller may have gone.
+            // Ignore a send error: the caller may have gone.
             Message::Echo(payload, reply) => drop(reply.send(payload)),
             Message::Tell(payload) => counter.count(&payload),
         }

@@ -21,7 +21,7 @@ pub(crate) struct System {
 struct Cbor;
 
 /// A qmesh codec. It is selected at run time, as in a node.
-macro_rules! of_qmesh {
+macro_rules! qmesh_system {
     ($name:literal, $codec:expr) => {
         System {
             name: $name,
@@ -32,26 +32,26 @@ macro_rules! of_qmesh {
 }
 
 pub(crate) static SYSTEMS: [System; 9] = [
-    of_qmesh!("qmesh msgpack-exact", Codec::Exact),
-    of_qmesh!("qmesh msgpack", Codec::MessagePack),
+    qmesh_system!("qmesh msgpack-exact", Codec::Exact),
+    qmesh_system!("qmesh msgpack", Codec::MessagePack),
     System {
         name: "rmp-serde",
         encode: |order, bytes| Ok(rmp_serde::encode::write_named(bytes, order)?),
         decode: |bytes| Ok(rmp_serde::from_slice(bytes)?),
     },
-    of_qmesh!("qmesh protobuf", Codec::Protobuf),
+    qmesh_system!("qmesh protobuf", Codec::Protobuf),
     System {
         name: "prost",
         encode: |order, bytes| Ok(order.encode(bytes)?),
         decode: |bytes| Ok(Order::decode(bytes)?),
     },
-    of_qmesh!("qmesh json", Codec::Json),
+    qmesh_system!("qmesh json", Codec::Json),
     System {
         name: "serde_json",
         encode: |order, bytes| Ok(serde_json::to_writer(bytes, order)?),
         decode: |bytes| Ok(serde_json::from_slice(bytes)?),
     },
-    of_qmesh!("qmesh with cbor4ii added", Codec::custom::<Cbor>()),
+    qmesh_system!("qmesh with cbor4ii added", Codec::custom::<Cbor>()),
     System {
         name: "cbor4ii",
         encode: |order, bytes| Ok(cbor4ii::serde::to_writer(bytes, order)?),

@@ -20,7 +20,7 @@ pub(crate) enum Command {
     /// Run as a server
     #[command(hide = true)]
     Serve(Serve),
-    /// Run as a driver, which starts its servers
+    /// Run as a driver, which starts the servers and generates the load
     #[command(hide = true)]
     Drive(Drive),
 }
@@ -34,7 +34,7 @@ pub(crate) struct Compare {
     /// The scenarios to measure, separated by commas; `bulk` includes `bulk-6400` [default: all]
     #[arg(long, value_delimiter = ',')]
     pub(crate) scenarios: Vec<String>,
-    /// Seconds per cell in each round; the systems take turns every second
+    /// Seconds per cell (one system in one scenario) in each round; the systems alternate every second
     #[arg(long, default_value = "3")]
     pub(crate) secs: NonZero<u32>,
     /// Number of times to measure each cell; the results are medians

@@ -16,15 +16,15 @@ const WIDTH: usize = 900;
 const BAR_LEFT: usize = 150;
 const BAR_WIDTH: f64 = 640.0;
 const BAR_HEIGHT: usize = 14;
-const LINE: usize = 18;
+const LINE_HEIGHT: usize = 18;
 const MARGIN: usize = 14;
 
 /// Colours that are readable on white and on black.
 const STYLE: &str = "text{font:12px sans-serif;fill:#808080}.title{font-weight:bold}\
     .subject{fill:#d9730d}.peer{fill:#6b8fb3}";
 
-/// Renders the chart as SVG. Omits cells without a rate, and the `flood` scenario, whose rate is set by its
-/// slow receiver.
+/// Renders the chart as SVG. Omits cells (one system in one scenario) without a rate, and the `flood`
+/// scenario, whose rate is set by its slow receiver.
 pub(crate) fn draw(cells: &[Cell]) -> String {
     let (mut body, mut y) = (String::new(), MARGIN);
     for scenario in SCENARIOS.iter().filter(|scenario| !matches!(scenario.shape, Shape::Flood(_))) {
@@ -34,7 +34,7 @@ pub(crate) fn draw(cells: &[Cell]) -> String {
             .filter_map(|cell| Some((cell.system, cell.figures.ops_per_s?)))
             .collect();
         if !rates.is_empty() {
-            y = block(&mut body, y, scenario, &rates);
+            y = draw_scenario(&mut body, y, scenario, &rates);
         }
     }
     format!(
@@ -44,10 +44,10 @@ pub(crate) fn draw(cells: &[Cell]) -> String {
 }
 
 /// Draws one scenario starting at `y`. Returns the `y` of the next scenario.
-fn block(body: &mut String, mut y: usize, scenario: &Scenario, rates: &[(&str, f64)]) -> usize {
+fn draw_scenario(body: &mut String, mut y: usize, scenario: &Scenario, rates: &[(&str, f64)]) -> usize {
     let fastest = rates.iter().map(|(_, rate)| *rate).fold(f64::MIN_POSITIVE, f64::max);
     text(body, MARGIN, y, " class=\"title\"", &format!("{}: {}, per second", scenario.id, scenario.title));
-    y += LINE;
+    y += LINE_HEIGHT;
     for (system, per_second) in rates {
         let class = if *system == SUBJECT { "subject" } else { "peer" };
         let width = per_second / fastest * BAR_WIDTH;
@@ -57,7 +57,7 @@ fn block(body: &mut String, mut y: usize, scenario: &Scenario, rates: &[(&str, f
             "<rect class=\"{class}\" x=\"{BAR_LEFT}\" y=\"{y}\" width=\"{width:.1}\" height=\"{BAR_HEIGHT}\"/>"
         );
         text(body, BAR_LEFT, y, &format!(" dx=\"{:.1}\"", width + 6.0), &rate(*per_second));
-        y += LINE;
+        y += LINE_HEIGHT;
     }
     y + MARGIN
 }
@@ -75,7 +75,7 @@ mod tests {
     use crate::sample::Figures;
 
     #[test]
-    fn the_fastest_has_the_longest_bar_and_cells_without_a_rate_of_their_own_have_none() {
+    fn bars_scale_to_the_fastest_system_and_omit_idle_and_flood() {
         let cell = |system, scenario, ops_per_s| Cell {
             system,
             scenario,

@@ -22,10 +22,10 @@ use crate::{
     system::{self, Entry},
 };
 
-/// Timeout for one driver run.
-const DRIVER_MAX: Duration = Duration::from_secs(60);
+/// Timeout for one run of a driver, the process that starts the servers and generates the load.
+const DRIVER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// One system in one scenario.
+/// The results of one system in one scenario.
 #[derive(Debug, Serialize)]
 pub(crate) struct Cell {
     pub(crate) system: &'static str,
@@ -40,7 +40,7 @@ pub(crate) struct Cell {
 pub(crate) fn run(systems: &'static [Entry], options: &Compare) -> Result<()> {
     let mut contenders = contenders(systems, options)?;
     ensure!(!contenders.is_empty(), "none of these systems can do any of these scenarios");
-    Builder::new_current_thread().enable_all().build()?.block_on(take(&mut contenders, options));
+    Builder::new_current_thread().enable_all().build()?.block_on(measure_rounds(&mut contenders, options));
     let cells: Vec<_> =
         contenders.iter().filter(|contender| !contender.failed).map(Contender::cell).collect();
     show(&cells, options)?;
@@ -55,7 +55,7 @@ struct Contender {
     system: &'static Entry,
     program: PathBuf,
     /// The samples of the current round.
-    seconds: Vec<Sample>,
+    round_samples: Vec<Sample>,
     /// One sample for each completed round.
     samples: Vec<Sample>,
     failed: bool,
@@ -66,16 +66,16 @@ struct Contender {
 fn contenders(systems: &'static [Entry], options: &Compare) -> Result<Vec<Contender>> {
     let scenarios = chosen_scenarios(&options.scenarios)?;
     let systems = chosen_systems(systems, &options.only)?;
-    let systems = systems.into_iter().filter(|system| system.can_any(&scenarios));
+    let systems = systems.into_iter().filter(|system| system.supports_any(&scenarios));
     let programs = systems.map(|system| Ok((system, program::of(system)?))).collect::<Result<Vec<_>>>()?;
     let mut contenders = Vec::new();
     for scenario in scenarios {
-        for (system, program) in programs.iter().filter(|(system, _)| system.can(scenario)) {
+        for (system, program) in programs.iter().filter(|(system, _)| system.supports(scenario)) {
             contenders.push(Contender {
                 scenario,
                 system,
                 program: program.clone(),
-                seconds: Vec::new(),
+                round_samples: Vec::new(),
                 samples: Vec::new(),
                 failed: false,
             });
@@ -99,18 +99,18 @@ fn chosen_systems(systems: &'static [Entry], names: &[String]) -> Result<Vec<&'s
     if !names.is_empty() {
         return names.iter().map(|name| system::find(systems, name)).collect();
     }
-    let (there, missing): (Vec<_>, Vec<_>) =
+    let (installed, missing): (Vec<_>, Vec<_>) =
         systems.iter().partition(|system| system.needs.is_none_or(program::is_installed));
     for system in missing {
         let command = system.needs.unwrap_or_default();
         eprintln!("skipping {}: {command} is not installed", system.name);
     }
-    Ok(there)
+    Ok(installed)
 }
 
-/// The systems of a scenario take turns every second. A virtual machine can run at half speed for several
-/// seconds, and with longer turns that would penalize a single system.
-async fn take(contenders: &mut [Contender], options: &Compare) {
+/// Measures all rounds. The systems of a scenario alternate every second, because a virtual machine can run
+/// at half speed for several seconds, which would otherwise penalize a single system.
+async fn measure_rounds(contenders: &mut [Contender], options: &Compare) {
     for round in 1..=options.rounds.get() {
         for rivals in contenders.chunk_by_mut(|one, next| one.scenario.id == next.scenario.id) {
             let scenario = rivals[0].scenario;
@@ -122,7 +122,7 @@ async fn take(contenders: &mut [Contender], options: &Compare) {
                 }
             }
             for contender in rivals {
-                contender.samples.extend(Sample::mean(&std::mem::take(&mut contender.seconds)));
+                contender.samples.extend(Sample::mean(&std::mem::take(&mut contender.round_samples)));
             }
         }
     }
@@ -167,7 +167,7 @@ fn write(folder: &Path, json: &str, chart: &str) -> Result<()> {
 impl Contender {
     async fn measure(&mut self) {
         match self.drive().await {
-            Ok(sample) => self.seconds.push(sample),
+            Ok(sample) => self.round_samples.push(sample),
             Err(error) => {
                 eprintln!("{} {} failed: {error:#}", self.scenario.id, self.system.name);
                 self.failed = true;
@@ -183,9 +183,9 @@ impl Contender {
             .stderr(Stdio::inherit())
             .kill_on_drop(true)
             .output();
-        let output = timeout(DRIVER_MAX, driver).await.context("it takes too long")??;
-        ensure!(output.status.success(), "its driver ended with {}", output.status);
-        serde_json::from_slice(&output.stdout).context("its driver printed no sample")
+        let output = timeout(DRIVER_TIMEOUT, driver).await.context("the driver timed out")??;
+        ensure!(output.status.success(), "the driver exited with {}", output.status);
+        serde_json::from_slice(&output.stdout).context("the driver printed no sample")
     }
 
     fn cell(&self) -> Cell {
@@ -201,11 +201,11 @@ impl Contender {
 // === impl Entry ===
 
 impl Entry {
-    fn can(&self, scenario: &Scenario) -> bool {
+    fn supports(&self, scenario: &Scenario) -> bool {
         self.scenarios.iter().any(|ids| ids.contains(&scenario.id))
     }
 
-    fn can_any(&self, scenarios: &[&Scenario]) -> bool {
-        scenarios.iter().any(|scenario| self.can(scenario))
+    fn supports_any(&self, scenarios: &[&Scenario]) -> bool {
+        scenarios.iter().any(|scenario| self.supports(scenario))
     }
 }

@@ -1,4 +1,5 @@
-//! The performance goals for qmesh. Most of them compare figures from the same run.
+//! The performance goals for qmesh. Most of them compare two cells of the same run. A cell holds the figures
+//! of one system in one scenario.
 
 use crate::{compare::Cell, sample::Figures, scenarios};
 
@@ -13,12 +14,12 @@ const GRAPHQL: &str = "qmesh-graphql";
 /// qtalk's qmux and calls, without a mesh.
 const QTALK: &str = "qtalk";
 /// The baseline that shows the best achievable rate on this network.
-const LIMIT: &str = "quinn-pipelined";
+const BASELINE: &str = "quinn-pipelined";
 /// The system that most programs use today.
 const GRPC: &str = "tonic-mtls";
 
-/// For each scenario, two fractions of the rate of [`LIMIT`]: the required minimum for qmesh, and the target.
-const SHARES_OF_LIMIT: [(&str, f64, f64); 8] = [
+/// For each scenario, two fractions of the rate of [`BASELINE`]: qmesh's minimum, and its target.
+const FRACTIONS_OF_BASELINE: [(&str, f64, f64); 8] = [
     ("calls64", 0.72, 0.8),
     ("calls256", 0.62, 0.7),
     ("calls16k", 0.8, 0.9),
@@ -69,20 +70,20 @@ enum Figure {
 
 /// The limit for the figure.
 enum Bound {
-    /// At least this many times the mark.
-    Least(f64, Mark),
-    /// At most this many times the mark.
-    Most(f64, Mark),
-    /// At most the mark plus this amount.
-    Above(f64, Mark),
+    /// At least this many times the reference.
+    MinRatio(f64, Reference),
+    /// At most this many times the reference.
+    MaxRatio(f64, Reference),
+    /// At most the reference plus this amount.
+    MaxExcess(f64, Reference),
     /// At most this value.
-    Within(f64),
+    MaxValue(f64),
     /// At least this value.
-    Reaches(f64),
+    MinValue(f64),
 }
 
 /// The figure of another cell that a goal compares against.
-struct Mark {
+struct Reference {
     system: &'static str,
     scenario: &'static str,
     figure: Figure,
@@ -104,66 +105,66 @@ pub(crate) fn judge(cells: &[Cell]) -> Vec<Verdict> {
 
 /// The goals, in the order of the systems and scenarios.
 fn goals() -> Vec<Goal> {
-    use Bound::{Above, Least, Most, Reaches, Within};
+    use Bound::{MaxExcess, MaxRatio, MaxValue, MinRatio, MinValue};
     use Figure::{Cpu, IdleKb, Lost, OrderBreaks, P50, P99, Rate, ReceiverGrowthMb, SenderGrowthMb};
 
-    let peer = |system, scenario, figure| Mark { system, scenario, figure };
-    let own = |scenario, figure| Mark { system: SUBJECT, scenario, figure };
+    let peer = |system, scenario, figure| Reference { system, scenario, figure };
+    let own = |scenario, figure| Reference { system: SUBJECT, scenario, figure };
     let mut goals = vec![
-        goal("latency", P50, Most(1.2, peer(LIMIT, "latency", P50))),
-        goal("latency", P50, Most(1.1, peer(LIMIT, "latency", P50))),
-        goal("latency", Cpu, Most(1.15, peer(LIMIT, "latency", Cpu))),
+        goal("latency", P50, MaxRatio(1.2, peer(BASELINE, "latency", P50))),
+        goal("latency", P50, MaxRatio(1.1, peer(BASELINE, "latency", P50))),
+        goal("latency", Cpu, MaxRatio(1.15, peer(BASELINE, "latency", Cpu))),
     ];
-    for (scenario, least, aim) in SHARES_OF_LIMIT {
+    for (scenario, least, aim) in FRACTIONS_OF_BASELINE {
         goals.extend(
-            [least, aim].map(|share| goal(scenario, Rate, Least(share, peer(LIMIT, scenario, Rate)))),
+            [least, aim].map(|share| goal(scenario, Rate, MinRatio(share, peer(BASELINE, scenario, Rate)))),
         );
     }
     for (scenario, above_tonic) in [("calls64", 6.0), ("calls256", 8.0)] {
         goals.extend([
-            goal(scenario, Rate, Least(above_tonic, peer(GRPC, scenario, Rate))),
-            goal(scenario, Rate, Least(1.5, peer("tarpc", scenario, Rate))),
-            goal(scenario, P99, Most(3.0, own(scenario, P50))),
+            goal(scenario, Rate, MinRatio(above_tonic, peer(GRPC, scenario, Rate))),
+            goal(scenario, Rate, MinRatio(1.5, peer("tarpc", scenario, Rate))),
+            goal(scenario, P99, MaxRatio(3.0, own(scenario, P50))),
         ]);
     }
     goals.extend([
-        goal("calls16k", Rate, Least(1.8, peer(GRPC, "calls16k", Rate))),
-        goal("oneway", Rate, Least(4.0, peer("nats", "oneway", Rate))),
-        goal("oneway", Rate, Least(15.0, peer("ractor_cluster", "oneway", Rate))),
-        goal("oneway-6400", Rate, Least(0.8, peer(GRPC, "oneway-6400", Rate))),
-        goal("items", Rate, Least(1.0, peer(GRPC, "items", Rate))),
-        goal("items-6400", Rate, Least(0.9, peer(GRPC, "items-6400", Rate))),
-        goal("bulk", Rate, Least(0.8, peer(LIMIT, "bulk", Rate))),
-        goal("bulk-6400", Rate, Least(1.0, peer(GRPC, "bulk-6400", Rate))),
-        goal("bulk-auto", Rate, Least(0.9, own("bulk-6400", Rate))),
-        goal("local", P50, Above(1.0, peer("ractor", "local", P50))),
-        goal("local-oneway", Rate, Least(0.5, peer("ractor", "local-oneway", Rate))),
-        goal("mixed", P99, Most(3.0, own("mixed-alone", P99))),
-        goal("oneway8", Rate, Least(0.9, own("oneway", Rate))),
-        goal("idle-session", IdleKb, Within(50.0)),
-        goal("idle-channel", IdleKb, Within(12.0)),
-        goal("idle-service", IdleKb, Within(12.0)),
-        goal("flood", SenderGrowthMb, Within(20.0)),
-        goal("flood", ReceiverGrowthMb, Within(20.0)),
-        goal("flood", Lost, Within(0.0)),
-        goal("flood", OrderBreaks, Within(0.0)),
+        goal("calls16k", Rate, MinRatio(1.8, peer(GRPC, "calls16k", Rate))),
+        goal("oneway", Rate, MinRatio(4.0, peer("nats", "oneway", Rate))),
+        goal("oneway", Rate, MinRatio(15.0, peer("ractor_cluster", "oneway", Rate))),
+        goal("oneway-6400", Rate, MinRatio(0.8, peer(GRPC, "oneway-6400", Rate))),
+        goal("items", Rate, MinRatio(1.0, peer(GRPC, "items", Rate))),
+        goal("items-6400", Rate, MinRatio(0.9, peer(GRPC, "items-6400", Rate))),
+        goal("bulk", Rate, MinRatio(0.8, peer(BASELINE, "bulk", Rate))),
+        goal("bulk-6400", Rate, MinRatio(1.0, peer(GRPC, "bulk-6400", Rate))),
+        goal("bulk-auto", Rate, MinRatio(0.9, own("bulk-6400", Rate))),
+        goal("local", P50, MaxExcess(1.0, peer("ractor", "local", P50))),
+        goal("local-oneway", Rate, MinRatio(0.5, peer("ractor", "local-oneway", Rate))),
+        goal("mixed", P99, MaxRatio(3.0, own("mixed-alone", P99))),
+        goal("oneway8", Rate, MinRatio(0.9, own("oneway", Rate))),
+        goal("idle-session", IdleKb, MaxValue(50.0)),
+        goal("idle-channel", IdleKb, MaxValue(12.0)),
+        goal("idle-service", IdleKb, MaxValue(12.0)),
+        goal("flood", SenderGrowthMb, MaxValue(20.0)),
+        goal("flood", ReceiverGrowthMb, MaxValue(20.0)),
+        goal("flood", Lost, MaxValue(0.0)),
+        goal("flood", OrderBreaks, MaxValue(0.0)),
     ]);
     let on_one_host = [
-        goal("latency", P50, Most(1.5, peer("tcp-pipelined", "latency", P50))),
-        goal("calls64", Rate, Least(1.3, own("calls64", Rate))),
-        goal("calls256", Rate, Least(1.3, own("calls256", Rate))),
-        goal("bulk", Rate, Least(0.7, peer("tcp-pipelined", "bulk", Rate))),
+        goal("latency", P50, MaxRatio(1.5, peer("tcp-pipelined", "latency", P50))),
+        goal("calls64", Rate, MinRatio(1.3, own("calls64", Rate))),
+        goal("calls256", Rate, MinRatio(1.3, own("calls256", Rate))),
+        goal("bulk", Rate, MinRatio(0.7, peer("tcp-pipelined", "bulk", Rate))),
     ];
     let ahead =
-        AHEAD_ON_ONE_HOST.map(|scenario| goal(scenario, Rate, Least(1.0, peer(GRPC, scenario, Rate))));
+        AHEAD_ON_ONE_HOST.map(|scenario| goal(scenario, Rate, MinRatio(1.0, peer(GRPC, scenario, Rate))));
     goals.extend(on_one_host.into_iter().chain(ahead).map(|goal| Goal { system: UNIX, ..goal }));
     for system in GATEWAYS {
         let share =
-            |scenario| Goal { system, ..goal(scenario, Rate, Least(0.7, peer(GRPC, scenario, Rate))) };
+            |scenario| Goal { system, ..goal(scenario, Rate, MinRatio(0.7, peer(GRPC, scenario, Rate))) };
         goals.extend(["latency", "calls64", "calls256", "calls16k"].map(share));
     }
-    goals.push(Goal { system: GRAPHQL, ..goal("calls64", Rate, Reaches(20_000.0)) });
-    goals.push(Goal { system: QTALK, ..goal("calls64", Rate, Reaches(50_000.0)) });
+    goals.push(Goal { system: GRAPHQL, ..goal("calls64", Rate, MinValue(20_000.0)) });
+    goals.push(Goal { system: QTALK, ..goal("calls64", Rate, MinValue(50_000.0)) });
     goals
         .sort_by_key(|goal| (goal.system, scenarios::SCENARIOS.iter().position(|it| it.id == goal.scenario)));
     goals
@@ -180,25 +181,31 @@ impl Goal {
         let value = self.figure.of(cells, self.system, self.scenario);
         let name = self.figure.name();
         let (goal, reached) = match &self.bound {
-            Bound::Least(times, mark) => {
-                let ratio = value.zip(mark.of(cells)).map(|(value, mark)| value / mark);
-                (format!("{name} at least {times} x {}", mark.name(self)), ratio.map(|it| (it, it >= *times)))
-            }
-            Bound::Most(times, mark) => {
-                let ratio = value.zip(mark.of(cells)).map(|(value, mark)| value / mark);
-                (format!("{name} at most {times} x {}", mark.name(self)), ratio.map(|it| (it, it <= *times)))
-            }
-            Bound::Above(more, mark) => {
-                let above = value.zip(mark.of(cells)).map(|(value, mark)| value - mark);
+            Bound::MinRatio(times, reference) => {
+                let ratio = value.zip(reference.of(cells)).map(|(value, reference)| value / reference);
                 (
-                    format!("{name} at most {more} above {}", mark.name(self)),
+                    format!("{name} at least {times} x {}", reference.name(self)),
+                    ratio.map(|it| (it, it >= *times)),
+                )
+            }
+            Bound::MaxRatio(times, reference) => {
+                let ratio = value.zip(reference.of(cells)).map(|(value, reference)| value / reference);
+                (
+                    format!("{name} at most {times} x {}", reference.name(self)),
+                    ratio.map(|it| (it, it <= *times)),
+                )
+            }
+            Bound::MaxExcess(more, reference) => {
+                let above = value.zip(reference.of(cells)).map(|(value, reference)| value - reference);
+                (
+                    format!("{name} at most {more} above {}", reference.name(self)),
                     above.map(|it| (it, it <= *more)),
                 )
             }
-            Bound::Within(most) => {
+            Bound::MaxValue(most) => {
                 (format!("{name} at most {most}"), value.map(|value| (value, value <= *most)))
             }
-            Bound::Reaches(least) => {
+            Bound::MinValue(least) => {
                 (format!("{name} at least {least}"), value.map(|value| (value, value >= *least)))
             }
         };
@@ -207,14 +214,15 @@ impl Goal {
     }
 }
 
-// === impl Mark ===
+// === impl Reference ===
 
-impl Mark {
+impl Reference {
     fn of(&self, cells: &[Cell]) -> Option<f64> {
         self.figure.of(cells, self.system, self.scenario)
     }
 
-    /// Returns the mark's name for the description of `goal`, omitting the parts that they share.
+    /// Returns the reference's name for the description of `goal`, omitting the system or scenario that both
+    /// share.
     fn name(&self, goal: &Goal) -> String {
         match (self.system == goal.system, self.scenario == goal.scenario) {
             (true, true) => format!("its {}", self.figure.name()),
@@ -280,29 +288,29 @@ mod tests {
     }
 
     #[test]
-    fn a_ratio_is_reached_or_not_or_not_measured() {
+    fn a_ratio_goal_is_reached_missed_or_unmeasured() {
         let rate = |ops_per_s| Figures { ops_per_s: Some(ops_per_s), ..Figures::default() };
         let cells = [
             cell(SUBJECT, "oneway", rate(40.0)),
-            cell(LIMIT, "oneway", rate(80.0)),
+            cell(BASELINE, "oneway", rate(80.0)),
             cell("nats", "oneway", rate(10.0)),
         ];
         let one_way = verdicts(&cells, "oneway");
-        assert_eq!(one_way[0], (format!("ops/s at least 0.6 x {LIMIT}"), Some((0.5, false))));
-        assert_eq!(one_way[1], (format!("ops/s at least 0.8 x {LIMIT}"), Some((0.5, false))));
+        assert_eq!(one_way[0], (format!("ops/s at least 0.6 x {BASELINE}"), Some((0.5, false))));
+        assert_eq!(one_way[1], (format!("ops/s at least 0.8 x {BASELINE}"), Some((0.5, false))));
         assert_eq!(one_way[2].1, Some((4.0, true)));
         assert_eq!(one_way[3].1, None);
     }
 
     #[test]
-    fn a_tail_is_compared_with_its_own_middle() {
+    fn p99_is_compared_with_p50_of_the_same_cell() {
         let figures = Figures { p50_us: Some(10.0), p99_us: Some(31.0), ..Figures::default() };
         let tail = verdicts(&[cell(SUBJECT, "calls64", figures)], "calls64").remove(4);
         assert_eq!(tail, ("p99 at most 3 x its p50".to_owned(), Some((3.1, false))));
     }
 
     #[test]
-    fn a_rate_reaches_a_fixed_figure_or_not() {
+    fn a_rate_is_compared_with_a_fixed_minimum() {
         for (rate, is_enough) in [(19_999.0, false), (20_000.0, true)] {
             let figures = Figures { ops_per_s: Some(rate), ..Figures::default() };
             let goal = (format!("{GRAPHQL}: ops/s at least 20000"), Some((rate, is_enough)));
@@ -311,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn one_lost_message_is_one_too_many() {
+    fn a_single_lost_message_misses_the_flood_goal() {
         let delivery = Some(Delivery { sent: 10, received: 9, order_breaks: 0 });
         let flood = verdicts(&[Cell { delivery, ..cell(SUBJECT, "flood", Figures::default()) }], "flood");
         assert_eq!(flood[2].1, Some((1.0, false)));

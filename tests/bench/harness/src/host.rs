@@ -17,7 +17,7 @@ use tokio::task::spawn_blocking;
 use crate::{
     args::Serve,
     certificates::Certificates,
-    load::{Books, Counter, Tally},
+    load::{Counter, SharedCounts, Tally},
     scenarios::{self, Scenario, Shape},
     system::System,
 };
@@ -33,7 +33,7 @@ pub struct Host {
     pub index: usize,
     /// The number of idle services in addition to the one that is called.
     pub idle_services: usize,
-    books: Arc<Mutex<Vec<Arc<Books>>>>,
+    shared_counts: Arc<Mutex<Vec<Arc<SharedCounts>>>>,
 }
 
 /// The message that a server sends to its driver once it is listening.
@@ -55,15 +55,15 @@ pub(crate) fn serve<S: System>(options: &Serve) -> Result<()> {
     let outcome = runtime.block_on(async {
         tokio::select! {
             ended = S::serve(host.clone()) => ended,
-            asked = spawn_blocking(move || answer(&host)) => asked?,
+            reported = spawn_blocking(move || report_tallies(&host)) => reported?,
         }
     });
-    // The thread that reads the input may still be blocked.
+    // Do not wait for the thread that reads the input: it may still be blocked.
     runtime.shutdown_background();
     outcome
 }
 
-fn answer(host: &Host) -> Result<()> {
+fn report_tallies(host: &Host) -> Result<()> {
     for line in io::stdin().lock().lines() {
         line?;
         print_line(&serde_json::to_string(&host.tally())?)?;
@@ -81,7 +81,7 @@ fn print_line(line: &str) -> Result<()> {
 
 impl Host {
     pub(crate) fn new(certificates: Certificates, scenario: &'static Scenario) -> Self {
-        Self { certificates, scenario, index: 0, idle_services: 0, books: Arc::default() }
+        Self { certificates, scenario, index: 0, idle_services: 0, shared_counts: Arc::default() }
     }
 
     /// Notifies the driver that the server is listening on `port`.
@@ -100,17 +100,17 @@ impl Host {
         print_line(&serde_json::to_string(&Ready { port, helpers })?)
     }
 
-    /// Creates a counter for one flow.
+    /// Creates a counter for one flow (the numbered messages of one sender).
     #[must_use]
     pub fn counter(&self) -> Counter {
-        let books = Arc::<Books>::default();
-        self.books.lock().push(books.clone());
-        Counter::new(books, matches!(self.scenario.shape, Shape::Flood(_)))
+        let shared_counts = Arc::<SharedCounts>::default();
+        self.shared_counts.lock().push(shared_counts.clone());
+        Counter::new(shared_counts, matches!(self.scenario.shape, Shape::Flood(_)))
     }
 
     /// The sum of the counts of all flows so far.
     pub(crate) fn tally(&self) -> Tally {
-        self.books.lock().iter().map(|books| books.tally()).sum()
+        self.shared_counts.lock().iter().map(|shared_counts| shared_counts.tally()).sum()
     }
 }
 

@@ -7,7 +7,7 @@ mod lifetimes;
 
 pub(crate) use self::calls::{Window, closed_loop};
 pub(crate) use self::{
-    counter::Books,
+    counter::SharedCounts,
     flow::{End, sequence},
 };
 pub use self::{

@@ -30,7 +30,7 @@ use crate::{
 };
 
 /// The delay between connecting and the first load, so that path discovery is not measured.
-const REST: Duration = Duration::from_millis(200);
+const SETTLE_DELAY: Duration = Duration::from_millis(200);
 /// The length of a measurement.
 const LENGTH: Duration = Duration::from_secs(1);
 /// The length of the warm-up.
@@ -68,18 +68,18 @@ async fn measure<S: System>(scenario: &'static Scenario) -> Result<Sample> {
     }
 }
 
-/// The server side of a client, and the processes that are measured.
+/// The two sides of a measurement: this driver process and its servers.
 struct Pair {
     scenario: &'static Scenario,
-    served: Served,
+    location: ServerLocation,
     driver: Process,
     _certificates: TempDir,
 }
 
 /// Where the services run: in server processes, or in this process.
-enum Served {
-    There(Vec<Server>),
-    Here(Host),
+enum ServerLocation {
+    OtherProcesses(Vec<Server>),
+    ThisProcess(Host),
 }
 
 /// The amount of work, and the time that it took.
@@ -96,11 +96,11 @@ impl Pair {
     async fn start<S: System>(scenario: &'static Scenario) -> Result<(Self, S::Client)> {
         let folder = tempfile::tempdir()?;
         let certificates = Certificates::create(folder.path())?;
-        let (served, client) = match scenario.placement {
+        let (location, client) = match scenario.placement {
             Placement::OneProcess => {
                 let host = Host::new(certificates, scenario);
                 let client = S::connect_here(host.clone()).await?;
-                (Served::Here(host), client)
+                (ServerLocation::ThisProcess(host), client)
             }
             Placement::OneCore | Placement::Anywhere => {
                 let mut servers = Vec::new();
@@ -109,15 +109,15 @@ impl Pair {
                 }
                 let addresses = servers.iter().map(|server| server.address).collect();
                 let client = S::connect(Target { addresses, certificates, scenario, index: 0 }).await?;
-                (Served::There(servers), client)
+                (ServerLocation::OtherProcesses(servers), client)
             }
         };
-        sleep(REST).await;
-        Ok((Self { scenario, served, driver: Process::this()?, _certificates: folder }, client))
+        sleep(SETTLE_DELAY).await;
+        Ok((Self { scenario, location, driver: Process::this()?, _certificates: folder }, client))
     }
 
     async fn end(self) -> Result<()> {
-        if let Served::There(servers) = self.served {
+        if let ServerLocation::OtherProcesses(servers) = self.location {
             for server in servers {
                 server.end().await?;
             }
@@ -126,9 +126,9 @@ impl Pair {
     }
 
     fn servers(&self) -> impl Iterator<Item = &Process> {
-        let servers: &[Server] = match &self.served {
-            Served::There(servers) => servers,
-            Served::Here(_) => &[],
+        let servers: &[Server] = match &self.location {
+            ServerLocation::OtherProcesses(servers) => servers,
+            ServerLocation::ThisProcess(_) => &[],
         };
         servers.iter().flat_map(|server| &server.processes)
     }
@@ -148,9 +148,9 @@ impl Pair {
 
     /// The counts of all messages that have arrived so far.
     async fn tally(&mut self) -> Result<Tally> {
-        match &mut self.served {
-            Served::Here(host) => Ok(host.tally()),
-            Served::There(servers) => {
+        match &mut self.location {
+            ServerLocation::ThisProcess(host) => Ok(host.tally()),
+            ServerLocation::OtherProcesses(servers) => {
                 let mut tallies = Vec::new();
                 for server in servers {
                     tallies.push(server.tally().await?);

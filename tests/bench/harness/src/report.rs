@@ -1,5 +1,5 @@
-//! Writes the results as text: tables of figures, ratios and goals, and how many one-way messages
-//! arrived.
+//! Writes the results as text: tables of figures, ratios and goals, and how many one-way messages arrived. A
+//! cell holds the figures of one system in one scenario.
 
 use std::{
     fmt::Write as _,
@@ -50,19 +50,21 @@ pub(crate) fn print(text: &str) -> Result<()> {
 }
 
 fn figures(cells: &[Cell]) -> Table {
-    let mut table =
-        empty(&["", "system"], &["ops/s", "p50 µs", "p99 µs", "p999 µs", "MB/s", "CPU µs/op", "RSS MB"]);
+    let mut table = empty_table(
+        &["", "system"],
+        &["ops/s", "p50 µs", "p99 µs", "p999 µs", "MB/s", "CPU µs/op", "RSS MB"],
+    );
     for Cell { system, scenario, figures, .. } in cells {
         table.add_row([
             (*scenario).to_owned(),
             (*system).to_owned(),
-            maybe(figures.ops_per_s, rate),
-            maybe(figures.p50_us, amount),
-            maybe(figures.p99_us, amount),
-            maybe(figures.p999_us, amount),
-            maybe(figures.mb_per_s, amount),
-            maybe(figures.cpu_us_per_op, amount),
-            maybe(figures.rss_mb, amount),
+            format_optional(figures.ops_per_s, rate),
+            format_optional(figures.p50_us, amount),
+            format_optional(figures.p99_us, amount),
+            format_optional(figures.p999_us, amount),
+            format_optional(figures.mb_per_s, amount),
+            format_optional(figures.cpu_us_per_op, amount),
+            format_optional(figures.rss_mb, amount),
         ]);
     }
     table
@@ -71,14 +73,14 @@ fn figures(cells: &[Cell]) -> Table {
 /// The figures of each cell, divided by those of the baseline in the same scenario. `None` if there
 /// is no such pair.
 fn ratios(cells: &[Cell]) -> Option<Table> {
-    let mut table = empty(&["", "system"], &["ops/s", "p50", "p99", "CPU/op", "RSS", "idle"]);
+    let mut table = empty_table(&["", "system"], &["ops/s", "p50", "p99", "CPU/op", "RSS", "idle"]);
     for cell in cells.iter().filter(|cell| cell.system != BASELINE) {
         let Some(base) = cells.iter().find(|base| base.system == BASELINE && base.scenario == cell.scenario)
         else {
             continue;
         };
         let ratio = |figure: fn(&Figures) -> Option<f64>| {
-            maybe(figure(&cell.figures).zip(figure(&base.figures)).map(|(a, b)| a / b), times)
+            format_optional(figure(&cell.figures).zip(figure(&base.figures)).map(|(a, b)| a / b), times)
         };
         table.add_row([
             cell.scenario.to_owned(),
@@ -96,7 +98,7 @@ fn ratios(cells: &[Cell]) -> Option<Table> {
 
 /// The goals that this run measured, and whether they were reached.
 fn goals(verdicts: &[Verdict]) -> Option<Table> {
-    let mut table = empty(&["", "goal"], &["measured", ""]);
+    let mut table = empty_table(&["", "goal"], &["measured", ""]);
     for Verdict { scenario, goal, reached } in verdicts {
         if let Some((value, enough)) = *reached {
             let verdict = if enough { "reached" } else { "NOT REACHED" };
@@ -139,7 +141,7 @@ fn titles(cells: &[Cell]) -> impl Iterator<Item = String> {
 }
 
 /// Creates an empty table with left-aligned text columns, then right-aligned number columns.
-fn empty(texts: &[&str; 2], numbers: &[&str]) -> Table {
+fn empty_table(texts: &[&str; 2], numbers: &[&str]) -> Table {
     let mut table = Table::new();
     table.load_style(ASCII_MARKDOWN).set_header([texts, numbers].concat());
     for column in table.column_iter_mut().skip(texts.len()) {
@@ -148,7 +150,7 @@ fn empty(texts: &[&str; 2], numbers: &[&str]) -> Table {
     table
 }
 
-fn maybe(value: Option<f64>, show: fn(f64) -> String) -> String {
+fn format_optional(value: Option<f64>, show: fn(f64) -> String) -> String {
     value.map_or_else(|| NONE.to_owned(), show)
 }
 
@@ -184,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn figures_are_short() {
+    fn figures_are_rounded_and_abbreviated() {
         assert_eq!([rate(23_990_000.0), rate(806_100.0), rate(12.3)], ["23.99M", "806.1k", "12"]);
         assert_eq!(
             [amount(577.4), amount(57.75), amount(0.162), amount(-12.34)],
@@ -210,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn losses_and_disorder_are_told() {
+    fn losses_and_order_breaks_are_reported() {
         let delivery = Delivery { sent: 10, received: 9, order_breaks: 2 };
         let cells = [Cell { delivery: Some(delivery), ..cell("other", 1.0, None) }];
         assert_eq!(remarks(&cells), ["calls64 other: received 9 of 10 sent, 2 order breaks"]);

@@ -10,8 +10,8 @@ pub(crate) struct Sample {
     pub(crate) delivery: Option<Delivery>,
 }
 
-/// The figures of one cell. Not every scenario has every figure: one-way messages have no latency, for
-/// example.
+/// The figures of one system in one scenario. Not every scenario has every figure: one-way messages have no
+/// latency, for example.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Figures {
     pub(crate) ops_per_s: Option<f64>,
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_median_is_the_middle_or_between_the_two_in_the_middle() {
+    fn the_median_handles_odd_even_and_empty_inputs() {
         assert_eq!(median(vec![3.0, 1.0, 2.0]), Some(2.0));
         assert_eq!(median(vec![4.0, 1.0, 2.0, 3.0]), Some(2.5));
         assert_eq!(median(vec![]), None);

@@ -44,7 +44,7 @@ pub trait System: 'static {
     fn connect_here(host: Host) -> impl Future<Output = Result<Self::Client>> + Send {
         async move {
             drop(host);
-            Err(cannot::<Self>())
+            Err(unsupported::<Self>())
         }
     }
 
@@ -53,7 +53,7 @@ pub trait System: 'static {
     fn start_and_stop(lifetimes: Lifetimes) -> impl Future<Output = Result<()>> + Send {
         async move {
             drop(lifetimes);
-            Err(cannot::<Self>())
+            Err(unsupported::<Self>())
         }
     }
 }
@@ -61,7 +61,7 @@ pub trait System: 'static {
 /// A connection to each server. Clones share the connections.
 pub trait Client: Clone + Send + 'static {
     /// The runtime for the tasks that use the client (default: the runtime of the system).
-    fn place(&self) -> Handle {
+    fn task_runtime(&self) -> Handle {
         Handle::current()
     }
 
@@ -82,7 +82,8 @@ pub trait Client: Clone + Send + 'static {
         }
     }
 
-    /// Receives all items of one order, on a stream separate from the calls.
+    /// Requests the items that `order` describes and receives all of them, on a stream separate from the
+    /// calls.
     fn receive_all(
         &mut self,
         order: Order,
@@ -169,7 +170,7 @@ pub(crate) fn find(systems: &'static [Entry], name: &str) -> Result<&'static Ent
         .ok_or_else(|| anyhow!("no system {name}; there are {}", names()))
 }
 
-fn cannot<S: System + ?Sized>() -> anyhow::Error {
+fn unsupported<S: System + ?Sized>() -> anyhow::Error {
     anyhow!("{} does not support this", S::NAME)
 }
 

@@ -20,7 +20,7 @@ pub struct Process {
 pub(crate) fn stay_on_one_core() -> Result<()> {
     let this = Pid::from_raw(0);
     let allowed = sched_getaffinity(this)?;
-    // The last core, since interrupts usually go to the first one.
+    // Use the last core, since interrupts usually go to the first one.
     let core = (0..CpuSet::count())
         .rev()
         .find(|core| allowed.is_set(*core) == Ok(true))

@@ -18,7 +18,7 @@ pub(crate) struct Args {
     /// Duration of each measurement, in seconds.
     #[arg(long, default_value = "1", value_parser = seconds)]
     pub(crate) secs: Duration,
-    /// Number of times to measure each cell.
+    /// Number of times to measure each cell (one system under one load).
     #[arg(long, default_value = "3")]
     pub(crate) rounds: NonZeroU32,
     /// A directory on the disk to measure [default: the directory of this program].

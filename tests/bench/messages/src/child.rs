@@ -1,4 +1,5 @@
-//! A child process of this program. It talks to its driver in JSON lines, and exits with the driver.
+//! A child process of this program. It reports to its parent, the driver, in JSON lines, and exits with the
+//! driver.
 
 use std::{
     env,

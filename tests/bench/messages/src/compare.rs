@@ -1,4 +1,4 @@
-//! Runs all cells in each round, so that the systems take turns.
+//! Measures every cell (one system under one load) once per round, so that the systems alternate.
 
 use std::{
     env,

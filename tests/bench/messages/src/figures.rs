@@ -1,4 +1,4 @@
-//! The figures measured in a cell.
+//! The figures measured for one system under one load.
 
 use std::{collections::BTreeMap, fs, os::unix::fs::MetadataExt, path::Path, time::Duration};
 

@@ -43,7 +43,7 @@ const WARM_UP: Duration = Duration::from_millis(100);
 /// A load on one mailbox.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Load {
-    /// Each sender waits for a receipt before it sends its next message. There is no receiver.
+    /// Full speed: each sender sends its next message as soon as it has a receipt. There is no receiver.
     Flat { senders: usize, bytes: usize },
     /// One message is sent per [`PERIOD`], and one receiver acknowledges every message.
     Paced { bytes: usize },
@@ -130,7 +130,7 @@ async fn flat<S: System>(
     ]))
 }
 
-/// Waits for the last receipt, and returns the number of receipts.
+/// Sends from all senders for `time`, waits for the last receipt, and returns the number of receipts.
 async fn send_for(time: Duration, senders: &[Rc<impl Sender>], payload: &Bytes) -> Result<u64> {
     let (until, mut tasks) = (Instant::now() + time, JoinSet::new());
     for sender in senders {

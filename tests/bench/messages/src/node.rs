@@ -20,7 +20,8 @@ pub(crate) fn builder(name: &str, system: &str, folder: &Path) -> Result<NodeBui
 /// Like [`builder`], for a node that joins the node at `port`.
 pub(crate) fn joining(name: &str, system: &str, folder: &Path, port: u16) -> Result<NodeBuilder> {
     let builder = builder(name, system, folder)?;
-    // A stream opened on a seed's QUIC session stays on it, so discover through the shared directory instead.
+    // Over Unix sockets, use no seed and discover peers through the shared data directory: a stream opened on
+    // a seed's QUIC session would stay on QUIC.
     Ok(if system == UNIX { builder } else { builder.seed(address(port)) })
 }
 

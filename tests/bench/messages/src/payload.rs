@@ -16,7 +16,7 @@ pub(crate) struct Head {
     pub(crate) sender: u64,
     /// The sender's sequence number, starting at 0.
     pub(crate) number: u64,
-    /// 0 if the message is not timed.
+    /// The send time from [`now_ns`], or 0 if the message is not timed.
     pub(crate) sent_ns: u64,
 }
 

@@ -26,9 +26,9 @@ pub(crate) const LOADS: [Load; 4] = [
 ];
 
 const MAILBOX: &str = "bench";
-/// As in the mailbox's embedded store.
+/// The cache size, the same as in the mailbox's embedded store.
 const CACHE_BYTES: usize = 32 << 20;
-/// About the size of the state of a message.
+/// The approximate size of an entry, which holds the delivery state of a message.
 const ENTRY_BYTES: usize = 96;
 /// The number of messages that are always pending in the store.
 const BACKLOG: u64 = 1024;

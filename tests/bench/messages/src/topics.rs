@@ -122,8 +122,9 @@ async fn run<P: Publisher>(load: Load, trial: Trial<'_>) -> Result<Figures> {
         source(LAST).publish(0).await?;
         Ok(Flood { begin, cpu_before, before, messages })
     };
-    let listen = try_join_all(children.iter_mut().enumerate().map(|(at, child)| listen(child, at, &window)));
-    let (flood, tallies) = try_join!(publish, listen)?;
+    let collect_reports =
+        try_join_all(children.iter_mut().enumerate().map(|(at, child)| collect_reports(child, at, &window)));
+    let (flood, tallies) = try_join!(publish, collect_reports)?;
     let (time, cpu) = (flood.begin.elapsed(), cpu()? - flood.cpu_before);
 
     let published = flood.before + flood.messages;
@@ -170,7 +171,7 @@ async fn flat(sources: Vec<Source<impl Publisher>>, time: Duration) -> Result<u6
 }
 
 /// Advances the window as one process's subscribers make progress, until they receive the last message.
-async fn listen(child: &mut Child, process: usize, window: &Window) -> Result<Vec<Tally>> {
+async fn collect_reports(child: &mut Child, process: usize, window: &Window) -> Result<Vec<Tally>> {
     loop {
         match child.hear().await? {
             Word::Steps(steps) => window.advance(process, steps),

@@ -42,9 +42,9 @@ impl System for Nats {
         let broker = Broker::start(&host.certificates.folder()).await?;
         let client = connect(broker.port).await?;
         let mut services = JoinSet::new();
-        services.spawn(answer(client.clone(), client.subscribe(ECHO).await?));
+        services.spawn(echo_calls(client.clone(), client.subscribe(ECHO).await?));
         for service in 0..host.scenario.services() {
-            let messages = client.subscribe(tell(service)).await?;
+            let messages = client.subscribe(one_way_subject(service)).await?;
             services.spawn(count(client.clone(), messages, host.counter()));
         }
         client.flush().await?;
@@ -62,11 +62,11 @@ async fn connect(port: u16) -> Result<Client> {
 }
 
 /// The subject of the one-way messages to a service.
-fn tell(service: usize) -> Subject {
+fn one_way_subject(service: usize) -> Subject {
     format!("bench.tell.{service}").into()
 }
 
-async fn answer(client: Client, mut calls: Subscriber) -> Result<()> {
+async fn echo_calls(client: Client, mut calls: Subscriber) -> Result<()> {
     while let Some(call) = calls.next().await {
         client.publish(call.reply.context("a call without a reply subject")?, call.payload).await?;
     }
@@ -91,8 +91,8 @@ impl system::Client for Caller {
     }
 
     async fn send_all(&mut self, service: usize, flow: Flow) -> Result<()> {
-        let (subject, inbox) = (tell(service), Subject::from(self.client.new_inbox()));
-        let mut words = self.client.subscribe(inbox.clone()).await?;
+        let (subject, inbox) = (one_way_subject(service), Subject::from(self.client.new_inbox()));
+        let mut acks = self.client.subscribe(inbox.clone()).await?;
         for (number, message) in (1..).zip(flow.into_messages()) {
             if number % MESSAGES_PER_ACK > 0 {
                 self.client.publish(subject.clone(), message).await?;
@@ -100,7 +100,7 @@ impl system::Client for Caller {
             }
             self.client.publish_with_reply(subject.clone(), inbox.clone(), message).await?;
             if number > MESSAGES_PER_ACK {
-                ensure!(words.next().await.is_some(), "the receiver has gone");
+                ensure!(acks.next().await.is_some(), "the receiver has gone");
             }
         }
         Ok(self.client.flush().await?)

@@ -7,7 +7,7 @@ mod mirror;
 mod node;
 mod peer;
 mod placement;
-mod shelf;
+mod small_services;
 mod tracing;
 
 use std::{future::pending, marker::PhantomData, time::Duration};
@@ -34,7 +34,8 @@ pub(super) use self::{
     tracing::{Sampled, SampledInPart, Unrecorded, Unsampled},
 };
 
-/// qmesh with one placement. Calls go from a client to the handler of a supervised actor.
+/// qmesh with one [`Placement`], which selects the threads and the transport. Calls go from a client to the
+/// handler of a supervised actor.
 pub(super) struct Qmesh<P>(PhantomData<P>);
 
 /// A node, and its client of the service.
@@ -45,11 +46,11 @@ pub(super) struct Caller {
     /// The number of services that take one-way messages.
     services: usize,
     /// The runtime that the callers share with the sessions.
-    place: Handle,
+    task_runtime: Handle,
 }
 
 /// Timeout for opening a stream of items.
-const OPENING_MAX: Duration = Duration::from_secs(10);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl<P: Placement> System for Qmesh<P> {
     const NAME: &'static str = P::NAME;
@@ -62,11 +63,11 @@ impl<P: Placement> System for Qmesh<P> {
         let builder = node::member::<P>(&format!("server-{}", host.index), host.scenario)
             .identity(node::identity(&host.certificates)?);
         let builder = match host.scenario.services() {
-            1 => shelf::idle(builder, host.idle_services),
-            _ => shelf::counting(builder, &host),
+            1 => small_services::idle(builder, host.idle_services),
+            _ => small_services::counting(builder, &host),
         };
         let node = peer::serve(builder, &host).start().await?;
-        node::look_at(&node, P::IS_WATCHED);
+        node::poll_traffic(&node, P::IS_WATCHED);
         let port = node.addresses().iter().find_map(|address| Some(address.host_and_port()?.1));
         host.ready(port.context("no socket")?)?;
         pending().await
@@ -80,16 +81,16 @@ impl<P: Placement> System for Qmesh<P> {
             .await?;
         node::wait_for(&node, peer::NAME, target.addresses.len()).await?;
         node::wait_for_path(&node, P::PATH).await?;
-        node::look_at(&node, P::IS_WATCHED);
-        let place = node.spawn(async { Handle::current() }).await?;
-        Ok(Caller { peer: node.client(), services: target.scenario.services(), node, place })
+        node::poll_traffic(&node, P::IS_WATCHED);
+        let task_runtime = node.spawn(async { Handle::current() }).await?;
+        Ok(Caller { peer: node.client(), services: target.scenario.services(), node, task_runtime })
     }
 
     async fn connect_here(host: Host) -> Result<Caller> {
         let builder = node::builder::<P>("only", host.scenario).identity(node::identity(&host.certificates)?);
         let node = peer::serve(builder, &host).start().await?;
-        let place = node.spawn(async { Handle::current() }).await?;
-        Ok(Caller { peer: node.client(), services: 1, node, place })
+        let task_runtime = node.spawn(async { Handle::current() }).await?;
+        Ok(Caller { peer: node.client(), services: 1, node, task_runtime })
     }
 
     /// Services start and stop with their node. A dropped node stops immediately, without draining.
@@ -98,15 +99,15 @@ impl<P: Placement> System for Qmesh<P> {
         let builder = node::builder::<P>("only", scenarios::find("local-start")?)
             .identity(identity)
             .memory(&MemoryNetwork::new(1));
-        let node = shelf::living(builder, &lifetimes).start().await?;
+        let node = small_services::with_lifetimes(builder, &lifetimes).start().await?;
         drop(node);
         Ok(())
     }
 }
 
 impl Client for Caller {
-    fn place(&self) -> Handle {
-        self.place.clone()
+    fn task_runtime(&self) -> Handle {
+        self.task_runtime.clone()
     }
 
     async fn call(&mut self, payload: Bytes) -> Result<Bytes> {
@@ -114,13 +115,13 @@ impl Client for Caller {
     }
 
     /// A single sender uses the same service as the calls. With several senders, each uses its own service
-    /// from the shelf.
+    /// from `small_services`.
     async fn send_all(&mut self, service: usize, mut flow: Flow) -> Result<()> {
         if self.services > 1 {
-            let send = shelf::SENDERS.get(service).context("no such service")?;
+            let send = small_services::SENDERS.get(service).context("no such service")?;
             return send(self.node.clone(), flow).await;
         }
-        // Only a pinned client preserves message order: an unpinned client switches to a replacement session.
+        // Pin the client to preserve message order: an unpinned client switches to a replacement session.
         let peer = self.peer.pinned();
         while let Some(bytes) = flow.next() {
             peer.tell(Message::new(*message(bytes)?)).await?;
@@ -129,7 +130,7 @@ impl Client for Caller {
     }
 
     async fn receive_all(&mut self, order: Order, counter: &mut Counter) -> Result<()> {
-        let mut items = self.peer.items(order.item_bytes, order.length_ms).timeout(OPENING_MAX).await?;
+        let mut items = self.peer.items(order.item_bytes, order.length_ms).timeout(OPEN_TIMEOUT).await?;
         while let Some(item) = items.recv().await? {
             counter.count(&item);
         }
@@ -137,9 +138,9 @@ impl Client for Caller {
     }
 
     async fn open_channels(&mut self) -> Result<usize> {
-        for ping in shelf::PINGS {
+        for ping in small_services::PINGS {
             ping(self.node.clone()).await?;
         }
-        Ok(shelf::PINGS.len())
+        Ok(small_services::PINGS.len())
     }
 }

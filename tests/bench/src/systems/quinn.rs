@@ -8,7 +8,7 @@ use qmesh_bench_harness::{host::Host, system::Target};
 use quinn::{Connection, Endpoint, Incoming, RecvStream, SendStream};
 use tokio::task::JoinSet;
 
-pub(super) use self::endpoint::Acknowledging;
+pub(super) use self::endpoint::AckPolicy;
 use self::endpoint::Tuning;
 use super::pipeline::{self, Handling, Pipelines, Wire, Writer};
 
@@ -20,8 +20,8 @@ pub(super) struct Link {
 }
 
 /// Serves pipelines.
-pub(super) async fn serve(host: Host, handling: Handling, acknowledging: Acknowledging) -> Result<()> {
-    let endpoint = endpoint::listen(&host.certificates, Tuning { mtu: host.scenario.mtu, acknowledging })?;
+pub(super) async fn serve(host: Host, handling: Handling, ack_policy: AckPolicy) -> Result<()> {
+    let endpoint = endpoint::listen(&host.certificates, Tuning { mtu: host.scenario.mtu, ack_policy })?;
     host.ready(endpoint.local_addr()?.port())?;
     let mut connections = JoinSet::new();
     while let Some(incoming) = endpoint.accept().await {
@@ -31,8 +31,8 @@ pub(super) async fn serve(host: Host, handling: Handling, acknowledging: Acknowl
 }
 
 /// Connects to all servers. Each connection has its own socket, as on the server side.
-pub(super) async fn connect(target: Target, acknowledging: Acknowledging) -> Result<Pipelines<Link>> {
-    let tuning = Tuning { mtu: target.scenario.mtu, acknowledging };
+pub(super) async fn connect(target: Target, ack_policy: AckPolicy) -> Result<Pipelines<Link>> {
+    let tuning = Tuning { mtu: target.scenario.mtu, ack_policy };
     let mut links = Vec::new();
     for address in &target.addresses {
         let (endpoint, connection) = endpoint::connect(*address, &target.certificates, tuning).await?;
@@ -74,7 +74,8 @@ impl Writer for SendStream {
 
     async fn finish(&mut self) -> Result<()> {
         Self::finish(self)?;
-        // Dropping the stream would finish it too, but its last bytes may still be in flight.
+        // Wait until the peer has received everything. Dropping the stream would finish it too, but its last
+        // bytes might still be in flight.
         self.stopped().await?;
         Ok(())
     }

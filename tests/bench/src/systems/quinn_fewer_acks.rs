@@ -9,7 +9,7 @@ use qmesh_bench_harness::{
 
 use super::{
     pipeline::{Handling, Pipelines},
-    quinn::{self, Acknowledging, Link},
+    quinn::{self, AckPolicy, Link},
 };
 
 /// quinn, with pipelined calls and qmesh's acknowledgements.
@@ -32,10 +32,10 @@ impl System for QuinnFewerAcks {
     type Client = Pipelines<Link>;
 
     async fn serve(host: Host) -> Result<()> {
-        quinn::serve(host, Handling::InReader, Acknowledging::AsQmesh).await
+        quinn::serve(host, Handling::InReader, AckPolicy::AsQmesh).await
     }
 
     async fn connect(target: Target) -> Result<Pipelines<Link>> {
-        quinn::connect(target, Acknowledging::AsQmesh).await
+        quinn::connect(target, AckPolicy::AsQmesh).await
     }
 }

@@ -9,7 +9,7 @@ use qmesh_bench_harness::{
 
 use super::{
     pipeline::{Handling, Pipelines},
-    quinn::{self, Acknowledging, Link},
+    quinn::{self, AckPolicy, Link},
 };
 
 /// quinn, with pipelined calls.
@@ -25,10 +25,10 @@ impl System for QuinnPipelined {
     type Client = Pipelines<Link>;
 
     async fn serve(host: Host) -> Result<()> {
-        quinn::serve(host, Handling::InReader, Acknowledging::AsQuinn).await
+        quinn::serve(host, Handling::InReader, AckPolicy::AsQuinn).await
     }
 
     async fn connect(target: Target) -> Result<Pipelines<Link>> {
-        quinn::connect(target, Acknowledging::AsQuinn).await
+        quinn::connect(target, AckPolicy::AsQuinn).await
     }
 }

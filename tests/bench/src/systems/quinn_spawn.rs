@@ -9,7 +9,7 @@ use qmesh_bench_harness::{
 
 use super::{
     pipeline::{Handling, Pipelines},
-    quinn::{self, Acknowledging, Link},
+    quinn::{self, AckPolicy, Link},
 };
 
 /// quinn, with a task for each call.
@@ -22,10 +22,10 @@ impl System for QuinnSpawn {
     type Client = Pipelines<Link>;
 
     async fn serve(host: Host) -> Result<()> {
-        quinn::serve(host, Handling::InTask, Acknowledging::AsQuinn).await
+        quinn::serve(host, Handling::InTask, AckPolicy::AsQuinn).await
     }
 
     async fn connect(target: Target) -> Result<Pipelines<Link>> {
-        quinn::connect(target, Acknowledging::AsQuinn).await
+        quinn::connect(target, AckPolicy::AsQuinn).await
     }
 }

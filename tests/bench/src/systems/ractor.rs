@@ -39,7 +39,7 @@ impl System for Ractor {
     const SCENARIOS: &'static [&'static str] = &["local", "local-oneway", "local-start", "idle-service"];
     type Client = Caller;
 
-    /// Only for the memory of idle actors.
+    /// Spawns idle actors, only to measure their memory.
     async fn serve(host: Host) -> Result<()> {
         let mut actors = Vec::new();
         for _ in 0..=host.idle_services {
@@ -94,7 +94,7 @@ impl Actor for Service {
         counter: &mut Counter,
     ) -> Result<(), ActorProcessingErr> {
         match message {
-            // The caller may have gone.
+            // Ignore a send error: the caller may have gone.
             Message::Echo(payload, reply) => drop(reply.send(payload)),
             Message::Tell(payload) => counter.handle(&payload).await,
         }
@@ -130,7 +130,7 @@ impl Client for Caller {
     async fn send_all(&mut self, _: usize, mut flow: Flow) -> Result<()> {
         for number in 1.. {
             let Some(message) = flow.next() else { break };
-            let message = *message.first_chunk().context("a message of another size")?;
+            let message = *message.first_chunk().context("the message is shorter than 64 bytes")?;
             self.actor.cast(Message::Tell(message)).ok().context("the actor has ended")?;
             if number % MESSAGES_PER_WAIT == 0 {
                 self.call(Bytes::new()).await?;

@@ -25,7 +25,7 @@ use tokio::{
 /// tarpc.
 pub(super) struct Tarpc;
 
-/// Exceeds the number of callers in any scenario, so that no call is queued.
+/// The limit on calls in flight. It exceeds the number of callers in any scenario, so that no call is queued.
 const IN_FLIGHT: usize = 1024;
 
 #[tarpc::service]
@@ -77,7 +77,7 @@ fn transport<In: DeserializeOwned, Out: Serialize>(stream: TcpStream) -> Result<
     Ok(serde_transport::new(Framed::new(stream, LengthDelimitedCodec::new()), Bincode::default()))
 }
 
-#[expect(clippy::disallowed_methods, reason = "that is how tarpc's handlers run beside each other")]
+#[expect(clippy::disallowed_methods, reason = "tarpc needs a task per call to run handlers concurrently")]
 async fn spawn(call: impl Future<Output = ()> + Send + 'static) {
     tokio::spawn(call);
 }

@@ -41,7 +41,8 @@ pub(super) use self::raw::Raw;
 const ECHO: &str = "/bench.Bench/Echo";
 const COUNT: &str = "/bench.Bench/Count";
 const ITEMS: &str = "/bench.Bench/Items";
-/// Exceeds the number of callers in any scenario. With hyper's default, some calls would be queued.
+/// The limit on concurrent streams. It exceeds the number of callers in any scenario; with hyper's default,
+/// some calls would be queued.
 pub(super) const STREAMS_MAX: u32 = 4096;
 
 /// tonic with mutual TLS.
@@ -97,8 +98,8 @@ pub(super) async fn channel(target: &Target, identity: Identity) -> Result<Chann
 }
 
 fn authority(certificates: &Certificates) -> Result<Certificate> {
-    // tonic uses the default provider of the process, and rustls sets none if the binary contains
-    // two.
+    // Install a default crypto provider. tonic uses the process default, and rustls sets none if the binary
+    // contains two.
     let _was_installed = aws_lc_rs::default_provider().install_default();
     Ok(Certificate::from_pem(certificates.authority()?))
 }
@@ -146,7 +147,7 @@ struct Count {
     host: Host,
 }
 
-/// Sends the items of an order.
+/// Streams the items that the client requested.
 struct Items;
 
 type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;

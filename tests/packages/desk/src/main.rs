@@ -50,7 +50,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let calls = porch.traces(&TraceFilter::default());
     assert!(
         calls.iter().any(|call| !desk.trace(&call.trace).is_empty()),
-        "{calls:?} are known to the caller alone"
+        "only the caller recorded {calls:?}"
     );
     println!("{} signed the book of {}", lines[0].by, desk.name());
 

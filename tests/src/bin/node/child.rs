@@ -14,11 +14,12 @@ pub(crate) async fn main() -> Result<()> {
     let folder = env::args().nth(1).context("the argument is a data directory")?;
     let credentials = Identity::dev(folder)?.credentials("child")?;
     let endpoint = StdioEndpoint::of_parent(credentials, StreamConfig::local())?;
-    #[expect(clippy::print_stdout, reason = "what a child prints must harm no session")]
+    #[expect(clippy::print_stdout, reason = "checks that printing does not corrupt the session")]
     {
         println!("this goes to standard error");
     }
-    let parent = endpoint.listener().accept().await.context("nobody comes")?.handshake().await?;
+    let parent =
+        endpoint.listener().accept().await.context("the parent did not connect")?.handshake().await?;
     let mut channel = parent.accept().await?;
     let mut word = BytesMut::new();
     channel.reader.read(&mut word, 16).await?;

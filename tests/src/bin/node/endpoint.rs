@@ -1,16 +1,16 @@
 //! A node in a process of its own. Its arguments are
-//! `<data directory> <name> [<shape>] [patient] [<address>]`.
+//! `<data directory> <name> [<shape>] [long-timeouts] [<address>]`.
 //!
-//! The node serves `tests.Work` and `tests.Shapes`. With a shape, it serves nothing and makes an endless call
-//! to that method of `tests.Shapes`. It uses the local preset; with `patient`, its sessions survive pauses of
-//! the machine. With an address, it listens only there. The process prints `ready` when the node is up, and
-//! shuts down when its standard input is closed. For each line of input, it prints its longest pause since
-//! the previous line, in microseconds.
+//! The node serves `tests.Work` and `tests.Shapes`. If `<shape>` names a method of `tests.Shapes`, the node
+//! serves nothing and makes an endless call to that method. It uses the local preset; with `long-timeouts`,
+//! its sessions survive pauses of the machine. With an address, it listens only there. The process prints
+//! `ready` when the node is up, and shuts down when its standard input is closed. For each line of input, it
+//! prints its longest pause since the previous line, in microseconds.
 
 use anyhow::{Context, Result, bail};
 use qmesh::{prelude::*, stream};
 use qmesh_tests::{
-    PATIENT, Stalls, TestMesh,
+    LONG_TIMEOUTS, Stalls, TestMesh,
     shapes::{self, ShapesClient, Witness},
     work,
 };
@@ -24,7 +24,7 @@ pub(crate) async fn main() -> Result<()> {
     let mut shape = None;
     for word in arguments {
         match word.as_str() {
-            PATIENT => builder = builder.config(TestMesh::quic_config()),
+            LONG_TIMEOUTS => builder = builder.config(TestMesh::quic_config()),
             address if address.contains(':') => builder = builder.listen(address.parse()?),
             _ => shape = Some(word),
         }
@@ -48,7 +48,7 @@ pub(crate) async fn main() -> Result<()> {
     Ok(())
 }
 
-/// Answers each line of input, and returns when the input ends.
+/// Prints the longest pause for each line of input, and returns when the input ends.
 #[expect(clippy::print_stdout, reason = "the test waits for these lines")]
 async fn report_pauses() -> Result<()> {
     let (mut lines, mut stalls) = (BufReader::new(stdin()).lines(), Stalls::watch());
@@ -61,10 +61,10 @@ async fn report_pauses() -> Result<()> {
 
 /// Calls the method of this shape. Returns only if the call ends, which is an error.
 async fn call(shapes: ShapesClient, shape: &str) -> Result<()> {
-    let (say, said) = stream(4);
-    let talk = async {
+    let (sender, outgoing) = stream(4);
+    let sending = async {
         for number in 0.. {
-            say.send(number).await?;
+            sender.send(number).await?;
         }
         Ok(())
     };
@@ -77,22 +77,22 @@ async fn call(shapes: ShapesClient, shape: &str) -> Result<()> {
                 shapes.tell(number).await?;
             }
         }
-        "upload" => drop(tokio::try_join!(shapes.upload(said), talk)?),
+        "upload" => drop(tokio::try_join!(shapes.upload(outgoing), sending)?),
         "download" => {
-            let mut heard = shapes.download().await?;
-            while heard.recv().await?.is_some() {}
+            let mut incoming = shapes.download().await?;
+            while incoming.recv().await?.is_some() {}
         }
         "both" => {
-            let mut heard = shapes.both(said).await?;
+            let mut incoming = shapes.both(outgoing).await?;
             let listen = async {
-                while heard.recv().await?.is_some() {}
+                while incoming.recv().await?.is_some() {}
                 Ok(())
             };
-            tokio::try_join!(talk, listen)?;
+            tokio::try_join!(sending, listen)?;
         }
         other => bail!("no call has the shape `{other}`"),
     }
-    bail!("the call of `{shape}` came to an end")
+    bail!("the call of `{shape}` ended unexpectedly")
 }
 
 #[expect(clippy::print_stdout, reason = "the test waits for this line")]

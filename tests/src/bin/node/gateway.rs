@@ -9,7 +9,7 @@ use serde::Deserialize;
 
 /// The settings of this program.
 #[derive(Debug, Deserialize)]
-struct Gateway {
+struct GatewaySettings {
     greeting: String,
     ends: Ends,
     /// How long the last call takes.
@@ -36,7 +36,7 @@ enum Ends {
 #[expect(clippy::print_stdout, reason = "the test reads these lines")]
 pub(crate) fn main() -> ExitCode {
     qmesh::run_with(async |program| {
-        let gateway: Gateway = program.settings("gateway")?;
+        let gateway: GatewaySettings = program.settings("gateway")?;
         let drain =
             |config: &mut Config| config.drain_timeout = gateway.drain.unwrap_or(config.drain_timeout);
         let node = program.start(|node| node.configure(drain)).await?;

@@ -8,13 +8,13 @@ use tokio::time::{Instant, sleep};
 use super::{scenario::Episode, service, trouble::Trouble};
 
 /// A fault counts as persistent after this time.
-const LASTING: Duration = Duration::from_secs(10);
-/// The additional time allowed for its finding to appear. An ejection needs about 50 calls from one node, and
-/// a node may make as few as 3 per second.
+const PERSISTENT_AFTER: Duration = Duration::from_secs(10);
+/// The additional time allowed for the fault's finding to appear. Outlier ejection needs about 50 calls from
+/// one node, and a node may make as few as 3 per second.
 const REPORTED_WITHIN: Duration = Duration::from_secs(30);
 /// How long findings may outlast their cause.
 const QUIET_WITHIN: Duration = Duration::from_secs(90);
-const PAUSE: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Checks that a healthy mesh has no findings.
 pub(super) async fn check_quiet(mesh: &Mesh) -> Option<String> {
@@ -26,35 +26,35 @@ pub(super) async fn check_quiet(mesh: &Mesh) -> Option<String> {
 pub(super) async fn check_quiet_again(mesh: &Mesh) -> Option<String> {
     let end = Instant::now() + QUIET_WITHIN;
     loop {
-        let broken = check_quiet(mesh).await;
-        if broken.is_none() || Instant::now() >= end {
-            return broken;
+        let violation = check_quiet(mesh).await;
+        if violation.is_none() || Instant::now() >= end {
+            return violation;
         }
-        sleep(PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Checks that each persistent fault of an episode appears in a finding. Queries a node that is not isolated.
 pub(super) async fn check_reported(mesh: &Mesh, episode: &Episode) -> Vec<String> {
     let is_connected = |node| (0..mesh.len()).any(|other| other != node && episode.connects(node, other));
-    let asked = (0..mesh.len()).rev().find(|node| is_connected(*node));
-    let Some(asked) = asked.filter(|_| episode.length >= LASTING) else { return Vec::new() };
+    let observer = (0..mesh.len()).rev().find(|node| is_connected(*node));
+    let Some(observer) = observer.filter(|_| episode.length >= PERSISTENT_AFTER) else { return Vec::new() };
     let end = Instant::now() + REPORTED_WITHIN;
     loop {
-        let broken = unreported(mesh, episode, asked).await;
-        if broken.is_empty() || Instant::now() >= end {
-            return broken;
+        let violations = unreported(mesh, episode, observer).await;
+        if violations.is_empty() || Instant::now() >= end {
+            return violations;
         }
-        sleep(PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn unreported(mesh: &Mesh, episode: &Episode, asked: usize) -> Vec<String> {
-    let findings = mesh.node(asked).diagnose().await.findings;
+async fn unreported(mesh: &Mesh, episode: &Episode, observer: usize) -> Vec<String> {
+    let findings = mesh.node(observer).diagnose().await.findings;
     let unreported = episode.troubles.iter().filter(|trouble| !is_reported(mesh, **trouble, &findings));
-    let said: Vec<_> = findings.iter().map(|finding| &finding.what).collect();
+    let reported: Vec<_> = findings.iter().map(|finding| &finding.what).collect();
     unreported
-        .map(|trouble| format!("diagnosis: node {asked} does not report {trouble:?}, but {said:?}"))
+        .map(|trouble| format!("diagnosis: node {observer} does not report {trouble:?}, but {reported:?}"))
         .collect()
 }
 

@@ -1,4 +1,4 @@
-//! The calls of an episode, and the availability check.
+//! The calls of an episode (faults that start and end together), and the availability check.
 //!
 //! Each node calls at a fixed rate (open loop). Callers that waited for each response would make fewer calls
 //! exactly when calls hang.
@@ -36,8 +36,8 @@ pub(super) struct Load<'a> {
     /// episodes.
     number: Cell<u64>,
     counts_from: Cell<Option<Instant>>,
-    writes: Cell<bool>,
-    runs: Cell<bool>,
+    is_writing: Cell<bool>,
+    is_running: Cell<bool>,
     /// The calls that had to succeed, by service.
     tallies: RefCell<BTreeMap<&'static str, Tally>>,
     payments: RefCell<Vec<Payment>>,
@@ -64,8 +64,8 @@ impl<'a> Load<'a> {
             episode: &scenario.episodes[episode],
             number: Cell::new((episode as u64) << 32),
             counts_from: Cell::new(None),
-            writes: Cell::new(true),
-            runs: Cell::new(true),
+            is_writing: Cell::new(true),
+            is_running: Cell::new(true),
             tallies: RefCell::default(),
             payments: RefCell::default(),
         }
@@ -76,7 +76,7 @@ impl<'a> Load<'a> {
         let calls_of = |caller| {
             let ticks = stream::unfold((), async |()| {
                 sleep(self.scenario.pace).await;
-                self.runs.get().then_some(((), ()))
+                self.is_running.get().then_some(((), ()))
             });
             ticks.for_each_concurrent(None, move |()| self.call(caller))
         };
@@ -90,17 +90,17 @@ impl<'a> Load<'a> {
     /// Stops the writes. A write after the repair would refresh a stale entity before the recovery check sees
     /// it.
     pub(super) fn stop_writes(&self) {
-        self.writes.set(false);
+        self.is_writing.set(false);
     }
 
     pub(super) fn stop(&self) {
-        self.runs.set(false);
+        self.is_running.set(false);
     }
 
     async fn call(&self, caller: usize) {
         let Some(node) = self.mesh.running(caller).filter(|_| !self.mesh.is_paused(caller)) else { return };
         let (Self { scenario, episode, .. }, began) = (self, self.mesh.elapsed());
-        let counts = self.counts_from.get().is_some_and(|from| from <= Instant::now());
+        let is_counted = self.counts_from.get().is_some_and(|from| from <= Instant::now());
         self.number.set(self.number.get() + 1);
         // The hash spreads the kinds of calls and the keys over all nodes.
         let (number, hash) = (self.number.get(), self.number.get().wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32);
@@ -112,7 +112,7 @@ impl<'a> Load<'a> {
             let result = level.map(drop).map_err(|error| error.to_string());
             ("instances", scenario.reaches_an_instance(episode, caller), result)
         };
-        if counts && has_to_succeed {
+        if is_counted && has_to_succeed {
             let mut tallies = self.tallies.borrow_mut();
             let tally = tallies.entry(service).or_default();
             tally.calls += 1;
@@ -127,7 +127,7 @@ impl<'a> Load<'a> {
         let (kind, timeout) = (hash / ACCOUNTS % 4, self.scenario.timeout);
         let account = if kind == 0 { format!("new-{receipt}") } else { (hash % ACCOUNTS).to_string() };
         let client = node.client::<AccountClient>().by_key(&account);
-        if kind < 2 || !self.writes.get() {
+        if kind < 2 || !self.is_writing.get() {
             return client.count().timeout(timeout).await.map(drop).map_err(|failure| failure.to_string());
         }
         client.pay_safely(receipt).timeout(timeout).await.map_err(|error| error.to_string())?;
@@ -146,12 +146,12 @@ impl<'a> Load<'a> {
     /// Returns the violations.
     pub(super) fn check_availability(&self) -> Vec<String> {
         let tallies = self.tallies.borrow();
-        let broken = tallies.iter().filter_map(|(service, Tally { calls, failures })| {
+        let violations = tallies.iter().filter_map(|(service, Tally { calls, failures })| {
             let (failed, first) = (failures.len() as u64, failures.first()?);
             (failed * CALLS_PER_FAILURE > *calls).then(|| {
                 format!("availability: {failed} of {calls} calls of {service} failed, the first {first}")
             })
         });
-        broken.collect()
+        violations.collect()
     }
 }

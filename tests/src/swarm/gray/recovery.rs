@@ -18,8 +18,8 @@ pub(super) async fn check(
 ) -> Vec<String> {
     let lost = payments.iter().find(|paid| !store.receipts(&paid.account).contains(&paid.receipt));
     let lost = lost.map(|paid| format!("an acknowledged write is lost: {paid:?}"));
-    let broken = [lost, check_instances(mesh, scenario).await.err(), check_keys(mesh, store).await.err()];
-    broken.into_iter().flatten().map(|rule| format!("recovery: {rule}")).collect()
+    let violations = [lost, check_instances(mesh, scenario).await.err(), check_keys(mesh, store).await.err()];
+    violations.into_iter().flatten().map(|rule| format!("recovery: {rule}")).collect()
 }
 
 async fn check_instances(mesh: &Mesh, scenario: &Scenario) -> Result<(), String> {
@@ -35,7 +35,8 @@ async fn check_instances(mesh: &Mesh, scenario: &Scenario) -> Result<(), String>
 async fn check_keys(mesh: &Mesh, store: &Store) -> Result<(), String> {
     for caller in 0..mesh.len() {
         for key in (0..ACCOUNTS).map(|key| key.to_string()) {
-            // A write whose caller timed out may still be in flight.
+            // Read the store before and after the call, because a write whose caller timed out may still be
+            // in flight.
             let stored = store.receipts(&key).len();
             let count = mesh.client::<AccountClient>(caller).by_key(&key).count().await;
             let count =

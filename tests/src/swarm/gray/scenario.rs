@@ -61,7 +61,7 @@ impl Scenario {
 
     /// Whether this node is running and can reach a healthy instance.
     pub(super) fn reaches_an_instance(&self, episode: &Episode, caller: usize) -> bool {
-        let is_healthy = |node| episode.troubles.iter().all(|trouble| !trouble.sickens(node));
+        let is_healthy = |node| episode.troubles.iter().all(|trouble| !trouble.makes_unhealthy(node));
         self.instances.iter().any(|node| episode.connects(caller, *node) && is_healthy(*node))
     }
 
@@ -85,7 +85,7 @@ impl Preset {
 impl Episode {
     fn draw(rng: &mut StdRng, nodes: usize, instances: &[usize]) -> Self {
         let mut troubles = vec![Trouble::draw(rng, nodes, instances)];
-        // Two faults on the same node would mask each other.
+        // Add a second fault only on other nodes: two faults on the same node would mask each other.
         let second = Trouble::draw(rng, nodes, instances);
         if rng.random_bool(0.5) && second.nodes().iter().all(|node| !troubles[0].nodes().contains(node)) {
             troubles.push(second);

@@ -26,14 +26,14 @@ pub(super) trait Stock {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Shelf {
+pub(super) struct StockService {
     site: Site,
     work: Duration,
 }
 
-pub(super) fn server(site: &Site, work: Duration) -> Server<StockContract, Shelf> {
-    let shelf = Shelf { site: site.clone(), work };
-    StockServer::new(move || shelf.clone())
+pub(super) fn server(site: &Site, work: Duration) -> Server<StockContract, StockService> {
+    let stock = StockService { site: site.clone(), work };
+    StockServer::new(move || stock.clone())
 }
 
 /// Returns an endless stream of chunks.
@@ -41,7 +41,7 @@ pub(super) fn chunks() -> Receiver<Bytes> {
     Receiver::of(std::iter::repeat(Bytes::from_static(&CHUNK)))
 }
 
-impl Stock for Shelf {
+impl Stock for StockService {
     async fn level(&self, item: u64) -> Result<u64, Status> {
         assert!(item != POISON, "{EXPECTED}");
         self.site.dependency().await?;

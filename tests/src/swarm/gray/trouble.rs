@@ -139,7 +139,7 @@ impl Trouble {
         }
     }
 
-    pub(super) const fn sickens(self, node: usize) -> bool {
+    pub(super) const fn makes_unhealthy(self, node: usize) -> bool {
         matches!(self, Self::FailsFast(sick) | Self::Hangs(sick) if sick == node)
     }
 

@@ -86,7 +86,8 @@ impl Store for Disk {
         Ok(self.rows(mailbox).into_iter().map(|row| Row { body: Bytes::new(), ..row }).collect())
     }
 
-    /// A kill can come before the changes, and between them and their confirmation.
+    /// Sleeps twice, so that a kill can come before the changes, or between the changes and their
+    /// confirmation.
     async fn apply(&mut self, batch: Batch) -> Result<Applied, StoreError> {
         sleep(self.latency).await;
         let rows = {

@@ -11,9 +11,10 @@ use qmesh_services::mailbox::{Delivery, MailboxError, Mailboxes, Message, Receiv
 use tokio::time::sleep;
 
 /// The delay between sends, and between fetches.
-const PAUSE: Duration = Duration::from_millis(1500);
+const INTERVAL: Duration = Duration::from_millis(1500);
 
-/// Without a key, later messages could overtake a message whose delivery was interrupted by a fault.
+/// The ordering key of all messages. Without a key, later messages could overtake a message whose delivery
+/// was interrupted by a fault.
 const KEY: &str = "in order";
 
 /// One mailbox. Its messages are consecutive numbers.
@@ -25,7 +26,7 @@ pub(super) struct Traffic {
     /// All numbers below this one were delivered.
     delivered: Cell<u32>,
     acked: RefCell<BTreeSet<u32>>,
-    pub(super) broken: RefCell<Vec<String>>,
+    pub(super) violations: RefCell<Vec<String>>,
 }
 
 impl Traffic {
@@ -37,26 +38,26 @@ impl Traffic {
             owner.send(message).await.expect("the mesh is healthy");
         }
         let (stored, delivered) = (Cell::new(backlog), Cell::new(0));
-        Self { name, stored, delivered, acked: RefCell::default(), broken: RefCell::default() }
+        Self { name, stored, delivered, acked: RefCell::default(), violations: RefCell::default() }
     }
 
-    /// Sends and receives forever. The unauthorized `stranger` also tries to send.
-    pub(super) async fn run(&self, owner: &Mailboxes, stranger: &Mailboxes) {
+    /// Sends and receives forever. The `unauthorized` client also tries to send.
+    pub(super) async fn run(&self, owner: &Mailboxes, unauthorized: &Mailboxes) {
         let send = async {
             loop {
                 let next = self.stored.get();
                 if owner.send(Message::to(&self.name, "").id(next.to_string()).key(KEY)).await.is_ok() {
                     self.stored.set(next + 1);
                 }
-                if next.is_multiple_of(4) && stranger.send(Message::to(&self.name, "")).await.is_ok() {
-                    self.note("has taken a message that its settings forbid");
+                if next.is_multiple_of(4) && unauthorized.send(Message::to(&self.name, "")).await.is_ok() {
+                    self.record_violation("has accepted a message that its settings forbid");
                 }
-                sleep(PAUSE).await;
+                sleep(INTERVAL).await;
             }
         };
         let receive = async {
             loop {
-                sleep(PAUSE).await;
+                sleep(INTERVAL).await;
                 // Faults can make this fail. The checks after each fault decide whether a failure was
                 // allowed.
                 let _failed = self.receive(owner).await;
@@ -70,14 +71,14 @@ impl Traffic {
         let batch = owner.fetch(Receive::of(&self.name), Duration::ZERO).await?;
         let handle = async |delivery: Delivery| {
             let Ok(number) = delivery.id.parse::<u32>() else {
-                self.note("has delivered a message that its settings forbid");
+                self.record_violation("has delivered a message that its settings forbid");
                 return delivery.ack().await.unwrap_or_default();
             };
             if number > self.delivered.get() {
-                self.note(&format!("has delivered {number} before {}", self.delivered.get()));
+                self.record_violation(&format!("has delivered {number} before {}", self.delivered.get()));
             }
             if self.acked.borrow().contains(&number) {
-                self.note(&format!("has delivered {number} after its acknowledgement"));
+                self.record_violation(&format!("has delivered {number} after its acknowledgement"));
             }
             self.delivered.set(self.delivered.get().max(number + 1));
             if delivery.ack().await.is_ok() {
@@ -93,15 +94,19 @@ impl Traffic {
             match self.receive(owner).await {
                 Ok(true) => {}
                 Ok(false) => break,
-                Err(error) => return self.note(&format!("fails in a healthy mesh: {error}")),
+                Err(error) => return self.record_violation(&format!("fails in a healthy mesh: {error}")),
             }
         }
         if self.delivered.get() < self.stored.get() {
-            self.note(&format!("has delivered {} of {} messages", self.delivered.get(), self.stored.get()));
+            self.record_violation(&format!(
+                "has delivered {} of {} messages",
+                self.delivered.get(),
+                self.stored.get()
+            ));
         }
     }
 
-    pub(super) fn note(&self, what: &str) {
-        self.broken.borrow_mut().push(format!("the mailbox {} {what}", self.name));
+    pub(super) fn record_violation(&self, what: &str) {
+        self.violations.borrow_mut().push(format!("the mailbox {} {what}", self.name));
     }
 }

@@ -13,7 +13,7 @@ use crate::{scenarios::Scenario, system::Client};
 /// The upper limit of the histogram. Longer latencies are clamped to it.
 const LATENCY_MAX: Duration = Duration::from_secs(60);
 /// Number of latencies that a caller buffers before it locks the histogram.
-const LATENCIES_GATHERED: usize = 256;
+const LATENCY_BUFFER_LEN: usize = 256;
 
 /// The measurement interval. Earlier calls are warm-up.
 #[derive(Clone, Copy, Debug)]
@@ -35,8 +35,9 @@ pub(crate) async fn closed_loop(
     let mut callers = JoinSet::new();
     for _ in 0..scenario.callers {
         let caller =
-            Caller { latencies: latencies.clone(), gathered: Vec::with_capacity(LATENCIES_GATHERED) };
-        callers.spawn_on(caller.call_until_end(client.clone(), payload.clone(), window), &client.place());
+            Caller { latencies: latencies.clone(), buffered: Vec::with_capacity(LATENCY_BUFFER_LEN) };
+        callers
+            .spawn_on(caller.call_until_end(client.clone(), payload.clone(), window), &client.task_runtime());
     }
     while let Some(ended) = callers.join_next().await {
         ended??;
@@ -47,39 +48,39 @@ pub(crate) async fn closed_loop(
 /// One caller.
 struct Caller {
     latencies: Arc<Mutex<Histogram<u64>>>,
-    gathered: Vec<u64>,
+    buffered: Vec<u64>,
 }
 
 // === impl Caller ===
 
 impl Caller {
     async fn call_until_end(mut self, mut client: impl Client, payload: Bytes, window: Window) -> Result<()> {
-        let mut begun = Instant::now();
+        let mut started = Instant::now();
         loop {
             let reply = client.call(payload.clone()).await?;
             ensure!(reply.len() == payload.len(), "a reply of {} bytes", reply.len());
             let ended = Instant::now();
             if ended >= window.end {
-                self.hand_over();
+                self.flush();
                 return Ok(());
             }
             if ended >= window.begin {
-                self.record(ended - begun);
+                self.record(ended - started);
             }
-            begun = ended;
+            started = ended;
         }
     }
 
     fn record(&mut self, latency: Duration) {
-        self.gathered.push(u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX));
-        if self.gathered.len() == LATENCIES_GATHERED {
-            self.hand_over();
+        self.buffered.push(u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX));
+        if self.buffered.len() == LATENCY_BUFFER_LEN {
+            self.flush();
         }
     }
 
-    fn hand_over(&mut self) {
+    fn flush(&mut self) {
         let mut latencies = self.latencies.lock();
-        for latency in self.gathered.drain(..) {
+        for latency in self.buffered.drain(..) {
             latencies.saturating_record(latency);
         }
     }
@@ -90,18 +91,18 @@ mod tests {
     use super::*;
     use crate::scenarios;
 
-    /// Responds immediately. Unless it is truthful, every response from the third onwards is wrong.
+    /// Responds immediately. If `is_correct` is false, every response from the third onwards is truncated.
     #[derive(Clone)]
     struct Echo {
         calls: u32,
-        truthful: bool,
+        is_correct: bool,
     }
 
     impl Client for Echo {
         async fn call(&mut self, payload: Bytes) -> Result<Bytes> {
             tokio::task::yield_now().await;
             self.calls += 1;
-            Ok(if self.truthful || self.calls < 3 { payload } else { payload.slice(1..) })
+            Ok(if self.is_correct || self.calls < 3 { payload } else { payload.slice(1..) })
         }
     }
 
@@ -113,7 +114,7 @@ mod tests {
     #[tokio::test]
     async fn a_closed_loop_counts_calls_that_end_in_the_window() {
         let scenario = scenarios::find("calls64").unwrap();
-        let client = Echo { calls: 0, truthful: true };
+        let client = Echo { calls: 0, is_correct: true };
         assert!(!closed_loop(&client, scenario, window()).await.unwrap().is_empty());
         let over = Instant::now();
         let none = closed_loop(&client, scenario, Window { begin: over, end: over }).await.unwrap();
@@ -122,7 +123,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_wrong_answer_fails_the_loop() {
-        let client = Echo { calls: 0, truthful: false };
+        let client = Echo { calls: 0, is_correct: false };
         assert!(closed_loop(&client, scenarios::find("latency").unwrap(), window()).await.is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! Counts the messages of a flow, and checks their order.
+//! Counts the messages of a flow (the numbered messages of one sender), and checks their order.
 
 use std::{
     sync::{
@@ -14,14 +14,14 @@ use tokio::time::sleep;
 use crate::load::sequence;
 
 /// Number of messages between the pauses of a slow receiver.
-const MESSAGES_PER_REST: u64 = 200;
+const MESSAGES_PER_PAUSE: u64 = 200;
 /// Length of a slow receiver's pause, which is rounded up to the next timer tick.
-const REST: Duration = Duration::from_millis(1);
+const PAUSE: Duration = Duration::from_millis(1);
 
 /// Counts the messages of one flow.
 #[derive(Debug)]
 pub struct Counter {
-    books: Arc<Books>,
+    shared_counts: Arc<SharedCounts>,
     tally: Tally,
     expected: u64,
     slow: bool,
@@ -38,7 +38,7 @@ pub struct Tally {
 
 /// Counts that another thread can read.
 #[derive(Debug, Default)]
-pub(crate) struct Books {
+pub(crate) struct SharedCounts {
     received: AtomicU64,
     order_breaks: AtomicU64,
 }
@@ -46,8 +46,8 @@ pub(crate) struct Books {
 // === impl Counter ===
 
 impl Counter {
-    pub(crate) const fn new(books: Arc<Books>, slow: bool) -> Self {
-        Self { books, tally: Tally { received: 0, order_breaks: 0 }, expected: 0, slow }
+    pub(crate) const fn new(shared_counts: Arc<SharedCounts>, slow: bool) -> Self {
+        Self { shared_counts, tally: Tally { received: 0, order_breaks: 0 }, expected: 0, slow }
     }
 
     /// Counts one message. Its payload starts with its sequence number.
@@ -56,20 +56,20 @@ impl Counter {
         let sequence = sequence(payload);
         if sequence != Some(self.expected) {
             self.tally.order_breaks += 1;
-            self.books.order_breaks.store(self.tally.order_breaks, Relaxed);
+            self.shared_counts.order_breaks.store(self.tally.order_breaks, Relaxed);
         }
         self.expected = sequence.map_or(self.expected, |sequence| sequence + 1);
         self.tally.received += 1;
         // There is only one writer, so a plain store is enough, and cheaper than an atomic addition.
-        self.books.received.store(self.tally.received, Relaxed);
+        self.shared_counts.received.store(self.tally.received, Relaxed);
     }
 
     /// Counts one message in a handler. A slow receiver periodically pauses here.
     #[inline]
     pub async fn handle(&mut self, payload: &[u8]) {
         self.count(payload);
-        if self.slow && self.tally.received.is_multiple_of(MESSAGES_PER_REST) {
-            sleep(REST).await;
+        if self.slow && self.tally.received.is_multiple_of(MESSAGES_PER_PAUSE) {
+            sleep(PAUSE).await;
         }
     }
 
@@ -94,9 +94,9 @@ impl std::iter::Sum for Tally {
     }
 }
 
-// === impl Books ===
+// === impl SharedCounts ===
 
-impl Books {
+impl SharedCounts {
     pub(crate) fn tally(&self) -> Tally {
         Tally { received: self.received.load(Relaxed), order_breaks: self.order_breaks.load(Relaxed) }
     }
@@ -109,17 +109,17 @@ mod tests {
     use super::*;
 
     fn tally_of(sequences: &[u64]) -> Tally {
-        let books = Arc::new(Books::default());
-        let mut counter = Counter::new(books.clone(), false);
+        let shared_counts = Arc::new(SharedCounts::default());
+        let mut counter = Counter::new(shared_counts.clone(), false);
         for sequence in sequences {
             counter.count(&sequence.to_le_bytes());
         }
-        assert_eq!(counter.tally(), books.tally());
-        books.tally()
+        assert_eq!(counter.tally(), shared_counts.tally());
+        shared_counts.tally()
     }
 
     #[test]
-    fn messages_in_order_break_nothing() {
+    fn messages_in_sequence_count_no_order_breaks() {
         assert_eq!(tally_of(&[0, 1, 2]), Tally { received: 3, order_breaks: 0 });
     }
 
@@ -137,12 +137,12 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_counter_takes_its_time() {
+    async fn a_slow_counter_pauses_periodically() {
         let begin = Instant::now();
         let mut counter = Counter::new(Arc::default(), true);
-        for number in 0..10 * MESSAGES_PER_REST {
+        for number in 0..10 * MESSAGES_PER_PAUSE {
             counter.handle(&number.to_le_bytes()).await;
         }
-        assert!(begin.elapsed() >= 10 * REST);
+        assert!(begin.elapsed() >= 10 * PAUSE);
     }
 }

@@ -23,8 +23,8 @@ pub struct Flow {
     end: End,
     next: u64,
     message: Vec<u8>,
-    messages_per_look: u64,
-    made: Arc<AtomicU64>,
+    messages_per_clock_read: u64,
+    generated: Arc<AtomicU64>,
 }
 
 /// The condition that ends a flow.
@@ -34,7 +34,7 @@ pub(crate) enum End {
     After(u64),
 }
 
-/// A driver's request that a server stream items of a given size for a given duration.
+/// An order for items: a driver's request that a server stream items of a given size for a given duration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Order {
     /// The size of an item.
@@ -55,10 +55,10 @@ impl Flow {
     /// Creates a flow of messages of this size, and a counter of the messages that it has generated.
     pub(crate) fn new(payload_bytes: usize, end: End) -> Result<(Self, Arc<AtomicU64>)> {
         ensure!(payload_bytes >= size_of::<u64>(), "a message is too small for its number");
-        let made = Arc::<AtomicU64>::default();
-        let messages_per_look = if payload_bytes < LARGE_BYTES { MESSAGES_PER_CLOCK_READ } else { 1 };
+        let generated = Arc::<AtomicU64>::default();
+        let messages_per_clock_read = if payload_bytes < LARGE_BYTES { MESSAGES_PER_CLOCK_READ } else { 1 };
         let message = vec![0x5a; payload_bytes];
-        Ok((Self { end, next: 0, message, messages_per_look, made: made.clone() }, made))
+        Ok((Self { end, next: 0, message, messages_per_clock_read, generated: generated.clone() }, generated))
     }
 
     /// The next message, or `None` at the end of the flow.
@@ -66,7 +66,7 @@ impl Flow {
     #[expect(clippy::should_implement_trait, reason = "an item borrows from the flow")]
     pub fn next(&mut self) -> Option<&[u8]> {
         let over = match self.end {
-            End::At(end) => self.next.is_multiple_of(self.messages_per_look) && Instant::now() >= end,
+            End::At(end) => self.next.is_multiple_of(self.messages_per_clock_read) && Instant::now() >= end,
             End::After(count) => self.next == count,
         };
         if over {
@@ -74,7 +74,7 @@ impl Flow {
         }
         *self.message.first_chunk_mut()? = self.next.to_le_bytes();
         self.next += 1;
-        self.made.store(self.next, Relaxed);
+        self.generated.store(self.next, Relaxed);
         Some(&self.message)
     }
 
@@ -115,7 +115,7 @@ impl Order {
     /// Fails if the bytes are not an encoded order.
     pub fn decode(mut bytes: &[u8]) -> Result<Self> {
         let fields = || -> Result<_, bytes::TryGetError> { Ok((bytes.try_get_u32()?, bytes.try_get_u32()?)) };
-        let (item_bytes, length_ms) = { fields }().context("no order")?;
+        let (item_bytes, length_ms) = { fields }().context("the request for items is truncated")?;
         Ok(Self { item_bytes, length_ms })
     }
 }
@@ -127,22 +127,22 @@ mod tests {
     #[test]
     fn a_flow_numbers_its_messages_and_ends_in_time() {
         let end = End::At(Instant::now() + Duration::from_millis(5));
-        let (mut flow, made) = Flow::new(64, end).unwrap();
+        let (mut flow, generated) = Flow::new(64, end).unwrap();
         assert_eq!(flow.next().map(sequence), Some(Some(0)));
         let messages: Vec<_> = flow.into_messages().collect();
         assert!(messages.iter().zip(1..).all(|(message, number)| sequence(message) == Some(number)));
-        assert_eq!(made.load(Relaxed), messages.len() as u64 + 1);
+        assert_eq!(generated.load(Relaxed), messages.len() as u64 + 1);
     }
 
     #[test]
     fn a_flow_ends_after_its_count() {
-        let (flow, made) = Flow::new(8, End::After(130)).unwrap();
+        let (flow, generated) = Flow::new(8, End::After(130)).unwrap();
         assert_eq!(flow.into_messages().count(), 130);
-        assert_eq!(made.load(Relaxed), 130);
+        assert_eq!(generated.load(Relaxed), 130);
     }
 
     #[test]
-    fn an_order_is_read_as_it_was_written() {
+    fn an_order_survives_an_encoding_round_trip() {
         let order = Order::new(100, Duration::from_secs(3)).unwrap();
         assert_eq!(Order::decode(&order.encode()).unwrap(), order);
         assert!(Order::decode(&order.encode()[..7]).is_err());

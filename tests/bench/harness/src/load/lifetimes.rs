@@ -8,7 +8,7 @@ use tokio::{sync::Notify, time::Instant};
 /// Records when the actors of one batch start and stop.
 #[derive(Clone, Debug, Default)]
 pub struct Lifetimes {
-    notes: Arc<Mutex<Notes>>,
+    timings: Arc<Mutex<Timings>>,
     ended: Arc<Notify>,
 }
 
@@ -17,15 +17,15 @@ pub struct Lifetimes {
 pub struct Life(Lifetimes);
 
 #[derive(Debug, Default)]
-struct Notes {
-    births: Moments,
-    deaths: Moments,
+struct Timings {
+    starts: EventTimes,
+    stops: EventTimes,
 }
 
 /// The times of the first and last event, and the number of events.
 #[derive(Debug, Default)]
-struct Moments {
-    ends: Option<(Instant, Instant)>,
+struct EventTimes {
+    first_and_last: Option<(Instant, Instant)>,
     count: u64,
 }
 
@@ -35,7 +35,7 @@ impl Lifetimes {
     /// Records the start of an actor.
     #[must_use]
     pub fn begin(&self) -> Life {
-        self.notes.lock().births.add();
+        self.timings.lock().starts.add();
         Life(self.clone())
     }
 
@@ -51,15 +51,15 @@ impl Lifetimes {
     }
 
     fn have_all_ended(&self) -> bool {
-        let notes = self.notes.lock();
-        notes.deaths.count == notes.births.count
+        let timings = self.timings.lock();
+        timings.stops.count == timings.starts.count
     }
 
     /// Returns the number of actors after the first, and the time to start and stop them: the time from the
     /// first to the last start, plus the time from the first to the last stop.
     pub(crate) fn took(&self) -> (u64, Duration) {
-        let notes = self.notes.lock();
-        (notes.births.count.saturating_sub(1), notes.births.span() + notes.deaths.span())
+        let timings = self.timings.lock();
+        (timings.starts.count.saturating_sub(1), timings.starts.span() + timings.stops.span())
     }
 }
 
@@ -67,23 +67,23 @@ impl Lifetimes {
 
 impl Drop for Life {
     fn drop(&mut self) {
-        self.0.notes.lock().deaths.add();
+        self.0.timings.lock().stops.add();
         self.0.ended.notify_waiters();
     }
 }
 
-// === impl Moments ===
+// === impl EventTimes ===
 
-impl Moments {
+impl EventTimes {
     fn add(&mut self) {
         let now = Instant::now();
-        let (first, _) = self.ends.unwrap_or((now, now));
-        self.ends = Some((first, now));
+        let (first, _) = self.first_and_last.unwrap_or((now, now));
+        self.first_and_last = Some((first, now));
         self.count += 1;
     }
 
     fn span(&self) -> Duration {
-        self.ends.map_or(Duration::ZERO, |(first, last)| last - first)
+        self.first_and_last.map_or(Duration::ZERO, |(first, last)| last - first)
     }
 }
 
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_between_the_last_beginning_and_the_first_end_does_not_count() {
+    async fn the_time_between_the_last_start_and_the_first_stop_is_excluded() {
         let second = Duration::from_secs(1);
         let lifetimes = Lifetimes::default();
         let first = lifetimes.begin();

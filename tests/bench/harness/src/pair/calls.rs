@@ -31,7 +31,10 @@ async fn bulk(mut client: impl Client, bytes: Option<usize>, length: Duration) -
     let mut counter = Counter::new(std::sync::Arc::default(), false);
     client.receive_all(Order::new(bytes, length)?, &mut counter).await?;
     let tally = counter.tally();
-    ensure!(tally.received > 0 && tally.order_breaks == 0, "the other stream went wrong: {tally:?}");
+    ensure!(
+        tally.received > 0 && tally.order_breaks == 0,
+        "the bulk stream was empty or out of order: {tally:?}"
+    );
     Ok(Some(megabytes(tally.received * bytes as u64) / begin.elapsed().as_secs_f64()))
 }
 

@@ -21,7 +21,7 @@ const CLIENTS: usize = 4;
 /// The number of idle services.
 const SERVICES: usize = 16;
 /// The time to wait for everything to become idle.
-const REST: Duration = Duration::from_secs(3);
+const SETTLE_DELAY: Duration = Duration::from_secs(3);
 
 pub(super) async fn measure<S: System>(scenario: &'static Scenario, resource: Resource) -> Result<Sample> {
     let folder = tempfile::tempdir()?;
@@ -33,7 +33,7 @@ pub(super) async fn measure<S: System>(scenario: &'static Scenario, resource: Re
     };
     ensure!(
         count > 0 && after > before,
-        "nothing was opened, or it needs no memory: {before} to {after} bytes"
+        "nothing was opened, or memory did not grow: {before} to {after} bytes"
     );
     let figures = Figures {
         idle_kb: Some((after - before) as f64 / 1e3 / count as f64),
@@ -60,11 +60,11 @@ impl Idle<'_> {
         let server = self.server::<S>(0).await?;
         // The first session also allocates memory that all sessions share, so it is not counted.
         let mut clients = vec![self.connect::<S>(&server, 0).await?];
-        let before = settled(&server).await?;
+        let before = idle_memory(&server).await?;
         for index in 1..=SESSIONS {
             clients.push(self.connect::<S>(&server, index).await?);
         }
-        let after = settled(&server).await?;
+        let after = idle_memory(&server).await?;
         server.end().await?;
         Ok((before, after, SESSIONS))
     }
@@ -75,12 +75,12 @@ impl Idle<'_> {
         for index in 0..CLIENTS {
             clients.push(self.connect::<S>(&server, index).await?);
         }
-        let before = settled(&server).await?;
+        let before = idle_memory(&server).await?;
         let mut opened = 0;
         for client in &mut clients {
             opened += client.open_channels().await?;
         }
-        let after = settled(&server).await?;
+        let after = idle_memory(&server).await?;
         server.end().await?;
         Ok((before, after, opened))
     }
@@ -89,7 +89,7 @@ impl Idle<'_> {
         let mut bytes = [0; 2];
         for (bytes, services) in bytes.iter_mut().zip([0, SERVICES]) {
             let server = self.server::<S>(services).await?;
-            *bytes = settled(&server).await?;
+            *bytes = idle_memory(&server).await?;
             server.end().await?;
         }
         let [before, after] = bytes;
@@ -108,7 +108,7 @@ impl Idle<'_> {
 }
 
 /// The memory of a server once it is idle.
-async fn settled(server: &Server) -> Result<u64> {
-    sleep(REST).await;
+async fn idle_memory(server: &Server) -> Result<u64> {
+    sleep(SETTLE_DELAY).await;
     server.processes.iter().map(Process::anonymous_bytes).sum()
 }

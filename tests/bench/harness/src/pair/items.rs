@@ -16,7 +16,7 @@ pub(super) async fn measure(mut client: impl Client, pair: &Pair) -> Result<Samp
     let order = Order::new(pair.scenario.payload_bytes, LENGTH)?;
     let mut counter = Counter::new(Arc::default(), false);
     let (cpu_before, begin) = (pair.cpu()?, Instant::now());
-    let receiving = client.place().spawn(async move {
+    let receiving = client.task_runtime().spawn(async move {
         client.receive_all(order, &mut counter).await?;
         anyhow::Ok(counter)
     });

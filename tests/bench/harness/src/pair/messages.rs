@@ -42,18 +42,18 @@ pub(super) async fn measure(client: impl Client, pair: &mut Pair) -> Result<Samp
 /// Runs the scenario's senders, each with its own flow and service. Returns the number of messages sent.
 async fn send(client: &impl Client, scenario: &Scenario, end: End) -> Result<u64> {
     let mut senders = JoinSet::new();
-    let mut made: Vec<Arc<AtomicU64>> = Vec::new();
+    let mut sent_counts: Vec<Arc<AtomicU64>> = Vec::new();
     for service in 0..scenario.callers {
         let (flow, count) = Flow::new(scenario.payload_bytes, end)?;
-        made.push(count);
+        sent_counts.push(count);
         let mut client = client.clone();
-        let place = client.place();
-        senders.spawn_on(async move { client.send_all(service, flow).await }, &place);
+        let task_runtime = client.task_runtime();
+        senders.spawn_on(async move { client.send_all(service, flow).await }, &task_runtime);
     }
     while let Some(ended) = senders.join_next().await {
         ended??;
     }
-    Ok(made.iter().map(|count| count.load(Relaxed)).sum())
+    Ok(sent_counts.iter().map(|count| count.load(Relaxed)).sum())
 }
 
 /// The resident memory of both sides.

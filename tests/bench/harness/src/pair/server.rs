@@ -18,7 +18,7 @@ use tokio::{
 use crate::{host::Ready, load::Tally, scenarios::Scenario, system::System, usage::Process};
 
 /// The time that a server has to exit before it is killed.
-const END_MAX: Duration = Duration::from_secs(2);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A running server. It is stopped on drop.
 pub(super) struct Server {
@@ -26,8 +26,8 @@ pub(super) struct Server {
     /// The server process, followed by its helpers.
     pub(super) processes: Vec<Process>,
     child: Child,
-    questions: ChildStdin,
-    answers: Lines<BufReader<ChildStdout>>,
+    requests: ChildStdin,
+    responses: Lines<BufReader<ChildStdout>>,
 }
 
 // === impl Server ===
@@ -49,27 +49,27 @@ impl Server {
             .stdout(Stdio::piped())
             .kill_on_drop(true)
             .spawn()?;
-        let questions = child.stdin.take().context("the server has no input")?;
-        let mut answers = BufReader::new(child.stdout.take().context("the server has no output")?).lines();
+        let requests = child.stdin.take().context("the server has no input")?;
+        let mut responses = BufReader::new(child.stdout.take().context("the server has no output")?).lines();
         let id = child.id().context("the server ended at once")?;
-        let ready = answers.next_line().await?.context("the server ended before it listened")?;
+        let ready = responses.next_line().await?.context("the server ended before it listened")?;
         let Ready { port, helpers } = serde_json::from_str(&ready)?;
         let processes = [id].into_iter().chain(helpers).map(Process::new).collect::<Result<_>>()?;
-        Ok(Self { address: (Ipv4Addr::LOCALHOST, port).into(), processes, child, questions, answers })
+        Ok(Self { address: (Ipv4Addr::LOCALHOST, port).into(), processes, child, requests, responses })
     }
 
     /// The counts of all messages that have arrived so far.
     pub(super) async fn tally(&mut self) -> Result<Tally> {
-        self.questions.write_all(b"tally\n").await?;
-        let answer = self.answers.next_line().await?.context("the server ended")?;
+        self.requests.write_all(b"tally\n").await?;
+        let answer = self.responses.next_line().await?.context("the server ended")?;
         Ok(serde_json::from_str(&answer)?)
     }
 
     /// Stops the server by closing its input, so that it can stop its helpers.
     pub(super) async fn end(self) -> Result<()> {
-        let Self { mut child, questions, .. } = self;
-        drop(questions);
-        match timeout(END_MAX, child.wait()).await {
+        let Self { mut child, requests, .. } = self;
+        drop(requests);
+        match timeout(EXIT_TIMEOUT, child.wait()).await {
             Ok(ended) => Ok(ended.map(drop)?),
             Err(_too_long) => Ok(child.kill().await?),
         }

@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// The delay between batches, which lets the previous batch's node stop.
-const REST: Duration = Duration::from_millis(1);
+const BATCH_DELAY: Duration = Duration::from_millis(1);
 
 pub(super) async fn measure<S: System>() -> Result<Sample> {
     let end = Instant::now() + LENGTH;
@@ -26,7 +26,7 @@ pub(super) async fn measure<S: System>() -> Result<Sample> {
         let (more, took) = lifetimes.took();
         actors += more;
         elapsed += took;
-        sleep(REST).await;
+        sleep(BATCH_DELAY).await;
     }
     ensure!(actors > 0 && !elapsed.is_zero(), "no actor has started");
     let figures = Figures {

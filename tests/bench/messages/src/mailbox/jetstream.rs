@@ -23,7 +23,7 @@ struct Consumer {
 
 impl JetStream {
     /// Calls a function of JetStream's API for the stream.
-    async fn ask(&self, function: &str, request: Value) -> Result<Value> {
+    async fn call_api(&self, function: &str, request: Value) -> Result<Value> {
         let answer = self.client.request(format!("$JS.API.{function}"), request.to_string().into()).await?;
         let answer: Value = serde_json::from_slice(&answer.payload)?;
         ensure!(answer.get("error").is_none(), "{function}: {answer}");
@@ -40,7 +40,7 @@ impl System for JetStream {
         let server = nats::start(trial.folder, nats::JETSTREAM).await?;
         let this = Self { client: nats::connect(nats::port(&server)?).await?, server };
         let stream = json!({ "name": NAME, "subjects": [NAME], "storage": "file", "retention": "workqueue" });
-        this.ask(&format!("STREAM.CREATE.{NAME}"), stream).await?;
+        this.call_api(&format!("STREAM.CREATE.{NAME}"), stream).await?;
         Ok(this)
     }
 
@@ -61,12 +61,12 @@ impl System for JetStream {
             "max_ack_pending": PREFETCH,
         });
         let request = json!({ "stream_name": NAME, "config": config });
-        self.ask(&format!("CONSUMER.DURABLE.CREATE.{NAME}.{NAME}"), request).await?;
+        self.call_api(&format!("CONSUMER.DURABLE.CREATE.{NAME}.{NAME}"), request).await?;
         Ok(Consumer { client: self.client.clone(), messages })
     }
 
     async fn stored(&self) -> Result<u64> {
-        let info = self.ask(&format!("STREAM.INFO.{NAME}"), json!({})).await?;
+        let info = self.call_api(&format!("STREAM.INFO.{NAME}"), json!({})).await?;
         info["state"]["messages"].as_u64().context("the stream has no number of messages")
     }
 }

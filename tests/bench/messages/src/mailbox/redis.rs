@@ -28,7 +28,7 @@ pub(crate) const PROGRAM: Program = Program {
     ready: "Ready to accept connections",
 };
 
-/// Snapshots and log rewrites are disabled, since they would only slow Redis down.
+/// The server's arguments. Snapshots and log rewrites are disabled, since they would only slow Redis down.
 const SETTINGS: &str = "--bind 127.0.0.1 --appendonly yes --appendfsync always --appenddirname data --auto-aof-rewrite-percentage 0";
 const KEY: &[u8] = NAME.as_bytes();
 
@@ -37,8 +37,8 @@ pub(super) struct Redis {
     server: Server,
 }
 
-/// Each sender has its own connection. Redis syncs once per event loop iteration for all connections, and
-/// reads only 16 KiB from each.
+/// The connection of one sender. Senders do not share a connection, because Redis syncs once per event loop
+/// iteration and reads only 16 KiB from each connection in that iteration.
 pub(super) struct Connection(Mutex<BufReader<TcpStream>>);
 
 /// A member of a consumer group.
@@ -51,7 +51,7 @@ struct Consumer {
 
 impl Connection {
     /// Sends commands in one write. Returns the strings and numbers in their replies, flattened.
-    async fn ask(&self, commands: &[&[&[u8]]]) -> Result<VecDeque<Bytes>> {
+    async fn execute(&self, commands: &[&[&[u8]]]) -> Result<VecDeque<Bytes>> {
         let mut request = Vec::new();
         for words in commands {
             write!(request, "*{}\r\n", words.len())?;
@@ -64,13 +64,13 @@ impl Connection {
         }
         let mut stream = self.0.lock().await;
         stream.write_all(&request).await?;
-        let (mut values, mut left) = (VecDeque::new(), commands.len());
-        while left > 0 {
+        let (mut values, mut remaining) = (VecDeque::new(), commands.len());
+        while remaining > 0 {
             let mut line = String::new();
             stream.read_line(&mut line).await?;
-            left -= 1;
+            remaining -= 1;
             match line.trim_end().split_at_checked(1).context("Redis has closed the connection")? {
-                ("*", count) => left += count.parse::<usize>()?,
+                ("*", count) => remaining += count.parse::<usize>()?,
                 ("+" | ":", text) => values.push_back(Bytes::copy_from_slice(text.as_bytes())),
                 ("$", length) => {
                     let mut value = vec![0; length.parse::<usize>()? + 2];
@@ -91,7 +91,7 @@ impl System for Redis {
     type Sender = Connection;
 
     async fn start(trial: Trial<'_>) -> Result<Self> {
-        // Redis cannot pick a free port. If another process binds this one first, Redis exits.
+        // Pick a free port here, because Redis cannot. If another process binds the port first, Redis exits.
         let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port();
         let number = port.to_string();
         let args: Vec<_> = SETTINGS.split(' ').chain(["--save", "", "--port", &number]).collect();
@@ -110,19 +110,19 @@ impl System for Redis {
 
     async fn receiver(&self) -> Result<impl Receiver> {
         let reads = self.sender().await?;
-        reads.ask(&[&[b"XGROUP", b"CREATE", KEY, KEY, b"0", b"MKSTREAM"]]).await?;
+        reads.execute(&[&[b"XGROUP", b"CREATE", KEY, KEY, b"0", b"MKSTREAM"]]).await?;
         Ok(Consumer { reads, acks: Rc::new(self.sender().await?), ahead: VecDeque::new() })
     }
 
     async fn stored(&self) -> Result<u64> {
-        let length = self.sender().await?.ask(&[&[b"XLEN", KEY]]).await?;
+        let length = self.sender().await?.execute(&[&[b"XLEN", KEY]]).await?;
         Ok(str::from_utf8(&length[0])?.parse()?)
     }
 }
 
 impl Sender for Connection {
     async fn send(&self, payload: Bytes) -> Result<()> {
-        self.ask(&[&[b"XADD", KEY, b"*", b"p", &payload]]).await.map(drop)
+        self.execute(&[&[b"XADD", KEY, b"*", b"p", &payload]]).await.map(drop)
     }
 }
 
@@ -130,14 +130,16 @@ impl Receiver for Consumer {
     async fn next(&mut self) -> Result<Delivered> {
         if self.ahead.is_empty() {
             let read = format!("XREADGROUP GROUP {NAME} {NAME} COUNT {PREFETCH} BLOCK 0 STREAMS {NAME} >");
-            self.ahead = self.reads.ask(&[&read.split(' ').map(str::as_bytes).collect::<Vec<_>>()]).await?;
+            self.ahead =
+                self.reads.execute(&[&read.split(' ').map(str::as_bytes).collect::<Vec<_>>()]).await?;
             let _stream = self.ahead.pop_front();
         }
         let [Some(id), _field, Some(payload)] = [(); 3].map(|()| self.ahead.pop_front()) else {
             bail!("Redis delivers a part of an entry")
         };
         let acks = Rc::clone(&self.acks);
-        let ack = async move { acks.ask(&[&[b"XACK", KEY, KEY, &id], &[b"XDEL", KEY, &id]]).await.map(drop) };
+        let ack =
+            async move { acks.execute(&[&[b"XACK", KEY, KEY, &id], &[b"XDEL", KEY, &id]]).await.map(drop) };
         Ok(Delivered { payload, ack: Box::pin(ack) })
     }
 }

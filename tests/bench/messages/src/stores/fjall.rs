@@ -23,10 +23,10 @@ fn key(number: u64) -> Vec<u8> {
 impl Store for Fjall {
     fn open(folder: &Path) -> Result<Self> {
         let database = Database::builder(folder).cache_size(CACHE_BYTES as u64).open()?;
-        let apart =
+        let with_separation =
             || KeyspaceCreateOptions::default().with_kv_separation(Some(KvSeparationOptions::default()));
         let entries = database.keyspace("entries", KeyspaceCreateOptions::default)?;
-        Ok(Self { entries, bodies: database.keyspace("bodies", apart)?, database })
+        Ok(Self { entries, bodies: database.keyspace("bodies", with_separation)?, database })
     }
 
     fn commit(&self, numbers: Range<u64>, entry: &[u8], mut change: Bodies<'_>) -> Result<()> {

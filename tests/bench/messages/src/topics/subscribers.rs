@@ -16,7 +16,8 @@ use crate::child::tell;
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Word {
     Ready,
-    /// All subscribers have completed this many more steps of the window.
+    /// All subscribers have completed this many more steps. A step is a fixed fraction of the flow control
+    /// window.
     Steps(usize),
     Done(Vec<Tally>),
 }

@@ -11,12 +11,12 @@ use super::Load;
 const MESSAGES_MAX: usize = 32 << 10;
 /// Maximum bytes in flight to the subscribers of one process, assuming that each gets a copy.
 const BYTES_MAX: usize = 32 << 20;
-/// Number of progress reports that subscribers send per window.
+/// Number of steps in a window. Subscribers report their progress after each step.
 const STEPS: usize = 8;
 
 /// Limits the number of messages that have not yet reached every subscriber.
 pub(super) struct Window {
-    room: Semaphore,
+    permits: Semaphore,
     step: usize,
     progress: RefCell<Progress>,
 }
@@ -39,7 +39,7 @@ pub(super) fn size(load: Load) -> usize {
 impl Window {
     pub(super) fn new(load: Load) -> Self {
         Self {
-            room: Semaphore::new(size(load)),
+            permits: Semaphore::new(size(load)),
             step: step(load),
             progress: Progress::new(load.processes).into(),
         }
@@ -47,13 +47,13 @@ impl Window {
 
     /// Waits for capacity for one message.
     pub(super) async fn take(&self) -> Result<()> {
-        self.room.acquire().await?.forget();
+        self.permits.acquire().await?.forget();
         Ok(())
     }
 
     /// Records that all subscribers of a process have completed more steps.
     pub(super) fn advance(&self, process: usize, steps: usize) {
-        self.room.add_permits(self.progress.borrow_mut().advance(process, steps) * self.step);
+        self.permits.add_permits(self.progress.borrow_mut().advance(process, steps) * self.step);
     }
 }
 

@@ -15,7 +15,7 @@ use tokio::{
 };
 
 /// Timeout and poll interval for the server to start listening.
-const START_MAX: Duration = Duration::from_secs(10);
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A running server. It is stopped on drop.
@@ -60,7 +60,7 @@ async fn port(file: &PathBuf) -> Result<u16> {
             let (_, port) = url.rsplit_once(':').context("a URL without a port")?;
             return Ok(port.parse()?);
         }
-        ensure!(begin.elapsed() < START_MAX, "nats-server does not listen");
+        ensure!(begin.elapsed() < START_TIMEOUT, "nats-server does not listen");
         sleep(POLL_INTERVAL).await;
     }
 }

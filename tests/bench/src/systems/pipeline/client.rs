@@ -28,19 +28,19 @@ pub(in crate::systems) struct Pipelines<W> {
     /// The server of the next call.
     next: usize,
     /// Additional streams, which stay open for the lifetime of the client.
-    further: Arc<Mutex<Vec<Pipeline>>>,
+    extra_streams: Arc<Mutex<Vec<Pipeline>>>,
 }
 
 /// One stream for many calls.
 #[derive(Clone)]
 struct Pipeline {
     outbox: Arc<Outbox>,
-    waiting: Arc<Waiting>,
+    pending_calls: Arc<PendingCalls>,
     _tasks: Arc<JoinSet<Result<()>>>,
 }
 
 /// The calls in flight, by id.
-type Waiting = Mutex<Slab<oneshot::Sender<Bytes>>>;
+type PendingCalls = Mutex<Slab<oneshot::Sender<Bytes>>>;
 
 // === impl Pipelines ===
 
@@ -52,7 +52,7 @@ impl<W: Wire> Pipelines<W> {
             let pipeline = Pipeline::open(&wire).await?;
             servers.push((wire, pipeline));
         }
-        Ok(Self { servers, next: 0, further: Arc::default() })
+        Ok(Self { servers, next: 0, extra_streams: Arc::default() })
     }
 
     fn first(&self) -> Result<&(W, Pipeline)> {
@@ -60,9 +60,9 @@ impl<W: Wire> Pipelines<W> {
     }
 
     /// Opens one more stream to the first server.
-    async fn open_further(&self) -> Result<Pipeline> {
+    async fn open_extra(&self) -> Result<Pipeline> {
         let pipeline = Pipeline::open(&self.first()?.0).await?;
-        self.further.lock().push(pipeline.clone());
+        self.extra_streams.lock().push(pipeline.clone());
         Ok(pipeline)
     }
 }
@@ -76,7 +76,7 @@ impl<W: Wire> Client for Pipelines<W> {
 
     /// The first service uses the existing stream. Each other service gets its own stream.
     async fn send_all(&mut self, service: usize, mut flow: Flow) -> Result<()> {
-        let pipeline = if service == 0 { self.first()?.1.clone() } else { self.open_further().await? };
+        let pipeline = if service == 0 { self.first()?.1.clone() } else { self.open_extra().await? };
         while let Some(message) = flow.next() {
             pipeline.outbox.push_and_wait(ONE_WAY, message).await;
         }
@@ -99,8 +99,8 @@ impl<W: Wire> Client for Pipelines<W> {
 
     async fn open_channels(&mut self) -> Result<usize> {
         for _ in 0..IDLE_STREAMS {
-            // The peer sees a stream only once data has been sent on it.
-            self.open_further().await?.call(b"hello").await?;
+            // Make one call, because the peer sees a stream only once data has been sent on it.
+            self.open_extra().await?.call(b"hello").await?;
         }
         Ok(IDLE_STREAMS)
     }
@@ -111,35 +111,35 @@ impl<W: Wire> Client for Pipelines<W> {
 impl Pipeline {
     async fn open<W: Wire>(wire: &W) -> Result<Self> {
         let (reader, writer) = wire.open().await?;
-        let (outbox, waiting) = (Arc::<Outbox>::default(), Arc::<Waiting>::default());
+        let (outbox, pending_calls) = (Arc::<Outbox>::default(), Arc::<PendingCalls>::default());
         let mut tasks = JoinSet::new();
         tasks.spawn({
             let outbox = outbox.clone();
             async move { outbox.write_to(writer).await }
         });
-        tasks.spawn(deliver(reader, waiting.clone()));
-        Ok(Self { outbox, waiting, _tasks: Arc::new(tasks) })
+        tasks.spawn(deliver(reader, pending_calls.clone()));
+        Ok(Self { outbox, pending_calls, _tasks: Arc::new(tasks) })
     }
 
     async fn call(&self, payload: &[u8]) -> Result<Bytes> {
         let (answer, answered) = oneshot::channel();
-        let id = self.waiting.lock().insert(answer);
+        let id = self.pending_calls.lock().insert(answer);
         self.outbox.push(u32::try_from(id)?, payload);
         answered.await.context("the connection ended")
     }
 }
 
 /// Dispatches responses to their callers until the stream ends. Any remaining calls then fail.
-async fn deliver(reader: impl AsyncRead + Unpin, waiting: Arc<Waiting>) -> Result<()> {
+async fn deliver(reader: impl AsyncRead + Unpin, pending_calls: Arc<PendingCalls>) -> Result<()> {
     let mut frames = Frames::new(reader);
     while frames.fill().await.unwrap_or(false) {
         while let Some((id, payload)) = frames.next() {
-            if let Some(caller) = waiting.lock().try_remove(id as usize) {
-                // The caller may have gone.
+            if let Some(caller) = pending_calls.lock().try_remove(id as usize) {
+                // Ignore a send error: the caller may have gone.
                 let _gone = caller.send(payload);
             }
         }
     }
-    waiting.lock().clear();
+    pending_calls.lock().clear();
     Ok(())
 }

@@ -14,7 +14,7 @@ const HEADER_BYTES: usize = 8;
 /// The size of the buffer for reads.
 const BUFFER_BYTES: usize = 128 * 1024;
 /// If less space than this is free, a new buffer is allocated before the next read.
-const ROOM_MIN: usize = 32 * 1024;
+const FREE_BYTES_MIN: usize = 32 * 1024;
 
 /// Appends one frame.
 ///
@@ -43,7 +43,7 @@ impl<R: AsyncRead + Unpin> Frames<R> {
 
     /// Reads at least one byte. Returns false at the end of the stream.
     pub(super) async fn fill(&mut self) -> Result<bool> {
-        if self.buffer.capacity() - self.buffer.len() < ROOM_MIN {
+        if self.buffer.capacity() - self.buffer.len() < FREE_BYTES_MIN {
             self.buffer.reserve(BUFFER_BYTES);
         }
         Ok(self.reader.read_buf(&mut self.buffer).await? > 0)
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn frames_come_out_as_they_were_put() {
+    async fn frames_survive_a_round_trip() {
         let mut buffer = BytesMut::new();
         put(&mut buffer, 7, b"seven");
         put(&mut buffer, ONE_WAY, b"");
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn half_a_frame_waits_for_the_rest() {
+    async fn an_incomplete_frame_is_not_returned() {
         let mut buffer = BytesMut::new();
         put(&mut buffer, 7, b"seven");
         for end in 0..buffer.len() {

@@ -20,8 +20,8 @@ pub(super) struct Outbox {
 
 /// Takes the bytes out of a buffer, and leaves it with the same capacity.
 pub(super) fn take(buffer: &mut BytesMut) -> Bytes {
-    let room = BytesMut::with_capacity(buffer.len());
-    std::mem::replace(buffer, room).freeze()
+    let replacement = BytesMut::with_capacity(buffer.len());
+    std::mem::replace(buffer, replacement).freeze()
 }
 
 // === impl Outbox ===

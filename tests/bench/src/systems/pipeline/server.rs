@@ -68,7 +68,7 @@ where
     Ok(())
 }
 
-/// Sends the items of an order.
+/// Streams the items that the client requested.
 async fn deliver(order: Order, mut writer: impl Writer) -> Result<()> {
     let (mut flow, mut items) = (order.flow()?, BytesMut::new());
     while let Some(item) = flow.next() {
@@ -90,7 +90,7 @@ where
     let mut writing = JoinSet::new();
     writing.spawn({
         let replies = replies.clone();
-        // The reader of the stream fails too, and reports the reason.
+        // Ignore a write error: the reader of the stream fails too, and reports the reason.
         async move { replies.write_to(writer).await.unwrap_or_default() }
     });
     while frames.fill().await? {

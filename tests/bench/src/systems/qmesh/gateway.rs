@@ -1,6 +1,7 @@
 //! A gateway on the serving node, called over gRPC or GraphQL.
 //!
-//! It uses the same channel as `tonic-mtls`, with a client certificate from the mesh's CA.
+//! The clients use the same kind of HTTP/2 channel as `tonic-mtls`, with a client certificate from the mesh's
+//! CA.
 
 use std::{future::pending, net::Ipv4Addr, str::from_utf8};
 
@@ -37,7 +38,7 @@ use crate::systems::tonic_mtls::{self, Raw};
 /// The GraphQL query field for the `echo` method of `bench.Peer`.
 const ECHO_FIELD: &str = "benchPeer_echo";
 
-/// gRPC to the same service as in the other qmesh cells. Its contract is a Rust trait, so the gateway
+/// gRPC to the service that the other qmesh systems call. Its contract is a Rust trait, so the gateway
 /// transcodes each message.
 pub(crate) struct GrpcGateway;
 
@@ -140,7 +141,7 @@ impl Client for GrpcCaller {
         self.grpc.ready().await?;
         let request = tonic::Request::new(message.freeze());
         let answer = self.grpc.unary(request, self.path.clone(), Raw).await?.into_inner();
-        // The response also has one field.
+        // The response has one field too, so it must end with the payload.
         ensure!(answer.ends_with(&payload), "the answer is not the payload");
         Ok(payload)
     }

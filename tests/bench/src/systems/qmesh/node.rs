@@ -10,7 +10,7 @@ use tokio::time::{interval, sleep, timeout};
 use super::placement::Placement;
 
 /// Timeout for a node to discover its servers.
-const JOINING_MAX: Duration = Duration::from_secs(10);
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The builder of a node, with defaults except for what the scenario sets. A setting for all nodes
 /// of the benchmark belongs here.
@@ -35,7 +35,7 @@ pub(super) fn member<P: Placement>(name: &str, scenario: &Scenario) -> NodeBuild
     }
 }
 
-/// The identity of the nodes of one cell.
+/// The identity that all nodes of one measurement share.
 pub(super) fn identity(certificates: &Certificates) -> Result<Identity> {
     Ok(Identity::dev(certificates.folder().join("qmesh"))?)
 }
@@ -46,18 +46,18 @@ pub(super) fn seeds(target: &Target) -> SeedSource {
 }
 
 /// If `is_watched` is set, reads a node's traffic every second until the node stops.
-pub(super) fn look_at(node: &Node, is_watched: bool) {
+pub(super) fn poll_traffic(node: &Node, is_watched: bool) {
     if !is_watched {
         return;
     }
-    let asked = node.clone();
+    let watched = node.clone();
     drop(node.spawn(async move {
         let mut seconds = interval(Duration::from_secs(1));
         loop {
             seconds.tick().await;
-            let seen = asked.traffic();
-            // Serialised, as for `qmesh top`.
-            drop(black_box(serde_json::to_vec(&seen)));
+            let report = watched.traffic();
+            // Serialise the report, as the node does for `qmesh top`.
+            drop(black_box(serde_json::to_vec(&report)));
         }
     }));
 }
@@ -65,12 +65,14 @@ pub(super) fn look_at(node: &Node, is_watched: bool) {
 /// Waits until a service has this many endpoints.
 pub(super) async fn wait_for(node: &Node, service: &str, endpoints: usize) -> Result<()> {
     let mut watch = node.directory().watch();
-    let all_there = async {
+    let discovered = async {
         while node.directory().snapshot().endpoints(service).len() < endpoints {
             watch.next().await;
         }
     };
-    timeout(JOINING_MAX, all_there).await.with_context(|| format!("no {endpoints} endpoints of {service}"))
+    timeout(DISCOVERY_TIMEOUT, discovered)
+        .await
+        .with_context(|| format!("no {endpoints} endpoints of {service}"))
 }
 
 /// Waits until every session uses `path`.
@@ -80,5 +82,5 @@ pub(super) async fn wait_for_path(node: &Node, path: &str) -> Result<()> {
             sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(JOINING_MAX, moved).await.with_context(|| format!("the sessions do not take {path}"))
+    timeout(DISCOVERY_TIMEOUT, moved).await.with_context(|| format!("the sessions did not move to {path}"))
 }

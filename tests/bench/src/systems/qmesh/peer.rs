@@ -29,11 +29,11 @@ pub(crate) trait Peer {
     /// Counts the message.
     #[oneway]
     async fn tell(&mut self, message: ByteArray<64>);
-    /// Sends the items of an order.
+    /// Streams items of `item_bytes` bytes for `length_ms` milliseconds.
     async fn items(&self, item_bytes: u32, length_ms: u32) -> Result<Receiver<Bytes>, BadOrder>;
 }
 
-/// The error for a malformed order.
+/// The error for an invalid request for items.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct BadOrder(String);
 
@@ -49,7 +49,7 @@ pub(super) fn serve(builder: NodeBuilder, host: &Host) -> NodeBuilder {
 /// The bytes of a message.
 #[inline]
 pub(super) fn message(bytes: &[u8]) -> Result<&[u8; 64]> {
-    bytes.first_chunk().context("a message of another size")
+    bytes.first_chunk().context("the message is shorter than 64 bytes")
 }
 
 /// Returns a single-use factory. The service must not restart after a panic, since that would invalidate the

@@ -34,7 +34,7 @@ pub(crate) enum Sampled {}
 
 /// An exporter that discards all spans.
 #[derive(Debug)]
-struct Nowhere;
+struct NullExporter;
 
 impl Tracing {
     pub(super) const fn configure(self, config: &mut Config) {
@@ -45,15 +45,15 @@ impl Tracing {
 
     pub(super) fn telemetry(self) -> Telemetry {
         let Self::Sampled(share) = self else { return Telemetry::none() };
-        let provider = SdkTracerProvider::builder().with_batch_exporter(Nowhere).build();
+        let provider = SdkTracerProvider::builder().with_batch_exporter(NullExporter).build();
         let sampling = if share > 0.0 { Sampling::Ratio(share) } else { Sampling::Never };
         Telemetry::none().traces(&provider, sampling)
     }
 }
 
-// === impl Nowhere ===
+// === impl NullExporter ===
 
-impl SpanExporter for Nowhere {
+impl SpanExporter for NullExporter {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
         drop(batch);
         Ok(())

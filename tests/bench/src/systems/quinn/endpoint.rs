@@ -31,12 +31,12 @@ const ACKNOWLEDGEMENT_DELAY: Duration = Duration::from_millis(5);
 pub(super) struct Tuning {
     /// The largest UDP payload to probe, or `None` for quinn's default.
     pub(super) mtu: Option<u16>,
-    pub(super) acknowledging: Acknowledging,
+    pub(super) ack_policy: AckPolicy,
 }
 
 /// How often the peer acknowledges packets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::systems) enum Acknowledging {
+pub(in crate::systems) enum AckPolicy {
     /// Every second packet.
     AsQuinn,
     /// At the frequency that qmesh requests by default.
@@ -85,7 +85,7 @@ fn transport(tuning: Tuning) -> Arc<TransportConfig> {
     }
     let mut config = TransportConfig::default();
     config.mtu_discovery_config(Some(discovery));
-    if tuning.acknowledging == Acknowledging::AsQmesh {
+    if tuning.ack_policy == AckPolicy::AsQmesh {
         let mut fewer = AckFrequencyConfig::default();
         fewer
             .ack_eliciting_threshold(qmesh::QuicConfig::default().unacknowledged_packets.into())

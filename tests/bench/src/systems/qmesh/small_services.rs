@@ -1,5 +1,5 @@
-//! A shelf of small services, each with its own contract and name. The senders of `oneway8` use eight
-//! of them; the idle scenarios use all of them to measure the memory of a service or a channel.
+//! Sixteen small services, each with its own contract and name. The senders of `oneway8` use eight of them;
+//! the idle scenarios use all of them to measure the memory of a service or a channel.
 
 use std::sync::Arc;
 
@@ -13,27 +13,27 @@ use qmesh_bench_harness::{
 
 use super::peer::{Message, message, once};
 
-/// Sends a flow to a service of the shelf.
+/// Sends a flow of one-way messages to one of the services.
 pub(super) type Sender = fn(Node, Flow) -> BoxFuture<'static, Result<()>>;
-/// Calls a service of the shelf once.
+/// Calls one of the services once.
 pub(super) type Ping = fn(Node) -> BoxFuture<'static, Result<()>>;
-type Factory = Arc<dyn Fn() -> Shelved + Send + Sync>;
+type Factory = Arc<dyn Fn() -> SmallService + Send + Sync>;
 type Add = fn(NodeBuilder, Factory) -> NodeBuilder;
 
 /// The implementation of each service.
 #[derive(Default)]
-pub(super) struct Shelved {
+pub(super) struct SmallService {
     counter: Option<Counter>,
     _life: Option<Life>,
 }
 
 /// Generates a contract for each name, and tables of functions that use the services.
-macro_rules! shelf {
+macro_rules! small_services {
     ($($module:ident = $name:literal),+ $(,)?) => {
         $(mod $module {
             use qmesh::ServiceClient as _;
 
-            use super::{BoxFuture, Factory, Flow, Message, Node, NodeBuilder, Result, Shelved, message};
+            use super::{BoxFuture, Factory, Flow, Message, Node, NodeBuilder, Result, SmallService, message};
 
             #[qmesh::service(name = $name)]
             pub(crate) trait Small {
@@ -43,7 +43,7 @@ macro_rules! shelf {
                 async fn tell(&mut self, message: Message);
             }
 
-            impl Small for Shelved {
+            impl Small for SmallService {
                 async fn ping(&self) {}
 
                 async fn tell(&mut self, message: Message) {
@@ -80,7 +80,7 @@ macro_rules! shelf {
     };
 }
 
-shelf! {
+small_services! {
     s00 = "bench.Small00", s01 = "bench.Small01", s02 = "bench.Small02", s03 = "bench.Small03",
     s04 = "bench.Small04", s05 = "bench.Small05", s06 = "bench.Small06", s07 = "bench.Small07",
     s08 = "bench.Small08", s09 = "bench.Small09", s10 = "bench.Small10", s11 = "bench.Small11",
@@ -90,20 +90,23 @@ shelf! {
 /// Adds a counting service for each of the scenario's one-way senders.
 pub(super) fn counting(builder: NodeBuilder, host: &Host) -> NodeBuilder {
     ADDERS.iter().take(host.scenario.services()).fold(builder, |builder, add| {
-        let counting = |counter| Shelved { counter: Some(counter), ..Shelved::default() };
+        let counting = |counter| SmallService { counter: Some(counter), ..SmallService::default() };
         add(builder, Arc::new(once(host.counter(), counting)))
     })
 }
 
 /// Adds this many idle services.
 pub(super) fn idle(builder: NodeBuilder, count: usize) -> NodeBuilder {
-    ADDERS.iter().take(count).fold(builder, |builder, add| add(builder, Arc::new(Shelved::default)))
+    ADDERS.iter().take(count).fold(builder, |builder, add| add(builder, Arc::new(SmallService::default)))
 }
 
 /// Adds all services. Each holds a guard from `lifetimes`.
-pub(super) fn living(builder: NodeBuilder, lifetimes: &Lifetimes) -> NodeBuilder {
+pub(super) fn with_lifetimes(builder: NodeBuilder, lifetimes: &Lifetimes) -> NodeBuilder {
     ADDERS.iter().fold(builder, |builder, add| {
         let lifetimes = lifetimes.clone();
-        add(builder, Arc::new(move || Shelved { _life: Some(lifetimes.begin()), ..Shelved::default() }))
+        add(
+            builder,
+            Arc::new(move || SmallService { _life: Some(lifetimes.begin()), ..SmallService::default() }),
+        )
     })
 }
