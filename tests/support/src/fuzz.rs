@@ -14,21 +14,22 @@ use proptest::{
     test_runner::{Config, RngAlgorithm, TestCaseError, TestError, TestRng, TestRunner},
 };
 
-/// Defines the test of a crate's fuzz targets: the prefix of their names, an optional `setup` whose memory
-/// counts for no target, and each target with its [memory limit](Target::held_max).
+/// Defines the test of a crate's fuzz targets. The arguments are the prefix of the targets' names, an
+/// optional `setup` whose allocations are not counted, and each target with its [memory
+/// limit](Target::peak_bytes_max).
 ///
-/// The crate needs `allocation-counter` as a dev-dependency. That crate installs a global allocator, which
-/// other users of this one must not get.
+/// The calling crate needs `allocation-counter` as a dev-dependency. This crate does not depend on it,
+/// because it installs a global allocator.
 #[macro_export]
 macro_rules! fuzz_test {
-    ($prefix:literal $(, setup = $setup:expr)?; $($target:ident: $held_max:expr,)+) => {
+    ($prefix:literal $(, setup = $setup:expr)?; $($target:ident: $peak_bytes_max:expr,)+) => {
         #[test]
         fn no_bytes_break_a_decoder() {
             $($setup;)?
             $crate::fuzz::try_all($prefix, &[$($crate::fuzz::Target {
                 name: stringify!($target),
                 measure: |bytes| ::allocation_counter::measure(|| $target(bytes)).bytes_max,
-                held_max: $held_max,
+                peak_bytes_max: $peak_bytes_max,
             }),+]);
         }
     };
@@ -42,15 +43,15 @@ pub struct Target {
     /// Runs the target, and returns its peak allocation in bytes. Panics if the decoder is wrong.
     pub measure: fn(&[u8]) -> u64,
     /// The most memory that the target may allocate at once for any input, in bytes.
-    pub held_max: u64,
+    pub peak_bytes_max: u64,
 }
 
 /// The number of random inputs for each target.
 const CASES: u32 = 2_000;
 /// Maximum length of a random input.
-const NOISE_MAX: usize = 600;
+const RANDOM_BYTES_MAX: usize = 600;
 /// How many prefixes of each input in the corpus are tried, the shortest ones first.
-const CUTS_MAX: usize = 300;
+const PREFIXES_MAX: usize = 300;
 
 /// Runs all targets of one crate. Their names start with `prefix`.
 ///
@@ -65,7 +66,7 @@ pub fn try_all(prefix: &str, targets: &[Target]) {
     );
     for target in targets {
         target.check_files();
-        target.try_out();
+        target.run_inputs();
     }
 }
 
@@ -81,11 +82,11 @@ impl Target {
         assert!(has(&file, format!("::fuzzing::{name}(bytes))")), "fuzz/{file} does not call {name}");
     }
 
-    fn try_out(&self) {
-        let (corpus, most) = (corpus(self.name), Cell::new(0));
+    fn run_inputs(&self) {
+        let (corpus, peak) = (corpus(self.name), Cell::new(0));
         for (file, bytes) in &corpus {
-            for cut in (0..bytes.len().min(CUTS_MAX)).chain([bytes.len()]) {
-                self.check(&bytes[..cut], &most)
+            for cut in (0..bytes.len().min(PREFIXES_MAX)).chain([bytes.len()]) {
+                self.check(&bytes[..cut], &peak)
                     .unwrap_or_else(|why| panic!("{}: {file}, cut at {cut}: {why}", self.name));
             }
         }
@@ -95,21 +96,21 @@ impl Target {
         let rng = TestRng::from_seed(RngAlgorithm::ChaCha, &[7; 32]);
         let corpus = corpus.into_iter().map(|(_, bytes)| bytes).collect();
         let tried = TestRunner::new_with_rng(config, rng)
-            .run(&input(corpus), |bytes| self.check(&bytes, &most).map_err(TestCaseError::fail));
+            .run(&input(corpus), |bytes| self.check(&bytes, &peak).map_err(TestCaseError::fail));
         if let Err(TestError::Fail(why, bytes)) = tried {
             panic!("{}: {why}\n  input: {}", self.name, data_encoding::HEXLOWER.encode(&bytes));
         }
-        eprintln!("{}: held at most {} bytes, may hold {}", self.name, most.get(), self.held_max);
+        eprintln!("{}: peak allocation {} bytes, limit {}", self.name, peak.get(), self.peak_bytes_max);
     }
 
-    fn check(&self, bytes: &[u8], most: &Cell<u64>) -> Result<(), String> {
+    fn check(&self, bytes: &[u8], peak: &Cell<u64>) -> Result<(), String> {
         let held = (self.measure)(bytes);
-        most.set(most.get().max(held));
-        if held <= self.held_max {
+        peak.set(peak.get().max(held));
+        if held <= self.peak_bytes_max {
             return Ok(());
         }
-        let (length, limit) = (bytes.len(), self.held_max);
-        Err(format!("{length} bytes made it hold {held}; the limit is {limit}"))
+        let (length, limit) = (bytes.len(), self.peak_bytes_max);
+        Err(format!("an input of {length} bytes allocated {held} bytes; the limit is {limit}"))
     }
 }
 
@@ -122,7 +123,7 @@ fn input(corpus: Vec<Vec<u8>>) -> impl Strategy<Value = Vec<u8>> {
         }
         bytes
     });
-    prop_oneof![1 => vec(any::<u8>(), 0..NOISE_MAX), 3 => changed]
+    prop_oneof![1 => vec(any::<u8>(), 0..RANDOM_BYTES_MAX), 3 => changed]
 }
 
 fn apply(bytes: &mut Vec<u8>, kind: u8, (at, to): (Index, Index), new: &[u8]) {

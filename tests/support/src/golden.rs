@@ -148,11 +148,11 @@ mod tests {
     }
 
     #[test]
-    fn a_difference_says_what_it_means() {
+    fn a_difference_is_reported_with_advice() {
         let (name, mut bytes) = section("transport").pop_first().unwrap();
         bytes.push(0);
         let compared = std::panic::catch_unwind(|| compare("transport", [(name.as_str(), bytes.clone())]));
-        let told = *compared.unwrap_err().downcast::<String>().unwrap();
-        assert!(told.contains(&name) && told.contains("raises PROTOCOL"), "{told}");
+        let message = *compared.unwrap_err().downcast::<String>().unwrap();
+        assert!(message.contains(&name) && message.contains("raises PROTOCOL"), "{message}");
     }
 }

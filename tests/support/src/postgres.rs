@@ -54,7 +54,7 @@ impl Server {
         server.initialize();
         server.make_certificates();
         fs::write(server.file("data/pg_hba.conf"), format!("local all all trust\n{rules}\n"))
-            .expect("it is ours");
+            .expect("pg_hba.conf is writable");
         server.configure("listen_addresses = '127.0.0.1'\nssl = on\nssl_ca_file = '../root.crt'");
         server.show("server");
         server.sql("CREATE ROLE ada SUPERUSER LOGIN PASSWORD 'hunter2'");
@@ -119,7 +119,7 @@ impl Server {
     /// If the file cannot be written.
     pub fn configure(&self, lines: &str) {
         let file = OpenOptions::new().append(true).open(self.file("data/postgresql.conf"));
-        file.and_then(|mut file| writeln!(file, "{lines}")).expect("it is ours");
+        file.and_then(|mut file| writeln!(file, "{lines}")).expect("postgresql.conf is writable");
     }
 
     /// Restarts the server with another of its certificates.
@@ -154,8 +154,9 @@ impl Server {
     }
 
     fn new(port: u16) -> Self {
-        let folder = tempfile::tempdir().expect("a folder can be made");
-        fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o777)).expect("the folder is ours");
+        let folder = tempfile::tempdir().expect("a temporary directory can be created");
+        fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o777))
+            .expect("the directory's permissions can be set");
         Self { folder, port }
     }
 
@@ -179,7 +180,7 @@ impl Server {
             ));
         }
         fs::write(self.file("names"), "subjectAltName=DNS:db.test,DNS:localhost")
-            .expect("the folder is ours");
+            .expect("the directory is writable");
         for (name, extensions) in [("server", "-extfile names"), ("ada", "")] {
             openssl(format!("{} -out request", request(name)));
             openssl(format!(
@@ -220,7 +221,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // It may never have started.
+        // The server may never have started, so errors are ignored.
         drop(self.command("pg_ctl").args(["stop", "--mode=immediate"]).output());
     }
 }

@@ -41,7 +41,7 @@ struct Output<R>(Option<Lines<BufReader<R>>>);
 pub async fn run(mut command: Command, input: &[u8]) -> Ran {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = spawn(&mut command);
-    // A program that reads no input may have exited already.
+    // A write error is ignored, because a program that reads no input may have exited already.
     let _exited = child.stdin.take().expect("the input is piped").write_all(input).await;
     let output = timeout(PATIENCE, child.wait_with_output()).await;
     let output = output.unwrap_or_else(|_| panic!("{command:?} does not exit")).expect("the output is read");

@@ -10,7 +10,7 @@ pub fn hear(socket: &UnixDatagram) -> io::Result<String> {
     let mut text = [0; 256];
     loop {
         match socket.recv(&mut text) {
-            // The exit of any child process interrupts a read that has a timeout.
+            // Retry, because the exit of any child process interrupts a read that has a timeout.
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             length => return Ok(String::from_utf8_lossy(&text[..length?]).into_owned()),
         }

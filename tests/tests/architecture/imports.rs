@@ -109,9 +109,9 @@ impl Resolver<'_> {
 /// The import cycles: the strongly connected components with more than one file.
 pub(crate) fn cycles(graph: &Graph) -> BTreeSet<BTreeSet<&String>> {
     let reachable = |from| {
-        let (mut reached, mut left) = (BTreeSet::new(), vec![from]);
-        while let Some(module) = left.pop() {
-            left.extend(graph[module].iter().filter(|next| reached.insert(*next)));
+        let (mut reached, mut pending) = (BTreeSet::new(), vec![from]);
+        while let Some(module) = pending.pop() {
+            pending.extend(graph[module].iter().filter(|next| reached.insert(*next)));
         }
         (from, reached)
     };

@@ -143,7 +143,10 @@ fn constants() -> Vec<(String, String)> {
             if path.is_dir() && !path.ends_with("tests") {
                 directories.push(path);
             } else if path.extension().is_some_and(|extension| extension == "rs") {
-                let file = path.strip_prefix(root()).expect("it is in the workspace").with_extension("");
+                let file = path
+                    .strip_prefix(root())
+                    .expect("it is in the workspace")
+                    .with_extension("the file is in the workspace");
                 let parts = file.iter().map(|part| part.to_string_lossy()).filter(|part| part != "src");
                 let module = parts.collect::<Vec<_>>().join("::");
                 let text = read(&path);

@@ -7,7 +7,7 @@ use std::{
 };
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the tests lie in the workspace").to_owned()
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the tests are in the workspace").to_owned()
 }
 
 /// All files of the repository with this extension.
@@ -76,11 +76,11 @@ fn anchors(text: &str) -> BTreeSet<String> {
 }
 
 /// Returns the reason why a link is broken, if it is.
-fn fault(document: &Path, link: &str) -> Option<&'static str> {
+fn why_broken(document: &Path, link: &str) -> Option<&'static str> {
     let (file, anchor) = link.split_once('#').map_or((link, None), |(file, anchor)| (file, Some(anchor)));
     let target = match file {
         "" => document.to_owned(),
-        file => document.parent().expect("a document lies in a folder").join(file),
+        file => document.parent().expect("a document is in a directory").join(file),
     };
     if !target.exists() {
         return Some("there is no such file");
@@ -99,14 +99,15 @@ fn every_link_leads_to_a_file_and_heading_that_exist() {
         let is_ours = |link: &String| !link.contains("://") && !link.contains("::");
         for link in links(&text).into_iter().filter(is_ours) {
             count += 1;
-            if let Some(fault) = fault(&document, &link) {
-                let document = document.strip_prefix(root()).expect("it lies in the workspace").display();
-                broken.push(format!("{document}: {link}: {fault}"));
+            if let Some(why_broken) = why_broken(&document, &link) {
+                let document =
+                    document.strip_prefix(root()).expect("the document is in the workspace").display();
+                broken.push(format!("{document}: {link}: {why_broken}"));
             }
         }
     }
     assert!(broken.is_empty(), "{}", broken.join("\n"));
-    assert!(count > 50, "{count} links were followed");
+    assert!(count > 50, "only {count} links were checked");
 }
 
 #[test]
@@ -120,13 +121,14 @@ fn every_source_file_that_a_page_names_exists() {
         for source in sources(&text).iter().filter(|source| !invented.contains(&source.as_str())) {
             count += 1;
             if !known.iter().any(|file| file.ends_with(source)) {
-                let document = document.strip_prefix(root()).expect("it lies in the workspace").display();
+                let document =
+                    document.strip_prefix(root()).expect("the document is in the workspace").display();
                 missing.push(format!("{document}: {source}"));
             }
         }
     }
     assert!(missing.is_empty(), "no such source file:\n{}", missing.join("\n"));
-    assert!(count > 50, "{count} were looked for");
+    assert!(count > 50, "only {count} source files were checked");
 }
 
 #[test]

@@ -36,10 +36,10 @@ fn every_golden_vector_is_an_example_of_the_document() {
         assert_eq!(
             golden::hex(example),
             golden::hex(bytes),
-            "{name}: the page's (left) and docs/protocol/vectors.txt's"
+            "{name} differs between the page (left) and docs/protocol/vectors.txt"
         );
     }
     for name in examples.keys() {
-        assert!(vectors.contains_key(name), "{name} is explained, and is no golden vector");
+        assert!(vectors.contains_key(name), "{name} is on a page, but is not a golden vector");
     }
 }

@@ -26,14 +26,14 @@ trait Well {
 
 #[qmesh::service(name = "tests.Pipe")]
 trait Pipe {
-    /// Passes on the stream of the well.
+    /// Forwards the stream of `Well`.
     async fn draw(&self, cx: &Context) -> Result<Receiver<String>, Failure>;
 }
 
 #[derive(Clone, Default)]
 struct Spring {
     drawn: Arc<AtomicU64>,
-    knows_it_is_over: Arc<AtomicBool>,
+    saw_consumer_close: Arc<AtomicBool>,
 }
 
 struct Hose;
@@ -45,7 +45,7 @@ impl Well for Spring {
         cx.spawn(async move {
             for _ in 0..ITEMS {
                 if sender.send("x".repeat(ITEM_BYTES)).await.is_err() {
-                    own.knows_it_is_over.store(true, Relaxed);
+                    own.saw_consumer_close.store(true, Relaxed);
                     return;
                 }
                 own.drawn.fetch_add(1, Relaxed);
@@ -79,36 +79,36 @@ async fn a_consumer_two_hops_away_that_does_not_read_stops_the_producer() -> Res
     watch::agree(&nodes, secs(10)).await;
     let client = nodes[2].client::<PipeClient>();
     // A first run, so that memory which is allocated only once does not count.
-    let mut heard = client.draw().await?;
+    let mut items = client.draw().await?;
     for _ in 0..200 {
-        ensure!(heard.recv().await?.is_some_and(|item| item.len() == ITEM_BYTES), "an item is missing");
+        ensure!(items.recv().await?.is_some_and(|item| item.len() == ITEM_BYTES), "an item is missing");
     }
-    drop(heard);
-    let is_over = || spring.knows_it_is_over.load(Relaxed);
+    drop(items);
+    let is_over = || spring.saw_consumer_close.load(Relaxed);
     watch::within(secs(30), "the producer learns that the consumer has gone", is_over).await;
 
     let (before, drawn_before) = (resident_bytes()?, spring.drawn.load(Relaxed));
-    let mut heard = client.draw().await?;
-    let mut most = 0;
+    let mut items = client.draw().await?;
+    let mut peak_growth = 0;
     for _ in 0..20 {
         sleep(millis(100)).await;
-        most = most.max(resident_bytes()?.saturating_sub(before));
+        peak_growth = peak_growth.max(resident_bytes()?.saturating_sub(before));
     }
     let drawn = spring.drawn.load(Relaxed) - drawn_before;
     println!(
         "1 GiB on offer, nothing read: {drawn} items of 64 KiB were drawn, memory grew by {} KiB",
-        most / 1024
+        peak_growth / 1024
     );
-    ensure!(most < GROWTH_MAX, "memory grew by {most} bytes");
+    ensure!(peak_growth < GROWTH_MAX, "memory grew by {peak_growth} bytes");
     ensure!(drawn < ITEMS / 50, "{drawn} items were drawn though none was read");
     sleep(millis(500)).await;
-    ensure!(spring.drawn.load(Relaxed) - drawn_before == drawn, "the producer goes on");
+    ensure!(spring.drawn.load(Relaxed) - drawn_before == drawn, "the producer was not blocked");
 
     // The producer resumes once the consumer reads again.
     for _ in 0..drawn + 100 {
-        ensure!(heard.recv().await?.is_some_and(|item| item.len() == ITEM_BYTES), "an item is missing");
+        ensure!(items.recv().await?.is_some_and(|item| item.len() == ITEM_BYTES), "an item is missing");
     }
-    drop(heard);
+    drop(items);
     TestMesh::end(nodes).await;
     Ok(())
 }

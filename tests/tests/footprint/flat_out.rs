@@ -22,7 +22,7 @@ use crate::{is_isolated, run_isolated};
 
 const SENDS: u64 = 100_000;
 /// The payload size of a send. All sends total 100 MB.
-const BALLAST: usize = 1000;
+const PAYLOAD_BYTES: usize = 1000;
 /// Maximum memory growth of both nodes: a queue of 1024 sends, the data in flight in the sessions, and pooled
 /// buffers.
 const GROWTH_MAX: u64 = 24 << 20;
@@ -77,35 +77,36 @@ async fn a_hundred_thousand_sends_flat_out_are_handled_in_order_in_bounded_memor
     client.count().await?;
 
     let before = resident_bytes()?;
-    let ballast = "x".repeat(BALLAST);
+    let ballast = "x".repeat(PAYLOAD_BYTES);
     let start = Instant::now();
     let sending = spawn(async move {
-        let mut behind_most = 0;
+        let mut backlog_max = 0;
         for number in 0..SENDS {
             client.put(number, ballast.clone()).timeout(secs(60)).await?;
-            behind_most = behind_most.max(number + 1 - packer.handled.load(Relaxed).min(number + 1));
+            backlog_max = backlog_max.max(number + 1 - packer.handled.load(Relaxed).min(number + 1));
         }
         let sent_after = start.elapsed();
         let handled = client.count().timeout(secs(60)).await?;
         ensure!(handled == SENDS, "{handled} were handled");
         ensure!(!packer.out_of_order.load(Relaxed), "some were handled out of order");
-        Ok((sent_after, behind_most))
+        Ok((sent_after, backlog_max))
     });
     tokio::pin!(sending);
-    let mut most = before;
-    let (sent_after, behind_most) = loop {
+    let mut peak = before;
+    let (sent_after, backlog_max) = loop {
         if let Ok(sent) = timeout(millis(10), &mut sending).await {
             break sent??;
         }
-        most = most.max(resident_bytes()?);
+        peak = peak.max(resident_bytes()?);
     };
-    let (took, grown) = (start.elapsed(), most - before);
+    let (took, grown) = (start.elapsed(), peak - before);
     println!(
-        "{SENDS} sends of {BALLAST} bytes: sent after {sent_after:.1?}, handled after {took:.1?}; at most {behind_most} waited, \
+        "{SENDS} sends of {PAYLOAD_BYTES} bytes: sent after {sent_after:.1?}, handled after {took:.1?}; \
+         at most {backlog_max} waited, \
          memory of both sides grew by {} KiB",
         grown >> 10
     );
-    ensure!(behind_most > 1000, "only {behind_most} waited: the sender was not ahead");
+    ensure!(backlog_max > 1000, "only {backlog_max} sends were queued: the sender was not ahead");
     ensure!(grown < GROWTH_MAX, "memory grew by {grown} bytes");
     TestMesh::end(nodes).await;
     Ok(())

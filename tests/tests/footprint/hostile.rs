@@ -48,15 +48,15 @@ impl Target {
     /// Returns the node's peak memory growth while `attack` runs.
     async fn grows_by(&self, attack: impl Future<Output = Result<()>>) -> Result<u64> {
         let before = self.process.resident_bytes()?;
-        let mut most = before;
+        let mut peak = before;
         let mut attack = std::pin::pin!(attack);
         loop {
             tokio::select! {
                 ended = &mut attack => {
                     ended?;
-                    return Ok(most.max(self.process.resident_bytes()?) - before);
+                    return Ok(peak.max(self.process.resident_bytes()?) - before);
                 }
-                () = sleep(millis(50)) => most = most.max(self.process.resident_bytes()?),
+                () = sleep(millis(50)) => peak = peak.max(self.process.resident_bytes()?),
             }
         }
     }
@@ -65,12 +65,12 @@ impl Target {
 fn address(data_dir: &Path) -> Result<Address> {
     let file = data_dir.join("nodes/target/address");
     let text = std::fs::read_to_string(&file).with_context(|| file.display().to_string())?;
-    Ok(text.lines().next().context("it tells no address")?.parse()?)
+    Ok(text.lines().next().context("the address file is empty")?.parse()?)
 }
 
 /// Peers without a certificate of the mesh: some never finish the handshake, and some are rejected.
 #[tokio::test]
-async fn a_peer_without_a_certificate_costs_less_than_a_megabyte() -> Result<()> {
+async fn a_peer_without_a_certificate_uses_less_than_a_megabyte() -> Result<()> {
     const PEERS: u64 = 48;
     let target = Target::start().await?;
     let socket = target.address.socket().context("a socket address")?;
@@ -80,7 +80,7 @@ async fn a_peer_without_a_certificate_costs_less_than_a_megabyte() -> Result<()>
         let dials = (0..PEERS).map(async |number| {
             if number % 2 == 0 {
                 let stranger = Stranger::over_quic(&foreign, target.address.clone())?;
-                ensure!(stranger.knock().await.is_err(), "another authority's certificate was believed");
+                ensure!(stranger.knock().await.is_err(), "a certificate of another CA was accepted");
                 return Ok(());
             }
             // The relay drops the node's responses.
@@ -95,7 +95,7 @@ async fn a_peer_without_a_certificate_costs_less_than_a_megabyte() -> Result<()>
                 Ok::<_, anyhow::Error>(())
             };
             let dialled = timeout(secs(4), async { tokio::join!(forward, stranger.knock()).1.is_ok() }).await;
-            ensure!(!dialled.unwrap_or(false), "a handshake ended that cannot");
+            ensure!(!dialled.unwrap_or(false), "a handshake completed without the node's responses");
             Ok(())
         });
         join_all(dials).await.into_iter().collect()
@@ -134,7 +134,7 @@ async fn a_member_uses_no_more_memory_than_its_limit() -> Result<()> {
             opened += 1;
             held.push(channel);
         }
-        // Until the windows are full.
+        // Write until the flow-control windows are full.
         for (channel, flood) in held.iter_mut().zip(floods.iter().cycle()) {
             if timeout(millis(2), channel.writer.write_all(flood.clone())).await.is_ok() {
                 sent += flood.len() as u64;
@@ -144,25 +144,25 @@ async fn a_member_uses_no_more_memory_than_its_limit() -> Result<()> {
         Ok(())
     };
     let grown = target.grows_by(attack).await?;
-    let share = SESSION_WINDOW + SEND_WINDOW + LARGE_FRAMES + opened * CHANNEL_BYTES;
+    let limit = SESSION_WINDOW + SEND_WINDOW + LARGE_FRAMES + opened * CHANNEL_BYTES;
     println!(
         "a hostile member: {opened} channels, {} KiB sent whole: {} KiB of its {} KiB",
         sent >> 10,
         grown >> 10,
-        share >> 10
+        limit >> 10
     );
     ensure!(opened > 500, "only {opened} channels in time");
-    assert!(grown < share, "{grown} bytes; the share is {share}");
+    assert!(grown < limit, "{grown} bytes; the limit is {limit}");
     target.process.end().await
 }
 
 /// A member requests a gigabyte over several channels, and reads none of it.
 #[tokio::test]
-async fn answers_that_nobody_reads_cost_no_more_than_their_share() -> Result<()> {
+async fn unread_responses_stay_within_their_memory_limit() -> Result<()> {
     const CHANNELS: usize = 4;
     const CALLS: u8 = 64;
     // `Limits::unread_answers_bytes_max`, plus the data in flight: the send window of `QuicConfig::local`.
-    const SHARE: u64 = (64 + 8) * MIB;
+    const LIMIT: u64 = (64 + 8) * MIB;
     // One response under construction, as a value and encoded, plus memory that the allocator retains.
     const SLACK: u64 = 32 * MIB;
     let target = Target::start().await?;
@@ -198,9 +198,9 @@ async fn answers_that_nobody_reads_cost_no_more_than_their_share() -> Result<()>
     };
     let grown = target.grows_by(attack).await?;
     let wanted = u64::from(CALLS) * CHANNELS as u64 * 4;
-    println!("{wanted} MB of answers that nobody reads: {} KiB of {} KiB", grown >> 10, SHARE >> 10);
-    assert!(grown > 32 * MIB, "{grown} bytes: answers were not made at all");
-    assert!(grown < SHARE + SLACK, "{grown} bytes; the share is {SHARE}");
+    println!("{wanted} MB of answers that nobody reads: {} KiB of {} KiB", grown >> 10, LIMIT >> 10);
+    assert!(grown > 32 * MIB, "only {grown} bytes: no responses were generated");
+    assert!(grown < LIMIT + SLACK, "{grown} bytes; the limit is {LIMIT}");
     target.process.end().await
 }
 
@@ -225,7 +225,7 @@ async fn large_calls_leave_nothing_behind() -> Result<()> {
             ensure!(kind == kind::OPENED, "the channel was refused");
             channel.writer.write_all(large.clone()).await?;
             let (_, refused) = read_frame(&mut channel).await?.context("no answer")?;
-            ensure!(refused[..2] == [0, 2], "arguments that cannot be read: {refused:?}");
+            ensure!(refused[..2] == [0, 2], "expected an error for undecodable arguments: {refused:?}");
             held.push(channel);
         }
         Ok(())

@@ -26,9 +26,9 @@ pub(crate) trait Vault {
 
 /// Counts the handlers that ran.
 #[derive(Clone, Default)]
-struct Room(Arc<AtomicU64>);
+struct CountingVault(Arc<AtomicU64>);
 
-impl Vault for Room {
+impl Vault for CountingVault {
     async fn look(&self, cx: &Context) -> String {
         self.0.fetch_add(1, Relaxed);
         format!("{} for {:?}", cx.caller(), cx.on_behalf_of().map(ToString::to_string))
@@ -56,9 +56,9 @@ impl Vault for Room {
     }
 }
 
-fn server(room: &Room) -> qmesh::Server<VaultContract, Room> {
-    let room = room.clone();
-    VaultServer::new(move || room.clone())
+fn server(handlers: &CountingVault) -> qmesh::Server<VaultContract, CountingVault> {
+    let handlers = handlers.clone();
+    VaultServer::new(move || handlers.clone())
 }
 
 fn rules(callers: &[&str], calls: &[&str]) -> Rules {
@@ -66,7 +66,7 @@ fn rules(callers: &[&str], calls: &[&str]) -> Rules {
 }
 
 /// Two nodes, of which the first serves.
-async fn nodes(mesh: &TestMesh, server: qmesh::Server<VaultContract, Room>) -> [Node; 2] {
+async fn nodes(mesh: &TestMesh, server: qmesh::Server<VaultContract, CountingVault>) -> [Node; 2] {
     mesh.host_and_guest(|host| host.serve(server)).await
 }
 
@@ -96,9 +96,9 @@ async fn all_shapes(node: &Node) -> Vec<Result<(), Failure>> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_policy_the_mesh_may_call() {
-    let (mesh, room) = (TestMesh::new(), Room::default());
-    let nodes = nodes(&mesh, server(&room)).await;
+async fn without_a_policy_every_node_may_call() {
+    let (mesh, handlers) = (TestMesh::new(), CountingVault::default());
+    let nodes = nodes(&mesh, server(&handlers)).await;
     for node in &nodes {
         assert!(all_shapes(node).await.iter().all(Result::is_ok));
     }
@@ -107,10 +107,10 @@ async fn without_a_policy_the_mesh_may_call() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_not_allowed_is_refused_in_every_shape_here_and_elsewhere() {
-    let (mesh, room) = (TestMesh::new(), Room::default());
+async fn denied_calls_of_every_shape_are_refused_locally_and_remotely() {
+    let (mesh, handlers) = (TestMesh::new(), CountingVault::default());
     let allowed = rules(&["*"], &["tests.Vault/look"]);
-    let nodes = nodes(&mesh, server(&room).authorize_by(allowed)).await;
+    let nodes = nodes(&mesh, server(&handlers).authorize_by(allowed)).await;
     let mut refused = 0;
     for node in &nodes {
         let caller = format!("node/{}", node.name());
@@ -122,26 +122,30 @@ async fn what_is_not_allowed_is_refused_in_every_shape_here_and_elsewhere() {
                 (Outcome::NotExecuted, Reason::Refused),
                 "{failure}"
             );
-            let told = format!("{caller} ({}) may not call tests.Vault/", node.id());
-            assert!(failure.detail().starts_with(&told), "{failure}");
+            let message = format!("{caller} ({}) may not call tests.Vault/", node.id());
+            assert!(failure.detail().starts_with(&message), "{failure}");
             refused += 1;
         }
         // The last call is a one-way send, which succeeds before it arrives at the service.
         sleep(millis(1)).await;
-        assert_eq!(nodes[0].counts().refused_calls, refused, "each is counted where it is refused");
+        assert_eq!(nodes[0].counts().refused_calls, refused, "the serving node counts each refusal");
     }
-    assert_eq!(room.0.load(Relaxed), 2, "nothing ran but what is allowed");
-    assert_eq!(nodes.iter().map(|node| node.counts().retries).sum::<u64>(), 0, "no refusal is repeated");
+    assert_eq!(handlers.0.load(Relaxed), 2, "only the allowed calls ran");
+    assert_eq!(
+        nodes.iter().map(|node| node.counts().retries).sum::<u64>(),
+        0,
+        "refused calls are not retried"
+    );
     TestMesh::end(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_policy_must_allow_the_nodes_as_the_services() {
-    let (mesh, room) = (TestMesh::new(), Room::default());
+async fn both_the_node_policy_and_the_service_policy_must_allow_a_call() {
+    let (mesh, handlers) = (TestMesh::new(), CountingVault::default());
     let policy = |caller: &qmesh::Caller, _: &str, method: &str| {
         if caller.name() == "guest" || method == "look" { Decision::Allow } else { Decision::Deny }
     };
-    let server = server(&room).authorize(policy);
+    let server = server(&handlers).authorize(policy);
     let allowed = rules(&["*"], &["*/look", "*/open"]);
     let [host, guest] = mesh.host_and_guest(|host| host.authorize_by(allowed).serve(server)).await;
     let (here, there) = (host.client::<VaultClient>(), guest.client::<VaultClient>());
@@ -154,14 +158,14 @@ async fn every_policy_must_allow_the_nodes_as_the_services() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_policy_that_panics_denies_and_harms_nobody() {
+async fn a_policy_that_panics_denies_only_that_call() {
     expect_panics();
-    let (mesh, room) = (TestMesh::new(), Room::default());
+    let (mesh, handlers) = (TestMesh::new(), CountingVault::default());
     let policy = |_: &qmesh::Caller, _: &str, method: &str| {
         assert!(method != "open", "{EXPECTED}");
         Decision::Allow
     };
-    let nodes = nodes(&mesh, server(&room).authorize(policy)).await;
+    let nodes = nodes(&mesh, server(&handlers).authorize(policy)).await;
     for node in &nodes {
         let vault = node.client::<VaultClient>();
         assert_eq!(vault.open().await.unwrap_err().reason(), Reason::Refused);
@@ -171,9 +175,9 @@ async fn a_policy_that_panics_denies_and_harms_nobody() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_sends_what_it_may_not_is_answered_and_counted() {
-    let (mesh, room) = (TestMesh::new(), Room::default());
-    let host = mesh.node("node-0").serve(server(&room).authorize_by(rules(&["node/guest"], &["*"])));
+async fn denied_calls_that_a_peer_sends_anyway_are_refused_and_counted() {
+    let (mesh, handlers) = (TestMesh::new(), CountingVault::default());
+    let host = mesh.node("node-0").serve(server(&handlers).authorize_by(rules(&["node/guest"], &["*"])));
     let host = host.start().await.unwrap();
     let stranger = Stranger::in_memory(&mesh.network, &mesh.identity, "node-0").unwrap();
     let (session, _control) = stranger.introduce("tests").await.unwrap();
@@ -184,7 +188,7 @@ async fn a_peer_that_sends_what_it_may_not_is_answered_and_counted() {
     assert_eq!(opened, kind::OPENED);
     assert!(
         String::from_utf8_lossy(&answer).contains("may not call tests.Vault/knock"),
-        "it was told at once"
+        "the response to the opening names the denied method"
     );
     let knock = |count| -> Bytes { vec![frame(kind::ONE_WAY, &[0, 0x90]); count].concat().into() };
     channel.writer.write_all(knock(3)).await.unwrap();
@@ -200,16 +204,19 @@ async fn a_peer_that_sends_what_it_may_not_is_answered_and_counted() {
     assert_eq!(acknowledged.await[..], [0, 3, 0], "handled, refused, unknown");
     channel.writer.write_all(frame(kind::CALL, &[7, 2, 0x90, 0x4e, 0x90])).await.unwrap();
     let (kind, reply) = read_frame(&mut channel).await.unwrap().unwrap();
-    let told = String::from_utf8_lossy(&reply);
-    assert!(kind == kind::REPLY && reply[..2] == [7, 2], "{told}");
-    assert!(told.contains("node/stranger") && told.contains("may not call tests.Vault/open"), "{told}");
+    let message = String::from_utf8_lossy(&reply);
+    assert!(kind == kind::REPLY && reply[..2] == [7, 2], "{message}");
+    assert!(
+        message.contains("node/stranger") && message.contains("may not call tests.Vault/open"),
+        "{message}"
+    );
     assert_eq!((host.counts().refused_calls, host.counts().broken_channels), (4, 0));
-    assert_eq!(room.0.load(Relaxed), 0);
+    assert_eq!(handlers.0.load(Relaxed), 0);
     TestMesh::end([host]).await;
 }
 
 /// Requests a call through a node, as the CLI does. Returns the response.
-async fn asked(mesh: &TestMesh, node: &str, method: &str) -> Value {
+async fn call_as_cli(mesh: &TestMesh, node: &str, method: &str) -> Value {
     let guest = Stranger::guest_in_memory(&mesh.network, &mesh.identity, node).unwrap();
     let (_session, mut control) = guest.introduce("tests").await.unwrap();
     let call = json!({"service": "tests.Vault", "method": method, "arguments": {}, "timeout_ms": 1000});
@@ -217,16 +224,16 @@ async fn asked(mesh: &TestMesh, node: &str, method: &str) -> Value {
     answer["failed"].as_object().map_or_else(|| answer.clone(), |failed| failed["detail"].clone())
 }
 
-/// Like [`asked`], on a channel of its own. Returns the reply as text.
-async fn asked_by_channel(mesh: &TestMesh, node: &str, method: &str) -> String {
+/// Like [`call_as_cli`], on a separate channel. Returns the reply as text.
+async fn call_as_cli_on_channel(mesh: &TestMesh, node: &str, method: &str) -> String {
     let guest = Stranger::guest_in_memory(&mesh.network, &mesh.identity, node).unwrap();
     let (session, _control) = guest.introduce("tests").await.unwrap();
     let request = opening("tests.Vault", "json", &[(method, "")]);
     // The request claims to come from another caller. It gives the node a second to find an
     // endpoint.
-    let pretence =
+    let forged_caller =
         [&[0x2a, 0x17, 0x0a, 0x10][..], &[7; 16], &[0x12, 0x03], b"ops", &[0x20, 0xe8, 0x07]].concat();
-    let request = [request, pretence].concat();
+    let request = [request, forged_caller].concat();
     let mut channel = stranger::open(&*session, frame(kind::OPEN, &request)).await.unwrap();
     assert_eq!(read_frame(&mut channel).await.unwrap().unwrap().0, kind::OPENED);
     channel.writer.write_all(frame(kind::STREAM, b"\0\0{}")).await.unwrap();
@@ -236,19 +243,22 @@ async fn asked_by_channel(mesh: &TestMesh, node: &str, method: &str) -> String {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_command_line_calls_in_its_own_name_where_it_asks_the_serving_node() {
-    let (mesh, room) = (TestMesh::new(), Room::default());
+async fn a_cli_client_of_the_serving_node_calls_under_its_own_name() {
+    let (mesh, handlers) = (TestMesh::new(), CountingVault::default());
     let guests = rules(&["client/stranger"], &["*/look"]);
-    let nodes = nodes(&mesh, server(&room).authorize_by(guests)).await;
-    assert_eq!(asked(&mesh, "node-0", "look").await, json!({"value": "client/stranger for None"}));
+    let nodes = nodes(&mesh, server(&handlers).authorize_by(guests)).await;
+    assert_eq!(call_as_cli(&mesh, "node-0", "look").await, json!({"value": "client/stranger for None"}));
     for method in ["open", "knock"] {
-        let told = asked(&mesh, "node-0", method).await.to_string();
-        assert!(told.contains("client/stranger") && !told.contains("node/node-0"), "{told}");
+        let message = call_as_cli(&mesh, "node-0", method).await.to_string();
+        assert!(message.contains("client/stranger") && !message.contains("node/node-0"), "{message}");
     }
-    let told = asked_by_channel(&mesh, "node-0", "list").await;
-    assert!(told.contains("client/stranger") && told.contains("may not call tests.Vault/list"), "{told}");
-    assert!(!told.contains("node/node-0") && !told.contains("ops"), "{told}");
-    assert_eq!(room.0.load(Relaxed), 1);
+    let message = call_as_cli_on_channel(&mesh, "node-0", "list").await;
+    assert!(
+        message.contains("client/stranger") && message.contains("may not call tests.Vault/list"),
+        "{message}"
+    );
+    assert!(!message.contains("node/node-0") && !message.contains("ops"), "{message}");
+    assert_eq!(handlers.0.load(Relaxed), 1);
     assert_eq!(nodes[0].counts().refused_calls, 3);
     TestMesh::end(nodes).await;
 }
@@ -256,28 +266,31 @@ async fn a_command_line_calls_in_its_own_name_where_it_asks_the_serving_node() {
 #[tokio::test(start_paused = true)]
 async fn a_cli_client_does_not_get_the_permissions_of_its_node() {
     let elsewhere = "node/guest for Some(\"client/stranger\")";
-    for (callers, may) in [
+    for (callers, is_allowed) in [
         (&["node/guest", "client/stranger"][..], true),
-        // Only the node may call, or only the command line that asks it.
+        // Only the node is allowed to call, or only its CLI client.
         (&["node/guest"], false),
         (&["client/stranger"], false),
     ] {
-        let (mesh, room) = (TestMesh::new(), Room::default());
-        let nodes = nodes(&mesh, server(&room).authorize_by(rules(callers, &["*"]))).await;
-        let told = asked(&mesh, "guest", "look").await;
-        if may {
-            assert_eq!(told, json!({ "value": elsewhere }));
-            let told = asked_by_channel(&mesh, "guest", "list").await;
-            assert!(!told.contains("may not call") && room.0.load(Relaxed) == 2, "{told}");
+        let (mesh, handlers) = (TestMesh::new(), CountingVault::default());
+        let nodes = nodes(&mesh, server(&handlers).authorize_by(rules(callers, &["*"]))).await;
+        let message = call_as_cli(&mesh, "guest", "look").await;
+        if is_allowed {
+            assert_eq!(message, json!({ "value": elsewhere }));
+            let message = call_as_cli_on_channel(&mesh, "guest", "list").await;
+            assert!(!message.contains("may not call") && handlers.0.load(Relaxed) == 2, "{message}");
             continue;
         }
         for method in ["look", "knock"] {
-            let told = asked(&mesh, "guest", method).await.to_string();
-            assert!(told.contains(&format!("may not call tests.Vault/{method}")), "{callers:?}: {told}");
+            let message = call_as_cli(&mesh, "guest", method).await.to_string();
+            assert!(
+                message.contains(&format!("may not call tests.Vault/{method}")),
+                "{callers:?}: {message}"
+            );
         }
-        let told = asked_by_channel(&mesh, "guest", "list").await;
-        assert!(told.contains("may not call tests.Vault/list on behalf of client/stranger"), "{told}");
-        assert_eq!(room.0.load(Relaxed), 0, "{callers:?}");
+        let message = call_as_cli_on_channel(&mesh, "guest", "list").await;
+        assert!(message.contains("may not call tests.Vault/list on behalf of client/stranger"), "{message}");
+        assert_eq!(handlers.0.load(Relaxed), 0, "{callers:?}");
         TestMesh::end(nodes).await;
     }
 }

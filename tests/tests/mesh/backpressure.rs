@@ -29,7 +29,7 @@ pub(crate) trait Files {
     async fn download(&self, count: usize) -> Receiver<Bytes>;
     async fn echo(&self, chunks: Receiver<Bytes>) -> Receiver<Bytes>;
     async fn large(&self, count: usize) -> Receiver<Bytes>;
-    /// How many chunks all downloads have taken.
+    /// Returns the number of chunks that all downloads have produced.
     async fn sent(&self) -> usize;
 }
 
@@ -70,7 +70,7 @@ fn pair(mut config: Config) -> MeshBuilder {
 async fn count(mut stream: Receiver<Bytes>) -> usize {
     let mut count = 0;
     while let Some(chunk) = timeout(secs(30), stream.recv()).await.expect("the stream hangs").unwrap() {
-        assert!(chunk == CHUNK[..], "other bytes have arrived");
+        assert!(chunk == CHUNK[..], "the received bytes differ");
         count += 1;
     }
     count
@@ -131,7 +131,7 @@ async fn stalled_streams_hold_up_no_other_over_a_unix_socket() {
 }
 
 #[tokio::test]
-async fn more_large_items_than_a_session_has_memory_for_wait_for_their_turn() {
+async fn large_items_beyond_the_memory_limit_of_a_session_are_queued() {
     let mut config = Config::wan();
     config.limits.large_frames_bytes_max = 8 << 20;
     config.call_timeout = secs(60);
@@ -161,13 +161,13 @@ async fn a_thousand_stalled_streams_hold_bounded_memory_and_leave_a_long_link_to
     let held = (client.sent().await.unwrap() - 512) * CHUNK.len();
     assert!(held <= stalled.len() * (640 << 10) + SESSION_WINDOW as usize, "{held} bytes");
     let beside = time_download(&client, 512).await;
-    assert!(beside <= alone + alone / 10, "{beside:?} beside them, {alone:?} alone");
+    assert!(beside <= alone + alone / 10, "{beside:?} with stalled streams, {alone:?} without");
     drop((stalled, client));
     mesh.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_saturates_its_link_stays_alive_and_its_news_arrive() {
+async fn a_node_that_saturates_its_link_stays_alive_and_its_gossip_arrives() {
     for builder in [pair(Config::local()), pair(Config::local()).chitchat()] {
         let mesh = builder.build().await;
         let client: FilesClient = mesh.client(1);
@@ -177,13 +177,13 @@ async fn a_node_that_saturates_its_link_stays_alive_and_its_news_arrive() {
         let is_offered = || !mesh.node(1).directory().snapshot().endpoints("tests.Files").is_empty();
         for _ in 0..40 {
             // One turn of each stream takes 200 ms in all, and the first call needs two round trips.
-            timeout(millis(500), client.sent()).await.expect("a call waits for the streams").unwrap();
+            timeout(millis(500), client.sent()).await.expect("the streams delayed a call").unwrap();
             assert!(is_offered());
             sleep(millis(100)).await;
         }
         tokio::join!(mesh.stop(0), async {
             sleep(millis(100)).await;
-            assert!(!is_offered(), "the news of the drain wait for the streams");
+            assert!(!is_offered(), "the streams delayed the announcement of the drain");
             mesh.network().set_bandwidth("node-0", "node-1", None);
         });
         assert_eq!(try_join_all(reading).await.unwrap(), [4; 16]);

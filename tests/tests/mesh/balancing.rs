@@ -30,28 +30,28 @@ async fn few_calls_fail(condition: Condition, home: usize, method: Method) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_instance_that_fails_fast_costs_few_calls() {
+async fn few_calls_fail_if_an_instance_fails_fast() {
     few_calls_fail(Condition::Fails(Code::Unavailable), CALLER, Method::Read).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_instance_that_refuses_costs_few_calls() {
+async fn few_calls_fail_if_an_instance_refuses() {
     few_calls_fail(Condition::Refuses, CALLER, Method::Write).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_instance_that_hangs_costs_few_calls() {
+async fn few_calls_fail_if_an_instance_hangs() {
     few_calls_fail(Condition::Hangs, CALLER, Method::Read).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_instance_that_is_paused_costs_few_calls() {
+async fn few_calls_fail_if_an_instance_is_paused() {
     few_calls_fail(Condition::Paused, CALLER, Method::Read).await;
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "long: tests/long balancing"]
-async fn few_calls_fail_that_are_not_idempotent_or_begin_on_the_sick_node() {
+async fn few_calls_fail_that_are_not_idempotent_or_start_on_the_unhealthy_node() {
     let fails = Condition::Fails(Code::Unavailable);
     for condition in [fails, Condition::Hangs, Condition::Paused] {
         few_calls_fail(condition, CALLER, Method::Write).await;
@@ -181,7 +181,7 @@ async fn a_weight_is_a_share_of_the_calls_at_every_load() {
     for (home, method, callers) in remote.into_iter().chain(more) {
         let farm = Farm::start([19, 1, 0], [""; 4]).await;
         let tally = farm.load(home, method, callers, 3000).await;
-        // Three standard deviations.
+        // The range is 5 % plus or minus three standard deviations.
         assert!((0.038..0.062).contains(&tally.share(1)), "{home}, {method:?}, {callers}: {tally:?}");
         assert_eq!((tally.failed, tally.answers[2]), (0, 0));
     }
@@ -200,7 +200,8 @@ async fn a_slow_instance_gets_few_calls_until_it_is_quick_again() {
     }
 }
 
-/// Node 0 gets all calls, until they queue there.
+/// Checks that node 0 gets all calls until they queue there, and that further calls spill over to other
+/// nodes.
 async fn comes_first_and_spills_over(farm: &Farm, home: usize) {
     farm.load(home, Method::Read, 1, 100).await;
     for callers in [1, 32] {
@@ -211,12 +212,12 @@ async fn comes_first_and_spills_over(farm: &Farm, home: usize) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_own_node_comes_first() {
+async fn the_local_node_is_preferred() {
     comes_first_and_spills_over(&Farm::of_three().await, 0).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_own_zone_comes_first() {
+async fn the_local_zone_is_preferred() {
     comes_first_and_spills_over(&Farm::start([1; 3], ["a", "b", "", "a"]).await, CALLER).await;
 }
 

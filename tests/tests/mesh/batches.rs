@@ -49,31 +49,31 @@ pub(crate) trait Steps {
     #[oneway]
     async fn beside(&self, cx: &Context, number: u64, step: Step);
     async fn shared(&self, cx: &Context, number: u64, step: Step);
-    /// Both return the name of the node.
+    /// `quick` and `slow` both return the name of the node.
     async fn quick(&self, cx: &Context) -> String;
     async fn slow(&self, cx: &Context) -> String;
 }
 
 #[qmesh::service(name = "tests.Faulty")]
 pub(crate) trait Faulty {
-    /// Notes the number, and panics.
+    /// Records the number, and panics.
     #[idempotent]
     async fn fail(&self, number: u64);
 }
 
 #[derive(Clone, Default)]
-struct Noted {
+struct Recorder {
     numbers: Arc<Mutex<Vec<u64>>>,
     /// The node of the service, for one `Step::CountsSlots`.
     host: Arc<Mutex<Option<Node>>>,
 }
 
-impl Noted {
+impl Recorder {
     async fn take(&self, cx: &Context, number: u64, step: Step) {
         match step {
             Step::Nothing => {}
             Step::Waits => sleep(millis(20)).await,
-            // The clock moves at the first poll.
+            // `advance` moves the virtual clock at its first poll.
             Step::Computes => assert!(advance(Duration::from_micros(10)).now_or_never().is_none()),
             Step::CountsSlots => {
                 let host = self.host.lock().take().unwrap();
@@ -91,7 +91,7 @@ impl Noted {
     }
 }
 
-impl Steps for Noted {
+impl Steps for Recorder {
     async fn exclusive(&mut self, cx: &Context, number: u64, step: Step) {
         self.take(cx, number, step).await;
     }
@@ -118,7 +118,7 @@ impl Steps for Noted {
     }
 }
 
-impl Faulty for Noted {
+impl Faulty for Recorder {
     async fn fail(&self, number: u64) {
         self.numbers.lock().push(number);
         panic!("{EXPECTED}");
@@ -126,15 +126,15 @@ impl Faulty for Noted {
 }
 
 /// A host, a guest, and the guest's client, whose channel is open.
-async fn host_and_guest(mesh: &TestMesh, noted: &Noted) -> ([Node; 2], StepsClient) {
+async fn host_and_guest(mesh: &TestMesh, noted: &Recorder) -> ([Node; 2], StepsClient) {
     host_and_guest_with(mesh, noted, |server| server).await
 }
 
 /// Like `host_and_guest`, for a service with other settings.
 async fn host_and_guest_with(
     mesh: &TestMesh,
-    noted: &Noted,
-    set_up: impl FnOnce(Server<StepsContract, Noted>) -> Server<StepsContract, Noted>,
+    noted: &Recorder,
+    set_up: impl FnOnce(Server<StepsContract, Recorder>) -> Server<StepsContract, Recorder>,
 ) -> ([Node; 2], StepsClient) {
     expect_panics();
     let mut config = Config::local();
@@ -157,7 +157,7 @@ const fn step_of(number: u64) -> Step {
 
 #[tokio::test(start_paused = true)]
 async fn other_sends_run_in_order_when_one_waits_or_panics() {
-    let (mesh, noted) = (TestMesh::new(), Noted::default());
+    let (mesh, noted) = (TestMesh::new(), Recorder::default());
     let (nodes, client) = host_and_guest(&mesh, &noted).await;
     for number in 0..12 {
         client.exclusive(number, step_of(number)).try_send().unwrap();
@@ -182,8 +182,8 @@ async fn outcomes(nodes: [Node; 2]) -> (u64, u64, u64) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_send_that_cannot_be_read_is_refused_alone_and_gives_its_slot_back() {
-    let (mesh, noted) = (TestMesh::new(), Noted::default());
+async fn only_an_undecodable_send_is_refused_and_its_slot_is_released() {
+    let (mesh, noted) = (TestMesh::new(), Recorder::default());
     let never = RestartPolicy { intensity: 0, ..RestartPolicy::default() };
     let (nodes, client) = host_and_guest_with(&mesh, &noted, |server| server.restart(never).queue(20)).await;
     // Some batches start with an undecodable send, and some end with one.
@@ -199,13 +199,13 @@ async fn a_send_that_cannot_be_read_is_refused_alone_and_gives_its_slot_back() {
     assert_eq!(noted.numbers(), expected);
     client.exclusive(0, Step::Waits).await.unwrap();
     sleep(millis(10)).await;
-    assert_eq!(taken_slots(&nodes[0]), 1, "a slot was given back twice");
+    assert_eq!(taken_slots(&nodes[0]), 1, "a slot was released twice");
     assert_eq!(outcomes(nodes).await, (481, 120, 0));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_run_of_sends_waits_for_slots_and_keeps_its_place_before_a_call() {
-    let (mesh, noted) = (TestMesh::new(), Noted::default());
+async fn a_batch_of_sends_waits_for_slots_and_stays_ahead_of_a_later_call() {
+    let (mesh, noted) = (TestMesh::new(), Recorder::default());
     let (nodes, client) = host_and_guest_with(&mesh, &noted, |server| server.queue(20)).await;
     for number in 0..100 {
         client
@@ -219,10 +219,10 @@ async fn a_run_of_sends_waits_for_slots_and_keeps_its_place_before_a_call() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn slow_sends_of_a_long_run_give_their_slots_back_before_the_run_ends() {
+async fn slow_sends_release_their_slots_before_their_batch_finishes() {
     for (step, slots_at_the_end) in [(Step::Nothing, 65..=200), (Step::Computes, 1..=64)] {
         for is_exclusive in [true, false] {
-            let (mesh, noted) = (TestMesh::new(), Noted::default());
+            let (mesh, noted) = (TestMesh::new(), Recorder::default());
             let (nodes, client) = host_and_guest(&mesh, &noted).await;
             *noted.host.lock() = Some(nodes[0].clone());
             for number in 0..200 {
@@ -246,7 +246,7 @@ async fn slow_sends_of_a_long_run_give_their_slots_back_before_the_run_ends() {
 
 #[tokio::test(start_paused = true)]
 async fn sends_behind_the_last_panic_of_a_service_are_refused() {
-    let (mesh, noted) = (TestMesh::new(), Noted::default());
+    let (mesh, noted) = (TestMesh::new(), Recorder::default());
     let never = RestartPolicy { intensity: 0, ..RestartPolicy::default() };
     let (nodes, client) = host_and_guest_with(&mesh, &noted, |server| server.restart(never)).await;
     for number in 0..100 {
@@ -259,7 +259,7 @@ async fn sends_behind_the_last_panic_of_a_service_are_refused() {
 
 #[tokio::test(start_paused = true)]
 async fn a_shared_send_that_waits_holds_up_no_send_behind_it() {
-    let (mesh, noted) = (TestMesh::new(), Noted::default());
+    let (mesh, noted) = (TestMesh::new(), Recorder::default());
     let (nodes, client) = host_and_guest(&mesh, &noted).await;
     for number in 0..10 {
         client.beside(number, if number == 3 { Step::Waits } else { Step::Nothing }).try_send().unwrap();
@@ -270,8 +270,8 @@ async fn a_shared_send_that_waits_holds_up_no_send_behind_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_send_of_a_run_passes_a_policy_that_denies_its_method() {
-    let (mesh, noted) = (TestMesh::new(), Noted::default());
+async fn no_send_of_a_batch_passes_a_policy_that_denies_its_method() {
+    let (mesh, noted) = (TestMesh::new(), Recorder::default());
     let policy = |_: &Caller, _: &str, method: &str| {
         if method == "exclusive" { Decision::Deny } else { Decision::Allow }
     };
@@ -285,8 +285,8 @@ async fn no_send_of_a_run_passes_a_policy_that_denies_its_method() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_that_is_cancelled_behind_a_run_frees_its_slot_for_the_run() {
-    let (mesh, noted) = (TestMesh::new(), Noted::default());
+async fn a_call_that_is_cancelled_behind_a_batch_frees_its_slot_for_the_batch() {
+    let (mesh, noted) = (TestMesh::new(), Recorder::default());
     let (nodes, client) = host_and_guest_with(&mesh, &noted, |server| server.queue(20)).await;
     let mut calls = join_all((100..120).map(|number| client.shared(number, Step::Waits)));
     assert!(timeout(millis(5), &mut calls).await.is_err());
@@ -302,7 +302,7 @@ async fn a_call_that_is_cancelled_behind_a_run_frees_its_slot_for_the_run() {
 
 #[tokio::test(start_paused = true)]
 async fn a_shared_call_that_waits_holds_up_no_call_behind_it() {
-    let (mesh, noted) = (TestMesh::new(), Noted::default());
+    let (mesh, noted) = (TestMesh::new(), Recorder::default());
     let (nodes, client) = host_and_guest(&mesh, &noted).await;
     let began = Instant::now();
     let calls = (0..7).map(async |number| {
@@ -310,13 +310,13 @@ async fn a_shared_call_that_waits_holds_up_no_call_behind_it() {
         began.elapsed() >= millis(20)
     });
     assert_eq!(join_all(calls).await, [false, false, false, true, true, false, false]);
-    assert!(began.elapsed() < millis(40), "the two waited one after the other");
+    assert!(began.elapsed() < millis(40), "the two waiting calls did not overlap");
     TestMesh::end(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_shared_call_that_panics_fails_alone() {
-    let (mesh, noted) = (TestMesh::new(), Noted::default());
+    let (mesh, noted) = (TestMesh::new(), Recorder::default());
     let (nodes, client) = host_and_guest(&mesh, &noted).await;
     let calls = (5..10).map(async |number| client.shared(number, step_of(number)).await);
     for (number, answer) in (5..).zip(join_all(calls).await) {
@@ -329,11 +329,11 @@ async fn a_shared_call_that_panics_fails_alone() {
 
 #[tokio::test(start_paused = true)]
 async fn each_send_has_retries_of_its_own() {
-    let (mesh, attempts) = (TestMesh::new(), Noted::default());
-    let ([host, guest], client) = host_and_guest(&mesh, &Noted::default()).await;
+    let (mesh, attempts) = (TestMesh::new(), Recorder::default());
+    let ([host, guest], client) = host_and_guest(&mesh, &Recorder::default()).await;
     let mut restart = RestartPolicy { intensity: u32::MAX, ..RestartPolicy::default() };
     (restart.backoff_min, restart.backoff_max) = (millis(1), millis(1));
-    // A panic is retried only on another instance.
+    // Start two instances, because a panic is retried only on another instance.
     let faulty = async |name| {
         let noted = attempts.clone();
         let server = FaultyServer::new(move || noted.clone()).restart(restart);
@@ -345,7 +345,7 @@ async fn each_send_has_retries_of_its_own() {
 
     client.exclusive(0, Step::Retries).await.unwrap();
     sleep(secs(5)).await;
-    assert!(attempts_of(0) > 1, "a send alone may retry");
+    assert!(attempts_of(0) > 1, "a single send may retry");
     for number in 1..9 {
         client.exclusive(number, Step::DropsACall).try_send().unwrap();
     }
@@ -360,7 +360,7 @@ async fn quick_calls_travel_together_and_slow_calls_are_spread() {
     let mesh = TestMesh::new();
     let mut nodes = Vec::new();
     for name in ["node-0", "second"] {
-        nodes.push(mesh.node(name).serve(StepsServer::new(Noted::default)).start().await.unwrap());
+        nodes.push(mesh.node(name).serve(StepsServer::new(Recorder::default)).start().await.unwrap());
     }
     nodes.push(mesh.node("guest").start().await.unwrap());
     watch::agree(&nodes, secs(10)).await;

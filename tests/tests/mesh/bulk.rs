@@ -107,7 +107,7 @@ async fn bytes_of_all_sizes_come_back_whole_and_in_order() {
     let Pair { nodes, client, .. } = pair(&TestMesh::new(), Config::local()).await;
     let sizes = [0, 65_535, 65_536, 1, 65_537, 65_536, 1 << 20, 7, 300_000];
     let echoed = client.echo(Receiver::of(sizes.map(chunk))).await.unwrap().collect().await.unwrap();
-    assert!(echoed == sizes.map(chunk), "other bytes came back");
+    assert!(echoed == sizes.map(chunk), "the echoed bytes differ");
 
     let mut cut = client.chunks(vec![65_536, 5 << 20]).await.unwrap();
     assert!(cut.recv().await.unwrap() == Some(chunk(65_536)));
@@ -140,16 +140,16 @@ async fn an_item_that_makes_its_reader_panic_ends_the_stream_and_not_the_handler
 #[tokio::test(start_paused = true)]
 async fn receivers_that_are_left_in_the_middle_of_a_large_item_hold_up_no_other_stream() {
     let Pair { nodes, client, .. } = pair(&TestMesh::new(), Config::local()).await;
-    let mut left = Vec::new();
+    let mut unfinished = Vec::new();
     for _ in 0..40 {
-        left.push(client.text().await.unwrap());
+        unfinished.push(client.text().await.unwrap());
     }
     sleep(secs(1)).await;
     // Each receiver starts to decode its item. There are more of them than the blocking pool runs at once.
-    left.retain_mut(|texts| texts.recv().now_or_never().is_none());
+    unfinished.retain_mut(|texts| texts.recv().now_or_never().is_none());
     let mut other = client.text().await.unwrap();
     assert_eq!(timeout(secs(5), other.recv()).await.unwrap().unwrap().unwrap().len(), 300_000);
-    for mut texts in left {
+    for mut texts in unfinished {
         assert_eq!(texts.recv().await.unwrap().unwrap().len(), 300_000, "a cancelled `recv` loses nothing");
     }
     TestMesh::end(nodes).await;
@@ -199,16 +199,16 @@ async fn download(round_trip: Duration, pace_streams: bool, has_calls: bool) -> 
         never = call_for_ever(&client), if has_calls => never,
     };
     let took = began.elapsed();
-    assert!(chunks.into_iter().eq(sizes.into_iter().map(chunk)), "other bytes have arrived");
+    assert!(chunks.into_iter().eq(sizes.into_iter().map(chunk)), "the received bytes differ");
     TestMesh::end(nodes).await;
     took
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_gives_way_only_to_frequent_calls_and_arrives_whole() {
+async fn a_stream_yields_only_to_frequent_calls_and_arrives_whole() {
     let short = millis(1);
     let alone = download(short, false, false).await;
-    assert!(download(short, true, true).await > alone + millis(5), "it was not paced");
+    assert!(download(short, true, true).await > alone + millis(5), "the stream was not paced");
     assert_eq!(download(short, true, false).await, alone, "without calls");
     assert_eq!(download(short, false, true).await, alone, "with pacing turned off");
 }

@@ -49,7 +49,7 @@ async fn mesh(config: Config) -> Mesh {
     mesh
 }
 
-async fn assert_quiet(node: &Node) {
+async fn assert_no_findings(node: &Node) {
     assert_eq!(node.diagnose().await.findings, []);
 }
 
@@ -85,7 +85,7 @@ async fn a_rolling_restart_under_load_and_application_errors_are_no_findings() {
     };
     let checks = async {
         loop {
-            assert_quiet(&mesh.node(3)).await;
+            assert_no_findings(&mesh.node(3)).await;
             sleep(millis(500)).await;
         }
     };
@@ -114,12 +114,12 @@ async fn a_partial_partition_is_found_at_every_moment_until_it_heals() {
         }
         mesh.heal();
         sleep(secs(90)).await;
-        assert_quiet(&mesh.node(3)).await;
+        assert_no_findings(&mesh.node(3)).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_restart_loop_is_found_while_it_lasts_and_one_panic_is_none() {
+async fn a_restart_loop_is_a_finding_while_it_lasts_but_one_panic_is_not() {
     expect_panics();
     let mesh = mesh(Config::lan()).await;
     let (node, stock) = (mesh.node(3), mesh.client::<StockClient>(3));
@@ -152,8 +152,8 @@ async fn a_dead_node_is_remembered_through_a_rolling_restart_until_it_is_back_or
     assert!(matches!(&dead[..], [one] if one.what.starts_with("node-3 stopped responding 2m")), "{dead:?}");
     mesh.restart(3).await;
     sleep(secs(10)).await;
-    assert!(!node.forget("node-3").await, "it lives");
-    assert_quiet(&node).await;
+    assert!(!node.forget("node-3").await, "a live node cannot be forgotten");
+    assert_no_findings(&node).await;
 
     mesh.crash(3);
     sleep(secs(20)).await;
@@ -163,7 +163,7 @@ async fn a_dead_node_is_remembered_through_a_rolling_restart_until_it_is_back_or
     sleep(secs(10)).await;
     mesh.heal();
     sleep(secs(30)).await;
-    assert_quiet(&mesh.node(1)).await;
+    assert_no_findings(&mesh.node(1)).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -175,7 +175,7 @@ async fn a_node_that_left_during_a_partition_is_not_dead() {
     sleep(secs(60)).await;
     mesh.heal();
     sleep(secs(40)).await;
-    assert_quiet(&mesh.node(0)).await;
+    assert_no_findings(&mesh.node(0)).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -204,7 +204,7 @@ async fn a_new_node_with_the_same_services_replaces_one_dead_node() {
     let _replacements = (start("third", true).await, start("gateway-2", false).await);
     assert_eq!(about(&hub, "gone").await, ["second"]);
     let _last = start("fourth", true).await;
-    assert_quiet(&hub).await;
+    assert_no_findings(&hub).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -242,7 +242,7 @@ async fn an_ejected_instance_is_found_until_it_is_restored() {
     for _ in 0..3 {
         assert_eq!(call_levels(&mesh, "none").await, 0);
     }
-    assert_quiet(&mesh.node(0)).await;
+    assert_no_findings(&mesh.node(0)).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -254,5 +254,5 @@ async fn calls_that_fail_or_time_out_at_all_instances_are_found() {
     assert!(failing[0].what.starts_with("500 calls of tests.Stock from node-3 failed"), "{failing:?}");
     assert!(failing[1].what.starts_with("1 call of tests.Work from node-2 failed"), "{failing:?}");
     sleep(secs(30)).await;
-    assert_quiet(&mesh.node(0)).await;
+    assert_no_findings(&mesh.node(0)).await;
 }

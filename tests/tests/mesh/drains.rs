@@ -125,10 +125,10 @@ async fn a_drain_waits_for_streams_in_either_direction() {
     assert_eq!(refused.outcome(), Outcome::NotSent, "{refused}");
     let (drops, echo, filled) = tokio::join!(drops.collect(), echo.collect(), filled);
     assert!(drops.unwrap().into_iter().eq(0..15), "the download is whole");
-    assert!(echo.unwrap().into_iter().eq(0..12), "so is what goes both ways");
-    assert_eq!(filled.unwrap(), Ok(10), "and the upload");
+    assert!(echo.unwrap().into_iter().eq(0..12), "the bidirectional stream is complete");
+    assert_eq!(filled.unwrap(), Ok(10), "the upload is complete");
     let took = ended.await.unwrap();
-    assert!((1400..1950).contains(&took), "no longer than they take: {took} ms");
+    assert!((1400..1950).contains(&took), "the drain must last as long as the streams: {took} ms");
     TestMesh::end([guest]).await;
 }
 
@@ -138,17 +138,17 @@ fn assert_drained(failure: &Failure) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn streams_without_end_are_cut_when_the_time_to_drain_is_over() {
+async fn endless_streams_are_aborted_at_the_drain_timeout() {
     let mesh = TestMesh::new();
     let [host, guest] = host_and_guest(&mesh).await;
     let client = guest.client::<TapClient>();
     let endless = client.drops(u64::MAX).await.unwrap();
-    let (say, said) = stream(1);
-    let echo = client.pipe(said).await.unwrap();
-    let talking = spawn(async move {
+    let (upload, uploaded) = stream(1);
+    let echo = client.pipe(uploaded).await.unwrap();
+    let sending = spawn(async move {
         loop {
             sleep(millis(100)).await;
-            if let Err(failure) = say.send(1).await {
+            if let Err(failure) = upload.send(1).await {
                 return failure;
             }
         }
@@ -163,10 +163,10 @@ async fn streams_without_end_are_cut_when_the_time_to_drain_is_over() {
         assert!((18..=21).contains(&items.len()), "{} items in two seconds", items.len());
         assert_drained(last.as_ref().unwrap_err());
     }
-    assert_drained(&timeout(millis(200), talking).await.expect("the sender is told").unwrap());
+    assert_drained(&timeout(millis(200), sending).await.expect("the sender is notified").unwrap());
     match filling.await.unwrap().unwrap_err() {
         CallError::Service(Broken(failure)) => assert_drained(&failure),
-        CallError::Failed(failure) => panic!("the handler is told, and answers: {failure}"),
+        CallError::Failed(failure) => panic!("expected the handler's own error: {failure}"),
     }
     let took = ended.await.unwrap();
     assert!((2000..2600).contains(&took), "{took} ms");
@@ -174,23 +174,23 @@ async fn streams_without_end_are_cut_when_the_time_to_drain_is_over() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_that_nobody_receives_is_cut_for_the_same_reason() {
+async fn an_unread_stream_is_aborted_at_the_drain_timeout() {
     let mesh = TestMesh::new();
     let [host, guest] = host_and_guest(&mesh).await;
-    let left_lying = guest.client::<TapClient>().buckets(1000).await.unwrap();
+    let unread = guest.client::<TapClient>().buckets(1000).await.unwrap();
     sleep(millis(50)).await;
     let took = shut_down(host).await;
-    assert!((2400..3000).contains(&took), "it has 400 ms to say so: {took} ms");
-    let items: Vec<_> = StreamExt::collect(left_lying).await;
+    assert!((2400..3000).contains(&took), "the node has 400 ms more to report the abort: {took} ms");
+    let items: Vec<_> = StreamExt::collect(unread).await;
     let (last, items) = items.split_last().unwrap();
-    assert!((1..1000).contains(&items.len()), "what had come is there: {}", items.len());
+    assert!((1..1000).contains(&items.len()), "the buffered items are readable: {}", items.len());
     let failure = last.as_ref().unwrap_err();
     assert_eq!((failure.outcome(), failure.reason()), (Outcome::Unknown, Reason::Unavailable), "{failure}");
     TestMesh::end([guest]).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_that_is_always_on_its_way_is_cut_between_two_items() {
+async fn a_busy_stream_is_aborted_between_two_items() {
     let mesh = TestMesh::new();
     let [host, guest] = host_and_guest(&mesh).await;
     let endless = guest.client::<TapClient>().buckets(u64::MAX).await.unwrap();
@@ -205,23 +205,23 @@ async fn a_stream_that_is_always_on_its_way_is_cut_between_two_items() {
     shut_down(host).await;
     let items = download.await.unwrap();
     let (last, items) = items.split_last().unwrap();
-    assert!(items.len() > 90, "it goes on for two seconds: {}", items.len());
+    assert!(items.len() > 90, "the stream runs for two seconds: {} items", items.len());
     assert!(items.iter().all(|bucket| bucket.as_ref().is_ok_and(|bucket| bucket.len() == 50_000)));
     let failure = last.as_ref().unwrap_err();
     assert_drained(failure);
-    assert!(failure.detail().contains("node-0"), "its sender says why: {failure}");
+    assert!(failure.detail().contains("node-0"), "the failure names the draining node: {failure}");
     TestMesh::end([guest]).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_service_that_hears_of_the_drain_ends_its_streams_by_itself() {
+async fn a_service_can_end_its_streams_when_the_drain_starts() {
     let mesh = TestMesh::new();
     let [host, guest] = host_and_guest(&mesh).await;
-    let heard = guest.client::<TapClient>().careful().await.unwrap();
+    let received = guest.client::<TapClient>().careful().await.unwrap();
     sleep(secs(1)).await;
     let ended = spawn(shut_down(host));
-    let heard = heard.collect().await.expect("it ends in order").len();
-    assert!((9..=10).contains(&heard), "{heard} in a second");
+    let received = received.collect().await.expect("the stream ends cleanly").len();
+    assert!((9..=10).contains(&received), "{received} in a second");
     let took = ended.await.unwrap();
     assert!(took < 800, "{took} ms");
     TestMesh::end([guest]).await;
@@ -245,25 +245,25 @@ async fn a_nodes_own_calls_are_waited_for_while_their_streams_move() {
     // wait for them.
     let guest = mesh.node("guest").start().await.unwrap();
     watch::endpoints(&guest, "tests.Tap", 1).await;
-    let (_say, said) = stream(1);
+    let (_upload, uploaded) = stream(1);
     let client = guest.client::<TapClient>();
-    let (_echo, _filled) = (client.pipe(said).await.unwrap(), client.drops(0).await.unwrap());
+    let (_echo, _filled) = (client.pipe(uploaded).await.unwrap(), client.drops(0).await.unwrap());
     let took = shut_down(guest).await;
     assert!(took < 1100, "{took} ms");
     TestMesh::end([host]).await;
 }
 
-/// This holds even for a slow caller: of these 10 MB, it buffers at most 64 buckets and a window of
-/// 1.25 MB.
+/// A finished stream arrives whole even if the caller is slow. Of these 10 MB, the caller buffers at most 64
+/// buckets and a window of 1.25 MB.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_that_has_its_end_arrives_whole_over_quic() {
+async fn a_finished_stream_arrives_whole_over_quic() {
     let mesh = TestMesh::new();
     let host = mesh.quic_node("host", None).serve(TapServer::new(|| Water)).start().await.unwrap();
     let guest = mesh.quic_node("guest", Some(&host)).start().await.unwrap();
     let mut buckets = guest.client::<TapClient>().buckets(200).await.unwrap();
     let ended = spawn(shut_down(host));
     sleep(secs(1)).await;
-    assert!(!ended.is_finished(), "the end is not there yet");
+    assert!(!ended.is_finished(), "the shutdown did not wait for the stream");
     for number in 0..200 {
         let bucket = buckets.recv().await.unwrap_or_else(|cut| panic!("cut after {number}: {cut}"));
         assert_eq!(bucket.map(|bucket| bucket.len()), Some(50_000));
@@ -282,13 +282,13 @@ async fn a_stream_that_the_state_holds_ends_with_the_drain() {
     assert_eq!(far.recv().await, Ok(Some(0)));
     let took = shut_down(host).await;
     assert!(took < 800, "{took} ms");
-    assert_eq!(far.collect().await, Ok(vec![1, 2]), "what was sent arrives, and the end with it");
+    assert_eq!(far.collect().await, Ok(vec![1, 2]), "the sent items arrive, then a clean end");
     assert_eq!(near.collect().await, Ok(vec![0, 1, 2]));
     TestMesh::end([guest]).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_drain_says_what_it_waits_for() {
+async fn a_drain_reports_what_it_waits_for() {
     let mesh = TestMesh::new();
     let [host, guest] = host_and_guest(&mesh).await;
     let client = guest.client::<TapClient>();
@@ -298,9 +298,9 @@ async fn a_drain_says_what_it_waits_for() {
     assert!(one.is_ok() && other.is_ok());
     ended.await.unwrap();
     let events: Vec<_> = events.map(|happened| happened.event).collect().await;
-    let told = events.iter().filter(|event| matches!(event, MeshEvent::Waiting { .. }));
+    let waiting = events.iter().filter(|event| matches!(event, MeshEvent::Waiting { .. }));
     assert_eq!(
-        told.map(ToString::to_string).collect::<Vec<_>>(),
+        waiting.map(ToString::to_string).collect::<Vec<_>>(),
         ["the node is waiting for 2 streams of tests.Tap/drops of guest, up to 1 s"]
     );
     TestMesh::end([guest]).await;

@@ -180,7 +180,7 @@ async fn a_stream_that_breaks_is_cut_on_the_other_side() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_with_other_streams_than_its_method_says_what_to_do() {
+async fn a_call_whose_streams_do_not_match_its_method_fails_with_advice() {
     let mesh = TestMesh::new();
     let nodes = nodes(&mesh).await;
     for node in &nodes {

@@ -38,7 +38,7 @@ async fn each_key_has_a_state_and_a_queue_of_its_own() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_without_a_key_says_what_to_do() {
+async fn a_call_without_a_key_fails_with_advice() {
     let mesh = TestMesh::new();
     let [host, guest] = mesh.host_and_guest(|node| node.serve(accounts::server(&Store::default()))).await;
     for node in [&host, &guest] {
@@ -66,11 +66,11 @@ async fn an_idle_entity_is_saved_and_passivated_and_the_next_call_finds_its_stat
     sleep(secs(50)).await;
     ada.pay(2).await.unwrap();
     sleep(secs(50)).await;
-    assert_eq!((store.alive(), store.receipts("ada").len()), (1, 0), "it was used 50 s ago");
+    assert_eq!((store.alive(), store.receipts("ada").len()), (1, 0), "the entity was used 50 s ago");
     sleep(secs(30)).await;
     assert_eq!((store.alive(), store.receipts("ada").len()), (0, 2));
     assert_eq!(ada.count().await.unwrap(), 2);
-    assert!(ada.life().await.unwrap().1 > first, "the epoch grows with each life");
+    assert!(ada.life().await.unwrap().1 > first, "the epoch grows with each activation");
     node.shutdown().await;
     assert_eq!((store.alive(), store.overlaps()), (0, vec![]));
 }
@@ -91,7 +91,7 @@ async fn a_call_during_passivation_waits_for_the_next_activation() {
         // Each sleep ends at a different point of the activation.
         sleep(secs(4) + millis(100 * receipt)).await;
     }
-    assert!(waited > 5, "{waited} calls came while it ended");
+    assert!(waited > 5, "only {waited} calls arrived during passivation");
     assert_eq!(store.overlaps(), Vec::<String>::new());
     node.shutdown().await;
 }
@@ -112,7 +112,7 @@ impl Till for LastReceipt {
 
 impl LastReceipt {
     async fn close(&mut self, cx: &Context) {
-        // By then, no entity is left.
+        // Wait until no entity is left.
         sleep(secs(1)).await;
         let account = cx.client::<AccountClient>().by_key("late");
         self.0.set(account.pay(1).timeout(millis(500)).await.is_ok()).unwrap();
@@ -120,7 +120,7 @@ impl LastReceipt {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_an_entity_answers_while_its_node_stops_is_saved() {
+async fn a_change_that_an_entity_confirms_during_shutdown_is_saved() {
     let (store, last) = (Store::default(), LastReceipt::default());
     let factory = last.clone();
     let till = TillServer::new(move || factory.clone()).stopping(LastReceipt::close);
@@ -141,13 +141,13 @@ async fn the_least_recently_used_entities_are_evicted_first() {
     }
     assert!(store.alive() <= 100, "{} live", store.alive());
     let is_saved = |key: u64| !store.receipts(&format!("key-{key}")).is_empty();
-    assert!((0..50).all(is_saved) && !(100..150).any(is_saved), "the first ones were put away");
+    assert!((0..50).all(is_saved) && !(100..150).any(is_saved), "the oldest entities were passivated");
     node.shutdown().await;
-    assert!((0..150).all(is_saved), "a node that ends saves the rest");
+    assert!((0..150).all(is_saved), "the shutdown saves the rest");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_panic_costs_the_state_of_one_entity() {
+async fn a_panic_loses_the_state_of_only_one_entity() {
     expect_panics();
     let (node, account) =
         bank(accounts::server(&Store::default()).restart(qmesh::RestartPolicy::default())).await;
@@ -157,10 +157,10 @@ async fn a_panic_costs_the_state_of_one_entity() {
     bob.pay(1).await.unwrap();
     assert_eq!(ada.fall().await.unwrap_err().outcome(), Outcome::Unknown);
     assert_eq!((ada.count().await.unwrap(), bob.count().await.unwrap()), (0, 1));
-    let told = watch::events_until(&mut events, &["entity_failed", "service_restarted"], |event| {
+    let reported = watch::events_until(&mut events, &["entity_failed", "service_restarted"], |event| {
         matches!(event, MeshEvent::EntityFailed { .. })
     });
-    assert_eq!(told.await.len(), 1, "the service itself did not restart");
+    assert_eq!(reported.await.len(), 1, "the service itself did not restart");
 
     // With a custom restart policy, an entity that keeps failing is disabled for a while. Other entities are
     // unaffected.
@@ -172,16 +172,16 @@ async fn a_panic_costs_the_state_of_one_entity() {
             break;
         }
     }
-    let refused = refused.expect("it has failed too often");
+    let refused = refused.expect("the entity is disabled");
     assert!(refused.detail().contains("`ada` has failed too often"), "{refused}");
     assert_eq!(bob.count().await.unwrap(), 1);
     sleep(secs(11)).await;
-    assert_eq!(ada.count().await.unwrap(), 0, "it lives again");
+    assert_eq!(ada.count().await.unwrap(), 0, "the entity is activated again");
     node.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_entity_that_cannot_be_saved_lives_on() {
+async fn an_entity_that_cannot_be_saved_stays_active() {
     let store = Store::default();
     let (node, account) = bank(accounts::server(&store).idle_timeout(secs(10))).await;
     let ada = account.by_key("ada");
@@ -196,7 +196,7 @@ async fn an_entity_that_cannot_be_saved_lives_on() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_entity_may_call_others_and_is_told_at_once_that_it_would_wait_for_itself() {
+async fn an_entity_may_call_others_but_a_call_to_itself_fails_immediately() {
     let (node, account) = bank(accounts::server(&Store::default())).await;
     account.by_key("bob").pay(1).await.unwrap();
     let ada = account.by_key("ada");
@@ -220,8 +220,8 @@ async fn the_tree_counts_entities_and_does_not_list_them() {
     node.shutdown().await;
 }
 
-/// Three nodes, of which the last joins later.
-async fn moved(end: impl AsyncFnOnce(&Mesh, &Store)) {
+/// Runs `scenario` on three serving nodes and a calling node. Checks that no activations overlap.
+async fn with_three_instances(end: impl AsyncFnOnce(&Mesh, &Store)) {
     let store = Store::default();
     let served = store.clone();
     let mesh = Mesh::builder().nodes(4).furnish(move |site, node| match site.number() {
@@ -238,18 +238,18 @@ async fn moved(end: impl AsyncFnOnce(&Mesh, &Store)) {
 
 #[tokio::test(start_paused = true)]
 async fn entities_move_with_their_state_when_nodes_leave_and_join() {
-    Box::pin(moved(async |mesh, store| {
+    Box::pin(with_three_instances(async |mesh, store| {
         let account = mesh.client::<AccountClient>(0);
         let keys: Vec<_> = (0..60_u64).map(|key| (key, account.by_key(&format!("key-{key}")))).collect();
         let mut homes = Vec::new();
         for (receipt, client) in &keys {
             homes.push(client.pay(*receipt).await.unwrap());
         }
-        assert!(homes.iter().any(|home| home == "node-3"), "each node has some");
+        assert!(homes.iter().any(|home| home == "node-3"), "node-3 has some keys");
         mesh.stop(3).await;
         for ((receipt, client), home) in keys.iter().zip(&homes) {
             let now = client.pay(1000 + receipt).await.unwrap();
-            assert!(now != "node-3" && (now == *home || home == "node-3"), "others stay");
+            assert!(now != "node-3" && (now == *home || home == "node-3"), "only the keys of node-3 move");
             assert_eq!(client.count().await.unwrap(), 2);
         }
         mesh.restart(3).await;
@@ -276,14 +276,14 @@ async fn a_partition_may_cause_two_activations_and_the_store_rejects_the_older_o
     near.pay(1).await.unwrap();
     mesh.cut(0, 1);
     let (_, second) = far.life().timeout(secs(10)).await.unwrap();
-    assert!(second > first && store.overlaps().len() == 1, "both sides have one");
+    assert!(second > first && store.overlaps().len() == 1, "each side has an activation");
     far.pay_safely(2).await.unwrap();
     let refused = near.pay_safely(3).await.unwrap_err().to_string();
     assert!(refused.contains("a later life has written"), "{refused}");
     assert_eq!((store.refused(), store.receipts("ada").len()), (1, 1));
     mesh.heal();
     mesh.agree(secs(20)).await;
-    watch::within(secs(20), "one life is left", || store.alive() <= 1).await;
-    assert_eq!([near.count().await.unwrap(), far.count().await.unwrap()], [1, 1], "it began anew");
+    watch::within(secs(20), "one activation is left", || store.alive() <= 1).await;
+    assert_eq!([near.count().await.unwrap(), far.count().await.unwrap()], [1, 1], "the entity was reloaded");
     mesh.shutdown().await;
 }

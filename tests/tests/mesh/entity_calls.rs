@@ -19,7 +19,7 @@ trait Purse {
     async fn take(&mut self);
     #[oneway]
     async fn take_unasked(&mut self);
-    /// Calls the first key with the others, after a while.
+    /// Sleeps for `millis` milliseconds, then calls `visit` on the first key with the remaining keys.
     async fn visit(&mut self, cx: &Context, keys: Vec<String>, millis: u64) -> Result<(), String>;
 }
 

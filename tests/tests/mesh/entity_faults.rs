@@ -20,13 +20,18 @@ const KEYS: u64 = 40;
 
 /// How a node is stopped.
 #[derive(Clone, Copy, Debug)]
-enum End {
-    InOrder,
+enum Stop {
+    Graceful,
     Killed,
 }
 
 /// Pays into accounts while the nodes stop and restart in turn. Returns the responses by key.
-async fn run_with_faults(seed: u64, store: &Store, ends: &[End], saves_at_once: bool) -> Vec<BTreeSet<u64>> {
+async fn run_with_faults(
+    seed: u64,
+    store: &Store,
+    ends: &[Stop],
+    saves_each_payment: bool,
+) -> Vec<BTreeSet<u64>> {
     let served = store.clone();
     let mesh = Mesh::builder().nodes(4).seed(seed).furnish(move |site, node| match site.number() {
         0 => node,
@@ -46,7 +51,7 @@ async fn run_with_faults(seed: u64, store: &Store, ends: &[End], saves_at_once: 
             async move {
                 let key = receipt % KEYS;
                 let account = client.by_key(&format!("key-{key}"));
-                let node = match saves_at_once {
+                let node = match saves_each_payment {
                     true => account.pay_safely(receipt).await.map_err(failure)?,
                     false => account.pay(receipt).await?,
                 };
@@ -60,8 +65,8 @@ async fn run_with_faults(seed: u64, store: &Store, ends: &[End], saves_at_once: 
         sleep(millis(random.random_range(500..4000))).await;
         let number = random.random_range(1..4);
         match end {
-            End::InOrder => mesh.stop(number).await,
-            End::Killed => mesh.crash(number),
+            Stop::Graceful => mesh.stop(number).await,
+            Stop::Killed => mesh.crash(number),
         }
         sleep(millis(random.random_range(0..3000))).await;
         mesh.restart(number).await;
@@ -69,7 +74,7 @@ async fn run_with_faults(seed: u64, store: &Store, ends: &[End], saves_at_once: 
     }
     sleep(secs(1)).await;
     load.stop().await.assert_no_failure();
-    assert_eq!(store.overlaps(), Vec::<String>::new(), "entities that lived twice");
+    assert_eq!(store.overlaps(), Vec::<String>::new(), "entities with overlapping activations");
     drop(client);
     mesh.shutdown().await;
     assert_eq!(store.alive(), 0);
@@ -79,7 +84,7 @@ async fn run_with_faults(seed: u64, store: &Store, ends: &[End], saves_at_once: 
 fn failure(error: CallError<String>) -> Failure {
     match error {
         CallError::Failed(failure) => failure,
-        CallError::Service(why) => panic!("the store refused a living entity: {why}"),
+        CallError::Service(why) => panic!("the store rejected the current activation: {why}"),
     }
 }
 
@@ -96,7 +101,7 @@ fn check(store: &Store, answered: &[BTreeSet<u64>]) {
 fn rolling_restarts_lose_no_state_and_fail_no_call() {
     each_seed(seeds(0..2, std::env::var("QMESH_SEED").ok()), async |seed| {
         let store = Store::default();
-        let answered = Box::pin(run_with_faults(seed, &store, &[End::InOrder; 6], false)).await;
+        let answered = Box::pin(run_with_faults(seed, &store, &[Stop::Graceful; 6], false)).await;
         check(&store, &answered);
     });
 }
@@ -105,7 +110,7 @@ fn rolling_restarts_lose_no_state_and_fail_no_call() {
 fn killed_nodes_lose_nothing_that_was_saved_and_fail_no_call() {
     each_seed(seeds(100..102, std::env::var("QMESH_SEED").ok()), async |seed| {
         let store = Store::default();
-        let ends = [End::Killed, End::InOrder, End::Killed, End::Killed];
+        let ends = [Stop::Killed, Stop::Graceful, Stop::Killed, Stop::Killed];
         let answered = Box::pin(run_with_faults(seed, &store, &ends, true)).await;
         check(&store, &answered);
     });

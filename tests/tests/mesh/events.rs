@@ -75,10 +75,10 @@ async fn a_join_a_leave_a_kill_and_a_restart_are_reported_in_order() {
 
     let mut leaving = second.events();
     second.shutdown().await;
-    let told = collect(&mut leaving).await;
+    let reported = collect(&mut leaving).await;
     assert!(
-        told.iter().all(|told| told.event.kind() != "suspected"),
-        "whoever leaves suspects nobody: {told:?}"
+        reported.iter().all(|reported| reported.event.kind() != "suspected"),
+        "a leaving node suspects no peer: {reported:?}"
     );
     let gone = events_until(&mut events, MEMBERS, of_kind("session_down")).await;
     let [MeshEvent::Draining { .. }, MeshEvent::Left { .. }, MeshEvent::SessionDown { why, .. }] = &gone[..]
@@ -125,12 +125,12 @@ async fn panics_are_reported_until_the_service_fails_permanently() {
         assert_eq!(client.panic().await.unwrap_err().outcome(), Outcome::Unknown);
     }
     let kinds = ["service_ready", "service_restarted", "service_stopped"];
-    let told = events_until(&mut node.events(), &kinds, of_kind("service_stopped")).await;
+    let reported = events_until(&mut node.events(), &kinds, of_kind("service_stopped")).await;
     let service = || "tests.Eventful".to_owned();
     let why = || "a handler panicked".to_owned();
     let restarted = |restarts| MeshEvent::ServiceRestarted { service: service(), restarts, why: why() };
     assert_eq!(
-        told,
+        reported,
         [
             MeshEvent::ServiceReady { service: service() },
             MeshEvent::ServiceReady { service: "tests.Work".to_owned() },
@@ -143,7 +143,7 @@ async fn panics_are_reported_until_the_service_fails_permanently() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_service_that_warms_up_is_ready_when_it_says_so() {
+async fn a_service_is_reported_ready_after_its_warm_up() {
     let mesh = TestMesh::new();
     let server = EventfulServer::new(|| Service).ready_when(|_| async {
         sleep(secs(1)).await;
@@ -151,8 +151,8 @@ async fn a_service_that_warms_up_is_ready_when_it_says_so() {
     });
     let node = mesh.node("node-0").serve(server).start().await.unwrap();
     let kinds = ["service_warming", "started", "service_ready"];
-    let told = events_until(&mut node.events(), &kinds, of_kind("service_ready")).await;
-    assert_eq!(told.iter().map(MeshEvent::kind).collect::<Vec<_>>(), kinds);
+    let reported = events_until(&mut node.events(), &kinds, of_kind("service_ready")).await;
+    assert_eq!(reported.iter().map(MeshEvent::kind).collect::<Vec<_>>(), kinds);
     node.shutdown().await;
 }
 
@@ -195,21 +195,22 @@ async fn a_service_without_free_slots_is_reported() {
     let node = mesh.node("node-0").serve(EventfulServer::new(|| Service).queue(1)).start().await.unwrap();
     let client = node.client::<EventfulClient>();
     let busy = client.clone();
-    let under_way = spawn(async move { busy.wait(1000).await });
+    let in_flight = spawn(async move { busy.wait(1000).await });
     sleep(millis(10)).await;
     client.wait(0).timeout(millis(500)).await.unwrap_err();
-    let told = events_until(&mut node.events(), &["service_overloaded"], of_kind("service_overloaded")).await;
-    let [MeshEvent::ServiceOverloaded { service, depth, capacity, wait_ms }] = &told[..] else {
-        panic!("{told:?}")
+    let reported =
+        events_until(&mut node.events(), &["service_overloaded"], of_kind("service_overloaded")).await;
+    let [MeshEvent::ServiceOverloaded { service, depth, capacity, wait_ms }] = &reported[..] else {
+        panic!("{reported:?}")
     };
     assert_eq!((service.as_str(), *depth, *capacity), ("tests.Eventful", 1, 1));
     assert!(*wait_ms >= 100, "{wait_ms}");
-    under_way.await.unwrap().unwrap();
+    in_flight.await.unwrap().unwrap();
     node.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_channel_that_is_given_up_before_its_first_frame_is_not_broken() {
+async fn a_channel_that_is_dropped_before_its_first_frame_is_not_broken() {
     for caller in [Stranger::in_memory, Stranger::guest_in_memory] {
         let mesh = TestMesh::new();
         let node = mesh.node("node-0").start().await.unwrap();
@@ -233,22 +234,22 @@ async fn non_members_and_false_gossip_are_reported() {
     let liar = Stranger::in_memory(&mesh.network, &mesh.identity, "node-0").unwrap();
     let (session, _control) = liar.introduce("tests").await.unwrap();
     let _gossip = stranger::open(&*session, frame(kind::GOSSIP, b"lies")).await.unwrap();
-    let told = events_until(&mut events, &["record_rejected"], of_kind("record_rejected")).await;
+    let reported = events_until(&mut events, &["record_rejected"], of_kind("record_rejected")).await;
     let lie =
         MeshEvent::RecordRejected { from: "stranger".to_owned(), reason: "malformed_message".to_owned() };
-    assert_eq!(told, [lie]);
+    assert_eq!(reported, [lie]);
     let _channel = stranger::open(&*session, frame(kind::CALL, b"no opening")).await.unwrap();
-    let told = events_until(&mut events, &["channel_broken"], of_kind("channel_broken")).await;
-    let [MeshEvent::ChannelBroken { peer, why }] = &told[..] else { panic!("{told:?}") };
-    assert!(peer == "stranger" && why.contains("0x20"), "{told:?}");
+    let reported = events_until(&mut events, &["channel_broken"], of_kind("channel_broken")).await;
+    let [MeshEvent::ChannelBroken { peer, why }] = &reported[..] else { panic!("{reported:?}") };
+    assert!(peer == "stranger" && why.contains("0x20"), "{reported:?}");
     drop((session, liar));
 
     let others = Identity::issued_by(&Authority::ephemeral("others").unwrap());
     let stranger = Stranger::in_memory(&mesh.network, &others, "node-0").unwrap();
     stranger.knock().await.unwrap_err();
-    let told = events_until(&mut events, &["peer_refused"], of_kind("peer_refused")).await;
-    let [MeshEvent::PeerRefused { address, why }] = &told[..] else { panic!("{told:?}") };
-    assert!(address == "memory://stranger" && why.contains("another mesh"), "{told:?}");
+    let reported = events_until(&mut events, &["peer_refused"], of_kind("peer_refused")).await;
+    let [MeshEvent::PeerRefused { address, why }] = &reported[..] else { panic!("{reported:?}") };
+    assert!(address == "memory://stranger" && why.contains("another mesh"), "{reported:?}");
     node.shutdown().await;
 }
 
@@ -261,9 +262,10 @@ async fn an_unresponsive_seed_is_reported_once() {
     watch::agree(&[first.clone(), node.clone()], secs(30)).await;
     let mut events = node.events();
     let kinds = ["seed_silent", "seed_answers"];
-    let told = events_until(&mut events, &kinds, of_kind("seed_answers")).await;
-    let [MeshEvent::SeedSilent { address, .. }, MeshEvent::SeedAnswers { address: again }] = &told[..] else {
-        panic!("{told:?}")
+    let reported = events_until(&mut events, &kinds, of_kind("seed_answers")).await;
+    let [MeshEvent::SeedSilent { address, .. }, MeshEvent::SeedAnswers { address: again }] = &reported[..]
+    else {
+        panic!("{reported:?}")
     };
     assert_eq!((address.as_str(), again.as_str()), ("memory://node-0", "memory://node-0"));
     TestMesh::end([first, node]).await;
@@ -278,12 +280,12 @@ async fn nodes_that_refuse_each_other_report_it_once() {
     for node in [node, other] {
         let mut events = node.events();
         node.shutdown().await;
-        let mut told = collect(&mut events).await;
-        told.retain(|told| match &told.event {
+        let mut reported = collect(&mut events).await;
+        reported.retain(|reported| match &reported.event {
             MeshEvent::SeedSilent { why, .. } | MeshEvent::PeerRefused { why, .. } => why.contains("mesh"),
             _ => false,
         });
-        assert_eq!(told.len(), 1, "{told:?}");
+        assert_eq!(reported.len(), 1, "{reported:?}");
     }
 }
 
@@ -295,7 +297,7 @@ async fn ask(mesh: &TestMesh, node: &str, question: Value) -> Value {
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_nodes_that_are_cut_from_each_other_say_so() {
+async fn two_partitioned_nodes_report_each_other_unreachable() {
     let mesh = TestMesh::new();
     let names = ["node-0", "node-1", "node-2"];
     let mut nodes = Vec::new();
@@ -323,8 +325,8 @@ async fn two_nodes_that_are_cut_from_each_other_say_so() {
     );
 
     mesh.network.cut("node-1", "node-2");
-    let told = events_until(&mut nodes[1].events(), &["unreachable"], of_kind("unreachable")).await;
-    let [MeshEvent::Unreachable { peer, addresses, .. }] = &told[..] else { panic!("{told:?}") };
+    let reported = events_until(&mut nodes[1].events(), &["unreachable"], of_kind("unreachable")).await;
+    let [MeshEvent::Unreachable { peer, addresses, .. }] = &reported[..] else { panic!("{reported:?}") };
     assert_eq!((peer.as_str(), &addresses[..]), ("node-2", &["memory://node-2".to_owned()][..]));
     let about: About =
         serde_json::from_value(ask(&mesh, "node-1", json!("about")).await["about"].take()).unwrap();

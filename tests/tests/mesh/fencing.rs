@@ -113,7 +113,7 @@ async fn calls_that_waited_for_a_paused_node_see_what_was_written_meanwhile() {
 /// The shorter partitions heal after the peers have declared the owner dead, but before the owner has
 /// declared them dead.
 #[tokio::test(start_paused = true)]
-async fn an_owner_that_was_not_heard_reloads_before_it_answers() {
+async fn an_owner_that_was_declared_dead_reloads_before_it_responds() {
     for more in [0, 300, 15_000] {
         let (mesh, _) = shop(Mesh::builder().seed(more)).await;
         let (home, ada) = (owner(&mesh, "ada").await, cart(&mesh, 3, "ada"));

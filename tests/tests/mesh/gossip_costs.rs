@@ -8,7 +8,7 @@ fn small(protocol: Protocol) -> Figures {
 }
 
 #[test]
-fn a_small_mesh_costs_what_is_documented_and_tells_the_truth() {
+fn the_figures_of_a_small_mesh_are_in_the_expected_ranges() {
     for (protocol, _) in PROTOCOLS {
         let figures = small(protocol);
         assert_eq!((figures.interval_ms, figures.changes_at_rest), (200, 0), "{figures:?}");

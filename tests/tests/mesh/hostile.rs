@@ -73,7 +73,7 @@ async fn sessions_that_begin_badly_are_closed(scene: Scene) {
     };
     tokio::join!(join_all(attacks), silent);
     let refused = scene.host.counts().refused_sessions - refused;
-    assert_eq!(refused, count + 1, "each was counted");
+    assert_eq!(refused, count + 1, "each refused session was counted");
     scene.end().await;
 }
 
@@ -121,7 +121,7 @@ async fn channels_that_begin_badly_are_closed(scene: Scene) {
     let (kind, reply) = read_frame(&mut channel).await.unwrap().unwrap();
     assert_eq!((kind, &reply[..2]), (kind::REPLY, &[1, 0][..]), "{reply:?}");
     let broken = scene.host.counts().broken_channels - broken;
-    assert_eq!(broken, count + 1, "each was counted");
+    assert_eq!(broken, count + 1, "each broken channel was counted");
     scene.end().await;
 }
 
@@ -184,13 +184,13 @@ async fn calls_that_break_the_protocol_end_their_channel(scene: Scene) {
         assert!(stopped.is_ok(), "{what}: the channel is still open");
     }))
     .await;
-    assert_eq!(scene.host.counts().broken_channels - broken, count, "each was counted");
+    assert_eq!(scene.host.counts().broken_channels - broken, count, "each broken channel was counted");
     scene.end().await;
 }
 
-async fn what_a_service_does_not_have_is_refused_with_a_reason(scene: Scene) {
+async fn unknown_services_codecs_and_methods_are_refused_with_a_reason(scene: Scene) {
     let (session, _control) = scene.stranger.introduce("tests").await.unwrap();
-    for (service, codec, told) in [
+    for (service, codec, message) in [
         (
             "tests.Nothing",
             "msgpack",
@@ -206,7 +206,7 @@ async fn what_a_service_does_not_have_is_refused_with_a_reason(scene: Scene) {
         let mut channel = stranger::open(&*session, frame(kind::OPEN, &request)).await.unwrap();
         let (kind, answer) = read_frame(&mut channel).await.unwrap().unwrap();
         let answer = String::from_utf8_lossy(&answer);
-        assert!(kind == kind::REFUSED && answer.contains(told), "{answer}");
+        assert!(kind == kind::REFUSED && answer.contains(message), "{answer}");
     }
     let methods = [WHOAMI, ("vanish", "vanish()"), ("add", "add(amount: i8) -> u64")];
     let request = opening("tests.Work", "msgpack", &methods);
@@ -214,11 +214,11 @@ async fn what_a_service_does_not_have_is_refused_with_a_reason(scene: Scene) {
     let (kind, answer) = read_frame(&mut channel).await.unwrap().unwrap();
     let answer = String::from_utf8_lossy(&answer);
     assert_eq!(kind, kind::OPENED, "{answer}");
-    for told in [
+    for message in [
         "tests.Work has no method `vanish`; it has whoami, pause, add, text",
         "the caller means `add(amount: i8) -> u64`, the service has `add(amount: u64, millis: u64) -> u64`",
     ] {
-        assert!(answer.contains(told), "`{told}` is not in: {answer}");
+        assert!(answer.contains(message), "`{message}` is not in: {answer}");
     }
     // The method that both sides have works. A call with unreadable arguments gets an error, and
     // the channel stays open.
@@ -228,35 +228,38 @@ async fn what_a_service_does_not_have_is_refused_with_a_reason(scene: Scene) {
         .await
         .unwrap();
     let (_, first) = read_frame(&mut channel).await.unwrap().unwrap();
-    let told = String::from_utf8_lossy(&first);
-    assert!(first[..2] == [1, 2] && told.contains("the service cannot read the arguments of `"), "{told}");
+    let message = String::from_utf8_lossy(&first);
+    assert!(
+        first[..2] == [1, 2] && message.contains("the service cannot read the arguments of `"),
+        "{message}"
+    );
     let (_, second) = read_frame(&mut channel).await.unwrap().unwrap();
     assert_eq!(second[..2], [2, 0], "{second:?}");
     scene.end().await;
 }
 
-async fn the_serving_node_checks_what_a_reference_means(scene: Scene) {
+async fn the_serving_node_validates_references(scene: Scene) {
     let (session, _control) = scene.stranger.introduce("tests").await.unwrap();
     let mut incarnation = scene.host.directory().snapshot().node(scene.host.id()).unwrap().incarnation;
-    let mut this_life = vec![0x38];
+    let mut this_incarnation = vec![0x38];
     while incarnation >= 0x80 {
-        this_life.push(incarnation.to_le_bytes()[0] | 0x80);
+        this_incarnation.push(incarnation.to_le_bytes()[0] | 0x80);
         incarnation >>= 7;
     }
-    this_life.push(incarnation.to_le_bytes()[0]);
+    this_incarnation.push(incarnation.to_le_bytes()[0]);
     let callback = [&[0x42, 16][..], &[7; 16]].concat();
-    for (reference, expected, told) in [
-        (this_life.clone(), kind::OPENED, ""),
+    for (reference, expected, message) in [
+        (this_incarnation.clone(), kind::OPENED, ""),
         (vec![0x38, 1], kind::REFUSED, "the reference is stale: its node has restarted"),
-        ([&this_life[..], &callback].concat(), kind::REFUSED, "the callback on node-0 has ended"),
-        ([&this_life[..], &[0x42, 1, 7]].concat(), kind::REFUSED, "invalid callback"),
+        ([&this_incarnation[..], &callback].concat(), kind::REFUSED, "the callback on node-0 has ended"),
+        ([&this_incarnation[..], &[0x42, 1, 7]].concat(), kind::REFUSED, "invalid callback"),
         (callback, kind::REFUSED, "invalid callback"),
     ] {
         let request = [&opening("tests.Work", "msgpack", &[WHOAMI])[..], &reference].concat();
         let mut channel = stranger::open(&*session, frame(kind::OPEN, &request)).await.unwrap();
         let (kind, answer) = read_frame(&mut channel).await.unwrap().unwrap();
         let answer = String::from_utf8_lossy(&answer);
-        assert!(kind == expected && answer.contains(told), "{reference:?}: {answer}");
+        assert!(kind == expected && answer.contains(message), "{reference:?}: {answer}");
     }
     scene.end().await;
 }
@@ -278,7 +281,7 @@ async fn a_flood_of_silent_sessions_and_channels_keeps_nobody_out(scene: Scene) 
         () = scene.healthy.answers(100) => {}
     }
     let limit = secs(3) + scene.pace.slack;
-    assert!(start.elapsed() < limit, "the healthy one waited: {:?}", start.elapsed());
+    assert!(start.elapsed() < limit, "the healthy guest was delayed: {:?}", start.elapsed());
     // A new peer can connect during the flood.
     let knock = async {
         loop {
@@ -289,13 +292,13 @@ async fn a_flood_of_silent_sessions_and_channels_keeps_nobody_out(scene: Scene) 
     };
     tokio::select! {
         () = &mut flood => {}
-        introduced = timeout(secs(10), knock) => drop(introduced.expect("a newcomer gets in")),
+        introduced = timeout(secs(10), knock) => drop(introduced.expect("a new peer can connect")),
     }
     drop(flood);
     scene.end().await;
 }
 
-async fn garbage_on_the_control_channel_ends_the_session_alone(scene: Scene) {
+async fn garbage_on_the_control_channel_closes_only_its_session(scene: Scene) {
     for garbage in
         [frame(0xff, b"what?"), frame(kind::CONTROL, &[0xff; 8]), header(kind::CONTROL, u32::MAX, b"")]
     {
@@ -310,10 +313,10 @@ on_both_transports!(
     sessions_that_begin_badly_are_closed,
     channels_that_begin_badly_are_closed,
     calls_that_break_the_protocol_end_their_channel,
-    what_a_service_does_not_have_is_refused_with_a_reason,
-    the_serving_node_checks_what_a_reference_means,
+    unknown_services_codecs_and_methods_are_refused_with_a_reason,
+    the_serving_node_validates_references,
     a_flood_of_silent_sessions_and_channels_keeps_nobody_out,
-    garbage_on_the_control_channel_ends_the_session_alone,
+    garbage_on_the_control_channel_closes_only_its_session,
 );
 
 #[tokio::test]
@@ -338,7 +341,7 @@ async fn a_command_line_that_breaks_the_protocol_loses_its_channel() {
             "{what}: the channel is still open"
         );
     }
-    assert_eq!(host.counts().broken_channels, count as u64, "each was counted");
+    assert_eq!(host.counts().broken_channels, count as u64, "each broken channel was counted");
 
     // Open more idle channels than are served at once. After they time out, other channels are served.
     let silent =
@@ -373,7 +376,7 @@ async fn handshakes_that_never_finish_keep_nobody_out() {
     };
     let dials = join_all((0..16).map(|_| stuck.knock()));
     let (_, dialled) = tokio::join!(forward, dials);
-    assert!(dialled.iter().all(Result::is_err), "nobody answered");
+    assert!(dialled.iter().all(Result::is_err), "a handshake completed without responses");
     let (session, _control) = scene.stranger.introduce("tests").await.unwrap();
     drop(session);
     scene.end().await;

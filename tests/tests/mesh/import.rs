@@ -38,13 +38,13 @@ impl Depot for Shelves {
     }
 
     async fn total(&self, cx: &Context, mut parcels: Receiver<Parcel>) -> Result<Money, Status> {
-        let (told, (done, is_done)) = (self.0.clone(), tokio::sync::oneshot::channel());
-        // A task outlives a handler that is dropped.
+        let (progress, (done, is_done)) = (self.0.clone(), tokio::sync::oneshot::channel());
+        // Read in a task, which keeps running if the handler is dropped.
         cx.spawn(async move {
             while let Ok(Some(_)) = parcels.recv().await {
-                told.send("item").await.unwrap();
+                progress.send("item").await.unwrap();
             }
-            told.send(if parcels.recv().await.is_ok() { "whole" } else { "cut" }).await.unwrap();
+            progress.send(if parcels.recv().await.is_ok() { "whole" } else { "cut" }).await.unwrap();
             let _may_be_gone = done.send(());
         });
         is_done.await.unwrap();
@@ -75,8 +75,8 @@ async fn settle(changes: &mut Receiver<()>) {
 async fn a_generated_client_calls_all_shapes_of_an_imported_service() {
     let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let [theirs, ours] = folders.each_ref().map(|folder| Identity::dev(folder.path()).unwrap());
-    let (told, mut uploads) = mpsc::channel(8);
-    let depot = DepotServer::new(move || Shelves(told.clone()));
+    let (progress, mut uploads) = mpsc::channel(8);
+    let depot = DepotServer::new(move || Shelves(progress.clone()));
     let server = Node::builder("server").identity(theirs).serve(depot).start().await.unwrap();
     let gateway = Gateway::new(Callers::new()).trust_loopback();
     let port = gateway.listen(&server, "127.0.0.1:0".parse().unwrap()).await.unwrap();

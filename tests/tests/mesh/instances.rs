@@ -71,13 +71,17 @@ async fn a_client_at_a_node_reaches_that_instance_alone() {
                 assert_eq!(tour.collect().await.unwrap(), [format!("{} 7", node.name())]);
             }
         }
-        assert_eq!(instance.at(node.name()).sum().await.unwrap(), 16 * number, "no other got one");
+        assert_eq!(
+            instance.at(node.name()).sum().await.unwrap(),
+            16 * number,
+            "only this instance got the sends"
+        );
     }
     TestMesh::end(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_instance_of_weight_0_is_asked_by_its_name_alone() {
+async fn an_instance_of_weight_0_is_called_only_by_name() {
     let mesh = TestMesh::new();
     let spare = mesh.node("spare").serve(work::server().weight(0)).start().await.unwrap();
     let nodes = [mesh.node("node-0").serve(work::server()).start().await.unwrap(), spare];
@@ -92,7 +96,7 @@ async fn an_instance_of_weight_0_is_asked_by_its_name_alone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_to_a_node_that_is_not_there_says_whom_it_waited_for() {
+async fn a_call_to_a_missing_node_names_that_node() {
     let mesh = TestMesh::new();
     let nodes = three(&mesh).await;
     let guest = mesh.node("guest").start().await.unwrap();
@@ -118,7 +122,7 @@ async fn a_call_waits_for_its_node_and_finds_it_after_a_restart() {
     third.shutdown().await;
     let waiting = spawn(async move { at.whoami().timeout(secs(30)).await });
     tokio::time::sleep(millis(500)).await;
-    assert!(!waiting.is_finished(), "the others do not take the call");
+    assert!(!waiting.is_finished(), "no other instance accepts the call");
     let again = TestMesh::start_once_free(|| mesh.node("node-2").serve(work::server())).await;
     assert_eq!(waiting.await.unwrap().unwrap(), "node-2");
     TestMesh::end([first, second, again]).await;
@@ -138,7 +142,7 @@ async fn each_asks_every_instance_and_names_the_nodes() {
     drop(third);
     let sums = instance.each(|one| one.sum().timeout(secs(1))).await;
     let answered: Vec<_> = sums.iter().map(|one| (one.node.as_str(), one.answer.is_ok())).collect();
-    assert_eq!(answered, [("node-0", true), ("node-1", true), ("node-2", false)], "the lost one is named");
+    assert_eq!(answered, [("node-0", true), ("node-1", true), ("node-2", false)], "the lost node is listed");
     let at = instance.at("node-0").each(|one| one.sum()).await;
     assert_eq!(at, [FromNode { node: "node-0".to_owned(), answer: Ok(0) }]);
     let nobody = first.client_named::<InstanceClient>("tests.nobody").each(|one| one.sum()).await;

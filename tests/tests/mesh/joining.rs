@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use tokio::time::timeout;
 
 /// A node with infrequent, cheap gossip, for tests that last hours of virtual time.
-fn calm(mesh: &TestMesh, name: &str) -> NodeBuilder {
+fn quiet_node(mesh: &TestMesh, name: &str) -> NodeBuilder {
     let mut config = Config::local();
     config.gossip.protocol = GossipProtocol::Pulse;
     config.gossip.interval = Duration::from_secs(2);
@@ -77,7 +77,7 @@ async fn hosts_that_share_no_directory_join_by_tokens_and_find_the_mesh_by_thems
 }
 
 #[tokio::test]
-async fn a_mesh_that_can_issue_nothing_says_what_to_do_and_the_token_works_later() {
+async fn a_join_without_an_issuer_fails_with_advice_and_the_token_works_later() {
     let ((office, issuer), attic, loft) =
         (office(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let issued = issuer.authority().issue("attic", Role::Node).unwrap();
@@ -100,7 +100,7 @@ async fn a_mesh_that_can_issue_nothing_says_what_to_do_and_the_token_works_later
 }
 
 #[tokio::test]
-async fn a_node_that_admits_no_new_hosts_is_as_strict_as_ever() {
+async fn a_node_with_invitations_disabled_rejects_a_join() {
     let ((office, issuer), attic) = (office(), tempfile::tempdir().unwrap());
     let mut config = TestMesh::quic_config();
     config.invitations = false;
@@ -159,12 +159,12 @@ async fn a_certificate_is_renewed_by_the_mesh_and_the_next_start_finds_the_new_o
     let ((office, issuer), attic, mesh) = (office(), tempfile::tempdir().unwrap(), TestMesh::new());
     let identity = old_certificate(issuer.authority(), "attic", attic.path());
     let old = identity.credentials("attic").unwrap();
-    let attic = calm(&mesh, "attic").identity(identity.clone()).start().await.unwrap();
+    let attic = quiet_node(&mesh, "attic").identity(identity.clone()).start().await.unwrap();
     // For hours no node can issue a certificate. Then an issuing node starts.
     tokio::time::sleep(Duration::from_hours(5)).await;
     assert_eq!(identity.credentials("attic").unwrap().expires_at(), old.expires_at());
     let cellar =
-        calm(&mesh, "node-0").identity(Identity::open(office.path()).unwrap()).start().await.unwrap();
+        quiet_node(&mesh, "node-0").identity(Identity::open(office.path()).unwrap()).start().await.unwrap();
     event(&attic, "certificate_renewed").await;
     let issued = event(&cellar, "certificate_issued").await;
     assert!(
@@ -179,7 +179,8 @@ async fn a_certificate_is_renewed_by_the_mesh_and_the_next_start_finds_the_new_o
 async fn a_certificate_is_renewed_where_it_was_issued_unless_that_authority_seems_to_be_gone() {
     let ((office, issuer), attic, mesh) = (office(), tempfile::tempdir().unwrap(), TestMesh::new());
     issuer.authority().delegate("node-0", &attic.path().join("authority")).unwrap();
-    let attic = calm(&mesh, "node-0").identity(Identity::open(attic.path()).unwrap()).start().await.unwrap();
+    let attic =
+        quiet_node(&mesh, "node-0").identity(Identity::open(attic.path()).unwrap()).start().await.unwrap();
     let homes = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let (young, old) = (
         certificate_of_age(issuer.authority(), "young", 50, homes[0].path()),
@@ -189,16 +190,16 @@ async fn a_certificate_is_renewed_where_it_was_issued_unless_that_authority_seem
         identity.credentials(name).unwrap().peer_identity().depends_on().map(str::to_owned).collect()
     };
     let [first, second] = [("young", &young), ("old", &old)]
-        .map(|(name, identity)| calm(&mesh, name).identity(identity.clone()).start());
+        .map(|(name, identity)| quiet_node(&mesh, name).identity(identity.clone()).start());
     let (first, second) = (first.await.unwrap(), second.await.unwrap());
     event(&second, "certificate_renewed").await;
-    assert_eq!(hosts(&old, "old"), ["node-0"], "it falls with the host that has renewed it");
+    assert_eq!(hosts(&old, "old"), ["node-0"], "the certificate depends on the host that renewed it");
     tokio::time::sleep(Duration::from_hours(5)).await;
     let before = young.credentials("young").unwrap().expires_at();
-    assert!(before < SystemTime::now() + 41 * DAY, "its authority may come back");
+    assert!(before < SystemTime::now() + 41 * DAY, "renewal waits for the original CA");
 
     let cellar =
-        calm(&mesh, "cellar").identity(Identity::open(office.path()).unwrap()).start().await.unwrap();
+        quiet_node(&mesh, "cellar").identity(Identity::open(office.path()).unwrap()).start().await.unwrap();
     event(&first, "certificate_renewed").await;
     assert!(young.credentials("young").unwrap().expires_at() > before && hosts(&young, "young").is_empty());
     TestMesh::end([first, second, attic, cellar]).await;
@@ -208,10 +209,10 @@ async fn a_certificate_is_renewed_where_it_was_issued_unless_that_authority_seem
 async fn a_renewal_whose_answer_is_lost_is_tried_again_within_a_minute() {
     let ((office, issuer), attic, mesh) = (office(), tempfile::tempdir().unwrap(), TestMesh::new());
     let identity = certificate_of_age(issuer.authority(), "attic", 50, attic.path());
-    let attic = calm(&mesh, "attic").identity(identity).start().await.unwrap();
+    let attic = quiet_node(&mesh, "attic").identity(identity).start().await.unwrap();
     mesh.network.set_link("attic", "node-0", Link { delay: millis(50), ..Link::default() });
     let cellar =
-        calm(&mesh, "node-0").identity(Identity::open(office.path()).unwrap()).start().await.unwrap();
+        quiet_node(&mesh, "node-0").identity(Identity::open(office.path()).unwrap()).start().await.unwrap();
     event(&attic, "session_up").await;
     mesh.network.cut("attic", "node-0");
     event(&attic, "certificate_not_renewed").await;
@@ -228,14 +229,16 @@ async fn in_a_large_mesh_a_node_finds_the_one_that_renews_its_certificate() {
     let (members, mut nodes) = (Identity::issued_by(issuer.authority()), Vec::new());
     // Too many nodes for a full mesh, so a joining node has sessions with only a few.
     for number in 0..18 {
-        let node = calm(&mesh, &format!("node-{number}")).identity(members.clone());
+        let node = quiet_node(&mesh, &format!("node-{number}")).identity(members.clone());
         nodes.push(node.start().await.unwrap());
     }
-    nodes.push(calm(&mesh, "cellar").identity(Identity::open(cellar.path()).unwrap()).start().await.unwrap());
+    nodes.push(
+        quiet_node(&mesh, "cellar").identity(Identity::open(cellar.path()).unwrap()).start().await.unwrap(),
+    );
     watch::agree(&nodes, secs(60)).await;
     let identity = certificate_of_age(&below, "attic", 50, attic.path());
     let before = identity.credentials("attic").unwrap().expires_at();
-    let attic = calm(&mesh, "attic").identity(identity.clone()).start().await.unwrap();
+    let attic = quiet_node(&mesh, "attic").identity(identity.clone()).start().await.unwrap();
     event(&attic, "certificate_renewed").await;
     assert!(identity.credentials("attic").unwrap().expires_at() > before);
     nodes.push(attic);
@@ -252,9 +255,10 @@ async fn an_intermediate_ca_is_renewed_while_the_first_ca_is_reachable() {
     let present = fs::read_to_string(home.join("intermediate.pem")).unwrap();
     let aged = issuer.authority().extend(&present, "attic", SystemTime::now() - 335 * DAY).unwrap();
     fs::write(home.join("intermediate.pem"), aged).unwrap();
-    let attic = calm(&mesh, "attic").identity(Identity::open(attic.path()).unwrap()).start().await.unwrap();
+    let attic =
+        quiet_node(&mesh, "attic").identity(Identity::open(attic.path()).unwrap()).start().await.unwrap();
     let cellar =
-        calm(&mesh, "node-0").identity(Identity::open(office.path()).unwrap()).start().await.unwrap();
+        quiet_node(&mesh, "node-0").identity(Identity::open(office.path()).unwrap()).start().await.unwrap();
     let nodes = [attic, cellar];
     watch::agree(&nodes, secs(60)).await;
     tokio::time::sleep(Duration::from_hours(2)).await;
@@ -302,7 +306,7 @@ async fn an_expired_node_without_seeds_is_renewed_through_a_stored_peer() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn files_that_somebody_else_manages_are_left_alone() {
+async fn externally_managed_certificate_files_are_not_renewed() {
     let ((office, issuer), attic, mesh) = (office(), tempfile::tempdir().unwrap(), TestMesh::new());
     old_certificate(issuer.authority(), "attic", attic.path());
     // The file names that cert-manager uses.
@@ -313,9 +317,9 @@ async fn files_that_somebody_else_manages_are_left_alone() {
     });
     let before = fs::read(&certificate).unwrap();
     let identity = Identity::pem_files(&certificate, key, trusted).unwrap();
-    let attic = calm(&mesh, "attic").identity(identity).start().await.unwrap();
+    let attic = quiet_node(&mesh, "attic").identity(identity).start().await.unwrap();
     let cellar =
-        calm(&mesh, "node-0").identity(Identity::open(office.path()).unwrap()).start().await.unwrap();
+        quiet_node(&mesh, "node-0").identity(Identity::open(office.path()).unwrap()).start().await.unwrap();
     let nodes = [attic, cellar];
     watch::agree(&nodes, secs(60)).await;
     tokio::time::sleep(Duration::from_hours(3)).await;

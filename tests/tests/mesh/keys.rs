@@ -33,7 +33,7 @@ async fn all_calls_for_a_key_go_to_one_instance_and_few_keys_move_when_the_set_c
     let share = |name: &str| before.iter().filter(|home| *home == name).count();
     assert!((1..5).all(|number| share(&format!("node-{number}")) > 10), "{before:?}");
     for number in 0..5 {
-        assert_eq!(homes(&mesh.node(number)).await, before, "whoever calls, also an instance itself");
+        assert_eq!(homes(&mesh.node(number)).await, before, "all callers agree, including the instances");
     }
     mesh.crash(4);
     mesh.agree(secs(10)).await;
@@ -42,7 +42,7 @@ async fn all_calls_for_a_key_go_to_one_instance_and_few_keys_move_when_the_set_c
     }
     mesh.restart(4).await;
     mesh.agree(secs(10)).await;
-    assert_eq!(homes(&mesh.node(1)).await, before, "they come home");
+    assert_eq!(homes(&mesh.node(1)).await, before, "the keys move back");
     mesh.shutdown().await;
 }
 
@@ -61,7 +61,7 @@ async fn an_instance_without_weight_owns_no_key() {
     TestMesh::end(nodes).await;
 }
 
-/// Notes which handlers run for a key at a time.
+/// Records which handlers run concurrently for a key.
 #[qmesh::service(name = "tests.Desk")]
 pub(crate) trait Desk {
     #[idempotent]
@@ -78,7 +78,7 @@ struct Taken {
     /// The nodes whose handlers run, by key.
     nodes: BTreeMap<String, Vec<String>>,
     /// The keys that had handlers running on two nodes at once.
-    twice: Vec<String>,
+    overlaps: Vec<String>,
 }
 
 impl Desk for Seats {
@@ -91,10 +91,10 @@ impl Desk for Seats {
             let are_two = nodes.iter().any(|other| *other != node);
             if are_two {
                 let two = format!("{key}: {nodes:?}");
-                seats.twice.push(two);
+                seats.overlaps.push(two);
             }
         }
-        let _leave = Leave(self.clone(), key, node.clone());
+        let _leave = SeatGuard(self.clone(), key, node.clone());
         sleep(Duration::from_millis(millis)).await;
         node
     }
@@ -110,14 +110,14 @@ impl Seats {
     }
 }
 
-struct Leave(Seats, String, String);
+struct SeatGuard(Seats, String, String);
 
-impl Drop for Leave {
+impl Drop for SeatGuard {
     fn drop(&mut self) {
         let mut seats = self.0.0.lock();
         let nodes = seats.nodes.entry(std::mem::take(&mut self.1)).or_default();
-        if let Some(place) = nodes.iter().position(|node| *node == self.2) {
-            nodes.remove(place);
+        if let Some(index) = nodes.iter().position(|node| *node == self.2) {
+            nodes.remove(index);
         }
     }
 }
@@ -156,7 +156,7 @@ fn a_key_begins_at_its_new_instance_after_the_calls_at_the_old_one() {
         for load in load {
             load.stop().await.assert_no_failure();
         }
-        assert_eq!(seats.0.lock().twice, Vec::<String>::new(), "two instances served one key at a time");
+        assert_eq!(seats.0.lock().overlaps, Vec::<String>::new(), "two instances served one key at a time");
         drop(client);
         mesh.shutdown().await;
     });
@@ -188,17 +188,17 @@ async fn fail_under_a_call(restart: RestartPolicy) {
     assert_eq!(desk.by_key(&key.to_string()).sit(0_u64).await.unwrap(), "node-0");
     assert!(start.elapsed() > secs(4), "{:?}", start.elapsed());
     assert_eq!(slow.await.unwrap().unwrap(), "one");
-    assert_eq!(seats.0.lock().twice, Vec::<String>::new());
+    assert_eq!(seats.0.lock().overlaps, Vec::<String>::new());
     TestMesh::end(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_key_stays_with_the_calls_of_an_instance_that_restarts() {
+async fn a_key_moves_only_after_the_calls_of_a_restarting_instance_finish() {
     fail_under_a_call(RestartPolicy::default()).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_key_stays_with_the_calls_of_an_instance_that_was_given_up() {
+async fn a_key_moves_only_after_the_calls_of_a_failed_instance_finish() {
     fail_under_a_call(RestartPolicy { intensity: 0, ..RestartPolicy::default() }).await;
 }
 
@@ -223,12 +223,12 @@ async fn a_node_that_has_just_started_takes_no_key_of_others() {
     for call in calls {
         homes.push(call.await.unwrap().unwrap());
     }
-    assert_eq!(seats.0.lock().twice, Vec::<String>::new());
+    assert_eq!(seats.0.lock().overlaps, Vec::<String>::new());
     assert!(homes[20..].iter().any(|home| home == "new"), "{homes:?}");
     TestMesh::end([old, new]).await;
 }
 
-/// Notes what comes for each key, in order.
+/// Records the numbers that arrive for each key, in order.
 #[qmesh::service(name = "tests.Journal")]
 pub(crate) trait Journal {
     #[oneway]
@@ -291,7 +291,7 @@ async fn calls_for_a_key_keep_their_order_while_it_moves() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_that_nobody_waits_for_leave_the_queue_while_their_key_moves() {
+async fn cancelled_calls_leave_the_queue_while_their_key_moves() {
     let mesh = TestMesh::new();
     let nodes = moving_keys(&mesh, 4).await;
     let journal = nodes[1].client::<JournalClient>();
@@ -308,7 +308,7 @@ async fn calls_that_nobody_waits_for_leave_the_queue_while_their_key_moves() {
 
 /// Only the call for the moving key waits.
 #[tokio::test(start_paused = true)]
-async fn a_slow_call_holds_up_its_own_key_alone() {
+async fn a_slow_call_blocks_only_its_own_key() {
     let mesh = TestMesh::new();
     let old = mesh.node("node-0").serve(work::server()).start().await.unwrap();
     let guest = mesh.node("guest").start().await.unwrap();
@@ -325,13 +325,13 @@ async fn a_slow_call_holds_up_its_own_key_alone() {
         let start = tokio::time::Instant::now();
         let home = work.by_key(&format!("key-{key}")).whoami().await.unwrap();
         if home == "new" && start.elapsed() > secs(1) {
-            assert!(key < 20, "nothing ran for it");
+            assert!(key < 20, "a key without a running call was delayed");
             late += 1;
         } else if home == "new" {
             at_once += 1;
         }
     }
-    assert!(late == 1 && at_once > 5, "the first one waited for all of them: {late}, {at_once}");
+    assert!(late == 1 && at_once > 5, "expected one delayed call: {late} delayed, {at_once} immediate");
     for call in slow {
         assert_eq!(call.await.unwrap().unwrap(), "node-0");
     }

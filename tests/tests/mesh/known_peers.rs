@@ -60,7 +60,7 @@ fn restarted_nodes_find_each_other() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_says_once_that_it_is_alone_and_when_that_ends() {
+async fn a_node_reports_once_that_it_is_alone_and_when_it_rejoins() {
     let mesh = TestMesh::new();
     let nodes = mesh.host_and_guest(|node| node).await;
     let mut events = nodes[1].events();
@@ -74,7 +74,7 @@ async fn a_node_says_once_that_it_is_alone_and_when_that_ends() {
     nodes[0].shutdown().await;
     sleep(secs(60)).await;
     while let Some(Some(happened)) = events.next().now_or_never() {
-        assert_ne!(happened.event.kind(), "alone", "its only peer has left in order");
+        assert_ne!(happened.event.kind(), "alone", "the only peer left gracefully");
     }
     TestMesh::end(nodes).await;
 }

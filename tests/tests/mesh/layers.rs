@@ -45,11 +45,11 @@ async fn calls_of_every_shape_pass_the_layers_and_may_be_labelled() {
             request.set_metadata("label", "blue");
             request
         });
-        let look = MapResultLayer::new(move |answer: Result<Response, Failure>| {
+        let record_result = MapResultLayer::new(move |answer: Result<Response, Failure>| {
             answered.lock().push(answer.as_ref().map(Response::is_service_error).map_err(Failure::outcome));
             answer
         });
-        let desk = node.client::<DeskClient>().layer(label).layer(look);
+        let desk = node.client::<DeskClient>().layer(label).layer(record_result);
         assert_eq!(desk.label().metadata("label", "red").await.unwrap(), "blue");
         call_each_shape(&desk).await;
         let failure = desk.wait(1000).timeout(millis(100)).await.unwrap_err();
@@ -62,7 +62,7 @@ async fn calls_of_every_shape_pass_the_layers_and_may_be_labelled() {
         let methods: Vec<_> = methods.iter().map(|method| format!("tests.Desk/{method}")).collect();
         assert_eq!(*seen.lock(), methods);
         assert_eq!(*answers.lock(), wanted);
-        assert_eq!(node.client::<DeskClient>().label().await.unwrap(), "", "others have no layer");
+        assert_eq!(node.client::<DeskClient>().label().await.unwrap(), "", "other clients have no layer");
     }
     assert_eq!(*clerk.notes.lock(), [1, 2, 3, 1, 2, 3]);
     TestMesh::end(nodes).await;
@@ -106,7 +106,7 @@ impl Service<Request> for Stop {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_not_forwarded_is_not_sent() {
+async fn a_call_that_no_layer_forwards_is_not_sent() {
     let (mesh, clerk) = (TestMesh::new(), Clerk::default());
     let nodes = nodes(&mesh, &clerk).await;
     let broken = Failure::new(Outcome::Unknown, Reason::Unavailable, "a fault for a test");
@@ -188,7 +188,7 @@ async fn stock_layers_limit_shed_and_time_out() {
         let failure = plain.layer(TimeoutLayer::new(millis(50))).wait(100).await.unwrap_err();
         assert_eq!(facts(&failure), (Outcome::Unknown, Reason::DeadlineExceeded), "{failure}");
         sleep(secs(1)).await;
-        assert_eq!(clerk.waited.load(Relaxed), waited, "what timed out was cancelled");
+        assert_eq!(clerk.waited.load(Relaxed), waited, "the timed-out call was cancelled");
     }
     TestMesh::end(nodes).await;
 }

@@ -91,7 +91,7 @@ async fn a_service_loads_its_state_checks_it_at_intervals_and_saves_it() {
     assert_eq!(noted(&store), ["loaded 100", "checked 100"]);
     assert_eq!(till.add(5).await.unwrap(), 105);
     sleep(secs(61)).await;
-    assert_eq!(till.add(1).await.unwrap(), 106, "a failed job leaves the state");
+    assert_eq!(till.add(1).await.unwrap(), 106, "a failed job keeps the state");
     TestMesh::end([host, guest]).await;
     assert_eq!(noted(&store), ["loaded 100", "checked 100", "checked 105", "saved 106"]);
     let mut failed = Vec::new();
@@ -160,7 +160,7 @@ async fn a_service_that_cannot_load_its_state_takes_no_calls() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_says_why_the_state_of_a_service_cannot_be_made() {
+async fn a_failed_factory_fails_the_start_with_its_error() {
     let mesh = TestMesh::new();
     let server = TillServer::try_new(|| Err::<Drawer, _>("the database does not open"));
     let refused = mesh.node("node-0").serve(server).start().await.unwrap_err();
@@ -168,7 +168,7 @@ async fn a_node_says_why_the_state_of_a_service_cannot_be_made() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_state_that_cannot_be_made_after_a_panic_is_tried_again() {
+async fn a_factory_that_fails_after_a_panic_is_retried() {
     expect_panics();
     let (mesh, made) = (TestMesh::new(), Arc::new(AtomicU32::new(0)));
     let counts = Arc::clone(&made);
@@ -185,7 +185,7 @@ async fn a_state_that_cannot_be_made_after_a_panic_is_tried_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_job_without_a_pause_is_refused_at_the_start() {
+async fn a_job_with_a_zero_period_is_rejected_at_the_start() {
     let (mesh, store) = (TestMesh::new(), Store::default());
     let restless = mesh.node("node-0").serve(server(&store).every(secs(0), Drawer::check));
     let said = restless.start().await.unwrap_err().to_string();
@@ -195,7 +195,7 @@ async fn a_job_without_a_pause_is_refused_at_the_start() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_that_fails_fast_waits_for_nobody() {
+async fn a_call_that_fails_fast_does_not_wait_for_an_endpoint() {
     let (mesh, store) = (TestMesh::new(), Store::default());
     let guest = mesh.node("guest").start().await.unwrap();
     let till = guest.client::<TillClient>();
@@ -203,7 +203,10 @@ async fn a_call_that_fails_fast_waits_for_nobody() {
     let failure = till.add(1).fail_fast().await.unwrap_err();
     assert_eq!((failure.outcome(), failure.reason()), (Outcome::NotSent, Reason::NoEndpoint), "{failure}");
     assert_eq!(began.elapsed(), secs(0));
-    assert!(till.add(1).timeout(secs(2)).await.is_err() && began.elapsed() >= secs(2), "others wait");
+    assert!(
+        till.add(1).timeout(secs(2)).await.is_err() && began.elapsed() >= secs(2),
+        "without `fail_fast`, a call waits"
+    );
 
     let host = mesh.node("node-0").serve(server(&store)).start().await.unwrap();
     watch::endpoints(&guest, "tests.Till", 1).await;
@@ -254,11 +257,11 @@ async fn errors_of_called_services_travel_and_name_their_trace() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_service_that_still_starts_when_its_node_stops_takes_no_call_that_it_would_not_save() {
+async fn a_service_that_is_still_starting_at_shutdown_accepts_no_call() {
     let (mesh, store) = (TestMesh::new(), Store::default());
     let late = server(&store).started(Drawer::load).stopping(Drawer::save);
     let pays = async |till: &mut Drawer, cx: &Context| {
-        // By then the other service has loaded its state.
+        // Wait until the other service has loaded its state.
         sleep(secs(2)).await;
         let paid = cx.client::<TillClient>().add(5).timeout(secs(1)).await;
         till.note(if paid.is_ok() { "paid" } else { "refused" });

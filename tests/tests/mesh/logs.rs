@@ -151,7 +151,7 @@ async fn every_line_of_a_service_names_its_call_and_its_trace() {
     for line in &lines {
         let (said, span) = (&line["fields"]["message"], &line["span"]);
         assert_eq!(span["service"], "tests.Talk", "{line}");
-        assert_eq!(line["spans"].as_array().unwrap().len(), 1, "no other span is in the way: {line}");
+        assert_eq!(line["spans"].as_array().unwrap().len(), 1, "expected exactly one span: {line}");
         if ["load", "save"].contains(&said.as_str().unwrap()) {
             assert_eq!((&span["name"], &span["job"]), (&"job".into(), said), "{line}");
         } else {
@@ -163,7 +163,7 @@ async fn every_line_of_a_service_names_its_call_and_its_trace() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_filter_that_shows_warnings_alone_shows_their_call() {
+async fn a_warning_names_its_call_even_if_only_warnings_are_logged() {
     let log = Log::default();
     let _logging = log.warnings();
     let mesh = TestMesh::new();
@@ -198,7 +198,7 @@ async fn spans_that_a_program_exports_are_sampled_as_the_call_is() {
         let own: Vec<_> = names.filter(|name| ["own", "call"].contains(name)).collect();
         assert_eq!(own, exported, "{sampling:?}");
         if !own.is_empty() {
-            // All of them are in one trace.
+            // `tree` also checks that all spans are in one trace.
             assert!(spans.tree().iter().any(|line| line.trim() == "host: call"), "{:?}", spans.tree());
         }
         TestMesh::end(nodes).await;

@@ -16,7 +16,7 @@ async fn fifty(mesh: &TestMesh) -> Vec<Node> {
         nodes.push(mesh.node(&format!("node-{number}")).serve(work::server()).start().await.unwrap());
     }
     watch::agree(&nodes, secs(10)).await;
-    // A new node does not declare unresponsive peers dead yet.
+    // Wait for the startup grace period, during which a node declares no peer dead.
     sleep(secs(4)).await;
     nodes
 }
@@ -43,7 +43,10 @@ async fn fifty_nodes_that_join_through_one_seed_agree_and_notice_deaths_departur
     drop(former);
     let again = mesh.node(&name).serve(work::server()).start().await.unwrap();
     assert_eq!(again.id(), id, "a node keeps its id");
-    assert!(again.directory().snapshot().node(id).unwrap().incarnation > incarnation, "this is a new life");
+    assert!(
+        again.directory().snapshot().node(id).unwrap().incarnation > incarnation,
+        "a restart increases the incarnation"
+    );
     nodes.push(again);
     let took = watch::agree(&nodes, secs(2)).await;
     println!("a restarted one has replaced its former self everywhere after {took:?}");
@@ -67,10 +70,10 @@ async fn nodes_that_dial_each_other_at_once_settle_on_one_session() {
     }
 }
 
-/// If the most recently introduced session won, the dialler could choose differently. Each side would then
-/// retire the session that its peer uses.
+/// The later dial must win. If the most recently introduced session won, the dialler could choose
+/// differently, and each side would retire the session that its peer uses.
 #[tokio::test(start_paused = true)]
-async fn of_two_sessions_that_one_side_dialled_the_later_dial_stays_whichever_is_introduced_last() {
+async fn the_later_of_two_dials_wins_regardless_of_the_order_of_their_hellos() {
     let mesh = TestMesh::new();
     let node = mesh.node("node-0").serve(work::server()).start().await.unwrap();
     let stranger = Stranger::in_memory(&mesh.network, &mesh.identity, "node-0").unwrap();
@@ -89,14 +92,14 @@ async fn of_two_sessions_that_one_side_dialled_the_later_dial_stays_whichever_is
     assert_eq!(
         ended,
         [false, true, false, false],
-        "what is replaced may finish, what comes too late may not begin"
+        "a replaced session may finish its calls, but an outdated dial is closed at once"
     );
     for (session, _control) in [&sessions[0], &sessions[2]] {
-        let why = timeout(secs(1), session.closed()).await.expect("it is replaced");
+        let why = timeout(secs(1), session.closed()).await.expect("the session is replaced");
         assert!(matches!(why, SessionClosed::Peer { code: CloseCode::REPLACED, .. }), "{why}");
     }
     let (last, _control) = &sessions[3];
-    timeout(secs(10), last.closed()).await.expect_err("the last one stays");
+    timeout(secs(10), last.closed()).await.expect_err("the last session stays open");
     drop(sessions);
     TestMesh::end([node]).await;
 }
@@ -116,7 +119,7 @@ async fn nodes_with_different_gossip_protocols_do_not_join() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_stood_still_declares_nobody_dead() {
+async fn a_suspended_node_declares_no_peer_dead() {
     for protocol in [GossipProtocol::Chitchat, GossipProtocol::Pulse] {
         let (mesh, mut config, mut nodes) = (TestMesh::new(), Config::local(), Vec::new());
         config.gossip.protocol = protocol;

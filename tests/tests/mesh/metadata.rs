@@ -74,7 +74,7 @@ async fn metadata_reaches_the_handler_of_every_shape_here_and_elsewhere() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn metadata_that_cannot_travel_is_not_sent() {
+async fn a_call_with_invalid_or_oversized_metadata_is_not_sent() {
     let mesh = TestMesh::new();
     let nodes = mesh.host_and_guest(|host| host.serve(LabelsServer::new(Desk::default))).await;
     let client = nodes[1].client::<LabelsClient>();
@@ -92,6 +92,6 @@ async fn metadata_that_cannot_travel_is_not_sent() {
     }
     let failure = client.labels().metadata("Tenant", "blue").await.unwrap_err();
     assert_eq!((failure.outcome(), failure.reason()), (Outcome::NotSent, Reason::BadArguments), "{failure}");
-    assert_eq!(client.labels().await.unwrap(), [], "the channel lives");
+    assert_eq!(client.labels().await.unwrap(), [], "the channel still works");
     TestMesh::end(nodes).await;
 }

@@ -74,7 +74,7 @@ impl Meter {
     fn read(&self) -> BTreeMap<String, Exported> {
         self.0.force_flush().unwrap();
         let read = self.1.get_finished_metrics().unwrap();
-        let all = exported(read.last().expect("the node tells of itself"));
+        let all = exported(read.last().expect("the node exports metrics"));
         self.1.reset();
         all
     }
@@ -210,7 +210,7 @@ async fn calls_are_measured_on_both_sides_and_the_counts_match() {
 
     // One more call is in flight.
     let client = nodes[1].client::<MeasuredClient>();
-    let under_way = qmesh_tests::spawn(async move { client.wait(5000).await });
+    let in_flight = qmesh_tests::spawn(async move { client.wait(5000).await });
     sleep(millis(500)).await;
     let (service, caller) = (serving.read(), calling.read());
     assert_eq!(caller["qmesh.calls.started"].sum() - caller["qmesh.calls.ended"].sum(), 1.0);
@@ -218,15 +218,15 @@ async fn calls_are_measured_on_both_sides_and_the_counts_match() {
     assert_eq!(service["qmesh.service.restarts"].of("qmesh.service", "tests.Measured"), 1.0);
     assert_eq!(service["qmesh.sessions"].of("qmesh.path", "memory"), 1.0);
     assert_eq!(service["qmesh.calls.refused"].sum(), 1.0);
-    under_way.await.unwrap().unwrap();
+    in_flight.await.unwrap().unwrap();
     TestMesh::end(nodes).await;
     let last = calling.read();
     assert_eq!(
         last["qmesh.calls.started"].sum(),
         last["qmesh.calls.ended"].sum(),
-        "the books of a node outlive it"
+        "the call counters outlive the node"
     );
-    assert!(!last.contains_key("qmesh.sessions"), "it tells nothing else");
+    assert!(!last.contains_key("qmesh.sessions"), "a stopped node exports no sessions");
 }
 
 /// The table of `docs/reference/metrics.md`: by name, the kind, the unit, the labels, and whether it may be absent.
@@ -251,7 +251,7 @@ fn documented() -> BTreeMap<String, (String, String, Vec<String>, bool)> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_page_of_metrics_is_what_a_node_exports() {
+async fn the_metrics_page_matches_the_exported_metrics() {
     let mesh = TestMesh::new();
     let (serving, calling, nodes) = two(&mesh).await;
     work(&nodes[1]).await;

@@ -90,7 +90,7 @@ async fn a_termination_between_polls_is_reported_later() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_end_of_a_node_is_told_with_its_reason() {
+async fn the_termination_of_a_node_is_reported_with_its_reason() {
     let mesh = TestMesh::new();
     let [guest, one, two] = guest_and_two(&mesh).await;
     let mortal = guest.client::<MortalClient>();
@@ -121,14 +121,14 @@ async fn a_service_ends_with_its_last_instance() {
     let mut monitor = guest.client::<MortalClient>().monitor();
     monitor.ready().await;
     one.shutdown().await;
-    timeout(secs(5), &mut monitor).await.expect_err("the other instance is there");
+    timeout(secs(5), &mut monitor).await.expect_err("the other instance is still running");
     let (ended, ()) = tokio::join!(monitor, two.shutdown());
     check(&ended, None, &EndReason::Left, Certainty::Proven);
     guest.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_instance_that_fell_silent_leaves_the_end_of_a_service_uncertain() {
+async fn an_unresponsive_instance_makes_the_termination_of_a_service_uncertain() {
     let mesh = TestMesh::new();
     let [guest, one, two] = guest_and_two(&mesh).await;
     let mut monitor = guest.client::<MortalClient>().monitor();
@@ -162,15 +162,15 @@ async fn a_missing_target_is_reported_immediately() {
     let mesh = TestMesh::new();
     let nodes = guest_and_two(&mesh).await;
     let mortal = nodes[0].client::<MortalClient>();
-    let told = async |client: MortalClient| {
+    let immediate_result = async |client: MortalClient| {
         let mut monitor = client.monitor();
         timeout(millis(100), monitor.ready()).await.unwrap();
         timeout(millis(100), monitor).await.unwrap()
     };
     let not_there = EndReason::NotThere;
-    check(&told(mortal.at("nobody")).await, Some("nobody"), &not_there, Certainty::Proven);
-    check(&told(mortal.at("node-0")).await, Some("node-0"), &not_there, Certainty::Proven);
-    let unknown = told(nodes[0].client_named("tests.unknown")).await;
+    check(&immediate_result(mortal.at("nobody")).await, Some("nobody"), &not_there, Certainty::Proven);
+    check(&immediate_result(mortal.at("node-0")).await, Some("node-0"), &not_there, Certainty::Proven);
+    let unknown = immediate_result(nodes[0].client_named("tests.unknown")).await;
     assert_eq!((unknown.what.service.as_str(), unknown.why), ("tests.unknown", not_there));
     TestMesh::end(nodes).await;
 }
@@ -191,7 +191,7 @@ async fn a_monitor_ends_with_its_own_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_end_of_an_entity_is_told_with_its_reason() {
+async fn the_termination_of_an_entity_is_reported_with_its_reason() {
     expect_panics();
     let mesh = TestMesh::new();
     let server = accounts::server(&Store::default()).idle_timeout(secs(60));
@@ -213,7 +213,7 @@ async fn the_end_of_an_entity_is_told_with_its_reason() {
 
         let mut monitor = account.monitor();
         monitor.ready().await;
-        timeout(secs(30), &mut monitor).await.expect_err("it is not idle for long enough");
+        timeout(secs(30), &mut monitor).await.expect_err("the entity's idle timeout has not passed");
         let ended = timeout(secs(60), monitor).await.unwrap();
         assert_eq!((ended.why, ended.certainty), (EndReason::PutAway, Certainty::Proven));
     }

@@ -77,7 +77,7 @@ async fn failures_traces_and_traffic_have_the_name_of_the_service() {
     let traces = nodes[0].traces(&qmesh::TraceFilter::default());
     assert!(traces.iter().any(|trace| trace.service == "region.eu"), "{traces:?}");
     let flows = nodes[0].traffic().flows;
-    let flow = flows.iter().find(|flow| flow.service == "region.us").expect("a handler called it");
+    let flow = flows.iter().find(|flow| flow.service == "region.us").expect("the handler's call has a flow");
     assert_eq!(flow.from, "region.eu");
     TestMesh::end(nodes).await;
 }
@@ -92,7 +92,8 @@ async fn entities_call_under_the_name_of_their_service() {
     let ada = node.client_named::<AccountClient>("bank.eu").by_key("ada");
     assert_eq!(ada.ask("bob").await.unwrap(), 0);
     let flows = node.traffic().flows;
-    let flow = flows.iter().find(|flow| flow.service == "tests.Account").expect("an entity called it");
+    let flow =
+        flows.iter().find(|flow| flow.service == "tests.Account").expect("the entity's call has a flow");
     assert_eq!(flow.from, "bank.eu");
     node.shutdown().await;
 }
@@ -132,7 +133,7 @@ async fn a_wrong_name_is_refused_with_the_reason() {
 
     let node = mesh.node("node-0").start().await.unwrap();
     let call = node.client_named::<RegionClient>("region/eu").name();
-    let failure = tokio::time::timeout(secs(1), call).await.expect("it fails at once").unwrap_err();
+    let failure = tokio::time::timeout(secs(1), call).await.expect("the call fails immediately").unwrap_err();
     assert!(failure.detail().contains("`region/eu` is not a valid service name"), "{failure}");
     node.shutdown().await;
 }

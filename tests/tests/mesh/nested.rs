@@ -111,7 +111,8 @@ impl Pong for Players {
 async fn start_nodes(mesh: &TestMesh, players: &Players) -> Vec<Node> {
     expect_panics();
     let mut config = Config::local();
-    // High enough to have no effect, since the tests are about the limit of a call tree.
+    // The node's retry rate is high enough to have no effect, since the tests are about the limit of a call
+    // tree.
     config.retries_per_second = 1_000_000;
     let restart = RestartPolicy {
         intensity: u32::MAX,
@@ -120,9 +121,9 @@ async fn start_nodes(mesh: &TestMesh, players: &Players) -> Vec<Node> {
         ..RestartPolicy::default()
     };
     let mut nodes = Vec::new();
-    // A panic is retried only on another instance.
-    let seconds = matches!(players.last, Last::Panics).then_some(["second-ping", "second-pong"]);
-    for name in ["node-0", "pong", "guest"].into_iter().chain(seconds.into_iter().flatten()) {
+    // Start second instances, because a panic is retried only on another instance.
+    let second_instances = matches!(players.last, Last::Panics).then_some(["second-ping", "second-pong"]);
+    for name in ["node-0", "pong", "guest"].into_iter().chain(second_instances.into_iter().flatten()) {
         let (one, other) = (players.clone(), players.clone());
         let ping = PingServer::new(move || one.clone()).restart(restart);
         let pong = PongServer::new(move || other.clone()).restart(restart);
@@ -143,32 +144,32 @@ async fn start_nodes(mesh: &TestMesh, players: &Players) -> Vec<Node> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_time_that_remains_travels_down() {
+async fn nested_calls_inherit_the_deadline() {
     let mesh = TestMesh::new();
     let players = Players::default();
     let nodes = start_nodes(&mesh, &players).await;
     let remaining = nodes[2].client::<PingClient>().ping(4).timeout(millis(700)).await.unwrap();
     assert_eq!(remaining.len(), 5);
     assert!(remaining.iter().all(|left| *left <= millis(700)), "{remaining:?}");
-    assert!(remaining.is_sorted(), "the last has the least: {remaining:?}");
+    assert!(remaining.is_sorted(), "each nested call has less time: {remaining:?}");
     TestMesh::end(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn giving_a_call_up_ends_the_calls_that_were_made_for_it() {
+async fn cancelling_a_call_cancels_its_nested_calls() {
     let mesh = TestMesh::new();
     let players = Players { last: Last::Hangs, ..Players::default() };
     let nodes = start_nodes(&mesh, &players).await;
     let client = nodes[2].client::<PingClient>();
     let call = spawn(async move { client.ping(3).await });
-    watch::within(secs(5), "the last runs", || players.executions_of_last.load(Relaxed) == 1).await;
+    watch::within(secs(5), "the last handler runs", || players.executions_of_last.load(Relaxed) == 1).await;
     call.abort();
-    watch::within(millis(100), "the last is dropped", || players.was_dropped.load(Relaxed)).await;
+    watch::within(millis(100), "the last handler is dropped", || players.was_dropped.load(Relaxed)).await;
     TestMesh::end(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn repeats_of_a_chain_are_not_multiplied() {
+async fn retries_of_nested_calls_do_not_multiply() {
     for layered in [false, true] {
         let mesh = TestMesh::new();
         let players = Players { last: Last::Panics, layered, ..Players::default() };
@@ -197,7 +198,7 @@ async fn services_that_call_each_other_in_a_circle_are_stopped() {
     nodes[2].client::<PingClient>().ping(u32::MAX).retries(0).await.unwrap_err();
     let failure = players.failure.lock().clone().unwrap();
     assert_eq!((failure.outcome(), failure.reason()), (Outcome::NotSent, Reason::TooManyHops), "{failure}");
-    assert_eq!(players.executions.load(Relaxed), 33, "the first, and 32 below it");
+    assert_eq!(players.executions.load(Relaxed), 33, "the first call and 32 nested calls");
     TestMesh::end(nodes).await;
 }
 
@@ -211,10 +212,10 @@ async fn work_that_ran_although_it_was_cancelled_is_counted() {
     let client = nodes[1].client::<work::WorkClient>();
     assert!(timeout(millis(100), client.add(1, 500)).await.is_err());
     sleep(millis(50)).await;
-    assert_eq!(nodes[0].counts().ran_cancelled, 0, "it still runs");
+    assert_eq!(nodes[0].counts().ran_cancelled, 0, "the handler is still running");
     sleep(secs(1)).await;
     assert_eq!(nodes[0].counts().ran_cancelled, 1);
-    assert_eq!(client.add(0, 0).await.unwrap(), 1, "it ran");
+    assert_eq!(client.add(0, 0).await.unwrap(), 1, "the cancelled call ran");
     TestMesh::end(nodes).await;
 }
 
@@ -235,7 +236,7 @@ pub(crate) trait Well {
 #[derive(Clone, Default)]
 struct Poured {
     ended: Arc<parking_lot::Mutex<Option<(Duration, Failure)>>>,
-    had: Arc<parking_lot::Mutex<Option<Duration>>>,
+    time_left: Arc<parking_lot::Mutex<Option<Duration>>>,
     was_dropped: Arc<AtomicBool>,
 }
 
@@ -251,7 +252,7 @@ impl Pump for Poured {
 impl Well for Poured {
     async fn fill(&self, cx: &Context, drops: Receiver<u64>) -> u64 {
         let _open = drops;
-        *self.had.lock() = cx.remaining();
+        *self.time_left.lock() = cx.remaining();
         let _dropped = Dropped(Arc::clone(&self.was_dropped));
         std::future::pending().await
     }
@@ -277,7 +278,10 @@ async fn a_call_with_an_upload_ends_before_the_call_that_the_handler_serves() {
         let facts = (failure.outcome(), failure.reason());
         assert_eq!(facts, (Outcome::Unknown, Reason::DeadlineExceeded), "{failure}");
         assert!((millis(450)..millis(500)).contains(&after), "{after:?}");
-        assert!(poured.had.lock().is_some_and(|had| had <= millis(500)), "the well knows its time");
+        assert!(
+            poured.time_left.lock().is_some_and(|time_left| time_left <= millis(500)),
+            "the well inherits the deadline"
+        );
         watch::within(millis(100), "the well stops", || poured.was_dropped.load(Relaxed)).await;
         TestMesh::end(nodes).await;
     }
@@ -327,7 +331,7 @@ impl Mirror for Glass {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_service_that_would_wait_for_itself_is_told_at_once() {
+async fn a_call_that_would_deadlock_its_own_service_fails_immediately() {
     let mesh = TestMesh::new();
     let host = mesh.node("node-0").serve(MirrorServer::new(|| Glass)).start().await.unwrap();
     let guest = mesh.node("guest").start().await.unwrap();
@@ -339,13 +343,15 @@ async fn a_service_that_would_wait_for_itself_is_told_at_once() {
             ("add", mirror.alone("add").await),
             ("add", mirror.beside("add").await),
         ] {
-            let CallError::Service(failure) = calling.unwrap_err() else { panic!("the handler answers") };
+            let CallError::Service(failure) = calling.unwrap_err() else {
+                panic!("expected the handler's own error")
+            };
             assert_eq!((failure.outcome(), failure.reason()), (Outcome::NotSent, Reason::TooManyHops));
             let circle = format!("waits for tests.Mirror/{called}, which cannot begin before");
             assert!(failure.detail().contains(&circle), "{failure}");
         }
-        assert_eq!(mirror.beside("count").await, Ok(1), "these two overlap");
-        assert_eq!(mirror.alone("note").await, Ok(0), "nobody waits for what is sent one way");
+        assert_eq!(mirror.beside("count").await, Ok(1), "two `&self` calls may overlap");
+        assert_eq!(mirror.alone("note").await, Ok(0), "a one-way send does not wait for its handler");
         assert!(start.elapsed() < millis(500), "{:?}", start.elapsed());
     }
     TestMesh::end([host, guest]).await;

@@ -8,7 +8,7 @@ use qmesh_tests::{
 use tokio::time::Instant;
 
 #[tokio::test(start_paused = true)]
-async fn nodes_of_one_process_are_strangers_until_they_meet() {
+async fn two_meshes_in_one_process_are_independent() {
     let (one, other) = (TestMesh::new(), TestMesh::new());
     let one = [
         one.node("node-0").serve(work::server()).start().await.unwrap(),
@@ -30,18 +30,18 @@ async fn a_node_that_is_dropped_is_like_a_killed_one() {
     let dropped = mesh.node("dropped").serve(work::server()).start().await.unwrap();
     let client = lobby.client::<WorkClient>();
     assert_eq!(client.whoami().await.unwrap(), "dropped");
-    let under_way = spawn({
+    let in_flight = spawn({
         let client = client.clone();
         async move { client.add(1, 60_000).await }
     });
-    // A new node does not declare unresponsive peers dead yet.
+    // Wait for the startup grace period, during which a node declares no peer dead.
     tokio::time::sleep(secs(4)).await;
 
     let start = Instant::now();
     drop(dropped);
-    let failure = under_way.await.unwrap().unwrap_err();
+    let failure = in_flight.await.unwrap().unwrap_err();
     assert_eq!(failure.outcome(), Outcome::Unknown, "{failure}");
-    assert!(start.elapsed() < millis(1100), "its calls end with its sessions: {:?}", start.elapsed());
+    assert!(start.elapsed() < millis(1100), "calls fail when their session closes: {:?}", start.elapsed());
     watch::endpoints(&lobby, "tests.Work", 0).await;
     assert!(start.elapsed() < secs(2), "{:?}", start.elapsed());
 
@@ -52,7 +52,7 @@ async fn a_node_that_is_dropped_is_like_a_killed_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dropped_node_leaves_nothing_that_its_handles_and_clients_keep() {
+async fn a_node_stops_with_its_last_handle_even_if_clients_remain() {
     let mesh = TestMesh::new();
     let node = mesh.node("node-0").serve(work::server()).start().await.unwrap();
     let (client, clone) = (node.client::<WorkClient>(), node.clone());
@@ -93,8 +93,8 @@ async fn two_nodes_with_one_data_directory_and_name_are_refused_with_a_reason() 
     let other = builder("other").start().await.unwrap();
     let error = builder("twin").start().await.unwrap_err();
     assert!(matches!(error, StartError::DataDir(_)), "{error:?}");
-    let told = error.to_string();
-    assert!(told.contains("`twin` is already running") && told.contains("another name"), "{told}");
+    let message = error.to_string();
+    assert!(message.contains("`twin` is already running") && message.contains("another name"), "{message}");
 
     // Nodes of one data directory find each other without a seed.
     watch::until(&other, secs(10), "both", |view| view.nodes().len() == 2).await;
@@ -118,7 +118,7 @@ async fn two_nodes_on_one_address_are_refused_with_a_reason() {
 /// Compares the actors of a guest beside a node without services and beside a node with an unused
 /// service.
 #[tokio::test(start_paused = true)]
-async fn a_remote_service_that_nobody_calls_is_no_actor_and_no_channel() {
+async fn an_unused_remote_service_needs_no_actor_and_no_channel() {
     let paths = |node: &Node| node.tree().into_iter().map(|actor| actor.path).collect::<Vec<_>>();
     let mut trees = Vec::new();
     for serves in [false, true] {
@@ -131,7 +131,12 @@ async fn a_remote_service_that_nobody_calls_is_no_actor_and_no_channel() {
         trees.push([paths(&nodes[0]).len() - usize::from(serves), paths(&nodes[1]).len()]);
         if serves {
             nodes[1].client::<WorkClient>().whoami().await.unwrap();
-            assert_eq!(paths(&nodes[1]).len(), trees[1][1] + 1, "its channel: {:#?}", paths(&nodes[1]));
+            assert_eq!(
+                paths(&nodes[1]).len(),
+                trees[1][1] + 1,
+                "a call adds one channel: {:#?}",
+                paths(&nodes[1])
+            );
         }
         TestMesh::end(nodes).await;
     }

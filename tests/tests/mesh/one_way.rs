@@ -86,7 +86,7 @@ async fn a_sender_waits_for_a_slow_service() {
             let outstanding = number + 1 - book.noted.lock().len() as u64;
             assert!(outstanding <= 64 + QUEUE, "{outstanding} sends are outstanding");
         }
-        assert!(start.elapsed() > millis(800), "the sender ran away: {:?}", start.elapsed());
+        assert!(start.elapsed() > millis(800), "the sender was not slowed down: {:?}", start.elapsed());
         sleep(secs(1)).await;
         assert!(book.noted.lock().iter().copied().take(1000).eq(0..1000));
         TestMesh::end(nodes).await;
@@ -99,7 +99,7 @@ fn send(method: u8, number: u8) -> Bytes {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_became_of_each_send_is_acknowledged() {
+async fn the_outcome_of_each_send_is_acknowledged() {
     expect_panics();
     let restarts = RestartPolicy::default();
     let never = RestartPolicy { intensity: 0, ..RestartPolicy::default() };
@@ -135,7 +135,7 @@ async fn what_became_of_each_send_is_acknowledged() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_method_that_has_no_answer_is_not_called() {
+async fn a_call_frame_for_a_one_way_method_is_rejected() {
     let (mesh, book) = (TestMesh::new(), Book::default());
     let nodes = host_and_guest(&mesh, &book, 1024).await;
     let stranger = Stranger::in_memory(&mesh.network, &mesh.identity, "node-0").unwrap();
@@ -145,10 +145,10 @@ async fn a_method_that_has_no_answer_is_not_called() {
     assert_eq!(read_frame(&mut channel).await.unwrap().unwrap().0, kind::OPENED);
     channel.writer.write_all(frame(kind::CALL, &[7, 0, 0x90, 0x4e, 0x91, 1])).await.unwrap();
     let (kind, reply) = read_frame(&mut channel).await.unwrap().unwrap();
-    let told = String::from_utf8_lossy(&reply);
+    let message = String::from_utf8_lossy(&reply);
     assert!(
-        kind == kind::REPLY && reply[..2] == [7, 2] && told.contains("is one-way or has streams"),
-        "{told}"
+        kind == kind::REPLY && reply[..2] == [7, 2] && message.contains("is one-way or has streams"),
+        "{message}"
     );
 
     // Tools call a one-way method only by its name, from either node.
@@ -225,14 +225,14 @@ async fn a_drain_waits_for_outgoing_and_incoming_sends() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_waits_for_what_it_sent_no_longer_than_it_may_drain() {
+async fn a_node_waits_for_its_sends_at_most_until_the_drain_timeout() {
     let cut = counts_after_a_drain(secs(60), async |_, guest| {
         let start = Instant::now();
         guest.shutdown().await;
         let took = start.elapsed();
         assert!((secs(2)..millis(2900)).contains(&took), "{took:?}");
     });
-    assert_eq!(cut.await, [10, 0, 10], "nobody knows what becomes of them");
+    assert_eq!(cut.await, [10, 0, 10], "the unacknowledged sends count as lost");
 }
 
 #[tokio::test(start_paused = true)]

@@ -10,9 +10,9 @@ use tokio::{
 };
 
 /// The duration of a call. The service therefore handles a hundred calls a second.
-const COST: Duration = millis(10);
+const CALL_DURATION: Duration = millis(10);
 const CAPACITY: usize = 100;
-const LOAD_LASTS: Duration = secs(20);
+const LOAD_DURATION: Duration = secs(20);
 const TIMEOUT: Duration = secs(2);
 
 #[qmesh::service(name = "tests.Crank")]
@@ -25,7 +25,7 @@ struct Millstone(u64);
 
 impl Crank for Millstone {
     async fn turn(&mut self) -> u64 {
-        sleep(COST).await;
+        sleep(CALL_DURATION).await;
         self.0 += 1;
         self.0
     }
@@ -33,7 +33,7 @@ impl Crank for Millstone {
 
 /// The results of a constant load.
 #[derive(Debug)]
-struct Curve {
+struct LoadResult {
     /// Calls answered per second.
     throughput: usize,
     /// The median latency of answered calls.
@@ -47,10 +47,10 @@ struct Curve {
 }
 
 /// Makes `per_second` calls a second, without waiting for earlier calls.
-async fn load(caller: &Node, per_second: u32) -> Curve {
+async fn load(caller: &Node, per_second: u32) -> LoadResult {
     let client = caller.client::<CrankClient>();
     let (start, mut calls) = (Instant::now(), JoinSet::new());
-    for number in 0..per_second * u32::try_from(LOAD_LASTS.as_secs()).unwrap() {
+    for number in 0..per_second * u32::try_from(LOAD_DURATION.as_secs()).unwrap() {
         sleep_until(start + Duration::from_secs(1) * number / per_second).await;
         let call = client.turn().timeout(TIMEOUT);
         calls.spawn(async move {
@@ -79,8 +79,8 @@ async fn load(caller: &Node, per_second: u32) -> Curve {
             .unwrap_or_default()
     };
     // The calls that are still queued at the end run after the load.
-    let lasted = LOAD_LASTS + at(&answered, 100);
-    Curve {
+    let lasted = LOAD_DURATION + at(&answered, 100);
+    LoadResult {
         throughput: answered.len() * 1000 / usize::try_from(lasted.as_millis()).unwrap(),
         latency_p50: at(&answered, 50),
         latency_p99: at(&answered, 99),
@@ -90,13 +90,14 @@ async fn load(caller: &Node, per_second: u32) -> Curve {
     }
 }
 
-async fn curve(queue: usize, here: bool) -> Vec<(u32, Curve)> {
+async fn curve(queue: usize, is_local: bool) -> Vec<(u32, LoadResult)> {
     let mesh = TestMesh::new();
     let server = CrankServer::new(Millstone::default).queue(queue);
     let nodes = mesh.host_and_guest(|host| host.serve(server)).await;
     let mut curve = Vec::new();
     for factor in [50, 90, 120, 200, 400] {
-        let point = load(&nodes[usize::from(!here)], u32::try_from(CAPACITY).unwrap() * factor / 100).await;
+        let point =
+            load(&nodes[usize::from(!is_local)], u32::try_from(CAPACITY).unwrap() * factor / 100).await;
         curve.push((factor, point));
         sleep(secs(5)).await;
     }
@@ -106,11 +107,11 @@ async fn curve(queue: usize, here: bool) -> Vec<(u32, Curve)> {
 
 #[tokio::test(start_paused = true)]
 async fn fourfold_overload_does_not_reduce_throughput() {
-    for here in [true, false] {
+    for is_local in [true, false] {
         // The short queue limits the wait to 200 ms; a few refused calls are retried within the
         // budget. The long queue holds ten seconds of work, five times the timeout of the callers.
         for (queue, longest) in [(20, millis(700)), (1024, TIMEOUT)] {
-            for (percent, point) in curve(queue, here).await {
+            for (percent, point) in curve(queue, is_local).await {
                 println!(
                     "queue {queue:4}, load {percent:3} %: {} per s, {:?} to {:?}, {} refused after {:?}, {} late",
                     point.throughput,

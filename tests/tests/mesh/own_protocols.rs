@@ -20,11 +20,11 @@ async fn a_protocol_by_alpn_learns_the_proven_name_of_its_caller() -> Result<()>
     stream.write_u8(7).await?;
     stream.flush().await?;
     let mut visitor = visitors.accept().await.context("the node runs")?;
-    assert_eq!(visitor.peer.context("the guest is proven")?.name(), "guest");
+    assert_eq!(visitor.peer.context("the guest is proven")?.name(), "the guest is authenticated");
     assert_eq!(visitor.stream.read_u8().await?, 7);
 
     for (node, protocol) in [("host", "chat/2"), ("nobody", "chat/1")] {
-        let failure = guest.visit(node, protocol).await.expect_err("nobody speaks it there");
+        let failure = guest.visit(node, protocol).await.expect_err("the node or the protocol does not exist");
         assert_eq!(failure.outcome(), Outcome::NotSent, "{failure}");
     }
     TestMesh::end([host, guest]).await;
@@ -40,7 +40,7 @@ async fn a_protocol_by_first_bytes_gets_these_bytes_too() -> Result<()> {
     let (mut visitor, mut said) = (visitors.accept().await.context("the node runs")?, String::new());
     visitor.stream.read_to_string(&mut said).await?;
     assert_eq!(said, "CHAT hello");
-    assert!(visitor.peer.is_none(), "nobody is proven without TLS");
+    assert!(visitor.peer.is_none(), "no peer is authenticated without TLS");
     host.shutdown().await;
     Ok(())
 }
@@ -48,5 +48,5 @@ async fn a_protocol_by_first_bytes_gets_these_bytes_too() -> Result<()> {
 async fn connect(node: &Node) -> Result<TcpStream> {
     let tcp = node.addresses().into_iter().find(|address| address.scheme() == "tcp");
     let tcp = tcp.context("a node listens on TCP by itself")?;
-    Ok(TcpStream::connect(tcp.host_and_port().context("it has a port")?).await?)
+    Ok(TcpStream::connect(tcp.host_and_port().context("the address has a port")?).await?)
 }

@@ -23,14 +23,14 @@ pub(crate) trait Shaky {
 #[derive(Clone, Default)]
 struct Log {
     begun: Arc<Mutex<Vec<u64>>>,
-    lives: Arc<AtomicU64>,
+    starts: Arc<AtomicU64>,
 }
 
 struct Steps(Log);
 
 impl Steps {
     fn new(log: &Log) -> Self {
-        log.lives.fetch_add(1, Relaxed);
+        log.starts.fetch_add(1, Relaxed);
         Self(log.clone())
     }
 }
@@ -113,13 +113,17 @@ async fn within_its_intensity_a_service_that_panics_executes_its_whole_queue() {
     let restart = RestartPolicy { intensity: 1000, backoff_max: millis(20), ..RestartPolicy::default() };
     let scene = Scene::start(restart).await;
     let tally = tally(scene.storm().await);
-    assert_eq!(tally.failed(Outcome::Unknown), CALLS / 10, "those that panicked, and no others: {tally}");
+    assert_eq!(
+        tally.failed(Outcome::Unknown),
+        CALLS / 10,
+        "only calls that panicked have an unknown outcome: {tally}"
+    );
     assert_eq!(tally.answered(), CALLS - CALLS / 10, "{tally}");
     let log = scene.end().await;
     let mut begun = log.begun.lock().clone();
     begun.sort_unstable();
     assert!(begun.into_iter().eq(0..CALLS), "every call began exactly once");
-    assert_eq!(log.lives.load(Relaxed), CALLS / 10 + 1, "the factory made each life's state");
+    assert_eq!(log.starts.load(Relaxed), CALLS / 10 + 1, "the factory ran for each restart");
 }
 
 #[tokio::test(start_paused = true)]
@@ -127,13 +131,13 @@ async fn beyond_its_intensity_a_service_that_panics_executes_nothing_of_its_queu
     let restart = RestartPolicy { intensity: 3, ..RestartPolicy::default() };
     let scene = Scene::start(restart).await;
     let tally = tally(scene.storm().await);
-    assert_eq!(tally.failed(Outcome::Unknown), 4, "three restarts, and the end: {tally}");
+    assert_eq!(tally.failed(Outcome::Unknown), 4, "three restarts and the final panic: {tally}");
     assert_eq!(tally.answered(), 36, "{tally}");
     assert_eq!(tally.failed(Outcome::NotExecuted), CALLS - 40, "{tally}");
     watch::endpoints(&scene.guest, "tests.Shaky", 0).await;
     let log = scene.end().await;
-    assert_eq!(log.begun.lock().len(), 40, "nothing of the queue began");
-    assert_eq!(log.lives.load(Relaxed), 4);
+    assert_eq!(log.begun.lock().len(), 40, "no queued call started");
+    assert_eq!(log.starts.load(Relaxed), 4);
 }
 
 /// A value that panics when it is encoded, after its first field.

@@ -47,12 +47,12 @@ fn a_session_leaves_a_blocked_path_and_comes_back_without_a_failed_call() {
         until(&server, "node-0", "tcp").await;
         sleep(secs(10)).await;
         let info = caller.nodes().into_iter().find(|node| node.name == "node-2").unwrap();
-        assert!(info.blocked.contains_key("unix"), "it says why not: {info:?}");
+        assert!(info.blocked.contains_key("unix"), "the blocked path is reported: {info:?}");
 
         // From here on no call fails.
         let client: work::WorkClient = caller.client();
-        let patient = client.clone();
-        let long_call = spawn(async move { patient.pause(50_000).timeout(secs(55)).retries(0).await });
+        let long_client = client.clone();
+        let long_call = spawn(async move { long_client.pause(50_000).timeout(secs(55)).retries(0).await });
         let calling = spawn(async move {
             for _ in 0..4000 {
                 client.pause(5).await.unwrap();
@@ -106,9 +106,9 @@ async fn failed_dials_back_off_with_jitter() {
         drop(timeout(secs(60), wall.listener().accept()).await.unwrap().unwrap());
         dials.push(Instant::now());
     }
-    let pauses: Vec<_> = dials.windows(2).map(|pair| pair[1] - pair[0]).collect();
-    let (shortest, longest) = (*pauses[8..].iter().min().unwrap(), *pauses[8..].iter().max().unwrap());
-    assert!(shortest > pauses[0] + millis(500), "the pauses grow: {pauses:?}");
-    assert!(longest > shortest + millis(100), "the pauses differ: {pauses:?}");
+    let delays: Vec<_> = dials.windows(2).map(|pair| pair[1] - pair[0]).collect();
+    let (shortest, longest) = (*delays[8..].iter().min().unwrap(), *delays[8..].iter().max().unwrap());
+    assert!(shortest > delays[0] + millis(500), "the delays grow: {delays:?}");
+    assert!(longest > shortest + millis(100), "the delays differ: {delays:?}");
     TestMesh::end(nodes).await;
 }

@@ -68,7 +68,7 @@ async fn paused() -> (Mesh, Ticks) {
 }
 
 #[test]
-fn a_paused_node_stands_still_and_goes_on_alike_in_each_run() {
+fn a_node_pauses_and_resumes_deterministically() {
     let run = || {
         let ((), log) = simulate(async {
             let (mesh, ticks) = paused().await;

@@ -100,7 +100,7 @@ async fn one_endpoint_serves_everything() {
     let mut names = names.await;
     names.sort_unstable();
     names.dedup();
-    assert_eq!(names, ["node-0", "other"], "each pin chooses for itself");
+    assert_eq!(names, ["node-0", "other"], "each pinned client picks its own endpoint");
     TestMesh::end(nodes).await;
 }
 
@@ -169,10 +169,10 @@ async fn calls_start_in_order_beside_a_bulk_stream() {
         }
     };
     tokio::select! {
-        () = bulk => panic!("the stream has an end"),
+        () = bulk => panic!("the endless stream ended"),
         () = in_order(&pinned) => {}
     }
-    assert!(moved > 0, "nothing was beside them");
+    assert!(moved > 0, "the stream made no progress during the calls");
     drop(items);
     TestMesh::end([serving, guest]).await;
 }
@@ -232,7 +232,7 @@ async fn a_lost_endpoint_on_the_same_node_is_lost_as_any_other() {
     let pinned = client.pinned();
     assert_eq!(pinned.enter(1, vec![]).await.unwrap(), "node-0");
     pinned.burn().await.unwrap_err();
-    assert_eq!(pinned.enter(2, vec![]).await.unwrap(), "node-0", "a restart does not end it");
+    assert_eq!(pinned.enter(2, vec![]).await.unwrap(), "node-0", "the pin survives a restart of the service");
     pinned.burn().await.unwrap_err();
     watch::endpoints(&one, "tests.Diary", 1).await;
     for _ in 0..3 {
@@ -253,7 +253,7 @@ async fn a_lost_endpoint_on_the_same_node_is_lost_as_any_other() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_not_executed_is_not_repeated() {
+async fn a_rejected_call_is_not_retried_on_another_endpoint() {
     let mesh = TestMesh::new();
     let nodes = [
         host(&mesh, "node-0", 1).await,
@@ -277,12 +277,12 @@ async fn what_was_not_executed_is_not_repeated() {
             }
         }
     }
-    assert!(refused > 0, "some were pinned to the busy one");
+    assert!(refused > 0, "no client was pinned to the busy endpoint");
     TestMesh::end(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_session_that_takes_the_place_of_another_does_not_end_the_pin() {
+async fn a_pin_survives_the_replacement_of_its_session() {
     // Both nodes dial at the same time, and one of the two sessions is retired.
     for seed in 0..20 {
         let mesh = TestMesh { network: MemoryNetwork::new(seed), ..TestMesh::new() };
@@ -315,7 +315,7 @@ async fn trying_to_send_never_waits() {
         client.pages().await.unwrap();
         let sent: Vec<_> = (0..20).map(|number| client.slow_note(number, 10).try_send()).collect();
         let taken = sent.iter().take_while(|sent| sent.is_ok()).count();
-        assert!((1..20).contains(&taken), "{taken} were taken");
+        assert!((1..20).contains(&taken), "{taken} sends were accepted");
         let failure = sent[taken].clone().unwrap_err();
         assert_eq!(
             (failure.outcome(), failure.reason()),
@@ -329,7 +329,7 @@ async fn trying_to_send_never_waits() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_behind_a_retired_channel_ends_in_its_time() {
+async fn a_call_behind_a_retired_channel_times_out_at_its_deadline() {
     let mesh = TestMesh::new();
     let [host, other, guest] = library(&mesh).await;
     other.shutdown().await;

@@ -35,7 +35,7 @@ async fn a_slot_is_free_as_soon_as_its_call_has_ended() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_has_not_begun_when_the_drain_is_over_never_begins() {
+async fn calls_that_are_queued_at_the_drain_timeout_never_start() {
     let mesh = TestMesh::new();
     let mut config = Config::local();
     config.drain_timeout = millis(2_500);
@@ -95,7 +95,7 @@ impl Fragile for Vase {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_panic_leaves_no_age_behind() {
+async fn a_panic_resets_the_depth_and_the_age_of_the_queue() {
     expect_panics();
     let mesh = TestMesh::new();
     let host = mesh.node("node-0").serve(FragileServer::new(|| Vase).queue(1)).start().await.unwrap();
@@ -132,7 +132,7 @@ pub(crate) trait Blocker {
     async fn count(&mut self) -> u32;
 }
 
-/// How often it was counted.
+/// The number of `count` calls that ran.
 #[derive(Default)]
 struct Counter(u32);
 
@@ -148,7 +148,7 @@ impl Blocker for Counter {
     }
 }
 
-/// In real time: the thread is blocked.
+/// Runs in real time, because the handler blocks the thread.
 #[tokio::test]
 async fn a_deadline_that_passes_behind_a_blocking_handler_keeps_the_call_from_running() {
     let client = BlockerClient::local(BlockerServer::new(Counter::default)).await.unwrap();

@@ -129,7 +129,7 @@ fn with_streams(method: &str, upload: Receiver<Bytes>) -> RawRequest {
     RawRequest { upload: Some(upload), download: true, ..request(method, "{}") }
 }
 
-fn marks() -> AnswerMetadata {
+fn expected_metadata() -> AnswerMetadata {
     let one = |key: &str, value: &str| vec![(key.to_owned(), value.to_owned())];
     AnswerMetadata { headers: one("shelf", "7"), trailers: one("cost-bin", "AQI") }
 }
@@ -147,7 +147,7 @@ fn items(answer: RawAnswer) -> Receiver<Bytes> {
 }
 
 #[track_caller]
-fn own(answer: Result<RawAnswer, RawError>) -> OwnError {
+fn service_error(answer: Result<RawAnswer, RawError>) -> OwnError {
     let Err(RawError::Service(error)) = answer else { panic!("{answer:?}") };
     error
 }
@@ -229,22 +229,25 @@ async fn an_own_error_has_its_text_and_code_and_an_answer_its_metadata() {
     let nodes = mesh.host_and_guest(|host| plain(host).serve(layered)).await;
     for (node, service) in nodes.iter().flat_map(|node| [(node, "tests.Shop"), (node, "tests.Layered")]) {
         let shop = client(node, service, Codec::Json);
-        assert_eq!(shop.call(request("buy", r#"{"item":"pear"}"#)).await.unwrap().metadata, marks());
+        assert_eq!(
+            shop.call(request("buy", r#"{"item":"pear"}"#)).await.unwrap().metadata,
+            expected_metadata()
+        );
         let (text, code) = ("fig is sold out".to_owned(), Some(Code::NotFound));
-        let expected = OwnError { value: r#""fig""#.into(), text, code, metadata: marks() };
-        assert_eq!(own(shop.call(request("buy", r#"{"item":"fig"}"#)).await), expected);
+        let expected = OwnError { value: r#""fig""#.into(), text, code, metadata: expected_metadata() };
+        assert_eq!(service_error(shop.call(request("buy", r#"{"item":"fig"}"#)).await), expected);
         assert_eq!(shop.call(request("about", "{}")).await.unwrap().metadata, AnswerMetadata::default());
         for (codec, nothing) in [(Codec::Json, &b"{}"[..]), (Codec::MessagePack, b"\x90")] {
-            let mute = own(client(node, service, codec).call(request("mute", nothing)).await);
+            let mute = service_error(client(node, service, codec).call(request("mute", nothing)).await);
             assert_eq!((mute.text.as_str(), mute.code), (r#"{"left":3}"#, None));
         }
         let refuse = |message: &str| {
             let arguments = serde_json::json!({ "message": message }).to_string();
             shop.call(RawRequest { download: true, ..request("refuse", arguments) })
         };
-        let refused = own(refuse(ODD_TEXT).await);
+        let refused = service_error(refuse(ODD_TEXT).await);
         assert_eq!((refused.text.as_str(), refused.code), (ODD_TEXT, Some(Code::OutOfRange)));
-        let long = own(refuse(&"ä".repeat(5000)).await);
+        let long = service_error(refuse(&"ä".repeat(5000)).await);
         assert!(
             (2040..=2048).contains(&long.text.len()) && long.text.ends_with('…') && long.value.len() > 10_000
         );
@@ -272,7 +275,7 @@ async fn streams_carry_bytes_and_end_with_a_code() {
         );
         let texts = [1, 200_000, 3].map(|length| Bytes::from(format!("{:?}", "x".repeat(length))));
         let answer = shop.call(with_streams("echo", Receiver::of(texts.clone()))).await.unwrap();
-        assert_eq!(answer.metadata, marks());
+        assert_eq!(answer.metadata, expected_metadata());
         assert_eq!(items(answer).collect().await.unwrap(), texts);
 
         let texts = Receiver::of([r#""a""#.into(), r#""""#.into()]);
@@ -331,7 +334,7 @@ impl RawService for Stall {
                     value,
                     text: "gone".to_owned(),
                     code: Some(Code::NotFound),
-                    metadata: marks(),
+                    metadata: expected_metadata(),
                 }
                 .into());
             }
@@ -346,7 +349,7 @@ impl RawService for Stall {
                 RawBody::Value(codec.encode(&call.upload.unwrap().collect().await?.len()).unwrap().into())
             }
             "echo" => RawBody::Items(call.upload.unwrap()),
-            // The method returns a stream.
+            // A wrong response: the method should return a stream.
             "refuse" => RawBody::Value(Bytes::new()),
             "crowd" => panic!("{}", qmesh_tests::EXPECTED),
             _ => std::future::pending().await,
@@ -397,8 +400,11 @@ async fn a_service_without_a_contract_has_outcomes_policies_and_changes() {
         let mut changes = node.changes("tests.Shop").await.unwrap();
         value(shop.call(request("about", "{}")).await);
         assert!(timeout(secs(1), changes.recv()).await.is_err(), "a method that reads changes nothing");
-        let gone = own(shop.call(request("buy", "{}")).await);
-        assert_eq!((gone.text.as_str(), gone.code, gone.metadata), ("gone", Some(Code::NotFound), marks()));
+        let gone = service_error(shop.call(request("buy", "{}")).await);
+        assert_eq!(
+            (gone.text.as_str(), gone.code, gone.metadata),
+            ("gone", Some(Code::NotFound), expected_metadata())
+        );
         assert_eq!(timeout(secs(1), changes.recv()).await, Ok(Ok(Some(()))));
 
         let upload = Some(Receiver::of([]));

@@ -69,12 +69,12 @@ async fn short_calls(node: &Node) -> [Result<(), Failure>; 2] {
 
 fn check_refused(failure: &Failure, outcome: Outcome, caller: &Node) {
     assert_eq!((failure.outcome(), failure.reason()), (outcome, Reason::Refused), "{failure}");
-    let told = format!("node/{} ({}) may not call tests.Desk/", caller.name(), caller.id());
-    assert!(failure.detail().contains(&told), "{failure}");
+    let message = format!("node/{} ({}) may not call tests.Desk/", caller.name(), caller.id());
+    assert!(failure.detail().contains(&message), "{failure}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_right_can_be_taken_back_and_given_again_on_an_open_channel() {
+async fn a_permission_can_be_revoked_and_granted_again_on_an_open_channel() {
     let mesh = TestMesh::new();
     let nodes = nodes(&mesh).await;
     for node in &nodes {
@@ -112,11 +112,11 @@ async fn cut_and_go_on(host: &Node, caller: &Node) {
     let (refused, desk) = (host.counts().refused_calls, caller.client::<DeskClient>());
     let (mut forbidden, mut allowed) = (desk.follow().await.unwrap(), desk.listen().await.unwrap());
     let adding = desk.add(endless());
-    let taking_back = async {
+    let revoking = async {
         sleep(millis(20)).await;
         host.authorize_by(rules(&["tests.Desk/listen", "tests.Desk/read"]));
     };
-    let (added, ()) = tokio::join!(adding, taking_back);
+    let (added, ()) = tokio::join!(adding, revoking);
     check_refused(&added.unwrap_err(), Outcome::Unknown, caller);
     let cut = loop {
         if let Err(cut) = forbidden.recv().await {
@@ -152,7 +152,7 @@ async fn streams_by_the_names_of_methods_end_too() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_policy_over_shared_state_is_asked_when_the_program_says_so() {
+async fn a_policy_over_shared_state_is_evaluated_again_on_reauthorize() {
     let (mesh, is_open) = (TestMesh::new(), Arc::new(AtomicBool::new(true)));
     let asked = Arc::clone(&is_open);
     let policy = move |_: &qmesh::Caller, _: &str, _: &str| {
@@ -163,7 +163,7 @@ async fn a_policy_over_shared_state_is_asked_when_the_program_says_so() {
     let desk = nodes[1].client::<DeskClient>();
     desk.read().await.unwrap();
     is_open.store(false, Relaxed);
-    desk.read().await.expect("no policy is asked on the way of a call");
+    desk.read().await.expect("the decision is cached until `reauthorize`");
     nodes[0].reauthorize();
     check_refused(&desk.read().await.unwrap_err(), Outcome::NotExecuted, &nodes[1]);
     TestMesh::end(nodes).await;

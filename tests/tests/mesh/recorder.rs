@@ -52,7 +52,7 @@ impl Back for Service {
     }
 }
 
-fn keeps(builder: NodeBuilder, per_second: u32) -> NodeBuilder {
+fn with_trace_rate(builder: NodeBuilder, per_second: u32) -> NodeBuilder {
     let mut config = Config::local();
     config.kept_traces_per_second = per_second;
     builder.config(config)
@@ -61,12 +61,12 @@ fn keeps(builder: NodeBuilder, per_second: u32) -> NodeBuilder {
 /// The nodes `back`, `front` and `caller`. `per_second` sets how many traces each retains per second.
 async fn three(mesh: &TestMesh, per_second: [u32; 3]) -> [Node; 3] {
     let [back, front, caller] = per_second;
-    let back = keeps(mesh.node("node-0"), back).serve(BackServer::new(|| Service));
-    let front = keeps(mesh.node("front"), front).serve(FrontServer::new(|| Service));
+    let back = with_trace_rate(mesh.node("node-0"), back).serve(BackServer::new(|| Service));
+    let front = with_trace_rate(mesh.node("front"), front).serve(FrontServer::new(|| Service));
     let nodes = [
         back.start().await.unwrap(),
         front.start().await.unwrap(),
-        keeps(mesh.node("caller"), caller).start().await.unwrap(),
+        with_trace_rate(mesh.node("caller"), caller).start().await.unwrap(),
     ];
     watch::agree(&nodes, secs(10)).await;
     nodes
@@ -161,7 +161,7 @@ async fn a_slow_call_stays_after_thousands_of_fast_ones() {
     assert_eq!(tree(&all).len(), 5);
     let mut everything = TraceFilter::default();
     everything.max = u32::MAX;
-    assert_eq!(nodes[1].traces(&everything).len(), 1024, "as many as an answer holds");
+    assert_eq!(nodes[1].traces(&everything).len(), 1024, "the limit of one response");
     TestMesh::end(nodes).await;
 }
 
@@ -199,7 +199,11 @@ async fn a_node_that_retains_no_traces_still_propagates_them() {
     assert!(nodes[1].client::<BackClient>().panics().await.is_err());
     sleep(millis(10)).await;
     assert_eq!(nodes[1].traces(&TraceFilter::default()), []);
-    assert_eq!(nodes[0].traces(&TraceFilter::default()).len(), 1, "what the middle begins is kept nowhere");
+    assert_eq!(
+        nodes[0].traces(&TraceFilter::default()).len(),
+        1,
+        "traces that start at `front` are not retained"
+    );
     let call = &nodes[0].traces(&with_outcome("panicked"))[0];
     let expected = [
         "caller: client tests.Front/breaks service_error",
@@ -224,16 +228,16 @@ async fn sends_and_calls_with_streams_are_kept_and_so_are_calls_within_a_node() 
     within.fast().await.unwrap();
     nodes[2].call_json("tests.Front", "fast", &serde_json::json!({}), secs(1)).await.unwrap();
     sleep(millis(10)).await;
-    let told = |node: &Node| {
+    let summaries = |node: &Node| {
         let calls = node.traces(&TraceFilter::default()).into_iter();
         calls.map(|call| format!("{} {} {}", call.kind, call.method, call.status)).collect::<Vec<_>>()
     };
     assert_eq!(
-        told(&nodes[2]),
+        summaries(&nodes[2]),
         ["client fast ok", "client download ok", "producer tell ok", "producer tell ok"]
     );
     assert_eq!(
-        told(&nodes[1]),
+        summaries(&nodes[1]),
         ["server fast ok", "client fast ok", "server download ok", "consumer tell ok", "consumer tell ok"]
     );
     for call in nodes[2].traces(&TraceFilter::default()) {
@@ -261,9 +265,9 @@ async fn a_failed_call_that_was_not_kept_leaves_one_span() {
     assert_eq!((&*call.status, call.outcome.as_deref()), ("deadline_exceeded", Some("unknown")));
     assert_eq!((&*call.detail, &*call.node), (failure.detail(), "caller"));
     assert!((60_000..=70_000).contains(&call.duration_us), "{call:?}");
-    let left = nodes[2].trace(&call.trace);
-    assert_eq!(left.len(), 1);
-    assert_eq!(left[0].attributes["qmesh.alone"], true);
+    let retained = nodes[2].trace(&call.trace);
+    assert_eq!(retained.len(), 1);
+    assert_eq!(retained[0].attributes["qmesh.alone"], true);
     // Further failures replace the oldest ones: the node keeps at most 100 of them.
     for _ in 0..5000 {
         assert!(client.slow().timeout(Duration::ZERO).await.is_err());
@@ -273,12 +277,12 @@ async fn a_failed_call_that_was_not_kept_leaves_one_span() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_service_refuses_is_kept_where_it_was_refused() {
+async fn a_refused_call_is_retained_by_the_serving_node() {
     let mesh = TestMesh::new();
     let front = FrontServer::new(|| Service).authorize(|_, _, _| qmesh::Decision::Deny);
     let nodes = [
-        keeps(mesh.node("node-0"), 50).serve(front).start().await.unwrap(),
-        keeps(mesh.node("caller"), 0).start().await.unwrap(),
+        with_trace_rate(mesh.node("node-0"), 50).serve(front).start().await.unwrap(),
+        with_trace_rate(mesh.node("caller"), 0).start().await.unwrap(),
     ];
     watch::agree(&nodes, secs(10)).await;
     assert_eq!(nodes[1].client::<FrontClient>().fast().await.unwrap_err().reason(), Reason::Refused);

@@ -47,13 +47,13 @@ fn a_session_moves_to_a_relay_and_back_without_a_failed_call() {
         sleep(secs(10)).await;
         let info = server(&caller).unwrap();
         assert!(info.relay.as_deref() == Some("node-2") && !info.blocked.is_empty(), "{info:?}");
-        // More than the windows of both channels.
+        // These responses are larger than the windows of both channels.
         for text in join_all((0..3).map(|_| client.text(2_000_000, 0).retries(0))).await {
             assert_eq!(text.unwrap().len(), 2_000_000);
         }
 
-        let (mut events, patient) = (mesh.node(2).events(), client.clone());
-        let long_call = spawn(async move { patient.pause(45_000).timeout(secs(55)).retries(0).await });
+        let (mut events, long_client) = (mesh.node(2).events(), client.clone());
+        let long_call = spawn(async move { long_client.pause(45_000).timeout(secs(55)).retries(0).await });
         sleep(secs(1)).await;
         mesh.heal();
         for _ in 0..400 {

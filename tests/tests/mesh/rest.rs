@@ -47,7 +47,7 @@ async fn a_mesh_that_nobody_calls_keeps_few_sessions_and_everybody_stays_known()
         served.insert(client.whoami().await.unwrap());
         sleep(millis(20)).await;
     }
-    // An instance whose first call was slow may wait for its next one.
+    // Not all instances are required, because one whose first call was slow may not get another soon.
     assert!(served.len() > NODES * 3 / 4, "{served:?}");
     TestMesh::end(nodes).await;
 }
@@ -72,10 +72,10 @@ async fn no_call_fails_while_idle_sessions_close() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn news_reaches_nodes_without_a_session_at_once() {
+async fn a_departure_promptly_reaches_nodes_without_a_session() {
     let nodes = mesh(Config::lan()).await;
     sleep(secs(50)).await;
-    assert!(nodes.iter().all(|node| sessions(node) <= 6), "the mesh rests");
+    assert!(nodes.iter().all(|node| sessions(node) <= 6), "idle sessions have closed");
     nodes[5].shutdown().await;
     for node in nodes.iter().filter(|node| node.name() != "node-5") {
         watch::until(node, secs(1), "that the node has left", |seen| seen.nodes().len() == NODES - 1).await;
@@ -109,7 +109,7 @@ async fn a_node_with_many_seeds_dials_few_of_them() {
     let seeds = nodes.iter().map(|node| Address::memory(node.name())).collect();
     let newcomer = mesh.node("newcomer").config(with_pulses()).seeds(SeedSource::Addresses(seeds));
     let newcomer = newcomer.start().await.unwrap();
-    watch::within(secs(5), "it has sessions", || sessions(&newcomer) >= 2).await;
+    watch::within(secs(5), "the new node has sessions", || sessions(&newcomer) >= 2).await;
     sleep(millis(250)).await;
     assert_eq!(sessions(&newcomer), 2);
     nodes.push(newcomer);

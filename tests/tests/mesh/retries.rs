@@ -64,7 +64,7 @@ async fn risky_node(mesh: &TestMesh, name: &str, risk: &Risk) -> Node {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_of_unknown_outcome_is_repeated_for_idempotent_methods_alone() {
+async fn a_call_of_unknown_outcome_is_retried_only_if_idempotent() {
     let mesh = TestMesh::new();
     let (bad, good) = (Risk { panics: true, ..Risk::default() }, Risk::default());
     let nodes = [
@@ -80,7 +80,7 @@ async fn a_call_of_unknown_outcome_is_repeated_for_idempotent_methods_alone() {
     for _ in 0..CALLS {
         assert_eq!(reader.read().await.unwrap(), "good");
     }
-    assert!(runs() > CALLS, "some went to the bad one first");
+    assert!(runs() > CALLS, "some reads went to the bad instance first");
 
     let (before, mut unknown) = (runs(), 0);
     let writer = nodes[3].client::<RiskyClient>();
@@ -95,8 +95,8 @@ async fn a_call_of_unknown_outcome_is_repeated_for_idempotent_methods_alone() {
             unknown += 1;
         }
     }
-    assert!(unknown > 0, "some went to the bad one");
-    assert_eq!(runs() - before, CALLS, "each write ran once, whatever became of it");
+    assert!(unknown > 0, "some writes went to the bad instance");
+    assert_eq!(runs() - before, CALLS, "each write ran exactly once");
     TestMesh::end(nodes).await;
 }
 
@@ -118,9 +118,9 @@ async fn a_call_that_was_not_executed_is_repeated_elsewhere_for_any_method() {
     let calls = (0..20).map(|_| client.add(1, 0).timeout(secs(4)));
     let mut sums: Vec<_> = join_all(calls).await.into_iter().map(|sum| sum.unwrap()).collect();
     sums.sort_unstable();
-    assert_eq!(sums, (1..=20).collect::<Vec<_>>(), "all were executed by the wide one, each once");
+    assert_eq!(sums, (1..=20).collect::<Vec<_>>(), "each call ran once, on `wide`");
     assert!(start.elapsed() < secs(3), "{:?}", start.elapsed());
-    assert!(nodes[2].counts().retries > 0, "some were refused by the narrow one first");
+    assert!(nodes[2].counts().retries > 0, "some calls were rejected by `narrow` first");
     assert_eq!(busy.await.unwrap().unwrap(), 1);
     TestMesh::end(nodes).await;
 }
@@ -178,8 +178,8 @@ async fn a_node_that_drains_under_load_fails_no_call() {
     let stay = [serve("one").await, serve("two").await];
     let guest = mesh.node("guest").start().await.unwrap();
     let client = guest.client::<WorkClient>();
-    // This holds for idempotent and other methods, `&self` and `&mut self`: a refused call was not
-    // executed, and an accepted call is finished.
+    // No call may fail, idempotent or not, `&self` or `&mut self`: a refused call was not executed, and an
+    // accepted call is finished.
     let turn = Arc::new(AtomicBool::new(false));
     let load = Background::start(32, millis(1), move || {
         let (client, idempotent) = (client.clone(), turn.fetch_xor(true, Relaxed));
@@ -192,7 +192,8 @@ async fn a_node_that_drains_under_load_fails_no_call() {
         let drains = serve(&name).await;
         load.served_by(&name).await;
         timeout(secs(5), drains.shutdown()).await.expect("a drain ends");
-        watch::until(&guest, secs(1), "it has left", |view| view.nodes().all(|node| node.name != name)).await;
+        watch::until(&guest, secs(1), "the node has left", |view| view.nodes().all(|node| node.name != name))
+            .await;
         load.answers(100).await;
     }
     let tally = load.stop().await;
@@ -202,7 +203,7 @@ async fn a_node_that_drains_under_load_fails_no_call() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_endpoint_that_was_never_reached_costs_no_call() {
+async fn an_unreachable_endpoint_fails_no_call() {
     let mesh = TestMesh::new();
     let lobby = mesh.node("node-0").start().await.unwrap();
     // The guest knows both endpoints through gossip, but cannot reach `behind`.

@@ -29,9 +29,9 @@ impl Ticker for Clock {
 }
 
 /// How long a mesh may take to exclude a revoked node.
-const OUT_MAX: Duration = secs(5);
+const EXCLUSION_MAX: Duration = secs(5);
 /// Long enough for an excluded node to rejoin, if it could.
-const BACK_MAX: Duration = secs(10);
+const REJOIN_WAIT: Duration = secs(10);
 
 fn server() -> qmesh::Server<TickerContract, Clock> {
     TickerServer::new(|| Clock)
@@ -50,14 +50,14 @@ async fn until_known(nodes: &[&Node], wanted: &[&str], limit: Duration) {
 /// Reads an endless stream until it is aborted.
 async fn until_cut(mut ticks: Receiver<u64>) {
     let reading = async { while ticks.recv().await.is_ok_and(|tick| tick.is_some()) {} };
-    timeout(OUT_MAX, reading).await.expect("the stream ends");
+    timeout(EXCLUSION_MAX, reading).await.expect("the stream ends");
 }
 
 /// How often the node has reported a revocation.
 fn reports(node: &Node) -> usize {
     let mut events = node.events();
-    let told = std::iter::from_fn(|| events.next().now_or_never().flatten());
-    told.filter(|told| matches!(told.event, MeshEvent::Revoked { .. })).count()
+    let reported = std::iter::from_fn(|| events.next().now_or_never().flatten());
+    reported.filter(|reported| matches!(reported.event, MeshEvent::Revoked { .. })).count()
 }
 
 #[tokio::test(start_paused = true)]
@@ -81,9 +81,9 @@ async fn out_and_in_again(protocol: GossipProtocol) {
     let ticks = second.client::<TickerClient>().ticks().await.unwrap();
 
     first.revoke(&mesh.authority.revoke("thief", Role::Node).unwrap()).unwrap();
-    until_known(&[&first, &second], &["node-0", "node-1"], OUT_MAX).await;
+    until_known(&[&first, &second], &["node-0", "node-1"], EXCLUSION_MAX).await;
     until_cut(ticks).await;
-    sleep(BACK_MAX).await;
+    sleep(REJOIN_WAIT).await;
     assert_eq!([names(&first), names(&second)], [["node-0", "node-1"], ["node-0", "node-1"]]);
     assert_eq!([reports(&first), reports(&second)], [1, 1]);
     thief.shutdown().await;
@@ -114,7 +114,7 @@ async fn a_node_learns_from_its_peers_what_was_revoked_before_its_start() {
     until_known(&[&first], &["node-0", "thief"], secs(10)).await;
     first.revoke(&mesh.authority.revoke("thief", Role::Node).unwrap()).unwrap();
     let late = mesh.node("late").seed(Address::memory("thief")).start().await.unwrap();
-    sleep(BACK_MAX).await;
+    sleep(REJOIN_WAIT).await;
     assert_eq!([names(&first), names(&late)], [["late", "node-0"], ["late", "node-0"]]);
     TestMesh::end([first, late, thief]).await;
 }
@@ -129,8 +129,8 @@ async fn a_restarted_node_still_refuses_what_was_revoked() {
     first.revoke(&mesh.authority.revoke("thief", Role::Node).unwrap()).unwrap();
     TestMesh::end([first]).await;
     let first = TestMesh::start_once_free(start).await;
-    sleep(BACK_MAX).await;
-    assert_eq!(names(&first), ["node-0"], "the thief has tried to come back");
+    sleep(REJOIN_WAIT).await;
+    assert_eq!(names(&first), ["node-0"], "the revoked node has rejoined");
     TestMesh::end([first, thief]).await;
 }
 
@@ -140,7 +140,7 @@ async fn a_list_of_another_authority_changes_nothing() {
     let nodes = mesh.host_and_guest(|host| host).await;
     let stranger = Authority::ephemeral("tests").unwrap();
     nodes[0].revoke(&stranger.revoke("guest", Role::Node).unwrap()).unwrap_err();
-    sleep(OUT_MAX).await;
+    sleep(EXCLUSION_MAX).await;
     assert_eq!(names(&nodes[0]), ["guest", "node-0"]);
     TestMesh::end(nodes).await;
 }
@@ -188,16 +188,16 @@ async fn what_two_copies_of_the_authority_have_revoked_is_refused_by_the_whole_m
     let older = office.revoke("attic", Role::Node).unwrap();
     std::thread::sleep(millis(2));
     first.revoke(&safe.revoke("cellar", Role::Node).unwrap()).unwrap();
-    until_known(&[&first, &second], &["attic", "node-0", "node-1"], OUT_MAX).await;
+    until_known(&[&first, &second], &["attic", "node-0", "node-1"], EXCLUSION_MAX).await;
     second.revoke(&older).unwrap();
-    until_known(&[&first, &second], &["node-0", "node-1"], OUT_MAX).await;
+    until_known(&[&first, &second], &["node-0", "node-1"], EXCLUSION_MAX).await;
 
     // A node that holds the CA's key merges the two lists.
     let keeper = mesh.node("keeper").identity(Identity::open(dir.path().join("office")).unwrap());
     let keeper = keeper.start().await.unwrap();
     let union = || office.revocations().unwrap().is_some_and(|list| list.revoked().len() == 2);
-    watch::within(OUT_MAX, "the lists are united", union).await;
-    sleep(BACK_MAX).await;
+    watch::within(EXCLUSION_MAX, "the lists are merged", union).await;
+    sleep(REJOIN_WAIT).await;
     assert_eq!([names(&first), names(&second)], [["keeper", "node-0", "node-1"]; 2]);
     TestMesh::end([first, second, keeper]).await;
     TestMesh::end(thieves).await;

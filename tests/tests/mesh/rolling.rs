@@ -139,7 +139,7 @@ async fn roll(node: impl Fn(&str) -> NodeBuilder, [from, to]: [Version; 2], pace
             load.served_by(name).await;
         }
         if from == Version::New {
-            counting(&guest).await.expect("there is one left that has the method");
+            counting(&guest).await.expect("a remaining endpoint has the method");
         }
         endpoint.shutdown().await;
         drop(endpoint);
@@ -150,7 +150,7 @@ async fn roll(node: impl Fn(&str) -> NodeBuilder, [from, to]: [Version; 2], pace
         }
         again.push(endpoint);
         if to == Version::New {
-            counting(&guest).await.expect("there is one that has the method");
+            counting(&guest).await.expect("a new endpoint has the method");
         }
     }
     let mut answered = 0;

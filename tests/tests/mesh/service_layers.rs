@@ -36,11 +36,11 @@ async fn calls_of_every_shape_pass_the_layers_and_may_be_labelled() {
         request.set_metadata("label", label);
         request
     });
-    let look = MapResultLayer::new(move |answer: Result<Response, Failure>| {
+    let record_result = MapResultLayer::new(move |answer: Result<Response, Failure>| {
         answered.lock().push(answer.as_ref().map(Response::is_service_error).map_err(Failure::outcome));
         answer
     });
-    let nodes = nodes(&mesh, server(&clerk).layer(label).layer(look)).await;
+    let nodes = nodes(&mesh, server(&clerk).layer(label).layer(record_result)).await;
     for node in &nodes {
         let desk = node.client::<DeskClient>();
         assert_eq!(desk.label().metadata("label", "dark ").await.unwrap(), "dark blue");
@@ -67,7 +67,7 @@ async fn a_call_that_is_not_forwarded_is_not_executed_and_frees_its_slot() {
     for (error, reason) in [(Some(broken), Reason::Unavailable), (None, Reason::DeadlineExceeded)] {
         let (mesh, clerk) = (TestMesh::new(), Clerk::default());
         let stop = layer_fn(move |next| Stop::new(next, error.clone()));
-        // Fewer slots than stopped calls.
+        // The queue has fewer slots than the layer stops calls, so a leaked slot fails the test.
         let nodes = nodes(&mesh, server(&clerk).layer(stop).queue(2)).await;
         for node in &nodes {
             let desk = node.client::<DeskClient>();
@@ -179,7 +179,7 @@ async fn stock_layers_shed_pace_and_time_out() {
         assert_eq!(facts(&failure), (Outcome::Unknown, Reason::DeadlineExceeded), "{failure}");
     }
     sleep(secs(1)).await;
-    assert_eq!(clerk.waited.load(Relaxed), 0, "what timed out was cancelled");
+    assert_eq!(clerk.waited.load(Relaxed), 0, "the timed-out call was cancelled");
     TestMesh::end(timing).await;
 
     let (mesh, clerk) = (TestMesh::new(), Clerk::default());

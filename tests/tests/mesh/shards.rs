@@ -178,7 +178,7 @@ async fn a_sharded_node_that_has_ended_frees_its_address_even_if_a_shard_ended_i
 }
 
 #[tokio::test]
-async fn a_sharded_node_that_is_dropped_says_so() {
+async fn a_sharded_node_that_is_dropped_closes_its_sessions() {
     let mesh = TestMesh::new();
     let [host, guest] = host_and_guest(&mesh, 2).await;
     let client = guest.client::<ThreadClient>();

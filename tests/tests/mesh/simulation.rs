@@ -83,7 +83,7 @@ fn a_seed_replays_exactly() {
     }
 }
 
-/// The events before an event.
+/// Formats the events around index `at`.
 fn tail(entries: &[LogEntry], at: usize) -> String {
     let lines = entries[at.saturating_sub(8)..entries.len().min(at + 3)].iter();
     lines.map(|entry| format!("{entry}\n")).collect()
@@ -117,16 +117,16 @@ async fn leaks_are_reported_at_shutdown() {
     let forgotten = spawn(std::future::pending::<()>());
     let ticket = mesh.ledger().start(CallKind::Once, secs(1));
     let report = mesh.finish().await;
-    let told = report.violations.join("; ");
-    assert!(told.contains("1 tasks are still running, and 0 ran before"), "{told}");
-    assert!(told.contains("it never finished"), "{told}");
-    assert_eq!(report.lives_held, 1, "by the client");
+    let message = report.violations.join("; ");
+    assert!(message.contains("1 tasks are still running, and 0 ran before"), "{message}");
+    assert!(message.contains("it never finished"), "{message}");
+    assert_eq!(report.lives_held, 1, "the client still holds the node's state");
     forgotten.abort();
     drop((client, ticket));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_date_that_goes_back_keeps_nobody_out() {
+async fn a_node_rejoins_after_its_wall_clock_jumps_back() {
     for builder in [mesh(3), mesh(3).chitchat()] {
         let mesh = builder.build().await;
         mesh.inject(Fault::ClockJump(1, -3_600_000)).await;

@@ -19,42 +19,42 @@ use tower::{
 
 use crate::layers::fixture::{Clerk, DeskClient, facts, nodes, server};
 
-type Answering = BoxFuture<'static, Result<Response, Failure>>;
-type Below = Arc<Mutex<Next>>;
-type Way = Arc<dyn Fn(Below, Request) -> Answering + Send + Sync>;
+type ResponseFuture = BoxFuture<'static, Result<Response, Failure>>;
+type SharedNext = Arc<Mutex<Next>>;
+type Handler = Arc<dyn Fn(SharedNext, Request) -> ResponseFuture + Send + Sync>;
 
-/// A layer that is a function.
+/// A middleware service that passes each request to a function.
 #[derive(Clone)]
-struct Stray(Below, Way);
+struct FnService(SharedNext, Handler);
 
-impl Service<Request> for Stray {
+impl Service<Request> for FnService {
     type Response = Response;
     type Error = Failure;
-    type Future = Answering;
+    type Future = ResponseFuture;
 
     fn poll_ready(&mut self, cx: &mut std::task::Context<'_>) -> std::task::Poll<Result<(), Failure>> {
         self.0.lock().poll_ready(cx)
     }
 
-    fn call(&mut self, request: Request) -> Answering {
+    fn call(&mut self, request: Request) -> ResponseFuture {
         (self.1)(Arc::clone(&self.0), request)
     }
 }
 
-fn stray(
-    way: impl Fn(Below, Request) -> Answering + Send + Sync + 'static,
-) -> impl tower::Layer<Next, Service = Stray> + Send + Sync {
-    let way: Way = Arc::new(way);
-    layer_fn(move |next| Stray(Arc::new(Mutex::new(next)), Arc::clone(&way)))
+fn fn_layer(
+    handler: impl Fn(SharedNext, Request) -> ResponseFuture + Send + Sync + 'static,
+) -> impl tower::Layer<Next, Service = FnService> + Send + Sync {
+    let handler: Handler = Arc::new(handler);
+    layer_fn(move |next| FnService(Arc::new(Mutex::new(next)), Arc::clone(&handler)))
 }
 
-/// Delays each answer by `with_answers` milliseconds.
-fn slow(with_answers: u64) -> impl tower::Layer<Next, Service = Stray> + Send + Sync {
-    stray(move |next, request| {
+/// Delays each response by `delay_ms` milliseconds.
+fn slow(delay_ms: u64) -> impl tower::Layer<Next, Service = FnService> + Send + Sync {
+    fn_layer(move |next, request| {
         let answering = next.lock().call(request);
         async move {
             let answer = answering.await;
-            sleep(millis(with_answers)).await;
+            sleep(millis(delay_ms)).await;
             answer
         }
         .boxed()
@@ -82,7 +82,7 @@ async fn a_broken_stream_frees_its_slot() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_send_that_never_waits_is_sent_once_it_is_forwarded() {
+async fn a_nonblocking_send_succeeds_once_the_layer_forwards_it() {
     for at_the_client in [false, true] {
         let (mesh, clerk) = (TestMesh::new(), Clerk::default());
         let server = if at_the_client { server(&clerk) } else { server(&clerk).layer(slow(1)) };
@@ -99,9 +99,9 @@ async fn a_send_that_never_waits_is_sent_once_it_is_forwarded() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_send_that_is_held_waits_no_longer_than_it_may() {
+async fn a_send_that_a_layer_holds_times_out() {
     let (mesh, clerk) = (TestMesh::new(), Clerk::default());
-    let never = stray(|_next, request| {
+    let never = fn_layer(|_next, request| {
         async move {
             let _held = request;
             std::future::pending().await
@@ -121,9 +121,9 @@ async fn a_send_that_is_held_waits_no_longer_than_it_may() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_given_up_is_not_forwarded_later() {
+async fn an_abandoned_call_is_not_forwarded_later() {
     let hands_over = || {
-        stray(|next, request| {
+        fn_layer(|next, request| {
             let task = spawn(async move {
                 sleep(millis(20)).await;
                 let answering = next.lock().call(request);
@@ -150,7 +150,7 @@ async fn what_was_given_up_is_not_forwarded_later() {
             assert_eq!(failure.outcome(), outcome, "{failure}");
         }
         sleep(secs(1)).await;
-        assert_eq!(clerk.waited.load(Relaxed), 0, "it was not executed");
+        assert_eq!(clerk.waited.load(Relaxed), 0, "the abandoned call was not executed");
         TestMesh::end(nodes).await;
     }
 }
@@ -174,16 +174,16 @@ async fn a_deadline_holds_in_the_layers_too() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_layer_that_panics_costs_its_call_alone() {
+async fn a_panic_in_a_layer_fails_only_its_call() {
     expect_panics();
-    for at_once in [false, true] {
+    for before_waiting in [false, true] {
         let (mesh, clerk) = (TestMesh::new(), Clerk::default());
-        let layer = stray(move |next, request| {
+        let layer = fn_layer(move |next, request| {
             let panics = request.method() == "fail";
             let answering = next.lock().call(request);
             async move {
                 if panics {
-                    if !at_once {
+                    if !before_waiting {
                         sleep(millis(1)).await;
                     }
                     panic!("{EXPECTED}");

@@ -184,14 +184,14 @@ async fn every_shape(nodes: [Node; 2]) {
         assert!(counted.into_iter().eq(0..1000));
         assert_eq!(client.count(3).await.unwrap_err(), CallError::Service(Refusal::TooSmall(10)));
 
-        let (say, said) = stream(2);
-        let mut heard = client.double(said, 3).await.unwrap();
+        let (upload, uploaded) = stream(2);
+        let mut download = client.double(uploaded, 3).await.unwrap();
         for number in 0..50 {
-            say.send(number).await.unwrap();
-            assert_eq!(heard.recv().await, Ok(Some(number * 3)), "one goes out, one comes in");
+            upload.send(number).await.unwrap();
+            assert_eq!(download.recv().await, Ok(Some(number * 3)), "each item gets its response");
         }
-        say.finish();
-        assert_eq!(heard.recv().await, Ok(None));
+        upload.finish();
+        assert_eq!(download.recv().await, Ok(None));
     }
     TestMesh::end(nodes).await;
 }
@@ -234,15 +234,15 @@ async fn a_sender_learns_that_nobody_receives() {
         // The service answers without reading the caller's stream.
         let (sender, numbers) = stream(4);
         assert_eq!(client.ignore(numbers).await, Ok(7));
-        timeout(secs(1), sender.closed()).await.expect("it is told");
+        timeout(secs(1), sender.closed()).await.expect("the sender is notified");
         sender.send(1).await.unwrap_err();
 
         // The caller stops reading the service's stream.
-        let (say, said) = stream(1);
-        let heard = client.double(said, 2).await.unwrap();
-        drop(heard);
-        let told = async { while say.send(1).await.is_ok() {} };
-        timeout(secs(5), told).await.expect("the service's mapping has ended");
+        let (upload, uploaded) = stream(1);
+        let download = client.double(uploaded, 2).await.unwrap();
+        drop(download);
+        let until_closed = async { while upload.send(1).await.is_ok() {} };
+        timeout(secs(5), until_closed).await.expect("the service's mapping has ended");
     }
     TestMesh::end(nodes).await;
 }
@@ -252,19 +252,19 @@ async fn a_slow_receiver_stops_its_sender() {
     let mesh = TestMesh::new();
     let nodes = host_and_guest(&mesh).await;
     let client = nodes[1].client::<StreamsClient>();
-    let (say, said) = stream(1);
-    let heard = client.double(said, 2).await.unwrap();
+    let (upload, uploaded) = stream(1);
+    let download = client.double(uploaded, 2).await.unwrap();
     let sent = spawn(async move {
         let mut sent = 0_u64;
-        while timeout(secs(2), say.send(1)).await.is_ok() {
+        while timeout(secs(2), upload.send(1)).await.is_ok() {
             sent += 1;
         }
         sent
     });
     let sent = sent.await.unwrap();
-    assert!(sent > 100 && sent < 2_000_000, "{sent} items under way");
-    assert_eq!(client.ping().await, Ok(1), "nobody else waits");
-    drop(heard);
+    assert!(sent > 100 && sent < 2_000_000, "{sent} items in flight");
+    assert_eq!(client.ping().await, Ok(1), "other calls are not blocked");
+    drop(download);
     TestMesh::end(nodes).await;
 }
 
@@ -279,7 +279,7 @@ async fn a_call_that_panics_or_is_late_ends_its_streams() {
         sender.send(1).await.unwrap();
         let failure = client.broken(numbers).await.unwrap_err();
         assert_eq!((failure.outcome(), failure.reason()), (Outcome::Unknown, Reason::Panicked), "{failure}");
-        timeout(secs(1), sender.closed()).await.expect("its stream is taken back");
+        timeout(secs(1), sender.closed()).await.expect("the upload is closed");
 
         let start = Instant::now();
         let failure = client.never().timeout(millis(300)).await.unwrap_err();
@@ -295,75 +295,75 @@ fn assert_idle(failure: &Failure) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn streams_that_are_still_for_too_long_end_the_call() {
+async fn streams_that_are_idle_for_too_long_fail_the_call() {
     let mesh = TestMesh::new();
     let nodes = host_and_guest(&mesh).await;
     for node in &nodes {
         let client = node.client::<StreamsClient>();
         // The service sends an item every 1.5 s, and then none.
-        let mut heard = client.stall(10, 1500).idle_timeout(secs(2)).await.unwrap();
+        let mut download = client.stall(10, 1500).idle_timeout(secs(2)).await.unwrap();
         for number in 0..10 {
-            assert_eq!(heard.recv().await, Ok(Some(number)));
+            assert_eq!(download.recv().await, Ok(Some(number)));
         }
         let start = Instant::now();
-        assert_idle(&heard.recv().await.unwrap_err());
+        assert_idle(&download.recv().await.unwrap_err());
         assert_eq!(start.elapsed().as_millis() / 10, 200, "{:?}", start.elapsed());
 
         // The service does not read the caller's stream. The call ends, and its stream too.
         let (sender, numbers) = stream(1);
         let flood = spawn(async move { while sender.send(1).await.is_ok() {} });
         assert_idle(&client.hold(numbers).idle_timeout(secs(2)).await.unwrap_err());
-        timeout(secs(1), flood).await.expect("the sender is told").unwrap();
+        timeout(secs(1), flood).await.expect("the sender is notified").unwrap();
 
         // Neither side sends anything.
-        let (say, said) = stream(1);
-        let mut heard = client.double(said, 2).idle_timeout(secs(2)).await.unwrap();
-        assert_idle(&heard.recv().await.unwrap_err());
-        timeout(secs(1), say.closed()).await.expect("the sender is told");
-        assert_idle(&say.send(1).await.unwrap_err());
+        let (upload, uploaded) = stream(1);
+        let mut download = client.double(uploaded, 2).idle_timeout(secs(2)).await.unwrap();
+        assert_idle(&download.recv().await.unwrap_err());
+        timeout(secs(1), upload.closed()).await.expect("the sender is notified");
+        assert_idle(&upload.send(1).await.unwrap_err());
     }
     TestMesh::end(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_moves_or_waits_for_the_caller_is_not_idle() {
+async fn a_stream_with_progress_or_unread_items_is_not_idle() {
     let mesh = TestMesh::new();
     let nodes = host_and_guest(&mesh).await;
     for node in &nodes {
         let client = node.client::<StreamsClient>();
         // Items from the caller count as much as items from the service.
-        let (say, said) = stream(1);
-        let call = client.sum(0, said).idle_timeout(secs(2));
+        let (upload, uploaded) = stream(1);
+        let call = client.sum(0, uploaded).idle_timeout(secs(2));
         let (sum, ()) = tokio::join!(call, async {
             for _ in 0..10 {
                 sleep(millis(1500)).await;
-                say.send(1).await.unwrap();
+                upload.send(1).await.unwrap();
             }
-            say.finish();
+            upload.finish();
         });
         assert_eq!(sum, Ok(10));
 
         // The caller reads slowly.
-        let mut heard = client.count(200).idle_timeout(secs(2)).await.unwrap();
+        let mut download = client.count(200).idle_timeout(secs(2)).await.unwrap();
         for number in 0..5 {
-            assert_eq!(heard.recv().await, Ok(Some(number)));
+            assert_eq!(download.recv().await, Ok(Some(number)));
             sleep(secs(7)).await;
         }
-        assert_eq!(heard.collect().await.unwrap().len(), 195);
+        assert_eq!(download.collect().await.unwrap().len(), 195);
 
         // Items that have arrived wait for the caller, however late it reads them.
-        let mut heard = client.two(5000).idle_timeout(millis(2500)).await.unwrap();
+        let mut download = client.two(5000).idle_timeout(millis(2500)).await.unwrap();
         sleep(secs(4)).await;
         for number in 0..2 {
-            assert_eq!(heard.recv().await, Ok(Some(number)));
+            assert_eq!(download.recv().await, Ok(Some(number)));
         }
         // The longest possible limit means no limit.
-        let mut heard = client.stall(1, 100).idle_timeout(std::time::Duration::MAX).await.unwrap();
-        assert_eq!(heard.recv().await, Ok(Some(0)));
+        let mut download = client.stall(1, 100).idle_timeout(std::time::Duration::MAX).await.unwrap();
+        assert_eq!(download.recv().await, Ok(Some(0)));
 
         // Without a limit, a stream may be idle for a minute.
-        let mut heard = client.stall(1, 60_000).await.unwrap();
-        assert_eq!(heard.recv().await, Ok(Some(0)));
+        let mut download = client.stall(1, 60_000).await.unwrap();
+        assert_eq!(download.recv().await, Ok(Some(0)));
     }
     TestMesh::end(nodes).await;
 }
@@ -410,13 +410,13 @@ async fn a_stream_outlives_the_replacement_of_its_session() {
         assert_eq!((kind, &item[..]), (kind::ITEM, number.to_string().as_bytes()));
     }
     drop(channel);
-    timeout(secs(2), session.closed()).await.expect("nothing is left to do on the older session");
+    timeout(secs(2), session.closed()).await.expect("the replaced session closes once it is idle");
     drop(newer);
     TestMesh::end(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn replaced_sessions_that_go_on_are_counted_and_the_oldest_beyond_eight_is_cut() {
+async fn at_most_eight_replaced_sessions_stay_open() {
     let mesh = TestMesh::new();
     let nodes = host_and_guest(&mesh).await;
     let stranger = Stranger::in_memory(&mesh.network, &mesh.identity, "node-0").unwrap();
@@ -435,11 +435,11 @@ async fn replaced_sessions_that_go_on_are_counted_and_the_oldest_beyond_eight_is
     }
     sleep(secs(10)).await;
     let (oldest, _control, _channel) = sessions.remove(0);
-    let why = timeout(millis(1), oldest.closed()).await.expect("it is cut").to_string();
+    let why = timeout(millis(1), oldest.closed()).await.expect("the oldest session is closed").to_string();
     assert!(why.contains("limit exceeded") && why.contains("replaced and closed: 8 newer"), "{why}");
     for (_, _, channel) in &mut sessions {
         for _ in 0..3 {
-            assert_eq!(read_frame(channel).await.unwrap().expect("it goes on").0, kind::ITEM);
+            assert_eq!(read_frame(channel).await.unwrap().expect("the stream continues").0, kind::ITEM);
         }
     }
     let counts = nodes[0].counts();
@@ -461,10 +461,10 @@ async fn a_peer_that_dies_cuts_streams_in_both_directions() {
     let nodes = host_and_guest(&mesh).await;
     let [host, guest] = nodes;
     let client = guest.client::<StreamsClient>();
-    let (say, said) = stream(1);
-    let mut heard = client.double(said, 2).await.unwrap();
-    say.send(1).await.unwrap();
-    assert_eq!(heard.recv().await, Ok(Some(2)));
+    let (upload, uploaded) = stream(1);
+    let mut download = client.double(uploaded, 2).await.unwrap();
+    upload.send(1).await.unwrap();
+    assert_eq!(download.recv().await, Ok(Some(2)));
     let (lost, numbers) = stream(1);
     let summing = spawn(async move { client.sum(0, numbers).await });
     lost.send(1).await.unwrap();
@@ -472,7 +472,7 @@ async fn a_peer_that_dies_cuts_streams_in_both_directions() {
 
     mesh.network.crash("node-0");
     let start = Instant::now();
-    let failure = heard.recv().await.unwrap_err();
+    let failure = download.recv().await.unwrap_err();
     assert_eq!(
         (failure.outcome(), failure.reason()),
         (Outcome::Unknown, Reason::ConnectionLost),
@@ -480,8 +480,8 @@ async fn a_peer_that_dies_cuts_streams_in_both_directions() {
     );
     let failure = summing.await.unwrap().unwrap_err();
     assert_eq!(failure.failure().unwrap().outcome(), Outcome::Unknown, "{failure}");
-    for sender in [say, lost] {
-        timeout(secs(2), sender.closed()).await.expect("the senders are told");
+    for sender in [upload, lost] {
+        timeout(secs(2), sender.closed()).await.expect("the senders are notified");
         sender.send(1).await.unwrap_err();
     }
     assert!(start.elapsed() < secs(2), "{:?}", start.elapsed());
@@ -499,7 +499,7 @@ async fn many_large_uploads_at_once_come_through_over_quic() {
     client.ping().await.unwrap();
     // The host has capacity for 16 of the uploads, and 32 may wait.
     let uploads = (0..40).map(|_| client.weigh(Receiver::of((0..2).map(|_| "x".repeat(4_000_000)))));
-    for weight in timeout(secs(60), join_all(uploads)).await.expect("they hold each other up") {
+    for weight in timeout(secs(60), join_all(uploads)).await.expect("the uploads block each other") {
         assert_eq!(weight.unwrap(), 8_000_000);
     }
     TestMesh::end(nodes).await;
@@ -531,24 +531,24 @@ async fn large_items_that_nobody_receives_hold_up_no_calls_over_quic() {
     let nodes = host_and_guest_over_quic(&mesh).await;
     let client = nodes[1].client::<StreamsClient>();
     client.ping().await.unwrap();
-    let mut left_lying = Vec::new();
+    let mut unread = Vec::new();
     for _ in 0..16 {
-        left_lying.push(client.blobs(4, 700_000).await.unwrap());
+        unread.push(client.blobs(4, 700_000).await.unwrap());
     }
     sleep(secs(2)).await;
     client.ping().await.unwrap();
-    let late = left_lying.pop().unwrap();
-    assert_eq!(late.collect().await.unwrap().len(), 4, "nothing of it is lost");
+    let late = unread.pop().unwrap();
+    assert_eq!(late.collect().await.unwrap().len(), 4, "no item is lost");
     TestMesh::end(nodes).await;
 }
 
-/// This stands for all values that serde cannot encode, like a JSON map with non-string keys.
+/// `Formless` represents all values that serde cannot encode, like a JSON map with non-string keys.
 #[tokio::test(start_paused = true)]
 async fn an_item_that_cannot_be_encoded_cuts_a_stream_that_has_begun() {
     let mesh = TestMesh::new();
     let nodes = host_and_guest(&mesh).await;
-    let mut heard = nodes[1].client::<StreamsClient>().formless().await.unwrap();
-    let failure = heard.recv().await.unwrap_err();
+    let mut download = nodes[1].client::<StreamsClient>().formless().await.unwrap();
+    let failure = download.recv().await.unwrap_err();
     assert_eq!((failure.outcome(), failure.reason()), (Outcome::Unknown, Reason::BadReply), "{failure}");
     TestMesh::end(nodes).await;
 }

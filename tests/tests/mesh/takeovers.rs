@@ -166,7 +166,7 @@ async fn simultaneous_activations_on_three_nodes_have_three_epochs() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_that_waits_for_its_key_in_vain_is_not_executed_and_names_the_holder() {
+async fn a_call_whose_key_is_not_released_is_not_executed_and_names_the_holder() {
     let mesh = counters().await;
     let counter = counter(&mesh, 1, &keys_of_first(&mesh).await[0]);
     mesh.stop(0).await;

@@ -59,7 +59,10 @@ async fn all_calls_of_a_request_belong_to_its_trace() {
         let trace = Some(TRACE.to_owned());
         let expected = (trace.clone(), trace, vec![TRACE.to_owned()], "shop=7,till=8".to_owned());
         assert_eq!(seen.await.unwrap(), expected, "{flags}");
-        assert!(!gateway.trace(TRACE).is_empty() && !host.trace(TRACE).is_empty(), "both nodes keep it");
+        assert!(
+            !gateway.trace(TRACE).is_empty() && !host.trace(TRACE).is_empty(),
+            "both nodes retain the trace"
+        );
 
         let single = behind.trace().traceparent(&header).await.unwrap();
         assert_eq!(single.as_deref(), Some(TRACE));

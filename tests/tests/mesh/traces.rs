@@ -34,7 +34,8 @@ pub(crate) trait Traced {
 
 #[qmesh::service(name = "tests.Below")]
 pub(crate) trait Below {
-    /// Returns what the current context of OpenTelemetry has.
+    /// Returns the baggage `tenant`, the trace state and the sampling flag of the current OpenTelemetry
+    /// context.
     async fn seen(&self, cx: &Context) -> String;
 }
 
@@ -125,11 +126,11 @@ async fn a_call_of_every_shape_is_one_trace() {
     let client = nodes[2].client::<TracedClient>();
 
     client.ask().await.unwrap();
-    let unary = |method: &str, caller_says: &str, service_says: &str| {
+    let unary = |method: &str, caller_status: &str, service_status: &str| {
         vec![
-            format!("caller: client tests.Traced/{method} {caller_says}"),
-            format!("  caller: client tests.Traced/{method} #1 @far {caller_says}"),
-            format!("    far: server tests.Traced/{method} @caller {service_says}"),
+            format!("caller: client tests.Traced/{method} {caller_status}"),
+            format!("  caller: client tests.Traced/{method} #1 @far {caller_status}"),
+            format!("    far: server tests.Traced/{method} @caller {service_status}"),
             "      far: queue".to_owned(),
             "      far: handler".to_owned(),
         ]
@@ -171,9 +172,9 @@ async fn a_call_of_every_shape_is_one_trace() {
     assert_eq!(tree(&spans, 5).await, late);
 
     drop(timeout(millis(5), async { client.wait(1000).await }).await);
-    let mut given_up = unary("wait", "=cancelled !cancelled (error)", "=cancelled !cancelled (error)");
-    given_up[4] += " (error)";
-    assert_eq!(tree(&spans, 5).await, given_up);
+    let mut cancelled = unary("wait", "=cancelled !cancelled (error)", "=cancelled !cancelled (error)");
+    cancelled[4] += " (error)";
+    assert_eq!(tree(&spans, 5).await, cancelled);
     TestMesh::end(nodes).await;
 }
 
@@ -201,7 +202,7 @@ async fn a_call_within_a_node_is_a_trace_too() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_calls_of_a_handler_are_below_it_and_baggage_and_state_go_along() {
+async fn nested_calls_are_child_spans_and_propagate_baggage_and_state() {
     let mesh = TestMesh::new();
     let (spans, nodes) = three(&mesh, Sampling::Always).await;
     let client = nodes[2].client::<TracedClient>();
@@ -232,7 +233,7 @@ async fn the_calls_of_a_handler_are_below_it_and_baggage_and_state_go_along() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn as_much_baggage_as_w3c_wants_travels_from_node_to_node() {
+async fn baggage_of_the_size_that_w3c_requires_is_propagated() {
     let mesh = TestMesh::new();
     let (_spans, nodes) = three(&mesh, Sampling::Always).await;
     // 64 members with 8 KiB together. The handler reads the one whose name comes last.
@@ -248,7 +249,7 @@ async fn a_repeated_call_has_a_span_for_each_attempt() {
     expect_panics();
     let mesh = TestMesh::new();
     let (mut spans, [below, far, caller]) = three(&mesh, Sampling::Always).await;
-    // A panic is retried only on another instance.
+    // Start a second instance, because a panic is retried only on another instance.
     let other = mesh.node("other").serve(TracedServer::new(Service::default));
     let nodes = [below, far, caller, spans.record("other", other, Sampling::Always).start().await.unwrap()];
     watch::agree(&nodes, secs(10)).await;

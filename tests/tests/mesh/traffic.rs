@@ -97,12 +97,12 @@ async fn three(mesh: &TestMesh) -> [Node; 3] {
 }
 
 /// For each method: the number of finished calls, their failures, and the number in flight.
-fn told(flows: &[Flow]) -> BTreeMap<String, (u64, BTreeMap<String, u64>, u64)> {
-    let told = flows.iter().map(|flow| {
+fn counts_by_method(flows: &[Flow]) -> BTreeMap<String, (u64, BTreeMap<String, u64>, u64)> {
+    let counts_by_method = flows.iter().map(|flow| {
         let Flow { from, node, service, method, calls, failed, in_flight, .. } = flow.clone();
         (format!("{from}>{service}/{method}@{node}"), (calls, failed, in_flight))
     });
-    told.collect()
+    counts_by_method.collect()
 }
 
 fn failed(status: &str, count: u64) -> BTreeMap<String, u64> {
@@ -116,7 +116,7 @@ async fn calls_of_every_shape_are_counted_on_both_sides() {
     let [caller, _, back] = &nodes;
     let client = caller.client::<BackClient>();
     client.ask(1).await.unwrap();
-    assert_eq!(caller.traffic().flows, [], "the first question begins it");
+    assert_eq!(caller.traffic().flows, [], "the first query starts the measurement");
     assert_eq!(back.traffic().served, []);
 
     for number in 0..30 {
@@ -148,14 +148,14 @@ async fn calls_of_every_shape_are_counted_on_both_sides() {
             (key("wait"), (1, failed(late, 1), 0)),
         ])
     };
-    assert_eq!(told(&caller.traffic().flows), expected("node-0", "deadline_exceeded"));
+    assert_eq!(counts_by_method(&caller.traffic().flows), expected("node-0", "deadline_exceeded"));
     // The service saw that the caller had abandoned the call.
-    assert_eq!(told(&back.traffic().served), expected("caller", "cancelled"));
+    assert_eq!(counts_by_method(&back.traffic().served), expected("caller", "cancelled"));
     shut_down(&nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn latencies_and_calls_under_way_are_those_of_the_load() {
+async fn latencies_and_calls_in_flight_match_the_load() {
     let mesh = TestMesh::new();
     let nodes = three(&mesh).await;
     let [caller, _, back] = &nodes;
@@ -163,11 +163,11 @@ async fn latencies_and_calls_under_way_are_those_of_the_load() {
     client.ask(1).await.unwrap();
     let before = (caller.traffic(), back.traffic());
     let waits = (1..=100_u64).map(|wait| client.wait(wait));
-    let under_way = spawn(join_all(waits.map(|call| async move { call.await.unwrap() })));
+    let running_calls = spawn(join_all(waits.map(|call| async move { call.await.unwrap() })));
     sleep(millis(50)).await;
     let half = caller.traffic().flows[0].clone();
     assert!((40..=60).contains(&half.in_flight) && half.calls + half.in_flight == 100, "{half:?}");
-    under_way.await.unwrap();
+    running_calls.await.unwrap();
 
     let after = (caller.traffic(), back.traffic());
     let rate = |one: &Traffic, other: &Traffic| {
@@ -199,24 +199,24 @@ async fn an_edge_begins_at_the_service_whose_handler_calls() {
     }
     back.client::<BackClient>().ask(1).await.unwrap();
     let ok = |calls: u64| (calls, BTreeMap::new(), 0);
-    let edges = |node: &Node| told(&node.traffic().flows);
+    let edges = |node: &Node| counts_by_method(&node.traffic().flows);
     assert_eq!(edges(caller), BTreeMap::from([(">tests.Front/relay@front".to_owned(), ok(3))]));
     assert_eq!(edges(front), BTreeMap::from([("tests.Front>tests.Back/ask@node-0".to_owned(), ok(3))]));
     assert_eq!(
         edges(back),
         BTreeMap::from([(">tests.Back/ask@node-0".to_owned(), ok(1))]),
-        "on one node, too"
+        "local calls are counted too"
     );
     let served = BTreeMap::from([
         (">tests.Back/ask@front".to_owned(), ok(3)),
         (">tests.Back/ask@node-0".to_owned(), ok(1)),
     ]);
-    assert_eq!(told(&back.traffic().served), served);
+    assert_eq!(counts_by_method(&back.traffic().served), served);
     shut_down(&nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_is_measured_unless_somebody_looks() {
+async fn traffic_is_measured_only_while_it_is_queried() {
     let mesh = TestMesh::new();
     let nodes = three(&mesh).await;
     let [caller, ..] = &nodes;
@@ -226,12 +226,12 @@ async fn nothing_is_measured_unless_somebody_looks() {
     assert_eq!((first.flows.len(), first.waiting.len()), (0, 0));
     client.ask(1).await.unwrap();
     sleep(secs(9)).await;
-    assert_eq!(caller.traffic().flows[0].calls, 1, "nine seconds later it still measures");
+    assert_eq!(caller.traffic().flows[0].calls, 1, "the node still measures after nine seconds");
     client.ask(1).await.unwrap();
     sleep(secs(11)).await;
     client.ask(1).await.unwrap();
     let second = caller.traffic();
-    assert_eq!(second.flows, [], "eleven seconds later it has forgotten, and begins anew");
+    assert_eq!(second.flows, [], "the measurement restarts after eleven seconds");
     assert!(second.since_us > first.since_us && second.clock_us >= second.since_us);
     shut_down(&nodes).await;
 }
@@ -245,7 +245,7 @@ async fn a_call_without_an_endpoint_has_no_node() {
     drop(nodes[0].traffic());
     nodes[0].client::<BackClient>().ask(1).timeout(millis(100)).await.unwrap_err();
     assert_eq!(
-        told(&nodes[0].traffic().flows),
+        counts_by_method(&nodes[0].traffic().flows),
         BTreeMap::from([(">tests.Back/ask@".to_owned(), (1, failed("no_endpoint", 1), 0))])
     );
     shut_down(&nodes).await;
@@ -276,7 +276,7 @@ async fn services_and_sessions_report_their_activity() {
     assert_eq!((wait.service.as_str(), wait.method.as_str()), ("tests.Back", "wait"));
     assert_eq!(wait.node, "node-0");
     assert!((1990..=2020).contains(&wait.for_ms));
-    assert_eq!(deadlocks([&front.traffic(), &nodes[2].traffic()]), [], "it is slow, and not stuck");
+    assert_eq!(deadlocks([&front.traffic(), &nodes[2].traffic()]), [], "a slow call is not a deadlock");
 
     assert_eq!(sessions.iter().map(|session| session.peer.as_str()).collect::<Vec<_>>().len(), 2);
     let session = sessions.iter().find(|session| session.peer == "caller").unwrap();
@@ -294,13 +294,13 @@ async fn two_services_that_wait_for_each_other_are_found() {
     let mesh = TestMesh::new();
     let nodes = three(&mesh).await;
     let [caller, front, back] = &nodes;
-    let look = || [caller.traffic(), front.traffic(), back.traffic()];
-    assert_eq!(deadlocks(&look()), []);
+    let snapshots = || [caller.traffic(), front.traffic(), back.traffic()];
+    assert_eq!(deadlocks(&snapshots()), []);
     let stuck = spawn(caller.client::<FrontClient>().forth().timeout(secs(4)));
     sleep(millis(500)).await;
-    assert_eq!(deadlocks(&look()), [], "too early to say");
+    assert_eq!(deadlocks(&snapshots()), [], "the calls have not waited long enough");
     sleep(secs(1)).await;
-    let found = deadlocks(&look());
+    let found = deadlocks(&snapshots());
     let [deadlock] = found.as_slice() else { panic!("{found:?}") };
     let circle = deadlock.circle.iter().map(|(node, wait)| {
         format!(
@@ -320,11 +320,11 @@ async fn two_services_that_wait_for_each_other_are_found() {
     assert_eq!(circle.len(), 2);
     stuck.await.unwrap().unwrap_err();
     sleep(secs(1)).await;
-    assert_eq!(deadlocks(&look()), [], "their time was over");
+    assert_eq!(deadlocks(&snapshots()), [], "the calls have timed out");
     shut_down(&nodes).await;
 }
 
-fn wanted(after: u64, max: u32, payload: bool, wait: Duration) -> TapRequest {
+fn tap_request(after: u64, max: u32, payload: bool, wait: Duration) -> TapRequest {
     TapRequest { service: "tests.Back".to_owned(), after, max, payload, wait }
 }
 
@@ -333,17 +333,17 @@ async fn calls_are_seen_as_they_pass() {
     let mesh = TestMesh::new();
     let nodes = three(&mesh).await;
     let [caller, front, _] = &nodes;
-    let refused = caller.tap_with(wanted(0, 10, true, Duration::ZERO)).await.unwrap_err();
+    let refused = caller.tap_with(tap_request(0, 10, true, Duration::ZERO)).await.unwrap_err();
     assert_eq!((refused.reason(), refused.outcome()), (Reason::Refused, Outcome::NotExecuted));
     assert!(refused.detail().contains("tap_payloads"), "{refused}");
 
     for node in [caller, front] {
-        assert_eq!(node.tap_with(wanted(0, 10, false, Duration::ZERO)).await.unwrap().calls, []);
+        assert_eq!(node.tap_with(tap_request(0, 10, false, Duration::ZERO)).await.unwrap().calls, []);
     }
-    front.tap_with(wanted(0, 10, true, Duration::ZERO)).await.unwrap();
+    front.tap_with(tap_request(0, 10, true, Duration::ZERO)).await.unwrap();
     let waiter = spawn({
         let front = front.clone();
-        async move { front.tap_with(wanted(0, 10, true, secs(5))).await.unwrap() }
+        async move { front.tap_with(tap_request(0, 10, true, secs(5))).await.unwrap() }
     });
     caller.client::<FrontClient>().relay(4).await.unwrap();
     let tap = waiter.await.unwrap();
@@ -361,13 +361,13 @@ async fn calls_are_seen_as_they_pass() {
     client.tell().await.unwrap();
     client.sum(Receiver::of([1])).await.unwrap();
     client.wait(50).timeout(millis(20)).await.unwrap_err();
-    let tap = caller.tap_with(wanted(0, 10, false, Duration::ZERO)).await.unwrap();
+    let tap = caller.tap_with(tap_request(0, 10, false, Duration::ZERO)).await.unwrap();
     let calls: Vec<_> = tap.calls.iter().map(|call| (call.method.as_str(), call.status.as_str())).collect();
     let expected = [("fail", "service_error"), ("tell", "ok"), ("sum", "ok"), ("wait", "deadline_exceeded")];
     assert_eq!(calls, expected);
     assert!(tap.calls.iter().all(|call| call.payload.is_none() && call.caller == "caller"));
     assert!((20_000..30_000).contains(&tap.calls[3].duration_us) && !tap.calls[3].detail.is_empty());
-    let rest = caller.tap_with(wanted(tap.calls[1].seq, 1, false, Duration::ZERO)).await.unwrap();
+    let rest = caller.tap_with(tap_request(tap.calls[1].seq, 1, false, Duration::ZERO)).await.unwrap();
     assert_eq!((rest.calls.len(), rest.calls[0].method.as_str(), rest.next), (1, "sum", 3));
     shut_down(&nodes).await;
 }

@@ -22,16 +22,20 @@ async fn entities_that_cannot_be_saved_hold_up_no_others() {
     sleep(secs(20)).await;
     account.by_key("good").pay(1).await.unwrap();
     sleep(secs(20)).await;
-    assert_eq!((store.receipts("good").len(), store.alive()), (1, 400), "the others keep their state");
-    let told = watch::events_until(&mut events, &["job_failed"], |event| {
+    assert_eq!(
+        (store.receipts("good").len(), store.alive()),
+        (1, 400),
+        "the unsaved entities keep their state"
+    );
+    let reported = watch::events_until(&mut events, &["job_failed"], |event| {
         matches!(event, MeshEvent::JobFailed { .. })
     });
-    let told = told.await;
-    assert!(told[0].to_string().contains("the disk is full (entity `bad-"), "{told:?}");
+    let reported = reported.await;
+    assert!(reported[0].to_string().contains("the disk is full (entity `bad-"), "{reported:?}");
 
     store.refuse_keys(None);
     sleep(secs(60)).await;
-    assert_eq!((store.receipts("bad-399").len(), store.alive()), (1, 0), "they are saved at last");
+    assert_eq!((store.receipts("bad-399").len(), store.alive()), (1, 0), "all entities are saved eventually");
     node.shutdown().await;
 }
 
@@ -67,10 +71,10 @@ async fn a_key_whose_entity_cannot_be_saved_moves_at_last() {
             stuck = Some(bad);
         }
     }
-    let stuck = stuck.expect("some of them belong to the new node");
+    let stuck = stuck.expect("some keys belong to the new node");
     sleep(secs(6 * 60)).await;
     assert_eq!(stuck.life().await.unwrap().0, "new");
-    assert_eq!(stuck.count().await.unwrap(), 0, "it could not be saved");
+    assert_eq!(stuck.count().await.unwrap(), 0, "the unsaved state is lost");
     let lost = watch::events_until(&mut events, &["entity_failed"], |event| {
         matches!(event, MeshEvent::EntityFailed { .. })
     });
@@ -85,7 +89,7 @@ async fn a_key_whose_entity_cannot_be_saved_moves_at_last() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_that_nobody_waits_for_leave_the_queue_of_an_entity_that_hangs() {
+async fn timed_out_calls_leave_the_queue_of_an_entity_that_hangs() {
     let node = TestMesh::new().node("node-0").serve(accounts::server(&Store::default()));
     let node = node.start().await.unwrap();
     let ada = node.client::<AccountClient>().by_key("ada");
@@ -97,6 +101,6 @@ async fn calls_that_nobody_waits_for_leave_the_queue_of_an_entity_that_hangs() {
     sleep(secs(15)).await;
     let tree = node.tree();
     let service = tree.iter().find(|actor| actor.path == "node/service/tests.Account").unwrap();
-    assert_eq!(service.queue_depth, Some(1), "the call that hangs");
+    assert_eq!(service.queue_depth, Some(1), "only the hanging call is queued");
     node.shutdown().await;
 }

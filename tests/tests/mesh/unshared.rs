@@ -108,7 +108,7 @@ fn look_from_another_thread<S: Threaded>(state: &S, look: fn(&S) -> usize) -> us
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_contract_that_says_sync_promises_it_to_generic_code() {
+async fn generic_code_can_rely_on_the_sync_bound_of_a_contract() {
     assert_eq!(look_from_another_thread(&Shared(vec!["one".to_owned()]), |shared| shared.0.len()), 1);
     let alone = ThreadedClient::local(ThreadedServer::new(Shared::default)).await.unwrap();
     assert_eq!(alone.count().await.unwrap(), 0);

@@ -61,7 +61,7 @@ fn upstream(answer: Result<(), CallError<OrderError>>) -> Failure {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_caller_learns_why_the_call_behind_its_own_failed() {
+async fn a_caller_learns_why_a_nested_call_failed() {
     let mesh = TestMesh::new();
     let nodes = mesh.host_and_guest(|host| host.serve(OrdersServer::new(|| Desk))).await;
     for node in &nodes {

@@ -309,7 +309,7 @@ async fn what_is_sent_arrives_on_the_same_node_and_on_another() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_nobody_could_read_is_refused_before_it_is_sent() {
+async fn an_undecodable_value_is_rejected_before_it_is_sent() {
     let mesh = TestMesh::new();
     let nodes = two_nodes(&mesh).await;
     let mirror = nodes[1].client::<MirrorClient>();
@@ -318,12 +318,12 @@ async fn what_nobody_could_read_is_refused_before_it_is_sent() {
     assert_eq!((refused.outcome(), refused.reason()), (Outcome::NotSent, Reason::BadArguments), "{refused}");
     assert!(refused.detail().contains("Owned`"), "{refused}");
     let failed: Failure = mirror.owner().await.unwrap_err();
-    assert!(failed.detail().contains("Owned`"), "the answer is refused where it is made: {failed}");
+    assert!(failed.detail().contains("Owned`"), "the service rejects its own response: {failed}");
     TestMesh::end(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn three_mebibytes_of_bytes_are_three_mebibytes() {
+async fn a_byte_vector_of_three_mebibytes_fits_into_a_message() {
     let mesh = TestMesh::new();
     let nodes = two_nodes(&mesh).await;
     assert_eq!(nodes[1].client::<MirrorClient>().size(vec![200; 3 << 20]).await.unwrap(), 3 << 20);

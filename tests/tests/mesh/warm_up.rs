@@ -146,7 +146,7 @@ async fn a_warm_up_may_call_and_is_tried_again_when_it_fails() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_service_that_never_gets_warm_is_given_up() {
+async fn a_service_whose_warm_up_keeps_failing_fails_permanently() {
     let mesh = TestMesh::new();
     let policy = RestartPolicy { intensity: 2, ..RestartPolicy::default() };
     let server = CacheServer::new(|| Full).ready_when(|_| async { Err("no database") }).restart(policy);
@@ -167,10 +167,10 @@ async fn a_service_that_panics_warms_up_again() {
     let cache = guest.client::<CacheClient>();
     cache.node().await.unwrap();
     assert_eq!(cache.fall().await.unwrap_err().outcome(), qmesh::Outcome::Unknown);
-    let fallen = Instant::now();
+    let panicked_at = Instant::now();
     // The call uses the open channel, and waits there.
     assert_eq!(cache.node().await.unwrap(), "node-0");
-    assert!(fallen.elapsed() >= secs(3), "{:?}", fallen.elapsed());
+    assert!(panicked_at.elapsed() >= secs(3), "{:?}", panicked_at.elapsed());
     cache.fall().await.unwrap_err();
     watch::endpoints(&guest, "tests.Cache", 0).await;
     assert_eq!(state(&host), (ActorState::Warming, 2));

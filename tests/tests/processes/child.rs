@@ -12,7 +12,7 @@ use tokio::{process::Command, time::timeout};
 use crate::BINARY;
 
 /// How long a child may take to exit after its parent has left.
-const END_MAX: Duration = Duration::from_secs(10);
+const EXIT_MAX: Duration = Duration::from_secs(10);
 
 /// The data directory of both processes.
 struct Folder(TempDir);
@@ -52,7 +52,7 @@ async fn ask(session: &Arc<dyn Session>, word: &'static str) -> String {
 }
 
 #[tokio::test]
-async fn a_child_prints_what_it_likes_and_ends_with_its_parent() {
+async fn a_child_may_print_freely_and_exits_with_its_parent() {
     let folder = Folder::new();
     let mut child = folder.command().spawn().unwrap();
     let (input, output) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
@@ -61,7 +61,7 @@ async fn a_child_prints_what_it_likes_and_ends_with_its_parent() {
     assert_eq!(session.peer().name(), "child");
     assert_eq!(ask(&session, "hello").await, "hello from parent");
     drop(session);
-    let ended = timeout(END_MAX, child.wait()).await.unwrap().unwrap();
+    let ended = timeout(EXIT_MAX, child.wait()).await.unwrap().unwrap();
     assert!(ended.success(), "{ended}");
 }
 
@@ -89,7 +89,7 @@ async fn each_dial_of_a_command_starts_a_new_child() {
 }
 
 #[tokio::test]
-async fn a_program_that_is_no_node_is_named_with_what_it_wrote() {
+async fn the_error_for_a_child_that_is_not_a_node_quotes_its_output() {
     let folder = Folder::new();
     for (program, said) in [
         ("echo", "the child wrote `Usage: worker [OPTIONS]`"),

@@ -37,7 +37,8 @@ impl Server {
         let client = client.listen(over.address(data_dir.path(), "client").parse()?).start().await?;
         watch::endpoints(&client, "tests.Shapes", 1).await;
         watch::settled(&client, "server").await;
-        let session = client.nodes().into_iter().find(|node| node.name == "server").context("it is known")?;
+        let session =
+            client.nodes().into_iter().find(|node| node.name == "server").context("the server is known")?;
         assert_eq!(session.path, Some(format!("{over:?}").to_lowercase()));
         let shapes = client.client();
         Ok(Self { process, client, shapes, _data_dir: data_dir })
@@ -52,11 +53,11 @@ impl Server {
         let (took, lost) = (killed_at.elapsed(), stalls.lost());
         assert!(
             took < OUTCOME_MAX + lost,
-            "{what}: known after {took:?}, of which the machine slept {lost:?}"
+            "{what}: known after {took:?}, of which the machine paused for {lost:?}"
         );
 
         // A new call is certainly not executed.
-        let failure = self.shapes.ask().timeout(millis(300)).await.expect_err("nobody serves");
+        let failure = self.shapes.ask().timeout(millis(300)).await.expect_err("no node serves");
         assert_eq!(failure.outcome(), Outcome::NotSent, "{what}: {failure}");
         self.client.shutdown().await;
         Ok(outcome)
@@ -82,7 +83,7 @@ async fn asked(over: Over) -> Result<()> {
     let server = Server::start(over).await?;
     let call = server.shapes.ask();
     tokio::pin!(call);
-    timeout(millis(300), &mut call).await.expect_err("it never answers");
+    timeout(millis(300), &mut call).await.expect_err("the call never completes");
     let failure = server.kill("ask", call).await?.expect_err("its server was killed");
     assert_eq!(ended(&failure), LOST, "{failure}");
     Ok(())
@@ -96,7 +97,7 @@ async fn told(over: Over) -> Result<()> {
     while timeout(secs(2), shapes.tell(sent)).await.is_ok_and(|sent| sent.is_ok()) {
         sent += 1;
     }
-    assert!(sent > 8000, "{sent} were taken");
+    assert!(sent > 8000, "only {sent} sends were accepted");
     let waiting = shapes.tell(sent).timeout(millis(1500));
     let failure = server.kill("tell", waiting).await?.expect_err("its server was killed");
     assert_eq!(failure.outcome(), Outcome::NotSent, "{failure}");
@@ -105,19 +106,19 @@ async fn told(over: Over) -> Result<()> {
 
 async fn uploaded(over: Over) -> Result<()> {
     let server = Server::start(over).await?;
-    let (say, said) = stream(4);
-    let answer = server.shapes.upload(said);
-    let talk = async {
+    let (upload_sender, upload_items) = stream(4);
+    let answer = server.shapes.upload(upload_items);
+    let sending = async {
         for number in 0.. {
-            if let Err(failure) = say.send(number).await {
+            if let Err(failure) = upload_sender.send(number).await {
                 return failure;
             }
         }
         unreachable!("numbers have no end");
     };
-    let both = futures_util::future::join(answer, talk);
+    let both = futures_util::future::join(answer, sending);
     tokio::pin!(both);
-    timeout(millis(300), &mut both).await.expect_err("it goes on");
+    timeout(millis(300), &mut both).await.expect_err("the upload continues");
     let (answer, sender) = server.kill("upload", both).await?;
     assert_eq!(ended(&answer.expect_err("its server was killed")), LOST);
     assert_eq!(ended(&sender), LOST, "{sender}");
@@ -126,36 +127,36 @@ async fn uploaded(over: Over) -> Result<()> {
 
 async fn downloaded(over: Over) -> Result<()> {
     let server = Server::start(over).await?;
-    let mut heard = server.shapes.download().await?;
+    let mut received_items = server.shapes.download().await?;
     for number in 0..20 {
-        assert_eq!(heard.recv().await, Ok(Some(number)));
+        assert_eq!(received_items.recv().await, Ok(Some(number)));
     }
     let rest = async {
         loop {
-            match heard.recv().await {
+            match received_items.recv().await {
                 Ok(Some(_)) => {}
                 other => return other,
             }
         }
     };
-    let failure = server.kill("download", rest).await?.expect_err("it never looks complete");
+    let failure = server.kill("download", rest).await?.expect_err("an aborted stream never looks complete");
     assert_eq!(ended(&failure), LOST, "{failure}");
     Ok(())
 }
 
 async fn both_ways(over: Over) -> Result<()> {
     let server = Server::start(over).await?;
-    let (say, said) = stream(4);
-    let mut heard = server.shapes.both(said).await?;
+    let (upload_sender, upload_items) = stream(4);
+    let mut received_items = server.shapes.both(upload_items).await?;
     for number in 0..20 {
-        say.send(number).await?;
-        assert_eq!(heard.recv().await, Ok(Some(number)));
+        upload_sender.send(number).await?;
+        assert_eq!(received_items.recv().await, Ok(Some(number)));
     }
     let (received, sent) = server
         .kill("both", async {
-            let received = heard.recv().await;
-            say.closed().await;
-            (received, say.send(1).await)
+            let received = received_items.recv().await;
+            upload_sender.closed().await;
+            (received, upload_sender.send(1).await)
         })
         .await?;
     assert_eq!(ended(&received.expect_err("its server was killed")), LOST);
@@ -182,7 +183,7 @@ async fn kill_monitored(over: Over) -> Result<()> {
     let (stalls, killed_at) = (Stalls::watch(), Instant::now());
     server.process.kill().await;
     for monitor in [instance, service] {
-        let ended = timeout(secs(30), monitor).await.context("the end is told")?;
+        let ended = timeout(secs(30), monitor).await.context("the termination is reported")?;
         assert_eq!((&ended.why, ended.certainty), (&EndReason::Silent, Certainty::Presumed), "{ended}");
     }
     let took = killed_at.elapsed();
@@ -214,10 +215,13 @@ async fn kill_caller(
     let known = timeout(secs(20), witness.until(end)).await;
     known.with_context(|| format!("{shape}: {:?} is all that is known", tail(&witness)))?;
     let (took, lost) = (killed_at.elapsed(), stalls.lost());
-    assert!(took < OUTCOME_MAX + lost, "{shape}: known after {took:?}, of which the machine slept {lost:?}");
+    assert!(
+        took < OUTCOME_MAX + lost,
+        "{shape}: known after {took:?}, of which the machine paused for {lost:?}"
+    );
     // By now, no further events can reach the handlers.
     tokio::time::sleep(millis(200)).await;
-    // One-way sends may remain in its queue. The test does not wait for them.
+    // Drop the server without a drain, because one-way sends may remain in its queue.
     drop(server);
     let seen = witness.seen();
     assert!(!seen.contains(&HandlerEvent::Finished), "{shape}: a cut stream looks complete");
@@ -230,7 +234,7 @@ fn tail(witness: &Witness) -> Vec<HandlerEvent> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_killed_caller_is_known_to_every_handler() -> Result<()> {
+async fn every_handler_notices_a_killed_caller() -> Result<()> {
     for over in Over::ALL {
         Box::pin(kill_each_caller(over)).await.with_context(|| format!("over {over:?}"))?;
     }
@@ -252,12 +256,8 @@ async fn kill_each_caller(over: Over) -> Result<()> {
     let both = kill_caller(over, "both", items, move |seen| seen.contains(&CUT) && seen.contains(&GONE));
     let (_, altered, told, ..) = tokio::try_join!(asked, altered, told, uploaded, downloaded, both)?;
 
-    assert_eq!(
-        altered,
-        [HandlerEvent::Began, HandlerEvent::Cancelled],
-        "what waited in the queue never began"
-    );
+    assert_eq!(altered, [HandlerEvent::Began, HandlerEvent::Cancelled], "queued calls never started");
     let in_order = (0..).map(HandlerEvent::OneWay).zip(&told).all(|(expected, seen)| expected == *seen);
-    assert!(in_order, "what was told came in order, and once: {told:?}");
+    assert!(in_order, "sends must arrive once and in order: {told:?}");
     Ok(())
 }

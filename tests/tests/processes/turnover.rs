@@ -10,10 +10,10 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::BINARY;
 
 /// How long a client may still pick an endpoint after its last session to it has closed.
-const PICKED_LATEST: Duration = millis(100);
+const PICK_DELAY_MAX: Duration = millis(100);
 
 /// How often to try a round, if the machine pauses in the middle of it.
-const ROUNDS_AGAIN: usize = 3;
+const ROUND_ATTEMPTS: usize = 3;
 
 /// How long a new node waits before it declares unresponsive peers dead: twice the failure detector's
 /// timeout.
@@ -25,7 +25,7 @@ struct Lane {
     client: Node,
     load: Background,
     data_dir: tempfile::TempDir,
-    stays: Process,
+    survivor: Process,
 }
 
 /// How a killed node disappeared.
@@ -40,7 +40,7 @@ struct Gone {
 impl Lane {
     async fn start(over: Over) -> Result<Self> {
         let data_dir = tempfile::tempdir()?;
-        let stays = Process::start_over(BINARY, data_dir.path(), "stays", over).await?;
+        let survivor = Process::start_over(BINARY, data_dir.path(), "stays", over).await?;
         let identity = Identity::dev(data_dir.path())?;
         let client = Node::builder("client").identity(identity).config(Config::local());
         let client = client.listen(over.address(data_dir.path(), "client").parse()?).start().await?;
@@ -50,21 +50,21 @@ impl Lane {
             async move { work.pause(1).await }
         });
         load.served_by("stays").await;
-        // A new node does not declare unresponsive peers dead yet.
+        // Wait until the client may declare unresponsive peers dead.
         sleep(STARTUP_GRACE).await;
-        Ok(Self { over, client, load, data_dir, stays })
+        Ok(Self { over, client, load, data_dir, survivor })
     }
 
     /// Starts an endpoint, calls it, kills it, and keeps calling. Returns how long the dead endpoint stayed
     /// in the directory.
     async fn round(&mut self, name: &str) -> Result<Duration> {
-        for _ in 0..ROUNDS_AGAIN {
+        for _ in 0..ROUND_ATTEMPTS {
             let victim = Process::start_over(BINARY, self.path(), name, self.over).await?;
             self.load.served_by(name).await;
             watch::settled(&self.client, name).await;
 
             // Restarts the measurement.
-            self.stays.longest_pause().await?;
+            self.survivor.longest_pause().await?;
             let stalls = Stalls::watch();
             let killed_at = Instant::now();
             victim.kill().await;
@@ -80,17 +80,17 @@ impl Lane {
             let stayed =
                 watch::session_age(&self.client, "stays").is_some_and(|age| age > killed_at.elapsed());
             if stayed {
-                assert_eq!(retries_since, 0, "{name} was picked after {PICKED_LATEST:?} without a session");
+                assert_eq!(retries_since, 0, "{name} was picked after {PICK_DELAY_MAX:?} without a session");
                 return Ok(after);
             }
             // A long pause of either process ends their session too, and its calls are retried.
-            let longest = stalls.longest().max(self.stays.longest_pause().await?);
+            let longest = stalls.longest().max(self.survivor.longest_pause().await?);
             ensure!(
                 longest > millis(300),
                 "the session with a living node was lost, though the machine paused for only {longest:?}"
             );
         }
-        bail!("the machine pauses again and again")
+        bail!("the machine paused in every attempt")
     }
 
     /// Waits until a killed node is neither in the directory nor has a session.
@@ -111,7 +111,9 @@ impl Lane {
                 // The time must be up in two consecutive polls, because `stalls` may detect a pause later
                 // than this loop does.
                 match retries {
-                    _ if ended_at.elapsed() < PICKED_LATEST + (stalls.lost() - lost_before) => retries = None,
+                    _ if ended_at.elapsed() < PICK_DELAY_MAX + (stalls.lost() - lost_before) => {
+                        retries = None
+                    }
                     None => retries = Some(self.client.counts().retries),
                     Some(_) if is_known => {}
                     Some(retries) => return Gone { after: known_at - killed_at, retries },
@@ -178,7 +180,7 @@ async fn a_process_whose_input_closes_shuts_down_gracefully() -> Result<()> {
     process.end().await?;
     let kinds = ["left", "died"];
     let ended = watch::events_until(&mut events, &kinds, |event| kinds.contains(&event.kind()));
-    let ended = timeout(secs(10), ended).await.context("it neither left nor died")?;
+    let ended = timeout(secs(10), ended).await.context("the node neither left nor died")?;
     assert_eq!(ended, [MeshEvent::Left { peer: "brief".to_owned() }]);
     client.shutdown().await;
     Ok(())

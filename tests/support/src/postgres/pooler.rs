@@ -27,11 +27,11 @@ impl<'a> Pooler<'a> {
              auth_type = any\npool_mode = transaction\ndefault_pool_size = {connections}\nserver_round_robin = 1\n\
              server_login_retry = 0\nlogfile = pooler.log\n"
         );
-        fs::write(server.file("pooler.ini"), settings).expect("the folder is ours");
+        fs::write(server.file("pooler.ini"), settings).expect("the directory is writable");
         let process = server.command("/usr/sbin/pgbouncer").args(["--quiet", "pooler.ini"]).spawn();
         let mut pooler = Self { server, process: process.expect("PgBouncer is installed") };
         while UnixStream::connect(server.file(&format!(".s.PGSQL.{PORT}"))).is_err() {
-            let ended = pooler.process.try_wait().expect("it is our child");
+            let ended = pooler.process.try_wait().expect("PgBouncer's status can be read");
             assert!(ended.is_none(), "pgbouncer: {:?}", fs::read_to_string(server.file("pooler.log")));
             sleep(Duration::from_millis(10));
         }
@@ -53,7 +53,7 @@ impl<'a> Pooler<'a> {
 
 impl Drop for Pooler<'_> {
     fn drop(&mut self) {
-        // It may have exited already.
+        // PgBouncer may have exited already, so errors are ignored.
         drop(self.process.kill().and_then(|()| self.process.wait()));
     }
 }

@@ -75,7 +75,7 @@ async fn calls_of_all_shapes_use_the_codec() {
     assert_eq!(tally.count(3).await.unwrap().collect().await.unwrap(), [0, 1, 2]);
     assert_eq!(DECODED.take(), 4);
 
-    // In MessagePack, bytes of this size are passed on without encoding.
+    // MessagePack would pass on bytes of this size without encoding. A custom codec must still decode them.
     let chunks = [Bytes::new(), Bytes::from(vec![7; 100_000])];
     assert_eq!(tally.echo(Receiver::of(chunks.clone())).await.unwrap().collect().await.unwrap(), chunks);
     assert_eq!(DECODED.take(), 5);
@@ -115,7 +115,7 @@ async fn a_service_refuses_a_codec_that_it_lacks() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn bytes_are_read_as_the_codec_says_and_wrong_ones_run_nothing() {
+async fn raw_arguments_are_decoded_by_the_codec_and_invalid_ones_run_no_handler() {
     let (nodes, clients) = super::raw::host_and_guest(with_cbor).await;
     for (clients, total) in clients.iter().zip([3, 6]) {
         let call = async |codec, method: &str, arguments: Vec<u8>| {
@@ -135,7 +135,7 @@ async fn bytes_are_read_as_the_codec_says_and_wrong_ones_run_nothing() {
             (Codec::Protobuf, "total", vec![], Reason::UnknownCodec),
         ] {
             let Err(RawError::Failed(failure)) = call(codec, method, arguments).await else {
-                panic!("it ran")
+                panic!("the call did not fail")
             };
             assert_eq!(failure.reason(), reason, "{failure}");
             assert_ne!(failure.outcome(), Outcome::Unknown);

@@ -148,7 +148,7 @@ async fn arguments_and_answers_are_the_messages_themselves() {
 
         for wrong in [&b"\x08"[..], b"\x12\x05a", b"\x12\x01\xff", b"\x0a\x00"] {
             let Err(RawError::Failed(failure)) = raw.call(request("store", wrong)).await else {
-                panic!("it ran")
+                panic!("the call did not fail")
             };
             assert_eq!((failure.outcome(), failure.reason()), (Outcome::NotExecuted, Reason::BadArguments));
         }
@@ -245,12 +245,12 @@ fn the_codec_refuses_other_types_and_endless_nesting() {
 
 proptest! {
     #[test]
-    fn damaged_messages_cause_no_panic(place: usize, byte: u8, cut in any::<Option<usize>>()) {
+    fn damaged_messages_cause_no_panic(position: usize, byte: u8, cut in any::<Option<usize>>()) {
         let parcel = Parcel { content: Bytes::new(), ..parcel() };
         for codec in CODECS {
             let mut bytes = codec.encode(&parcel).unwrap();
             let length = bytes.len();
-            bytes[place % length] = byte;
+            bytes[position % length] = byte;
             bytes.truncate(cut.map_or(length, |cut| cut % length));
             drop(codec.decode::<Parcel>(&bytes));
         }

@@ -24,7 +24,7 @@ use super::{
 const OPENED: [u8; 13] = [10, 0, 10, 0, 10, 0, 16, 8, 24, 16, 32, 0xe8, 7];
 
 /// The largest response that the caller accepts.
-const ANSWER: usize = 1 << 20;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// Malformed responses to call 0, the only call in flight.
 fn bad_answers() -> Vec<(&'static str, Bytes)> {
@@ -83,7 +83,7 @@ impl Impostor {
 /// A node that calls and also serves, and an impostor in place of the node that it calls.
 async fn caller_and_impostor(mesh: &TestMesh) -> (Node, Impostor) {
     let mut config = Config::local();
-    config.limits.message_bytes_max = ANSWER;
+    config.limits.message_bytes_max = RESPONSE_BYTES_MAX;
     // The smallest limit: capacity for one maximum-size frame.
     config.limits.large_frames_bytes_max = 0;
     let caller = mesh.node("node-0").config(config).serve(taps(&Basin::default())).start().await.unwrap();
@@ -177,14 +177,14 @@ async fn a_call_whose_channel_is_closed_for_lack_of_memory_is_overloaded() {
     let (caller, impostor) = caller_and_impostor(&mesh).await;
     let client = caller.client::<WorkClient>();
     let (session, _control) = impostor.session().await;
-    let giving_up = async {
+    let closing = async {
         let mut channel = impostor.call_channel(&*session).await;
         let (kind, _call) = read_frame(&mut channel).await.unwrap().unwrap();
         assert_eq!(kind, kind::CALL);
         channel.reader.stop(ResetCode::CROWDED);
         channel.writer.reset(ResetCode::CROWDED);
     };
-    let (called, ()) = tokio::join!(client.add(1, 0), giving_up);
+    let (called, ()) = tokio::join!(client.add(1, 0), closing);
     let failure = called.unwrap_err();
     assert_eq!((failure.outcome(), failure.reason()), (Outcome::Unknown, Reason::Overloaded), "{failure}");
     caller.shutdown().await;
@@ -195,27 +195,27 @@ async fn a_call_whose_channel_is_closed_for_lack_of_memory_is_overloaded() {
 async fn a_peer_that_closes_every_session_is_redialled_with_backoff_and_not_suspected() {
     let mesh = TestMesh::new();
     let (caller, impostor) = caller_and_impostor(&mesh).await;
-    let mut given_up = 0;
-    let giving_up = async {
+    let mut closed_sessions = 0;
+    let closing = async {
         loop {
             let (session, _control) = impostor.session().await;
             session.close(CloseCode::REPLACED, "there is another one");
-            given_up += 1;
+            closed_sessions += 1;
         }
     };
-    timeout(secs(1), giving_up).await.expect_err("it is dialled for ever");
+    timeout(secs(1), closing).await.expect_err("the peer is redialled forever");
     // The delays are 50, 100, 200 and 400 ms, each reduced by up to half by jitter.
-    assert!((3..=6).contains(&given_up), "{given_up} sessions in a second");
+    assert!((3..=6).contains(&closed_sessions), "{closed_sessions} sessions in a second");
     let events = caller.events();
     caller.shutdown().await;
     let happened: Vec<_> = events.collect().await;
     let count = |kind| happened.iter().filter(|happened| happened.event.kind() == kind).count();
-    assert_eq!(count("session_down"), 1 + given_up, "{happened:?}");
-    assert_eq!(count("suspected"), 1, "of the node that was killed: {happened:?}");
+    assert_eq!(count("session_down"), 1 + closed_sessions, "{happened:?}");
+    assert_eq!(count("suspected"), 1, "only the killed node is suspected: {happened:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn answers_that_never_end_hold_a_share_and_no_more() {
+async fn incomplete_responses_stay_within_the_memory_limit() {
     const CALLS: usize = 36;
     /// One response fits, and 32 wait for capacity.
     const HELD: usize = 33;
@@ -234,7 +234,7 @@ async fn answers_that_never_end_hold_a_share_and_no_more() {
             let mut channel = impostor.call_channel(&*session).await;
             let (kind, _begin) = read_frame(&mut channel).await.unwrap().unwrap();
             assert_eq!(kind, kind::STREAM);
-            let claim = u32::try_from(ANSWER).unwrap();
+            let claim = u32::try_from(RESPONSE_BYTES_MAX).unwrap();
             channel.writer.write_all(header(kind::REPLY, claim, &[0; 5000])).await.unwrap();
             held.push(channel);
         }
@@ -245,8 +245,8 @@ async fn answers_that_never_end_hold_a_share_and_no_more() {
             .filter(|stopped| *stopped == Ok(WriteError::Stopped(ResetCode::CROWDED)))
             .count()
     };
-    let (failures, told) = tokio::join!(calls, attack);
-    assert_eq!(told, CALLS - HELD, "the service hears why");
+    let (failures, resets) = tokio::join!(calls, attack);
+    assert_eq!(resets, CALLS - HELD, "the service receives the reset code");
     let crowded = failures.iter().filter(|failure| failure.reason() == Reason::Overloaded).count();
     assert_eq!(crowded, CALLS - HELD, "{failures:?}");
     caller.shutdown().await;

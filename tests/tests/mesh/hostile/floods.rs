@@ -34,7 +34,7 @@ async fn a_flood_of_cancels_changes_nothing(scene: Scene) {
     scene.end().await;
 }
 
-async fn who_never_reads_is_read_no_further(scene: Scene) {
+async fn a_caller_that_never_reads_gets_backpressure(scene: Scene) {
     let (session, _control) = scene.stranger.introduce("tests").await.unwrap();
     let mut channel = opened(&*session, &METHODS).await;
     let mut written = 0;
@@ -55,7 +55,7 @@ async fn who_never_reads_is_read_no_further(scene: Scene) {
     scene.end().await;
 }
 
-async fn frames_that_never_end_hold_up_nobody(scene: Scene) {
+async fn incomplete_frames_block_no_other_calls(scene: Scene) {
     let (session, _control) = scene.stranger.introduce("tests").await.unwrap();
     let mut held = join_all((0..100).map(async |_| {
         let mut channel = opened(&*session, &METHODS).await;
@@ -71,7 +71,11 @@ async fn frames_that_never_end_hold_up_nobody(scene: Scene) {
     assert_eq!(answered[..2], [1, 0], "{answered:?}");
     let stopped = join_all(held.iter_mut().map(|channel| timeout(secs(1), channel.writer.stopped()))).await;
     let crowded = stopped.iter().filter(|stopped| **stopped == Ok(WriteError::Stopped(ResetCode::CROWDED)));
-    assert_eq!(crowded.count(), 100 - 16 - 32, "those that neither have room nor may wait: {stopped:?}");
+    assert_eq!(
+        crowded.count(),
+        100 - 16 - 32,
+        "channels beyond 16 with memory and 32 waiting are reset: {stopped:?}"
+    );
     drop(held);
     scene.end().await;
 }
@@ -103,34 +107,34 @@ async fn questions_are_answered_refused_or_not_understood(scene: Scene) {
     scene.end().await;
 }
 
-async fn channels_without_end_wait_at_the_limit(scene: Scene) {
+async fn opening_a_channel_blocks_at_the_limit(scene: Scene) {
     let (session, _control) = scene.stranger.introduce("tests").await.unwrap();
     let limit = usize::try_from(super::scene::CHANNELS_MAX).unwrap();
     let mut held = Vec::new();
     // The control channel counts towards the limit.
     while held.len() < limit - 1 {
         let open = timeout(secs(5), opened(&*session, &METHODS)).await;
-        held.push(open.unwrap_or_else(|_| panic!("only {} of {limit} channels were to be had", held.len())));
+        held.push(open.unwrap_or_else(|_| panic!("only {} of {limit} channels could be opened", held.len())));
     }
-    assert!(timeout(secs(1), session.open()).await.is_err(), "one more channel than allowed was to be had");
+    assert!(timeout(secs(1), session.open()).await.is_err(), "a channel beyond the limit was opened");
     scene.healthy.answers(50).await;
     // After some channels are closed, others can be opened.
     held.truncate(limit / 2);
-    timeout(secs(10), opened(&*session, &METHODS)).await.expect("a channel was given back");
+    timeout(secs(10), opened(&*session, &METHODS)).await.expect("a channel can be opened again");
     scene.end().await;
 }
 
 on_both_transports!(
     a_flood_of_cancels_changes_nothing,
-    who_never_reads_is_read_no_further,
-    frames_that_never_end_hold_up_nobody,
+    a_caller_that_never_reads_gets_backpressure,
+    incomplete_frames_block_no_other_calls,
     questions_are_answered_refused_or_not_understood,
 );
 
 mod over_quic_alone {
     /// QUIC only: the in-memory network has its own limit, which its own tests cover.
     #[tokio::test]
-    async fn channels_without_end_wait_at_the_limit() {
-        super::channels_without_end_wait_at_the_limit(super::Scene::over_quic().await).await;
+    async fn opening_a_channel_blocks_at_the_limit() {
+        super::opening_a_channel_blocks_at_the_limit(super::Scene::over_quic().await).await;
     }
 }

@@ -110,11 +110,11 @@ async fn streams_that_break_the_protocol_end_their_channel(scene: Scene) {
         assert_eq!(stopped, Ok(WriteError::Stopped(ResetCode::PROTOCOL)), "{what}");
     }))
     .await;
-    assert_eq!(scene.host.counts().broken_channels - broken, count, "each was counted");
+    assert_eq!(scene.host.counts().broken_channels - broken, count, "each broken channel was counted");
     scene.end().await;
 }
 
-async fn a_proper_stream_is_taken_after_all_that(scene: Scene) {
+async fn a_well_formed_stream_is_accepted(scene: Scene) {
     let (session, _control) = scene.stranger.introduce("tests").await.unwrap();
     let mut channel = begun(&*session, SUM).await;
     let items = [frame(kind::ITEM, &[7]), frame(kind::ITEM, &[8]), frame(kind::END, b"")].concat();
@@ -122,7 +122,7 @@ async fn a_proper_stream_is_taken_after_all_that(scene: Scene) {
     channel.writer.finish().unwrap();
     let (kind, reply) = read_frame(&mut channel).await.unwrap().unwrap();
     assert_eq!((kind, &reply[..]), (kind::REPLY, &[0, 0, 0, 15][..]));
-    assert_eq!(read_frame(&mut channel).await.unwrap(), None, "and the end");
+    assert_eq!(read_frame(&mut channel).await.unwrap(), None, "the channel ends after the reply");
     scene.end().await;
 }
 
@@ -158,7 +158,7 @@ async fn downloads_that_nobody_reads_stop_at_the_window(scene: Scene) {
 
 on_both_transports!(
     streams_that_break_the_protocol_end_their_channel,
-    a_proper_stream_is_taken_after_all_that,
+    a_well_formed_stream_is_accepted,
     items_that_nobody_receives_stop_at_the_window,
     downloads_that_nobody_reads_stop_at_the_window,
 );

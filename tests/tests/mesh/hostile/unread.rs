@@ -54,7 +54,7 @@ impl Attic for Yard {
 }
 
 fn text(bytes: u64) -> String {
-    "x".repeat(usize::try_from(bytes).expect("it is below 4 MiB"))
+    "x".repeat(usize::try_from(bytes).expect("the size is below 4 MiB"))
 }
 
 impl Depot for Yard {
@@ -81,7 +81,7 @@ const LEAVE: (&str, &str) = ("leave", "leave(millis: u64) one-way");
 const STOW: (&str, &str) = ("stow", "stow(ballast: String, millis: u64) one-way");
 const MIB: usize = 1 << 20;
 /// The scene's limit for unread responses: capacity for two maximum-size ones.
-const SHARE: usize = 8 * MIB;
+const UNREAD_BYTES_MAX: usize = 8 * MIB;
 /// How much the windows of a channel can hold in addition, over either transport.
 const WINDOWS: usize = 4 * MIB;
 
@@ -108,7 +108,7 @@ async fn replies(channel: &mut Channel, count: u8) -> (usize, Vec<String>) {
     (bytes, failures)
 }
 
-async fn answers_that_are_not_read_fill_a_share_and_no_more(scene: Scene) {
+async fn unread_responses_stay_within_the_limit(scene: Scene) {
     let (session, _control) = scene.stranger.introduce("tests").await.unwrap();
     // These calls run sequentially. Once the peer's limit is reached, the remaining calls do not start.
     let mut channel = opened_at(&*session, "tests.Depot", &[HAUL]).await;
@@ -116,7 +116,7 @@ async fn answers_that_are_not_read_fill_a_share_and_no_more(scene: Scene) {
     scene.healthy.answers(50).await;
     sleep(secs(1)).await;
     let (bytes, failures) = replies(&mut channel, 60).await;
-    assert!(bytes < SHARE + WINDOWS, "{bytes} bytes of answers were kept");
+    assert!(bytes < UNREAD_BYTES_MAX + WINDOWS, "{bytes} bytes of answers were kept");
     assert!(failures.len() > 40, "only {} were refused", failures.len());
     for failure in &failures {
         assert!(failure.contains("the call did not begin: the caller has"), "{failure}");
@@ -126,15 +126,18 @@ async fn answers_that_are_not_read_fill_a_share_and_no_more(scene: Scene) {
     sleep(secs(1)).await;
     scene.healthy.answers(100).await;
     let (bytes, failures) = replies(&mut channel, 60).await;
-    assert!(bytes < SHARE + WINDOWS, "{bytes} bytes of answers were kept");
-    assert!(failures.iter().any(|told| told.contains("bytes is not kept: the caller has")), "{failures:?}");
+    assert!(bytes < UNREAD_BYTES_MAX + WINDOWS, "{bytes} bytes of answers were kept");
+    assert!(
+        failures.iter().any(|message| message.contains("bytes is not kept: the caller has")),
+        "{failures:?}"
+    );
     // After the answers were read, calls succeed again.
     channel.writer.write_all(hauls(1, 0)).await.unwrap();
     assert_eq!(replies(&mut channel, 1).await.1, Vec::<String>::new());
     scene.end().await;
 }
 
-async fn channels_share_what_answers_may_fill(scene: Scene) {
+async fn channels_share_the_limit_for_unread_responses(scene: Scene) {
     let (session, _control) = scene.stranger.introduce("tests").await.unwrap();
     let mut full = opened_at(&*session, "tests.Depot", &[HAUL]).await;
     full.writer.write_all(hauls(60, 0)).await.unwrap();
@@ -145,8 +148,8 @@ async fn channels_share_what_answers_may_fill(scene: Scene) {
     let begin = frame(kind::STREAM, &[0, 0, 0x91, 0xce, 0, 0x10, 0, 0]);
     streaming.writer.write_all([begin, frame(kind::END, b"")].concat().into()).await.unwrap();
     let (_, reply) = read_frame(&mut streaming).await.unwrap().unwrap();
-    let told = String::from_utf8_lossy(&reply);
-    assert!(told.contains("the call did not begin: the caller has"), "{told}");
+    let message = String::from_utf8_lossy(&reply);
+    assert!(message.contains("the call did not begin: the caller has"), "{message}");
     let mut other = opened_at(&*session, "tests.Depot", &[HAUL]).await;
     for call in 0..2 {
         let small = frame(kind::CALL, &[call, 0, 0x90, 0x4e, 0x92, 1, 0]);
@@ -171,19 +174,19 @@ async fn more_one_way_sends_than_were_granted_end_the_channel(scene: Scene) {
         channel.writer.write_all(leave.repeat(window).into()).await.unwrap();
         let mut handled = 0;
         while handled < round * window {
-            let (kind, told) = timeout(secs(5), read_frame(&mut channel)).await.unwrap().unwrap().unwrap();
-            assert_eq!((kind, &told[1..]), (kind::ACKNOWLEDGE, &[0, 0][..]), "handled, and nothing else");
-            handled = told[0].into();
+            let (kind, message) = timeout(secs(5), read_frame(&mut channel)).await.unwrap().unwrap().unwrap();
+            assert_eq!((kind, &message[1..]), (kind::ACKNOWLEDGE, &[0, 0][..]), "all sends were handled");
+            handled = message[0].into();
         }
     }
     channel.writer.write_all(leave.repeat(window + 1).into()).await.unwrap();
     let stopped = timeout(scene.pace.slack, channel.writer.stopped()).await;
     assert_eq!(stopped, Ok(WriteError::Stopped(ResetCode::PROTOCOL)));
-    assert_eq!(scene.host.counts().broken_channels - broken, 1, "it was counted");
+    assert_eq!(scene.host.counts().broken_channels - broken, 1, "the broken channel was counted");
     scene.end().await;
 }
 
-async fn large_sends_that_wait_for_a_place_hold_a_share_and_no_more(scene: Scene) {
+async fn large_queued_sends_stay_within_the_memory_limit(scene: Scene) {
     const CHANNELS: usize = 40;
     /// How many sends of 4 MB fit into the limit of 64 MiB.
     const HELD: usize = 16;
@@ -209,14 +212,14 @@ async fn large_sends_that_wait_for_a_place_hold_a_share_and_no_more(scene: Scene
         matches!(written, Ok(Ok(())))
     }));
     let taken = taken.await.into_iter().filter(|taken| *taken).count();
-    assert!((1..=HELD).contains(&taken), "{taken} of {CHANNELS} were taken, and wait for a place");
+    assert!((1..=HELD).contains(&taken), "{taken} of {CHANNELS} sends were read and are queued");
     drop(channels);
     scene.end().await;
 }
 
 on_both_transports!(
-    large_sends_that_wait_for_a_place_hold_a_share_and_no_more,
-    answers_that_are_not_read_fill_a_share_and_no_more,
-    channels_share_what_answers_may_fill,
+    large_queued_sends_stay_within_the_memory_limit,
+    unread_responses_stay_within_the_limit,
+    channels_share_the_limit_for_unread_responses,
     more_one_way_sends_than_were_granted_end_the_channel,
 );

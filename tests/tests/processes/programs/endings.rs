@@ -66,13 +66,13 @@ async fn a_program_needs_no_terminal_and_no_reader() {
         signal(child.id().unwrap(), name);
     }
     assert!(child.wait().await.unwrap().success());
-    assert!(!address.exists(), "it ended in order");
+    assert!(!address.exists(), "the program did not shut down gracefully");
 }
 
 #[cfg(target_os = "linux")]
 #[tokio::test]
 #[ignore = "needs `script` of util-linux"]
-async fn a_program_ends_with_its_terminal_unless_it_is_told_to_stay() {
+async fn a_program_exits_with_its_terminal_unless_it_runs_under_nohup() {
     use qmesh_tests::ROLE;
 
     use crate::BINARY;

@@ -1,4 +1,4 @@
-//! A directory with a settings' file, and the programs that run there.
+//! A directory with a settings file, and the programs that run there.
 
 use std::{fs, path::Path, process::Stdio};
 
@@ -20,7 +20,7 @@ pub(crate) const GATEWAY: &str = "gateway";
 pub(crate) struct Host(TempDir);
 
 impl Host {
-    /// A directory with this settings' file.
+    /// Creates a directory with this settings file.
     pub(crate) fn new(settings: &str) -> Self {
         let host = Self(tempfile::tempdir().unwrap());
         host.write("qmesh.toml", settings);
@@ -53,7 +53,7 @@ impl Host {
         process::run(self.command(role, args, variables), b"").await
     }
 
-    /// The settings as `config show` prints them for programs.
+    /// The settings as `config show` prints them in JSON.
     pub(crate) async fn settings(&self, role: &str, args: &[&str], variables: &[(&str, &str)]) -> Value {
         let ran = self.run(role, &[args, &["config", "show", "-o", "json"]].concat(), variables).await;
         assert_eq!(ran.code, 0, "{ran:?}");

@@ -23,7 +23,7 @@ async fn a_program_ends_when_its_work_has_ended() {
 }
 
 #[tokio::test]
-async fn work_that_asks_may_finish_and_still_call_others() {
+async fn work_that_watches_for_shutdown_may_finish_and_still_make_calls() {
     let host = Host::new(&settings("asked"));
     let _worker = host.start(WORKER, &["--name", "w"], &[]).await;
     let mut gateway = host.start(GATEWAY, &[], &[]).await;
@@ -48,7 +48,7 @@ async fn work_that_takes_too_long_is_cut() {
 }
 
 #[tokio::test]
-async fn work_that_does_not_ask_holds_up_nothing() {
+async fn work_that_ignores_shutdown_does_not_delay_it() {
     let host = Host::new(&settings("never"));
     let mut gateway = host.start(GATEWAY, &[], &[]).await;
     gateway.says("hello").await;

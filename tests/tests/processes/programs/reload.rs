@@ -59,14 +59,14 @@ async fn wrong_settings_change_nothing() {
     let host = Host::new("authorize = \"rules.toml\"\n");
     host.write("rules.toml", rules("*"));
     let mut worker = host.start(WORKER, &[], &[]).await;
-    for (file, text, told) in [
+    for (file, text, message) in [
         ("rules.toml", "[[alow]]\n", "the rules in rules.toml are wrong"),
         ("qmesh.toml", "authorise = \"rules.toml\"\n", "did you mean authorize?"),
     ] {
         host.write(file, text);
         worker.signal("HUP");
         let line = worker.logs("all settings stay as they are").await;
-        assert!(line.contains(told), "{line}");
+        assert!(line.contains(message), "{line}");
     }
     std::fs::remove_file(host.path().join("qmesh.toml")).unwrap();
     worker.signal("HUP");
@@ -85,7 +85,8 @@ async fn sighup_takes_over_a_renewed_certificate() {
     order.not_after = SystemTime::now() + Duration::from_hours(24 * 30);
     authority.issue_with(&order).unwrap().write(host.path()).unwrap();
     let mut worker = host.start(WORKER, &[], &[]).await;
-    // The node's hourly check runs once just after the start, and may find the first renewal before the signal.
+    // Renew twice, because the node's hourly check runs just after the start and may find the first renewal
+    // before the signal.
     let mut said = Vec::new();
     for _ in 0..2 {
         order.not_after += Duration::from_hours(24);
@@ -97,7 +98,7 @@ async fn sighup_takes_over_a_renewed_certificate() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_service_manager_hears_of_each_step() {
+async fn the_service_manager_is_notified_of_each_step() {
     let host = Host::new("");
     let path = host.path().join("notify");
     let manager = UnixDatagram::bind(&path).unwrap();

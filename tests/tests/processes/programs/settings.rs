@@ -72,8 +72,8 @@ async fn programs_can_read_the_log() {
 }
 
 #[tokio::test]
-async fn what_is_wrong_is_told_with_its_place() {
-    for (file, variables, args, told) in [
+async fn an_invalid_setting_is_reported_with_its_location() {
+    for (file, variables, args, message) in [
         (
             "listn = \"127.0.0.1:1\"",
             None,
@@ -94,7 +94,7 @@ async fn what_is_wrong_is_told_with_its_place() {
         let host = Host::new(file);
         let args: Vec<_> = args.split_whitespace().collect();
         let ran = host.run(WORKER, &args, variables.as_slice()).await;
-        assert!(ran.code == 2 && ran.stderr.contains(told), "{file} {variables:?} {args:?}: {ran:?}");
+        assert!(ran.code == 2 && ran.stderr.contains(message), "{file} {variables:?} {args:?}: {ran:?}");
     }
 }
 
@@ -117,7 +117,7 @@ async fn a_program_reads_its_own_table() {
     assert_eq!((ran.code, ran.stdout.as_str()), (0, "hello\n"), "{ran:?}");
     let ran = host.run(GATEWAY, &[], &[("QMESH_GATEWAY_GREETING", "good day")]).await;
     assert_eq!((ran.code, ran.stdout.as_str()), (0, "good day\n"), "{ran:?}");
-    for (file, variables, told) in [
+    for (file, variables, message) in [
         (
             GATEWAY_TABLE.replace("greeting", "greting"),
             None,
@@ -138,7 +138,7 @@ async fn a_program_reads_its_own_table() {
     ] {
         host.write("qmesh.toml", &file);
         let ran = host.run(GATEWAY, &[], variables.as_slice()).await;
-        assert!(ran.code == 2 && ran.stderr.contains(told), "{file}: {ran:?}");
+        assert!(ran.code == 2 && ran.stderr.contains(message), "{file}: {ran:?}");
     }
 }
 
