@@ -26,14 +26,14 @@ pub struct Factory(watch::Sender<Vec<String>>);
 
 impl Factory {
     fn note(&self, line: impl Into<String>) {
-        self.0.send_modify(|notes| notes.push(line.into()));
+        self.0.send_modify(|lines| lines.push(line.into()));
     }
 }
 
 /// A guard that logs when it is dropped.
-struct Thought(Factory);
+struct DropGuard(Factory);
 
-impl Drop for Thought {
+impl Drop for DropGuard {
     fn drop(&mut self) {
         self.0.note("think: dropped in the middle");
     }
@@ -41,7 +41,7 @@ impl Drop for Thought {
 
 impl Works for Factory {
     async fn think(&self) -> String {
-        let _thought = Thought(self.clone());
+        let _guard = DropGuard(self.clone());
         self.note("think: began");
         std::future::pending().await
     }
@@ -87,22 +87,22 @@ async fn main() -> Result<()> {
     let far = Node::builder("far").identity(identity.clone()).serve(server).start().await?;
     let here = Node::builder("here").identity(identity).start().await?;
     let works = here.client::<WorksClient>();
-    let mut until = async |what: &str| -> Result<()> {
-        read.wait_for(|notes| notes.iter().any(|note| note.starts_with(what))).await?;
+    let mut wait_for_log = async |what: &str| -> Result<()> {
+        read.wait_for(|lines| lines.iter().any(|note| note.starts_with(what))).await?;
         println!("far: {}", read.borrow().last().map_or("", String::as_str));
         Ok(())
     };
 
     // A call is a future. Dropping it (through a timeout, `select!` or an abort) cancels the call.
-    tokio::select! { _ = works.think() => {}, begun = until("think: began") => begun? }
-    until("think: dropped").await?;
-    tokio::select! { _ = works.change() => {}, begun = until("change: began") => begun? }
-    until("change: notified").await?;
+    tokio::select! { _ = works.think() => {}, started = wait_for_log("think: began") => started? }
+    wait_for_log("think: dropped").await?;
+    tokio::select! { _ = works.change() => {}, started = wait_for_log("change: began") => started? }
+    wait_for_log("change: notified").await?;
 
     let mut numbers = works.count().await?;
     ensure!(numbers.recv().await? == Some(0) && numbers.recv().await? == Some(1));
     drop(numbers);
-    until("count: the receiver").await?;
+    wait_for_log("count: the receiver").await?;
 
     let (sender, numbers) = stream(4);
     let (answer, ()) = tokio::try_join!(works.sum(numbers), async {
@@ -110,7 +110,7 @@ async fn main() -> Result<()> {
         drop(sender); // without `finish`, so the stream is aborted
         Ok(())
     })?;
-    until("sum: aborted, so 7").await?;
+    wait_for_log("sum: aborted, so 7").await?;
     ensure!(answer == 7, "a caller that aborts its stream still gets the response");
 
     here.shutdown().await;

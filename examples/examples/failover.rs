@@ -28,7 +28,7 @@ impl Where for Place {
 }
 
 /// Calls the service repeatedly for `time`, and returns the nodes that responded. Stops at the first failure.
-async fn who_answers(client: &WhereClient, time: Duration) -> Result<BTreeSet<String>> {
+async fn responders(client: &WhereClient, time: Duration) -> Result<BTreeSet<String>> {
     let (start, mut who) = (tokio::time::Instant::now(), BTreeSet::new());
     while start.elapsed() < time {
         let calls = (0..8).map(|_| client.here());
@@ -54,26 +54,26 @@ async fn main() -> Result<()> {
     let client = caller.client::<WhereClient>();
     let (start, mut who) = (tokio::time::Instant::now(), BTreeSet::new());
     while who.len() < 3 && start.elapsed() < Duration::from_secs(10) {
-        who.extend(who_answers(&client, Duration::from_millis(300)).await?);
+        who.extend(responders(&client, Duration::from_millis(300)).await?);
     }
     println!("calls are answered by {who:?}");
     ensure!(who.len() == 3, "all three share the calls: {who:?}");
 
     // A shutdown drains the node: it finishes the calls in flight and rejects new ones, which are retried on
     // other nodes.
-    let (who, ()) = tokio::join!(who_answers(&client, Duration::from_secs(1)), red.shutdown());
+    let (who, ()) = tokio::join!(responders(&client, Duration::from_secs(1)), red.shutdown());
     who?;
-    let who = who_answers(&client, Duration::from_millis(300)).await?;
+    let who = responders(&client, Duration::from_millis(300)).await?;
     println!("red was drained; no call failed, and they are answered by {who:?}");
     ensure!(!who.contains("red"), "a drained node gets no calls: {who:?}");
 
     // Dropping a node stops it immediately, as if its process were killed. Its calls are retried on other
     // nodes.
-    let (who, ()) = tokio::join!(who_answers(&client, Duration::from_secs(1)), async { drop(green) });
+    let (who, ()) = tokio::join!(responders(&client, Duration::from_secs(1)), async { drop(green) });
     who?;
-    let who = who_answers(&client, Duration::from_millis(300)).await?;
+    let who = responders(&client, Duration::from_millis(300)).await?;
     println!("green was killed; no call failed, and they are answered by {who:?}");
-    ensure!(who == BTreeSet::from(["blue".to_owned()]), "one is left: {who:?}");
+    ensure!(who == BTreeSet::from(["blue".to_owned()]), "only blue should respond: {who:?}");
 
     caller.shutdown().await;
     blue.shutdown().await;

@@ -66,7 +66,7 @@ async fn main() -> Result<()> {
     let dead: Vec<_> =
         letters.iter().filter_map(|letter| Some((&*letter.id, &*letter.dead.as_ref()?.detail))).collect();
     println!("dead letters: {dead:?}");
-    ensure!(dead == [("8-paid", "the address is not valid")], "one was rejected: {dead:?}");
+    ensure!(dead == [("8-paid", "the address is not valid")], "one message was rejected: {dead:?}");
 
     notifier.shutdown().await;
     post.shutdown().await;

@@ -52,7 +52,7 @@ async fn main() -> Result<()> {
     ensure!(failure.outcome() == Outcome::NotSent, "{failure}");
     ensure!(
         printer.print(8).await? == 8,
-        "the seventh was not printed, and a client without the layer is not delayed"
+        "page 7 was not printed, and a client without the layer is not delayed"
     );
 
     door.shutdown().await;

@@ -39,12 +39,12 @@ async fn main() -> Result<()> {
     let divider = node.client::<DividerClient>();
 
     println!("The following panics are intentional: the service divides by zero.");
-    for _life in 0..2 {
+    for _run in 0..2 {
         ensure!(divider.divide(84, 2).await? == (42, 1), "a restart resets the count");
         ensure!(divider.divide(9, 3).await? == (3, 2));
         // The call that panicked gets no response. Its outcome is unknown, since the handler may have done
         // part of its work.
-        let failure = divider.divide(1, 0).await.expect_err("it panics");
+        let failure = divider.divide(1, 0).await.expect_err("dividing by zero panics");
         println!("the call that panicked: {failure}");
         ensure!(failure.outcome() == Outcome::Unknown, "{failure}");
     }
@@ -53,15 +53,15 @@ async fn main() -> Result<()> {
         tree.into_iter().find(|actor| actor.path == "node/service/supervision.Divider")
     };
     ensure!(divider.divide(84, 2).await? == (42, 1));
-    ensure!(service(&node).context("it is in the tree")?.restarts == 2);
+    ensure!(service(&node).context("the service is not in the tree")?.restarts == 2);
 
     // One more panic exceeds the restart limit. Later calls are known not to have been executed.
-    divider.divide(1, 0).await.expect_err("it panics");
+    divider.divide(1, 0).await.expect_err("dividing by zero panics");
     let refused = divider.divide(84, 2).timeout(Duration::from_secs(1)).await;
     let failure = refused.expect_err("the service has failed");
     println!("a call after the restart limit was exceeded: {failure}");
     ensure!(failure.outcome() != Outcome::Unknown, "{failure}");
-    ensure!(service(&node).context("it is in the tree")?.state == ActorState::Failed);
+    ensure!(service(&node).context("the service is not in the tree")?.state == ActorState::Failed);
     let mut watch = node.directory().watch();
     while !node.services().is_empty() {
         // The service is removed from the node directory, so calls are no longer routed to it.

@@ -18,7 +18,7 @@ const HISTORY: &str = "archive/lobby";
 const LOBBY: &str = "chat.lobby";
 
 /// Returns the next line, prefixed with its author's name, which comes from the author's certificate.
-async fn hear(room: &mut Subscription) -> Result<String> {
+async fn next_line(room: &mut Subscription) -> Result<String> {
     match room.next().await? {
         Item::Message(line) => Ok(format!("{}: {}", line.publisher(), str::from_utf8(line.payload())?)),
         // Gaps are reported as items too. A real chat would display the gap and continue.
@@ -65,8 +65,8 @@ async fn main() -> Result<()> {
     for (author, text) in [(&at_ada, "is the engine running?"), (&at_grace, "it has a moth in it")] {
         let published = author.publish(LOBBY, text.as_bytes()).await?;
         ensure!(published.subscribers == 3, "two members and the mailbox receive each line: {published:?}");
-        let line = hear(&mut ada_hears).await?;
-        ensure!(hear(&mut grace_hears).await? == line, "both members hear {line}");
+        let line = next_line(&mut ada_hears).await?;
+        ensure!(next_line(&mut grace_hears).await? == line, "both members hear {line}");
         println!("live     {line}");
         heard.push(line);
     }
@@ -87,7 +87,7 @@ async fn main() -> Result<()> {
     // The chat does not depend on the archive.
     archive.shutdown().await;
     at_grace.publish(LOBBY, b"welcome, edsger").await?;
-    let line = hear(&mut edsger_hears).await?;
+    let line = next_line(&mut edsger_hears).await?;
     println!("live     {line}");
     ensure!(line == "grace: welcome, edsger", "a latecomer hears only new lines live: {line}");
 

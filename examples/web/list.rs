@@ -7,11 +7,11 @@ use qmesh::prelude::*;
 use crate::store::{Content, Store};
 
 /// Maximum number of items in the list.
-const ITEMS: usize = 200;
+const ITEMS_MAX: usize = 200;
 /// Maximum length of an item, in characters.
 const CHARACTERS: usize = 200;
 /// Maximum number of removed ids to track.
-const REMOVED: usize = 1000;
+const REMOVED_MAX: usize = 1000;
 
 /// A shared list. Every change is idempotent, so a page can retry it when the outcome is unknown.
 #[qmesh::service(name = "web.List")]
@@ -83,7 +83,7 @@ impl List for Stored {
                 if removed.contains(&id) || items.iter().any(|item| item.id == id) {
                     return Ok(());
                 }
-                if items.len() >= ITEMS {
+                if items.len() >= ITEMS_MAX {
                     return Err(ListError::Full);
                 }
                 items.push(Item { id, text, done: false });
@@ -105,7 +105,7 @@ impl List for Stored {
         self.0
             .change(move |Content { items, removed }| {
                 removed.extend(items.extract_if(.., |item| item.id == id).map(|item| item.id));
-                removed.drain(..removed.len().saturating_sub(REMOVED));
+                removed.drain(..removed.len().saturating_sub(REMOVED_MAX));
                 Ok(())
             })
             .await

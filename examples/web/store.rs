@@ -59,7 +59,7 @@ impl Store {
     ) -> Result<(), ListError> {
         let store = Arc::clone(self);
         let work = tokio::task::spawn_blocking(move || {
-            let _alone = store.lock.lock().unwrap_or_else(PoisonError::into_inner);
+            let _guard = store.lock.lock().unwrap_or_else(PoisonError::into_inner);
             let mut content = store.content.borrow().clone();
             change(&mut content)?;
             store.save(&content).map_err(|error| ListError::Disk(error.to_string()))?;

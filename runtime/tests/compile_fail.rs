@@ -25,10 +25,10 @@ fn invalid_contracts_get_helpful_errors() {
     let overwrite = env::var("TRYBUILD").as_deref() == Ok("overwrite");
     let threads = thread::available_parallelism().map_or(1, usize::from);
     let wrong: Vec<String> = thread::scope(|scope| {
-        let shares = cases.chunks(cases.len().div_ceil(threads));
-        let workers: Vec<_> = shares
-            .map(|share| {
-                scope.spawn(move || share.iter().filter_map(|case| check(case, overwrite)).collect())
+        let batches = cases.chunks(cases.len().div_ceil(threads));
+        let workers: Vec<_> = batches
+            .map(|batch| {
+                scope.spawn(move || batch.iter().filter_map(|case| check(case, overwrite)).collect())
             })
             .collect();
         workers.into_iter().flat_map(|worker| -> Vec<String> { worker.join().unwrap() }).collect()
@@ -55,22 +55,23 @@ fn check(case: &Path, overwrite: bool) -> Option<String> {
     if output.status.success() {
         return Some(format!("{} compiles, and should not", case.display()));
     }
-    let said = messages(&String::from_utf8_lossy(&output.stderr), case);
+    let actual = messages(&String::from_utf8_lossy(&output.stderr), case);
     let file: PathBuf = case.with_extension("stderr");
     if overwrite {
-        fs::write(&file, said).expect("the file can be written");
+        fs::write(&file, actual).expect("the file can be written");
         return None;
     }
     let expected = fs::read_to_string(&file).unwrap_or_default();
-    (said != expected).then(|| format!("--- {} says\n{said}--- instead of\n{expected}", case.display()))
+    (actual != expected).then(|| format!("--- {} says\n{actual}--- instead of\n{expected}", case.display()))
 }
 
 /// Returns rustc's messages for a case, without the parts that depend on the machine or on qmesh's sources.
 fn messages(stderr: &str, case: &Path) -> String {
-    let endings = ["error: aborting due to", "For more information about", "Some errors have detailed"];
-    let is_ending = |message: &str| endings.iter().any(|ending| message.starts_with(ending));
-    let messages = stderr.trim_end().split("\n\n").filter(|message| !is_ending(message));
-    // These list the types that schemars knows, which depend on its version and features.
+    let trailers = ["error: aborting due to", "For more information about", "Some errors have detailed"];
+    let is_trailer = |message: &str| trailers.iter().any(|trailer| message.starts_with(trailer));
+    let messages = stderr.trim_end().split("\n\n").filter(|message| !is_trailer(message));
+    // Skip errors about `JsonSchema`. They list the types that schemars knows, which depend on its version
+    // and features.
     let messages = messages.filter(|message| !message.contains("JsonSchema` is not satisfied"));
     messages.map(|message| portable(message, case)).collect::<Vec<_>>().join("\n")
 }
@@ -82,12 +83,13 @@ fn portable(message: &str, case: &Path) -> String {
     for line in message.lines() {
         let code = line.trim_start_matches(|character: char| character == ' ' || character.is_ascii_digit());
         let (number, spaces) = (line[..line.len() - code.len()].trim(), line.len() - code.len());
-        if let Some(place) = code.strip_prefix("--> ") {
-            let place = place.strip_prefix(PACKAGE).map_or(place, |place| place.trim_start_matches('/'));
-            is_case = Path::new(place.split(':').next().unwrap_or(place)) == case;
-            let place = if is_case { place } else { place.split(':').next().unwrap_or(place) };
+        if let Some(location) = code.strip_prefix("--> ") {
+            let location =
+                location.strip_prefix(PACKAGE).map_or(location, |location| location.trim_start_matches('/'));
+            is_case = Path::new(location.split(':').next().unwrap_or(location)) == case;
+            let location = if is_case { location } else { location.split(':').next().unwrap_or(location) };
             margin = spaces;
-            lines.push(format!("{:spaces$}--> {place}", ""));
+            lines.push(format!("{:spaces$}--> {location}", ""));
         } else if !is_case && code.starts_with('|') {
             lines.push(format!("{:spaces$}{code}", ""));
         } else {

@@ -27,17 +27,17 @@ async fn main() -> Result<()> {
     let arguments: Vec<_> = env::args().skip(1).collect();
     let arguments: Vec<_> = arguments.iter().map(String::as_str).collect();
     match arguments[..] {
-        [] => both().await,
-        ["serve"] => serve(HERE).await,
+        [] => run_demo().await,
+        ["serve"] => serve(DATA_DIRECTORY).await,
         ["serve", directory] => serve(directory).await,
-        ["join", name] => member::join(name, HERE).await,
+        ["join", name] => member::join(name, DATA_DIRECTORY).await,
         ["join", name, directory] => member::join(name, directory).await,
         _ => bail!("write `serve [DIRECTORY]`, `join NAME [DIRECTORY]`, or nothing"),
     }
 }
 
 /// The shared data directory, which lets the room and its members discover each other.
-const HERE: &str = ".qmesh";
+const DATA_DIRECTORY: &str = ".qmesh";
 
 async fn serve(directory: &str) -> Result<()> {
     let identity = Identity::dev(directory)?;
@@ -50,7 +50,7 @@ async fn serve(directory: &str) -> Result<()> {
 }
 
 /// Starts the room in another process, and its members in this one.
-async fn both() -> Result<()> {
+async fn run_demo() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let mut room = process::Command::new(env::current_exe()?);
     let mut room = room.arg("serve").arg(directory.path()).stdin(process::Stdio::piped()).spawn()?;
@@ -72,12 +72,12 @@ async fn talk(directory: &Path) -> Result<()> {
         tokio::try_join!(join("ada"), join("grace"), join("mute"))?;
 
     grace.send("hello".to_owned()).await?;
-    println!("ada hears {:?}", to_ada.recv().await?.context("grace said something")?);
+    println!("ada hears {:?}", to_ada.recv().await?.context("ada's stream ended early")?);
     // Long lines, so that the backlog of `mute` fills every buffer between it and the room.
     for number in 0..600 {
         let text = format!("{number} {}", "la".repeat(8000));
         ada.send(text.clone()).await?;
-        let heard = to_grace.recv().await?.context("ada said something")?;
+        let heard = to_grace.recv().await?.context("grace's stream ended early")?;
         ensure!(heard == Heard::Said { who: "ada".to_owned(), text }, "grace hears every line");
     }
     println!("grace heard 600 lines from ada, while mute read none");
@@ -85,27 +85,27 @@ async fn talk(directory: &Path) -> Result<()> {
     let catch_up = async {
         let mut heard = 0;
         loop {
-            match to_mute.recv().await?.context("the room is open")? {
+            match to_mute.recv().await?.context("mute's stream ended early")? {
                 Heard::Said { .. } => heard += 1,
                 Heard::Missed(missed) => return anyhow::Ok((heard, missed)),
             }
         }
     };
     // The room reports the gap to `mute` just before the next line that fits in its buffer.
-    let goes_on = async {
+    let keep_sending = async {
         while ada.send("and on".to_owned()).await.is_ok() {
             sleep(Duration::from_millis(20)).await;
         }
     };
     let (heard, missed) = tokio::select! {
         caught_up = catch_up => caught_up?,
-        () = goes_on => bail!("the room is closed"),
+        () = keep_sending => bail!("the room is closed"),
     };
     println!("mute reads again: {heard} lines were buffered for it, and it missed {missed}");
     ensure!(missed > 0 && heard + missed >= 601, "no line is unaccounted for: {heard} and {missed}");
 
-    for leaves in [ada, grace, mute] {
-        leaves.finish();
+    for sender in [ada, grace, mute] {
+        sender.finish();
     }
     while to_ada.recv().await?.is_some() {}
     node.shutdown().await;

@@ -41,7 +41,7 @@ struct Member {
 impl Member {
     /// Sends a line to this member, or counts it as missed. Never waits, so a member that does not read
     /// cannot block the room.
-    fn tell(&mut self, heard: Heard) {
+    fn deliver(&mut self, heard: Heard) {
         if self.missed > 0 && self.to.try_send(Heard::Missed(self.missed)).is_ok() {
             self.missed = 0;
         }
@@ -59,20 +59,20 @@ impl Room for Members {
         members.lock().await.insert(name.clone(), Member { to, missed: 0 });
         let draining = cx.draining();
         cx.spawn(async move {
-            let talks = async {
+            let broadcast = async {
                 while let Ok(Some(text)) = said.recv().await {
                     let line = Heard::Said { who: name.clone(), text };
                     let mut members = members.lock().await;
                     members
                         .iter_mut()
                         .filter(|(member, _)| **member != name)
-                        .for_each(|(_, member)| member.tell(line.clone()));
+                        .for_each(|(_, member)| member.deliver(line.clone()));
                 }
             };
             // The member leaves when it finishes its stream, when its connection breaks, or when the room's
             // node shuts down. Without the last case, a shutdown would wait for every member to leave.
             tokio::select! {
-                () = talks => {}
+                () = broadcast => {}
                 () = draining => {}
             }
             if let Some(member) = members.lock().await.remove(&name) {

@@ -17,14 +17,14 @@ use xxhash_rust::xxh3::Xxh3Default;
 
 use store::{Folder, Piece, StoreClient, StoreServer};
 
-const PIECE: usize = 64 * 1024;
-const FILE: usize = 64 * 1024 * 1024;
+const PIECE_BYTES: usize = 64 * 1024;
+const FILE_BYTES: usize = 64 * 1024 * 1024;
 
-/// Sends the first `most` bytes of a file. If that is the whole file, sends the checksum too.
-async fn send(path: &Path, most: usize, to: Sender<Piece>) -> Result<()> {
+/// Sends the first `limit` bytes of a file. If that is the whole file, sends the checksum too.
+async fn send(path: &Path, limit: usize, to: Sender<Piece>) -> Result<()> {
     let (mut file, mut sum, mut sent) = (File::open(path).await?, Xxh3Default::new(), 0);
-    while sent < most {
-        let mut piece = vec![0; PIECE];
+    while sent < limit {
+        let mut piece = vec![0; PIECE_BYTES];
         let read = file.read(&mut piece).await?;
         if read == 0 {
             to.send(Piece::Checksum(sum.digest())).await?;
@@ -40,22 +40,22 @@ async fn send(path: &Path, most: usize, to: Sender<Piece>) -> Result<()> {
     Ok(()) // without `finish`, so the stream is aborted
 }
 
-/// Copies a file. If `most` is less than the file size, the copy is aborted after `most` bytes.
-async fn copy(store: &StoreClient, path: &Path, name: &str, most: usize) -> Result<()> {
+/// Copies a file. If `limit` is less than the file size, the copy is aborted after `limit` bytes.
+async fn copy(store: &StoreClient, path: &Path, name: &str, limit: usize) -> Result<()> {
     let (to, pieces) = stream(1);
     let mut progress = store.put(name, pieces).await?;
     let listen = async {
-        let mut told = 0;
+        let mut reported = 0;
         while let Some(stored) = progress.recv().await? {
-            if stored >= told + FILE as u64 / 4 {
-                told = stored;
-                println!("{} of {} MB are stored", stored >> 20, FILE >> 20);
+            if stored >= reported + FILE_BYTES as u64 / 4 {
+                reported = stored;
+                println!("{} of {} MB are stored", stored >> 20, FILE_BYTES >> 20);
             }
         }
         // This stream finishes without an error only if the checksum matched and the file is stored.
         anyhow::Ok(())
     };
-    tokio::try_join!(send(path, most, to), listen).map(drop)
+    tokio::try_join!(send(path, limit, to), listen).map(drop)
 }
 
 /// Returns the peak memory use of this process in bytes, if the operating system reports it.
@@ -69,44 +69,44 @@ fn peak_memory() -> Option<usize> {
 async fn main() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let identity = Identity::dev(directory.path())?;
-    let kept = directory.path().join("kept");
-    fs::create_dir(&kept).await?;
-    let folder = kept.clone();
+    let stored_in = directory.path().join("kept");
+    fs::create_dir(&stored_in).await?;
+    let folder = stored_in.clone();
     let server = StoreServer::new(move || Folder(folder.clone()));
     let archive = Node::builder("archive").identity(identity.clone()).serve(server).start().await?;
-    let desk = Node::builder("desk").identity(identity).start().await?;
-    let store = desk.client::<StoreClient>();
+    let sender = Node::builder("desk").identity(identity).start().await?;
+    let store = sender.client::<StoreClient>();
 
     let original = directory.path().join("original");
     let mut file = File::create(&original).await?;
-    for number in 0..FILE / PIECE {
-        file.write_all(&vec![u8::try_from(number % 251)?; PIECE]).await?;
+    for number in 0..FILE_BYTES / PIECE_BYTES {
+        file.write_all(&vec![u8::try_from(number % 251)?; PIECE_BYTES]).await?;
     }
     file.sync_all().await?;
 
     let before = peak_memory();
     copy(&store, &original, "whole", usize::MAX).await?;
-    ensure!(checksum(&kept.join("whole")).await? == checksum(&original).await?, "the copy is the original");
+    ensure!(checksum(&stored_in.join("whole")).await? == checksum(&original).await?, "the copy is identical");
     println!("the copy is complete: the checksums match");
     if let (Some(before), Some(after)) = (before, peak_memory()) {
         println!("both sides together used {} MB of memory", (after - before) >> 20);
-        ensure!(after - before < FILE / 2, "neither side buffers the file");
+        ensure!(after - before < FILE_BYTES / 2, "neither side buffers the file");
     }
 
-    let cut = copy(&store, &original, "half", FILE / 2).await.expect_err("a partial copy fails");
-    println!("the aborted copy: {cut:#}");
-    let mut names = fs::read_dir(&kept).await?;
+    let error = copy(&store, &original, "half", FILE_BYTES / 2).await.expect_err("a partial copy fails");
+    println!("the aborted copy: {error:#}");
+    let mut names = fs::read_dir(&stored_in).await?;
     while let Some(entry) = names.next_entry().await? {
         ensure!(entry.file_name() == "whole", "{:?} was left behind", entry.file_name());
     }
 
-    desk.shutdown().await;
+    sender.shutdown().await;
     archive.shutdown().await;
     Ok(())
 }
 
 async fn checksum(path: &Path) -> Result<u64> {
-    let (mut file, mut sum, mut piece) = (File::open(path).await?, Xxh3Default::new(), vec![0; PIECE]);
+    let (mut file, mut sum, mut piece) = (File::open(path).await?, Xxh3Default::new(), vec![0; PIECE_BYTES]);
     loop {
         match file.read(&mut piece).await? {
             0 => return Ok(sum.digest()),

@@ -36,17 +36,17 @@ pub(crate) struct Folder(pub(crate) PathBuf);
 impl Store for Folder {
     async fn put(&self, cx: &Context, name: String, pieces: Receiver<Piece>) -> Receiver<u64> {
         let (to, progress) = stream(1);
-        let (part, whole) = (self.0.join(format!(".{name}.part")), self.0.join(name));
+        let (partial, complete) = (self.0.join(format!(".{name}.part")), self.0.join(name));
         cx.spawn(async move {
-            let kept = match write(&part, pieces, &to).await {
-                Ok(()) => fs::rename(&part, whole).await,
+            let stored = match write(&partial, pieces, &to).await {
+                Ok(()) => fs::rename(&partial, complete).await,
                 Err(error) => Err(error),
             };
-            match kept {
+            match stored {
                 // Finishing this stream signals to the client that the file is stored.
                 Ok(()) => to.finish(),
                 Err(error) => {
-                    drop(fs::remove_file(&part).await);
+                    drop(fs::remove_file(&partial).await);
                     to.fail(Failure::new(Outcome::Unknown, Reason::Cancelled, error.to_string()));
                 }
             }
@@ -56,10 +56,12 @@ impl Store for Folder {
 }
 
 /// Writes the pieces to a file. The file is complete if this returns `Ok`.
-async fn write(part: &Path, mut pieces: Receiver<Piece>, progress: &Sender<u64>) -> io::Result<()> {
-    let (mut file, mut sum, mut written) = (File::create(part).await?, Xxh3Default::new(), 0);
+async fn write(partial: &Path, mut pieces: Receiver<Piece>, progress: &Sender<u64>) -> io::Result<()> {
+    let (mut file, mut sum, mut written) = (File::create(partial).await?, Xxh3Default::new(), 0);
     // An aborted stream yields an error, so it cannot be mistaken for the end of the file.
-    while let Some(piece) = pieces.recv().await.map_err(|cut| io::Error::other(cut.detail().to_owned()))? {
+    while let Some(piece) =
+        pieces.recv().await.map_err(|error| io::Error::other(error.detail().to_owned()))?
+    {
         match piece {
             Piece::Bytes(bytes) => {
                 file.write_all(&bytes).await?;

@@ -48,7 +48,7 @@ impl Cart for Basket {
 
     async fn add_many(&mut self, mut items: Receiver<Item>) -> Result<u32, CartError> {
         let mut added = 0_u32;
-        while let Some(item) = items.recv().await.map_err(|_cut| CartError::Incomplete)? {
+        while let Some(item) = items.recv().await.map_err(|_aborted| CartError::Incomplete)? {
             self.add_item(item).await?;
             added = added.saturating_add(1);
         }

@@ -17,50 +17,50 @@ const DATAGRAM_MAX: usize = 65_536;
 #[derive(Debug, Default)]
 pub(crate) struct Cables {
     pulled: Arc<Mutex<HashSet<SocketAddr>>>,
-    carrying: JoinSet<()>,
+    proxies: JoinSet<()>,
 }
 
 /// The address that a node listens on, and the address that its peers connect to.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Ends {
+pub(crate) struct Cable {
     pub(crate) node: SocketAddr,
-    pub(crate) others: SocketAddr,
+    pub(crate) advertised: SocketAddr,
 }
 
 impl Cables {
     /// Creates a cable for a new node.
-    pub(crate) async fn lay(&mut self) -> Result<Ends> {
+    pub(crate) async fn lay(&mut self) -> Result<Cable> {
         // A port that was free a moment ago.
         let node = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await?.local_addr()?;
         let outside = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await?;
-        let ends = Ends { node, others: outside.local_addr()? };
-        self.carrying.spawn(carry(Arc::new(outside), node, Arc::clone(&self.pulled)));
-        Ok(ends)
+        let cable = Cable { node, advertised: outside.local_addr()? };
+        self.proxies.spawn(forward_to_node(Arc::new(outside), node, Arc::clone(&self.pulled)));
+        Ok(cable)
     }
 
     /// Unplugs a node's cable, partitioning it from the mesh.
-    pub(crate) fn pull(&self, ends: Ends) {
-        self.pulled.lock().unwrap_or_else(PoisonError::into_inner).insert(ends.node);
+    pub(crate) fn pull(&self, cable: Cable) {
+        self.pulled.lock().unwrap_or_else(PoisonError::into_inner).insert(cable.node);
     }
 
     /// Plugs the cable in again.
-    pub(crate) fn plug_in(&self, ends: Ends) {
-        self.pulled.lock().unwrap_or_else(PoisonError::into_inner).remove(&ends.node);
+    pub(crate) fn plug_in(&self, cable: Cable) {
+        self.pulled.lock().unwrap_or_else(PoisonError::into_inner).remove(&cable.node);
     }
 }
 
 /// Forwards datagrams to the node, and its replies back to the sender.
-async fn carry(outside: Arc<UdpSocket>, node: SocketAddr, pulled: Arc<Mutex<HashSet<SocketAddr>>>) {
-    let is_cut = |peer| {
+async fn forward_to_node(outside: Arc<UdpSocket>, node: SocketAddr, pulled: Arc<Mutex<HashSet<SocketAddr>>>) {
+    let is_unplugged = |peer| {
         let pulled = pulled.lock().unwrap_or_else(PoisonError::into_inner);
         pulled.contains(&peer) || pulled.contains(&node)
     };
     let mut peers: HashMap<SocketAddr, Arc<UdpSocket>> = HashMap::new();
-    let (mut answering, mut datagram) = (JoinSet::new(), vec![0; DATAGRAM_MAX]);
+    let (mut return_paths, mut datagram) = (JoinSet::new(), vec![0; DATAGRAM_MAX]);
     // A datagram that cannot be forwarded is lost, as on any network.
     loop {
         let Ok((length, peer)) = outside.recv_from(&mut datagram).await else { continue };
-        if is_cut(peer) {
+        if is_unplugged(peer) {
             continue;
         }
         let inside = match peers.get(&peer) {
@@ -69,7 +69,7 @@ async fn carry(outside: Arc<UdpSocket>, node: SocketAddr, pulled: Arc<Mutex<Hash
                 let Ok(inside) = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await else { continue };
                 let inside = Arc::new(inside);
                 peers.insert(peer, Arc::clone(&inside));
-                answering.spawn(answers(Arc::clone(&inside), (Arc::clone(&outside), peer)));
+                return_paths.spawn(forward_to_peer(Arc::clone(&inside), (Arc::clone(&outside), peer)));
                 inside
             }
         };
@@ -79,7 +79,7 @@ async fn carry(outside: Arc<UdpSocket>, node: SocketAddr, pulled: Arc<Mutex<Hash
 
 /// Forwards datagrams from the node to one peer. Unplugging blocks only the other direction, since a node
 /// that receives nothing soon stops sending.
-async fn answers(inside: Arc<UdpSocket>, (outside, peer): (Arc<UdpSocket>, SocketAddr)) {
+async fn forward_to_peer(inside: Arc<UdpSocket>, (outside, peer): (Arc<UdpSocket>, SocketAddr)) {
     let mut datagram = vec![0; DATAGRAM_MAX];
     loop {
         let Ok((length, _node)) = inside.recv_from(&mut datagram).await else { continue };

@@ -15,18 +15,18 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) struct Guest(pub(crate) ControlClient);
 
 impl Guest {
-    /// Polls `look` until it returns `Some`.
+    /// Polls `probe` until it returns `Some`.
     pub(crate) async fn until<T>(
         &mut self,
         what: &str,
-        look: impl AsyncFn(&mut ControlClient) -> Result<Option<T>>,
+        probe: impl AsyncFn(&mut ControlClient) -> Result<Option<T>>,
     ) -> Result<T> {
-        let began = Instant::now();
+        let started = Instant::now();
         loop {
-            if let Some(found) = look(&mut self.0).await? {
+            if let Some(found) = probe(&mut self.0).await? {
                 return Ok(found);
             }
-            ensure!(began.elapsed() < TIMEOUT, "timed out waiting for: {what}");
+            ensure!(started.elapsed() < TIMEOUT, "timed out waiting for: {what}");
             sleep(Duration::from_millis(200)).await;
         }
     }
@@ -45,8 +45,8 @@ impl Guest {
             let spans = guest.trace(&order.trace).await?;
             let spans: Vec<_> = spans.into_values().filter_map(Result::ok).flatten().collect();
             // The last span finishes a moment later.
-            let is_whole = spans.iter().any(|span| span.node == "cellar");
-            Ok(is_whole.then_some((order, spans)))
+            let is_complete = spans.iter().any(|span| span.node == "cellar");
+            Ok(is_complete.then_some((order, spans)))
         })
         .await
     }
@@ -62,8 +62,8 @@ impl Guest {
 
     /// Returns the events of `front` that are newer than the cursor `after`.
     async fn events(&mut self, after: &mut BTreeMap<String, u64>) -> Result<Vec<Happened>> {
-        let mut told = self.0.events_everywhere(after, 1000).await?;
-        let events = told.remove("front").context("the front answers")??.events;
+        let mut received = self.0.events_everywhere(after, 1000).await?;
+        let events = received.remove("front").context("no response from `front`")??.events;
         if let Some(last) = events.last() {
             after.insert("front".to_owned(), last.seq);
         }
@@ -71,7 +71,7 @@ impl Guest {
     }
 
     /// Marks all events so far as seen.
-    pub(crate) async fn past_events(&mut self, after: &mut BTreeMap<String, u64>) -> Result<()> {
+    pub(crate) async fn skip_past_events(&mut self, after: &mut BTreeMap<String, u64>) -> Result<()> {
         while !self.events(after).await?.is_empty() {}
         Ok(())
     }
@@ -81,14 +81,16 @@ impl Guest {
         &mut self,
         what: &str,
         after: &mut BTreeMap<String, u64>,
-        is_meant: impl Fn(&MeshEvent) -> bool,
+        wanted: impl Fn(&MeshEvent) -> bool,
     ) -> Result<Happened> {
-        let began = Instant::now();
+        let started = Instant::now();
         loop {
-            if let Some(happened) = self.events(after).await?.into_iter().find(|told| is_meant(&told.event)) {
+            if let Some(happened) =
+                self.events(after).await?.into_iter().find(|received| wanted(&received.event))
+            {
                 return Ok(happened);
             }
-            ensure!(began.elapsed() < TIMEOUT, "timed out waiting for: {what}");
+            ensure!(started.elapsed() < TIMEOUT, "timed out waiting for: {what}");
             sleep(Duration::from_millis(100)).await;
         }
     }

@@ -21,19 +21,19 @@ use qmesh::{
 
 use crate::{guest::Guest, nodes::Shop, shop::OrdersClient};
 
-async fn a_slow_stock(shop: &mut Shop, guest: &mut Guest) -> Result<()> {
+async fn find_slow_stock(shop: &mut Shop, guest: &mut Guest) -> Result<()> {
     shop.orders();
     let (order, spans) = guest.slow_order().await?;
     println!("an order took {} ms, in trace {}:", order.duration_us / 1000, order.trace);
     let slowest = spans.iter().filter(|span| span.name == "handler").max_by_key(|span| span.unix_us);
-    let slowest = slowest.context("a handler ran")?;
+    let slowest = slowest.context("the trace has no handler span")?;
     println!("  {} ms of that in a handler on {}", slowest.duration_us / 1000, slowest.node);
     ensure!(slowest.node == "cellar", "the cellar is the slow one: {slowest:?}");
     Ok(())
 }
 
-async fn a_deadlock(shop: &mut Shop, guest: &mut Guest) -> Result<()> {
-    shop.pays();
+async fn find_deadlock(shop: &mut Shop, guest: &mut Guest) -> Result<()> {
+    shop.start_paying();
     let found = guest.deadlock().await?;
     for (node, wait) in &found.circle {
         println!(
@@ -45,10 +45,10 @@ async fn a_deadlock(shop: &mut Shop, guest: &mut Guest) -> Result<()> {
     Ok(())
 }
 
-async fn a_cut(shop: &Shop, guest: &mut Guest) -> Result<()> {
+async fn find_partition(shop: &Shop, guest: &mut Guest) -> Result<()> {
     let mut after = BTreeMap::new();
     let is_cellar = |peer: &str| peer == "cellar";
-    guest.past_events(&mut after).await?;
+    guest.skip_past_events(&mut after).await?;
     shop.cables.pull(shop.cellar);
     let died = guest
         .event(
@@ -80,12 +80,12 @@ async fn main() -> Result<()> {
     let identity = Identity::dev(home)?;
     let mut shop = Shop::open(&identity).await?;
     let front = shop.nodes[0].addresses();
-    let front = front.first().context("the front has an address")?;
+    let front = front.first().context("`front` has no address")?;
     let mut guest = Guest(ControlClient::connect(front, &identity, "guest").await?);
 
-    a_slow_stock(&mut shop, &mut guest).await?;
-    a_deadlock(&mut shop, &mut guest).await?;
-    a_cut(&shop, &mut guest).await?;
+    find_slow_stock(&mut shop, &mut guest).await?;
+    find_deadlock(&mut shop, &mut guest).await?;
+    find_partition(&shop, &mut guest).await?;
     if stays {
         let console = Console::at(([127, 0, 0, 1], 0).into()).serve(&shop.nodes[0])?;
         println!(

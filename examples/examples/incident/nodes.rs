@@ -7,7 +7,7 @@ use qmesh::{directory::SeedSource, prelude::*};
 use tokio::{task::JoinHandle, time::sleep};
 
 use crate::{
-    cables::{Cables, Ends},
+    cables::{Cable, Cables},
     shop::{
         BillingClient, BillingServer, Book, Counter, LedgerServer, OrdersClient, OrdersServer, Shelves,
         StockServer, Till,
@@ -21,7 +21,7 @@ const SLOW: Duration = Duration::from_millis(250);
 pub(crate) struct Shop {
     pub(crate) nodes: Vec<Node>,
     pub(crate) cables: Cables,
-    pub(crate) cellar: Ends,
+    pub(crate) cellar: Cable,
     customers: Vec<JoinHandle<()>>,
 }
 
@@ -32,15 +32,15 @@ impl Shop {
         let mut builders = Vec::new();
         let mut cellar = None;
         for name in ["front", "storeroom", "cellar", "office"] {
-            let ends = cables.lay().await?;
+            let cable = cables.lay().await?;
             let builder = Node::builder(name)
                 .identity(identity.clone())
                 .config(Config::local())
-                .listen(Address::quic(ends.node))
-                .advertise(Address::quic(ends.others))
+                .listen(Address::quic(cable.node))
+                .advertise(Address::quic(cable.advertised))
                 .seeds(SeedSource::Addresses(seeds.clone()));
-            seeds.push(Address::quic(ends.others));
-            cellar = Some(ends).filter(|_| name == "cellar").or(cellar);
+            seeds.push(Address::quic(cable.advertised));
+            cellar = Some(cable).filter(|_| name == "cellar").or(cellar);
             builders.push(match name {
                 "front" => builder.serve(OrdersServer::new(|| Counter)),
                 "storeroom" => builder.serve(StockServer::new(|| Shelves { search: Duration::ZERO })),
@@ -55,7 +55,7 @@ impl Shop {
         for builder in builders {
             nodes.push(builder.start().await?);
         }
-        let cellar = cellar.context("there is a cellar")?;
+        let cellar = cellar.context("no node is named `cellar`")?;
         Ok(Self { nodes, cables, cellar, customers: Vec::new() })
     }
 
@@ -72,7 +72,7 @@ impl Shop {
     }
 
     /// Pays for items in a loop.
-    pub(crate) fn pays(&mut self) {
+    pub(crate) fn start_paying(&mut self) {
         let billing = self.nodes[0].client::<BillingClient>();
         self.customers.push(self.nodes[0].spawn(async move {
             for item in 0.. {

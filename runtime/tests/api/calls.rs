@@ -66,12 +66,12 @@ impl Chat for Rooms {
     }
 
     async fn explode(&mut self, _shared: bool) -> u64 {
-        panic!("as asked")
+        panic!("intentional panic")
     }
 }
 
-/// A mesh whose `node-0` serves the chat, and whose `node-1` does not.
-async fn chatting() -> Mesh {
+/// Builds a mesh in which `node-0` serves the chat and `node-1` serves nothing.
+async fn chat_mesh() -> Mesh {
     let mesh = Mesh::builder().nodes(2).furnish(|site, node| match site.number() {
         0 => node.serve(ChatServer::new(Rooms::default)),
         _ => node,
@@ -85,7 +85,7 @@ fn secs(secs: u64) -> Duration {
 
 #[tokio::test(start_paused = true)]
 async fn a_service_is_called_by_name_from_another_node() {
-    let mesh = chatting().await;
+    let mesh = chat_mesh().await;
     let chat = mesh.client::<ChatClient>(1);
     assert_eq!(chat.say("hello").await.unwrap(), 1);
     let lines = chat.history("general", 20).timeout(secs(2)).await.unwrap();
@@ -97,7 +97,7 @@ async fn a_service_is_called_by_name_from_another_node() {
 
 #[tokio::test(start_paused = true)]
 async fn a_call_on_the_same_node_moves_the_value() {
-    let mesh = chatting().await;
+    let mesh = chat_mesh().await;
     let chat = mesh.client::<ChatClient>(0);
     assert_eq!(chat.say("hello").await.unwrap(), 1);
     chat.nudge("bob").await.unwrap();
@@ -105,8 +105,8 @@ async fn a_call_on_the_same_node_moves_the_value() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_waits_for_an_endpoint_until_its_time_is_over() {
-    let mesh = chatting().await;
+async fn a_call_waits_for_an_endpoint_until_its_deadline() {
+    let mesh = chat_mesh().await;
     mesh.stop(0).await;
     let chat = mesh.client::<ChatClient>(1);
     let failure = chat.say("x").timeout(secs(3)).await.unwrap_err();
@@ -125,7 +125,7 @@ async fn a_call_waits_for_an_endpoint_until_its_time_is_over() {
 
 #[tokio::test(start_paused = true)]
 async fn shared_calls_overlap() {
-    let mesh = chatting().await;
+    let mesh = chat_mesh().await;
     let chat = mesh.client::<ChatClient>(1);
     chat.slow(0).await.unwrap();
     let start = tokio::time::Instant::now();
@@ -148,7 +148,7 @@ async fn a_panic_fails_its_own_call_and_resets_the_state() {
     chat.say("hello").await.unwrap();
     let failure = chat.explode(false).await.unwrap_err();
     assert_eq!((failure.outcome(), failure.reason()), (Outcome::Unknown, Reason::Panicked), "{failure}");
-    assert_eq!(chat.say("again").await.unwrap(), 1, "the factory made the state anew");
+    assert_eq!(chat.say("again").await.unwrap(), 1, "the restart resets the state");
     let tree = mesh.node(0).tree();
     let service = tree.iter().find(|actor| actor.path == "node/service/chat.Chat").unwrap();
     assert_eq!(service.restarts, 1);
@@ -163,7 +163,7 @@ async fn a_panic_fails_its_own_call_and_resets_the_state() {
 
 #[tokio::test(start_paused = true)]
 async fn a_tool_calls_by_name_with_json() {
-    let mesh = chatting().await;
+    let mesh = chat_mesh().await;
     for node in [mesh.node(1), mesh.node(0)] {
         let said = serde_json::json!({"text": "hello"});
         let answer = node.call_json("chat.Chat", "say", &said, secs(5)).await.unwrap();
@@ -202,14 +202,14 @@ async fn a_tool_calls_a_method_by_its_own_name_or_in_camel_case() {
     let mesh = mesh.furnish(|_, node| node.serve(capitals::UsersServer::new(|| capitals::Two))).build().await;
     let node = mesh.node(0);
     for (name, answer) in [("getUser", 1), ("get_all", 2), ("GetAll", 2)] {
-        let told = node.call_json("tests.Users", name, &serde_json::json!({}), secs(5)).await.unwrap();
-        assert_eq!(told, answer, "{name}");
+        let result = node.call_json("tests.Users", name, &serde_json::json!({}), secs(5)).await.unwrap();
+        assert_eq!(result, answer, "{name}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_deadline_ends_a_call_and_cancels_it() {
-    let mesh = chatting().await;
+    let mesh = chat_mesh().await;
     let chat = Arc::new(mesh.client::<ChatClient>(1));
     chat.slow(0).await.unwrap();
     let start = tokio::time::Instant::now();

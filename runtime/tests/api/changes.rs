@@ -64,7 +64,7 @@ impl Counter for Count {
     }
 
     async fn explode(&self) {
-        panic!("as asked")
+        panic!("intentional panic")
     }
 
     async fn add_and_explode(&mut self) {
@@ -103,7 +103,7 @@ async fn items(changes: &mut Receiver<()>) -> usize {
             Err(_quiet) => return count,
         }
     }
-    panic!("the items do not end");
+    panic!("the stream never became idle");
 }
 
 #[tokio::test(start_paused = true)]
@@ -121,8 +121,8 @@ async fn each_change_is_one_item_and_a_read_is_none() {
         assert_eq!(items(&mut changes).await, 1);
         counter.add_later().await.unwrap();
         assert_eq!(items(&mut changes).await, 1);
-        let (added, told) = tokio::join!(counter.add_slowly(), items(&mut changes));
-        assert_eq!((added, told), (Ok(()), 1), "`cx.changed()` adds nothing to a `&mut self` call");
+        let (added, notified) = tokio::join!(counter.add_slowly(), items(&mut changes));
+        assert_eq!((added, notified), (Ok(()), 1), "`cx.changed()` adds nothing to a `&mut self` call");
     }
 }
 
@@ -139,7 +139,7 @@ async fn changes_are_merged_while_an_item_waits_and_each_watcher_has_its_own() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_job_is_a_change_only_if_it_says_so() {
+async fn a_job_is_a_change_only_if_it_calls_changed() {
     async fn tick(count: &mut Count, cx: &Context) {
         if count.0.fetch_add(1, Relaxed) == 3 {
             cx.changed();
@@ -186,15 +186,15 @@ async fn entities_are_watched_and_reading_them_is_no_change() {
     for key in ["a", "b", "c", "d"] {
         let entity = counter.by_key(key);
         entity.read().await.unwrap();
-        assert_eq!(items(&mut changes).await, 0, "an unchanged entity began and was put away");
+        assert_eq!(items(&mut changes).await, 0, "activation and passivation are no changes");
         entity.add().await.unwrap();
-        assert_eq!(items(&mut changes).await, 2, "the call, and the loss of its state");
+        assert_eq!(items(&mut changes).await, 2, "the call and the passivation are changes");
         assert_eq!(entity.read().await, Ok(0));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_change_is_told_while_the_streams_of_its_call_are_open() {
+async fn a_change_is_reported_while_the_streams_of_its_call_are_open() {
     let mesh = mesh_of(1, plain).await;
     let (counter, mut changes) = (mesh.client::<CounterClient>(0), mesh.node(0).changes(NAME).await.unwrap());
     let (_sender, sent) = qmesh::stream(1);
@@ -218,7 +218,7 @@ async fn a_watch_ends_with_its_node() {
     let mut changes = node.changes(NAME).await.unwrap();
     node.shutdown().await;
     while let Ok(item) = changes.recv().await {
-        assert_eq!(item, Some(()), "the stream breaks, since changes may still happen");
+        assert_eq!(item, Some(()), "the stream must fail, not finish: changes may still happen");
     }
     assert_eq!(node.changes(NAME).await.unwrap_err().reason(), Reason::Unavailable);
 }
@@ -227,7 +227,7 @@ async fn a_watch_ends_with_its_node() {
 async fn dropped_watches_free_their_slots() {
     let mesh = mesh_of(1, plain).await;
     let node = mesh.node(0);
-    // More than a peer may keep open at a time.
+    // Open more watches in total than a peer may hold at a time.
     for _ in 0..1100 {
         let changes = node.changes(NAME).await.unwrap();
         sleep(Duration::from_millis(5)).await;

@@ -199,7 +199,7 @@ mod new {
 }
 
 #[test]
-fn two_types_with_one_name_keep_their_definitions_when_parameters_move_and_methods_come() {
+fn types_with_one_name_keep_their_definitions_when_the_contract_evolves() {
     #[qmesh::service(name = "a.Ids")]
     trait Before {
         async fn map(&self, from: old::Id, to: new::Id);
@@ -345,7 +345,7 @@ async fn an_unknown_service_and_a_large_description_are_failures() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_drains_is_asked_last() {
+async fn a_draining_node_is_queried_last() {
     /// node-1
     #[qmesh::service(name = "a.Slow")]
     trait First {

@@ -98,7 +98,7 @@ fn signatures<C: Contract>() -> Vec<String> {
 fn names_of_generated_code_are_free_for_the_user() {
     assert_eq!(hostile::SContract::NAME, "hostile.S");
     let parameters = hostile::SContract::METHODS[0].parameters;
-    assert_eq!(parameters.len(), 9, "the context does not travel");
+    assert_eq!(parameters.len(), 9, "the context is not a wire parameter");
     assert_eq!(parameters[1], Parameter { name: "service", ty: "String" });
 }
 
@@ -108,7 +108,7 @@ fn names_of_type_parameters_are_free_for_types_of_the_user() {
 }
 
 #[test]
-fn a_method_says_all_that_both_sides_compare() {
+fn a_method_has_every_field_that_both_sides_compare() {
     let expected = Method {
         name: "match",
         parameters: &[Parameter { name: "type", ty: "Option<Duration>" }],

@@ -78,7 +78,7 @@ fn tags() -> Tags {
     Tags::from([("a".to_owned(), vec![(u128::MAX, vec![1, 200]), (0, Vec::new())])])
 }
 
-/// A mesh whose `node-1` serves one version.
+/// Builds a mesh whose `node-1` serves `After` if `after` is set, and `Before` otherwise.
 async fn serving(after: bool) -> Mesh {
     let mesh = Mesh::builder().nodes(2).furnish(move |site, node| match (site.number(), after) {
         (0, _) => node,
@@ -118,7 +118,7 @@ async fn a_newer_caller_reaches_moved_parameters_but_its_option_is_never_dropped
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_caller_on_the_node_of_the_service_is_told_to_use_the_same_trait() {
+async fn a_local_caller_must_use_the_same_trait() {
     let mesh = serving(true).await;
     let bank = mesh.client::<BeforeClient>(1);
     for refused in [

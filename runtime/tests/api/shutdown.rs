@@ -15,8 +15,8 @@ async fn an_unresponsive_peer_does_not_delay_shutdown() {
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
     let seed = Address::Quic { host: "127.0.0.1".to_owned(), port: silent.local_addr().unwrap().port() };
     let identity = Identity::issued_by(&Authority::ephemeral("test").unwrap());
-    // A shutdown that waits for the peer takes three seconds each time. A busy machine may cause
-    // such a delay once, so the shortest time counts.
+    // Measure three times and use the shortest. A shutdown that waits for the peer takes three seconds every
+    // time, whereas a busy machine is slow only occasionally.
     let mut shortest = Duration::MAX;
     for _ in 0..3 {
         let node =
@@ -61,10 +61,9 @@ fn runtime() -> Runtime {
     Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime")
 }
 
-/// This happens if one `#[tokio::test]` starts a node in a `static`, and another test uses the
-/// node.
+/// A node outlives its runtime if one `#[tokio::test]` starts it in a `static`, and another test uses it.
 #[test]
-fn a_node_whose_runtime_has_ended_says_so_at_once() {
+fn calls_fail_immediately_once_the_runtime_of_their_node_is_gone() {
     for shards in [0, 1] {
         let (network, identity) =
             (MemoryNetwork::new(7), Identity::issued_by(&Authority::ephemeral("test").unwrap()));
@@ -74,26 +73,26 @@ fn a_node_whose_runtime_has_ended_says_so_at_once() {
             let node = Node::builder(name).identity(identity.clone()).memory(&network).config(config);
             node.seed(Address::memory("far"))
         };
-        let (lives, ends) = (runtime(), runtime());
-        let far = lives.block_on(node("far").serve(EchoServer::new(|| Parrot)).start()).unwrap();
-        let guest = ends.block_on(node("guest").start()).unwrap();
-        let near = ends.block_on(node("near").serve(EchoServer::new(|| Parrot)).start()).unwrap();
+        let (surviving, dropped) = (runtime(), runtime());
+        let far = surviving.block_on(node("far").serve(EchoServer::new(|| Parrot)).start()).unwrap();
+        let guest = dropped.block_on(node("guest").start()).unwrap();
+        let near = dropped.block_on(node("near").serve(EchoServer::new(|| Parrot)).start()).unwrap();
         let clients = [guest.client::<EchoClient>(), near.client()];
         let (pinned, waiting) = (clients[0].pinned(), clients[1].clone());
-        lives.block_on(async {
+        surviving.block_on(async {
             for client in clients.iter().chain([&pinned]) {
-                assert_eq!(client.say("x").await.unwrap(), "x", "while it lives, from any runtime");
+                assert_eq!(client.say("x").await.unwrap(), "x", "a running node works from any runtime");
             }
         });
-        let waits = lives.spawn(async move { waiting.wait().await });
+        let pending_call = surviving.spawn(async move { waiting.wait().await });
         std::thread::sleep(Duration::from_millis(50));
-        drop(ends);
+        drop(dropped);
         let start = Instant::now();
-        lives.block_on(async {
-            waits.await.unwrap().unwrap_err();
-            let said = serde_json::json!({"text": "x"});
+        surviving.block_on(async {
+            pending_call.await.unwrap().unwrap_err();
+            let arguments = serde_json::json!({"text": "x"});
             for (client, node) in clients.iter().chain([&pinned]).zip([&guest, &near, &guest]) {
-                let json = node.call_json("tests.Echo", "say", &said, Duration::from_secs(10));
+                let json = node.call_json("tests.Echo", "say", &arguments, Duration::from_secs(10));
                 let failures = [
                     client.say("x").await.unwrap_err(),
                     client.count(3).await.unwrap_err(),
@@ -117,9 +116,9 @@ fn a_node_whose_runtime_has_ended_says_so_at_once() {
 }
 
 #[tokio::test]
-async fn work_that_a_node_was_given_ends_with_it() {
+async fn spawned_tasks_are_cancelled_when_their_node_stops() {
     let identity = Identity::issued_by(&Authority::ephemeral("test").unwrap());
-    for (shards, in_order) in [(0, true), (0, false), (1, true), (1, false)] {
+    for (shards, graceful) in [(0, true), (0, false), (1, true), (1, false)] {
         let mut config = Config::local();
         config.shards = shards;
         let network = MemoryNetwork::new(7);
@@ -127,9 +126,12 @@ async fn work_that_a_node_was_given_ends_with_it() {
         let node = node.start().await.unwrap();
         assert_eq!(node.spawn(async { 7 }).await.unwrap(), 7);
         let work = node.spawn(std::future::pending::<()>());
-        if in_order {
+        if graceful {
             node.shutdown().await;
-            assert!(node.spawn(std::future::pending::<()>()).await.unwrap_err().is_cancelled(), "too late");
+            assert!(
+                node.spawn(std::future::pending::<()>()).await.unwrap_err().is_cancelled(),
+                "tasks spawned after shutdown are cancelled"
+            );
         }
         drop(node);
         assert!(work.await.unwrap_err().is_cancelled());

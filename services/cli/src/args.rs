@@ -207,7 +207,7 @@ mod tests {
 
     use super::*;
 
-    /// The terminal wraps text itself, so manually wrapped lines would become ragged.
+    /// Help must not be wrapped by hand: the terminal wraps it too, which would make the lines ragged.
     #[test]
     fn help_is_wrapped_by_the_terminal_alone() {
         let mut args = Args::command();
@@ -220,7 +220,7 @@ mod tests {
                 assert!(!(is_text(pair[0]) && is_text(pair[1])), "{}: {pair:#?}", command.get_name());
             }
             let example = lines.iter().find(|line| !is_text(line) && line.chars().count() > 80);
-            assert_eq!(example, None, "{}: too long to stay whole", command.get_name());
+            assert_eq!(example, None, "{}: an example exceeds 80 columns", command.get_name());
         }
     }
 

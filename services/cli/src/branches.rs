@@ -26,7 +26,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_is_connected_with_its_parent_and_the_next_row_below_that() {
+    fn rows_are_connected_to_their_parent_and_next_sibling() {
         let lines = branches([0, 1, 2, 2, 1, 2, 0, 1].into_iter());
         assert_eq!(lines, ["", "├─ ", "│  ├─ ", "│  └─ ", "└─ ", "   └─ ", "", "└─ "]);
     }

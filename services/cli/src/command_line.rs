@@ -59,12 +59,12 @@ fn normalize(words: Vec<OsString>) -> Vec<OsString> {
     }
     let next = plain.iter().skip(1).map(Some).chain(iter::once(None));
     let are_services = |word: &str| word.split(',').all(|name| stock::parse(name).is_ok());
-    let is_alone = |(word, next): (&OsString, Option<&OsString>)| {
+    let lacks_value = |(word, next): (&OsString, Option<&OsString>)| {
         word == "--console" && next.and_then(|next| next.to_str()).is_some_and(are_services)
     };
-    let alone: Vec<_> = plain.iter().zip(next).map(is_alone).collect();
-    for (word, is_alone) in plain.iter_mut().zip(alone) {
-        if is_alone {
+    let lacking: Vec<_> = plain.iter().zip(next).map(lacks_value).collect();
+    for (word, lacks_value) in plain.iter_mut().zip(lacking) {
+        if lacks_value {
             word.push("=0");
         }
     }
@@ -87,7 +87,8 @@ fn print_error(mut error: Error, command: Command, words: &[OsString]) -> ExitCo
     }
     let words: Vec<_> = words.iter().skip(1).filter_map(|word| word.to_str()).collect();
     if error.get(ContextKind::Usage).is_some() {
-        // Clap's own usage shows values from environment variables as if they had to be typed.
+        // Replace the usage line. Clap's own shows values from environment variables as if they had to be
+        // typed.
         error.insert(ContextKind::Usage, ContextValue::StyledStr(usage(command, &words)));
     }
     if wants_json(&words) {
@@ -110,10 +111,10 @@ fn print_error(mut error: Error, command: Command, words: &[OsString]) -> ExitCo
 /// Whether the command line requests JSON output, even if it is otherwise invalid.
 fn wants_json(words: &[&str]) -> bool {
     let is_json = |value: &str| value.trim_start_matches('=').eq_ignore_ascii_case("json");
-    let apart = words.windows(2).any(|pair| matches!(pair[0], "-o" | "--output") && is_json(pair[1]));
+    let separate = words.windows(2).any(|pair| matches!(pair[0], "-o" | "--output") && is_json(pair[1]));
     let joined =
         |word: &&str| word.strip_prefix("--output=").or_else(|| word.strip_prefix("-o")).is_some_and(is_json);
-    apart || words.iter().any(joined)
+    separate || words.iter().any(joined)
 }
 
 /// Renders the usage of the subcommand named in `words`.
@@ -122,11 +123,11 @@ fn usage(mut command: Command, words: &[&str]) -> StyledStr {
     let mut command = &mut command;
     for word in words {
         // A unique prefix is enough to name a subcommand.
-        let names = command.get_subcommands().map(|below| below.get_name().to_owned());
-        let begun: Vec<_> = names.filter(|name| !word.is_empty() && name.starts_with(word)).collect();
-        let is_meant = |name: &&String| begun.len() == 1 || name.as_str() == *word;
-        if let Some(name) = begun.iter().find(is_meant) {
-            command = command.find_subcommand_mut(name).expect("it was just found");
+        let names = command.get_subcommands().map(|subcommand| subcommand.get_name().to_owned());
+        let matching: Vec<_> = names.filter(|name| !word.is_empty() && name.starts_with(word)).collect();
+        let is_meant = |name: &&String| matching.len() == 1 || name.as_str() == *word;
+        if let Some(name) = matching.iter().find(is_meant) {
+            command = command.find_subcommand_mut(name).expect("the name came from this command");
         }
     }
     command.render_usage()
@@ -155,12 +156,12 @@ mod tests {
 
     #[test]
     fn hints_for_an_invalid_argument_are_accurate() {
-        for (words, told) in [
+        for (words, expected) in [
             (&["ca", "issue", "--nope"] as &[&str], "Usage: qmesh ca issue [OPTIONS] <NAME>"),
             (&["-o", "json", "trac", "--nope"], "Usage: qmesh trace [OPTIONS] [ID]"),
             (&["--nope"], "Usage: qmesh [OPTIONS] <COMMAND>"),
         ] {
-            assert_eq!(usage(Args::command(), words).to_string(), told);
+            assert_eq!(usage(Args::command(), words).to_string(), expected);
         }
     }
 

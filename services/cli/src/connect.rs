@@ -68,14 +68,14 @@ impl Target {
     ///
     /// # Errors
     /// As [`connect`](Self::connect).
-    pub(crate) async fn connect_as(&self, guest: &NamedIdentity) -> anyhow::Result<ControlClient> {
+    pub(crate) async fn connect_as(&self, caller: &NamedIdentity) -> anyhow::Result<ControlClient> {
         match self.node.as_deref().map(str::trim).filter(|node| !node.is_empty()) {
-            None => self.connect_to_any(guest).await,
+            None => self.connect_to_any(caller).await,
             // Names have no colons.
-            Some(text) if text.contains(':') => connect_to_address(guest, text).await,
-            Some(name) => match self.connect_to_name(guest, name).await {
+            Some(text) if text.contains(':') => connect_to_address(caller, text).await,
+            Some(name) => match self.connect_to_name(caller, name).await {
                 // No node has this name, and it is an IP address without a port.
-                Err(_) if name.parse::<IpAddr>().is_ok() => connect_to_address(guest, name).await,
+                Err(_) if name.parse::<IpAddr>().is_ok() => connect_to_address(caller, name).await,
                 found => found,
             },
         }
@@ -90,11 +90,11 @@ impl Target {
         if self.node.is_some() {
             return None;
         }
-        let guest = match identity::of_client(&self.identity) {
-            Ok(guest) => guest,
+        let caller = match identity::of_client(&self.identity) {
+            Ok(caller) => caller,
             Err(error) => return Some(Err(error)),
         };
-        Some(self.connect_to_name(&guest, name).await)
+        Some(self.connect_to_name(&caller, name).await)
     }
 
     /// Fails over to another node after the connection was lost, and prints a notice. There is no failover if
@@ -115,14 +115,14 @@ impl Target {
         Ok(found)
     }
 
-    async fn connect_to_any(&self, guest: &NamedIdentity) -> anyhow::Result<ControlClient> {
-        let here = address_files::read(&self.identity.data_dir.path, None);
-        let head_start = if here.is_empty() { Duration::ZERO } else { THIS_HOST_FIRST };
+    async fn connect_to_any(&self, caller: &NamedIdentity) -> anyhow::Result<ControlClient> {
+        let local = address_files::read(&self.identity.data_dir.path, None);
+        let head_start = if local.is_empty() { Duration::ZERO } else { THIS_HOST_FIRST };
         let mut attempts = race::Attempts::new();
-        attempts.spawn(race::connect(guest.clone(), here, NEARBY_MAX));
-        attempts.spawn(connect_in_local_network(guest.clone(), head_start));
+        attempts.spawn(race::connect(caller.clone(), local, NEARBY_MAX));
+        attempts.spawn(connect_in_local_network(caller.clone(), head_start));
         race::first_success(attempts).await.map_err(|tried| {
-            let what = format!("no node of mesh `{}` answers", guest.identity.mesh());
+            let what = format!("no node of mesh `{}` answers", caller.identity.mesh());
             let next = "start one with `qmesh dev`, or name one: --node HOST:PORT";
             with_tried(Problem::new(Exit::NoNode, what), &tried).more(next).into()
         })
@@ -130,10 +130,10 @@ impl Target {
 
     /// Connects to a node of this host by its name, or to a node that any other node knows by this
     /// name.
-    async fn connect_to_name(&self, guest: &NamedIdentity, name: &str) -> anyhow::Result<ControlClient> {
-        let here = address_files::read(&self.identity.data_dir.path, Some(&name.to_lowercase()));
-        let ran_at = here.first().map(|candidate| candidate.address.clone());
-        let refusal = match race::connect(guest.clone(), here, NEARBY_MAX).await {
+    async fn connect_to_name(&self, caller: &NamedIdentity, name: &str) -> anyhow::Result<ControlClient> {
+        let local = address_files::read(&self.identity.data_dir.path, Some(&name.to_lowercase()));
+        let last_address = local.first().map(|candidate| candidate.address.clone());
+        let refusal = match race::connect(caller.clone(), local, NEARBY_MAX).await {
             Ok(client) if client.node() == name.to_lowercase() => return Ok(client),
             // The node was killed, and another one listens at its address now.
             Ok(_other) => None,
@@ -141,26 +141,26 @@ impl Target {
         };
         // Other nodes may know another address for it. If not, the refusal is a more useful error than
         // "unknown node".
-        match (self.connect_through_directory(guest, name, ran_at).await, refusal) {
+        match (self.connect_through_directory(caller, name, last_address).await, refusal) {
             (Err(_), Some(refusal)) => Err(refusal.into()),
             (found, _) => found,
         }
     }
 
-    /// Looks up the named node's addresses through any node, and connects to one. `ran_at` is its last
+    /// Looks up the named node's addresses through any node, and connects to one. `last_address` is its last
     /// recorded address, if it ran on this host.
     async fn connect_through_directory(
         &self,
-        guest: &NamedIdentity,
+        caller: &NamedIdentity,
         name: &str,
-        ran_at: Option<Address>,
+        last_address: Option<Address>,
     ) -> anyhow::Result<ControlClient> {
-        let mut any = self.connect_to_any(guest).await?;
+        let mut any = self.connect_to_any(caller).await?;
         let nodes = any.nodes().await?;
         let Some(node) = find_node(&nodes, name) else {
             let about = any.about().await.ok();
             let gone = about.as_ref().map(|about| &about.gone[..]).unwrap_or_default();
-            let problem = match (find_node(gone, name), ran_at) {
+            let problem = match (find_node(gone, name), last_address) {
                 (Some(gone), _) => silent_node(gone),
                 (None, Some(address)) => killed_node(name, &address),
                 (None, None) => unknown_node(name, any.node(), &nodes),
@@ -169,7 +169,7 @@ impl Target {
             let others = "a running node is refused by its peers: qmesh doctor says why";
             return Err(if is_refusing { problem.more(others) } else { problem }.into());
         };
-        connect_to_known(guest, node, name).await
+        connect_to_known(caller, node, name).await
     }
 }
 
@@ -179,24 +179,24 @@ impl Target {
 /// The node is unknown, or does not answer.
 pub(crate) async fn through(
     client: &mut ControlClient,
-    guest: &NamedIdentity,
+    caller: &NamedIdentity,
     name: &str,
 ) -> anyhow::Result<ControlClient> {
     let nodes = client.nodes().await?;
     let node = find_node(&nodes, name).ok_or_else(|| unknown_node(name, client.node(), &nodes))?;
-    connect_to_known(guest, node, name).await
+    connect_to_known(caller, node, name).await
 }
 
 /// Connects to a node from the node directory. `name` is the name that the user typed.
 async fn connect_to_known(
-    guest: &NamedIdentity,
+    caller: &NamedIdentity,
     node: &NodeInfo,
     name: &str,
 ) -> anyhow::Result<ControlClient> {
     let addresses = node.addresses.iter().filter_map(|address| address.parse().ok());
     let candidates = addresses.map(|address| Candidate { name: Some(node.name.clone()), address }).collect();
     let silent = || Problem::new(Exit::NoNode, format!("node `{name}` does not answer"));
-    match race::connect(guest.clone(), candidates, NAMED_MAX).await {
+    match race::connect(caller.clone(), candidates, NAMED_MAX).await {
         Ok(client) if client.node() == node.name => Ok(client),
         Ok(other) => Err(silent().hint(format!("{} answers at its address", other.node())).into()),
         Err(tried) => Err(refusal(&tried, "runs at").unwrap_or_else(|| with_tried(silent(), &tried)).into()),
@@ -204,7 +204,7 @@ async fn connect_to_known(
 }
 
 /// The addresses of the nodes of this host.
-pub(crate) fn addresses_here(data_dir: &Path) -> Vec<Address> {
+pub(crate) fn local_addresses(data_dir: &Path) -> Vec<Address> {
     address_files::read(data_dir, None).into_iter().map(|candidate| candidate.address).collect()
 }
 
@@ -261,22 +261,22 @@ pub(crate) fn find_node<'a>(nodes: &'a [NodeInfo], typed: &str) -> Option<&'a No
 
 /// Connects to any node that multicast DNS finds. Without multicast DNS, it finds none.
 async fn connect_in_local_network(
-    guest: NamedIdentity,
+    caller: NamedIdentity,
     head_start: Duration,
 ) -> Result<ControlClient, Vec<Tried>> {
     sleep(head_start).await;
-    let found = local_network::search(&guest, NETWORK_MAX).await.unwrap_or_else(|error| {
+    let found = local_network::search(&caller, NETWORK_MAX).await.unwrap_or_else(|error| {
         tracing::debug!(target: "qmesh::cli", error, "no multicast DNS");
         Vec::new()
     });
-    race::connect(guest, found, NEARBY_MAX).await
+    race::connect(caller, found, NEARBY_MAX).await
 }
 
-async fn connect_to_address(guest: &NamedIdentity, text: &str) -> anyhow::Result<ControlClient> {
+async fn connect_to_address(caller: &NamedIdentity, text: &str) -> anyhow::Result<ControlClient> {
     let address = text.parse::<Address>().map_err(|error| Problem::usage(error.to_string()))?;
     let candidate = Candidate { name: None, address: address.clone() };
-    race::connect(guest.clone(), vec![candidate], NAMED_MAX).await.map_err(|tried| {
-        let what = format!("no node of mesh `{}` answers at {address}", guest.identity.mesh());
+    race::connect(caller.clone(), vec![candidate], NAMED_MAX).await.map_err(|tried| {
+        let what = format!("no node of mesh `{}` answers at {address}", caller.identity.mesh());
         with_tried(Problem::new(Exit::NoNode, what), &tried)
             .more("list the running nodes: qmesh nodes")
             .into()

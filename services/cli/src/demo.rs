@@ -39,7 +39,7 @@ use crate::{
     demo::{
         input::Input,
         processes::Processes,
-        progress::{Progress, Tone, number, things},
+        progress::{Progress, Tone, number, with_noun},
         report::Report,
         run::{Outcome, Run, Setup},
         words::Counts,
@@ -145,7 +145,7 @@ pub(crate) async fn run(args: Args, telemetry: Telemetry, output: OutputFormat) 
         ended = finished.end() => ended?,
         _signal = signals.next() => {}
     }
-    Ok(if report.holds() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if report.is_success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Starts the mesh, and runs it until the last answer. Also counts the text in this process.
@@ -156,7 +156,7 @@ async fn run_mesh(args: &Args, data: &Path, telemetry: Telemetry) -> anyhow::Res
     let mut progress = Progress::new(calls, args.bars.clone());
     let lines = number(expected.lines);
     progress.event(Tone::Plain, "text", "read", &format!("{lines} lines of {}", input.title));
-    let lines = things(input.batches[0].len(), "line");
+    let lines = with_noun(input.batches[0].len(), "line");
     let work = format!("{SERVICE} {} times, with {lines} each", number(calls as u64));
     progress.event(Tone::Plain, "caller", "calls", &work);
 
@@ -178,9 +178,9 @@ fn worker_names() -> Vec<String> {
 
 /// Returns instructions for exploring the running mesh.
 fn describe_mesh(console: &OpenConsole, data: &Path) -> String {
-    let room = usize::from(output::error_width().unwrap_or(80));
+    let available = usize::from(output::error_width().unwrap_or(80));
     let data_dir = DataDir { path: data.to_owned() };
-    let commands = next_steps::format(&data_dir, room, &NEXT, output::has_colours(&io::stderr()));
+    let commands = next_steps::format(&data_dir, available, &NEXT, output::has_colours(&io::stderr()));
     format!(
         "The mesh keeps running until Ctrl-C. Explore it in a browser:\n\n  {}\n\nor in another terminal:\n\n{commands}\n",
         console.url()

@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::{
-    output::{self, OutputFormat, alarm, error_width, harmless, wrap},
+    output::{self, OutputFormat, alarm, error_width, sanitize, wrap},
     text,
 };
 
@@ -77,17 +77,17 @@ struct ErrorJson<'a> {
 
 /// Writes the error to standard error in the requested format, and returns its exit code.
 pub(crate) fn report(error: &anyhow::Error, output: OutputFormat) -> ExitCode {
-    let of_program = error.downcast_ref::<ProgramError>().map(Problem::from);
-    let problem = of_program.as_ref().or_else(|| error.downcast_ref::<Problem>());
+    let from_program = error.downcast_ref::<ProgramError>().map(Problem::from);
+    let problem = from_program.as_ref().or_else(|| error.downcast_ref::<Problem>());
     let exit = problem.map_or(Exit::Failed, |problem| problem.exit);
     let hint = problem.and_then(|problem| problem.hint.as_deref());
-    let message = of_program.as_ref().map_or_else(|| with_causes(error.as_ref()), ToString::to_string);
+    let message = from_program.as_ref().map_or_else(|| with_causes(error.as_ref()), ToString::to_string);
     match output {
         OutputFormat::Table => {
             let width = error_width();
-            let message = format!("{} {}", alarm("error:"), harmless(&message));
+            let message = format!("{} {}", alarm("error:"), sanitize(&message));
             output::error_line(wrap(&message, "error: ".len(), width));
-            for line in text::as_typed(&harmless(hint.unwrap_or_default())).lines() {
+            for line in text::as_typed(&sanitize(hint.unwrap_or_default())).lines() {
                 output::error_line(wrap(&format!("  {line}"), 4, width));
             }
         }
@@ -100,7 +100,7 @@ pub(crate) fn report(error: &anyhow::Error, output: OutputFormat) -> ExitCode {
             }
             let service_error = problem.and_then(|problem| problem.service_error.as_ref());
             let error = BTreeMap::from([("error", ErrorJson { facts: json, service_error })]);
-            output::error_line(harmless(&output::json_text(&error).unwrap_or_default()));
+            output::error_line(sanitize(&output::json_text(&error).unwrap_or_default()));
         }
     }
     ExitCode::from(exit as u8)
@@ -148,7 +148,7 @@ impl Problem {
     }
 
     /// Whether the error is permanent, so that retrying cannot help.
-    pub(crate) fn is_lasting(&self) -> bool {
+    pub(crate) fn is_permanent(&self) -> bool {
         self.exit == Exit::Usage
             || self.facts["mailbox"]["refused"].is_string()
             || self.facts["failure"]["reason"] == "Refused"

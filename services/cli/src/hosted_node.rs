@@ -110,7 +110,7 @@ impl HostedNode {
     /// # Errors
     /// As [`run`](Self::run).
     pub(crate) async fn wait_for_signal(&mut self) -> anyhow::Result<()> {
-        hosting::end_announcement(&self.log, self.output)?;
+        hosting::finish_announcement(&self.log, self.output)?;
         let Self { node, signals, reloader, gateway, .. } = self;
         tokio::select! {
             () = signals::work_until_signal(node, signals, || reloader.reload(), pending()) => {}

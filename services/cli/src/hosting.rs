@@ -57,7 +57,7 @@ pub(crate) fn serve(services: &[Stock], node: NodeBuilder) -> NodeBuilder {
 ///
 /// # Errors
 /// Standard output cannot be written to.
-pub(crate) fn end_announcement(log: &HeldLog, output: OutputFormat) -> io::Result<()> {
+pub(crate) fn finish_announcement(log: &HeldLog, output: OutputFormat) -> io::Result<()> {
     if output == OutputFormat::Table {
         output::line("\nCtrl-C shuts the node down. Its log follows.\n")?;
     }
@@ -112,7 +112,7 @@ impl Started {
         output::line(format!("The node {} is running.\n", bold(&self.node)))?;
         let mut facts = Table::new(["", "", ""]);
         let listeners = self.listeners.iter().map(|port| (port.protocol(), port.to_string()));
-        let of_node = [
+        let node_facts = [
             ("mesh", self.mesh.clone()),
             ("id", self.id.clone()),
             ("address", text::addresses(&self.addresses).join("\n")),
@@ -122,7 +122,7 @@ impl Started {
             ("console", self.console.clone().unwrap_or_default()),
             ("gateway", self.gateway.clone().unwrap_or_default()),
         ];
-        for (key, value) in of_node.into_iter().chain(listeners) {
+        for (key, value) in node_facts.into_iter().chain(listeners) {
             if value.is_empty() {
                 continue;
             }

@@ -12,9 +12,9 @@ pub(crate) struct NextStep {
     pub(crate) shows: &'static str,
 }
 
-/// Formats commands for this data directory, one per line, within `room` columns if possible. To make them
-/// fit, a long `--data-dir` becomes an environment variable, and the comments are dropped.
-pub(crate) fn format(data_dir: &DataDir, room: usize, steps: &[NextStep], colours: bool) -> String {
+/// Formats commands for this data directory, one per line, within `available` columns if possible. To make
+/// them fit, a long `--data-dir` becomes an environment variable, and the comments are dropped.
+pub(crate) fn format(data_dir: &DataDir, available: usize, steps: &[NextStep], colours: bool) -> String {
     let (flag, program) = (data_dir_flag(data_dir), text::program());
     let (mut lines, mut flag) = (Vec::new(), flag.as_str());
     let longest = |flag: &str| {
@@ -22,7 +22,7 @@ pub(crate) fn format(data_dir: &DataDir, room: usize, steps: &[NextStep], colour
         "  ".len() + program.chars().count() + 1 + commands + flag.chars().count()
     };
     let remarks = steps.iter().map(|step| "  # ".len() + step.shows.len()).max().unwrap_or_default();
-    if !flag.is_empty() && longest(flag) + remarks > room {
+    if !flag.is_empty() && longest(flag) + remarks > available {
         lines.push(format!("  {}", coloured(&export_data_dir(data_dir), Shade::Name, colours)));
         flag = "";
     }
@@ -30,7 +30,7 @@ pub(crate) fn format(data_dir: &DataDir, room: usize, steps: &[NextStep], colour
     for NextStep { command, shows } in steps {
         let command = format!("{program} {command}{flag}");
         let mut line = format!("  {}", coloured(&command, Shade::Name, colours));
-        if longest + remarks <= room {
+        if longest + remarks <= available {
             let gap = longest - "  ".len() - command.chars().count();
             line.push_str(&format!(
                 "{:gap$}  {}",
@@ -53,23 +53,27 @@ mod tests {
             NextStep { command: "top", shows: "the mesh at work" },
             NextStep { command: "call echo.Echo/Say", shows: "a call" },
         ];
-        let told = |path: &str, room| format(&DataDir { path: path.into() }, room, &steps, false);
+        let render = |path: &str, available| format(&DataDir { path: path.into() }, available, &steps, false);
         let program = text::program();
-        let room = program.len() + 50;
+        let available = program.len() + 50;
         assert_eq!(
-            told("./.qmesh", room),
+            render("./.qmesh", available),
             format!(
                 "  {program} top                 # the mesh at work\n  {program} call echo.Echo/Say  # a call"
             )
         );
         assert_eq!(
-            told("/srv/of a test", room),
+            render("/srv/of a test", available),
             format!(
                 "  export QMESH_DATA_DIR='/srv/of a test'\n  \
                  {program} top                 # the mesh at work\n  {program} call echo.Echo/Say  # a call"
             )
         );
-        assert_eq!(told("./.qmesh", 10), format!("  {program} top\n  {program} call echo.Echo/Say"));
-        assert!(told("/d", 500).contains("top --data-dir /d                 # the"), "{}", told("/d", 500));
+        assert_eq!(render("./.qmesh", 10), format!("  {program} top\n  {program} call echo.Echo/Say"));
+        assert!(
+            render("/d", 500).contains("top --data-dir /d                 # the"),
+            "{}",
+            render("/d", 500)
+        );
     }
 }

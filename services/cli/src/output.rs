@@ -53,7 +53,7 @@ pub(crate) enum Shade {
 /// # Errors
 /// Standard output cannot be written to. A broken pipe, as with `head`, is not an error.
 pub(crate) fn line(text: impl AsRef<str>) -> io::Result<()> {
-    bytes(format!("{}\n", harmless(text.as_ref())).as_bytes())
+    bytes(format!("{}\n", sanitize(text.as_ref())).as_bytes())
 }
 
 /// Prints a line, word-wrapped to the terminal width.
@@ -77,7 +77,7 @@ pub(crate) fn error_line(text: impl std::fmt::Display) {
 /// Prints a notice to standard error.
 pub(crate) fn notice(text: &str, output: OutputFormat) {
     match output {
-        OutputFormat::Table => error_line(wrap(&harmless(text), 2, error_width())),
+        OutputFormat::Table => error_line(wrap(&sanitize(text), 2, error_width())),
         OutputFormat::Json => error_line(serde_json::json!({ "notice": text })),
     }
 }
@@ -91,7 +91,7 @@ pub(crate) fn notice_on_terminal(text: &str, output: OutputFormat) {
 
 /// Strips control characters, since strings may come from other nodes. Colours, tabs and line breaks are
 /// kept.
-pub(crate) fn harmless(text: &str) -> Cow<'_, str> {
+pub(crate) fn sanitize(text: &str) -> Cow<'_, str> {
     const ESCAPE: char = '\u{1b}';
     let is_plain = |c: char| !c.is_control() || c == '\n' || c == '\t';
     if text.chars().all(is_plain) {
@@ -119,7 +119,7 @@ pub(crate) fn json(value: &impl Serialize) -> io::Result<()> {
     line(json_text(value)?)
 }
 
-/// Serializes a value as JSON with all control characters escaped, so that [`harmless`] leaves it unchanged.
+/// Serializes a value as JSON with all control characters escaped, so that [`sanitize`] leaves it unchanged.
 pub(crate) fn json_text(value: &impl Serialize) -> io::Result<String> {
     let mut text = serde_json::to_string(value)?;
     if text.contains(|c| ('\u{7f}'..='\u{9f}').contains(&c)) {
@@ -204,7 +204,7 @@ impl Printer {
     /// # Cancel safety
     /// Part of the line may be printed.
     pub(crate) async fn line(&mut self, line: &str) -> io::Result<bool> {
-        self.bytes(format!("{}\n", harmless(line)).as_bytes()).await
+        self.bytes(format!("{}\n", sanitize(line)).as_bytes()).await
     }
 
     /// Prints raw bytes. Returns `false` on a broken pipe.
@@ -229,10 +229,10 @@ mod tests {
 
     #[test]
     fn untrusted_text_keeps_only_colour_escape_sequences() {
-        assert_eq!(harmless(&json_text(&"a\u{7f}\u{9b}").unwrap()), r#""a\u007f\u009b""#);
-        assert_eq!(harmless("a\tb\nc"), "a\tb\nc");
-        assert_eq!(harmless("\u{1b}[1;31mred\u{1b}[0m"), "\u{1b}[1;31mred\u{1b}[0m");
-        assert_eq!(harmless("\u{1b}]0;title\u{7}x\u{1b}[2Jy\u{9b}z\r\u{1b}"), "]0;titlex[2Jyz");
+        assert_eq!(sanitize(&json_text(&"a\u{7f}\u{9b}").unwrap()), r#""a\u007f\u009b""#);
+        assert_eq!(sanitize("a\tb\nc"), "a\tb\nc");
+        assert_eq!(sanitize("\u{1b}[1;31mred\u{1b}[0m"), "\u{1b}[1;31mred\u{1b}[0m");
+        assert_eq!(sanitize("\u{1b}]0;title\u{7}x\u{1b}[2Jy\u{9b}z\r\u{1b}"), "]0;titlex[2Jyz");
     }
 
     #[test]

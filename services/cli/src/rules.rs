@@ -37,7 +37,7 @@ pub(crate) fn check(
     call: &str,
     output: OutputFormat,
 ) -> anyhow::Result<ExitCode> {
-    // Names have no capitals.
+    // Names are always lower case.
     let caller = caller.to_lowercase();
     let (role, name) = match caller.split_once('/') {
         Some(("node", name)) => (Role::Node, name),
@@ -56,7 +56,7 @@ pub(crate) fn check(
     }
     let verdict = rules.explain_call(role, name, &method.service, &method.name);
     let may = verdict.decision() == Decision::Allow;
-    // People count from 1.
+    // Rules are numbered from 1 in the output.
     let (allowed, denied) = (verdict.allowed_by.map(|at| at + 1), verdict.denied_by.map(|at| at + 1));
     if output == OutputFormat::Json {
         output::json(&json!({

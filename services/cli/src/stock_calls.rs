@@ -33,7 +33,7 @@ pub(crate) async fn serving_nodes(
         let known = client.services().await?.into_iter().find(|known| known.name == service);
         match known {
             Some(known) if !known.nodes.is_empty() => return Ok(known.nodes),
-            // A store that recovers after a crash may take a while.
+            // Wait longer for a service that is warming up, since its store may be recovering from a crash.
             Some(known) if !known.warming.is_empty() && Instant::now() < until + TIMES.answer => {}
             _ if Instant::now() < until => {}
             _ => {
@@ -67,7 +67,7 @@ pub(crate) async fn describe(
 /// Calls a method that returns a stream.
 ///
 /// # Errors
-/// The outer error as [`describe`]. The inner one if the call fails.
+/// The outer error is that of [`describe`]. The inner error is the failure of the call.
 pub(crate) async fn open_stream(
     client: &mut ControlClient,
     service: &str,

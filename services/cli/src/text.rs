@@ -26,13 +26,13 @@ pub(crate) fn duration_us(us: u64) -> String {
 /// another address.
 pub(crate) fn addresses(addresses: &[String]) -> Vec<&str> {
     let port = |address: &str| address.split_once("://").map(|(_, port)| port.to_owned());
-    let further = |address: &&String| {
+    let is_shown = |address: &&String| {
         let is_twin = |other: &String| other.starts_with("quic://") && port(other) == port(address);
-        let goes_without_saying =
+        let is_implied =
             address.starts_with("unix:") || (address.starts_with("tcp://") && addresses.iter().any(is_twin));
-        !goes_without_saying
+        !is_implied
     };
-    let shown: Vec<_> = addresses.iter().filter(further).map(String::as_str).collect();
+    let shown: Vec<_> = addresses.iter().filter(is_shown).map(String::as_str).collect();
     if shown.is_empty() { addresses.iter().map(String::as_str).collect() } else { shown }
 }
 

@@ -2,8 +2,8 @@
 
 mod columns;
 mod findings;
-mod look;
 mod view;
+mod view_state;
 
-pub(crate) use look::{KeyAction, ViewState};
 pub(crate) use view::{draw, strip_colours};
+pub(crate) use view_state::{KeyAction, ViewState};

@@ -10,7 +10,7 @@ use qmesh::{
 };
 use tokio::{task::JoinSet, time::sleep};
 
-const QUARTER: Duration = Duration::from_secs(15 * 60);
+const RESERVATION: Duration = Duration::from_secs(15 * 60);
 
 /// Nodes 0 and 1 host the customers, node 2 the orders, and node 3 the stock. The test calls from node 4.
 async fn open(seed: u64, folder: &Path, reserve: Duration) -> Mesh {
@@ -39,7 +39,7 @@ async fn lamps_left(mesh: &Mesh) -> u32 {
 #[tokio::test(start_paused = true)]
 async fn an_order_that_is_sent_twice_is_one_order() {
     let folder = tempfile::tempdir().unwrap();
-    let mesh = open(0, folder.path(), QUARTER).await;
+    let mesh = open(0, folder.path(), RESERVATION).await;
     let ada = customer(&mesh, "ada");
     ada.put("lamp", 2).await.unwrap();
     let order = ada.order(1).await.unwrap();
@@ -53,7 +53,7 @@ async fn an_order_that_is_sent_twice_is_one_order() {
 #[tokio::test(start_paused = true)]
 async fn the_shop_sells_only_what_it_has() {
     let folder = tempfile::tempdir().unwrap();
-    let mesh = open(0, folder.path(), QUARTER).await;
+    let mesh = open(0, folder.path(), RESERVATION).await;
     let ada = customer(&mesh, "ada");
     for (article, pieces, number, refusal) in [
         ("lamp", 101, 1, ShopError::TooFew { article: "lamp".to_owned(), left: 100 }),
@@ -69,7 +69,7 @@ async fn the_shop_sells_only_what_it_has() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_shop_takes_back_what_nobody_pays_for() {
+async fn unpaid_reservations_expire() {
     let folder = tempfile::tempdir().unwrap();
     let mesh = open(0, folder.path(), Duration::ZERO).await;
     let ada = customer(&mesh, "ada");
@@ -86,20 +86,20 @@ async fn the_shop_takes_back_what_nobody_pays_for() {
 }
 
 #[test]
-fn every_order_is_kept_while_the_parts_of_the_shop_fail() {
+fn no_order_is_lost_under_faults() {
     // With seed 41, a customer is briefly active on two nodes.
     each_seed(seeds((0..10).chain([41]), env::var("QMESH_SEED").ok()), |seed| async move {
         let folder = tempfile::tempdir().unwrap();
-        let mesh = open(seed, folder.path(), QUARTER).await;
+        let mesh = open(seed, folder.path(), RESERVATION).await;
         let mut customers = JoinSet::new();
         for name in ["ada", "bob", "eve", "joe", "zoe"] {
             let customer = customer(&mesh, name);
             customers.spawn(async move {
-                let patience = Duration::from_secs(60);
+                let limit = Duration::from_secs(60);
                 for number in 1..=10 {
-                    customer.put("lamp", 1).timeout(patience).await.unwrap();
-                    customer.order(number).timeout(patience).await.unwrap();
-                    assert!(customer.pay(number).timeout(patience).await.unwrap().paid);
+                    customer.put("lamp", 1).timeout(limit).await.unwrap();
+                    customer.order(number).timeout(limit).await.unwrap();
+                    assert!(customer.pay(number).timeout(limit).await.unwrap().paid);
                     sleep(Duration::from_secs(1)).await;
                 }
             });

@@ -11,14 +11,14 @@ use std::time::Duration;
 use qmesh::{Reason, Remote, prelude::*, testing::Mesh};
 use tokio::time::{Instant, sleep};
 
-const SOON: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[qmesh::service(name = "remote.Counter")]
 trait Counter {
     async fn add(&mut self, amount: u64) -> u64;
     #[oneway]
     async fn bump(&mut self);
-    /// The node and the key.
+    /// Returns the node and the key, as `NODE/KEY`.
     #[idempotent]
     async fn place(&self, cx: &Context) -> String;
     #[idempotent]
@@ -28,7 +28,7 @@ trait Counter {
     async fn myself(&self, cx: &Context) -> Remote<CounterClient>;
     /// Calls another counter.
     async fn add_at(&self, cx: &Context, other: Remote<CounterClient>, amount: u64) -> Result<u64, Failure>;
-    /// Answers each reference with itself.
+    /// Echoes each reference.
     async fn echoed(&self, others: Receiver<Remote<CounterClient>>) -> Receiver<Remote<CounterClient>>;
 }
 
@@ -55,7 +55,7 @@ impl Counter for Count {
     }
 
     async fn explode(&mut self) {
-        panic!("as the test asks");
+        panic!("intentional panic");
     }
 
     async fn doubled(&self, numbers: Receiver<u64>) -> Receiver<u64> {
@@ -75,14 +75,14 @@ impl Counter for Count {
     }
 }
 
-/// Three nodes, each with a counter, so that a misrouted call would reach one.
+/// Builds three nodes that each serve a counter, so that a misrouted call would succeed and be noticed.
 async fn counters() -> Mesh {
     Mesh::builder().furnish(|_, node| node.serve(CounterServer::new(Count::default))).build().await
 }
 
 /// Makes a call of every shape, and asserts that each fails immediately as stale. Returns the explanation.
 async fn assert_stale(counter: &CounterClient) -> String {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let failures = [
         counter.add(1).await.unwrap_err(),
         counter.place().await.unwrap_err(),
@@ -94,6 +94,6 @@ async fn assert_stale(counter: &CounterClient) -> String {
     for failure in &failures {
         assert_eq!((failure.outcome(), failure.reason()), (Outcome::NotExecuted, Reason::Stale), "{failure}");
     }
-    assert!(begun.elapsed() < Duration::from_millis(50), "{:?}", begun.elapsed());
+    assert!(started_at.elapsed() < Duration::from_millis(50), "{:?}", started_at.elapsed());
     failures[0].detail().to_owned()
 }

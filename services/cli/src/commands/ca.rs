@@ -97,14 +97,14 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
         Action::Issue { name, client, renew, out, authority } => {
             let name = &names::get(&name, output);
             let out = out.unwrap_or_else(|| PathBuf::from(name));
-            let order = if renew {
+            let options = if renew {
                 read_renewal(name, &out, &authority)?
             } else {
                 IssueOptions::new(name, if client { Role::Client } else { Role::Node })
             };
-            let certificate = issue(&order, &out, &authority, output)?;
+            let certificate = issue(&options, &out, &authority, output)?;
             if output == OutputFormat::Table {
-                print_next_step(&order, renew, &certificate)?;
+                print_next_step(&options, renew, &certificate)?;
             }
         }
     }
@@ -125,7 +125,7 @@ fn init(mesh: &str, authority: &AuthorityArgs, output: OutputFormat) -> anyhow::
     output::line("Keep its key secret: anyone who has it can add members to the mesh.\n")?;
     let (qmesh, flags) = (text::program(), authority.flags());
     if authority.dir.is_some() {
-        // Nodes issue certificates only from a CA inside their data directory.
+        // Do not suggest `serve`: nodes issue certificates only from a CA inside their data directory.
         output::line(format!("Next:\n\n  {}", bold(&format!("{qmesh} ca issue NAME{flags}"))))?;
         return Ok(());
     }
@@ -162,21 +162,21 @@ fn read_renewal(name: &str, out: &Path, authority: &AuthorityArgs) -> anyhow::Re
             .hint("issue one with a new key, in a new directory: `qmesh ca issue NAME --out DIR`")
             .into());
     }
-    let mut order = IssueOptions::renewal_of(&before.peer_identity())?;
-    order.key = Some(PrivateKey::from_pem(&key_pem)?);
-    Ok(order)
+    let mut options = IssueOptions::renewal_of(&before.peer_identity())?;
+    options.key = Some(PrivateKey::from_pem(&key_pem)?);
+    Ok(options)
 }
 
 /// Issues a certificate, and returns the path of its file.
 fn issue(
-    order: &IssueOptions,
+    options: &IssueOptions,
     out: &Path,
     authority: &AuthorityArgs,
     output: OutputFormat,
 ) -> anyhow::Result<PathBuf> {
     let authority = authority.open()?;
-    let issued = authority.issue_with(order)?;
-    let (name, role) = (&order.name, order.role);
+    let issued = authority.issue_with(options)?;
+    let (name, role) = (&options.name, options.role);
     let id = issued.credentials()?.id().to_string();
     let [certificate, key, trusted] = issued.write(out).map_err(|error| {
         let exists = matches!(error, IdentityError::KeyExists(_));
@@ -185,8 +185,10 @@ fn issue(
     })?;
     if output == OutputFormat::Json {
         let files = json!({"certificate": certificate, "key": key, "authority": trusted});
-        let told = json!({"name": name, "role": role.to_string(), "mesh": authority.mesh(), "id": id, "files": files});
-        output::json(&told)?;
+        let report = json!({
+            "name": name, "role": role.to_string(), "mesh": authority.mesh(), "id": id, "files": files,
+        });
+        output::json(&report)?;
         return Ok(certificate);
     }
     output::line(format!("{role} {} of mesh {}\n", bold(name), bold(authority.mesh())))?;
@@ -204,16 +206,16 @@ fn issue(
 }
 
 /// Prints instructions for using the files.
-fn print_next_step(order: &IssueOptions, renewed: bool, certificate: &Path) -> anyhow::Result<()> {
+fn print_next_step(options: &IssueOptions, renewed: bool, certificate: &Path) -> anyhow::Result<()> {
     if renewed {
         output::line("\nCopy the files over the old ones.")?;
-        if order.role == Role::Node {
+        if options.role == Role::Node {
             output::line("A running node loads them within an hour.")?;
         }
         return Ok(());
     }
     let certificate = text::path(certificate);
-    let command = match order.role {
+    let command = match options.role {
         Role::Node => format!(
             "serve echo.Echo --cert {certificate} \\\n    --listen quic://0.0.0.0:4433 \
              --seed quic://SEED_HOST:4433"

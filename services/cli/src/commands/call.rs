@@ -116,28 +116,28 @@ async fn call_service(
     client.set_telemetry(telemetry);
     client.set_key(args.by_key.clone());
     wanted.service = find_service(&mut client, &wanted.service, args, output).await?;
-    let asked = Instant::now();
+    let started = Instant::now();
     let known = client.methods(&wanted.service, args.timeout).await?;
     let known = known.map_err(|failure| match failure.reason() {
         // An invalid service name is rejected immediately, without waiting.
-        Reason::NoEndpoint if asked.elapsed() > args.timeout / 2 => unserved(failure, args.timeout),
+        Reason::NoEndpoint if started.elapsed() > args.timeout / 2 => unserved(failure, args.timeout),
         _ => failure.into(),
     })?;
     // An unknown method is left for the service to reject.
     let method = find_method(&mut wanted, known);
-    let patience = args.timeout.saturating_sub(asked.elapsed());
+    let time_limit = args.timeout.saturating_sub(started.elapsed());
     let arguments = typed.complete(method.as_ref(), args.timeout).await?;
     let wrong = method.as_ref().and_then(|method| input::explain(&arguments, method));
     let called = match method {
         Some(method) if method.upload || method.download => {
             check_key(args.by_key.as_ref(), &method)?;
-            let times = StreamTimes { answer: patience, idle: args.idle };
+            let times = StreamTimes { answer: time_limit, idle: args.idle };
             streams::run(&client, &method, &arguments, times, output).await
         }
         known => {
             check_idle(args.idle, known.as_ref())?;
             let Method { service, name } = &wanted;
-            let answer = client.call_text(service, name, arguments, patience).await;
+            let answer = client.call_text(service, name, arguments, time_limit).await;
             print_result(answer, &wanted, output)
         }
     };
@@ -226,12 +226,12 @@ async fn find_service(
     }
     // With JSON output, only the final error reports this.
     if output == OutputFormat::Table {
-        let patience = HumanDuration(args.timeout);
+        let time_limit = HumanDuration(args.timeout);
         let is_alone = client.nodes().await?.len() == 1;
         let alone =
             if is_alone { format!("; {} has found no other node", client.node()) } else { String::new() };
         let waits = format!(
-            "waiting up to {patience} for a node that serves {typed}; known services: {known}{alone}"
+            "waiting up to {time_limit} for a node that serves {typed}; known services: {known}{alone}"
         );
         output::notice(&waits, output);
     }

@@ -78,7 +78,7 @@ pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> a
     let console = (!args.no_console).then(|| args.console.by_default());
     let DevNode { node, console: _console, gateway } =
         start(plan, console.as_ref(), &args.gateway, &args.data_dir, output).await?;
-    hosting::end_announcement(&process.log.held, output)?;
+    hosting::finish_announcement(&process.log.held, output)?;
     tokio::select! {
         () = signals::work_until_signal(&node, &mut signals, || {}, pending()) => {}
         () = hosting::input_ended(gateway.as_ref()) => {}
@@ -108,8 +108,8 @@ async fn start(
     Started::new(&plan, &Stock::ALL.map(Stock::name), &node, console.as_ref(), gateway.as_ref())
         .announce(output)?;
     if output == OutputFormat::Table {
-        let room = usize::from(output::terminal_width().unwrap_or(80));
-        let commands = next_steps::format(data_dir, room, &NEXT, output::has_colours(&io::stdout()));
+        let available = usize::from(output::terminal_width().unwrap_or(80));
+        let commands = next_steps::format(data_dir, available, &NEXT, output::has_colours(&io::stdout()));
         output::line(format!(
             "\nIn another terminal, in this directory (Ctrl-C ends a command):\n\n{commands}"
         ))?;

@@ -58,7 +58,7 @@ pub(crate) async fn run(mut args: Args, output: OutputFormat) -> anyhow::Result<
     let mut client = args.target.connect().await?;
     let (mut merge, mut columns) = (Merge::new(), Columns::default());
     let mut known = read_new(&mut client, &mut merge, output).await?;
-    warn_of_silent(&merge, output);
+    warn_of_unresponsive(&merge, output);
     args.find_names(&mut client, &known, output).await?;
     known.retain(|happened| args.wants(happened));
     let skipped = args.count.map_or(0, |last| known.len().saturating_sub(last));
@@ -70,15 +70,15 @@ pub(crate) async fn run(mut args: Args, output: OutputFormat) -> anyhow::Result<
     if args.follow {
         loop {
             sleep(POLL_INTERVAL).await;
-            let mut news = match read_new(&mut client, &mut merge, output).await {
-                Ok(news) => news,
+            let mut unread = match read_new(&mut client, &mut merge, output).await {
+                Ok(unread) => unread,
                 Err(lost) => {
                     client = args.target.reconnect(lost, output).await?;
                     read_new(&mut client, &mut merge, output).await?
                 }
             };
-            news.retain(|happened| args.wants(happened));
-            print(&news, output, &mut columns)?;
+            unread.retain(|happened| args.wants(happened));
+            print(&unread, output, &mut columns)?;
         }
     }
     client.close().await;
@@ -94,34 +94,34 @@ async fn read_new(
     merge: &mut Merge,
     output: OutputFormat,
 ) -> Result<Vec<Happened>, ControlError> {
-    let mut news = Vec::new();
-    // If events come as fast as they are read, the next call reads the rest.
+    let mut unread = Vec::new();
+    // Limit the rounds, since events may arrive as fast as they are read. The next call reads the rest.
     for _round in 0..ROUNDS_MAX {
-        let more = match client.events_everywhere(merge.read(), merge.share()).await {
-            Ok(answers) => merge.take(answers),
-            Err(lost) if news.is_empty() => return Err(lost),
+        let more = match client.events_everywhere(merge.read(), merge.batch_size()).await {
+            Ok(answers) => merge.absorb(answers),
+            Err(lost) if unread.is_empty() => return Err(lost),
             // Print what was read. The next call will hit the same error.
             Err(_) => break,
         };
         if more.is_empty() {
             break;
         }
-        news.extend(more);
+        unread.extend(more);
     }
     for (node, missed) in merge.missed() {
         notice(&format!("{missed} events of {node} were lost: the node keeps only the latest"), output);
     }
-    merge::by_time(&mut news);
-    Ok(news)
+    merge::by_time(&mut unread);
+    Ok(unread)
 }
 
-fn warn_of_silent(merge: &Merge, output: OutputFormat) {
-    let silent = merge.silent();
-    for (node, why) in silent.iter().take(NAMED_MAX) {
+fn warn_of_unresponsive(merge: &Merge, output: OutputFormat) {
+    let unresponsive = merge.unresponsive();
+    for (node, why) in unresponsive.iter().take(NAMED_MAX) {
         notice(&format!("{node} does not answer: {why}"), output);
     }
-    if silent.len() > NAMED_MAX {
-        notice(&format!("{} other nodes do not answer either", silent.len() - NAMED_MAX), output);
+    if unresponsive.len() > NAMED_MAX {
+        notice(&format!("{} other nodes do not answer either", unresponsive.len() - NAMED_MAX), output);
     }
 }
 
@@ -269,12 +269,12 @@ mod tests {
     }
 
     #[test]
-    fn an_event_is_one_line_that_says_when_where_and_what() {
+    fn an_event_is_one_line_with_time_node_and_description() {
         let mut died = happened(json!({"event": "died", "peer": "attic"}));
         let mut columns = Columns::default();
         columns.widen(0, "lighthouse");
-        let told = line(&died, &columns, false);
-        let (at, rest) = told.split_at(local_time::date_and_time(died.unix_ms).len());
+        let printed = line(&died, &columns, false);
+        let (at, rest) = printed.split_at(local_time::date_and_time(died.unix_ms).len());
         assert_eq!(
             (at, rest),
             (&*local_time::date_and_time(died.unix_ms), "  cellar      attic died: it stopped responding")

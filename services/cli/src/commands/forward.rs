@@ -30,7 +30,7 @@ pub(crate) struct Args {
     /// The clients' protocol. With postgres, a cancel request (Ctrl-C) reaches the server that runs the
     /// query, even if several servers share the name.
     #[arg(long, value_enum, ignore_case = true, requires = "tunnel")]
-    protocol: Option<Spoken>,
+    protocol: Option<ClientProtocol>,
     /// Open a SOCKS 5 proxy, through which the server `db` is reachable as `db.mesh`.
     #[arg(long, value_name = "PORT", value_parser = plain::parse)]
     socks: Option<Address>,
@@ -42,14 +42,14 @@ pub(crate) struct Args {
 
 /// Protocols that need special handling.
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum Spoken {
+enum ClientProtocol {
     /// PostgreSQL.
     Postgres,
 }
 
 /// The output for an open port.
 #[derive(Debug, Serialize)]
-struct Opened<'a> {
+struct PortReport<'a> {
     /// `None` for a SOCKS port, where clients choose the tunnel.
     tunnel: Option<&'a str>,
     address: String,
@@ -63,7 +63,7 @@ pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> a
     let Args { tunnel, port, protocol, socks, node, gateway } = args;
     let offer = Offer { name: "forward", services: &[], gateway: &gateway };
     let mut node = Box::pin(HostedNode::start(node, process, offer, output, |node| node)).await?;
-    let protocol = protocol.map_or(Protocol::Any, |Spoken::Postgres| Protocol::Postgres);
+    let protocol = protocol.map_or(Protocol::Any, |ClientProtocol::Postgres| Protocol::Postgres);
     let mut wanted = Vec::new();
     if let Some(tunnel) = &tunnel {
         wanted.push((Some(tunnel.as_str()), Forwarding::to(tunnel).protocol(protocol), port));
@@ -99,7 +99,7 @@ async fn open(node: &Node, forwarding: Forwarding, port: &Address) -> Result<For
 fn announce(forwarder: &Forwarder, tunnel: Option<&str>, output: OutputFormat) -> anyhow::Result<()> {
     let address = forwarder.address();
     match (output, tunnel) {
-        (OutputFormat::Json, _) => output::json(&Opened { tunnel, address: address.to_string() })?,
+        (OutputFormat::Json, _) => output::json(&PortReport { tunnel, address: address.to_string() })?,
         (OutputFormat::Table, Some(tunnel)) => {
             output::line(format!("\n{} is at {}", bold(tunnel), bold(&address.to_string())))?;
         }

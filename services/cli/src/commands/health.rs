@@ -29,10 +29,10 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let mut client = args.target.connect().await?;
     let (nodes, tree, about) = (client.nodes().await, client.tree().await, client.about().await);
-    let asked = client.node().to_owned();
+    let name = client.node().to_owned();
     client.close().await;
     let (nodes, tree, about) = (nodes?, tree?, about?);
-    let own = nodes.iter().find(|node| node.name == asked);
+    let own = nodes.iter().find(|node| node.name == name);
     let state = own.map_or("gone", |node| node.state.as_str());
     let (wanted, reasons): (_, Vec<_>) = if args.live {
         (
@@ -48,13 +48,13 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
         ("ready", health::reasons_not_ready(state, &tree).into_iter().chain(shut_out).collect())
     };
     if !reasons.is_empty() {
-        let facts = json!({ "node": asked, "state": state, "complaints": reasons });
-        let problem = Problem::new(Exit::Failed, format!("{asked} is not {wanted}")).hint(reasons.join("\n"));
+        let facts = json!({ "node": name, "state": state, "complaints": reasons });
+        let problem = Problem::new(Exit::Failed, format!("{name} is not {wanted}")).hint(reasons.join("\n"));
         return Err(problem.facts(facts).into());
     }
     match output {
-        OutputFormat::Json => output::json(&json!({ "node": asked, "state": state }))?,
-        OutputFormat::Table => output::line(format!("{asked} is {wanted}"))?,
+        OutputFormat::Json => output::json(&json!({ "node": name, "state": state }))?,
+        OutputFormat::Table => output::line(format!("{name} is {wanted}"))?,
     }
     Ok(ExitCode::SUCCESS)
 }

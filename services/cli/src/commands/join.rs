@@ -12,7 +12,7 @@ use crate::{
     text,
 };
 
-/// A token has less than 3000 characters.
+/// Maximum size of a token on standard input. A valid token has fewer than 3000 characters.
 const TOKEN_BYTES_MAX: u64 = 64 << 10;
 
 /// Arguments of `qmesh join`.

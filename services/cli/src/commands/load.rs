@@ -62,7 +62,7 @@ struct Load<'a> {
     services: Vec<Stock>,
     calls: JoinSet<Option<Result<(), Failure>>>,
     /// Set to true once no more calls will start.
-    ending: watch::Sender<bool>,
+    stopping: watch::Sender<bool>,
     outcomes: Outcomes,
 }
 
@@ -87,7 +87,7 @@ fn parse_rate(text: &str) -> Result<Duration, String> {
 
 /// Formats the time between two calls as calls per second.
 fn describe_rate(interval: Duration) -> String {
-    // The interval is rounded to nanoseconds.
+    // Round to three decimals, since the interval was itself rounded to nanoseconds.
     let rate = ((interval.as_secs_f64().recip() * 1000.0).round() / 1000.0).to_string();
     let calls = if rate == "1" { "call" } else { "calls" };
     format!("{rate} {calls} per second")
@@ -129,9 +129,9 @@ pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> a
         let services: Vec<_> = args.services.iter().map(|stock| stock.name()).collect();
         output::line(format!("\ncalling {}, {}", services.join(", "), describe_rate(args.rate)))?;
     }
-    hosting::end_announcement(&process.log.held, output)?;
-    let (ending, outcomes) = (watch::Sender::new(false), Outcomes::default());
-    let mut load = Load { node: &node, services: args.services, calls: JoinSet::new(), ending, outcomes };
+    hosting::finish_announcement(&process.log.held, output)?;
+    let (stopping, outcomes) = (watch::Sender::new(false), Outcomes::default());
+    let mut load = Load { node: &node, services: args.services, calls: JoinSet::new(), stopping, outcomes };
     signals::work_until_signal(&node, &mut signals, || {}, load.keep_calling(args.rate)).await;
     let outcomes = tokio::select! {
         outcomes = load.finish() => outcomes,
@@ -158,11 +158,11 @@ impl Load<'_> {
                 while let Some(call) = self.calls.try_join_next() {
                     self.outcomes.count(call);
                 }
-                let (node, ending) = (self.node.clone(), self.ending.subscribe());
+                let (node, stopping) = (self.node.clone(), self.stopping.subscribe());
                 self.calls.spawn(async move {
                     tokio::select! {
                         answer = service.call(&node) => Some(answer),
-                        () = no_node_serves(&node, service, ending) => None,
+                        () = no_node_serves(&node, service, stopping) => None,
                     }
                 });
             }
@@ -171,7 +171,7 @@ impl Load<'_> {
 
     /// Waits for the calls in flight.
     async fn finish(&mut self) -> Outcomes {
-        self.ending.send_replace(true);
+        self.stopping.send_replace(true);
         while !self.calls.is_empty() {
             self.wait_for_one().await;
         }
@@ -187,9 +187,9 @@ impl Load<'_> {
 
 /// Resolves once the load is stopping and no node serves the service. Its calls would otherwise wait until
 /// they time out.
-async fn no_node_serves(node: &Node, service: Stock, mut ending: watch::Receiver<bool>) {
+async fn no_node_serves(node: &Node, service: Stock, mut stopping: watch::Receiver<bool>) {
     // This fails only when the load, and with it this call, is dropped.
-    drop(ending.wait_for(|is_ending| *is_ending).await);
+    drop(stopping.wait_for(|is_stopping| *is_stopping).await);
     let is_served =
         || node.services().iter().any(|known| known.name == service.name() && !known.nodes.is_empty());
     while is_served() {
@@ -255,10 +255,10 @@ mod tests {
 
     #[test]
     fn rates_and_failures_are_described_in_words() {
-        for (rate, told) in
+        for (rate, expected) in
             [("0.5", "0.5 calls"), ("1", "1 call"), ("3", "3 calls"), ("100000", "100000 calls")]
         {
-            assert_eq!(describe_rate(parse_rate(rate).unwrap()), format!("{told} per second"));
+            assert_eq!(describe_rate(parse_rate(rate).unwrap()), format!("{expected} per second"));
         }
         assert_eq!(describe_failure("NotSent: NoEndpoint"), "not sent: no endpoint");
         assert_eq!(describe_failure("task 5 panicked: it broke"), "task 5 panicked: it broke");
@@ -266,17 +266,17 @@ mod tests {
 
     #[test]
     fn failures_are_counted_by_outcome() {
-        let said = serde_json::json!({
+        let json = serde_json::json!({
             "outcome": "NotExecuted", "reason": "Overloaded", "detail": "full", "service": "a.B", "method": "c",
             "endpoint": null
         });
-        let failure: Failure = serde_json::from_value(said).unwrap();
+        let failure: Failure = serde_json::from_value(json).unwrap();
         let mut outcomes = Outcomes::default();
         for call in [Ok(()), Err(failure.clone()), Err(failure)] {
             outcomes.count(Ok(Some(call)));
         }
         let failures = BTreeMap::from([("NotExecuted: Overloaded".to_owned(), 2)]);
         assert_eq!((outcomes.answered, outcomes.failed, outcomes.failures), (1, 2, failures));
-        assert_eq!(outcomes.logged.len(), 1, "it is logged once");
+        assert_eq!(outcomes.logged.len(), 1, "each kind is logged once");
     }
 }

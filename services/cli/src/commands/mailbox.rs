@@ -126,28 +126,29 @@ pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> a
         Action::Receive(args) => Box::pin(read::receive(args, output)).await,
         Action::Fetch(args) => Box::pin(read::fetch(args, output)).await,
         action => {
-            run_until_interrupted(async { ask(action, output).await.map(|()| ExitCode::SUCCESS) }).await
+            run_until_interrupted(async { run_action(action, output).await.map(|()| ExitCode::SUCCESS) })
+                .await
         }
     }
 }
 
-async fn ask(action: Action, output: OutputFormat) -> anyhow::Result<()> {
+async fn run_action(action: Action, output: OutputFormat) -> anyhow::Result<()> {
     match action {
         Action::Serve(_) | Action::Receive(_) | Action::Fetch(_) => {
-            unreachable!("they take signals themselves")
+            unreachable!("`run` handles these actions")
         }
         Action::Send(args) => Box::pin(send::run(args, output)).await,
         Action::Peek(args) => Box::pin(read::peek(args, "", output)).await,
         Action::Dead(args) => Box::pin(read::peek(args, ".dead", output)).await,
         Action::Retry(Retry { id, named }) => {
             let arguments = json!({ "mailbox": named.mailbox, "id": id });
-            match (Box::pin(once(named.target, "retry", arguments)).await?, id) {
+            match (Box::pin(call_once(named.target, "retry", arguments)).await?, id) {
                 (0, Some(id)) => anyhow::bail!("{} has no dead letter with the id {id}", named.mailbox),
                 (count, _) => print_count(count, "sent again", output),
             }
         }
         Action::Purge(Named { mailbox, target }) => print_count(
-            Box::pin(once(target, "purge", json!({ "mailbox": mailbox }))).await?,
+            Box::pin(call_once(target, "purge", json!({ "mailbox": mailbox }))).await?,
             "deleted",
             output,
         ),
@@ -156,10 +157,10 @@ async fn ask(action: Action, output: OutputFormat) -> anyhow::Result<()> {
         Action::Verify(args) => verify::run(args, output).await,
         Action::Set(args) => Box::pin(set(args, output)).await,
         Action::List(target) => {
-            list::print(&Box::pin(once::<Vec<_>>(target, "overview", json!({}))).await?, output)
+            list::print(&Box::pin(call_once::<Vec<_>>(target, "overview", json!({}))).await?, output)
         }
         Action::Forget(Forget { away, target }) => {
-            Box::pin(once::<()>(target, "forget", json!({ "node": away }))).await?;
+            Box::pin(call_once::<()>(target, "forget", json!({ "node": away }))).await?;
             output::notice(
                 &format!(
                     "the mailboxes of {away} are served again; where their settings were lost, every member may send until \
@@ -173,7 +174,7 @@ async fn ask(action: Action, output: OutputFormat) -> anyhow::Result<()> {
 }
 
 /// Makes one call.
-async fn once<T: serde::de::DeserializeOwned>(
+async fn call_once<T: serde::de::DeserializeOwned>(
     target: MailboxTarget,
     method: &str,
     arguments: serde_json::Value,

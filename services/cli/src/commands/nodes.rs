@@ -32,23 +32,23 @@ pub(crate) async fn run(target: Target, output: OutputFormat) -> anyhow::Result<
     // Errors here are not fatal, since the main query succeeded.
     let about = client.about().await.ok();
     let others = timeout(OTHERS_MAX, client.abouts()).await.ok().and_then(Result::ok).unwrap_or_default();
-    let asked = client.node().to_owned();
+    let connected_node = client.node().to_owned();
     client.close().await;
     let others: Vec<_> = others.into_values().filter_map(Result::ok).collect();
     let refused = health::count_refused(about.iter().chain(&others));
     nodes.extend(about.map(|about| about.gone).unwrap_or_default());
     let headings = ["NODE", "STATE", "ID", "ADDRESS", "SERVICES", "ZONE", "PATH", "RTT"];
-    let mut table = Table::new(headings).spare(&["ID", "ZONE", "RTT", "PATH", "ADDRESS", "SERVICES"]);
+    let mut table = Table::new(headings).droppable(&["ID", "ZONE", "RTT", "PATH", "ADDRESS", "SERVICES"]);
     for node in &nodes {
-        table.row(row(node, &asked));
+        table.row(row(node, &connected_node));
     }
     table.print()?;
-    for why in nodes.iter().filter_map(|node| explain_path(node, &asked)) {
+    for why in nodes.iter().filter_map(|node| explain_path(node, &connected_node)) {
         output::prose(why)?;
     }
     output::line("")?;
     output::prose(faint("PATH: how a node is reached (unix is a Unix socket); RTT: round-trip time"))?;
-    output::line(faint(&format!("as seen by node {asked}")))?;
+    output::line(faint(&format!("as seen by node {connected_node}")))?;
     if refused > 0 {
         let are = if refused == 1 { "is" } else { "are" };
         let (nodes, program) = (text::count(refused, "node"), text::program());
@@ -58,22 +58,22 @@ pub(crate) async fn run(target: Target, output: OutputFormat) -> anyhow::Result<
 }
 
 /// Explains why a session uses a worse path than both nodes support, if it does.
-fn explain_path(node: &NodeInfo, asked: &str) -> Option<String> {
+fn explain_path(node: &NodeInfo, connected_node: &str) -> Option<String> {
     if node.blocked.is_empty() {
         return None;
     }
     let path = node.path.as_deref()?;
-    Some(SessionPath { node: asked, peer: &node.name, path, blocked: &node.blocked }.sentence())
+    Some(SessionPath { node: connected_node, peer: &node.name, path, blocked: &node.blocked }.sentence())
 }
 
-fn row(node: &NodeInfo, asked: &str) -> [TableCell; 8] {
+fn row(node: &NodeInfo, connected_node: &str) -> [TableCell; 8] {
     let state = match node.state.as_str() {
         "ready" => Shade::Good,
         "gone" => Shade::Bad,
         _ => Shade::Odd,
     };
     let round_trip = match node.round_trip_us {
-        _ if node.name == asked => TableCell::new("-".to_owned(), Shade::Faint),
+        _ if node.name == connected_node => TableCell::new("-".to_owned(), Shade::Faint),
         _ if node.gone_ms.is_some() => TableCell::new("-".to_owned(), Shade::Faint),
         _ if !node.connected => TableCell::new("no session".to_owned(), Shade::Odd),
         Some(us) => TableCell::new(text::duration_us(us), Shade::Plain),

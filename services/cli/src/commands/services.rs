@@ -42,7 +42,7 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
 
 async fn services(mut client: ControlClient, output: OutputFormat) -> anyhow::Result<()> {
     let services = client.services().await;
-    let asked = client.node().to_owned();
+    let connected_node = client.node().to_owned();
     client.close().await;
     let services = services?;
     if output == OutputFormat::Json {
@@ -51,7 +51,7 @@ async fn services(mut client: ControlClient, output: OutputFormat) -> anyhow::Re
     if services.is_empty() {
         return Ok(output::line("no node serves anything; start one that does: qmesh serve echo.Echo")?);
     }
-    let mut table = Table::new(["SERVICE", "NODES", "VERSION"]).spare(&["VERSION"]);
+    let mut table = Table::new(["SERVICE", "NODES", "VERSION"]).droppable(&["VERSION"]);
     for service in &services {
         table.row([
             TableCell::new(service.name.clone(), Shade::Name),
@@ -60,7 +60,7 @@ async fn services(mut client: ControlClient, output: OutputFormat) -> anyhow::Re
         ]);
     }
     table.print()?;
-    Ok(output::line(faint(&format!("\nas seen by node {asked}")))?)
+    Ok(output::line(faint(&format!("\nas seen by node {connected_node}")))?)
 }
 
 /// The error for a service name that no node serves.
@@ -92,12 +92,12 @@ pub(crate) async fn find(
 }
 
 async fn methods(mut client: ControlClient, typed: &str, output: OutputFormat) -> anyhow::Result<()> {
-    let (service, patience) = match find(&mut client, typed).await? {
+    let (service, time_limit) = match find(&mut client, typed).await? {
         Ok(name) => (name, DESCRIBE_TIMEOUT),
         Err(missing) if missing.near.is_some() => return Err(missing.mistyped(typed, Exit::NotSent).into()),
         Err(_) => (typed.to_owned(), DISCOVERY_TIMEOUT),
     };
-    let described = client.methods(&service, patience).await;
+    let described = client.methods(&service, time_limit).await;
     client.close().await;
     let methods = described?.map_err(Problem::from)?;
     if output == OutputFormat::Json {

@@ -47,7 +47,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug, Default)]
 struct Position {
     /// The sequence number to resume after, by node.
-    after_of: BTreeMap<String, u64>,
+    cursors: BTreeMap<String, u64>,
     /// Nodes that showed no calls, with the reason that was printed.
     silent: BTreeMap<String, String>,
 }
@@ -65,24 +65,23 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
             Err(missing) => notice(&missing.describe(&service), output),
         }
     }
-    let (mut position, mut printer, mut left) = (Position::default(), Printer::new(), args.count);
+    let (mut position, mut printer, mut remaining) = (Position::default(), Printer::new(), args.count);
     let mut columns = Columns::default();
-    let waits =
+    let waiting =
         format!("waiting for calls; press Ctrl-C to stop; to explain one: {} why TRACE", text::program());
-    output::notice_on_terminal(&waits, output);
+    output::notice_on_terminal(&waiting, output);
     let mut has_headings = !io::stdout().is_terminal();
     loop {
-        let question =
-            || Question { service: &service, after_of: position.after_of.clone(), payload: args.payload };
-        let taps = match ask(&mut client, question()).await {
+        let query = || Query { service: &service, cursors: position.cursors.clone(), payload: args.payload };
+        let taps = match poll(&mut client, query()).await {
             Ok(taps) => taps,
             Err(lost) => {
                 client = args.target.reconnect(lost, output).await?;
-                ask(&mut client, question()).await?
+                poll(&mut client, query()).await?
             }
         };
-        let news = position.take(taps)?;
-        for (node, missed) in &news.missed {
+        let update = position.take(taps)?;
+        for (node, missed) in &update.missed {
             if !print(&mut printer, output, &json!({ "node": node, "missed": missed }), || {
                 missed_line(node, *missed)
             })
@@ -91,7 +90,7 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
                 return Ok(ExitCode::SUCCESS);
             }
         }
-        for (node, why) in &news.silent {
+        for (node, why) in &update.silent {
             let silent = json!({ "node": node, "silent": why });
             if !print(&mut printer, output, &silent, || {
                 output::shaded(&format!("{node} shows no calls: {why}"), Shade::Odd)
@@ -102,22 +101,22 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
             }
         }
         // Repeat the headings when a column widens, so that rows stay aligned with them.
-        let is_wider = news.calls.iter().fold(false, |wider, call| widen(&mut columns, call) | wider);
+        let is_wider = update.calls.iter().fold(false, |wider, call| widen(&mut columns, call) | wider);
         has_headings &= !is_wider || !io::stdout().is_terminal();
-        if !has_headings && !news.calls.is_empty() && output == OutputFormat::Table {
+        if !has_headings && !update.calls.is_empty() && output == OutputFormat::Table {
             has_headings = true;
             printer.line(&headings(&mut columns)).await?;
         }
-        for call in &news.calls {
-            if left == Some(0) {
+        for call in &update.calls {
+            if remaining == Some(0) {
                 break;
             }
-            left = left.map(|left| left - 1);
+            remaining = remaining.map(|remaining| remaining - 1);
             if !print(&mut printer, output, call, || line(call, &columns)).await? {
                 return Ok(ExitCode::SUCCESS);
             }
         }
-        if left == Some(0) {
+        if remaining == Some(0) {
             client.close().await;
             return Ok(ExitCode::SUCCESS);
         }
@@ -129,16 +128,16 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
 type Taps = BTreeMap<String, Result<Tap, Failure>>;
 
 /// A query for the next calls.
-struct Question<'a> {
+struct Query<'a> {
     /// The service name, or an empty string for all services.
     service: &'a str,
-    after_of: BTreeMap<String, u64>,
+    cursors: BTreeMap<String, u64>,
     payload: bool,
 }
 
-async fn ask(client: &mut ControlClient, question: Question<'_>) -> Result<Taps, ControlError> {
-    let Question { service, after_of, payload } = question;
-    client.tap_everywhere(service, after_of, payload, POLL_TIMEOUT).await
+async fn poll(client: &mut ControlClient, query: Query<'_>) -> Result<Taps, ControlError> {
+    let Query { service, cursors, payload } = query;
+    client.tap_everywhere(service, cursors, payload, POLL_TIMEOUT).await
 }
 
 /// Prints a line or a value. Returns `false` if standard output was closed.
@@ -156,7 +155,7 @@ async fn print(
 
 /// The changes since the last query.
 #[derive(Debug, Default)]
-struct News {
+struct Update {
     /// In chronological order.
     calls: Vec<Tapped>,
     /// The number of calls that each node dropped.
@@ -170,8 +169,8 @@ impl Position {
     ///
     /// # Errors
     /// All nodes refuse.
-    fn take(&mut self, taps: Taps) -> Result<News, Problem> {
-        let mut news = News::default();
+    fn take(&mut self, taps: Taps) -> Result<Update, Problem> {
+        let mut update = Update::default();
         let all = taps.len();
         let mut refusals = Vec::new();
         for (node, tap) in taps {
@@ -179,15 +178,15 @@ impl Position {
                 Ok(tap) => {
                     self.silent.remove(&node);
                     if tap.missed > 0 {
-                        news.missed.push((node.clone(), tap.missed));
+                        update.missed.push((node.clone(), tap.missed));
                     }
-                    news.calls.extend(tap.calls);
-                    self.after_of.insert(node, tap.next);
+                    update.calls.extend(tap.calls);
+                    self.cursors.insert(node, tap.next);
                 }
                 Err(failure) => {
                     let why = failure.detail().to_owned();
                     if self.silent.insert(node.clone(), why.clone()).as_ref() != Some(&why) {
-                        news.silent.push((node, why));
+                        update.silent.push((node, why));
                     }
                     refusals.push(failure);
                 }
@@ -199,8 +198,8 @@ impl Position {
                 .hint("to show arguments, start the nodes with --show-payloads")
                 .more("calls without their arguments can always be shown: omit --payload"));
         }
-        news.calls.sort_by_key(|call| call.unix_ms);
-        Ok(news)
+        update.calls.sort_by_key(|call| call.unix_ms);
+        Ok(update)
     }
 }
 
@@ -285,12 +284,12 @@ mod tests {
         let taps =
             [("a", Ok(tap(7, 0, &[10, 30]))), ("b", Ok(tap(9, 4, &[20]))), ("c", refused(Reason::Refused))];
         let taps = taps.map(|(node, tap)| (node.to_owned(), tap));
-        let news = position.take(taps.clone().into()).unwrap();
-        assert_eq!(news.calls.iter().map(|call| call.unix_ms).collect::<Vec<_>>(), [10, 20, 30]);
-        assert_eq!(news.missed, [("b".to_owned(), 4)]);
-        assert_eq!(news.silent, [("c".to_owned(), "no".to_owned())]);
-        assert_eq!(position.after_of, BTreeMap::from([("a".to_owned(), 7), ("b".to_owned(), 9)]));
-        assert_eq!(position.take(taps.into()).unwrap().silent, [], "it is reported once");
+        let update = position.take(taps.clone().into()).unwrap();
+        assert_eq!(update.calls.iter().map(|call| call.unix_ms).collect::<Vec<_>>(), [10, 20, 30]);
+        assert_eq!(update.missed, [("b".to_owned(), 4)]);
+        assert_eq!(update.silent, [("c".to_owned(), "no".to_owned())]);
+        assert_eq!(position.cursors, BTreeMap::from([("a".to_owned(), 7), ("b".to_owned(), 9)]));
+        assert_eq!(position.take(taps.into()).unwrap().silent, [], "a refusal is reported once");
     }
 
     #[test]
@@ -303,7 +302,7 @@ mod tests {
     #[test]
     fn a_call_is_one_line() {
         let call = &tap(1, 0, &[1_000]).calls[0];
-        // Tests that run on a terminal have colours.
+        // Strip the colours, which are present if the test runs on a terminal.
         let mut parts = line(call, &Columns::default());
         while let Some((before, rest)) = parts.split_once('\u{1b}') {
             let (_, rest) = rest.split_once('m').unwrap();

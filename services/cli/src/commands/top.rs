@@ -29,11 +29,11 @@ use crate::{
 };
 
 /// Refresh interval.
-const SECOND: Duration = Duration::from_secs(1);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// The time between two diagnoses.
-const DIAGNOSIS_PAUSE: Duration = Duration::from_secs(3);
-/// Capacity of the queue of key presses.
-const KEYS: usize = 64;
+const DIAGNOSIS_INTERVAL: Duration = Duration::from_secs(3);
+/// Capacity of the queue of screen updates.
+const UPDATES_MAX: usize = 64;
 /// Interval at which the keyboard thread checks whether it should exit.
 const KEY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -57,8 +57,11 @@ pub(crate) async fn run(target: Target, output: OutputFormat) -> anyhow::Result<
     let mut window = Window::new();
     let first = client.rates(&mut window).await?;
     let mut screen = Screen(ratatui::try_init()?);
-    let follow_both = async |told: mpsc::Sender<News>| {
-        tokio::join!(follow(client, window, &target, told.clone()), Box::pin(follow_findings(&target, told)));
+    let follow_both = async |sender: mpsc::Sender<Update>| {
+        tokio::join!(
+            follow(client, window, &target, sender.clone()),
+            Box::pin(follow_findings(&target, sender))
+        );
     };
     show(&mut screen.0, follow_both, first).await?;
     Ok(ExitCode::SUCCESS)
@@ -75,7 +78,7 @@ impl Drop for Screen {
 
 /// The output of `-o json`.
 #[derive(serde::Serialize)]
-struct Printed {
+struct SnapshotJson {
     #[serde(flatten)]
     rates: MeshRates,
     findings: Vec<Finding>,
@@ -85,16 +88,16 @@ async fn print(target: &Target) -> anyhow::Result<ExitCode> {
     let mut client = target.connect().await?;
     let mut window = Window::new();
     client.rates(&mut window).await?;
-    sleep(SECOND).await;
+    sleep(REFRESH_INTERVAL).await;
     let rates = client.rates(&mut window).await?;
     let findings = client.diagnose().await?.findings;
     client.close().await;
-    output::json(&Printed { rates, findings })?;
+    output::json(&SnapshotJson { rates, findings })?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// An event that updates the screen.
-enum News {
+enum Update {
     Key(Event),
     Rates(Result<Box<MeshRates>, String>),
     Findings(Result<Vec<Finding>, String>),
@@ -102,57 +105,62 @@ enum News {
 
 async fn show(
     terminal: &mut DefaultTerminal,
-    follow: impl AsyncFnOnce(mpsc::Sender<News>),
+    follow: impl AsyncFnOnce(mpsc::Sender<Update>),
     mut rates: MeshRates,
 ) -> anyhow::Result<()> {
-    let (told, mut news) = mpsc::channel(KEYS);
-    let keys = told.clone();
+    let (sender, mut updates) = mpsc::channel(UPDATES_MAX);
+    let keys = sender.clone();
     thread::spawn(move || read_keys(&keys));
-    let follow = follow(told);
+    let follow = follow(sender);
     tokio::pin!(follow);
-    let mut look = ViewState::new();
+    let mut view = ViewState::new();
     let has_colours = output::has_colours(&io::stdout());
     loop {
         terminal.draw(|frame| {
-            top::draw(frame, &look, &rates);
+            top::draw(frame, &view, &rates);
             if !has_colours {
                 top::strip_colours(frame);
             }
         })?;
         let next = tokio::select! {
             biased;
-            next = news.recv() => next,
+            next = updates.recv() => next,
             () = &mut follow => None,
         };
         match next {
             None => return Ok(()),
-            Some(News::Key(Event::Key(key))) if key.kind != KeyEventKind::Release => {
-                if look.press(key, &rates) == KeyAction::Quit {
+            Some(Update::Key(Event::Key(key))) if key.kind != KeyEventKind::Release => {
+                if view.press(key, &rates) == KeyAction::Quit {
                     return Ok(());
                 }
             }
-            Some(News::Key(_)) => {}
-            Some(News::Rates(Err(why))) => look.missed(why),
-            Some(News::Rates(Ok(newer))) if !look.is_paused() => {
-                look.saw(&newer);
+            Some(Update::Key(_)) => {}
+            Some(Update::Rates(Err(why))) => view.record_error(why),
+            Some(Update::Rates(Ok(newer))) if !view.is_paused() => {
+                view.record_snapshot(&newer);
                 rates = *newer;
             }
-            Some(News::Findings(found)) if !look.is_paused() => look.diagnosed(found),
-            Some(News::Rates(Ok(_)) | News::Findings(_)) => {}
+            Some(Update::Findings(found)) if !view.is_paused() => view.record_findings(found),
+            Some(Update::Rates(Ok(_)) | Update::Findings(_)) => {}
         }
     }
 }
 
 /// Polls the mesh every second, and switches to another node if the connection is lost.
-async fn follow(mut client: ControlClient, mut window: Window, target: &Target, told: mpsc::Sender<News>) {
-    let mut next = Instant::now() + SECOND;
+async fn follow(
+    mut client: ControlClient,
+    mut window: Window,
+    target: &Target,
+    sender: mpsc::Sender<Update>,
+) {
+    let mut next = Instant::now() + REFRESH_INTERVAL;
     loop {
         sleep_until(next).await;
-        next = (next + SECOND).max(Instant::now());
+        next = (next + REFRESH_INTERVAL).max(Instant::now());
         let rates = client.rates(&mut window).await;
         let is_lost = rates.is_err();
-        let news = News::Rates(rates.map(Box::new).map_err(|error| error.to_string()));
-        if told.send(news).await.is_err() {
+        let update = Update::Rates(rates.map(Box::new).map_err(|error| error.to_string()));
+        if sender.send(update).await.is_err() {
             return;
         }
         if is_lost && let Ok(found) = target.connect().await {
@@ -162,27 +170,27 @@ async fn follow(mut client: ControlClient, mut window: Window, target: &Target, 
 }
 
 /// Diagnoses the mesh periodically. A diagnosis can take seconds, so it uses its own session.
-async fn follow_findings(target: &Target, told: mpsc::Sender<News>) {
-    let mut kept = None;
+async fn follow_findings(target: &Target, sender: mpsc::Sender<Update>) {
+    let mut cached = None;
     loop {
         let found = async {
-            let mut client = match kept.take() {
+            let mut client = match cached.take() {
                 Some(client) => client,
                 None => target.connect().await?,
             };
             let diagnosis = client.diagnose().await?;
-            kept = Some(client);
+            cached = Some(client);
             anyhow::Ok(diagnosis.findings)
         };
-        if told.send(News::Findings(found.await.map_err(|error| error.to_string()))).await.is_err() {
+        if sender.send(Update::Findings(found.await.map_err(|error| error.to_string()))).await.is_err() {
             return;
         }
-        sleep(DIAGNOSIS_PAUSE).await;
+        sleep(DIAGNOSIS_INTERVAL).await;
     }
 }
 
 /// Reads key presses until the receiver is dropped.
-fn read_keys(to: &mpsc::Sender<News>) {
+fn read_keys(to: &mpsc::Sender<Update>) {
     while !to.is_closed() {
         let event = match event::poll(KEY_POLL_INTERVAL) {
             Ok(false) => continue,
@@ -191,7 +199,7 @@ fn read_keys(to: &mpsc::Sender<News>) {
         };
         // The terminal is gone, so there is no user left.
         let Ok(event) = event else { return };
-        if to.blocking_send(News::Key(event)).is_err() {
+        if to.blocking_send(Update::Key(event)).is_err() {
             return;
         }
     }

@@ -192,13 +192,13 @@ async fn subscribe(args: Sub, output: OutputFormat) -> anyhow::Result<ExitCode> 
     let request = json!({ "request": args.group.iter().fold(request, Subscribe::group) });
     let mut client = connect(&args.target).await?;
     let mut events = open_stream(&mut client, SERVICE, "subscribe", &request).await?.map_err(problem)?;
-    let (mut printer, mut left) = (Printer::new(), args.count.unwrap_or(u64::MAX));
-    while left > 0
+    let (mut printer, mut remaining) = (Printer::new(), args.count.unwrap_or(u64::MAX));
+    while remaining > 0
         && let Some(value) = events.recv().await.map_err(ended)?
     {
         let event = serde_json::from_value(value)?;
-        left -= u64::from(matches!(event, Event::Message { .. }));
-        let is_read = match (output, &event) {
+        remaining -= u64::from(matches!(event, Event::Message { .. }));
+        let is_output_open = match (output, &event) {
             (OutputFormat::Json, _) => printer.json(&event).await?,
             (_, Event::Message { topic, payload, .. }) => {
                 printer.line(&format!("{} {}", output::bold(topic), one_line(payload))).await?
@@ -208,7 +208,7 @@ async fn subscribe(args: Sub, output: OutputFormat) -> anyhow::Result<ExitCode> 
                 true
             }
         };
-        if !is_read {
+        if !is_output_open {
             break;
         }
     }

@@ -126,7 +126,7 @@ async fn list(client: &mut ControlClient, args: &Args, output: OutputFormat) -> 
         return Ok(output::line(faint(&none))?);
     }
     let headings = ["TRACE", "AT", "CALL", "FROM", "TO", "TOOK", "ENDED"];
-    let mut table = Table::new(headings).spare(&["AT", "FROM", "TO", "TOOK"]);
+    let mut table = Table::new(headings).droppable(&["AT", "FROM", "TO", "TOOK"]);
     for trace in &selection.traces {
         table.row(row(&trace.call));
     }

@@ -57,14 +57,14 @@ struct TreeLine {
 /// No node responds, or the requested node does not.
 pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let mut client = args.target.connect().await?;
-    let asked = client.node().to_owned();
+    let connected_node = client.node().to_owned();
     if args.all {
         let trees = client.trees().await;
         client.close().await;
         return show_all(trees?, output);
     }
     let (of, actors) = match args.name.or(args.of) {
-        None => (asked, client.tree().await.map(Ok)),
+        None => (connected_node, client.tree().await.map(Ok)),
         Some(typed) => {
             let nodes = client.nodes().await?;
             // For an unknown name, the node's error lists the nodes that it knows.
@@ -74,7 +74,7 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
                 && unknown.reason() == Reason::NoEndpoint
                 && let Some(found) = args.target.connect_to_unknown(&other).await
             {
-                // The node may have been killed, or may refuse other nodes.
+                // Connect to the node directly. It may have been killed, or may refuse other nodes.
                 client.close().await;
                 client = found?;
                 actors = client.tree().await.map(Ok);
@@ -103,7 +103,7 @@ fn unanswered(node: &str, failure: &Failure) -> Problem {
     let silent = || Problem::new(Exit::NoNode, format!("{node} does not answer"));
     match failure.reason() {
         Reason::ConnectionLost | Reason::DeadlineExceeded => silent().hint(hint),
-        // Other nodes still list it, and the connected node failed to reach it.
+        // The node is still listed, but the connected node failed to reach it.
         Reason::Unreachable if failure.endpoint().is_some() => silent().hint(failure.detail()).more(hint),
         _ => Problem::new(Exit::NoNode, failure.detail()).hint(hint),
     }
@@ -114,15 +114,17 @@ fn show_all(
     output: OutputFormat,
 ) -> anyhow::Result<ExitCode> {
     if output == OutputFormat::Json {
-        let told = |tree| match tree {
+        let render = |tree| match tree {
             Ok(actors) => json!({ "actors": actors }),
             Err(failure) => json!({ "failed": failure }),
         };
-        output::json(&trees.into_iter().map(|(node, tree)| (node, told(tree))).collect::<BTreeMap<_, _>>())?;
+        output::json(
+            &trees.into_iter().map(|(node, tree)| (node, render(tree))).collect::<BTreeMap<_, _>>(),
+        )?;
         return Ok(ExitCode::SUCCESS);
     }
-    for (place, (node, tree)) in trees.into_iter().enumerate() {
-        let gap = if place > 0 { "\n" } else { "" };
+    for (index, (node, tree)) in trees.into_iter().enumerate() {
+        let gap = if index > 0 { "\n" } else { "" };
         output::line(faint(&format!("{gap}{node}")))?;
         match tree {
             Ok(actors) => print(actors)?,
@@ -134,7 +136,7 @@ fn show_all(
 
 fn print(actors: Vec<ActorInfo>) -> anyhow::Result<()> {
     let headings = ["ACTOR", "STATE", "FOR", "RESTARTS", "QUEUE", "OLDEST", "LAST FAILURE"];
-    let mut table = Table::new(headings).spare(&["FOR", "OLDEST", "QUEUE", "RESTARTS", "LAST FAILURE"]);
+    let mut table = Table::new(headings).droppable(&["FOR", "OLDEST", "QUEUE", "RESTARTS", "LAST FAILURE"]);
     for TreeLine { line, actor } in lines(actors) {
         table.row(row(line, &actor));
     }
@@ -190,10 +192,10 @@ mod tests {
 
     #[test]
     fn a_node_without_an_answer_is_named() {
-        let told =
+        let render =
             |reason, detail| unanswered("b", &Failure::new(Outcome::Unknown, reason, detail)).to_string();
-        assert_eq!(told(Reason::ConnectionLost, "the peer stopped responding"), "b does not answer");
-        assert_eq!(told(Reason::Unreachable, "b stopped responding 3s ago"), "b stopped responding 3s ago");
+        assert_eq!(render(Reason::ConnectionLost, "the peer stopped responding"), "b does not answer");
+        assert_eq!(render(Reason::Unreachable, "b stopped responding 3s ago"), "b stopped responding 3s ago");
     }
 
     #[test]

@@ -53,10 +53,10 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
 }
 
 fn explain(call: &Call) -> anyhow::Result<()> {
-    let who = who(call);
+    let caller = describe_caller(call);
     let method = &call.method;
     let ended = ended(&call.status, call.duration_us);
-    output::prose(format!("\n{} {who}: {ended}", bold(method)))?;
+    output::prose(format!("\n{} {caller}: {ended}", bold(method)))?;
     if !call.detail.is_empty() {
         output::prose(format!("  {}", call.detail))?;
     }
@@ -80,7 +80,7 @@ fn explain(call: &Call) -> anyhow::Result<()> {
 }
 
 /// Describes the caller.
-fn who(call: &Call) -> String {
+fn describe_caller(call: &Call) -> String {
     let by_itself =
         |caller: &String| call.guest.as_ref().is_some_and(|guest| *guest == format!("client/{caller}"));
     let guest = call.guest.as_ref().map(|guest| format!(" for {guest}")).unwrap_or_default();
@@ -116,7 +116,7 @@ fn explain_attempt(attempt: &Attempt, call: &Call) -> anyhow::Result<()> {
     }
     output::prose(format!("    {}", reason(attempt)))?;
     if attempt.candidates.len() > 1 {
-        let mut table = Table::new(["    CANDIDATE", "LATENCY", "STATE", ""]).spare(&["LATENCY"]);
+        let mut table = Table::new(["    CANDIDATE", "LATENCY", "STATE", ""]).droppable(&["LATENCY"]);
         for candidate in &attempt.candidates {
             table.row(row(candidate, attempt));
         }

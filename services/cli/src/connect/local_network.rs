@@ -10,11 +10,11 @@ use super::{identity::NamedIdentity, race::Candidate};
 /// How often to check for answers.
 const CHECK_EVERY: Duration = Duration::from_millis(50);
 
-/// Waits up to `patience` for nodes of the client's mesh, and returns the first batch found.
-pub(super) async fn search(guest: &NamedIdentity, patience: Duration) -> Result<Vec<Candidate>, String> {
-    let credentials = guest.identity.client_credentials(&guest.name).map_err(|error| error.to_string())?;
+/// Waits up to `time_limit` for nodes of the client's mesh, and returns the first batch found.
+pub(super) async fn search(caller: &NamedIdentity, time_limit: Duration) -> Result<Vec<Candidate>, String> {
+    let credentials = caller.identity.client_credentials(&caller.name).map_err(|error| error.to_string())?;
     let mdns = Mdns::start(&credentials).map_err(|error| error.to_string())?;
-    let (source, end) = (SeedSource::Mdns(mdns), Instant::now() + patience);
+    let (source, end) = (SeedSource::Mdns(mdns), Instant::now() + time_limit);
     while Instant::now() < end {
         sleep(CHECK_EVERY).await;
         let found = source.resolve().await.map_err(|error| error.to_string())?;

@@ -25,15 +25,15 @@ pub(super) type Attempts = JoinSet<Result<ControlClient, Vec<Tried>>>;
 #[derive(Clone, Debug)]
 pub(super) struct Tried {
     pub(super) candidate: Candidate,
-    why: Why,
+    why: Cause,
 }
 
 #[derive(Clone, Debug)]
-enum Why {
+enum Cause {
     /// A node answered, and refused this command.
-    RefusedUs(String),
+    RefusedByNode(String),
     /// A node answered, and this command refused it.
-    RefusedIt(String),
+    RefusedByCommand(String),
     Other(String),
 }
 
@@ -58,7 +58,7 @@ pub(super) async fn first_success(mut attempts: Attempts) -> Result<ControlClien
 }
 
 /// Connects to the first candidate that responds. The next candidate starts as soon as one fails or is slow.
-/// `patience` is the timeout for each.
+/// `time_limit` is the timeout for each.
 ///
 /// # Errors
 /// As [`first_success`].
@@ -66,13 +66,13 @@ pub(super) async fn first_success(mut attempts: Attempts) -> Result<ControlClien
 /// # Cancel safety
 /// As [`first_success`].
 pub(super) async fn connect(
-    guest: NamedIdentity,
+    caller: NamedIdentity,
     candidates: Vec<Candidate>,
-    patience: Duration,
+    time_limit: Duration,
 ) -> Result<ControlClient, Vec<Tried>> {
     let (mut attempts, mut tried) = (Attempts::new(), Vec::new());
     for candidate in candidates {
-        attempts.spawn(attempt(guest.clone(), candidate, patience));
+        attempts.spawn(attempt(caller.clone(), candidate, time_limit));
         match timeout(HEAD_START, attempts.join_next()).await {
             Ok(Some(Ok(Ok(client)))) => return Ok(client),
             Ok(Some(Ok(Err(failed)))) => tried.extend(failed),
@@ -84,19 +84,19 @@ pub(super) async fn connect(
 }
 
 async fn attempt(
-    guest: NamedIdentity,
+    caller: NamedIdentity,
     candidate: Candidate,
-    patience: Duration,
+    time_limit: Duration,
 ) -> Result<ControlClient, Vec<Tried>> {
     let address = &candidate.address;
-    let dialled = timeout(patience, ControlClient::connect(address, &guest.identity, &guest.name));
+    let dialled = timeout(time_limit, ControlClient::connect(address, &caller.identity, &caller.name));
     let why = tokio::select! {
         dialled = dialled => match dialled {
             Ok(Ok(client)) => return Ok(client),
-            Ok(Err(error)) => Why::of(error, address),
-            Err(_late) => Why::Other("no answer".to_owned()),
+            Ok(Err(error)) => Cause::of(error, address),
+            Err(_late) => Cause::Other("no answer".to_owned()),
         },
-        () = vacancy::confirm(address) => Why::Other("nothing is listening there".to_owned()),
+        () = vacancy::confirm(address) => Cause::Other("nothing is listening there".to_owned()),
     };
     Err(vec![Tried { candidate, why }])
 }
@@ -106,7 +106,7 @@ async fn attempt(
 impl Tried {
     /// Describes which side refused the connection and why, if the node responded.
     pub(super) fn refusal(&self) -> Option<String> {
-        matches!(self.why, Why::RefusedUs(_) | Why::RefusedIt(_)).then(|| self.why.to_string())
+        matches!(self.why, Cause::RefusedByNode(_) | Cause::RefusedByCommand(_)).then(|| self.why.to_string())
     }
 }
 
@@ -120,15 +120,15 @@ impl fmt::Display for Tried {
     }
 }
 
-// === impl Why ===
+// === impl Cause ===
 
-impl Why {
+impl Cause {
     fn of(error: ControlError, address: &Address) -> Self {
         match error {
             ControlError::Dial(DialError::RefusedByPeer { reason, .. }) | ControlError::Hello(reason) => {
-                Self::RefusedUs(reason)
+                Self::RefusedByNode(reason)
             }
-            ControlError::Dial(DialError::RefusedPeer { reason, .. }) => Self::RefusedIt(reason),
+            ControlError::Dial(DialError::RefusedPeer { reason, .. }) => Self::RefusedByCommand(reason),
             other => {
                 // Strip the address from dial errors, since the printed line already includes it.
                 let (why, address) = (other.to_string(), format!("{address}: "));
@@ -138,11 +138,11 @@ impl Why {
     }
 }
 
-impl fmt::Display for Why {
+impl fmt::Display for Cause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::RefusedUs(reason) => write!(f, "it refused this command: {reason}"),
-            Self::RefusedIt(reason) => write!(f, "this command refused it: {reason}"),
+            Self::RefusedByNode(reason) => write!(f, "it refused this command: {reason}"),
+            Self::RefusedByCommand(reason) => write!(f, "this command refused it: {reason}"),
             Self::Other(why) => f.write_str(why),
         }
     }

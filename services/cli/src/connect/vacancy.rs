@@ -20,10 +20,10 @@ pub(super) async fn confirm(address: &Address) {
 }
 
 async fn is_refused(address: &Address) -> bool {
-    let (Address::Quic { .. }, Some(there)) = (address, address.socket()) else { return false };
-    let here: SocketAddr = if there.is_ipv4() { ([0; 4], 0).into() } else { ([0; 16], 0).into() };
-    let Ok(socket) = UdpSocket::bind(here).await else { return false };
-    let sent = match socket.connect(there).await {
+    let (Address::Quic { .. }, Some(remote)) = (address, address.socket()) else { return false };
+    let local: SocketAddr = if remote.is_ipv4() { ([0; 4], 0).into() } else { ([0; 16], 0).into() };
+    let Ok(socket) = UdpSocket::bind(local).await else { return false };
+    let sent = match socket.connect(remote).await {
         // An empty datagram is not a QUIC packet, so a node that listens drops it.
         Ok(()) => socket.send(&[]).await,
         Err(_) => return false,
@@ -33,8 +33,8 @@ async fn is_refused(address: &Address) -> bool {
         Err(error) => Err(error),
     };
     let is_refused = |error: std::io::Error| error.kind() == ErrorKind::ConnectionRefused;
-    // A node may listen on TCP alone.
-    answer.is_err_and(is_refused) && TcpStream::connect(there).await.is_err_and(is_refused)
+    // Check TCP too, since a node may listen on TCP alone.
+    answer.is_err_and(is_refused) && TcpStream::connect(remote).await.is_err_and(is_refused)
 }
 
 #[cfg(test)]
@@ -50,7 +50,7 @@ mod tests {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = Address::quic(socket.local_addr().unwrap());
         let taken = timeout(Duration::from_millis(100), confirm(&address)).await;
-        assert!(taken.is_err(), "somebody listens");
+        assert!(taken.is_err(), "a bound port is not vacant");
         drop(socket);
         timeout(Duration::from_secs(5), confirm(&address)).await.unwrap();
     }

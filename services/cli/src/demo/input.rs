@@ -18,7 +18,8 @@ const LINES_MIN: usize = 20_000;
 /// A text is cut into about this many batches.
 const BATCHES: usize = 1000;
 
-/// With fewer batches, the work would be done before a worker could be killed and replaced.
+/// Minimum number of batches. With fewer, the work would be done before a worker could be killed and
+/// replaced.
 const BATCHES_MIN: usize = 100;
 
 /// Maximum size of a batch. This is far below the 4 MiB message limit, since the response is larger than the
@@ -53,8 +54,8 @@ impl Input {
         Self::cut(title, &text, batch)
     }
 
-    /// Line ends survive the lossy conversion, so the number of lines is right even if the file is
-    /// not UTF-8.
+    /// Splits a text into batches. Line ends survive the lossy conversion, so the number of lines is right
+    /// even if the file is not UTF-8.
     fn cut(title: String, text: &[u8], batch: Option<usize>) -> anyhow::Result<Self> {
         let text = String::from_utf8_lossy(text);
         let lines: Vec<_> = text.split_inclusive('\n').map(str::to_owned).collect();

@@ -23,7 +23,7 @@ struct Worker {
 
 impl Ledger {
     /// Records that a worker started a batch. This report may arrive after the response.
-    pub(crate) fn begins(&mut self, worker: String, batch: u64) {
+    pub(crate) fn record_start(&mut self, worker: String, batch: u64) {
         let worker = self.workers.entry(worker).or_default();
         if !worker.answered.contains(&batch) {
             worker.in_flight.insert(batch);
@@ -31,7 +31,7 @@ impl Ledger {
     }
 
     /// Records a response. Returns `false` for a duplicate, which is ignored.
-    pub(crate) fn answers(&mut self, batch: u64, counted: Counted) -> bool {
+    pub(crate) fn record_response(&mut self, batch: u64, counted: Counted) -> bool {
         if !self.answered.insert(batch) {
             return false;
         }
@@ -43,7 +43,7 @@ impl Ledger {
     }
 
     /// Records a failed call.
-    pub(crate) fn fails(&mut self, batch: u64, why: String) {
+    pub(crate) fn record_failure(&mut self, batch: u64, why: String) {
         self.failures.insert(batch, why);
     }
 
@@ -86,14 +86,14 @@ mod tests {
     fn unanswered_calls_are_in_flight_regardless_of_event_order() {
         let mut ledger = Ledger::default();
         assert_eq!(ledger.in_flight_at("a"), 0);
-        ledger.begins("a".into(), 1);
-        ledger.begins("a".into(), 2);
-        assert!(ledger.answers(1, counted("a")));
-        assert!(ledger.answers(3, counted("a")));
-        ledger.begins("a".into(), 3);
+        ledger.record_start("a".into(), 1);
+        ledger.record_start("a".into(), 2);
+        assert!(ledger.record_response(1, counted("a")));
+        assert!(ledger.record_response(3, counted("a")));
+        ledger.record_start("a".into(), 3);
         assert_eq!(ledger.in_flight_at("a"), 1);
-        assert!(ledger.answers(2, counted("b")));
-        assert_eq!(ledger.in_flight_at("a"), 1, "another process answered it: it was lost here");
+        assert!(ledger.record_response(2, counted("b")));
+        assert_eq!(ledger.in_flight_at("a"), 1, "batch 2 was lost at `a`, though `b` answered it");
         assert_eq!(ledger.answered_by("a").collect::<Vec<_>>(), [1, 3]);
         assert_eq!(ledger.answered_by("nobody").len(), 0);
     }
@@ -101,9 +101,9 @@ mod tests {
     #[test]
     fn an_answer_counts_once() {
         let mut ledger = Ledger::default();
-        assert!(ledger.answers(1, counted("a")));
-        assert!(!ledger.answers(1, counted("b")));
-        ledger.fails(2, "no".into());
+        assert!(ledger.record_response(1, counted("a")));
+        assert!(!ledger.record_response(1, counted("b")));
+        ledger.record_failure(2, "no".into());
         assert_eq!((ledger.sum().lines, ledger.settled()), (1, 2));
     }
 }

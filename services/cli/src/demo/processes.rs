@@ -37,7 +37,7 @@ pub(crate) struct Received {
 /// The running workers. Dropping this kills them.
 #[derive(Debug)]
 pub(crate) struct Processes {
-    living: BTreeMap<String, Child>,
+    children: BTreeMap<String, Child>,
     data: PathBuf,
     pace: u64,
     seed: Option<Address>,
@@ -49,19 +49,19 @@ pub(crate) struct Processes {
 impl Processes {
     pub(crate) fn new(data: &Path, pace: u64) -> Self {
         let (to_messages, messages) = mpsc::channel(MESSAGES_MAX);
-        let (living, readers) = (BTreeMap::new(), JoinSet::new());
-        Self { living, data: data.to_owned(), pace, seed: None, messages, to_messages, readers }
+        let (children, readers) = (BTreeMap::new(), JoinSet::new());
+        Self { children, data: data.to_owned(), pace, seed: None, messages, to_messages, readers }
     }
 
     /// Starts the worker that is the seed of all others, and waits until it listens.
     pub(crate) async fn start_seed(&mut self, name: &str) -> anyhow::Result<Address> {
         self.start(name)?;
-        let received = timeout(START_STOP_TIMEOUT, self.hear()).await;
+        let received = timeout(START_STOP_TIMEOUT, self.receive()).await;
         let received = received.with_context(|| {
             format!("{name} failed to start; its log ends with: {}", self.last_log_lines(name))
         })?;
-        let Received { message: Some(Message::Listens(address)), .. } = received else {
-            bail!(self.describe_end(name))
+        let Received { message: Some(Message::Listening(address)), .. } = received else {
+            bail!(self.describe_exit(name))
         };
         self.seed = Some(address.clone());
         Ok(address)
@@ -80,13 +80,14 @@ impl Processes {
             command.args(["--seed", &seed.to_string()]);
         }
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log).kill_on_drop(true);
-        // Ctrl-C must reach only this process, which then stops the workers.
+        // Use a separate process group, so that Ctrl-C reaches only this process, which then stops the
+        // workers.
         #[cfg(unix)]
         command.process_group(0);
         let mut child = command.spawn().with_context(|| format!("cannot start {}", program.display()))?;
         let stdout = child.stdout.take().context("a service process has no standard output")?;
         self.readers.spawn(listen(name.to_owned(), stdout, self.to_messages.clone()));
-        self.living.insert(name.to_owned(), child);
+        self.children.insert(name.to_owned(), child);
         Ok(())
     }
 
@@ -94,7 +95,7 @@ impl Processes {
     ///
     /// # Cancel safety
     /// Cancelling loses no message.
-    pub(crate) async fn hear(&mut self) -> Received {
+    pub(crate) async fn receive(&mut self) -> Received {
         loop {
             // The channel never closes, since this value holds a sender.
             if let Some(received) = self.messages.recv().await {
@@ -105,28 +106,28 @@ impl Processes {
 
     /// Kills a worker with SIGKILL, so that it cannot shut down.
     pub(crate) fn kill(&mut self, name: &str) -> anyhow::Result<()> {
-        let child = self.living.get_mut(name).with_context(|| format!("no process {name} to kill"))?;
+        let child = self.children.get_mut(name).with_context(|| format!("no process {name} to kill"))?;
         child.start_kill().with_context(|| format!("cannot kill {name}"))
     }
 
     /// Makes a worker fail each call from now on.
-    pub(crate) async fn make_sick(&mut self, name: &str) -> anyhow::Result<()> {
-        let input = self.living.get_mut(name).and_then(|child| child.stdin.as_mut());
+    pub(crate) async fn make_unhealthy(&mut self, name: &str) -> anyhow::Result<()> {
+        let input = self.children.get_mut(name).and_then(|child| child.stdin.as_mut());
         let input = input.with_context(|| format!("no process {name} to make unhealthy"))?;
         input.write_all(b"\n").await.with_context(|| format!("cannot write to {name}"))
     }
 
     /// Describes a worker's unexpected exit.
-    pub(crate) fn describe_end(&self, name: &str) -> String {
+    pub(crate) fn describe_exit(&self, name: &str) -> String {
         format!("{name} ended unexpectedly; its log ends with: {}", self.last_log_lines(name))
     }
 
     /// Shuts all workers down, and kills those that take too long.
     pub(crate) async fn end(mut self) -> anyhow::Result<()> {
-        for child in self.living.values_mut() {
+        for child in self.children.values_mut() {
             drop(child.stdin.take());
         }
-        for (name, child) in &mut self.living {
+        for (name, child) in &mut self.children {
             let ended = timeout(START_STOP_TIMEOUT, child.wait()).await;
             if ended.is_err() {
                 child.kill().await.with_context(|| format!("cannot end {name}"))?;

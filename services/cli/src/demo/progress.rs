@@ -20,7 +20,7 @@ const REPORTS: u64 = 5;
 /// The display of a run.
 #[derive(Debug)]
 pub(crate) struct Progress {
-    began: Instant,
+    started_at: Instant,
     total: u64,
     answered: BTreeMap<String, u64>,
     view: View,
@@ -60,7 +60,7 @@ impl Progress {
         } else {
             View::Lines
         };
-        Self { began: Instant::now(), total, answered: BTreeMap::new(), view }
+        Self { started_at: Instant::now(), total, answered: BTreeMap::new(), view }
     }
 
     /// Prints an event about `who`.
@@ -98,7 +98,7 @@ impl Progress {
 
     /// The time since the beginning of the run.
     pub(crate) fn elapsed(&self) -> Duration {
-        self.began.elapsed()
+        self.started_at.elapsed()
     }
 
     /// Removes the bars. The lines stay.
@@ -110,7 +110,7 @@ impl Progress {
     }
 
     fn line(&self, line: &str) {
-        // Microseconds are of no interest here.
+        // Truncate the time to milliseconds.
         let ms = u64::try_from(self.elapsed().as_millis()).unwrap_or(u64::MAX);
         let line = format!("{:>8}  {line}", text::duration_ms(ms));
         match &self.view {
@@ -153,7 +153,7 @@ impl Bars {
         self.calls.set_position(sum);
         let bar = self.workers.entry(by.to_owned()).or_insert_with(|| {
             let style = style("{prefix:<8} ", "green", self.tail, |state, _| format!("{:>6}", state.pos()));
-            // The bar only compares workers, and no worker answers half of all calls.
+            // Scale the bar to half of all calls. It only compares workers, and no worker answers that many.
             let total = self.calls.length().unwrap_or_default().div_ceil(2);
             self.all.add(ProgressBar::new(total).with_style(style).with_prefix(by.to_owned()))
         });
@@ -199,7 +199,7 @@ pub(crate) fn number(number: impl TryInto<u64>) -> String {
 }
 
 /// Formats a number with its noun.
-pub(crate) fn things(count: usize, thing: &str) -> String {
+pub(crate) fn with_noun(count: usize, thing: &str) -> String {
     format!("{} {thing}{}", number(count), if count == 1 { "" } else { "s" })
 }
 
@@ -211,7 +211,7 @@ mod tests {
     fn numbers_are_readable() {
         assert_eq!(number(20_000_u64), "20,000");
         assert_eq!(
-            (things(1, "call"), things(1000, "call")),
+            (with_noun(1, "call"), with_noun(1000, "call")),
             ("1 call".to_owned(), "1,000 calls".to_owned())
         );
     }

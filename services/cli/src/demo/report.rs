@@ -12,7 +12,7 @@ use serde::Serialize;
 use crate::{
     demo::{
         REPLACEMENT, WORKERS,
-        progress::{number, things},
+        progress::{number, with_noun},
         record,
         run::Outcome,
         words::{Counts, WordFrequency},
@@ -97,7 +97,7 @@ impl Report {
     }
 
     /// Whether no call failed and the result is right.
-    pub(crate) const fn holds(&self) -> bool {
+    pub(crate) const fn is_success(&self) -> bool {
         self.figures.verified && self.figures.failed == 0
     }
 
@@ -125,12 +125,13 @@ impl Report {
     }
 
     fn processes(&self) -> Table {
-        let mut table = Table::new(["PROCESS", "ANSWERED", "EXECUTED", "NOTE"]).spare(&["EXECUTED"]);
+        let mut table = Table::new(["PROCESS", "ANSWERED", "EXECUTED", "NOTE"]).droppable(&["EXECUTED"]);
         for row in &self.rows {
             let (note, shade) = match row.name.as_str() {
-                name if name == self.figures.killed => {
-                    (format!("killed with {} in flight", things(self.in_flight_at_kill, "call")), Shade::Bad)
-                }
+                name if name == self.figures.killed => (
+                    format!("killed with {} in flight", with_noun(self.in_flight_at_kill, "call")),
+                    Shade::Bad,
+                ),
                 name if name == self.figures.sick => ("made unhealthy, and ejected".to_owned(), Shade::Odd),
                 REPLACEMENT => ("started after the kill".to_owned(), Shade::Good),
                 name if name == WORKERS[0] => {
@@ -205,11 +206,11 @@ fn find_problems(outcome: &Outcome, expected: &Counts, rows: &[Row]) -> Vec<Stri
         let recorded: BTreeSet<_> = executed.iter().collect();
         let unrecorded = answered.iter().filter(|batch| !recorded.contains(batch)).count();
         if unrecorded > 0 {
-            problems.push(format!("{name} answered {} it did not record", things(unrecorded, "call")));
+            problems.push(format!("{name} answered {} it did not record", with_noun(unrecorded, "call")));
         }
     }
     if let Some((batch, why)) = outcome.ledger.failures().first_key_value() {
-        let failed = things(outcome.ledger.failures().len(), "call");
+        let failed = with_noun(outcome.ledger.failures().len(), "call");
         problems.push(format!("{failed} failed, first batch {batch}: {why}"));
     }
     problems

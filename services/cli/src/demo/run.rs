@@ -19,7 +19,7 @@ use crate::demo::{
     gray_failure::GrayFailure,
     ledger::Ledger,
     processes::{Processes, Received},
-    progress::{Progress, Tone, things},
+    progress::{Progress, Tone, with_noun},
     words::{CountError, Counted, CounterClient},
     worker::Message,
 };
@@ -28,7 +28,7 @@ use crate::demo::{
 const IN_FLIGHT_MAX: usize = 64;
 
 /// Interval between empty calls.
-const EMPTY_PAUSE: Duration = Duration::from_millis(10);
+const EMPTY_CALL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// After this time without any event, the run is stuck.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -68,7 +68,7 @@ pub(crate) struct Kill {
     pub(crate) gone_after: Option<Duration>,
     at: Instant,
     /// Whether all of its messages were received.
-    silent: bool,
+    has_exited: bool,
 }
 
 /// The phase of a run.
@@ -113,7 +113,7 @@ pub(crate) struct Run<'a> {
     phase: Phase,
     kill: Option<Kill>,
     gray_failure: Option<GrayFailure>,
-    began: Instant,
+    started_at: Instant,
     took: Duration,
 }
 
@@ -133,7 +133,7 @@ impl<'a> Run<'a> {
             phase: Phase::Joining,
             kill: None,
             gray_failure: None,
-            began: Instant::now(),
+            started_at: Instant::now(),
             took: Duration::ZERO,
         }
     }
@@ -147,7 +147,7 @@ impl<'a> Run<'a> {
         while !self.is_over() {
             match self.next().await {
                 Event::Ended(ended) => self.settle(ended)?,
-                Event::Received(received) => self.hear(received)?,
+                Event::Received(received) => self.receive(received)?,
                 Event::Changed(changes) => changes.iter().for_each(|change| self.change(change)),
                 Event::Mesh(event) => self.note_ejection(&event),
                 Event::OutOfWork => {
@@ -155,10 +155,10 @@ impl<'a> Run<'a> {
                         gray_failure.call_empty(&self.client).await?;
                     }
                 }
-                Event::Stuck => bail!("the run is stuck: {}", self.waits_for()),
+                Event::Stuck => bail!("the run is stuck: {}", self.describe_stall()),
             }
             self.advance()?;
-            self.make_sick().await?;
+            self.make_unhealthy().await?;
             self.send();
         }
         self.outcome()
@@ -168,16 +168,16 @@ impl<'a> Run<'a> {
         let is_out_of_work = self.ledger.settled() == self.total && self.awaits_ejection();
         tokio::select! {
             Some(Ok(settled)) = self.calls.join_next() => Event::Ended(settled),
-            received = self.setup.processes.hear() => Event::Received(received),
+            received = self.setup.processes.receive() => Event::Received(received),
             changes = self.watch.next() => Event::Changed(changes),
             Some(happened) = self.events.next() => Event::Mesh(happened.event),
-            () = sleep(EMPTY_PAUSE), if is_out_of_work => Event::OutOfWork,
+            () = sleep(EMPTY_CALL_INTERVAL), if is_out_of_work => Event::OutOfWork,
             () = sleep(STALL_TIMEOUT) => Event::Stuck,
         }
     }
 
     fn is_over(&self) -> bool {
-        let is_noticed = self.kill.as_ref().is_some_and(|kill| kill.silent && kill.gone_after.is_some());
+        let is_noticed = self.kill.as_ref().is_some_and(|kill| kill.has_exited && kill.gone_after.is_some());
         self.ledger.settled() == self.total && is_noticed && !self.awaits_ejection()
     }
 
@@ -188,11 +188,11 @@ impl<'a> Run<'a> {
     // === what happens ===
 
     fn settle(&mut self, BatchAnswer { batch, lines, answer }: BatchAnswer) -> anyhow::Result<()> {
-        self.took = self.began.elapsed();
+        self.took = self.started_at.elapsed();
         match (answer, &mut self.gray_failure) {
             (Ok(counted), _) => {
                 self.progress.answered(&counted.by);
-                self.ledger.answers(batch, counted);
+                self.ledger.record_response(batch, counted);
             }
             // The mesh does not retry application errors, so the program must.
             (Err(CallError::Service(CountError::Unavailable { .. })), Some(gray_failure)) => {
@@ -201,7 +201,7 @@ impl<'a> Run<'a> {
             }
             (Err(error), _) => {
                 self.progress.event(Tone::Bad, "", "failed", &format!("batch {batch}: {error}"));
-                self.ledger.fails(batch, error.to_string());
+                self.ledger.record_failure(batch, error.to_string());
             }
         }
         Ok(())
@@ -216,12 +216,12 @@ impl<'a> Run<'a> {
         }
     }
 
-    fn hear(&mut self, received: Received) -> anyhow::Result<()> {
+    fn receive(&mut self, received: Received) -> anyhow::Result<()> {
         match (received.message, &mut self.kill) {
-            (Some(Message::Begins(batch)), _) => self.ledger.begins(received.from, batch),
-            (Some(Message::Listens(_)), _) => {}
-            (None, Some(kill)) if kill.name == received.from => kill.silent = true,
-            (None, _) => bail!(self.setup.processes.describe_end(&received.from)),
+            (Some(Message::Started(batch)), _) => self.ledger.record_start(received.from, batch),
+            (Some(Message::Listening(_)), _) => {}
+            (None, Some(kill)) if kill.name == received.from => kill.has_exited = true,
+            (None, _) => bail!(self.setup.processes.describe_exit(&received.from)),
         }
         Ok(())
     }
@@ -230,7 +230,7 @@ impl<'a> Run<'a> {
         match change {
             Change::Joined(node) if node.id == self.setup.node.id() => {}
             Change::Joined(node) => {
-                // The path of a Unix socket is long.
+                // Show an address with a port, since the path of a Unix socket is long.
                 let port = node.addresses.iter().find(|address| address.host_and_port().is_some());
                 let address = port.map(Address::to_string).unwrap_or_default();
                 self.progress.event(Tone::Good, &node.name, "joined", &address);
@@ -257,7 +257,7 @@ impl<'a> Run<'a> {
         match self.phase {
             Phase::Joining if self.setup.workers.iter().all(|name| self.serves(name)) => {
                 self.phase = Phase::Working;
-                self.began = Instant::now();
+                self.started_at = Instant::now();
             }
             Phase::Working => match self.find_process_to_kill() {
                 Some(name) => self.kill(name)?,
@@ -275,11 +275,11 @@ impl<'a> Run<'a> {
     /// Picks a worker to kill. It must not be the seed, must have done its share of a quarter of the work,
     /// and must have calls in flight.
     fn find_process_to_kill(&self) -> Option<String> {
-        let part = self.total / (4 * self.setup.workers.len());
-        let is_amid = |name: &&String| {
-            self.ledger.answered_by(name).len() >= part && self.ledger.in_flight_at(name) > 0
+        let batches_min = self.total / (4 * self.setup.workers.len());
+        let is_eligible = |name: &&String| {
+            self.ledger.answered_by(name).len() >= batches_min && self.ledger.in_flight_at(name) > 0
         };
-        self.setup.workers.iter().skip(1).find(is_amid).cloned()
+        self.setup.workers.iter().skip(1).find(is_eligible).cloned()
     }
 
     /// Kills a worker, and starts a new one.
@@ -289,7 +289,7 @@ impl<'a> Run<'a> {
         let in_flight = self.ledger.in_flight_at(&name);
         self.progress.event(Tone::Bad, &name, "killed", "with SIGKILL, in the middle of its calls");
         self.progress.ended(&name);
-        self.kill = Some(Kill { name, in_flight, gone_after: None, at, silent: false });
+        self.kill = Some(Kill { name, in_flight, gone_after: None, at, has_exited: false });
         self.setup.processes.start(&self.setup.replacement)?;
         self.progress.event(Tone::Plain, &self.setup.replacement, "started", "");
         self.phase = Phase::Replacing;
@@ -297,12 +297,12 @@ impl<'a> Run<'a> {
     }
 
     /// Makes the third worker unhealthy once the replacement has responded.
-    async fn make_sick(&mut self) -> anyhow::Result<()> {
+    async fn make_unhealthy(&mut self) -> anyhow::Result<()> {
         if let (Some(kill), None) = (&self.kill, &self.gray_failure)
             && self.ledger.answered_by(&self.setup.replacement).len() > 0
             && let Some(name) = self.setup.workers.iter().rfind(|name| **name != kill.name)
         {
-            self.setup.processes.make_sick(name).await?;
+            self.setup.processes.make_unhealthy(name).await?;
             self.progress.event(Tone::Bad, name, "failing", "and answers each call with Unavailable");
             self.gray_failure = Some(GrayFailure::new(name.clone()));
         }
@@ -312,7 +312,7 @@ impl<'a> Run<'a> {
     /// Sends batches up to the in-flight limit. Some are held back until after the kill, and some until the
     /// replacement is serving, however fast the workers are.
     fn send(&mut self) {
-        let kept = match self.phase {
+        let held_back = match self.phase {
             Phase::Joining => self.total,
             Phase::Working => self.total * 2 / 5,
             Phase::Replacing => self.total / 5,
@@ -320,10 +320,11 @@ impl<'a> Run<'a> {
         };
         let mut in_flight_max = IN_FLIGHT_MAX.min(self.total / 8);
         if self.phase == Phase::Finishing && !self.has_begun_a_call(&self.setup.replacement) {
-            // The new worker gets no call until it has a session, so the last calls must not be used up before that.
+            // Slow down until the new worker has a session. It gets no call before that, and the last calls
+            // must not be used up.
             in_flight_max = in_flight_max.min(self.setup.workers.len());
         }
-        while self.waiting.len() > kept && self.calls.len() < in_flight_max {
+        while self.waiting.len() > held_back && self.calls.len() < in_flight_max {
             let Some((batch, lines)) = self.waiting.pop_front() else { return };
             let call = self.client.count(batch, lines.clone());
             self.calls.spawn(async move { BatchAnswer { batch, lines, answer: call.await } });
@@ -354,7 +355,7 @@ impl<'a> Run<'a> {
         snapshot.endpoints(SERVICE).iter().any(|endpoint| endpoint.name == name)
     }
 
-    fn waits_for(&self) -> String {
+    fn describe_stall(&self) -> String {
         match (self.phase, &self.kill) {
             (Phase::Joining, _) => {
                 let missing: Vec<_> =
@@ -365,7 +366,7 @@ impl<'a> Run<'a> {
             (_, Some(kill)) if kill.gone_after.is_none() => {
                 format!("{} is still in the directory", kill.name)
             }
-            _ => format!("{} without an answer", things(self.calls.len(), "call")),
+            _ => format!("{} without an answer", with_noun(self.calls.len(), "call")),
         }
     }
 }

@@ -26,7 +26,7 @@ pub(crate) struct Counted {
 /// Why a batch was not counted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub(crate) enum CountError {
-    /// The worker answers only what it has recorded.
+    /// The worker could not record the batch, and so must not answer it.
     #[error("{by} cannot record batch {batch}: {problem}")]
     NotRecorded { by: String, batch: u64, problem: String },
     /// The worker is unhealthy, as if it had lost its database. It did not start the batch.

@@ -46,9 +46,9 @@ pub(crate) struct WorkerArgs {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Message {
     /// The worker listens at this address.
-    Listens(Address),
+    Listening(Address),
     /// The worker begins this batch.
-    Begins(u64),
+    Started(u64),
 }
 
 /// The service.
@@ -58,15 +58,15 @@ struct Worker {
     record: Arc<Record>,
     pace: Duration,
     /// An unhealthy worker stays in the mesh, and fails every call immediately.
-    is_sick: Arc<AtomicBool>,
+    is_unhealthy: Arc<AtomicBool>,
 }
 
 /// Runs a worker until its standard input ends, which also happens when the demo is gone.
 pub(crate) async fn work(args: WorkerArgs, telemetry: Telemetry) -> anyhow::Result<ExitCode> {
     let record = Arc::new(Record::create(&args.data, &args.name)?);
     let (name, pace) = (args.name.clone(), Duration::from_millis(args.pace));
-    let is_sick = Arc::new(AtomicBool::new(false));
-    let worker = Worker { name, record, pace, is_sick: Arc::clone(&is_sick) };
+    let is_unhealthy = Arc::new(AtomicBool::new(false));
+    let worker = Worker { name, record, pace, is_unhealthy: Arc::clone(&is_unhealthy) };
     let server = CounterServer::new(move || worker.clone());
     let mut builder = node(&args.name, &args.data)?.telemetry(telemetry).serve(server);
     if let Some(seed) = args.seed {
@@ -74,10 +74,10 @@ pub(crate) async fn work(args: WorkerArgs, telemetry: Telemetry) -> anyhow::Resu
     }
     let node = builder.start().await?;
     let address = node.addresses().into_iter().next().context("the node has no listen address")?;
-    send(&Message::Listens(address));
+    send(&Message::Listening(address));
     let mut input = tokio::io::stdin();
     while input.read_u8().await.is_ok() {
-        is_sick.store(true, Relaxed);
+        is_unhealthy.store(true, Relaxed);
     }
     node.shutdown().await;
     Ok(ExitCode::SUCCESS)
@@ -108,13 +108,13 @@ impl Counter for Worker {
     /// Half of the time passes before the batch is recorded and half after it, so that a kill can
     /// hit either part.
     async fn count(&self, batch: u64, lines: Vec<String>) -> Result<Counted, CountError> {
-        if self.is_sick.load(Relaxed) {
+        if self.is_unhealthy.load(Relaxed) {
             return Err(CountError::Unavailable { by: self.name.clone() });
         }
         if lines.is_empty() {
             return Ok(Counted { by: self.name.clone(), counts: words::count(&lines) });
         }
-        send(&Message::Begins(batch));
+        send(&Message::Started(batch));
         let time = call_time(self.pace, batch);
         sleep(time / 2).await;
         let counts = words::count(&lines);
@@ -133,8 +133,8 @@ impl Counter for Worker {
 impl fmt::Display for Message {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Listens(address) => write!(f, "listens {address}"),
-            Self::Begins(batch) => write!(f, "begins {batch}"),
+            Self::Listening(address) => write!(f, "listens {address}"),
+            Self::Started(batch) => write!(f, "begins {batch}"),
         }
     }
 }
@@ -144,8 +144,8 @@ impl FromStr for Message {
 
     fn from_str(line: &str) -> Result<Self, Self::Err> {
         match line.split_once(' ') {
-            Some(("listens", address)) => Ok(Self::Listens(address.parse()?)),
-            Some(("begins", batch)) => Ok(Self::Begins(batch.parse()?)),
+            Some(("listens", address)) => Ok(Self::Listening(address.parse()?)),
+            Some(("begins", batch)) => Ok(Self::Started(batch.parse()?)),
             _ => anyhow::bail!("`{line}` is not a message of a worker"),
         }
     }
@@ -165,7 +165,7 @@ mod tests {
 
     #[test]
     fn worker_messages_round_trip() {
-        for message in [Message::Listens("quic://127.0.0.1:4433".parse().unwrap()), Message::Begins(7)] {
+        for message in [Message::Listening("quic://127.0.0.1:4433".parse().unwrap()), Message::Started(7)] {
             assert_eq!(message.to_string().parse::<Message>().unwrap(), message);
         }
         assert!("begins soon".parse::<Message>().is_err());

@@ -8,7 +8,7 @@ use super::{Shade, faint, has_colours, line};
 
 /// The space between two columns.
 const GAP: u16 = 2;
-/// Wider than any terminal, and small enough that sums of widths do not overflow.
+/// Maximum column width. It is wider than any terminal, and small enough that sums of widths do not overflow.
 const WIDTH_MAX: u16 = 4096;
 
 /// A table. Columns without content are left out.
@@ -16,11 +16,11 @@ const WIDTH_MAX: u16 = 4096;
 pub(crate) struct Table {
     headings: Vec<&'static str>,
     rows: Vec<Vec<TableCell>>,
-    spares: &'static [&'static str],
+    droppable_headings: &'static [&'static str],
 }
 
 /// The columns that fit, by their index.
-struct Fitting {
+struct Layout {
     shown: Vec<usize>,
     /// The column widths. `None` if lines are unlimited, because there is no terminal or the terminal wraps
     /// them itself.
@@ -47,8 +47,8 @@ impl Table {
     }
 
     /// Names the columns that are left out on a narrow terminal, the least important first.
-    pub(crate) const fn spare(mut self, headings: &'static [&'static str]) -> Self {
-        self.spares = headings;
+    pub(crate) const fn droppable(mut self, headings: &'static [&'static str]) -> Self {
+        self.droppable_headings = headings;
         self
     }
 
@@ -62,17 +62,17 @@ impl Table {
     /// # Errors
     /// As [`line`].
     pub(crate) fn print(&self) -> io::Result<()> {
-        let room = terminal_width();
-        line(self.render(has_colours(&io::stdout()), room))?;
-        let left_out = self.fitting(room).left_out;
+        let available = terminal_width();
+        line(self.render(has_colours(&io::stdout()), available))?;
+        let left_out = self.layout(available).left_out;
         if left_out.is_empty() {
             return Ok(());
         }
         line(faint(&format!("(hidden, as the terminal is narrow: {})", left_out.join(", "))))
     }
 
-    fn render(&self, colours: bool, room: Option<u16>) -> String {
-        let Fitting { shown, widths, .. } = self.fitting(room);
+    fn render(&self, colours: bool, available: Option<u16>) -> String {
+        let Layout { shown, widths, .. } = self.layout(available);
         let mut table = comfy_table::Table::new();
         table.load_style(TableStyle::new()).set_content_arrangement(ContentArrangement::Disabled);
         let heading = |column: &usize| cell(self.headings[*column], Shade::Faint, colours);
@@ -82,42 +82,42 @@ impl Table {
         for row in &self.rows {
             table.add_row(shown.iter().map(|column| cell(&row[*column].text, row[*column].shade, colours)));
         }
-        for (place, column) in table.column_iter_mut().enumerate() {
-            // Spaces after the last column could make the line too long.
-            let gap = if place + 1 < shown.len() { GAP } else { 0 };
+        for (index, column) in table.column_iter_mut().enumerate() {
+            // Add no gap after the last column, since it could make the line too long.
+            let gap = if index + 1 < shown.len() { GAP } else { 0 };
             column.set_padding((0, gap));
             if let Some(widths) = &widths {
-                column.set_constraint(ColumnConstraint::Absolute(Width::Fixed(widths[place] + gap)));
+                column.set_constraint(ColumnConstraint::Absolute(Width::Fixed(widths[index] + gap)));
             }
         }
         table.trim_fmt()
     }
 
     /// Chooses the columns that fit. If the width is unknown, all are shown.
-    fn fitting(&self, room: Option<u16>) -> Fitting {
+    fn layout(&self, available: Option<u16>) -> Layout {
         let used = |column: &usize| self.rows.iter().any(|row| !row[*column].text.is_empty());
         let mut shown: Vec<_> = (0..self.headings.len()).filter(used).collect();
-        let Some(room) = room else { return Fitting { shown, widths: None, left_out: Vec::new() } };
+        let Some(available) = available else { return Layout { shown, widths: None, left_out: Vec::new() } };
         let mut left_out = Vec::new();
-        let mut spares = self.spares.iter();
+        let mut droppable_headings = self.droppable_headings.iter();
         loop {
-            let widths = self.widths(&shown, room);
-            let spare = if widths.is_none() { spares.next() } else { None };
-            let Some(spare) = spare else { return Fitting { shown, widths, left_out } };
-            if let Some(place) = shown.iter().position(|column| self.headings[*column] == *spare) {
-                shown.remove(place);
-                left_out.push(*spare);
+            let widths = self.widths(&shown, available);
+            let droppable = if widths.is_none() { droppable_headings.next() } else { None };
+            let Some(droppable) = droppable else { return Layout { shown, widths, left_out } };
+            if let Some(index) = shown.iter().position(|column| self.headings[*column] == *droppable) {
+                shown.remove(index);
+                left_out.push(*droppable);
             }
         }
     }
 
     /// Gives each column the width of its longest word, and the remaining space to the first columns that can
     /// use it. Returns `None` if the columns do not fit.
-    fn widths(&self, shown: &[usize], room: u16) -> Option<Vec<u16>> {
+    fn widths(&self, shown: &[usize], available: u16) -> Option<Vec<u16>> {
         let mut widths: Vec<_> = shown.iter().map(|column| self.widest(*column, *column == 0)).collect();
         // The last column has no gap after it.
         let least: u16 = widths.iter().map(|width| width + GAP).sum();
-        let mut rest = room.saturating_add(GAP).checked_sub(least)?;
+        let mut rest = available.saturating_add(GAP).checked_sub(least)?;
         for (column, width) in shown.iter().zip(&mut widths) {
             let more = self.widest(*column, true).saturating_sub(*width).min(rest);
             (*width, rest) = (*width + more, rest - more);
@@ -172,7 +172,7 @@ mod tests {
     fn nodes() -> Table {
         let alpha = ["alpha", "ready", "3454d3", "quic://127.0.0.1:43567", "clock.Clock, echo.Echo", "340µs"];
         let beta = ["beta", "ready", "9a01cc", "quic://127.0.0.1:51001", "echo.Echo", "no session"];
-        table(&["NODE", "STATE", "ID", "ADDRESS", "SERVICES", "ROUND TRIP"], &[&alpha, &beta]).spare(&[
+        table(&["NODE", "STATE", "ID", "ADDRESS", "SERVICES", "ROUND TRIP"], &[&alpha, &beta]).droppable(&[
             "ID",
             "ROUND TRIP",
             "ADDRESS",
@@ -210,13 +210,16 @@ mod tests {
     fn a_narrow_terminal_drops_columns_and_keeps_words_whole() {
         let words = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
         let all = words(&nodes().render(false, None));
-        for room in [30, 40, 60, 79, 80, 120] {
-            let rendered = nodes().render(false, Some(room));
-            assert!(rendered.lines().all(|line| line.chars().count() <= room.into()), "{room}:\n{rendered}");
-            assert!(words(&rendered).iter().all(|word| all.contains(word)), "{room}:\n{rendered}");
+        for available in [30, 40, 60, 79, 80, 120] {
+            let rendered = nodes().render(false, Some(available));
+            assert!(
+                rendered.lines().all(|line| line.chars().count() <= available.into()),
+                "{available}:\n{rendered}"
+            );
+            assert!(words(&rendered).iter().all(|word| all.contains(word)), "{available}:\n{rendered}");
         }
-        assert_eq!(nodes().fitting(Some(40)).left_out, ["ID", "ROUND TRIP", "ADDRESS"]);
-        assert!(nodes().fitting(Some(80)).left_out.is_empty());
+        assert_eq!(nodes().layout(Some(40)).left_out, ["ID", "ROUND TRIP", "ADDRESS"]);
+        assert!(nodes().layout(Some(80)).left_out.is_empty());
     }
 
     #[test]

@@ -16,7 +16,7 @@ use serde_json::{StreamDeserializer, de::IoRead};
 /// rejected, and aborts its stream.
 pub(crate) const VALUE_MAX: usize = 4 << 20;
 /// The byte-order mark of UTF-8.
-const MARK: [u8; 3] = [0xef, 0xbb, 0xbf];
+const BOM: [u8; 3] = [0xef, 0xbb, 0xbf];
 /// How many characters of a wrong input are shown.
 const SHOWN_CHARS: usize = 40;
 
@@ -58,8 +58,8 @@ struct UniqueKeys;
 impl<R: Read> Values<R> {
     pub(crate) fn new(from: R) -> Self {
         let text = Rc::<RefCell<Text>>::default();
-        let kept = Recorder { from: Utf8Reader::new(from), text: Rc::clone(&text) };
-        Self { parsed: StreamDeserializer::new(IoRead::new(kept)), text, is_broken: false }
+        let recorder = Recorder { from: Utf8Reader::new(from), text: Rc::clone(&text) };
+        Self { parsed: StreamDeserializer::new(IoRead::new(recorder)), text, is_broken: false }
     }
 }
 
@@ -98,8 +98,8 @@ impl NotJson {
         let what = text.rsplit_once(" at line ").map_or(text.as_str(), |(what, _)| what);
         // serde_json expects `true`, `false` or `null` when a bare word starts with `t`, `f` or `n`.
         let what = what.replace("expected ident", "a word without quotes");
-        let is_cut = |error: std::str::Utf8Error| error.error_len().is_none();
-        let is_utf8 = std::str::from_utf8(read).map_or_else(is_cut, |text| !text.contains('\0'));
+        let is_truncated = |error: std::str::Utf8Error| error.error_len().is_none();
+        let is_utf8 = std::str::from_utf8(read).map_or_else(is_truncated, |text| !text.contains('\0'));
         let what = match error.column() {
             _ if error.is_io() => format!("not readable: {what}"),
             _ if !is_utf8 => "not JSON: it is not UTF-8 text".to_owned(),
@@ -140,7 +140,7 @@ impl Text {
         let count = end.saturating_sub(self.start).min(self.bytes.len());
         let value = self.bytes.drain(..count).collect();
         self.start += count;
-        // The parser reads one byte ahead.
+        // Discard trailing whitespace, since the parser reads one byte ahead.
         let spaces = self.bytes.iter().take_while(|byte| byte.is_ascii_whitespace()).count();
         self.bytes.drain(..spaces);
         self.start += spaces;
@@ -154,11 +154,12 @@ impl<R: Read> Read for Recorder<R> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         loop {
             let count = self.from.read(into)?;
-            // Concatenated files have byte-order marks in the middle. The parser reads one byte at a time.
-            if into[..count] == MARK[..1] && self.text.borrow().bytes.is_empty() {
+            // Skip byte-order marks between values, which come from concatenated files. The parser reads one
+            // byte at a time.
+            if into[..count] == BOM[..1] && self.text.borrow().bytes.is_empty() {
                 let mut rest = Vec::new();
                 self.from.by_ref().take(2).read_to_end(&mut rest)?;
-                if rest == MARK[1..] {
+                if rest == BOM[1..] {
                     continue;
                 }
             }

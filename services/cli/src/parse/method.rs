@@ -25,7 +25,7 @@ impl FromStr for Method {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         match text.trim().trim_end_matches('/').rsplit_once('/') {
             Some((service, method)) if is_name(service) && is_name(method) => {
-                // Methods in Rust have no capitals, while other systems write `Say`.
+                // Convert to snake case: Rust methods have no capitals, while other systems write `Say`.
                 let method = method.replace('-', "_");
                 let capitals = method.contains(|c: char| c.is_ascii_uppercase());
                 let name = if capitals { method.to_snake_case() } else { method };
@@ -36,7 +36,7 @@ impl FromStr for Method {
     }
 }
 
-/// Segments of letters, digits, `_` and `-`, joined by dots.
+/// Whether the text consists of segments of letters, digits, `_` and `-`, joined by dots.
 fn is_name(text: &str) -> bool {
     let is_letter = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
     let is_segment = |segment: &str| !segment.is_empty() && segment.chars().all(is_letter);

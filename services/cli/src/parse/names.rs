@@ -57,7 +57,7 @@ mod tests {
     fn a_certificate_name_is_used_as_typed_or_rejected() {
         let named = |typed| parse_exact(typed).map(|name| name.as_str().to_owned());
         assert_eq!(named(" Ops-1.local "), Ok("ops-1.local".to_owned()));
-        for (typed, told) in [
+        for (typed, expected) in [
             ("client/ops", "`qmesh ca issue ops --client` makes client/ops"),
             ("node/web", "`qmesh ca issue web` makes node/web"),
             ("Jörg", "type j-rg"),
@@ -65,7 +65,7 @@ mod tests {
             ("_x", "type x"),
         ] {
             let error = named(typed).unwrap_err();
-            assert!(error.contains(told), "{typed}: {error}");
+            assert!(error.contains(expected), "{typed}: {error}");
         }
         assert!(Name::parse("client/ops").unwrap_err().ends_with("for example ops"));
     }
@@ -74,7 +74,7 @@ mod tests {
     fn an_unknown_name_is_rejected_with_the_known_names() {
         let known = BTreeSet::from(["alpha".to_owned(), "beta".to_owned()]);
         assert_eq!(resolve("node", "BETA", &known).unwrap(), "beta");
-        let told = resolve("node", "alhpa", &known).unwrap_err();
-        assert_eq!(told.to_string(), "there is no node `alhpa`; did you mean alpha?");
+        let expected = resolve("node", "alhpa", &known).unwrap_err();
+        assert_eq!(expected.to_string(), "there is no node `alhpa`; did you mean alpha?");
     }
 }

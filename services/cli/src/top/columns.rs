@@ -22,7 +22,7 @@ pub(super) struct Column<R> {
     /// Numbers are right-aligned.
     pub(super) is_number: bool,
     /// Columns with higher values are hidden first on a narrow terminal. 0 is never hidden.
-    pub(super) spare: u8,
+    pub(super) drop_priority: u8,
     pub(super) text: fn(&R) -> String,
     pub(super) order: fn(&R) -> Order,
     pub(super) tone: fn(&R) -> Tone,
@@ -54,16 +54,16 @@ const TOO_OLD_MS: u64 = 1000;
 struct Head {
     title: &'static str,
     width: u16,
-    spare: u8,
+    drop_priority: u8,
 }
 
 const fn head(title: &'static str, width: u16) -> Head {
-    Head { title, width, spare: 0 }
+    Head { title, width, drop_priority: 0 }
 }
 
 const fn name<R>(head: Head, text: fn(&R) -> String, order: fn(&R) -> Order) -> Column<R> {
-    let Head { title, width, spare } = head;
-    Column { title, width, is_number: false, spare, text, order, tone: |_| Tone::Plain }
+    let Head { title, width, drop_priority } = head;
+    Column { title, width, is_number: false, drop_priority, text, order, tone: |_| Tone::Plain }
 }
 
 const fn number<R>(
@@ -76,7 +76,7 @@ const fn number<R>(
 }
 
 /// Generates the call statistics columns for a row type.
-macro_rules! of_calls {
+macro_rules! call_column {
     (rate of $calls:ident) => {
         number(
             head("CALLS/S", 8),
@@ -88,7 +88,7 @@ macro_rules! of_calls {
     (errors of $calls:ident) => {
         number(
             head("ERRORS", 7),
-            |row| share(&row.$calls),
+            |row| error_percentage(&row.$calls),
             // Scaled to thousandths, because sorting compares whole numbers.
             |row| Order::Number(row.$calls.errors * 1000.0),
             |row| failing(&row.$calls),
@@ -96,7 +96,7 @@ macro_rules! of_calls {
     };
     (p50 of $calls:ident) => {
         number(
-            head("P50", 7).spare(1),
+            head("P50", 7).drop_priority(1),
             |row| time(row.$calls.p50_us),
             |row| order(row.$calls.p50_us),
             |_| Tone::Plain,
@@ -107,7 +107,7 @@ macro_rules! of_calls {
     };
     (in_flight of $calls:ident) => {
         number(
-            head("OPEN", 5).spare(2),
+            head("OPEN", 5).drop_priority(2),
             |row| count(row.$calls.in_flight),
             |row| Order::Number(row.$calls.in_flight as f64),
             |_| Tone::Plain,
@@ -116,38 +116,38 @@ macro_rules! of_calls {
 }
 
 impl Head {
-    const fn spare(self, spare: u8) -> Self {
-        Self { spare, ..self }
+    const fn drop_priority(self, drop_priority: u8) -> Self {
+        Self { drop_priority, ..self }
     }
 }
 
 impl Listed for ServiceRow {
     const COLUMNS: &'static [Column<Self>] = &[
         name(head("SERVICE", 14), |row| row.service.clone(), |row| Order::Name(row.service.clone())),
-        of_calls!(rate of called),
-        of_calls!(errors of called),
-        of_calls!(p50 of called),
-        of_calls!(p99 of called),
+        call_column!(rate of called),
+        call_column!(errors of called),
+        call_column!(p50 of called),
+        call_column!(p99 of called),
         number(
-            head("OPEN", 5).spare(2),
+            head("OPEN", 5).drop_priority(2),
             |row| count(row.depth),
             |row| Order::Number(row.depth as f64),
             |_| Tone::Plain,
         ),
         number(
-            head("OLDEST", 7).spare(1),
+            head("OLDEST", 7).drop_priority(1),
             |row| if row.depth == 0 { String::new() } else { text::duration_ms(row.oldest_ms) },
             |row| Order::Number(row.oldest_ms as f64),
             |row| age(row.oldest_ms),
         ),
         number(
-            head("RESTARTS", 8).spare(4),
+            head("RESTARTS", 8).drop_priority(4),
             |row| count(row.restarts),
             |row| Order::Number(row.restarts as f64),
             |_| Tone::Odd,
         ),
         name(
-            head("NODES", 10).spare(3),
+            head("NODES", 10).drop_priority(3),
             |row| match row.endpoints.len() {
                 0 => "nowhere".to_owned(),
                 1 => row.endpoints[0].node.clone(),
@@ -169,7 +169,7 @@ impl Listed for NodeRow {
             title: "STATE",
             width: 8,
             is_number: false,
-            spare: 1,
+            drop_priority: 1,
             text: |row| if row.silent.is_some() { "silent".to_owned() } else { row.state.clone() },
             order: |row| Order::Name(row.state.clone()),
             tone: |row| match row.state.as_str() {
@@ -181,19 +181,19 @@ impl Listed for NodeRow {
         number(head("SERVES/S", 8), |row| rate(row.serves), |row| Order::Number(row.serves), |_| Tone::Plain),
         number(head("MAKES/S", 8), |row| rate(row.makes), |row| Order::Number(row.makes), |_| Tone::Plain),
         number(
-            head("SERVICES", 8).spare(4),
+            head("SERVICES", 8).drop_priority(4),
             |row| count(row.services),
             |row| Order::Number(row.services as f64),
             |_| Tone::Plain,
         ),
         number(
-            head("SESSIONS", 8).spare(3),
+            head("SESSIONS", 8).drop_priority(3),
             |row| count(row.sessions.len() as u64),
             |row| Order::Number(row.sessions.len() as f64),
             |_| Tone::Plain,
         ),
         number(
-            head("RTT", 7).spare(2),
+            head("RTT", 7).drop_priority(2),
             |row| time(row.round_trip_us),
             |row| order(row.round_trip_us),
             |_| Tone::Plain,
@@ -209,17 +209,21 @@ impl Listed for EdgeRow {
     const COLUMNS: &'static [Column<Self>] = &[
         name(head("FROM", 12), |row| caller(&row.from), |row| Order::Name(row.from.clone())),
         name(
-            head("FROM NODE", 9).spare(2),
+            head("FROM NODE", 9).drop_priority(2),
             |row| row.from_node.clone(),
             |row| Order::Name(row.from_node.clone()),
         ),
         name(head("TO", 13), |row| format!("→ {}", row.service), |row| Order::Name(row.service.clone())),
-        name(head("TO NODE", 7).spare(1), |row| place(&row.node), |row| Order::Name(row.node.clone())),
-        of_calls!(rate of calls),
-        of_calls!(errors of calls),
-        of_calls!(p50 of calls),
-        of_calls!(p99 of calls),
-        of_calls!(in_flight of calls),
+        name(
+            head("TO NODE", 7).drop_priority(1),
+            |row| node_or_nowhere(&row.node),
+            |row| Order::Name(row.node.clone()),
+        ),
+        call_column!(rate of calls),
+        call_column!(errors of calls),
+        call_column!(p50 of calls),
+        call_column!(p99 of calls),
+        call_column!(in_flight of calls),
     ];
 
     fn key(&self) -> String {
@@ -230,13 +234,13 @@ impl Listed for EdgeRow {
 impl Listed for MethodRow {
     const COLUMNS: &'static [Column<Self>] = &[
         name(head("METHOD", 14), |row| row.method.clone(), |row| Order::Name(row.method.clone())),
-        of_calls!(rate of called),
-        of_calls!(errors of called),
-        of_calls!(p50 of called),
-        of_calls!(p99 of called),
-        of_calls!(in_flight of called),
+        call_column!(rate of called),
+        call_column!(errors of called),
+        call_column!(p50 of called),
+        call_column!(p99 of called),
+        call_column!(in_flight of called),
         name(
-            head("WHY", 10).spare(3),
+            head("WHY", 10).drop_priority(3),
             |row| failures(&row.called.failed),
             |row| Order::Name(failures(&row.called.failed)),
         ),
@@ -251,11 +255,11 @@ impl Listed for CallerRow {
     const COLUMNS: &'static [Column<Self>] = &[
         name(head("CALLER", 14), |row| caller(&row.from), |row| Order::Name(row.from.clone())),
         name(head("ON", 8), |row| row.node.clone(), |row| Order::Name(row.node.clone())),
-        of_calls!(rate of calls),
-        of_calls!(errors of calls),
-        of_calls!(p50 of calls),
-        of_calls!(p99 of calls),
-        of_calls!(in_flight of calls),
+        call_column!(rate of calls),
+        call_column!(errors of calls),
+        call_column!(p50 of calls),
+        call_column!(p99 of calls),
+        call_column!(in_flight of calls),
     ];
 
     fn key(&self) -> String {
@@ -267,7 +271,7 @@ impl Listed for EndpointRow {
     const COLUMNS: &'static [Column<Self>] = &[
         name(head("NODE", 10), |row| row.node.clone(), |row| Order::Name(row.node.clone())),
         name(
-            head("SERVICE", 12).spare(1),
+            head("SERVICE", 12).drop_priority(1),
             |row| row.load.service.clone(),
             |row| Order::Name(row.load.service.clone()),
         ),
@@ -284,7 +288,7 @@ impl Listed for EndpointRow {
             |row| age(row.load.oldest_ms),
         ),
         number(
-            head("RESTARTS", 8).spare(2),
+            head("RESTARTS", 8).drop_priority(2),
             |row| count(row.load.restarts),
             |row| Order::Number(row.load.restarts as f64),
             |_| Tone::Odd,
@@ -293,9 +297,9 @@ impl Listed for EndpointRow {
             title: "AT",
             width: 12,
             is_number: false,
-            spare: 0,
-            text: |row| at_work(row),
-            order: |row| Order::Name(at_work(row)),
+            drop_priority: 0,
+            text: |row| activity(row),
+            order: |row| Order::Name(activity(row)),
             tone: |row| {
                 if row.load.ready && row.ejected_by.is_empty() { age(row.load.running_ms) } else { Tone::Odd }
             },
@@ -310,7 +314,7 @@ impl Listed for EndpointRow {
 impl Listed for qmesh::SessionLoad {
     const COLUMNS: &'static [Column<Self>] = &[
         name(head("SESSION WITH", 12), |row| row.peer.clone(), |row| Order::Name(row.peer.clone())),
-        name(head("OVER", 7).spare(1), |row| row.path.clone(), |row| Order::Name(row.path.clone())),
+        name(head("OVER", 7).drop_priority(1), |row| row.path.clone(), |row| Order::Name(row.path.clone())),
         number(
             head("RTT", 7),
             |row| time(row.round_trip_us),
@@ -324,13 +328,13 @@ impl Listed for qmesh::SessionLoad {
             |_| Tone::Plain,
         ),
         number(
-            head("UP", 8).spare(1),
+            head("UP", 8).drop_priority(1),
             |row| text::duration_ms(row.up_ms),
             |row| Order::Number(row.up_ms as f64),
             |_| Tone::Plain,
         ),
         name(
-            head("OPENED BY", 10).spare(2),
+            head("OPENED BY", 10).drop_priority(2),
             |row| if row.dialled { "this node" } else { "the peer" }.to_owned(),
             |row| Order::Number(f64::from(u8::from(row.dialled))),
         ),
@@ -342,7 +346,7 @@ impl Listed for qmesh::SessionLoad {
 }
 
 /// Describes the current activity of a service.
-fn at_work(row: &EndpointRow) -> String {
+fn activity(row: &EndpointRow) -> String {
     match (&row.load.running, &row.load.held_up) {
         _ if !row.load.ready => "not ready".to_owned(),
         _ if !row.ejected_by.is_empty() => format!("ejected by {}", row.ejected_by.join(", ")),
@@ -357,7 +361,7 @@ pub(super) fn caller(from: &str) -> String {
     if from.is_empty() { "(program)".to_owned() } else { from.to_owned() }
 }
 
-fn place(node: &str) -> String {
+fn node_or_nowhere(node: &str) -> String {
     if node.is_empty() { "nowhere".to_owned() } else { node.to_owned() }
 }
 
@@ -365,7 +369,7 @@ fn rate(rate: f64) -> String {
     HumanRate(rate).to_string()
 }
 
-fn share(calls: &Calls) -> String {
+fn error_percentage(calls: &Calls) -> String {
     if calls.rate == 0.0 || calls.errors == 0.0 {
         String::new()
     } else {

@@ -11,16 +11,16 @@ use ratatui::{
 
 use crate::{
     text,
-    top::look::{Detail, ViewState},
+    top::view_state::{Detail, ViewState},
 };
 
 /// Maximum number of findings in the banner above the tables.
 const BANNER_MAX: usize = 3;
 
 /// Returns the banner lines, which are empty if there are no findings.
-pub(super) fn banner(look: &ViewState) -> Vec<Line<'_>> {
-    let found = look.findings.as_deref().unwrap_or_default();
-    if found.is_empty() || look.inside == Some(Detail::Findings) {
+pub(super) fn banner(view: &ViewState) -> Vec<Line<'_>> {
+    let found = view.findings.as_deref().unwrap_or_default();
+    if found.is_empty() || view.detail == Some(Detail::Findings) {
         return Vec::new();
     }
     let all = format!(" {} with advice", text::count(found.len(), "finding"));
@@ -29,14 +29,14 @@ pub(super) fn banner(look: &ViewState) -> Vec<Line<'_>> {
 }
 
 /// Draws all findings with their advice.
-pub(super) fn draw(frame: &mut Frame<'_>, area: Rect, look: &ViewState) {
+pub(super) fn draw(frame: &mut Frame<'_>, area: Rect, view: &ViewState) {
     let advice = |finding: &Finding| Line::from(format!(" {}", finding.advice)).dim();
-    let lines = match look.findings.as_deref() {
+    let lines = match view.findings.as_deref() {
         Err(why) => vec![Line::from(format!(" not known: {why}")).yellow()],
         Ok([]) => vec![Line::from(" nothing is wrong").green()],
         Ok(found) => found.iter().flat_map(|one| [headline(one), advice(one), Line::default()]).collect(),
     };
-    let title = format!(" findings ({}) ", look.findings.as_ref().map_or(0, Vec::len));
+    let title = format!(" findings ({}) ", view.findings.as_ref().map_or(0, Vec::len));
     let block = Block::bordered().border_type(BorderType::Rounded).title(title);
     frame.render_widget(Paragraph::new(lines).wrap(Wrap { trim: true }).block(block), area);
 }

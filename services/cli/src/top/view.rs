@@ -14,7 +14,7 @@ use crate::{
     top::{
         columns::{Column, Listed, Tone},
         findings,
-        look::{self, Detail, HISTORY_MAX, Pane, Table, ViewState},
+        view_state::{self, Detail, HISTORY_MAX, Pane, Table, ViewState},
     },
 };
 
@@ -31,9 +31,9 @@ struct ShownColumn<R: 'static> {
 }
 
 /// Draws the screen.
-pub(crate) fn draw(frame: &mut Frame<'_>, look: &ViewState, snapshot: &MeshRates) {
+pub(crate) fn draw(frame: &mut Frame<'_>, view: &ViewState, snapshot: &MeshRates) {
     let deadlocks = u16::try_from(snapshot.deadlocks.len().min(3)).unwrap_or(0);
-    let banner = findings::banner(look);
+    let banner = findings::banner(view);
     let [head, alarm, found, body, foot] = Layout::vertical([
         Constraint::Length(1),
         Constraint::Length(deadlocks),
@@ -42,20 +42,20 @@ pub(crate) fn draw(frame: &mut Frame<'_>, look: &ViewState, snapshot: &MeshRates
         Constraint::Length(1),
     ])
     .areas(frame.area());
-    draw_head(frame, head, look, snapshot);
+    draw_head(frame, head, view, snapshot);
     draw_deadlocks(frame, alarm, snapshot);
     frame.render_widget(Paragraph::new(banner), found);
-    match &look.inside {
-        Some(Detail::Findings) => findings::draw(frame, body, look),
+    match &view.detail {
+        Some(Detail::Findings) => findings::draw(frame, body, view),
         Some(Detail::Service(name)) => draw_service(frame, body, name, snapshot),
         Some(Detail::Node(name)) => draw_node(frame, body, name, snapshot),
-        None => draw_tables(frame, body, look, snapshot),
+        None => draw_tables(frame, body, view, snapshot),
     }
-    if look.trouble.is_some() {
+    if view.last_error.is_some() {
         frame.buffer_mut().set_style(body, Style::new().dim());
     }
-    draw_foot(frame, foot, look);
-    if look.shows_help {
+    draw_foot(frame, foot, view);
+    if view.shows_help {
         draw_help(frame);
     }
 }
@@ -68,14 +68,14 @@ pub(crate) fn strip_colours(frame: &mut Frame<'_>) {
     }
 }
 
-fn draw_head(frame: &mut Frame<'_>, area: Rect, look: &ViewState, snapshot: &MeshRates) {
+fn draw_head(frame: &mut Frame<'_>, area: Rect, view: &ViewState, snapshot: &MeshRates) {
     let dot = || Span::from(" · ").dim();
     let mut line = vec![Span::from(" qmesh top ").bold().reversed(), Span::from(" ")];
-    if look.is_paused {
+    if view.is_paused {
         line.extend([Span::from("paused").style(tone(Tone::Odd)).bold(), dot()]);
     }
-    if let Some(trouble) = &look.trouble {
-        line.push(Span::from(format!("old numbers: {trouble}")).style(tone(Tone::Bad)));
+    if let Some(last_error) = &view.last_error {
+        line.push(Span::from(format!("old numbers: {last_error}")).style(tone(Tone::Bad)));
     } else {
         line.extend([
             Span::from(text::count(snapshot.nodes.len(), "node")),
@@ -115,14 +115,14 @@ fn draw_deadlocks(frame: &mut Frame<'_>, area: Rect, snapshot: &MeshRates) {
     frame.render_widget(Paragraph::new(lines.collect::<Vec<_>>()), area);
 }
 
-fn draw_tables(frame: &mut Frame<'_>, area: Rect, look: &ViewState, snapshot: &MeshRates) {
+fn draw_tables(frame: &mut Frame<'_>, area: Rect, view: &ViewState, snapshot: &MeshRates) {
     if area.height < LINES_FOR_ALL {
-        return draw_pane(frame, area, look, snapshot, look.pane, true);
+        return draw_pane(frame, area, view, snapshot, view.pane, true);
     }
     let wanted = u16::try_from(snapshot.services.len()).unwrap_or(u16::MAX).saturating_add(4);
     let top = wanted.clamp(8, area.height / 2);
     let [services, below] = Layout::vertical([Constraint::Length(top), Constraint::Min(8)]).areas(area);
-    draw_pane(frame, services, look, snapshot, Pane::Services, false);
+    draw_pane(frame, services, view, snapshot, Pane::Services, false);
     let [nodes, edges] = if area.width >= COLUMNS_FOR_TWO {
         Layout::horizontal([Constraint::Percentage(38), Constraint::Percentage(62)]).areas(below)
     } else {
@@ -130,42 +130,42 @@ fn draw_tables(frame: &mut Frame<'_>, area: Rect, look: &ViewState, snapshot: &M
         let nodes = wanted.clamp(5, below.height / 2);
         Layout::vertical([Constraint::Length(nodes), Constraint::Min(5)]).areas(below)
     };
-    draw_pane(frame, nodes, look, snapshot, Pane::Nodes, false);
-    draw_pane(frame, edges, look, snapshot, Pane::Edges, false);
+    draw_pane(frame, nodes, view, snapshot, Pane::Nodes, false);
+    draw_pane(frame, edges, view, snapshot, Pane::Edges, false);
 }
 
 fn draw_pane(
     frame: &mut Frame<'_>,
     area: Rect,
-    look: &ViewState,
+    view: &ViewState,
     snapshot: &MeshRates,
     pane: Pane,
     is_alone: bool,
 ) {
-    let focus = if pane == look.pane { Focus::Here } else { Focus::Elsewhere };
+    let focus = if pane == view.pane { Focus::Here } else { Focus::Elsewhere };
     let title = |name: &str, number: u8, shown: usize, all: usize| {
         let of = if shown == all { all.to_string() } else { format!("{shown} of {all}") };
         let others = if is_alone { "  (Tab: the other tables)" } else { "" };
         format!(" [{number}] {name} ({of}){others} ")
     };
-    let table = look.table(pane);
+    let table = view.table(pane);
     match pane {
         Pane::Services => {
-            let rows = look.rows(pane, &snapshot.services);
+            let rows = view.rows(pane, &snapshot.services);
             let title = title("services", 1, rows.len(), snapshot.services.len());
-            let trend = |row: &ServiceRow| look.history.get(&row.service).map(trend);
-            let shown = Shown { title: &title, rows: &rows, table, focus, trend: Some(&trend) };
+            let trend = |row: &ServiceRow| view.history.get(&row.service).map(trend);
+            let shown = TableContents { title: &title, rows: &rows, table, focus, trend: Some(&trend) };
             draw_table(frame, area, &shown);
         }
         Pane::Nodes => {
-            let rows = look.rows(pane, &snapshot.nodes);
+            let rows = view.rows(pane, &snapshot.nodes);
             let title = title("nodes", 2, rows.len(), snapshot.nodes.len());
-            draw_table(frame, area, &Shown { title: &title, rows: &rows, table, focus, trend: None });
+            draw_table(frame, area, &TableContents { title: &title, rows: &rows, table, focus, trend: None });
         }
         Pane::Edges => {
-            let rows = look.rows(pane, &snapshot.edges);
+            let rows = view.rows(pane, &snapshot.edges);
             let title = title("who calls whom", 3, rows.len(), snapshot.edges.len());
-            draw_table(frame, area, &Shown { title: &title, rows: &rows, table, focus, trend: None });
+            draw_table(frame, area, &TableContents { title: &title, rows: &rows, table, focus, trend: None });
         }
     }
 }
@@ -182,7 +182,7 @@ enum Focus {
 type Trend<'a, R> = &'a dyn Fn(&R) -> Option<String>;
 
 /// The contents of a table.
-struct Shown<'a, R> {
+struct TableContents<'a, R> {
     title: &'a str,
     rows: &'a [&'a R],
     table: &'a Table,
@@ -190,16 +190,17 @@ struct Shown<'a, R> {
     trend: Option<Trend<'a, R>>,
 }
 
-fn draw_table<R: Listed>(frame: &mut Frame<'_>, area: Rect, shown: &Shown<'_, R>) {
-    let Shown { title, rows, table, focus, trend } = *shown;
-    let is_here = focus == Focus::Here;
-    let border = if is_here { Style::new().cyan() } else { Style::new().dim() };
-    let title = Span::from(title.to_owned()).style(if is_here { Style::new().bold() } else { Style::new() });
+fn draw_table<R: Listed>(frame: &mut Frame<'_>, area: Rect, shown: &TableContents<'_, R>) {
+    let TableContents { title, rows, table, focus, trend } = *shown;
+    let has_focus = focus == Focus::Here;
+    let border = if has_focus { Style::new().cyan() } else { Style::new().dim() };
+    let title =
+        Span::from(title.to_owned()).style(if has_focus { Style::new().bold() } else { Style::new() });
     let block = Block::bordered().border_type(BorderType::Rounded).border_style(border).title(title);
-    let room = block.inner(area).width;
-    let columns = fitting::<R>(room);
+    let available = block.inner(area).width;
+    let columns = fitting::<R>(available);
     let used: u16 = columns.iter().map(|shown| shown.column.width + 1).sum();
-    let trend = trend.filter(|_| room.saturating_sub(used) >= TREND + 16);
+    let trend = trend.filter(|_| available.saturating_sub(used) >= TREND + 16);
     let mut widths: Vec<_> = columns.iter().map(|shown| width(shown.column)).collect();
     let mut head: Vec<_> = columns
         .iter()
@@ -228,7 +229,7 @@ fn draw_table<R: Listed>(frame: &mut Frame<'_>, area: Rect, shown: &Shown<'_, R>
     });
     let selected = rows.iter().position(|row| row.key() == table.selected).unwrap_or(0);
     let mut state = TableState::new();
-    if is_here && !rows.is_empty() {
+    if has_focus && !rows.is_empty() {
         state.select(Some(selected));
     }
     let widget = Widget::new(lines, widths)
@@ -239,14 +240,16 @@ fn draw_table<R: Listed>(frame: &mut Frame<'_>, area: Rect, shown: &Shown<'_, R>
 }
 
 /// Returns the columns that fit, dropping the least important first.
-fn fitting<R: Listed>(room: u16) -> Vec<ShownColumn<R>> {
+fn fitting<R: Listed>(available: u16) -> Vec<ShownColumn<R>> {
     let mut shown: Vec<_> =
         R::COLUMNS.iter().enumerate().map(|(at, column)| ShownColumn { at, column }).collect();
-    while shown.iter().map(|shown| shown.column.width + 1).sum::<u16>() > room + 1 {
-        let least =
-            shown.iter().enumerate().max_by_key(|(at, ShownColumn { column, .. })| (column.spare, *at));
+    while shown.iter().map(|shown| shown.column.width + 1).sum::<u16>() > available + 1 {
+        let least = shown
+            .iter()
+            .enumerate()
+            .max_by_key(|(at, ShownColumn { column, .. })| (column.drop_priority, *at));
         match least {
-            Some((at, ShownColumn { column, .. })) if column.spare > 0 => drop(shown.remove(at)),
+            Some((at, ShownColumn { column, .. })) if column.drop_priority > 0 => drop(shown.remove(at)),
             _ => break,
         }
     }
@@ -325,8 +328,8 @@ fn draw_node(frame: &mut Frame<'_>, area: Rect, name: &str, snapshot: &MeshRates
 fn draw_list<R: Listed>(frame: &mut Frame<'_>, area: Rect, title: &str, rows: &[R], sort: usize) {
     let table = Table { sort, ..Table::default() };
     let mut rows: Vec<_> = rows.iter().collect();
-    look::sort(&mut rows, &table);
-    let shown = Shown { title, rows: &rows, table: &table, focus: Focus::Nowhere, trend: None };
+    view_state::sort(&mut rows, &table);
+    let shown = TableContents { title, rows: &rows, table: &table, focus: Focus::Nowhere, trend: None };
     draw_table(frame, area, &shown);
 }
 
@@ -335,11 +338,11 @@ fn draw_gone(frame: &mut Frame<'_>, area: Rect, why: &str) {
     frame.render_widget(Paragraph::new(why.to_owned()).style(tone(Tone::Odd)).block(block), area);
 }
 
-fn draw_foot(frame: &mut Frame<'_>, area: Rect, look: &ViewState) {
+fn draw_foot(frame: &mut Frame<'_>, area: Rect, view: &ViewState) {
     let key = |key: &'static str, what: &'static str| [Span::from(key).bold().cyan(), Span::from(what).dim()];
-    let line = if look.types {
-        vec![Span::from(" /").bold(), Span::from(look.filter.as_str()), Span::from("▏").bold()]
-    } else if look.inside.is_some() {
+    let line = if view.is_typing {
+        vec![Span::from(" /").bold(), Span::from(view.filter.as_str()), Span::from("▏").bold()]
+    } else if view.detail.is_some() {
         [key(" esc", " back  "), key("space", " pause  "), key("?", " help  "), key("q", " quit")].concat()
     } else {
         let mut line = [
@@ -352,8 +355,8 @@ fn draw_foot(frame: &mut Frame<'_>, area: Rect, look: &ViewState) {
             key("q", " quit"),
         ]
         .concat();
-        if !look.filter.is_empty() {
-            line.insert(0, Span::from(format!(" /{} ", look.filter)).style(tone(Tone::Odd)).bold());
+        if !view.filter.is_empty() {
+            line.insert(0, Span::from(format!(" /{} ", view.filter)).style(tone(Tone::Odd)).bold());
         }
         line
     };

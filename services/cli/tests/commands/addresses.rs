@@ -18,13 +18,13 @@ async fn a_node_is_reached_by_what_people_type() {
         .await;
     let url = node.url().to_owned();
     assert!(url.starts_with("quic://127.0.0.1:"), "{url}");
-    let place = url.strip_prefix("quic://").unwrap();
-    let port = place.rsplit(':').next().unwrap();
+    let host_and_port = url.strip_prefix("quic://").unwrap();
+    let port = host_and_port.rsplit(':').next().unwrap();
     for typed in [
-        place.to_owned(),
+        host_and_port.to_owned(),
         format!("localhost:{port}"),
-        format!(" QUIC://{place}/ "),
-        format!("quic:{place}"),
+        format!(" QUIC://{host_and_port}/ "),
+        format!("quic:{host_and_port}"),
         "echo".to_owned(),
     ] {
         let nodes = host.json(&["nodes", "--node", &typed]).await;
@@ -33,7 +33,7 @@ async fn a_node_is_reached_by_what_people_type() {
 }
 
 #[tokio::test]
-async fn an_address_that_is_none_is_answered_with_the_one_that_was_meant() {
+async fn an_invalid_address_gets_a_suggestion() {
     let host = Host::new();
     let _dev = host.dev().await;
     let named = host.start(&["serve", "echo.Echo", "--name", "10.0.0.5"]).await;

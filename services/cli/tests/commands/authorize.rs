@@ -19,12 +19,12 @@ async fn a_file_says_who_may_call_what() {
     let host = Host::new();
     fs::write(host.path().join("rules.toml"), RULES).unwrap();
     let _guarded = host.start(&["serve", "echo.Echo", "--name", "b", "--authorize", "rules.toml"]).await;
-    let asked = host.json(&["call", "echo.Echo/WhoAmI", "--node", "b"]).await;
-    assert_eq!((&asked["caller"], &asked["on_behalf_of"]), (&"cli".into(), &serde_json::Value::Null));
+    let identity = host.json(&["call", "echo.Echo/WhoAmI", "--node", "b"]).await;
+    assert_eq!((&identity["caller"], &identity["on_behalf_of"]), (&"cli".into(), &serde_json::Value::Null));
     // A node that calls on behalf of a CLI client forwards the client's identity.
     let _other = host.start(&["serve", "clock.Clock", "--name", "c"]).await;
-    let asked = host.json(&["call", "echo.Echo/WhoAmI", "--node", "c"]).await;
-    assert_eq!((&asked["caller"], &asked["on_behalf_of"]), (&"c".into(), &"cli".into()));
+    let identity = host.json(&["call", "echo.Echo/WhoAmI", "--node", "c"]).await;
+    assert_eq!((&identity["caller"], &identity["on_behalf_of"]), (&"c".into(), &"cli".into()));
     for method in ["echo.Echo/Say", "echo.Echo/Fail"] {
         let ran = host.run(&["call", method, r#"{"text":"hello","reason":"x"}"#, "--node", "b"]).await;
         assert_eq!(ran.code, 6, "{ran:?}");
@@ -37,7 +37,7 @@ async fn a_file_says_who_may_call_what() {
 }
 
 #[tokio::test]
-async fn rules_that_make_no_sense_are_told_with_their_line() {
+async fn invalid_rules_are_reported_with_their_line() {
     let host = Host::new();
     for (rules, parts) in [
         (
@@ -60,5 +60,5 @@ async fn rules_that_make_no_sense_are_told_with_their_line() {
     }
     let ran = host.run(&["serve", "echo.Echo", "--authorize", "none.toml"]).await;
     assert!(ran.code == 2 && ran.stderr.contains("cannot read the rules in none.toml"), "{ran:?}");
-    assert!(!host.path().join(".qmesh").exists(), "nothing was begun");
+    assert!(!host.path().join(".qmesh").exists(), "no node was started");
 }

@@ -57,7 +57,7 @@ async fn any_node_can_be_asked_by_url_or_name() {
 }
 
 #[tokio::test]
-async fn one_node_tells_of_all() {
+async fn one_node_reports_the_trees_of_all_nodes() {
     let host = Host::new();
     let _dev = host.dev().await;
     let second = host.start(&["serve", "echo.Echo", "--name", "b"]).await;
@@ -83,7 +83,7 @@ async fn one_node_tells_of_all() {
 }
 
 #[tokio::test]
-async fn people_read_tables() {
+async fn the_default_output_is_a_plain_table() {
     let host = Host::new();
     let dev = host.dev().await;
     let nodes = host.run(&["nodes"]).await.stdout;
@@ -99,14 +99,14 @@ async fn people_read_tables() {
 }
 
 #[tokio::test]
-async fn a_killed_node_costs_the_next_command_nothing() {
+async fn a_killed_node_does_not_fail_the_next_command() {
     let host = Host::new();
     let first = host.dev().await;
     let _second = host.start(&["serve", "echo.Echo", "--name", "b"]).await;
     host.eventually(&["nodes", "--node", "b"], |nodes| names(nodes, "name").len() == 2).await;
     first.signal("KILL");
     assert_eq!(first.ended().await, -1);
-    assert!(host.path().join(".qmesh/nodes/dev/address").exists(), "it had no time to clean up");
+    assert!(host.path().join(".qmesh/nodes/dev/address").exists(), "a killed node leaves its address file");
     let said = host.json(&["call", "echo.Echo/Say", r#"{"text":"still"}"#]).await;
     assert_eq!(said, "still");
     host.eventually(&["nodes"], |nodes| names(nodes, "name") == ["b"]).await;
@@ -129,5 +129,5 @@ async fn each_command_has_a_manual_page() {
     let page = |name: &str| std::fs::read_to_string(host.path().join("share/man1").join(name));
     assert!(page("qmesh.1").unwrap().contains("qmesh\\-call(1)"));
     assert!(page("qmesh-ca-issue.1").unwrap().contains("\\-\\-renew"));
-    assert!(page("qmesh-demo-worker.1").is_err(), "it is hidden");
+    assert!(page("qmesh-demo-worker.1").is_err(), "hidden commands have no page");
 }

@@ -22,10 +22,10 @@ async fn verify(host: &Host, args: &[&str]) -> (i32, Value) {
 }
 
 #[tokio::test]
-async fn a_flipped_bit_costs_one_message_and_a_lost_page_needs_salvage() {
+async fn a_flipped_bit_loses_one_message_and_a_lost_page_needs_salvage() {
     let host = Host::new();
     let path = |name| host.path().join(name).to_str().unwrap().to_owned();
-    let (file, cut, new) = (path("file"), path("cut"), path("new"));
+    let (file, truncated, new) = (path("file"), path("cut"), path("new"));
     let first = post(&host, &file).await;
     for number in 1..=20 {
         host.json(&["mailbox", "send", "cli", &format!("payload-{number:02}")]).await;
@@ -49,13 +49,13 @@ async fn a_flipped_bit_costs_one_message_and_a_lost_page_needs_salvage() {
     assert_eq!(second.ended().await, 0);
 
     bytes.truncate(3 << 20);
-    std::fs::write(&cut, &bytes).unwrap();
-    let refused = host.run(&["mailbox", "serve", "--name", "post", "--file", &cut]).await;
+    std::fs::write(&truncated, &bytes).unwrap();
+    let refused = host.run(&["mailbox", "serve", "--name", "post", "--file", &truncated]).await;
     assert!(refused.code == 1 && refused.stderr.contains("qmesh mailbox verify"), "{refused:?}");
-    let salvaged = host.run(&["mailbox", "verify", &cut, "--salvage", &new]).await;
+    let salvaged = host.run(&["mailbox", "verify", &truncated, "--salvage", &new]).await;
     assert!(salvaged.code == 1 && salvaged.stdout.contains("settings may be among"), "{salvaged:?}");
-    assert!(std::fs::read(&cut).unwrap() == bytes);
-    let again = host.run(&["mailbox", "verify", &cut, "--salvage", &new]).await;
+    assert!(std::fs::read(&truncated).unwrap() == bytes);
+    let again = host.run(&["mailbox", "verify", &truncated, "--salvage", &new]).await;
     assert!(again.code == 1 && again.stderr.contains("exists already"), "{again:?}");
     let _third = post(&host, &new).await;
     let forgotten = host.run(&["mailbox", "forget", "post"]).await;

@@ -10,10 +10,10 @@ use std::{
 use qmesh_test_support::process::signal;
 use serde_json::Value;
 
-/// Runs the demo with its temporary files in `place`.
-fn demo(place: &Path, args: &[&str]) -> Output {
+/// Runs the demo with its temporary files in `directory`.
+fn demo(directory: &Path, args: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_qmesh"));
-    command.arg("demo").args(args).env("TMPDIR", place).current_dir(place);
+    command.arg("demo").args(args).env("TMPDIR", directory).current_dir(directory);
     command.output().expect("the demo starts")
 }
 
@@ -22,11 +22,11 @@ fn text(bytes: &[u8]) -> &str {
 }
 
 #[test]
-fn a_killed_process_and_a_sick_one_cost_no_answer() {
-    let place = tempfile::tempdir().unwrap();
+fn no_call_fails_despite_a_killed_and_an_unhealthy_worker() {
+    let directory = tempfile::tempdir().unwrap();
     let line = "Two households, both alike\u{a0}in size \u{2014} one with a caf\u{e9}.\r\n";
-    fs::write(place.path().join("text"), line.repeat(400) + "\nthe end").unwrap();
-    let output = demo(place.path(), &["text", "--batch", "2", "--pace", "60", "-o", "json"]);
+    fs::write(directory.path().join("text"), line.repeat(400) + "\nthe end").unwrap();
+    let output = demo(directory.path(), &["text", "--batch", "2", "--pace", "60", "-o", "json"]);
     let (out, err) = (text(&output.stdout), text(&output.stderr));
     assert!(output.status.success(), "{out}{err}");
     let figures: Value = serde_json::from_str(out.lines().last().unwrap()).unwrap();
@@ -36,15 +36,15 @@ fn a_killed_process_and_a_sick_one_cost_no_answer() {
         assert_eq!(figures[figure], expected, "{figure} in {figures}");
     }
     let number = |figure: &str| figures[figure].as_u64().unwrap_or_else(|| panic!("{figure} in {figures}"));
-    assert!(number("retried") >= 1, "the calls in flight at the kill: {figures}");
+    assert!(number("retried") >= 1, "calls in flight at the kill are retried: {figures}");
     assert!(number("answered_by_killed") >= 201 / 12, "{figures}");
     assert!((1..20_000).contains(&number("dead_in_directory_ms")), "{figures}");
     assert!(number("executed_twice") <= number("retried"), "{figures}");
     let killed = figures["killed"].as_str().unwrap();
-    let sick = figures["sick"].as_str().unwrap();
+    let unhealthy = figures["sick"].as_str().unwrap();
     for event in [
-        format!("{sick}  failing"),
-        format!("{sick}  ejected"),
+        format!("{unhealthy}  failing"),
+        format!("{unhealthy}  ejected"),
         format!("{killed}  killed"),
         format!("{killed}  gone"),
         "words-4  joined".to_owned(),
@@ -52,45 +52,49 @@ fn a_killed_process_and_a_sick_one_cost_no_answer() {
     ] {
         assert!(err.contains(&event), "`{event}` in {err}");
     }
-    let left: Vec<_> = fs::read_dir(place.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
-    assert_eq!(left, ["text"], "the demo tidies up");
+    let left: Vec<_> =
+        fs::read_dir(directory.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    assert_eq!(left, ["text"], "the demo removes its files");
 }
 
 #[test]
-fn a_mesh_that_stays_is_found_by_the_commands_that_are_printed() {
-    let place = tempfile::tempdir().unwrap();
-    fs::write(place.path().join("text"), "to be or not to be\n".repeat(400)).unwrap();
+fn the_suggested_commands_reach_the_mesh_of_stay() {
+    let directory = tempfile::tempdir().unwrap();
+    fs::write(directory.path().join("text"), "to be or not to be\n".repeat(400)).unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_qmesh"));
-    command.args(["demo", "text", "--batch", "2", "--pace", "60", "--stay"]).env("TMPDIR", place.path());
+    command.args(["demo", "text", "--batch", "2", "--pace", "60", "--stay"]).env("TMPDIR", directory.path());
     let mut demo =
-        command.current_dir(place.path()).stderr(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
-    let told = BufReader::new(demo.stderr.take().unwrap()).lines().map(Result::unwrap);
-    let told = told.skip_while(|line| !line.contains("another terminal")).skip(2);
-    let commands: Vec<_> = told.take_while(|line| !line.is_empty()).collect();
+        command.current_dir(directory.path()).stderr(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
+    let stderr_lines = BufReader::new(demo.stderr.take().unwrap()).lines().map(Result::unwrap);
+    let stderr_lines = stderr_lines.skip_while(|line| !line.contains("another terminal")).skip(2);
+    let commands: Vec<_> = stderr_lines.take_while(|line| !line.is_empty()).collect();
     let top = commands.iter().position(|line| line.contains(" top")).expect("a command is printed");
     let shell =
         format!("{}\n{} -o json", commands[..top].join("\n"), commands[top].split(" # ").next().unwrap());
     let ran = Command::new("sh").args(["-c", &shell]).output().unwrap();
-    let seen: Value = serde_json::from_slice(&ran.stdout).unwrap_or_else(|_| panic!("{shell}: {ran:?}"));
-    assert!(seen["nodes"].as_array().unwrap().iter().any(|node| node["node"] == "caller"), "{seen}");
-    assert!(seen["findings"].as_array().unwrap().iter().any(|one| one["kind"] == "ejected"), "{seen}");
-    assert!(seen["services"].to_string().contains(r#""ejected_by":["caller"]"#), "{seen}");
+    let snapshot: Value = serde_json::from_slice(&ran.stdout).unwrap_or_else(|_| panic!("{shell}: {ran:?}"));
+    assert!(snapshot["nodes"].as_array().unwrap().iter().any(|node| node["node"] == "caller"), "{snapshot}");
+    assert!(
+        snapshot["findings"].as_array().unwrap().iter().any(|one| one["kind"] == "ejected"),
+        "{snapshot}"
+    );
+    assert!(snapshot["services"].to_string().contains(r#""ejected_by":["caller"]"#), "{snapshot}");
     signal(demo.id(), "INT");
     assert!(demo.wait().unwrap().success());
 }
 
 #[test]
-fn a_text_that_cannot_be_shown_is_refused_with_the_reason() {
-    let place = tempfile::tempdir().unwrap();
-    fs::write(place.path().join("empty"), "").unwrap();
-    fs::write(place.path().join("short"), "line\n".repeat(20)).unwrap();
+fn an_unsuitable_text_is_rejected_with_the_reason() {
+    let directory = tempfile::tempdir().unwrap();
+    fs::write(directory.path().join("empty"), "").unwrap();
+    fs::write(directory.path().join("short"), "line\n".repeat(20)).unwrap();
     for (file, expected) in [
         ("missing", "cannot read missing"),
         (".", "cannot read ."),
         ("empty", "empty is empty"),
         ("short", "short has 20 lines, which make 20 calls"),
     ] {
-        let output = demo(place.path(), &[file, "-o", "json"]);
+        let output = demo(directory.path(), &[file, "-o", "json"]);
         assert_eq!(output.status.code(), Some(1), "{file}");
         assert!(text(&output.stderr).contains(expected), "{}", text(&output.stderr));
         assert!(output.stdout.is_empty());

@@ -19,9 +19,9 @@ fn has(events: &[Value], wanted: &Value) -> bool {
 }
 
 /// Waits until `qmesh events --follow -o json` prints an event with the `wanted` fields.
-async fn next(talk: &mut crate::host::Subprocess, wanted: &Value) -> Value {
+async fn next(child: &mut crate::host::Subprocess, wanted: &Value) -> Value {
     loop {
-        let line = talk.hear().await.expect("it goes on");
+        let line = child.hear().await.expect("the command keeps running");
         let event: Value = serde_json::from_str(&line).unwrap();
         if has(std::slice::from_ref(&event), wanted) {
             return event;
@@ -30,7 +30,7 @@ async fn next(talk: &mut crate::host::Subprocess, wanted: &Value) -> Value {
 }
 
 #[tokio::test]
-async fn events_of_all_nodes_are_told_and_followed() {
+async fn events_of_all_nodes_are_listed_and_followed() {
     let host = Host::new();
     let _dev = host.dev().await;
     let second = host.start(&["serve", "echo.Echo", "--name", "b"]).await;
@@ -53,10 +53,10 @@ async fn events_of_all_nodes_are_told_and_followed() {
     let filtered =
         events(&host.run(&["events", "-o", "json", "--kind", "joined", "--of", "b", "-n", "1"]).await);
     assert_eq!(filtered.len(), 1);
-    let people = host.run(&["events", "--kind", "service_ready", "--service", "clock.Clock"]).await.stdout;
-    assert!(people.ends_with("  dev  clock.Clock is ready\n") && people.lines().count() == 1, "{people}");
+    let table = host.run(&["events", "--kind", "service_ready", "--service", "clock.Clock"]).await.stdout;
+    assert!(table.ends_with("  dev  clock.Clock is ready\n") && table.lines().count() == 1, "{table}");
 
-    let mut follower = host.talk(&["events", "--follow", "-o", "json", "--node", "dev", "--of", "b"]);
+    let mut follower = host.spawn(&["events", "--follow", "-o", "json", "--node", "dev", "--of", "b"]);
     second.signal("KILL");
     second.ended().await;
     next(&mut follower, &json!({"node": "dev", "event": "died", "peer": "b"})).await;
@@ -79,8 +79,8 @@ async fn tapped(host: &Host, tap: &mut crate::host::Subprocess, node: &str) {
     tokio::pin!(calls);
     loop {
         let line = tokio::select! {
-            line = tap.hear() => line.expect("it goes on"),
-            () = &mut calls => unreachable!("it goes on"),
+            line = tap.hear() => line.expect("the tap keeps running"),
+            () = &mut calls => unreachable!("the loop is endless"),
         };
         let call: Value = serde_json::from_str(&line).unwrap();
         if call["node"] == node {
@@ -90,13 +90,13 @@ async fn tapped(host: &Host, tap: &mut crate::host::Subprocess, node: &str) {
 }
 
 #[tokio::test]
-async fn who_follows_the_mesh_goes_on_with_another_node_where_the_asked_one_dies() {
+async fn following_commands_fail_over_when_their_node_dies() {
     let host = Host::new();
     let dev = host.dev().await;
-    let mut events = host.talk(&["events", "--follow", "-o", "json"]);
-    let mut calls = host.talk(&["tap", "echo.Echo", "-o", "json"]);
-    let named = host.talk(&["events", "--follow", "--node", "dev", "-o", "json"]);
-    // They can only ask `dev`, since no other node runs yet.
+    let mut events = host.spawn(&["events", "--follow", "-o", "json"]);
+    let mut calls = host.spawn(&["tap", "echo.Echo", "-o", "json"]);
+    let named = host.spawn(&["events", "--follow", "--node", "dev", "-o", "json"]);
+    // Both commands must connect to `dev`, since no other node runs yet.
     next(&mut events, &json!({"node": "dev", "event": "started"})).await;
     tapped(&host, &mut calls, "dev").await;
     let _second = host.start(&["serve", "echo.Echo", "--name", "b"]).await;
@@ -115,11 +115,11 @@ async fn who_follows_the_mesh_goes_on_with_another_node_where_the_asked_one_dies
 }
 
 #[tokio::test]
-async fn the_doctor_finds_nothing_in_a_mesh_that_is_well_and_a_seed_that_is_not_there() {
+async fn doctor_passes_a_healthy_mesh_and_reports_an_unreachable_seed() {
     let host = Host::new();
     let _dev = host.dev().await;
     let second = host.start(&["serve", "echo.Echo", "--name", "b"]).await;
-    // The command may ask either node.
+    // Wait for both nodes, since `doctor` may connect to either.
     for node in ["b", "dev"] {
         host.eventually(&["nodes", "--node", node], |nodes| names(nodes, "name").len() == 2).await;
     }
@@ -129,8 +129,12 @@ async fn the_doctor_finds_nothing_in_a_mesh_that_is_well_and_a_seed_that_is_not_
     {
         assert_ne!(host.run(&["call", method, arguments, "--timeout", "1s"]).await.code, 0);
     }
-    let well = host.run(&["doctor"]).await;
-    assert_eq!((well.code, well.stdout.as_str()), (0, "2 nodes checked, nothing is wrong\n"), "{well:?}");
+    let healthy = host.run(&["doctor"]).await;
+    assert_eq!(
+        (healthy.code, healthy.stdout.as_str()),
+        (0, "2 nodes checked, nothing is wrong\n"),
+        "{healthy:?}"
+    );
     host.eventually(&["doctor", "--paths"], |report| names(&report["paths"], "path") == ["unix", "unix"])
         .await;
     let paths = host.run(&["doctor", "--paths"]).await;
@@ -141,23 +145,23 @@ async fn the_doctor_finds_nothing_in_a_mesh_that_is_well_and_a_seed_that_is_not_
     let _third = host.start(&["serve", "echo.Echo", "--name", "c", "--seed", "quic://127.0.0.1:9"]).await;
     host.eventually(&["nodes", "--node", "c"], |nodes| names(nodes, "name").len() == 2).await;
     let finds = |found: &Value| found["findings"].as_array().is_some_and(|found| !found.is_empty());
-    let (code, found) = host.ends_with(&["doctor"], finds).await;
+    let (code, found) = host.eventually_with_code(&["doctor"], finds).await;
     assert_eq!((code, &found["nodes"]), (1, &json!(["c", "dev"])), "{found:#}");
     let [finding] = &found["findings"].as_array().unwrap()[..] else { panic!("{found:#}") };
     assert_eq!(
         (&finding["kind"], &finding["severity"], &finding["about"]),
         (&json!("unreachable"), &json!("warning"), &json!("the seed quic://127.0.0.1:9"))
     );
-    let people = host.run(&["doctor"]).await;
+    let table = host.run(&["doctor"]).await;
     assert!(
-        people.stdout.starts_with("warning  the seed quic://127.0.0.1:9 cannot be reached from c: "),
-        "{people:?}"
+        table.stdout.starts_with("warning  the seed quic://127.0.0.1:9 cannot be reached from c: "),
+        "{table:?}"
     );
-    assert!(people.stdout.ends_with("\n2 nodes checked, 1 finding\n"), "{people:?}");
+    assert!(table.stdout.ends_with("\n2 nodes checked, 1 finding\n"), "{table:?}");
 }
 
 #[tokio::test]
-async fn a_node_says_where_its_metrics_are() {
+async fn a_node_prints_its_metrics_url() {
     let host = Host::new();
     let dev = host.start(&["dev", "--no-mdns", "--metrics", "0"]).await;
     let url = dev.about["metrics"].as_str().unwrap();
@@ -170,8 +174,8 @@ async fn a_node_says_where_its_metrics_are() {
         stream.read_to_string(&mut answer).await.unwrap();
         answer
     };
-    let told = answer("GET").await;
-    assert!(told.starts_with("HTTP/1.1 200") && told.contains("qmesh_service_ready"), "{told}");
+    let response = answer("GET").await;
+    assert!(response.starts_with("HTTP/1.1 200") && response.contains("qmesh_service_ready"), "{response}");
     let head = answer("HEAD").await;
     assert!(head.starts_with("HTTP/1.1 200") && head.ends_with("\r\n\r\n"), "{head}");
     let refused = answer("POST").await;

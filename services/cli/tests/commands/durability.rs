@@ -110,7 +110,12 @@ async fn receive_for_ever(mail: Mailboxes, ledger: Arc<Mutex<Ledger>>) {
 /// Kills the node repeatedly while eight senders and two receivers run, and checks the ledger. `before` and
 /// `after` run around each kill.
 #[expect(clippy::print_stdout, reason = "says how much was tested")]
-async fn storm(host: &Host, flags: &[&str], before: impl AsyncFn(&mut StdRng), after: impl Fn(&mut StdRng)) {
+async fn run_with_kills(
+    host: &Host,
+    flags: &[&str],
+    before: impl AsyncFn(&mut StdRng),
+    after: impl Fn(&mut StdRng),
+) {
     let number = |name, default| env::var(name).map_or(default, |text| text.parse().unwrap());
     let (seconds, mut random) =
         (number("QMESH_KILL_SECONDS", 10), StdRng::seed_from_u64(number("QMESH_SEED", 1)));
@@ -152,7 +157,7 @@ async fn storm(host: &Host, flags: &[&str], before: impl AsyncFn(&mut StdRng), a
 }
 
 #[tokio::test]
-async fn killed_at_random_with_torn_tails_it_loses_nothing_synced_and_repeats_nothing_acknowledged() {
+async fn kills_with_torn_tails_lose_nothing_synced_and_repeat_nothing_acknowledged() {
     let host = Host::new();
     let tear = |random: &mut StdRng| {
         let tail: Vec<u8> = (0..random.random_range(0..2) * random.random_range(1..10_000))
@@ -160,7 +165,7 @@ async fn killed_at_random_with_torn_tails_it_loses_nothing_synced_and_repeats_no
             .collect();
         OpenOptions::new().append(true).open(host.path().join("mail")).unwrap().write_all(&tail).unwrap();
     };
-    storm(&host, &["--file", "mail"], async |_| (), tear).await;
+    run_with_kills(&host, &["--file", "mail"], async |_| (), tear).await;
 }
 
 /// Fills the remaining disk space.
@@ -180,7 +185,7 @@ async fn on_a_full_disk_it_loses_nothing_synced_and_repeats_nothing_acknowledged
         sleep(Duration::from_millis(random.random_range(100..600))).await;
     };
     // Without a reserve, the writes themselves fail.
-    storm(&host, &["--file", "disk/mail", "--disk-reserve", "0"], fill_it, |_| {
+    run_with_kills(&host, &["--file", "disk/mail", "--disk-reserve", "0"], fill_it, |_| {
         fs::remove_file(&filler).unwrap()
     })
     .await;
@@ -213,7 +218,8 @@ async fn a_nearly_full_disk_refuses_sends_and_takes_acks() {
     }
 }
 
-/// Changing an entry rewrites its block, including small bodies and the tails of large ones.
+/// Uses bodies of two sizes, since changing an entry rewrites its block, which includes small bodies and the
+/// tails of large ones.
 #[tokio::test]
 #[ignore = "mounts a file system, which needs root"]
 async fn on_a_nearly_full_disk_all_messages_can_become_dead_letters() {
@@ -246,13 +252,13 @@ async fn on_a_nearly_full_disk_all_messages_can_become_dead_letters() {
 
 /// Counts receipts that were sent before their messages were synced.
 #[derive(Debug, Default, PartialEq)]
-struct Early {
+struct EarlyReceipts {
     alone: usize,
     in_shared_calls: usize,
 }
 
 /// Sends messages to a node under strace.
-async fn receipts_before_their_sync(prepare: fn(Message) -> Message) -> Early {
+async fn receipts_before_their_sync(prepare: fn(Message) -> Message) -> EarlyReceipts {
     // `Ok(false)` in MessagePack, as strace writes it.
     const SHARED_RECEIPT: &str = r"\242Ok\302";
     let host = Host::new();
@@ -274,25 +280,26 @@ async fn receipts_before_their_sync(prepare: fn(Message) -> Message) -> Early {
     post.signal("TERM");
     post.ended().await;
 
-    let (mut written, mut synced, mut told, mut early) =
-        (BTreeSet::new(), BTreeSet::new(), 0, Early::default());
+    let (mut written, mut synced, mut receipts, mut early) =
+        (BTreeSet::new(), BTreeSet::new(), 0, EarlyReceipts::default());
     // For each thread: the system call in progress, and the writes that preceded it.
-    let mut begun = BTreeMap::new();
+    let mut in_progress = BTreeMap::new();
     let trace = fs::read_to_string(host.path().join("trace")).unwrap();
     for (thread, line) in trace.lines().filter_map(|line| line.split_once(' ')) {
         let line = line.trim_start();
         let named = |call: &str| ids.iter().filter(|id| call.contains(*id)).collect::<Vec<_>>();
         if !line.starts_with("<...") {
-            begun.insert(thread, (line, written.clone()));
+            in_progress.insert(thread, (line, written.clone()));
             if line.contains("<socket:") {
                 let (alone, shared) = (named(line), line.matches(SHARED_RECEIPT).count());
-                told += alone.len() + shared;
+                receipts += alone.len() + shared;
                 early.alone += alone.iter().filter(|id| !synced.contains(*id)).count();
                 // These receipts have no ids, but all earlier waves are answered, so counting them is enough.
-                early.in_shared_calls += if told > synced.len() { shared } else { 0 };
+                early.in_shared_calls += if receipts > synced.len() { shared } else { 0 };
             }
         }
-        let Some((call, before)) = begun.get(thread).filter(|_| !line.ends_with("<unfinished ...>")) else {
+        let Some((call, before)) = in_progress.get(thread).filter(|_| !line.ends_with("<unfinished ...>"))
+        else {
             continue;
         };
         if call.contains("mailboxes.db>") && call.starts_with("pwrite") {
@@ -301,14 +308,14 @@ async fn receipts_before_their_sync(prepare: fn(Message) -> Message) -> Early {
             synced.extend(before.iter().copied());
         }
     }
-    assert_eq!(told, ids.len(), "the trace has every receipt");
+    assert_eq!(receipts, ids.len(), "the trace has every receipt");
     early
 }
 
 #[tokio::test]
 #[ignore = "needs strace"]
 async fn strace_shows_no_receipt_before_the_sync_that_covers_it() {
-    assert_eq!(receipts_before_their_sync(|message| message).await, Early::default());
+    assert_eq!(receipts_before_their_sync(|message| message).await, EarlyReceipts::default());
     // The same check notices receipts that do not wait.
     let early = receipts_before_their_sync(Message::buffered).await;
     assert!(early.alone > 0 && early.in_shared_calls > 0, "{early:?}");

@@ -9,7 +9,7 @@ fn is_busy(tree: &serde_json::Value) -> bool {
 }
 
 #[tokio::test]
-async fn sigterm_lets_the_calls_at_work_finish() {
+async fn sigterm_lets_calls_in_flight_finish() {
     let host = Host::new();
     let dev = host.dev().await;
     let call = host.json(&["call", "clock.Clock/wait", r#"{"millis":10000}"#, "--timeout", "60s"]);
@@ -21,7 +21,7 @@ async fn sigterm_lets_the_calls_at_work_finish() {
     let (answer, code) = tokio::join!(call, end);
     assert_eq!(answer["node"], "dev");
     assert_eq!(code, 0);
-    assert!(!host.path().join(".qmesh/nodes/dev/address").exists(), "nobody looks for it any more");
+    assert!(!host.path().join(".qmesh/nodes/dev/address").exists(), "shutdown removes the address file");
 }
 
 /// Covers streams on both the serving node and a forwarding node.
@@ -36,24 +36,24 @@ async fn sigterm_lets_streams_finish() {
     .await;
     let ticks = |node| {
         let arguments = r#"{"every_ms":100,"count":30}"#;
-        let mut talk = host.talk(&["call", "clock.Clock/ticks", arguments, "--node", node]);
+        let mut child = host.spawn(&["call", "clock.Clock/ticks", arguments, "--node", node]);
         async move {
-            talk.hear().await.expect("a first tick");
-            talk
+            child.hear().await.expect("a first tick");
+            child
         }
     };
     let (near, far) = tokio::join!(ticks("dev"), ticks("between"));
-    let mut endless = host.talk(&["call", "clock.Clock/ticks", r#"{"every_ms":100}"#, "--node", "between"]);
+    let mut endless = host.spawn(&["call", "clock.Clock/ticks", r#"{"every_ms":100}"#, "--node", "between"]);
     endless.hear().await.expect("a first tick");
     between.signal("TERM");
     tokio::time::sleep(std::time::Duration::from_millis(300)).await;
     dev.signal("TERM");
-    for talk in [near, far] {
-        let ran = talk.ended_by_itself().await;
+    for child in [near, far] {
+        let ran = child.ended_by_itself().await;
         assert_eq!((ran.code, ran.stdout.lines().count()), (0, 29), "{ran:?}");
     }
     let ran = endless.ended_by_itself().await;
-    assert_eq!((ran.code, ran.stderr.as_str()), (0, ""), "the clock ends it in order");
+    assert_eq!((ran.code, ran.stderr.as_str()), (0, ""), "the clock finishes the stream");
     assert_eq!((dev.ended().await, between.ended().await), (0, 0));
 }
 
@@ -65,18 +65,18 @@ async fn a_second_signal_ends_a_node_at_once() {
     let end = async {
         host.eventually(&["tree"], is_busy).await;
         dev.signal("INT");
-        // Signals of one kind merge if they come faster than they are handled.
+        // Wait before the second signal, since signals merge if they arrive faster than they are handled.
         tokio::time::sleep(std::time::Duration::from_millis(300)).await;
         dev.signal("TERM");
         dev.ended().await
     };
     let (call, code) = tokio::join!(call, end);
     assert_eq!(code, 130);
-    assert_eq!(call.code, 7, "whether it ran is unknown: {call:?}");
+    assert_eq!(call.code, 7, "the outcome is unknown: {call:?}");
 }
 
 #[tokio::test]
-async fn a_node_keeps_its_id_over_its_lives() {
+async fn a_node_keeps_its_id_across_restarts() {
     let host = Host::new();
     let first = host.dev().await;
     let id = first.about["id"].clone();

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use crate::host::{Host, Ran};
 
-fn assert_told(ran: &Ran, code: i32, parts: &[&str]) {
+fn assert_error(ran: &Ran, code: i32, parts: &[&str]) {
     assert_eq!(ran.code, code, "{ran:?}");
     assert!(ran.stdout.is_empty(), "{ran:?}");
     for part in parts {
@@ -13,19 +13,19 @@ fn assert_told(ran: &Ran, code: i32, parts: &[&str]) {
 }
 
 #[tokio::test]
-async fn without_a_node_the_next_step_is_told() {
+async fn without_a_node_the_error_suggests_the_next_step() {
     let host = Host::new();
     let ran = host.run(&["nodes"]).await;
-    assert_told(&ran, 3, &["error: no node has run here", "start one with `", "qmesh dev`"]);
-    assert!(!host.path().join(".qmesh").exists(), "a guest leaves nothing behind");
+    assert_error(&ran, 3, &["error: no node has run here", "start one with `", "qmesh dev`"]);
+    assert!(!host.path().join(".qmesh").exists(), "a client creates no data directory");
     host.json(&["ca", "init", "--mesh", "lonely"]).await;
-    assert_told(&host.run(&["tree"]).await, 3, &["no node of mesh `lonely` answers", "qmesh dev`"]);
+    assert_error(&host.run(&["tree"]).await, 3, &["no node of mesh `lonely` answers", "qmesh dev`"]);
     let ran = host.run(&["nodes", "--node", "quic://127.0.0.1:1"]).await;
-    assert_told(&ran, 3, &["at quic://127.0.0.1:1", "tried quic://127.0.0.1:1: "]);
+    assert_error(&ran, 3, &["at quic://127.0.0.1:1", "tried quic://127.0.0.1:1: "]);
 }
 
 #[tokio::test]
-async fn wrong_usage_is_told_before_anything_is_tried() {
+async fn usage_errors_are_reported_before_connecting() {
     let host = Host::new();
     for (args, parts) in [
         (&["call", "echo.Echo"] as &[&str], &["SERVICE/METHOD", "echo.Echo/Say"] as &[&str]),
@@ -40,7 +40,7 @@ async fn wrong_usage_is_told_before_anything_is_tried() {
         (&["serve", "echo.Echo", "--seed", "10.0.0.1"], &["quic://10.0.0.1:4433"]),
         (&["serve", "echo.Echo", "--dns", "mesh"], &["HOST:PORT"]),
     ] {
-        assert_told(&host.run(args).await, 2, parts);
+        assert_error(&host.run(args).await, 2, parts);
     }
 }
 
@@ -87,57 +87,57 @@ async fn a_call_that_fails_says_whether_it_may_be_repeated() {
             &["outcome unknown", "it may have run"],
         ),
     ] {
-        assert_told(&host.run(args).await, code, parts);
+        assert_error(&host.run(args).await, code, parts);
     }
 }
 
 #[tokio::test]
-async fn programs_are_told_in_json() {
+async fn errors_are_json_with_json_output() {
     let host = Host::new();
     let _dev = host.dev().await;
     let ran = host.run(&["-o", "json", "call", "echo.Echo/Fail", r#"{"reason":"a test"}"#]).await;
-    let told: Value = serde_json::from_str(&ran.stderr).unwrap();
-    assert_eq!((ran.code, &told["error"]["exit"]), (4, &Value::from(4)));
-    assert_eq!(told["error"]["service_error"]["asked"], "a test");
+    let report: Value = serde_json::from_str(&ran.stderr).unwrap();
+    assert_eq!((ran.code, &report["error"]["exit"]), (4, &Value::from(4)));
+    assert_eq!(report["error"]["service_error"]["asked"], "a test");
     let ran = host.run(&["-o", "json", "call", "echo.Echo/Shout"]).await;
-    let told: Value = serde_json::from_str(&ran.stderr).unwrap();
-    assert_eq!(told["error"]["failure"]["outcome"], "NotExecuted");
+    let report: Value = serde_json::from_str(&ran.stderr).unwrap();
+    assert_eq!(report["error"]["failure"]["outcome"], "NotExecuted");
 }
 
 #[tokio::test]
 async fn a_node_runs_once_in_a_data_directory() {
     let host = Host::new();
     let _dev = host.dev().await;
-    assert_told(&host.run(&["dev", "--no-mdns"]).await, 1, &["`dev` is already running", "--name NAME"]);
+    assert_error(&host.run(&["dev", "--no-mdns"]).await, 1, &["`dev` is already running", "--name NAME"]);
 }
 
 #[tokio::test]
 async fn a_wildcard_is_no_address_to_advertise() {
     let host = Host::new();
     let ran = host.run(&["serve", "echo.Echo", "--advertise", "quic://0.0.0.0:4433"]).await;
-    assert_told(&ran, 1, &["--advertise quic://HOST:PORT"]);
+    assert_error(&ran, 1, &["--advertise quic://HOST:PORT"]);
 }
 
 #[tokio::test]
-async fn what_cannot_be_used_is_told_with_another_choice() {
+async fn an_unusable_directory_or_port_gets_a_suggestion() {
     let host = Host::new();
     std::fs::write(host.path().join("file"), "").unwrap();
     let ran = host.run(&["dev", "--no-mdns", "--data-dir", "file"]).await;
-    assert_told(&ran, 1, &["file/authority", "--data-dir DIR"]);
+    assert_error(&ran, 1, &["file/authority", "--data-dir DIR"]);
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port().to_string();
     let ran = host.run(&["dev", "--no-mdns", "--metrics", &port]).await;
-    assert_told(&ran, 1, &["cannot listen on 127.0.0.1:", "for metrics", "--metrics 0"]);
+    assert_error(&ran, 1, &["cannot listen on 127.0.0.1:", "for metrics", "--metrics 0"]);
     let ran = host.run(&["dev", "--no-mdns", "--console", &port]).await;
-    assert_told(&ran, 1, &[&port, "--console alone"]);
+    assert_error(&ran, 1, &[&port, "--console alone"]);
 }
 
 #[tokio::test]
-async fn wrong_settings_of_the_web_are_named_by_their_flags() {
+async fn invalid_web_settings_are_named_by_their_flags() {
     let host = Host::new();
     let ran = host.run(&["serve", "echo.Echo", "--listen", "wss://127.0.0.1:0/mesh"]).await;
-    assert_told(&ran, 2, &["--web-cert is needed", "--web-key FILE"]);
+    assert_error(&ran, 2, &["--web-cert is needed", "--web-key FILE"]);
     std::fs::write(host.path().join("notes.txt"), "no certificate").unwrap();
     let ran = host.run(&["serve", "echo.Echo", "--web-authority", "notes.txt"]).await;
-    assert_told(&ran, 2, &["--web-authority must be certificates as PEM"]);
+    assert_error(&ran, 2, &["--web-authority must be certificates as PEM"]);
 }

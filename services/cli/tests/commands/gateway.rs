@@ -33,7 +33,7 @@ fn hello() -> (u16, String) {
 }
 
 #[tokio::test]
-async fn at_a_node_for_development_everybody_on_this_host_may_call() {
+async fn a_dev_node_accepts_any_local_caller() {
     let host = Host::new();
     let dev = host.start(&["dev", "--no-mdns", "--gateway", "0"]).await;
     assert_eq!(say(&dev, None).await, hello());
@@ -42,7 +42,7 @@ async fn at_a_node_for_development_everybody_on_this_host_may_call() {
 }
 
 #[tokio::test]
-async fn a_gateway_serves_other_nodes_by_tokens_and_rules_and_counts() {
+async fn a_gateway_enforces_tokens_and_rules_and_counts_calls() {
     let host = Host::new();
     fs::write(host.path().join("tokens"), format!("billing {TOKEN}\n")).unwrap();
     let allow = "client/billing=echo.Echo/say";
@@ -69,7 +69,7 @@ async fn a_gateway_serves_other_nodes_by_tokens_and_rules_and_counts() {
 }
 
 #[tokio::test]
-async fn other_nodes_have_a_gateway_and_their_rules_are_its_rules() {
+async fn the_gateway_of_a_serving_node_uses_the_rules_of_that_node() {
     let host = Host::new();
     fs::write(host.path().join("rules.toml"), "[[allow]]\ncallers = [\"*\"]\ncalls = [\"echo.Echo/say\"]\n")
         .unwrap();

@@ -13,9 +13,9 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-/// With this preset, sessions survive a short pause of the machine. A killed node is noticed after
+/// The `lan` preset, with which sessions survive a short pause of the machine. A killed node is noticed after
 /// 5 to 6.5 seconds.
-const PATIENT: [&str; 2] = ["--preset", "lan"];
+const LAN_PRESET: [&str; 2] = ["--preset", "lan"];
 /// The exit code when no node responds in time.
 const NO_NODE: i32 = 3;
 
@@ -60,8 +60,8 @@ impl Host {
         process::run(command, b"").await
     }
 
-    /// Starts a command whose input and output the test holds.
-    pub(crate) fn talk(&self, args: &[&str]) -> Subprocess {
+    /// Starts a command whose standard streams are piped to the test.
+    pub(crate) fn spawn(&self, args: &[&str]) -> Subprocess {
         Subprocess::start(self.command(args).stdin(Stdio::piped()).stderr(Stdio::piped()))
     }
 
@@ -72,16 +72,16 @@ impl Host {
         serde_json::from_str(&ran.stdout).unwrap()
     }
 
-    /// Starts a node with the preset `PATIENT`, and waits until it runs.
+    /// Starts a node with the preset `LAN_PRESET`, and waits until it runs.
     pub(crate) async fn start(&self, args: &[&str]) -> Running {
         self.start_with(args, &[]).await
     }
 
     /// Starts a node as `start` does, with environment variables.
     pub(crate) async fn start_with(&self, args: &[&str], variables: &[(&str, &str)]) -> Running {
-        let mut command = self.command(&[args, &PATIENT, &["-o", "json"]].concat());
+        let mut command = self.command(&[args, &LAN_PRESET, &["-o", "json"]].concat());
         command.envs(variables.iter().copied());
-        Self::until_it_runs(command).await
+        Self::start_node(command).await
     }
 
     /// Starts a node as `start` does, under strace with these options.
@@ -90,13 +90,14 @@ impl Host {
         let mut command = self.environment(Command::new("strace"));
         // With `-D` the node is the child, so signals and the kill at the end reach the node.
         command.arg("-D").args(options).arg(env!("CARGO_BIN_EXE_qmesh"));
-        command.args(args).args(PATIENT).args(["-o", "json"]);
-        Self::until_it_runs(command).await
+        command.args(args).args(LAN_PRESET).args(["-o", "json"]);
+        Self::start_node(command).await
     }
 
-    async fn until_it_runs(mut command: Command) -> Running {
+    async fn start_node(mut command: Command) -> Running {
         let mut process = Subprocess::start(command.stdin(Stdio::null()));
-        let first = process.hear().await.unwrap_or_else(|| panic!("{command:?} ended and printed nothing"));
+        let first =
+            process.hear().await.unwrap_or_else(|| panic!("{command:?} exited without printing anything"));
         Running { process, about: serde_json::from_str(&first).unwrap() }
     }
 
@@ -107,13 +108,17 @@ impl Host {
 
     /// Repeats a command until its output satisfies `wanted`.
     pub(crate) async fn eventually(&self, args: &[&str], wanted: impl Fn(&Value) -> bool) -> Value {
-        let (code, answer) = self.ends_with(args, wanted).await;
+        let (code, answer) = self.eventually_with_code(args, wanted).await;
         assert_eq!(code, 0, "{args:?}: {answer}");
         answer
     }
 
-    /// Repeats a command as `eventually` does. It may fail, and its exit code is returned as well.
-    pub(crate) async fn ends_with(&self, args: &[&str], wanted: impl Fn(&Value) -> bool) -> (i32, Value) {
+    /// Repeats a command as `eventually` does, but allows it to fail. Returns its exit code and its output.
+    pub(crate) async fn eventually_with_code(
+        &self,
+        args: &[&str],
+        wanted: impl Fn(&Value) -> bool,
+    ) -> (i32, Value) {
         let end = Instant::now() + PATIENCE;
         loop {
             let ran = self.run(&[args, &["-o", "json"]].concat()).await;
@@ -124,7 +129,7 @@ impl Host {
                     return (ran.code, answer);
                 }
             }
-            assert!(Instant::now() < end, "{args:?} stays {ran:?}");
+            assert!(Instant::now() < end, "timed out repeating {args:?}; last result: {ran:?}");
             sleep(Duration::from_millis(100)).await;
         }
     }
@@ -136,7 +141,7 @@ impl Host {
         shell.args(["--quiet", "--return", "--command", line, "/dev/null"]);
         shell.env("qmesh", env!("CARGO_BIN_EXE_qmesh")).env("TERM", "xterm").env("SHELL", "/bin/sh");
         let written = tokio::time::timeout(PATIENCE, shell.stdin(Stdio::null()).output()).await;
-        written.unwrap_or_else(|_| panic!("{line} does not end")).unwrap().stdout
+        written.unwrap_or_else(|_| panic!("{line} did not exit in time")).unwrap().stdout
     }
 
     pub(crate) fn command(&self, args: &[&str]) -> Command {
@@ -146,9 +151,9 @@ impl Host {
     }
 
     fn environment(&self, mut command: Command) -> Command {
-        let of_qmesh = std::env::vars_os().map(|(name, _)| name);
-        let of_qmesh = of_qmesh.filter(|name| name.to_string_lossy().starts_with("QMESH_"));
-        for variable in of_qmesh.chain(["NOTIFY_SOCKET", "WATCHDOG_USEC"].map(Into::into)) {
+        let inherited = std::env::vars_os().map(|(name, _)| name);
+        let inherited = inherited.filter(|name| name.to_string_lossy().starts_with("QMESH_"));
+        for variable in inherited.chain(["NOTIFY_SOCKET", "WATCHDOG_USEC"].map(Into::into)) {
             command.env_remove(variable);
         }
         command
@@ -172,7 +177,7 @@ impl Running {
         self.process.signal(signal);
     }
 
-    /// Reads its metrics as Prometheus does.
+    /// Scrapes the node's metrics.
     pub(crate) async fn metrics(&self) -> String {
         let url = self.about["metrics"].as_str().unwrap();
         let address = url.strip_prefix("http://").unwrap().strip_suffix("/metrics").unwrap();
@@ -183,18 +188,18 @@ impl Running {
         text
     }
 
-    /// The next value that it prints.
+    /// Reads the next JSON value that the node prints.
     pub(crate) async fn next(&mut self) -> Value {
-        serde_json::from_str(&self.process.hear().await.expect("it prints more")).unwrap()
+        serde_json::from_str(&self.process.hear().await.expect("the node prints another line")).unwrap()
     }
 
-    /// Waits until it ends, and returns the exit code.
+    /// Waits until the node exits, and returns the exit code.
     pub(crate) async fn ended(self) -> i32 {
-        self.ended_with_words().await.0
+        self.wait_with_output().await.0
     }
 
-    /// Waits until it ends, and returns the exit code and what it printed.
-    pub(crate) async fn ended_with_words(self) -> (i32, String) {
+    /// Waits until the node exits, and returns the exit code and the standard output.
+    pub(crate) async fn wait_with_output(self) -> (i32, String) {
         let ran = self.process.ended().await;
         (ran.code, ran.stdout)
     }

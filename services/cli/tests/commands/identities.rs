@@ -22,19 +22,19 @@ pub(crate) async fn issue(office: &Host, name: &str, more: &[&str], to: &Host) -
 
 #[tokio::test]
 async fn nodes_of_two_hosts_find_each_other_by_a_seed() {
-    let (office, west, east, guest) = (office().await, Host::new(), Host::new(), Host::new());
+    let (office, west, east, client) = (office().await, Host::new(), Host::new(), Host::new());
     let id = issue(&office, "alpha", &[], &west).await;
     issue(&office, "beta", &[], &east).await;
-    issue(&office, "me", &["--client"], &guest).await;
+    issue(&office, "me", &["--client"], &client).await;
     let alpha = west.start(&["serve", "echo.Echo", "--cert", "alpha.pem"]).await;
     assert_eq!((&alpha.about["node"], &alpha.about["id"]), (&"alpha".into(), &id.into()));
     let seed = alpha.url();
     let beta = east.start(&["serve", "clock.Clock", "--cert", "beta.pem", "--seed", seed]).await;
     let ask = ["--cert", "me.pem", "--node", seed];
-    guest
+    client
         .eventually(&[&["nodes"], &ask[..]].concat(), |nodes| names(nodes, "name") == ["alpha", "beta"])
         .await;
-    let now = guest.json(&[&["call", "clock.Clock/now"], &ask[..]].concat()).await;
+    let now = client.json(&[&["call", "clock.Clock/now"], &ask[..]].concat()).await;
     assert_eq!(now["node"], "beta", "reached through the other node");
     for node in [alpha, beta] {
         node.signal("TERM");
@@ -43,7 +43,7 @@ async fn nodes_of_two_hosts_find_each_other_by_a_seed() {
 }
 
 #[tokio::test]
-async fn a_stranger_is_told_why_it_is_refused() {
+async fn a_client_of_another_mesh_learns_why_it_is_refused() {
     let (office, west, stranger) = (office().await, Host::new(), Host::new());
     issue(&office, "alpha", &[], &west).await;
     let alpha = west.start(&["serve", "echo.Echo", "--cert", "alpha.pem"]).await;
@@ -68,7 +68,7 @@ async fn keys_are_private_and_never_overwritten() {
 }
 
 #[tokio::test]
-async fn a_certificate_is_for_a_node_or_for_a_guest() {
+async fn a_certificate_is_for_a_node_or_for_a_client() {
     let (office, host) = (office().await, Host::new());
     issue(&office, "alpha", &[], &host).await;
     issue(&office, "me", &["--client"], &host).await;
@@ -81,16 +81,16 @@ async fn a_certificate_is_for_a_node_or_for_a_guest() {
 }
 
 #[tokio::test]
-async fn a_node_whose_certificate_was_left_empty_says_which_mesh_it_is_of() {
+async fn an_empty_certificate_variable_logs_which_authority_is_used() {
     let host = Host::new();
     let wildcard = ["serve", "echo.Echo", "--advertise", "quic://0.0.0.0:4433"];
     let ran = host.run_with(&wildcard, &[("QMESH_CERT", "")]).await;
-    let told = "QMESH_CERT is empty: this node uses the authority in ./.qmesh/authority";
-    assert_eq!(ran.stderr.matches(told).count(), 1, "{ran:?}");
+    let warning = "QMESH_CERT is empty: this node uses the authority in ./.qmesh/authority";
+    assert_eq!(ran.stderr.matches(warning).count(), 1, "{ran:?}");
 }
 
 #[tokio::test]
-async fn a_renewed_certificate_says_what_the_old_one_said() {
+async fn a_renewed_certificate_keeps_its_role_and_id() {
     let (office, host) = (office().await, Host::new());
     for (name, role, more) in [("alpha", "node", &[][..]), ("me", "client", &["--client"][..])] {
         let id = issue(&office, name, more, &host).await;
@@ -110,13 +110,13 @@ async fn a_renewed_certificate_says_what_the_old_one_said() {
 }
 
 /// Returns a PEM file in the form in which some editor or shell saves it.
-type Saved = fn(&str) -> Vec<u8>;
+type Encoder = fn(&str) -> Vec<u8>;
 
 #[tokio::test]
 async fn certificates_are_read_as_people_save_them() {
     let (office, host) = (office().await, Host::new());
     issue(&office, "me", &["--client"], &host).await;
-    let saved: [(&str, Saved); 5] = [
+    let saved: [(&str, Encoder); 5] = [
         ("a byte-order mark", |pem| [&b"\xef\xbb\xbf"[..], pem.as_bytes()].concat()),
         ("line ends of Windows", |pem| pem.replace('\n', "\r\n").into_bytes()),
         ("UTF-16", |pem| format!("\u{feff}{pem}").encode_utf16().flat_map(u16::to_le_bytes).collect()),
@@ -137,14 +137,14 @@ async fn certificates_are_read_as_people_save_them() {
 }
 
 #[tokio::test]
-async fn a_file_that_does_not_fit_is_named() {
+async fn a_mismatched_file_is_named() {
     let (office, host, elsewhere) = (office().await, Host::new(), Host::new());
     issue(&office, "me", &["--client"], &host).await;
     let out = host.path().join("other").display().to_string();
     elsewhere.json(&["ca", "init", "--mesh", "prod"]).await;
     elsewhere.json(&["ca", "issue", "me", "--client", "--out", &out]).await;
     fs::write(host.path().join("empty.pem"), "").unwrap();
-    for (args, said) in [
+    for (args, expected) in [
         (
             ["--cert", "me.pem", "--authority", "other/authority.pem"],
             "me.pem does not come from the authority in other/authority.pem",
@@ -161,12 +161,12 @@ async fn a_file_that_does_not_fit_is_named() {
         (["--cert", "me.key.pem", "--key", "me.key.pem"], "me.key.pem: the certificate is not readable PEM"),
     ] {
         let ran = host.run(&[&["nodes"], &args[..]].concat()).await;
-        assert!(ran.code == 1 && ran.stderr.contains(said), "{args:?}: {ran:?}");
+        assert!(ran.code == 1 && ran.stderr.contains(expected), "{args:?}: {ran:?}");
     }
 }
 
 #[tokio::test]
-async fn who_only_looks_leaves_the_data_directory_alone() {
+async fn client_commands_do_not_lock_the_authority() {
     let host = Host::new();
     let node = host.dev().await;
     let authority = host.path().join(".qmesh/authority");

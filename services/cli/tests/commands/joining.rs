@@ -14,7 +14,7 @@ async fn office() -> (Host, Running) {
     (office, cellar)
 }
 
-/// The token of a new invitation, as a script takes it.
+/// Creates an invitation, and reads its token from standard output as a script would.
 async fn invite(office: &Host, args: &[&str]) -> String {
     let invited = office.run(&[&["ca", "invite"], args].concat()).await;
     assert_eq!(invited.code, 0, "{invited:?}");
@@ -50,11 +50,11 @@ async fn a_host_joins_by_a_token_and_its_node_needs_no_flags() {
 }
 
 #[tokio::test]
-async fn a_token_that_is_of_no_use_says_what_to_do() {
+async fn an_unusable_token_gets_a_hint() {
     let ((office, cellar), attic, thief) = (office().await, Host::new(), Host::new());
     let token = invite(&office, &["attic"]).await;
-    let check = |ran: crate::host::Ran, code: i32, told: &str| {
-        assert!(ran.code == code && ran.stderr.contains(told), "{told}: {ran:?}");
+    let check = |ran: crate::host::Ran, code: i32, expected: &str| {
+        assert!(ran.code == code && ran.stderr.contains(expected), "{expected}: {ran:?}");
         assert!(!ran.stderr.contains(&token["qmesh_".len()..]), "the token is in no message: {ran:?}");
     };
     check(attic.run(&["join", "attic"]).await, 2, "qmesh ca invite NAME");
@@ -86,7 +86,7 @@ async fn attic_with_authority(office: &Host) -> Host {
 }
 
 #[tokio::test]
-async fn to_revoke_a_host_with_an_authority_names_whom_it_takes_out() {
+async fn revoking_a_host_with_an_intermediate_ca_lists_the_dependent_nodes() {
     let ((office, cellar), loft) = (office().await, Host::new());
     let attic = attic_with_authority(&office).await;
     let node = attic.start(&["serve", "clock.Clock"]).await;
@@ -103,7 +103,7 @@ async fn to_revoke_a_host_with_an_authority_names_whom_it_takes_out() {
 }
 
 #[tokio::test]
-async fn an_authority_of_its_own_lets_a_host_invite_others_without_the_first_key() {
+async fn an_intermediate_ca_invites_hosts_without_the_root_key() {
     let ((office, cellar), loft) = (office().await, Host::new());
     let attic = attic_with_authority(&office).await;
     let node = attic.start(&["serve", "clock.Clock"]).await;

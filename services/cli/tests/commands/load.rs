@@ -1,11 +1,11 @@
-//! `qmesh load`: a node that calls.
+//! `qmesh load`: generating calls, and counting their outcomes.
 
 use serde_json::{Value, json};
 
 use crate::host::Host;
 
 #[tokio::test]
-async fn a_load_calls_at_its_pace_and_counts_how_the_calls_end() {
+async fn load_calls_at_its_rate_and_counts_the_outcomes() {
     let host = Host::new();
     let _dev = host.dev().await;
     let began = tokio::time::Instant::now();
@@ -15,15 +15,15 @@ async fn a_load_calls_at_its_pace_and_counts_how_the_calls_end() {
     tokio::time::sleep(std::time::Duration::from_secs(2)).await;
     load.signal("TERM");
     let (least, most) = (200, (began.elapsed().as_millis() / 10 + 1).try_into().unwrap());
-    let (code, said) = load.ended_with_words().await;
-    let ends: Value = serde_json::from_str(&said).unwrap();
-    assert_eq!((code, &ends["failed"], &ends["failures"]), (0, &json!(0), &json!({})), "{said}");
-    let answered = ends["answered"].as_u64().unwrap();
+    let (code, printed) = load.wait_with_output().await;
+    let outcomes: Value = serde_json::from_str(&printed).unwrap();
+    assert_eq!((code, &outcomes["failed"], &outcomes["failures"]), (0, &json!(0), &json!({})), "{printed}");
+    let answered = outcomes["answered"].as_u64().unwrap();
     assert!((least..=most).contains(&answered), "{answered} calls at 100 per second: not {least} to {most}");
 }
 
 #[tokio::test]
-async fn a_load_whose_calls_fail_says_so() {
+async fn load_reports_failed_calls() {
     let host = Host::new();
     let rules = "[[allow]]\ncallers = [\"client/cli\"]\ncalls = [\"*\"]\n";
     std::fs::write(host.path().join("rules.toml"), rules).unwrap();
@@ -33,8 +33,8 @@ async fn a_load_whose_calls_fail_says_so() {
         .await;
     tokio::time::sleep(std::time::Duration::from_secs(1)).await;
     load.signal("TERM");
-    let (code, said) = load.ended_with_words().await;
-    let ends: Value = serde_json::from_str(&said).unwrap();
-    assert_eq!((code, &ends["answered"]), (1, &json!(0)), "{said}");
-    assert_eq!(ends["failures"]["NotExecuted: Refused"], ends["failed"], "{said}");
+    let (code, printed) = load.wait_with_output().await;
+    let outcomes: Value = serde_json::from_str(&printed).unwrap();
+    assert_eq!((code, &outcomes["answered"]), (1, &json!(0)), "{printed}");
+    assert_eq!(outcomes["failures"]["NotExecuted: Refused"], outcomes["failed"], "{printed}");
 }

@@ -1,4 +1,4 @@
-//! `qmesh mailbox export` and `import`: files, pipes, damage, and nodes that are away.
+//! `qmesh mailbox export` and `import`: files, pipes, damage, and unavailable nodes.
 
 use std::fs;
 
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::host::{Host, Running};
 
 /// Starts nodes that keep mailboxes, and waits until they share them.
-async fn posts(host: &Host, names: &[&str]) -> Vec<Running> {
+async fn start_mailbox_nodes(host: &Host, names: &[&str]) -> Vec<Running> {
     let mut nodes = Vec::new();
     for name in names {
         nodes.push(host.start(&["mailbox", "serve", "--name", name, "--owner", "client/cli=*"]).await);
@@ -35,7 +35,7 @@ fn files(host: &Host) -> Vec<String> {
 #[tokio::test]
 async fn a_backup_of_two_nodes_restores_another_mesh_from_a_file_or_a_pipe() {
     let (old, new) = (Host::new(), Host::new());
-    let mut nodes = posts(&old, &["a", "b"]).await;
+    let mut nodes = start_mailbox_nodes(&old, &["a", "b"]).await;
     send(&old).await;
     old.json(&["mailbox", "set", "box1", "--topic", "orders.>"]).await;
     assert_eq!(old.run_with_bytes(&["mailbox", "send", "large"], &vec![0xff; 4 << 20]).await.code, 0);
@@ -60,7 +60,7 @@ async fn a_backup_of_two_nodes_restores_another_mesh_from_a_file_or_a_pipe() {
     drop(nodes);
 
     assert_eq!(new.json(&["mailbox", "import", "--check", file.to_str().unwrap()]).await, contents);
-    let _nodes = posts(&new, &["c"]).await;
+    let _nodes = start_mailbox_nodes(&new, &["c"]).await;
     assert_eq!(new.json(&["mailbox", "import", file.to_str().unwrap()]).await["stored"], 5);
     let repeated = new.run_with_input(&["mailbox", "import", "-"], &piped.stdout).await;
     assert!(repeated.stdout.starts_with("0 messages stored, 5 already there"), "{repeated:?}");
@@ -112,7 +112,7 @@ async fn damage_in_a_backup_or_in_the_store_is_reported() {
 #[ignore = "needs `script` of util-linux"]
 async fn an_export_shows_its_progress_on_a_terminal() {
     let host = Host::new();
-    let _nodes = posts(&host, &["a", "b"]).await;
+    let _nodes = start_mailbox_nodes(&host, &["a", "b"]).await;
     send(&host).await;
     assert_eq!(host.run_with_bytes(&["mailbox", "send", "large"], &vec![0xff; 4 << 20]).await.code, 0);
     let shown = host.on_a_terminal("$qmesh mailbox export mail.jsonl").await;

@@ -17,12 +17,13 @@ fn has_both(report: &Value) -> bool {
 
 /// Waits until `doctor` has a finding with this text.
 async fn finding(host: &Host, text: &str) {
-    let (code, _) = host.ends_with(&["doctor"], |seen| seen["findings"].to_string().contains(text)).await;
+    let (code, _) =
+        host.eventually_with_code(&["doctor"], |seen| seen["findings"].to_string().contains(text)).await;
     assert_ne!(code, 0);
 }
 
 #[tokio::test]
-async fn the_only_node_tells_a_missing_file_from_a_first_start() {
+async fn a_single_node_distinguishes_a_missing_file_from_a_first_start() {
     let host = Host::new();
     let first = serve(&host, "post", &["--file", "mail.db"]).await;
     host.json(&["mailbox", "set", "bob", "--as", "bob", "--sender", "client/ada"]).await;
@@ -40,10 +41,10 @@ async fn the_only_node_tells_a_missing_file_from_a_first_start() {
 }
 
 #[tokio::test]
-async fn an_unfinished_hand_over_ends_with_an_error_and_a_node_that_keeps_its_mailboxes_does_not() {
+async fn an_unfinished_handover_exits_with_an_error_but_on_stop_keep_does_not() {
     let host = Host::new();
     let keeping = serve(&host, "north", &["--on-stop", "keep"]).await;
-    let leaving = host.talk(&["mailbox", "serve", "--name", "south"]);
+    let leaving = host.spawn(&["mailbox", "serve", "--name", "south"]);
     host.eventually(&["mailbox", "list"], |reports| reports.as_array().unwrap().iter().all(has_both)).await;
     keeping.signal("TERM");
     assert_eq!(keeping.ended().await, 0);
@@ -73,7 +74,7 @@ async fn a_worker_goes_on_when_its_node_restarts_during_its_first_command() {
     host.json(&["mailbox", "send", "bob", "job"]).await;
     let command = "echo begun; while [ ! -e restarted ]; do sleep 0.1; done";
     let mut worker =
-        host.talk(&["mailbox", "receive", "bob", "--as", "bob", "--count", "1", "--exec", command]);
+        host.spawn(&["mailbox", "receive", "bob", "--as", "bob", "--count", "1", "--exec", command]);
     assert_eq!(worker.hear().await.unwrap(), "begun");
     first.signal("TERM");
     assert_eq!(first.ended().await, 0);
@@ -96,7 +97,7 @@ async fn a_node_whose_file_is_deleted_gives_no_more_receipts_and_can_still_expor
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/run runs it"]
-async fn doctor_reports_that_postgres_is_away() {
+async fn doctor_reports_that_postgres_is_unavailable() {
     let (host, database) = (Host::new(), qmesh_test_support::postgres::Server::start());
     let _post = serve(&host, "post", &["--postgres", &database.url()]).await;
     host.json(&["mailbox", "send", "bob", "hello"]).await;

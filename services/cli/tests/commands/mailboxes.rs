@@ -1,4 +1,4 @@
-//! `qmesh mailbox`: from a send to a dead letter and back, and what `doctor` and the metrics say.
+//! `qmesh mailbox`: sending, receiving and dead letters, and how `doctor` and the metrics report them.
 
 use serde_json::{Value, json};
 
@@ -18,7 +18,7 @@ async fn read(host: &Host, args: &[&str]) -> Value {
 }
 
 #[tokio::test]
-async fn a_message_waits_over_a_restart_and_only_its_owner_reads_it() {
+async fn a_message_survives_a_restart_and_only_its_owner_reads_it() {
     let host = Host::new();
     let first = post(&host, &[]).await;
     let send = ["mailbox", "send", "bob", "hello", "--id", "1", "--header", "a=b", "--sign", "--as", "ada"];
@@ -62,7 +62,8 @@ async fn dead_letters_are_shown_and_retried_and_doctor_reports_when_they_are_ful
     assert_eq!(names(&read(&host, &["fetch", "--then", "reject"]).await, "id"), ["1", "2"]);
     assert_eq!(names(&read(&host, &["dead"]).await, "id"), ["1"]);
     assert_eq!(read(&host, &["fetch"]).await, json!([]));
-    let (code, _) = host.ends_with(&["doctor"], |seen| seen.to_string().contains("dead_letters_full")).await;
+    let (code, _) =
+        host.eventually_with_code(&["doctor"], |seen| seen.to_string().contains("dead_letters_full")).await;
     assert_ne!(code, 0);
     let metrics = post.metrics().await;
     let has = |name: &str, label: &str, value: &str| {
@@ -92,9 +93,10 @@ async fn a_file_of_another_kind_is_refused_and_stays_as_it_is() {
 async fn a_file_beside_postgres_is_reported_by_the_log_and_by_doctor() {
     let (host, database) = (Host::new(), qmesh_test_support::postgres::Server::start());
     let _other = post(&host, &["--postgres", &database.url()]).await;
-    let file = host.talk(&["mailbox", "serve", "--name", "file", "--preset", "lan"]);
-    let (code, _) =
-        host.ends_with(&["doctor"], |seen| seen.to_string().contains("mailbox_stores_differ")).await;
+    let file = host.spawn(&["mailbox", "serve", "--name", "file", "--preset", "lan"]);
+    let (code, _) = host
+        .eventually_with_code(&["doctor"], |seen| seen.to_string().contains("mailbox_stores_differ"))
+        .await;
     assert_ne!(code, 0);
     file.signal("TERM");
     let log = file.ended().await.stderr;
@@ -103,7 +105,7 @@ async fn a_file_beside_postgres_is_reported_by_the_log_and_by_doctor() {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/run runs it"]
-async fn variables_name_a_postgres_that_an_authority_of_the_system_vouches_for() {
+async fn postgres_is_configured_by_variables_and_verified_by_a_system_ca() {
     let database =
         qmesh_test_support::postgres::Server::start_with_tls("hostssl all all 127.0.0.1/32 scram-sha-256");
     let (host, port) = (Host::new(), database.port().to_string());

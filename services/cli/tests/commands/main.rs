@@ -1,7 +1,7 @@
 //! End-to-end tests that run the real `qmesh` binary.
 
 #![cfg(unix)]
-#![expect(clippy::unwrap_used, reason = "a test fails by it")]
+#![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod addresses;
 mod authorize;

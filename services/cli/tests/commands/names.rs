@@ -32,7 +32,7 @@ async fn capitals_and_spaces_do_not_matter() {
 }
 
 #[tokio::test]
-async fn a_name_that_there_is_not_is_refused_with_those_that_there_are() {
+async fn an_unknown_name_is_rejected_with_the_known_names() {
     let host = Host::new();
     let _dev = host.dev().await;
     for (args, code, parts) in [
@@ -67,7 +67,7 @@ async fn a_name_that_there_is_not_is_refused_with_those_that_there_are() {
 }
 
 #[tokio::test]
-async fn no_node_answers_for_one_that_is_down() {
+async fn another_node_at_the_same_address_is_not_mistaken_for_a_dead_one() {
     let host = Host::new();
     let down = host.start(&["serve", "echo.Echo", "--name", "rack-11-2"]).await;
     let listen = down.url().to_owned();

@@ -20,29 +20,29 @@ impl Manager {
     }
 
     fn hear(&self) -> String {
-        service_manager::hear(&self.0).expect("the manager hears of the node").trim().to_owned()
+        service_manager::hear(&self.0).expect("a notification arrives").trim().to_owned()
     }
 
     /// Collects the notifications that come within `time`.
-    fn hear_for(&self, time: Duration) -> Vec<String> {
+    fn collect_for(&self, time: Duration) -> Vec<String> {
         let end = Instant::now() + time;
-        let mut words = Vec::new();
+        let mut notifications = Vec::new();
         loop {
             let left = end.saturating_duration_since(Instant::now());
             if left.is_zero() {
-                return words;
+                return notifications;
             }
             self.0.set_read_timeout(Some(left)).unwrap();
-            let mut word = [0; 256];
-            if let Ok(length) = self.0.recv(&mut word) {
-                words.push(String::from_utf8(word[..length].to_vec()).unwrap().trim().to_owned());
+            let mut datagram = [0; 256];
+            if let Ok(length) = self.0.recv(&mut datagram) {
+                notifications.push(String::from_utf8(datagram[..length].to_vec()).unwrap().trim().to_owned());
             }
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_service_manager_hears_that_a_node_is_ready_lives_and_ends() {
+async fn a_service_manager_gets_ready_watchdog_and_stopping_notifications() {
     let host = Host::new();
     let manager = Manager::listen(&host);
     let variables = [("NOTIFY_SOCKET", manager.1.as_str()), ("WATCHDOG_USEC", "300000")];
@@ -56,13 +56,13 @@ async fn a_service_manager_hears_that_a_node_is_ready_lives_and_ends() {
         assert_eq!(manager.hear(), "WATCHDOG=1");
         gaps.push(before.elapsed());
     }
-    assert!(since.elapsed() > Duration::from_secs(1), "20 words in {:?}", since.elapsed());
+    assert!(since.elapsed() > Duration::from_secs(1), "20 notifications in {:?}", since.elapsed());
     gaps.sort();
     assert!(gaps[10] < Duration::from_millis(200), "{gaps:?}");
     // A process that hangs sends no notifications.
     node.signal("STOP");
-    manager.hear_for(Duration::from_millis(300));
-    assert_eq!(manager.hear_for(Duration::from_secs(1)), [""; 0]);
+    manager.collect_for(Duration::from_millis(300));
+    assert_eq!(manager.collect_for(Duration::from_secs(1)), [""; 0]);
     node.signal("CONT");
     manager.0.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
     assert_eq!(manager.hear(), "WATCHDOG=1");
@@ -82,7 +82,7 @@ async fn without_a_watchdog_a_node_says_only_that_it_is_ready() {
     let manager = Manager::listen(&host);
     let node = host.start_with(&["serve", "clock.Clock"], &[("NOTIFY_SOCKET", &manager.1)]).await;
     assert_eq!(manager.hear(), "READY=1");
-    assert_eq!(manager.hear_for(Duration::from_secs(1)), [""; 0]);
+    assert_eq!(manager.collect_for(Duration::from_secs(1)), [""; 0]);
     node.signal("TERM");
     assert_eq!(node.ended().await, 0);
 }
@@ -93,10 +93,10 @@ async fn a_probe_tells_a_ready_node_from_one_that_drains_or_is_gone() {
     let dev = host.dev().await;
     let _other = host.start(&["serve", "echo.Echo", "--name", "other"]).await;
     let health = ["health", "--node", dev.url()];
-    let asked = host.json(&health).await;
-    assert_eq!((&asked["node"], &asked["state"]), (&"dev".into(), &"ready".into()));
+    let report = host.json(&health).await;
+    assert_eq!((&report["node"], &report["state"]), (&"dev".into(), &"ready".into()));
     // The node drains until the stream ends.
-    let mut stream = host.talk(&["call", "echo.Echo/repeat", "--node", "dev"]);
+    let mut stream = host.spawn(&["call", "echo.Echo/repeat", "--node", "dev"]);
     stream.say("\"hello\"").await;
     assert_eq!(stream.hear().await.as_deref(), Some("\"hello\""));
     dev.signal("TERM");
@@ -128,7 +128,7 @@ impl Divider for Hundred {
 }
 
 #[tokio::test]
-async fn the_liveness_probe_fails_when_a_service_was_given_up() {
+async fn the_liveness_probe_fails_when_a_service_has_failed_permanently() {
     let host = Host::new();
     let data_dir = host.path().join(".qmesh");
     let server =

@@ -9,7 +9,7 @@ use tokio::{process::Command, task::JoinSet};
 
 use crate::host::{Host, names};
 
-/// A qtalk program that listens. Dropping this ends its sessions.
+/// A listening qtalk program. Dropping this closes its sessions.
 struct Program {
     address: String,
     _serving: JoinSet<()>,
@@ -119,12 +119,12 @@ async fn codec_dialect_several_values_and_streams() {
         assert_eq!((ran.code, ran.stdout.as_str()), (code, printed), "{ran:?}");
     }
     assert_eq!(call("svc.Double", &[], "1 oops").await.code, 2);
-    let silent = host.talk(&["call", &program.at("svc.Double"), "--codec", "cbor", "--idle", "100ms"]);
+    let silent = host.spawn(&["call", &program.at("svc.Double"), "--codec", "cbor", "--idle", "100ms"]);
     assert_eq!(silent.ended_by_itself().await.code, 7);
 }
 
 #[tokio::test]
-async fn the_exit_code_says_what_became_of_the_call() {
+async fn the_exit_code_reflects_the_outcome_of_the_call() {
     let (host, program) = (Host::new(), Program::listen("tcp://127.0.0.1:0", Codec::Json).await);
     let nobody = format!("unix://{}#svc.Upper", host.path().join("nobody.sock").display());
     for (words, code, part) in [
@@ -171,7 +171,8 @@ async fn an_imported_child_is_started_again_after_it_was_killed() {
     // The child is a node of another mesh, which serves qtalk on its standard input and output.
     let child = r#"echo $$ > pid; exec "$0" dev --no-mdns --data-dir other --qtalk stdio:"#;
     let own = ["import", "--as", "child.Echo", "--method", "echo.Echo.Say", "--preset", "lan", "-o", "json"];
-    let mut import = host.talk(&[&own[..], &["--", "sh", "-c", child, env!("CARGO_BIN_EXE_qmesh")]].concat());
+    let mut import =
+        host.spawn(&[&own[..], &["--", "sh", "-c", child, env!("CARGO_BIN_EXE_qmesh")]].concat());
     import.hear().await.unwrap();
     let say = ["call", "child.Echo/say", r#"{"args":["hi"]}"#, "--timeout", "60s"];
     assert_eq!(host.json(&say).await, json!("hi"));

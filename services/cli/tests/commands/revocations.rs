@@ -45,9 +45,9 @@ async fn a_revoked_node_is_out_until_it_has_a_new_certificate() {
 }
 
 #[tokio::test]
-async fn a_revocation_that_no_node_has_heard_of_is_kept_and_can_be_told_later() {
+async fn an_undistributed_revocation_is_stored_and_can_be_sent_later() {
     let (office, west) = (office().await, Host::new());
-    // Nothing answers there.
+    // A socket that never responds.
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
     let address = format!("quic://{}", silent.local_addr().unwrap());
     let ran = office.run(&["ca", "revoke", "me", "--client", "--node", &address]).await;
@@ -56,12 +56,12 @@ async fn a_revocation_that_no_node_has_heard_of_is_kept_and_can_be_told_later() 
     issue(&office, "alpha", &[], &west).await;
     let alpha = west.start(&["serve", "echo.Echo", "--cert", "alpha.pem"]).await;
     let number = office.json(&["ca", "list"]).await["number"].clone();
-    let told = office.json(&["ca", "revoke", "--node", alpha.url()]).await;
-    assert_eq!((&told["number"], &told["refused_by"]), (&number, &serde_json::json!(["alpha"])));
+    let resent = office.json(&["ca", "revoke", "--node", alpha.url()]).await;
+    assert_eq!((&resent["number"], &resent["refused_by"]), (&number, &serde_json::json!(["alpha"])));
 }
 
 #[tokio::test]
-async fn the_refused_side_is_told_why() {
+async fn a_revoked_client_learns_why_it_is_refused() {
     let (office, west, guest) = (office().await, Host::new(), Host::new());
     issue(&office, "alpha", &[], &west).await;
     issue(&office, "me", &["--client"], &guest).await;

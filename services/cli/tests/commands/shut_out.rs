@@ -10,14 +10,14 @@ fn kinds(found: &Value) -> Vec<String> {
 }
 
 /// How many events of these kinds a node has reported.
-async fn told(host: &Host, node: &Running, kinds: &str) -> usize {
+async fn count_events(host: &Host, node: &Running, kinds: &str) -> usize {
     let ran = host.run(&["events", "--node", node.url(), "--kind", kinds, "-n", "1000", "-o", "json"]).await;
     assert_eq!(ran.code, 0, "{ran:?}");
     ran.stdout.lines().filter(|line| line.contains(node.about["node"].as_str().unwrap())).count()
 }
 
 #[tokio::test]
-async fn a_killed_node_is_missed_and_one_that_left_is_not() {
+async fn a_killed_node_is_reported_as_gone_and_one_that_left_is_not() {
     let host = Host::new();
     let dev = host.dev().await;
     let [killed, left] = ["killed", "left"].map(|name| ["serve", "clock.Clock", "--name", name]);
@@ -29,17 +29,17 @@ async fn a_killed_node_is_missed_and_one_that_left_is_not() {
     killed.signal("KILL");
     killed.ended().await;
 
-    // Programs get only the living nodes.
+    // JSON output lists only live nodes.
     host.eventually(&nodes, |nodes| names(nodes, "name") == ["dev"]).await;
-    for question in [&["tree", "killed", "--node", dev.url()][..], &["nodes", "--node", "killed"]] {
-        let ran = host.run(question).await;
+    for command in [&["tree", "killed", "--node", dev.url()][..], &["nodes", "--node", "killed"]] {
+        let ran = host.run(command).await;
         assert_eq!(ran.code, 3, "{ran:?}");
         assert!(
             ran.stderr.starts_with("error: killed stopped responding ") && ran.stderr.contains(" ago\n"),
             "{ran:?}"
         );
     }
-    let (code, found) = host.ends_with(&["doctor"], |found| !kinds(found).is_empty()).await;
+    let (code, found) = host.eventually_with_code(&["doctor"], |found| !kinds(found).is_empty()).await;
     assert_eq!((code, kinds(&found)), (1, vec!["gone".to_owned()]), "{found:#}");
     assert!(found["findings"][0]["what"].as_str().unwrap().ends_with("it served clock.Clock"), "{found:#}");
     let table = host.run(&nodes).await.stdout;
@@ -47,9 +47,11 @@ async fn a_killed_node_is_missed_and_one_that_left_is_not() {
     assert!(!table.contains("left"), "{table}");
     assert_eq!(kinds(&host.json(&["top"]).await), ["gone"]);
 
-    for (name, told) in [("dev", "dev is still a member"), ("left", "no node remembers a dead node `left`")] {
+    for (name, expected) in
+        [("dev", "dev is still a member"), ("left", "no node remembers a dead node `left`")]
+    {
         let ran = host.run(&["doctor", "--forget", name]).await;
-        assert!(ran.code == 2 && ran.stderr.contains(told), "{ran:?}");
+        assert!(ran.code == 2 && ran.stderr.contains(expected), "{ran:?}");
     }
     assert_eq!(host.run(&["doctor", "--forget", "killed"]).await.stdout, "1 node forgot killed\n");
     assert_eq!(host.run(&["doctor"]).await.stdout, "1 node checked, nothing is wrong\n");
@@ -70,22 +72,25 @@ async fn two_processes_with_one_certificate_are_found() {
     assert_eq!(host.run(&["health", "--node", first.url()]).await.code, 0);
     let second = start("d2").await;
     let (code, found) = host
-        .ends_with(&["doctor", "--node", hub.url()], |found| kinds(found).contains(&"same_key".into()))
+        .eventually_with_code(&["doctor", "--node", hub.url()], |found| {
+            kinds(found).contains(&"same_key".into())
+        })
         .await;
     assert_eq!(code, 1, "{found:#}");
-    let (_, found) =
-        host.ends_with(&["doctor", "--node", first.url()], |found| kinds(found) == ["shut_out"]).await;
+    let (_, found) = host
+        .eventually_with_code(&["doctor", "--node", first.url()], |found| kinds(found) == ["shut_out"])
+        .await;
     assert!(found.to_string().contains("two processes use the certificate of attic"), "{found:#}");
     let health = host.run(&["health", "--node", first.url()]).await;
     assert_eq!(health.code, 1, "{health:?}");
     assert_eq!(host.run(&["health", "--node", second.url()]).await.code, 0);
-    let sessions = told(&host, &first, "session_up").await;
-    // A pause of the machine ends some sessions.
-    assert!(sessions <= 6, "it joins and leaves again and again: {sessions}");
+    let sessions = count_events(&host, &first, "session_up").await;
+    // Allow a few reconnects, since a pause of the machine closes sessions.
+    assert!(sessions <= 6, "the node keeps reconnecting: {sessions}");
 }
 
 #[tokio::test]
-async fn a_node_that_all_refuse_is_not_healthy_and_one_that_finds_nobody_is() {
+async fn a_refused_node_is_unhealthy_but_an_isolated_node_is_healthy() {
     let (host, others) = (Host::new(), Host::new());
     let stranger = others.dev().await;
     let alone = host.start(&["serve", "echo.Echo", "--name", "alone", "--seed", "quic://127.0.0.1:9"]).await;
@@ -94,14 +99,14 @@ async fn a_node_that_all_refuse_is_not_healthy_and_one_that_finds_nobody_is() {
     alone.ended().await;
 
     let refused = host.start(&["serve", "echo.Echo", "--name", "refused", "--seed", stranger.url()]).await;
-    let found = host.ends_with(&["doctor"], |found| kinds(found) == ["shut_out"]).await;
+    let found = host.eventually_with_code(&["doctor"], |found| kinds(found) == ["shut_out"]).await;
     assert_eq!(found.0, 1);
     let health = host.run(&["health", "--node", refused.url()]).await;
     assert_eq!(health.code, 1, "{health:?}");
     assert!(health.stderr.contains("the node is shut out: "), "{health:?}");
-    assert_eq!(told(&host, &refused, "seed_silent").await, 1, "each reason is told once");
-    // The node that refuses it reports it as well.
-    others.ends_with(&["doctor"], |found| kinds(found) == ["refused"]).await;
+    assert_eq!(count_events(&host, &refused, "seed_silent").await, 1, "each reason is reported once");
+    // The refusing node reports the refusal too.
+    others.eventually_with_code(&["doctor"], |found| kinds(found) == ["refused"]).await;
     for (host, node) in [(&host, &refused), (&others, &stranger)] {
         let table = host.run(&["nodes", "--node", node.url()]).await.stdout;
         assert!(table.contains("\n1 node is refused by others: "), "{table}");
@@ -115,13 +120,13 @@ async fn a_node_that_refuses_the_command_line_is_not_called_unknown() {
     assert_eq!(host.run(&["ca", "init", "--mesh", "prod", "--dir", "prod"]).await.code, 0);
     assert_eq!(host.run(&["ca", "issue", "late", "--dir", "prod"]).await.code, 0);
     let _late = host.start(&["serve", "echo.Echo", "--cert", "late/late.pem"]).await;
-    // At any of its addresses, whichever answers first.
-    let begins = "error: late runs here, at ";
-    let said = ", but this command refused it: it belongs to mesh `prod`, we belong to `dev`\n";
-    for question in [&["nodes", "--node", "late"][..], &["tree", "late"]] {
-        let ran = host.run(question).await;
+    // Leave the address open, since any of the node's addresses may respond first.
+    let prefix = "error: late runs here, at ";
+    let expected = ", but this command refused it: it belongs to mesh `prod`, we belong to `dev`\n";
+    for command in [&["nodes", "--node", "late"][..], &["tree", "late"]] {
+        let ran = host.run(command).await;
         assert_eq!(ran.code, 3, "{ran:?}");
-        assert!(ran.stderr.starts_with(begins) && ran.stderr.contains(said), "{ran:?}");
+        assert!(ran.stderr.starts_with(prefix) && ran.stderr.contains(expected), "{ran:?}");
         assert!(ran.stderr.contains("--cert FILE"), "{ran:?}");
     }
 }
@@ -130,40 +135,44 @@ async fn a_node_that_refuses_the_command_line_is_not_called_unknown() {
 async fn a_node_that_was_killed_before_the_others_came_is_not_called_unknown() {
     let host = Host::new();
     let killed = host.start(&["serve", "echo.Echo", "--name", "killed"]).await;
-    let said = format!("error: killed ran here, at {}, and no longer answers\n", killed.url());
+    let expected = format!("error: killed ran here, at {}, and no longer answers\n", killed.url());
     killed.signal("KILL");
     killed.ended().await;
     let _dev = host.dev().await;
-    for question in [&["nodes", "--node", "killed"][..], &["tree", "killed"]] {
-        let ran = host.run(question).await;
+    for command in [&["nodes", "--node", "killed"][..], &["tree", "killed"]] {
+        let ran = host.run(command).await;
         assert_eq!(ran.code, 3, "{ran:?}");
-        assert!(ran.stderr.starts_with(&said), "{ran:?}");
+        assert!(ran.stderr.starts_with(&expected), "{ran:?}");
     }
 }
 
 #[tokio::test]
-async fn a_node_that_another_one_refuses_is_counted_whomever_one_asks() {
+async fn a_refused_node_is_counted_through_any_node() {
     let (host, others) = (Host::new(), Host::new());
     let dev = host.dev().await;
     let second = host.start(&["serve", "echo.Echo", "--name", "second"]).await;
     let _stranger = others.start(&["serve", "echo.Echo", "--name", "stranger", "--seed", second.url()]).await;
-    host.ends_with(&["doctor"], |found| kinds(found) == ["refused"]).await;
+    host.eventually_with_code(&["doctor"], |found| kinds(found) == ["refused"]).await;
     let table = host.run(&["nodes", "--node", dev.url()]).await.stdout;
     assert!(table.contains("\n1 node is refused by others: "), "{table}");
 }
 
 #[tokio::test]
-async fn a_load_with_nobody_to_call_ends_at_once() {
+async fn load_exits_promptly_when_no_node_serves_its_service() {
     let host = Host::new();
     let load = host.start(&["load", "echo.Echo"]).await;
     let finds = |found: &Value| kinds(found) == ["unserved"];
-    let (_, found) = host.ends_with(&["doctor"], finds).await;
+    let (_, found) = host.eventually_with_code(&["doctor"], finds).await;
     assert_eq!(found["findings"][0]["what"], "load calls echo.Echo, which no node serves");
-    let asked = tokio::time::Instant::now();
+    let signalled_at = tokio::time::Instant::now();
     load.signal("TERM");
-    let (code, said) = load.ended_with_words().await;
-    assert_eq!(code, 1, "{said}");
-    assert!(asked.elapsed().as_secs() < 8, "its calls would wait for 10 s: {:?}", asked.elapsed());
+    let (code, expected) = load.wait_with_output().await;
+    assert_eq!(code, 1, "{expected}");
+    assert!(
+        signalled_at.elapsed().as_secs() < 8,
+        "the load waited for its calls to time out: {:?}",
+        signalled_at.elapsed()
+    );
 }
 
 #[tokio::test]

@@ -30,11 +30,11 @@ async fn variables_that_are_meant_for_other_programs_stop_neither_a_node_nor_a_c
     let _node = host.start_with(&["serve", "echo.Echo"], &FOR_OTHERS).await;
     let ran = host.run_with(&["call", "echo.Echo/Say", r#"{"text":"x"}"#], &FOR_OTHERS).await;
     assert_eq!((ran.code, ran.stdout.trim()), (0, r#""x""#), "{ran:?}");
-    for told in [
+    for warning in [
         "OTEL_PROPAGATORS=tracecontext,baggage,b3 is ignored: ",
         "OTEL_METRICS_EXPORTER=prometheus is ignored: ",
     ] {
-        assert_eq!(ran.stderr.matches(told).count(), 1, "{}", ran.stderr);
+        assert_eq!(ran.stderr.matches(warning).count(), 1, "{}", ran.stderr);
     }
     assert!(
         ran.stderr.contains("=https://localhost:4317 is ignored: only http:// is supported"),
@@ -44,12 +44,12 @@ async fn variables_that_are_meant_for_other_programs_stop_neither_a_node_nor_a_c
 }
 
 #[tokio::test]
-async fn nodes_can_be_told_apart_and_are_called_what_their_user_says() {
+async fn nodes_have_distinct_instance_ids_and_honour_resource_attributes() {
     let host = Host::new();
     let serve = ["serve", "echo.Echo", "--metrics", "0"];
-    let said =
+    let attributes =
         [("OTEL_RESOURCE_ATTRIBUTES", "service.name=shop,deployment.environment=test,service.version=")];
-    let one = host.start_with(&serve, &said).await;
+    let one = host.start_with(&serve, &attributes).await;
     let other = host.start(&serve).await;
     let (one, other) = (about(&one).await, about(&other).await);
     let version = concat!("service_version=\"", env!("CARGO_PKG_VERSION"), "\"");
@@ -62,10 +62,10 @@ async fn nodes_can_be_told_apart_and_are_called_what_their_user_says() {
 }
 
 #[tokio::test]
-async fn what_a_member_may_be_caught_at_is_counted_from_zero() {
+async fn gossip_rejection_counters_start_at_zero() {
     let host = Host::new();
     let node = host.start(&["serve", "echo.Echo", "--metrics", "0"]).await;
     let text = node.metrics().await;
-    let lies = text.lines().filter(|line| line.starts_with("qmesh_gossip_rejected_total{"));
-    assert!(lies.clone().count() > 10 && lies.clone().all(|line| line.ends_with(" 0")), "{text}");
+    let rejections = text.lines().filter(|line| line.starts_with("qmesh_gossip_rejected_total{"));
+    assert!(rejections.clone().count() > 10 && rejections.clone().all(|line| line.ends_with(" 0")), "{text}");
 }

@@ -17,36 +17,36 @@ async fn screen(host: &Host, columns: u16, line: &str) -> Vec<String> {
 
 #[tokio::test]
 #[ignore = "needs `script` of util-linux"]
-async fn the_demo_leaves_nothing_but_lines() {
+async fn the_demo_removes_its_progress_bars() {
     let host = Host::new();
     std::fs::write(host.path().join("text"), "to be or not to be\n".repeat(400)).unwrap();
-    let seen = screen(&host, 80, "$qmesh demo text --batch 2 --pace 60").await;
-    assert!(!seen.iter().any(|line| line.contains('━') || line.contains('─')), "{seen:#?}");
-    assert!(seen.iter().any(|line| line.contains("WARN")), "a line of the log, beside the bars: {seen:#?}");
+    let shown = screen(&host, 80, "$qmesh demo text --batch 2 --pace 60").await;
+    assert!(!shown.iter().any(|line| line.contains('━') || line.contains('─')), "{shown:#?}");
+    assert!(shown.iter().any(|line| line.contains("WARN")), "a line of the log, beside the bars: {shown:#?}");
     let is_ours = |line: &&String| !line.contains("WARN") && !line.starts_with("to look at");
-    assert!(seen.iter().filter(is_ours).all(|line| line.chars().count() < 80), "{seen:#?}");
-    assert!(seen.iter().any(|line| line.starts_with("verified")), "{seen:#?}");
+    assert!(shown.iter().filter(is_ours).all(|line| line.chars().count() < 80), "{shown:#?}");
+    assert!(shown.iter().any(|line| line.starts_with("verified")), "{shown:#?}");
 }
 
 #[tokio::test]
 #[ignore = "needs `script` of util-linux"]
-async fn a_node_first_says_where_it_runs_and_then_what_happens() {
+async fn the_startup_summary_precedes_the_log() {
     let host = Host::new();
     let line = "RUST_LOG=qmesh=info $qmesh dev --no-mdns & \
                 until $qmesh health >/dev/null 2>&1; do sleep 0.1; done; kill $!; wait $!";
-    let seen = screen(&host, 80, line).await;
-    let place = |text: &str| {
-        let found = seen.iter().position(|line| line.contains(text));
-        found.unwrap_or_else(|| panic!("`{text}` is not in {seen:#?}"))
+    let shown = screen(&host, 80, line).await;
+    let line_of = |text: &str| {
+        let found = shown.iter().position(|line| line.contains(text));
+        found.unwrap_or_else(|| panic!("`{text}` is not in {shown:#?}"))
     };
-    assert!(place("The node dev is running.") < place("Its log follows."), "{seen:#?}");
-    assert!(place("Its log follows.") < place(" INFO "), "{seen:#?}");
-    assert!(place(" started ") < place("the node has shut down"), "{seen:#?}");
+    assert!(line_of("The node dev is running.") < line_of("Its log follows."), "{shown:#?}");
+    assert!(line_of("Its log follows.") < line_of(" INFO "), "{shown:#?}");
+    assert!(line_of(" started ") < line_of("the node has shut down"), "{shown:#?}");
     let started = format!(r#"  INFO started node="dev" version="{}""#, env!("CARGO_PKG_VERSION"));
-    assert!(seen[place(" INFO started ")].ends_with(&started), "{seen:#?}");
+    assert!(shown[line_of(" INFO started ")].ends_with(&started), "{shown:#?}");
     assert!(
-        !seen.iter().any(|line| line.contains("incarnation=") || line.contains("addresses=")),
-        "{seen:#?}"
+        !shown.iter().any(|line| line.contains("incarnation=") || line.contains("addresses=")),
+        "{shown:#?}"
     );
 }
 
@@ -61,10 +61,10 @@ async fn tables_fit_and_keep_their_words() {
     let usual = screen(&host, 80, "$qmesh nodes").await;
     assert!(usual.iter().any(|line| line.contains(address)), "{usual:#?}");
     for command in ["nodes", "services"] {
-        let seen = screen(&host, 40, &format!("$qmesh {command}")).await;
+        let shown = screen(&host, 40, &format!("$qmesh {command}")).await;
         let all = screen(&host, 0, &format!("$qmesh {command}")).await.join(" ");
-        let table = seen.iter().take_while(|line| !line.starts_with('('));
-        assert!(table.flat_map(|line| line.split_whitespace()).all(|word| all.contains(word)), "{seen:#?}");
+        let table = shown.iter().take_while(|line| !line.starts_with('('));
+        assert!(table.flat_map(|line| line.split_whitespace()).all(|word| all.contains(word)), "{shown:#?}");
     }
     let tree = screen(&host, 40, "$qmesh tree").await;
     assert!(tree.iter().any(|line| line.starts_with("├─ service/clock.Clock  ")), "{tree:#?}");
@@ -79,15 +79,15 @@ async fn errors_are_broken_between_words() {
     assert!(all.contains("put the JSON in single quotes"), "{all}");
     for line in [call, "$qmesh serve echo.Ego", "$qmesh call echo.Echo/Say --timeout 1,000ms"] {
         let all = screen(&host, 0, line).await.join(" ");
-        let seen = screen(&host, 50, line).await;
-        let words = seen.iter().flat_map(|line| line.split_whitespace());
-        assert!(words.eq(all.split_whitespace()), "{seen:#?}");
+        let shown = screen(&host, 50, line).await;
+        let words = shown.iter().flat_map(|line| line.split_whitespace());
+        assert!(words.eq(all.split_whitespace()), "{shown:#?}");
     }
 }
 
 #[tokio::test]
 #[ignore = "needs `script` of util-linux"]
-async fn a_terminal_that_can_only_print_is_only_printed_on() {
+async fn a_limited_terminal_gets_no_colours_and_no_dashboard() {
     let host = Host::new();
     let _dev = host.dev().await;
     let written = host.on_a_terminal("TERM=dumb $qmesh nodes").await;
@@ -102,10 +102,10 @@ async fn a_terminal_that_can_only_print_is_only_printed_on() {
 
 #[tokio::test]
 #[ignore = "needs `script` of util-linux"]
-async fn times_are_those_of_the_readers_zone() {
+async fn times_are_in_the_local_time_zone() {
     let host = Host::new();
     let _dev = host.dev().await;
-    let at = |seen: &[String]| seen[0].split("  ").next().unwrap().to_owned();
+    let at = |shown: &[String]| shown[0].split("  ").next().unwrap().to_owned();
     let east = at(&screen(&host, 80, "TZ='<+05>-5' $qmesh events --kind started").await);
     let west = at(&screen(&host, 80, "TZ='<-03>3' $qmesh events --kind started").await);
     assert!(east.ends_with("+05") && west.ends_with("-03"), "{east} {west}");

@@ -14,7 +14,7 @@ async fn a_subscriber_gets_the_last_value_and_what_another_node_publishes() {
     assert_eq!(early["subscribers"], 0);
 
     let mut subscriber =
-        host.talk(&["topic", "sub", "orders.>", "--count", "2", "--node", "bob", "-o", "json"]);
+        host.spawn(&["topic", "sub", "orders.>", "--count", "2", "--node", "bob", "-o", "json"]);
     assert!(subscriber.hear().await.unwrap().contains("subscribed"));
     let last = subscriber.hear().await.unwrap();
     assert!(last.contains("kept"), "{last}");
@@ -41,7 +41,7 @@ async fn the_nats_port_warns_unless_rules_restrict_its_clients() {
         (&["--nats-allow", "client/anonymous=echo.Echo/*"], false),
         (&["--authorize", "rules.toml"], false),
     ] {
-        let mut node = host.talk(&[&serve[..], flags].concat());
+        let mut node = host.spawn(&[&serve[..], flags].concat());
         while !node.hear().await.unwrap().contains(r#""protocol":"nats""#) {}
         node.signal("INT");
         let ran = node.ended().await;

@@ -5,7 +5,7 @@ use serde_json::Value;
 use crate::host::{Host, Ran, names};
 
 /// The trace's id, which a failed call prints to standard error.
-fn told(failed: &Ran) -> String {
+fn trace_id(failed: &Ran) -> String {
     let line = failed.stderr.lines().find_map(|line| line.trim().strip_prefix("explain the call: "));
     let (_program, id) =
         line.and_then(|line| line.split_once(" why ")).unwrap_or_else(|| panic!("{failed:?}"));
@@ -14,7 +14,7 @@ fn told(failed: &Ran) -> String {
 }
 
 #[tokio::test]
-async fn a_failed_call_names_its_trace_and_every_node_that_it_came_to_tells_of_it() {
+async fn a_failed_call_names_its_trace_which_has_spans_from_every_node() {
     let host = Host::new();
     let _dev = host.dev().await;
     let _far = host.start(&["serve", "clock.Clock", "--name", "far"]).await;
@@ -23,7 +23,7 @@ async fn a_failed_call_names_its_trace_and_every_node_that_it_came_to_tells_of_i
     let wrong = ["call", "echo.Echo/say", r#"{"txt":"x"}"#, "--node", "far"];
     let failed = host.run(&wrong).await;
     assert_ne!(failed.code, 0, "{failed:?}");
-    let id = told(&failed);
+    let id = trace_id(&failed);
     let spans = host.json(&["trace", &id, "--node", "dev"]).await;
     let mut nodes = names(&spans, "node");
     nodes.sort();
@@ -41,13 +41,13 @@ async fn a_failed_call_names_its_trace_and_every_node_that_it_came_to_tells_of_i
     let attempt = &why[0]["attempts"][0];
     assert_eq!((&attempt["peer"], &attempt["path"]), (&"dev".into(), &"unix".into()), "{why:#}");
     assert_eq!(attempt["candidates"][0]["chosen"], true);
-    let words = host.run(&["why", &id]).await.stdout;
+    let explanation = host.run(&["why", &id]).await.stdout;
     assert!(
-        words.contains("attempt 1 at dev by unix") && words.contains("no other node served it"),
-        "{words}"
+        explanation.contains("attempt 1 at dev by unix") && explanation.contains("no other node served it"),
+        "{explanation}"
     );
-    let said = host.run(&["call", "echo.Echo/say", r#"{"text":"x"}"#, "--node", "far"]).await;
-    assert_eq!(said.code, 0, "{said:?}");
+    let succeeded = host.run(&["call", "echo.Echo/say", r#"{"text":"x"}"#, "--node", "far"]).await;
+    assert_eq!(succeeded.code, 0, "{succeeded:?}");
     let calls = host.json(&["trace", "--outcome", "ok"]).await;
     let call = calls.as_array().unwrap().iter().find(|call| call["kind"] == "client").unwrap();
     assert_eq!((&call["node"], &call["peer"]), (&"far".into(), &"dev".into()), "{calls:#}");
@@ -55,7 +55,7 @@ async fn a_failed_call_names_its_trace_and_every_node_that_it_came_to_tells_of_i
     assert_eq!(one.as_array().map(Vec::len), Some(1), "{one:#}");
     let listed = host.run(&["trace", "--outcome", "ok"]).await.stdout;
     let id = &call["trace"].as_str().unwrap()[..12];
-    assert_eq!(listed.matches(id).count(), 1, "two nodes tell of one call: {listed}");
+    assert_eq!(listed.matches(id).count(), 1, "a call that two nodes report is listed once: {listed}");
     let failed = host.run(&[&wrong[..], &["-o", "json"]].concat()).await;
     let error: Value = serde_json::from_str(failed.stderr.lines().last().unwrap()).unwrap();
     assert_eq!(error["error"]["trace"].as_str().unwrap().len(), 32, "{error:#}");
@@ -65,9 +65,9 @@ async fn a_failed_call_names_its_trace_and_every_node_that_it_came_to_tells_of_i
 async fn slow_and_failed_calls_are_listed_and_others_if_asked_for() {
     let host = Host::new();
     let _dev = host.dev().await;
-    let said = host.run(&["call", "echo.Echo/say", r#"{"text":"x"}"#]).await;
-    assert_eq!(said.code, 0, "{said:?}");
-    assert!(!said.stderr.contains("trace"), "{said:?}");
+    let succeeded = host.run(&["call", "echo.Echo/say", r#"{"text":"x"}"#]).await;
+    assert_eq!(succeeded.code, 0, "{succeeded:?}");
+    assert!(!succeeded.stderr.contains("trace"), "{succeeded:?}");
     let none = host.run(&["trace"]).await;
     let all = host.json(&["trace", "--all"]).await;
     assert_eq!(
@@ -80,7 +80,7 @@ async fn slow_and_failed_calls_are_listed_and_others_if_asked_for() {
     let failed = host.run(&["call", "nowhere.To/go", "--timeout", "0.2"]).await;
     assert_ne!(failed.code, 0);
     let failed = host.run(&["call", "echo.Echo/say", r#"{"wrong":1}"#]).await;
-    let id = told(&failed);
+    let id = trace_id(&failed);
     let listed = host.json(&["trace", "--outcome", "bad_arguments"]).await;
     assert!(names(&listed, "trace").contains(&id), "{listed:#}");
     assert_eq!(host.json(&["trace", "--service", "clock.Clock", "--all"]).await, Value::Array(Vec::new()));

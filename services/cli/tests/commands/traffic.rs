@@ -12,7 +12,7 @@ fn row<'a>(rows: &'a Value, key: &str, name: &str) -> Option<&'a Value> {
 }
 
 #[tokio::test]
-async fn a_second_of_the_mesh_is_one_line_of_json() {
+async fn top_prints_a_snapshot_as_json() {
     let host = Host::new();
     let _dev = host.dev().await;
     let _second = host.start(&["serve", "echo.Echo", "--name", "b"]).await;
@@ -23,8 +23,8 @@ async fn a_second_of_the_mesh_is_one_line_of_json() {
             host.run(&["call", "echo.Echo/Fail", r#"{"reason":"x"}"#]).await;
         }
     };
-    let wanted = |seen: &Value| {
-        let echo = row(&seen["services"], "service", "echo.Echo");
+    let wanted = |snapshot: &Value| {
+        let echo = row(&snapshot["services"], "service", "echo.Echo");
         echo.is_some_and(|echo| {
             echo["rate"].as_f64() > Some(0.0)
                 && echo["failed"]["service_error"].as_f64() > Some(0.0)
@@ -32,20 +32,20 @@ async fn a_second_of_the_mesh_is_one_line_of_json() {
                 && echo["p99_us"].as_u64() > Some(0)
         })
     };
-    let seen = tokio::select! {
-        seen = host.eventually(&["top"], wanted) => seen,
-        () = load => unreachable!("it goes on"),
+    let snapshot = tokio::select! {
+        snapshot = host.eventually(&["top"], wanted) => snapshot,
+        () = load => unreachable!("the loop is endless"),
     };
-    let echo = row(&seen["services"], "service", "echo.Echo").unwrap();
-    assert_eq!(echo["endpoints"].as_array().unwrap().len(), 2, "{seen}");
-    let edge = row(&seen["edges"], "service", "echo.Echo").unwrap();
-    assert!(edge["from"].as_str().unwrap().starts_with("client/"), "{seen}");
-    assert_eq!(row(&seen["nodes"], "node", "b").unwrap()["sessions"][0]["peer"], "dev", "{seen}");
-    assert_eq!(seen["deadlocks"], serde_json::json!([]));
+    let echo = row(&snapshot["services"], "service", "echo.Echo").unwrap();
+    assert_eq!(echo["endpoints"].as_array().unwrap().len(), 2, "{snapshot}");
+    let edge = row(&snapshot["edges"], "service", "echo.Echo").unwrap();
+    assert!(edge["from"].as_str().unwrap().starts_with("client/"), "{snapshot}");
+    assert_eq!(row(&snapshot["nodes"], "node", "b").unwrap()["sessions"][0]["peer"], "dev", "{snapshot}");
+    assert_eq!(snapshot["deadlocks"], serde_json::json!([]));
 }
 
 #[tokio::test]
-async fn without_a_terminal_there_is_nothing_to_draw_on() {
+async fn top_needs_a_terminal() {
     let host = Host::new();
     let ran = host.run(&["top"]).await;
     assert_eq!(ran.code, 2, "{ran:?}");
@@ -56,8 +56,8 @@ async fn without_a_terminal_there_is_nothing_to_draw_on() {
 async fn calls_are_printed_as_they_pass() {
     let host = Host::new();
     let _dev = host.start(&["dev", "--no-mdns", "--show-payloads"]).await;
-    let mut tap = host.talk(&["tap", "echo.Echo", "--payload", "-n", "2", "-o", "json"]);
-    let mut people = host.talk(&["tap", "-n", "1"]);
+    let mut tap = host.spawn(&["tap", "echo.Echo", "--payload", "-n", "2", "-o", "json"]);
+    let mut table_tap = host.spawn(&["tap", "-n", "1"]);
     let load = async {
         loop {
             host.run(&["call", "echo.Echo/Say", r#"{"text":"hello"}"#]).await;
@@ -65,10 +65,10 @@ async fn calls_are_printed_as_they_pass() {
         }
     };
     let heard =
-        async { (tap.hear().await.unwrap(), tap.hear().await.unwrap(), people.hear().await.unwrap()) };
+        async { (tap.hear().await.unwrap(), tap.hear().await.unwrap(), table_tap.hear().await.unwrap()) };
     let (first, second, line) = tokio::select! {
         heard = heard => heard,
-        () = load => unreachable!("it goes on"),
+        () = load => unreachable!("the loop is endless"),
     };
     let [first, second] = [first, second].map(|line| serde_json::from_str::<Value>(&line).unwrap());
     assert_eq!(
@@ -81,11 +81,11 @@ async fn calls_are_printed_as_they_pass() {
     let [trace, _at, "echo.Echo/say", "client/cli", "dev", _took, "ok"] = cells[..] else { panic!("{line}") };
     assert!(trace.len() == 12 && trace.chars().all(|c| c.is_ascii_hexdigit()), "{line}");
     assert_eq!(tap.ended().await.code, 0);
-    assert_eq!(people.ended().await.code, 0);
+    assert_eq!(table_tap.ended().await.code, 0);
 }
 
 #[tokio::test]
-async fn arguments_are_shown_where_that_is_allowed_alone() {
+async fn arguments_are_shown_only_if_the_node_allows_it() {
     let host = Host::new();
     let _dev = host.dev().await;
     let ran = host.run(&["tap", "echo.Echo", "--payload"]).await;

@@ -47,7 +47,7 @@ async fn a_server_is_reached_by_its_name_and_its_connections_may_finish() {
 #[tokio::test]
 async fn wrong_addresses_and_missing_names_are_refused_with_what_to_write() {
     let host = Host::new();
-    for (typed, told) in [
+    for (typed, expected) in [
         (
             &["expose", "quic://127.0.0.1:1", "--as", "db"][..],
             "write a port, tcp://HOST:PORT or unix:///PATH",
@@ -58,7 +58,7 @@ async fn wrong_addresses_and_missing_names_are_refused_with_what_to_write() {
     ] {
         let ran = host.run(typed).await;
         assert_eq!(ran.code, 2, "{typed:?}: {ran:?}");
-        assert!(ran.stderr.contains(told), "{typed:?}: {ran:?}");
+        assert!(ran.stderr.contains(expected), "{typed:?}: {ran:?}");
     }
 }
 
@@ -94,7 +94,7 @@ async fn connections_of_a_tunnel_are_counted_and_explained_as_calls() {
         loop {
             let mut client = TcpStream::connect(port).await.unwrap();
             client.read_to_end(&mut Vec::new()).await.ok();
-            // Closed connections hold their ports for a while.
+            // Limit the rate, since closed connections hold their ports for a while.
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         }
     };
@@ -108,14 +108,14 @@ async fn connections_of_a_tunnel_are_counted_and_explained_as_calls() {
             calls.as_array()?.iter().find(|call| call["node"] == "forward" && call["status"] == "ok")?;
         call["trace"].as_str().map(str::to_owned)
     };
-    let look = async {
+    let inspect = async {
         host.eventually(&["top"], has_rate).await;
         host.eventually(&["trace", "--all", "--service", "db"], |calls| trace_of(calls).is_some()).await
     };
     let calls = tokio::select! {
-        calls = look => calls,
-        () = serve => unreachable!("it goes on"),
-        () = load => unreachable!("it goes on"),
+        calls = inspect => calls,
+        () = serve => unreachable!("the loop is endless"),
+        () = load => unreachable!("the loop is endless"),
     };
     let why = host.run(&["why", &trace_of(&calls).unwrap(), "--node", "forward"]).await;
     assert!(why.stdout.contains("db/connect called by forward: ok after "), "{why:?}");

@@ -40,8 +40,8 @@ async fn wrong_values_are_refused_by_name() {
         }
         assert!(!ran.stderr.contains("use '-- "), "{}", ran.stderr);
         let ran = host.run(&[args, &["-o", "json"]].concat()).await;
-        let told: Value = serde_json::from_str(&ran.stderr).unwrap_or_else(|_| panic!("{ran:?}"));
-        assert_eq!((ran.code, &told["error"]["exit"]), (2, &2.into()), "{told}");
+        let report: Value = serde_json::from_str(&ran.stderr).unwrap_or_else(|_| panic!("{ran:?}"));
+        assert_eq!((ran.code, &report["error"]["exit"]), (2, &2.into()), "{report}");
     }
 }
 
@@ -71,5 +71,5 @@ async fn rules_can_be_tried_without_a_node() {
     .unwrap();
     let ran = host.run(&check("echo.Echo/fail")).await;
     assert!(ran.code == 0 && ran.stderr.contains("rules for id/ID"), "{ran:?}");
-    assert!(!host.path().join(".qmesh").exists(), "nothing was begun");
+    assert!(!host.path().join(".qmesh").exists(), "no node was started");
 }

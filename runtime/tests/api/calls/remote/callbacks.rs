@@ -14,7 +14,7 @@ use qmesh::{
 use qmesh_test_support::wait::until;
 use tokio::time::{Instant, sleep};
 
-use super::{Count, CounterClient, CounterContract, CounterServer, SOON, assert_stale, counters};
+use super::{Count, CounterClient, CounterContract, CounterServer, TIMEOUT, assert_stale, counters};
 
 async fn start(node: &Node) -> Callback<CounterClient> {
     node.callback(CounterServer::new(Count::default)).await.unwrap()
@@ -25,7 +25,7 @@ fn actors(node: &Node, kind: &str) -> Vec<String> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_callback_is_reached_from_a_third_node_and_by_its_reference_alone() {
+async fn a_callback_is_reachable_from_any_node_but_only_by_its_reference() {
     let mesh = counters().await;
     let version = |node: &Node| node.directory().snapshot().node(node.id()).unwrap().version;
     let before = version(&mesh.node(0));
@@ -38,8 +38,8 @@ async fn a_callback_is_reached_from_a_third_node_and_by_its_reference_alone() {
     assert_eq!(counters.at("node-1").add_at(first.remote(), 1).await.unwrap(), 1);
     assert_eq!(counters.at("node-2").add_at(second.remote(), 1).await.unwrap(), 101);
     assert_eq!(counters.add_at(first.remote(), 1).await.unwrap(), 2);
-    assert_eq!(counters.add(0).await.unwrap(), 0, "the service of that name is another one");
-    assert_eq!(version(&mesh.node(0)), before, "nothing goes into gossip");
+    assert_eq!(counters.add(0).await.unwrap(), 0, "the service does not share a callback's state");
+    assert_eq!(version(&mesh.node(0)), before, "callbacks are not gossiped");
     assert_eq!(
         actors(&mesh.node(0), "callback"),
         [1, 2].map(|n| format!("node/callback/remote.Counter/{n}"))
@@ -86,13 +86,13 @@ async fn a_dropped_callback_finishes_its_running_calls_and_leaves_nothing_behind
     }
     assert_eq!(here.bump().try_send().unwrap_err().reason(), Reason::Stale);
     assert_eq!(running.await.unwrap(), Ok(1000));
-    until(SOON, || Arc::strong_count(&held) == 1 && channels() == before).await;
+    until(TIMEOUT, || Arc::strong_count(&held) == 1 && channels() == before).await;
     assert!(actors(&mesh.node(0), "callback").is_empty());
     mesh.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_way_sends_alone_learn_that_a_callback_has_ended() {
+async fn a_client_that_only_sends_one_way_detects_a_closed_callback() {
     let mesh = Mesh::builder().build().await;
     let callback = start(&mesh.node(0)).await;
     let counter = callback.remote().client(&mesh.node(1));
@@ -104,21 +104,21 @@ async fn one_way_sends_alone_learn_that_a_callback_has_ended() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_that_does_not_end_is_dropped_with_its_callback_after_the_time_of_a_drain() {
+async fn closing_a_callback_aborts_running_calls_after_the_drain_timeout() {
     let mesh = Mesh::builder().build().await;
     let callback = start(&mesh.node(0)).await;
     let hour = Duration::from_secs(3600);
     let running = tokio::spawn(callback.remote().client(&mesh.node(1)).slow(3_000_000).timeout(hour));
     sleep(Duration::from_millis(100)).await;
-    let begun = Instant::now();
+    let started_at = Instant::now();
     callback.close().await;
     assert_eq!(running.await.unwrap().unwrap_err().outcome(), Outcome::Unknown);
-    assert!(begun.elapsed() < Config::local().drain_timeout + Duration::from_secs(1));
+    assert!(started_at.elapsed() < Config::local().drain_timeout + Duration::from_secs(1));
     mesh.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_callback_restarts_after_a_panic_until_it_is_given_up() {
+async fn a_callback_restarts_after_a_panic_up_to_the_restart_limit() {
     let mesh = Mesh::builder().build().await;
     let server =
         CounterServer::new(Count::default).restart(RestartPolicy { intensity: 1, ..Default::default() });
@@ -128,7 +128,7 @@ async fn a_callback_restarts_after_a_panic_until_it_is_given_up() {
     counter.explode().await.unwrap_err();
     assert_eq!(counter.add(1).await.unwrap(), 1);
     counter.explode().await.unwrap_err();
-    until(SOON, || actors(&mesh.node(0), "callback").is_empty()).await;
+    until(TIMEOUT, || actors(&mesh.node(0), "callback").is_empty()).await;
     assert_stale(&counter).await;
     drop(callback);
     mesh.shutdown().await;
@@ -142,7 +142,7 @@ async fn a_callback_ends_with_the_incarnation_of_its_node() {
     let counter = callback.remote().client(&mesh.node(1));
     counter.add(1).await.unwrap();
     mesh.restart(0).await;
-    mesh.agree(SOON).await;
+    mesh.agree(TIMEOUT).await;
     assert_eq!(assert_stale(&counter).await, "the reference is stale: its node has restarted");
     callback.close().await;
     assert_eq!(old.callback(CounterServer::new(Count::default)).await.unwrap_err(), CallbackError::Stopping);
@@ -151,7 +151,7 @@ async fn a_callback_ends_with_the_incarnation_of_its_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_has_2048_callbacks_at_most_and_a_failed_start_takes_no_place() {
+async fn a_node_has_2048_callbacks_at_most_and_a_failed_start_uses_no_slot() {
     let mesh = Mesh::builder().nodes(1).build().await;
     let (node, server) = (mesh.node(0), || CounterServer::new(Count::default));
     let entities = node.callback(CounterServer::per_key(|_| Count::default())).await;
@@ -172,7 +172,7 @@ async fn a_node_has_2048_callbacks_at_most_and_a_failed_start_takes_no_place() {
     mesh.stop(0).await;
 }
 
-/// Answers `add` in JSON.
+/// Responds to every call with the JSON value 42.
 struct Answers42;
 
 impl RawService for Answers42 {
@@ -202,7 +202,7 @@ async fn programs_without_a_contract_start_and_call_callbacks() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn many_references_keep_their_channels_and_those_of_services() {
+async fn many_references_evict_no_channels() {
     let mesh = counters().await;
     let caller = mesh.node(1);
     mesh.client::<CounterClient>(1).at("node-0").add(0).await.unwrap();

@@ -6,14 +6,14 @@ use qmesh::{Certainty, EndReason, Reason, Remote, RestartPolicy, Rules, prelude:
 use qmesh_test_support::wait::until;
 use tokio::time::{Instant, sleep};
 
-use super::{Count, CounterClient, CounterServer, SOON, assert_stale, counters};
+use super::{Count, CounterClient, CounterServer, TIMEOUT, assert_stale, counters};
 
 fn counter_of(mesh: &Mesh, number: usize) -> Remote<CounterClient> {
     mesh.node(number).remote().unwrap()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reference_from_an_answer_works_at_a_third_node_in_every_shape() {
+async fn a_returned_reference_works_on_a_third_node_for_every_kind_of_call() {
     let mesh = counters().await;
     let counters: CounterClient = mesh.client(1);
     let remote = counters.at("node-0").myself().await.unwrap();
@@ -29,8 +29,8 @@ async fn a_reference_from_an_answer_works_at_a_third_node_in_every_shape() {
         assert_eq!(counter.add(0).await.unwrap(), sum);
         assert_eq!(counter.doubled(Receiver::of([1, 2])).await.unwrap().collect().await.unwrap(), [2, 4]);
         assert_eq!(counter.with_codec(qmesh::Codec::Json).place().await.unwrap(), "node-0/");
-        let asked = counter.each(|one| async move { one.place().await.unwrap() }).await;
-        assert_eq!(asked.into_iter().map(|from| from.answer).collect::<Vec<_>>(), ["node-0/"]);
+        let responses = counter.each(|one| async move { one.place().await.unwrap() }).await;
+        assert_eq!(responses.into_iter().map(|from| from.answer).collect::<Vec<_>>(), ["node-0/"]);
         assert_eq!(counter.at("node-1").place().await.unwrap_err().reason(), Reason::NoEndpoint);
         assert_eq!(counter.remote().await.unwrap(), remote);
     }
@@ -60,7 +60,7 @@ async fn a_reference_does_not_reach_the_next_incarnation_of_its_node() {
     monitor.ready().await;
 
     mesh.restart(0).await;
-    mesh.agree(SOON).await;
+    mesh.agree(TIMEOUT).await;
     let next = counter_of(&mesh, 0);
     assert!(next.node() == remote.node() && next.incarnation() > remote.incarnation());
     // An ordinary client has an open channel to the new incarnation. The reference must not use it.
@@ -90,28 +90,28 @@ async fn a_call_that_may_have_run_before_the_restart_stays_unknown() {
 #[tokio::test(start_paused = true)]
 async fn a_reference_is_stale_when_its_node_has_left_or_died() {
     let mesh = counters().await;
-    let [leaves, dies] = [0, 1].map(|number| counter_of(&mesh, number).client(&mesh.node(2)));
-    assert_eq!((leaves.add(1).await.unwrap(), dies.add(1).await.unwrap()), (1, 1));
+    let [on_stopped, on_crashed] = [0, 1].map(|number| counter_of(&mesh, number).client(&mesh.node(2)));
+    assert_eq!((on_stopped.add(1).await.unwrap(), on_crashed.add(1).await.unwrap()), (1, 1));
     mesh.stop(0).await;
-    assert_eq!(assert_stale(&leaves).await, "the reference is stale: its node left the mesh");
+    assert_eq!(assert_stale(&on_stopped).await, "the reference is stale: its node left the mesh");
     mesh.crash(1);
-    mesh.agree(SOON).await;
-    assert_eq!(assert_stale(&dies).await, "the reference is stale: its node stopped responding");
-    assert_eq!(dies.monitor().await.certainty, Certainty::Presumed);
+    mesh.agree(TIMEOUT).await;
+    assert_eq!(assert_stale(&on_crashed).await, "the reference is stale: its node stopped responding");
+    assert_eq!(on_crashed.monitor().await.certainty, Certainty::Presumed);
     mesh.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reference_works_again_when_a_node_that_was_cut_off_returns() {
+async fn a_reference_works_again_after_a_partition_heals() {
     let mesh = counters().await;
     let counter = counter_of(&mesh, 0).client(&mesh.node(1));
     assert_eq!(counter.add(1).await.unwrap(), 1);
     mesh.cut(0, 1);
     mesh.cut(0, 2);
-    until(SOON, || mesh.node(1).nodes().len() == 2).await;
+    until(TIMEOUT, || mesh.node(1).nodes().len() == 2).await;
     assert_stale(&counter).await;
     mesh.heal();
-    mesh.agree(SOON).await;
+    mesh.agree(TIMEOUT).await;
     assert_eq!(counter.add(1).await.unwrap(), 2);
     mesh.shutdown().await;
 }
@@ -120,16 +120,16 @@ async fn a_reference_works_again_when_a_node_that_was_cut_off_returns() {
 async fn a_call_waits_until_gossip_reports_the_referenced_incarnation() {
     let mesh = counters().await;
     mesh.crash(0);
-    mesh.agree(SOON).await;
+    mesh.agree(TIMEOUT).await;
     mesh.cut(0, 1);
     mesh.cut(0, 2);
     mesh.restart(0).await;
     let counter = counter_of(&mesh, 0).client(&mesh.node(1));
-    let unheard = counter.add(1).fail_fast().await.unwrap_err();
-    assert_eq!((unheard.outcome(), unheard.reason()), (Outcome::NotSent, Reason::NoEndpoint));
-    assert!(unheard.detail().contains("has not heard of"), "{unheard}");
+    let failure = counter.add(1).fail_fast().await.unwrap_err();
+    assert_eq!((failure.outcome(), failure.reason()), (Outcome::NotSent, Reason::NoEndpoint));
+    assert!(failure.detail().contains("has not heard of"), "{failure}");
 
-    let waiting = tokio::spawn(counter.place().timeout(SOON));
+    let waiting = tokio::spawn(counter.place().timeout(TIMEOUT));
     sleep(Duration::from_secs(1)).await;
     assert!(!waiting.is_finished());
     mesh.heal();
@@ -144,9 +144,9 @@ async fn a_stored_reference_is_stale_for_nodes_that_never_saw_its_incarnation() 
     (0..3).for_each(|number| mesh.crash(number));
     mesh.restart(1).await;
     mesh.restart(2).await;
-    let (counter, begun) = (stored.client(&mesh.node(1)), Instant::now());
+    let (counter, started_at) = (stored.client(&mesh.node(1)), Instant::now());
     assert_eq!(counter.bump().await.unwrap_err().reason(), Reason::Stale);
-    assert!(begun.elapsed() < Duration::from_secs(2), "it waits only until the node knows the mesh");
+    assert!(started_at.elapsed() < Duration::from_secs(2), "the send waits only for the first sync");
     assert!(assert_stale(&counter).await.contains("does not know that incarnation"));
     mesh.shutdown().await;
 }
@@ -163,7 +163,7 @@ async fn a_reference_survives_a_panic_but_not_a_permanent_failure() {
     assert_eq!(counter.add(1).await.unwrap(), 1, "the state is new");
 
     counter.explode().await.unwrap_err();
-    until(SOON, || mesh.node(1).directory().snapshot().endpoints("remote.Counter").len() == 2).await;
+    until(TIMEOUT, || mesh.node(1).directory().snapshot().endpoints("remote.Counter").len() == 2).await;
     assert_stale(&counter).await;
     assert_stale(&remote.client(&mesh.node(0))).await;
     assert_eq!(mesh.node(0).remote::<CounterClient>(), None);
@@ -178,10 +178,10 @@ async fn a_call_waits_for_a_service_that_warms_up() {
     };
     let server = move || CounterServer::new(Count::default).ready_when(warm_up);
     let mesh = Mesh::builder().furnish(move |_, node| node.serve(server())).build().await;
-    let (remote, begun) = (counter_of(&mesh, 0), Instant::now());
+    let (remote, started_at) = (counter_of(&mesh, 0), Instant::now());
     let [here, there] = [0, 1].map(|number| remote.client(&mesh.node(number)).place());
     assert_eq!(tokio::join!(here, there), (Ok("node-0/".to_owned()), Ok("node-0/".to_owned())));
-    assert!(begun.elapsed() > Duration::from_secs(3));
+    assert!(started_at.elapsed() > Duration::from_secs(3));
     mesh.shutdown().await;
 }
 
@@ -200,11 +200,11 @@ async fn a_reference_to_an_entity_has_its_key_and_is_stale_once_the_key_has_move
         entities.push((key, remote));
     }
     sleep(Duration::from_secs(15)).await;
-    assert_eq!(entities[0].1.client(&mesh.node(1)).add(1).await.unwrap(), 1, "put away, and made anew");
+    assert_eq!(entities[0].1.client(&mesh.node(1)).add(1).await.unwrap(), 1, "passivated and reactivated");
 
     mesh.restart(2).await;
     let instances = |node: &Node| node.directory().snapshot().endpoints("remote.Counter").len();
-    until(SOON, || mesh.nodes().iter().all(|node| instances(node) == 3)).await;
+    until(TIMEOUT, || mesh.nodes().iter().all(|node| instances(node) == 3)).await;
     let mut moved = 0;
     for (key, remote) in &entities {
         let (place, entity) = (counters.by_key(key).place().await.unwrap(), remote.client(&mesh.node(1)));

@@ -77,20 +77,20 @@ async fn a_service_takes_a_reference_in_json_and_does_not_run_with_a_malformed_o
         node.call_json("remote.Counter", "add_at", &arguments, Duration::from_secs(1)).await
     };
     assert_eq!(add_at(json!(remote)).await.unwrap(), 2);
-    for (wrong, told) in
+    for (wrong, message) in
         [(json!("node-0"), "SERVICE@NODE.INCARNATION"), (json!(7), "the text of a reference")]
     {
         let error = add_at(wrong).await.unwrap_err();
         let failure = error.failure().unwrap();
         assert_eq!((failure.outcome(), failure.reason()), (Outcome::NotExecuted, Reason::BadArguments));
-        assert!(failure.detail().contains(told), "{failure}");
+        assert!(failure.detail().contains(message), "{failure}");
     }
     drop(node);
     mesh.shutdown().await;
 }
 
 #[test]
-fn a_description_has_the_contract_of_its_references_even_if_that_is_its_own() {
+fn a_description_includes_referenced_contracts_even_recursively() {
     let description = Description::of::<CounterContract>();
     let myself = description.methods.iter().find(|method| method.name == "myself").unwrap();
     assert_eq!(myself.answer.schema, Some(json!({ "$ref": "#/$defs/RemoteOfRemoteCounter" })));
@@ -107,6 +107,6 @@ fn a_description_has_the_contract_of_its_references_even_if_that_is_its_own() {
 }
 
 #[test]
-fn the_new_reason_changes_no_description() {
+fn the_schema_of_a_failure_omits_the_stale_reason() {
     assert!(!schema_for!(Failure).as_value().to_string().contains("Stale"));
 }

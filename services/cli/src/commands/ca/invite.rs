@@ -39,7 +39,7 @@ pub(super) fn run(args: &Args, output: OutputFormat) -> anyhow::Result<()> {
     let issuer = Issuer::open(&dir).map_err(|error| identity::name_authority_file(error, &dir))?;
     let addresses: Vec<Address> = match &args.node {
         Some(given) => given.into_iter().cloned().collect(),
-        None => connect::addresses_here(&args.authority.data_dir.path),
+        None => connect::local_addresses(&args.authority.data_dir.path),
     };
     if addresses.is_empty() {
         let what = "no node is running here to issue the new host's certificate";
@@ -59,10 +59,10 @@ pub(super) fn run(args: &Args, output: OutputFormat) -> anyhow::Result<()> {
     let token = invitation.token();
     if output == OutputFormat::Json {
         let expires = invitation.expires_at().duration_since(std::time::UNIX_EPOCH)?.as_secs();
-        let told = json!({
+        let report = json!({
             "name": name, "role": role.to_string(), "mesh": invitation.mesh(), "token": token, "expires": expires,
         });
-        return Ok(output::json(&told)?);
+        return Ok(output::json(&report)?);
     }
     notice(
         &format!(

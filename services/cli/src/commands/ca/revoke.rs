@@ -42,8 +42,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How far the revocation list has propagated.
 #[derive(Debug, Default)]
-struct Spread {
-    refuse: Vec<String>,
+struct Propagation {
+    enforcing: Vec<String>,
     /// The nodes that do not enforce the list yet, with the reason.
     behind: Vec<(String, String)>,
 }
@@ -53,11 +53,11 @@ struct Revocation<'a> {
     /// `None` if the list was only resent.
     name: Option<String>,
     /// Nodes that are revoked too, because the revoked host's intermediate CA issued their certificates.
-    others: Vec<String>,
+    also_revoked: Vec<String>,
     role: Role,
     mesh: &'a str,
     list: &'a RevocationList,
-    spread: &'a Spread,
+    propagation: &'a Propagation,
 }
 
 /// Revokes the certificates, and distributes the list to the mesh.
@@ -67,14 +67,14 @@ struct Revocation<'a> {
 pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let authority = args.authority.open()?;
     let target = Target::by_data_dir(args.node.clone(), args.authority.data_dir);
-    let guest = NamedIdentity { identity: Identity::issued_by(&authority), name: CLIENT_NAME.to_owned() };
-    let mut node = target.connect_as(&guest).await;
+    let caller = NamedIdentity { identity: Identity::issued_by(&authority), name: CLIENT_NAME.to_owned() };
+    let mut node = target.connect_as(&caller).await;
     if let Ok(node) = &mut node {
-        take_newer(&authority, node, output).await?;
+        adopt_newer_list(&authority, node, output).await?;
     }
     let role = if args.client { Role::Client } else { Role::Node };
     let name = args.name.as_ref().map(|name| names::get(name, output));
-    let others = match (&mut node, &name) {
+    let also_revoked = match (&mut node, &name) {
         (Ok(node), Some(name)) if role == Role::Node => {
             depending_on(node, name).await.unwrap_or_else(|error| {
                 notice(&format!("cannot determine which other nodes this revokes: {error}"), output);
@@ -90,18 +90,25 @@ pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
                 .hint("name a node or client: `qmesh ca revoke NAME`")
         })?,
     };
-    let mut node = node.map_err(|error| not_told(&error, name.as_deref()))?;
-    node.revoke(&list).await.map_err(|error| not_told(&error.into(), name.as_deref()))?;
-    let spread = wait_for_all(&mut node, &list).await?;
+    let mut node = node.map_err(|error| not_distributed(&error, name.as_deref()))?;
+    node.revoke(&list).await.map_err(|error| not_distributed(&error.into(), name.as_deref()))?;
+    let propagation = wait_for_all(&mut node, &list).await?;
     node.close().await;
-    let done = Revocation { name, others, role, mesh: authority.mesh(), list: &list, spread: &spread };
+    let done = Revocation {
+        name,
+        also_revoked,
+        role,
+        mesh: authority.mesh(),
+        list: &list,
+        propagation: &propagation,
+    };
     done.print(output)?;
-    Ok(if spread.behind.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(Exit::Failed as u8) })
+    Ok(if propagation.behind.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(Exit::Failed as u8) })
 }
 
 /// Adopts the mesh's list if it is newer, as when another copy of the CA issued it. Otherwise the next list
 /// would drop its revocations.
-async fn take_newer(
+async fn adopt_newer_list(
     authority: &Authority,
     node: &mut ControlClient,
     output: OutputFormat,
@@ -128,24 +135,24 @@ async fn depending_on(node: &mut ControlClient, name: &str) -> Result<Vec<String
 }
 
 /// Waits, with a timeout, until all nodes enforce the list.
-async fn wait_for_all(node: &mut ControlClient, list: &RevocationList) -> anyhow::Result<Spread> {
+async fn wait_for_all(node: &mut ControlClient, list: &RevocationList) -> anyhow::Result<Propagation> {
     let (end, authority) = (Instant::now() + SPREAD_MAX, list.authority().to_string());
     loop {
-        let mut spread = Spread::default();
+        let mut propagation = Propagation::default();
         for (name, about) in node.abouts().await? {
             let why = match about.map(|about| about.revocations) {
                 Ok(Some(lists)) if lists.get(&authority) >= Some(&list.number()) => {
-                    spread.refuse.push(name);
+                    propagation.enforcing.push(name);
                     continue;
                 }
                 Ok(Some(_)) => "it has an older list".to_owned(),
                 Ok(None) => "its version of qmesh does not enforce revocations: upgrade it".to_owned(),
                 Err(failure) => failure.to_string(),
             };
-            spread.behind.push((name, why));
+            propagation.behind.push((name, why));
         }
-        if spread.behind.is_empty() || Instant::now() >= end {
-            return Ok(spread);
+        if propagation.behind.is_empty() || Instant::now() >= end {
+            return Ok(propagation);
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -155,31 +162,33 @@ async fn wait_for_all(node: &mut ControlClient, list: &RevocationList) -> anyhow
 
 impl Revocation<'_> {
     fn print(&self, output: OutputFormat) -> anyhow::Result<()> {
-        let Self { name, others, role, mesh, list, spread } = self;
+        let Self { name, also_revoked, role, mesh, list, propagation } = self;
         if output == OutputFormat::Json {
             let behind: serde_json::Map<_, _> =
-                spread.behind.iter().map(|(node, why)| (node.clone(), why.clone().into())).collect();
+                propagation.behind.iter().map(|(node, why)| (node.clone(), why.clone().into())).collect();
             output::json(&json!({
-                "name": name, "role": name.as_ref().map(|_| role.to_string()), "mesh": mesh, "also_revoked": others,
-                "number": list.number(), "refused_by": spread.refuse, "not_by": behind,
+                "name": name, "role": name.as_ref().map(|_| role.to_string()), "mesh": mesh,
+                "also_revoked": also_revoked,
+                "number": list.number(), "refused_by": propagation.enforcing, "not_by": behind,
             }))?;
             return Ok(());
         }
         if let Some(name) = name {
             let (name, mesh) = (bold(name), bold(mesh));
             output::line(format!("all certificates of {role} {name} in mesh {mesh} are revoked"))?;
-            if !others.is_empty() {
+            if !also_revoked.is_empty() {
                 output::line(format!(
                     "the authority on {name} has issued those of {}: they are revoked as well, and each needs a \
                      new token: qmesh ca invite NAME",
-                    others.join(", ")
+                    also_revoked.join(", ")
                 ))?;
             }
         }
-        let (refuse, all) = (spread.refuse.len(), spread.refuse.len() + spread.behind.len());
-        let by = format!("{refuse} of {}", text::count(all, "node"));
+        let (enforcing, all) =
+            (propagation.enforcing.len(), propagation.enforcing.len() + propagation.behind.len());
+        let by = format!("{enforcing} of {}", text::count(all, "node"));
         output::line(format!("revoked certificates are refused by {by}"))?;
-        for (node, why) in &spread.behind {
+        for (node, why) in &propagation.behind {
             output::line(format!("  {node} does not: {why}"))?;
         }
         Ok(())
@@ -219,7 +228,7 @@ pub(super) fn list(authority: &AuthorityArgs, output: OutputFormat) -> anyhow::R
 }
 
 /// The error for a revocation that did not reach the mesh.
-fn not_told(error: &anyhow::Error, name: Option<&str>) -> Problem {
+fn not_distributed(error: &anyhow::Error, name: Option<&str>) -> Problem {
     let what = match name {
         Some(name) => format!("{name} is revoked here, but no node knows it yet: {error}"),
         None => format!("no node got the list: {error}"),

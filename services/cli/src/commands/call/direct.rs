@@ -61,7 +61,7 @@ async fn call(
 ) -> anyhow::Result<()> {
     let (codec, selector, waited) = (peer.codec(), &target.selector, HumanDuration(args.timeout));
     let late = |_| {
-        broken(format!("{selector} has not answered within {waited}"))
+        unknown_outcome(format!("{selector} has not answered within {waited}"))
             .more(format!("check that the peer speaks {codec}: see --codec"))
     };
     let arguments = frame(codec, arguments)?;
@@ -77,13 +77,13 @@ async fn call(
     let Reply { value, continues, mut reader, writer } = replied.map_err(|error| failed(selector, error))?;
     let first = json(codec, &value)?;
     if continues {
-        // Continue comes with a value, which is null unless it means something.
+        // Continue always comes with a value. Skip it if it is null.
         let first = Some(first).filter(|first| first.as_str() != "null");
         return Box::pin(relay(first, reader, writer, codec, args)).await;
     }
     print_answer(&first, output)?;
     while let Some(value) =
-        timeout_at(deadline, reader.receive()).await.map_err(late)?.map_err(|why| cut(&why))?
+        timeout_at(deadline, reader.receive()).await.map_err(late)?.map_err(|why| interrupted(&why))?
     {
         print_answer(&json(codec, &value)?, output)?;
     }
@@ -100,7 +100,8 @@ async fn relay(
 ) -> anyhow::Result<()> {
     let ended = Box::pin(exchange(first, reader, &mut writer, codec, args)).await;
     if ended.is_err() && !args.raw {
-        // A plain half-close would look like a complete stream. This fails if the stream already completed.
+        // Abort the stream, since a plain half-close would make it look complete. This fails harmlessly if it
+        // is complete.
         let _complete = timeout(CLOSE_TIMEOUT, writer.fail("the caller abandoned the call")).await;
     }
     ended
@@ -129,7 +130,7 @@ async fn exchange(
             printing.await.map(drop)
         }
         reader = &mut printing => {
-            // Dropping the reader as well would close the channel.
+            // Keep the reader, since dropping it would close the channel.
             let Some(_reader) = reader? else { return Ok(()) };
             tokio::select! {
                 sent = sending => sent,
@@ -147,24 +148,25 @@ async fn print(
     args: &Args,
 ) -> anyhow::Result<Option<FrameReader>> {
     let mut printer = Printer::new();
-    let mut is_read = match first.filter(|_| !args.raw) {
+    let mut is_output_open = match first.filter(|_| !args.raw) {
         Some(first) => printer.json(&first).await?,
         None => true,
     };
-    while is_read {
+    while is_output_open {
         let next = async { if args.raw { reader.read_raw().await } else { reader.receive().await } };
         let next = match args.idle {
             Some(idle) => timeout(idle, next).await.map_err(|_elapsed| {
-                broken(format!("the peer has sent nothing for {}", HumanDuration(idle)))
+                unknown_outcome(format!("the peer has sent nothing for {}", HumanDuration(idle)))
             })?,
             None => next.await,
         };
-        is_read =
-            match next.map_err(|why| cut(&why).more("the stream is not complete; raw bytes need --raw"))? {
-                Some(bytes) if args.raw => printer.bytes(&bytes).await?,
-                Some(frame) => printer.json(&json(codec, &frame)?).await?,
-                None => return Ok(Some(reader)),
-            };
+        is_output_open = match next
+            .map_err(|why| interrupted(&why).more("the stream is not complete; raw bytes need --raw"))?
+        {
+            Some(bytes) if args.raw => printer.bytes(&bytes).await?,
+            Some(frame) => printer.json(&json(codec, &frame)?).await?,
+            None => return Ok(Some(reader)),
+        };
     }
     Ok(None)
 }
@@ -182,7 +184,7 @@ async fn send_values(writer: &mut FrameWriter, codec: Codec) -> anyhow::Result<(
             let sent = match item {
                 Ok(frame) => writer.send(frame).await,
                 Err(problem) => {
-                    // If the peer has closed the channel, it needs no warning.
+                    // Ignore a failure here: it means that the peer has already closed the channel.
                     let _closed = writer.fail(&problem.to_string()).await;
                     return Err(problem);
                 }
@@ -191,7 +193,7 @@ async fn send_values(writer: &mut FrameWriter, codec: Codec) -> anyhow::Result<(
                 break sent;
             }
         };
-        // The peer may stop accepting items. The reader reports a broken session.
+        // Ignore send errors: the peer may stop accepting items, and the reader reports a broken session.
         sent.inspect(|()| writer.close_write()).or(Ok(()))
     };
     let (read, forwarded) = tokio::join!(input::send(sender, &is_list), forwarding);
@@ -204,7 +206,7 @@ async fn send_bytes(writer: &mut FrameWriter) -> anyhow::Result<()> {
     let mut input = tokio::io::stdin();
     loop {
         let mut chunk = BytesMut::with_capacity(RAW_CHUNK_BYTES);
-        // The peer may stop accepting bytes. The reader reports a broken session.
+        // Ignore write errors: the peer may stop accepting bytes, and the reader reports a broken session.
         if input.read_buf(&mut chunk).await? == 0 || writer.write_raw(chunk.freeze()).await.is_err() {
             writer.close_write();
             return Ok(());
@@ -217,7 +219,8 @@ fn frame(codec: Codec, value: &Json) -> Result<Bytes, Problem> {
 }
 
 fn json(codec: Codec, frame: &Bytes) -> Result<Json, Problem> {
-    json_of_frame(codec, frame).map_err(|why| broken(format!("cannot decode a value from the peer: {why}")))
+    json_of_frame(codec, frame)
+        .map_err(|why| unknown_outcome(format!("cannot decode a value from the peer: {why}")))
 }
 
 fn failed(selector: &str, error: CallError) -> Problem {
@@ -232,7 +235,7 @@ fn failed(selector: &str, error: CallError) -> Problem {
             }
         }
         CallError::Unknown(why) => {
-            cut(&why).more("this also happens if --codec or --dialect does not match the peer")
+            interrupted(&why).more("this also happens if --codec or --dialect does not match the peer")
         }
     }
 }
@@ -241,10 +244,10 @@ fn not_sent(what: String) -> Problem {
     Problem::new(Exit::NotSent, what).hint("the peer did not get the call: a retry is safe")
 }
 
-fn cut(why: &FrameError) -> Problem {
-    broken(format!("the call was interrupted: {why}"))
+fn interrupted(why: &FrameError) -> Problem {
+    unknown_outcome(format!("the call was interrupted: {why}"))
 }
 
-fn broken(what: String) -> Problem {
+fn unknown_outcome(what: String) -> Problem {
     Problem::new(Exit::Unknown, what).hint(MAY_HAVE_RUN)
 }

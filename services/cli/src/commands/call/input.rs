@@ -78,7 +78,7 @@ impl Arguments {
     pub(super) fn new(text: Option<&str>) -> Result<Self, Problem> {
         match text.map(str::trim) {
             None => Ok(Self::Missing),
-            // An unset shell variable.
+            // An empty argument comes from an unset shell variable, and means no arguments.
             Some("") => parse_object("{}", Origin::CommandLine).map(Self::Object),
             Some("-" | "@-") => Ok(Self::Piped),
             Some(text) => match text.strip_prefix('@') {
@@ -96,7 +96,7 @@ impl Arguments {
     pub(super) async fn complete(
         self,
         method: Option<&MethodInfo>,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<Json, Problem> {
         let arguments = match self {
             Self::Object(arguments) => arguments,
@@ -104,12 +104,12 @@ impl Arguments {
             Self::Missing => {
                 let needs_some = method.is_some_and(|method| {
                     !method.upload
-                        && parameters(&method.signature).iter().any(|parameter| parameter.is_needed())
+                        && parameters(&method.signature).iter().any(|parameter| parameter.is_required())
                 });
                 if !needs_some || stdin().is_terminal() {
                     return parse_object("{}", Origin::CommandLine);
                 }
-                let piped = timeout(patience, read_piped(method)).await;
+                let piped = timeout(time_limit, read_piped(method)).await;
                 piped.map_err(|_late| {
                     let what = "no arguments came from standard input";
                     Problem::usage(what).hint(Origin::CommandLine.hint())
@@ -221,7 +221,7 @@ pub(super) fn explain(arguments: &Json, method: &MethodInfo) -> Option<String> {
         return (!given.is_empty()).then(|| format!("`{}` takes no arguments", method.name));
     }
     let is_known = |name: &String| all.iter().any(|parameter| parameter.name == name);
-    let needed = || all.iter().filter(|parameter| parameter.is_needed());
+    let needed = || all.iter().filter(|parameter| parameter.is_required());
     let missing: Vec<_> = needed()
         .filter(|parameter| !given.contains_key(parameter.name))
         .map(|parameter| format!("`{}` ({})", parameter.name, parameter.kind))
@@ -251,7 +251,8 @@ fn refuse_streams(arguments: &Json, method: &MethodInfo) -> Result<(), Problem> 
 /// Reads values from standard input one at a time, with backpressure.
 fn read_values() -> mpsc::Receiver<Result<String, NotJson>> {
     let (sender, receiver) = mpsc::channel(1);
-    // A blocking read cannot be cancelled. If no more input arrives, the thread exits with the process.
+    // Read on a detached thread, since a blocking read cannot be cancelled. The thread exits with the process
+    // at the latest.
     thread::spawn(move || {
         for value in Values::new(stdin().lock()) {
             if sender.blocking_send(value).is_err() {
@@ -329,23 +330,23 @@ mod tests {
             explain(&arguments.parse().unwrap(), &serde_json::from_value(method).unwrap())
         };
         let put = "put(key: String, times: u64, at: Place, note: Option<String>) -> bool";
-        let told = explained(put, r#"{"key":"x"}"#).unwrap();
-        assert!(told.starts_with("put needs `times` (u64), `at` (Place): "), "{told}");
-        assert!(told.ends_with(r#" call a.B/put '{"key":"…","times":1,"at":…}'`"#), "{told}");
+        let message = explained(put, r#"{"key":"x"}"#).unwrap();
+        assert!(message.starts_with("put needs `times` (u64), `at` (Place): "), "{message}");
+        assert!(message.ends_with(r#" call a.B/put '{"key":"…","times":1,"at":…}'`"#), "{message}");
         assert_eq!(explained("now() -> Reading", "{\"a\":1}").unwrap(), "`now` takes no arguments");
         assert_eq!(explained("now() -> Reading", "{}"), None);
-        // The service's own error is more helpful here.
+        // Unknown fields and wrong types are left to the service, whose error is more helpful.
         assert_eq!(explained(put, r#"{"kee":"x"}"#), None);
         assert_eq!(explained(put, r#"{"key":1,"times":"x","at":0}"#), None);
     }
 
     #[test]
-    fn a_wrong_file_is_not_shown() {
+    fn errors_do_not_quote_the_contents_of_a_file() {
         let file = tempfile::NamedTempFile::new().unwrap();
         for secret in ["DB_PASSWORD=hunter2", "\"hunter2\"", "{\"a\":\"hunter2\"} {}", "{hunter2}"] {
             std::fs::write(file.path(), secret).unwrap();
-            let told = refused(&format!("@{}", file.path().display()));
-            assert!(told.contains("the arguments are ") && !told.contains("hunter2"), "{told}");
+            let message = refused(&format!("@{}", file.path().display()));
+            assert!(message.contains("the arguments are ") && !message.contains("hunter2"), "{message}");
         }
     }
 
@@ -358,9 +359,9 @@ mod tests {
             ("{'text':'hello'}", "as quotes"),
             ("{\"text\":\"a\",\"text\":\"b\"}", "`text` appears twice"),
         ] {
-            let told = refused(arrived);
-            assert!(told.contains(part) && told.contains("@FILE"), "{told}");
-            assert!(told.contains(&format!("{arrived:?}")[1..8]), "{told}");
+            let message = refused(arrived);
+            assert!(message.contains(part) && message.contains("@FILE"), "{message}");
+            assert!(message.contains(&format!("{arrived:?}")[1..8]), "{message}");
         }
     }
 }

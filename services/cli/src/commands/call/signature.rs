@@ -54,8 +54,8 @@ impl<'a> Parameter<'a> {
     }
 
     /// Whether the parameter is required.
-    pub(super) fn is_needed(self) -> bool {
-        // A published peer may take any number of arguments.
+    pub(super) fn is_required(self) -> bool {
+        // The type `..` stands for any number of arguments to a published qtalk peer, including none.
         !self.is_stream()
             && self.kind != ".."
             && !self.kind.split('<').next().is_some_and(|outer| outer.trim_end().ends_with("Option"))
@@ -73,14 +73,14 @@ mod tests {
             "put(items: Receiver<(u8, String)>, to: HashMap<String, [u8; 4]>, most: Option<u64>) -> (u8, u8)";
         let found: Vec<_> = parameters(signature)
             .into_iter()
-            .map(|parameter| (parameter.name, parameter.is_stream(), parameter.is_needed()))
+            .map(|parameter| (parameter.name, parameter.is_stream(), parameter.is_required()))
             .collect();
         assert_eq!(found, [("items", true, false), ("to", false, true), ("most", false, false)]);
         assert!(parameters("now() -> Reading").is_empty());
     }
 
     #[test]
-    fn any_text_is_read() {
+    fn arbitrary_text_does_not_panic() {
         seeded::run(&"[a-z:,<>()\\[\\] é-]{0,40}", |text| drop(parameters(&text)));
     }
 }

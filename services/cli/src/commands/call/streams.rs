@@ -31,7 +31,7 @@ pub(super) async fn run(
     times: StreamTimes,
     output: OutputFormat,
 ) -> anyhow::Result<()> {
-    // The next value is read only after the last one was sent.
+    // A capacity of one applies backpressure to standard input.
     let (items, upload) = stream(1);
     let is_list = Cell::new(false);
     let reading = async {

@@ -20,7 +20,7 @@ use crate::{
 #[command(after_help = "The exit code is 1 if a change breaks old callers.")]
 pub(super) struct Args {
     /// The lock file that existing callers were built against.
-    #[arg(value_name = "OLD", default_value = lock_file::USUAL_NAME)]
+    #[arg(value_name = "OLD", default_value = lock_file::DEFAULT_NAME)]
     old: PathBuf,
     /// The lock file with the changes (default: the running mesh).
     #[arg(value_name = "NEW")]
@@ -53,7 +53,7 @@ pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     } else {
         // Assign the field numbers that an export would assign.
         let (mut new, running) =
-            (old.clone(), running::ask(&args.target, Wanted::IfRunning(&checked), output).await?);
+            (old.clone(), running::fetch(&args.target, Wanted::IfRunning(&checked), output).await?);
         new.retain(|_| false);
         new.update(&running.descriptions)?;
         new
@@ -71,7 +71,7 @@ pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
 }
 
 /// Describes a change, and the old callers that it breaks, in one line.
-pub(super) fn sentence(found: &Break) -> String {
+pub(super) fn describe_break(found: &Break) -> String {
     format!("{} {} ({})", place(found), found.change, clients(&found.old_callers))
 }
 

@@ -7,7 +7,7 @@ use qmesh_schema::{Contract, Lock};
 use serde::Serialize;
 
 use super::{
-    lock_file::{self, Held},
+    lock_file::{self, Guard},
     running::{self, Wanted},
 };
 use crate::{
@@ -23,7 +23,7 @@ pub(super) struct Args {
     #[arg(value_name = "SERVICE")]
     services: Vec<String>,
     /// The file to create or update.
-    #[arg(long, value_name = "FILE", default_value = lock_file::USUAL_NAME)]
+    #[arg(long, value_name = "FILE", default_value = lock_file::DEFAULT_NAME)]
     lock: PathBuf,
     /// Remove contracts that no node serves. Their field numbers stay reserved.
     #[arg(long)]
@@ -43,13 +43,13 @@ struct Exported {
 }
 
 pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
-    let running = running::ask(&args.target, Wanted::Typed(&args.services), output).await?;
+    let running = running::fetch(&args.target, Wanted::Typed(&args.services), output).await?;
     if running.descriptions.is_empty() {
         let problem = Problem::new(Exit::NotSent, "no running service has a contract");
         return Err(problem.hint("start the services, then export them").into());
     }
     let unwritable = || format!("cannot write {}", args.lock.display());
-    let file = Held::new(&args.lock).with_context(unwritable)?;
+    let file = Guard::new(&args.lock).with_context(unwritable)?;
     let old = lock_file::read_if_present(&args.lock)?.unwrap_or_default();
     let mut new = old.clone();
     for description in &running.descriptions {
@@ -67,7 +67,7 @@ pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     }
     print(&exported, output)?;
     for found in breaks.iter().filter(|found| !found.old_callers.is_empty()) {
-        notice(&format!("breaks old callers: {}", super::check::sentence(found)), output);
+        notice(&format!("breaks old callers: {}", super::check::describe_break(found)), output);
     }
     Ok(ExitCode::SUCCESS)
 }

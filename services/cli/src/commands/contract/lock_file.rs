@@ -11,12 +11,12 @@ use qmesh_schema::Lock;
 use crate::exit::{Exit, Problem};
 
 /// The default file name.
-pub(super) const USUAL_NAME: &str = "contracts.lock";
+pub(super) const DEFAULT_NAME: &str = "contracts.lock";
 /// Maximum size of `contracts.lock`. A larger file is not read.
 const LOCK_FILE_BYTES_MAX: u64 = 256 << 20;
 
 /// Exclusive access to a lock file. No other `qmesh` process replaces the file while this value exists.
-pub(super) struct Held {
+pub(super) struct Guard {
     /// The path with all symlinks resolved.
     path: PathBuf,
     _directory: Option<File>,
@@ -58,7 +58,7 @@ fn text(bytes: Vec<u8>) -> Option<String> {
     char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<_, _>>().ok()
 }
 
-impl Held {
+impl Guard {
     /// Blocks while another command holds a lock file in the same directory.
     pub(super) fn new(path: &Path) -> io::Result<Self> {
         let path = match fs::canonicalize(path) {

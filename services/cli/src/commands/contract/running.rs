@@ -30,18 +30,18 @@ pub(super) enum Wanted<'a> {
     IfRunning(&'a [String]),
 }
 
-pub(super) async fn ask(
+pub(super) async fn fetch(
     target: &Target,
     wanted: Wanted<'_>,
     output: OutputFormat,
 ) -> anyhow::Result<Running> {
     let mut client = target.connect().await?;
-    let running = Box::pin(ask_through(&mut client, wanted, output)).await;
+    let running = Box::pin(fetch_through(&mut client, wanted, output)).await;
     client.close().await;
     running
 }
 
-async fn ask_through(
+async fn fetch_through(
     client: &mut ControlClient,
     wanted: Wanted<'_>,
     output: OutputFormat,
@@ -58,7 +58,7 @@ async fn ask_through(
                     Err(missing) if missing.near.is_some() => {
                         return Err(missing.mistyped(typed, Exit::NotSent).into());
                     }
-                    // The node may discover the service shortly.
+                    // Keep the name as typed, since the node may discover the service shortly.
                     Err(_) => typed.clone(),
                 });
             }

@@ -99,11 +99,11 @@ pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
 async fn contracts(args: &Args, output: OutputFormat) -> anyhow::Result<Vec<Contract>> {
     let lock = match args.from.as_ref().or(args.lock.as_ref()) {
         Some(path) => lock_file::read(path)?,
-        None => lock_file::read_if_present(Path::new(lock_file::USUAL_NAME))?.unwrap_or_default(),
+        None => lock_file::read_if_present(Path::new(lock_file::DEFAULT_NAME))?.unwrap_or_default(),
     };
     let descriptions = match &args.from {
         Some(path) => stored(&lock, path, &args.services)?,
-        None => running::ask(&args.target, Wanted::Typed(&args.services), output).await?.descriptions,
+        None => running::fetch(&args.target, Wanted::Typed(&args.services), output).await?.descriptions,
     };
     if descriptions.is_empty() {
         let problem = Problem::new(Exit::Failed, "there is no contract to show");
@@ -150,7 +150,7 @@ fn write_protos(contracts: &[&Contract], directory: &Path, output: OutputFormat)
         contracts.iter().flat_map(|contract| qmesh_schema::proto_files(contract)).collect();
     files.sort_by(|one, other| one.name.cmp(&other.name));
     files.dedup();
-    // The names come from other nodes.
+    // The file names come from other nodes, so check that they stay inside the directory.
     for ProtoFile { name, .. } in &files {
         let stays_inside = Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
         anyhow::ensure!(

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use qmesh::{EventsAnswer, Failure, Happened};
 
 /// Maximum events requested per query, summed over all nodes.
-const ASKED_MAX: usize = 8192;
+const REQUESTED_MAX: usize = 8192;
 /// Minimum events requested from one node per query.
-const SHARE_MIN: usize = 16;
+const BATCH_MIN: usize = 16;
 /// Maximum events requested from one node per query.
-const SHARE_MAX: usize = 1024;
+const BATCH_MAX: usize = 1024;
 
 /// The read position in each node's event log.
 #[derive(Debug, Default)]
@@ -17,7 +17,7 @@ pub(super) struct Merge {
     /// The sequence number of the last event read, by node.
     read: BTreeMap<String, u64>,
     missed: BTreeMap<String, u64>,
-    silent: BTreeMap<String, String>,
+    unresponsive: BTreeMap<String, String>,
     nodes: usize,
 }
 
@@ -39,33 +39,36 @@ impl Merge {
     }
 
     /// Returns how many events to request from each node, so that the combined response stays small.
-    pub(super) fn share(&self) -> u32 {
-        let share = (ASKED_MAX / self.nodes.max(64)).clamp(SHARE_MIN, SHARE_MAX);
-        u32::try_from(share).unwrap_or(u32::MAX)
+    pub(super) fn batch_size(&self) -> u32 {
+        let batch_size = (REQUESTED_MAX / self.nodes.max(64)).clamp(BATCH_MIN, BATCH_MAX);
+        u32::try_from(batch_size).unwrap_or(u32::MAX)
     }
 
     /// Processes the responses of all nodes, and returns their events.
-    pub(super) fn take(&mut self, answers: BTreeMap<String, Result<EventsAnswer, Failure>>) -> Vec<Happened> {
+    pub(super) fn absorb(
+        &mut self,
+        answers: BTreeMap<String, Result<EventsAnswer, Failure>>,
+    ) -> Vec<Happened> {
         self.nodes = answers.len();
-        let mut news = Vec::new();
+        let mut unread = Vec::new();
         for (node, answer) in answers {
             match answer {
                 Ok(EventsAnswer { events, missed, .. }) => {
-                    self.silent.remove(&node);
+                    self.unresponsive.remove(&node);
                     if missed > 0 {
                         *self.missed.entry(node.clone()).or_default() += missed;
                     }
                     if let Some(last) = events.last() {
                         self.read.insert(node, last.seq);
                     }
-                    news.extend(events);
+                    unread.extend(events);
                 }
                 Err(failure) => {
-                    self.silent.insert(node, failure.to_string());
+                    self.unresponsive.insert(node, failure.to_string());
                 }
             }
         }
-        news
+        unread
     }
 
     /// How many events each node dropped before they were read, since the last call.
@@ -74,8 +77,8 @@ impl Merge {
     }
 
     /// The nodes that did not respond to the last query, with the reason.
-    pub(super) const fn silent(&self) -> &BTreeMap<String, String> {
-        &self.silent
+    pub(super) const fn unresponsive(&self) -> &BTreeMap<String, String> {
+        &self.unresponsive
     }
 }
 
@@ -97,23 +100,23 @@ mod tests {
     #[test]
     fn events_are_merged_by_time_and_keep_their_per_node_order() {
         let mut merge = Merge::new();
-        let mut news = merge.take(BTreeMap::from([
+        let mut unread = merge.absorb(BTreeMap::from([
             ("a".to_owned(), answer(&[happened("a", 7, 20), happened("a", 8, 20)], 0)),
             ("b".to_owned(), answer(&[happened("b", 1, 15)], 5)),
         ]));
-        by_time(&mut news);
-        let order: Vec<_> = news.iter().map(|event| (event.node.as_str(), event.seq)).collect();
+        by_time(&mut unread);
+        let order: Vec<_> = unread.iter().map(|event| (event.node.as_str(), event.seq)).collect();
         assert_eq!(order, [("b", 1), ("a", 7), ("a", 8)]);
         assert_eq!(merge.read(), &BTreeMap::from([("a".to_owned(), 8), ("b".to_owned(), 1)]));
         assert_eq!(merge.missed(), BTreeMap::from([("b".to_owned(), 5)]));
         assert!(merge.missed().is_empty());
-        assert!(merge.take(BTreeMap::from([("a".to_owned(), answer(&[], 0))])).is_empty());
+        assert!(merge.absorb(BTreeMap::from([("a".to_owned(), answer(&[], 0))])).is_empty());
         assert_eq!(merge.read()["a"], 8);
     }
 
     #[test]
     fn the_per_node_batch_shrinks_as_nodes_are_added() {
-        let share = |nodes| Merge { nodes, ..Merge::default() }.share();
-        assert_eq!([0, 3, 100, 1000].map(share), [128, 128, 81, 16]);
+        let batch_size = |nodes| Merge { nodes, ..Merge::default() }.batch_size();
+        assert_eq!([0, 3, 100, 1000].map(batch_size), [128, 128, 81, 16]);
     }
 }

@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// Initial backoff before reconnecting. It doubles while sessions fail or last less than the maximum backoff.
-const PAUSE: Duration = Duration::from_millis(100);
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
 /// Maximum backoff before reconnecting.
 const REDIAL_PAUSE_MAX: Duration = Duration::from_secs(5);
 
@@ -70,8 +70,10 @@ pub(super) async fn run(
         }
     };
     let imported = Imported { program, dialer, speech, name, methods };
-    let peer =
-        imported.begin().await.map_err(|error| peer::unreachable(&imported.program, &error, Exit::Failed))?;
+    let peer = imported
+        .connect()
+        .await
+        .map_err(|error| peer::unreachable(&imported.program, &error, Exit::Failed))?;
     let offer = Offer { name: "import", services: &[imported.name.as_str()], gateway: &gateway };
     let hosted = Box::pin(HostedNode::start(node, process, offer, output, |node| node)).await?;
     let publisher = Publisher::new(&hosted.node);
@@ -83,18 +85,19 @@ pub(super) async fn run(
     })?;
     tokio::select! {
         ended = Box::pin(hosted.run()) => ended,
-        never = imported.keep(&publisher, peer, publication) => match never {},
+        never = imported.keep_published(&publisher, peer, publication) => match never {},
     }
 }
 
 impl Imported {
-    async fn begin(&self) -> io::Result<Peer> {
+    async fn connect(&self) -> io::Result<Peer> {
         let session = match &self.program {
             Program::Listening(address) => self.dialer.dial(address).await?,
             Program::Child(program, arguments) => {
                 let mut command = Command::new(program);
                 command.args(arguments);
-                // Ctrl-C must not kill the child before its calls in flight have finished.
+                // Use a separate process group, so that Ctrl-C does not kill the child before its calls in
+                // flight have finished.
                 #[cfg(unix)]
                 command.process_group(0);
                 self.dialer.spawn(command)?
@@ -108,25 +111,25 @@ impl Imported {
     }
 
     /// Reconnects and republishes the program whenever its session ends, until the node stops.
-    async fn keep(
+    async fn keep_published(
         &self,
         publisher: &Publisher,
         mut peer: Peer,
         mut publication: Publication,
     ) -> std::convert::Infallible {
-        let (program, mut pause) = (&self.program, PAUSE);
+        let (program, mut backoff) = (&self.program, BACKOFF_MIN);
         loop {
             let since = Instant::now();
             publication.ended().await;
             let why = peer.closed().await;
             tracing::warn!(target: "qmesh::import", %program, %why, "the session has ended; reconnecting");
             if since.elapsed() >= REDIAL_PAUSE_MAX {
-                pause = PAUSE;
+                backoff = BACKOFF_MIN;
             }
             (peer, publication) = loop {
-                sleep(pause).await;
-                pause = (pause * 2).min(REDIAL_PAUSE_MAX);
-                let why = match self.begin().await {
+                sleep(backoff).await;
+                backoff = (backoff * 2).min(REDIAL_PAUSE_MAX);
+                let why = match self.connect().await {
                     Ok(peer) => match self.publish(publisher, &peer).await {
                         Ok(publication) => break (peer, publication),
                         Err(PublishError::Serve(ServeError::Stopping)) => return pending().await,

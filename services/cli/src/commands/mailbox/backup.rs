@@ -43,8 +43,8 @@ pub(super) struct Instances {
 /// One connection per instance, since an instance trusts only callers connected directly to its node.
 pub(super) struct Connections {
     target: Target,
-    guest: NamedIdentity,
-    /// By node. A connection is dropped when a call on it fails.
+    caller: NamedIdentity,
+    /// The open connections, by node name. A connection is dropped when a call on it fails.
     open: BTreeMap<String, ControlClient>,
     methods: Vec<MethodInfo>,
 }
@@ -59,9 +59,9 @@ impl Instances {
         total: Option<u64>,
         output: OutputFormat,
     ) -> anyhow::Result<(Backups<Connections>, Bar)> {
-        let (target, guest, client) = MailboxConnection::open(self.target).await?.into_parts();
+        let (target, caller, client) = MailboxConnection::open(self.target).await?.into_parts();
         let open = BTreeMap::from([(client.node().to_owned(), client)]);
-        let backups = Backups::over(Connections { target, guest, open, methods: Vec::new() });
+        let backups = Backups::over(Connections { target, caller, open, methods: Vec::new() });
         let is_drawn = output == OutputFormat::Table && output::is_drawn_on(&io::stderr());
         let bar = if is_drawn { ProgressBar::no_length() } else { ProgressBar::hidden() };
         let style =
@@ -83,26 +83,26 @@ impl Instances {
 }
 
 impl Connections {
-    /// Takes the connection to any node.
+    /// Removes any connection from the pool, or opens one.
     async fn take_any(&mut self) -> Result<ControlClient, MailboxError> {
         match self.open.pop_first() {
             Some((_, client)) => Ok(client),
-            None => Box::pin(self.target.connect_as(&self.guest)).await.map_err(unreachable),
+            None => Box::pin(self.target.connect_as(&self.caller)).await.map_err(unreachable),
         }
     }
 
-    /// Takes the connection to a node.
+    /// Removes the connection to a node from the pool, or opens one.
     async fn take(&mut self, node: &str) -> Result<ControlClient, MailboxError> {
         if let Some(client) = self.open.remove(node) {
             return Ok(client);
         }
         let mut any = self.take_any().await?;
-        let client = Box::pin(connect::through(&mut any, &self.guest, node)).await.map_err(unreachable)?;
-        self.keep(any);
+        let client = Box::pin(connect::through(&mut any, &self.caller, node)).await.map_err(unreachable)?;
+        self.put_back(any);
         Ok(client)
     }
 
-    fn keep(&mut self, client: ControlClient) {
+    fn put_back(&mut self, client: ControlClient) {
         self.open.insert(client.node().to_owned(), client);
     }
 
@@ -118,8 +118,9 @@ impl Connections {
             self.methods = client.methods(SERVICE, TIMES.answer).await.map_err(unreachable)??;
         }
         let method = self.methods.iter().find(|known| known.name == method).ok_or_else(bad_reply)?;
-        let answer = client.call_with_streams(method, &arguments, upload, TIMES).await.map_err(own_error)?;
-        self.keep(client);
+        let answer =
+            client.call_with_streams(method, &arguments, upload, TIMES).await.map_err(service_error)?;
+        self.put_back(client);
         Ok(answer)
     }
 }
@@ -137,20 +138,20 @@ fn typed<T: DeserializeOwned>(answer: Value) -> Result<T, MailboxError> {
     serde_json::from_value(answer).map_err(|_other_shape| bad_reply())
 }
 
-fn own_error(error: DynamicError) -> MailboxError {
+fn service_error(error: DynamicError) -> MailboxError {
     match error {
         CallError::Failed(failure) => failure.into(),
         CallError::Service(ServiceError(own)) => typed(own).unwrap_or_else(|bad| bad),
     }
 }
 
-/// Builds the error for the user. `left` describes the state that the command leaves behind.
-pub(super) fn explain(error: &BackupError, left: &str) -> Problem {
+/// Builds the error for the user. `aftermath` describes the state that the command leaves behind.
+pub(super) fn explain(error: &BackupError, aftermath: &str) -> Problem {
     let (exit, hint) = match error {
         BackupError::Away(_) => {
             (Exit::Failed, Some("start that node; if it is lost for good: qmesh mailbox forget NODE"))
         }
-        BackupError::Directory(error) => return problem(error.clone()).more(left),
+        BackupError::Directory(error) => return problem(error.clone()).more(aftermath),
         BackupError::Instance { error: MailboxError::Refused(_), .. } => (
             Exit::NotExecuted,
             Some("grant access on each node with `qmesh mailbox serve --owner 'client/NAME=*'`"),
@@ -165,16 +166,16 @@ pub(super) fn explain(error: &BackupError, left: &str) -> Problem {
         _ => (Exit::Failed, None),
     };
     let problem = Problem::new(exit, error.to_string()).facts(json!({ "node": error.node() }));
-    hint.into_iter().fold(problem, Problem::hint).more(left)
+    hint.into_iter().fold(problem, Problem::hint).more(aftermath)
 }
 
-/// A number with its noun.
+/// Formats a count with its noun.
 pub(super) fn count(count: u64, one: &str) -> String {
     text::count(usize::try_from(count).unwrap_or(usize::MAX), one)
 }
 
 /// Summarizes the contents of a backup.
-pub(super) fn sentence(contents: &Contents) -> String {
+pub(super) fn summarize(contents: &Contents) -> String {
     let Contents { mailboxes, settings, messages, dead_letters, .. } = *contents;
     let (messages, dead_letters) = (count(messages, "message"), count(dead_letters, "dead letter"));
     let noun = if mailboxes == 1 { "mailbox" } else { "mailboxes" };
@@ -182,7 +183,7 @@ pub(super) fn sentence(contents: &Contents) -> String {
 }
 
 /// Describes the messages missing from a backup.
-pub(super) fn lacks(damaged: u64) -> String {
+pub(super) fn describe_damage(damaged: u64) -> String {
     format!("the backup lacks {} damaged in the store", count(damaged, "message"))
 }
 
@@ -192,7 +193,7 @@ impl Transport for Connections {
     async fn instances(&mut self) -> Result<BTreeMap<String, bool>, MailboxError> {
         let mut client = self.take_any().await?;
         let services = client.services().await.map_err(unreachable)?;
-        self.keep(client);
+        self.put_back(client);
         let nodes = |name| {
             services.iter().filter(move |service| service.name == name).flat_map(|service| &service.nodes)
         };
@@ -205,14 +206,14 @@ impl Transport for Connections {
         let mut client = self.take(node).await?;
         let answer =
             client.call(SERVICE, "status", json!({ "node": node, "after": after }), TIMES.answer).await;
-        let status = answer.map_err(unreachable)?.map_err(own_error)?;
-        self.keep(client);
+        let status = answer.map_err(unreachable)?.map_err(service_error)?;
+        self.put_back(client);
         typed(status)
     }
 
     async fn export(&mut self, node: &str, wanted: Wanted) -> Result<Receiver<String>, MailboxError> {
         match self.call_with_streams(node, "export", json!({ "node": node, "wanted": wanted }), None).await? {
-            // A non-string item leaves a gap, so the page is rejected.
+            // Replace a non-string item with NUL, so that the page fails to parse instead of having a gap.
             StreamAnswer::Items(pieces) => Ok(pieces.map(|piece| match piece {
                 Value::String(text) => text,
                 _ => "\0".to_owned(),

@@ -40,7 +40,7 @@ pub(crate) struct MailboxTarget {
 /// A connection to a node that serves mailboxes.
 pub(super) struct MailboxConnection {
     target: Target,
-    guest: NamedIdentity,
+    caller: NamedIdentity,
     client: ControlClient,
     /// Whether the mailbox itself rejected a call, as opposed to a failure in reaching it.
     pub(super) was_refused: bool,
@@ -48,30 +48,30 @@ pub(super) struct MailboxConnection {
 
 impl MailboxConnection {
     pub(super) async fn open(MailboxTarget { client, target }: MailboxTarget) -> anyhow::Result<Self> {
-        let mut guest = of_client(&target.identity).map_err(|error| advise(error, START))?;
+        let mut caller = of_client(&target.identity).map_err(|error| advise(error, START))?;
         if let Some(name) = client {
-            guest.name = name.strip_prefix("client/").unwrap_or(&name).to_owned();
-            guest
+            caller.name = name.strip_prefix("client/").unwrap_or(&name).to_owned();
+            caller
                 .identity
-                .client_credentials(&guest.name)
+                .client_credentials(&caller.name)
                 .map_err(|why| Problem::usage(format!("--as {name}: {why}")))?;
         }
-        let client = Box::pin(connect(&target, &guest)).await?;
-        Ok(Self { target, guest, client, was_refused: false })
+        let client = Box::pin(connect(&target, &caller)).await?;
+        Ok(Self { target, caller, client, was_refused: false })
     }
 
     /// Reconnects after the connection to the node was lost.
     pub(super) async fn reopen(&mut self) -> anyhow::Result<()> {
-        self.client = Box::pin(connect(&self.target, &self.guest)).await?;
+        self.client = Box::pin(connect(&self.target, &self.caller)).await?;
         Ok(())
     }
 
     pub(super) fn into_parts(self) -> (Target, NamedIdentity, ControlClient) {
-        (self.target, self.guest, self.client)
+        (self.target, self.caller, self.client)
     }
 
     pub(super) fn credentials(&self) -> anyhow::Result<Credentials> {
-        Ok(self.guest.identity.client_credentials(&self.guest.name)?)
+        Ok(self.caller.identity.client_credentials(&self.caller.name)?)
     }
 
     pub(super) async fn call<T: DeserializeOwned>(
@@ -129,7 +129,7 @@ impl MailboxConnection {
         };
         match error {
             MailboxError::Elsewhere(node) if Instant::now() < until => {
-                let next = Box::pin(connect::through(&mut self.client, &self.guest, &node)).await?;
+                let next = Box::pin(connect::through(&mut self.client, &self.caller, &node)).await?;
                 std::mem::replace(&mut self.client, next).close().await;
             }
             MailboxError::Moving if Instant::now() < until => sleep(MOVE_RETRY_DELAY).await,
@@ -146,13 +146,13 @@ impl MailboxConnection {
     }
 }
 
-async fn connect(target: &Target, guest: &NamedIdentity) -> anyhow::Result<ControlClient> {
-    let mut client = target.connect_as(guest).await.map_err(|error| advise(error, START))?;
+async fn connect(target: &Target, caller: &NamedIdentity) -> anyhow::Result<ControlClient> {
+    let mut client = target.connect_as(caller).await.map_err(|error| advise(error, START))?;
     let nodes = serving_nodes(&mut client, SERVICE, START).await?;
     let Some(node) = nodes.first().filter(|_| !nodes.iter().any(|node| node == client.node())) else {
         return Ok(client);
     };
-    let serving = connect::through(&mut client, guest, node).await;
+    let serving = connect::through(&mut client, caller, node).await;
     client.close().await;
     serving
 }

@@ -83,8 +83,8 @@ impl Exec {
         if !status.success() {
             sleep(SIGNAL_DELAY).await;
         }
-        // A single message's payload can cause this. Such a message must use up its attempts, or it would
-        // stop every worker.
+        // Stop only if the shell cannot run the command twice in a row. A single message's payload can cause
+        // these exit codes, and that message must use up its attempts rather than stop every worker.
         let is_not_run = status.code().is_some_and(|code| NOT_RUN.contains(&code));
         if std::mem::replace(&mut self.was_not_run, is_not_run) && is_not_run {
             let problem = Problem::usage(format!("the shell cannot run the command of --exec: {status}"));
@@ -100,7 +100,7 @@ impl Exec {
         let Some(mut child) = self.running.take() else { return Ok(()) };
         if let Some(group) = child.id().filter(|_| cfg!(unix)) {
             signal(group, "TERM").await?;
-            // The shell may exit before its children do.
+            // Wait for the whole group, since the shell may exit before its children do.
             let ended = async {
                 child.wait().await?;
                 while signal(group, "0").await? {
@@ -117,7 +117,7 @@ impl Exec {
     }
 }
 
-/// An empty command would acknowledge every message.
+/// Rejects an empty command, which would acknowledge every message.
 pub(super) fn parse_command(typed: &str) -> Result<String, &'static str> {
     if typed.trim().is_empty() { Err("write a command, for example ./worker") } else { Ok(typed.to_owned()) }
 }

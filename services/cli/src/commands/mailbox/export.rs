@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use tempfile::NamedTempFile;
 
-use super::backup::{Instances, explain, lacks, sentence};
+use super::backup::{Instances, describe_damage, explain, summarize};
 use crate::{
     exit::{Exit, Problem},
     output::{self, OutputFormat},
@@ -41,11 +41,12 @@ pub(super) async fn run(Args { file, force, instances }: Args, output: OutputFor
         None => Box::pin(backups.export(tokio::io::stdout())).await,
     };
     drop(bar);
-    let left = if partial.is_some() { "no backup was written" } else { "the output is an incomplete backup" };
-    let contents = exported.map_err(|error| explain(&error, left))?;
+    let aftermath =
+        if partial.is_some() { "no backup was written" } else { "the output is an incomplete backup" };
+    let contents = exported.map_err(|error| explain(&error, aftermath))?;
     let summary = match output {
         OutputFormat::Json => output::json_text(&contents)?,
-        OutputFormat::Table => format!("exported {}", sentence(&contents)),
+        OutputFormat::Table => format!("exported {}", summarize(&contents)),
     };
     match partial {
         Some(partial) => {
@@ -58,7 +59,7 @@ pub(super) async fn run(Args { file, force, instances }: Args, output: OutputFor
     if contents.damaged > 0 {
         let hint = "all other messages can be imported; lines that start with {\"damaged\" list the missing ones\n\
                     these messages are dead letters now, and exports fail until they are purged";
-        return Err(Problem::new(Exit::Failed, lacks(contents.damaged)).hint(hint).into());
+        return Err(Problem::new(Exit::Failed, describe_damage(contents.damaged)).hint(hint).into());
     }
     Ok(())
 }
@@ -82,7 +83,7 @@ fn create(file: &Path, force: bool) -> Result<NamedTempFile, Problem> {
 fn persist(partial: NamedTempFile, file: &Path, force: bool) -> std::io::Result<()> {
     partial.as_file().sync_all()?;
     if force { partial.persist(file) } else { partial.persist_noclobber(file) }?;
-    // Only Unix can open a directory.
+    // Sync the directory too. Only Unix can open one.
     if cfg!(unix) { std::fs::File::open(folder(file))?.sync_all() } else { Ok(()) }
 }
 

@@ -8,7 +8,7 @@ use tokio::{
     io::{AsyncRead, AsyncSeekExt as _},
 };
 
-use super::backup::{Instances, count, explain, lacks, sentence};
+use super::backup::{Instances, count, describe_damage, explain, summarize};
 use crate::{
     exit::Problem,
     output::{self, OutputFormat},
@@ -61,8 +61,8 @@ pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<()> 
         Box::pin(backups.import(input)).await
     };
     drop(bar);
-    let left = "the backup may be partly imported; it is safe to repeat the import";
-    print(&imported.map_err(|error| explain(&error, left))?, output)
+    let aftermath = "the backup may be partly imported; it is safe to repeat the import";
+    print(&imported.map_err(|error| explain(&error, aftermath))?, output)
 }
 
 async fn check(input: impl AsyncRead + Unpin) -> Result<Contents, Problem> {
@@ -72,10 +72,10 @@ async fn check(input: impl AsyncRead + Unpin) -> Result<Contents, Problem> {
 fn print_contents(contents: &Contents, output: OutputFormat) -> anyhow::Result<()> {
     match output {
         OutputFormat::Json => output::json(contents)?,
-        OutputFormat::Table => output::line(format!("the backup is whole: {}", sentence(contents)))?,
+        OutputFormat::Table => output::line(format!("the backup is whole: {}", summarize(contents)))?,
     }
     if contents.damaged > 0 {
-        output::notice(&lacks(contents.damaged), output);
+        output::notice(&describe_damage(contents.damaged), output);
     }
     Ok(())
 }
@@ -98,7 +98,7 @@ fn print(imported: &Imported, output: OutputFormat) -> anyhow::Result<()> {
         (other_settings > 0).then(|| {
             format!("mailboxes that keep settings different from the backup: {other_settings}; see their node's log for the names")
         }),
-        (damaged > 0).then(|| lacks(damaged)),
+        (damaged > 0).then(|| describe_damage(damaged)),
     ];
     for remark in remarks.into_iter().flatten() {
         output::notice(&remark, output);

@@ -31,13 +31,13 @@ const WAIT: Duration = Duration::from_secs(30);
 /// Default prefetch of `receive` when it prints messages.
 const PREFETCH: u32 = 16;
 /// Delay before `receive` retries an unavailable mailbox.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Timeout for returning leased messages to the mailbox on exit.
 const GIVE_BACK_TIME: Duration = Duration::from_secs(3);
 
 /// A mailbox, and how to print its messages.
 #[derive(Debug, clap::Args)]
-struct Reading {
+struct ReadArgs {
     /// Print only the payloads, byte for byte, with nothing between them.
     #[arg(long)]
     raw: bool,
@@ -66,7 +66,7 @@ pub(crate) struct ReceiveArgs {
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = durations::parse_nonzero_seconds)]
     lease: Duration,
     #[command(flatten)]
-    reading: Reading,
+    reading: ReadArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -81,7 +81,7 @@ pub(crate) struct FetchArgs {
     #[arg(long, value_enum, default_value = "ack", value_name = "ENDING", ignore_case = true)]
     then: Then,
     #[command(flatten)]
-    reading: Reading,
+    reading: ReadArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -90,7 +90,7 @@ pub(crate) struct PeekArgs {
     #[arg(long, value_name = "NUMBER", default_value = "100")]
     max: u32,
     #[command(flatten)]
-    reading: Reading,
+    reading: ReadArgs,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -107,7 +107,7 @@ enum Then {
 
 /// A message as JSON.
 #[derive(Serialize)]
-struct Shown<'a> {
+struct MessageJson<'a> {
     id: &'a str,
     sender: &'a str,
     recipient: &'a str,
@@ -128,17 +128,17 @@ struct Shown<'a> {
 struct Reader {
     connection: MailboxConnection,
     mailbox: String,
-    screen: Screen,
+    sink: MessagePrinter,
     /// The command that handles the messages, if they are not printed.
     exec: Option<Exec>,
-    held: Held,
+    current: Batch,
     /// Whether the mailbox has accepted a fetch. After that, a receiver retries through outages.
-    has_begun: bool,
+    has_fetched: bool,
 }
 
 /// The batch in progress.
 #[derive(Default)]
-struct Held {
+struct Batch {
     /// The receiver id of the fetch, until all its leases are settled.
     receiver: Option<u64>,
     leases: Vec<Lease>,
@@ -149,12 +149,12 @@ struct Held {
 /// The result of handling a message.
 struct Verdict {
     ending: Ending,
-    /// Whether it was printed, or its command has run.
+    /// Whether the message was printed, or its command has run.
     is_handled: bool,
 }
 
 /// Prints messages.
-struct Screen {
+struct MessagePrinter {
     credentials: Credentials,
     printer: Printer,
     output: OutputFormat,
@@ -187,9 +187,9 @@ pub(super) async fn fetch(args: FetchArgs, output: OutputFormat) -> anyhow::Resu
     let fetch = async |reader: &mut Reader| {
         let until = Instant::now() + args.wait;
         let wait = || until.saturating_duration_since(Instant::now()).min(WAIT);
-        // A fetch also returns early when its mailbox moves.
+        // Fetch again until the deadline, since a fetch also returns early when its mailbox moves.
         while reader.batch(&request, wait(), &ending).await? == 0 {
-            if Instant::now() >= until || reader.screen.is_closed {
+            if Instant::now() >= until || reader.sink.is_closed {
                 output::notice_on_terminal("no message is ready", output);
                 break;
             }
@@ -200,16 +200,16 @@ pub(super) async fn fetch(args: FetchArgs, output: OutputFormat) -> anyhow::Resu
 }
 
 pub(super) async fn peek(args: PeekArgs, suffix: &str, output: OutputFormat) -> anyhow::Result<()> {
-    let Reader { mut connection, mailbox, mut screen, .. } = Reader::open(args.reading, output).await?;
+    let Reader { mut connection, mailbox, mut sink, .. } = Reader::open(args.reading, output).await?;
     let mailbox = format!("{}{suffix}", mailbox.strip_suffix(suffix).unwrap_or(&mailbox));
     let mut parts = connection.download("peek", &json!({ "mailbox": mailbox, "max": args.max })).await?;
     let (mut assembler, mut is_empty) = (Assembler::default(), true);
-    while !screen.is_closed
+    while !sink.is_closed
         && let Some(part) = parts.recv().await.map_err(Problem::from)?
     {
         if let Some(Leased { envelope, .. }) = assembler.take(serde_json::from_value(part)?)? {
             is_empty = false;
-            screen.print(&envelope).await?;
+            sink.print(&envelope).await?;
         }
     }
     if is_empty {
@@ -221,9 +221,9 @@ pub(super) async fn peek(args: PeekArgs, suffix: &str, output: OutputFormat) -> 
 }
 
 impl Reader {
-    async fn open(Reading { raw, named }: Reading, output: OutputFormat) -> anyhow::Result<Self> {
+    async fn open(ReadArgs { raw, named }: ReadArgs, output: OutputFormat) -> anyhow::Result<Self> {
         let connection = Box::pin(MailboxConnection::open(named.target)).await?;
-        let screen = Screen {
+        let sink = MessagePrinter {
             credentials: connection.credentials()?,
             printer: Printer::new(),
             output,
@@ -233,16 +233,16 @@ impl Reader {
         Ok(Self {
             connection,
             mailbox: named.mailbox,
-            screen,
+            sink,
             exec: None,
-            held: Held::default(),
-            has_begun: false,
+            current: Batch::default(),
+            has_fetched: false,
         })
     }
 
     /// Runs `work` until it completes or a signal arrives, then releases the unfinished messages.
     async fn run(
-        reading: Reading,
+        reading: ReadArgs,
         output: OutputFormat,
         work: impl AsyncFnOnce(&mut Self) -> anyhow::Result<()>,
     ) -> anyhow::Result<ExitCode> {
@@ -260,7 +260,7 @@ impl Reader {
         tokio::select! {
             biased;
             signal = signals.next() => return Ok(exit_code(signal)),
-            () = reader.give_back() => {}
+            () = reader.release_leases() => {}
         }
         reader.connection.close().await;
         ended
@@ -270,24 +270,25 @@ impl Reader {
         &mut self,
         request: &Receive,
         prefetch: u32,
-        mut left: Option<u32>,
+        mut remaining: Option<u32>,
     ) -> anyhow::Result<()> {
-        while left != Some(0) && !self.screen.is_closed {
-            let wait = if self.has_begun { WAIT } else { Duration::ZERO };
-            let request = request.clone().prefetch(left.map_or(prefetch, |left| left.min(prefetch)));
+        while remaining != Some(0) && !self.sink.is_closed {
+            let wait = if self.has_fetched { WAIT } else { Duration::ZERO };
+            let request =
+                request.clone().prefetch(remaining.map_or(prefetch, |remaining| remaining.min(prefetch)));
             match self.batch(&request, wait, &Ending::Ack).await {
-                Ok(count) => left = left.map(|left| left.saturating_sub(count)),
+                Ok(count) => remaining = remaining.map(|remaining| remaining.saturating_sub(count)),
                 Err(error)
-                    if self.has_begun
+                    if self.has_fetched
                         && !error.is::<std::io::Error>()
-                        && !error.downcast_ref().is_some_and(Problem::is_lasting) =>
+                        && !error.downcast_ref().is_some_and(Problem::is_permanent) =>
                 {
-                    output::notice(&format!("{error}; waiting for the mailbox"), self.screen.output);
-                    sleep(RETRY_PAUSE).await;
+                    output::notice(&format!("{error}; waiting for the mailbox"), self.sink.output);
+                    sleep(RETRY_DELAY).await;
                     while self.connection.reopen().await.is_err() {
-                        sleep(RETRY_PAUSE).await;
+                        sleep(RETRY_DELAY).await;
                     }
-                    self.give_back().await;
+                    self.release_leases().await;
                 }
                 Err(error) => return Err(error),
             }
@@ -297,70 +298,77 @@ impl Reader {
 
     /// Leases a batch, handles it, and settles its leases. Returns the number of messages handled.
     ///
-    /// After an error or a cancellation, [`give_back`](Self::give_back) settles the remaining leases.
-    async fn batch(&mut self, request: &Receive, wait: Duration, printed: &Ending) -> anyhow::Result<u32> {
-        let Self { connection, mailbox, screen, exec, held, has_begun } = self;
-        let receiver = *held.receiver.insert(rand::random());
+    /// After an error or a cancellation, [`release_leases`](Self::release_leases) settles the remaining
+    /// leases.
+    async fn batch(
+        &mut self,
+        request: &Receive,
+        wait: Duration,
+        after_printing: &Ending,
+    ) -> anyhow::Result<u32> {
+        let Self { connection, mailbox, sink, exec, current, has_fetched } = self;
+        let receiver = *current.receiver.insert(rand::random());
         let arguments = json!({ "request": request, "receiver": receiver, "wait_ms": wait.as_millis() });
         let (mut parts, mut assembler) =
             (connection.download("fetch", &arguments).await?, Assembler::default());
-        *has_begun = true;
+        *has_fetched = true;
         let mut batch = Vec::new();
         while let Some(part) = parts.recv().await.map_err(Problem::from)? {
             let leased = assembler.take(serde_json::from_value(part)?)?;
             batch.extend(leased.and_then(|Leased { envelope, lease }| Some((envelope, lease?))));
         }
-        held.leases = batch.iter().map(|(_, lease)| *lease).collect();
+        current.leases = batch.iter().map(|(_, lease)| *lease).collect();
         let (mut renew_at, mut count) = (Instant::now() + request.renewal_period(), 0);
         for (envelope, _) in &batch {
             let (verdict, renewed) = {
-                let mut handling = pin!(handle(screen, exec.as_mut(), mailbox, envelope, printed));
+                let mut handling = pin!(handle(sink, exec.as_mut(), mailbox, envelope, after_printing));
                 let mut renewed = Ok(());
                 // Finish handling a started message even if its lease is lost.
                 loop {
                     match timeout_at(renew_at, &mut handling).await {
                         Ok(verdict) => break (verdict?, renewed),
-                        Err(_slow) => renewed = held.renew(connection, mailbox).await,
+                        Err(_slow) => renewed = current.renew(connection, mailbox).await,
                     }
                     renew_at = Instant::now() + request.renewal_period();
                 }
             };
             count += u32::from(verdict.is_handled);
-            held.endings.push(verdict.ending);
+            current.endings.push(verdict.ending);
             renewed?;
             if exec.is_some() {
-                held.settle(connection, mailbox).await?;
+                current.settle(connection, mailbox).await?;
             }
         }
-        held.settle(connection, mailbox).await?;
-        held.receiver = None;
+        current.settle(connection, mailbox).await?;
+        current.receiver = None;
         Ok(count)
     }
 
     /// Stops the command, settles the finished messages, and releases the rest.
-    async fn give_back(&mut self) {
-        let Self { connection, mailbox, screen, exec, held, .. } = self;
+    async fn release_leases(&mut self) {
+        let Self { connection, mailbox, sink, exec, current, .. } = self;
         if let Some(exec) = exec
             && let Err(error) = exec.stop().await
         {
-            output::notice(&format!("{error:#}"), screen.output);
+            output::notice(&format!("{error:#}"), sink.output);
         }
-        let mut held = std::mem::take(held);
-        let Some(receiver) = held.receiver else { return };
-        let had_leases = !held.leases.is_empty();
-        let tell = async {
-            let settled = held.settle(connection, mailbox).await;
+        let mut current = std::mem::take(current);
+        let Some(receiver) = current.receiver else { return };
+        let had_leases = !current.leases.is_empty();
+        let release = async {
+            let settled = current.settle(connection, mailbox).await;
             // This also releases messages that were still in flight.
             connection
                 .call::<()>("close", &json!({ "mailbox": mailbox, "receiver": receiver, "kept": [] }))
                 .await?;
             settled
         };
-        let told = timeout(GIVE_BACK_TIME, tell).await.context("the mailbox does not answer").flatten();
-        if let (Err(error), true) = (told, had_leases) {
+        let released =
+            timeout(GIVE_BACK_TIME, release).await.context("the mailbox does not answer").flatten();
+        if let (Err(error), true) = (released, had_leases) {
             output::notice(
                 &format!("{error}; messages are redelivered when their leases expire"),
-                screen.output,
+                sink.output,
             );
         }
     }
@@ -368,38 +376,38 @@ impl Reader {
 
 /// Prints a message, or runs the command for it.
 async fn handle(
-    screen: &mut Screen,
+    sink: &mut MessagePrinter,
     exec: Option<&mut Exec>,
     mailbox: &str,
     envelope: &Envelope,
-    printed: &Ending,
+    after_printing: &Ending,
 ) -> anyhow::Result<Verdict> {
-    let signer = match envelope.verify(&screen.credentials) {
+    let signer = match envelope.verify(&sink.credentials) {
         Err(why) if !mailbox.ends_with(".dead") => {
-            output::notice(&format!("{} is rejected: {why}", envelope.id), screen.output);
+            output::notice(&format!("{} is rejected: {why}", envelope.id), sink.output);
             return Ok(Verdict { ending: Ending::Reject(why), is_handled: false });
         }
         signer => signer.unwrap_or_default().map(|signer| Caller::from(signer).to_string()),
     };
     let Some(exec) = exec else {
-        let is_handled = screen.print(envelope).await;
+        let is_handled = sink.print(envelope).await;
         let is_handled =
             is_handled.context("the output cannot be written; the messages stay in the mailbox")?;
         return Ok(Verdict {
-            ending: if is_handled { printed.clone() } else { Ending::Release },
+            ending: if is_handled { after_printing.clone() } else { Ending::Release },
             is_handled,
         });
     };
     let ending = exec.run(envelope, signer).await?;
     match &ending {
-        Ending::Fail(why) => output::notice(&format!("{} has failed: {why}", envelope.id), screen.output),
-        Ending::Reject(why) => output::notice(&format!("{} is rejected: {why}", envelope.id), screen.output),
+        Ending::Fail(why) => output::notice(&format!("{} has failed: {why}", envelope.id), sink.output),
+        Ending::Reject(why) => output::notice(&format!("{} is rejected: {why}", envelope.id), sink.output),
         _ => {}
     }
     Ok(Verdict { ending, is_handled: true })
 }
 
-impl Held {
+impl Batch {
     async fn renew(&self, connection: &mut MailboxConnection, mailbox: &str) -> anyhow::Result<()> {
         settle(connection, mailbox, self.leases.iter().zip(std::iter::repeat(&Ending::Renew))).await
     }
@@ -429,14 +437,14 @@ async fn settle(
     if valid.contains(&false) { Err(problem(MailboxError::LeaseLost).into()) } else { Ok(()) }
 }
 
-impl Screen {
+impl MessagePrinter {
     /// Prints a message. Returns false if standard output was closed.
     async fn print(&mut self, envelope: &Envelope) -> std::io::Result<bool> {
         let signer = envelope
             .verify(&self.credentials)
             .unwrap_or_default()
             .map(|signer| Caller::from(signer).to_string());
-        let shown = Shown {
+        let message = MessageJson {
             id: &envelope.id,
             sender: &envelope.sender,
             recipient: &envelope.recipient,
@@ -450,31 +458,31 @@ impl Screen {
             signer,
             dead: envelope.dead.as_ref(),
         };
-        let is_read = match self.output {
+        let is_output_open = match self.output {
             _ if self.is_closed => false,
             _ if self.is_raw => self.printer.bytes(&envelope.payload).await?,
-            OutputFormat::Json => self.printer.json(&shown).await?,
+            OutputFormat::Json => self.printer.json(&message).await?,
             OutputFormat::Table => {
                 self.printer
-                    .line(&format!("{}\n  {}", faint(&heading(&shown)), one_line(&shown.payload)))
+                    .line(&format!("{}\n  {}", faint(&heading(&message)), one_line(&message.payload)))
                     .await?
             }
         };
-        self.is_closed = !is_read;
-        Ok(is_read)
+        self.is_closed = !is_output_open;
+        Ok(is_output_open)
     }
 }
 
 /// Formats a message's metadata on one line.
-fn heading(shown: &Shown<'_>) -> String {
-    let mut facts = vec![format!("{} from {}", shown.id, shown.sender)];
-    facts.extend(shown.signer.as_ref().map(|_| "signed".to_owned()));
-    facts.extend(shown.key.map(|key| format!("key {key}")));
+fn heading(message: &MessageJson<'_>) -> String {
+    let mut facts = vec![format!("{} from {}", message.id, message.sender)];
+    facts.extend(message.signer.as_ref().map(|_| "signed".to_owned()));
+    facts.extend(message.key.map(|key| format!("key {key}")));
     facts.extend(
-        shown.delay_ms.map(|ms| format!("delayed by {}", qmesh::HumanDuration(Duration::from_millis(ms)))),
+        message.delay_ms.map(|ms| format!("delayed by {}", qmesh::HumanDuration(Duration::from_millis(ms)))),
     );
-    facts.extend((shown.attempts > 1).then(|| format!("attempt {}", shown.attempts)));
-    facts.extend(shown.headers.iter().map(|(name, value)| format!("{name}={value}")));
-    facts.extend(shown.dead.map(ToString::to_string));
+    facts.extend((message.attempts > 1).then(|| format!("attempt {}", message.attempts)));
+    facts.extend(message.headers.iter().map(|(name, value)| format!("{name}={value}")));
+    facts.extend(message.dead.map(ToString::to_string));
     facts.join(", ").replace(char::is_control, " ")
 }

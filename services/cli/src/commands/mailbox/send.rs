@@ -75,11 +75,11 @@ pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<()> 
     let items = || Receiver::of(pieces(payload.clone()).map(|piece| json!(piece)));
     let receipt = upload(&mut connection, &message, items).await;
     connection.close().await;
-    let again = format!("the id of the message is {}", message.id);
+    let id_hint = format!("the id of the message is {}", message.id);
     let receipt = receipt.map_err(|error| match error.downcast::<Problem>() {
-        Ok(problem) if problem.may_have_run() => problem.more(again).into(),
+        Ok(problem) if problem.may_have_run() => problem.more(id_hint).into(),
         Ok(problem) => problem.into(),
-        Err(error) => error.context(again),
+        Err(error) => error.context(id_hint),
     })?;
     match output {
         OutputFormat::Json => output::json(&receipt)?,
@@ -104,7 +104,7 @@ async fn upload(
         let is = |test: fn(&Problem) -> bool| error.downcast_ref().is_some_and(test);
         if !message.allows_second_node
             || connection.was_refused
-            || is(Problem::is_lasting)
+            || is(Problem::is_permanent)
             || Instant::now() >= until
         {
             // An earlier unknown outcome takes precedence over later errors.

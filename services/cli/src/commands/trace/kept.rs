@@ -10,7 +10,7 @@ use crate::{
 };
 
 /// Minimum length of a trace id prefix.
-const TYPED_MIN: usize = 6;
+const PREFIX_MIN: usize = 6;
 /// Length of a full trace id.
 const DIGITS: usize = 32;
 
@@ -20,11 +20,11 @@ const DIGITS: usize = 32;
 /// The text is not an id, or has too few digits.
 pub(crate) fn parse_id(text: &str) -> Result<String, String> {
     let text = text.trim();
-    let is_id = (TYPED_MIN..=DIGITS).contains(&text.len()) && text.chars().all(|c| c.is_ascii_hexdigit());
+    let is_id = (PREFIX_MIN..=DIGITS).contains(&text.len()) && text.chars().all(|c| c.is_ascii_hexdigit());
     if is_id {
         Ok(text.to_ascii_lowercase())
     } else {
-        Err(format!("a trace id has {DIGITS} hexadecimal digits; the first {TYPED_MIN} are enough"))
+        Err(format!("a trace id has {DIGITS} hexadecimal digits; the first {PREFIX_MIN} are enough"))
     }
 }
 

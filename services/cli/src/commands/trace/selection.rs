@@ -38,7 +38,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_calls_push_out_no_failed_one() {
+    fn slow_calls_do_not_displace_failed_calls() {
         let select = |max, failed_first| {
             let selection = select(traces((1..2).chain(10..100)), max, failed_first);
             let times: Vec<_> = selection.traces.iter().map(|row| row.call.unix_us).collect();

@@ -63,11 +63,11 @@ fn lines(waterfall: &Waterfall) -> Vec<Line> {
     let rows = &waterfall.rows;
     let branches = branches(rows.iter().map(|row| row.depth));
     // The last span of each depth.
-    let mut above: Vec<&SpanInfo> = Vec::new();
+    let mut ancestors: Vec<&SpanInfo> = Vec::new();
     let lines = rows.iter().zip(branches).map(|(row, branch)| {
-        above.truncate(row.depth);
-        let label = label(&row.span, above.last().copied());
-        above.push(&row.span);
+        ancestors.truncate(row.depth);
+        let label = label(&row.span, ancestors.last().copied());
+        ancestors.push(&row.span);
         Line {
             label: format!("{branch}{label}"),
             node: row.span.node.clone(),
@@ -80,13 +80,13 @@ fn lines(waterfall: &Waterfall) -> Vec<Line> {
 }
 
 /// Labels a span, omitting what its parent already shows.
-fn label(span: &SpanInfo, above: Option<&SpanInfo>) -> String {
+fn label(span: &SpanInfo, parent: Option<&SpanInfo>) -> String {
     let attempt = span.attributes.get("qmesh.attempt").and_then(serde_json::Value::as_u64);
     let peer = span.attributes.get("qmesh.peer").and_then(serde_json::Value::as_str);
     match (&*span.kind, attempt, peer) {
         (_, Some(number), Some(peer)) => format!("attempt {number} at {peer}"),
-        ("server", ..) if above.is_some_and(|above| above.name == span.name) => "served".to_owned(),
-        ("consumer", ..) if above.is_some_and(|above| above.name == span.name) => "received".to_owned(),
+        ("server", ..) if parent.is_some_and(|parent| parent.name == span.name) => "served".to_owned(),
+        ("consumer", ..) if parent.is_some_and(|parent| parent.name == span.name) => "received".to_owned(),
         ("producer", ..) => format!("{}, one way", span.name),
         _ => span.name.clone(),
     }
@@ -124,11 +124,11 @@ fn rendered(lines: &[Line], width: usize) -> Vec<String> {
 
 /// Draws a span's bar within `width` columns. The bar is never empty.
 fn bar(from: u64, took: u64, whole: u64, width: usize) -> String {
-    let place = |time: u64| {
-        let place = u128::from(time) * width as u128 / u128::from(whole.max(1));
-        usize::try_from(place).unwrap_or(width).min(width)
+    let column = |time: u64| {
+        let column = u128::from(time) * width as u128 / u128::from(whole.max(1));
+        usize::try_from(column).unwrap_or(width).min(width)
     };
-    let (begin, end) = (place(from), place(from.saturating_add(took)));
+    let (begin, end) = (column(from), column(from.saturating_add(took)));
     let start = begin.min(width - 1);
     let bar = if end > begin { "█".repeat(end - start) } else { "▏".to_owned() };
     let after = width - start - bar.chars().count();
@@ -140,8 +140,8 @@ fn fitted(text: &str, width: usize) -> String {
     if text.chars().count() <= width {
         return format!("{text:width$}");
     }
-    let kept: String = text.chars().take(width.saturating_sub(1)).collect();
-    format!("{kept}…")
+    let prefix: String = text.chars().take(width.saturating_sub(1)).collect();
+    format!("{prefix}…")
 }
 
 /// Returns the end time of the last span.

@@ -69,16 +69,16 @@ pub(super) struct Served {
 
 /// Returns the calls in order of start time.
 pub(super) fn calls(spans: &[SpanInfo]) -> Vec<Call> {
-    let mut tops: Vec<_> = spans.iter().filter(|span| is_call(spans, span)).collect();
-    tops.sort_by_key(|span| span.unix_us);
-    tops.into_iter().map(|top| call(spans, top)).collect()
+    let mut roots: Vec<_> = spans.iter().filter(|span| is_call(spans, span)).collect();
+    roots.sort_by_key(|span| span.unix_us);
+    roots.into_iter().map(|root| call(spans, root)).collect()
 }
 
 /// Whether a span represents a whole call, rather than an attempt, a phase, or a duplicate of the caller's
 /// report.
 fn is_call(spans: &[SpanInfo], span: &SpanInfo) -> bool {
     let is_attempt = span.attributes.contains_key("qmesh.attempt");
-    let has_parent = || spans.iter().any(|above| Some(&above.span) == span.parent.as_ref());
+    let has_parent = || spans.iter().any(|parent| Some(&parent.span) == span.parent.as_ref());
     match &*span.kind {
         "client" | "producer" => !is_attempt || !has_parent(),
         "server" | "consumer" => !has_parent(),
@@ -86,29 +86,29 @@ fn is_call(spans: &[SpanInfo], span: &SpanInfo) -> bool {
     }
 }
 
-fn call(spans: &[SpanInfo], top: &SpanInfo) -> Call {
-    let is_caller = matches!(&*top.kind, "client" | "producer");
+fn call(spans: &[SpanInfo], root: &SpanInfo) -> Call {
+    let is_caller = matches!(&*root.kind, "client" | "producer");
     let mut tries: Vec<_> =
-        below(spans, top).filter(|span| span.attributes.contains_key("qmesh.attempt")).collect();
+        children(spans, root).filter(|span| span.attributes.contains_key("qmesh.attempt")).collect();
     tries.sort_by_key(|span| span.unix_us);
-    let mut before = top.unix_us;
+    let mut before = root.unix_us;
     let attempts = tries.into_iter().map(|span| {
         let after_us = span.unix_us.saturating_sub(before);
         before = span.unix_us.saturating_add(span.duration_us);
         attempt(spans, span, after_us)
     });
     Call {
-        method: top.name.clone(),
-        node: is_caller.then(|| top.node.clone()),
-        caller: text(top, "qmesh.peer").filter(|_| !is_caller),
-        guest: text(top, "qmesh.guest"),
-        status: top.status.clone(),
-        detail: top.detail.clone(),
-        duration_us: top.duration_us,
-        is_one_way: matches!(&*top.kind, "producer" | "consumer"),
-        is_alone: flag(top, "qmesh.alone"),
+        method: root.name.clone(),
+        node: is_caller.then(|| root.node.clone()),
+        caller: text(root, "qmesh.peer").filter(|_| !is_caller),
+        guest: text(root, "qmesh.guest"),
+        status: root.status.clone(),
+        detail: root.detail.clone(),
+        duration_us: root.duration_us,
+        is_one_way: matches!(&*root.kind, "producer" | "consumer"),
+        is_alone: flag(root, "qmesh.alone"),
         attempts: attempts.collect(),
-        served: if is_caller { served(spans, top) } else { parts(spans, top) },
+        served: if is_caller { served(spans, root) } else { server_times(spans, root) },
     }
 }
 
@@ -142,18 +142,20 @@ fn attempt(spans: &[SpanInfo], span: &SpanInfo, after_us: u64) -> Attempt {
 
 /// Returns the serving node's report of an attempt or a one-way call.
 fn served(spans: &[SpanInfo], span: &SpanInfo) -> Served {
-    let mut far = below(spans, span).filter(|far| matches!(&*far.kind, "server" | "consumer"));
-    far.next().map_or_else(Served::default, |far| parts(spans, far))
+    let mut servers = children(spans, span).filter(|child| matches!(&*child.kind, "server" | "consumer"));
+    servers.next().map_or_else(Served::default, |server_span| server_times(spans, server_span))
 }
 
-/// The parts of a call on the serving node.
-fn parts(spans: &[SpanInfo], far: &SpanInfo) -> Served {
-    let took = |name: &str| below(spans, far).find(|part| part.name == name).map(|part| part.duration_us);
+/// Reads the queue and handler times from the serving node's span.
+fn server_times(spans: &[SpanInfo], server_span: &SpanInfo) -> Served {
+    let took = |name: &str| {
+        children(spans, server_span).find(|phase| phase.name == name).map(|phase| phase.duration_us)
+    };
     Served { is_known: true, queue_us: took("queue"), handler_us: took("handler") }
 }
 
-fn below<'a>(spans: &'a [SpanInfo], above: &'a SpanInfo) -> impl Iterator<Item = &'a SpanInfo> {
-    spans.iter().filter(move |span| span.parent.as_ref() == Some(&above.span))
+fn children<'a>(spans: &'a [SpanInfo], parent: &'a SpanInfo) -> impl Iterator<Item = &'a SpanInfo> {
+    spans.iter().filter(move |span| span.parent.as_ref() == Some(&parent.span))
 }
 
 fn text(span: &SpanInfo, key: &str) -> Option<String> {
@@ -207,9 +209,9 @@ mod tests {
             span("8", "6", ("b", "client", "d.E/f"), json!({"unix_us": 2000, "status": "no_endpoint"})),
         ];
         let calls = calls(&spans);
-        let told: Vec<_> =
+        let summary: Vec<_> =
             calls.iter().map(|call| (&*call.method, call.node.as_deref(), &*call.status)).collect();
-        assert_eq!(told, [("a.B/c", Some("near"), "ok"), ("d.E/f", Some("b"), "no_endpoint")]);
+        assert_eq!(summary, [("a.B/c", Some("near"), "ok"), ("d.E/f", Some("b"), "no_endpoint")]);
         let [first, second] = &calls[0].attempts[..] else { panic!("{calls:#?}") };
         assert_eq!((first.number, first.after_us, second.number, second.after_us), (1, 10, 2, 20));
         assert_eq!(first.served, Served::default());

@@ -5,12 +5,12 @@ use ratatui::{Terminal, backend::TestBackend};
 use serde_json::json;
 
 use super::*;
-use crate::top::look::tests::shop;
+use crate::top::view_state::tests::shop;
 
 /// The screen as text, line by line.
-fn screen(look: &ViewState, snapshot: &MeshRates, (width, height): (u16, u16)) -> Vec<String> {
+fn screen(view: &ViewState, snapshot: &MeshRates, (width, height): (u16, u16)) -> Vec<String> {
     let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
-    terminal.draw(|frame| draw(frame, look, snapshot)).unwrap();
+    terminal.draw(|frame| draw(frame, view, snapshot)).unwrap();
     let buffer = terminal.backend().buffer();
     let line = |y: u16| (0..width).map(|x| buffer[(x, y)].symbol()).collect::<String>().trim_end().to_owned();
     (0..height).map(line).collect()
@@ -21,12 +21,12 @@ fn line<'a>(screen: &'a [String], text: &str) -> &'a str {
     screen.iter().find(|line| line.contains(text)).unwrap_or_else(|| panic!("no {text} in {screen:#?}"))
 }
 
-fn holds(screen: &[String], text: &str) -> bool {
+fn shows(screen: &[String], text: &str) -> bool {
     screen.iter().any(|line| line.contains(text))
 }
 
 /// Whether the words appear in the line in this order.
-fn has(line: &str, words: &[&str]) -> bool {
+fn has_in_order(line: &str, words: &[&str]) -> bool {
     let mut rest = line;
     words.iter().all(|word| match rest.split_once(word) {
         Some((_, behind)) => {
@@ -39,72 +39,81 @@ fn has(line: &str, words: &[&str]) -> bool {
 
 #[test]
 fn a_wide_screen_shows_all_at_once() {
-    let mut look = ViewState::new();
-    look.saw(&shop());
-    let seen = screen(&look, &shop(), (140, 40));
+    let mut view = ViewState::new();
+    view.record_snapshot(&shop());
+    let rendered = screen(&view, &shop(), (140, 40));
     assert!(
-        has(&seen[0], &["qmesh top", "2 nodes", "3 services", "1600 calls/s", "25% errors", "through a"]),
+        has_in_order(
+            &rendered[0],
+            &["qmesh top", "2 nodes", "3 services", "1600 calls/s", "25% errors", "through a"]
+        ),
         "{}",
-        seen[0]
+        rendered[0]
     );
-    assert!(has(line(&seen, "shop.Stock"), &["1200", "33%", "900", "1.4s", "b"]), "{seen:#?}");
-    assert!(has(
-        line(&seen, "SERVICE"),
+    assert!(
+        has_in_order(line(&rendered, "shop.Stock"), &["1200", "33%", "900", "1.4s", "b"]),
+        "{rendered:#?}"
+    );
+    assert!(has_in_order(
+        line(&rendered, "SERVICE"),
         &["CALLS/S▼", "ERRORS", "P50", "P99", "OPEN", "OLDEST", "NODES", "TREND"]
     ));
-    assert!(has(line(&seen, "(program)"), &["a", "→ shop.Cart", "b", "400"]), "{seen:#?}");
-    assert!(has(line(&seen, "SERVES/S"), &["MAKES/S"]));
-    assert!(holds(&seen, " [1] services (3) ") && holds(&seen, " [2] nodes (2) "), "{seen:#?}");
-    assert!(holds(&seen, "▁") || holds(&seen, "█"), "the trend is drawn");
+    assert!(has_in_order(line(&rendered, "(program)"), &["a", "→ shop.Cart", "b", "400"]), "{rendered:#?}");
+    assert!(has_in_order(line(&rendered, "SERVES/S"), &["MAKES/S"]));
+    assert!(shows(&rendered, " [1] services (3) ") && shows(&rendered, " [2] nodes (2) "), "{rendered:#?}");
+    assert!(shows(&rendered, "▁") || shows(&rendered, "█"), "the trend is drawn");
 }
 
 #[test]
 fn a_small_screen_shows_one_table_and_what_matters_most_of_it() {
-    let mut look = ViewState::new();
-    let seen = screen(&look, &shop(), (44, 14));
-    assert!(has(line(&seen, "SERVICE"), &["CALLS/S", "ERRORS", "P99"]), "{seen:#?}");
-    assert!(!holds(&seen, "NODES") && !holds(&seen, "who calls whom"), "{seen:#?}");
-    look.pane = Pane::Edges;
-    let seen = screen(&look, &shop(), (44, 14));
-    assert!(holds(&seen, "who calls whom") && !holds(&seen, "SERVICE"), "{seen:#?}");
+    let mut view = ViewState::new();
+    let rendered = screen(&view, &shop(), (44, 14));
+    assert!(has_in_order(line(&rendered, "SERVICE"), &["CALLS/S", "ERRORS", "P99"]), "{rendered:#?}");
+    assert!(!shows(&rendered, "NODES") && !shows(&rendered, "who calls whom"), "{rendered:#?}");
+    view.pane = Pane::Edges;
+    let rendered = screen(&view, &shop(), (44, 14));
+    assert!(shows(&rendered, "who calls whom") && !shows(&rendered, "SERVICE"), "{rendered:#?}");
     for size in [(1, 1), (10, 3), (20, 5), (300, 100)] {
-        look.shows_help = true;
-        screen(&look, &shop(), size);
-        for inside in [Detail::Node("b".to_owned()), Detail::Service("shop.Stock".to_owned())] {
-            screen(&ViewState { inside: Some(inside), ..ViewState::new() }, &shop(), size);
+        view.shows_help = true;
+        screen(&view, &shop(), size);
+        for detail in [Detail::Node("b".to_owned()), Detail::Service("shop.Stock".to_owned())] {
+            screen(&ViewState { detail: Some(detail), ..ViewState::new() }, &shop(), size);
         }
     }
 }
 
 #[test]
 fn the_help_fits_into_a_usual_terminal() {
-    let mut look = ViewState::new();
-    look.shows_help = true;
-    let seen = screen(&look, &shop(), (80, 24));
+    let mut view = ViewState::new();
+    view.shows_help = true;
+    let rendered = screen(&view, &shop(), (80, 24));
     for (key, what) in HELP {
-        assert!(key.is_empty() || has(line(&seen, what), &[key, what]), "{key}: {seen:#?}");
+        assert!(key.is_empty() || has_in_order(line(&rendered, what), &[key, what]), "{key}: {rendered:#?}");
     }
 }
 
 #[test]
 fn a_service_shows_its_methods_and_callers() {
-    let mut look = ViewState::new();
-    look.inside = Some(Detail::Service("shop.Stock".to_owned()));
-    let seen = screen(&look, &shop(), (100, 30));
-    assert!(has(line(&seen, "900/1024"), &["b", "1.4s"]), "{seen:#?}");
-    assert!(has(line(&seen, "take"), &["1200", "33%", "refused 400/s"]), "{seen:#?}");
-    assert!(has(line(&seen, "shop.Cart"), &["b", "1200"]), "{seen:#?}");
-    look.inside = Some(Detail::Service("gone.Gone".to_owned()));
-    assert!(holds(&screen(&look, &shop(), (100, 30)), "gone.Gone has no instances"));
+    let mut view = ViewState::new();
+    view.detail = Some(Detail::Service("shop.Stock".to_owned()));
+    let rendered = screen(&view, &shop(), (100, 30));
+    assert!(has_in_order(line(&rendered, "900/1024"), &["b", "1.4s"]), "{rendered:#?}");
+    assert!(has_in_order(line(&rendered, "take"), &["1200", "33%", "refused 400/s"]), "{rendered:#?}");
+    assert!(has_in_order(line(&rendered, "shop.Cart"), &["b", "1200"]), "{rendered:#?}");
+    view.detail = Some(Detail::Service("gone.Gone".to_owned()));
+    assert!(shows(&screen(&view, &shop(), (100, 30)), "gone.Gone has no instances"));
 }
 
 #[test]
 fn a_node_shows_what_it_serves_and_its_sessions() {
-    let mut look = ViewState::new();
-    look.inside = Some(Detail::Node("b".to_owned()));
-    let seen = screen(&look, &shop(), (100, 30));
-    assert!(holds(&seen, "shop.Cart") && holds(&seen, "idle.Idle"), "{seen:#?}");
-    assert!(has(line(&seen, "quic"), &["a", "quic", "340µs", "2", "1m 0s", "this node"]), "{seen:#?}");
+    let mut view = ViewState::new();
+    view.detail = Some(Detail::Node("b".to_owned()));
+    let rendered = screen(&view, &shop(), (100, 30));
+    assert!(shows(&rendered, "shop.Cart") && shows(&rendered, "idle.Idle"), "{rendered:#?}");
+    assert!(
+        has_in_order(line(&rendered, "quic"), &["a", "quic", "340µs", "2", "1m 0s", "this node"]),
+        "{rendered:#?}"
+    );
 }
 
 #[test]
@@ -119,14 +128,14 @@ fn a_deadlock_is_shown_at_the_top() {
     let circle = json!([["b", wait("shop.Cart", "shop.Stock")], ["b", wait("shop.Stock", "shop.Cart")]]);
     let deadlock = json!({ "circle": circle, "held_up": 7, "for_ms": 4200 });
     snapshot.deadlocks = vec![serde_json::from_value::<Deadlock>(deadlock).unwrap()];
-    let seen = screen(&ViewState::new(), &snapshot, (120, 30));
+    let rendered = screen(&ViewState::new(), &snapshot, (120, 30));
     let words = [
         "DEADLOCK",
         "shop.Cart/work on b → shop.Stock/work on b → shop.Cart",
         "for 4.2s",
         "7 more calls wait",
     ];
-    assert!(has(&seen[1], &words), "{}", seen[1]);
+    assert!(has_in_order(&rendered[1], &words), "{}", rendered[1]);
 }
 
 #[test]
@@ -138,21 +147,21 @@ fn a_trend_ends_with_the_newest_value_and_scales_to_the_highest() {
 
 #[test]
 fn errors_and_the_paused_state_are_shown_at_the_top() {
-    let mut look = ViewState::new();
-    look.missed("a gave no answer".to_owned());
-    look.is_paused = true;
-    let seen = screen(&look, &shop(), (60, 30));
-    assert!(has(&seen[0], &["paused", "old numbers", "a gave no answer"]), "{}", seen[0]);
-    assert!(!holds(&seen, "no errors"), "what was true once is not told as if it were now: {seen:#?}");
+    let mut view = ViewState::new();
+    view.record_error("a gave no answer".to_owned());
+    view.is_paused = true;
+    let rendered = screen(&view, &shop(), (60, 30));
+    assert!(has_in_order(&rendered[0], &["paused", "old numbers", "a gave no answer"]), "{}", rendered[0]);
+    assert!(!shows(&rendered, "no errors"), "stale numbers are not shown as current: {rendered:#?}");
 }
 
 #[test]
 fn without_colours_a_row_is_inverted_as_a_whole() {
-    let mut look = ViewState::new();
-    look.saw(&shop());
+    let mut view = ViewState::new();
+    view.record_snapshot(&shop());
     let mut terminal = Terminal::new(TestBackend::new(100, 30)).unwrap();
     let frame = terminal.draw(|frame| {
-        draw(frame, &look, &shop());
+        draw(frame, &view, &shop());
         strip_colours(frame);
     });
     let buffer = frame.unwrap().buffer;
@@ -164,16 +173,17 @@ fn without_colours_a_row_is_inverted_as_a_whole() {
 #[test]
 fn findings_are_above_the_tables_and_a_key_shows_their_advice() {
     let finding = r#"{"severity": "error", "kind": "gone", "about": "b", "what": "b stopped responding", "advice": "restart b"}"#;
-    let mut look = ViewState::new();
-    look.diagnosed(Ok(vec![serde_json::from_str(finding).unwrap(); 4]));
-    let tables = screen(&look, &shop(), (80, 24));
+    let mut view = ViewState::new();
+    view.record_findings(Ok(vec![serde_json::from_str(finding).unwrap(); 4]));
+    let tables = screen(&view, &shop(), (80, 24));
     assert!(
-        has(&tables[1], &["error", "b stopped responding"]) && has(&tables[4], &["d", "4 findings"]),
+        has_in_order(&tables[1], &["error", "b stopped responding"])
+            && has_in_order(&tables[4], &["d", "4 findings"]),
         "{tables:#?}"
     );
-    assert!(holds(&tables, "Tab: the other tables") && !holds(&tables, "restart b"), "{tables:#?}");
-    look.press(ratatui::crossterm::event::KeyCode::Char('d').into(), &shop());
-    assert!(holds(&screen(&look, &shop(), (80, 24)), "restart b"));
-    look.diagnosed(Err("no answer".to_owned()));
-    assert!(holds(&screen(&look, &shop(), (80, 24)), "not known: no answer"));
+    assert!(shows(&tables, "Tab: the other tables") && !shows(&tables, "restart b"), "{tables:#?}");
+    view.press(ratatui::crossterm::event::KeyCode::Char('d').into(), &shop());
+    assert!(shows(&screen(&view, &shop(), (80, 24)), "restart b"));
+    view.record_findings(Err("no answer".to_owned()));
+    assert!(shows(&screen(&view, &shop(), (80, 24)), "not known: no answer"));
 }

@@ -20,7 +20,7 @@ pub(super) struct Table {
     /// The key of the selected row, so that the selection survives reordering.
     pub(super) selected: String,
     /// A moving average of the sort column by row key, which keeps similar rows from swapping places.
-    pub(super) lately: HashMap<String, f64>,
+    pub(super) averages: HashMap<String, f64>,
 }
 
 /// The tables.
@@ -46,13 +46,13 @@ pub(crate) struct ViewState {
     pub(super) pane: Pane,
     pub(super) tables: [Table; 3],
     pub(super) filter: String,
-    /// The filter is being typed.
-    pub(super) types: bool,
-    pub(super) inside: Option<Detail>,
+    /// Whether the user is typing the filter.
+    pub(super) is_typing: bool,
+    pub(super) detail: Option<Detail>,
     pub(super) shows_help: bool,
     pub(super) is_paused: bool,
     /// The last error, cleared by the next success.
-    pub(super) trouble: Option<String>,
+    pub(super) last_error: Option<String>,
     /// The latest findings, or the reason why they are unavailable.
     pub(super) findings: Result<Vec<Finding>, String>,
     /// The recent call rates of each service.
@@ -70,7 +70,7 @@ pub(crate) enum KeyAction {
 pub(super) const HISTORY_MAX: usize = 24;
 
 /// Weight of the newest sample in the moving average.
-const NEWEST: f64 = 0.1;
+const SMOOTHING: f64 = 0.1;
 
 const PANES: [Pane; 3] = [Pane::Services, Pane::Nodes, Pane::Edges];
 
@@ -82,11 +82,11 @@ impl ViewState {
             pane: Pane::Services,
             tables: [by(1), by(0), by(4)],
             filter: String::new(),
-            types: false,
-            inside: None,
+            is_typing: false,
+            detail: None,
             shows_help: false,
             is_paused: false,
-            trouble: None,
+            last_error: None,
             findings: Err("querying the nodes".to_owned()),
             history: HashMap::new(),
         }
@@ -97,12 +97,12 @@ impl ViewState {
     }
 
     /// Records a new snapshot.
-    pub(crate) fn saw(&mut self, snapshot: &MeshRates) {
-        self.trouble = None;
+    pub(crate) fn record_snapshot(&mut self, snapshot: &MeshRates) {
+        self.last_error = None;
         let [services, nodes, edges] = &mut self.tables;
-        services.follow(&snapshot.services);
-        nodes.follow(&snapshot.nodes);
-        edges.follow(&snapshot.edges);
+        services.update_averages(&snapshot.services);
+        nodes.update_averages(&snapshot.nodes);
+        edges.update_averages(&snapshot.edges);
         self.history.retain(|service, _| snapshot.services.iter().any(|row| row.service == *service));
         for row in &snapshot.services {
             let rates = self.history.entry(row.service.clone()).or_default();
@@ -114,12 +114,12 @@ impl ViewState {
     }
 
     /// Records a failure to fetch a snapshot.
-    pub(crate) fn missed(&mut self, why: String) {
-        self.trouble = Some(why);
+    pub(crate) fn record_error(&mut self, why: String) {
+        self.last_error = Some(why);
     }
 
     /// Records the result of a diagnosis.
-    pub(crate) fn diagnosed(&mut self, findings: Result<Vec<Finding>, String>) {
+    pub(crate) fn record_findings(&mut self, findings: Result<Vec<Finding>, String>) {
         self.findings = findings;
     }
 
@@ -128,7 +128,7 @@ impl ViewState {
         if key.modifiers.contains(KeyModifiers::CONTROL) && key.code == KeyCode::Char('c') {
             return KeyAction::Quit;
         }
-        if self.types {
+        if self.is_typing {
             self.type_filter(key.code);
             return KeyAction::Stay;
         }
@@ -138,15 +138,15 @@ impl ViewState {
         match key.code {
             KeyCode::Char('q') => return KeyAction::Quit,
             KeyCode::Char('?' | 'h') => self.shows_help = true,
-            KeyCode::Char('d') => self.inside = Some(Detail::Findings),
-            KeyCode::Char('/') => self.types = true,
+            KeyCode::Char('d') => self.detail = Some(Detail::Findings),
+            KeyCode::Char('/') => self.is_typing = true,
             KeyCode::Char(' ' | 'p') => self.is_paused = !self.is_paused,
-            KeyCode::Esc | KeyCode::Backspace if self.inside.is_some() => self.inside = None,
+            KeyCode::Esc | KeyCode::Backspace if self.detail.is_some() => self.detail = None,
             KeyCode::Esc => self.filter.clear(),
-            _ if self.inside.is_some() => {}
-            KeyCode::Enter => self.inside = self.row_inside(snapshot),
-            KeyCode::Tab | KeyCode::Right | KeyCode::Char('l') => self.turn(1),
-            KeyCode::BackTab | KeyCode::Left => self.turn(PANES.len() - 1),
+            _ if self.detail.is_some() => {}
+            KeyCode::Enter => self.detail = self.selected_detail(snapshot),
+            KeyCode::Tab | KeyCode::Right | KeyCode::Char('l') => self.switch_pane(1),
+            KeyCode::BackTab | KeyCode::Left => self.switch_pane(PANES.len() - 1),
             KeyCode::Char('1') => self.pane = Pane::Services,
             KeyCode::Char('2') => self.pane = Pane::Nodes,
             KeyCode::Char('3') => self.pane = Pane::Edges,
@@ -168,9 +168,9 @@ impl ViewState {
 
     fn type_filter(&mut self, key: KeyCode) {
         match key {
-            KeyCode::Enter => self.types = false,
+            KeyCode::Enter => self.is_typing = false,
             KeyCode::Esc => {
-                self.types = false;
+                self.is_typing = false;
                 self.filter.clear();
             }
             KeyCode::Backspace => drop(self.filter.pop()),
@@ -179,7 +179,7 @@ impl ViewState {
         }
     }
 
-    fn turn(&mut self, by: usize) {
+    fn switch_pane(&mut self, by: usize) {
         self.pane = PANES[(self.pane as usize + by) % PANES.len()];
     }
 
@@ -199,7 +199,7 @@ impl ViewState {
         };
         let table = self.table_mut();
         table.sort = (table.sort + 1) % columns;
-        table.lately.clear();
+        table.averages.clear();
         table.is_reversed = false;
     }
 
@@ -233,7 +233,7 @@ impl ViewState {
     }
 
     /// Returns the detail view of the selected row. For an edge, this is the called service.
-    fn row_inside(&self, snapshot: &MeshRates) -> Option<Detail> {
+    fn selected_detail(&self, snapshot: &MeshRates) -> Option<Detail> {
         let keys = self.keys(snapshot);
         let selected = &self.table(self.pane).selected;
         let key = keys.iter().find(|key| *key == selected).or_else(|| keys.first())?;
@@ -250,26 +250,24 @@ impl ViewState {
 
 impl Table {
     /// Updates the moving averages.
-    fn follow<R: Listed>(&mut self, rows: &[R]) {
+    fn update_averages<R: Listed>(&mut self, rows: &[R]) {
         let Some(column) = R::COLUMNS.get(self.sort) else { return };
         let mean = |row: &R| {
             let (key, Order::Number(now)) = (row.key(), (column.order)(row)) else { return None };
-            let mean = self.lately.get(&key).map_or(now, |before| before + (now - before) * NEWEST);
+            let mean = self.averages.get(&key).map_or(now, |before| before + (now - before) * SMOOTHING);
             Some((key, mean))
         };
-        self.lately = rows.iter().filter_map(mean).collect();
+        self.averages = rows.iter().filter_map(mean).collect();
     }
 }
 
 /// Sorts numbers in descending order and names in ascending order. Nearly equal numbers are ordered by key.
 pub(super) fn sort<R: Listed>(rows: &mut [&R], table: &Table) {
     let Some(column) = R::COLUMNS.get(table.sort) else { return };
-    let number = |row: &R, now| coarse(table.lately.get(&row.key()).copied().unwrap_or(now));
+    let number = |row: &R, now| coarse(table.averages.get(&row.key()).copied().unwrap_or(now));
     rows.sort_by(|one, other| {
         let ordering = match ((column.order)(one), (column.order)(other)) {
-            (Order::Number(of_one), Order::Number(of_other)) => {
-                number(other, of_other).total_cmp(&number(one, of_one))
-            }
+            (Order::Number(left), Order::Number(right)) => number(other, right).total_cmp(&number(one, left)),
             (Order::Name(one), Order::Name(other)) => one.cmp(&other),
             (Order::Number(_), Order::Name(_)) | (Order::Name(_), Order::Number(_)) => {
                 std::cmp::Ordering::Equal

@@ -68,8 +68,8 @@ pub(crate) fn shop() -> MeshRates {
     serde_json::from_value(rates).unwrap()
 }
 
-fn press(look: &mut ViewState, keys: &str, snapshot: &MeshRates) -> KeyAction {
-    let mut wish = KeyAction::Stay;
+fn press(view: &mut ViewState, keys: &str, snapshot: &MeshRates) -> KeyAction {
+    let mut action = KeyAction::Stay;
     for key in keys.chars() {
         let code = match key {
             '\n' => KeyCode::Enter,
@@ -79,42 +79,42 @@ fn press(look: &mut ViewState, keys: &str, snapshot: &MeshRates) -> KeyAction {
             '⎋' => KeyCode::Esc,
             key => KeyCode::Char(key),
         };
-        wish = look.press(KeyEvent::from(code), snapshot);
+        action = view.press(KeyEvent::from(code), snapshot);
     }
-    wish
+    action
 }
 
-fn services(look: &ViewState, snapshot: &MeshRates) -> Vec<String> {
-    look.rows(Pane::Services, &snapshot.services).iter().map(|row| row.service.clone()).collect()
+fn services(view: &ViewState, snapshot: &MeshRates) -> Vec<String> {
+    view.rows(Pane::Services, &snapshot.services).iter().map(|row| row.service.clone()).collect()
 }
 
 #[test]
 fn services_are_sorted_by_rate_or_by_the_chosen_column() {
-    let (mut look, shop) = (ViewState::new(), shop());
-    assert_eq!(services(&look, &shop), ["shop.Stock", "shop.Cart", "idle.Idle"]);
-    press(&mut look, "r", &shop);
-    assert_eq!(services(&look, &shop), ["idle.Idle", "shop.Cart", "shop.Stock"]);
-    press(&mut look, "ssss", &shop);
-    assert_eq!(look.table(Pane::Services).sort, 5, "by what is open");
-    assert_eq!(services(&look, &shop), ["shop.Stock", "shop.Cart", "idle.Idle"]);
+    let (mut view, shop) = (ViewState::new(), shop());
+    assert_eq!(services(&view, &shop), ["shop.Stock", "shop.Cart", "idle.Idle"]);
+    press(&mut view, "r", &shop);
+    assert_eq!(services(&view, &shop), ["idle.Idle", "shop.Cart", "shop.Stock"]);
+    press(&mut view, "ssss", &shop);
+    assert_eq!(view.table(Pane::Services).sort, 5, "sorted by the OPEN column");
+    assert_eq!(services(&view, &shop), ["shop.Stock", "shop.Cart", "idle.Idle"]);
 }
 
 #[test]
 fn services_with_about_the_same_rate_keep_their_places() {
-    let (mut look, mut shop) = (ViewState::new(), shop());
+    let (mut view, mut shop) = (ViewState::new(), shop());
     for second in 0..60 {
-        for (place, row) in shop.services.iter_mut().enumerate() {
-            // One is faster in even seconds, the next one in odd ones.
-            row.called.rate = if (second + place) % 2 == 0 { 19.1 } else { 21.2 };
+        for (index, row) in shop.services.iter_mut().enumerate() {
+            // Neighbouring services take turns at being the faster one.
+            row.called.rate = if (second + index) % 2 == 0 { 19.1 } else { 21.2 };
         }
-        look.saw(&shop);
+        view.record_snapshot(&shop);
         if second > 20 {
-            assert_eq!(services(&look, &shop), ["idle.Idle", "shop.Cart", "shop.Stock"], "{second}");
+            assert_eq!(services(&view, &shop), ["idle.Idle", "shop.Cart", "shop.Stock"], "{second}");
         }
     }
     shop.services[2].called.rate = 200.0;
-    look.saw(&shop);
-    assert_eq!(services(&look, &shop)[0], "shop.Stock", "one that becomes busy is seen at once");
+    view.record_snapshot(&shop);
+    assert_eq!(services(&view, &shop)[0], "shop.Stock", "a busy service moves up immediately");
 }
 
 #[test]
@@ -128,61 +128,65 @@ fn numbers_are_compared_by_two_digits() {
 
 #[test]
 fn a_filter_can_be_entered_and_cleared() {
-    let (mut look, shop) = (ViewState::new(), shop());
-    press(&mut look, "/STOCKq", &shop);
-    assert_eq!(look.filter, "STOCKq", "letters are no commands meanwhile");
-    assert_eq!(services(&look, &shop), [""; 0]);
-    look.press(KeyEvent::from(KeyCode::Backspace), &shop);
-    press(&mut look, "\n", &shop);
-    assert_eq!(services(&look, &shop), ["shop.Stock"]);
-    press(&mut look, "⎋", &shop);
-    assert_eq!(services(&look, &shop).len(), 3);
+    let (mut view, shop) = (ViewState::new(), shop());
+    press(&mut view, "/STOCKq", &shop);
+    assert_eq!(view.filter, "STOCKq", "keys are not commands while a filter is typed");
+    assert_eq!(services(&view, &shop), [""; 0]);
+    view.press(KeyEvent::from(KeyCode::Backspace), &shop);
+    press(&mut view, "\n", &shop);
+    assert_eq!(services(&view, &shop), ["shop.Stock"]);
+    press(&mut view, "⎋", &shop);
+    assert_eq!(services(&view, &shop).len(), 3);
 }
 
 #[test]
 fn a_row_can_be_opened_and_closed() {
-    let (mut look, shop) = (ViewState::new(), shop());
-    press(&mut look, "↓\n", &shop);
-    assert_eq!(look.inside, Some(Detail::Service("shop.Cart".to_owned())));
-    press(&mut look, "⎋\t↓↓↓\n", &shop);
-    assert_eq!(look.inside, Some(Detail::Node("b".to_owned())), "the last row is the last");
-    press(&mut look, "⎋3\n", &shop);
-    assert_eq!(look.inside, Some(Detail::Service("shop.Stock".to_owned())), "of an edge, who is called");
+    let (mut view, shop) = (ViewState::new(), shop());
+    press(&mut view, "↓\n", &shop);
+    assert_eq!(view.detail, Some(Detail::Service("shop.Cart".to_owned())));
+    press(&mut view, "⎋\t↓↓↓\n", &shop);
+    assert_eq!(view.detail, Some(Detail::Node("b".to_owned())), "the selection stops at the last row");
+    press(&mut view, "⎋3\n", &shop);
+    assert_eq!(
+        view.detail,
+        Some(Detail::Service("shop.Stock".to_owned())),
+        "an edge opens the called service"
+    );
 }
 
 #[test]
 fn the_selection_follows_its_row_when_rows_move() {
-    let (mut look, shop) = (ViewState::new(), shop());
-    press(&mut look, "↓r\n", &shop);
-    assert_eq!(look.inside, Some(Detail::Service("shop.Cart".to_owned())));
+    let (mut view, shop) = (ViewState::new(), shop());
+    press(&mut view, "↓r\n", &shop);
+    assert_eq!(view.detail, Some(Detail::Service("shop.Cart".to_owned())));
 }
 
 #[test]
 fn two_keys_quit_and_the_help_lists_the_keys() {
-    let (mut look, shop) = (ViewState::new(), shop());
-    assert_eq!(press(&mut look, "?", &shop), KeyAction::Stay);
-    assert!(look.shows_help);
-    assert_eq!(press(&mut look, "q", &shop), KeyAction::Stay, "any key ends the help");
-    assert_eq!(press(&mut look, "q", &shop), KeyAction::Quit);
+    let (mut view, shop) = (ViewState::new(), shop());
+    assert_eq!(press(&mut view, "?", &shop), KeyAction::Stay);
+    assert!(view.shows_help);
+    assert_eq!(press(&mut view, "q", &shop), KeyAction::Stay, "any key ends the help");
+    assert_eq!(press(&mut view, "q", &shop), KeyAction::Quit);
     let interrupt = KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL);
-    press(&mut look, "/", &shop);
-    assert_eq!(look.press(interrupt, &shop), KeyAction::Quit, "also while a filter is typed");
+    press(&mut view, "/", &shop);
+    assert_eq!(view.press(interrupt, &shop), KeyAction::Quit, "Ctrl-C quits while a filter is typed");
 }
 
 #[test]
 fn an_empty_mesh_does_not_panic() {
-    let (mut look, none) = (ViewState::new(), MeshRates::default());
-    press(&mut look, "↓↑\n\t\n3\nsr G", &none);
-    assert_eq!(look.inside, None);
+    let (mut view, none) = (ViewState::new(), MeshRates::default());
+    press(&mut view, "↓↑\n\t\n3\nsr G", &none);
+    assert_eq!(view.detail, None);
 }
 
 #[test]
 fn the_trend_has_the_latest_rates_of_existing_services() {
-    let (mut look, shop) = (ViewState::new(), shop());
+    let (mut view, shop) = (ViewState::new(), shop());
     for _ in 0..30 {
-        look.saw(&shop);
+        view.record_snapshot(&shop);
     }
-    assert_eq!(look.history["shop.Stock"].len(), HISTORY_MAX);
-    look.saw(&MeshRates::default());
-    assert!(look.history.is_empty());
+    assert_eq!(view.history["shop.Stock"].len(), HISTORY_MAX);
+    view.record_snapshot(&MeshRates::default());
+    assert!(view.history.is_empty());
 }
