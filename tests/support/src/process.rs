@@ -11,11 +11,11 @@ use tokio::{
 };
 
 /// The time limit of each step. It is long, because the machine may be busy.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The result of a program that has exited.
 #[derive(Debug)]
-pub struct Ran {
+pub struct ProcessOutput {
     /// The exit code, or -1 if a signal killed the program.
     pub code: i32,
     /// The standard output that the test had not read yet.
@@ -38,15 +38,19 @@ pub struct Subprocess {
 struct Output<R>(Option<Lines<BufReader<R>>>);
 
 /// Runs a program with this input until it exits.
-pub async fn run(mut command: Command, input: &[u8]) -> Ran {
+pub async fn run(mut command: Command, input: &[u8]) -> ProcessOutput {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = spawn(&mut command);
     // A write error is ignored, because a program that reads no input may have exited already.
     let _exited = child.stdin.take().expect("the input is piped").write_all(input).await;
-    let output = timeout(PATIENCE, child.wait_with_output()).await;
+    let output = timeout(STEP_TIMEOUT, child.wait_with_output()).await;
     let output = output.unwrap_or_else(|_| panic!("{command:?} does not exit")).expect("the output is read");
     let text = |bytes| String::from_utf8(bytes).expect("the output is UTF-8");
-    Ran { code: output.status.code().unwrap_or(-1), stdout: text(output.stdout), stderr: text(output.stderr) }
+    ProcessOutput {
+        code: output.status.code().unwrap_or(-1),
+        stdout: text(output.stdout),
+        stderr: text(output.stderr),
+    }
 }
 
 /// Sends a signal, for example `TERM`, to the process with this id.
@@ -129,16 +133,16 @@ impl Subprocess {
     }
 
     /// Closes the standard input, and waits for the exit.
-    pub async fn ended(mut self) -> Ran {
+    pub async fn ended(mut self) -> ProcessOutput {
         self.stdin = None;
         self.ended_by_itself().await
     }
 
     /// Waits for the exit, while the standard input stays open.
-    pub async fn ended_by_itself(mut self) -> Ran {
+    pub async fn ended_by_itself(mut self) -> ProcessOutput {
         let (stdout, stderr) = (self.stdout.rest().await, self.stderr.rest().await);
-        let status = timeout(PATIENCE, self.child.wait()).await.expect("the program exits in time");
-        Ran { code: status.expect("a child has a status").code().unwrap_or(-1), stdout, stderr }
+        let status = timeout(STEP_TIMEOUT, self.child.wait()).await.expect("the program exits in time");
+        ProcessOutput { code: status.expect("a child has a status").code().unwrap_or(-1), stdout, stderr }
     }
 }
 
@@ -150,14 +154,14 @@ impl<R: AsyncRead + Unpin> Output<R> {
     }
 
     async fn next_line(&mut self) -> Option<String> {
-        let line = timeout(PATIENCE, self.0.as_mut()?.next_line()).await;
+        let line = timeout(STEP_TIMEOUT, self.0.as_mut()?.next_line()).await;
         line.expect("the program prints or exits in time").expect("the output is UTF-8")
     }
 
     async fn find(&mut self, text: &str) -> String {
         let mut skipped = Vec::new();
         let lines = self.0.as_mut().expect("the output is piped");
-        while let Ok(Ok(Some(line))) = timeout(PATIENCE, lines.next_line()).await {
+        while let Ok(Ok(Some(line))) = timeout(STEP_TIMEOUT, lines.next_line()).await {
             if line.contains(text) {
                 return line;
             }

@@ -87,8 +87,8 @@ async fn a_half_open_connection_is_detected_by_the_idle_timeout() {
         let ends = tokio::join!(dialed.closed(), accepted.closed());
         assert_eq!(ends, (SessionClosed::Silent, SessionClosed::Silent));
         let took = began.elapsed();
-        // Generous, because the machine may pause. The kernel would take minutes to notice.
-        assert!(took < config.idle_timeout * 3, "after {took:?}");
+        // Leaves slack for a paused machine. The kernel would take minutes to notice.
+        assert!(took < config.idle_timeout * 2, "after {took:?}");
     };
     tokio::select! {
         () = relay(listener, b.local_address(), silence.clone()) => {}

@@ -14,7 +14,7 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::{
     report::{BUCKETS, Flow, Latency},
-    telemetry::{key::Status, watch::micros},
+    telemetry::{names::Status, watch::micros},
 };
 
 /// The maximum number of separate flows per direction. All further calls are counted in a single overflow

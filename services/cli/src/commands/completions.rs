@@ -22,7 +22,13 @@ pub(crate) struct Args {
 ///
 /// # Errors
 /// Standard output cannot be written to.
-pub(crate) fn run(args: &Args, mut command: clap::Command) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(args: &Args, command: &clap::Command) -> anyhow::Result<ExitCode> {
+    // `clap_complete` would offer hidden subcommands too.
+    let visible = command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
+    let mut command = clap::Command::new("qmesh")
+        .version(env!("CARGO_PKG_VERSION"))
+        .args(command.get_arguments())
+        .subcommands(visible);
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut command, "qmesh", &mut script);
     output::bytes(&script)?;

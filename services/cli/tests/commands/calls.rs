@@ -118,7 +118,7 @@ async fn shells_complete_the_commands() {
     for shell in ["bash", "zsh", "fish"] {
         let script = host.run(&["completions", shell]).await;
         assert!(script.code == 0 && script.stdout.contains("services"), "{shell}");
-        assert!(!script.stdout.contains("qmesh__demo_worker"), "{shell}");
+        assert!(!script.stdout.contains("demo-worker"), "{shell}");
     }
 }
 

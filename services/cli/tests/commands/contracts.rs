@@ -35,7 +35,7 @@ async fn tally(host: &Host) -> Node {
 }
 
 /// Runs a command with the words of a line.
-async fn run(host: &Host, line: &str) -> crate::host::Ran {
+async fn run(host: &Host, line: &str) -> crate::host::ProcessOutput {
     host.run(&line.split(' ').collect::<Vec<_>>()).await
 }
 

@@ -6,10 +6,10 @@ use tokio::{
     net::TcpStream,
 };
 
-use crate::host::{Host, Ran, names};
+use crate::host::{Host, ProcessOutput, names};
 
 /// The events that a command printed as JSON.
-fn events(ran: &Ran) -> Vec<Value> {
+fn events(ran: &ProcessOutput) -> Vec<Value> {
     ran.stdout.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 

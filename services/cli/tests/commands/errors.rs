@@ -2,9 +2,9 @@
 
 use serde_json::Value;
 
-use crate::host::{Host, Ran};
+use crate::host::{Host, ProcessOutput};
 
-fn assert_error(ran: &Ran, code: i32, parts: &[&str]) {
+fn assert_error(ran: &ProcessOutput, code: i32, parts: &[&str]) {
     assert_eq!(ran.code, code, "{ran:?}");
     assert!(ran.stdout.is_empty(), "{ran:?}");
     for part in parts {

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use qmesh_test_support::{process::PATIENCE, wait::eventually};
+use qmesh_test_support::{process::STEP_TIMEOUT, wait::eventually};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
@@ -49,7 +49,7 @@ async fn a_gateway_enforces_tokens_and_rules_and_counts_calls() {
     let gateway =
         host.start(&["gateway", "0", "--tokens", "tokens", "--gateway-allow", allow, "--metrics", "0"]).await;
     let _echo = host.start(&["serve", "echo.Echo"]).await;
-    eventually(PATIENCE, "the gateway finds the service", async || {
+    eventually(STEP_TIMEOUT, "the gateway finds the service", async || {
         say(&gateway, Some(TOKEN)).await == hello()
     })
     .await;

@@ -2,8 +2,8 @@
 
 use std::{path::Path, process::Stdio, time::Duration};
 
-use qmesh_test_support::process::{self, PATIENCE};
-pub(crate) use qmesh_test_support::process::{Ran, Subprocess};
+use qmesh_test_support::process::{self, STEP_TIMEOUT};
+pub(crate) use qmesh_test_support::process::{ProcessOutput, Subprocess};
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::{
@@ -41,20 +41,20 @@ impl Host {
     }
 
     /// Runs a command to completion.
-    pub(crate) async fn run(&self, args: &[&str]) -> Ran {
+    pub(crate) async fn run(&self, args: &[&str]) -> ProcessOutput {
         self.run_with_input(args, "").await
     }
 
-    pub(crate) async fn run_with_input(&self, args: &[&str], input: &str) -> Ran {
+    pub(crate) async fn run_with_input(&self, args: &[&str], input: &str) -> ProcessOutput {
         self.run_with_bytes(args, input.as_bytes()).await
     }
 
-    pub(crate) async fn run_with_bytes(&self, args: &[&str], input: &[u8]) -> Ran {
+    pub(crate) async fn run_with_bytes(&self, args: &[&str], input: &[u8]) -> ProcessOutput {
         process::run(self.command(args), input).await
     }
 
     /// Runs a command to completion, with environment variables.
-    pub(crate) async fn run_with(&self, args: &[&str], variables: &[(&str, &str)]) -> Ran {
+    pub(crate) async fn run_with(&self, args: &[&str], variables: &[(&str, &str)]) -> ProcessOutput {
         let mut command = self.command(args);
         command.envs(variables.iter().copied());
         process::run(command, b"").await
@@ -119,7 +119,7 @@ impl Host {
         args: &[&str],
         wanted: impl Fn(&Value) -> bool,
     ) -> (i32, Value) {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + STEP_TIMEOUT;
         loop {
             let ran = self.run(&[args, &["-o", "json"]].concat()).await;
             if ran.code != NO_NODE {
@@ -140,7 +140,7 @@ impl Host {
         let mut shell = self.environment(Command::new("script"));
         shell.args(["--quiet", "--return", "--command", line, "/dev/null"]);
         shell.env("qmesh", env!("CARGO_BIN_EXE_qmesh")).env("TERM", "xterm").env("SHELL", "/bin/sh");
-        let written = tokio::time::timeout(PATIENCE, shell.stdin(Stdio::null()).output()).await;
+        let written = tokio::time::timeout(STEP_TIMEOUT, shell.stdin(Stdio::null()).output()).await;
         written.unwrap_or_else(|_| panic!("{line} did not exit in time")).unwrap().stdout
     }
 

@@ -53,7 +53,7 @@ async fn a_host_joins_by_a_token_and_its_node_needs_no_flags() {
 async fn an_unusable_token_gets_a_hint() {
     let ((office, cellar), attic, thief) = (office().await, Host::new(), Host::new());
     let token = invite(&office, &["attic"]).await;
-    let check = |ran: crate::host::Ran, code: i32, expected: &str| {
+    let check = |ran: crate::host::ProcessOutput, code: i32, expected: &str| {
         assert!(ran.code == code && ran.stderr.contains(expected), "{expected}: {ran:?}");
         assert!(!ran.stderr.contains(&token["qmesh_".len()..]), "the token is in no message: {ran:?}");
     };

@@ -1,6 +1,6 @@
 //! `qmesh expose` and `qmesh forward`: reaching an ordinary server by name.
 
-use qmesh_test_support::{process::PATIENCE, wait::eventually};
+use qmesh_test_support::{process::STEP_TIMEOUT, wait::eventually};
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -32,7 +32,7 @@ async fn a_server_is_reached_by_its_name_and_its_connections_may_finish() {
     };
     forwarder.signal("TERM");
     // The port is free again, while its connection goes on.
-    eventually(PATIENCE, "the port is free", async || TcpListener::bind(&port).await.is_ok()).await;
+    eventually(STEP_TIMEOUT, "the port is free", async || TcpListener::bind(&port).await.is_ok()).await;
     stream.write_all(b"bye").await.unwrap();
     drop(stream);
     let mut answer = Vec::new();

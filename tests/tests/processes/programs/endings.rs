@@ -4,7 +4,7 @@ use std::{process::Stdio, time::Duration};
 
 use qmesh::Outcome;
 use qmesh_test_support::{
-    process::{PATIENCE, Ran, signal},
+    process::{ProcessOutput, STEP_TIMEOUT, signal},
     wait::until,
 };
 use qmesh_tests::{millis, work::WorkClient};
@@ -27,7 +27,7 @@ async fn sigterm_lets_a_running_call_finish() {
         worker.logs("waiting node=\"w\" what=\"1 call of tests.Work\"").await;
         worker.ended().await
     };
-    let (answer, Ran { code, stderr: log, .. }) = tokio::join!(call, end);
+    let (answer, ProcessOutput { code, stderr: log, .. }) = tokio::join!(call, end);
     assert_eq!((answer.unwrap().as_str(), code), ("w", 0), "{log}");
     client.shutdown().await;
 }
@@ -47,7 +47,7 @@ async fn a_second_signal_ends_a_program_at_once() {
         worker.signal("TERM");
         worker.ended().await
     };
-    let (answer, Ran { code, stderr: log, .. }) = tokio::join!(call, end);
+    let (answer, ProcessOutput { code, stderr: log, .. }) = tokio::join!(call, end);
     assert_eq!(code, 130, "{log}");
     assert_eq!(answer.unwrap_err().outcome(), Outcome::Unknown, "whether it ran is unknown");
 }
@@ -60,7 +60,7 @@ async fn a_program_needs_no_terminal_and_no_reader() {
     // Close the reading end of its standard error.
     drop(child.stderr.take());
     let address = host.path().join(".qmesh/nodes/w/address");
-    until(PATIENCE, || address.exists()).await;
+    until(STEP_TIMEOUT, || address.exists()).await;
     for name in ["HUP", "TERM"] {
         sleep(millis(200)).await;
         signal(child.id().unwrap(), name);
@@ -84,7 +84,7 @@ async fn a_program_exits_with_its_terminal_unless_it_runs_under_nohup() {
         let args = ["--quiet", "--command", &line, "/dev/null"];
         let mut terminal = host.program("script", &args, &variables).stdout(Stdio::null()).spawn().unwrap();
         let address = host.path().join(format!(".qmesh/nodes/{name}/address"));
-        until(PATIENCE, || address.exists()).await;
+        until(STEP_TIMEOUT, || address.exists()).await;
         terminal.kill().await.unwrap();
         if stays {
             let client = host.client("client").await;
@@ -93,6 +93,6 @@ async fn a_program_exits_with_its_terminal_unless_it_runs_under_nohup() {
             let id = std::fs::read_to_string(host.path().join("stays.id")).unwrap();
             signal(id.trim().parse().unwrap(), "TERM");
         }
-        until(PATIENCE, || !address.exists()).await;
+        until(STEP_TIMEOUT, || !address.exists()).await;
     }
 }

@@ -3,7 +3,7 @@
 use std::{fs, path::Path, process::Stdio};
 
 use qmesh::prelude::*;
-use qmesh_test_support::process::{self, Ran, Subprocess};
+use qmesh_test_support::process::{self, ProcessOutput, Subprocess};
 use qmesh_tests::ROLE;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -49,7 +49,7 @@ impl Host {
     }
 
     /// Runs a program to its end.
-    pub(crate) async fn run(&self, role: &str, args: &[&str], variables: &[(&str, &str)]) -> Ran {
+    pub(crate) async fn run(&self, role: &str, args: &[&str], variables: &[(&str, &str)]) -> ProcessOutput {
         process::run(self.command(role, args, variables), b"").await
     }
 

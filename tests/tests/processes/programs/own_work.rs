@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use qmesh_test_support::process::Ran;
+use qmesh_test_support::process::ProcessOutput;
 use tokio::time::Instant;
 
 use super::host::{GATEWAY, Host, WORKER};
@@ -31,7 +31,7 @@ async fn work_that_watches_for_shutdown_may_finish_and_still_make_calls() {
     gateway.signal("TERM");
     gateway.logs("what=\"the program's own work\"").await;
     gateway.says("w").await;
-    let Ran { code, stderr: log, .. } = gateway.ended().await;
+    let ProcessOutput { code, stderr: log, .. } = gateway.ended().await;
     assert_eq!(code, 0, "{log}");
 }
 

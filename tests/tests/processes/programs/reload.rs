@@ -6,7 +6,7 @@ use std::{
 };
 
 use qmesh::{Authority, IssueOptions, Outcome, PrivateKey, Reason, Role};
-use qmesh_test_support::process::Ran;
+use qmesh_test_support::process::ProcessOutput;
 use qmesh_tests::work::WorkClient;
 
 use super::host::{GATEWAY, Host, WORKER};
@@ -50,7 +50,7 @@ async fn a_change_of_the_programs_own_settings_needs_a_restart() {
     gateway.signal("HUP");
     gateway.logs("gateway.greeting has changed; restart the program to apply it").await;
     gateway.signal("TERM");
-    let Ran { code, stderr: log, .. } = gateway.ended().await;
+    let ProcessOutput { code, stderr: log, .. } = gateway.ended().await;
     assert!(code == 0 && !log.contains("others"), "{log}");
 }
 
