@@ -27,11 +27,11 @@ use crate::{
     handle::Node,
     node::{
         NodeInner, Parts, ROOT,
-        addresses::{self, FirstAddresses},
+        addresses::{self, InitialAddresses},
         data_dir::{DataDir, DataDirError},
         peers::{
             self,
-            gossip::{self, GossipPort},
+            gossip::{self, GossipCarrier},
             listener,
             peer_store::{PeerStore, Storage},
             redial, seeds,
@@ -316,10 +316,10 @@ impl NodeBuilder {
         seeds.extend(root.map(SeedSource::Files));
         #[cfg(feature = "mdns")]
         seeds.extend(self.local_network(&credentials, &first.announced, &bound)?);
-        let gossip_port = Arc::new(GossipPort::default());
+        let gossip_carrier = Arc::new(GossipCarrier::default());
         let announcement = self.first_announcement(first.announced.clone());
         let config = self.config.clone();
-        let gopher_map = self.gopher_map(&credentials, incarnation, announcement, &gossip_port).await?;
+        let gopher_map = self.gopher_map(&credentials, incarnation, announcement, &gossip_carrier).await?;
         let event_log = Arc::new(EventLog::new(&self.name, self.clock.clone(), incarnation));
         let tree = Arc::new(Tree::new(Arc::clone(&event_log)));
         let supervisor = SupervisorRef::root(ROOT, Arc::clone(&tree)).await;
@@ -357,7 +357,7 @@ impl NodeBuilder {
         }));
         #[cfg(feature = "opentelemetry")]
         crate::node::observe(&inner);
-        gossip_port.connect(&inner);
+        gossip_carrier.connect(&inner);
         runtime_guard::watch(&inner);
         inner.read_stored_lists();
         // If a later step fails, dropping this handle stops the node.
@@ -413,7 +413,7 @@ impl NodeBuilder {
         credentials: &Credentials,
         incarnation: u64,
         announcement: Announcement,
-        gossip_port: &Arc<GossipPort>,
+        gossip_carrier: &Arc<GossipCarrier>,
     ) -> impl Future<Output = Result<GopherMap, GossipError>> + Send + use<> {
         let (config, credentials) = (self.config.gossip.clone(), credentials.clone());
         GopherMap::start(
@@ -421,7 +421,7 @@ impl NodeBuilder {
             credentials,
             incarnation,
             announcement,
-            Arc::<GossipPort>::clone(gossip_port),
+            Arc::<GossipCarrier>::clone(gossip_carrier),
         )
     }
 
@@ -482,7 +482,7 @@ impl NodeBuilder {
 }
 
 /// Publishes the node's addresses to other processes on the host, and keeps them up to date.
-async fn publish_addresses(node: &Arc<NodeInner>, first: FirstAddresses) -> Result<(), StartError> {
+async fn publish_addresses(node: &Arc<NodeInner>, first: InitialAddresses) -> Result<(), StartError> {
     node.publish(&first.announced)?;
     if !first.may_change() {
         return Ok(());

@@ -87,8 +87,8 @@ impl Peer {
 /// match.
 pub fn runtime_frames(bytes: &[u8]) {
     let Some((piece, bytes)) = bytes.split_first() else { return };
-    let cut = run(all_frames(Peer::frames(bytes, (*piece).into())));
-    assert_eq!(cut, run(all_frames(Peer::frames(bytes, bytes.len()))), "in pieces of {piece}");
+    let chunked = run(all_frames(Peer::frames(bytes, (*piece).into())));
+    assert_eq!(chunked, run(all_frames(Peer::frames(bytes, bytes.len()))), "in pieces of {piece}");
 }
 
 /// Reads all frames, and the error that ended them.
@@ -208,13 +208,13 @@ fn message<M: Message + Default + PartialEq + Debug>(bytes: &[u8]) {
 }
 
 impl ChannelCaller {
-    /// The calling end of a channel that belongs to no node and to no route.
-    pub(crate) fn alone(opened: Opened, codec: Codec) -> Arc<Self> {
+    /// Creates the calling end of a channel that belongs to no node and to no route.
+    pub(crate) fn standalone(opened: Opened, codec: Codec) -> Arc<Self> {
         Arc::new(Self::new(opened, codec, Arc::default(), Arc::default(), Arc::default()))
     }
 
-    /// Starts a call with a ten-second timeout. Its result wakes no task until the call is polled.
-    pub(crate) fn start_unwatched(
+    /// Starts a call with a ten-second timeout and a no-op waker.
+    pub(crate) fn start_without_waker(
         self: &Arc<Self>,
         method: usize,
         head: &Head,
@@ -236,8 +236,8 @@ pub fn runtime_caller(bytes: &[u8]) {
         metadata_bytes_max: 0,
         has_ended: false,
     };
-    let caller = ChannelCaller::alone(opened, Codec::MessagePack);
-    let calls = [(); 2].map(|()| caller.start_unwatched(0, &Head::USUAL, b""));
+    let caller = ChannelCaller::standalone(opened, Codec::MessagePack);
+    let calls = [(); 2].map(|()| caller.start_without_waker(0, &Head::USUAL, b""));
     let _sent = caller.try_send(1, &Head::USUAL, b"", SendMode::Tried);
     run(async {
         let why =
@@ -279,8 +279,8 @@ pub fn runtime_stream(bytes: &[u8]) {
         assert!(has_result, "the caller gets a result");
     });
     let sent_bytes = sent_bytes.lock().split().freeze();
-    let (sent_bytes, cut) = run(all_frames(Peer::frames(&sent_bytes, sent_bytes.len())));
-    assert_eq!(cut, None, "the caller writes only complete frames");
+    let (sent_bytes, frame_error) = run(all_frames(Peer::frames(&sent_bytes, sent_bytes.len())));
+    assert_eq!(frame_error, None, "the caller writes only complete frames");
     let kinds: Vec<_> = sent_bytes.iter().map(|(kind, _)| *kind).collect();
     let whole = [kind::STREAM, kind::ITEM, kind::ITEM, kind::ITEM, kind::END];
     assert!(whole.starts_with(&kinds), "{kinds:?}");

@@ -20,7 +20,7 @@ use crate::{
         stream::{Receiver, stream},
     },
     client::{
-        outgoing_calls::{ChannelCaller, SendMode, TrySend, take_spent},
+        outgoing_calls::{ChannelCaller, SendMode, TrySend, take_retries_spent},
         outgoing_stream_call,
     },
     codec::Codec,
@@ -43,7 +43,7 @@ use crate::{
         framed,
         head::{Head, MethodHead},
         items,
-        key_messages::{KeyAnswer, KeyQuestion, Takeovers, Topic},
+        key_messages::{KeyAnswer, KeyQuestion, KeyQuestionBody, Takeovers},
         link::CallingEnd,
         messages::{
             BaggageEntry, CallHead, Claim, Consumed, Control, Ended, Hello, ListNumber, Open, OpenMethod,
@@ -64,7 +64,7 @@ async fn encoded_frames_match_the_golden_vectors() {
     let mut written = control_messages();
     written.extend(keys());
     written.extend(exact_values());
-    written.extend(openings());
+    written.extend(open_vectors());
     written.extend(calls().await);
     written.extend(replies().await);
     written.extend(streams().await);
@@ -109,8 +109,8 @@ fn control_messages() -> Vec<Vector> {
         ("gossip", gossip::framed(&message).into()),
         ("question", questions::framed(kind::QUESTION, &query).into()),
         ("answer", questions::framed(kind::ANSWER, &answer).into()),
-        ("question_life", questions::framed(kind::QUESTION, &json(&life_question())).into()),
-        ("answer_life", questions::framed(kind::ANSWER, &json(&life_answer())).into()),
+        ("question_life", questions::framed(kind::QUESTION, &json(&liveness_query())).into()),
+        ("answer_life", questions::framed(kind::ANSWER, &json(&liveness_answer())).into()),
         ("question_describe", questions::framed(kind::QUESTION, &json(&describe_question())).into()),
         ("answer_describe", questions::framed(kind::ANSWER, &json(&describe_answer())).into()),
         ("question_revision", questions::framed(kind::QUESTION, &json(&revision_question())).into()),
@@ -127,7 +127,7 @@ fn json(value: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(value).unwrap()
 }
 
-fn life_question() -> Query {
+fn liveness_query() -> Query {
     let service = "guests.Book".to_owned();
     Query::Life(LifeQuery {
         service,
@@ -152,7 +152,7 @@ fn revision_question() -> Query {
     Query::Revision(RevisionQuery { service, incarnation: 7, seen: Some(1), wait_ms: 30_000 })
 }
 
-fn life_answer() -> Answer {
+fn liveness_answer() -> Answer {
     Answer::Life(RunState::Failed { why: "it panicked".to_owned() })
 }
 
@@ -164,7 +164,7 @@ fn keys() -> Vec<Vector> {
     let candidate = |(first, weight)| Candidate { node: NodeId::from_bytes([first; 16]), weight };
     let all = [(1, 1), (2, 2), (3, 5)].map(candidate);
     let owner = |key: u8| key::owner(&format!("key-{key}"), all).unwrap().as_bytes()[0];
-    let question = KeyQuestion { to: vec![1; 16], path: Vec::new(), topic: Some(Topic::Waiters(7)) };
+    let question = KeyQuestion { to: vec![1; 16], path: Vec::new(), body: Some(KeyQuestionBody::Waiters(7)) };
     let takeovers = Some(Takeovers { keys: [("ada".to_owned(), 301)].into(), forgotten: 0 });
     let answer = KeyAnswer { takeovers, ..KeyAnswer::default() };
     vec![
@@ -185,14 +185,14 @@ fn control(kind: Kind) -> Vec<u8> {
     take_written.flatten().expect("the outbox has a message").into()
 }
 
-fn opening() -> Open {
+fn open_request() -> Open {
     let method =
         |name: &str, signature: &str| OpenMethod { name: name.to_owned(), signature: signature.to_owned() };
     let methods = vec![method("sign", "sign(text: String) -> usize"), method("gone", "")];
     Open { service: "guests.Book".to_owned(), codec: "msgpack".to_owned(), methods, ..Open::default() }
 }
 
-fn opening_by_reference() -> Open {
+fn open_request_by_reference() -> Open {
     let (service, codec) = ("chat.Guest".to_owned(), "json".to_owned());
     Open { service, codec, incarnation: Some(7), callback: (0..16).collect(), ..Open::default() }
 }
@@ -219,21 +219,21 @@ fn exact_values() -> Vec<Vector> {
     ]
 }
 
-fn openings() -> Vec<Vector> {
+fn open_vectors() -> Vec<Vector> {
     vec![
-        ("open", framed::encode(kind::OPEN, &opening()).into()),
-        ("open_reference", framed::encode(kind::OPEN, &opening_by_reference()).into()),
+        ("open", framed::encode(kind::OPEN, &open_request()).into()),
+        ("open_reference", framed::encode(kind::OPEN, &open_request_by_reference()).into()),
         ("opened", framed::encode(kind::OPENED, &answer()).into()),
         ("refused", framed::encode_refusal(&Failure::not_executed(Reason::UnknownService, "no")).into()),
     ]
 }
 
-/// The frames that a caller writes for a call, a cancellation and a one-way send.
+/// Returns a caller, and the frames that it writes for a call, a cancellation and a one-way send.
 async fn caller() -> (Arc<ChannelCaller>, [Bytes; 3]) {
     let opened = Opened { methods: vec![OpenedMethod::default(); 2], ..answer() };
-    let caller = ChannelCaller::alone(opened, Codec::MessagePack);
+    let caller = ChannelCaller::standalone(opened, Codec::MessagePack);
     let arguments = Codec::MessagePack.encode(&("hi",)).unwrap();
-    let call = caller.start_unwatched(1, &Head::USUAL, &arguments).unwrap();
+    let call = caller.start_without_waker(1, &Head::USUAL, &arguments).unwrap();
     let called = caller.written().await;
     drop(call);
     let cancelled = caller.written().await;
@@ -253,24 +253,24 @@ async fn calls() -> Vec<Vector> {
         ("call_without_trace", Head::USUAL.traced(Trace::Unsampled)),
         ("call_of_a_kept_trace", Head::USUAL.traced(kept())),
         ("call_with_key", Head::new(Allowance::USUAL, Labels::new(None, Some(CallKey::new("ada"))))),
-        ("call_that_takes_notes", Head::new(Allowance::USUAL, taking_notes())),
+        ("call_that_takes_notes", Head::new(Allowance::USUAL, labels_requesting_response_metadata())),
     ];
     let (mut vectors, mut begun) =
         (vec![("call", called), ("cancel", cancelled), ("one_way", sent)], Vec::new());
     for (name, head) in heads {
-        begun.push(caller.start_unwatched(1, &head, b"\x90").unwrap());
+        begun.push(caller.start_without_waker(1, &head, b"\x90").unwrap());
         vectors.push((name, caller.written().await));
     }
     vectors.into_iter().map(|(name, bytes)| (name, bytes.into())).collect()
 }
 
-fn taking_notes() -> Labels {
+fn labels_requesting_response_metadata() -> Labels {
     let mut labels = Labels::NONE;
     labels.request_response_metadata();
     labels
 }
 
-fn written_notes() -> ResponseMetadata {
+fn sample_response_metadata() -> ResponseMetadata {
     let one = |key: &str, value: &str| vec![(key.to_owned(), value.to_owned())];
     let metadata = AnswerMetadata { headers: one("a", "1"), trailers: one("b", "2") };
     ResponseMetadata { text: Some("no".to_owned()), code: Some(Code::NotFound), metadata }
@@ -316,8 +316,8 @@ async fn replies() -> Vec<Vector> {
     vectors.push(("reply_spent", take_written(&replies).await));
     replies.send_failure(0, &Failure::not_executed(Reason::Overloaded, "full"), 0);
     vectors.push(("reply_failure", take_written(&replies).await));
-    let labels = taking_notes();
-    labels.response_metadata().unwrap().write(|notes| *notes = written_notes());
+    let labels = labels_requesting_response_metadata();
+    labels.response_metadata().unwrap().write(|notes| *notes = sample_response_metadata());
     Reply::<u8, _>::wire(
         Responder::call(Arc::clone(&replies), 0).with_response_metadata(&labels),
         Codec::MessagePack,
@@ -399,7 +399,7 @@ const REASONS: [Reason; 21] = [
     Reason::Stale,
 ];
 
-/// The three outcomes with the same reason.
+/// Encodes a failure with this reason for each of the three outcomes.
 fn encode_outcomes(reason: &Reason) -> Vec<u8> {
     let outcomes = [Outcome::NotSent, Outcome::NotExecuted, Outcome::Unknown];
     outcomes
@@ -434,11 +434,11 @@ fn the_golden_messages_are_read() {
     assert_eq!(payload("answer", kind::ANSWER), &br#"{"nodes":[]}"#[..]);
     assert_eq!(
         serde_json::from_slice::<Query>(&payload("question_life", kind::QUESTION)).unwrap(),
-        life_question()
+        liveness_query()
     );
     assert_eq!(
         serde_json::from_slice::<Answer>(&payload("answer_life", kind::ANSWER)).unwrap(),
-        life_answer()
+        liveness_answer()
     );
     for (name, question) in
         [("question_describe", describe_question()), ("question_revision", revision_question())]
@@ -462,8 +462,8 @@ fn the_golden_messages_are_read() {
     assert_eq!((request.id, &request.query[..]), (1, &b"\"nodes\""[..]));
     let Some(Kind::Response(response)) = read::<Control>("response", kind::CONTROL).kind else { panic!() };
     assert_eq!((response.id, &response.answer[..]), (1, &b"{\"nodes\":[]}"[..]));
-    assert_eq!(read::<Open>("open", kind::OPEN), opening());
-    assert_eq!(read::<Open>("open_reference", kind::OPEN), opening_by_reference());
+    assert_eq!(read::<Open>("open", kind::OPEN), open_request());
+    assert_eq!(read::<Open>("open_reference", kind::OPEN), open_request_by_reference());
     assert_eq!(read::<Opened>("opened", kind::OPENED), answer());
     let refused = failure_code::from_wire(read("refused", kind::REFUSED));
     assert_eq!(refused, Failure::not_executed(Reason::UnknownService, "no"));
@@ -481,7 +481,7 @@ fn a_golden_head_is_read() {
 }
 
 #[test]
-fn golden_notes_and_codes_are_read() {
+fn golden_response_metadata_and_codes_are_read() {
     let call = payload("call_that_takes_notes", kind::CALL);
     let MethodHead { head, .. } = Head::take(&mut &call[1..], kind::CALL, &Limits::default()).unwrap();
     assert!(head.labels.response_metadata().is_some());
@@ -490,7 +490,7 @@ fn golden_notes_and_codes_are_read() {
     for cut in 0..body.len() - 3 {
         assert_eq!(notes::take(&mut body.slice(..cut)).unwrap_err().reason(), Reason::BadReply);
     }
-    assert_eq!((notes::take(&mut body), &body[..]), (Ok(written_notes()), &b"\xa2no"[..]));
+    assert_eq!((notes::take(&mut body), &body[..]), (Ok(sample_response_metadata()), &b"\xa2no"[..]));
     let ended = failure_code::from_wire(read("cut_with_code", kind::CUT));
     assert_eq!(ended, Failure::from(Status::new(Code::NotFound, "no")));
 }
@@ -543,7 +543,7 @@ fn the_golden_replies_and_failures_are_read() {
         let (call, mut status, age) = (reply.get_u8(), reply.get_u8(), reply.get_u8());
         assert_eq!((call, age), (0, 9), "{name}");
         let mut rest = &reply[..];
-        let spent = take_spent(&mut status, &mut rest).unwrap();
+        let spent = take_retries_spent(&mut status, &mut rest).unwrap();
         assert_eq!(spent, u32::from(name == "reply_spent"));
         let reply = reply.slice(reply.len() - rest.len()..);
         assert_eq!(RawReply::read(status, reply), Ok(expected), "{name}");

@@ -153,7 +153,7 @@ fn read_items(items: Vec<TraitItem>, service: &Ident, problems: &mut Problems) -
             Some(method) if problems.count() == before => methods.push(method),
             // Drop a duplicate method, or the compiler would report it a second time.
             _ if is_duplicate => {}
-            _ => refused.extend(keep_refused(function).map(TraitItem::Fn)),
+            _ => refused.extend(retain_rejected_method(function).map(TraitItem::Fn)),
         }
     }
     if let Some(first) = methods.get(METHODS_MAX) {
@@ -188,9 +188,9 @@ fn refuse_item(item: &TraitItem, problems: &mut Problems) {
 
 /// Converts a rejected method to a form that can stay in the trait. Returns `None` if the compiler would
 /// report it a second time.
-fn keep_refused(mut function: TraitItemFn) -> Option<TraitItemFn> {
-    attributes::strip_marks(&mut function.attrs);
-    parameter::all_plain(&function.sig).then_some(function)
+fn retain_rejected_method(mut function: TraitItemFn) -> Option<TraitItemFn> {
+    attributes::strip_helpers(&mut function.attrs);
+    parameter::all_plain_names(&function.sig).then_some(function)
 }
 
 // === impl Contract ===

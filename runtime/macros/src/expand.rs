@@ -108,15 +108,15 @@ impl<'a> Expansion<'a> {
         let Self { private, .. } = self;
         let mut items = self.declare_trait();
         items.extend(self.require_sendable_types());
-        let served = self.serve_and_call();
+        let served = self.node_items();
         items.extend(generate!(#private::with_node! { #served }));
-        let named = self.name_client();
+        let named = self.declare_client_placeholder();
         items.extend(generate!(#private::without_node! { #named }));
         items
     }
 
     /// The items with which a node serves the contract and calls it.
-    fn serve_and_call(&self) -> TokenStream {
+    fn node_items(&self) -> TokenStream {
         let mut items = TokenStream::new();
         items.extend(self.contract.methods.iter().map(|method| self.declare_arguments(method)));
         items.extend(self.declare_call());

@@ -7,7 +7,7 @@ use qmesh_transport::{Address, BindError, Credentials, Listener};
 use crate::{
     builder::{NodeBuilder, StartError},
     node::{
-        addresses::FirstAddresses,
+        addresses::InitialAddresses,
         data_dir::DataDir,
         interfaces::{Interfaces, at},
         sockets::{Socket, Sockets},
@@ -69,7 +69,7 @@ impl NodeBuilder {
     }
 
     /// Returns the addresses to announce for the bound sockets.
-    pub(super) fn addresses(&mut self, bound: &Sockets) -> Result<FirstAddresses, StartError> {
+    pub(super) fn addresses(&mut self, bound: &Sockets) -> Result<InitialAddresses, StartError> {
         let listening = bound.listeners.iter().map(|listener| listener.local_address());
         let mut listening: Vec<_> = listening.filter(|address| *address != Address::Stdio).collect();
         let has_wildcard = listening.iter().any(Address::is_unspecified);
@@ -77,7 +77,7 @@ impl NodeBuilder {
         if self.advertise.is_empty() {
             listening = listening.into_iter().flat_map(|own| without_wildcard(own, &interfaces)).collect();
         }
-        Ok(FirstAddresses {
+        Ok(InitialAddresses {
             announced: announced(&listening, std::mem::take(&mut self.advertise))?,
             interfaces,
         })

@@ -62,7 +62,7 @@ pub(super) struct SentAttempt {
 /// The purpose for which an endpoint is picked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// A call whose result the balancer records.
+    /// A call. The balancer records its result.
     Call,
     Other,
 }
@@ -97,9 +97,9 @@ pub(crate) struct DedicatedChannel {
 
 /// The source of a call's final reply.
 pub(super) enum ReplySource {
-    /// The original attempt has the reply.
+    /// The original attempt's reply is final.
     Answered,
-    /// Another instance replied instead.
+    /// Another instance replied first, or replied after the original attempt reported a server fault.
     Replaced(RawReply),
     Retry,
 }
@@ -197,7 +197,7 @@ impl CallAttempts {
         }
     }
 
-    /// Resumes a first attempt that was sent in this codec and is late or has failed.
+    /// Resumes a call whose first attempt was already sent, and is late or has failed.
     pub(super) async fn resume(
         &mut self,
         SentAttempt { remote, codec, result }: SentAttempt,
@@ -251,10 +251,10 @@ impl CallAttempts {
         let conditions = Conditions::call(deadline, self.terms.begin_attempt(choice));
         let NumberedMethod { number: method, method: known } = self.local_method(&**local)?;
         if known.upload || known.download {
-            return Err(has_streams(known.name));
+            return Err(streams_required(known.name));
         }
         let (local, spec, encoded) =
-            (Arc::clone(local), Arc::clone(&self.route.spec), arguments.for_own_node());
+            (Arc::clone(local), Arc::clone(&self.route.spec), arguments.for_local_endpoint());
         Ok(async move {
             let call = local.call_single(spec.guest.as_ref(), method, spec.codec, &encoded, conditions);
             let (result, retries_spent) = match timeout_at(deadline, call).await {
@@ -273,8 +273,8 @@ impl CallAttempts {
         negotiate::find(requested, local)
     }
 
-    /// Finishes the attempt of a call whose frames this node only forwards. The first of `frames` is the
-    /// reply.
+    /// Finishes the attempt of a call that this node only relays for a control client. The first of `frames`
+    /// is the reply.
     pub(crate) fn end_relayed(mut self, frames: Chunk) {
         let answer = read_reply(frames).and_then(|first| first.attempt.result);
         let kind = answer.as_ref().map(|reply| answer::untyped(self.route.spec.codec, reply));
@@ -332,7 +332,7 @@ impl CallAttempts {
             let endpoint = self.reach(Purpose::Call).await?;
             if let ReachedEndpoint::Remote { channel, .. } = &endpoint {
                 if channel.has_streams(method) {
-                    return Err(has_streams(&self.route.spec.methods[method].name));
+                    return Err(streams_required(&self.route.spec.methods[method].name));
                 }
                 if channel.is_one_way(method) {
                     *self.terms.ticket_mut() = None;
@@ -348,8 +348,8 @@ impl CallAttempts {
     }
 }
 
-/// The failure for a call by name that lacks the streams its method requires.
-fn has_streams(method: &str) -> Failure {
+/// The failure for a call by name that lacks the streams that its method requires.
+fn streams_required(method: &str) -> Failure {
     let detail = format!(
         "`{method}` has streams, and this call has none: use `upload` and `items` of `Node::dynamic`, or `qmesh call`"
     );

@@ -120,7 +120,7 @@ where
             return self.start_pinned(pinning, arguments, terms, now, caller);
         }
         if terms.is_from_moving_entity() {
-            return self.enter_retry_loop(client.new_attempts(terms).at_holder(), &arguments);
+            return self.enter_retry_loop(client.new_attempts(terms).via_previous_owner(), &arguments);
         }
         let table = client.route().table(node);
         let local = match Client::local_endpoint(&table) {
@@ -143,7 +143,8 @@ where
                     caller,
                 );
             }
-        // Keyed calls skip this shortcut and use the retry loop, because the key may move to another node.
+        // Only calls without a key go directly to the local endpoint. Keyed calls use the retry loop, because
+        // the key may move to another node.
         } else if let Some(local) = local.filter(|_| terms.key().is_none()) {
             let call = LocalCall::<C, A, R> { local, arguments, make: self.make };
             return State::Boxed(call.start(client, self.forms, terms, now));
@@ -293,7 +294,7 @@ where
                         this.start(arguments, cx.waker())
                     };
                     if matches!(this.state, State::Sent { .. }) {
-                        // The channel has the waker already.
+                        // No need to poll the new call: `start` has registered the waker with the channel.
                         return Poll::Pending;
                     }
                 }
@@ -340,7 +341,7 @@ where
     fn resume_if_late(&mut self) -> bool {
         let State::Sent { terms, .. } = &self.state else { return false };
         let is_late =
-            terms.ticket().is_some_and(|ticket| ticket.first_check(terms.deadline()) <= Instant::now());
+            terms.ticket().is_some_and(|ticket| ticket.earliest_hedge_at(terms.deadline()) <= Instant::now());
         is_late && self.copy_arguments().map(|copy| self.resume(copy, None)).is_some()
     }
 

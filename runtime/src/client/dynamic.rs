@@ -52,7 +52,7 @@ pub(crate) async fn methods(
 ) -> Result<Vec<MethodInfo>, Failure> {
     let endpoint = match node.service(service) {
         Some(local) => StreamEndpoint::Local(local),
-        // The service may also start on this node while we wait.
+        // Wait for an endpoint. It may be local, because the service may start on this node during the wait.
         None => {
             let terms = terms_by_name(node, timeout)?;
             attempts_by_name(node, None, service, Vec::new(), terms).reach_for_streams().await?
@@ -109,7 +109,7 @@ async fn call_on(
     arguments: &Json,
     mut options: CallOptions,
 ) -> Result<Json, DynamicError<Json>> {
-    // The balancer reads an error's code from the response metadata.
+    // Request the response metadata, because the balancer reads an error's code from it.
     options.labels.request_response_metadata();
     let mut answer = raw::call(node, route, bytes_of(arguments), options).await?;
     if answer.status & status::NOTED != 0 {

@@ -15,22 +15,22 @@ pub(crate) struct EncodedArguments {
     codec: Codec,
     bytes: Bytes,
     /// The same arguments in a codec that older nodes support.
-    older: Option<(Codec, Vec<u8>)>,
+    transcoded: Option<(Codec, Vec<u8>)>,
     /// The codec of the most recently tried endpoint, and therefore of its reply.
     last_tried: Codec,
-    rewrite: fn(&Self, Codec) -> Result<Vec<u8>, Failure>,
+    transcode: fn(&Self, Codec) -> Result<Vec<u8>, Failure>,
 }
 
 impl EncodedArguments {
     pub(crate) fn new<A: Serialize + DeserializeOwned>(codec: Codec, arguments: &A) -> Result<Self, Failure> {
         let bytes = codec.encode_arguments(arguments)?.into();
-        Ok(Self { codec, bytes, older: None, last_tried: codec, rewrite: rewrite::<A> })
+        Ok(Self { codec, bytes, transcoded: None, last_tried: codec, transcode: transcode::<A> })
     }
 
     /// Wraps arguments that arrived encoded. They go only to endpoints that support their codec.
     pub(crate) fn verbatim(codec: Codec, bytes: Bytes) -> Self {
-        let rewrite = |encoded: &Self, _older| Err(unsupported_codec(encoded.codec));
-        Self { codec, bytes, older: None, last_tried: codec, rewrite }
+        let transcode = |encoded: &Self, _codec| Err(unsupported_codec(encoded.codec));
+        Self { codec, bytes, transcoded: None, last_tried: codec, transcode }
     }
 
     /// The codec in which the answer is encoded.
@@ -38,13 +38,13 @@ impl EncodedArguments {
         self.last_tried
     }
 
-    /// Records the codec of an attempt that was sent without these bytes.
+    /// Sets the codec of the expected reply, for an attempt that was encoded and sent elsewhere.
     pub(crate) const fn expect_answer_in(&mut self, codec: Codec) {
         self.last_tried = codec;
     }
 
     /// The bytes for the endpoint on this node, in the codec of the route.
-    pub(crate) fn for_own_node(&mut self) -> Bytes {
+    pub(crate) fn for_local_endpoint(&mut self) -> Bytes {
         self.last_tried = self.codec;
         self.bytes.clone()
     }
@@ -56,16 +56,16 @@ impl EncodedArguments {
     #[inline]
     pub(crate) fn in_codec(&mut self, codec: Codec) -> Result<&[u8], Failure> {
         self.last_tried = codec;
-        if codec == self.codec { Ok(&self.bytes) } else { self.in_older(codec) }
+        if codec == self.codec { Ok(&self.bytes) } else { self.transcode_cached(codec) }
     }
 
     #[cold]
-    fn in_older(&mut self, codec: Codec) -> Result<&[u8], Failure> {
-        let older = match self.older.take() {
-            Some(older) if older.0 == codec => older,
-            _ => (codec, (self.rewrite)(self, codec)?),
+    fn transcode_cached(&mut self, codec: Codec) -> Result<&[u8], Failure> {
+        let transcoded = match self.transcoded.take() {
+            Some(transcoded) if transcoded.0 == codec => transcoded,
+            _ => (codec, (self.transcode)(self, codec)?),
         };
-        Ok(&self.older.insert(older).1)
+        Ok(&self.transcoded.insert(transcoded).1)
     }
 }
 
@@ -74,7 +74,7 @@ pub(crate) fn unsupported_codec(codec: Codec) -> Failure {
     Failure::not_sent(Reason::UnknownCodec, format!("the endpoint's node does not support {}", codec.name()))
 }
 
-fn rewrite<A: Serialize + DeserializeOwned>(
+fn transcode<A: Serialize + DeserializeOwned>(
     encoded: &EncodedArguments,
     codec: Codec,
 ) -> Result<Vec<u8>, Failure> {

@@ -21,7 +21,8 @@ use crate::{
     service::RawReply,
 };
 
-/// An attempt in flight. It stores its typed reply with its owner, and yields only the reply's kind.
+/// An attempt in flight. It stores its reply in a variable of the calling function, and resolves to only the
+/// reply's kind.
 pub(super) type RunningAttempt<'a> = Pin<&'a mut (dyn Future<Output = AttemptResult<AnswerKind>> + Send)>;
 
 const STALLED: &str = "the instance stalled, and another one answered first";
@@ -122,8 +123,8 @@ impl CallAttempts {
         other.map(ReplySource::Replaced).ok_or_else(|| failure.with_outcome(Outcome::Unknown).at(at.name))
     }
 
-    /// Calls the other instances. `arguments` keeps the codec of the first attempt unless one of them
-    /// answers.
+    /// Retries the call at the other instances. The reply codec in `arguments` changes only if one of them
+    /// replies.
     fn call_elsewhere<'a>(
         &'a mut self,
         arguments: &'a mut EncodedArguments,

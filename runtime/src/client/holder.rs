@@ -1,5 +1,5 @@
 //! Routes the keyed calls that an entity's `stopping` hook makes during a handover. They go first to the
-//! *holder*: the previous owner of the called key, where its entity may still be active.
+//! previous owner of the called key, where the called entity may still be active.
 //!
 //! Otherwise the new owner would wait for the called entity's `stopping` hook, which may in turn be waiting
 //! for the caller.
@@ -13,15 +13,15 @@ use crate::client::{attempts::CallAttempts, selection::Selection};
 impl CallAttempts {
     /// Directs the first attempt to the key's previous owner.
     #[cold]
-    pub(super) fn at_holder(mut self) -> Self {
-        if let Some(holder) = self.likely_holder() {
-            self.route = Arc::new(self.route.subset(Selection::Node(holder)));
+    pub(super) fn via_previous_owner(mut self) -> Self {
+        if let Some(previous_owner) = self.likely_previous_owner() {
+            self.route = Arc::new(self.route.subset(Selection::Node(previous_owner)));
         }
         self
     }
 
     /// Directs all further attempts to the key's current owner.
-    pub(super) fn leave_holder(&mut self) {
+    pub(super) fn route_to_current_owner(&mut self) {
         if let (Selection::Node(_), Some(key)) = (&self.route.selection, self.terms.key())
             && self.terms.is_from_moving_entity()
         {
@@ -29,9 +29,9 @@ impl CallAttempts {
         }
     }
 
-    /// Returns this node if the entity is active here, or else the instance that would own the key if its
-    /// owner were absent.
-    fn likely_holder(&self) -> Option<Arc<NodeRecord>> {
+    /// Guesses the key's previous owner: this node if the entity is active here, or else the instance that
+    /// would own the key without its current owner.
+    fn likely_previous_owner(&self) -> Option<Arc<NodeRecord>> {
         let key = self.terms.key().filter(|_| self.route.spec.target.is_none())?.text();
         let (node, service, snapshot) = (&self.node, &*self.route.spec.service, self.node.snapshot());
         if node

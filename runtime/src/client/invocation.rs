@@ -27,7 +27,7 @@ pub(crate) struct Invocation<C: Contract> {
     pub(crate) started_at: Option<Instant>,
     /// The telemetry record. Taken when the invocation completes.
     recorded: Option<Box<RecordedCall>>,
-    /// Whether the client's layers have forwarded it. Telemetry records the invocation above them.
+    /// Whether this is the copy that the client's layers have forwarded. Telemetry records only the original.
     is_below_layers: bool,
 }
 
@@ -42,29 +42,29 @@ impl<C: Contract> Invocation<C> {
         C::METHODS.get(self.method).map_or("", |method| method.name)
     }
 
-    /// Makes the sampling decision, and records the invocation if it is traced or watched. Must be called
-    /// first.
+    /// Makes the sampling decision, and records the invocation if it is traced or shown in the traffic view.
+    /// Must be called before the invocation starts.
     #[inline]
     pub(crate) fn record<A: Serialize>(&mut self, arguments: &A) {
         if self.is_below_layers {
             return;
         }
         if self.options.trace.is_undecided() {
-            self.record_in_trace(arguments);
+            self.record_in_current_trace(arguments);
         } else {
-            self.record_in_own_trace(arguments);
+            self.record_in_explicit_trace(arguments);
         }
     }
 
     /// Like [`record`](Self::record), for an invocation whose caller has set the trace explicitly.
     #[cold]
-    fn record_in_own_trace<A: Serialize>(&mut self, arguments: &A) {
+    fn record_in_explicit_trace<A: Serialize>(&mut self, arguments: &A) {
         let Trace::Of(given) = self.options.trace.clone() else { return };
-        telemetry::adopt(&given.below.context, || self.record_in_trace(arguments));
+        telemetry::adopt(&given.below.context, || self.record_in_current_trace(arguments));
     }
 
     #[inline]
-    fn record_in_trace<A: Serialize>(&mut self, arguments: &A) {
+    fn record_in_current_trace<A: Serialize>(&mut self, arguments: &A) {
         let telemetry = self.client.node().telemetry();
         let keeping = telemetry.keeping();
         let has_telemetry = keeping != KeepDecision::No || telemetry.is_on();
@@ -142,7 +142,7 @@ impl<C: Contract> Invocation<C> {
         })
     }
 
-    /// Reports the failure of an unrecorded invocation to telemetry, which gives it its own span.
+    /// Reports a failure to telemetry, which creates a span for it, unless the invocation already has a span.
     #[cold]
     fn report_failure(&self, recorded: Option<&RecordedCall>, failure: &Failure) {
         let is_recorded = recorded.is_some_and(RecordedCall::has_span);

@@ -12,9 +12,9 @@ pub(super) const QUICK_CALL_MAX: Duration = Duration::from_millis(1);
 /// A call that takes longer, but at most this time, is *late*: one of the two processes may have paused.
 /// After a slower call, the method no longer counts as quick.
 const LATE_CALL_MAX: Duration = Duration::from_millis(10);
-/// A method stops being quick after this many consecutive channel reads that contain late replies. If one
-/// were enough, a brief pause would spread the calls over endpoints, where they would need more packets and
-/// stay late as a result.
+/// A method stops being quick after this many consecutive channel reads that contain late replies. With a
+/// limit of one, a brief pause would spread the calls over all endpoints. They would then need more packets,
+/// and stay late as a result.
 const LATE_READS_MAX: u8 = 8;
 
 /// An endpoint's load, estimated from the replies on a channel.
@@ -77,7 +77,7 @@ impl ReplyTimes {
 
 impl Load {
     /// Records call durations. One late or slow call outweighs the quick calls of its method.
-    pub(super) fn add_times(&self, times: &ReplyTimes) {
+    pub(super) fn record_reply_times(&self, times: &ReplyTimes) {
         let mut methods = times.quick | times.late | times.slow;
         // Plain loads and stores suffice: an endpoint has only one channel that accepts calls, so only one
         // task writes these values.
@@ -94,7 +94,7 @@ impl Load {
     }
 
     /// Records that calls timed out. No method is quick until it gets a reply again.
-    pub(super) fn forget_times(&self) {
+    pub(super) fn clear_quick_methods(&self) {
         self.quick_methods.0.iter().for_each(|reads_left| reads_left.store(0, Relaxed));
     }
 
@@ -129,7 +129,7 @@ mod tests {
         for (method, micros) in calls {
             times.add(*method, now - Duration::from_micros(*micros));
         }
-        load.add_times(&times);
+        load.record_reply_times(&times);
     }
 
     #[test]

@@ -85,7 +85,8 @@ where
             EncodedArguments::new(codec, &self.arguments)?
         } else {
             let needs_copy = has_others && Self::needs_copy(&attempts.terms);
-            // Arguments that cannot be encoded can still be moved.
+            // Without a copy, make a single attempt. This also covers arguments that cannot be encoded, which
+            // can still be moved.
             let Some(Ok(mut copy)) = needs_copy.then(|| EncodedArguments::new(codec, &self.arguments)) else {
                 return self.attempt_once(&node, attempts.terms, Instant::now())?.await;
             };
@@ -110,7 +111,8 @@ where
         decode::<R>(forms, copy.answer_codec(), &raw)
     }
 
-    /// Runs a single attempt in its reserved slot. The returned future waits for the reply.
+    /// Runs a single attempt in the queue slot that the caller has reserved. The returned future waits for
+    /// the reply.
     #[inline]
     pub(super) fn attempt_once(
         self,
@@ -156,8 +158,8 @@ fn result<C: Contract, T>(local: &LocalEndpoint<C>, ended: Result<Settled<T>, El
     }
 }
 
-/// Awaits a local call or send. The first poll delivers it to the service's queue or layers, and then `turn`
-/// is released to the next call.
+/// Awaits a pinned client's local call or send. Its first poll delivers it to the service's queue or layers.
+/// `turn` is then dropped, which lets the client's next call start.
 pub(super) async fn in_turn<T>(turn: impl Send, call: impl Future<Output = T>) -> T {
     let mut call = pin!(call);
     let first = task::poll_once(call.as_mut()).await;

@@ -105,7 +105,8 @@ where
             return Err(Failure::not_sent(Reason::Cancelled, "the send has already started"));
         };
         if self.invocation.client.has_layers() {
-            // The layers may respond late, but the result of the inner send is available immediately.
+            // Capture the result of the inner send, which is available immediately even if the layers respond
+            // later.
             let result = Arc::new(OnceLock::new());
             let result_below = Arc::clone(&result);
             let sending = self.through_layers(arguments, move |send| {
@@ -238,8 +239,11 @@ where
         Ok(match channel.codec().encode_in_scratch(arguments, Role::Arguments, send)? {
             TrySend::Sent => SendNow::Sent,
             TrySend::Full => SendNow::Full,
-            // The service received the send and counts the refusal, so only another instance is worth trying.
-            TrySend::Failed(refused) if refused.reason() == Reason::Refused && !self.has_choice() => {
+            // The service has received the send and counted the refusal. Return the failure, unless there is
+            // another instance to try.
+            TrySend::Failed(refused)
+                if refused.reason() == Reason::Refused && !self.has_other_instances() =>
+            {
                 return Err(refused);
             }
             TrySend::Failed(failure) => SendNow::Failed(failure),
@@ -247,7 +251,7 @@ where
     }
 
     #[cold]
-    fn has_choice(&self) -> bool {
+    fn has_other_instances(&self) -> bool {
         let client = &self.invocation.client;
         client.pinning().is_none() && client.route().table(client.node()).pool.is_some()
     }

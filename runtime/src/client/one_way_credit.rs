@@ -16,7 +16,7 @@ pub(super) struct OneWayCredit {
     pub(super) acknowledged: AtomicU64,
     /// The last acknowledgement: how many sends were handled, refused, or have an unknown outcome.
     outcomes: Mutex<[u64; 3]>,
-    /// Receives the totals when the channel closes.
+    /// The node's counters, to which the totals are added when the channel closes.
     tally: Arc<OneWayTally>,
 }
 

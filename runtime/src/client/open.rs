@@ -43,8 +43,7 @@ pub(crate) async fn open(
     link: Option<&Link>,
     deadline: Instant,
 ) -> Result<OpenChannel, Failure> {
-    // `Unreachable` allows a retry at another endpoint. After the deadline there is no time for
-    // one.
+    // Before the deadline, report `Unreachable`, which allows a retry at another endpoint.
     let timed_out = |_| {
         let reason = if Instant::now() < deadline { Reason::Unreachable } else { Reason::DeadlineExceeded };
         Failure::not_sent(reason, "the channel was not opened in time")
@@ -76,7 +75,8 @@ pub(crate) async fn open(
             None => Err(lost(&"the peer closed the channel")),
         }
     };
-    // A request with `patience_ms` lets the node wait for an endpoint first, so only the deadline limits it.
+    // A control client's request (`patience_ms` > 0) lets the node wait for an endpoint first, so only the
+    // deadline limits it.
     let soon = Instant::now() + OPEN_TIMEOUT;
     let until = if request.patience_ms > 0 { deadline } else { deadline.min(soon) };
     timeout_at(until, opening).await.map_err(timed_out)?

@@ -49,11 +49,11 @@ pub(crate) struct CallTerms {
     watched: Option<Arc<WatchedCall>>,
 }
 
-/// Records the result of the attempt in flight.
+/// The span and the balancer ticket of the attempt in flight, which both receive its result.
 #[derive(Debug, Default)]
 pub(crate) struct AttemptRecord {
     span: Option<Box<Attempt>>,
-    /// Set if the attempt counts for the balancer.
+    /// Set if the balancer records the attempt.
     ticket: Option<Ticket>,
 }
 
@@ -198,7 +198,7 @@ impl CallTerms {
         }
     }
 
-    /// Has the balancer track the next attempt, if the balancer picked its endpoint.
+    /// Creates a balancer ticket for the next attempt, if the balancer picked its endpoint.
     #[inline]
     pub(crate) fn count(&mut self, picked: &Picked<'_>, call: CountedCall) {
         if let Some(instance) = picked.instance {
@@ -261,7 +261,7 @@ impl CallTerms {
         let head = self.begin_attempt(choice);
         let deadline = self.limits.deadline;
         let hedged = self.ticket().filter(|_| channel.is_idempotent(self.method));
-        let check_at = hedged.map_or(deadline, |ticket| ticket.first_check(deadline));
+        let check_at = hedged.map_or(deadline, |ticket| ticket.earliest_hedge_at(deadline));
         let call = Outbound { method: self.method, head: &head, arguments, deadline, check_at };
         channel.start(call, now, caller).inspect_err(|failure| self.record_attempt_end(Some(0), Err(failure)))
     }
@@ -278,7 +278,7 @@ impl CallTerms {
         answer.result
     }
 
-    /// Classifies a reply. Finding an error's code requires decoding it, which only the balancer needs.
+    /// Classifies a reply. An error is decoded to find its code only if the balancer records the attempt.
     #[inline]
     pub(crate) fn kind_of(&self, reply: &RawReply, kind: impl FnOnce(&RawReply) -> AnswerKind) -> AnswerKind {
         if status::is_value(reply.status) {
@@ -303,7 +303,7 @@ impl CallTerms {
 }
 
 impl AttemptRecord {
-    /// Records the result. Later calls are ignored.
+    /// Records the result, unless one was already recorded.
     #[inline]
     pub(crate) fn end(&mut self, end: Result<AnswerKind, &Failure>) {
         if let Some(ticket) = &mut self.ticket {

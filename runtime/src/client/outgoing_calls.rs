@@ -65,9 +65,9 @@ const AWAITED_BYTES_MAX: usize = 128 * 1024;
 /// Selects the limit on queued bytes that applies to a one-way send.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum SendMode {
-    /// The send waits above the limit.
+    /// An awaited send, which waits above the limit.
     Awaited,
-    /// The send fails above the limit.
+    /// A `try_send`, which fails above the limit.
     Tried,
 }
 
@@ -102,7 +102,8 @@ pub(crate) struct ChannelCaller {
     pace: Option<Arc<StreamPace>>,
     turns: Turns,
     ended: AtomicBool,
-    /// Set when a newer session replaces this channel's. Calls in flight continue, but no new call starts.
+    /// Set when a newer session replaces this channel's session. Calls in flight continue, but no new call
+    /// starts.
     retired: AtomicBool,
     /// The channel has ended while calls were unanswered, or without being retired.
     lost: AtomicBool,
@@ -123,7 +124,7 @@ pub(crate) struct Outbound<'a> {
     pub(crate) head: &'a Head,
     pub(crate) arguments: &'a [u8],
     pub(crate) deadline: Instant,
-    /// When to wake the caller if there is no reply yet. Never later than the deadline.
+    /// When to wake the caller if there is no reply yet, so that it can hedge. Never later than the deadline.
     pub(crate) check_at: Instant,
 }
 
@@ -136,7 +137,7 @@ pub(crate) enum TrySend {
     Failed(Failure),
 }
 
-/// The work of the channel's actor: runs the channel until it ends.
+/// Returns the future that the channel's actor runs until the channel ends.
 pub(crate) fn run(channel: Arc<ChannelCaller>, frames: Frames, writer: ChannelWriter) -> Work {
     let guard = CallerGuard(channel);
     Box::pin(async move {
@@ -195,8 +196,8 @@ impl ChannelCaller {
     }
 
     /// Records that a call chose this channel over channels to other endpoints.
-    pub(crate) fn note_chosen(&self) {
-        self.turns.note_chosen();
+    pub(crate) fn record_chosen(&self) {
+        self.turns.record_chosen();
     }
 
     /// The codec of arguments and answers.
@@ -271,7 +272,7 @@ impl ChannelCaller {
             });
             let offset = pushed.map_err(|OutboxClosed| channel_has_ended())?;
             let slot = pending.insert(SentCall { method, sent_at: now, deadline, check_at, offset }, caller);
-            Ok((slot, pending.note_deadline(check_at)))
+            Ok((slot, pending.record_deadline(check_at)))
         })?;
         if is_earliest {
             self.deadline_wakeup.notify_one();
@@ -305,7 +306,7 @@ impl ChannelCaller {
     /// [`try_send`](Self::try_send) reports the reason.
     #[inline]
     pub(crate) fn send_fast_path(&self, method: usize, arguments: &[u8]) -> bool {
-        let Some(first) = Head::usual_in_one_byte(method) else { return false };
+        let Some(first) = Head::encode_in_one_byte(method) else { return false };
         let is_accepted = self.accepted_methods >> method & 1 == 1
             && arguments.len() as u64 <= self.opened.message_bytes_max
             && self.refusals.is_empty();
@@ -404,7 +405,7 @@ impl ChannelCaller {
                 ended = when_woken(writing) => match ended {
                     Ok(()) => channel_end::connection_lost("the channel was closed here"),
                     Err(error) => {
-                        // Replies that have arrived still reach their callers.
+                        // The write failed, but still deliver the replies that have already arrived.
                         while reading.as_mut().now_or_never().is_none() && self.turns.is_pausing() {}
                         channel_end::from_write_error(&error)
                     }
@@ -412,7 +413,7 @@ impl ChannelCaller {
                 () = when_woken(watching) => channel_end::connection_lost("the channel was retired"),
             }
         };
-        // Signals the end of a retired channel to the service. Fails on a broken channel.
+        // Signal the end of a retired channel to the service. Ignore the error from a broken channel.
         drop(writer.finish());
         why
     }
@@ -456,11 +457,11 @@ impl ChannelCaller {
             (pending.len() < unanswered, pending.is_empty())
         });
         if has_replies {
-            self.load.add_times(&times);
-            self.pace.as_ref().inspect(|pace| pace.note_calls());
+            self.load.record_reply_times(&times);
+            self.pace.as_ref().inspect(|pace| pace.record_call_arrival());
         }
         if is_idle {
-            self.turns.note_idle();
+            self.turns.record_idle();
         }
         callers.drain(..).for_each(Waker::wake);
         if is_idle && self.retired.load(Relaxed) {
@@ -485,7 +486,7 @@ impl ChannelCaller {
         let id = frame::take_varint(&mut bytes, kind::REPLY)?;
         let mut status = frame::take_u8(&mut bytes, kind::REPLY)?;
         self.load.set_queue_age(frame::take_u8(&mut bytes, kind::REPLY)?);
-        let retries_spent = Some(take_spent(&mut status, &mut bytes)?);
+        let retries_spent = Some(take_retries_spent(&mut status, &mut bytes)?);
         let result = RawReply::read(status, chunk.bytes.slice(end - bytes.len()..end))?;
         pending.answer(id, AttemptResult { result, retries_spent }, |call| {
             // Record only successful replies, so that fast errors do not attract batches of calls.
@@ -532,7 +533,7 @@ fn prefetch_ahead(buffer: &[u8]) {
 
 /// Cancels a call that has no reply yet.
 fn cancel(queued: &mut Queued, id: usize) {
-    // Fails if the channel has ended, which ends the call too.
+    // Ignore the error: if the channel has ended, so has the call.
     let _ended = queued.push(|buffer| {
         frame::put(buffer, kind::CANCEL, |buffer| frame::put_varint(buffer, id as u64));
     });
@@ -543,8 +544,8 @@ fn channel_has_ended() -> Failure {
     Failure::not_sent(Reason::ConnectionLost, "the channel has ended")
 }
 
-/// Clears the flag in a reply's status, and returns the number of retries spent.
-pub(crate) fn take_spent(with_flag: &mut u8, payload: &mut &[u8]) -> Result<u32, FrameError> {
+/// Clears the `SPENT` flag in a reply's status, and returns the number of retries that the reply reports.
+pub(crate) fn take_retries_spent(with_flag: &mut u8, payload: &mut &[u8]) -> Result<u32, FrameError> {
     if *with_flag & status::SPENT == 0 {
         return Ok(0);
     }

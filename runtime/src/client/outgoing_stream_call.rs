@@ -8,7 +8,7 @@ use tokio::{sync::oneshot, time::Instant};
 
 use crate::{
     call::Failure,
-    client::outgoing_calls::{AttemptResult, take_spent},
+    client::outgoing_calls::{AttemptResult, take_retries_spent},
     service::RawReply,
     wire::{
         channel_end,
@@ -86,7 +86,8 @@ impl StreamCaller {
                     let is_value = status::is_value(reply.status);
                     let is_wanted = answer.send(AttemptResult { result: Ok(reply), retries_spent }).is_ok();
                     if let Some(items) = incoming.filter(|_| is_value && is_wanted)
-                        // The receiver of the stream has the failure already.
+                        // `receive` has already passed the failure to the stream's receiver, so only stop the
+                        // channel.
                         && let Err(broken) = items::receive(rest, &mut frames, items, pending()).await
                     {
                         frames.stop(broken.reset_code());
@@ -145,7 +146,7 @@ pub(crate) fn read_reply(mut chunk: Chunk) -> Result<FirstReply, Failure> {
         .and_then(|_call| frame::take_u8(&mut bytes, kind::REPLY))
         .and_then(|status| frame::take_u8(&mut bytes, kind::REPLY).map(|_age| status));
     let mut status = head.map_err(|_bad| broken())?;
-    let spent = take_spent(&mut status, &mut bytes).map_err(|_bad| broken())?;
+    let spent = take_retries_spent(&mut status, &mut bytes).map_err(|_bad| broken())?;
     let body = chunk.bytes.slice(end - bytes.len()..end);
     let result = RawReply::read(status, body).map_err(|_bad| broken())?;
     Ok(FirstReply { attempt: AttemptResult { result, retries_spent: Some(spent) }, rest: chunk })

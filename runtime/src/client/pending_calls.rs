@@ -44,7 +44,8 @@ pub(super) struct SentCall {
     pub(super) method: usize,
     pub(super) sent_at: Instant,
     pub(super) deadline: Instant,
-    /// When to wake the caller next if there is no reply. This table treats it as a deadline.
+    /// When to wake the caller next if there is no reply, so that it can hedge. Counts towards
+    /// `earliest_deadline`.
     pub(super) check_at: Instant,
     /// The call's offset in the outbox's byte stream.
     pub(super) offset: u64,
@@ -92,7 +93,7 @@ impl PendingCalls {
 
     /// Records the deadline of a new call. Returns whether it is now the earliest.
     #[inline]
-    pub(super) fn note_deadline(&mut self, deadline: Instant) -> bool {
+    pub(super) fn record_deadline(&mut self, deadline: Instant) -> bool {
         let is_earliest = self.earliest_deadline.is_none_or(|earliest| deadline < earliest);
         if is_earliest {
             self.earliest_deadline = Some(deadline);

@@ -130,7 +130,7 @@ impl CallAttempts {
                 }
                 (table.remotes().all(|remote| self.failed_nodes.contains(&remote.node())), !table.is_empty())
             };
-            if all_failed && let Some(failure) = self.take_lasting_failure() {
+            if all_failed && let Some(failure) = self.take_permanent_failure() {
                 return Err(failure);
             }
             let referred = self.route.referred();
@@ -140,9 +140,8 @@ impl CallAttempts {
             if !is_offered && let Some(wrong) = wrong_name(&self.route.spec.service) {
                 return Err(Failure::not_sent(Reason::NoEndpoint, wrong));
             }
-            // `qmesh doctor` lists missing services only if this node's program calls them, not if a user
-            // typed them on the command line. Only tools open a channel without methods, in order to list
-            // them.
+            // `qmesh doctor` lists a missing service only if this node's program calls it, not if a user
+            // typed its name on the command line. A route without methods belongs to a tool that lists them.
             let is_by_tool = self.route.spec.guest.is_some() || self.route.spec.methods.is_empty();
             if !is_by_tool && !is_offered && referred.is_none() {
                 let caller = self.node.telemetry().calling_service();
@@ -191,8 +190,8 @@ impl CallAttempts {
     }
 }
 
-/// Returns a hint for an error message: this node has found no other node, and this is how nodes discover
-/// each other.
+/// Returns an error message suffix that says that this node has found no other node, and explains how nodes
+/// discover each other.
 fn discovery_hint(node: &NodeInner) -> String {
     let how = node.data_dir().map(|path| {
         format!(

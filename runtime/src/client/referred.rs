@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// A call by reference waits for an unknown incarnation that started less than this long ago, since gossip
-/// may be late or clocks may differ. A call to an older one is *not executed: stale*.
+/// may be late or clocks may differ. A call to an older unknown incarnation is *not executed: stale*.
 const UNKNOWN_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// The target of a route that was created from a reference.

@@ -24,8 +24,8 @@ use crate::{
     wire::link::{CallingEnd, Link},
 };
 
-/// Time that one attempt waits for a session. It then fails as *not sent: unreachable*, and the next endpoint
-/// is tried.
+/// Time that one attempt waits for a session. The attempt then fails as *not sent: unreachable*, and the next
+/// endpoint is tried.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An endpoint on another node, and the channel to it once that is open.
@@ -171,8 +171,8 @@ impl PeerEndpoint {
             ChannelCaller::new(opened, codec, Arc::clone(&self.load), tally, turns).with_pacer(pace),
         );
         link.add_caller(Arc::<ChannelCaller>::clone(&channel));
-        // Stored before the next await: if this call is cancelled there, the next one uses the
-        // channel.
+        // Store the channel before the next await, so that the next call can use it even if this call is
+        // cancelled.
         self.channel.store(Some(Arc::clone(&channel)));
         route.count_opened_channel();
         let running = outgoing_calls::run(Arc::clone(&channel), frames, writer);

@@ -50,15 +50,16 @@ impl CallAttempts {
             return Err(failure.after(self.last_failure.as_ref()));
         }
         self.failed_nodes.push(at.node);
-        // Only this attempt matters: earlier failures were already evaluated.
+        // Only this attempt's outcome decides whether a retry is safe: the outcomes of earlier attempts were
+        // already checked.
         let is_safe = outcome != Outcome::Unknown || (at.is_idempotent && self.is_idempotent_for_caller());
         let may_retry = is_safe && self.may_succeed_later(at.node, reason);
         // A retry after a key handover is free: the service is not at fault, and the next attempt adds no
         // load.
         let spends_retry =
             outcome != Outcome::NotSent && reason != Reason::Moving && !self.waits_for_warm_up(&failure);
-        // These retries bypass the route's budget. During a rollout, instances differ in rules and methods
-        // for more calls than that budget covers.
+        // Retries after the reasons below bypass the route's budget. During a rollout, instances differ in
+        // rules and methods for more calls than that budget covers.
         let adds_load = !matches!(reason, Reason::Refused | Reason::Incompatible | Reason::UnknownMethod);
         let mut failure = failure.at(at.name).after(self.last_failure.as_ref());
         if !may_retry || Instant::now() >= self.deadline() {
@@ -75,7 +76,7 @@ impl CallAttempts {
         }
         self.node.counters().retried();
         self.last_failure = Some(failure);
-        self.leave_holder();
+        self.route_to_current_owner();
         Ok(())
     }
 
@@ -120,8 +121,8 @@ impl CallAttempts {
         ranked_members.find(|one| one.member.instance.node() != node).map_or(Tier::Lost, |one| one.tier)
     }
 
-    /// Whether the target of a reference is still warming up. Calls without a reference wait for the
-    /// directory in that case, which spends no retry.
+    /// Whether the target of a reference is still warming up. Such a retry is free, because calls without a
+    /// reference also wait for the warm-up without spending a retry.
     fn waits_for_warm_up(&self, failure: &Failure) -> bool {
         let Some(target) = self.route.spec.target.filter(|target| target.callback.is_none()) else {
             return false;
@@ -140,7 +141,7 @@ impl CallAttempts {
     /// Spends one retry from the call tree's budget and, if the retry adds load, from the route's.
     ///
     /// # Errors
-    /// Names the owner of the exhausted budget.
+    /// Returns the name of the exhausted budget, for an error message.
     pub(super) fn spend_retry(&mut self, adds_load: bool) -> Result<(), &'static str> {
         if !self.terms.spend_retry() {
             return Err("the call tree");
@@ -152,7 +153,7 @@ impl CallAttempts {
     }
 
     /// Takes the last failure, if no endpoint is expected to succeed later.
-    pub(super) fn take_lasting_failure(&mut self) -> Option<Failure> {
+    pub(super) fn take_permanent_failure(&mut self) -> Option<Failure> {
         self.last_failure.take_if(|last| {
             matches!(last.reason(), Reason::Incompatible | Reason::UnknownMethod | Reason::Refused)
         })

@@ -78,11 +78,11 @@ impl RetryBudget {
 
     /// Whether less than half of the reserve is left.
     pub(crate) fn is_low(&self) -> bool {
-        self.left() < (self.reserve / RETRY / 2).cast_unsigned()
+        self.remaining() < (self.reserve / RETRY / 2).cast_unsigned()
     }
 
     /// How many retries are left.
-    pub(crate) fn left(&self) -> u64 {
+    pub(crate) fn remaining(&self) -> u64 {
         let mut recent = self.recent.lock();
         recent.current_slot(Instant::now());
         u64::try_from(self.reserve.saturating_add(recent.sum()) / RETRY).unwrap_or(0)
@@ -117,9 +117,9 @@ mod tests {
 
     fn retries_of(budget: &RetryBudget, calls: usize) -> usize {
         (0..calls).for_each(|_| budget.deposit());
-        let left = budget.left();
+        let remaining = budget.remaining();
         let granted = std::iter::repeat_with(|| budget.withdraw()).take_while(|granted| *granted).count();
-        assert_eq!(granted as u64, left);
+        assert_eq!(granted as u64, remaining);
         granted
     }
 
@@ -149,12 +149,12 @@ mod tests {
         let budget = RetryBudget::new(1, 0.5);
         assert_eq!(retries_of(&budget, 8), 14);
         advance(Duration::from_secs(9)).await;
-        assert_eq!(budget.left(), 0);
+        assert_eq!(budget.remaining(), 0);
         advance(Duration::from_secs(1)).await;
-        assert_eq!(budget.left(), 10, "the old retries and calls have expired");
+        assert_eq!(budget.remaining(), 10, "the old retries and calls have expired");
         (0..8).for_each(|_| budget.deposit());
-        assert_eq!(budget.left(), 14);
+        assert_eq!(budget.remaining(), 14);
         advance(Duration::from_secs(60)).await;
-        assert_eq!(budget.left(), 10);
+        assert_eq!(budget.remaining(), 10);
     }
 }

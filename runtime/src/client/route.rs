@@ -70,7 +70,7 @@ pub(crate) struct Route {
     rebuilding: Mutex<()>,
     /// The number of channels opened. A change invalidates the table.
     channels_opened: Arc<AtomicU64>,
-    /// The call metrics. Set by the first call.
+    /// The call metrics, created at the first call.
     metrics: Arc<OnceLock<Option<Arc<CallMetrics>>>>,
     pub(crate) budget: Arc<RetryBudget>,
     pub(crate) turns: Arc<RouteTurns>,
@@ -81,7 +81,7 @@ pub(crate) struct Route {
     full_route: Option<Arc<Self>>,
 }
 
-/// A route's call count at the last check, and when that count last changed.
+/// A route's call count when `was_used_within` last ran, and when that count last changed.
 #[derive(Clone, Copy, Debug)]
 struct LastUse {
     calls: u32,
@@ -237,7 +237,7 @@ impl Route {
         let admits = |name: &str, id| match (owner, self.spec.target) {
             (None, _) => selection.admits(name, id),
             (Some(owner), None) => owner == Some(id),
-            // If the key has no owner, still call the referenced node, which reports why.
+            // If the key has no owner, still call the referenced node, so that it reports why the call fails.
             (Some(owner), Some(target)) => target.callback.is_none() && owner.is_none_or(|owner| owner == id),
         };
         let remotes = self.remotes(node, &snapshot, &known, &admits);
@@ -300,7 +300,8 @@ impl Route {
                 .find(|known| known.matches_record(record, &peer))
                 .cloned();
             if let Some(target) = self.spec.target {
-                // If the record lacks the service, open a new channel so that the node reports why.
+                // If the record lacks the service, open a new channel, so that the node reports why the
+                // service is gone.
                 let known = known.filter(|_| target.callback.is_some() || offers(record, &self.spec.service));
                 return Some(RemoteEndpoint::of(
                     known.unwrap_or_else(|| Arc::new(PeerEndpoint::new(peer, record))),

@@ -96,10 +96,10 @@ fn cache(table: &Table, unused_max: usize, key: RouteKey, route: &Arc<Route>) ->
 
 impl ClientRoutes for Routes {
     fn retries_left(&self) -> Option<u64> {
-        self.by_name.iter().chain(&self.by_reference).map(|route| route.budget.left()).min()
+        self.by_name.iter().chain(&self.by_reference).map(|route| route.budget.remaining()).min()
     }
 
-    fn are_used_for(&self, peer: NodeId, time: Duration) -> bool {
+    fn were_used_for_peer(&self, peer: NodeId, time: Duration) -> bool {
         self.by_name
             .iter()
             .chain(&self.by_reference)

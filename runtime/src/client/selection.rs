@@ -47,7 +47,7 @@ impl Selection {
             Self::Named(node) => *node.text == *name || node.id == Some(id),
             Self::Node(record) => record.id == id,
             Self::Chosen(instance) => instance.node() == id,
-            // `Route` finds the owner.
+            // A key alone selects no node here. `Route` looks up the key's owner instead.
             Self::Key(_) => false,
         }
     }
@@ -80,8 +80,8 @@ impl Selection {
     /// if no node is selected.
     pub(crate) fn absence(&self, service: &str, snapshot: &Snapshot) -> Option<String> {
         let node = self.node_name()?;
-        let is_there = snapshot.nodes().any(|record| self.admits(&record.name, record.id));
-        let why = if is_there { "does not offer" } else { "is not in the mesh, and cannot offer" };
+        let is_in_mesh = snapshot.nodes().any(|record| self.admits(&record.name, record.id));
+        let why = if is_in_mesh { "does not offer" } else { "is not in the mesh, and cannot offer" };
         let others = names(snapshot.endpoints(service));
         Some(format!("{node} {why} {service}; it is offered by {others}"))
     }

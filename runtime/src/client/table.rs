@@ -31,14 +31,14 @@ pub(crate) struct EndpointTable {
     /// The endpoint on this node, if there is one.
     pub(crate) local: Option<Arc<dyn Endpoint>>,
     pub(super) remotes: Vec<RemoteEndpoint>,
-    /// Set if calls have a choice. Its members are `remotes`, and then `local`.
+    /// The balancer, set if there are several endpoints. Its members are `remotes`, followed by `local`.
     pub(super) pool: Option<Pool>,
     /// The only instance, if the program has chosen it from a pool.
     pub(super) chosen: Option<Arc<Instance>>,
     pub(super) group: Mutex<Option<CallGroup>>,
 }
 
-/// The most recent pick, which subsequent quick calls may reuse.
+/// The most recent pick. Subsequent quick calls may reuse it, so that the group is sent in one write.
 #[derive(Debug)]
 pub(super) struct CallGroup {
     /// The endpoint's index in [`EndpointTable::remotes`].
@@ -81,7 +81,7 @@ impl EndpointTable {
     #[inline]
     pub(crate) fn pick_for(&self, method: usize, call: CountedCall, skips_local: bool) -> Option<Picked<'_>> {
         let request = PickRequest { excluded: &[], skips_local, call: Some(call) };
-        let Some(pool) = &self.pool else { return self.pick_without_choice(&request) };
+        let Some(pool) = &self.pool else { return self.pick_sole_endpoint(&request) };
         if let Some(own) = pool.pick_local(call).filter(|_| !skips_local) {
             return Some(self.member(pool, own.index, own.basis));
         }
@@ -101,7 +101,7 @@ impl EndpointTable {
         }
         let pick = pool.pick(&request)?;
         let picked = self.member(pool, pick.index, pick.basis);
-        picked.remote.and_then(RemoteEndpoint::channel).inspect(|channel| channel.note_chosen());
+        picked.remote.and_then(RemoteEndpoint::channel).inspect(|channel| channel.record_chosen());
         let followers_left = if pick.basis == Basis::Sample { 0 } else { FOLLOWERS_MAX };
         *group = Some(CallGroup { index: pick.index, followers_left, until: call.now + QUICK_CALL_MAX });
         Some(picked)
@@ -112,7 +112,7 @@ impl EndpointTable {
     pub(crate) fn pick(&self, request: &PickRequest<'_>) -> Option<Picked<'_>> {
         match &self.pool {
             Some(pool) => pool.pick(request).map(|pick| self.member(pool, pick.index, pick.basis)),
-            None => self.pick_without_choice(request),
+            None => self.pick_sole_endpoint(request),
         }
     }
 
@@ -131,7 +131,7 @@ impl EndpointTable {
     }
 
     #[inline]
-    fn pick_without_choice(&self, request: &PickRequest<'_>) -> Option<Picked<'_>> {
+    fn pick_sole_endpoint(&self, request: &PickRequest<'_>) -> Option<Picked<'_>> {
         let picked = |remote| Picked { remote, instance: self.chosen.as_ref(), basis: None };
         if self.local.is_some() && !request.skips_local {
             return Some(picked(None));

@@ -14,7 +14,7 @@ use std::{
 
 use tokio::task::yield_now;
 
-/// Maximum quick calls that may follow a call to its endpoint in the same write. The next call picks an
+/// Maximum quick calls that may reuse a call's endpoint, to be sent in the same write. The next call picks an
 /// endpoint again.
 pub(super) const FOLLOWERS_MAX: usize = 31;
 /// Minimum and maximum number of replies from one read in a turn.
@@ -32,41 +32,41 @@ pub(crate) struct RouteTurns {
 pub(super) struct Turns {
     route: Arc<RouteTurns>,
     /// Whether calls have chosen this channel among several since it was last idle.
-    is_one_of_several: AtomicBool,
+    is_load_balanced: AtomicBool,
     /// Whether the channel has read replies that wait for its next turn.
     is_pausing: AtomicBool,
 }
 
 impl Turns {
     pub(super) const fn of(route: Arc<RouteTurns>) -> Self {
-        Self { route, is_one_of_several: AtomicBool::new(false), is_pausing: AtomicBool::new(false) }
+        Self { route, is_load_balanced: AtomicBool::new(false), is_pausing: AtomicBool::new(false) }
     }
 
     /// Records that a call chose this channel over channels to other endpoints.
-    pub(super) fn note_chosen(&self) {
-        self.is_one_of_several.store(true, Relaxed);
+    pub(super) fn record_chosen(&self) {
+        self.is_load_balanced.store(true, Relaxed);
         self.route.has_started_turn.store(false, Relaxed);
     }
 
     /// Records that the channel has no calls in flight.
-    pub(super) fn note_idle(&self) {
-        self.is_one_of_several.store(false, Relaxed);
+    pub(super) fn record_idle(&self) {
+        self.is_load_balanced.store(false, Relaxed);
     }
 
     /// Returns the number of replies in the next turn. Each turn needs a packet, and two turns suffice to
     /// keep both nodes busy, so a turn covers half of the calls. With several endpoints, the others work in
     /// the meantime, so a turn can hold a whole group of quick calls.
     pub(super) fn length(&self, unanswered: usize) -> usize {
-        let is_one_of_several = self.is_one_of_several.load(Relaxed);
-        let least = if is_one_of_several { 1 + FOLLOWERS_MAX } else { *REPLIES_PER_TURN.start() };
+        let is_load_balanced = self.is_load_balanced.load(Relaxed);
+        let least = if is_load_balanced { 1 + FOLLOWERS_MAX } else { *REPLIES_PER_TURN.start() };
         (unanswered / 2).min(*REPLIES_PER_TURN.end()).max(least)
     }
 
-    /// Starts the first turn of a read. Pauses once if no call has started on the route since the previous
-    /// first turn, because that turn's callers may not have run yet. If they make no calls, the pause is
-    /// wasted but short.
+    /// Starts the first turn of a read. If another channel of the route has started a turn and no call has
+    /// been made since, pauses once, because that turn's callers may not have run yet. If they make no calls,
+    /// the pause is wasted but short.
     pub(super) async fn begin(&self) {
-        if !self.is_one_of_several.load(Relaxed) {
+        if !self.is_load_balanced.load(Relaxed) {
             return;
         }
         if self.route.has_started_turn.load(Relaxed) {
@@ -103,12 +103,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_second_of_two_channels_with_replies_pauses_once() {
         let [first, second] = channels();
-        first.note_chosen();
-        second.note_chosen();
+        first.record_chosen();
+        second.record_chosen();
         assert_eq!(first.begin().now_or_never(), Some(()));
         let mut beginning = pin!(second.begin());
         assert_eq!(beginning.as_mut().now_or_never(), None);
-        assert!(second.is_pausing(), "a failed write has to wait for these replies");
+        assert!(second.is_pausing(), "the channel reports that it holds undelivered replies");
         assert_eq!(beginning.now_or_never(), Some(()), "the pause ends even without a new call");
     }
 
@@ -116,9 +116,9 @@ mod tests {
     async fn sequential_calls_never_pause() {
         let channels = channels();
         for channel in channels.iter().cycle().take(4) {
-            channel.note_chosen();
+            channel.record_chosen();
             assert_eq!(channel.begin().now_or_never(), Some(()));
-            channel.note_idle();
+            channel.record_idle();
         }
         assert_eq!(
             channels[0].begin().now_or_never(),

@@ -41,7 +41,7 @@ impl NodeInner {
         let gone = self.dead_nodes().into_iter().map(|dead| dead.node).collect();
         let departures = self.diagnostics().dead_nodes.lock().departures();
         let draining = snapshot.nodes().filter(|record| record.state == NodeState::Draining);
-        let alone = self.alone();
+        let alone = self.isolation();
         About {
             node: self.name().to_owned(),
             id: self.id().to_string(),
@@ -84,13 +84,13 @@ impl NodeInner {
     }
 
     fn unreachable_infos(&self) -> Vec<UnreachableInfo> {
-        let info = |peer: Option<String>, addresses: Vec<String>, DialFailure { why, miss }: DialFailure| {
-            let (silent, refused) = (miss == DialFailureKind::Silent, Some(miss == DialFailureKind::Refused));
+        let info = |peer: Option<String>, addresses: Vec<String>, DialFailure { why, kind }: DialFailure| {
+            let (silent, refused) = (kind == DialFailureKind::Silent, Some(kind == DialFailureKind::Refused));
             UnreachableInfo { peer, addresses, why, silent, refused }
         };
         let snapshot = self.snapshot();
         let peers = snapshot.nodes().filter_map(|record| {
-            let problem = self.known_peer(record.id)?.problem()?;
+            let problem = self.known_peer(record.id)?.dial_failure()?;
             Some(info(Some(record.name.clone()), events::addresses(&record.addresses), problem))
         });
         // Report discovered (not configured) seeds only if the node has found no peer.

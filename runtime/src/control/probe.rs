@@ -43,7 +43,7 @@ async fn name_if_unresponsive(node: &NodeInner, record: &NodeRecord) -> Option<S
     loop {
         match received() {
             // A missing session is not a fault unless the node needs one. In a large mesh, most pairs do not.
-            None if !peer.is_kept() && !peer.is_requested() => return None,
+            None if !peer.is_persistent() && !peer.is_requested() => return None,
             Some(bytes) if Some(bytes) != before => return None,
             _ if Instant::now() >= deadline => return Some(record.name.clone()),
             _ => sleep(POLL_INTERVAL).await,

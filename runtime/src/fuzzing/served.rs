@@ -114,10 +114,11 @@ pub fn runtime_served(bytes: &[u8]) {
     let (sent_bytes, frame_error) = run(all_frames(Peer::frames(&sent_bytes, sent_bytes.len())));
     assert_eq!(frame_error, None, "the service writes only complete frames");
     match requested.first() {
-        // Frames for a stream whose receiver is gone are not validated.
+        // On a stream call, check only the service's output: frames for a stream whose receiver is gone are
+        // not validated.
         Some((kind::STREAM, _)) => check_stream(&sent_bytes),
         _ => {
-            assert!(broken.is_none() || ended.is_err(), "{broken:?} was not noticed");
+            assert!(broken.is_none() || ended.is_err(), "the service did not report {broken:?}");
             check_calls(&requested, &sent_bytes, ended.is_ok());
         }
     }
@@ -131,7 +132,7 @@ fn check_calls(requested: &[(u8, Bytes)], sent_bytes: &[(u8, Bytes)], is_valid: 
     for (kind, payload) in requested {
         match *kind {
             // A call without an id closes the channel.
-            kind::CALL => drop(number(payload).map(|call| *calls.entry(call).or_default() += 1)),
+            kind::CALL => drop(call_id(payload).map(|call| *calls.entry(call).or_default() += 1)),
             kind::ONE_WAY => sends += 1,
             _ => {}
         }
@@ -140,13 +141,15 @@ fn check_calls(requested: &[(u8, Bytes)], sent_bytes: &[(u8, Bytes)], is_valid: 
     for (kind, payload) in sent_bytes {
         match *kind {
             kind::REPLY => {
-                let open = number(payload).ok().and_then(|call| calls.get_mut(&call));
+                let open = call_id(payload).ok().and_then(|call| calls.get_mut(&call));
                 let open = open.filter(|open| **open > 0).expect("each reply matches a pending call");
                 *open -= 1;
             }
             kind::ACKNOWLEDGE => {
                 let mut rest = &payload[..];
-                let sum = [(); 3].map(|()| frame::take_varint(&mut rest, *kind).expect("three numbers"));
+                let sum = [(); 3].map(|()| {
+                    frame::take_varint(&mut rest, *kind).expect("an acknowledgement has three counts")
+                });
                 let sum = sum.iter().sum();
                 assert!((acknowledged..=sends).contains(&sum), "{sum} of {sends} after {acknowledged}");
                 acknowledged = sum;
@@ -166,7 +169,7 @@ fn check_stream(sent_bytes: &[(u8, Bytes)]) {
     assert!(matches!(rest[..], [] | [kind::END | kind::CUT]), "{sent_bytes:?}");
 }
 
-fn number(payload: &Bytes) -> Result<u64, FrameError> {
+fn call_id(payload: &Bytes) -> Result<u64, FrameError> {
     frame::take_varint(&mut &payload[..], kind::CALL)
 }
 
@@ -196,8 +199,8 @@ impl Fixture {
             let there = Address::memory("there");
             let accepted = async { listener.accept().await.expect("the listener is open").handshake().await };
             let (dialled, accepted) = tokio::join!(dialer.dial(&there, None), accepted);
-            let far = dialled.expect("both belong to the mesh");
-            let session = accepted.expect("both belong to the mesh");
+            let far = dialled.expect("the dialler's handshake succeeds");
+            let session = accepted.expect("the listener's handshake succeeds");
             let (path, dial, lost) = (PathKind::Host, Dial::Theirs(0), LostDials::default());
             let rank = Rank { incarnation: 1, path, dial, lost };
             (node, Arc::new(Link::new(session, rank, PeerFeatures::default())), (endpoints, far))

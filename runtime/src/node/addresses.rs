@@ -15,19 +15,20 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The addresses that a node announced at startup, and the interfaces at that time.
 #[derive(Clone, Debug)]
-pub(crate) struct FirstAddresses {
+pub(crate) struct InitialAddresses {
     pub(crate) announced: Vec<Address>,
-    /// Empty unless the node listens on a wildcard: other sockets do not follow a change.
+    /// Empty unless the node listens on a wildcard address, because other sockets cannot follow an address
+    /// change.
     pub(crate) interfaces: Interfaces,
 }
 
-impl FirstAddresses {
+impl InitialAddresses {
     pub(crate) fn may_change(&self) -> bool {
         self.announced.iter().any(|address| self.interfaces.has(address))
     }
 }
 
-pub(crate) async fn run(node: Arc<NodeInner>, first: FirstAddresses) -> Result<(), String> {
+pub(crate) async fn run(node: Arc<NodeInner>, first: InitialAddresses) -> Result<(), String> {
     loop {
         sleep(CHECK_INTERVAL).await;
         let now = Interfaces::list().map_err(|error| format!("the interfaces cannot be listed: {error}"))?;

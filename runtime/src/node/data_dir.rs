@@ -42,7 +42,8 @@ impl DataDir {
     pub(crate) fn open(root: &Path, name: &str) -> Result<Self, DataDirError> {
         let folder = root.join("nodes").join(name);
         fs::create_dir_all(&folder).map_err(|source| DataDirError::Io { path: folder.clone(), source })?;
-        // Use a separate file, because the identity locks `lock` while it reads or generates the node's key.
+        // Lock a file named `running`. The file `lock` is taken: the identity locks it while it reads or
+        // generates the node's key.
         let path = folder.join("running");
         let lock = File::options().create(true).truncate(false).write(true).open(&path);
         let lock = lock.map_err(|source| DataDirError::Io { path: path.clone(), source })?;
@@ -93,8 +94,8 @@ impl DataDir {
     /// Releases the directory after the node has stopped, so that it can restart while old handles still
     /// exist.
     pub(crate) fn release(&self) {
-        // If removal fails, others merely dial a dead address. The lock is released at the latest when its
-        // file is closed.
+        // Ignore errors. If removal fails, other processes merely dial a dead address, and closing the file
+        // releases the lock anyway.
         drop(fs::remove_file(self.folder.join("address")));
         drop(self.lock.unlock());
     }

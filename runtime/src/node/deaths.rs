@@ -19,7 +19,8 @@ impl NodeInner {
     pub(super) fn track_deaths(&self, change: &Change) {
         let dead = &self.diagnostics().dead_nodes;
         match change {
-            // A draining node was stopping on purpose, even if its last record was lost.
+            // A draining node counts as having left, not died: it was stopping on purpose, even if its last
+            // record was lost.
             Change::Died(record) if record.state != NodeState::Draining => self.record_death(record),
             Change::Died(record) | Change::Left(record) => dead.lock().record_departure(Departure {
                 name: record.name.clone(),
@@ -30,7 +31,7 @@ impl NodeInner {
                 dead.lock().record_return(&after.name);
             }
             Change::Joined(record) | Change::Updated { after: record, .. } => {
-                dead.lock().note_alive(record, self.id(), || self.knows_issuer());
+                dead.lock().record_alive(record, self.id(), || self.knows_issuer());
             }
         }
     }
@@ -57,7 +58,7 @@ impl NodeInner {
     pub(crate) fn dead_nodes(&self) -> Vec<DeadNode> {
         let mut dead = self.diagnostics().dead_nodes.lock();
         for record in self.snapshot().nodes() {
-            dead.note_alive(record, self.id(), || self.knows_issuer());
+            dead.record_alive(record, self.id(), || self.knows_issuer());
         }
         dead.list()
     }
@@ -65,7 +66,7 @@ impl NodeInner {
     /// Forgets a dead node. Returns whether this node remembered one of this name.
     pub(crate) fn forget_dead(&self, name: &str) -> bool {
         let mut was_known = self.diagnostics().dead_nodes.lock().forget(name);
-        self.parts.peer_store.change(|known| was_known |= known.note_retired(name));
+        self.parts.peer_store.change(|known| was_known |= known.mark_as_left(name));
         was_known
     }
 

@@ -29,9 +29,10 @@ pub(crate) fn is_same_reason(one: &str, other: &str) -> bool {
 }
 
 impl Novelty {
-    /// Whether to report the problem. If the other side of the same refusal was already reported, only a new
-    /// reason justifies another event.
-    pub(crate) fn is_news(self, is_reported_elsewhere: bool) -> bool {
+    /// Whether to report the problem. Two nodes that refuse each other see the refusal both when dialling and
+    /// when accepting. If it was already reported in the other direction, only a new reason justifies another
+    /// event.
+    pub(crate) fn should_report(self, is_reported_elsewhere: bool) -> bool {
         match self {
             Self::First => !is_reported_elsewhere,
             Self::NewReason => true,

@@ -1,13 +1,14 @@
 //! Generates epochs from a hybrid logical clock, in microseconds since 1970. The low bits distinguish nodes.
 //!
-//! Earlier versions stored plain microseconds. The scale is the same, so either version can follow the other.
+//! Earlier qmesh versions stored plain microseconds as epochs. The scale is the same, so epochs stay ordered
+//! across an upgrade or a rollback.
 
 use std::collections::BTreeSet;
 
 use qmesh_transport::NodeId;
 
-/// Each node issues epochs with its own remainder modulo this number, which exceeds the size of the largest
-/// mesh.
+/// Number of slots. A node's epochs all have the same remainder modulo this number, called its slot. There
+/// are more slots than nodes in the largest mesh.
 const SLOTS: u64 = 2048;
 /// Cap on epochs received from peers, so that a peer cannot exhaust the range. No real clock comes near it.
 const LAST_EPOCH: u64 = 1 << 60;
@@ -46,7 +47,7 @@ impl Epochs {
 
     /// Records another node's epoch. This node's later epochs are higher.
     pub(super) fn observe(&mut self, epoch: u64) {
-        // Peers echo the epochs of this node, which must not push the clock ahead.
+        // Ignore epochs up to this node's latest. Peers echo them, and they must not push the clock ahead.
         if epoch > self.issued {
             self.observed = self.observed.max(epoch.min(LAST_EPOCH));
         }

@@ -57,7 +57,8 @@ impl NodeInner {
     async fn connect_all(&self, members: impl Iterator<Item = NodeId>) {
         let end = Instant::now() + CONNECT_TIMEOUT;
         let peers: Vec<_> = members.map(|id| self.peer(id)).collect();
-        // An unreachable member is not counted as an issuer for now. Its connection reports the cause.
+        // Ignore errors: an unreachable member is not counted as an issuer for now, and its connection loop
+        // reports the cause.
         drop(join_all(peers.iter().map(|peer| peer.link(self, end))).await);
     }
 

@@ -16,10 +16,10 @@ use crate::{
     node::NodeInner,
     service::{Answered, EntityWaits, Instance, Instances, KeyHost, Member},
     task::{self, Following},
-    wire::{key_messages::Topic, link::SessionId},
+    wire::{key_messages::KeyQuestionBody, link::SessionId},
 };
 
-/// Gossip intervals to wait for the rest of the directory after finding a first peer.
+/// Gossip intervals to wait for the rest of the directory after the first session with a peer.
 const INTERVALS_TO_LEARN: u32 = 2;
 /// Gossip intervals to look for peers before a node assumes that it is alone.
 const INTERVALS_ALONE: u32 = 5;
@@ -33,7 +33,7 @@ impl NodeInner {
 
     /// Whether this node has been running long enough to treat any node that it has not heard of as dead.
     pub(crate) fn has_full_membership(&self) -> bool {
-        self.since().elapsed() >= self.config().gossip.silence_min && self.time_to_learn().is_zero()
+        self.since().elapsed() >= self.config().gossip.silence_min && self.discovery_time_left().is_zero()
     }
 
     /// Wakes the waiting calls once this node [knows the full membership](Self::has_full_membership).
@@ -46,8 +46,8 @@ impl NodeInner {
         });
     }
 
-    /// Returns how much longer the directory may be incomplete.
-    fn time_to_learn(&self) -> Duration {
+    /// Returns how much longer the node waits for discovery before it treats its directory as complete.
+    fn discovery_time_left(&self) -> Duration {
         let interval = self.config().gossip.interval;
         match self.links().iter().map(|link| link.age()).max() {
             Some(age) => (interval * INTERVALS_TO_LEARN).saturating_sub(age),
@@ -124,7 +124,7 @@ impl KeyHost for NodeInner {
     }
 
     fn closes_when_idle(&self, node: NodeId) -> bool {
-        self.known_peer(node).is_none_or(|peer| !peer.is_kept())
+        self.known_peer(node).is_none_or(|peer| !peer.is_persistent())
     }
 
     fn follow_changes(&self) -> Following {
@@ -135,7 +135,7 @@ impl KeyHost for NodeInner {
         Box::pin(async move {
             loop {
                 let mut changes = Self::follow_changes(&self);
-                let time = self.time_to_learn();
+                let time = self.discovery_time_left();
                 if time.is_zero() {
                     return;
                 }
@@ -148,8 +148,8 @@ impl KeyHost for NodeInner {
         })
     }
 
-    fn ask(self: Arc<Self>, node: NodeId, topic: Topic) -> BoxFuture<'static, Answered> {
-        Box::pin(questions::ask(self, node, topic))
+    fn ask(self: Arc<Self>, node: NodeId, body: KeyQuestionBody) -> BoxFuture<'static, Answered> {
+        Box::pin(questions::ask(self, node, body))
     }
 
     fn next_epoch(&self, after: u64) -> u64 {

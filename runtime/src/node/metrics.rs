@@ -41,38 +41,38 @@ const fn observed(
 
 const OBSERVED: &[Observed] = &[
     observed("qmesh.calls.retries", "{attempt}", Counter, "Retries of calls.", |node| {
-        alone(node.counters().read().retries)
+        unlabelled(node.counters().read().retries)
     }),
     observed(
         "qmesh.calls.retries.refused",
         "{attempt}",
         Counter,
         "Retries denied by a retry budget.",
-        |node| alone(node.counters().read().refused_retries),
+        |node| unlabelled(node.counters().read().refused_retries),
     ),
     observed(
         "qmesh.calls.retries.left",
         "{attempt}",
         Gauge,
         "Retries left in the most depleted retry budget of any service.",
-        |node| node.routes().retries_left().map_or_else(Vec::new, alone),
+        |node| node.routes().retries_left().map_or_else(Vec::new, unlabelled),
     ),
     observed(
         "qmesh.calls.ran_cancelled",
         "{call}",
         Counter,
         "Calls that ran to completion after their caller abandoned them.",
-        |node| alone(node.counters().read().ran_cancelled),
+        |node| unlabelled(node.counters().read().ran_cancelled),
     ),
     observed(
         "qmesh.instances.ejected",
         "{instance}",
         Gauge,
         "Instances that this node has ejected.",
-        |node| alone(node.routes().ejections(&node.snapshot()).len() as u64),
+        |node| unlabelled(node.routes().ejections(&node.snapshot()).len() as u64),
     ),
     observed("qmesh.calls.refused", "{call}", Counter, "Calls that a policy refused.", |node| {
-        alone(node.counters().read().refused_calls)
+        unlabelled(node.counters().read().refused_calls)
     }),
     observed(
         "qmesh.one_way.ended",
@@ -98,44 +98,44 @@ const OBSERVED: &[Observed] = &[
         "{session}",
         Counter,
         "Incoming sessions that were refused.",
-        |node| alone(node.counters().read().refused_sessions),
+        |node| unlabelled(node.counters().read().refused_sessions),
     ),
     observed(
         "qmesh.sessions.retired",
         "{session}",
         Counter,
         "Sessions that a newer session replaced.",
-        |node| alone(node.counters().read().retired_sessions),
+        |node| unlabelled(node.counters().read().retired_sessions),
     ),
     observed(
         "qmesh.sessions.cut",
         "{session}",
         Counter,
         "Replaced sessions that were forcibly closed.",
-        |node| alone(node.counters().read().cut_sessions),
+        |node| unlabelled(node.counters().read().cut_sessions),
     ),
     observed("qmesh.relay.sessions", "{session}", Gauge, "Sessions that this node is relaying.", |node| {
-        alone(node.relay_usage.sessions.lock().len() as u64)
+        unlabelled(node.relay_usage.sessions.lock().len() as u64)
     }),
     observed("qmesh.relay.io", "By", Counter, "Bytes that this node has relayed.", |node| {
-        alone(node.relay_usage.bytes.load(Relaxed))
+        unlabelled(node.relay_usage.bytes.load(Relaxed))
     }),
     observed(
         "qmesh.relay.refused",
         "{session}",
         Counter,
         "Sessions rejected because the relay was at capacity.",
-        |node| alone(node.relay_usage.refused.load(Relaxed)),
+        |node| unlabelled(node.relay_usage.refused.load(Relaxed)),
     ),
     observed("qmesh.channels", "{channel}", Gauge, "Channels that this node opened.", |node| {
-        alone(node.tree().list().iter().filter(|actor| actor.kind == "channel").count() as u64)
+        unlabelled(node.tree().list().iter().filter(|actor| actor.kind == "channel").count() as u64)
     }),
     observed(
         "qmesh.channels.broken",
         "{channel}",
         Counter,
         "Channels that were closed because the peer broke the protocol or did not answer.",
-        |node| alone(node.counters().read().broken_channels),
+        |node| unlabelled(node.counters().read().broken_channels),
     ),
     observed("qmesh.service.queue.depth", "{call}", Gauge, "Calls queued or running at a service.", |node| {
         per_service(node, |endpoint| endpoint.depth() as u64)
@@ -176,14 +176,14 @@ const OBSERVED: &[Observed] = &[
         "Time since this node last saw a sign of life from any other node.",
         |node| {
             let heard = node.gopher_map().stats().heard_ago;
-            heard.map_or_else(Vec::new, |ago| alone(millis(ago)))
+            heard.map_or_else(Vec::new, |ago| unlabelled(millis(ago)))
         },
     ),
     observed("qmesh.directory.services", "{service}", Gauge, "Services that have an endpoint.", |node| {
-        alone(node.snapshot().service_names().len() as u64)
+        unlabelled(node.snapshot().service_names().len() as u64)
     }),
     observed("qmesh.directory.changes", "{change}", Counter, "How often the directory changed.", |node| {
-        alone(node.snapshot().version())
+        unlabelled(node.snapshot().version())
     }),
     observed("qmesh.gossip.messages", "{message}", Counter, "Gossip messages, by direction.", |node| {
         let stats = node.gopher_map().stats();
@@ -204,11 +204,11 @@ const OBSERVED: &[Observed] = &[
         "s",
         Gauge,
         "When the node's certificate expires, in seconds since 1970.",
-        |node| alone(unix_secs(node.current_credentials().expires_at())),
+        |node| unlabelled(unix_secs(node.current_credentials().expires_at())),
     ),
 ];
 
-fn alone(count: u64) -> Vec<Reading> {
+fn unlabelled(count: u64) -> Vec<Reading> {
     vec![Reading::alone(count)]
 }
 
@@ -231,7 +231,8 @@ fn per_service(node: &NodeInner, read: impl Fn(&dyn Endpoint) -> u64) -> Vec<Rea
     node.endpoints().into_iter().map(reading).collect()
 }
 
-/// Lets the program's meter read the metrics of the node, for as long as the node runs.
+/// Registers the node's metrics with the application's OpenTelemetry meter. They report values for as long as
+/// the node runs.
 pub(crate) fn observe(node: &Arc<NodeInner>) {
     let Some(meter) = node.telemetry().meter() else { return };
     meter.observe_totals();

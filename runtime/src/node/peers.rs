@@ -50,9 +50,9 @@ use crate::{
 pub(crate) enum PeerEvent {
     /// A call, gossip or the full mesh needs a session with this peer.
     SessionRequested(NodeId),
-    /// A peer has dialled this node, or a seed was dialled.
+    /// A new session has completed its hello exchange: a peer dialled this node, or this node dialled a seed.
     SessionGreeted(GreetedSession),
-    /// The peer has left, or is absent from the directory and has not been heard from.
+    /// The peer's connection can be removed: the peer has left, or has long been absent from the directory.
     Unused(NodeId),
     /// The session was closed because neither node needs it.
     ClosedIdle(NodeId),
@@ -68,7 +68,8 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct Peers(DashMap<NodeId, Arc<Peer>>);
 
 impl Peers {
-    /// Closes the sessions that still await adoption, after the node has stopped.
+    /// Closes the sessions that are still queued for their peers' connection loops, after the node has
+    /// stopped.
     pub(super) fn close_waiting_sessions(&self) {
         for peer in &self.0 {
             peer.close_waiting_sessions();
@@ -103,9 +104,10 @@ impl NodeInner {
         self.parts.peer_events.try_send(event).is_ok()
     }
 
-    /// Hands a session to the connection of its peer.
+    /// Passes a new session to its peer's connection loop, which *adopts* it: uses it, or closes it as a
+    /// duplicate.
     pub(crate) async fn adopt_session(&self, greeted: GreetedSession) {
-        // Fails if the peer loop has ended with the node, which drops the session.
+        // Ignore the error: the peer loop has stopped with the node, and the session is dropped.
         drop(self.parts.peer_events.send(PeerEvent::SessionGreeted(greeted)).await);
     }
 
@@ -145,11 +147,11 @@ pub(crate) async fn run(
                 }
                 // Only the node with the lower id dials now. The other node dials in its next sweep if there
                 // is still no session.
-                node.keep_sessions(|peer| node.id() < peer);
+                node.update_persistent_peers(|peer| node.id() < peer);
                 node.notify_change();
             }
             _ = sweep.tick() => {
-                node.keep_sessions(|_any| true);
+                node.update_persistent_peers(|_any| true);
                 node.remove_unused_peers();
             }
             event = events.recv() => match event {
@@ -167,7 +169,8 @@ async fn handle_event(node: &Arc<NodeInner>, event: PeerEvent) {
             match node.snapshot().node(id) {
                 Some(record) => {
                     start_connection(node, &peer, &record.name).await;
-                    // If the connection was stopped in the meantime, it dropped the request.
+                    // Repeat the request, because a connection loop that was stopped in the meantime has
+                    // dropped it.
                     peer.repeat_request();
                 }
                 // The peer is not in the directory, so its addresses are unknown.
@@ -205,7 +208,7 @@ fn is_idle(node: &NodeInner, peer: &Peer) -> bool {
     peer.current().is_none() && !peer.supervisor.lock().as_ref().is_some_and(has_channels)
 }
 
-/// Stops the actor of a connection, if it runs.
+/// Stops the actor of a connection, if it is running.
 async fn stop_connection(node: &NodeInner, peer: &Peer) {
     let supervisor = peer.supervisor.lock().take();
     let name = supervisor.as_ref().and_then(|own| own.path().strip_prefix(ROOT)?.strip_prefix('/'));
@@ -214,14 +217,14 @@ async fn stop_connection(node: &NodeInner, peer: &Peer) {
     }
 }
 
-/// Starts the actor of the connection, unless it runs.
+/// Starts the actor of the connection, unless it is already running.
 async fn start_connection(node: &Arc<NodeInner>, peer: &Arc<Peer>, name: &str) {
     if peer.supervisor.lock().is_some() {
         return;
     }
     let mut child = format!("connection/{name}");
     if node.supervisor().has(&child) {
-        // Another node has the same name.
+        // Another node has the same name, so append the id.
         child = format!("{child}~{}", peer.id().short());
     }
     let spec = connection_spec(node, peer, child);
@@ -283,7 +286,8 @@ fn apply_change(node: &Arc<NodeInner>, change: Change) {
             let peer = node.peer(record.id);
             peer.has_left.store(false, Relaxed);
             peer.allow_calls();
-            // A session may predate the record, and be waiting for addresses for a path upgrade.
+            // Wake the path upgrade. A session may predate the record, and be waiting for the peer's
+            // addresses.
             peer.addresses_changed.notify_one();
         }
         Change::Updated { before, after } => {

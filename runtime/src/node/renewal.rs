@@ -33,7 +33,7 @@ pub(crate) async fn run(node: Arc<NodeInner>, identity: Identity) -> Result<(), 
         let mut next_check = Instant::now() + CHECK_INTERVAL;
         node.extend_authority().await;
         match identity.credentials(node.name()) {
-            Ok(newer) => node.use_newer(newer)?,
+            Ok(newer) => node.use_if_newer(newer)?,
             Err(error) => {
                 node.events().emit(MeshEvent::CertificateNotRenewed { why: events::why(error) });
             }
@@ -42,10 +42,10 @@ pub(crate) async fn run(node: Arc<NodeInner>, identity: Identity) -> Result<(), 
             let mut renewing = pin!(renew_by_mesh(&node, &identity));
             let first = timeout(FIRST_WAIT, renewing.as_mut()).await;
             let is_pending = first.is_err();
-            node.use_renewed(first.ok())?;
+            node.apply_renewal(first.ok())?;
             node.warn_before_expiry();
             if is_pending {
-                node.use_renewed(timeout_at(next_check, renewing).await.ok())?;
+                node.apply_renewal(timeout_at(next_check, renewing).await.ok())?;
             }
         } else {
             node.warn_before_expiry();
@@ -87,9 +87,9 @@ async fn renew_by_mesh(node: &Arc<NodeInner>, identity: &Identity) -> Result<Cre
 
 impl NodeInner {
     /// Applies the mesh's response, if there is one.
-    fn use_renewed(&self, answered: Option<Result<Credentials, String>>) -> Result<(), String> {
+    fn apply_renewal(&self, answered: Option<Result<Credentials, String>>) -> Result<(), String> {
         match answered {
-            Some(Ok(newer)) => self.use_newer(newer),
+            Some(Ok(newer)) => self.use_if_newer(newer),
             Some(Err(why)) => {
                 self.events().emit(MeshEvent::CertificateNotRenewed { why: events::why(why) });
                 Ok(())
@@ -99,7 +99,7 @@ impl NodeInner {
     }
 
     /// Uses these credentials from now on, if they are newer than the current ones.
-    fn use_newer(&self, credentials: Credentials) -> Result<(), String> {
+    fn use_if_newer(&self, credentials: Credentials) -> Result<(), String> {
         let is_later = credentials.expires_at() > self.current_credentials().expires_at();
         // Peers refuse a certificate that is not yet valid, such as one issued by a host whose clock is
         // ahead.
@@ -128,14 +128,15 @@ impl NodeInner {
         renewed.unwrap_or_else(|| self.credentials().clone())
     }
 
-    /// Asks the nodes that refuse this one, because its certificate has expired, for a new certificate.
+    /// Requests a new certificate from the seeds and known peers that refuse this node because its
+    /// certificate has expired.
     async fn ask_refusing_seeds(&self) -> Option<Result<String, String>> {
         let (mut refusing, sockets) = (self.unresponsive_seeds().refusing(), self.sockets().bound);
         refusing.extend(self.parts.peer_store.known().refusing());
         let (own, mut refused) = (self.current_credentials(), None);
         for address in refusing.iter().filter_map(|seed| seed.parse().ok()) {
             for socket in &sockets {
-                // The seed's error has already been reported.
+                // Skip a seed that cannot be dialled. The seed loop has already reported the error.
                 let Ok(answered) = socket.ask_for_renewal(&address).await else { continue };
                 let checked = answered.and_then(|certificate| {
                     let checked = own.check_issued(&certificate, &own.renewal_request(), self.date());
@@ -187,7 +188,7 @@ impl NodeInner {
         }
     }
 
-    /// The date by the node's wall clock.
+    /// The current time on the node's wall clock.
     pub(crate) fn date(&self) -> SystemTime {
         UNIX_EPOCH + Duration::from_millis(self.clock().now_ms())
     }

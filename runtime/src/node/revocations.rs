@@ -31,7 +31,7 @@ use crate::{
 
 /// Time that one peer has to return a newer revocation list before the next peer is also queried.
 const HEAD_START: Duration = Duration::from_millis(200);
-/// Maximum peers queried in turn for a revocation list. The rest are queried together.
+/// Maximum peers whose queries for a revocation list are staggered. The rest are queried together.
 const TURNS_MAX: u32 = 8;
 /// Initial backoff for a peer that announced a revocation list and failed to return it.
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
@@ -133,7 +133,7 @@ impl NodeInner {
         self.check_own_certificate();
         self.lists_replaced.bump();
         for link in self.links() {
-            self.announce_lists(&link);
+            self.announce_revocation_lists(&link);
         }
         Ok(())
     }
@@ -163,7 +163,7 @@ impl NodeInner {
     }
 
     /// Announces the sequence numbers of this node's lists to a peer.
-    pub(crate) fn announce_lists(&self, link: &Link) {
+    pub(crate) fn announce_revocation_lists(&self, link: &Link) {
         let lists = self.revocations().lists();
         let newest: BTreeMap<_, _> = lists.iter().map(|list| (list.authority(), list.number())).collect();
         let number = |list: RevocationList| ListNumber {
@@ -178,7 +178,7 @@ impl NodeInner {
     }
 
     /// Handles a peer's announcement of its lists.
-    pub(crate) fn handle_lists(&self, link: &Link, announced: messages::Revocations) {
+    pub(crate) fn handle_announced_lists(&self, link: &Link, announced: messages::Revocations) {
         let authorities = self.credentials().authority_ids();
         let list = |ListNumber { authority, number, is_older }: ListNumber| {
             let authority = NodeId::from_bytes(authority.try_into().ok()?);
@@ -226,7 +226,7 @@ impl NodeInner {
     }
 
     /// Waits until the peer's certificate is revoked, and then closes the session. Returns the reason.
-    pub(crate) async fn end_if_revoked(&self, link: &Link) -> String {
+    pub(crate) async fn close_when_revoked(&self, link: &Link) -> String {
         let mut replaced = self.lists_replaced.follow();
         while !self.revocations().revoke(link.session().peer()) {
             replaced.changed().await;
@@ -236,7 +236,7 @@ impl NodeInner {
     }
 }
 
-/// Names some of the owners, for an event.
+/// Lists the owners of revoked certificates for an event, up to [`OWNERS_MAX`].
 fn owners(revoked: &[RevokedOwner]) -> Vec<String> {
     let named = revoked.iter().take(OWNERS_MAX).map(|owner| format!("{}/{}", owner.role, owner.name));
     let more = revoked.len().saturating_sub(OWNERS_MAX);

@@ -31,8 +31,8 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct Services {
     offers: DashMap<String, OfferedService>,
-    /// Services that failed too often. `&self` calls from their last runs may still be in flight and hold
-    /// keys.
+    /// Services that failed too often and are no longer restarted. Their last `&self` calls may still be in
+    /// flight and hold keys.
     given_up: DashMap<String, Arc<dyn Endpoint>>,
     /// Incremented whenever the services change, which invalidates the clients' routes.
     version: AtomicU64,
@@ -95,7 +95,8 @@ impl NodeInner {
     /// # Errors
     /// Fails if the directory cannot be updated. The service then accepts no calls.
     pub(crate) fn set_ready(&self, service: &ServiceCore, ready: bool) -> Result<(), AnnounceError> {
-        // A callback is not in the directory. Its calls are queued until it is ready.
+        // Nothing to announce if the state is unchanged, or for a callback. A callback is not in the
+        // directory, and its calls are queued until it is ready.
         if service.ready.swap(ready, AcqRel) == ready || service.callback.is_some() {
             return Ok(());
         }
@@ -117,7 +118,8 @@ impl NodeInner {
         });
     }
 
-    /// Updates this node's services in the directory. While the node starts, the builder does that.
+    /// Updates this node's services in the directory. Does nothing while the node is starting, because the
+    /// builder then announces them.
     pub(crate) fn announce_services(&self) -> Result<(), AnnounceError> {
         self.gopher_map().announce(|own| {
             if own.state != NodeState::Starting {

@@ -64,7 +64,7 @@ impl NodeInner {
         self.drain().has_begun()
     }
 
-    /// Whether the node has ended, so that waiting for it is useless.
+    /// Whether the node has stopped.
     #[inline]
     pub(crate) fn has_ended(&self) -> bool {
         self.end.has_ended.load(Relaxed)

@@ -35,7 +35,7 @@ pub(crate) enum Socket {
 }
 
 impl Sockets {
-    /// Listens on a socket. Its dialer is used only for QUIC, because a single socket dials all byte streams.
+    /// Adds a listening socket. A QUIC socket also dials; all byte-stream schemes share one separate dialer.
     pub(crate) fn add(&mut self, socket: Socket) {
         self.listeners.push(socket.listener());
         match &socket {
@@ -76,7 +76,8 @@ impl Sockets {
             match dialer.dial(address, expected).await {
                 Ok(session) => return Ok(session),
                 Err(DialError::Scheme(_)) => {}
-                // Another socket has a route to the address, and its error is more informative.
+                // Keep the earlier error. It came from a socket with a route to the address, so it is more
+                // informative.
                 Err(DialError::NoRoute { .. }) if problem.is_some() => {}
                 Err(error) => problem = Some(error),
             }
@@ -95,8 +96,8 @@ impl Sockets {
         }
     }
 
-    /// Connects to a custom `protocol` at a node, using the cheapest address that works. The error is `None`
-    /// if the node has no byte-stream address.
+    /// Opens a raw byte stream (`VisitorStream`) to a custom `protocol` at a node, using the cheapest address
+    /// that works. The error is `None` if the node has no byte-stream address.
     pub(crate) async fn visit(
         &self,
         addresses: &[Address],

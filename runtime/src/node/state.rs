@@ -68,7 +68,7 @@ pub(crate) struct Parts {
     pub(crate) shards: Shards,
     /// The policies that apply to all services.
     pub(crate) policies: Vec<Policy>,
-    /// The rules among the policies, which can be replaced.
+    /// The node-wide rules, which are one of the policies and can be replaced at run time.
     pub(crate) rules: Arc<NodeRules>,
     pub(crate) random: Arc<Random>,
     pub(crate) clock: WallClock,
@@ -87,7 +87,7 @@ pub(crate) trait ClientRoutes: Send + Sync {
     #[cfg_attr(not(feature = "opentelemetry"), expect(dead_code, reason = "only a metric reads this"))]
     fn retries_left(&self) -> Option<u64>;
     /// Whether calls have begun within this time on a route that leads to the peer.
-    fn are_used_for(&self, peer: NodeId, time: Duration) -> bool;
+    fn were_used_for_peer(&self, peer: NodeId, time: Duration) -> bool;
     /// The instances in the directory that this node has ejected.
     fn ejections(&self, snapshot: &Snapshot) -> Vec<Ejection>;
     fn clear(&self);

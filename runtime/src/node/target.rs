@@ -106,7 +106,8 @@ impl Target {
         if self.incarnation != node.incarnation() {
             return Err(stale(&EndReason::Replaced));
         }
-        // Check this first, so that the lookup below finds a service that becomes ready in between.
+        // Check for a warm-up before the lookup, so that a service that becomes ready in between is not
+        // reported as stale.
         let was_warming = node.is_warming(service);
         self.local(node, service).ok_or_else(|| match self.callback {
             Some(_) => node.callback_gone(),

@@ -78,7 +78,8 @@ impl SendRun {
             && method == first
         {
             let length = HEADER_BYTES + usize::from(length);
-            let alike = frame::count_alike::<PREFIX_BYTES>(&frames[bytes..], length, count_max - count);
+            let alike =
+                frame::count_with_same_prefix::<PREFIX_BYTES>(&frames[bytes..], length, count_max - count);
             count += alike;
             bytes += alike * length;
         }

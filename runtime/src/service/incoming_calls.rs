@@ -221,7 +221,7 @@ impl<C: Contract> CallReceiver<C> {
                 self.dispatch(now).await;
             }
             if std::mem::take(&mut self.has_call) {
-                self.pace.as_ref().inspect(|pace| pace.note_calls());
+                self.pace.as_ref().inspect(|pace| pace.record_call_arrival());
             }
             let large_frames_permit = chunk.into_permit();
             self.dispatch(now).await;
@@ -408,7 +408,7 @@ impl<C: Contract> CallReceiver<C> {
             self.count_credit();
         }
         let Some(left) = self.credit.checked_sub(1) else {
-            return Err(FrameError::Uncredited(self.agreed.limits.one_way_window));
+            return Err(FrameError::OneWayWindowExceeded(self.agreed.limits.one_way_window));
         };
         self.credit = left;
         Ok(())

@@ -30,7 +30,7 @@ use crate::{
     service::EntityWaits,
     task::Following,
     wire::{
-        key_messages::{KeyAnswer, Topic},
+        key_messages::{KeyAnswer, KeyQuestionBody},
         link::SessionId,
         messages,
     },
@@ -69,7 +69,7 @@ pub(crate) trait KeyHost: Send + Sync {
     /// Resolves when the node has discovered the other nodes, or has found none for long enough. Cancel safe.
     fn knows_mesh(self: Arc<Self>) -> BoxFuture<'static, ()>;
     /// Sends a request to another node. Never resolves if no node can reach it. Cancel safe.
-    fn ask(self: Arc<Self>, node: NodeId, topic: Topic) -> BoxFuture<'static, Answered>;
+    fn ask(self: Arc<Self>, node: NodeId, body: KeyQuestionBody) -> BoxFuture<'static, Answered>;
     /// Returns an epoch above `after`, and above all epochs that this node has seen from other nodes.
     fn next_epoch(&self, after: u64) -> u64;
     /// The highest epoch that this node has issued or seen.
@@ -209,7 +209,7 @@ impl Keys {
                                 epoch: self.host.latest_epoch(),
                                 view: view.hash,
                             };
-                            let claim = Arc::clone(&self.host).ask(node, Topic::Claim(claim));
+                            let claim = Arc::clone(&self.host).ask(node, KeyQuestionBody::Claim(claim));
                             requests.push(async move { (node, claim.await, view) });
                         }
                     }

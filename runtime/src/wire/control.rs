@@ -11,7 +11,7 @@ use crate::wire::{
 /// Sends a message to the peer.
 pub(crate) fn send(outbox: &Outbox, kind: Kind) {
     let message = Control { kind: Some(kind) };
-    // Fails if the channel has ended, and the session with it.
+    // Ignore the error: if the control channel has ended, so has the session.
     let _ended = outbox.push(|buffer| {
         frame::put(buffer, kind::CONTROL, |buffer| message.encode_raw(buffer));
     });

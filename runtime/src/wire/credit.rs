@@ -18,8 +18,8 @@ use qmesh_transport::ChannelId;
 use self::ledger::Ledger;
 use crate::wire::{messages::Consumed, outbox::Outbox};
 
-/// How many unconsumed bytes each stream may have without borrowing. It is a part of the protocol. Streams
-/// borrow from half of `session_window`. Without credit, the sender waits.
+/// How many unconsumed bytes each stream may have without borrowing. This value is part of the protocol.
+/// Streams borrow from half of `session_window`. Without credit, the sender waits.
 pub(super) const OWN_WINDOW_BYTES: u64 = 256 * 1024;
 
 /// The flow control of all streams of one session.
@@ -51,7 +51,7 @@ impl SessionCredit {
     }
 
     /// Whether the peer supports stream credit, so that its streams wait for it.
-    pub(super) fn is_agreed(&self) -> bool {
+    pub(super) fn is_supported(&self) -> bool {
         self.ledger.lock().has_budget()
     }
 
@@ -78,7 +78,7 @@ impl SendCredit {
         usize::try_from(taken).expect("the credit is at most `wanted`")
     }
 
-    /// Waits until the stream has no borrowed bytes at the receiver.
+    /// Waits until the receiver has consumed all bytes that the stream borrowed from the budget.
     pub(crate) async fn repaid(&self) {
         poll_fn(|cx| self.0.session.ledger.lock().poll_repaid(cx, self.0.channel)).await;
     }

@@ -61,7 +61,8 @@ pub(crate) fn from_wire(wire: WireFailure) -> Failure {
     let outcome = OUTCOMES.iter().find(|(code, _)| *code == wire.outcome);
     let reason = REASONS.iter().find(|(code, _)| *code == wire.reason);
     let code = Code::from_number(wire.code);
-    // The detail is displayed on one line. A status message comes from the sender, and is left unchanged.
+    // Replace control characters, so that the detail fits on one line. A status message (one with a code)
+    // comes from the application, and is left unchanged.
     let detail = if code.is_some() { wire.detail } else { wire.detail.replace(char::is_control, " ") };
     Failure::new(
         outcome.map_or(Outcome::Unknown, |(_, outcome)| *outcome).max(Outcome::NotExecuted),

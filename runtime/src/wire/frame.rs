@@ -54,8 +54,8 @@ use crate::wire::credit::ChannelCredit;
 pub(crate) const HEADER_BYTES: usize = 5;
 /// Maximum bytes per read from the transport.
 const READ_BYTES: usize = 64 * 1024;
-/// Larger frames are limited by [`LargeFrames`]. Once this many bytes of a frame have arrived,
-/// reads end at the end of that frame.
+/// Frames above this size need memory from [`LargeFrames`]. Once this many bytes of a frame have arrived, a
+/// read never goes past the end of that frame.
 const LARGE_BYTES: usize = 4 * 1024;
 
 pub(crate) mod kind {
@@ -114,7 +114,7 @@ pub(crate) enum FrameError {
     #[error("a malformed frame of kind {0:#04x}")]
     Malformed(u8),
     #[error("the caller sent more than {0} unacknowledged one-way sends")]
-    Uncredited(u64),
+    OneWayWindowExceeded(u64),
     #[error("too many large frames of the session wait for memory")]
     Crowded,
     #[error(transparent)]
@@ -150,12 +150,16 @@ pub(crate) fn header(kind: u8, length: usize) -> [u8; HEADER_BYTES] {
     [kind, a, b, c, d]
 }
 
-/// Counts the first frame, which is complete and `length` bytes long, and the complete frames directly after
-/// it that start with the same `N` bytes. Stops at `count_max`.
+/// Counts the leading frames that start with the same `N` bytes, up to `count_max`. The first frame must be
+/// complete and `length` bytes long. Only complete frames count.
 ///
 /// Each frame's offset is known before its header is read, so the CPU can load many headers in parallel.
 #[inline]
-pub(crate) fn count_alike<const N: usize>(frames: &[u8], length: usize, count_max: usize) -> usize {
+pub(crate) fn count_with_same_prefix<const N: usize>(
+    frames: &[u8],
+    length: usize,
+    count_max: usize,
+) -> usize {
     let (first, mut count) = (frames.first_chunk::<N>(), 1);
     let mut rest = &frames[length..];
     while count < count_max && rest.len() >= length && rest.first_chunk() == first {
@@ -358,9 +362,9 @@ impl Frames {
             self.permit = Some(shared_memory.acquire(bytes).await?);
         }
         if length > READ_BYTES && (self.permit.is_some() || self.buffer.len() >= READ_BYTES) {
-            // Reserve in one step, because growing the buffer gradually copies it several times. A peer may
-            // announce a length and send nothing, so this requires that the frame counts against the
-            // session's limit, or that 64 KiB of it have arrived.
+            // Reserve the whole frame in one step, because growing the buffer gradually copies it several
+            // times. A peer may announce a length and send nothing, so reserve only once the frame has a
+            // memory permit or 64 KiB of it have arrived.
             self.buffer.reserve((HEADER_BYTES + length).saturating_sub(self.buffer.len()));
         }
         Ok(if self.buffer.len() < LARGE_BYTES {
@@ -376,7 +380,7 @@ impl Frames {
         Some(u32::from_be_bytes([header[1], header[2], header[3], header[4]]) as usize)
     }
 
-    /// Reads a single frame: the first one of a channel, after which the limits may change.
+    /// Reads a single frame. Used for a channel's first frame, after which the limits may change.
     pub(crate) async fn first(&mut self) -> Result<Option<RawFrame<Bytes>>, FrameError> {
         loop {
             if let Some(length) = self.length_at(0)? {
@@ -393,8 +397,8 @@ impl Frames {
         }
     }
 
-    /// Returns the underlying reader, for unframed bytes. Returns `None` if some of them are already
-    /// buffered.
+    /// Returns the underlying reader, for unframed bytes. Returns `None` if bytes are already buffered,
+    /// because they would be lost.
     pub(crate) fn into_reader(self) -> Option<ChannelReader> {
         self.buffer.is_empty().then_some(self.reader)
     }
@@ -438,7 +442,8 @@ impl Frames {
         loop {
             match self.length_at(at) {
                 Ok(Some(length)) => {
-                    at += length * count_alike::<HEADER_BYTES>(&self.buffer[at..], length, usize::MAX);
+                    at += length
+                        * count_with_same_prefix::<HEADER_BYTES>(&self.buffer[at..], length, usize::MAX);
                 }
                 Err(error) if at == 0 => return Err(error),
                 Ok(None) | Err(_) => return Ok(at),

@@ -63,23 +63,24 @@ impl Head {
         Self { trace, ..self }
     }
 
-    /// Returns the single byte that [`put`](Self::put) appends for the default head. Only the first 64
-    /// methods have one.
+    /// Returns the single byte that [`put`](Self::put) appends for this method with the default head. Only
+    /// the first 64 methods fit in one byte.
     #[inline]
-    pub(crate) fn usual_in_one_byte(method: usize) -> Option<u8> {
+    pub(crate) fn encode_in_one_byte(method: usize) -> Option<u8> {
         u8::try_from(method).ok().filter(|method| *method < 64).map(|method| method << 1)
     }
 
-    /// Returns the method index, if this byte is all that [`take`](Self::take) would consume, which implies
-    /// the default head.
+    /// Decodes the byte of [`encode_in_one_byte`](Self::encode_in_one_byte). Returns the method index, or
+    /// `None` if the byte starts a longer encoding.
     #[inline]
     pub(crate) fn method_in_one_byte(byte: u8) -> Option<usize> {
         (byte & 0x81 == 0).then_some(usize::from(byte >> 1))
     }
 
-    /// Whether neither head has call-specific data, and both look the same to a handler.
+    /// Whether the two heads are interchangeable for a handler: they have the same allowance and sampling
+    /// state, no labels and no span.
     #[inline]
-    pub(crate) fn is_plain_like(&self, other: &Self) -> bool {
+    pub(crate) fn is_interchangeable_with(&self, other: &Self) -> bool {
         let traces = (&self.trace, &other.trace);
         matches!(traces, (Trace::Undecided, Trace::Undecided) | (Trace::Unsampled, Trace::Unsampled))
             && self.allowance == other.allowance
@@ -100,12 +101,12 @@ impl Head {
             buffer.extend_from_slice(&UNSAMPLED_HEAD);
         } else {
             frame::put_varint(buffer, method | 1);
-            self.put_rare(buffer, metadata_bytes_max);
+            self.put_non_default(buffer, metadata_bytes_max);
         }
     }
 
     #[cold]
-    fn put_rare(&self, buffer: &mut BytesMut, metadata_bytes_max: u64) {
+    fn put_non_default(&self, buffer: &mut BytesMut, metadata_bytes_max: u64) {
         let Allowance { hops, retries } = self.allowance;
         let mut head = CallHead {
             hops: (hops != Allowance::USUAL.hops).then_some(hops),
@@ -136,14 +137,14 @@ impl Head {
                     *payload = rest;
                     Self::USUAL.traced(Trace::Unsampled)
                 }
-                None => Self::take_rare(payload, kind, limits)?,
+                None => Self::take_non_default(payload, kind, limits)?,
             },
         };
         Ok(MethodHead { method: method >> 1, head })
     }
 
     #[cold]
-    fn take_rare(payload: &mut &[u8], kind: u8, limits: &Limits) -> Result<Self, FrameError> {
+    fn take_non_default(payload: &mut &[u8], kind: u8, limits: &Limits) -> Result<Self, FrameError> {
         let malformed = || FrameError::Malformed(kind);
         let length = usize::try_from(frame::take_varint(payload, kind)?).map_err(|_too_large| malformed())?;
         let bytes = payload.get(..length).filter(|_| length <= bytes_max(limits)).ok_or_else(malformed)?;

@@ -27,12 +27,12 @@ impl IdleCloseOffers {
         self.received.notified().await;
     }
 
-    /// Whether the peer has offered to end the session since the last call.
+    /// Returns whether the peer has offered to close the session, and clears the offer.
     pub(crate) fn take_offer(&self) -> bool {
         self.offered.swap(false, AcqRel)
     }
 
-    /// Whether the peer has agreed to end the session since the last call.
+    /// Returns whether the peer has agreed to close the session, and clears the agreement.
     pub(crate) fn take_agreement(&self) -> bool {
         self.agreed.swap(false, AcqRel)
     }

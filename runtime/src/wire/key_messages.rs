@@ -13,12 +13,12 @@ pub(crate) struct KeyQuestion {
     /// requester.
     #[prost(bytes = "vec", tag = "2")]
     pub(crate) path: Vec<u8>,
-    #[prost(oneof = "Topic", tags = "3, 4, 5")]
-    pub(crate) topic: Option<Topic>,
+    #[prost(oneof = "KeyQuestionBody", tags = "3, 4, 5")]
+    pub(crate) body: Option<KeyQuestionBody>,
 }
 
 #[derive(Clone, PartialEq, Eq, Oneof)]
-pub(crate) enum Topic {
+pub(crate) enum KeyQuestionBody {
     #[prost(message, tag = "3")]
     Claim(Claim),
     #[prost(message, tag = "4")]
@@ -28,7 +28,7 @@ pub(crate) enum Topic {
     Waiters(u64),
 }
 
-/// Asks an instance which of the requester's keys have had active entities there.
+/// Asks an instance which of the requester's keys it *took over*, by running entities for them.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct TakeoverQuestion {
     #[prost(string, tag = "1")]
@@ -41,7 +41,8 @@ pub(crate) struct TakeoverQuestion {
     pub(crate) was_absent: bool,
 }
 
-/// A response. The field for the query's topic is set, or none if the node does not support that topic.
+/// The response to a [`KeyQuestion`]. Only the field that matches the query is set, or none if the node does
+/// not support that kind of query.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct KeyAnswer {
     #[prost(message, optional, tag = "1")]

@@ -228,7 +228,7 @@ impl Link {
         self.since.elapsed()
     }
 
-    /// How many call channels there are, in both directions.
+    /// The number of call channels, in both directions.
     pub(crate) fn channels(&self) -> usize {
         let callers = self.callers.lock().channels.iter().filter(|caller| caller.strong_count() > 0).count();
         callers + self.served.load(Relaxed)

@@ -62,8 +62,8 @@ pub(crate) mod control {
         Response(super::Response),
         #[prost(message, tag = "6")]
         Revocations(super::Revocations),
-        /// False: the sender offers to close the idle session. True: the sender accepts the peer's offer, and
-        /// starts nothing more on the session.
+        /// The idle close handshake. False: the sender offers to close the idle session. True: the sender
+        /// accepts the peer's offer, and starts no more calls on the session.
         #[prost(bool, tag = "7")]
         Rest(bool),
         #[prost(message, tag = "8")]
@@ -297,7 +297,7 @@ pub(crate) struct CallHead {
     /// The routing key.
     #[prost(string, optional, tag = "8")]
     pub(crate) key: Option<String>,
-    /// Whether the reply may have [`WireNotes`].
+    /// Whether the caller accepts response metadata ([`WireNotes`]) in the reply.
     #[prost(bool, tag = "9")]
     pub(crate) takes_notes: bool,
     /// The address of the entity that makes this keyed call.
@@ -353,7 +353,7 @@ pub(crate) struct Claim {
     /// The latest epoch that the sender has seen.
     #[prost(uint64, tag = "3")]
     pub(crate) epoch: u64,
-    /// The instances of the service, as the sender knows them: see [`key::view`](crate::call::key::view).
+    /// A hash of the service's instances as the sender sees them: see [`key::view`](crate::call::key::view).
     #[prost(fixed64, tag = "4")]
     pub(crate) view: u64,
 }

@@ -67,8 +67,8 @@ impl<T> Drop for Unwritten<'_, T> {
 }
 
 impl<T: Default> Outbox<T> {
-    /// An outbox in which [`wait_for_room`](Self::wait_for_room) waits while more than `high_water` bytes are
-    /// queued.
+    /// Creates an outbox. [`wait_for_room`](Self::wait_for_room) blocks while more than `high_water` bytes
+    /// are queued.
     pub(crate) fn new(high_water: usize) -> Self {
         Self {
             state: Mutex::default(),
@@ -185,7 +185,7 @@ impl<T: Default> Outbox<T> {
         Ok(())
     }
 
-    /// Accepts no further frame; what is queued is still written.
+    /// Stops accepting frames. Frames that are already queued are still written.
     pub(crate) fn end(&self) {
         self.queued().ending = true;
         self.filled.notify_one();

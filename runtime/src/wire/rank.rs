@@ -128,12 +128,12 @@ mod tests {
         #[test]
         fn both_nodes_keep_the_same_session_in_whatever_order_they_see_them(one in any_rank(), other in any_rank()) {
             prop_assume!(one.dial != other.dial);
-            let stays = |first: Rank, second: Rank, own_id_is_lower| {
+            let winner = |first: Rank, second: Rank, own_id_is_lower| {
                 if first.is_replaced_by(&second, own_id_is_lower) { second } else { first }
             };
-            let here = stays(one, other, true);
-            prop_assert_eq!(stays(other, one, true), here);
-            let there = stays(seen_by_peer(one), seen_by_peer(other), false);
+            let here = winner(one, other, true);
+            prop_assert_eq!(winner(other, one, true), here);
+            let there = winner(seen_by_peer(one), seen_by_peer(other), false);
             prop_assert_eq!(there, seen_by_peer(here));
         }
     }
@@ -148,7 +148,7 @@ mod tests {
         }
     }
 
-    /// The peer may notice later that the cheaper session is broken.
+    /// The peer may not have noticed yet that the cheaper session is broken.
     #[test]
     fn a_lost_session_is_replaced_even_by_a_costlier_path() {
         let lost = LostDials { ours: 0, theirs: 1 };

@@ -36,8 +36,8 @@ const CHECK_BYTES: usize = 128 * 1024;
 pub(crate) struct StreamPace {
     /// The outbox of the session's control channel.
     control: Arc<Outbox>,
-    /// How often calls or their replies have arrived.
-    call_rounds: AtomicU64,
+    /// Incremented whenever calls or replies arrive.
+    call_arrivals: AtomicU64,
     window: Mutex<StreamWindow>,
     /// Notified when the peer has answered a ping.
     answered: Notify,
@@ -56,7 +56,7 @@ impl StreamPace {
     pub(crate) fn new(control: Arc<Outbox>) -> Self {
         Self {
             control,
-            call_rounds: AtomicU64::new(0),
+            call_arrivals: AtomicU64::new(0),
             window: Mutex::default(),
             answered: Notify::new(),
             queue: tokio::sync::Mutex::new(()),
@@ -65,8 +65,8 @@ impl StreamPace {
 
     /// Records that calls or replies have arrived.
     #[inline]
-    pub(crate) fn note_calls(&self) {
-        self.call_rounds.fetch_add(1, Relaxed);
+    pub(crate) fn record_call_arrival(&self) {
+        self.call_arrivals.fetch_add(1, Relaxed);
     }
 
     /// Handles the peer's pong.
@@ -111,7 +111,7 @@ impl StreamPace {
             let answered = pin!(self.answered.notified());
             let until = {
                 let (mut window, now) = (self.window.lock(), Instant::now());
-                match window.allowance(self.call_rounds.load(Relaxed), now) {
+                match window.allowance(self.call_arrivals.load(Relaxed), now) {
                     WriteAllowance::Unpaced => return None,
                     WriteAllowance::Bytes(bytes) => {
                         return Some(usize::try_from(bytes).unwrap_or(usize::MAX));

@@ -4,9 +4,9 @@ use syn::{Attribute, Meta};
 
 use crate::problems::Problems;
 
-/// A method's helper attributes (marks), and its other attributes.
+/// A method's attributes, split into the helper attributes and the rest.
 #[derive(Debug)]
-pub(crate) struct Marks {
+pub(crate) struct MethodAttributes {
     /// `#[idempotent]`: running the method twice has the same effect as running it once.
     pub(crate) idempotent: Option<Attribute>,
     /// `#[oneway]`: the caller does not wait for a reply.
@@ -15,29 +15,29 @@ pub(crate) struct Marks {
     pub(crate) rest: Vec<Attribute>,
 }
 
-// === impl Marks ===
+// === impl MethodAttributes ===
 
-impl Marks {
+impl MethodAttributes {
     pub(crate) fn parse(attributes: Vec<Attribute>, problems: &mut Problems) -> Self {
-        let mut marks = Self { idempotent: None, one_way: None, rest: Vec::new() };
+        let mut parsed_attributes = Self { idempotent: None, one_way: None, rest: Vec::new() };
         for attribute in attributes {
             if attribute.path().is_ident("idempotent") {
-                set(&mut marks.idempotent, attribute, problems);
+                set(&mut parsed_attributes.idempotent, attribute, problems);
             } else if attribute.path().is_ident("oneway") {
-                set(&mut marks.one_way, attribute, problems);
+                set(&mut parsed_attributes.one_way, attribute, problems);
             } else {
                 refuse_condition(&attribute, problems);
-                marks.rest.push(attribute);
+                parsed_attributes.rest.push(attribute);
             }
         }
-        if let (Some(_), Some(idempotent)) = (&marks.one_way, &marks.idempotent) {
+        if let (Some(_), Some(idempotent)) = (&parsed_attributes.one_way, &parsed_attributes.idempotent) {
             problems.at(
                 idempotent,
                 "a one-way method cannot be idempotent: the caller never learns that a one-way send failed, \
                  so it is never retried; remove `#[idempotent]`",
             );
         }
-        marks
+        parsed_attributes
     }
 }
 
@@ -69,6 +69,6 @@ fn is_conditional(attribute: &Attribute) -> bool {
 }
 
 /// Removes the helper attributes, which the compiler would reject.
-pub(crate) fn strip_marks(attributes: &mut Vec<Attribute>) {
+pub(crate) fn strip_helpers(attributes: &mut Vec<Attribute>) {
     attributes.retain(|each| !each.path().is_ident("idempotent") && !each.path().is_ident("oneway"));
 }

@@ -6,7 +6,7 @@ use syn::ext::IdentExt as _;
 use syn::token::Semi;
 use syn::{Attribute, FnArg, Generics, Ident, Receiver, ReceiverKind, Safety, Signature, TraitItemFn};
 
-use super::attributes::Marks;
+use super::attributes::MethodAttributes;
 use super::parameter::{Parameter, Parameters};
 use super::{Output, parameter};
 use crate::problems::Problems;
@@ -48,7 +48,7 @@ pub(crate) struct Method {
 impl Method {
     /// Reads a method. Returns `None`, after reporting why, if it is unusable.
     pub(crate) fn parse(function: TraitItemFn, service: &Ident, problems: &mut Problems) -> Option<Self> {
-        let marks = Marks::parse(function.attrs, problems);
+        let parsed_attributes = MethodAttributes::parse(function.attrs, problems);
         let signature = function.sig;
         if let Some(body) = &function.default {
             problems.at(
@@ -63,12 +63,12 @@ impl Method {
         let variant = check_name(&signature.ident, &name, problems);
         let exclusive = check_receiver(&signature, problems);
         let Parameters { context, sent } = Parameters::parse(&signature, problems);
-        let output = Output::parse(&signature.output, marks.one_way.is_some(), problems);
+        let output = Output::parse(&signature.output, parsed_attributes.one_way.is_some(), problems);
         let upload = sent.iter().find(|parameter| parameter.item.is_some());
-        check_marks(&marks, upload, output.as_ref(), problems);
+        check_stream_conflicts(&parsed_attributes, upload, output.as_ref(), problems);
         let variant = variant?;
         Some(Self {
-            attributes: marks.rest,
+            attributes: parsed_attributes.rest,
             arguments: format_ident!("{}{}Arguments", service, variant),
             name,
             variant,
@@ -76,8 +76,8 @@ impl Method {
             context,
             output: output?,
             exclusive: exclusive?,
-            idempotent: marks.idempotent.is_some(),
-            one_way: marks.one_way.is_some(),
+            idempotent: parsed_attributes.idempotent.is_some(),
+            one_way: parsed_attributes.one_way.is_some(),
             semi: function.semi_token.unwrap_or_default(),
             signature,
         })
@@ -112,15 +112,20 @@ impl Method {
 
 /// Reports helper attributes that conflict with streams: a streaming call cannot be one-way and is never
 /// retried.
-fn check_marks(marks: &Marks, upload: Option<&Parameter>, output: Option<&Output>, problems: &mut Problems) {
-    if let (Some(mark), Some(_)) = (&marks.one_way, upload) {
+fn check_stream_conflicts(
+    parsed_attributes: &MethodAttributes,
+    upload: Option<&Parameter>,
+    output: Option<&Output>,
+    problems: &mut Problems,
+) {
+    if let (Some(mark), Some(_)) = (&parsed_attributes.one_way, upload) {
         problems.at(
             mark,
             "a one-way method takes no stream, because the caller would not learn that it broke: remove `#[oneway]`",
         );
     }
     let streams = upload.is_some() || output.is_some_and(|output| output.item.is_some());
-    if let (Some(mark), true) = (&marks.idempotent, streams) {
+    if let (Some(mark), true) = (&parsed_attributes.idempotent, streams) {
         problems.at(
             mark,
             "a call with streams cannot be retried, because its items are gone: remove `#[idempotent]`",

@@ -125,7 +125,7 @@ fn plain(pattern: &Pat) -> Option<&Ident> {
 
 /// Whether all parameters are plain and distinct names. The compiler requires this for methods
 /// without a body.
-pub(crate) fn all_plain(signature: &Signature) -> bool {
+pub(crate) fn all_plain_names(signature: &Signature) -> bool {
     let mut names = BTreeSet::new();
     signature.inputs.iter().all(|input| match input {
         FnArg::Receiver(_) => true,

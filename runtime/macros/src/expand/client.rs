@@ -63,8 +63,9 @@ impl Expansion<'_> {
         }
     }
 
-    /// `pub enum ChatClient {}`, so that a contract can have a `Remote<ChatClient>` without the feature `node`.
-    pub(super) fn name_client(&self) -> TokenStream {
+    /// Declares `pub enum ChatClient {}`, a placeholder so that a contract can have a `Remote<ChatClient>`
+    /// without the feature `node`.
+    pub(super) fn declare_client_placeholder(&self) -> TokenStream {
         let Self { visibility, client, .. } = self;
         let about = format!(
             "Calls `{}`. Its functions need the feature `node` of qmesh.",

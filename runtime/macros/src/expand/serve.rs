@@ -1,4 +1,5 @@
-//! How a service runs a call: `&self` methods run concurrently, `&mut self` methods run alone.
+//! Generates the dispatch of a call to its handler: `&self` methods run concurrently, `&mut self` methods run
+//! exclusively.
 
 use proc_macro2::TokenStream;
 
@@ -84,7 +85,7 @@ impl Expansion<'_> {
         }
     }
 
-    /// The arm for calls that must run alone but were routed to the concurrent path.
+    /// Generates the match arm for `&mut self` calls that were wrongly routed to the concurrent path.
     fn misrouted(&self) -> Option<TokenStream> {
         let Self { private, call, .. } = self;
         let exclusive: Vec<_> = self

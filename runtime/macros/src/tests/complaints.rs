@@ -25,8 +25,8 @@ fn check(attribute: &str, source: &str, expected: &[&str]) {
 
 #[test]
 fn the_protobuf_option_is_a_pair() {
-    let said = complaints(r#"name = "c", protobuf = "orders.v1.Orders""#, "trait C { async fn f(&self); }");
-    assert!(matches!(&said[..], [only] if only.contains("write `protobuf = (")), "{said:?}");
+    let errors = complaints(r#"name = "c", protobuf = "orders.v1.Orders""#, "trait C { async fn f(&self); }");
+    assert!(matches!(&errors[..], [only] if only.contains("write `protobuf = (")), "{errors:?}");
 }
 
 #[test]

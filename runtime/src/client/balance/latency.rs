@@ -16,7 +16,8 @@ pub(crate) const STALL_MIN: Duration = Duration::from_millis(250);
 const STALLED_CALLS_MIN: u32 = 3;
 /// Minimum replies before an instance can count as slow. The first calls hit cold caches.
 const SAMPLES_MIN: u8 = 3;
-/// After losing this many comparisons, an instance gets a call to refresh its statistics.
+/// After losing this many comparisons with other instances, an instance gets a call to refresh its
+/// statistics.
 const LOSSES_MAX: u8 = 64;
 /// After this many consecutive service errors, an instance loses every comparison. Otherwise fast errors
 /// would attract calls.
@@ -92,11 +93,11 @@ impl Latency {
     }
 
     #[inline]
-    pub(super) const fn note_value(&mut self) {
+    pub(super) const fn record_success(&mut self) {
         self.errors_in_a_row = 0;
     }
 
-    pub(super) const fn note_error(&mut self, now: Instant) {
+    pub(super) const fn record_error(&mut self, now: Instant) {
         (self.errors_in_a_row, self.progress) = (self.errors_in_a_row.saturating_add(1), now);
     }
 
@@ -113,7 +114,7 @@ impl Latency {
     }
 
     /// Records that another instance won a comparison.
-    pub(super) const fn note_loss(&mut self) {
+    pub(super) const fn record_lost_comparison(&mut self) {
         self.losses = self.losses.saturating_add(1);
     }
 

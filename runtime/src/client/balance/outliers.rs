@@ -55,11 +55,11 @@ struct Probation {
     probes: Tally,
     /// The control group: attempts at healthy instances over the same period.
     control: Tally,
-    /// Attempts at other instances since the last probe started.
+    /// The current *round*: the attempts at other instances since the last probe started.
     round: Round,
     /// Consecutive successful probes.
-    passed: u32,
-    /// The round before the probe that is in flight.
+    probes_passed: u32,
+    /// While a probe is in flight, the round that preceded it.
     in_flight: Option<Round>,
     /// Set once the instance is ejected.
     backoff: Option<Backoff>,
@@ -142,13 +142,14 @@ impl<K: Copy + Ord> Outliers<K> {
     }
 
     pub(super) fn is_probe_due(&self, instance: K, now: Instant) -> bool {
-        let Some(Probation { round, passed, backoff, in_flight: None, .. }) = self.probation(instance) else {
+        let Some(Probation { round, probes_passed, backoff, in_flight: None, .. }) = self.probation(instance)
+        else {
             return false;
         };
-        // If the other instances are failing too, a probe does no harm.
-        let is_time = backoff.is_none_or(|backoff| backoff.until <= now)
+        // Ignore the backoff if the other instances are failing too, because a probe then does no harm.
+        let is_backoff_over = backoff.is_none_or(|backoff| backoff.until <= now)
             || round.failures_in_a_row >= FAILURES_IN_A_ROW;
-        *passed > 0 || (is_time && round.attempts >= ATTEMPTS_PER_PROBE)
+        *probes_passed > 0 || (is_backoff_over && round.attempts >= ATTEMPTS_PER_PROBE)
     }
 
     /// Records the start of an attempt. Returns whether it is a probe.
@@ -188,7 +189,7 @@ impl<K: Copy + Ord> Outliers<K> {
         let probation = probation.as_mut()?;
         let was_ejected = probation.backoff.is_some();
         probation.observe_probe(has_failed, observation.jitter, now);
-        if probation.passed >= PROBES_TO_PASS {
+        if probation.probes_passed >= PROBES_TO_PASS {
             self.0.remove(&instance);
             return was_ejected.then_some(Transition::Restored);
         }
@@ -222,7 +223,7 @@ impl<K: Copy + Ord> Outliers<K> {
 impl Probation {
     fn new(since: Instant) -> Self {
         let (probes, control, round) = Default::default();
-        Self { since, probes, control, round, passed: 0, in_flight: None, backoff: None }
+        Self { since, probes, control, round, probes_passed: 0, in_flight: None, backoff: None }
     }
 
     fn observe_other(&mut self, has_failed: bool, is_healthy: bool) {
@@ -237,10 +238,10 @@ impl Probation {
 
     fn observe_probe(&mut self, has_failed: bool, jitter: f64, now: Instant) {
         let has_control = self.in_flight.take().is_some_and(|round| round.has_healthy_answer);
-        if has_control || self.passed > 0 {
+        if has_control || self.probes_passed > 0 {
             self.probes.add(has_failed);
         }
-        self.passed = if has_failed { 0 } else { self.passed + 1 };
+        self.probes_passed = if has_failed { 0 } else { self.probes_passed + 1 };
         if has_failed && (self.backoff.is_some() || (has_control && self.evidence() >= EVIDENCE_MIN)) {
             let length = self.backoff.map_or(BACKOFF_MIN, |last| (last.length * 2).min(BACKOFF_MAX));
             self.backoff = Some(Backoff { length, until: now + length.mul_f64(jitter) });

@@ -73,7 +73,7 @@ struct Rank {
     round_trip_us: u32,
 }
 
-/// An instance gets a call only if no instance has an earlier tier.
+/// An instance's priority class, best first. An instance gets a call only if no instance has a better tier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Tier {
     ProbeDue,
@@ -84,7 +84,7 @@ pub(crate) enum Tier {
     NoSession,
     /// The instance has weight 0.
     ZeroWeight,
-    /// The call has already failed at this instance. This tier and the next get no calls.
+    /// The call has already failed at this instance. `Tried` and `Lost` instances get no calls.
     Tried,
     Lost,
 }
@@ -188,7 +188,7 @@ impl Pool {
                 None => Pick { index: drawn, basis: Basis::Weight },
             };
             let Some(call) = request.call else { return Some(pick) };
-            let first = self.read(pick.index, call);
+            let first = self.stats_of(pick.index, call);
             if best.tier != Tier::Healthy || !first.method.has_stalled(call.now) {
                 return Some(self.improve(first, ranks, best, call).unwrap_or(pick));
             }
@@ -200,25 +200,26 @@ impl Pool {
     #[inline]
     fn pick_among_equals(&self, ranks: &[Rank], request: &PickRequest<'_>) -> Option<Pick> {
         let call = request.call.filter(|_| self.has_equal_weights && self.local.is_none())?;
-        let is_usual = |rank: &Rank| {
+        let is_healthy_and_near = |rank: &Rank| {
             rank.tier == Tier::Healthy && !rank.is_in_other_zone && rank.round_trip_us <= NEAR_MARGIN_US
         };
-        if !ranks.iter().all(is_usual) {
+        if !ranks.iter().all(is_healthy_and_near) {
             return None;
         }
         let pair = self.service.random.below(ranks.len() * (ranks.len() - 1));
         let (first, other) = (pair % ranks.len(), pair / ranks.len());
-        let (first, second) = (self.read(first, call), self.read(other + usize::from(other >= first), call));
+        let (first, second) =
+            (self.stats_of(first, call), self.stats_of(other + usize::from(other >= first), call));
         let has_stalled = first.method.has_stalled(call.now) || second.method.has_stalled(call.now);
         (!has_stalled).then(|| self.better_of(first, second, call))
     }
 
-    /// Steps 4 and 5. Returns `None` if they do not change the pick.
+    /// Performs steps 4 and 5 of the module documentation. Returns `None` if they do not change the pick.
     fn improve(&self, first: MemberStats, ranks: &[Rank], best: Rank, call: CountedCall) -> Option<Pick> {
         let is_equal = |index, rank: Rank| {
             index != first.index && rank.is_near(best) && self.have_same_weight(index, first.index)
         };
-        let rival = |index| Some(self.read(index, call)).filter(|it| !it.method.has_stalled(call.now));
+        let rival = |index| Some(self.stats_of(index, call)).filter(|it| !it.method.has_stalled(call.now));
         let near = self.draw(ranks, is_equal).and_then(rival).and_then(|second| {
             if self.local == Some(first.index) {
                 self.spill(first, second, ranks[second.index].round_trip_us, call)
@@ -228,7 +229,7 @@ impl Pool {
         });
         let far = self.draw(ranks, |_, rank| rank.tier == best.tier && !rank.is_near(best)).and_then(rival);
         let spilled = far.and_then(|far| {
-            let from = near.map_or(first, |near| self.read(near.index, call));
+            let from = near.map_or(first, |near| self.stats_of(near.index, call));
             self.spill(from, far, ranks[far.index].round_trip_us, call)
         });
         spilled.or(near)
@@ -243,7 +244,7 @@ impl Pool {
             let index = if second.in_flight < first.in_flight { second.index } else { first.index };
             return Pick { index, basis: Basis::LessBusy };
         };
-        self.sample(loser, call).unwrap_or(Pick { index: winner.index, basis: Basis::Faster })
+        self.sample_loser(loser, call).unwrap_or(Pick { index: winner.index, basis: Basis::Faster })
     }
 
     /// Decides whether a call spills over from the preferred instance to one that is `round_trip_us` away.
@@ -265,20 +266,22 @@ impl Pool {
             return None;
         }
         if near.method.is_slower_than(far.method.average_us, SPILL_MARGIN_US) && near.is_worse_than(&far) {
-            return self.sample(near, call).or(Some(spillover));
+            return self.sample_loser(near, call).or(Some(spillover));
         }
         if far.method.average_us == 0 && !far.method.has_only_errors() {
             // Comparisons are spread over the other instances. Count extra losses, so that a large pool does
             // not delay the first measurement.
             let mut activity = self.members[far.index].instance.activity.lock();
-            (2..self.members.len()).for_each(|_| activity.methods[call.slot.index()].note_loss());
+            (2..self.members.len())
+                .for_each(|_| activity.methods[call.slot.index()].record_lost_comparison());
         }
-        self.sample(far, call)
+        self.sample_loser(far, call)
     }
 
     /// Occasionally picks the loser of a comparison, to sample its latency.
-    fn sample(&self, loser: MemberStats, call: CountedCall) -> Option<Pick> {
-        self.members[loser.index].instance.activity.lock().methods[call.slot.index()].note_loss();
+    fn sample_loser(&self, loser: MemberStats, call: CountedCall) -> Option<Pick> {
+        self.members[loser.index].instance.activity.lock().methods[call.slot.index()]
+            .record_lost_comparison();
         loser.method.is_sample_due().then_some(Pick { index: loser.index, basis: Basis::Sample })
     }
 
@@ -305,7 +308,7 @@ impl Pool {
     }
 
     #[inline]
-    fn read(&self, index: usize, call: CountedCall) -> MemberStats {
+    fn stats_of(&self, index: usize, call: CountedCall) -> MemberStats {
         let activity = self.members[index].instance.activity.lock();
         MemberStats { index, in_flight: activity.in_flight, method: activity.methods[call.slot.index()] }
     }
@@ -345,7 +348,7 @@ impl Pool {
         self.rank(&mut ranking, request);
         let best = ranking.ranks.iter().copied().filter(|rank| rank.tier == Tier::Healthy).min();
         let all = self.members.iter().zip(&ranking.ranks).enumerate().map(|(index, (member, rank))| {
-            let method = request.call.map(|call| (self.read(index, call).method, call.now));
+            let method = request.call.map(|call| (self.stats_of(index, call).method, call.now));
             let has_stalled = method.is_some_and(|(method, now)| method.has_stalled(now));
             RankedMember {
                 member,

@@ -22,8 +22,8 @@ use crate::{
 /// evidence than avoiding a stalled instance does.
 const HEDGE_MIN: Duration = Duration::from_millis(500);
 
-/// An attempt in flight. Dropping it counts as a failure if the instance has stalled, and is ignored
-/// otherwise.
+/// The balancer's record of an attempt in flight. Dropping it unfinished counts as a failure if the instance
+/// has stalled, and is ignored otherwise.
 #[derive(Debug)]
 pub(crate) struct Ticket {
     instance: Arc<Instance>,
@@ -98,7 +98,7 @@ impl Ticket {
         }
     }
 
-    /// Skips the latency sample. The duration of a call with streams depends on the caller.
+    /// Skips the latency sample. Used for calls with streams, whose duration depends on the caller.
     pub(crate) const fn skip_sample(&mut self) {
         self.is_sampled = false;
     }
@@ -117,9 +117,10 @@ impl Ticket {
         self.is_quick && !self.instance.service.has_failures()
     }
 
-    /// Returns a cheap lower bound on [`hedge_at`](Self::hedge_at).
+    /// Returns the earliest time at which the call could be hedged: a cheap lower bound on
+    /// [`hedge_at`](Self::hedge_at).
     #[inline]
-    pub(crate) fn first_check(&self, deadline: Instant) -> Instant {
+    pub(crate) fn earliest_hedge_at(&self, deadline: Instant) -> Instant {
         self.started_at + self.half_timeout(deadline).min(HEDGE_MIN)
     }
 
@@ -157,21 +158,21 @@ impl Ticket {
         if self.is_sampled {
             let (now, started_at) = (Instant::now(), self.started_at);
             let average_us = self.release(|method| {
-                method.note_value();
+                method.record_success();
                 method.sample(now.saturating_duration_since(started_at));
                 method.progress = now;
                 method.average_us
             });
             self.instance.service.usual_us[self.slot.index()].store(average_us, Relaxed);
         } else {
-            self.release(Latency::note_value);
+            self.release(Latency::record_success);
         }
         self.count_success();
     }
 
     #[cold]
     fn end_with_error(&mut self, error: AnswerKind) {
-        self.release(|method| method.note_error(Instant::now()));
+        self.release(|method| method.record_error(Instant::now()));
         match error.server_fault() {
             Some(code) => self.count_failure(Some(code.as_reason())),
             None => self.count_success(),
@@ -219,7 +220,8 @@ impl Ticket {
     }
 }
 
-/// Whether another instance might not have failed in this way. Limits of the caller's own node do not count.
+/// Whether the failure counts against the instance, because another instance might have succeeded. Limits of
+/// the caller's own node do not count.
 fn blames_instance(failure: &Failure) -> bool {
     match failure.reason() {
         Reason::Overloaded => failure.outcome() != Outcome::NotSent,

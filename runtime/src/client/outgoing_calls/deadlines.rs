@@ -37,10 +37,10 @@ impl ChannelCaller {
         }
     }
 
-    /// Fails the late calls. Returns the time of the check.
+    /// Fails the calls whose deadline has passed. Returns the time of the check.
     async fn expire_calls(&self) -> Instant {
         if self.turns.is_pausing() {
-            // Deliver replies that were already read first.
+            // Yield first, so that replies that were already read are delivered instead of timing out.
             yield_now().await;
         }
         let (now, mut has_timeouts) = (Instant::now(), false);
@@ -51,7 +51,7 @@ impl ChannelCaller {
             })
         });
         if has_timeouts {
-            self.load.forget_times();
+            self.load.clear_quick_methods();
         }
         callers.into_iter().for_each(Waker::wake);
         now

@@ -36,13 +36,13 @@ pub(super) fn caller_for(calls_max: u64) -> Arc<ChannelCaller> {
         metadata_bytes_max: 8,
         has_ended: false,
     };
-    ChannelCaller::alone(opened, Codec::Exact)
+    ChannelCaller::standalone(opened, Codec::Exact)
 }
 
 const USUAL: &Head = &Head::USUAL;
 
 fn start(caller: &Arc<ChannelCaller>) -> Result<InFlight, Failure> {
-    caller.start_unwatched(0, USUAL, b"args")
+    caller.start_without_waker(0, USUAL, b"args")
 }
 
 fn next_id(caller: &ChannelCaller) -> usize {
@@ -83,7 +83,7 @@ async fn a_turn_takes_half_of_the_calls_within_its_limits() {
 #[tokio::test(start_paused = true)]
 async fn a_group_of_quick_calls_is_answered_in_one_turn() {
     let caller = caller_for(400);
-    caller.note_chosen();
+    caller.record_chosen();
     assert_eq!(first_turn(&caller, 32), 32);
     assert_eq!(first_turn(&caller, 32), 16, "calls with a single endpoint use the smaller turn");
 }
@@ -91,7 +91,7 @@ async fn a_group_of_quick_calls_is_answered_in_one_turn() {
 #[tokio::test(start_paused = true)]
 async fn a_reply_that_is_waiting_for_its_turn_does_not_time_out() {
     let caller = caller();
-    caller.note_chosen();
+    caller.record_chosen();
     let mut call = start(&caller).unwrap();
     // Simulate an earlier turn whose callers have not made new calls yet.
     caller.turns.begin().await;
@@ -175,7 +175,7 @@ async fn calls_beyond_a_limit_are_not_sent() {
     let _held = (start(&caller).unwrap(), start(&caller).unwrap());
     let full = start(&caller).unwrap_err();
     assert_eq!((full.outcome(), full.reason()), (Outcome::NotSent, Reason::Overloaded));
-    let large = caller.start_unwatched(0, USUAL, b"too large").unwrap_err();
+    let large = caller.start_without_waker(0, USUAL, b"too large").unwrap_err();
     assert_eq!((large.outcome(), large.reason()), (Outcome::NotSent, Reason::TooLarge));
 }
 

@@ -79,7 +79,8 @@ fn route(
     let spec = RouteSpec {
         service: service.into(),
         codec,
-        // Without a contract, only the service decides which methods are idempotent.
+        // Without a contract, treat all methods as idempotent on this side, so that only the service's
+        // declaration counts.
         idempotent: vec![true; methods.len()],
         methods,
         guest,

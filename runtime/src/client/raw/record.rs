@@ -34,7 +34,7 @@ pub(crate) fn names(route: &Route) -> MethodName<'_> {
     MethodName { service: &route.spec.service, method }
 }
 
-/// Renders the arguments for a tap.
+/// Renders the arguments for `qmesh tap`.
 fn render_arguments(codec: Codec, arguments: &[u8]) -> Result<Value, String> {
     if codec != Codec::Json {
         return Err(format!(
@@ -48,8 +48,8 @@ fn render_arguments(codec: Codec, arguments: &[u8]) -> Result<Value, String> {
 }
 
 impl<'a> CallRecord<'a> {
-    /// Starts the record, and returns the options with the call's trace. The trace passed in `options` is the
-    /// requester's.
+    /// Starts the record, and returns the options with the call's own trace. The trace passed in `options` is
+    /// its parent.
     pub(super) fn begin(
         node: &'a NodeInner,
         route: &'a Route,

@@ -15,7 +15,8 @@ use crate::{
 
 /// Maximum dead nodes to track. The oldest is evicted.
 const DEAD_NODES_MAX: usize = 64;
-/// Maximum departed or forgotten nodes to track, and separately restarted nodes. The oldest is evicted.
+/// Maximum departed or forgotten nodes to track. The same limit applies to restarted nodes. The oldest is
+/// evicted.
 const DEPARTURES_MAX: usize = 16;
 /// Time allowed for a seed to restart before its absence becomes a finding.
 const RESTART_TIME: Duration = Duration::from_mins(2);
@@ -25,7 +26,7 @@ const RESTART_TIME: Duration = Duration::from_mins(2);
 pub(crate) struct DeadNodes {
     dead: VecDeque<(Instant, DeadNode)>,
     departures: VecDeque<(Instant, Departure)>,
-    /// The names of the latest nodes that returned without a departure.
+    /// The names of the latest nodes that restarted without leaving gracefully.
     returned: VecDeque<String>,
 }
 
@@ -33,10 +34,10 @@ pub(crate) struct DeadNodes {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DeadNode {
     pub(crate) node: NodeInfo,
-    /// Whether it issued certificates.
+    /// Whether the node issued certificates.
     issued: bool,
-    /// Name hashes of the nodes that cannot replace it: those that predate its death, and those that replaced
-    /// other nodes.
+    /// Name hashes of the nodes that cannot count as its replacement: nodes that predate its death, and nodes
+    /// that already replaced another.
     others: Vec<u64>,
 }
 
@@ -78,9 +79,10 @@ impl DeadNodes {
         push(&mut self.returned, name.to_owned(), DEPARTURES_MAX);
     }
 
-    /// Removes the dead node that this live node is or replaces. `has_issuer` returns whether the mesh can
-    /// issue certificates; if it cannot, a dead issuer is never considered replaced.
-    pub(crate) fn note_alive(&mut self, record: &NodeRecord, own: NodeId, has_issuer: impl Fn() -> bool) {
+    /// Records a live node, and removes the dead entry for that node or for the node that it replaces.
+    /// `has_issuer` returns whether the mesh can issue certificates; if it cannot, a dead issuer is never
+    /// considered replaced.
+    pub(crate) fn record_alive(&mut self, record: &NodeRecord, own: NodeId, has_issuer: impl Fn() -> bool) {
         // Drop the departure of a node that is still alive. It may have been forgotten during a partition,
         // and may die later.
         self.departures.retain(|(_, departed)| {
@@ -89,8 +91,9 @@ impl DeadNodes {
         let is_replaced = |dead: &DeadNode| dead.is_replaced_by(record) && (!dead.issued || has_issuer());
         let same = self.dead.iter().position(|(_, dead)| dead.node.name == record.name);
         if let Some(at) = same.or_else(|| self.dead.iter().position(|(_, dead)| is_replaced(dead))) {
-            // The departure informs nodes that detected the death only after the replacement had joined. A
-            // node cannot tell whether it is itself new or restarted, so it records none for itself.
+            // Record a departure for the replaced node, to inform nodes that detect the death only after the
+            // replacement has joined. Skip this if the replacement is this node, which cannot tell whether it
+            // is new or restarted.
             if let Some((_, dead)) = self.dead.remove(at).filter(|_| same.is_none() && record.id != own) {
                 self.record_departure(dead.into_departure());
             }
@@ -138,7 +141,7 @@ impl DeadNode {
     fn is_replaced_by(&self, record: &NodeRecord) -> bool {
         let is_served = |name: &String| record.services.iter().any(|service| service.name == *name);
         let is_alike = match &self.node.services[..] {
-            [] => stem(&self.node.name) == stem(&record.name),
+            [] => without_replica_suffix(&self.node.name) == without_replica_suffix(&record.name),
             services => services.iter().all(is_served),
         };
         is_alike && !self.others.contains(&hash(&record.name))
@@ -146,7 +149,7 @@ impl DeadNode {
 }
 
 /// Strips the replica suffix from a name.
-fn stem(name: &str) -> &str {
+fn without_replica_suffix(name: &str) -> &str {
     name.rsplit_once('-').map_or(name, |(stem, _)| stem)
 }
 

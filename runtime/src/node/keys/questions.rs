@@ -15,7 +15,7 @@ use crate::{
     wire::{
         frame::{FrameError, Frames, RawFrame, kind},
         framed,
-        key_messages::{KeyAnswer, KeyQuestion, Takeovers, Topic},
+        key_messages::{KeyAnswer, KeyQuestion, KeyQuestionBody, Takeovers},
         link::Link,
         messages::{Claim, Yielded},
     },
@@ -35,9 +35,9 @@ const TAKEOVERS_BYTES_MAX: usize = 2 << 20;
 const WAITERS_BYTES_MAX: usize = 16 << 10;
 
 /// Queries a node, retrying until it replies.
-pub(super) async fn ask(node: Arc<NodeInner>, to: NodeId, topic: Topic) -> Answered {
+pub(super) async fn ask(node: Arc<NodeInner>, to: NodeId, body: KeyQuestionBody) -> Answered {
     loop {
-        match send(&node, to, &[], &topic).await {
+        match send(&node, to, &[], &body).await {
             Ok(answered) => return answered,
             // Retry after a delay. The node may have restarted or left.
             Err(_failure) => sleep(RETRY_DELAY).await,
@@ -45,61 +45,67 @@ pub(super) async fn ask(node: Arc<NodeInner>, to: NodeId, topic: Topic) -> Answe
     }
 }
 
-/// Sends a query once: to its destination if possible, or else to a random peer that has not yet forwarded
-/// it.
-async fn send(node: &NodeInner, to: NodeId, path: &[NodeId], topic: &Topic) -> Result<Answered, Failure> {
+/// Sends a query once: to its destination if possible, or else to a random peer to forward. `path` lists the
+/// nodes that have already handled the query, which are skipped.
+async fn send(
+    node: &NodeInner,
+    to: NodeId,
+    path: &[NodeId],
+    body: &KeyQuestionBody,
+) -> Result<Answered, Failure> {
     let (link, is_direct) = match node.peer(to).link(node, Instant::now() + CONNECT_TIMEOUT).await {
         Ok(link) => (link, true),
-        Err(failure) => (forwarder(node, path).ok_or(failure)?, false),
+        Err(failure) => (pick_forwarder(node, path).ok_or(failure)?, false),
     };
-    let answer = match topic {
-        Topic::Claim(claim) if is_direct && (path.is_empty() || !link.features.key_questions) => {
-            KeyAnswer { yielded: Some(claim_on(&link, claim).await?), ..KeyAnswer::default() }
+    let answer = match body {
+        KeyQuestionBody::Claim(claim) if is_direct && (path.is_empty() || !link.features.key_questions) => {
+            KeyAnswer { yielded: Some(send_claim(&link, claim).await?), ..KeyAnswer::default() }
         }
         _ if !link.features.key_questions => KeyAnswer::default(),
         _ => {
             let path = path.iter().flat_map(|node| *node.as_bytes()).collect();
-            let question = KeyQuestion { to: to.as_bytes().to_vec(), path, topic: Some(topic.clone()) };
-            let bytes_max = match topic {
-                Topic::Claim(_) => ANSWER_BYTES_MAX,
-                Topic::Takeovers(_) => TAKEOVERS_BYTES_MAX,
-                Topic::Waiters(_) => WAITERS_BYTES_MAX,
+            let question = KeyQuestion { to: to.as_bytes().to_vec(), path, body: Some(body.clone()) };
+            let bytes_max = match body {
+                KeyQuestionBody::Claim(_) => ANSWER_BYTES_MAX,
+                KeyQuestionBody::Takeovers(_) => TAKEOVERS_BYTES_MAX,
+                KeyQuestionBody::Waiters(_) => WAITERS_BYTES_MAX,
             };
             let question = framed::encode(kind::KEY_QUESTION, &question);
             framed::decode_key_answer(exchange(&link, question, kind::KEY_ANSWER, bytes_max).await?)
-                .map_err(lost)?
+                .map_err(connection_lost)?
         }
     };
     Ok(Answered { answer, session: is_direct.then(|| link.id()) })
 }
 
-fn forwarder(node: &NodeInner, path: &[NodeId]) -> Option<Arc<Link>> {
+fn pick_forwarder(node: &NodeInner, path: &[NodeId]) -> Option<Arc<Link>> {
     let mut links = node.links();
     links.retain(|link| link.features.key_questions && !path.contains(&link.session().peer().id()));
     (path.len() < FORWARDS_MAX && !links.is_empty())
         .then(|| links.swap_remove(node.random().below(links.len())))
 }
 
-async fn claim_on(link: &Link, claim: &Claim) -> Result<Yielded, Failure> {
+async fn send_claim(link: &Link, claim: &Claim) -> Result<Yielded, Failure> {
     if !link.features.keys {
-        // The peer runs an older version, which treats keyed calls like any others.
+        // The peer runs an older version without keyed routing, so it holds no key and has nothing to
+        // release.
         return Ok(Yielded { is_clear: true, epoch: 0 });
     }
     let answer = exchange(link, framed::encode(kind::CLAIM, claim), kind::YIELDED, ANSWER_BYTES_MAX).await?;
-    framed::decode_yielded(answer).map_err(lost)
+    framed::decode_yielded(answer).map_err(connection_lost)
 }
 
 async fn exchange(link: &Link, question: Bytes, expected: u8, bytes_max: usize) -> Result<Bytes, Failure> {
-    let Channel { reader, mut writer, .. } = link.session().open().await.map_err(lost)?;
-    writer.write_all(question).await.map_err(lost)?;
-    match Frames::new(reader, bytes_max).first().await.map_err(lost)? {
+    let Channel { reader, mut writer, .. } = link.session().open().await.map_err(connection_lost)?;
+    writer.write_all(question).await.map_err(connection_lost)?;
+    match Frames::new(reader, bytes_max).first().await.map_err(connection_lost)? {
         Some(RawFrame { kind, payload }) if kind == expected => Ok(payload),
-        Some(RawFrame { kind, .. }) => Err(lost(FrameError::Unexpected(kind))),
-        None => Err(lost("the peer closed the channel")),
+        Some(RawFrame { kind, .. }) => Err(connection_lost(FrameError::Unexpected(kind))),
+        None => Err(connection_lost("the peer closed the channel")),
     }
 }
 
-fn lost(why: impl std::fmt::Display) -> Failure {
+fn connection_lost(why: impl std::fmt::Display) -> Failure {
     Failure::unknown(Reason::ConnectionLost, why.to_string())
 }
 
@@ -118,33 +124,33 @@ pub(crate) fn answer(
 ) -> Work {
     let node = Arc::clone(node);
     reply(writer, async move {
-        let to = <[u8; 16]>::try_from(&*question.to).map(NodeId::from_bytes).map_err(lost)?;
+        let to = <[u8; 16]>::try_from(&*question.to).map(NodeId::from_bytes).map_err(connection_lost)?;
         let (before, rest) = question.path.as_chunks();
         if before.len() > FORWARDS_MAX || !rest.is_empty() || node.snapshot().node(to).is_none() {
-            return Err(lost("the query has no valid path"));
+            return Err(connection_lost("the query has no valid path"));
         }
         let path: Vec<_> = before.iter().copied().map(NodeId::from_bytes).chain([peer]).collect();
-        let answer = match question.topic {
-            Some(topic) if to == node.id() => answer_locally(&node, path[0], topic).await,
-            Some(topic) => send(&node, to, &path, &topic).await?.answer,
+        let answer = match question.body {
+            Some(body) if to == node.id() => answer_locally(&node, path[0], body).await,
+            Some(body) => send(&node, to, &path, &body).await?.answer,
             None => KeyAnswer::default(),
         };
         Ok(framed::encode(kind::KEY_ANSWER, &answer))
     })
 }
 
-async fn answer_locally(node: &NodeInner, requester: NodeId, topic: Topic) -> KeyAnswer {
+async fn answer_locally(node: &NodeInner, requester: NodeId, body: KeyQuestionBody) -> KeyAnswer {
     let mut answer = KeyAnswer::default();
-    match topic {
-        Topic::Claim(claim) => answer.yielded = Some(yield_key(node, requester, claim).await),
-        Topic::Takeovers(question) => {
+    match body {
+        KeyQuestionBody::Claim(claim) => answer.yielded = Some(yield_key(node, requester, claim).await),
+        KeyQuestionBody::Takeovers(question) => {
             node.epochs.lock().observe(question.epoch);
             answer.takeovers = Some(match node.endpoint_with_keys(&question.service) {
                 Some(endpoint) => endpoint.takeovers(requester, question.was_absent).await,
                 None => Takeovers::default(),
             });
         }
-        Topic::Waiters(entity) => answer.waiters = Some(node.entity_waits.of(entity)),
+        KeyQuestionBody::Waiters(entity) => answer.waiters = Some(node.entity_waits.of(entity)),
     }
     answer
 }
@@ -177,7 +183,7 @@ fn reply(
         }) else {
             return Ok(());
         };
-        // Fails if the peer has cancelled the query or is gone.
+        // Ignore a write error, which means that the peer has cancelled the query or is gone.
         if writer.write_all(answer).await.is_ok() {
             drop(writer.finish());
         }

@@ -37,14 +37,14 @@ use crate::{
 
 /// Accepts channels until the session ends. Returns why it ended.
 pub(crate) async fn run(node: &Arc<NodeInner>, peer: &Arc<Peer>, link: &Arc<Link>) -> String {
-    let mut openings = FuturesUnordered::new();
+    let mut pending_channels = FuturesUnordered::new();
     let pending_max = node.config().limits.openings;
     loop {
         tokio::select! {
             biased;
-            Some(()) = openings.next() => {}
-            accepted = link.session().accept(), if openings.len() < pending_max => match accepted {
-                Ok(channel) => openings.push(receive(node, peer, link, channel)),
+            Some(()) = pending_channels.next() => {}
+            accepted = link.session().accept(), if pending_channels.len() < pending_max => match accepted {
+                Ok(channel) => pending_channels.push(receive(node, peer, link, channel)),
                 Err(closed) => return closed.to_string(),
             },
         }
@@ -168,7 +168,7 @@ pub(crate) async fn negotiate_channel(
 
 /// Refuses a call channel, and sends the reason.
 pub(crate) async fn refuse(node: &NodeInner, writer: &mut ChannelWriter, failure: &Failure) {
-    // Fails if the peer has closed the channel, or does not read.
+    // Ignore a failed write, which means that the peer has closed the channel or does not read.
     let refused = writer.write_all(framed::encode_refusal(failure));
     if let Ok(Ok(())) = timeout(node.config().limits.opening_timeout, refused).await {
         drop(writer.finish());

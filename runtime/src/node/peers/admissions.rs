@@ -35,7 +35,7 @@ pub(crate) struct NoCertificate {
 }
 
 impl NodeInner {
-    /// Responds to a joining host with its certificate, or with the reason for denying one.
+    /// Responds to a joining host (`Newcomer`) with its certificate, or with the reason for denying one.
     pub(crate) async fn admit(self: &Arc<Self>, newcomer: Newcomer) {
         let admissions = &self.admissions;
         let permit = admissions.in_flight.try_acquire().ok();

@@ -9,8 +9,8 @@ use crate::{events::MeshEvent, node::NodeInner};
 /// Maximum missing peers that an isolated node lists. The rest are omitted.
 const NAMED_MAX: usize = 8;
 
-/// The state of an isolated node. It has no peer outside its data directory, although its host has joined a
-/// mesh or it has known such peers that did not leave.
+/// The state of an isolated node. A node is isolated if its only peers share its data directory, although it
+/// should have others: its host has joined a mesh, or peers that it knew disappeared without leaving.
 #[derive(Clone, Debug)]
 pub(crate) struct Isolation {
     /// How long the node has been isolated.
@@ -21,7 +21,7 @@ pub(crate) struct Isolation {
 
 impl NodeInner {
     /// Returns the isolation state, if it has lasted longer than discovery normally takes.
-    pub(crate) fn alone(&self) -> Option<Isolation> {
+    pub(crate) fn isolation(&self) -> Option<Isolation> {
         let since = (*self.isolated_since.lock())?;
         let time = Some(since.elapsed()).filter(|time| *time >= self.config().seed_interval)?;
         Some(Isolation { time, missing: self.missing_peers()? })
@@ -30,7 +30,7 @@ impl NodeInner {
     /// Returns the unresponsive peers, if the node is currently isolated.
     fn missing_peers(&self) -> Option<Vec<String>> {
         let known = self.parts.peer_store.known();
-        let mut missing = (!known.has_present()).then(|| known.unresponsive_names())?;
+        let mut missing = (!known.has_peer_in_directory()).then(|| known.unresponsive_names())?;
         missing.truncate(NAMED_MAX);
         (self.parts.has_joined || !missing.is_empty()).then_some(missing)
     }
@@ -48,9 +48,9 @@ pub(super) async fn report(node: &NodeInner) {
         if node.is_draining() {
             return;
         }
-        if let Some(Isolation { time, missing }) = node.alone() {
+        if let Some(Isolation { time, missing }) = node.isolation() {
             node.events().emit(MeshEvent::Alone { for_s: time.as_secs(), missing });
-            while !node.parts.peer_store.known().has_present() {
+            while !node.parts.peer_store.known().has_peer_in_directory() {
                 changes.changed().await;
             }
             node.events().emit(MeshEvent::Rejoined {});

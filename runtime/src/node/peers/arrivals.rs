@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::node::NodeInner;
 
-/// Samples per minimum failure detection timeout.
+/// How many samples are taken within the failure detector's minimum timeout.
 const SAMPLES_PER_SILENCE: u32 = 4;
 
 /// Samples the byte counters of all sessions, which avoids any overhead on the receive path.
@@ -16,7 +16,7 @@ pub(crate) async fn report(node: &NodeInner) -> Infallible {
     let period = gossip.silence_min.max(gossip.interval) / SAMPLES_PER_SILENCE;
     let mut counts = BTreeMap::new();
     loop {
-        // Bytes are attributed to the earlier sample, so they never delay failure detection.
+        // Date any traffic at the start of the period, so that sampling never delays failure detection.
         let sampled_at = Instant::now();
         sleep(period).await;
         let before = std::mem::take(&mut counts);

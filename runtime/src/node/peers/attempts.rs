@@ -15,15 +15,15 @@ const HEAD_START: Duration = Duration::from_millis(250);
 /// The result of dialling several addresses of one node.
 #[derive(Debug)]
 pub(crate) struct Dialled<T, E> {
-    /// The first session, if there is one.
+    /// The first session that was established, if any.
     pub(crate) session: Option<T>,
     /// The addresses that were dialled without success.
-    pub(crate) missed: Vec<MissedAddress<E>>,
+    pub(crate) failed: Vec<FailedAddress<E>>,
 }
 
 /// An address that did not yield a session.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct MissedAddress<E> {
+pub(crate) struct FailedAddress<E> {
     pub(crate) address: Address,
     /// `None` if the dial was still pending when another address yielded the session.
     pub(crate) error: Option<E>,
@@ -48,7 +48,7 @@ pub(crate) async fn dial_first<'a, S, T, E: MaybeRefusal>(
 ) -> Dialled<T, E> {
     let mut waiting = VecDeque::from(addresses);
     let (mut in_flight, mut attempts) = (Vec::new(), FuturesUnordered::new());
-    let mut missed = Vec::new();
+    let mut failed = Vec::new();
     loop {
         if let Some(address) = waiting.pop_front() {
             in_flight.push(address.clone());
@@ -59,7 +59,7 @@ pub(crate) async fn dial_first<'a, S, T, E: MaybeRefusal>(
             biased;
             Some(answer) = attempts.next() => answer,
             () = sleep(HEAD_START), if !waiting.is_empty() => continue,
-            else => return Dialled { session: None, missed },
+            else => return Dialled { session: None, failed },
         };
         in_flight.retain(|other| *other != address);
         // The other attempts are suspended during the greeting, so that the peer sees only one hello.
@@ -69,14 +69,14 @@ pub(crate) async fn dial_first<'a, S, T, E: MaybeRefusal>(
         };
         match greeted {
             Ok(session) => {
-                missed.extend(in_flight.into_iter().map(|address| MissedAddress { address, error: None }));
-                return Dialled { session: Some(session), missed };
+                failed.extend(in_flight.into_iter().map(|address| FailedAddress { address, error: None }));
+                return Dialled { session: Some(session), failed };
             }
             Err(error) => {
                 if error.is_refusal() {
                     waiting.retain(|other| !is_same_host(&address, other));
                 }
-                missed.push(MissedAddress { address, error: Some(error) });
+                failed.push(FailedAddress { address, error: Some(error) });
             }
         }
     }
@@ -95,7 +95,7 @@ impl<T, E: MaybeRefusal> Dialled<T, E> {
     /// error is `None` if there was no address.
     pub(crate) fn into_result(self) -> Result<T, Option<E>> {
         let Some(session) = self.session else {
-            let mut errors: Vec<_> = self.missed.into_iter().filter_map(|missed| missed.error).collect();
+            let mut errors: Vec<_> = self.failed.into_iter().filter_map(|failed| failed.error).collect();
             let most_informative = errors.iter().position(MaybeRefusal::is_refusal).unwrap_or(0);
             return Err((!errors.is_empty()).then(|| errors.swap_remove(most_informative)));
         };
@@ -116,7 +116,7 @@ mod tests {
 
     use super::*;
 
-    /// The simulated behaviour of an address.
+    /// The simulated behaviour of an address, with its delay in milliseconds.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     enum Path {
         Opens(u64),
@@ -162,7 +162,7 @@ mod tests {
         let (result, ms, dialled) = dial(&paths).await;
         assert_eq!((result.session.unwrap().as_str(), ms), ("tcp://a:1", 253));
         assert_eq!(dialled, ["quic://a:1", "tcp://a:1"]);
-        assert_eq!(result.missed, [MissedAddress { address: "quic://a:1".parse().unwrap(), error: None }]);
+        assert_eq!(result.failed, [FailedAddress { address: "quic://a:1".parse().unwrap(), error: None }]);
     }
 
     #[tokio::test(start_paused = true)]
@@ -182,7 +182,7 @@ mod tests {
         let paths =
             [("quic://a:1", Path::Refuses(2)), ("tcp://a:1", Path::Opens(3)), ("quic://b:1", Path::Fails(1))];
         let (result, ms, dialled) = dial(&paths).await;
-        assert_eq!(dialled, ["quic://a:1", "quic://b:1"], "another host may be the right one");
+        assert_eq!(dialled, ["quic://a:1", "quic://b:1"], "the address on another host is still dialled");
         assert_eq!((result.into_result(), ms), (Err(Some(Path::Refuses(2))), 3));
     }
 

@@ -28,8 +28,8 @@ use crate::{
     wire::link::Link,
 };
 
-/// Time for a replaced session to finish its calls before it is closed. There is no limit while it has
-/// streams, or after a path upgrade.
+/// Time for a replaced (*retired*) session to finish its calls before it is closed. There is no limit while
+/// it has streams, or after a path upgrade.
 const RETIREMENT: Duration = Duration::from_secs(5);
 /// Minimum time that a replaced session stays open. The peer may still open channels on it until it has
 /// switched too.
@@ -77,7 +77,8 @@ struct LoopGuard<'a> {
     adopted: MutexGuard<'a, mpsc::Receiver<Box<GreetedSession>>>,
 }
 
-/// Keeps the session with `peer` for as long as the connection's actor lives.
+/// Maintains the session with `peer` for as long as the connection's actor lives. `adopted` delivers the
+/// sessions that were established outside this loop, such as incoming ones.
 pub(crate) async fn run(node: Arc<NodeInner>, peer: Arc<Peer>) -> Result<(), String> {
     let mut guard = LoopGuard { node: &node, peer: &peer, adopted: peer.adopted.lock().await };
     let adopted = &mut *guard.adopted;
@@ -101,7 +102,7 @@ pub(crate) async fn run(node: Arc<NodeInner>, peer: Arc<Peer>) -> Result<(), Str
             }
             ConnectionEnd::ClosedForAnother(why) => peer.clear_session(&why),
             ConnectionEnd::Lost(why) => {
-                path_upgrade::note_lost(&node, &peer, &why);
+                path_upgrade::record_lost_session(&node, &peer, &why);
                 peer.clear_session(&why);
                 suspect(&node, peer.id());
                 node.report_lost_session(peer.id());
@@ -155,11 +156,11 @@ async fn wait_for_session(
             if !peer.is_usable() && !node.is_draining() {
                 // The session was lost, but gossip reports the peer alive, so keep dialling.
                 peer.request_session(node);
-            } else if !peer.is_kept() && !peer.is_requested() && waits_since.elapsed() >= IDLE_LINGER {
+            } else if !peer.is_persistent() && !peer.is_requested() && waits_since.elapsed() >= IDLE_LINGER {
                 node.send_peer_event(PeerEvent::ClosedIdle(peer.id()));
             }
         } else if peer.has_left.load(Relaxed) || last_in_directory.elapsed() >= FORGET_AFTER {
-            // Remove it even if gossip still requests sessions in case the peer comes back.
+            // Remove the peer even if gossip still requests sessions with it in case it comes back.
             node.send_peer_event(PeerEvent::Unused(peer.id()));
         }
         tokio::select! {
@@ -233,9 +234,9 @@ async fn dial(node: &Arc<NodeInner>, peer: &Peer) -> Result<GreetedSession, Dial
     let mut addresses = peer.paths.lock().order(&record.addresses, Instant::now());
     addresses.extend(node.relays_to(peer.id()));
     let mut dialled = punch::dial(node, peer, addresses).await;
-    path_upgrade::note_missed(node, peer, &dialled);
-    let missed_relays = dialled.missed.extract_if(.., |missed| matches!(missed.address, Address::Relay(_)));
-    let relay_error = missed_relays.filter_map(|missed| missed.error).last();
+    path_upgrade::record_failed_dials(node, peer, &dialled);
+    let failed_relays = dialled.failed.extract_if(.., |failed| matches!(failed.address, Address::Relay(_)));
+    let relay_error = failed_relays.filter_map(|failed| failed.error).last();
     dialled
         .into_result()
         .map_err(|problem| problem.unwrap_or_else(DialProblem::no_address).and_relay(relay_error))
@@ -256,7 +257,7 @@ async fn hold_session(
     peer.set_session(Arc::clone(&link));
     node.notify_change();
     node.gopher_map().greet(peer.id());
-    node.announce_lists(&link);
+    node.announce_revocation_lists(&link);
     node.remember_issuer(&link);
     let control = control_channel::run(node, Some(peer), &link, &mut frames, &mut writer);
     let ended = tokio::select! {
@@ -271,7 +272,8 @@ async fn hold_session(
         never = punch::while_relayed(node, peer, &link) => match never {},
         why = gossip::write(&link) => ConnectionEnd::Lost(why),
     };
-    // Any of these loops may be the first to see that the peer has closed the session.
+    // Check the close code, because any of the loops above may be the first to see that the peer has replaced
+    // the session.
     let ended = match (ended, link.session().closed().now_or_never()) {
         (ConnectionEnd::Lost(why), Some(SessionClosed::Peer { code: CloseCode::REPLACED, .. })) => {
             ConnectionEnd::ClosedForAnother(why)
@@ -320,7 +322,8 @@ async fn wait_for_replacement(
     }
 }
 
-/// Keeps a replaced session open in the background until its calls in both directions have finished.
+/// Keeps a replaced or idle session open in a background task, until its calls in both directions have
+/// finished.
 fn retire_session(node: &Arc<NodeInner>, peer: &Arc<Peer>, replaced: GreetedSession, retired: Retirement) {
     node.counters().retired_session();
     if peer.retire_session(&replaced.link) {

@@ -86,7 +86,7 @@ pub(crate) async fn run(
     writer: &mut ChannelWriter,
 ) -> String {
     if peer.is_none() {
-        // A query may carry the arguments of a call.
+        // Raise the frame limit for a control client, because its query may carry the arguments of a call.
         frames.set_limit(question_bytes_max(&node.config().limits));
     } else {
         writer.set_priority(priority::CONTROL);
@@ -103,7 +103,7 @@ pub(crate) async fn run(
             Ok(()) => "the control channel was closed here".to_owned(),
             Err(error) => error.to_string(),
         },
-        why = node.end_if_revoked(link) => why,
+        why = node.close_when_revoked(link) => why,
     }
 }
 
@@ -143,7 +143,9 @@ async fn read(
             Some(Kind::Request(request)) if peer.is_none() => {
                 answers.push(node.parts.control.answer(node, &guest, request))
             }
-            Some(Kind::Revocations(announced)) if peer.is_some() => node.handle_lists(link, announced),
+            Some(Kind::Revocations(announced)) if peer.is_some() => {
+                node.handle_announced_lists(link, announced)
+            }
             Some(Kind::Rest(agrees)) => link.idle_close.handle_message(agrees),
             Some(Kind::Ended(ended)) if peer.is_some() => {
                 node.handle_loss_report(link.session().peer().id(), &ended)
@@ -154,7 +156,8 @@ async fn read(
             Some(Kind::Rendezvous(message)) => {
                 peer.inspect(|peer| node.handle_rendezvous(peer.id(), message));
             }
-            // Members send queries on dedicated channels. Unknown kinds come from newer versions.
+            // Ignore the rest. Members send queries on dedicated channels, and unknown kinds come from newer
+            // versions.
             Some(Kind::Request(_) | Kind::Response(_) | Kind::Revocations(_) | Kind::Ended(_)) | None => {}
         }
         link.control.wait_for_room().await;

@@ -43,7 +43,7 @@ pub(crate) enum DialProblem {
 }
 
 impl DialProblem {
-    /// There is nothing to dial.
+    /// The problem for a peer that announces no address.
     pub(crate) fn no_address() -> Self {
         Self::Other("it announces no address".to_owned())
     }

@@ -50,7 +50,7 @@ impl NodeInner {
             return;
         }
         if let Some(record) = self.snapshot().node(peer) {
-            self.ends.received.note(record);
+            self.ends.received.insert(record);
             self.verify_loss(record, None);
         }
     }
@@ -62,9 +62,9 @@ impl NodeInner {
         let Some(record) = snapshot.node(id).filter(|record| record.incarnation == ended.incarnation) else {
             return;
         };
-        // A live session with the node outweighs the report.
+        // Ignore the report if this node has a live session with the reported node.
         let is_connected = self.known_peer(id).is_some_and(|peer| peer.is_connected());
-        if id != self.id() && !is_connected && self.ends.received.note(record) {
+        if id != self.id() && !is_connected && self.ends.received.insert(record) {
             self.gopher_map().suspect(id);
             self.verify_loss(record, Some(from));
         }
@@ -81,14 +81,14 @@ impl NodeInner {
                     return node.forward_report(&record, reported_by);
                 }
             }
-            if node.ends.forwarded.note(&record) || reported_by.is_none() {
+            if node.ends.forwarded.insert(&record) || reported_by.is_none() {
                 node.forward_report(&record, reported_by);
             }
         });
     }
 
     fn bury(&self, record: &NodeRecord) {
-        // The node may have restarted in the meantime.
+        // Declare only this incarnation dead, because the node may have restarted in the meantime.
         if self.snapshot().node(record.id).is_some_and(|now| now.incarnation == record.incarnation) {
             self.gopher_map().bury(record.id);
         }
@@ -120,7 +120,7 @@ impl Default for LossReports {
 
 impl ExpiringSet {
     /// Records a node's incarnation. Returns whether it is new.
-    fn note(&self, record: &NodeRecord) -> bool {
+    fn insert(&self, record: &NodeRecord) -> bool {
         let (now, key) = (Instant::now(), (record.id, record.incarnation));
         let mut entries = self.entries.lock();
         entries.retain(|_, at| now.saturating_duration_since(*at) < self.ttl);

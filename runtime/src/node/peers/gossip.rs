@@ -17,19 +17,18 @@ use crate::{
     },
 };
 
-/// Carries gossip for the directory: a message goes to the peer's session, or is dropped if there
-/// is none.
+/// The transport for gossip: sends a message on the peer's session, or drops it if there is none.
 #[derive(Debug, Default)]
-pub(crate) struct GossipPort(OnceLock<Weak<NodeInner>>);
+pub(crate) struct GossipCarrier(OnceLock<Weak<NodeInner>>);
 
-impl GossipPort {
+impl GossipCarrier {
     pub(crate) fn connect(&self, node: &Arc<NodeInner>) {
-        // Fails if it is connected already; the builder connects it once.
+        // `set` cannot fail, because the builder calls this only once.
         drop(self.0.set(Arc::downgrade(node)));
     }
 }
 
-impl Carrier for GossipPort {
+impl Carrier for GossipCarrier {
     fn send(&self, to: NodeId, message: Bytes) {
         let Some(node) = self.0.get().and_then(Weak::upgrade) else { return };
         let peer = node.peer(to);
@@ -37,7 +36,7 @@ impl Carrier for GossipPort {
             Some(link) => link.gossip.put(message),
             // Do not dial just for gossip. The peer gets the message from the nodes that have a session with
             // it.
-            None if !peer.is_kept() && node.snapshot().node(to).is_some() => {}
+            None if !peer.is_persistent() && node.snapshot().node(to).is_some() => {}
             None => peer.request_session(&node),
         }
     }
@@ -114,7 +113,7 @@ pub(crate) async fn read(node: Arc<NodeInner>, peer: NodeId, mut frames: Frames)
     Ok(())
 }
 
-/// Restarts gossip when it has ended, until the node leaves.
+/// Restarts gossip whenever it stops, until it stops gracefully (`InOrder`) because the node leaves.
 pub(crate) async fn supervise(node: Arc<NodeInner>) -> Result<(), String> {
     loop {
         let stopped = tokio::select! {

@@ -91,7 +91,7 @@ pub(crate) enum HelloError {
     RefusedByPeer(String),
 }
 
-/// Introduces this node on a session that it has dialled.
+/// Performs the hello exchange on a session that this node has dialled.
 pub(crate) async fn introduce(
     own: LocalHello<'_>,
     session: Arc<dyn Session>,
@@ -115,7 +115,7 @@ pub(crate) async fn introduce(
     finish_greeting(own, &*session, greeting).await
 }
 
-/// Introduces this node on a session that the peer has dialled.
+/// Performs the hello exchange on a session that the peer has dialled.
 ///
 /// `current` is the peer's incarnation on the existing session, if any. An older incarnation is refused,
 /// because two processes with the same certificate would otherwise replace each other's sessions forever.
@@ -136,7 +136,8 @@ pub(crate) async fn receive(
         let reason = refused.as_ref().map(HelloError::to_string).unwrap_or_default();
         writer.write_all(framed::encode(kind::HELLO, &hello(own, reason))).await.map_err(broken)?;
         if let Some(refused) = refused {
-            // The dialler reads the reason and closes the session, or the timeout does.
+            // Wait until the dialler has read the reason and closed the session. The hello timeout limits the
+            // wait.
             session.closed().await;
             return Err(refused);
         }

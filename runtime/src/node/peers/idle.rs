@@ -1,5 +1,5 @@
-//! Decides which sessions a node keeps open without calls, and closes other idle sessions. Both nodes agree
-//! before closing, so that no call is lost. The next call dials again.
+//! Decides which peers are *persistent*, so that their sessions stay open without calls, and closes other
+//! idle sessions. Both nodes agree before closing, so that no call is lost. The next call dials again.
 
 use std::{collections::BTreeSet, future::pending, sync::Arc, time::Duration};
 
@@ -19,28 +19,29 @@ pub(super) const FULL_MESH_MAX: usize = 16;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval between checks for idle sessions.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// Interval between test dials to a peer while none of its addresses works.
+/// Interval between test dials, which check that an idle session could be reopened. They repeat until one
+/// succeeds.
 const TEST_DIAL_INTERVAL: Duration = Duration::from_mins(5);
 
 impl NodeInner {
-    /// Recomputes the members with which this node keeps a session, and requests the missing sessions.
-    /// `dials` returns whether this node should dial a member immediately; otherwise the member dials.
-    pub(super) fn keep_sessions(self: &Arc<Self>, dials: impl Fn(NodeId) -> bool) {
+    /// Recomputes which members are persistent peers, and requests the missing sessions with them. `dials`
+    /// returns whether this node should dial a member immediately; otherwise the member dials.
+    pub(super) fn update_persistent_peers(self: &Arc<Self>, dials: impl Fn(NodeId) -> bool) {
         let snapshot = self.snapshot();
         let members = || snapshot.nodes().map(|record| record.id).filter(|id| *id != self.id());
-        let kept: BTreeSet<_> = if snapshot.nodes().len() <= FULL_MESH_MAX {
+        let persistent: BTreeSet<_> = if snapshot.nodes().len() <= FULL_MESH_MAX {
             members().collect()
         } else {
-            neighbours(self.id(), members()).into_iter().chain(self.kept_relays()).collect()
+            neighbours(self.id(), members()).into_iter().chain(self.persistent_relays()).collect()
         };
         for id in members() {
-            // Most members of a large mesh have no entry here, and need none.
-            let is_kept = kept.contains(&id);
-            let Some(peer) = (if is_kept { Some(self.peer(id)) } else { self.known_peer(id) }) else {
+            // Create a `Peer` only for persistent peers. Most members of a large mesh need none.
+            let is_persistent = persistent.contains(&id);
+            let Some(peer) = (if is_persistent { Some(self.peer(id)) } else { self.known_peer(id) }) else {
                 continue;
             };
-            peer.set_kept(is_kept);
-            if is_kept && !self.is_draining() && peer.is_usable() && dials(id) {
+            peer.set_persistent(is_persistent);
+            if is_persistent && !self.is_draining() && peer.is_usable() && dials(id) {
                 peer.request_session(self);
             }
         }
@@ -60,7 +61,7 @@ pub(super) async fn wait_for_agreement(node: &NodeInner, peer: &Peer, link: &Lin
             () = link.idle_close.wait_for_message() => {}
             () = sleep(CHECK_INTERVAL) => {}
         }
-        if !can_redial && !peer.is_kept() && next_test_dial <= Instant::now() {
+        if !can_redial && !peer.is_persistent() && next_test_dial <= Instant::now() {
             can_redial = can_dial(node, peer, link).await;
             next_test_dial = Instant::now() + TEST_DIAL_INTERVAL;
         }
@@ -70,11 +71,13 @@ pub(super) async fn wait_for_agreement(node: &NodeInner, peer: &Peer, link: &Lin
             used_at = Instant::now();
         }
         if link.idle_close.take_agreement() {
-            // Calls that started since the offer run to completion before the session closes.
+            // The peer accepted this node's offer. Calls that started since the offer run to completion
+            // before the session closes.
             return;
         }
         if link.idle_close.take_offer() && !is_needed {
-            // Retire first, so that nothing starts on this side after the reply.
+            // Accept the peer's offer. Retire the session first, so that no call starts on this side after
+            // the reply.
             link.retire();
             control::send(&link.control, Kind::Rest(true));
             return;
@@ -86,8 +89,8 @@ pub(super) async fn wait_for_agreement(node: &NodeInner, peer: &Peer, link: &Lin
     }
 }
 
-/// Whether this node could open the next session by itself. That is not so if the peer is behind a NAT or a
-/// proxy.
+/// Whether this node could redial the peer after closing the session. It cannot if the peer is behind a NAT
+/// or a proxy.
 async fn can_dial(node: &NodeInner, peer: &Peer, link: &Link) -> bool {
     let Some(record) = node.snapshot().node(peer.id()).cloned() else { return false };
     let was_dialled = link.is_dialled() && record.addresses.contains(&link.session().remote_address());
@@ -100,10 +103,10 @@ async fn can_dial(node: &NodeInner, peer: &Peer, link: &Link) -> bool {
 
 /// Whether this node needs the session. The peer decides for itself.
 fn is_needed(node: &NodeInner, peer: &Peer, link: &Link) -> bool {
-    peer.is_kept()
+    peer.is_persistent()
         || link.is_calling()
         || link.has_streams()
         || link.has_pending_queries()
         || node.is_draining()
-        || node.routes().are_used_for(peer.id(), IDLE_TIMEOUT)
+        || node.routes().were_used_for_peer(peer.id(), IDLE_TIMEOUT)
 }

@@ -1,4 +1,5 @@
-//! Tracks previously seen peers, and schedules redials of the missing ones. Pure: `redial` drives it.
+//! Tracks previously seen peers, and schedules redials of the missing ones. Sans-I/O: the `redial` module
+//! does the dialling.
 
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
@@ -38,7 +39,7 @@ pub(crate) struct KnownPeers {
 struct KnownPeer {
     name: String,
     addresses: Vec<String>,
-    /// The source address of its packets, if it does not announce that address.
+    /// The source address of the peer's packets, if the peer does not announce that address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     observed: Option<String>,
     /// When the peer disappeared from the directory, in milliseconds since 1970.
@@ -49,10 +50,10 @@ struct KnownPeer {
     /// The address at which the last dial was refused.
     #[serde(skip)]
     refused_at: Option<String>,
-    /// The earliest round for its next dial.
+    /// The earliest round in which the peer is dialled again.
     #[serde(skip)]
     due: u64,
-    /// The rounds between its last dial and the next.
+    /// The number of rounds between the last dial and the next.
     #[serde(skip)]
     backoff: u64,
 }
@@ -97,21 +98,21 @@ impl KnownPeers {
     }
 
     /// Records that a peer is in the directory.
-    pub(crate) fn note_present(&mut self, id: NodeId, name: &str, addresses: &[Address]) {
+    pub(crate) fn record_present(&mut self, id: NodeId, name: &str, addresses: &[Address]) {
         let peer = self.peers.entry(id).or_default();
         name.clone_into(&mut peer.name);
         let own = addresses.iter().filter(|address| !matches!(address, Address::Relay(_)));
         peer.addresses = own.take(ADDRESSES_MAX).map(Address::to_string).collect();
         (peer.missing_since_ms, peer.has_left, peer.refused_at) = (None, false, None);
         if self.peers.len() > PEERS_MAX
-            && let Some(id) = self.least_useful()
+            && let Some(id) = self.eviction_candidate()
         {
             self.forget(id);
         }
     }
 
     /// Records that a peer is no longer in the directory.
-    pub(crate) fn note_missing(&mut self, id: NodeId, has_left: bool, now_ms: u64) {
+    pub(crate) fn record_missing(&mut self, id: NodeId, has_left: bool, now_ms: u64) {
         if let Some(peer) = self.peers.get_mut(&id) {
             (peer.missing_since_ms, peer.has_left) = (Some(now_ms), has_left);
             // A departing peer still responds for a moment, so skip one round.
@@ -120,19 +121,19 @@ impl KnownPeers {
     }
 
     /// Records the source address of a peer's packets. Returns whether it changed.
-    pub(crate) fn note_observed(&mut self, id: NodeId, address: &Address) -> bool {
+    pub(crate) fn record_observed(&mut self, id: NodeId, address: &Address) -> bool {
         let Some(peer) = self.peers.get_mut(&id) else { return false };
         let observed = Some(address.to_string()).filter(|text| !peer.addresses.contains(text));
         std::mem::replace(&mut peer.observed, observed) != peer.observed
     }
 
     /// Records a refused dial. Either the peer was revoked or another mesh now has the address, so the
-    /// address is removed. A peer without addresses is removed too. Nothing is removed if this node has no
-    /// peers at all, because its own certificate may be the cause.
-    pub(crate) fn note_refused(&mut self, id: NodeId, address: &Address) {
-        let (has_present, address) = (self.has_present(), address.to_string());
+    /// address is removed. A peer without addresses is removed too. Nothing is removed while no known peer is
+    /// in the directory, because this node's own certificate may be the cause.
+    pub(crate) fn record_refusal(&mut self, id: NodeId, address: &Address) {
+        let (has_peer_in_directory, address) = (self.has_peer_in_directory(), address.to_string());
         let Some(peer) = self.peers.get_mut(&id) else { return };
-        if !has_present {
+        if !has_peer_in_directory {
             peer.refused_at = Some(address);
             return;
         }
@@ -153,7 +154,7 @@ impl KnownPeers {
     }
 
     /// Marks the unresponsive peers of this name as having left. Returns whether there were any.
-    pub(crate) fn note_retired(&mut self, name: &str) -> bool {
+    pub(crate) fn mark_as_left(&mut self, name: &str) -> bool {
         let mut was_unresponsive = false;
         for peer in
             self.peers.values_mut().filter(|peer| peer.name == name && peer.missing_since_ms.is_some())
@@ -164,7 +165,7 @@ impl KnownPeers {
     }
 
     /// Whether any known peer is in the directory.
-    pub(crate) fn has_present(&self) -> bool {
+    pub(crate) fn has_peer_in_directory(&self) -> bool {
         self.peers.values().any(|peer| peer.missing_since_ms.is_none())
     }
 
@@ -182,7 +183,7 @@ impl KnownPeers {
     /// side of a long one.
     pub(crate) fn next_round(&mut self, now_ms: u64) -> Vec<MissingPeer> {
         self.round += 1;
-        if self.has_present() {
+        if self.has_peer_in_directory() {
             let is_old = |since: u64| now_ms.saturating_sub(since) > millis(LEFT_RETENTION);
             self.peers.retain(|_, peer| !(peer.has_left && peer.missing_since_ms.is_some_and(is_old)));
         }
@@ -212,7 +213,7 @@ impl KnownPeers {
 
     /// Picks the peer to evict. Unresponsive peers may keep half of the slots, because they may be on the
     /// other side of a partition. Each node keeps a different sample of the present peers.
-    fn least_useful(&self) -> Option<NodeId> {
+    fn eviction_candidate(&self) -> Option<NodeId> {
         let oldest = self.missing().min_by_key(|(_, peer)| (!peer.has_left, peer.missing_since_ms));
         let oldest = oldest.filter(|(_, peer)| peer.has_left || self.missing().count() > PEERS_MAX / 2);
         let present = self.peers.iter().filter(|(_, peer)| peer.missing_since_ms.is_none());

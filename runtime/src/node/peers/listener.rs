@@ -36,7 +36,8 @@ pub(crate) async fn run(node: Arc<NodeInner>, listener: Arc<dyn Listener>) -> Re
     }
 }
 
-/// Completes the handshake with an incoming peer, exchanges hellos, and passes the session on.
+/// Completes the handshake with an incoming peer, and exchanges hellos. Then passes the session to the peer's
+/// connection loop, or serves it as a control client. A joining host (`Newcomer`) gets only a response.
 pub(super) async fn greet(node: Arc<NodeInner>, incoming: Incoming) {
     let from = incoming.remote_address.clone();
     let counted = node.handshakes.count();
@@ -45,7 +46,7 @@ pub(super) async fn greet(node: Arc<NodeInner>, incoming: Incoming) {
     let session = match arrival {
         Ok(Arrival::Session(session)) => session,
         Ok(Arrival::Newcomer(newcomer)) => return node.admit(newcomer).await,
-        // The peer has connected on another path, or has exited.
+        // Nothing to report: the peer has connected on another path, or has exited.
         Err(HandshakeError::GaveUp { .. }) => return,
         Err(error) => return report_refused(&node, from, None, &error.to_string()),
     };
@@ -54,7 +55,7 @@ pub(super) async fn greet(node: Arc<NodeInner>, incoming: Incoming) {
     let current = current.map(|link| link.incarnation());
     let greeted = hello::receive(node.local_hello(), Arc::clone(&session), current).await;
     if greeted.is_err() && was_abandoned(&*session) {
-        // The peer has connected on another path.
+        // Nothing to report: the peer has connected on another path.
         return;
     }
     match greeted {
@@ -97,9 +98,10 @@ fn report_refused(node: &NodeInner, from: Address, hello: Option<FailedHello<'_>
         times: 1,
         same_key: hello.is_some_and(|hello| matches!(hello.error, HelloError::SameKey(_))),
     };
-    // The same node is often a seed, whose refusal was already reported when this node dialled it.
+    // Avoid a duplicate event. The peer is often also a seed, whose refusal was already reported when this
+    // node dialled it.
     let is_reported = node.unresponsive_seeds().has_refused(&address);
-    if node.diagnostics().refused_peers.record(&from, refused).is_news(is_reported) {
+    if node.diagnostics().refused_peers.record(&from, refused).should_report(is_reported) {
         let event = || MeshEvent::PeerRefused { address, why };
         node.events().emit_limited(&node.events().refused_peers, event);
     }

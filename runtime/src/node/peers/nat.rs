@@ -1,5 +1,5 @@
-//! NAT traversal state: this node's observed address, the hole punching backoff, and the messages already
-//! seen. `observed` and `punch` drive it.
+//! NAT traversal state: this node's observed address, the hole punching backoff, and the rendezvous messages
+//! already seen. Used by the modules `observed` and `punch`.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -11,8 +11,9 @@ use crate::time::rate_limit::RateLimit;
 
 /// Backoffs after the first hole punching attempts.
 const FIRST_BACKOFFS: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(12)];
-/// Backoff after each later attempt. It exceeds a dial plus the 30 s for which Linux tracks an unanswered
-/// packet, so that a router entry that broke one attempt has expired before the next.
+/// Backoff after each later attempt. Linux tracks an unanswered packet for 30 s, and such an entry in a
+/// router can break an attempt. This backoff exceeds a dial plus those 30 s, so the entry expires before the
+/// next attempt.
 const BACKOFF_MAX: Duration = Duration::from_secs(45);
 /// Maximum rendezvous messages tracked for deduplication. A copy that arrives after eviction counts as new.
 const SEEN_MAX: usize = 1024;
@@ -31,14 +32,14 @@ pub(crate) struct PeerNat {
     pub(crate) dialling: Arc<tokio::sync::Mutex<()>>,
 }
 
-/// The attempts of both nodes since their last direct session.
+/// The hole punching backoff. It counts the attempts of both nodes since their last direct session.
 #[derive(Debug, Default)]
 pub(crate) struct PunchBackoff {
     attempts: usize,
     due: Option<Instant>,
 }
 
-/// The rendezvous messages that have come to this node.
+/// The rendezvous messages that this node has received, for deduplication and rate limiting.
 #[derive(Debug)]
 pub(crate) struct SeenMessages {
     numbers: Mutex<VecDeque<u64>>,
@@ -57,7 +58,7 @@ impl PunchBackoff {
     }
 
     /// Records an attempt by either node. Simultaneous attempts count once.
-    pub(crate) fn note_attempt(&mut self, now: Instant) {
+    pub(crate) fn record_attempt(&mut self, now: Instant) {
         self.attempts += usize::from(self.is_due(now));
         self.due = Some(now + *FIRST_BACKOFFS.get(self.attempts - 1).unwrap_or(&BACKOFF_MAX));
     }
@@ -96,7 +97,7 @@ mod tests {
             if backoff.is_due(now) {
                 attempts.push(second);
                 // Two attempts, because the peer starts one at the same time.
-                (0..2).for_each(|_| backoff.note_attempt(now));
+                (0..2).for_each(|_| backoff.record_attempt(now));
             }
         }
         assert_eq!(attempts, [0, 2, 14, 59, 104]);

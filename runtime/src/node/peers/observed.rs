@@ -26,7 +26,7 @@ pub(super) const OBSERVED_MAX: usize = 4;
 pub(super) async fn report(node: &NodeInner, link: &Link) -> Infallible {
     let (id, mut reported) = (link.session().peer().id(), None);
     while let Some(address) = observed_on(link) {
-        node.parts.peer_store.note_observed(id, &address);
+        node.parts.peer_store.record_observed(id, &address);
         if reported.as_ref() != Some(&address) {
             control::send(&link.control, Kind::Observed(address.to_string()));
             reported = Some(address);
@@ -40,7 +40,8 @@ fn observed_on(link: &Link) -> Option<Address> {
     Some(link.session().remote_address()).filter(is_punchable)
 }
 
-/// Whether this is a UDP port on another host. Only QUIC dials from its listening port.
+/// Whether hole punching can use this address: it must be a QUIC address on another host. Only QUIC dials
+/// from its listening port.
 pub(super) fn is_punchable(address: &Address) -> bool {
     let ip = address.socket().filter(|socket| socket.port() != 0).map(|socket| socket.ip().to_canonical());
     let is_routed = |ip| match ip {
@@ -53,7 +54,8 @@ pub(super) fn is_punchable(address: &Address) -> bool {
         })
 }
 
-/// Whether the observed address differs from all announced addresses. A host name may resolve to any address.
+/// Whether a NAT has translated the address, because it differs from all announced addresses. False if only
+/// host names are announced, since they may resolve to any address.
 fn is_translated(observed: &Address, announced: &[Address]) -> bool {
     !announced.contains(observed) && announced.iter().any(|address| address.socket().is_some())
 }

@@ -42,7 +42,7 @@ pub(crate) async fn find(node: &Arc<NodeInner>, peer: &Peer, link: &Link) -> Gre
             return std::future::pending().await;
         }
         let dialled = dial_in_task(node, attempt.addresses, peer.id()).await;
-        note_missed(node, peer, &dialled);
+        record_failed_dials(node, peer, &dialled);
         let Some(newer) = dialled.session else { continue };
         if link.is_replaced_by(&newer.link, node.id() < peer.id()) {
             return newer;
@@ -74,24 +74,34 @@ async fn dial_in_task(
 }
 
 /// Records the cheaper paths that failed.
-pub(crate) fn note_missed(node: &NodeInner, peer: &Peer, dialled: &Dialled<GreetedSession, DialProblem>) {
+pub(crate) fn record_failed_dials(
+    node: &NodeInner,
+    peer: &Peer,
+    dialled: &Dialled<GreetedSession, DialProblem>,
+) {
     let used = match (&dialled.session, peer.current()) {
         (Some(session), _) => session.link.rank().path,
         (None, Some(current)) => current.rank().path,
         // If no path works, the peer is down, so no path is marked as blocked.
         (None, None) => PathKind::Host,
     };
-    peer.paths.lock().note_missed(used, &dialled.missed, Instant::now(), jitter(node));
+    peer.paths.lock().record_failed_dials(used, &dialled.failed, Instant::now(), jitter(node));
 }
 
 /// Records that the current session was lost.
-pub(crate) fn note_lost(node: &NodeInner, peer: &Peer, why: &str) {
+pub(crate) fn record_lost_session(node: &NodeInner, peer: &Peer, why: &str) {
     if let Some(link) = peer.current() {
-        peer.paths.lock().note_lost(link.rank().path, link.age(), why, Instant::now(), jitter(node));
+        peer.paths.lock().record_lost_session(
+            link.rank().path,
+            link.age(),
+            why,
+            Instant::now(),
+            jitter(node),
+        );
     }
 }
 
-/// Spreads the attempts of nodes that have lost a path at the same time.
+/// Returns a random backoff factor, so that nodes that lost a path at the same time do not retry together.
 fn jitter(node: &NodeInner) -> f64 {
     node.random().share(0.75..1.25)
 }

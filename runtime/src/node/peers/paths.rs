@@ -6,7 +6,7 @@ use qmesh_transport::Address;
 use tokio::time::Instant;
 
 use crate::{
-    node::peers::{attempts::MissedAddress, dial::DialProblem},
+    node::peers::{attempts::FailedAddress, dial::DialProblem},
     wire::path_kind::PathKind,
 };
 
@@ -52,14 +52,14 @@ impl Paths {
 
     /// Records the paths that failed while the path `used` succeeded. If all paths fail, the peer is down and
     /// no path is at fault.
-    pub(crate) fn note_missed(
+    pub(crate) fn record_failed_dials(
         &mut self,
         used: PathKind,
-        missed: &[MissedAddress<DialProblem>],
+        failed: &[FailedAddress<DialProblem>],
         now: Instant,
         jitter: f64,
     ) {
-        for MissedAddress { address, error } in missed {
+        for FailedAddress { address, error } in failed {
             let kind = PathKind::of(address);
             if kind < used {
                 let why =
@@ -71,7 +71,14 @@ impl Paths {
 
     /// Records the loss of a session. A previously blocked path whose session was short-lived backs off
     /// again.
-    pub(crate) fn note_lost(&mut self, used: PathKind, age: Duration, why: &str, now: Instant, jitter: f64) {
+    pub(crate) fn record_lost_session(
+        &mut self,
+        used: PathKind,
+        age: Duration,
+        why: &str,
+        now: Instant,
+        jitter: f64,
+    ) {
         if age >= STABLE_AFTER {
             self.0.remove(&used);
         } else if self.0.contains_key(&used) {
@@ -105,7 +112,7 @@ impl Paths {
     }
 
     /// Returns why each path cheaper than `current` is not in use, keyed by path name.
-    pub(crate) fn why_not_cheaper(&self, current: PathKind) -> BTreeMap<String, String> {
+    pub(crate) fn blocked_cheaper_paths(&self, current: PathKind) -> BTreeMap<String, String> {
         let cheaper = self.0.range(..current);
         cheaper.map(|(kind, blocked)| (kind.name().to_owned(), blocked.why.clone())).collect()
     }
@@ -119,9 +126,9 @@ mod tests {
         texts.iter().map(|text| text.parse().unwrap()).collect()
     }
 
-    fn missed(address: &str) -> Vec<MissedAddress<DialProblem>> {
+    fn failed(address: &str) -> Vec<FailedAddress<DialProblem>> {
         let error = Some(DialProblem::Silent(format!("{address}: no answer")));
-        vec![MissedAddress { address: address.parse().unwrap(), error }]
+        vec![FailedAddress { address: address.parse().unwrap(), error }]
     }
 
     #[tokio::test(start_paused = true)]
@@ -129,9 +136,9 @@ mod tests {
         let (mut paths, start) = (Paths::default(), Instant::now());
         let announced = addresses(&["tcp://a:1", "quic://a:1", "quic://b:1"]);
         assert_eq!(paths.order(&announced, start), addresses(&["quic://a:1", "quic://b:1", "tcp://a:1"]));
-        paths.note_missed(PathKind::Tcp, &missed("quic://a:1"), start, 1.0);
+        paths.record_failed_dials(PathKind::Tcp, &failed("quic://a:1"), start, 1.0);
         assert_eq!(paths.order(&announced, start), addresses(&["tcp://a:1", "quic://a:1", "quic://b:1"]));
-        assert_eq!(paths.why_not_cheaper(PathKind::Tcp)["quic"], "quic://a:1: no answer");
+        assert_eq!(paths.blocked_cheaper_paths(PathKind::Tcp)["quic"], "quic://a:1: no answer");
         let attempt = paths.next_attempt(PathKind::Tcp, &announced, start).unwrap();
         assert_eq!(attempt.addresses, addresses(&["quic://a:1", "quic://b:1"]));
         assert_eq!(paths.order(&announced, attempt.at)[0], announced[1]);
@@ -143,7 +150,7 @@ mod tests {
         let announced = addresses(&["quic://a:1", "tcp://a:1"]);
         let mut backoffs = Vec::new();
         for _ in 0..70 {
-            paths.note_missed(PathKind::Tcp, &missed("quic://a:1"), now, 1.0);
+            paths.record_failed_dials(PathKind::Tcp, &failed("quic://a:1"), now, 1.0);
             let next = paths.next_attempt(PathKind::Tcp, &announced, now).unwrap().at;
             backoffs.push((next - now).as_secs());
             now = next;
@@ -163,13 +170,13 @@ mod tests {
     async fn a_flapping_path_is_backed_off() {
         let (mut paths, now) = (Paths::default(), Instant::now());
         let announced = addresses(&["quic://a:1", "tcp://a:1"]);
-        paths.note_lost(PathKind::Quic, Duration::from_secs(3), "silent", now, 1.0);
+        paths.record_lost_session(PathKind::Quic, Duration::from_secs(3), "silent", now, 1.0);
         assert_eq!(paths.order(&announced, now)[0], announced[0], "one lost session does not block the path");
-        paths.note_missed(PathKind::Tcp, &missed("quic://a:1"), now, 1.0);
+        paths.record_failed_dials(PathKind::Tcp, &failed("quic://a:1"), now, 1.0);
         let later = now + Duration::from_secs(5);
-        paths.note_lost(PathKind::Quic, Duration::from_secs(3), "silent", later, 1.0);
+        paths.record_lost_session(PathKind::Quic, Duration::from_secs(3), "silent", later, 1.0);
         assert_eq!(paths.order(&announced, later)[0], announced[1]);
-        paths.note_lost(PathKind::Quic, STABLE_AFTER, "silent", later, 1.0);
+        paths.record_lost_session(PathKind::Quic, STABLE_AFTER, "silent", later, 1.0);
         assert_eq!(paths.order(&announced, later)[0], announced[0]);
     }
 }

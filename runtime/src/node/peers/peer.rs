@@ -38,10 +38,11 @@ use crate::{
 /// Maximum replaced sessions per peer that stay open for their calls. Beyond it, the oldest is closed with
 /// `LIMIT` and counted.
 const RETIRED_MAX: usize = 8;
-/// Maximum sessions per peer waiting for adoption. Further ones are closed with `LIMIT`.
+/// Maximum new sessions per peer that are queued for its connection loop. Further ones are closed with
+/// `LIMIT`.
 const ADOPTIONS: usize = 4;
 
-/// Another node. It outlives its sessions, and the actor that owns them.
+/// The state of another node. It outlives the sessions with that node, and the actor that owns them.
 #[derive(Debug)]
 pub(crate) struct Peer {
     id: NodeId,
@@ -54,17 +55,17 @@ pub(crate) struct Peer {
     lost: AtomicBool,
     /// Whether a session request is pending.
     requested: AtomicBool,
-    /// Whether this node keeps a session with the peer even without calls.
-    kept: AtomicBool,
+    /// Whether the session with this peer stays open even without calls.
+    persistent: AtomicBool,
     /// Whether the peer left the mesh gracefully, in which case it is removed immediately.
     pub(crate) has_left: AtomicBool,
     /// When the last session ended.
     disconnected_since: Mutex<Instant>,
     /// Wakes the connection's loop to dial.
     session_requested: Notify,
-    /// Hands sessions to the connection's loop.
+    /// Passes new sessions, such as incoming ones, to the connection's loop.
     pub(crate) adoptions: mpsc::Sender<Box<GreetedSession>>,
-    /// Locked by the connection's loop while it runs.
+    /// The receiving end of `adoptions`. The connection's loop holds the lock while it runs.
     pub(crate) adopted: tokio::sync::Mutex<mpsc::Receiver<Box<GreetedSession>>>,
     pub(crate) supervisor: Mutex<Option<SupervisorRef>>,
     /// The number of channels started, used to number them.
@@ -91,7 +92,7 @@ struct LostSessions {
 #[derive(Clone, Debug)]
 pub(crate) struct DialFailure {
     pub(crate) why: String,
-    pub(crate) miss: DialFailureKind,
+    pub(crate) kind: DialFailureKind,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,7 +112,8 @@ pub(crate) struct SessionHold {
     _end: NotifyOnDrop,
 }
 
-/// The work of a channel's actor. Notifies the peer when the work has ended or was dropped.
+/// The future that a channel's actor runs. Notifies [`Peer::channel_ended`] when it has finished or was
+/// dropped.
 struct ChannelWork {
     // Dropped first, so that the channel releases its session before `_end` notifies.
     work: Work,
@@ -131,7 +133,7 @@ impl Peer {
             connected: AtomicBool::new(false),
             lost: AtomicBool::new(false),
             requested: AtomicBool::new(false),
-            kept: AtomicBool::new(false),
+            persistent: AtomicBool::new(false),
             has_left: AtomicBool::new(false),
             disconnected_since: Mutex::new(Instant::now()),
             session_requested: Notify::new(),
@@ -234,7 +236,7 @@ impl Peer {
     /// The reasons why a path upgrade failed, keyed by the name of each path tried.
     pub(crate) fn blocked_paths(&self) -> BTreeMap<String, String> {
         let Some(link) = self.current() else { return BTreeMap::new() };
-        self.paths.lock().why_not_cheaper(link.rank().path)
+        self.paths.lock().blocked_cheaper_paths(link.rank().path)
     }
 
     /// Returns the most recently lost sessions with the peer. The result is empty if the peer has a later
@@ -244,8 +246,9 @@ impl Peer {
         if incarnation > Some(lost.incarnation) { LostDials::default() } else { lost.dials }
     }
 
-    /// Closes the sessions that await adoption, after this node has stopped. They hold the node's sockets,
-    /// and a node handle may keep this peer alive. A running connection loop does the same when it exits.
+    /// Closes the sessions that are queued for the connection loop, after this node has stopped. They would
+    /// otherwise hold the node's sockets for as long as a node handle keeps this peer alive. A running
+    /// connection loop does the same when it exits.
     pub(crate) fn close_waiting_sessions(&self) {
         if let Ok(mut adopted) = self.adopted.try_lock() {
             Self::close_adopted(&mut adopted);
@@ -266,25 +269,25 @@ impl Peer {
         self.requested.store(false, Relaxed);
     }
 
-    pub(crate) fn set_kept(&self, is_kept: bool) {
-        self.kept.store(is_kept, Relaxed);
+    pub(crate) fn set_persistent(&self, is_persistent: bool) {
+        self.persistent.store(is_persistent, Relaxed);
     }
 
-    /// Whether this node keeps a session with the peer even without calls.
-    pub(crate) fn is_kept(&self) -> bool {
-        self.kept.load(Relaxed)
+    /// Whether the session with this peer stays open even without calls.
+    pub(crate) fn is_persistent(&self) -> bool {
+        self.persistent.load(Relaxed)
     }
 
     /// Records why a dial failed. Returns whether the reason has changed.
     pub(crate) fn record_dial_failure(&self, why: DialFailure) -> bool {
         let mut last = self.dial_failure.lock();
-        let is_news = last.as_ref().is_none_or(|last| !last.is_like(&why));
+        let has_changed = last.as_ref().is_none_or(|last| !last.has_same_reason(&why));
         *last = Some(why);
-        is_news
+        has_changed
     }
 
     /// Why the peer cannot be dialled, if the last dial has failed.
-    pub(crate) fn problem(&self) -> Option<DialFailure> {
+    pub(crate) fn dial_failure(&self) -> Option<DialFailure> {
         self.dial_failure.lock().clone()
     }
 
@@ -416,7 +419,8 @@ impl Peer {
         });
         let actor = self.start_channel(executor, work).await;
         actor.map_err(|why| Failure::not_sent(Reason::ConnectionLost, why))?;
-        // Fails if the actor was stopped in the meantime, which drops the call and fails its caller.
+        // Ignore the error: if the actor was stopped in the meantime, the call was dropped and its caller
+        // gets a failure.
         let _stopped = start.send(());
         Ok(())
     }
@@ -449,17 +453,17 @@ impl Drop for NotifyOnDrop {
 
 impl DialFailure {
     pub(crate) fn new(problem: &DialProblem) -> Self {
-        let miss = match problem {
+        let kind = match problem {
             DialProblem::Silent(_) | DialProblem::NobodyListens(_) => DialFailureKind::Silent,
             DialProblem::Refused(_) => DialFailureKind::Refused,
             DialProblem::Itself | DialProblem::HasSession | DialProblem::Other(_) => DialFailureKind::Other,
         };
-        Self { why: events::why(problem), miss }
+        Self { why: events::why(problem), kind }
     }
 
     /// Whether the reason is the same, apart from numbers.
-    pub(crate) fn is_like(&self, other: &Self) -> bool {
-        self.miss == other.miss && is_same_reason(&self.why, &other.why)
+    pub(crate) fn has_same_reason(&self, other: &Self) -> bool {
+        self.kind == other.kind && is_same_reason(&self.why, &other.why)
     }
 }
 
@@ -474,7 +478,8 @@ mod tests {
     use super::*;
     use crate::supervisor::Tree;
 
-    /// Otherwise a start that fails midway would count as *not sent* while frames are in flight.
+    /// If the call were sent earlier, a failed start would be reported as *not sent* while its frames are in
+    /// flight.
     #[tokio::test(start_paused = true)]
     async fn a_stream_call_is_sent_only_after_its_actor_start_is_confirmed() {
         let identity = Identity::issued_by(&Authority::ephemeral("tests").unwrap());

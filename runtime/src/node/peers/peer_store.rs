@@ -68,8 +68,8 @@ impl PeerStore {
     }
 
     /// Records the source address of a peer's packets.
-    pub(crate) fn note_observed(&self, id: NodeId, address: &Address) {
-        if self.known().note_observed(id, address) {
+    pub(crate) fn record_observed(&self, id: NodeId, address: &Address) {
+        if self.known().record_observed(id, address) {
             self.changed.notify_one();
         }
     }

@@ -36,25 +36,25 @@ use crate::{
 
 /// Delay before a pending dial starts hole punching, and the time that a failed dial waits for the result.
 const PUNCH_DELAY: Duration = Duration::from_secs(1);
-/// Time for which only the initiator dials.
+/// After the rendezvous, the responder waits this long before it dials, so that the initiator dials first.
 const HEAD_START: Duration = Duration::from_millis(500);
 /// Maximum members that forward a rendezvous message before it is dropped. In a full mesh, the limit is 2.
 const HOPS_MAX: u32 = 8;
 /// Maximum addresses of a peer tried in one attempt.
 const CANDIDATES_MAX: usize = 12;
 
-type Outcome = Dialled<GreetedSession, DialProblem>;
+type DialResult = Dialled<GreetedSession, DialProblem>;
 
 /// Dials a peer, and starts hole punching if it does not respond. A punched session reaches the peer's
 /// connection like an incoming one.
-pub(super) async fn dial(node: &NodeInner, peer: &Peer, addresses: Vec<Address>) -> Outcome {
+pub(super) async fn dial(node: &NodeInner, peer: &Peer, addresses: Vec<Address>) -> DialResult {
     let mut dialling = pin!(node.dial(addresses, Some(peer.id())));
     let Ok(dialled) = timeout(PUNCH_DELAY, &mut dialling).await else {
         start_attempt(node, peer);
         return dialling.await;
     };
     let is_refused =
-        dialled.missed.iter().any(|missed| matches!(missed.error, Some(DialProblem::Refused(_))));
+        dialled.failed.iter().any(|failed| matches!(failed.error, Some(DialProblem::Refused(_))));
     if dialled.session.is_none() && !is_refused && start_attempt(node, peer) {
         sleep(PUNCH_DELAY).await;
     }
@@ -82,7 +82,7 @@ fn start_attempt(node: &NodeInner, peer: &Peer) -> bool {
     if !backoff.is_due(now) || node.is_draining() || !node.links().iter().any(is_on_other_host) {
         return false;
     }
-    backoff.note_attempt(now);
+    backoff.record_attempt(now);
     drop(backoff);
     send(node, peer.id(), Step::Ask, &node.observed_addresses());
     true
@@ -97,7 +97,7 @@ fn send(node: &NodeInner, to: NodeId, step: Step, observed: &[Address]) {
         number: node.random().next(),
         hops: if node.snapshot().nodes().len() <= FULL_MESH_MAX { 2 } else { HOPS_MAX },
     };
-    // The peer may have lost its side of a direct session, so route this through other members.
+    // Send through all members except the peer itself, which may have lost its side of a direct session.
     flood(node, &message, to);
 }
 
@@ -107,7 +107,8 @@ fn flood(node: &NodeInner, message: &Rendezvous, except: NodeId) {
     }
 }
 
-/// Sends a message, unless the channel is backed up. The next attempt replaces a dropped message.
+/// Sends a message, unless the control channel is full. Dropping it is harmless, because the next attempt
+/// sends a new one.
 fn send_on(link: &Link, message: &Rendezvous) {
     if link.features.relayed && !link.control.is_full() {
         control::send(&link.control, Kind::Rendezvous(message.clone()));
@@ -140,8 +141,8 @@ impl NodeInner {
         let snapshot = self.snapshot();
         let Some(record) = snapshot.node(from).filter(|_| !self.is_draining()) else { return };
         let peer = self.peer(from);
-        // This node cannot open its NAT for a peer that does not yet know its own address, so that peer must
-        // not learn where to send.
+        // Withhold this node's observed addresses from a peer that sent none. This node cannot open its NAT
+        // for such a peer, so the peer must not send to it yet.
         let own = if addresses.is_empty() { Vec::new() } else { self.observed_addresses() };
         let mut announced = peer.paths.lock().order(&record.addresses, Instant::now());
         announced.retain(|address| !addresses.contains(address));
@@ -149,7 +150,7 @@ impl NodeInner {
         addresses.truncate(CANDIDATES_MAX);
         match step {
             Step::Ask => {
-                peer.nat.backoff.lock().note_attempt(Instant::now());
+                peer.nat.backoff.lock().record_attempt(Instant::now());
                 let sockets = self.sockets();
                 let ports = addresses.iter().filter(|address| is_punchable(address));
                 ports.filter_map(Address::socket).for_each(|port| sockets.punch(port));
@@ -164,7 +165,8 @@ impl NodeInner {
         }
     }
 
-    /// Dials in a task. There is at most one such task per peer.
+    /// Dials the peer after `delay`, in a background task. Does nothing if such a dial to this peer is
+    /// already running.
     fn dial_through_hole(self: &Arc<Self>, peer: Arc<Peer>, addresses: Vec<Address>, delay: Duration) {
         let Ok(guard) = Arc::clone(&peer.nat.dialling).try_lock_owned() else { return };
         let node = Arc::clone(self);
@@ -174,10 +176,12 @@ impl NodeInner {
             if node.direct_link(peer.id()).is_some() {
                 return;
             }
-            let Dialled { session, missed } = node.dial_unless_connected(addresses, Some(peer.id())).await;
+            let Dialled { session, failed } = node.dial_unless_connected(addresses, Some(peer.id())).await;
             match session {
                 Some(greeted) => node.adopt_session(greeted).await,
-                None => tracing::debug!(target: "qmesh::runtime", peer = %peer.id(), ?missed, "no hole"),
+                None => {
+                    tracing::debug!(target: "qmesh::runtime", peer = %peer.id(), missed = ?failed, "no hole")
+                }
             }
         });
     }

@@ -51,7 +51,8 @@ async fn dial_rounds(node: &Arc<NodeInner>) {
     }
 }
 
-/// Dials a missing peer. Any member that answers will do. Returns whether there is a new session.
+/// Dials the addresses of a missing peer, and accepts any member that answers there. Returns whether there is
+/// a new session.
 async fn redial(node: &Arc<NodeInner>, MissingPeer { id, mut addresses }: MissingPeer) -> bool {
     let snapshot = node.snapshot();
     if snapshot.node(id).is_some() || node.known_peer(id).is_some_and(|peer| peer.is_connected()) {
@@ -67,11 +68,14 @@ async fn redial(node: &Arc<NodeInner>, MissingPeer { id, mut addresses }: Missin
         node.adopt_session(greeted).await;
         return true;
     }
-    tracing::debug!(target: "qmesh::runtime", peer = %id, ?dialled.missed, "a known peer does not answer");
+    tracing::debug!(
+        target: "qmesh::runtime", peer = %id, dialled.missed = ?dialled.failed,
+        "a known peer does not answer"
+    );
     if let Some(refusal) =
-        dialled.missed.iter().find(|one| matches!(one.error, Some(DialProblem::Refused(_))))
+        dialled.failed.iter().find(|one| matches!(one.error, Some(DialProblem::Refused(_))))
     {
-        node.parts.peer_store.change(|known| known.note_refused(id, &refusal.address));
+        node.parts.peer_store.change(|known| known.record_refusal(id, &refusal.address));
     }
     false
 }
@@ -84,11 +88,11 @@ impl NodeInner {
             Change::Updated { before, after } if before.addresses == after.addresses => {}
             Change::Joined(_) | Change::Updated { .. } if self.shares_data_dir(record) => {}
             Change::Joined(_) | Change::Updated { .. } => {
-                store.change(|known| known.note_present(record.id, &record.name, &record.addresses));
+                store.change(|known| known.record_present(record.id, &record.name, &record.addresses));
             }
             Change::Left(_) | Change::Died(_) => {
                 let has_left = matches!(change, Change::Left(_));
-                store.change(|known| known.note_missing(record.id, has_left, self.clock().now_ms()));
+                store.change(|known| known.record_missing(record.id, has_left, self.clock().now_ms()));
             }
         }
     }

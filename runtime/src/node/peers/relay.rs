@@ -1,4 +1,4 @@
-//! The two ends of a relayed session. `carry` implements the relay between them.
+//! The two ends of a relayed session. The module `carry` implements the relay between them.
 //!
 //! ```text
 //! dialler                relay                  peer
@@ -44,7 +44,7 @@ fn is_relay(record: &NodeRecord) -> bool {
 
 impl NodeInner {
     /// The relays with which every node keeps a session, so that any two nodes share one.
-    pub(super) fn kept_relays(&self) -> Vec<NodeId> {
+    pub(super) fn persistent_relays(&self) -> Vec<NodeId> {
         self.snapshot()
             .nodes()
             .filter(|record| is_relay(record))
@@ -115,7 +115,7 @@ impl NodeInner {
     ) -> Result<(), String> {
         let reader = frames.into_reader().ok_or(TOO_EARLY)?;
         let ready = writer.write_all(framed::encode(kind::RELAY_READY, &()));
-        // Fails if the dialler has found another path in the meantime.
+        // A failed write is no error: the dialler has found another path in the meantime.
         if let Ok(Ok(())) = timeout(self.config().limits.opening_timeout, ready).await {
             let channel =
                 RelayedChannel::new(link.session().peer().name(), reader, writer, relay.hold_session(link));

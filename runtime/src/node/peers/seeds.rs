@@ -32,7 +32,8 @@ const DIALS_MAX: usize = 32;
 /// If a source lists more than 16 addresses, a round stops after this many new sessions. Gossip finds the
 /// other nodes at far less cost.
 const SESSIONS_ENOUGH: usize = 2;
-/// Timeout for adopting a session with a seed. After it, the next address is dialled.
+/// Time to wait for a new session with a seed to become the peer's current session. After it, the next
+/// address is dialled.
 const ADOPTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay before the next address is dialled in parallel. Live nodes respond within this time.
 const STAGGER: Duration = Duration::from_millis(100);
@@ -77,8 +78,8 @@ pub(crate) async fn run(node: Arc<NodeInner>, sources: Arc<Vec<SeedSource>>) -> 
         // An isolated node retries more often at first.
         let is_alone = node.snapshot().nodes().len() <= 1;
         rounds_alone = if is_alone { rounds_alone + 1 } else { 0 };
-        let speed = if is_alone { 8 >> (rounds_alone / 8).min(3) } else { 1 };
-        let interval = node.round_interval() / speed;
+        let speedup = if is_alone { 8 >> (rounds_alone / 8).min(3) } else { 1 };
+        let interval = node.round_interval() / speedup;
         sleep(interval.mul_f64(node.random().share(0.75..1.25))).await;
     }
     Ok(())
@@ -96,7 +97,7 @@ impl NodeInner {
 /// Returns the addresses of a source that this node can send to. If there are none, returns the unreachable
 /// addresses, so that dialling them reports the reason. Literal addresses are always returned.
 async fn resolve(node: &NodeInner, source: &SeedSource) -> Result<Vec<Address>, DialFailure> {
-    let failed = |why: String| DialFailure { why: events::why(why), miss: DialFailureKind::Other };
+    let failed = |why: String| DialFailure { why: events::why(why), kind: DialFailureKind::Other };
     let found = source.resolve().await.map_err(|error| failed(error.to_string()))?;
     if found.is_empty() && !source.is_known().await {
         return Err(failed("the name does not exist in DNS".to_owned()));
@@ -119,7 +120,7 @@ fn addresses_of_round(mut addresses: Vec<Address>, round: usize) -> Vec<Address>
     addresses
 }
 
-/// The name of a source that gave no addresses, for events.
+/// Returns the name under which events report a source that could not be resolved.
 fn name_of(source: &SeedSource) -> String {
     match source {
         SeedSource::Dns { host, port, .. } => format!("{host}:{port}"),
@@ -132,10 +133,10 @@ fn name_of(source: &SeedSource) -> String {
 
 /// The unresponsive seeds, with reasons. Each reason is reported once.
 #[derive(Debug, Default)]
-pub(crate) struct UnresponsiveSeeds(Mutex<BTreeMap<String, Problem>>);
+pub(crate) struct UnresponsiveSeeds(Mutex<BTreeMap<String, SeedFailure>>);
 
 #[derive(Debug)]
-struct Problem {
+struct SeedFailure {
     why: DialFailure,
     /// Whether the seed is configured explicitly, in which case a failure is reported.
     is_configured: bool,
@@ -148,7 +149,7 @@ impl UnresponsiveSeeds {
     }
 
     /// Records why a seed did not answer.
-    fn record(&self, seed: &str, problem: Problem) -> Novelty {
+    fn record(&self, seed: &str, problem: SeedFailure) -> Novelty {
         let mut unresponsive = self.0.lock();
         let known = unresponsive.get(seed);
         if known.is_none() && unresponsive.len() >= UNRESPONSIVE_MAX {
@@ -156,24 +157,24 @@ impl UnresponsiveSeeds {
         }
         let novelty = match known {
             None => Novelty::First,
-            Some(known) if known.why.is_like(&problem.why) => Novelty::Known,
-            Some(known) if known.why.miss != problem.why.miss => Novelty::First,
+            Some(known) if known.why.has_same_reason(&problem.why) => Novelty::Known,
+            Some(known) if known.why.kind != problem.why.kind => Novelty::First,
             Some(_) => Novelty::NewReason,
         };
         unresponsive.insert(seed.to_owned(), problem);
         novelty
     }
 
-    /// Whether the node at this seed and this node refuse each other.
+    /// Whether the last dial to this seed was refused, by either side.
     pub(crate) fn has_refused(&self, seed: &str) -> bool {
-        self.0.lock().get(seed).is_some_and(|problem| problem.why.miss == DialFailureKind::Refused)
+        self.0.lock().get(seed).is_some_and(|problem| problem.why.kind == DialFailureKind::Refused)
     }
 
     /// The seeds where a node answers, and one of the two nodes refuses the other.
     pub(crate) fn refusing(&self) -> Vec<String> {
         let unresponsive = self.0.lock();
         let refusing =
-            unresponsive.iter().filter(|(_, problem)| problem.why.miss == DialFailureKind::Refused);
+            unresponsive.iter().filter(|(_, problem)| problem.why.kind == DialFailureKind::Refused);
         refusing.map(|(seed, _)| seed.clone()).collect()
     }
 
@@ -199,17 +200,18 @@ fn report(node: &NodeInner, source: &SeedSource, seed: &str, problem: Option<&Di
         }
         return;
     };
-    // Files and multicast DNS routinely list nodes that are gone. A refusal is always reported.
+    // Report only configured seeds and refusals, because files and multicast DNS routinely list nodes that
+    // are gone.
     let is_configured = matches!(source, SeedSource::Addresses(_) | SeedSource::Dns { .. });
-    let is_refused = why.miss == DialFailureKind::Refused;
+    let is_refused = why.kind == DialFailureKind::Refused;
     // Two nodes that refuse each other also dial each other. Report that only once.
     let is_reported = is_refused && node.diagnostics().refused_peers.has_refused(seed);
-    let is_news = (is_configured || is_refused)
+    let should_report = (is_configured || is_refused)
         && node
             .unresponsive_seeds()
-            .record(seed, Problem { why: why.clone(), is_configured })
-            .is_news(is_reported);
-    if is_news {
+            .record(seed, SeedFailure { why: why.clone(), is_configured })
+            .should_report(is_reported);
+    if should_report {
         node.events().emit(MeshEvent::SeedSilent { address: seed.to_owned(), why: why.why.clone() });
     } else {
         tracing::debug!(target: "qmesh::runtime", seed, why = why.why, "a seed does not answer");
@@ -340,9 +342,9 @@ mod tests {
     #[test]
     fn a_reason_with_a_changing_timestamp_is_reported_once() {
         let unresponsive = UnresponsiveSeeds::default();
-        let record = |why: &str, miss| {
-            let why = DialFailure { why: why.to_owned(), miss };
-            unresponsive.record("hub", Problem { why, is_configured: true })
+        let record = |why: &str, kind| {
+            let why = DialFailure { why: why.to_owned(), kind };
+            unresponsive.record("hub", SeedFailure { why, is_configured: true })
         };
         let (before, after) = (
             "its certificate is not valid yet, as here it is 23:49:56",

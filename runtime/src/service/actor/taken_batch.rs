@@ -105,7 +105,7 @@ impl<C: Contract> TakenBatch<C> {
     #[inline]
     pub(super) fn enter_if_alike(&mut self, method: usize, context: &Context) -> bool {
         let is_alike = |next: &Envelope<C>| {
-            next.method_number() == method && next.conditions.head.is_plain_like(context.head())
+            next.method_number() == method && next.conditions.head.is_interchangeable_with(context.head())
         };
         // An encoded send always matches the previous send.
         let is_entered = match self.batch.calls.front() {
@@ -133,7 +133,9 @@ impl<C: Contract> TakenBatch<C> {
         let Some(Envelope { call, conditions, .. }) = self.batch.calls.pop_front() else {
             unreachable!("the entered call must be in the batch")
         };
-        debug_assert!(conditions.cancel.is_none() && conditions.head.is_plain_like(&conditions.head));
+        debug_assert!(
+            conditions.cancel.is_none() && conditions.head.is_interchangeable_with(&conditions.head)
+        );
         // Forget the conditions: they own nothing, and dropping them would copy the whole envelope twice.
         std::mem::forget(conditions);
         call

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use crate::{
     call::{Failure, Reason, waiter::EntityWork},
     service::{Contract, Envelope, Host, Inbox, entity_waits::Wait},
-    wire::key_messages::{Topic, Waiters, WaitingCall},
+    wire::key_messages::{KeyQuestionBody, Waiters, WaitingCall},
 };
 
 /// How long a call waits before it searches for a cycle.
@@ -88,5 +88,5 @@ async fn waiters(host: &Arc<dyn Host>, call: &WaitingCall) -> Option<Waiters> {
     if node == host.id() {
         return Some(host.entity_waits().of(call.entity));
     }
-    Arc::clone(host).ask(node, Topic::Waiters(call.entity)).await.answer.waiters
+    Arc::clone(host).ask(node, KeyQuestionBody::Waiters(call.entity)).await.answer.waiters
 }

@@ -9,16 +9,15 @@ use qmesh_transport::ChannelId;
 
 use super::OWN_WINDOW_BYTES;
 
-/// Until this much of a stream is consumed, it may borrow only from the first half of the budget. Buffers
-/// absorb less than this for a receiver that never reads, so such receivers leave the other half to active
-/// ones.
+/// Until this much of a stream is consumed, it may borrow only from the first half of the budget. A receiver
+/// that never reads buffers less than this, so the second half stays free for active streams.
 const PROBATION_BYTES: u64 = 2 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     /// `None` until the peer announces it. Older versions announce no budget and send no reports.
     budget: Option<u64>,
-    /// The sum over all streams.
+    /// The bytes that all streams together have borrowed from the budget.
     borrowed: u64,
     streams: BTreeMap<ChannelId, Account>,
 }
@@ -121,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn no_report_is_awaited_from_a_peer_that_names_no_budget() {
+    fn streams_never_wait_if_the_peer_announces_no_budget() {
         let mut ledger = Ledger::default();
         assert!((0..10_000).all(|_| ledger.poll_take(&CX, ChannelId(0), u64::MAX).is_ready()));
         assert!(ledger.poll_repaid(&CX, ChannelId(0)).is_ready());

@@ -37,7 +37,7 @@ pub(crate) trait Outgoing: Send {
 /// The frames of one write.
 #[derive(Debug, Default)]
 pub(crate) struct ItemFrames {
-    /// The bytes, in order. The second piece is the content of a large item that was not copied.
+    /// The bytes, in order. The second piece is empty, or the content of a large item that was not copied.
     pub(crate) pieces: [Bytes; 2],
     /// Whether the last frame ends the stream.
     pub(crate) is_last: bool,
@@ -84,12 +84,12 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Outgoing for OutgoingStre
                     return Poll::Ready(ItemFrames::last(out.into_bytes(), end.err().as_ref()));
                 }
                 Poll::Pending if out.bytes().is_empty() => return Poll::Pending,
-                Poll::Pending => return Poll::Ready(self.complete(out.into_bytes(), Bytes::new())),
+                Poll::Pending => return Poll::Ready(self.finish_write(out.into_bytes(), Bytes::new())),
             };
             match self.put(item, &mut out) {
                 Ok(None) if out.bytes().len() < WRITE_BYTES => {}
                 Ok(content) => {
-                    return Poll::Ready(self.complete(out.into_bytes(), content.unwrap_or_default()));
+                    return Poll::Ready(self.finish_write(out.into_bytes(), content.unwrap_or_default()));
                 }
                 Err(failure) => return Poll::Ready(ItemFrames::last(out.into_bytes(), Some(&failure))),
             }
@@ -135,14 +135,14 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> OutgoingStream<T> {
         Poll::Ready(match encoded.unwrap_or_else(|| Err(runtime_ended())) {
             Ok(frame) => {
                 self.item_bytes = frame.len();
-                self.complete(frame, Bytes::new())
+                self.finish_write(frame, Bytes::new())
             }
             Err(failure) => ItemFrames::last(Vec::new(), Some(&failure)),
         })
     }
 
     /// Completes a write that does not end the stream.
-    fn complete(&mut self, mut bytes: Vec<u8>, content: Bytes) -> ItemFrames {
+    fn finish_write(&mut self, mut bytes: Vec<u8>, content: Bytes) -> ItemFrames {
         // Exclude the last item, because one large item does not predict how many small ones follow.
         self.write_bytes = bytes.len().saturating_sub(self.item_bytes);
         // Shrink a mostly empty buffer, because the transport holds the whole allocation until the peer has
@@ -171,7 +171,8 @@ impl ItemFormat {
         }
     }
 
-    /// Appends the frame of an item of type `Bytes` up to its `content`.
+    /// Appends the start of the frame for a `Bytes` item: everything but its `content`, which is sent without
+    /// a copy.
     fn put_head(self, content: &Bytes, bytes: &mut Vec<u8>) -> Result<(), Failure> {
         let start = bytes.len();
         bytes.extend_from_slice(&[0; HEADER_BYTES]);
@@ -179,8 +180,8 @@ impl ItemFormat {
         self.end_frame(bytes, start, content.len())
     }
 
-    /// Fills in the header of the frame at `start`, of which `missing` bytes are not in `bytes`. Removes a
-    /// frame that is too large.
+    /// Fills in the header of the frame at `start`. `missing` is the number of payload bytes that are sent
+    /// separately from `bytes`. Removes a frame that is too large.
     #[inline]
     fn end_frame(self, bytes: &mut Vec<u8>, start: usize, missing: usize) -> Result<(), Failure> {
         let length = bytes.len() - start - HEADER_BYTES + missing;

@@ -35,8 +35,11 @@ impl<'a> StreamReader<'a> {
     pub(crate) async fn next(&mut self) -> Result<Option<Chunk>, FrameError> {
         loop {
             match self.next_unless_crowded().await {
-                // With credit, a waiting frame uses none of the session's window, so any number may wait.
-                Err(FrameError::Crowded) if self.credit.as_ref().is_some_and(|it| it.session.is_agreed()) => {
+                // Too many frames are waiting for memory. With stream credit, wait anyway, because such a
+                // frame uses none of the session's window.
+                Err(FrameError::Crowded)
+                    if self.credit.as_ref().is_some_and(|it| it.session.is_supported()) =>
+                {
                     let memory = Box::pin(self.wait_for(self.frames.queue_for_memory())).await;
                     self.frames.grant(memory.ok_or(FrameError::Crowded)?);
                 }

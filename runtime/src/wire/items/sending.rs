@@ -154,8 +154,8 @@ impl<'a> Throttle<'a> {
         Ok(())
     }
 
-    /// After the last write, waits until the receiver has consumed or dropped what the stream has borrowed.
-    /// Those bytes occupy the session's window until then.
+    /// After the last write, waits until the receiver has consumed or dropped the bytes that the stream
+    /// borrowed from the session's budget. They occupy the session's window until then.
     pub(crate) async fn settle(&self, writer: &mut ChannelWriter) {
         let Some(credit) = &self.credit else { return };
         tokio::select! {

@@ -131,7 +131,7 @@ fn assert_round_trip<M: Message + Default + Clone + PartialEq + Debug>(message: 
     for cut in 0..bytes.len() {
         drop(M::decode(&bytes[..cut]));
     }
-    // Field 1000: a string.
+    // Append an unknown field: a string with the number 1000.
     bytes.extend([0xc2, 0x3e, 3, b'n', b'e', b'w']);
     assert_eq!(M::decode(&bytes[..]).as_ref(), Ok(message));
 }

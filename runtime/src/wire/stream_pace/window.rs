@@ -14,10 +14,10 @@ const CALL_GAP_MAX: Duration = Duration::from_millis(10);
 pub(super) const WINDOW_BYTES_MIN: u64 = 16 * 1024;
 /// Maximum window in bytes. A channel's own window limits a stream well before this.
 const WINDOW_BYTES_MAX: u64 = 64 << 20;
-/// After this many pings, the window resets to its minimum to measure the round-trip time without stream
-/// traffic.
+/// Length of a measurement cycle. After this many pings, the window resets to its minimum to measure the
+/// round-trip time without stream traffic.
 const CYCLE_PINGS: u32 = 256;
-/// The window keeps its smallest size for this many pings of a cycle.
+/// The window stays at its minimum for this many pings at the start of a cycle.
 const PROBE_PINGS: u32 = 8;
 /// Streams are not paced on paths with a longer round-trip time. There, a full window adds only about one
 /// round trip to a call, and each cycle would delay the streams by many round trips.
@@ -28,15 +28,15 @@ const PAUSE_ROUND_TRIPS: u32 = 500;
 /// The bytes that a session's streams have written, and the bytes that the peer has confirmed.
 #[derive(Debug, Default)]
 pub(super) struct StreamWindow {
-    /// The call counter at the last check.
-    call_rounds: u64,
-    /// When calls were last seen.
-    called_at: Option<Instant>,
-    /// Until when streams are paced.
+    /// The session's count of call arrivals at the last check.
+    call_arrivals: u64,
+    /// When calls or replies were last seen to arrive.
+    last_call_at: Option<Instant>,
+    /// Streams are paced until this time, unless further calls extend it.
     paced_until: Option<Instant>,
-    /// Before this time, streams are not paced.
-    paused_until: Option<Instant>,
-    /// Positions in the bytes that were written while paced.
+    /// Pacing is suspended until this time, because the path's round-trip time is too long.
+    suspended_until: Option<Instant>,
+    /// Offsets in the paced bytes: written so far, covered by a ping, and confirmed by a pong.
     written: u64,
     pinged: u64,
     confirmed: u64,
@@ -64,18 +64,18 @@ pub(super) enum WriteAllowance {
 }
 
 impl StreamWindow {
-    /// Returns a stream's current allowance. `call_rounds` increases whenever calls or replies arrive.
-    pub(super) fn allowance(&mut self, call_rounds: u64, now: Instant) -> WriteAllowance {
-        if std::mem::replace(&mut self.call_rounds, call_rounds) != call_rounds
-            && self.called_at.replace(now).is_some_and(|before| now <= before + CALL_GAP_MAX)
+    /// Returns a stream's current allowance. `call_arrivals` increases whenever calls or replies arrive.
+    pub(super) fn allowance(&mut self, call_arrivals: u64, now: Instant) -> WriteAllowance {
+        if std::mem::replace(&mut self.call_arrivals, call_arrivals) != call_arrivals
+            && self.last_call_at.replace(now).is_some_and(|before| now <= before + CALL_GAP_MAX)
         {
             self.paced_until = Some(now + CALL_GAP_MAX);
         }
-        let is_paused = self.paused_until.is_some_and(|until| now < until);
-        let Some(until) = self.paced_until.filter(|until| now < *until && !is_paused) else {
+        let is_suspended = self.suspended_until.is_some_and(|until| now < until);
+        let Some(until) = self.paced_until.filter(|until| now < *until && !is_suspended) else {
             return WriteAllowance::Unpaced;
         };
-        // Half a window at a time, so that the peer works on one half while the other one travels.
+        // Grant half a window at a time, so that the peer processes one half while the other is in transit.
         let half = self.cycle.window / 2;
         if self.written - self.confirmed > half {
             WriteAllowance::WaitUntil(until)
@@ -109,11 +109,11 @@ impl StreamWindow {
         self.confirmed = position;
         self.cycle.add(now.saturating_duration_since(sent_at));
         let Cycle { pings, fastest, .. } = self.cycle;
-        let is_long = pings == PROBE_PINGS && fastest > ROUND_TRIP_MAX;
-        if is_long {
-            self.paused_until = Some(now + fastest.saturating_mul(PAUSE_ROUND_TRIPS));
+        let is_high_latency = pings == PROBE_PINGS && fastest > ROUND_TRIP_MAX;
+        if is_high_latency {
+            self.suspended_until = Some(now + fastest.saturating_mul(PAUSE_ROUND_TRIPS));
         }
-        if is_long || pings == CYCLE_PINGS {
+        if is_high_latency || pings == CYCLE_PINGS {
             self.cycle = Cycle::default();
         }
     }

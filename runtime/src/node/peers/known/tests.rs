@@ -10,7 +10,7 @@ fn id(number: u8) -> NodeId {
 
 fn with_peers(count: u8) -> KnownPeers {
     let mut known = KnownPeers::new(id(255));
-    (0..count).for_each(|number| known.note_present(id(number), "peer", &[Address::memory("peer")]));
+    (0..count).for_each(|number| known.record_present(id(number), "peer", &[Address::memory("peer")]));
     known
 }
 
@@ -21,8 +21,8 @@ fn round(known: &mut KnownPeers, now_ms: u64) -> Vec<NodeId> {
 #[test]
 fn an_unresponsive_peer_is_redialled_forever_and_a_departed_peer_for_a_day() {
     let mut known = with_peers(3);
-    known.note_missing(id(1), false, 0);
-    known.note_missing(id(2), true, 0);
+    known.record_missing(id(1), false, 0);
+    known.record_missing(id(2), true, 0);
     let rounds: Vec<_> = (0..17).map(|_| round(&mut known, 0)).collect();
     let of = |peer| (0..17).filter(|at| rounds[*at].contains(&id(peer))).collect::<Vec<_>>();
     assert_eq!([of(0), of(1), of(2)], [vec![], vec![0, 1, 3, 7, 11, 15], vec![1, 2, 4, 8, 16]]);
@@ -33,7 +33,7 @@ fn an_unresponsive_peer_is_redialled_forever_and_a_departed_peer_for_a_day() {
 #[test]
 fn the_most_recently_seen_peer_is_dialled_first_and_none_starves() {
     let mut known = with_peers(100);
-    (0..100).for_each(|number| known.note_missing(id(number), false, number.into()));
+    (0..100).for_each(|number| known.record_missing(id(number), false, number.into()));
     let rounds: Vec<_> = (0..25).map(|_| round(&mut known, 100)).collect();
     assert_eq!(rounds[0][0], id(99));
     assert!(rounds.iter().all(|round| round.len() == REDIALS_MAX));
@@ -43,9 +43,9 @@ fn the_most_recently_seen_peer_is_dialled_first_and_none_starves() {
 #[test]
 fn new_peers_do_not_evict_the_other_side_of_a_partition() {
     let mut known = with_peers(2);
-    known.note_missing(id(0), false, 0);
-    known.note_missing(id(1), true, 5);
-    (2..250).for_each(|number| known.note_present(id(number), "new", &[]));
+    known.record_missing(id(0), false, 0);
+    known.record_missing(id(1), true, 5);
+    (2..250).for_each(|number| known.record_present(id(number), "new", &[]));
     assert_eq!(known.peers.len(), PEERS_MAX);
     assert!(known.peers.contains_key(&id(0)) && !known.peers.contains_key(&id(1)));
 }
@@ -61,10 +61,10 @@ fn a_corrupt_file_or_a_newer_format_is_an_error() {
 #[test]
 fn a_refusal_removes_one_address_and_a_peer_without_addresses_is_removed() {
     let (mut known, [old, new]) = (with_peers(1), ["old", "new"].map(Address::memory));
-    known.note_present(id(1), "moved", &[old.clone(), new.clone()]);
-    known.note_missing(id(1), false, 0);
-    known.note_refused(id(1), &old);
+    known.record_present(id(1), "moved", &[old.clone(), new.clone()]);
+    known.record_missing(id(1), false, 0);
+    known.record_refusal(id(1), &old);
     assert_eq!(known.next_round(0)[0].addresses, std::slice::from_ref(&new));
-    known.note_refused(id(1), &new);
+    known.record_refusal(id(1), &new);
     assert!(known.unresponsive_names().is_empty());
 }

@@ -8,7 +8,7 @@ use qmesh_transport::NodeId;
 /// Maximum relayed sessions dialled by one node. Further ones are rejected and counted.
 const PER_DIALLER_MAX: usize = 128;
 
-/// The sessions that a node carries for others.
+/// The sessions that this node relays for other nodes.
 #[derive(Debug, Default)]
 pub(crate) struct RelayUsage {
     /// The dialler of each session.

@@ -19,7 +19,7 @@ use crate::{
         },
     },
     task::{self, Executor},
-    wire::key_messages::{TakeoverQuestion, Takeovers, Topic},
+    wire::key_messages::{KeyQuestionBody, TakeoverQuestion, Takeovers},
 };
 
 /// The entity manager's state for detecting takeovers.
@@ -135,9 +135,10 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         }
         self.reloads.count += 1;
         let (service, epoch) = (core.name.to_string(), core.host.latest_epoch());
-        let topic = Topic::Takeovers(TakeoverQuestion { service, epoch, was_absent: query.has_arrived });
+        let body =
+            KeyQuestionBody::Takeovers(TakeoverQuestion { service, epoch, was_absent: query.has_arrived });
         let (request, sender, number) =
-            (Arc::clone(&core.host).ask(node, topic), self.sender.clone(), self.reloads.count);
+            (Arc::clone(&core.host).ask(node, body), self.sender.clone(), self.reloads.count);
         let task = task::spawn_at(&Executor::Ambient, async move {
             let takeovers = request.await.answer.takeovers;
             // Fails if the service has stopped.

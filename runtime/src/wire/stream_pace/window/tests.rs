@@ -8,19 +8,19 @@ const MICROSECOND: Duration = Duration::from_micros(1);
 struct Path {
     window: StreamWindow,
     now: Instant,
-    call_rounds: u64,
+    call_arrivals: u64,
 }
 
 impl Path {
     fn with_calls() -> Self {
-        let mut path = Self { window: StreamWindow::default(), now: Instant::now(), call_rounds: 0 };
-        assert_eq!(path.allowance(), WriteAllowance::Unpaced, "one call is not frequent");
+        let mut path = Self { window: StreamWindow::default(), now: Instant::now(), call_arrivals: 0 };
+        assert_eq!(path.allowance(), WriteAllowance::Unpaced, "a single call does not start pacing");
         path
     }
 
     fn allowance(&mut self) -> WriteAllowance {
-        self.call_rounds += 1;
-        self.window.allowance(self.call_rounds, self.now)
+        self.call_arrivals += 1;
+        self.window.allowance(self.call_arrivals, self.now)
     }
 
     /// Fills the window, and answers its pings after `delay(bytes in flight)`. Returns the bytes in flight.
@@ -38,7 +38,7 @@ impl Path {
     }
 }
 
-/// A round trip of 200 µs, and 1 GB/s.
+/// The ping time behind `bytes` queued bytes, on a path with a 200 µs round trip and 1 GB/s.
 fn queueing(bytes: u64) -> Duration {
     200 * MICROSECOND + Duration::from_nanos(bytes)
 }
@@ -55,7 +55,7 @@ async fn streams_are_paced_only_while_calls_are_frequent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn streams_add_about_half_a_round_trip_and_never_stand_still() {
+async fn paced_streams_add_about_half_a_round_trip_of_delay_and_never_stall() {
     let mut path = Path::with_calls();
     let rounds: Vec<_> = (0..2000).map(|_| path.round(queueing)).collect();
     let (least, most) = (rounds.iter().min().unwrap(), rounds.iter().max().unwrap());
@@ -84,7 +84,7 @@ async fn pacing_is_suspended_on_a_high_latency_path() {
 #[tokio::test(start_paused = true)]
 async fn a_blocked_stream_sends_a_ping_and_only_the_matching_pong_unblocks_it() {
     let mut path = Path::with_calls();
-    // As if a larger window had left bytes without a ping.
+    // Simulate bytes that no ping covers, as a larger window would leave behind.
     path.window.written = WINDOW_BYTES_MIN;
     assert_eq!(path.allowance(), WriteAllowance::WaitUntil(path.now + CALL_GAP_MAX));
     let ping = path.window.ping_if_none(path.now).unwrap();
