@@ -136,10 +136,10 @@ impl GatewayArgs {
     async fn listen(&self, node: NodeRef, trusts_loopback: bool) -> Result<Option<Ports>, ProgramError> {
         let addresses = self.addresses();
         if addresses.is_empty() {
-            return self.check_unused().map(|()| None);
+            return self.reject_flags_without_port().map(|()| None);
         }
         self.check_qtalk(trusts_loopback)?;
-        let mut gateway = Gateway::new(self.callers.read()?).contracts(self.lock()?);
+        let mut gateway = Gateway::new(self.callers.read()?).contracts(self.read_lock_file()?);
         if !self.gateway_allow.is_empty() {
             gateway = gateway.authorize_by(parse_rules("--gateway-allow", &self.gateway_allow)?);
         } else if !trusts_loopback && !node.has_rules() && self.qtalk_publish.is_empty() {
@@ -154,7 +154,8 @@ impl GatewayArgs {
                 );
             }
             gateway = gateway.trust_loopback();
-        } else if self.callers.need_certificates() && !addresses.iter().any(PortAddress::has_rule) {
+        } else if self.callers.need_certificates() && !addresses.iter().any(PortAddress::has_default_identity)
+        {
             tracing::warn!(target: "qmesh::gateway", "only callers with a certificate of the mesh get in; see --tokens and --without-proof");
         }
         if let Some(chain) = &self.gateway_cert {
@@ -202,7 +203,7 @@ impl GatewayArgs {
     }
 
     /// Rejects `--gateway-…` flags that were given without a port.
-    fn check_unused(&self) -> Result<(), ProgramError> {
+    fn reject_flags_without_port(&self) -> Result<(), ProgramError> {
         let given = [
             ("allow", !self.gateway_allow.is_empty()),
             ("cert", self.gateway_cert.is_some()),
@@ -216,7 +217,7 @@ impl GatewayArgs {
         })
     }
 
-    fn lock(&self) -> Result<Lock, ProgramError> {
+    fn read_lock_file(&self) -> Result<Lock, ProgramError> {
         let default_path = || Some(Path::new(LOCK_FILE)).filter(|path| path.exists());
         let Some(path) = self.gateway_contracts.as_deref().or_else(default_path) else {
             return Ok(Lock::default());

@@ -164,7 +164,7 @@ impl Gateway {
         let shared = self.into_shared(node).map_err(invalid)?;
         let ports = Box::pin(Ports::open(addresses, &shared, frontend)).await?;
         metrics::export(&shared);
-        shared.catalog.settled().await;
+        shared.catalog.wait_until_loaded().await;
         Ok(ports)
     }
 

@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// Interval at which a draining port checks whether its WebSockets have closed.
-const DRAIN_CHECK: Duration = Duration::from_millis(10);
+const DRAIN_CHECK_EVERY: Duration = Duration::from_millis(10);
 
 /// A gateway's open port. Dropping it immediately closes the port and all its connections. Keep it until
 /// [`Node::shutdown`](qmesh::Node::shutdown) returns, so that requests in flight can finish.
@@ -120,9 +120,16 @@ async fn bind(
             tcp(address, serve).await
         }
         PortAddress::GopherPipe { socket, peer_name } => {
-            let rule = shared.port_rule(peer_name.as_deref(), socket.ip().is_loopback())?;
+            let default_identity =
+                shared.port_default_identity(peer_name.as_deref(), socket.ip().is_loopback())?;
             let serve = move |stream, remote| {
-                gopherpipe::serve(Arc::clone(&shared), Arc::clone(&certificate), rule.clone(), stream, remote)
+                gopherpipe::serve(
+                    Arc::clone(&shared),
+                    Arc::clone(&certificate),
+                    default_identity.clone(),
+                    stream,
+                    remote,
+                )
             };
             tcp(socket, serve).await
         }
@@ -149,13 +156,13 @@ async fn serve(
 ) {
     let _close_on_drop = shared.closed.clone().drop_guard();
     let mut finished = pin!(async {
-        join_all(ports.into_iter().map(|arrivals| serve_port(arrivals, &shared))).await;
+        join_all(ports.into_iter().map(|incoming| serve_port(incoming, &shared))).await;
         shared.draining().await;
         while shared.counters.websockets.current() > 0 {
-            sleep(DRAIN_CHECK).await;
+            sleep(DRAIN_CHECK_EVERY).await;
         }
     });
-    let control = async {
+    let follow_drain = async {
         tokio::select! {
             biased;
             () = hold.begun() => {}
@@ -164,22 +171,22 @@ async fn serve(
         }
         shared.drain_started.cancel();
         hold.cut().await;
-        // Abort the streams, which report the error to their callers. The node aborts this task if they take
-        // too long.
+        // The drain has timed out. Abort the streams, which report the error to their callers. The node
+        // aborts this task if they take too long.
         shared.streams_aborted.cancel();
         pending().await
     };
     tokio::select! {
         biased;
-        () = control => {}
+        () = follow_drain => {}
         () = &mut finished => {}
     }
 }
 
 /// Serves the connections of one port until the node drains and they have ended.
-async fn serve_port(arrivals: IncomingConnections, shared: &Shared) {
+async fn serve_port(incoming: IncomingConnections, shared: &Shared) {
     let node = shared.node.clone();
     // `NodeRef::spawn` spreads the connections over the node's shards.
-    let spawned = arrivals.map(move |served| AbortOnDropHandle::new(node.spawn(served)).map(drop)).boxed();
+    let spawned = incoming.map(move |served| AbortOnDropHandle::new(node.spawn(served)).map(drop)).boxed();
     accept::serve(spawned, shared.limits.connections, shared.draining()).await;
 }

@@ -87,7 +87,7 @@ impl Findings {
     }
 
     /// Records a change if `old` and `new` differ.
-    fn differs(&mut self, place: &str, old: &str, new: &str, clients: Clients) {
+    fn record_if_differs(&mut self, place: &str, old: &str, new: &str, clients: Clients) {
         if old != new {
             self.add(place, &format!("changes from {old} to {new}"), Impact::both(clients));
         }
@@ -96,22 +96,24 @@ impl Findings {
     fn contracts(&mut self, old: &Contract, new: &Contract) {
         let origin =
             |contract: &Contract| if is_from_proto(contract) { "a .proto file" } else { "a Rust trait" };
-        self.differs("", origin(old), origin(new), Clients::RUST | Clients::GRPC);
-        self.differs("", old.protobuf().full_name(), new.protobuf().full_name(), Clients::GRPC);
+        self.record_if_differs("", origin(old), origin(new), Clients::RUST | Clients::GRPC);
+        self.record_if_differs("", old.protobuf().full_name(), new.protobuf().full_name(), Clients::GRPC);
         for before in &old.description().methods {
-            match described(new, &before.name) {
+            match method_description(new, &before.name) {
                 Some(after) => self.signatures(before, after),
                 None => self.add(&before.name, "is removed", Impact::old(callers(old, &before.name))),
             }
         }
-        for after in new.description().methods.iter().filter(|after| described(old, &after.name).is_none()) {
+        for after in
+            new.description().methods.iter().filter(|after| method_description(old, &after.name).is_none())
+        {
             self.add(&after.name, "is new", Impact::new(callers(new, &after.name)));
         }
         for method in new.rust_only().iter().filter(|method| external_method(old, &method.name).is_some()) {
-            self.add(&method.name, "works from Rust only now", Impact::old(Clients::OUTSIDE));
+            self.add(&method.name, "works from Rust only now", Impact::old(Clients::EXTERNAL));
         }
         for method in old.rust_only().iter().filter(|method| external_method(new, &method.name).is_some()) {
-            self.add(&method.name, "worked from Rust only", Impact::new(Clients::OUTSIDE));
+            self.add(&method.name, "worked from Rust only", Impact::new(Clients::EXTERNAL));
         }
         let pairs: Vec<_> = old
             .methods()
@@ -131,11 +133,11 @@ impl Findings {
     /// Compares type names as written in the contract, which a Rust caller and a service check at run time.
     fn signatures(&mut self, old: &MethodDescription, new: &MethodDescription) {
         let name = &old.name;
-        self.differs(name, shape(old), shape(new), Clients::RUST);
+        self.record_if_differs(name, call_kind(old), call_kind(new), Clients::RUST);
         for before in &old.parameters {
             let place = format!("{name}({})", before.name);
             match new.parameters.iter().find(|after| after.name == before.name) {
-                Some(after) => self.differs(&place, &before.ty.rust, &after.ty.rust, Clients::RUST),
+                Some(after) => self.record_if_differs(&place, &before.ty.rust, &after.ty.rust, Clients::RUST),
                 None => self.add(&place, "is removed", removed_parameter_impact(&before.ty)),
             }
         }
@@ -152,11 +154,11 @@ impl Findings {
         }
         let spelling = |ty: Option<&TypeDescription>| ty.map_or("none", |ty| &ty.rust).to_owned();
         if let (Some(before), Some(after)) = (&old.upload, &new.upload) {
-            self.differs(&format!("{name}, item"), &before.rust, &after.rust, Clients::RUST);
+            self.record_if_differs(&format!("{name}, item"), &before.rust, &after.rust, Clients::RUST);
         }
-        self.differs(&format!("{name}, answer"), &old.answer.rust, &new.answer.rust, Clients::RUST);
+        self.record_if_differs(&format!("{name}, answer"), &old.answer.rust, &new.answer.rust, Clients::RUST);
         let (before, after) = (spelling(old.error.as_ref()), spelling(new.error.as_ref()));
-        self.differs(&format!("{name}, error"), &before, &after, Clients::RUST);
+        self.record_if_differs(&format!("{name}, error"), &before, &after, Clients::RUST);
     }
 }
 
@@ -184,21 +186,21 @@ impl Impact {
 /// Compares two versions of a method that external clients can call.
 fn methods(comparison: &mut Comparison<'_>, old: &Method, new: &Method) {
     let name = &*old.name;
-    let shapes = [(comparison.old, old), (comparison.new, new)]
-        .map(|(contract, method)| described(contract, &method.name).map_or("", shape));
-    if shapes[0] != shapes[1] {
-        return comparison.findings.differs(name, shapes[0], shapes[1], Clients::OUTSIDE);
+    let call_kinds = [(comparison.old, old), (comparison.new, new)]
+        .map(|(contract, method)| method_description(contract, &method.name).map_or("", call_kind));
+    if call_kinds[0] != call_kinds[1] {
+        return comparison.findings.record_if_differs(name, call_kinds[0], call_kinds[1], Clients::EXTERNAL);
     }
     let findings = &mut *comparison.findings;
-    findings.differs(name, &old.pascal_name, &new.pascal_name, Clients::OUTSIDE);
+    findings.record_if_differs(name, &old.pascal_name, &new.pascal_name, Clients::EXTERNAL);
     if !(old.upload || old.download || old.one_way) {
         let receiver = |method: &Method| if method.reads_only { "&self" } else { "&mut self" };
-        findings.differs(name, receiver(old), receiver(new), Clients::GRAPHQL);
+        findings.record_if_differs(name, receiver(old), receiver(new), Clients::GRAPHQL);
     }
     let stream = |method: &Method| {
         if method.opens_with_arguments { "parameters and a stream" } else { "only a stream" }
     };
-    findings.differs(name, stream(old), stream(new), Clients::GRPC | Clients::JSON);
+    findings.record_if_differs(name, stream(old), stream(new), Clients::GRPC | Clients::JSON);
     comparison.parameters(name, &old.parameters, &new.parameters);
     if let (Some(before), Some(after)) = (&old.upload_item, &new.upload_item) {
         comparison.top_level(&format!("{name}, item"), before, after, Flow::ToService);
@@ -215,7 +217,7 @@ fn removed_parameter_impact(ty: &TypeDescription) -> Impact {
     if ty.rust.starts_with("Option<") { Impact::old(Clients::RUST) } else { Impact::both(Clients::RUST) }
 }
 
-fn shape(method: &MethodDescription) -> &'static str {
+fn call_kind(method: &MethodDescription) -> &'static str {
     match (method.upload.is_some(), method.download) {
         _ if method.one_way => "one-way",
         (false, false) => "one answer",
@@ -233,7 +235,7 @@ fn external_method<'a>(contract: &'a Contract, name: &str) -> Option<&'a Method>
     contract.methods().iter().find(|method| *method.name == *name)
 }
 
-fn described<'a>(contract: &'a Contract, name: &str) -> Option<&'a MethodDescription> {
+fn method_description<'a>(contract: &'a Contract, name: &str) -> Option<&'a MethodDescription> {
     contract.description().methods.iter().find(|method| method.name == name)
 }
 

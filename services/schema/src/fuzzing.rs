@@ -29,17 +29,17 @@ pub fn schema_values(bytes: &[u8]) {
     let assert_json =
         |bytes: &[u8]| assert!(serde_json::from_slice::<IgnoredAny>(bytes).is_ok(), "{bytes:?}");
     let value = Bytes::copy_from_slice(value);
-    if let Ok(outside) = contract.from_mesh(method, part, form, value.clone())
+    if let Ok(client_value) = contract.from_mesh(method, part, form, value.clone())
         && form != Form::Protobuf
     {
-        assert_json(&outside);
+        assert_json(&client_value);
     }
-    if let Ok(inside) = contract.to_mesh(method, part, form, value)
+    if let Ok(mesh_value) = contract.to_mesh(method, part, form, value)
         && contract.description().protobuf.is_none()
     {
-        assert_json(&inside);
+        assert_json(&mesh_value);
         // Only a nesting error is acceptable, because Protobuf and JSON count levels differently.
-        if let Err(error) = contract.from_mesh(method, part, Form::Json, inside) {
+        if let Err(error) = contract.from_mesh(method, part, Form::Json, mesh_value) {
             assert!(error.problem.contains("nest"), "{error}");
         }
     }
@@ -66,7 +66,7 @@ pub fn schema_description(bytes: &[u8]) {
     // Exempt names that start with `google`, which Protobuf reserves.
     let has_to_be_valid = description.protobuf.is_none() && !description.service.starts_with("google");
     match Contract::new(description, &Lock::default()) {
-        Ok(contract) => use_fully(&contract),
+        Ok(contract) => exercise(&contract),
         Err(error) => assert!(!(has_to_be_valid && matches!(error, ContractError::Protobuf(_))), "{error}"),
     }
 }
@@ -79,12 +79,12 @@ pub fn schema_descriptors(bytes: &[u8]) {
         ..Description::default()
     };
     if let Ok(contract) = Contract::new(description, &Lock::default()) {
-        use_fully(&contract);
+        exercise(&contract);
     }
 }
 
 /// Generates each output, and converts empty values.
-fn use_fully(contract: &Contract) {
+fn exercise(contract: &Contract) {
     drop((proto(contract), openapi(&[contract]), json_schema(contract)));
     for method in contract.methods() {
         for (form, value) in [(Form::Protobuf, ""), (Form::Json, "{}"), (Form::Json, "")] {

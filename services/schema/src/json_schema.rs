@@ -44,7 +44,7 @@ pub fn json_schema(contract: &Contract) -> Value {
         "title": contract.name(),
         "$defs": definitions,
     });
-    described(schema, &docs_with_rust_only(contract))
+    with_description(schema, &docs_with_rust_only(contract))
 }
 
 /// The doc comment of a contract, and a sentence for each method that works from Rust only.
@@ -54,8 +54,8 @@ pub(crate) fn docs_with_rust_only(contract: &Contract) -> String {
     paragraphs.join("\n\n").trim().to_owned()
 }
 
-/// An object with a description, if there is one.
-pub(crate) fn described(mut object: Value, docs: &str) -> Value {
+/// Adds `docs` to the object as its `description`, unless `docs` is empty.
+pub(crate) fn with_description(mut object: Value, docs: &str) -> Value {
     if !docs.is_empty() {
         object["description"] = docs.into();
     }
@@ -72,12 +72,12 @@ impl<'a> Schemas<'a> {
                 Shape::Union(tagging, variants) => {
                     let options = variants
                         .iter()
-                        .map(|variant| described(self.variant(tagging, variant), &variant.docs));
+                        .map(|variant| with_description(self.variant(tagging, variant), &variant.docs));
                     let keyword = if *tagging == Tagging::Untagged { "anyOf" } else { "oneOf" };
                     json!({ keyword: options.collect::<Value>() })
                 }
             };
-            (definition.name.as_str(), described(schema, &definition.docs))
+            (definition.name.as_str(), with_description(schema, &definition.docs))
         })
     }
 
@@ -93,7 +93,7 @@ impl<'a> Schemas<'a> {
             Type::Float => self.float(FLOAT_LIMIT),
             Type::Double => self.float(f64::MAX),
             Type::String(text) => {
-                let mut schema = bounded(json!({ "type": "string" }), "Length", text.length);
+                let mut schema = with_length_limits(json!({ "type": "string" }), "Length", text.length);
                 if let Some(format) = &text.format {
                     schema["format"] = format.as_str().into();
                 }
@@ -102,7 +102,7 @@ impl<'a> Schemas<'a> {
             Type::Bytes => json!({ "type": "string", "contentEncoding": "base64", "pattern": BASE64 }),
             Type::Optional(inner) => json!({ "anyOf": [self.ty(inner), { "type": "null" }] }),
             Type::List(item, length) => {
-                bounded(json!({ "type": "array", "items": self.ty(item) }), "Items", *length)
+                with_length_limits(json!({ "type": "array", "items": self.ty(item) }), "Items", *length)
             }
             Type::Tuple(items) if items.is_empty() => json!({ "type": "array", "maxItems": 0 }),
             Type::Tuple(items) => json!({
@@ -134,7 +134,7 @@ impl<'a> Schemas<'a> {
     fn record(&self, record: &Record) -> Value {
         let fields = || record.fields.iter();
         let properties =
-            fields().map(|field| (field.name.clone(), described(self.ty(&field.ty), &field.docs)));
+            fields().map(|field| (field.name.clone(), with_description(self.ty(&field.ty), &field.docs)));
         let required: Vec<_> = fields().filter(|field| field.required).map(|field| &field.name).collect();
         let mut schema = json!({ "type": "object", "properties": properties.collect::<Map<_, _>>() });
         if !required.is_empty() {
@@ -194,13 +194,13 @@ fn integer(range: Integer) -> Value {
     schema
 }
 
-/// A schema with `minLength` and `maxLength`, or with `minItems` and `maxItems`.
-fn bounded(mut schema: Value, noun: &str, length: Length) -> Value {
+/// Adds `minLength` and `maxLength`, or `minItems` and `maxItems`, depending on `suffix`.
+fn with_length_limits(mut schema: Value, suffix: &str, length: Length) -> Value {
     if length.min > 0 {
-        schema[format!("min{noun}")] = length.min.into();
+        schema[format!("min{suffix}")] = length.min.into();
     }
     if let Some(max) = length.max {
-        schema[format!("max{noun}")] = max.into();
+        schema[format!("max{suffix}")] = max.into();
     }
     schema
 }

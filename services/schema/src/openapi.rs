@@ -7,7 +7,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
     Contract, Method,
-    json_schema::{Schemas, described, docs_with_rust_only},
+    json_schema::{Schemas, docs_with_rust_only, with_description},
 };
 
 const SCHEMAS: &str = "#/components/schemas/";
@@ -39,7 +39,7 @@ fn document(
         }
         definitions.extend(schemas.definitions().map(|(ty, schema)| (format!("{name}.{ty}"), schema)));
         let docs = if marks_rust_only { docs_with_rust_only(contract) } else { contract.docs().to_owned() };
-        tags.push(described(json!({ "name": contract.name() }), &docs));
+        tags.push(with_description(json!({ "name": contract.name() }), &docs));
     }
     let paths = Value::Object(paths);
     let mut schemas = reachable(&paths, definitions);
@@ -87,7 +87,7 @@ fn operation(schemas: &Schemas<'_>, method: &Method) -> Value {
             },
         },
     });
-    described(operation, &method.docs)
+    with_description(operation, &method.docs)
 }
 
 fn request(schemas: &Schemas<'_>, method: &Method) -> Value {
@@ -165,16 +165,16 @@ fn problem() -> Value {
 
 /// The definitions that the paths reference, directly or transitively.
 fn reachable(paths: &Value, mut definitions: Map<String, Value>) -> Map<String, Value> {
-    let (mut waiting, mut wanted) = (vec![paths], BTreeSet::new());
-    while let Some(value) = waiting.pop() {
+    let (mut queue, mut referenced) = (vec![paths], BTreeSet::new());
+    while let Some(value) = queue.pop() {
         if let Some(name) = value["$ref"].as_str().and_then(|reference| reference.strip_prefix(SCHEMAS))
-            && wanted.insert(name.to_owned())
+            && referenced.insert(name.to_owned())
         {
-            waiting.extend(definitions.get(name));
+            queue.extend(definitions.get(name));
         }
-        waiting.extend(value.as_array().into_iter().flatten());
-        waiting.extend(value.as_object().into_iter().flat_map(Map::values));
+        queue.extend(value.as_array().into_iter().flatten());
+        queue.extend(value.as_object().into_iter().flat_map(Map::values));
     }
-    definitions.retain(|name, _| wanted.contains(name));
+    definitions.retain(|name, _| referenced.contains(name));
     definitions
 }

@@ -11,12 +11,12 @@ pub(crate) mod text;
 
 use crate::types::{Integer, Shape, Type, Types};
 
-/// The field of a message that wraps one value.
+/// The field number in a message that wraps one value.
 pub(crate) const WRAPPED: u32 = 1;
-/// The fields of an entry of a map.
+/// The field numbers in a map entry.
 pub(crate) const MAP_KEY: u32 = 1;
 pub(crate) const MAP_VALUE: u32 = 2;
-/// The fields of the request of a method that takes parameters and a stream.
+/// The field numbers in the request of a method that takes parameters and a stream.
 pub(crate) const ARGUMENTS: u32 = 1;
 pub(crate) const ITEM: u32 = 2;
 

@@ -30,13 +30,13 @@ export interface CallOptions {
 }
 ";
 
-/// The names that the output needs for itself.
+/// Names that the generated module already uses, so no service may have them.
 const RESERVED: [&str; 8] =
     ["AbortSignal", "AsyncIterable", "CallOptions", "Input", "Iterable", "Promise", "Record", "Uint8Array"];
 
 /// The side that writes a value.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Writer {
+enum WrittenBy {
     Caller,
     Service,
 }
@@ -75,7 +75,7 @@ impl Service<'_> {
     fn write(&self) -> String {
         let (contract, name) = (self.contract, &self.name);
         let methods = contract.methods().iter().map(|method| self.method(method));
-        let left_out = contract.rust_only().iter().map(|method| {
+        let rust_only_notes = contract.rust_only().iter().map(|method| {
             let line = format!(
                 "// {} is for Rust only: {} lacks `Describe`.",
                 method.name,
@@ -83,15 +83,16 @@ impl Service<'_> {
             );
             line.replace(char::is_whitespace, " ") + "\n"
         });
-        let members: String = methods.chain(left_out).collect();
+        let members: String = methods.chain(rust_only_notes).collect();
         let docs = comment(&format!("The service `{}`.\n\n{}", contract.name(), contract.docs()));
         let mut text = format!("\n{docs}export interface {name} {}\n", block(&members));
 
         let all = || contract.types().iter();
         let mut types: Vec<_> =
-            all().map(|definition| self.definition(definition, Writer::Service)).collect();
+            all().map(|definition| self.definition(definition, WrittenBy::Service)).collect();
         let inputs = all().filter(|definition| self.inputs.contains(definition.name.as_str()));
-        let inputs: Vec<_> = inputs.map(|definition| self.definition(definition, Writer::Caller)).collect();
+        let inputs: Vec<_> =
+            inputs.map(|definition| self.definition(definition, WrittenBy::Caller)).collect();
         if !inputs.is_empty() {
             let docs = comment("The types as callers write them.");
             types.push(format!("{docs}export namespace Input {}\n", block(&inputs.join("\n"))));
@@ -105,19 +106,19 @@ impl Service<'_> {
     fn method(&self, method: &Method) -> String {
         let fields = &method.parameters.fields;
         let is_optional = !method.upload && fields.iter().all(|field| !field.required);
-        let arguments = self.record(&method.parameters, Writer::Caller);
+        let arguments = self.record(&method.parameters, WrittenBy::Caller);
         let arguments = if fields.is_empty() { "Record<string, never>" } else { &arguments };
         let upload = method.upload_item.as_ref().map_or_else(String::new, |item| {
-            let item = self.ty(item, Writer::Caller);
+            let item = self.ty(item, WrittenBy::Caller);
             format!(", items: AsyncIterable<{item}> | Iterable<{item}>")
         });
         let answer = match (method.download, &method.answer) {
-            (true, item) => format!("AsyncIterable<{}>", self.ty(item, Writer::Service)),
+            (true, item) => format!("AsyncIterable<{}>", self.ty(item, WrittenBy::Service)),
             (false, Type::Unit) => "Promise<void>".to_owned(),
-            (false, answer) => format!("Promise<{}>", self.ty(answer, Writer::Service)),
+            (false, answer) => format!("Promise<{}>", self.ty(answer, WrittenBy::Service)),
         };
         let throws = method.error.as_ref().map_or_else(String::new, |error| {
-            format!("\n@throws `QmeshError<{}>`", self.ty(error, Writer::Service))
+            format!("\n@throws `QmeshError<{}>`", self.ty(error, WrittenBy::Service))
         });
         let name = match method.camel_name.as_str() {
             // Quote `new`, which would otherwise declare a constructor.
@@ -130,24 +131,27 @@ impl Service<'_> {
         format!("{docs}{name}(args{mark}: {arguments}{upload}, options?: CallOptions): {answer};\n")
     }
 
-    fn definition(&self, definition: &Definition, writer: Writer) -> String {
+    fn definition(&self, definition: &Definition, written_by: WrittenBy) -> String {
         let (name, docs) = (&definition.name, comment(&definition.docs));
         let (tagging, variants) = match &definition.shape {
             Shape::Record(record) => {
-                return format!("{docs}export interface {name} {}\n", block(&self.fields(record, writer)));
+                return format!(
+                    "{docs}export interface {name} {}\n",
+                    block(&self.fields(record, written_by))
+                );
             }
             Shape::Enum(variants) => (&Tagging::External, variants),
             Shape::Union(tagging, variants) => (tagging, variants),
         };
         let variants = variants.iter().map(|variant| {
-            format!("{}| {}\n", comment(&variant.docs), self.variant(tagging, variant, writer))
+            format!("{}| {}\n", comment(&variant.docs), self.variant(tagging, variant, written_by))
         });
         format!("{docs}export type {name} =\n{};\n", indent(&variants.collect::<String>()).trim_end())
     }
 
-    fn variant(&self, tagging: &Tagging, variant: &Variant, writer: Writer) -> String {
+    fn variant(&self, tagging: &Tagging, variant: &Variant, written_by: WrittenBy) -> String {
         let name = quoted(&variant.name);
-        match (tagging, variant.payload.as_ref().map(|payload| self.ty(payload, writer))) {
+        match (tagging, variant.payload.as_ref().map(|payload| self.ty(payload, written_by))) {
             (Tagging::External, None) => name,
             (Tagging::External, Some(payload)) => format!("{{ {}: {payload} }}", key(&variant.name)),
             (Tagging::Internal { tag }, None) => {
@@ -159,29 +163,34 @@ impl Service<'_> {
     }
 
     /// A record without a name: on one line, unless its fields have comments.
-    fn record(&self, record: &Record, writer: Writer) -> String {
+    fn record(&self, record: &Record, written_by: WrittenBy) -> String {
         if record.fields.iter().any(|field| !field.docs.is_empty()) {
-            return block(&self.fields(record, writer));
+            return block(&self.fields(record, written_by));
         }
-        let fields: Vec<_> = record.fields.iter().map(|field| self.field(field, writer)).collect();
+        let fields: Vec<_> = record.fields.iter().map(|field| self.field(field, written_by)).collect();
         format!("{{ {} }}", fields.join("; "))
     }
 
-    fn fields(&self, record: &Record, writer: Writer) -> String {
-        record.fields.iter().map(|field| comment(&field.docs) + &self.field(field, writer) + ";\n").collect()
+    fn fields(&self, record: &Record, written_by: WrittenBy) -> String {
+        record
+            .fields
+            .iter()
+            .map(|field| comment(&field.docs) + &self.field(field, written_by) + ";\n")
+            .collect()
     }
 
-    fn field(&self, field: &Field, writer: Writer) -> String {
-        let is_always_present = if writer == Writer::Caller { field.required } else { field.always_sent };
+    fn field(&self, field: &Field, written_by: WrittenBy) -> String {
+        let is_always_present =
+            if written_by == WrittenBy::Caller { field.required } else { field.always_sent };
         format!(
             "{}{}: {}",
             key(&field.name),
             if is_always_present { "" } else { "?" },
-            self.ty(&field.ty, writer)
+            self.ty(&field.ty, written_by)
         )
     }
 
-    fn ty(&self, ty: &Type, writer: Writer) -> String {
+    fn ty(&self, ty: &Type, written_by: WrittenBy) -> String {
         match ty {
             Type::Unit => "null".to_owned(),
             Type::Bool => "boolean".to_owned(),
@@ -192,16 +201,19 @@ impl Service<'_> {
                 "globalThis.Uint8Array".to_owned()
             }
             Type::Bytes => "Uint8Array".to_owned(),
-            Type::Optional(inner) => format!("{} | null", self.ty(inner, writer)),
+            Type::Optional(inner) => format!("{} | null", self.ty(inner, written_by)),
             Type::List(item, _) if matches!(**item, Type::Optional(_)) => {
-                format!("({})[]", self.ty(item, writer))
+                format!("({})[]", self.ty(item, written_by))
             }
-            Type::List(item, _) => format!("{}[]", self.ty(item, writer)),
+            Type::List(item, _) => format!("{}[]", self.ty(item, written_by)),
             Type::Tuple(items) => {
-                format!("[{}]", items.iter().map(|item| self.ty(item, writer)).collect::<Vec<_>>().join(", "))
+                format!(
+                    "[{}]",
+                    items.iter().map(|item| self.ty(item, written_by)).collect::<Vec<_>>().join(", ")
+                )
             }
-            Type::Map(_, value) => format!("{{ [key: string]: {} }}", self.ty(value, writer)),
-            Type::Named(name) if writer == Writer::Caller && self.inputs.contains(name.as_str()) => {
+            Type::Map(_, value) => format!("{{ [key: string]: {} }}", self.ty(value, written_by)),
+            Type::Named(name) if written_by == WrittenBy::Caller && self.inputs.contains(name.as_str()) => {
                 format!("{}.Input.{name}", self.name)
             }
             Type::Named(name) => format!("{}.{name}", self.name),

@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 
 use crate::dispatch::status::Status;
 
-/// The name of loopback callers without credentials.
+/// The caller name given to loopback callers without credentials.
 pub(crate) const ANONYMOUS: &str = "anonymous";
 /// Interval at which streams and WebSockets are authorized again. An expired token or certificate, a
 /// revocation or a changed rule then fails them with `PERMISSION_DENIED`.

@@ -3,7 +3,8 @@
 const MAILBOX: &str = "mailbox.Mailbox";
 const TOPICS: &str = "topics.Topics";
 
-/// Suggests an alternative. Returns `None` for user services, which can derive `Describe`.
+/// Suggests what to call instead of a Rust-only method. Returns `None` for user services, which can derive
+/// `Describe`.
 pub(crate) fn advice(service: &str, method: &str) -> Option<&'static str> {
     Some(match (service, method) {
         (MAILBOX, "send" | "send_many" | "send_large") => {

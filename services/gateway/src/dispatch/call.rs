@@ -24,8 +24,9 @@ use crate::dispatch::{
     status::Status,
 };
 
-/// Arguments up to this size count only against the call limit, so that large calls cannot starve small ones.
-const FREE_ARGUMENT_BYTES: usize = 16 << 10;
+/// Arguments up to this size do not count against `bodies_bytes_max`, so that large calls cannot starve small
+/// ones.
+const UNCOUNTED_ARGUMENT_BYTES: usize = 16 << 10;
 
 /// A caller's request, in its protocol's encoding.
 #[derive(Default)]
@@ -139,7 +140,7 @@ fn request(
 /// Counts a call's converted arguments against the total body size limit.
 fn reserve_arguments(shared: &Shared, request: &RawRequest) -> Result<Option<Reservation>, Status> {
     let (bytes, bytes_max) = (request.arguments.len(), shared.limits.bodies_bytes_max);
-    if bytes <= FREE_ARGUMENT_BYTES {
+    if bytes <= UNCOUNTED_ARGUMENT_BYTES {
         return Ok(None);
     }
     if bytes > bytes_max {
@@ -163,11 +164,11 @@ async fn call_unary(
         reservation.ok_or_else(|| Status::overloaded("the gateway has too many calls in flight"))?;
     let _arguments = reserve_arguments(shared, &request)?;
     let answer = service.client(&shared.node, caller).call(request).await;
-    converted(&service.contract, method, form, answer)
+    convert_response(&service.contract, method, form, answer)
 }
 
-/// Converts a response's value or error. Stream items are left unchanged.
-fn converted(
+/// Converts a response's value or error to the caller's encoding. Stream items are left unchanged.
+fn convert_response(
     contract: &Contract,
     method: &Method,
     form: Form,
@@ -184,13 +185,18 @@ fn converted(
         Status { error: value, ..error.into() }
     })?;
     if let RawBody::Value(value) = &mut answer.body {
-        *value = to_outside(contract, method, form, std::mem::take(value))?;
+        *value = convert_for_caller(contract, method, form, std::mem::take(value))?;
     }
     Ok(answer)
 }
 
-/// Converts a response or a stream item.
-fn to_outside(contract: &Contract, method: &Method, form: Form, value: Bytes) -> Result<Bytes, Failure> {
+/// Converts a response or a stream item to the caller's encoding.
+fn convert_for_caller(
+    contract: &Contract,
+    method: &Method,
+    form: Form,
+    value: Bytes,
+) -> Result<Bytes, Failure> {
     contract.from_mesh(method, Part::Answer, form, value).map_err(|why| {
         Failure::new(
             Outcome::Unknown,

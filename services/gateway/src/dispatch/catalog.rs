@@ -37,9 +37,9 @@ pub(crate) struct Catalog {
 #[derive(Debug, Default)]
 struct Progress {
     /// Whether every service in the directory has been queried for its contract once.
-    is_settled: bool,
+    is_loaded: bool,
     /// Whether the node has had time to discover its peers.
-    knows_mesh: bool,
+    is_discovery_done: bool,
     /// Errors of the services that cannot be served, by service name.
     failures: BTreeMap<String, String>,
 }
@@ -83,9 +83,9 @@ impl Catalog {
     }
 
     /// Waits briefly for the contracts of the services currently in the directory.
-    pub(crate) async fn settled(&self) {
+    pub(crate) async fn wait_until_loaded(&self) {
         let mut progress = self.progress.subscribe();
-        let _late = timeout(DESCRIPTION_WAIT_MAX, progress.wait_for(|progress| progress.is_settled)).await;
+        let _late = timeout(DESCRIPTION_WAIT_MAX, progress.wait_for(|progress| progress.is_loaded)).await;
     }
 
     /// Looks up a service. Waits briefly if its contract may still be loading.
@@ -101,17 +101,17 @@ impl Catalog {
 
     async fn wait_for_service(&self, name: &str) -> Result<Arc<Service>, Status> {
         let (mut changes, mut progress) = (self.watch(), self.progress.subscribe());
-        let decided = async {
+        let found_or_ruled_out = async {
             tokio::select! {
                 _ = changes.wait_for(|services| services.get(name).is_some()) => {}
                 _ = progress.wait_for(|progress| !self.may_appear(name, progress)) => {}
             }
         };
-        let _late = timeout(DESCRIPTION_WAIT_MAX, decided).await;
+        let _late = timeout(DESCRIPTION_WAIT_MAX, found_or_ruled_out).await;
         self.snapshot().get(name).cloned().ok_or_else(|| self.missing(name))
     }
 
-    /// The error for a missing service: *unavailable* if it may still appear, otherwise unknown.
+    /// The error for a missing service: `UNAVAILABLE` if it may still appear, otherwise `UNIMPLEMENTED`.
     fn missing(&self, name: &str) -> Status {
         let progress = self.progress.borrow();
         if let Some(why) = progress.failures.get(name) {
@@ -130,7 +130,7 @@ impl Catalog {
     }
 
     fn may_appear(&self, name: &str, progress: &Progress) -> bool {
-        !progress.failures.contains_key(name) && (!progress.knows_mesh || self.has_endpoint(name))
+        !progress.failures.contains_key(name) && (!progress.is_discovery_done || self.has_endpoint(name))
     }
 
     fn has_endpoint(&self, name: &str) -> bool {

@@ -25,7 +25,7 @@ pub(crate) struct Counters {
     pub(crate) streams: Usage,
     pub(crate) body_bytes: Usage,
     pub(crate) session_bytes: Usage,
-    /// Indexed by status code. 0 is success.
+    /// Finished calls, indexed by status code. 0 is success.
     pub(super) ended_calls: [AtomicU64; 17],
     pub(super) refused_requests: AtomicU64,
     pub(super) broken_connections: AtomicU64,

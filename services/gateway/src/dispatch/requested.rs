@@ -31,8 +31,10 @@ impl RequestedMethod<'_> {
         let matching = contracts.filter(|contract| contract.protobuf().full_name() == self.service);
         let mut names = matching.map(|contract| contract.name()).chain([self.service]);
         // Always reveal `why` for the gateway's own health and reflection services.
-        let is_own = ["grpc.health.", "grpc.reflection."].iter().any(|own| self.service.starts_with(own));
-        let may_reveal = is_own || names.any(|name| self.shared.allows_named(self.caller, name, &method));
+        let is_gateway_service =
+            ["grpc.health.", "grpc.reflection."].iter().any(|own| self.service.starts_with(own));
+        let may_reveal =
+            is_gateway_service || names.any(|name| self.shared.allows_named(self.caller, name, &method));
         if may_reveal { why } else { self.refusal() }
     }
 

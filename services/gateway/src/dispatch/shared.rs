@@ -71,7 +71,11 @@ impl Shared {
     ///
     /// # Errors
     /// The name is not valid for this port.
-    pub(crate) fn port_rule(&self, name: Option<&str>, is_loopback: bool) -> io::Result<Option<Named>> {
+    pub(crate) fn port_default_identity(
+        &self,
+        name: Option<&str>,
+        is_loopback: bool,
+    ) -> io::Result<Option<Named>> {
         let Some(name) = name else { return Ok(None) };
         let invalid = |why: String| io::Error::new(io::ErrorKind::InvalidInput, why);
         let callers = Callers::new().without_proof(name).map_err(|why| invalid(why.to_string()))?;

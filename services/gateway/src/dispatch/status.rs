@@ -6,9 +6,9 @@ use qmesh::{
     raw::{AnswerMetadata, RawError},
 };
 
-/// The reason of a service's own error.
+/// The `reason` label for an error that the service itself returned.
 const SERVICE_ERROR: &str = "service_error";
-/// The reason of a call that hit a limit, and may be retried after a delay.
+/// The `reason` label for a call that hit a limit, and may be retried after a delay.
 pub(crate) const OVERLOADED: &str = "overloaded";
 
 /// The error status of a call.
@@ -54,12 +54,12 @@ impl Status {
     /// service's own error.
     pub(crate) fn message_with_outcome(&self) -> String {
         let Some(outcome) = self.outcome else {
-            // Prefix a message that starts like an outcome. A service may propagate the failure of a nested
-            // call, and the peer must not mistake that for the outcome of its own call.
-            let misleads = ["not sent", "not executed", "the call was not"]
+            // Add a prefix if the service's message starts like an outcome. A service may propagate the
+            // failure of a nested call, and the peer must not mistake that for the outcome of its own call.
+            let looks_like_outcome = ["not sent", "not executed", "the call was not"]
                 .iter()
                 .any(|start| self.text.starts_with(start));
-            return if misleads {
+            return if looks_like_outcome {
                 format!("the service has run, and failed: {}", self.text)
             } else {
                 self.text.clone()

@@ -47,10 +47,11 @@ use crate::{
 
 /// Maximum size of a request head. A larger one gets status 431.
 const HEAD_BYTES_MAX: usize = 64 << 10;
-/// Time for a connection without requests to close gracefully. It is dropped after at most twice this time.
+/// Time that a connection without requests gets to close gracefully. The connection is dropped after at most
+/// twice this time.
 const GRACEFUL_CLOSE_MAX: Duration = Duration::from_secs(2);
 
-const NO_PLAINTEXT: &[u8] =
+const PLAINTEXT_REJECTION: &[u8] =
     b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\nconnection: close\r\n\r\n\
     This port speaks TLS to other hosts: use https://\n";
 
@@ -107,7 +108,7 @@ async fn handshake_and_serve(
 }
 
 async fn refuse_plaintext(stream: &mut TcpStream) -> io::Result<()> {
-    stream.write_all(NO_PLAINTEXT).await?;
+    stream.write_all(PLAINTEXT_REJECTION).await?;
     stream.shutdown().await?;
     // Drain the input, because closing with unread bytes would reset the connection and lose the response.
     tokio::io::copy(&mut stream.take(HEAD_BYTES_MAX as u64), &mut tokio::io::sink()).await?;

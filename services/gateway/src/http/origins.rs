@@ -23,7 +23,8 @@ pub(crate) const OPENAPI_PATH: &str = "/openapi.json";
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 const SEC_FETCH_DEST: HeaderName = HeaderName::from_static("sec-fetch-dest");
 /// The response headers that cross-origin pages may read. The wildcard covers service metadata.
-const EXPOSED: &str = "grpc-status, grpc-message, grpc-status-details-bin, grpc-retry-pushback-ms, grpc-encoding, \
+const EXPOSED_HEADERS: &str = "grpc-status, grpc-message, grpc-status-details-bin, \
+                       grpc-retry-pushback-ms, grpc-encoding, \
                        connect-content-encoding, content-encoding, retry-after, *";
 
 /// The origins whose pages may use the port, and the hosts that plaintext requests may name.
@@ -77,7 +78,7 @@ impl Origins {
             request.uri().authority().map(Authority::as_str).or_else(in_header).unwrap_or_default();
         // Check the host of plaintext requests against DNS rebinding, in which a site points its own name at
         // 127.0.0.1. With TLS, the browser would reject the certificate.
-        if is_plaintext && !self.is_own_host(authority) {
+        if is_plaintext && !self.is_allowed_host(authority) {
             return Err(refused(format!(
                 "this port takes plaintext only for localhost and IP addresses, not for `{authority}`; \
                  behind a proxy, allow the name by --gateway-host"
@@ -91,11 +92,11 @@ impl Origins {
         let origin = origin.to_str().unwrap_or_default().trim_end_matches('/');
         // Accept `https` even on a plaintext connection, because a proxy on this host may have terminated
         // TLS.
-        let is_own = origin.split_once("://").is_some_and(|(scheme, host)| {
+        let is_same_origin = origin.split_once("://").is_some_and(|(scheme, host)| {
             (scheme == "https" || (scheme == "http" && is_plaintext))
                 && host.eq_ignore_ascii_case(without_default_port(scheme, authority))
         });
-        if is_own {
+        if is_same_origin {
             return Ok(None);
         }
         Err(refused(format!(
@@ -103,7 +104,7 @@ impl Origins {
         )))
     }
 
-    fn is_own_host(&self, authority: &str) -> bool {
+    fn is_allowed_host(&self, authority: &str) -> bool {
         let host = match authority.strip_prefix('[') {
             Some(bracketed) => bracketed.split_once(']').map_or("", |(address, _port)| address),
             None => authority.split_once(':').map_or(authority, |(host, _port)| host),
@@ -159,8 +160,8 @@ pub(crate) fn preflight<B>(request: &Request<B>) -> Option<Response<Body>> {
 }
 
 /// Lets the pages of an allowed origin read a response.
-pub(crate) fn share_with(origin: HeaderValue, headers: &mut HeaderMap) {
+pub(crate) fn add_cors_headers(origin: HeaderValue, headers: &mut HeaderMap) {
     headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-    headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static(EXPOSED));
+    headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static(EXPOSED_HEADERS));
     headers.append(VARY, HeaderValue::from_static("origin"));
 }

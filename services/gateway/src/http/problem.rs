@@ -72,7 +72,7 @@ impl Status {
         match self.code {
             Code::Unimplemented if self.outcome.is_some() => StatusCode::NOT_FOUND,
             Code::ResourceExhausted if has_not_run => StatusCode::PAYLOAD_TOO_LARGE,
-            // Not 429: clients would retry, and this call may have run.
+            // Respond with 500 instead of 429, because clients would retry and this call may have run.
             Code::ResourceExhausted if self.outcome.is_some() => StatusCode::INTERNAL_SERVER_ERROR,
             Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
             Code::Cancelled => StatusCode::from_u16(499).expect("499 is a valid status code"),

@@ -77,7 +77,7 @@ impl Router {
             None => self.serve(auth, request).await,
         };
         if let Some(origin) = origin {
-            origins::share_with(origin, response.headers_mut());
+            origins::add_cors_headers(origin, response.headers_mut());
         }
         response
     }

@@ -21,17 +21,17 @@ use crate::{
 
 /// Maximum bytes that a client may send before it authenticates. Beyond it, the WebSocket is closed.
 const UNAUTHENTICATED_BYTES_MAX: u64 = 64 << 10;
-/// The version of RFC 6455.
+/// The WebSocket protocol version that RFC 6455 defines.
 const VERSION: HeaderValue = HeaderValue::from_static("13");
 
 /// Whether a request asks for a WebSocket.
 pub(crate) fn is_upgrade<B>(request: &Request<B>) -> bool {
-    words(request.headers(), &UPGRADE).any(|word| word.eq_ignore_ascii_case("websocket"))
+    list_items(request.headers(), &UPGRADE).any(|item| item.eq_ignore_ascii_case("websocket"))
 }
 
 /// Whether a request offers this subprotocol.
 pub(crate) fn offers<B>(request: &Request<B>, protocol: &str) -> bool {
-    words(request.headers(), &SEC_WEBSOCKET_PROTOCOL).any(|word| word == protocol)
+    list_items(request.headers(), &SEC_WEBSOCKET_PROTOCOL).any(|item| item == protocol)
 }
 
 /// Completes the handshake, and passes the WebSocket to `run` on a task that stops with the port. The
@@ -85,14 +85,14 @@ fn accept_key(request: &Request<Incoming>) -> Option<HeaderValue> {
     let is_valid = request.method() == Method::GET
         && request.version() == Version::HTTP_11
         && is_upgrade(request)
-        && words(headers, &CONNECTION).any(|word| word.eq_ignore_ascii_case("upgrade"))
+        && list_items(headers, &CONNECTION).any(|item| item.eq_ignore_ascii_case("upgrade"))
         && headers.get(SEC_WEBSOCKET_VERSION) == Some(&VERSION)
         && data_encoding::BASE64.decode(key).is_ok_and(|key| key.len() == 16);
     HeaderValue::try_from(WebSocket::accept_key(key)).ok().filter(|_| is_valid)
 }
 
 /// Splits a list-valued header.
-fn words<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> + use<'a> {
+fn list_items<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> + use<'a> {
     let values = headers.get_all(name.clone()).into_iter().filter_map(|value| value.to_str().ok());
     values.flat_map(|value| value.split(',')).map(str::trim)
 }

@@ -51,12 +51,12 @@ impl Connection {
         SockRef::from(&stream)
             .set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE))?;
         match tls {
-            Some(tls) => Self::over(tls.connect(target.host(), stream).await?).await,
-            None => Self::over(stream).await,
+            Some(tls) => Self::handshake(tls.connect(target.host(), stream).await?).await,
+            None => Self::handshake(stream).await,
         }
     }
 
-    async fn over(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> io::Result<Self> {
+    async fn handshake(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> io::Result<Self> {
         let tasks = Arc::new(Mutex::new(JoinSet::new()));
         let executor = Executor(Arc::downgrade(&tasks));
         let (sender, running) =

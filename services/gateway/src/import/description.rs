@@ -24,7 +24,7 @@ pub(super) fn of(name: &str, service: &ServiceDescriptor) -> Description {
 
 fn describe(method: &MethodDescriptor) -> MethodDescription {
     let name = method.name().to_snake_case();
-    let (request, answer) = (ty(&method.input()), ty(&method.output()));
+    let (request, answer) = (describe_message(&method.input()), describe_message(&method.output()));
     let (has_upload, download) = (method.is_client_streaming(), method.is_server_streaming());
     let input_signature = if has_upload {
         format!("requests: Receiver<{}>", request.rust)
@@ -43,22 +43,24 @@ fn describe(method: &MethodDescriptor) -> MethodDescription {
         error: Some(TypeDescription { rust: "Status".to_owned(), schema: None }),
         download,
         one_way: false,
-        idempotent: !has_upload && !download && level(method) != IdempotencyLevel::IdempotencyUnknown,
+        idempotent: !has_upload
+            && !download
+            && idempotency_level(method) != IdempotencyLevel::IdempotencyUnknown,
         exclusive: may_have_side_effects(method),
     }
 }
 
 /// Whether the method may have side effects.
 pub(super) fn may_have_side_effects(method: &MethodDescriptor) -> bool {
-    level(method) != IdempotencyLevel::NoSideEffects
+    idempotency_level(method) != IdempotencyLevel::NoSideEffects
 }
 
-fn level(method: &MethodDescriptor) -> IdempotencyLevel {
+fn idempotency_level(method: &MethodDescriptor) -> IdempotencyLevel {
     let options = method.method_descriptor_proto().options.as_ref();
     options.map_or(IdempotencyLevel::IdempotencyUnknown, MethodOptions::idempotency_level)
 }
 
 /// Describes a message type. It has no schema, because the file descriptors define it.
-fn ty(message: &MessageDescriptor) -> TypeDescription {
+fn describe_message(message: &MessageDescriptor) -> TypeDescription {
     TypeDescription { rust: message.name().to_upper_camel_case(), schema: None }
 }

@@ -28,9 +28,9 @@ const RESERVED: [&str; 14] = [
     "upgrade",
 ];
 /// Exclusive upper limit of the number in `grpc-timeout`, which has at most eight digits.
-const TIMEOUT_DIGITS_END: u128 = 100_000_000;
+const TIMEOUT_VALUE_LIMIT: u128 = 100_000_000;
 
-/// The headers of a call.
+/// Builds the request headers of a call.
 ///
 /// # Errors
 /// *Not executed* if a metadata value is not a valid header value.
@@ -40,11 +40,11 @@ pub(super) fn for_request(
     remaining: Option<Duration>,
 ) -> Result<HeaderMap, Failure> {
     let timeout = remaining.map(timeout);
-    let own =
+    let added =
         [("traceparent", &call.traceparent), ("tracestate", &call.tracestate), ("grpc-timeout", &timeout)];
-    let own = own.into_iter().filter_map(|(key, value)| Some((key, value.as_deref()?)));
+    let added = added.into_iter().filter_map(|(key, value)| Some((key, value.as_deref()?)));
     let mut headers = HeaderMap::new();
-    for (key, value) in metadata.iter().filter(|(key, _)| !is_reserved(key)).chain(own) {
+    for (key, value) in metadata.iter().filter(|(key, _)| !is_reserved(key)).chain(added) {
         let (Ok(name), Ok(value), true) =
             (HeaderName::try_from(key), HeaderValue::try_from(value), value.is_ascii())
         else {
@@ -60,8 +60,10 @@ pub(super) fn for_request(
 /// Selects the response headers and trailers to forward to the caller.
 pub(super) fn response_metadata(headers: &HeaderMap, trailers: &HeaderMap) -> AnswerMetadata {
     let entries = |all: &HeaderMap| {
-        let passed = all.iter().filter(|(name, _)| !is_reserved(name.as_str()));
-        passed.filter_map(|(name, value)| Some((name.to_string(), value.to_str().ok()?.to_owned()))).collect()
+        let forwarded = all.iter().filter(|(name, _)| !is_reserved(name.as_str()));
+        forwarded
+            .filter_map(|(name, value)| Some((name.to_string(), value.to_str().ok()?.to_owned())))
+            .collect()
     };
     AnswerMetadata { headers: entries(headers), trailers: entries(trailers) }
 }
@@ -73,7 +75,7 @@ fn is_reserved(key: &str) -> bool {
 /// Formats `grpc-timeout`, rounded up so that the caller's own deadline expires first.
 fn timeout(remaining: Duration) -> String {
     match remaining.as_millis() + 1 {
-        millis @ ..TIMEOUT_DIGITS_END => format!("{millis}m"),
-        millis => format!("{}S", millis.div_ceil(1000).min(TIMEOUT_DIGITS_END - 1)),
+        millis @ ..TIMEOUT_VALUE_LIMIT => format!("{millis}m"),
+        millis => format!("{}S", millis.div_ceil(1000).min(TIMEOUT_VALUE_LIMIT - 1)),
     }
 }

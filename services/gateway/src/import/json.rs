@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 /// Converts the messages of one type for one call.
 #[derive(Clone, Debug)]
 pub(super) struct Converter {
-    /// None if the call is in Protobuf.
+    /// The message type to convert to and from JSON. `None` if the call uses Protobuf.
     json: Option<MessageDescriptor>,
 }
 
@@ -34,8 +34,8 @@ impl Converter {
         if self.json.is_none() {
             return Ok(arguments);
         }
-        let read: Arguments<'_> = serde_json::from_slice(&arguments).map_err(|error| error.to_string())?;
-        read.request.map_or_else(
+        let parsed: Arguments<'_> = serde_json::from_slice(&arguments).map_err(|error| error.to_string())?;
+        parsed.request.map_or_else(
             || Ok(Bytes::new()),
             |request| self.for_server(arguments.slice_ref(request.get().as_bytes())),
         )
@@ -45,9 +45,10 @@ impl Converter {
     pub(super) fn for_server(&self, message: Bytes) -> Result<Bytes, String> {
         let Some(descriptor) = &self.json else { return Ok(message) };
         let mut json = serde_json::Deserializer::from_slice(&message);
-        let read = DynamicMessage::deserialize(descriptor.clone(), &mut json)
-            .and_then(|read| json.end().map(|()| read));
-        read.map(|read| read.encode_to_vec().into())
+        let parsed = DynamicMessage::deserialize(descriptor.clone(), &mut json)
+            .and_then(|parsed| json.end().map(|()| parsed));
+        parsed
+            .map(|parsed| parsed.encode_to_vec().into())
             .map_err(|error| format!("no {}: {error}", descriptor.full_name()))
     }
 
@@ -55,14 +56,14 @@ impl Converter {
     /// `.proto` names, none is omitted, and 64-bit integers are numbers.
     pub(super) fn for_caller(&self, message: Bytes) -> Result<Bytes, String> {
         let Some(descriptor) = &self.json else { return Ok(message) };
-        let wrong = |error: &dyn std::fmt::Display| format!("no {}: {error}", descriptor.full_name());
-        let read = DynamicMessage::decode(descriptor.clone(), message).map_err(|error| wrong(&error))?;
+        let invalid = |error: &dyn std::fmt::Display| format!("no {}: {error}", descriptor.full_name());
+        let parsed = DynamicMessage::decode(descriptor.clone(), message).map_err(|error| invalid(&error))?;
         let options = SerializeOptions::new()
             .use_proto_field_name(true)
             .skip_default_fields(false)
             .stringify_64_bit_integers(false);
         let mut json = serde_json::Serializer::with_formatter(Vec::new(), Shallow::default());
-        read.serialize_with_options(&mut json, &options).map_err(|error| wrong(&error))?;
+        parsed.serialize_with_options(&mut json, &options).map_err(|error| invalid(&error))?;
         Ok(json.into_inner().into())
     }
 }

@@ -170,7 +170,7 @@ impl Link {
         }
     }
 
-    /// Queries the server's health service. A server that responds that it has none counts as healthy.
+    /// Queries the server's health service. A server that does not implement that service counts as healthy.
     async fn check(&self) -> Result<Arc<Connection>, Failure> {
         let querying = async {
             let request =

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use super::{ImportError, link::Link};
 
 /// The paths of both reflection versions, which use the same messages.
-const VERSIONS: [&str; 2] = [
+const REFLECTION_PATHS: [&str; 2] = [
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
     "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
 ];
@@ -77,7 +77,7 @@ struct ErrorResponse {
     message: String,
 }
 
-/// One version of a server's reflection.
+/// A client for one version of the server's reflection service.
 #[derive(Clone, Copy)]
 struct Reflection<'a> {
     link: &'a Link,
@@ -95,7 +95,7 @@ struct FetchedFiles {
 /// Fetches a service's descriptor, in a pool with all of its dependencies.
 pub(super) async fn find(link: &Link, service: &str) -> Result<ServiceDescriptor, ImportError> {
     let querying = async {
-        for path in VERSIONS {
+        for path in REFLECTION_PATHS {
             match (Reflection { link, path }).find(service).await {
                 Err(ImportError::Refused(Status { code: Code::Unimplemented, .. })) => {}
                 found => return found,
@@ -103,9 +103,9 @@ pub(super) async fn find(link: &Link, service: &str) -> Result<ServiceDescriptor
         }
         Err(ImportError::NoReflection)
     };
-    let late =
+    let timed_out =
         |_elapsed| ImportError::Unreachable("the server's reflection does not answer in time".to_owned());
-    timeout(REFLECTION_MAX, querying).await.map_err(late)?
+    timeout(REFLECTION_MAX, querying).await.map_err(timed_out)?
 }
 
 impl Reflection<'_> {
@@ -119,7 +119,7 @@ impl Reflection<'_> {
             .await
         {
             Err(ImportError::Refused(Status { code: Code::NotFound, .. })) => {
-                return Err(self.unknown(service).await);
+                return Err(self.unknown_service_error(service).await);
             }
             response => fetched.add(response?)?,
         }
@@ -139,12 +139,12 @@ impl Reflection<'_> {
         let pool = DescriptorPool::decode(&set[..]).map_err(|error| invalid_descriptors(&error))?;
         match pool.get_service_by_name(service) {
             Some(found) => Ok(found),
-            None => Err(self.unknown(service).await),
+            None => Err(self.unknown_service_error(service).await),
         }
     }
 
     /// The error for a service that the server does not have.
-    async fn unknown(self, service: &str) -> ImportError {
+    async fn unknown_service_error(self, service: &str) -> ImportError {
         match self
             .query(ReflectionRequest { list_services: Some(String::new()), ..ReflectionRequest::default() })
             .await

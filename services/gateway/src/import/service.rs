@@ -36,10 +36,11 @@ struct ImportedMethod {
     descriptor: MethodDescriptor,
 }
 
-/// Notifies watchers of a stream's changes. The server keeps working after the handler has returned the
-/// stream, so each message and the end of the stream may follow a change.
+/// Notifies the service's watchers of possible state changes during a response stream. The server keeps
+/// working after the handler has returned the stream, so its state may have changed before each message and
+/// before the end.
 #[derive(Debug)]
-struct StreamChanges(Option<ChangeSignal>);
+struct ChangeNotifier(Option<ChangeSignal>);
 
 impl ImportedService {
     pub(super) fn new(link: Arc<Link>, service: &ServiceDescriptor, check_every: Duration) -> Self {
@@ -64,30 +65,34 @@ impl ImportedService {
     async fn download(
         &self,
         request: Request<Body>,
-        answers: Converter,
-        changes: StreamChanges,
+        response_converter: Converter,
+        changes: ChangeNotifier,
     ) -> Result<Receiver<Bytes>, Failure> {
         self.link.connection().await?;
         let link = Arc::clone(&self.link);
-        let next = |(mut reply, answers, changes): (Reply, Converter, StreamChanges)| async move {
+        let next = |(mut reply, response_converter, changes): (Reply, Converter, ChangeNotifier)| async move {
             match reply.next().await? {
                 Next::Message(message) => {
                     changes.notify();
-                    Ok(Some((for_caller(&answers, message)?, (reply, answers, changes))))
+                    Ok(Some((
+                        for_caller(&response_converter, message)?,
+                        (reply, response_converter, changes),
+                    )))
                 }
                 Next::End(Err(status)) if status.code == Code::Unavailable => Err(unavailable(&status)),
                 Next::End(status) => status.map(|()| None).map_err(Failure::from),
             }
         };
-        let replying = async move { Ok(try_unfold((link.send(request).await?, answers, changes), next)) };
+        let replying =
+            async move { Ok(try_unfold((link.send(request).await?, response_converter, changes), next)) };
         Ok(Receiver::from_stream(replying.try_flatten_stream()))
     }
 }
 
-/// The messages that the caller sends, in Protobuf.
-fn messages(call: RawCall, requests: Converter) -> Result<Receiver<Bytes>, Failure> {
+/// Converts the caller's arguments or upload to a stream of Protobuf messages.
+fn messages(call: RawCall, request_converter: Converter) -> Result<Receiver<Bytes>, Failure> {
     let Some(upload) = call.upload else {
-        let request = requests.request(call.arguments).map_err(|why| {
+        let request = request_converter.request(call.arguments).map_err(|why| {
             Failure::new(
                 Outcome::NotExecuted,
                 Reason::BadArguments,
@@ -104,25 +109,25 @@ fn messages(call: RawCall, requests: Converter) -> Result<Receiver<Bytes>, Failu
         )
     };
     Ok(Receiver::from_stream(
-        upload.and_then(move |item| ready(requests.for_server(item).map_err(unreadable))),
+        upload.and_then(move |item| ready(request_converter.for_server(item).map_err(unreadable))),
     ))
 }
 
-fn for_caller(answers: &Converter, message: Bytes) -> Result<Bytes, Failure> {
+fn for_caller(response_converter: &Converter, message: Bytes) -> Result<Bytes, Failure> {
     let unreadable =
         |why| Failure::new(Outcome::Unknown, Reason::BadReply, format!("the gRPC server's answer is {why}"));
-    answers.for_caller(message).map_err(unreadable)
+    response_converter.for_caller(message).map_err(unreadable)
 }
 
-/// Maps the server's `UNAVAILABLE`. In the mesh, that code guarantees that the call did not run, but proxies
-/// and servers also send it for calls that did.
+/// Maps the server's `UNAVAILABLE` to a failure with an unknown outcome. In the mesh, that code guarantees
+/// that the call did not run, but proxies and servers also send it for calls that did.
 fn unavailable(status: &Status) -> Failure {
     let detail = format!("the gRPC server answered UNAVAILABLE: {}", status.message);
     Failure::new(Outcome::Unknown, Reason::ConnectionLost, detail)
 }
 
 /// Converts a server's status to a service error.
-fn own_error(status: Status, codec: Codec, metadata: AnswerMetadata) -> RawError {
+fn service_error(status: Status, codec: Codec, metadata: AnswerMetadata) -> RawError {
     match codec.encode(&status) {
         Ok(value) => {
             OwnError { value: value.into(), text: status.message, code: Some(status.code), metadata }.into()
@@ -142,11 +147,11 @@ impl RawService for ImportedService {
         let headers = headers::for_request(cx.metadata(), &call, cx.remaining().filter(|_| !has_download))?;
         let messages = messages(call, Converter::new(codec, || descriptor.input()))?;
         let request = self.link.request(path, headers, messages)?;
-        let answers = Converter::new(codec, || descriptor.output());
+        let response_converter = Converter::new(codec, || descriptor.output());
         if has_download {
             let changes =
-                StreamChanges(description::may_have_side_effects(descriptor).then(|| cx.change_signal()));
-            return Ok(RawBody::Items(self.download(request, answers, changes).await?).into());
+                ChangeNotifier(description::may_have_side_effects(descriptor).then(|| cx.change_signal()));
+            return Ok(RawBody::Items(self.download(request, response_converter, changes).await?).into());
         }
         let unary_reply = self.link.send(request).and_then(Reply::single).await.map_err(|failure| {
             // Report a timeout if the deadline has passed, because some servers reset an expired call without
@@ -160,16 +165,18 @@ impl RawService for ImportedService {
         let UnaryReply { result, headers, trailers } = unary_reply?;
         let metadata = headers::response_metadata(&headers, &trailers);
         match result {
-            Ok(message) => Ok(RawAnswer { body: RawBody::Value(for_caller(&answers, message)?), metadata }),
+            Ok(message) => {
+                Ok(RawAnswer { body: RawBody::Value(for_caller(&response_converter, message)?), metadata })
+            }
             Err(status) if status.code == Code::Unavailable => Err(unavailable(&status).into()),
-            Err(status) => Err(own_error(status, codec, metadata)),
+            Err(status) => Err(service_error(status, codec, metadata)),
         }
     }
 }
 
-// === impl StreamChanges ===
+// === impl ChangeNotifier ===
 
-impl StreamChanges {
+impl ChangeNotifier {
     fn notify(&self) {
         if let Some(signal) = &self.0 {
             signal.changed();
@@ -177,7 +184,7 @@ impl StreamChanges {
     }
 }
 
-impl Drop for StreamChanges {
+impl Drop for ChangeNotifier {
     fn drop(&mut self) {
         self.notify();
     }

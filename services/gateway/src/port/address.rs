@@ -33,9 +33,9 @@ impl PortAddress {
         }
     }
 
-    /// Whether the port has its own rule for callers without credentials.
+    /// Whether the port assigns its own identity to callers without credentials.
     #[cfg(feature = "run")]
-    pub(crate) const fn has_rule(&self) -> bool {
+    pub(crate) const fn has_default_identity(&self) -> bool {
         match self {
             Self::Http(_) => false,
             Self::Qtalk(ListenAddress { peer_name, .. }) | Self::GopherPipe { peer_name, .. } => {

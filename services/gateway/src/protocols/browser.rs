@@ -148,27 +148,28 @@ impl Browser {
     /// treated as expired.
     async fn attach(&self, mut link: Link) {
         let caller = link.named.caller.to_string();
-        let known = link.hello.session.and_then(|id| {
+        let existing_session = link.hello.session.and_then(|id| {
             self.sessions
                 .lock()
                 .get(&id)
                 .filter(|entry| entry.caller == caller)
                 .map(|entry| entry.links.clone())
         });
-        if let Some(links) = known {
+        if let Some(links) = existing_session {
             let Err(mpsc::error::SendError(unsent)) = links.send(link).await else { return };
             link = unsent;
         }
-        // The id is a secret. The thread-local generator is cryptographically secure.
+        // The session id is a secret, so it needs a secure generator. `rand`'s thread-local generator is
+        // cryptographically secure.
         let id: SessionId = rand::random();
-        let (links, later_links) = mpsc::channel(1);
+        let (links, reconnections) = mpsc::channel(1);
         let quota = Quota::new(&self.shared, caller.clone());
         self.sessions.lock().insert(id, Entry { caller, links });
         let (guard, driver) =
             (SessionGuard { browser: self.clone(), id }, Driver::new(&self.shared, id, link, quota));
         let run = async move {
             let _guard = guard;
-            Box::pin(driver.run(later_links)).await;
+            Box::pin(driver.run(reconnections)).await;
         };
         drop(self.shared.node.spawn(self.shared.closed.clone().run_until_cancelled_owned(run)));
     }

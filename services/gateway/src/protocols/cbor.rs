@@ -61,11 +61,11 @@ impl<'a> Reader<'a> {
     }
 
     pub(crate) fn unsigned(&mut self) -> Result<u64, Malformed> {
-        self.head_of(UNSIGNED, "an integer without a sign")
+        self.expect_head(UNSIGNED, "an integer without a sign")
     }
 
     pub(crate) fn boolean(&mut self) -> Result<bool, Malformed> {
-        match self.array()? {
+        match self.take_array()? {
             [FALSE] => Ok(false),
             [TRUE] => Ok(true),
             _ => Err(Malformed::Expected("true or false")),
@@ -73,18 +73,18 @@ impl<'a> Reader<'a> {
     }
 
     pub(crate) fn bytes(&mut self) -> Result<&'a [u8], Malformed> {
-        let length = self.head_of(BYTES, "a byte string")?;
+        let length = self.expect_head(BYTES, "a byte string")?;
         self.take(length)
     }
 
     pub(crate) fn text(&mut self) -> Result<&'a str, Malformed> {
-        let length = self.head_of(TEXT, "a text")?;
+        let length = self.expect_head(TEXT, "a text")?;
         str::from_utf8(self.take(length)?).or(Err(Malformed::Expected("UTF-8")))
     }
 
     /// Reads the head of a map, and returns the number of entries that the head claims.
     pub(crate) fn map(&mut self) -> Result<u64, Malformed> {
-        self.head_of(MAP, "a map")
+        self.expect_head(MAP, "a map")
     }
 
     /// Reads null, or else what `read` reads.
@@ -117,7 +117,7 @@ impl<'a> Reader<'a> {
             (FALSE | TRUE, _) => push_json(json, &self.boolean()?),
             (NULL, _) => push_json(json, &self.optional(Self::boolean)?),
             (FLOAT, _) => {
-                let [_, float @ ..] = self.array::<9>()?;
+                let [_, float @ ..] = self.take_array::<9>()?;
                 match f64::from_be_bytes(float) {
                     f64::INFINITY => push_json(json, "Infinity"),
                     f64::NEG_INFINITY => push_json(json, "-Infinity"),
@@ -172,7 +172,7 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    fn head_of(&mut self, major: u8, name: &'static str) -> Result<u64, Malformed> {
+    fn expect_head(&mut self, major: u8, name: &'static str) -> Result<u64, Malformed> {
         match self.0.first() {
             Some(first) if first >> 5 != major => Err(Malformed::Expected(name)),
             _ => self.head(),
@@ -181,7 +181,7 @@ impl<'a> Reader<'a> {
 
     /// Reads the head of an item, and returns its number: a value, a length or a tag.
     fn head(&mut self) -> Result<u64, Malformed> {
-        let [first] = self.array()?;
+        let [first] = self.take_array()?;
         match first & 0x1f {
             small @ 0..24 => Ok(small.into()),
             size @ 24..28 => {
@@ -192,7 +192,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
+    fn take_array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
         let (array, rest) = self.0.split_first_chunk().ok_or(Malformed::Truncated)?;
         self.0 = rest;
         Ok(*array)

@@ -44,9 +44,9 @@ use crate::{
     http::certificate::Certificate,
 };
 
-const NO_PLAINTEXT: &str = "this port speaks TLS to other hosts: use tls.Dial";
-const NO_NAME: &str = "the caller has no name: present a certificate of the mesh, or let the owner of the port \
-                       name callers with ?as=NAME or --without-proof NAME";
+const PLAINTEXT_REJECTION: &str = "this port speaks TLS to other hosts: use tls.Dial";
+const UNAUTHENTICATED_REJECTION: &str = "the caller has no name: present a certificate of the mesh, \
+    or let the owner of the port name callers with ?as=NAME or --without-proof NAME";
 
 /// An authenticated connection.
 struct Connection<'a, S> {
@@ -100,7 +100,7 @@ async fn handshake_and_serve(
     }
     let mesh = shared.node.credentials();
     let tls = match certificate.current() {
-        Some(own) => PortTls::Own(own, mesh),
+        Some(port_certificate) => PortTls::Own(port_certificate, mesh),
         None => PortTls::Mesh(mesh),
     };
     let handshake = shared.drain_started.run_until_cancelled(timeout(time, tls.accept(stream)));
@@ -129,7 +129,7 @@ async fn serve_frames(
     default_identity: Option<Named>,
 ) -> Result<(), FrameError> {
     let frames = Frames::new(stream, &shared.limits);
-    let named = match name(shared, peer, default_identity) {
+    let named = match identify_caller(shared, peer, default_identity) {
         Ok(named) => named,
         Err(status) => {
             frames.end(Kind::Error, &status.message_with_outcome()).await;
@@ -147,18 +147,23 @@ async fn serve_frames(
     served
 }
 
-fn name(shared: &Shared, peer: Peer, default_identity: Option<Named>) -> Result<Named, Status> {
+fn identify_caller(shared: &Shared, peer: Peer, default_identity: Option<Named>) -> Result<Named, Status> {
     if peer.is_plaintext && !peer.is_on_loopback {
         shared.counters.count_refused_request();
-        return Err(Status::refusal(Code::Unauthenticated, NO_PLAINTEXT));
+        return Err(Status::refusal(Code::Unauthenticated, PLAINTEXT_REJECTION));
     }
     let has_certificate = peer.certificate.is_some();
     if let Some(named) = default_identity.filter(|_| !has_certificate) {
         return Ok(named);
     }
     // Replace the usual message, which asks for a token that the envelope cannot carry.
-    let explain =
-        |status| if has_certificate { status } else { Status::refusal(Code::Unauthenticated, NO_NAME) };
+    let explain = |status| {
+        if has_certificate {
+            status
+        } else {
+            Status::refusal(Code::Unauthenticated, UNAUTHENTICATED_REJECTION)
+        }
+    };
     shared.authenticate(&RequestAuth { peer: Arc::new(peer), authorization: None }, None).map_err(explain)
 }
 
@@ -177,8 +182,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 header = self.frames.header() => header?,
                 () = slots_run_low(shared, shared.limits.idle_time) => None,
             };
-            let is_stale = self.named.caller.identity().is_some() && started.elapsed() > CERTIFIED_AGE_MAX;
-            let Some(header) = header.filter(|_| !is_stale) else { return Ok(()) };
+            let is_too_old = self.named.caller.identity().is_some() && started.elapsed() > CERTIFIED_AGE_MAX;
+            let Some(header) = header.filter(|_| !is_too_old) else { return Ok(()) };
             match header.kind {
                 Kind::Close => return Ok(()),
                 Kind::Data => self.answer(header).await?,
@@ -197,7 +202,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 answer = Box::pin(call::answer(self.shared, &self.named, payload, &mut self.quota)) => answer,
                 disconnected = self.frames.disconnected() => return Err(disconnected.into()),
             },
-            Err(status) => Err(call::refused(self.shared, status)),
+            Err(status) => Err(call::count_rejection(self.shared, status)),
         };
         match answer {
             Ok(payload) => self.frames.write(Kind::Data, &payload).await?,

@@ -111,7 +111,7 @@ impl Grpc {
         let Dispatch { shared, routes } = self.protocols.dispatcher();
         let path = uri.path().strip_prefix('/').unwrap_or_else(|| uri.path());
         let route = routes.find(path);
-        // Admit health checks without a token, for Kubernetes and load balancer probes. These get no
+        // Admit health checks without a token, for Kubernetes and load balancer probes. Such callers get no
         // information about services.
         if matches!(route, Some(Route::HealthCheck)) && auth.authorization.is_none() {
             let has_name = shared.callers.name(auth.peer.certificate.as_ref(), None).is_ok();
@@ -121,7 +121,7 @@ impl Grpc {
         let named = shared.authenticate(auth, None)?;
         let (service, method) = path.split_once('/').unwrap_or((path, ""));
         let requested = RequestedMethod { shared, caller: &named.caller, service, method };
-        let (route, exact) = match route {
+        let (route, rewritten_path) = match route {
             Some(route) => (route, None),
             None => {
                 let services = shared.catalog.snapshot();
@@ -135,7 +135,7 @@ impl Grpc {
         if let Route::Method(target) = &route {
             requested.check(&target.service, target.method())?;
         }
-        if let Some(path) = exact {
+        if let Some(path) = rewritten_path {
             let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
             *uri = format!("/{path}{query}").parse().map_err(|error| {
                 Status::refusal(Code::InvalidArgument, format!("the path and query are not valid: {error}"))
@@ -152,8 +152,12 @@ impl Grpc {
         is_text: bool,
     ) -> Result<Either<Full<Bytes>, Incoming>, Status> {
         let shared = &self.protocols.dispatcher().shared;
-        let bytes_max =
-            route.shape().limits.as_ref().unwrap_or_else(|| self.protocols.limits()).max_request_body_size();
+        let bytes_max = route
+            .descriptor()
+            .limits
+            .as_ref()
+            .unwrap_or_else(|| self.protocols.limits())
+            .max_request_body_size();
         let message = match (route.takes_stream(), is_text) {
             (false, false) => body::read(shared, body, bytes_max).await?,
             (false, true) => web_text::decode(&body::read(shared, body, web_text::length(bytes_max)).await?)?,
@@ -168,14 +172,14 @@ impl Grpc {
 }
 
 async fn finish(mut response: Response<ConnectRpcBody>, is_text: bool) -> Response<Body> {
-    if error::is_early(&response) {
-        return Box::pin(error::early(response)).await;
+    if error::is_early_failure(&response) {
+        return Box::pin(error::into_trailers_only(response)).await;
     }
     if matches!(response.body(), ConnectRpcBody::Streaming(_)) {
         // Disable nginx's buffering, which would hold the items until its buffer is full.
         response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
     }
     let response = response.map(|body| body.map_err(|never| match never {}).boxed_unsync());
-    let response = uncompressed::compress_others(response);
+    let response = uncompressed::compress_unlisted(response);
     if is_text { web_text::wrap(response) } else { response }
 }

@@ -129,13 +129,13 @@ impl Json {
             let why = match contract
                 .rust_only()
                 .iter()
-                .find(|only| matches_name(&only.name) && may_reveal(&only.name))
+                .find(|method| matches_name(&method.name) && may_reveal(&method.name))
             {
-                Some(only) => match built_in::advice(contract.name(), &only.name) {
+                Some(method) => match built_in::advice(contract.name(), &method.name) {
                     Some(advice) => format!("; {advice}"),
                     None => format!(
                         "; it works from Rust only, until {} derives Describe",
-                        only.lacking.join(", ")
+                        method.lacking.join(", ")
                     ),
                 },
                 None if name.is_empty() => {
@@ -196,13 +196,13 @@ fn check_media_type(headers: &HeaderMap, is_empty: bool, method: &Method) -> Res
 
 fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     let Some(value) = headers.get("qmesh-timeout-ms") else { return Ok(None) };
-    let wrong = |_| {
+    let invalid = |_| {
         Status::refusal(
             Code::InvalidArgument,
             "`qmesh-timeout-ms` takes a whole number of milliseconds, from 1",
         )
     };
     Ok(Some(Duration::from_millis(
-        value.to_str().unwrap_or_default().parse::<NonZero<u64>>().map_err(wrong)?.get(),
+        value.to_str().unwrap_or_default().parse::<NonZero<u64>>().map_err(invalid)?.get(),
     )))
 }

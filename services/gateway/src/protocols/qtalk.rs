@@ -51,7 +51,7 @@ struct ListenerState {
     without_proof: Option<Named>,
     sessions: Usage,
     /// The memory budget for large frames from peers.
-    room: Room,
+    frame_budget: Room,
 }
 
 /// Opens a listener, and updates `settings` with the bound port.
@@ -62,7 +62,8 @@ pub(crate) async fn bind(
     origins: Arc<Origins>,
     publisher: Publisher,
 ) -> io::Result<IncomingConnections> {
-    let without_proof = shared.port_rule(settings.peer_name.as_deref(), settings.address.is_loopback())?;
+    let without_proof =
+        shared.port_default_identity(settings.peer_name.as_deref(), settings.address.is_loopback())?;
     if !settings.carries_proof() && without_proof.is_none() && shared.callers.name(None, None).is_err() {
         let text = "no peer could authenticate, because this transport carries no credentials: \
                     name peers with `?as=NAME` or `Callers::without_proof`";
@@ -75,7 +76,7 @@ pub(crate) async fn bind(
     };
     let listener = Listener::bind(&settings.address, options).await?;
     settings.address = listener.address().clone();
-    let (sessions, room) = (Usage::default(), Room::new(shared.limits.bodies_bytes_max));
+    let (sessions, frame_budget) = (Usage::default(), Room::new(shared.limits.bodies_bytes_max));
     let listener_state = ListenerState {
         shared,
         certificate,
@@ -83,14 +84,14 @@ pub(crate) async fn bind(
         settings: settings.clone(),
         without_proof,
         sessions,
-        room,
+        frame_budget,
     };
     let next = |(listener, listener_state): (Arc<Mutex<Listener>>, Arc<ListenerState>)| async move {
-        let arrival = listener.lock().await.accept().await?;
+        let incoming = listener.lock().await.accept().await?;
         // QUIC sessions close with their listener, so keep it alive while they drain.
         let quic_listener =
             matches!(listener_state.settings.address, Address::Quic(_)).then(|| Arc::clone(&listener));
-        let served = session::serve(Arc::clone(&listener_state), arrival).map(move |()| drop(quic_listener));
+        let served = session::serve(Arc::clone(&listener_state), incoming).map(move |()| drop(quic_listener));
         Some((served.boxed(), (listener, listener_state)))
     };
     Ok(stream::unfold((Arc::new(Mutex::new(listener)), Arc::new(listener_state)), next).boxed())

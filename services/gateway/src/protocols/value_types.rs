@@ -1,4 +1,5 @@
-//! Infers the type of each part of a `Form::Json` value. A part that does not match is `Type::Any`.
+//! Infers the types of the values nested in a `Form::Json` value. A value that does not match its type gets
+//! `Type::Any`.
 
 use data_encoding::BASE64;
 use qmesh_schema::types::{Record, Shape, Tagging, Type, Types, Variant};
@@ -31,7 +32,7 @@ fn resolve<'a>(types: &'a Types, ty: &'a Type, value: &Value, levels: usize) -> 
 /// Whether a value matches a resolved type.
 fn fits(types: &Types, ty: &Type, value: &Value) -> bool {
     let items_fit = |items: &[Value]| {
-        items.iter().enumerate().all(|(index, item)| part_fits(types, item_type(ty, index), item))
+        items.iter().enumerate().all(|(index, item)| child_fits(types, item_type(ty, index), item))
     };
     match (ty, value) {
         (Type::Any, _) | (Type::Unit, Value::Null) | (Type::Bool, Value::Bool(_)) => true,
@@ -65,19 +66,19 @@ fn fits(types: &Types, ty: &Type, value: &Value) -> bool {
             has_expected_keys
                 && object
                     .iter()
-                    .all(|(key, field)| part_fits(types, field_type(types, ty, object, key), field))
+                    .all(|(key, field)| child_fits(types, field_type(types, ty, object, key), field))
         }
         _ => false,
     }
 }
 
-fn part_fits(types: &Types, ty: &Type, part: &Value) -> bool {
+fn child_fits(types: &Types, ty: &Type, child: &Value) -> bool {
     // Do not recheck an untagged enum: `resolve` checks the variant when it selects it.
     let is_untagged = matches!(shape(types, ty), Some(Shape::Union(Tagging::Untagged, _)));
     match ty {
-        Type::Optional(inner) => part.is_null() || part_fits(types, inner, part),
-        _ if is_untagged => resolve(types, ty, part, UNTAGGED_LEVELS).is_some(),
-        _ => fits(types, ty, part),
+        Type::Optional(inner) => child.is_null() || child_fits(types, inner, child),
+        _ if is_untagged => resolve(types, ty, child, UNTAGGED_LEVELS).is_some(),
+        _ => fits(types, ty, child),
     }
 }
 

@@ -61,7 +61,7 @@ async fn without_a_rule_nothing_can_be_called_or_seen() {
 }
 
 #[tokio::test]
-async fn a_caller_sees_and_calls_what_the_rules_of_gateway_node_and_service_all_allow() {
+async fn a_call_must_pass_the_gateway_node_and_service_rules() {
     let gateway =
         Gateway::new(callers()).authorize_by(allow("client/billing", &["*/total", "*/item", "*/whoami"]));
     let node_rules = allow("*", &["*"]).deny(["client/*"], ["*/item"]).unwrap();
@@ -113,7 +113,7 @@ async fn changed_node_rules_apply_immediately_and_abort_streams() {
 }
 
 #[tokio::test]
-async fn trust_in_loopback_gives_no_rights_to_other_names() {
+async fn trust_loopback_grants_no_rights_to_callers_with_a_token() {
     let mesh = Fixture::start(Gateway::new(callers()).trust_loopback(), with_cart).await;
     assert_eq!(mesh.post("/shop.Cart/Whoami", "{}").await.json(), "client/anonymous");
     assert_eq!(mesh.post_with("/shop.Cart/Whoami", &BILLING, "{}").await.status, StatusCode::FORBIDDEN);
@@ -122,9 +122,9 @@ async fn trust_in_loopback_gives_no_rights_to_other_names() {
 #[tokio::test]
 async fn cross_site_requests_are_rejected() {
     let mesh = Fixture::start(open_gateway().allow_host("api.shop.example"), with_cart).await;
-    let own = format!("http://{}", mesh.address());
+    let own_origin = format!("http://{}", mesh.address());
     let cases: [(&[(&str, &str)], u16); 13] = [
-        (&[("origin", &own), ("sec-fetch-site", "same-origin")], 200),
+        (&[("origin", &own_origin), ("sec-fetch-site", "same-origin")], 200),
         (&[("host", "localhost:1"), ("origin", "http://localhost:1")], 200),
         (&[("host", "[::1]:1")], 200),
         (&[("host", "api.shop.example"), ("origin", "https://api.shop.example")], 200),

@@ -6,7 +6,8 @@ use serde_json::json;
 
 use crate::fixture::{Fixture, eventually, open_gateway, with_cart};
 
-/// Two versions of one contract. Their signatures are the same.
+/// Defines one version of a contract. Versions differ in the fields of `Profile`, but not in their
+/// signatures.
 macro_rules! version {
     ($module:ident, $($field:ident),*) => {
         mod $module {
@@ -40,7 +41,7 @@ macro_rules! version {
 version!(old, age);
 version!(new, age, visits);
 
-async fn describes(mesh: &Fixture, text: &str) -> bool {
+async fn openapi_contains(mesh: &Fixture, text: &str) -> bool {
     mesh.get("/openapi.json", &[]).await.text().contains(text)
 }
 
@@ -60,12 +61,16 @@ async fn a_service_is_unknown_then_served_then_unavailable_then_served_again() {
     assert_eq!(total().await.status, StatusCode::OK);
 
     shop.shutdown().await;
-    eventually("the service is no longer described", async || !describes(&mesh, "shop.Cart").await).await;
+    eventually("the service is no longer described", async || !openapi_contains(&mesh, "shop.Cart").await)
+        .await;
     let gone = total().await;
     assert_eq!((gone.status, gone.header("retry-after")), (StatusCode::SERVICE_UNAVAILABLE, "1"));
     assert_eq!([&gone.json()["code"], &gone.json()["outcome"]], ["UNAVAILABLE", "not_sent"]);
     let findings = mesh.front.diagnose().await.findings;
-    assert!(findings.iter().any(|it| it.what.contains("shop.Cart, which no node serves")), "{findings:?}");
+    assert!(
+        findings.iter().any(|finding| finding.what.contains("shop.Cart, which no node serves")),
+        "{findings:?}"
+    );
 
     let _shop = mesh.join("shop-2", with_cart).await;
     eventually("the service is available again", async || total().await.status == StatusCode::OK).await;
@@ -82,13 +87,14 @@ async fn the_contract_follows_an_upgrade_and_its_rollback_and_no_call_fails() {
     assert_eq!(profile().await, json!({ "age": 0 }));
     let upgraded = mesh.join("upgraded", new::serve).await;
     eventually("responses have the new field", async || profile().await.get("visits").is_some()).await;
-    eventually("the new field is described", async || describes(&mesh, "visits").await).await;
+    eventually("the new field is described", async || openapi_contains(&mesh, "visits").await).await;
     // Both versions answer now.
     for _ in 0..20 {
         assert_eq!(profile().await["age"], 0);
     }
     upgraded.shutdown().await;
-    eventually("the new field is no longer described", async || !describes(&mesh, "visits").await).await;
+    eventually("the new field is no longer described", async || !openapi_contains(&mesh, "visits").await)
+        .await;
     assert_eq!(profile().await, json!({ "age": 0 }));
 }
 
@@ -101,7 +107,7 @@ async fn a_lock_file_fixes_the_field_numbers_of_arguments_and_answers() {
     });
     let file = json!({ "version": 1, "numbers": { "shop.Cart": numbers }, "contracts": {} });
     let lock = Lock::parse(&file.to_string()).unwrap();
-    // The id is 42, and the name is `x`.
+    // A Protobuf `Item` whose id is 42 and whose name is `x`.
     let (item, protobuf) = ("\x08\x2a\x12\x01x", [("content-type", "application/proto")]);
     let add = format!("\x1a\x05{item}");
 

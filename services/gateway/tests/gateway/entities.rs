@@ -9,16 +9,16 @@ pub(crate) trait Lot {
     async fn label(&self, key: String) -> String;
 }
 
-struct Named(String);
+struct AuctionLot(String);
 
-impl Lot for Named {
+impl Lot for AuctionLot {
     async fn label(&self, key: String) -> String {
         format!("{} {key}", self.0)
     }
 }
 
 async fn lots() -> Fixture {
-    let server = LotServer::per_key(|key| Named(key.to_owned()));
+    let server = LotServer::per_key(|key| AuctionLot(key.to_owned()));
     let fixture = Fixture::start(open_gateway(), |node| node.serve(server)).await;
     let label = || fixture.post_with("/test.Lot/Label", &[("qmesh-key", "vase")], r#"{"key":"a"}"#);
     eventually("the gateway serves lots", async || label().await.text().contains("vase a")).await;

@@ -24,7 +24,7 @@ trait Chat {
 }
 
 #[qmesh::service(name = "other.ChatService")]
-trait Namesake {
+trait SimilarChat {
     async fn login(&self, user: String) -> bool;
 }
 
@@ -40,7 +40,7 @@ impl Chat for Lobby {
     }
 }
 
-impl Namesake for Lobby {
+impl SimilarChat for Lobby {
     async fn login(&self, _user: String) -> bool {
         false
     }
@@ -50,15 +50,15 @@ fn with_chat(node: NodeBuilder) -> NodeBuilder {
     node.serve(ChatServer::new(|| Lobby))
 }
 
-fn with_namesakes(node: NodeBuilder) -> NodeBuilder {
-    with_chat(node).serve(NamesakeServer::new(|| Lobby))
+fn with_similar_chats(node: NodeBuilder) -> NodeBuilder {
+    with_chat(node).serve(SimilarChatServer::new(|| Lobby))
 }
 
 fn login(id: u8) -> Vec<u8> {
     call("ChatService", "Login", id, &text("alice"))
 }
 
-fn logged_in(id: u8) -> Vec<u8> {
+fn login_response(id: u8) -> Vec<u8> {
     call("ChatService", "Login", id, TRUE)
 }
 
@@ -78,7 +78,7 @@ async fn the_call_of_the_real_client_gets_the_answer_of_the_real_server() {
         client.send(&[byte]).await;
     }
     let answer = client.frame().await;
-    assert!(answer.ends_with(b"\x01\x04\x03\x02\0\x01\0") && answer == logged_in(1), "{answer:x?}");
+    assert!(answer.ends_with(b"\x01\x04\x03\x02\0\x01\0") && answer == login_response(1), "{answer:x?}");
 }
 
 #[tokio::test]
@@ -109,13 +109,13 @@ async fn responses_keep_their_order_and_an_error_fails_only_its_call() {
     for (_, message) in refused {
         client.expect_error(message).await;
     }
-    assert_eq!(client.frame().await, logged_in(7));
+    assert_eq!(client.frame().await, login_response(7));
     assert_eq!(client.rest().await, frame(CLOSE, b""));
 }
 
 #[tokio::test]
 async fn a_short_name_must_match_exactly_one_allowed_service() {
-    let harness = Harness::start(open_gateway(), with_namesakes).await;
+    let harness = Harness::start(open_gateway(), with_similar_chats).await;
     let mut client = harness.connect().await;
     client.send(&login(1)).await;
     client.expect_error("ChatService can mean chat.Chat or other.ChatService; write the whole name").await;
@@ -128,7 +128,7 @@ async fn a_short_name_must_match_exactly_one_allowed_service() {
     let with_rules = harness.open_second_gateway(Gateway::new(gopher()).authorize_by(rules)).await;
     let mut client = client::connect(&with_rules).await;
     client.send(&login(1)).await;
-    assert_eq!(client.frame().await, logged_in(1));
+    assert_eq!(client.frame().await, login_response(1));
     // A hidden service is indistinguishable from a missing one.
     for (service, method) in [("other.ChatService", "Login"), ("Nobody", "Login"), ("Chat", "LongText")] {
         client.send(&call(service, method, 2, &text("1"))).await;
@@ -177,7 +177,7 @@ async fn a_drain_finishes_the_running_call_and_starts_no_new_call() {
     let harness = Harness::start(open_gateway(), |node| with_chat(signals.serve()(node))).await;
     let (mut idle, mut busy) = (harness.connect().await, harness.connect().await);
     idle.send(&login(1)).await;
-    assert_eq!(idle.frame().await, logged_in(1));
+    assert_eq!(idle.frame().await, login_response(1));
     busy.send(&[call("Probe", "Wait", 1, b""), login(2)].concat()).await;
     signals.begun().await;
     let callers = async {

@@ -19,7 +19,7 @@ fn lines(answer: &Answer) -> Vec<Value> {
 }
 
 #[tokio::test]
-async fn values_come_back_as_they_were_sent() {
+async fn values_round_trip() {
     let mesh = Fixture::cart().await;
     let sent = json!({
         "id": "18446744073709551615", "name": "a \"pear\"\n", "cents": "-9007199254740993", "size": "Large",
@@ -85,7 +85,7 @@ async fn an_invalid_request_gets_a_hint() {
 }
 
 #[tokio::test]
-async fn a_stream_comes_as_lines_or_as_events() {
+async fn a_stream_is_sent_as_json_lines_or_server_sent_events() {
     let mesh = Fixture::cart().await;
     let arguments = r#"{"to":2,"every_ms":0}"#;
     let as_lines = mesh.post("/shop.Cart/Count", arguments).await;

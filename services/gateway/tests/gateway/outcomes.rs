@@ -27,7 +27,7 @@ async fn a_crash_during_a_call_is_unknown_and_never_unavailable() {
 }
 
 #[tokio::test]
-async fn a_timeout_is_a_deadline_and_cancels_the_handler() {
+async fn a_timeout_reports_deadline_exceeded_and_cancels_the_handler() {
     let signals = Signals::new();
     let mesh = Fixture::start(open_gateway(), signals.serve()).await;
     let late = mesh.post_with("/tests.Probe/Wait", &[("qmesh-timeout-ms", "500")], "{}").await;
@@ -54,7 +54,7 @@ async fn a_stream_that_has_begun_never_ends_as_unavailable() {
 }
 
 #[tokio::test]
-async fn metadata_and_the_trace_pass_and_secrets_do_not() {
+async fn metadata_and_the_trace_are_forwarded_but_secrets_are_not() {
     let mesh = Fixture::start(open_gateway(), Signals::new().serve()).await;
     let headers = [
         ("tenant", "blue"),

@@ -35,12 +35,14 @@ fn endless(arguments: &'static str) -> http::Request<Full<Bytes>> {
 #[tokio::test]
 async fn a_connection_that_goes_idle_at_any_stage_is_closed() {
     let (mesh, _) = limited(|limits| (limits.handshake_time, limits.idle_time) = (SHORT, SHORT)).await;
-    let whole = b"GET /openapi.json HTTP/1.1\r\nhost: localhost\r\n\r\n";
-    let closed = [&b""[..], b"\x16\x03\x01", b"PRI * HT", &whole[..30], whole, PREFACE].map(async |bytes| {
-        let mut stream = TcpStream::connect(mesh.address()).await.unwrap();
-        stream.write_all(bytes).await.unwrap();
-        assert!(timeout(STEP_TIMEOUT, stream.read_to_end(&mut Vec::new())).await.is_ok(), "{bytes:?}");
-    });
+    let full_request = b"GET /openapi.json HTTP/1.1\r\nhost: localhost\r\n\r\n";
+    let closed = [&b""[..], b"\x16\x03\x01", b"PRI * HT", &full_request[..30], full_request, PREFACE].map(
+        async |bytes| {
+            let mut stream = TcpStream::connect(mesh.address()).await.unwrap();
+            stream.write_all(bytes).await.unwrap();
+            assert!(timeout(STEP_TIMEOUT, stream.read_to_end(&mut Vec::new())).await.is_ok(), "{bytes:?}");
+        },
+    );
     futures_util::future::join_all(closed).await;
 }
 
@@ -78,7 +80,7 @@ async fn a_disconnected_or_stalled_caller_loses_its_stream() {
 #[tokio::test]
 async fn calls_and_streams_beyond_the_limit_are_unavailable_and_not_sent() {
     let (mesh, signals) = limited(|limits| (limits.calls, limits.streams) = (1, 1)).await;
-    let is_overloaded = |answer: Answer| {
+    let assert_overloaded = |answer: Answer| {
         let problem = answer.json();
         assert_eq!(
             [&problem["code"], &problem["reason"], &problem["outcome"]],
@@ -86,10 +88,10 @@ async fn calls_and_streams_beyond_the_limit_are_unavailable_and_not_sent() {
         );
     };
     let stream = mesh.http1(endless("{}")).await;
-    is_overloaded(mesh.post("/shop.Cart/List", "{}").await);
+    assert_overloaded(mesh.post("/shop.Cart/List", "{}").await);
     let second = async {
         signals.begun().await;
-        is_overloaded(mesh.post("/shop.Cart/Total", "{}").await);
+        assert_overloaded(mesh.post("/shop.Cart/Total", "{}").await);
         signals.allow();
     };
     assert_eq!(tokio::join!(mesh.post("/tests.Probe/Wait", "{}"), second).0.text(), "true");

@@ -106,8 +106,8 @@ async fn advance_clock(seconds: u64) {
     tokio::time::resume();
 }
 
-fn has(frame: &[u8], words: &str) -> bool {
-    String::from_utf8_lossy(frame).contains(words)
+fn contains_text(frame: &[u8], expected_text: &str) -> bool {
+    String::from_utf8_lossy(frame).contains(expected_text)
 }
 
 struct Client(TcpStream);
@@ -128,7 +128,7 @@ impl Client {
         Self(stream)
     }
 
-    /// Also returns the session id from the welcome.
+    /// Connects and sends `hello`. Returns the client, and the session id from the welcome.
     async fn handshake(fixture: &Fixture, hello: &[u8]) -> (Self, Vec<u8>) {
         let mut client = Self::connect(fixture).await;
         client.send(BINARY, hello).await;
@@ -184,7 +184,7 @@ async fn only_the_same_caller_resumes_a_session() {
     let (mut bob, bob_session) = Client::handshake(&fixture, &hello(BOB, Some(&session), 9)).await;
     assert_ne!(bob_session, session);
     bob.send(BINARY, &call(1, "pass")).await;
-    assert!(has(&bob.read(BINARY).await, "PERMISSION_DENIED"));
+    assert!(contains_text(&bob.read(BINARY).await, "PERMISSION_DENIED"));
 
     gate.0.add_permits(1);
     let (mut ada, resumed) = Client::handshake(&fixture, &hello(ADA, Some(&session), 3)).await;
@@ -222,9 +222,9 @@ async fn a_disconnected_session_expires_after_a_minute_and_cancels_its_calls() {
         ada.disconnect().await;
         advance_clock(seconds).await;
         gate.wait_for_calls(is_resumable.into()).await;
-        let welcomed;
-        (ada, welcomed) = Client::handshake(&fixture, &hello(ADA, Some(&session), attempt)).await;
-        assert_eq!(welcomed == session, is_resumable);
+        let welcome_session;
+        (ada, welcome_session) = Client::handshake(&fixture, &hello(ADA, Some(&session), attempt)).await;
+        assert_eq!(welcome_session == session, is_resumable);
     }
 }
 
@@ -235,10 +235,11 @@ async fn a_session_that_exceeds_the_memory_limit_is_closed() {
     let (second, second_session) = Client::handshake(&fixture, &hello(ADA, None, 1)).await;
     first.disconnect().await;
     second.disconnect().await;
-    let (_second, welcomed) = Client::handshake(&fixture, &hello(ADA, Some(&second_session), 2)).await;
-    assert_ne!(welcomed, second_session);
-    let (mut first, welcomed) = Client::handshake(&fixture, &hello(ADA, Some(&first_session), 2)).await;
-    assert_eq!(welcomed, first_session);
+    let (_second, welcome_session) = Client::handshake(&fixture, &hello(ADA, Some(&second_session), 2)).await;
+    assert_ne!(welcome_session, second_session);
+    let (mut first, welcome_session) =
+        Client::handshake(&fixture, &hello(ADA, Some(&first_session), 2)).await;
+    assert_eq!(welcome_session, first_session);
     first.send(BINARY, &call(1, "large")).await;
     assert_eq!(first.close_code().await, 1013);
 }
@@ -262,8 +263,8 @@ async fn a_rejection_does_not_reveal_whether_a_hidden_method_exists() {
     let hidden = bob.read(BINARY).await;
     bob.send(BINARY, &call(2, "fail")).await;
     let missing = bob.read(BINARY).await;
-    let words = |frame: &[u8]| String::from_utf8_lossy(&frame[2..]).into_owned();
-    assert_eq!(words(&missing), words(&hidden).replace("Gate/pass", "Gate/fail"));
+    let text_of = |frame: &[u8]| String::from_utf8_lossy(&frame[2..]).into_owned();
+    assert_eq!(text_of(&missing), text_of(&hidden).replace("Gate/pass", "Gate/fail"));
 }
 
 #[tokio::test]
@@ -315,7 +316,7 @@ async fn only_an_authenticated_client_may_send_large_messages() {
 
     let mut unauthenticated = Client::connect(&fixture).await;
     unauthenticated.0.write_all(&message[..64 << 10]).await.unwrap();
-    assert!(has(&unauthenticated.read(BINARY).await, "the hello is too large"));
+    assert!(contains_text(&unauthenticated.read(BINARY).await, "the hello is too large"));
 
     let (mut ada, _session) = Client::handshake(&fixture, &hello(ADA, None, 1)).await;
     ada.0.write_all(&message).await.unwrap();
@@ -325,7 +326,7 @@ async fn only_an_authenticated_client_may_send_large_messages() {
 #[tokio::test]
 async fn a_wrong_hello_is_refused_with_its_reason() {
     let (fixture, _gate) = start().await;
-    for (opcode, first, words) in [
+    for (opcode, first, expected_text) in [
         (BINARY, hello("nobody-has-this", None, 1), "UNAUTHENTICATED"),
         (BINARY, vec![0, 2, 3], "the gateway speaks version 1"),
         (BINARY, call(1, "pass"), "has no place here"),
@@ -334,7 +335,12 @@ async fn a_wrong_hello_is_refused_with_its_reason() {
         let mut client = Client::connect(&fixture).await;
         client.send(opcode, &first).await;
         let refusal = client.read(BINARY).await;
-        assert!(refusal[0] == 2 && has(&refusal, words) && !has(&refusal, "nobody-has"), "{words}");
+        assert!(
+            refusal[0] == 2
+                && contains_text(&refusal, expected_text)
+                && !contains_text(&refusal, "nobody-has"),
+            "{expected_text}"
+        );
         assert_eq!(client.close_code().await, 1008);
     }
     let answer = fixture.get("/qmesh/socket", &[("upgrade", "websocket")]).await;
@@ -372,10 +378,14 @@ async fn a_drain_fails_streams_rejects_new_calls_and_finishes_running_calls() {
     gate.wait_for_calls(1).await;
     let client = async {
         let ended = ada.read(BINARY).await;
-        assert!(ended.starts_with(&[12, 2]) && has(&ended, "unknown"));
+        assert!(ended.starts_with(&[12, 2]) && contains_text(&ended, "unknown"));
         ada.send(BINARY, &call(3, "pass")).await;
         let refused = ada.read(BINARY).await;
-        assert!(refused.starts_with(&[12, 3]) && has(&refused, "UNAVAILABLE") && has(&refused, "notSent"));
+        assert!(
+            refused.starts_with(&[12, 3])
+                && contains_text(&refused, "UNAVAILABLE")
+                && contains_text(&refused, "notSent")
+        );
         gate.0.add_permits(1);
         assert_eq!(ada.read(BINARY).await, [11, 1, 0xf5]);
         assert_eq!(ada.close_code().await, 1001);

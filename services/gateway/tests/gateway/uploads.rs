@@ -104,7 +104,7 @@ async fn an_upload_to_the_gateways_own_node_also_times_out() {
 #[tokio::test]
 async fn an_upload_that_blocks_no_other_call_may_be_idle() {
     let mesh = start(|limits| limits.idle_time = 3 * SHORT).await;
-    let late = async |path| {
+    let upload_after_delay = async |path| {
         let (sender, lines) = qmesh::stream(1);
         let send = async move {
             sleep(8 * SHORT).await;
@@ -114,7 +114,9 @@ async fn an_upload_that_blocks_no_other_call_may_be_idle() {
         let read = async { Answer::read(mesh.http2(upload(path, lines)).await).await };
         tokio::join!(read, send).0
     };
-    let (added, echoed) =
-        tokio::join!(Box::pin(late("/tests.Adder/Add")), Box::pin(late("/tests.Tally/Echo")));
+    let (added, echoed) = tokio::join!(
+        Box::pin(upload_after_delay("/tests.Adder/Add")),
+        Box::pin(upload_after_delay("/tests.Tally/Echo"))
+    );
     assert_eq!([added.text(), echoed.text()], ["7", "{\"item\":7}\n{\"end\":true}\n"]);
 }

@@ -50,8 +50,9 @@ impl Clients {
     pub(super) const JSON: Self = Self::only(Client::Json);
     pub(super) const GRAPHQL: Self = Self::only(Client::GraphQl);
     pub(super) const TYPESCRIPT: Self = Self::only(Client::TypeScript);
-    pub(super) const OUTSIDE: Self = Self(Self::GRPC.0 | Self::JSON.0 | Self::GRAPHQL.0 | Self::TYPESCRIPT.0);
-    pub(super) const ALL: Self = Self(Self::OUTSIDE.0 | Self::RUST.0);
+    pub(super) const EXTERNAL: Self =
+        Self(Self::GRPC.0 | Self::JSON.0 | Self::GRAPHQL.0 | Self::TYPESCRIPT.0);
+    pub(super) const ALL: Self = Self(Self::EXTERNAL.0 | Self::RUST.0);
 
     const fn only(client: Client) -> Self {
         Self(1 << client as u8)

@@ -20,7 +20,8 @@ pub(super) enum Flow {
     Error,
 }
 
-/// Whether a value has its own Protobuf field, or is in a position that allows only a single value.
+/// Whether a value has its own Protobuf field, or is in a position that allows only a single value, such as a
+/// list item or a map value.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Position {
     Field,
@@ -43,7 +44,7 @@ pub(super) struct Comparison<'a> {
     pub(super) new: &'a Contract,
     pub(super) findings: &'a mut Findings,
     /// A work queue for pairs of named types, which can be recursive.
-    waiting: Vec<(Type, Type, Flow)>,
+    queue: Vec<(Type, Type, Flow)>,
     visited: BTreeSet<(Type, Type, Flow)>,
 }
 
@@ -51,7 +52,7 @@ pub(super) struct Comparison<'a> {
 
 impl<'a> Comparison<'a> {
     pub(super) fn new(old: &'a Contract, new: &'a Contract, findings: &'a mut Findings) -> Self {
-        Self { old, new, findings, waiting: Vec::new(), visited: BTreeSet::new() }
+        Self { old, new, findings, queue: Vec::new(), visited: BTreeSet::new() }
     }
 
     pub(super) fn parameters(&mut self, method: &str, old: &Record, new: &Record) {
@@ -62,14 +63,14 @@ impl<'a> Comparison<'a> {
     pub(super) fn top_level(&mut self, place: &str, old: &Type, new: &Type, flow: Flow) {
         let location = Location { place, flow, old, new };
         if is_message(old, self.old.types()) != is_message(new, self.new.types()) {
-            self.changed(location, Impact::both(Clients::GRPC));
+            self.record_type_change(location, Impact::both(Clients::GRPC));
         }
         self.types(location, old, new, Position::Field);
     }
 
     /// Compares the named types encountered so far.
     pub(super) fn finish(mut self) {
-        while let Some((old, new, flow)) = self.waiting.pop() {
+        while let Some((old, new, flow)) = self.queue.pop() {
             let (Some(before), Some(after)) = (self.old.types().shape(&old), self.new.types().shape(&new))
             else {
                 continue;
@@ -88,7 +89,7 @@ impl<'a> Comparison<'a> {
                     name,
                     &format!("changes from {} to {}", kind(before), kind(after)),
                     flow,
-                    Impact::both(reshaped(before, after)),
+                    Impact::both(broken_by_shape_change(before, after)),
                 );
             }
             match (before, after) {
@@ -129,7 +130,7 @@ impl<'a> Comparison<'a> {
     }
 
     fn fields(&mut self, place: &str, old: &Field, new: &Field, flow: Flow) {
-        self.identities(place, (&old.name, old.number), (&new.name, new.number), flow);
+        self.compare_name_and_number(place, (&old.name, old.number), (&new.name, new.number), flow);
         self.types(Location { place, flow, old: &old.ty, new: &new.ty }, &old.ty, &new.ty, Position::Field);
         let (was_mandatory, is_mandatory) = (is_mandatory(old, flow), is_mandatory(new, flow));
         // Skip a change that adds or removes `Option`, which is already reported as a type change.
@@ -144,7 +145,14 @@ impl<'a> Comparison<'a> {
 
     /// Compares the variants of an enum. With an internal tag, a variant without a payload equals a variant
     /// without fields.
-    fn variants(&mut self, owner: &str, old: &[Variant], new: &[Variant], flow: Flow, have_tag: bool) {
+    fn variants(
+        &mut self,
+        owner: &str,
+        old: &[Variant],
+        new: &[Variant],
+        flow: Flow,
+        are_internally_tagged: bool,
+    ) {
         let removal_impact = flow.impact_of(true, false, |written, read| Clients::ALL.when(written && !read));
         for members in pair(old, new, |variant| (&variant.name, variant.number)) {
             let Some(place) = members.1.or(members.0).map(|variant| format!("{owner}::{}", variant.name))
@@ -160,13 +168,18 @@ impl<'a> Comparison<'a> {
                 self.add(&place, change, flow, impact);
                 continue;
             };
-            self.identities(&place, (&before.name, before.number), (&after.name, after.number), flow);
+            self.compare_name_and_number(
+                &place,
+                (&before.name, before.number),
+                (&after.name, after.number),
+                flow,
+            );
             match (&before.payload, &after.payload) {
                 (None, None) => {}
                 (Some(old), Some(new)) => {
                     self.types(Location { place: &place, flow, old, new }, old, new, Position::Single)
                 }
-                (old, new) if have_tag => {
+                (old, new) if are_internally_tagged => {
                     let none = Record::default();
                     let old = old.as_ref().and_then(|ty| self.old.types().record(ty)).unwrap_or(&none);
                     let new = new.as_ref().and_then(|ty| self.new.types().record(ty)).unwrap_or(&none);
@@ -175,7 +188,10 @@ impl<'a> Comparison<'a> {
                 (old, new) => {
                     let (old, new) =
                         (old.as_ref().unwrap_or(&Type::Unit), new.as_ref().unwrap_or(&Type::Unit));
-                    self.changed(Location { place: &place, flow, old, new }, Impact::both(Clients::ALL));
+                    self.record_type_change(
+                        Location { place: &place, flow, old, new },
+                        Impact::both(Clients::ALL),
+                    );
                 }
             }
         }
@@ -183,7 +199,7 @@ impl<'a> Comparison<'a> {
 
     /// Compares a member's name and number. Protobuf identifies a member by number, and all other formats by
     /// name.
-    fn identities(&mut self, place: &str, old: (&str, u32), new: (&str, u32), flow: Flow) {
+    fn compare_name_and_number(&mut self, place: &str, old: (&str, u32), new: (&str, u32), flow: Flow) {
         if old.0 != new.0 {
             self.add(
                 place,
@@ -215,7 +231,7 @@ impl<'a> Comparison<'a> {
                 let impact = flow.impact_of(was_optional, !was_optional, |writes_null, _| {
                     Clients::ALL.when(writes_null) | Clients::GRPC.when(is_wrapped || loses_zero)
                 });
-                self.changed(location, impact);
+                self.record_type_change(location, impact);
                 let (old, new) = if was_optional { (&**inner, plain) } else { (plain, &**inner) };
                 self.types(location, old, new, Position::Single);
             }
@@ -233,11 +249,12 @@ impl<'a> Comparison<'a> {
             (Type::Named(_), Type::Named(_)) => {
                 let pair = (old.clone(), new.clone(), flow);
                 if self.visited.insert(pair.clone()) {
-                    self.waiting.push(pair);
+                    self.queue.push(pair);
                 }
             }
             (Type::Integer(old), Type::Integer(new)) => {
-                let impact = flow.impact_of(*old, *new, |written, read| integers(written, read, flow));
+                let impact =
+                    flow.impact_of(*old, *new, |written, read| broken_by_integer_change(written, read, flow));
                 if location.old.to_string() == location.new.to_string() {
                     let change = format!(
                         "changes its range from {}..={} to {}..={}",
@@ -245,7 +262,7 @@ impl<'a> Comparison<'a> {
                     );
                     self.add(location.place, &change, flow, impact);
                 } else {
-                    self.changed(location, impact);
+                    self.record_type_change(location, impact);
                 }
             }
             (Type::String(old), Type::String(new)) => {
@@ -257,9 +274,9 @@ impl<'a> Comparison<'a> {
                 self.add(location.place, &format!("changes from {old} to {new}"), flow, impact);
             }
             (Type::Float, Type::Double) | (Type::Double, Type::Float) => {
-                self.changed(location, Impact::both(Clients::GRPC))
+                self.record_type_change(location, Impact::both(Clients::GRPC))
             }
-            _ => self.changed(location, Impact::both(Clients::ALL.when(old != new))),
+            _ => self.record_type_change(location, Impact::both(Clients::ALL.when(old != new))),
         }
     }
 
@@ -272,7 +289,7 @@ impl<'a> Comparison<'a> {
         self.add(location.place, &format!("changes its length from {old} to {new}"), location.flow, impact);
     }
 
-    fn changed(&mut self, location: Location<'_>, impact: Impact) {
+    fn record_type_change(&mut self, location: Location<'_>, impact: Impact) {
         self.add(
             location.place,
             &format!("changes from {} to {}", location.old, location.new),
@@ -298,7 +315,8 @@ impl<'a> Comparison<'a> {
 // === impl Flow ===
 
 impl Flow {
-    /// Calls `breaks` with the writing side and the reading side, once for old and once for new callers.
+    /// Computes a change's impact. Calls `breaks` with the writer's and the reader's version, once for old
+    /// and once for new callers.
     fn impact_of<T: Copy>(self, old: T, new: T, breaks: impl Fn(T, T) -> Clients) -> Impact {
         let impact = Impact { old_callers: breaks(old, new), new_callers: breaks(new, old) };
         if self == Self::ToService { impact } else { impact.reversed() }
@@ -312,7 +330,7 @@ fn removal_impact(field: &Field, other: &Record, flow: Flow) -> Impact {
         true => Clients::RUST.when(other.closed),
         false => {
             Clients::ALL.when(field.required)
-                | (Clients::OUTSIDE - Clients::GRPC).when(is_mandatory(field, flow))
+                | (Clients::EXTERNAL - Clients::GRPC).when(is_mandatory(field, flow))
         }
     });
     // GraphQL rejects a query that names an unknown field.
@@ -324,7 +342,7 @@ fn is_mandatory(field: &Field, flow: Flow) -> bool {
     if flow == Flow::ToService { field.required } else { field.always_sent }
 }
 
-fn integers(written: Integer, read: Integer, flow: Flow) -> Clients {
+fn broken_by_integer_change(written: Integer, read: Integer, flow: Flow) -> Clients {
     // GraphQL's `Int` is an `i32`. Each wider type has its own scalar.
     let scalar = |integer: Integer| {
         (integer.unrestricted().max > i32::MAX as u128).then_some((integer.bits, integer.signed))
@@ -350,7 +368,7 @@ fn kind(shape: &Shape) -> String {
 }
 
 /// The clients that break when a type changes its shape.
-fn reshaped(old: &Shape, new: &Shape) -> Clients {
+fn broken_by_shape_change(old: &Shape, new: &Shape) -> Clients {
     match (old, new) {
         (Shape::Enum(_), Shape::Union(Tagging::External, _))
         | (Shape::Union(Tagging::External, _), Shape::Enum(_)) => Clients::GRPC | Clients::GRAPHQL,

@@ -10,13 +10,13 @@ use crate::{Method, types::from_descriptors::well_known};
 
 pub(super) fn compare(methods: &[(&Method, &Method)], findings: &mut Findings) {
     let messages = methods.iter().filter_map(|(old, new)| old.messages.as_ref().zip(new.messages.as_ref()));
-    let mut waiting: Vec<(MessageDescriptor, MessageDescriptor)> = messages
+    let mut queue: Vec<(MessageDescriptor, MessageDescriptor)> = messages
         .flat_map(|(old, new)| {
             [(old.request.clone(), new.request.clone()), (old.response.clone(), new.response.clone())]
         })
         .collect();
     let mut visited = BTreeSet::new();
-    while let Some((old, new)) = waiting.pop() {
+    while let Some((old, new)) = queue.pop() {
         if !visited.insert((old.full_name().to_owned(), new.full_name().to_owned())) {
             continue;
         }
@@ -24,13 +24,23 @@ pub(super) fn compare(methods: &[(&Method, &Method)], findings: &mut Findings) {
             old.fields().filter_map(|before| Some((before.clone(), new.get_field(before.number())?)))
         {
             let place = format!("{}.{}", new.name(), after.json_name());
-            let binary = Clients::RUST | Clients::GRPC;
+            let binary_clients = Clients::RUST | Clients::GRPC;
             if encoding(&before.kind()) != encoding(&after.kind()) {
-                findings.differs(&place, &spelling(&before.kind()), &spelling(&after.kind()), binary);
+                findings.record_if_differs(
+                    &place,
+                    &spelling(&before.kind()),
+                    &spelling(&after.kind()),
+                    binary_clients,
+                );
             } else if let (Kind::Message(before), Kind::Message(after)) = (before.kind(), after.kind()) {
-                waiting.push((before, after));
+                queue.push((before, after));
             }
-            findings.differs(&place, &oneof_siblings(&before, &new), &oneof_siblings(&after, &old), binary);
+            findings.record_if_differs(
+                &place,
+                &oneof_siblings(&before, &new),
+                &oneof_siblings(&after, &old),
+                binary_clients,
+            );
         }
     }
 }

@@ -17,8 +17,8 @@ use super::{
 /// are rejected.
 const ANY_DEPTH_MAX: usize = 16;
 
-/// Writes compact JSON, and fails if objects are nested too deeply. prost limits the depth of one message,
-/// but restarts its count inside each `Any`.
+/// A JSON formatter that writes compact JSON, and fails if objects are nested too deeply. prost limits the
+/// depth of one message, but restarts its count inside each `Any`.
 #[derive(Debug, Default)]
 pub struct Shallow {
     /// For each open object, whether it is an `Any`.

@@ -22,13 +22,14 @@ use crate::types::{Field, Integer, Key, Length, Record, Shape, Tagging, Text, Ty
 /// per attempted variant of an untagged enum. Values that exceed the limit are rejected.
 const READS_OF_A_BYTE_MAX: usize = 128;
 /// The base work budget of every value, regardless of its length.
-const FREE_WORK: usize = 1 << 20;
+const BASE_WORK_BUDGET: usize = 1 << 20;
 /// The work charged for a variant that does not match, in addition to the bytes it reads.
 const FAILED_VARIANT_WORK: usize = 32;
 /// The largest `f32`, as written in JSON.
 pub(crate) const FLOAT_LIMIT: f64 = 3.402_823_5e38;
 
-/// Ignores the unused bits of the last character, as the pattern in the JSON Schema does.
+/// A base64 decoder that ignores the unused bits of the last character, as the pattern in the JSON Schema
+/// does.
 static LENIENT_BASE64: LazyLock<Encoding> = LazyLock::new(|| {
     let mut specification = BASE64.specification();
     specification.check_trailing_bits = false;
@@ -74,7 +75,8 @@ impl<'a> Reader<'a> {
         bytes: &'j [u8],
     ) -> Result<(Self, &'j str), ValueError> {
         let json: &RawValue = serde_json::from_slice(bytes).map_err(not_json)?;
-        let work_left = Cell::new(bytes.len().saturating_mul(READS_OF_A_BYTE_MAX).saturating_add(FREE_WORK));
+        let work_left =
+            Cell::new(bytes.len().saturating_mul(READS_OF_A_BYTE_MAX).saturating_add(BASE_WORK_BUDGET));
         Ok((Self { types, direction, depth: Cell::new(0), work_left, exact: Cell::new(false) }, json.get()))
     }
 
@@ -86,14 +88,15 @@ impl<'a> Reader<'a> {
         let is_from_client = self.direction == Direction::ToMesh;
         let range = if is_from_client { range } else { range.unrestricted() };
         let is_string = is_from_client && range.is_wide() && json.starts_with('"');
-        let whole =
+        let parsed =
             if is_string { BigInteger::from_digits(&string(json)?) } else { BigInteger::from_json(json) };
-        let whole =
-            whole.filter(|whole| whole.is_within(range)).ok_or_else(|| out_of_range(range, found(json)))?;
-        if is_from_client && !is_string && !whole.is_within(Integer::ANY_64_BITS) {
+        let parsed = parsed
+            .filter(|parsed| parsed.is_within(range))
+            .ok_or_else(|| out_of_range(range, found(json)))?;
+        if is_from_client && !is_string && !parsed.is_within(Integer::ANY_64_BITS) {
             return Err(ValueError::new("write an integer of more than 64 bits as a string"));
         }
-        Ok(whole)
+        Ok(parsed)
     }
 
     /// Reads a float. serde writes `null` for a float that is not finite.
@@ -231,9 +234,9 @@ impl<'a> Reader<'a> {
                     },
                 )?;
                 let name = name.ok_or_else(|| ValueError::new("the field is missing").within(tag))?;
-                each(constant(variants, name).map_err(|error| error.within(tag))?, json)
+                each(variant_by_name(variants, name).map_err(|error| error.within(tag))?, json)
             }
-            Tagging::External if json.starts_with('"') => match constant(variants, json)? {
+            Tagging::External if json.starts_with('"') => match variant_by_name(variants, json)? {
                 Variant { name, payload: Some(_), .. } => {
                     Err(expected(format_args!("{{{name:?}: …}}"), json))
                 }
@@ -357,7 +360,7 @@ impl<'j> Visitor<'j> for Members<'_, 'j> {
 }
 
 /// The variant whose name is the string `json`.
-pub(super) fn constant<'v>(variants: &'v [Variant], json: &str) -> Result<&'v Variant, ValueError> {
+pub(super) fn variant_by_name<'v>(variants: &'v [Variant], json: &str) -> Result<&'v Variant, ValueError> {
     let name = string(json).ok();
     let variant = variants.iter().find(|variant| Some(variant.name.as_str()) == name.as_deref());
     variant.ok_or_else(|| unknown_variant(variants, &found(json)))
@@ -397,7 +400,7 @@ pub(super) fn not_json(error: serde_json::Error) -> ValueError {
     ValueError::new(format!("this is not JSON: {error}"))
 }
 
-/// The first names of a list, for an error.
+/// Lists the first few names, for an error message.
 pub(super) fn names<'n>(mut all: impl Iterator<Item = &'n String>) -> String {
     let shown: Vec<_> = all.by_ref().take(12).map(|name| excerpt(name)).collect();
     shown.join(", ") + if all.next().is_some() { ", …" } else { "" }

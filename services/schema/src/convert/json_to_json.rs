@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::{
     Content, ValueError,
-    json_reader::{Direction, Reader, boolean, constant, unit},
+    json_reader::{Direction, Reader, boolean, unit, variant_by_name},
     octets,
 };
 use crate::types::{Record, Shape, Tagging, Type, Types, Variant};
@@ -60,7 +60,7 @@ fn value(reader: &Reader<'_>, ty: &Type, json: &str, out: &mut Output) -> Result
         }
         Type::Named(_) => match reader.shape(ty) {
             Shape::Record(fields) => record(reader, fields, json, out)?,
-            Shape::Enum(variants) => out.json(&constant(variants, json)?.name),
+            Shape::Enum(variants) => out.json(&variant_by_name(variants, json)?.name),
             Shape::Union(tagging, variants) => {
                 let start = out.0.len();
                 reader.union(tagging, variants, json, |chosen, json| {

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::{
     Content, ValueError,
-    json_reader::{Direction, Reader, boolean, constant, not_json, unit},
+    json_reader::{Direction, Reader, boolean, not_json, unit, variant_by_name},
 };
 use crate::{
     protobuf::{MAP_KEY, MAP_VALUE, WRAPPED, is_message, is_packed},
@@ -130,7 +130,7 @@ fn payload(reader: &Reader<'_>, ty: &Type, json: &str, out: &mut Vec<u8>) -> Res
         }
         Type::Named(_) => match reader.shape(ty) {
             Shape::Record(fields) => record(reader, fields, None, json, out)?,
-            Shape::Enum(variants) => encode_varint(constant(variants, json)?.number.into(), out),
+            Shape::Enum(variants) => encode_varint(variant_by_name(variants, json)?.number.into(), out),
             Shape::Union(tagging, variants) => {
                 let start = out.len();
                 reader.union(tagging, variants, json, |variant, json| {
@@ -177,7 +177,7 @@ fn any(json: Value) -> prost_types::Value {
         Value::Bool(value) => Kind::BoolValue(value),
         Value::Number(number) => match (number.as_i128(), number.as_f64()) {
             (integer, Some(double))
-                if integer.is_none_or(|it| it.unsigned_abs() <= EXACT_IN_DOUBLE.into()) =>
+                if integer.is_none_or(|integer| integer.unsigned_abs() <= EXACT_IN_DOUBLE.into()) =>
             {
                 Kind::NumberValue(double)
             }

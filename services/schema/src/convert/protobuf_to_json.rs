@@ -24,7 +24,7 @@ use crate::{
 
 /// One occurrence of a field.
 #[derive(Clone, Copy)]
-struct Entry<'m> {
+struct Occurrence<'m> {
     number: u32,
     wire_type: WireType,
     /// The field's value, without its key and length.
@@ -32,9 +32,10 @@ struct Entry<'m> {
 }
 
 /// The occurrences of the fields of a message, sorted by number.
-struct Fields<'m>(Vec<Entry<'m>>);
+struct Fields<'m>(Vec<Occurrence<'m>>);
 
-/// A position in the type tree. Each method takes all occurrences of the value's field.
+/// The conversion's state at one level of the type tree. Each method takes all occurrences of the value's
+/// field.
 #[derive(Clone, Copy)]
 struct Walk<'a> {
     types: &'a Types,
@@ -49,24 +50,24 @@ pub(super) fn convert(
     envelope: Option<u32>,
     bytes: &[u8],
 ) -> Result<Vec<u8>, ValueError> {
-    let message = [Entry { number: 0, wire_type: WireType::LengthDelimited, bytes }];
+    let message = [Occurrence { number: 0, wire_type: WireType::LengthDelimited, bytes }];
     let (walk, mut out) = (Walk { types, depth: 0 }, Output(Vec::with_capacity(bytes.len() * 2 + 32)));
     let enveloped = envelope.map(|number| unwrap_envelope(&message, number)).transpose()?;
-    let entries = enveloped.as_deref().unwrap_or(&message);
+    let occurrences = enveloped.as_deref().unwrap_or(&message);
     match content {
-        Content::Parameters(parameters) => out.object(|out| walk.members(parameters, entries, out))?,
+        Content::Parameters(parameters) => out.object(|out| walk.members(parameters, occurrences, out))?,
         Content::Value(ty) if envelope.is_some() || is_message(ty, types) => {
-            walk.single(ty, entries, &mut out)?
+            walk.single(ty, occurrences, &mut out)?
         }
-        Content::Value(ty) => walk.field(ty, Fields::of(entries)?.get(WRAPPED), &mut out)?,
+        Content::Value(ty) => walk.field(ty, Fields::of(occurrences)?.get(WRAPPED), &mut out)?,
     }
     Ok(out.0)
 }
 
-fn unwrap_envelope<'m>(message: &[Entry<'m>], number: u32) -> Result<Vec<Entry<'m>>, ValueError> {
-    let entries = Fields::of(message)?.get(number).to_vec();
+fn unwrap_envelope<'m>(message: &[Occurrence<'m>], number: u32) -> Result<Vec<Occurrence<'m>>, ValueError> {
+    let occurrences = Fields::of(message)?.get(number).to_vec();
     match number {
-        _ if !entries.is_empty() => Ok(entries),
+        _ if !occurrences.is_empty() => Ok(occurrences),
         ARGUMENTS => Err(ValueError::new("the first message of the stream has to have `arguments`")),
         _ => Err(ValueError::new("each message after the first has to have `item`")),
     }
@@ -75,58 +76,69 @@ fn unwrap_envelope<'m>(message: &[Entry<'m>], number: u32) -> Result<Vec<Entry<'
 // === impl Walk ===
 
 impl Walk<'_> {
-    fn members(self, record: &Record, entries: &[Entry<'_>], out: &mut Output) -> Result<(), ValueError> {
-        let fields = Fields::of(entries)?;
+    fn members(
+        self,
+        record: &Record,
+        occurrences: &[Occurrence<'_>],
+        out: &mut Output,
+    ) -> Result<(), ValueError> {
+        let fields = Fields::of(occurrences)?;
         for field in &record.fields {
-            let entries = fields.get(field.number);
-            if field.required || !entries.is_empty() {
-                self.field(&field.ty, entries, out.key(&field.name))
+            let occurrences = fields.get(field.number);
+            if field.required || !occurrences.is_empty() {
+                self.field(&field.ty, occurrences, out.key(&field.name))
                     .map_err(|error| error.within(&field.name))?;
             }
         }
         Ok(())
     }
 
-    fn field(self, ty: &Type, entries: &[Entry<'_>], out: &mut Output) -> Result<(), ValueError> {
+    fn field(self, ty: &Type, occurrences: &[Occurrence<'_>], out: &mut Output) -> Result<(), ValueError> {
         match ty {
-            Type::Optional(_) if entries.is_empty() => self.single(&Type::Unit, entries, out),
-            Type::Optional(inner) => self.single(inner, entries, out),
+            Type::Optional(_) if occurrences.is_empty() => self.single(&Type::Unit, occurrences, out),
+            Type::Optional(inner) => self.single(inner, occurrences, out),
             Type::List(item, length) => {
-                out.array(|out| check_items(*length, self.items(item, entries, out)?))
+                out.array(|out| check_items(*length, self.items(item, occurrences, out)?))
             }
-            Type::Map(key, value) => out.object(|out| self.map(*key, value, entries, out)),
-            _ => self.single(ty, entries, out),
+            Type::Map(key, value) => out.object(|out| self.map(*key, value, occurrences, out)),
+            _ => self.single(ty, occurrences, out),
         }
     }
 
     /// Writes the items of a list, and counts them.
-    fn items(self, ty: &Type, entries: &[Entry<'_>], out: &mut Output) -> Result<usize, ValueError> {
+    fn items(self, ty: &Type, occurrences: &[Occurrence<'_>], out: &mut Output) -> Result<usize, ValueError> {
         let wire_type = match ty {
             Type::Float => WireType::ThirtyTwoBit,
             Type::Double => WireType::SixtyFourBit,
             _ => WireType::Varint,
         };
         let mut count = 0;
-        let mut write = |entry: Entry<'_>| {
+        let mut write = |occurrence: Occurrence<'_>| {
             count += 1;
-            self.single(ty, &[entry], out.item()).map_err(|error| error.at(count - 1))
+            self.single(ty, &[occurrence], out.item()).map_err(|error| error.at(count - 1))
         };
-        for entry in entries {
-            if entry.wire_type == WireType::LengthDelimited && is_packed(ty, self.types) {
-                let mut rest = entry.bytes;
+        for occurrence in occurrences {
+            if occurrence.wire_type == WireType::LengthDelimited && is_packed(ty, self.types) {
+                let mut rest = occurrence.bytes;
                 while !rest.is_empty() {
-                    write(take(entry.number, wire_type, &mut rest)?)?;
+                    write(take(occurrence.number, wire_type, &mut rest)?)?;
                 }
             } else {
-                write(*entry)?;
+                write(*occurrence)?;
             }
         }
         Ok(count)
     }
 
-    fn map(self, key: Key, ty: &Type, entries: &[Entry<'_>], out: &mut Output) -> Result<(), ValueError> {
-        for entry in entries {
-            let fields = Fields::of(&[*entry])?;
+    fn map(
+        self,
+        key: Key,
+        ty: &Type,
+        occurrences: &[Occurrence<'_>],
+        out: &mut Output,
+    ) -> Result<(), ValueError> {
+        for occurrence in occurrences {
+            let fields = Fields::of(&[*occurrence])?;
             let name = match key {
                 Key::String => string(fields.get(MAP_KEY))?.to_owned(),
                 Key::Integer(range) => integer(range, fields.get(MAP_KEY))?.to_string(),
@@ -136,7 +148,7 @@ impl Walk<'_> {
         Ok(())
     }
 
-    fn single(self, ty: &Type, entries: &[Entry<'_>], out: &mut Output) -> Result<(), ValueError> {
+    fn single(self, ty: &Type, occurrences: &[Occurrence<'_>], out: &mut Output) -> Result<(), ValueError> {
         if self.depth > VALUE_DEPTH_MAX {
             return Err(too_deep());
         }
@@ -147,28 +159,30 @@ impl Walk<'_> {
         }
         let inner = Self { depth: self.depth + 1, ..self };
         match ty {
-            Type::Unit => Fields::of(entries).map(|_| out.raw("null"))?,
-            Type::Bool => out.json(&(varint(entries)? != 0)),
-            Type::Integer(range) => out.display(integer(*range, entries)?),
+            Type::Unit => Fields::of(occurrences).map(|_| out.raw("null"))?,
+            Type::Bool => out.json(&(varint(occurrences)? != 0)),
+            Type::Integer(range) => out.display(integer(*range, occurrences)?),
             Type::Float => {
-                let number = f32::from_le_bytes(fixed(WireType::ThirtyTwoBit, entries)?);
+                let number = f32::from_le_bytes(fixed(WireType::ThirtyTwoBit, occurrences)?);
                 finite(number.into()).map(|_| out.json(&number))?;
             }
-            Type::Double => out.json(&finite(f64::from_le_bytes(fixed(WireType::SixtyFourBit, entries)?))?),
+            Type::Double => {
+                out.json(&finite(f64::from_le_bytes(fixed(WireType::SixtyFourBit, occurrences)?))?)
+            }
             Type::String(text) => {
-                let value = string(entries)?;
+                let value = string(occurrences)?;
                 check_characters(text, value).map(|()| out.json(value))?;
             }
-            Type::Bytes => octets::write(last(WireType::LengthDelimited, entries)?, &mut out.0),
+            Type::Bytes => octets::write(last(WireType::LengthDelimited, occurrences)?, &mut out.0),
             Type::Any => {
-                let value = prost_types::Value::decode(last(WireType::LengthDelimited, entries)?);
+                let value = prost_types::Value::decode(last(WireType::LengthDelimited, occurrences)?);
                 any(&value.map_err(not_protobuf)?, out)?;
             }
             Type::Optional(_) | Type::List(..) | Type::Map(..) => {
-                inner.field(ty, Fields::of(entries)?.get(WRAPPED), out)?
+                inner.field(ty, Fields::of(occurrences)?.get(WRAPPED), out)?
             }
             Type::Tuple(items) => {
-                let fields = Fields::of(entries)?;
+                let fields = Fields::of(occurrences)?;
                 out.array(|out| {
                     (1..).zip(items).enumerate().try_for_each(|(index, (number, ty))| {
                         inner.field(ty, fields.get(number), out.item()).map_err(|error| error.at(index))
@@ -176,13 +190,13 @@ impl Walk<'_> {
                 })?;
             }
             Type::Named(_) => match self.types.shape(ty).expect("each name in a contract has a definition") {
-                Shape::Record(record) => out.object(|out| inner.members(record, entries, out))?,
+                Shape::Record(record) => out.object(|out| inner.members(record, occurrences, out))?,
                 Shape::Enum(variants) => {
-                    let number = varint(entries)?;
+                    let number = varint(occurrences)?;
                     let variant = variants.iter().find(|variant| u64::from(variant.number) == number);
                     out.json(&variant.ok_or_else(|| no_variant(variants))?.name);
                 }
-                Shape::Union(tagging, variants) => inner.union(tagging, variants, entries, out)?,
+                Shape::Union(tagging, variants) => inner.union(tagging, variants, occurrences, out)?,
             },
         }
         Ok(())
@@ -192,17 +206,17 @@ impl Walk<'_> {
         self,
         tagging: &Tagging,
         variants: &[Variant],
-        entries: &[Entry<'_>],
+        occurrences: &[Occurrence<'_>],
         out: &mut Output,
     ) -> Result<(), ValueError> {
         // The last variant wins. Keep only its occurrences after the last occurrence of another variant.
-        let (mut chosen, mut occurrences) = (None::<&Variant>, Vec::new());
-        for entry in split(entries)? {
-            if let Some(variant) = variants.iter().find(|variant| variant.number == entry.number) {
+        let (mut chosen, mut selected) = (None::<&Variant>, Vec::new());
+        for occurrence in split(occurrences)? {
+            if let Some(variant) = variants.iter().find(|variant| variant.number == occurrence.number) {
                 if chosen.replace(variant).is_some_and(|before| before.number != variant.number) {
-                    occurrences.clear();
+                    selected.clear();
                 }
-                occurrences.push(entry);
+                selected.push(occurrence);
             }
         }
         let Variant { name, payload, .. } = chosen.ok_or_else(|| no_variant(variants))?;
@@ -210,13 +224,13 @@ impl Walk<'_> {
             (Tagging::Internal { tag }, payload) => out.object(|out| {
                 out.key(tag).json(name);
                 let record = payload.as_ref().and_then(|payload| self.types.record(payload));
-                record.map_or(Ok(()), |record| self.members(record, &occurrences, out))
+                record.map_or(Ok(()), |record| self.members(record, &selected, out))
             }),
             (Tagging::External, Some(payload)) => {
-                out.object(|out| self.single(payload, &occurrences, out.key(name)))
+                out.object(|out| self.single(payload, &selected, out.key(name)))
             }
-            (Tagging::Untagged, Some(payload)) => self.single(payload, &occurrences, out),
-            (Tagging::External | Tagging::Untagged, None) => Fields::of(&occurrences).map(|_| out.json(name)),
+            (Tagging::Untagged, Some(payload)) => self.single(payload, &selected, out),
+            (Tagging::External | Tagging::Untagged, None) => Fields::of(&selected).map(|_| out.json(name)),
         };
         written.map_err(|error| error.within(name))
     }
@@ -225,86 +239,86 @@ impl Walk<'_> {
 // === impl Fields ===
 
 impl<'m> Fields<'m> {
-    fn of(messages: &[Entry<'m>]) -> Result<Self, ValueError> {
-        let mut entries = split(messages)?;
-        entries.sort_by_key(|entry| entry.number);
-        Ok(Self(entries))
+    fn of(messages: &[Occurrence<'m>]) -> Result<Self, ValueError> {
+        let mut occurrences = split(messages)?;
+        occurrences.sort_by_key(|occurrence| occurrence.number);
+        Ok(Self(occurrences))
     }
 
-    fn get(&self, number: u32) -> &[Entry<'m>] {
-        let rest = &self.0[self.0.partition_point(|entry| entry.number < number)..];
-        &rest[..rest.partition_point(|entry| entry.number == number)]
+    fn get(&self, number: u32) -> &[Occurrence<'m>] {
+        let rest = &self.0[self.0.partition_point(|occurrence| occurrence.number < number)..];
+        &rest[..rest.partition_point(|occurrence| occurrence.number == number)]
     }
 }
 
 /// The fields of all occurrences of a message, in their order.
-fn split<'m>(messages: &[Entry<'m>]) -> Result<Vec<Entry<'m>>, ValueError> {
-    let mut entries = Vec::new();
+fn split<'m>(messages: &[Occurrence<'m>]) -> Result<Vec<Occurrence<'m>>, ValueError> {
+    let mut occurrences = Vec::new();
     for message in messages {
         let mut rest = last(WireType::LengthDelimited, &[*message])?;
         while !rest.is_empty() {
             let (number, wire_type) = decode_key(&mut rest).map_err(not_protobuf)?;
-            entries.push(take(number, wire_type, &mut rest)?);
+            occurrences.push(take(number, wire_type, &mut rest)?);
         }
     }
-    Ok(entries)
+    Ok(occurrences)
 }
 
 /// Consumes the value that follows a key from `rest`.
-fn take<'m>(number: u32, wire_type: WireType, rest: &mut &'m [u8]) -> Result<Entry<'m>, ValueError> {
+fn take<'m>(number: u32, wire_type: WireType, rest: &mut &'m [u8]) -> Result<Occurrence<'m>, ValueError> {
     let before = *rest;
     skip_field(wire_type, number, rest, DecodeContext::default()).map_err(not_protobuf)?;
     let mut bytes = &before[..before.len() - rest.len()];
     if wire_type == WireType::LengthDelimited {
         decode_varint(&mut bytes).map_err(not_protobuf)?;
     }
-    Ok(Entry { number, wire_type, bytes })
+    Ok(Occurrence { number, wire_type, bytes })
 }
 
 /// The bytes of the last occurrence, or an empty slice if the field is absent.
-fn last<'m>(wire_type: WireType, entries: &[Entry<'m>]) -> Result<&'m [u8], ValueError> {
-    match entries.last() {
+fn last<'m>(wire_type: WireType, occurrences: &[Occurrence<'m>]) -> Result<&'m [u8], ValueError> {
+    match occurrences.last() {
         None => Ok(&[]),
-        Some(entry) if entry.wire_type == wire_type => Ok(entry.bytes),
-        Some(entry) => Err(ValueError::new(format!(
+        Some(occurrence) if occurrence.wire_type == wire_type => Ok(occurrence.bytes),
+        Some(occurrence) => Err(ValueError::new(format!(
             "expected the wire type {wire_type:?}, found {:?}: generate the client from the present contract",
-            entry.wire_type
+            occurrence.wire_type
         ))),
     }
 }
 
-fn varint(entries: &[Entry<'_>]) -> Result<u64, ValueError> {
-    match last(WireType::Varint, entries)? {
+fn varint(occurrences: &[Occurrence<'_>]) -> Result<u64, ValueError> {
+    match last(WireType::Varint, occurrences)? {
         [] => Ok(0),
         mut bytes => decode_varint(&mut bytes).map_err(not_protobuf),
     }
 }
 
-fn fixed<const N: usize>(wire_type: WireType, entries: &[Entry<'_>]) -> Result<[u8; N], ValueError> {
-    Ok(last(wire_type, entries)?.try_into().unwrap_or([0; N]))
+fn fixed<const N: usize>(wire_type: WireType, occurrences: &[Occurrence<'_>]) -> Result<[u8; N], ValueError> {
+    Ok(last(wire_type, occurrences)?.try_into().unwrap_or([0; N]))
 }
 
-fn string<'m>(entries: &[Entry<'m>]) -> Result<&'m str, ValueError> {
-    str::from_utf8(last(WireType::LengthDelimited, entries)?)
+fn string<'m>(occurrences: &[Occurrence<'m>]) -> Result<&'m str, ValueError> {
+    str::from_utf8(last(WireType::LengthDelimited, occurrences)?)
         .map_err(|error| ValueError::new(format!("the string is not UTF-8: {error}")))
 }
 
-fn integer(range: Integer, entries: &[Entry<'_>]) -> Result<BigInteger, ValueError> {
-    let whole = match (range.bits, range.signed) {
-        (128, _) => match string(entries)? {
+fn integer(range: Integer, occurrences: &[Occurrence<'_>]) -> Result<BigInteger, ValueError> {
+    let parsed = match (range.bits, range.signed) {
+        (128, _) => match string(occurrences)? {
             "" => BigInteger::from(0_u64),
             digits => BigInteger::from_digits(digits)
                 .ok_or_else(|| out_of_range(range, format_args!("{:?}", excerpt(digits))))?,
         },
-        (64, true) => varint(entries)?.cast_signed().into(),
+        (64, true) => varint(occurrences)?.cast_signed().into(),
         (_, true) => {
             // Sign-extend, because some encoders write a negative `int32` with only 32 bits.
-            let bits = varint(entries)?;
+            let bits = varint(occurrences)?;
             u32::try_from(bits).map_or_else(|_| bits.cast_signed(), |bits| bits.cast_signed().into()).into()
         }
-        (_, false) => varint(entries)?.into(),
+        (_, false) => varint(occurrences)?.into(),
     };
-    if whole.is_within(range) { Ok(whole) } else { Err(out_of_range(range, whole)) }
+    if parsed.is_within(range) { Ok(parsed) } else { Err(out_of_range(range, parsed)) }
 }
 
 fn finite(number: f64) -> Result<f64, ValueError> {

@@ -22,8 +22,8 @@ impl BigInteger {
 
     /// Reads a valid JSON value that is a whole number, such as `7`, `7.0` or `1e18`. Nothing is rounded.
     pub(super) fn from_json(json: &str) -> Option<Self> {
-        if let Some(whole) = Self::from_digits(json) {
-            return Some(whole);
+        if let Some(integer) = Self::from_digits(json) {
+            return Some(integer);
         }
         let unsigned = json.strip_prefix('-').unwrap_or(json);
         if !unsigned.starts_with(|first: char| first.is_ascii_digit()) {

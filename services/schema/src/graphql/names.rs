@@ -28,11 +28,11 @@ impl Scope {
 pub(super) fn prefixes(services: &[&str]) -> Vec<String> {
     let short: Vec<_> = services.iter().map(|service| field(service)).collect();
     let mut scope = Scope::default();
-    let prefix = |(service, own): (&&str, &String)| {
-        if short.iter().filter(|other| *other == own).count() == 1 {
-            return own.clone();
+    let prefix = |(service, short_prefix): (&&str, &String)| {
+        if short.iter().filter(|other| *other == short_prefix).count() == 1 {
+            return short_prefix.clone();
         }
-        scope.take(&format!("{own}_{:08x}", xxh3_64(service.as_bytes()) >> 32))
+        scope.take(&format!("{short_prefix}_{:08x}", xxh3_64(service.as_bytes()) >> 32))
     };
     services.iter().zip(&short).map(prefix).collect()
 }

@@ -69,7 +69,8 @@ fn write_docs(f: &mut Formatter<'_>, docs: &str, indent: &str) -> fmt::Result {
         return Ok(());
     }
     // Use an ordinary string, which has JSON's escapes, for characters that a block string cannot escape.
-    let needs_escapes = docs.contains(r#"""""#) || docs.contains(|it: char| it.is_control() && it != '\n');
+    let needs_escapes = docs.contains(r#"""""#)
+        || docs.contains(|character: char| character.is_control() && character != '\n');
     if needs_escapes || !docs.contains('\n') {
         return writeln!(f, "{indent}{}", serde_json::Value::from(docs));
     }

@@ -79,20 +79,20 @@ fn field(name: String, docs: &str, ty: Type, source: Source) -> Field {
 /// Makes the fields of cyclic input types nullable. GraphQL rejects a schema with an input type that must
 /// contain itself. Such a type has no values, so nothing is lost.
 fn break_input_cycles(definitions: &mut [Definition]) {
-    let mut has_values: Vec<_> = definitions.iter().map(|it| it.kind != Kind::Input).collect();
+    let mut is_inhabited: Vec<_> = definitions.iter().map(|it| it.kind != Kind::Input).collect();
     let is_valid =
-        |field: &Field, has_values: &[bool]| !matches!(field.ty, Type::Named(it) if !has_values[it]);
-    let mut has_grown = true;
-    while std::mem::take(&mut has_grown) {
+        |field: &Field, is_inhabited: &[bool]| !matches!(field.ty, Type::Named(it) if !is_inhabited[it]);
+    let mut has_changed = true;
+    while std::mem::take(&mut has_changed) {
         // Iterate in reverse to converge faster, because inner types come after outer ones.
         for (index, definition) in definitions.iter().enumerate().rev() {
-            if !has_values[index] && definition.fields.iter().all(|field| is_valid(field, &has_values)) {
-                (has_values[index], has_grown) = (true, true);
+            if !is_inhabited[index] && definition.fields.iter().all(|field| is_valid(field, &is_inhabited)) {
+                (is_inhabited[index], has_changed) = (true, true);
             }
         }
     }
     for field in definitions.iter_mut().flat_map(|definition| &mut definition.fields) {
-        if !is_valid(field, &has_values) {
+        if !is_valid(field, &is_inhabited) {
             field.ty = field.ty.clone().omissible();
         }
     }
@@ -125,7 +125,7 @@ impl<'a> Translation<'a> {
                 key,
             ));
         }
-        // Nullable, so that a failed call does not null out the rest of the response.
+        // Make the result nullable, so that a failed call does not null out the rest of the response.
         let answer = self.ty(&method.answer, Side::Output).omissible();
         let Schema { definitions, mutation, subscription, .. } = &mut *self.schema;
         let index = if method.download {
@@ -189,9 +189,9 @@ impl<'a> Translation<'a> {
         if let Some(&index) = self.indexes.get(&key) {
             return Type::Named(index);
         }
-        let own = if let types::Type::Named(name) = ty { self.types.get(name) } else { None };
-        let mut docs = own.map_or("", |own| own.docs.trim()).to_owned();
-        let kind = match (own.map(|own| &own.shape), side) {
+        let declared = if let types::Type::Named(name) = ty { self.types.get(name) } else { None };
+        let mut docs = declared.map_or("", |declared| declared.docs.trim()).to_owned();
+        let kind = match (declared.map(|declared| &declared.shape), side) {
             (Some(Shape::Enum(_)), _) => Kind::Enum,
             (Some(Shape::Union(..)), Side::Input) => Kind::OneOf,
             (Some(Shape::Union(..)), Side::Output) => {
@@ -207,7 +207,7 @@ impl<'a> Translation<'a> {
             _ => format!("{}Value", ty.label()),
         };
         let name = match side {
-            Side::Output if own.is_some() => label,
+            Side::Output if declared.is_some() => label,
             Side::Output => self.names.take(&label),
             Side::Input => self.names.take(&format!("{label}Input")),
         };
@@ -220,9 +220,9 @@ impl<'a> Translation<'a> {
 
     fn fields(&mut self, ty: &types::Type, side: Side) -> Vec<Field> {
         let types = self.types;
-        let own = if let types::Type::Named(name) = ty { types.get(name) } else { None };
+        let declared = if let types::Type::Named(name) = ty { types.get(name) } else { None };
         let mut plain = |name: &str, ty, source| field(name.to_owned(), "", self.ty(ty, side), source);
-        match (own.map(|own| &own.shape), ty) {
+        match (declared.map(|declared| &declared.shape), ty) {
             (Some(Shape::Record(record)), _) => self.record(record, side, &mut Scope::default()),
             (Some(Shape::Enum(variants)), _) => self.variants(&Tagging::External, variants, None),
             (Some(Shape::Union(tagging, variants)), _) => self.variants(tagging, variants, Some(side)),
@@ -239,12 +239,13 @@ impl<'a> Translation<'a> {
     }
 
     fn record(&mut self, record: &Record, side: Side, scope: &mut Scope) -> Vec<Field> {
-        let translated = |own: &types::Field| {
-            let ty = self.ty(&own.ty, side);
-            let is_always_present = if side == Side::Input { own.required } else { own.always_sent };
+        let translated = |declared: &types::Field| {
+            let ty = self.ty(&declared.ty, side);
+            let is_always_present =
+                if side == Side::Input { declared.required } else { declared.always_sent };
             let ty = if is_always_present { ty } else { ty.omissible() };
-            let source = Source::Key { name: own.name.clone(), required: own.required };
-            field(scope.take(&names::field(&own.name)), &own.docs, ty, source)
+            let source = Source::Key { name: declared.name.clone(), required: declared.required };
+            field(scope.take(&names::field(&declared.name)), &declared.docs, ty, source)
         };
         record.fields.iter().map(translated).collect()
     }

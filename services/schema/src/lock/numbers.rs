@@ -21,7 +21,7 @@ const ALLOWED: RangeInclusive<u32> = 1..=536_870_911;
 /// The numbers that Protobuf reserves.
 const FORBIDDEN: RangeInclusive<u32> = 19_000..=19_999;
 /// The count of field numbers whose encoded key fits in three bytes.
-const SHORT_NUMBERS: u32 = (1 << 18) - 1;
+const THREE_BYTE_NUMBERS: u32 = (1 << 18) - 1;
 
 /// Field numbers, keyed by owner. An owner is a type such as `Item`, or a method's parameter list such as
 /// `add_item()`.
@@ -68,9 +68,10 @@ impl Numbers {
         for (owner, Owner { used, reserved }) in &self.0 {
             let mut seen = BTreeSet::new();
             let mut numbers = used.values().chain(reserved.values()).copied();
-            let twice = reserved.iter().find(|(name, _)| used.contains_key(*name)).map(|(_, number)| *number);
+            let also_reserved =
+                reserved.iter().find(|(name, _)| used.contains_key(*name)).map(|(_, number)| *number);
             if let Some(number) =
-                numbers.find(|number| !is_allowed(*number) || !seen.insert(*number)).or(twice)
+                numbers.find(|number| !is_allowed(*number) || !seen.insert(*number)).or(also_reserved)
             {
                 return Err(LockError::Number { service: service.to_owned(), owner: owner.clone(), number });
             }
@@ -104,11 +105,11 @@ pub(crate) fn parameters_of(method: &Method) -> String {
 }
 
 fn hashed(name: &str) -> u32 {
-    let hash = xxh3_64(name.as_bytes()) % u64::from(SHORT_NUMBERS);
+    let hash = xxh3_64(name.as_bytes()) % u64::from(THREE_BYTE_NUMBERS);
     let number = 1 + u32::try_from(hash).expect("the hash has at most 18 bits");
     // Shift a forbidden number instead of probing: the next allowed number would be the same for all
     // forbidden hashes.
-    if FORBIDDEN.contains(&number) { number + SHORT_NUMBERS } else { number }
+    if FORBIDDEN.contains(&number) { number + THREE_BYTE_NUMBERS } else { number }
 }
 
 fn is_allowed(number: u32) -> bool {

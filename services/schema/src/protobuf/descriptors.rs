@@ -44,7 +44,7 @@ struct Builder<'a> {
     /// The full name of the enclosing message, with a leading dot.
     outer_message: String,
     names: Scope,
-    /// The messages of types that have no name.
+    /// The names of the messages generated for unnamed types.
     wrappers: BTreeMap<Type, String>,
     messages: Vec<DescriptorProto>,
     enums: Vec<EnumDescriptorProto>,
@@ -169,13 +169,13 @@ impl<'a> Builder<'a> {
     }
 
     /// The request or response message for a top-level value of the type.
-    fn top_level_message(&mut self, ty: &Type, wanted: &str) -> String {
+    fn top_level_message(&mut self, ty: &Type, preferred_name: &str) -> String {
         if let Type::Named(name) = ty
             && is_message(ty, self.types)
         {
             return format!("{}.{name}", self.outer_message);
         }
-        let mut draft = MessageDraft::new(&self.names.take(wanted));
+        let mut draft = MessageDraft::new(&self.names.take(preferred_name));
         if *ty != Type::Unit {
             let field = self.field(&mut draft, ty, true);
             draft.push("value", WRAPPED, "", field);
@@ -339,8 +339,8 @@ impl MessageDraft {
         }
     }
 
-    fn push(&mut self, wanted: &str, number: u32, docs: &str, field: FieldDescriptorProto) {
-        let name = self.names.take(wanted);
+    fn push(&mut self, preferred_name: &str, number: u32, docs: &str, field: FieldDescriptorProto) {
+        let name = self.names.take(preferred_name);
         let json_name = Some(crate::names::camel_case(&name.to_upper_camel_case()));
         let number = Some(number.cast_signed());
         self.message.field.push(FieldDescriptorProto { name: Some(name), json_name, number, ..field });
@@ -348,10 +348,10 @@ impl MessageDraft {
     }
 
     /// Puts all fields into one `oneof`.
-    fn make_oneof(&mut self, wanted: &str) {
+    fn make_oneof(&mut self, preferred_name: &str) {
         self.message
             .oneof_decl
-            .push(OneofDescriptorProto { name: Some(self.names.take(wanted)), options: None });
+            .push(OneofDescriptorProto { name: Some(self.names.take(preferred_name)), options: None });
         self.message.field.iter_mut().for_each(|field| field.oneof_index = Some(0));
     }
 
@@ -360,8 +360,8 @@ impl MessageDraft {
         self.message.reserved_range = numbers.map(|number| range(number.cast_signed())).collect();
     }
 
-    /// Adds what a compiler derives from the names of fields: the names of the entries of maps, and
-    /// a `oneof` for each optional field.
+    /// Adds what `protoc` derives from field names: the names of map entry messages, and a `oneof` for each
+    /// optional field.
     fn finish(&mut self, full_name: &str) {
         let DescriptorProto { field: fields, nested_type, oneof_decl, .. } = &mut self.message;
         let mut entries = nested_type.iter_mut();

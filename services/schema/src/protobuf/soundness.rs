@@ -53,10 +53,10 @@ fn public_imports_are_finite(set: &FileDescriptorSet) -> bool {
             .filter_map(|index| file.dependency.get(usize::try_from(*index).ok()?));
         imports.entry(file.name()).or_default().extend(public.map(String::as_str));
     }
-    let mut waiting: Vec<&str> = imports.values().flatten().copied().collect();
+    let mut queue: Vec<&str> = imports.values().flatten().copied().collect();
     for _ in 0..=PUBLIC_IMPORTS_MAX {
-        let Some(name) = waiting.pop() else { return true };
-        waiting.extend(imports.get(name).into_iter().flatten().take(PUBLIC_IMPORTS_MAX));
+        let Some(name) = queue.pop() else { return true };
+        queue.extend(imports.get(name).into_iter().flatten().take(PUBLIC_IMPORTS_MAX));
     }
     false
 }

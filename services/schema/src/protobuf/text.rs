@@ -49,11 +49,11 @@ pub fn proto(contract: &Contract) -> String {
 pub fn proto_files(contract: &Contract) -> Vec<ProtoFile> {
     let pool = contract.protobuf().parent_pool();
     let comments = Comments::of(pool);
-    let mut waiting = vec![contract.protobuf().parent_file()];
-    let (mut files, mut seen) = (Vec::new(), BTreeSet::from([waiting[0].index()]));
-    while let Some(file) = waiting.pop() {
+    let mut queue = vec![contract.protobuf().parent_file()];
+    let (mut files, mut seen) = (Vec::new(), BTreeSet::from([queue[0].index()]));
+    while let Some(file) = queue.pop() {
         let imports = file.dependencies().filter(|import| !import.name().starts_with("google/protobuf/"));
-        waiting.extend(imports.filter(|import| seen.insert(import.index())));
+        queue.extend(imports.filter(|import| seen.insert(import.index())));
         let mut printer = Printer { pool, comments: &comments, file, text: String::new(), depth: 0 };
         printer.file(contract);
         files.push(ProtoFile { name: printer.file.name().to_owned(), text: printer.text });
@@ -70,10 +70,10 @@ impl Printer<'_> {
             "syntax = \"proto2\";"
         });
         if !file.package_name().is_empty() {
-            self.gap();
+            self.blank_line();
             self.line(&format!("package {};", file.package_name()));
         }
-        self.gap();
+        self.blank_line();
         for import in file.dependencies() {
             let public =
                 if file.public_dependencies().any(|public| public == import) { "public " } else { "" };
@@ -87,7 +87,7 @@ impl Printer<'_> {
     }
 
     fn service(&mut self, service: &ServiceDescriptor, contract: &Contract) {
-        self.gap();
+        self.blank_line();
         self.comment(service.path());
         self.open(&format!("service {}", service.name()));
         for rpc in service.methods() {
@@ -109,15 +109,15 @@ impl Printer<'_> {
             }
         }
         for method in contract.rust_only() {
-            self.gap();
+            self.blank_line();
             self.comment_text(&method.to_string());
-            self.gap();
+            self.blank_line();
         }
         self.close();
     }
 
     fn message(&mut self, message: &MessageDescriptor) {
-        self.gap();
+        self.blank_line();
         self.comment(message.path());
         self.open(&format!("message {}", message.name()));
         self.body(message);
@@ -146,7 +146,7 @@ impl Printer<'_> {
             message.reserved_ranges().map(|range| (i64::from(range.start), i64::from(range.end) - 1));
         self.reserved(ranges, message.reserved_names());
         let groups: BTreeSet<_> =
-            fields.iter().filter_map(own_group).map(|group| group.name().to_owned()).collect();
+            fields.iter().filter_map(declared_group).map(|group| group.name().to_owned()).collect();
         for child in
             message.child_messages().filter(|child| !child.is_map_entry() && !groups.contains(child.name()))
         {
@@ -167,7 +167,7 @@ impl Printer<'_> {
             Cardinality::Optional => "",
         };
         self.comment(field.path());
-        if let Some(group) = own_group(field) {
+        if let Some(group) = declared_group(field) {
             self.open(&format!("{label}group {} = {}", group.name(), field.number()));
             self.body(&group);
             return self.close();
@@ -183,7 +183,7 @@ impl Printer<'_> {
     }
 
     fn enumeration(&mut self, enumeration: &EnumDescriptor) {
-        self.gap();
+        self.blank_line();
         self.comment(enumeration.path());
         self.open(&format!("enum {}", enumeration.name()));
         let declared = enumeration.enum_descriptor_proto();
@@ -219,7 +219,7 @@ impl Printer<'_> {
         match kind {
             Kind::Message(message) => self.reference(message.full_name(), scope),
             Kind::Enum(enumeration) => self.reference(enumeration.full_name(), scope),
-            // `Debug` writes a scalar as the language does.
+            // `Debug` prints a scalar's Protobuf name.
             scalar => format!("{scalar:?}"),
         }
     }
@@ -289,8 +289,8 @@ impl Printer<'_> {
         }
     }
 
-    /// An empty line, except at the start of a block.
-    fn gap(&mut self) {
+    /// Writes an empty line, except at the start of a block.
+    fn blank_line(&mut self) {
         if !self.text.ends_with("\n\n") && !self.text.ends_with("{\n") {
             self.text.push('\n');
         }
@@ -305,12 +305,12 @@ impl Printer<'_> {
     }
 }
 
-/// The message that a group of proto2 declares.
-fn own_group(field: &FieldDescriptor) -> Option<MessageDescriptor> {
+/// Returns the message that this field declares, if the field is a proto2 group.
+fn declared_group(field: &FieldDescriptor) -> Option<MessageDescriptor> {
     let group = field.kind().as_message().filter(|_| field.is_group())?.clone();
-    let is_own = group.parent_message().as_ref() == Some(field.parent_message())
+    let is_declared_here = group.parent_message().as_ref() == Some(field.parent_message())
         && group.name().to_ascii_lowercase() == field.name();
-    is_own.then_some(group)
+    is_declared_here.then_some(group)
 }
 
 fn options(field: &FieldDescriptor) -> String {

@@ -21,8 +21,8 @@ pub(super) enum Class<'a> {
     Plain(Type),
     /// A definition, with its key.
     Reference(&'a str, &'a Value),
-    /// The same class as another schema.
-    Same(&'a Value),
+    /// An alias, which has the class of another schema.
+    Alias(&'a Value),
     List(&'a Value, Length),
     Tuple(&'a [Value]),
     Map(Key, &'a Value),
@@ -32,7 +32,7 @@ pub(super) enum Class<'a> {
 /// The fields or variants of a type that needs a name.
 pub(super) enum Members<'a> {
     Fields(Properties<'a>),
-    Variants(Tagging, Vec<Choice<'a>>),
+    Variants(Tagging, Vec<VariantSchema<'a>>),
 }
 
 #[derive(Default)]
@@ -48,7 +48,7 @@ pub(super) struct Property<'a> {
     pub(super) required: bool,
 }
 
-pub(super) struct Choice<'a> {
+pub(super) struct VariantSchema<'a> {
     /// An untagged variant has no name.
     pub(super) name: Option<&'a str>,
     pub(super) docs: String,
@@ -61,7 +61,7 @@ pub(super) enum Payload<'a> {
     Fields(Properties<'a>),
 }
 
-/// Finds the classes of the schemas of one description, and counts the work.
+/// Classifies the schemas of one description, within a work budget.
 pub(super) struct Classifier<'a> {
     definitions: &'a Map<String, Value>,
     steps_left: Cell<usize>,
@@ -97,7 +97,7 @@ impl<'a> Classifier<'a> {
             ["$ref"] if !has_fields => self.target(schema).map(|(key, target)| Class::Reference(key, target)),
             ["anyOf"] if !has_fields => self.untagged(array(schema, "anyOf")),
             ["allOf"] if !has_fields => match array(schema, "allOf") {
-                [only] => Some(Class::Same(only)),
+                [only] => Some(Class::Alias(only)),
                 _ => None,
             },
             _ => None,
@@ -183,43 +183,48 @@ impl<'a> Classifier<'a> {
         let tag = array(options.first()?, "required").first()?.as_str()?;
         let mut choices = Vec::new();
         for option in options {
-            let (name, mut own) = (name_in(option, tag)?, self.properties(option)?);
+            let (name, mut variant_properties) = (name_in(option, tag)?, self.properties(option)?);
             self.spend(common.fields.len())?;
-            own.fields.retain(|field| field.name != tag);
-            own.fields.extend(&common.fields);
-            own.closed |= common.closed;
+            variant_properties.fields.retain(|field| field.name != tag);
+            variant_properties.fields.extend(&common.fields);
+            variant_properties.closed |= common.closed;
             let payload = match combinators(option)[..] {
-                [] if own.fields.is_empty() => Payload::Nothing,
-                [] => Payload::Fields(own),
-                ["$ref"] => self.newtype_beside_tag(option, own, tag)?,
+                [] if variant_properties.fields.is_empty() => Payload::Nothing,
+                [] => Payload::Fields(variant_properties),
+                ["$ref"] => self.newtype_beside_tag(option, variant_properties, tag)?,
                 _ => return None,
             };
             if let Payload::Fields(Properties { fields, .. }) = &payload {
                 distinct(fields.iter().map(|field| field.name).chain([tag]))?;
             }
-            choices.push(Choice { name: Some(name), docs: docs(option), payload });
+            choices.push(VariantSchema { name: Some(name), docs: docs(option), payload });
         }
         variants(Tagging::Internal { tag: tag.to_owned() }, choices)
     }
 
-    fn newtype_beside_tag(&self, option: &Value, mut own: Properties<'a>, tag: &str) -> Option<Payload<'a>> {
+    fn newtype_beside_tag(
+        &self,
+        option: &Value,
+        mut variant_properties: Properties<'a>,
+        tag: &str,
+    ) -> Option<Payload<'a>> {
         let (_, target) = self.target(option)?;
         let inner = self.properties(target)?;
         let is_record = target["type"] == "object" && combinators(target).is_empty();
         if !is_record || inner.fields.iter().any(|field| field.name == tag) {
             return None;
         }
-        if own.fields.is_empty() {
+        if variant_properties.fields.is_empty() {
             return Some(Payload::Schema(target));
         }
-        own.fields.extend(inner.fields);
-        Some(Payload::Fields(own))
+        variant_properties.fields.extend(inner.fields);
+        Some(Payload::Fields(variant_properties))
     }
 
     fn untagged(&self, options: &'a [Value]) -> Option<Class<'a>> {
         let options: Vec<_> = options.iter().filter(|option| option["type"] != "null").collect();
         if let [only] = options[..] {
-            return Some(Class::Same(only));
+            return Some(Class::Alias(only));
         }
         // Give up on an ambiguous enum: external clients send wide integers and bytes as strings, which look
         // like any other string.
@@ -236,8 +241,11 @@ impl<'a> Classifier<'a> {
         if converted > 0 && converted + strings > 1 {
             return None;
         }
-        let choice =
-            |option: &'a Value| Choice { name: None, docs: docs(option), payload: Payload::Schema(option) };
+        let choice = |option: &'a Value| VariantSchema {
+            name: None,
+            docs: docs(option),
+            payload: Payload::Schema(option),
+        };
         variants(Tagging::Untagged, options.into_iter().map(choice).collect())
     }
 }
@@ -276,16 +284,20 @@ fn external(schema: &Value) -> Option<Class<'_>> {
         if !matches!(array(option, "required"), [only] if only == name) {
             return None;
         }
-        choices.push(Choice { name: Some(name), docs: docs(option), payload: Payload::Schema(payload) });
+        choices.push(VariantSchema {
+            name: Some(name),
+            docs: docs(option),
+            payload: Payload::Schema(payload),
+        });
     }
     variants(Tagging::External, choices)
 }
 
-fn unit_variant(name: &str, docs: String) -> Choice<'_> {
-    Choice { name: Some(name), docs, payload: Payload::Nothing }
+fn unit_variant(name: &str, docs: String) -> VariantSchema<'_> {
+    VariantSchema { name: Some(name), docs, payload: Payload::Nothing }
 }
 
-fn variants(tagging: Tagging, choices: Vec<Choice<'_>>) -> Option<Class<'_>> {
+fn variants(tagging: Tagging, choices: Vec<VariantSchema<'_>>) -> Option<Class<'_>> {
     distinct(choices.iter().filter_map(|choice| choice.name))?;
     (!choices.is_empty()).then_some(Class::Named(Members::Variants(tagging, choices)))
 }

@@ -17,7 +17,7 @@ pub(crate) struct Reader<'a> {
     /// Maps each full name encountered to its name in the model.
     named: BTreeMap<String, String>,
     /// A work queue of messages, so that a long chain cannot overflow the stack.
-    waiting: VecDeque<(String, MessageDescriptor)>,
+    queue: VecDeque<(String, MessageDescriptor)>,
     types: Types,
 }
 
@@ -27,7 +27,7 @@ impl<'a> Reader<'a> {
             comments: Comments::of(pool),
             names: Scope::default(),
             named: BTreeMap::new(),
-            waiting: VecDeque::new(),
+            queue: VecDeque::new(),
             types: Types::default(),
         }
     }
@@ -54,13 +54,13 @@ impl<'a> Reader<'a> {
             return Type::Named(name.clone());
         }
         let name = self.name(message.full_name(), message.package_name());
-        self.waiting.push_back((name.clone(), message.clone()));
+        self.queue.push_back((name.clone(), message.clone()));
         Type::Named(name)
     }
 
     /// Returns all messages and enums encountered, including nested ones.
     pub(crate) fn finish(mut self) -> Types {
-        while let Some((name, message)) = self.waiting.pop_front() {
+        while let Some((name, message)) = self.queue.pop_front() {
             let docs = self.comments.at(&message.parent_file(), message.path());
             let shape = Shape::Record(self.record(&message));
             self.types.0.insert(name.clone(), Definition { name, docs, shape });
@@ -141,7 +141,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// The type of a message that has a form of its own in Protobuf's JSON.
+/// The type of a well-known message that has a special form in Protobuf's JSON.
 pub(crate) fn well_known(message: &MessageDescriptor) -> Option<Type> {
     Some(match message.full_name().strip_prefix("google.protobuf.")? {
         "Timestamp" => Type::String(Text { format: Some("date-time".to_owned()), ..Text::default() }),

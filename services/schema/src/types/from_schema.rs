@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 
 use super::{
     Definition, Field, Record, Shape, Tagging, Type, Types, Variant,
-    class::{Choice, Class, Classifier, Members, Payload, Properties, Property, docs, is_nullable},
+    class::{Class, Classifier, Members, Payload, Properties, Property, VariantSchema, docs, is_nullable},
 };
 use crate::{
     ContractError,
@@ -29,7 +29,7 @@ pub(crate) struct Reader<'a> {
     /// The named types encountered so far, keyed by schema address.
     named: BTreeMap<*const Value, Type>,
     /// A work queue of named types, so that a long chain cannot overflow the stack.
-    waiting: VecDeque<PendingType<'a>>,
+    queue: VecDeque<PendingType<'a>>,
     /// The schemas that enclose the one being read.
     enclosing: Vec<*const Value>,
 }
@@ -52,7 +52,7 @@ impl<'a> Reader<'a> {
             names,
             reserved_names,
             named: BTreeMap::new(),
-            waiting: VecDeque::new(),
+            queue: VecDeque::new(),
             enclosing: Vec::new(),
         }
     }
@@ -75,7 +75,7 @@ impl<'a> Reader<'a> {
         let ty = match class {
             Class::Plain(ty) => ty,
             Class::Reference(key, target) => self.ty(target, &pascal_case(key, "Type")),
-            Class::Same(inner) => self.ty(inner, hint),
+            Class::Alias(inner) => self.ty(inner, hint),
             Class::List(item, length) => Type::List(Box::new(self.ty(item, hint)), length),
             Class::Tuple(items) => {
                 self.classifier.spend(items.len());
@@ -106,7 +106,7 @@ impl<'a> Reader<'a> {
     /// Returns all named types encountered, including nested ones.
     pub(crate) fn finish(mut self) -> Result<Types, ContractError> {
         let mut types = Types::default();
-        while let Some(PendingType { name, docs, members }) = self.waiting.pop_front() {
+        while let Some(PendingType { name, docs, members }) = self.queue.pop_front() {
             self.classifier.spend(1 + docs.len() / 64).ok_or(ContractError::TooLarge)?;
             let shape = match members {
                 Members::Fields(Properties { fields, closed }) => {
@@ -121,7 +121,7 @@ impl<'a> Reader<'a> {
     }
 
     fn define(&mut self, name: String, docs: String, members: Members<'a>) -> Type {
-        self.waiting.push_back(PendingType { name: name.clone(), docs, members });
+        self.queue.push_back(PendingType { name: name.clone(), docs, members });
         Type::Named(name)
     }
 
@@ -133,7 +133,7 @@ impl<'a> Reader<'a> {
     fn field(&mut self, Property { name, schema, required }: Property<'a>, owner: &str) -> Field {
         let ty = self.ty(schema, &format!("{owner}{}", pascal_case(name, "Field")));
         let mut text = docs(schema);
-        // A newtype has no definition, so its doc comment goes to the fields that have none.
+        // A newtype has no definition, so a field of that type without a doc comment inherits the newtype's.
         if text.is_empty()
             && !matches!(ty, Type::Named(_))
             && !self.classifier.is_exhausted()
@@ -145,9 +145,9 @@ impl<'a> Reader<'a> {
         Field { name: name.to_owned(), docs: text, ty, required, always_sent: required, number: 0 }
     }
 
-    fn variants(&mut self, tagging: Tagging, choices: Vec<Choice<'a>>, owner: &str) -> Shape {
+    fn variants(&mut self, tagging: Tagging, choices: Vec<VariantSchema<'a>>, owner: &str) -> Shape {
         let (mut variants, mut labels) = (Vec::new(), Scope::default());
-        for Choice { name, docs, payload } in choices {
+        for VariantSchema { name, docs, payload } in choices {
             let hint = format!("{owner}{}", pascal_case(name.unwrap_or_default(), "Variant"));
             let payload = match payload {
                 Payload::Nothing => None,

@@ -6,10 +6,13 @@ use qmesh_schema::{Contract, ContractError, Lock, types::Type};
 use qmesh_test_support::seeded;
 use serde_json::{Value, json};
 
-use crate::{protobuf::assert_text_agrees, zoo};
+use crate::{protobuf::assert_proto_matches_descriptors, zoo};
 
 /// A description with one method `get`, which takes a value of the schema.
-pub(crate) fn taking(schema: Value, definitions: impl IntoIterator<Item = (String, Value)>) -> Description {
+pub(crate) fn description_with_parameter(
+    schema: Value,
+    definitions: impl IntoIterator<Item = (String, Value)>,
+) -> Description {
     let ty = |schema| TypeDescription { rust: "T".to_owned(), schema: Some(schema) };
     let method = MethodDescription {
         name: "get".to_owned(),
@@ -65,8 +68,10 @@ fn unsupported_schemas_become_any_json() {
         json!({ "oneOf": [] }),
         reference(0),
     ] {
-        let contract =
-            Contract::new(taking(schema.clone(), [("T0".to_owned(), reference(0))]), &Lock::default());
+        let contract = Contract::new(
+            description_with_parameter(schema.clone(), [("T0".to_owned(), reference(0))]),
+            &Lock::default(),
+        );
         assert_eq!(contract.unwrap().methods()[0].parameters.fields[0].ty, Type::Any, "{schema}");
     }
 }
@@ -94,7 +99,9 @@ fn a_long_chain_of_types_does_not_overflow_the_stack() {
     let link = |index: usize| {
         (format!("T{index}"), json!({ "type": "object", "properties": { "next": reference(index + 1) } }))
     };
-    let contract = Contract::new(taking(reference(0), (0..5_000).map(link)), &Lock::default()).unwrap();
+    let contract =
+        Contract::new(description_with_parameter(reference(0), (0..5_000).map(link)), &Lock::default())
+            .unwrap();
     assert_eq!(contract.types().iter().count(), 5_000);
 }
 
@@ -108,10 +115,13 @@ fn an_oversized_or_inconsistent_description_is_rejected() {
             json!({ "type": "array", "prefixItems": items, "minItems": 16, "maxItems": 16 }),
         )
     };
-    assert_eq!(refusal(taking(reference(0), (0..15).map(doubling))), ContractError::TooLarge);
+    assert_eq!(
+        refusal(description_with_parameter(reference(0), (0..15).map(doubling))),
+        ContractError::TooLarge
+    );
     let deep = (0..110).fold(json!(true), |items, _| json!({ "type": "array", "items": items }));
-    assert_eq!(refusal(taking(deep, [])), ContractError::TooLarge);
-    let mut twice = taking(json!(true), []);
+    assert_eq!(refusal(description_with_parameter(deep, [])), ContractError::TooLarge);
+    let mut twice = description_with_parameter(json!(true), []);
     twice.methods.push(twice.methods[0].clone());
     assert_eq!(refusal(twice), ContractError::Duplicate("get".to_owned()));
 }
@@ -119,10 +129,13 @@ fn an_oversized_or_inconsistent_description_is_rejected() {
 #[test]
 fn any_schema_with_any_names_gives_valid_protobuf() {
     seeded::run(&(schemas(), schemas()), |(schema, definition)| {
-        let contract =
-            Contract::new(taking(schema, [("T0".to_owned(), definition)]), &Lock::default()).unwrap();
+        let contract = Contract::new(
+            description_with_parameter(schema, [("T0".to_owned(), definition)]),
+            &Lock::default(),
+        )
+        .unwrap();
         if contract.types().iter().count() > 1 {
-            assert_text_agrees(&contract);
+            assert_proto_matches_descriptors(&contract);
         }
     });
 }

@@ -9,7 +9,7 @@ use qmesh_schema::{Client, Contract, ContractError, Form, Lock, Part, ProtoFile,
 use serde_json::json;
 
 use crate::{
-    protobuf::{assert_text_agrees, compile},
+    protobuf::{assert_proto_matches_descriptors, compile},
     zoo::{from_mesh, parse, to_mesh},
 };
 
@@ -113,9 +113,9 @@ fn protobuf_passes_through_and_json_follows_the_protobuf_mapping() {
 }
 
 #[test]
-fn the_text_compiles_and_agrees_with_the_descriptors() {
+fn the_proto_source_compiles_and_matches_the_descriptors() {
     let contract = contract();
-    assert_text_agrees(&contract);
+    assert_proto_matches_descriptors(&contract);
     let names: Vec<_> = proto_files(&contract).into_iter().map(|file| file.name).collect();
     assert_eq!(names, ["post.proto", "old/stamp.proto"]);
     assert!(proto(&contract).contains("// One letter.\nmessage Letter {\n  // Who gets it.\n"));
@@ -139,7 +139,7 @@ fn files_that_do_not_fit_the_description_are_refused() {
 }
 
 #[test]
-fn numbers_matter_to_binary_callers_and_names_to_the_others() {
+fn renumbering_breaks_binary_callers_and_renaming_breaks_the_others() {
     let broken_by = |from: &str, to: &str| {
         let [old, new] = [POST, &POST.replace(from, to)].map(|text| {
             let mut lock = Lock::default();

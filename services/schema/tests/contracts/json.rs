@@ -14,7 +14,7 @@ fn arguments(method: &str, json: &str) -> Result<String, String> {
 fn wide_integers_are_strings_and_bytes_are_base64() {
     let answer =
         from_mesh(&contract(), "admit", Part::Answer, Form::Json, serde_json::to_vec(&animal()).unwrap());
-    assert_eq!(parse(answer), animal_outside());
+    assert_eq!(parse(answer), animal_json());
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn an_error_names_the_path_of_the_field() {
         ("sound", json!({ "t": "Samples", "c": "AA==AA==" }), "animal.sound.c: expected a string in base64"),
         ("label", json!([]), "animal.label: expected a value of one of the types Uint32, String, Place"),
     ] {
-        let mut animal = animal_outside();
+        let mut animal = animal_json();
         animal[field] = value;
         let found = arguments("admit", &json!({ "animal": animal }).to_string()).unwrap_err();
         assert!(found.starts_with(error), "{found}");
@@ -80,7 +80,7 @@ fn an_error_names_the_path_of_the_field() {
 
 #[test]
 fn unknown_fields_are_ignored_unless_the_type_or_the_method_refuses_them() {
-    let mut animal = animal_outside();
+    let mut animal = animal_json();
     animal["wings"] = 2.into();
     assert!(!arguments("admit", &json!({ "animal": animal }).to_string()).unwrap().contains("wings"));
     assert_eq!(

@@ -6,17 +6,19 @@ use qmesh::description::Description;
 use qmesh_schema::{Contract, Lock, LockError, proto};
 use serde_json::{Value, json};
 
-use crate::{descriptions::taking, from_proto, protobuf::assert_text_agrees, zoo};
+use crate::{
+    descriptions::description_with_parameter, from_proto, protobuf::assert_proto_matches_descriptors, zoo,
+};
 
 /// Every later version must be able to open this file. Do not regenerate it.
 const VERSION_1: &str = include_str!("../version-1.lock");
 
 /// A method `get` with parameters of these names.
 fn with_parameters<S: ToString>(names: impl IntoIterator<Item = S>) -> Description {
-    let mut description = taking(json!({ "type": "boolean" }), []);
-    let model = description.methods[0].parameters.remove(0);
+    let mut description = description_with_parameter(json!({ "type": "boolean" }), []);
+    let template = description.methods[0].parameters.remove(0);
     for name in names {
-        description.methods[0].parameters.push(model.clone());
+        description.methods[0].parameters.push(template.clone());
         description.methods[0].parameters.last_mut().unwrap().name = name.to_string();
     }
     description
@@ -34,7 +36,7 @@ fn locked(descriptions: &[Description]) -> Lock {
 }
 
 #[test]
-fn a_file_of_version_1_opens_and_is_written_as_it_was() {
+fn a_version_1_file_round_trips_unchanged() {
     let lock = Lock::parse(VERSION_1).unwrap();
     assert_eq!(lock.to_string(), VERSION_1);
     for description in lock.descriptions() {
@@ -47,7 +49,7 @@ fn a_file_of_version_1_opens_and_is_written_as_it_was() {
 }
 
 #[test]
-fn a_file_keeps_descriptions_as_they_are() {
+fn descriptions_round_trip_through_the_file() {
     let descriptions = [zoo::description(), from_proto::description()];
     assert!(locked(&descriptions).descriptions().eq(&descriptions));
 }
@@ -67,9 +69,9 @@ fn numbers_are_independent_of_order_and_of_the_lock() {
 }
 
 #[test]
-fn names_whose_hashes_protobuf_forbids_do_not_collide() {
-    let alone = numbers(with_parameters(["node"]), &Lock::default())["node"];
-    assert_eq!(numbers(with_parameters(["caller", "node"]), &Lock::default())["node"], alone);
+fn names_that_hash_into_the_forbidden_range_do_not_collide() {
+    let number_on_its_own = numbers(with_parameters(["node"]), &Lock::default())["node"];
+    assert_eq!(numbers(with_parameters(["caller", "node"]), &Lock::default())["node"], number_on_its_own);
 }
 
 #[test]
@@ -78,12 +80,13 @@ fn a_lock_keeps_numbers_when_hashes_collide() {
     let (few, many) = (with_parameters(names(1500)), with_parameters(names(3000)));
     let lock = locked(std::slice::from_ref(&few));
     let before = numbers(few, &lock);
-    let are_kept = |after: BTreeMap<_, _>| before.iter().all(|(name, number)| after[name] == *number);
+    let numbers_are_unchanged =
+        |after: BTreeMap<_, _>| before.iter().all(|(name, number)| after[name] == *number);
     assert!(
-        !are_kept(numbers(many.clone(), &Lock::default())),
+        !numbers_are_unchanged(numbers(many.clone(), &Lock::default())),
         "the test needs a hash collision, but there is none"
     );
-    assert!(are_kept(numbers(many, &lock)));
+    assert!(numbers_are_unchanged(numbers(many, &lock)));
 }
 
 #[test]
@@ -102,7 +105,7 @@ fn a_removed_number_is_reserved_for_its_own_name() {
     assert_eq!(numbers(names(0..1500), &lock), removed);
     let contract = Contract::new(names(1..1500), &lock).unwrap();
     assert!(proto(&contract).contains(&format!("reserved {};", removed["p0"])));
-    assert_text_agrees(&contract);
+    assert_proto_matches_descriptors(&contract);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use qmesh_schema::{Contract, Form, Lock, Part, json_schema, openapi, openapi_of}
 use qmesh_test_support::seeded;
 use serde_json::{Value, json};
 
-use crate::{descriptions::taking, zoo};
+use crate::{descriptions::description_with_parameter, zoo};
 
 fn assert_references_resolve(value: &Value, document: &Value) {
     if let Some(reference) = value["$ref"].as_str() {
@@ -59,7 +59,7 @@ fn the_pattern_of_a_wide_integer_matches_exactly_what_is_accepted() {
     seeded::run(&(bound(), bound(), bound()), |(one, other, third)| {
         let (min, max) = (one.min(other.abs()), other.abs());
         let schema = json!({ "type": "integer", "format": "int64", "minimum": min, "maximum": max });
-        let contract = Contract::new(taking(schema, []), &Lock::default()).unwrap();
+        let contract = Contract::new(description_with_parameter(schema, []), &Lock::default()).unwrap();
         let pattern =
             json_schema(&contract)["$defs"]["Get.arguments"]["properties"]["value"]["pattern"].take();
         let pattern = regex::Regex::new(pattern.as_str().unwrap()).unwrap();

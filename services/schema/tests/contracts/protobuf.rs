@@ -27,11 +27,11 @@ pub(crate) fn compile(files: &[ProtoFile]) -> DescriptorPool {
 }
 
 /// Asserts that the `.proto` source of a contract matches its descriptors.
-pub(crate) fn assert_text_agrees(contract: &Contract) {
-    let (compiled, own) =
+pub(crate) fn assert_proto_matches_descriptors(contract: &Contract) {
+    let (compiled, built) =
         (outline(&compile(&proto_files(contract))), outline(contract.protobuf().parent_pool()));
-    let differences: Vec<_> = compiled.iter().zip(&own).filter(|(one, other)| one != other).collect();
-    assert!(differences.is_empty() && compiled.len() == own.len(), "{differences:#?}");
+    let differences: Vec<_> = compiled.iter().zip(&built).filter(|(one, other)| one != other).collect();
+    assert!(differences.is_empty() && compiled.len() == built.len(), "{differences:#?}");
 }
 
 /// Returns one line for each message, field, enum value and method.
@@ -95,17 +95,17 @@ fn nested(number: u32, contents: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn the_text_compiles_and_agrees_with_the_descriptors() {
-    assert_text_agrees(&contract());
+fn the_proto_source_compiles_and_matches_the_descriptors() {
+    assert_proto_matches_descriptors(&contract());
     for service in ["Zoo", "my-town.2nd.Zoo", "message.google.service"] {
         let mut description = description();
         description.service = service.to_owned();
-        assert_text_agrees(&Contract::new(description, &Lock::default()).unwrap());
+        assert_proto_matches_descriptors(&Contract::new(description, &Lock::default()).unwrap());
     }
 }
 
 #[test]
-fn the_text_has_comments_streams_and_the_methods_that_are_left_out() {
+fn the_proto_source_has_comments_streams_and_notes_on_rust_only_methods() {
     let text = proto(&contract());
     for wanted in [
         "package city;",
@@ -134,7 +134,7 @@ fn two_contracts_of_one_package_fit_into_one_pool() {
 }
 
 #[test]
-fn a_client_reads_an_answer_by_the_descriptors() {
+fn a_client_decodes_a_response_with_the_descriptors() {
     let contract = contract();
     let bytes =
         from_mesh(&contract, "admit", Part::Answer, Form::Protobuf, serde_json::to_vec(&animal()).unwrap());
@@ -150,7 +150,7 @@ fn a_client_reads_an_answer_by_the_descriptors() {
 }
 
 #[test]
-fn a_message_is_read_by_the_rules_of_protobuf() {
+fn decoding_follows_protobufs_rules_for_defaults_merging_and_packing() {
     let contract = contract();
     let read = |method, part, bytes: &[Vec<u8>]| {
         parse(to_mesh(&contract, method, part, Form::Protobuf, bytes.concat()))

@@ -1,4 +1,4 @@
-//! A reference is an opaque string in every output, and its type names its contract.
+//! A `Remote` reference is an opaque string in every output, and its type names its contract.
 
 use qmesh::{Describe, Remote, description::Description};
 use qmesh_schema::{Contract, Lock, check, graphql, openapi, proto, types::Type, typescript};
@@ -50,7 +50,7 @@ fn the_type_of_a_reference_leads_to_the_description_of_its_contract() {
 }
 
 #[test]
-fn every_output_has_a_reference_as_a_string() {
+fn every_output_represents_a_reference_as_a_string() {
     let room = Contract::new(Description::of::<RoomContract>(), &Lock::default()).unwrap();
     assert!(room.rust_only().is_empty());
     for (output, expected) in [

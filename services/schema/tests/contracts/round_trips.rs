@@ -15,7 +15,7 @@ use serde_json::Value;
 use crate::zoo::*;
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-struct Count {
+struct CountArguments {
     numbers: Numbers,
     lists: Lists,
     tree: Tree,
@@ -38,7 +38,7 @@ fn numbers_and_collections_round_trip_in_each_form() {
             &contract,
             "count",
             Part::Arguments,
-            &Count { numbers, lists, tree, logged: Logged { at, event } },
+            &CountArguments { numbers, lists, tree, logged: Logged { at, event } },
         );
     });
 }
@@ -64,9 +64,10 @@ fn assert_round_trips<T: Debug + PartialEq + Serialize + DeserializeOwned>(
     value: &T,
 ) {
     for form in [Form::Json, Form::Protobuf, Form::ProtoJson] {
-        let outside = from_mesh(contract, method, part, form, serde_json::to_vec(value).unwrap()).unwrap();
-        let back = to_mesh(contract, method, part, form, &outside).unwrap();
-        assert_eq!(&serde_json::from_slice::<T>(&back).unwrap(), value, "{form:?}: {outside:?}");
+        let client_value =
+            from_mesh(contract, method, part, form, serde_json::to_vec(value).unwrap()).unwrap();
+        let back = to_mesh(contract, method, part, form, &client_value).unwrap();
+        assert_eq!(&serde_json::from_slice::<T>(&back).unwrap(), value, "{form:?}: {client_value:?}");
     }
 }
 

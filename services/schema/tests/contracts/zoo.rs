@@ -233,7 +233,7 @@ pub(crate) fn animal() -> Animal {
 }
 
 /// [`animal`] in `Form::Json`.
-pub(crate) fn animal_outside() -> Value {
+pub(crate) fn animal_json() -> Value {
     json!({
         "id": "18446744073709551615",
         "pet-name": "Ada",

@@ -18,7 +18,7 @@ use qmesh_schema::{Form, Method, Part};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use super::{converted, reserve_arguments, to_outside};
+use super::{convert_for_caller, convert_response, reserve_arguments};
 use crate::dispatch::{
     access::CHECK_EVERY, catalog::Service, counters::Reservation, limits::Limits, shared::Shared,
     status::Status,
@@ -72,7 +72,7 @@ impl Streams {
             failure = &mut abort_reason => return Err(failure.into()),
         };
         answered.cancel();
-        let mut answer = converted(&call.service.contract, &call.method, call.form, answer);
+        let mut answer = convert_response(&call.service.contract, &call.method, call.form, answer);
         if let Ok(RawAnswer { body: RawBody::Items(items), .. }) = &mut answer {
             let running = Running {
                 items: std::mem::replace(items, Receiver::of([])),
@@ -86,8 +86,8 @@ impl Streams {
         answer
     }
 
-    /// Whether the handler may block other calls while it reads the upload. A `&mut self` method runs
-    /// exclusively, so it also waits for `&self` handlers.
+    /// Whether the handler may block other calls while it reads the upload. This holds for any service with a
+    /// `&mut self` method: that method runs exclusively, so it also waits for `&self` handlers.
     fn may_block_other_calls(&self) -> bool {
         self.method.upload
             && self.service.contract.description().methods.iter().any(|method| method.exclusive)
@@ -135,7 +135,8 @@ impl Streams {
         })
     }
 
-    /// Resolves when the streams must be aborted.
+    /// Resolves when the streams must be aborted: the caller is no longer authorized, or the drain has timed
+    /// out.
     async fn abort_reason(self: Arc<Self>) -> Failure {
         let Self { shared, caller, until, service, method, .. } = &*self;
         while shared.streams_aborted.run_until_cancelled(sleep(CHECK_EVERY)).await.is_some() {
@@ -151,8 +152,8 @@ impl Streams {
     }
 }
 
-/// Marks a failure as occurring after the call started. A stream can fail with a *not sent* error from a
-/// nested call that its handler made.
+/// Changes a failure's outcome to *unknown*, because the call has started. Otherwise a stream could report
+/// the *not sent* of a nested call that its handler made.
 fn with_unknown_outcome(failure: Failure) -> Failure {
     if failure.outcome() == Outcome::Unknown || failure.code().is_some() {
         return failure;
@@ -172,7 +173,7 @@ impl Stream for Download {
             Poll::Ready(failure) => Err(failure),
             Poll::Pending => ready!(running.items.poll_recv(cx)),
         };
-        let convert = |item| to_outside(&call.service.contract, &call.method, call.form, item);
+        let convert = |item| convert_for_caller(&call.service.contract, &call.method, call.form, item);
         let failure = match next.and_then(|item| item.map(convert).transpose()) {
             Ok(Some(item)) => return Poll::Ready(Some(Ok(item))),
             ended => upload_failure.get().cloned().or_else(|| ended.err().map(with_unknown_outcome)),

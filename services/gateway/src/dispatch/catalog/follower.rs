@@ -27,13 +27,13 @@ const BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// Number of consecutive failures after which a warning is logged.
 const WARN_AFTER: u32 = 4;
 
-/// Owns the state of every tracked service.
+/// The task that keeps the catalog up to date. It owns the state of every tracked service.
 pub(super) struct Follower<'a> {
     catalog: &'a Catalog,
     node: &'a NodeRef,
     entries: BTreeMap<String, Entry>,
     queries: FuturesUnordered<BoxFuture<'a, QueryResponse>>,
-    knows_mesh: bool,
+    is_discovery_done: bool,
     /// Whether the entries have changed since the catalog was last updated.
     is_changed: bool,
 }
@@ -56,8 +56,8 @@ struct Entry {
 struct Endpoint {
     incarnation: u64,
     node: NodeId,
-    /// Part of the comparison, because a draining node may still serve its contract, so its exit must trigger
-    /// a new query.
+    /// Included so that a state change triggers a new query: a draining node may still serve its contract,
+    /// which becomes outdated when the node exits.
     state: NodeState,
     fingerprint: u64,
 }
@@ -70,12 +70,12 @@ struct QueryResponse {
 impl<'a> Follower<'a> {
     pub(super) fn new(catalog: &'a Catalog, node: &'a NodeRef) -> Self {
         let (entries, queries) = (BTreeMap::new(), FuturesUnordered::new());
-        Self { catalog, node, entries, queries, knows_mesh: false, is_changed: false }
+        Self { catalog, node, entries, queries, is_discovery_done: false, is_changed: false }
     }
 
     pub(super) async fn run(mut self) {
         let node = self.node;
-        let (mut changes, mut knows_mesh) = (node.directory().watch(), pin!(node.knows_mesh()));
+        let (mut changes, mut discovery) = (node.directory().watch(), pin!(node.knows_mesh()));
         self.read_directory();
         loop {
             let now = Instant::now();
@@ -87,7 +87,7 @@ impl<'a> Follower<'a> {
                 biased;
                 Some(response) = self.queries.next() => self.on_response(response),
                 _ = changes.next() => self.read_directory(),
-                () = &mut knows_mesh, if !self.knows_mesh => self.knows_mesh = true,
+                () = &mut discovery, if !self.is_discovery_done => self.is_discovery_done = true,
                 () = sleep_until(due.unwrap_or(now)), if due.is_some() => {}
             }
         }
@@ -190,7 +190,11 @@ impl<'a> Follower<'a> {
         }
         let failures =
             self.entries.iter().filter_map(|(name, entry)| Some((name.clone(), entry.failure.clone()?)));
-        let (is_settled, knows_mesh) = (self.queries.is_empty(), self.knows_mesh);
-        self.catalog.progress.send_replace(Progress { is_settled, knows_mesh, failures: failures.collect() });
+        let (is_loaded, is_discovery_done) = (self.queries.is_empty(), self.is_discovery_done);
+        self.catalog.progress.send_replace(Progress {
+            is_loaded,
+            is_discovery_done,
+            failures: failures.collect(),
+        });
     }
 }

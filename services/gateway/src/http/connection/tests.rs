@@ -11,7 +11,7 @@ use crate::{
     http::{certificate::Source, files::Files, origins::Origins},
 };
 
-async fn trusting_loopback() -> (Node, Arc<Shared>) {
+async fn gateway_that_trusts_loopback() -> (Node, Arc<Shared>) {
     let identity = Identity::issued_by(&Authority::ephemeral("test").unwrap());
     let node = Box::pin(Node::builder("front").identity(identity).memory(&MemoryNetwork::new(1)).start())
         .await
@@ -22,14 +22,14 @@ async fn trusting_loopback() -> (Node, Arc<Shared>) {
 
 #[tokio::test]
 async fn plaintext_is_accepted_only_on_loopback() {
-    let (_node, shared) = trusting_loopback().await;
+    let (_node, shared) = gateway_that_trusts_loopback().await;
     let origins = Arc::new(Origins::new(&[], &[]).unwrap());
     let (router, certificate) = (
         Arc::new(Router::new(&shared, origins, Files::default())),
         Arc::new(Certificate::open(Source::Mesh).await.unwrap()),
     );
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    for (claimed, expected) in [
+    for (fake_remote, expected) in [
         ("127.0.0.1:1", "200 OK"),
         ("[::ffff:127.0.0.1]:1", "200 OK"),
         ("198.51.100.7:1", "use https://"),
@@ -37,7 +37,7 @@ async fn plaintext_is_accepted_only_on_loopback() {
     ] {
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (stream, _) = listener.accept().await.unwrap();
-        let ask = async move {
+        let fetch = async move {
             client
                 .write_all(b"GET /openapi.json HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n")
                 .await
@@ -46,15 +46,16 @@ async fn plaintext_is_accepted_only_on_loopback() {
             client.read_to_string(&mut answer).await.unwrap();
             answer
         };
-        let served = serve(Arc::clone(&router), Arc::clone(&certificate), stream, claimed.parse().unwrap());
-        let (answer, ()) = tokio::join!(ask, served);
-        assert!(answer.contains(expected), "{claimed}: {answer}");
+        let served =
+            serve(Arc::clone(&router), Arc::clone(&certificate), stream, fake_remote.parse().unwrap());
+        let (answer, ()) = tokio::join!(fetch, served);
+        assert!(answer.contains(expected), "{fake_remote}: {answer}");
     }
 }
 
 #[tokio::test]
 async fn the_anonymous_caller_is_trusted_only_on_loopback() {
-    let (_node, shared) = trusting_loopback().await;
+    let (_node, shared) = gateway_that_trusts_loopback().await;
     for is_on_loopback in [true, false] {
         let peer = Arc::new(Peer { is_on_loopback, certificate: None, is_plaintext: false });
         assert_eq!(

@@ -40,7 +40,7 @@ pub(super) struct Calls {
 /// A call in flight. Each of its streams is either stored here or owned by a pending step.
 #[derive(Default)]
 struct Running {
-    is_open: bool,
+    has_response_stream: bool,
     download: Option<Receiver<Bytes>>,
     upload: Option<Sender<Bytes>>,
     reading: Option<AbortGuard>,
@@ -117,7 +117,7 @@ impl Calls {
         let Some(call) = self.running.get_mut(&id) else { return };
         match progress {
             Progress::Opened(items) => {
-                (call.is_open, call.download) = (true, Some(items));
+                (call.has_response_stream, call.download) = (true, Some(items));
                 session.open(id);
                 if self.is_draining {
                     self.drain(session);
@@ -128,9 +128,9 @@ impl Calls {
                 session.item(id, item);
             }
             Progress::Uploaded(sender) => call.upload = sender,
-            Progress::Ended(ending) => {
+            Progress::Ended(result) => {
                 self.running.remove(&id);
-                session.end(id, ending);
+                session.end(id, result);
             }
         }
     }
@@ -140,11 +140,12 @@ impl Calls {
         self.apply(Step { id, progress: failed(status) }, session);
     }
 
-    /// Aborts response streams, which may be endless. Other calls may finish.
+    /// Starts the drain: aborts response streams, which may be endless. Other calls may finish.
     pub(super) fn drain(&mut self, session: &mut Session) {
         self.is_draining = true;
         let status = Failure::new(Outcome::Unknown, Reason::Unavailable, "the gateway is stopping").into();
-        let open: Vec<_> = self.running.iter().filter(|(_, call)| call.is_open).map(|(id, _)| *id).collect();
+        let open: Vec<_> =
+            self.running.iter().filter(|(_, call)| call.has_response_stream).map(|(id, _)| *id).collect();
         for id in open {
             self.fail(id, &status, session);
         }
@@ -170,7 +171,8 @@ async fn begin(
     if shared.drain_started.is_cancelled() {
         return Err(Status::refusal(Code::Unavailable, "the gateway is stopping"));
     }
-    // Check the token only here: the call may outlive it, because the client may resume with a new token.
+    // Check the credentials only when the call starts: the call may outlive them, because the client may
+    // resume with a new token.
     shared.check_proof(&named.caller, named.until)?;
     let requested =
         RequestedMethod { shared, caller: &named.caller, service: &call.service, method: &call.method };
@@ -199,8 +201,8 @@ async fn begin(
             }
         },
         Err(status) => {
-            let own = method.error.as_ref().map(|ty| (service.contract.types(), ty));
-            Progress::Ended(CallResult::Failed(value::error(&status, own)))
+            let error_type = method.error.as_ref().map(|ty| (service.contract.types(), ty));
+            Progress::Ended(CallResult::Failed(value::error(&status, error_type)))
         }
     })
 }

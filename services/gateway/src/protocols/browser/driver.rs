@@ -25,7 +25,7 @@ use crate::dispatch::{quota::Quota, shared::Shared, status::Status};
 
 /// Bytes that a connected session may buffer before it counts against the session memory limit. This keeps a
 /// few stalled clients from closing healthy sessions.
-const FREE_BYTES: usize = 2 * 1024 * 1024;
+const UNCOUNTED_BYTES: usize = 2 * 1024 * 1024;
 /// Fixed overhead charged for a parked (disconnected) session, in addition to its frames and items.
 const PARKED_OVERHEAD_BYTES: usize = 64 * 1024;
 
@@ -46,7 +46,7 @@ enum Event {
     Drain,
     Link(Box<Link>),
     AuthExpired(Status),
-    Time,
+    Timer,
     Step(Step),
     FromLink(LinkEvent),
 }
@@ -84,7 +84,7 @@ impl Driver {
                 () = self.shared.draining(), if !self.is_draining => Event::Drain,
                 Some(link) = links.recv() => Event::Link(Box::new(link)),
                 status = &mut self.auth_expiry => Event::AuthExpired(status),
-                () = sleep_until(wake_at) => Event::Time,
+                () = sleep_until(wake_at) => Event::Timer,
                 Some(step) = self.calls.next() => Event::Step(step),
                 link_event = poll_fn(exchange) => Event::FromLink(link_event),
             };
@@ -117,7 +117,7 @@ impl Driver {
             // The calls continue, and their frames are buffered until the client reconnects with new
             // credentials.
             Event::AuthExpired(status) => self.disconnect(Some(CloseReason::auth_expired(&status.text))),
-            Event::Time => match self.session.tick(now) {
+            Event::Timer => match self.session.tick(now) {
                 Some(TimerEvent::Deadline(id)) => {
                     self.fail(id, Reason::DeadlineExceeded, "the time of the call is over")
                 }
@@ -192,7 +192,7 @@ impl Driver {
     /// Updates the memory reservation, and returns whether it fits.
     fn resize_quota(&mut self) -> bool {
         let bytes = match (self.session.held_bytes(), &self.link) {
-            (held, Some(_)) => held.saturating_sub(FREE_BYTES),
+            (held, Some(_)) => held.saturating_sub(UNCOUNTED_BYTES),
             (held, None) => held + PARKED_OVERHEAD_BYTES,
         };
         self.quota.resize(bytes)

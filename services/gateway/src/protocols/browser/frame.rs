@@ -40,7 +40,7 @@ pub(super) struct Hello {
     pub session: Option<SessionId>,
     /// Increases with each of the client's connections.
     pub attempt: u64,
-    /// Number of counted frames that the client has received in that session.
+    /// Number of counted frames (see [`Incoming`]) that the client has received in that session.
     pub received: u64,
 }
 
@@ -75,7 +75,8 @@ pub(super) struct Call {
     pub arguments: Bytes,
 }
 
-/// A gateway frame. `Credit` and all later variants are counted.
+/// A gateway frame. `Credit` and all later variants are counted: the client acknowledges them, and the
+/// gateway retransmits them after a reconnect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Outgoing {
     Welcome(Welcome),

@@ -16,18 +16,18 @@ use crate::http::websocket::{Message, WebSocket};
 /// The close code with which a client ends its session.
 const NORMAL_CLOSURE: u16 = 1000;
 /// Maximum length of the reason in a close frame.
-const REASON_BYTES: usize = 123;
+const CLOSE_REASON_BYTES: usize = 123;
 
 /// An authenticated connection. Dropping it aborts the connection.
 pub(super) struct Link {
     pub hello: Hello,
     pub named: Named,
-    /// Written before the frames of the session.
+    /// The welcome frame, until it is written. It precedes the frames of the session.
     pub welcome: Option<Bytes>,
     socket: WebSocket,
     /// Bytes received as of the last check.
     bytes_read: u64,
-    owner: oneshot::Sender<(WebSocket, CloseReason)>,
+    return_socket: oneshot::Sender<(WebSocket, CloseReason)>,
 }
 
 /// An event on a connection.
@@ -56,14 +56,17 @@ impl Link {
         hello: Hello,
         named: Named,
     ) -> (Self, oneshot::Receiver<(WebSocket, CloseReason)>) {
-        let (owner, returned) = oneshot::channel();
-        (Self { hello, named, welcome: None, bytes_read: socket.bytes_read(), socket, owner }, returned)
+        let (return_socket, returned) = oneshot::channel();
+        (
+            Self { hello, named, welcome: None, bytes_read: socket.bytes_read(), socket, return_socket },
+            returned,
+        )
     }
 
     /// Returns the connection to the accepting task for closing, so that the session need not wait.
     pub(super) fn close(self, close_reason: CloseReason) {
         // Ignore a failure: the accepting task only exits early if the port is closed.
-        drop(self.owner.send((self.socket, close_reason)));
+        drop(self.return_socket.send((self.socket, close_reason)));
     }
 
     /// Whether bytes have arrived since the last call.
@@ -134,6 +137,6 @@ impl CloseReason {
     }
 
     fn new(code: u16, reason: &str) -> Self {
-        Self { code, reason: reason[..reason.floor_char_boundary(REASON_BYTES)].to_owned() }
+        Self { code, reason: reason[..reason.floor_char_boundary(CLOSE_REASON_BYTES)].to_owned() }
     }
 }

@@ -1,9 +1,10 @@
 //! The gateway's side of a client session, as a sans-I/O state machine: it takes frames and the time, and
 //! produces frames and commands.
 //!
-//! Each side counts the call frames that it receives, and buffers the frames that it sends until they are
-//! acknowledged. After a reconnect, each side reports its count and the other retransmits the rest. Every
-//! frame therefore arrives exactly once and in order, and reconnects are invisible to calls.
+//! Each side counts the call frames that it receives (the *counted frames*), and buffers the frames that it
+//! sends until they are acknowledged. After a reconnect, each side reports its count and the other
+//! retransmits the rest. Every frame therefore arrives exactly once and in order, and reconnects are
+//! invisible to calls.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -42,7 +43,7 @@ const DEADLINE_GRACE: Duration = Duration::from_millis(200);
 /// The state of a session.
 #[derive(Debug)]
 pub(super) struct Session {
-    link: Link,
+    connection: ConnectionState,
     /// The attempt number in the hello of the newest connection.
     attempt: u64,
     calls: BTreeMap<u64, OpenCall>,
@@ -55,7 +56,7 @@ pub(super) struct Session {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Link {
+enum ConnectionState {
     Connected { last_activity: Instant, last_ping: Instant },
     Parked { since: Instant },
 }
@@ -163,7 +164,7 @@ impl Session {
     /// A new session on its first connection.
     pub(super) fn new(attempt: u64, now: Instant) -> Self {
         Self {
-            link: Link::Connected { last_activity: now, last_ping: now },
+            connection: ConnectionState::Connected { last_activity: now, last_ping: now },
             attempt,
             calls: BTreeMap::new(),
             last_id: 0,
@@ -183,14 +184,14 @@ impl Session {
         self.backlog.acknowledge(received, self.backlog.frames.len())?;
         self.backlog.written = 0;
         self.attempt = attempt;
-        self.link = Link::Connected { last_activity: now, last_ping: now };
+        self.connection = ConnectionState::Connected { last_activity: now, last_ping: now };
         (self.is_ack_due, self.is_ping_due) = (false, false);
         Ok(())
     }
 
     /// Records that the connection is lost. The calls continue.
     pub(super) fn park(&mut self, now: Instant) {
-        self.link = Link::Parked { since: now };
+        self.connection = ConnectionState::Parked { since: now };
     }
 
     /// Returns the number of counted frames received.
@@ -201,18 +202,19 @@ impl Session {
     /// The bytes of the frames and items that the session holds.
     pub(super) fn held_bytes(&self) -> usize {
         let uploads = self.calls.values().filter_map(|call| call.upload.as_ref());
-        // Buffered bytes are the granted credit that is neither unused nor consumed by the service.
-        let waiting = |upload: &Upload| {
-            let waiting =
+        // The buffered bytes are the upload window, minus the client's remaining credit and the consumed
+        // bytes that have not been granted again.
+        let buffered = |upload: &Upload| {
+            let buffered =
                 UPLOAD_BYTES_MAX.saturating_sub_signed(upload.credit).saturating_sub(upload.ungranted_credit);
-            usize::try_from(waiting).unwrap_or(usize::MAX)
+            usize::try_from(buffered).unwrap_or(usize::MAX)
         };
-        self.backlog.bytes + uploads.map(waiting).sum::<usize>()
+        self.backlog.bytes + uploads.map(buffered).sum::<usize>()
     }
 
     /// Records activity from the client.
     pub(super) fn record_activity(&mut self, now: Instant) {
-        if let Link::Connected { last_activity, .. } = &mut self.link {
+        if let ConnectionState::Connected { last_activity, .. } = &mut self.connection {
             *last_activity = now;
         }
     }
@@ -287,10 +289,10 @@ impl Session {
         }
     }
 
-    /// Ends a call. Only the first ending of a call counts.
-    pub(super) fn end(&mut self, id: u64, ending: CallResult) {
+    /// Ends a call. Does nothing if the call has already ended.
+    pub(super) fn end(&mut self, id: u64, result: CallResult) {
         if self.calls.remove(&id).is_some() {
-            let frame = match ending {
+            let frame = match result {
                 CallResult::Answer(value) => Outgoing::Answer { id, value },
                 CallResult::Complete => Outgoing::End { id },
                 CallResult::Failed(error) => Outgoing::Failed { id, error },
@@ -314,31 +316,34 @@ impl Session {
 
     /// Returns the next time at which to call [`tick`](Self::tick).
     pub(super) fn wake_at(&self) -> Instant {
-        let link = match self.link {
-            Link::Connected { last_activity, last_ping } => {
+        let connection = match self.connection {
+            ConnectionState::Connected { last_activity, last_ping } => {
                 (last_activity + self.idle_timeout()).min(last_ping + PING_INTERVAL)
             }
-            Link::Parked { since } => since + PARKED_TIME_MAX,
+            ConnectionState::Parked { since } => since + PARKED_TIME_MAX,
         };
-        self.calls.values().filter_map(|call| call.deadline).fold(link, Instant::min)
+        self.calls.values().filter_map(|call| call.deadline).fold(connection, Instant::min)
     }
 
     /// Returns one expired timer event.
     pub(super) fn tick(&mut self, now: Instant) -> Option<TimerEvent> {
         let idle_timeout = self.idle_timeout();
-        match &mut self.link {
-            Link::Parked { since } if now >= *since + PARKED_TIME_MAX => return Some(TimerEvent::Expiry),
-            Link::Connected { last_activity, .. } if now >= *last_activity + idle_timeout => {
+        match &mut self.connection {
+            ConnectionState::Parked { since } if now >= *since + PARKED_TIME_MAX => {
+                return Some(TimerEvent::Expiry);
+            }
+            ConnectionState::Connected { last_activity, .. } if now >= *last_activity + idle_timeout => {
                 return Some(TimerEvent::Unresponsive);
             }
-            Link::Connected { last_ping, .. } if now >= *last_ping + PING_INTERVAL => {
+            ConnectionState::Connected { last_ping, .. } if now >= *last_ping + PING_INTERVAL => {
                 *last_ping = now;
                 self.is_ping_due = true;
             }
-            Link::Parked { .. } | Link::Connected { .. } => {}
+            ConnectionState::Parked { .. } | ConnectionState::Connected { .. } => {}
         }
-        let late = self.calls.iter().find(|(_, call)| call.deadline.is_some_and(|deadline| now >= deadline));
-        late.map(|(id, _)| TimerEvent::Deadline(*id))
+        let expired =
+            self.calls.iter().find(|(_, call)| call.deadline.is_some_and(|deadline| now >= deadline));
+        expired.map(|(id, _)| TimerEvent::Deadline(*id))
     }
 
     /// The client's current idle timeout.

@@ -28,8 +28,8 @@ pub(super) fn answer(types: &Types, ty: &Type, json: &[u8]) -> Result<Bytes, Fai
     Ok(out.finish())
 }
 
-/// Encodes a frame's error. `own` is the service's error type.
-pub(super) fn error(status: &Status, own: Option<(&Types, &Type)>) -> Bytes {
+/// Encodes a frame's error. `error_type` is the type of the service's own error.
+pub(super) fn error(status: &Status, error_type: Option<(&Types, &Type)>) -> Bytes {
     let outcome = match status.outcome {
         Some(Outcome::NotSent) => "notSent",
         Some(Outcome::NotExecuted) => "notExecuted",
@@ -37,7 +37,8 @@ pub(super) fn error(status: &Status, own: Option<(&Types, &Type)>) -> Bytes {
         None => "answered",
     };
     // If the value cannot be converted, the code and message are still reported.
-    let value = own.zip(status.error.as_ref()).and_then(|((types, ty), json)| answer(types, ty, json).ok());
+    let value =
+        error_type.zip(status.error.as_ref()).and_then(|((types, ty), json)| answer(types, ty, json).ok());
     let mut out = Writer::default();
     out.map(3 + usize::from(value.is_some()));
     out.text("code")

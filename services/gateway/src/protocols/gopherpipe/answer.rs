@@ -23,7 +23,7 @@ use super::gob::{self, Writer};
 /// *unknown*.
 const ANSWER_READS_MAX: usize = 256;
 /// Additional fixed work budget per response.
-const FREE_WORK: usize = 1 << 20;
+const BASE_WORK_BUDGET: usize = 1 << 20;
 
 type WriteResult = Result<(), ValueError>;
 type Members<'j> = BTreeMap<String, &'j RawValue>;
@@ -40,8 +40,8 @@ struct Conversion<'a> {
     is_trial: bool,
 }
 
-/// The spelling of field names. Inside a field with two names, each copy uses only its own spelling, so a
-/// response at most doubles in size.
+/// The spelling of field names: styled (`UserID`) or plain (`UserId`). Inside a field with two names, each
+/// copy uses only its own spelling, so a response at most doubles in size.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Spelling {
     Both,
@@ -61,7 +61,7 @@ pub(super) fn to_gob(types: &Types, ty: &Type, json: &[u8], bytes_max: usize) ->
         field_numbers: &layout.field_numbers,
         gob: Writer::default(),
         bytes_max,
-        work_left: json.get().len().saturating_mul(ANSWER_READS_MAX).saturating_add(FREE_WORK),
+        work_left: json.get().len().saturating_mul(ANSWER_READS_MAX).saturating_add(BASE_WORK_BUDGET),
         spelling: Spelling::Both,
         is_trial: false,
     };
@@ -103,7 +103,8 @@ impl Conversion<'_> {
                 // Protobuf uses a number for an enum constant that is not in the contract.
                 Shape::Enum(_) if !self.is_trial && !json.starts_with('"') => self.gob.bytes(json.as_bytes()),
                 Shape::Enum(variants) => {
-                    self.gob.bytes(variants[position(variants, &parse::<String>(json)?)?].name.as_bytes());
+                    self.gob
+                        .bytes(variants[variant_index(variants, &parse::<String>(json)?)?].name.as_bytes());
                 }
                 Shape::Union(tagging, variants) => self.union(name, tagging, variants, json)?,
             },
@@ -208,7 +209,7 @@ impl Conversion<'_> {
                 (parse(name.get())?, fields.as_str())
             }
         };
-        let index = position(variants, &chosen)?;
+        let index = variant_index(variants, &chosen)?;
         self.variant(&variants[index], field_numbers[index], payload)
     }
 
@@ -268,7 +269,7 @@ impl Conversion<'_> {
     }
 }
 
-fn position(variants: &[Variant], name: &str) -> Result<usize, ValueError> {
+fn variant_index(variants: &[Variant], name: &str) -> Result<usize, ValueError> {
     variants.iter().position(|variant| variant.name == name).ok_or_else(|| mismatch("no such variant"))
 }
 

@@ -25,7 +25,7 @@ use super::{
 /// gets an Error frame.
 const GOB_GROWTH_MAX: usize = 64;
 /// Additional fixed JSON budget per argument.
-const FREE_JSON_BYTES: usize = 256 << 10;
+const BASE_JSON_BYTES: usize = 256 << 10;
 
 type ConvertResult = Result<(), ValueError>;
 
@@ -60,7 +60,7 @@ pub(super) fn to_json(
     }
     let stream = Stream::open(body)?;
     let json =
-        Json::new(bytes_max.min(body.len().saturating_mul(GOB_GROWTH_MAX).saturating_add(FREE_JSON_BYTES)));
+        Json::new(bytes_max.min(body.len().saturating_mul(GOB_GROWTH_MAX).saturating_add(BASE_JSON_BYTES)));
     let mut conversion = Conversion { types, gob: stream.decoder(), json, matcher: Matcher::default() };
     match signature {
         Signature::Parameters(parameters) => conversion.parameters(stream.ty, parameters)?,

@@ -24,7 +24,7 @@ use crate::dispatch::{
 
 /// A call that is ready to run. It does not retain its payload.
 struct Prepared {
-    found: ResolvedMethod,
+    resolved: ResolvedMethod,
     arguments: Vec<u8>,
     service: String,
     method: String,
@@ -44,12 +44,12 @@ pub(super) async fn answer(
 ) -> Result<Vec<u8>, Status> {
     let prepared = prepare(shared, &named.caller, payload).await;
     quota.resize(0);
-    let Prepared { found, arguments, service, method, call_id } =
-        prepared.inspect_err(|status| log("", status))?;
-    let (contract, called) = (&found.service.contract, found.method());
+    let Prepared { resolved, arguments, service, method, call_id } =
+        prepared.inspect_err(|status| log_failure("", status))?;
+    let (contract, called) = (&resolved.service.contract, resolved.method());
     let call = ExternalCall { arguments: arguments.into(), until: named.until, ..ExternalCall::default() };
-    let answer = call::call(shared, &named.caller, &found.service, called, Form::Json, call).await;
-    let RawBody::Value(json) = answer.inspect_err(|status| log(&called.name, status))?.body else {
+    let answer = call::call(shared, &named.caller, &resolved.service, called, Form::Json, call).await;
+    let RawBody::Value(json) = answer.inspect_err(|status| log_failure(&called.name, status))?.body else {
         unreachable!("a method without streams returns a single value")
     };
     let undeliverable = |reason, why: &str| {
@@ -76,20 +76,20 @@ pub(super) async fn answer(
 }
 
 /// Counts a call that is rejected before it reaches `dispatch::call`.
-pub(super) fn refused(shared: &Shared, status: Status) -> Status {
+pub(super) fn count_rejection(shared: &Shared, status: Status) -> Status {
     shared.counters.count_call(Some(status.code));
     status
 }
 
 /// Logs a failure, because GopherPipe's own client does not show error messages. The message is omitted,
 /// because it may quote an argument.
-fn log(method: &str, status: &Status) {
+fn log_failure(method: &str, status: &Status) {
     let (code, reason) = (status.code.name(), status.reason);
     tracing::debug!(target: "qmesh::gateway", method, code, reason, "a GopherPipe call failed");
 }
 
 async fn prepare(shared: &Shared, caller: &Caller, payload: Vec<u8>) -> Result<Prepared, Status> {
-    let refusal = |code, text: String| refused(shared, Status::refusal(code, text));
+    let refusal = |code, text: String| count_rejection(shared, Status::refusal(code, text));
     let no_envelope =
         |why: EnvelopeError| refusal(Code::InvalidArgument, format!("the frame has no envelope: {why}"));
     let stream = Stream::open(&payload).map_err(|why| no_envelope(why.into()))?;
@@ -100,7 +100,7 @@ async fn prepare(shared: &Shared, caller: &Caller, payload: Vec<u8>) -> Result<P
             format!("this port serves unary calls (RPCType 1), and the call has the RPCType {call_type}");
         return Err(refusal(Code::Unimplemented, text));
     }
-    let found = match &candidates(shared, caller, service, method)[..] {
+    let resolved = match &candidates(shared, caller, service, method)[..] {
         [] => positional::find(shared, caller, service, method).await,
         [only] => positional::find(shared, caller, only, method).await,
         [one, other, ..] => {
@@ -109,22 +109,23 @@ async fn prepare(shared: &Shared, caller: &Caller, payload: Vec<u8>) -> Result<P
         }
     };
     // `find` has already counted calls that the rules reject.
-    let count =
-        |status: Status| if status.code == Code::PermissionDenied { status } else { refused(shared, status) };
-    let found = found.map_err(count)?;
-    let (contract, called) = (&found.service.contract, found.method());
+    let count = |status: Status| {
+        if status.code == Code::PermissionDenied { status } else { count_rejection(shared, status) }
+    };
+    let resolved = resolved.map_err(count)?;
+    let (contract, called) = (&resolved.service.contract, resolved.method());
     if called.upload || called.download {
         let text =
             format!("{}/{} has a stream, and GopherPipe has only unary calls", contract.name(), called.name);
         return Err(refusal(Code::Unimplemented, text));
     }
     let signature = match &called.parameters.fields[..] {
-        [list] if found.takes_all_arguments() => Signature::List(list),
+        [list] if resolved.takes_all_arguments() => Signature::List(list),
         _ => Signature::Parameters(&called.parameters),
     };
     let arguments = arguments::to_json(contract.types(), signature, body, shared.limits.message_bytes_max);
     let arguments = arguments.map_err(|why| refusal(Code::InvalidArgument, why.to_string()))?;
-    Ok(Prepared { found, arguments, service: service.to_owned(), method: method.to_owned(), call_id })
+    Ok(Prepared { resolved, arguments, service: service.to_owned(), method: method.to_owned(), call_id })
 }
 
 /// Resolves a name without a dot. An exact match wins. Otherwise, returns every service whose last segment is
@@ -134,8 +135,8 @@ fn candidates(shared: &Shared, caller: &Caller, name: &str, method: &str) -> Vec
         return Vec::new();
     }
     let (directory, catalog) = (shared.node.directory().snapshot(), shared.catalog.snapshot());
-    // The catalog retains a service for a few minutes, so a restart does not redirect its calls to a
-    // similarly named service.
+    // Include the catalog, which retains a service for a few minutes, so that a restart does not redirect the
+    // service's calls to a similarly named one.
     let known = directory.service_names().chain(catalog.iter().map(|service| service.contract.name()));
     let is_candidate = |known: &&str| {
         let last = known.rsplit('.').next();

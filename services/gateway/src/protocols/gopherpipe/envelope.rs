@@ -44,19 +44,19 @@ impl<'a> Envelope<'a> {
     /// Finds the fields by their names, as Go does, and ignores other fields.
     pub(super) fn decode(stream: &'a Stream<'_>) -> Result<Self, EnvelopeError> {
         let mut decoder = stream.decoder();
-        let known = |field: &GoField| FIELDS.iter().position(|(name, _)| *name == field.name);
-        let all = match stream.types.get(stream.ty)? {
-            GoType::Struct { fields, .. } if fields.iter().any(|field| known(field) == Some(1)) => fields,
+        let index_of = |field: &GoField| FIELDS.iter().position(|(name, _)| *name == field.name);
+        let go_fields = match stream.types.get(stream.ty)? {
+            GoType::Struct { fields, .. } if fields.iter().any(|field| index_of(field) == Some(1)) => fields,
             _ => return Err(EnvelopeError::OtherValue),
         };
-        let (mut envelope, mut fields) = (Self::default(), Fields::new(all));
-        for (number, field) in all.iter().enumerate() {
-            let Some(known) = known(field) else { continue };
-            if field.ty != FIELDS[known].1 {
-                return Err(EnvelopeError::WrongType(FIELDS[known].0));
+        let (mut envelope, mut fields) = (Self::default(), Fields::new(go_fields));
+        for (number, field) in go_fields.iter().enumerate() {
+            let Some(index) = index_of(field) else { continue };
+            if field.ty != FIELDS[index].1 {
+                return Err(EnvelopeError::WrongType(FIELDS[index].0));
             }
             if decoder.seek(&mut fields, number)? {
-                match known {
+                match index {
                     0 => envelope.call_type = decoder.reader.uint()?,
                     1 => envelope.service = decoder.reader.text()?,
                     2 => envelope.method = decoder.reader.text()?,
@@ -67,8 +67,8 @@ impl<'a> Envelope<'a> {
         }
         decoder.end(fields)?;
         decoder.finish()?;
-        let fits = |name: &str| (1..=GO_NAME_BYTES_MAX).contains(&name.len());
-        if fits(envelope.service) && fits(envelope.method) {
+        let is_valid_name = |name: &str| (1..=GO_NAME_BYTES_MAX).contains(&name.len());
+        if is_valid_name(envelope.service) && is_valid_name(envelope.method) {
             Ok(envelope)
         } else {
             Err(EnvelopeError::BadName)

@@ -17,9 +17,9 @@ use crate::dispatch::{limits::Limits, quota::Quota, status::Status};
 /// Maximum bytes read ahead during a call, to detect a disconnect. Beyond it, a disconnect is detected only
 /// after the call.
 const READ_AHEAD_BYTES_MAX: usize = 16 << 10;
-/// Frames up to this size count only against the connection limit, so that large calls cannot starve small
-/// ones. One caller's larger frames may use half of the `sessions_bytes_max` that other sessions leave free.
-/// Beyond that, the caller gets an Error frame. If the frame was a reply, the outcome is *unknown*.
+/// Frames up to this size reserve no session memory, so that large calls cannot starve small ones. One
+/// caller's larger frames may use half of the `sessions_bytes_max` that other sessions leave free. Beyond
+/// that, the caller gets an Error frame. If the frame was a reply, the outcome is *unknown*.
 const FREE_FRAME_BYTES: usize = 16 << 10;
 /// Maximum length of the message in an Error frame. Longer messages are truncated.
 const ERROR_TEXT_BYTES_MAX: usize = 4 << 10;
@@ -33,10 +33,10 @@ pub(super) struct Frames<S> {
     /// Bytes read but not yet consumed.
     read_ahead: BytesMut,
     /// When the peer stopped sending.
-    ended_at: Option<Instant>,
+    eof_at: Option<Instant>,
     payload_bytes_max: usize,
-    read_time: Duration,
-    write_time: Duration,
+    read_timeout: Duration,
+    write_timeout: Duration,
 }
 
 /// A fatal connection error.
@@ -62,10 +62,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
         Self {
             stream,
             read_ahead: BytesMut::new(),
-            ended_at: None,
+            eof_at: None,
             payload_bytes_max: limits.message_bytes_max,
-            read_time: limits.body_time,
-            write_time: limits.idle_time,
+            read_timeout: limits.body_time,
+            write_timeout: limits.idle_time,
         }
     }
 
@@ -125,8 +125,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
     /// for its responses. Cancel safe.
     pub(super) async fn disconnected(&mut self) -> io::Error {
         while self.read_ahead.len() < READ_AHEAD_BYTES_MAX {
-            if let Some(ended_at) = self.ended_at {
-                sleep_until(ended_at + CLOSE_GRACE_MAX).await;
+            if let Some(eof_at) = self.eof_at {
+                sleep_until(eof_at + CLOSE_GRACE_MAX).await;
                 return unexpected_eof();
             }
             if let Err(error) = self.fill().await {
@@ -143,7 +143,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
             self.stream.write_all_buf(&mut bytes::Buf::chain(&header[..], payload)).await?;
             self.stream.flush().await
         };
-        timeout(self.write_time, written).await?
+        timeout(self.write_timeout, written).await?
     }
 
     pub(super) async fn write_text(&mut self, kind: Kind, text: &str) -> io::Result<()> {
@@ -153,7 +153,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
     /// Writes a final frame, unless the peer has already closed.
     pub(super) async fn end(mut self, kind: Kind, text: &str) {
         let closing = async {
-            if kind == Kind::Error || self.ended_at.is_none() {
+            if kind == Kind::Error || self.eof_at.is_none() {
                 self.write_text(kind, text).await?;
             }
             self.stream.shutdown().await?;
@@ -167,7 +167,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
 
     /// Passes the payload after a header to `each`, in chunks.
     async fn read(&mut self, header: Header, mut each: impl FnMut(&[u8])) -> Result<(), FrameError> {
-        let (time, mut remaining) = (self.read_time, header.payload_bytes as usize);
+        let (time, mut remaining) = (self.read_timeout, header.payload_bytes as usize);
         let end = Instant::now() + time;
         loop {
             let length = remaining.min(self.read_ahead.len());
@@ -194,7 +194,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
             // Treat a missing TLS `close_notify` as a normal end: frames are length-prefixed, so truncation
             // is still detected.
             Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => return Err(error),
-            Ok(0) | Err(_) => self.ended_at.get_or_insert_with(Instant::now),
+            Ok(0) | Err(_) => self.eof_at.get_or_insert_with(Instant::now),
         };
         Ok(false)
     }

@@ -49,7 +49,7 @@ fn distinct<'a>(names: impl Iterator<Item = &'a str>, mut taken: BTreeSet<String
             let mut letters = word.chars();
             let capitalized: String =
                 letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).collect();
-            styled += &in_capitals(word).unwrap_or_else(|| capitalized.clone());
+            styled += &as_initialism(word).unwrap_or_else(|| capitalized.clone());
             plain += &capitalized;
         }
         let prefix = if plain.starts_with(char::is_uppercase) { "" } else { "X" };
@@ -64,11 +64,13 @@ fn distinct<'a>(names: impl Iterator<Item = &'a str>, mut taken: BTreeSet<String
 }
 
 /// `ID` for `id`, and `IDs` for `ids`.
-fn in_capitals(word: &str) -> Option<String> {
+fn as_initialism(word: &str) -> Option<String> {
     if INITIALISMS.contains(&word) {
         return Some(word.to_uppercase());
     }
-    word.strip_suffix('s').filter(|one| INITIALISMS.contains(one)).map(|one| one.to_uppercase() + "s")
+    word.strip_suffix('s')
+        .filter(|singular| INITIALISMS.contains(singular))
+        .map(|singular| singular.to_uppercase() + "s")
 }
 
 #[cfg(test)]

@@ -196,26 +196,26 @@ async fn plaintext_is_accepted_only_on_loopback() {
     let shared = gateway.into_shared((&node).into()).unwrap();
     let certificate = Arc::new(Certificate::open(Source::Mesh).await.unwrap());
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    for (claimed, expected) in [
+    for (fake_remote, expected) in [
         ("127.0.0.1:1", "no envelope"),
         ("[::ffff:127.0.0.1]:1", "no envelope"),
-        ("198.51.100.7:1", NO_PLAINTEXT),
-        ("[::ffff:198.51.100.7]:1", NO_PLAINTEXT),
+        ("198.51.100.7:1", PLAINTEXT_REJECTION),
+        ("[::ffff:198.51.100.7]:1", PLAINTEXT_REJECTION),
     ] {
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (stream, _) = listener.accept().await.unwrap();
-        let ask = async move {
+        let send_call = async move {
             client.write_all(b"\x01\0\0\0\x03abc\x04\0\0\0\0").await.unwrap();
             let mut answer = Vec::new();
             client.read_to_end(&mut answer).await.unwrap();
             answer
         };
         let served =
-            serve(Arc::clone(&shared), Arc::clone(&certificate), None, stream, claimed.parse().unwrap());
-        let (answer, ()) = tokio::join!(ask, served);
+            serve(Arc::clone(&shared), Arc::clone(&certificate), None, stream, fake_remote.parse().unwrap());
+        let (answer, ()) = tokio::join!(send_call, served);
         assert!(
             answer[0] == 3 && String::from_utf8_lossy(&answer).contains(expected),
-            "{claimed}: {answer:?}"
+            "{fake_remote}: {answer:?}"
         );
     }
 }

@@ -50,7 +50,7 @@ pub(super) struct Document {
 /// A caller's cached view. It expires quickly, because the rules may change at any time.
 struct CachedView {
     view: Weak<View>,
-    until: Instant,
+    expires_at: Instant,
 }
 
 struct CachedOperation {
@@ -80,8 +80,11 @@ impl Cache {
             self.weight = 0;
         }
         let (caller_key, now) = ((caller.id(), caller.to_string()), Instant::now());
-        if let Some(view) =
-            self.callers.get(&caller_key).filter(|cached| now < cached.until).and_then(|it| it.view.upgrade())
+        if let Some(view) = self
+            .callers
+            .get(&caller_key)
+            .filter(|cached| now < cached.expires_at)
+            .and_then(|cached| cached.view.upgrade())
         {
             return Ok(view);
         }
@@ -98,7 +101,8 @@ impl Cache {
             self.views.put(permissions, Arc::clone(&view));
             view
         };
-        self.callers.put(caller_key, CachedView { view: Arc::downgrade(&view), until: now + CHECK_EVERY });
+        self.callers
+            .put(caller_key, CachedView { view: Arc::downgrade(&view), expires_at: now + CHECK_EVERY });
         Ok(view)
     }
 

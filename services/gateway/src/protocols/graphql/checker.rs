@@ -93,29 +93,29 @@ macro_rules! described {
 
 fn object(schema: &Schema, definition: &Definition) -> dynamic::Type {
     let fields = definition.fields.iter().map(|field| {
-        let bare =
+        let builder =
             dynamic::Field::new(&field.name, type_ref(schema, &field.ty), |_| FieldFuture::Value(None));
         let arguments = field.arguments.iter().map(|argument| input_value(schema, argument));
-        arguments.fold(described!(bare, field.docs), dynamic::Field::argument)
+        arguments.fold(described!(builder, field.docs), dynamic::Field::argument)
     });
     fields.fold(described!(Object::new(&definition.name), definition.docs), Object::field).into()
 }
 
 fn subscriptions(schema: &Schema, definition: &Definition) -> dynamic::Type {
     let fields = definition.fields.iter().map(|field| {
-        let bare = SubscriptionField::new(&field.name, type_ref(schema, &field.ty), |_| {
+        let builder = SubscriptionField::new(&field.name, type_ref(schema, &field.ty), |_| {
             SubscriptionFieldFuture::new(async { Ok(stream::empty::<async_graphql::Result<Value>>()) })
         });
         let arguments = field.arguments.iter().map(|argument| input_value(schema, argument));
-        arguments.fold(described!(bare, field.docs), SubscriptionField::argument)
+        arguments.fold(described!(builder, field.docs), SubscriptionField::argument)
     });
     fields.fold(Subscription::new(&definition.name), Subscription::field).into()
 }
 
 fn input(schema: &Schema, definition: &Definition) -> dynamic::Type {
-    let bare = described!(InputObject::new(&definition.name), definition.docs);
-    let bare = if definition.kind == Kind::OneOf { bare.oneof() } else { bare };
-    definition.fields.iter().map(|field| input_value(schema, field)).fold(bare, InputObject::field).into()
+    let builder = described!(InputObject::new(&definition.name), definition.docs);
+    let builder = if definition.kind == Kind::OneOf { builder.oneof() } else { builder };
+    definition.fields.iter().map(|field| input_value(schema, field)).fold(builder, InputObject::field).into()
 }
 
 fn enumeration(definition: &Definition) -> dynamic::Type {

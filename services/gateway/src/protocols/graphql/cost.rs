@@ -43,7 +43,7 @@ struct CostCounter<'a> {
     limits: &'a Limits,
     selections: usize,
     values: usize,
-    used: BTreeSet<&'a Name>,
+    used_fragments: BTreeSet<&'a Name>,
     /// The fragments that enclose the current selection.
     enclosing_fragments: Vec<&'a Name>,
     /// The response keys that require a call, in this operation.
@@ -78,14 +78,14 @@ pub(super) fn parse(text: &str, limits: &Limits) -> Result<CostedDocument, Error
     }
     check_brackets(text.as_bytes())?;
     let document = parse_query(text).map_err(ServerError::from)?;
-    let selections = CostCounter::all(&document, limits)?;
+    let selections = CostCounter::count_document(&document, limits)?;
     Ok(CostedDocument { document, selections })
 }
 
 /// Rejects input that would make the parser recurse too deeply. Strings and comments are delimited as in the
 /// parser, which stops at an unterminated string.
 fn check_brackets(mut text: &[u8]) -> Result<(), Error> {
-    let mut open = 0_usize;
+    let mut open_brackets = 0_usize;
     loop {
         text = match text {
             [] => return Ok(()),
@@ -96,13 +96,13 @@ fn check_brackets(mut text: &[u8]) -> Result<(), Error> {
             [b'"', b'"', b'"', rest @ ..] => after_block_string(rest)
                 .ok_or_else(|| Error::invalid(r#"a block string has no closing """"#))?,
             [b'"', rest @ ..] => after_string(rest),
-            [b'{' | b'[' | b'(', ..] if open == NESTING_MAX => return Err(too_nested()),
+            [b'{' | b'[' | b'(', ..] if open_brackets == NESTING_MAX => return Err(too_nested()),
             [b'{' | b'[' | b'(', rest @ ..] => {
-                open += 1;
+                open_brackets += 1;
                 rest
             }
             [b'}' | b']' | b')', rest @ ..] => {
-                open = open.saturating_sub(1);
+                open_brackets = open_brackets.saturating_sub(1);
                 rest
             }
             [_, rest @ ..] => rest,
@@ -136,14 +136,14 @@ fn too_nested() -> Error {
 
 impl<'a> CostCounter<'a> {
     /// Counts every operation, since validation walks them all.
-    fn all(document: &'a ExecutableDocument, limits: &'a Limits) -> Result<usize, Error> {
-        let (used, calls, aliases) = Default::default();
+    fn count_document(document: &'a ExecutableDocument, limits: &'a Limits) -> Result<usize, Error> {
+        let (used_fragments, calls, aliases) = Default::default();
         let mut count = Self {
             document,
             limits,
             selections: 0,
             values: 0,
-            used,
+            used_fragments,
             enclosing_fragments: Vec::new(),
             calls,
             aliases,
@@ -154,10 +154,13 @@ impl<'a> CostCounter<'a> {
             count.aliases.clear();
             count.introspection_aliases = 0;
             let may_be_live = operation.node.ty == OperationType::Subscription;
-            count.set(&operation.node.selection_set.node, Location { may_be_live, ..Location::default() })?;
+            count.count_selection_set(
+                &operation.node.selection_set.node,
+                Location { may_be_live, ..Location::default() },
+            )?;
         }
         // Reject unused fragments: they have not been counted, so they must not reach validation.
-        let unused = document.fragments.iter().filter(|(name, _)| !count.used.contains(name));
+        let unused = document.fragments.iter().filter(|(name, _)| !count.used_fragments.contains(name));
         match unused.min_by_key(|(_, fragment)| fragment.pos) {
             Some((name, fragment)) => {
                 Err(Error::invalid(format!("no operation uses the fragment `{name}`")).at(fragment.pos))
@@ -166,7 +169,7 @@ impl<'a> CostCounter<'a> {
         }
     }
 
-    fn set(&mut self, set: &'a SelectionSet, location: Location) -> Result<(), Error> {
+    fn count_selection_set(&mut self, set: &'a SelectionSet, location: Location) -> Result<(), Error> {
         let location = Location { nesting: location.nesting + 1, ..location };
         for selection in &set.items {
             if location.nesting > NESTING_MAX {
@@ -177,7 +180,7 @@ impl<'a> CostCounter<'a> {
                 Selection::Field(field) => self.field(field, location)?,
                 Selection::FragmentSpread(spread) => self.spread(spread, location)?,
                 Selection::InlineFragment(fragment) => {
-                    self.set(&fragment.node.selection_set.node, location)?
+                    self.count_selection_set(&fragment.node.selection_set.node, location)?
                 }
             }
         }
@@ -202,9 +205,9 @@ impl<'a> CostCounter<'a> {
         if self.enclosing_fragments.contains(&name) {
             return Err(Error::invalid(format!("the fragment `{name}` contains itself")).at(spread.pos));
         }
-        self.used.insert(name);
+        self.used_fragments.insert(name);
         self.enclosing_fragments.push(name);
-        self.set(&fragment.node.selection_set.node, location)?;
+        self.count_selection_set(&fragment.node.selection_set.node, location)?;
         self.enclosing_fragments.pop();
         Ok(())
     }
@@ -249,7 +252,7 @@ impl<'a> CostCounter<'a> {
             Some(_) if self.introspection_aliases > INTROSPECTION_ALIASES_MAX => limit_exceeded(format!(
                 "the introspection has more than {INTROSPECTION_ALIASES_MAX} aliases once its fragments are expanded"
             )),
-            _ => self.set(&selection_set.node, child_location),
+            _ => self.count_selection_set(&selection_set.node, child_location),
         }
     }
 

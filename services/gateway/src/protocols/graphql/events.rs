@@ -21,14 +21,14 @@ use crate::dispatch::{counters::Reservation, status::Status};
 
 /// Streams an operation's events. The consumer must stop at the first error or `Complete`.
 ///
-/// The operation only advances while the stream is polled, which applies backpressure. When `ending` is
+/// The operation only advances while the stream is polled, which applies backpressure. When `closing` is
 /// cancelled, queries and mutations run to completion. Subscriptions stop without a final event, so that
 /// clients resubscribe on their next socket.
 pub(super) fn events(
     engine: Arc<Engine>,
     context: Arc<RequestContext>,
     parameters: Parameters,
-    ending: CancellationToken,
+    closing: CancellationToken,
 ) -> BoxStream<'static, Event> {
     let begun = async move {
         let operation = match Operation::new(&engine.cache, &context, parameters).await {
@@ -39,12 +39,16 @@ pub(super) fn events(
             let Some(reservation) = context.shared.counters.streams.reserve(1, context.shared.limits.streams)
             else {
                 let status = Status::overloaded("the gateway has too many streams in flight");
-                return stream::iter([Event::Error(operation.broken(&status))]).boxed();
+                return stream::iter([Event::Error(operation.midstream_error(&status))]).boxed();
             };
             let live = Live::new(&operation, &context, &engine.watches);
-            until_ending(changes(operation, Arc::clone(&context), live, reservation), context, ending)
+            until_closing(
+                live_query_events(operation, Arc::clone(&context), live, reservation),
+                context,
+                closing,
+            )
         } else if operation.kind == OperationType::Subscription && operation.services().count() == 1 {
-            until_ending(items(operation, Arc::clone(&context)).flatten_stream(), context, ending)
+            until_closing(items(operation, Arc::clone(&context)).flatten_stream(), context, closing)
         } else {
             stream::iter([Event::Next(operation.run(&context).await), Event::Complete]).boxed()
         }
@@ -52,18 +56,18 @@ pub(super) fn events(
     begun.flatten_stream().boxed()
 }
 
-/// Stops a subscription when `ending` is cancelled. If the caller's credentials are no longer valid, cancels
-/// `ending` to close the socket, because a client would not retry a subscription that merely failed.
-fn until_ending(
+/// Stops a subscription when `closing` is cancelled. If the caller's credentials are no longer valid, cancels
+/// `closing` to close the socket, because a client would not retry a subscription that merely failed.
+fn until_closing(
     events: impl Stream<Item = Event> + Send + 'static,
     context: Arc<RequestContext>,
-    ending: CancellationToken,
+    closing: CancellationToken,
 ) -> BoxStream<'static, Event> {
-    let events = events.take_until(ending.clone().cancelled_owned());
-    events.take_while(move |_| ready(context.check_proof().inspect_err(|_| ending.cancel()).is_ok())).boxed()
+    let events = events.take_until(closing.clone().cancelled_owned());
+    events.take_while(move |_| ready(context.check_proof().inspect_err(|_| closing.cancel()).is_ok())).boxed()
 }
 
-fn changes(
+fn live_query_events(
     operation: Operation,
     context: Arc<RequestContext>,
     live: Live,
@@ -74,7 +78,7 @@ fn changes(
         |(operation, context, mut live, reservation)| async move {
             let event = match live.next(&operation, &context).await {
                 Ok(response) => Event::Next(response),
-                Err(status) => Event::Error(operation.broken(&status)),
+                Err(status) => Event::Error(operation.midstream_error(&status)),
             };
             Some((event, (operation, context, live, reservation)))
         },
@@ -85,11 +89,11 @@ async fn items(operation: Operation, context: Arc<RequestContext>) -> BoxStream<
     let items = match operation.call(0, &context).await {
         Ok(RawBody::Items(items)) => items,
         Ok(RawBody::Value(json)) => Receiver::of([json]),
-        Err(status) => return stream::iter([Event::Error(operation.broken(&status))]).boxed(),
+        Err(status) => return stream::iter([Event::Error(operation.midstream_error(&status))]).boxed(),
     };
     let events = StreamExt::map(items, move |item| match item {
         Ok(json) => Event::Next(operation.response(&[Ok(json)])),
-        Err(failure) => Event::Error(operation.broken(&Status::from(failure))),
+        Err(failure) => Event::Error(operation.midstream_error(&Status::from(failure))),
     });
     events.chain(stream::iter([Event::Complete])).boxed()
 }

@@ -21,7 +21,7 @@ use super::{
 use crate::dispatch::status::Status;
 
 /// Minimum interval between runs. Changes within it are coalesced into one run.
-const RUN_EVERY: Duration = Duration::from_millis(100);
+const RUN_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Initial backoff before a part is rerun after a transient failure.
 const RETRY_FIRST: Duration = Duration::from_secs(1);
 /// Maximum backoff. The backoff doubles with each failure.
@@ -35,7 +35,7 @@ pub(super) struct Live {
     last_run: Option<Instant>,
     backoff: Duration,
     /// The hash of the last response sent.
-    sent: Option<u128>,
+    last_sent_hash: Option<u128>,
 }
 
 impl Live {
@@ -44,7 +44,7 @@ impl Live {
         let watchers =
             names.map(|name| (name.to_owned(), watches.watcher(&context.shared.node, name))).collect();
         let answers = operation.services().map(|_| Ok(Bytes::new())).collect();
-        Self { watchers, answers, last_run: None, backoff: RETRY_FIRST, sent: None }
+        Self { watchers, answers, last_run: None, backoff: RETRY_FIRST, last_sent_hash: None }
     }
 
     /// Waits for the next response that differs from the previous one.
@@ -63,8 +63,8 @@ impl Live {
                 .collect();
             let mut due = Vec::new();
             for (part, service) in operation.services().enumerate() {
-                let has_changed =
-                    service.is_some_and(|it| changed.iter().any(|name| *name == it.contract.name()));
+                let has_changed = service
+                    .is_some_and(|service| changed.iter().any(|name| *name == service.contract.name()));
                 if has_changed || is_transient_failure(&self.answers[part]) {
                     due.push(part);
                 }
@@ -75,7 +75,7 @@ impl Live {
             }
             let response = operation.response(&self.answers);
             let hash = xxh3_128(&response);
-            if self.sent.replace(hash) != Some(hash) {
+            if self.last_sent_hash.replace(hash) != Some(hash) {
                 return Ok(response);
             }
         }
@@ -97,7 +97,7 @@ impl Live {
             () = sleep(self.backoff), if has_failed => self.backoff = (self.backoff * 2).min(RETRY_MAX),
             else => std::future::pending().await,
         }
-        sleep_until(last_run + RUN_EVERY).await;
+        sleep_until(last_run + RUN_INTERVAL_MIN).await;
         Ok(())
     }
 }

@@ -46,7 +46,7 @@ pub(super) struct Operation {
     view: Arc<View>,
     pub(super) kind: OperationType,
     plan: Arc<[PlannedField]>,
-    /// One part per root field, or per child of `live` in a live query.
+    /// The top-level fields: one part per root field, or per child of `live` in a live query.
     parts: Vec<Part>,
 }
 
@@ -194,7 +194,7 @@ impl Operation {
     }
 
     /// The error for a subscription that failed midstream.
-    pub(super) fn broken(&self, status: &Status) -> Refusal {
+    pub(super) fn midstream_error(&self, status: &Status) -> Refusal {
         let in_field = |error: Error, field: &PlannedField| {
             error.at(field.at).with_path(vec![field.key.as_str().into()])
         };

@@ -28,11 +28,11 @@ struct Output<'a> {
     json: Vec<u8>,
     errors: Vec<Error>,
     /// The path of the value being written.
-    path: Vec<Step<'a>>,
+    path: Vec<PathSegment<'a>>,
     mismatches: usize,
 }
 
-enum Step<'a> {
+enum PathSegment<'a> {
     Key(&'a PlannedField),
     Index(usize),
 }
@@ -156,7 +156,7 @@ impl<'a> Output<'a> {
         self.put("[");
         for (index, item) in items.into_iter().enumerate() {
             self.put(if index == 0 { "" } else { "," });
-            self.path.push(Step::Index(index));
+            self.path.push(PathSegment::Index(index));
             write(self, item)?;
             self.path.pop();
         }
@@ -202,7 +202,7 @@ impl<'a> Output<'a> {
         self.put(if index == 0 { "\"" } else { ",\"" });
         self.put(&selected.key);
         self.put("\":");
-        self.path.push(Step::Key(selected));
+        self.path.push(PathSegment::Key(selected));
     }
 
     fn type_name(&mut self, selected: &PlannedField) {
@@ -223,11 +223,11 @@ impl<'a> Output<'a> {
         let (mut path, mut at) = (Vec::new(), None);
         for step in &self.path {
             path.push(match step {
-                Step::Key(selected) => {
+                PathSegment::Key(selected) => {
                     at = Some(selected.at);
                     selected.key.as_str().into()
                 }
-                Step::Index(index) => (*index).into(),
+                PathSegment::Index(index) => (*index).into(),
             });
         }
         self.errors.push(at.into_iter().fold(error.with_path(path), Error::at));

@@ -21,24 +21,25 @@ pub(super) struct Parameters {
 
 impl Parameters {
     pub(super) fn from_json(json: &[u8]) -> Result<Self, Error> {
-        const FORM: &str = r#"send one object such as {"query": "{ services }", "variables": {}}"#;
+        const USAGE: &str = r#"send one object such as {"query": "{ services }", "variables": {}}"#;
         // Reject arrays explicitly, because serde would read the fields from an array too.
         if json.trim_ascii_start().starts_with(b"[") {
-            return Err(Error::invalid(format!("batches are not supported: {FORM}")));
+            return Err(Error::invalid(format!("batches are not supported: {USAGE}")));
         }
-        serde_json::from_slice(json).map_err(|error| Error::invalid(format!("{error}: {FORM}")))
+        serde_json::from_slice(json).map_err(|error| Error::invalid(format!("{error}: {USAGE}")))
     }
 
     pub(super) fn from_url(url_query: &str) -> Result<Self, Error> {
         let (mut query, mut operation_name, mut variables, mut extensions) = (None, None, None, None);
         for (name, value) in form_urlencoded::parse(url_query.as_bytes()) {
-            let wrong = |error| Error::invalid(format!("`{name}` has to be an object in JSON: {error}"));
+            let not_an_object =
+                |error| Error::invalid(format!("`{name}` has to be an object in JSON: {error}"));
             match &*name {
                 _ if value.is_empty() => {}
                 "query" => query = Some(value.into_owned()),
                 "operationName" => operation_name = Some(value.into_owned()),
-                "variables" => variables = serde_json::from_str(&value).map_err(wrong)?,
-                "extensions" => extensions = serde_json::from_str(&value).map_err(wrong)?,
+                "variables" => variables = serde_json::from_str(&value).map_err(not_an_object)?,
+                "extensions" => extensions = serde_json::from_str(&value).map_err(not_an_object)?,
                 _ => {}
             }
         }

@@ -32,7 +32,7 @@ pub(super) enum Target {
     Field(usize),
 }
 
-/// Builds plans from a counted and validated document.
+/// Builds plans from a document that has passed the cost limits and validation.
 pub(super) struct Planner<'a> {
     pub(super) schema: &'a Schema,
     pub(super) document: &'a ExecutableDocument,
@@ -66,16 +66,21 @@ impl<'a> Planner<'a> {
         parent: usize,
         sets: &[&'a SelectionSet],
     ) -> Result<Vec<PlannedField>, Error> {
-        let (mut groups, mut spread) = (Groups::new(), Vec::new());
+        let (mut groups, mut expanded_fragments) = (Groups::new(), Vec::new());
         for set in sets {
-            self.collect(set, &mut groups, &mut spread);
+            self.collect(set, &mut groups, &mut expanded_fragments);
         }
         groups.iter().map(|group| self.merge(parent, group)).collect()
     }
 
     /// Groups the fields of `set` by response key, expanding fragments. Every valid fragment applies, because
     /// the schema has neither interfaces nor unions.
-    fn collect(&mut self, set: &'a SelectionSet, groups: &mut Groups<'a>, spread: &mut Vec<&'a Name>) {
+    fn collect(
+        &mut self,
+        set: &'a SelectionSet,
+        groups: &mut Groups<'a>,
+        expanded_fragments: &mut Vec<&'a Name>,
+    ) {
         for selection in &set.items {
             if !selection.node.directives().iter().all(|directive| (self.is_included)(&directive.node)) {
                 continue;
@@ -89,15 +94,15 @@ impl<'a> Planner<'a> {
                     }
                 }
                 Selection::InlineFragment(fragment) => {
-                    self.collect(&fragment.node.selection_set.node, groups, spread);
+                    self.collect(&fragment.node.selection_set.node, groups, expanded_fragments);
                 }
                 Selection::FragmentSpread(fragment) => {
                     let name = &fragment.node.fragment_name.node;
                     if let Some(fragment) =
-                        self.document.fragments.get(name).filter(|_| !spread.contains(&name))
+                        self.document.fragments.get(name).filter(|_| !expanded_fragments.contains(&name))
                     {
-                        spread.push(name);
-                        self.collect(&fragment.node.selection_set.node, groups, spread);
+                        expanded_fragments.push(name);
+                        self.collect(&fragment.node.selection_set.node, groups, expanded_fragments);
                     }
                 }
             }
@@ -108,7 +113,7 @@ impl<'a> Planner<'a> {
         let Positioned { node: first, pos: at } = group[0];
         let (key, name) = (first.response_key().node.clone(), first.name.node.as_str());
         // Check for conflicts here, because async-graphql does not check across fragments or merged objects.
-        if let Some(other) = group[1..].iter().find(|other| !are_alike(first, &other.node)) {
+        if let Some(other) = group[1..].iter().find(|other| !can_merge(first, &other.node)) {
             let text = format!("`{key}` stands for different fields or arguments: give one of them an alias");
             return Err(Error::invalid(text).at(*at).at(other.pos));
         }
@@ -135,7 +140,7 @@ impl<'a> Planner<'a> {
     }
 }
 
-fn are_alike(one: &Field, other: &Field) -> bool {
+fn can_merge(one: &Field, other: &Field) -> bool {
     let is_in_other =
         |(name, value): &(Positioned<Name>, Positioned<Value>)| other.get_argument(&name.node) == Some(value);
     one.name == other.name

@@ -1,4 +1,4 @@
-//! A counted, validated and planned operation: everything that is independent of variables.
+//! An operation after cost analysis, validation and planning: everything that is independent of variables.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ pub(super) struct Prepared {
     /// The index of the operation's root type in the schema.
     root: usize,
     /// The plan, unless `@skip` or `@include` make it depend on the request.
-    fixed: Option<Arc<[PlannedField]>>,
+    fixed_plan: Option<Arc<[PlannedField]>>,
 }
 
 impl Prepared {
@@ -56,9 +56,9 @@ impl Prepared {
             conditions.extend(directive.get_argument("if").cloned());
             true
         };
-        let everything = Planner { schema, document: &document, is_included: &mut is_included }
+        let full_plan = Planner { schema, document: &document, is_included: &mut is_included }
             .select(root, &[&operation.node.selection_set.node])?;
-        if kind == OperationType::Subscription && everything.len() != 1 {
+        if kind == OperationType::Subscription && full_plan.len() != 1 {
             return Err(Error::invalid("a subscription has exactly one field").at(operation.pos).into());
         }
         let mut variables = Variables::of(&operation.node, schema)?;
@@ -66,17 +66,17 @@ impl Prepared {
             let recorded = variables.record_uses(node, Some(&Type::Scalar(Scalar::Boolean)), schema);
             recorded.map_err(|text| Error::invalid(text).at(*pos))?;
         }
-        for part in parts(&everything, schema) {
+        for part in parts(&full_plan, schema) {
             check_part(part, kind, &mut variables, schema)?;
         }
-        let fixed = conditions.is_empty().then(|| everything.into());
-        Ok(Self { document, name: name.map(str::to_owned), kind, variables, root, fixed })
+        let fixed_plan = conditions.is_empty().then(|| full_plan.into());
+        Ok(Self { document, name: name.map(str::to_owned), kind, variables, root, fixed_plan })
     }
 
     /// Returns the root fields for these variable values.
     pub(super) fn plan(&self, values: &Values, schema: &Schema) -> Result<Arc<[PlannedField]>, Error> {
-        if let Some(fixed) = &self.fixed {
-            return Ok(Arc::clone(fixed));
+        if let Some(fixed_plan) = &self.fixed_plan {
+            return Ok(Arc::clone(fixed_plan));
         }
         let mut is_included = |directive: &Directive| {
             let condition = match directive.get_argument("if").map(|condition| &condition.node) {
@@ -99,7 +99,7 @@ pub(super) fn operation<'a>(
 ) -> Result<&'a Positioned<OperationDefinition>, Error> {
     let mut operations = document.operations.iter();
     let found = match name {
-        Some(name) => operations.find(|(own, _)| own.is_some_and(|own| own == name)),
+        Some(name) => operations.find(|(candidate, _)| candidate.is_some_and(|candidate| candidate == name)),
         None if operations.len() == 1 => operations.next(),
         None => {
             return Err(Error::invalid("the document has several operations: name one in `operationName`"));

@@ -33,8 +33,7 @@ pub(super) enum Step {
     Admit {
         token: Option<String>,
     },
-    /// Run an operation until the registration stops it, and pass its events to
-    /// [`ProtocolState::encode_event`].
+    /// Run an operation until `stop` aborts it, and pass its events to [`ProtocolState::encode_event`].
     Start {
         id: String,
         parameters: Parameters,
@@ -167,7 +166,7 @@ fn token(payload: &str) -> Result<Option<String>, Close> {
     let Ok(payload) = serde_json::from_str::<Map<String, Value>>(payload) else {
         return Err(Close::BadMessage("The payload cannot be read"));
     };
-    let under = |wanted: &str| {
+    let member = |wanted: &str| {
         let found = payload.iter().find(|(key, value)| key.eq_ignore_ascii_case(wanted) && !value.is_null());
         found.map(|(_, value)| value.as_str())
     };
@@ -176,7 +175,7 @@ fn token(payload: &str) -> Result<Option<String>, Close> {
         scheme.eq_ignore_ascii_case("bearer").then(|| token.trim().to_owned())
     };
     // Reject a malformed token, which must not fall back to anonymous access.
-    match (under("token"), under("authorization")) {
+    match (member("token"), member("authorization")) {
         (Some(token), _) => token.map(|token| Some(token.to_owned())).ok_or(Close::Forbidden),
         (None, Some(header)) => header.and_then(bearer).map(Some).ok_or(Close::Forbidden),
         (None, None) => Ok(None),

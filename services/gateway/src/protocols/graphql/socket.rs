@@ -115,13 +115,13 @@ impl Socket {
         let mut pings = interval_at(Instant::now() + PING_EVERY, PING_EVERY);
         pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut bytes_read = 0;
-        let ending = context.shared.drain_started.child_token();
+        let closing = context.shared.drain_started.child_token();
         let mut auth_expiry = pin!(context.shared.auth_expiry(&context.named));
         loop {
             let is_idle = operations.is_empty();
             tokio::select! {
                 message = self.socket.next() => {
-                    self.handle_message(message, context, &ending, &mut operations).await?;
+                    self.handle_message(message, context, &closing, &mut operations).await?;
                 }
                 event = operations.next(), if !is_idle => self.send_event(event).await?,
                 _ = pings.tick() => {
@@ -131,8 +131,8 @@ impl Socket {
                     }
                     self.send(Message::Ping(Bytes::new())).await?;
                 }
-                _status = &mut auth_expiry, if !ending.is_cancelled() => ending.cancel(),
-                () = ending.cancelled(), if is_idle => return Ok(()),
+                _status = &mut auth_expiry, if !closing.is_cancelled() => closing.cancel(),
+                () = closing.cancelled(), if is_idle => return Ok(()),
             }
         }
     }
@@ -141,17 +141,17 @@ impl Socket {
         &mut self,
         message: Received,
         context: &Arc<RequestContext>,
-        ending: &CancellationToken,
+        closing: &CancellationToken,
         operations: &mut Operations,
     ) -> Result<(), End> {
         match self.receive(message)? {
             Step::Send(text) => return self.send(Message::Text(text)).await,
             // Close the socket instead of starting the operation, so that the client retries with a new
             // token.
-            Step::Start { .. } if context.check_proof().is_err() => ending.cancel(),
+            Step::Start { .. } if context.check_proof().is_err() => closing.cancel(),
             Step::Start { id, parameters, stop } => {
                 let events =
-                    events(Arc::clone(&self.engine), Arc::clone(context), parameters, ending.clone());
+                    events(Arc::clone(&self.engine), Arc::clone(context), parameters, closing.clone());
                 let events = Abortable::new(events, stop);
                 let id = Arc::<str>::from(id);
                 operations.push(events.map(move |event| (Arc::clone(&id), event)).boxed());

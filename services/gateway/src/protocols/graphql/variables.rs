@@ -79,10 +79,11 @@ impl Variables {
                 items.iter().try_for_each(|value| self.record_uses(value, item, schema))
             }
             Value::Object(fields) => fields.iter().try_for_each(|(name, value)| {
-                let field = definition.and_then(|it| it.fields.iter().find(|field| field.name == *name));
+                let field = definition
+                    .and_then(|definition| definition.fields.iter().find(|field| field.name == *name));
                 self.record_uses(value, field.map(|field| &field.ty), schema)
             }),
-            Value::String(_) if definition.is_some_and(|it| it.kind == Kind::Enum) => {
+            Value::String(_) if definition.is_some_and(|definition| definition.kind == Kind::Enum) => {
                 Err("write a value of an enum without quotes".to_owned())
             }
             _ => Ok(()),

@@ -26,7 +26,7 @@ enum State {
     Starting,
     /// The number of changes seen.
     Counting(u64),
-    Broken(Failure),
+    Failed(Failure),
 }
 
 /// Tracks one service's changes for one live query.
@@ -45,7 +45,7 @@ impl Watches {
         // Reuse a watch only if its task is running. `has_changed` fails once the task has dropped its
         // sender.
         let running =
-            watches.get(service).and_then(Weak::upgrade).filter(|it| it.state.has_changed().is_ok());
+            watches.get(service).and_then(Weak::upgrade).filter(|watch| watch.state.has_changed().is_ok());
         let watch = running.unwrap_or_else(|| {
             let (tx, state) = watch::channel(State::Starting);
             let task = node.spawn(count(node.clone(), service.to_owned(), tx));
@@ -69,7 +69,7 @@ async fn count(node: NodeRef, service: String, state: watch::Sender<State>) {
         Ok(())
     };
     if let Err(failure) = counting.await {
-        state.send_replace(State::Broken(failure));
+        state.send_replace(State::Failed(failure));
     }
 }
 
@@ -83,10 +83,10 @@ impl Watcher {
         let is_update = |state: &State| match state {
             State::Starting => false,
             State::Counting(count) => seen != Some(*count),
-            State::Broken(_) => true,
+            State::Failed(_) => true,
         };
         match self.state.wait_for(is_update).await.map(|state| state.clone()) {
-            Ok(State::Broken(failure)) => Err(failure.into()),
+            Ok(State::Failed(failure)) => Err(failure.into()),
             Ok(_) => Ok(()),
             Err(_ended) => Err(Status::refusal(Code::Unavailable, "the node of the gateway has stopped")),
         }

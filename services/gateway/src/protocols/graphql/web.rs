@@ -100,8 +100,8 @@ async fn answer(
 fn is_json(headers: &HeaderMap) -> bool {
     let Some(Ok(value)) = headers.get(CONTENT_TYPE).map(HeaderValue::to_str) else { return false };
     let (name, is_utf8) = (value.split(';').next().unwrap_or_default().trim(), is_utf8(value));
-    let is_plain = headers.get(CONTENT_ENCODING).is_none_or(|encoding| encoding == "identity");
-    name.eq_ignore_ascii_case("application/json") && is_utf8 && is_plain
+    let is_uncompressed = headers.get(CONTENT_ENCODING).is_none_or(|encoding| encoding == "identity");
+    name.eq_ignore_ascii_case("application/json") && is_utf8 && is_uncompressed
 }
 
 fn is_utf8(media_type: &str) -> bool {
@@ -119,12 +119,13 @@ fn parameter<'a>(media_type: &'a str, wanted: &str) -> Option<&'a str> {
 // === impl Media ===
 
 impl Media {
-    /// Picks the media type that `Accept` prefers. The newer type must be named explicitly.
+    /// Picks the media type that `Accept` prefers. `application/graphql-response+json` is chosen only if it
+    /// is named explicitly.
     pub(super) fn accepted<'a>(values: impl Iterator<Item = &'a str>) -> Option<Self> {
         const NAMES: [&str; 4] =
             ["application/graphql-response+json", "application/json", "application/*", "*/*"];
         let mut ranges =
-            values.flat_map(|value| value.split(',')).filter(|it| !it.trim().is_empty()).peekable();
+            values.flat_map(|value| value.split(',')).filter(|range| !range.trim().is_empty()).peekable();
         if ranges.peek().is_none() {
             return Some(Self::Json);
         }
@@ -138,7 +139,9 @@ impl Media {
         // The most specific range determines JSON's weight.
         let json = weights[1..].iter().flatten().next().copied().unwrap_or(0.0);
         match weights[0] {
-            Some(newer) if newer > 0.0 && newer >= json => Some(Self::GraphQlResponse),
+            Some(graphql_weight) if graphql_weight > 0.0 && graphql_weight >= json => {
+                Some(Self::GraphQlResponse)
+            }
             _ => (json > 0.0).then_some(Self::Json),
         }
     }

@@ -29,8 +29,8 @@ use crate::dispatch::{
     status::Status,
 };
 
-/// The mesh deadline is earlier than the client's by a sixteenth of the timeout, up to this maximum, so that
-/// the client receives the outcome.
+/// Maximum deadline margin. The mesh call's deadline is earlier than the client's by a sixteenth of the
+/// timeout, at most this much, so that the client receives the outcome.
 const DEADLINE_MARGIN_MAX: Duration = Duration::from_millis(200);
 /// The header that names a gRPC call's message compression. Handlers read it and may set it.
 const ENCODING: &str = "grpc-encoding";
@@ -46,7 +46,7 @@ pub(super) struct Dispatch {
 #[derive(Clone)]
 pub(super) struct Admitted {
     pub(super) route: Route,
-    /// `None` only for a health check.
+    /// The authenticated caller. `None` only for a health check.
     pub(super) named: Option<Named>,
 }
 
@@ -86,15 +86,15 @@ impl Dispatch {
             let _reservation = reservation;
             Some(Err(shared.auth_expiry(&named).await.into()))
         });
-        let marked = stream::select(items.map(Some).chain(stream::iter([None])), auth_expiry);
-        Response::stream_ok(marked.scan((), |(), item| ready(item)))
+        let with_end_marker = stream::select(items.map(Some).chain(stream::iter([None])), auth_expiry);
+        Response::stream_ok(with_end_marker.scan((), |(), item| ready(item)))
     }
 }
 
 /// Returns a request's route and caller, if the method is of the kind that `connectrpc` invoked.
 fn admitted(context: &mut RequestContext, kind: MethodKind) -> Option<(Route, Option<Named>)> {
     let Admitted { route, named } = context.extensions_mut().remove()?;
-    (route.shape().kind == kind).then_some((route, named))
+    (route.descriptor().kind == kind).then_some((route, named))
 }
 
 /// The error for a streaming method that was called as unary, or a method that has just changed.
@@ -109,7 +109,7 @@ fn wrong_method_kind<T: Send + 'static>(path: &str) -> BoxFuture<'static, Servic
 
 impl Dispatcher for Dispatch {
     fn lookup(&self, path: &str) -> Option<MethodDescriptor> {
-        self.routes.find(path).map(|route| route.shape())
+        self.routes.find(path).map(|route| route.descriptor())
     }
 
     fn call_unary(

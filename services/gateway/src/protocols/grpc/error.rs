@@ -40,14 +40,14 @@ struct ErrorInfo {
 }
 
 /// Whether this is the response of a gRPC call that failed before its first message.
-pub(super) fn is_early(response: &Response<ConnectRpcBody>) -> bool {
+pub(super) fn is_early_failure(response: &Response<ConnectRpcBody>) -> bool {
     response.headers().contains_key("grpc-status")
 }
 
 /// Converts an early failure to gRPC's "Trailers-Only" form, unless the handler has set headers. `connectrpc`
 /// writes the status twice: in the headers, and with details in the trailers. Some clients then lose the
 /// details, and gRPC clients never retry a call that received headers.
-pub(super) async fn early(response: Response<ConnectRpcBody>) -> Response<Body> {
+pub(super) async fn into_trailers_only(response: Response<ConnectRpcBody>) -> Response<Body> {
     let (mut head, body) = response.into_parts();
     head.headers.remove("grpc-status");
     head.headers.remove("grpc-message");

@@ -79,7 +79,7 @@ struct Watch {
 impl Watch {
     async fn next(&mut self) -> Option<ServingStatus> {
         loop {
-            // Check this first, so that the final status is sent before the stream ends.
+            // Read the drain flag before the status, so that the final status is sent before the stream ends.
             let is_draining = self.shared.drain_started.is_cancelled();
             let status = health(&self.shared, Some(&self.caller), &self.service);
             if self.last_sent.replace(status) != Some(status) {

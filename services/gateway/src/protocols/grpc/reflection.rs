@@ -105,15 +105,15 @@ fn reflector(services: &Services, callable: &BTreeSet<String>) -> Result<Reflect
             tracing::debug!(target: "qmesh::gateway", service, %error, "reflection leaves out a service whose names clash");
         }
     }
-    // Added last, because a service may supply the complete file of that name.
+    // Add the file of `ErrorInfo` last, because a service may supply the complete file of that name.
     if pool.get_message_by_name("google.rpc.ErrorInfo").is_none()
         && let Err(error) = pool.add_file_descriptor_proto(error::file())
     {
         tracing::debug!(target: "qmesh::gateway", %error, "reflection leaves out the details of errors");
     }
-    let in_rust = services.iter().filter(|service| service.contract.description().protobuf.is_none());
-    let derived =
-        in_rust.map(|service| service.contract.protobuf().parent_file().name().to_owned()).collect();
-    Reflector::from_descriptor_set_bytes(&visible::files(&pool, callable, &derived).encode_to_vec())
+    let rust_services = services.iter().filter(|service| service.contract.description().protobuf.is_none());
+    let rust_files =
+        rust_services.map(|service| service.contract.protobuf().parent_file().name().to_owned()).collect();
+    Reflector::from_descriptor_set_bytes(&visible::files(&pool, callable, &rust_files).encode_to_vec())
         .map_err(|error| ConnectError::internal(format!("the services cannot be described: {error}")))
 }

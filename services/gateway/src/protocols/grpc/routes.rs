@@ -42,7 +42,7 @@ struct Table {
 }
 
 /// The services of the gateway itself.
-const OWN: [(&str, Route); 4] = [
+const BUILT_IN: [(&str, Route); 4] = [
     ("grpc.health.v1.Health/Check", Route::HealthCheck),
     ("grpc.health.v1.Health/Watch", Route::HealthWatch),
     ("grpc.reflection.v1.ServerReflection/ServerReflectionInfo", Route::Reflection),
@@ -72,10 +72,11 @@ impl Routes {
     /// There is no such service or method.
     pub(super) async fn wait_for(&self, path: &str) -> Result<Route, Status> {
         let (name, method) = path.split_once('/').unwrap_or((path, ""));
-        let is_own =
-            OWN.iter().any(|(own, _)| own.split_once('/').is_some_and(|(service, _)| service == name));
+        let is_built_in = BUILT_IN
+            .iter()
+            .any(|(built_in, _)| built_in.split_once('/').is_some_and(|(service, _)| service == name));
         let services = self.shared.catalog.snapshot();
-        if !is_own && !services.iter().any(|service| service.contract.protobuf().full_name() == name) {
+        if !is_built_in && !services.iter().any(|service| service.contract.protobuf().full_name() == name) {
             self.shared.catalog.service(name).await?;
         }
         self.find(path).ok_or_else(|| {
@@ -133,14 +134,14 @@ impl Table {
                 by_path.insert(format!("{name}/{}", method.pascal_name), Route::Method(target));
             }
         }
-        by_path.extend(OWN.map(|(path, route)| (path.to_owned(), route)));
+        by_path.extend(BUILT_IN.map(|(path, route)| (path.to_owned(), route)));
         Self { version: services.version(), by_path }
     }
 }
 
 impl Route {
     /// Describes the method for `connectrpc`. Connect's `GET` is allowed for read-only, idempotent methods.
-    pub(super) fn shape(&self) -> MethodDescriptor {
+    pub(super) fn descriptor(&self) -> MethodDescriptor {
         match self {
             Self::Method(target) => match target.method() {
                 Method { upload: true, download: true, .. } => MethodDescriptor::bidi_streaming(),

@@ -18,7 +18,7 @@ use crate::http::body::Body;
 pub(super) const HEADER: &str = "qmesh-uncompressed";
 
 /// Compresses the items that the header does not list. A malformed list leaves all items uncompressed.
-pub(super) fn compress_others(mut response: Response<Body>) -> Response<Body> {
+pub(super) fn compress_unlisted(mut response: Response<Body>) -> Response<Body> {
     let headers = response.headers_mut();
     let Some(list) = headers.remove(HEADER) else { return response };
     let takes_gzip = ["grpc-encoding", "connect-content-encoding"]
@@ -33,8 +33,8 @@ pub(super) fn compress_others(mut response: Response<Body>) -> Response<Body> {
         pending.extend([bytes]);
         let mut written = BytesMut::new();
         while let Ok(Some(item)) = Envelope::decode(&mut pending) {
-            let is_wanted = item.flags == flags::DATA && !listed.contains(&position);
-            let compressed = is_wanted.then(|| gzip.compress(&item.data).ok()).flatten();
+            let should_compress = item.flags == flags::DATA && !listed.contains(&position);
+            let compressed = should_compress.then(|| gzip.compress(&item.data).ok()).flatten();
             written.extend([compressed.map_or(item, Envelope::compressed).encode()]);
             position += 1;
         }

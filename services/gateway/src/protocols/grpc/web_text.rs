@@ -39,7 +39,7 @@ pub(super) const fn length(bytes: usize) -> usize {
 /// # Errors
 /// The body is not base64.
 pub(super) fn decode(text: &[u8]) -> Result<Bytes, Status> {
-    let wrong =
+    let not_base64 =
         |why| Status::refusal(Code::InvalidArgument, format!("the body of {TEXT} is not base64: {why}"));
-    BASE64.decode(text).map(Bytes::from).map_err(wrong)
+    BASE64.decode(text).map(Bytes::from).map_err(not_base64)
 }

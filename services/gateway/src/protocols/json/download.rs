@@ -56,7 +56,7 @@ pub(super) fn response(framing: Framing, items: Receiver<Bytes>) -> Response<Bod
 }
 
 impl Framing {
-    /// The first of the framings that the caller names, or else lines.
+    /// Picks the first supported framing in `Accept`. Defaults to JSON lines.
     pub(super) fn accepted(headers: &HeaderMap) -> Self {
         let lists = headers.get_all(ACCEPT).into_iter().filter_map(|list| list.to_str().ok());
         let mut named = lists.flat_map(|list| list.split(',')).filter_map(|entry| entry.split(';').next());

@@ -15,26 +15,27 @@ use crate::{
 /// Converts a call's arguments. The frame is an array of arguments, or null for none. Any other value is the
 /// only argument, with one exception: an object that the first parameter cannot accept holds the parameters
 /// by name.
-pub(super) fn parameters(found: &ResolvedMethod, codec: Codec, frame: &Bytes) -> Result<Bytes, Status> {
+pub(super) fn parameters(resolved: &ResolvedMethod, codec: Codec, frame: &Bytes) -> Result<Bytes, Status> {
     let malformed =
         |why| Status::refusal(Code::InvalidArgument, format!("the arguments are malformed: {why}"));
-    let (types, fields) = (found.service.contract.types(), &found.method().parameters.fields);
+    let (types, fields) = (resolved.service.contract.types(), &resolved.method().parameters.fields);
     let json = to_json(codec, frame).map_err(malformed)?;
     let parameters = match json.first() {
         Some(b'[') => {
             let arguments: Result<Vec<&RawValue>, _> = serde_json::from_slice(&json);
-            found.parameters(&arguments.map_err(|why| malformed(why.to_string()))?)?
+            resolved.parameters(&arguments.map_err(|why| malformed(why.to_string()))?)?
         }
         Some(b'{')
-            if !found.takes_all_arguments()
+            if !resolved.takes_all_arguments()
                 && fields.first().is_none_or(|first| !takes_object(types, &first.ty)) =>
         {
             json
         }
-        _ if json == "null" => found.parameters(&[])?,
-        _ => found.parameters(&[serde_json::from_slice(&json).map_err(|why| malformed(why.to_string()))?])?,
+        _ if json == "null" => resolved.parameters(&[])?,
+        _ => resolved
+            .parameters(&[serde_json::from_slice(&json).map_err(|why| malformed(why.to_string()))?])?,
     };
-    Ok(without_nil(parameters, |parameters| {
+    Ok(rewrite_if_has_null(parameters, |parameters| {
         let mut is_changed = false;
         for field in fields {
             is_changed |=
@@ -45,8 +46,15 @@ pub(super) fn parameters(found: &ResolvedMethod, codec: Codec, frame: &Bytes) ->
 }
 
 /// Converts an upload item. The error explains why the frame is invalid.
-pub(super) fn item(found: &ResolvedMethod, ty: &Type, codec: Codec, frame: &Bytes) -> Result<Bytes, String> {
-    Ok(without_nil(to_json(codec, frame)?, |item| replace_nulls(found.service.contract.types(), ty, item)))
+pub(super) fn item(
+    resolved: &ResolvedMethod,
+    ty: &Type,
+    codec: Codec,
+    frame: &Bytes,
+) -> Result<Bytes, String> {
+    Ok(rewrite_if_has_null(to_json(codec, frame)?, |item| {
+        replace_nulls(resolved.service.contract.types(), ty, item)
+    }))
 }
 
 fn takes_object(types: &Types, ty: &Type) -> bool {
@@ -59,7 +67,7 @@ fn takes_object(types: &Types, ty: &Type) -> bool {
 
 /// Applies `replace` to JSON that contains a null, and re-encodes the JSON if it changed. Invalid JSON is
 /// left for the contract to report.
-fn without_nil(json: Bytes, replace: impl FnOnce(&mut Value) -> bool) -> Bytes {
+fn rewrite_if_has_null(json: Bytes, replace: impl FnOnce(&mut Value) -> bool) -> Bytes {
     if !str::from_utf8(&json).is_ok_and(|text| text.contains("null")) {
         return json;
     }

@@ -37,7 +37,7 @@ const SESSION_CALLBACKS_MAX: usize = 128;
 const CALLBACK_ID_BYTES_MAX: usize = 128;
 
 /// The key of the object that stands for a function.
-const POINTER: &str = "$fnptr";
+const FUNCTION_KEY: &str = "$fnptr";
 
 /// The callbacks of one session. Dropping this stops them.
 #[derive(Debug, Default)]
@@ -83,16 +83,16 @@ impl Callbacks {
     pub(super) async fn replace_functions(
         &self,
         state: &SessionState,
-        found: &ResolvedMethod,
+        resolved: &ResolvedMethod,
         peer: &Peer,
         arguments: Bytes,
     ) -> Result<Bytes, Status> {
-        if !str::from_utf8(&arguments).is_ok_and(|json| json.contains(POINTER)) {
+        if !str::from_utf8(&arguments).is_ok_and(|json| json.contains(FUNCTION_KEY)) {
             return Ok(arguments);
         }
-        // The arguments are parsed twice, because their tree is too large to hold across an await.
+        // Parse the arguments here and again below, because their tree is too large to hold across an await.
         let mut functions = BTreeSet::new();
-        visit_arguments(found, &arguments, &mut |function, _| {
+        visit_arguments(resolved, &arguments, &mut |function, _| {
             if functions.len() <= SESSION_CALLBACKS_MAX {
                 functions.insert(function);
             }
@@ -112,13 +112,13 @@ impl Callbacks {
         // This call's callbacks are added to the session only if all of them start.
         let mut started = BTreeMap::new();
         for function in functions {
-            let description = function.description(found.service.contract.description())?;
+            let description = function.description(resolved.service.contract.description())?;
             let handler = PeerCallback::new(&function.id, &description, peer, &state.calls);
             let callback = Running::start(state, description, handler).await?;
             started.insert(function, callback);
         }
         running.append(&mut started);
-        let rewritten = visit_arguments(found, &arguments, &mut |function, slot| {
+        let rewritten = visit_arguments(resolved, &arguments, &mut |function, slot| {
             *slot = running[&function].callback.remote().to_string().into();
         })?;
         Ok(rewritten.to_string().into())
@@ -148,16 +148,16 @@ impl Callbacks {
 
 /// Parses the arguments, and calls `each` for every function in a reference position.
 fn visit_arguments(
-    found: &ResolvedMethod,
+    resolved: &ResolvedMethod,
     arguments: &[u8],
     each: &mut dyn FnMut(Function, &mut Value),
 ) -> Result<Value, Status> {
     let mut values: Map<String, Value> = serde_json::from_slice(arguments)
         .map_err(|why| Status::refusal(Code::InvalidArgument, why.to_string()))?;
     for (name, value) in &mut values {
-        let parameter = found.method().parameters.fields.iter().find(|field| field.name == *name);
+        let parameter = resolved.method().parameters.fields.iter().find(|field| field.name == *name);
         visit_value(
-            found.service.contract.types(),
+            resolved.service.contract.types(),
             parameter.map_or(&Type::Any, |field| &field.ty),
             value,
             each,
@@ -193,7 +193,7 @@ fn visit_value(types: &Types, ty: &Type, value: &mut Value, each: &mut dyn FnMut
 }
 
 fn id_of(value: &Value) -> Option<&str> {
-    value.get(POINTER)?.as_str()
+    value.get(FUNCTION_KEY)?.as_str()
 }
 
 impl Function {

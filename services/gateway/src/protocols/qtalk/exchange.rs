@@ -19,7 +19,7 @@ use crate::dispatch::{
     status::Status,
 };
 
-/// Maximum length of a selector. A longer one gets `not found`.
+/// Maximum length of a selector. A longer one gets `not resolved`.
 const SELECTOR_BYTES_MAX: usize = 512;
 /// Outgoing frames up to this size do not count towards `sessions_bytes_max`, so that large replies cannot
 /// starve small ones. A larger frame that does not fit fails its call as *unknown*.
@@ -28,7 +28,7 @@ const FREE_FRAME_BYTES: usize = 16 << 10;
 /// A call whose method is known and allowed.
 pub(super) struct Exchange {
     pub(super) state: Arc<SessionState>,
-    pub(super) found: ResolvedMethod,
+    pub(super) resolved: ResolvedMethod,
 }
 
 /// Serves a call, unless the peer cancels it first. Fails if the response could not be delivered.
@@ -45,8 +45,8 @@ async fn run(state: Arc<SessionState>, call: Call) -> Result<(), HandlerError> {
         return Ok(call.fail("not sent: the session ends").await?);
     };
     let (peer, selector, frame) = (call.peer(), call.selector(), call.arguments());
-    let changed = offers.change(&state, peer, selector, frame).await;
-    let begun = match changed {
+    let control_result = offers.handle_control_call(&state, peer, selector, frame).await;
+    let begun = match control_result {
         Some(Ok(())) => return Ok(call.answer(&()).await?),
         Some(Err(text)) => Err(text),
         None => Exchange::begin(state, &offers, peer, selector, frame).await,
@@ -56,7 +56,7 @@ async fn run(state: Arc<SessionState>, call: Call) -> Result<(), HandlerError> {
         Ok(begun) => begun,
         Err(text) => return Ok(call.fail(&text).await?),
     };
-    let method = exchange.found.method();
+    let method = exchange.resolved.method();
     if method.upload || method.download {
         return Box::pin(streams::run(Arc::new(exchange), arguments, call)).await;
     }
@@ -92,17 +92,16 @@ impl Exchange {
         let names = selector.strip_prefix('/').and_then(|path| path.rsplit_once('/'));
         let (service, method) =
             names.filter(|_| selector.len() <= SELECTOR_BYTES_MAX).ok_or_else(not_found)?;
-        let found = positional::find(shared, &named.caller, &service.replace('/', "."), method).await;
-        let found =
-            found.map_err(
-                |status| if status.code == Code::Unimplemented { not_found() } else { refused(status) },
-            )?;
+        let resolved = positional::find(shared, &named.caller, &service.replace('/', "."), method).await;
+        let resolved = resolved.map_err(|status| {
+            if status.code == Code::Unimplemented { not_found() } else { refused(status) }
+        })?;
         let arguments =
-            arguments::parameters(&found, state.listener_state.settings.codec, frame).map_err(refused)?;
-        let arguments = offers.callbacks.replace_functions(&state, &found, peer, arguments);
+            arguments::parameters(&resolved, state.listener_state.settings.codec, frame).map_err(refused)?;
+        let arguments = offers.callbacks.replace_functions(&state, &resolved, peer, arguments);
         let arguments = Box::pin(arguments).await.map_err(refused)?;
         let call = ExternalCall { arguments, until: named.until, ..ExternalCall::default() };
-        Ok((Self { state, found }, call))
+        Ok((Self { state, resolved }, call))
     }
 
     pub(super) fn shared(&self) -> &Arc<Shared> {
@@ -115,13 +114,14 @@ impl Exchange {
 
     /// Makes the call in the mesh.
     pub(super) async fn call(&self, call: ExternalCall) -> Result<RawAnswer, Status> {
-        let (caller, found) = (&self.state.named.caller, &self.found);
-        Box::pin(call::call(self.shared(), caller, &found.service, found.method(), Form::Json, call)).await
+        let (caller, resolved) = (&self.state.named.caller, &self.resolved);
+        Box::pin(call::call(self.shared(), caller, &resolved.service, resolved.method(), Form::Json, call))
+            .await
     }
 
     /// Encodes a response as frames.
     pub(super) fn return_values(&self, json: Bytes) -> Result<Vec<Bytes>, Failure> {
-        let (types, method) = (self.found.service.contract.types(), self.found.method());
+        let (types, method) = (self.resolved.service.contract.types(), self.resolved.method());
         if method.one_way {
             return Ok(vec![self.codec().null()]);
         }

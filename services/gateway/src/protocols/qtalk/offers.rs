@@ -15,7 +15,7 @@ pub(super) struct Offers {
 impl Offers {
     /// Handles `qmesh.Publish` or `qmesh.Release`, and returns `None` for other selectors. The error is the
     /// message for the peer.
-    pub(super) async fn change(
+    pub(super) async fn handle_control_call(
         &self,
         state: &SessionState,
         peer: &Peer,
@@ -28,7 +28,7 @@ impl Offers {
             _ => return None,
         };
         let (shared, named) = (&state.listener_state.shared, &state.named);
-        let changed = async {
+        let handled = async {
             shared.check_proof(&named.caller, named.until).map_err(|status| status.message_with_outcome())?;
             let arguments = to_json(peer.codec(), frame)?;
             if is_publish {
@@ -39,7 +39,7 @@ impl Offers {
                 self.callbacks.release(&arguments).await
             }
         };
-        Some(Box::pin(changed).await)
+        Some(Box::pin(handled).await)
     }
 
     pub(super) async fn is_empty(&self) -> bool {

@@ -46,8 +46,8 @@ use self::{
 /// Maximum bytes of published services in a node's record, which has 4 KiB for all services. One caller may
 /// use half of what other callers leave free. Each name counts 16 bytes extra. Further services are rejected.
 const PUBLISHED_BYTES_MAX: usize = 2048;
-/// A service's overhead in a record, in addition to its name.
-const RECORD_BYTES: usize = 16;
+/// A service's overhead in the node's directory record, in addition to its name.
+const RECORD_OVERHEAD_BYTES: usize = 16;
 
 /// Publishes peers as services at one node. Cheap to clone. Peers that share a name at a node must use the
 /// same publisher.
@@ -62,14 +62,14 @@ pub struct Publisher {
 struct State {
     services: BTreeMap<String, Published>,
     budget: Budget,
-    record: Shares<PUBLISHED_BYTES_MAX>,
+    record_shares: Shares<PUBLISHED_BYTES_MAX>,
 }
 
 struct Published {
     description: Description,
     pool: Pool,
     served: Served,
-    /// The service's reservation in the record, if an external client published it first.
+    /// The service's reservation in the node's directory record, if an external client published it first.
     _share: Option<Share>,
 }
 
@@ -77,7 +77,7 @@ struct Published {
 struct Offer {
     description: Description,
     member: Arc<Member>,
-    /// The caller whose budget is charged. `None` for the node's own program.
+    /// The caller whose budget is charged. `None` if the application that runs the node publishes the peer.
     caller: Option<String>,
 }
 
@@ -87,7 +87,7 @@ struct Offer {
 #[must_use = "the peer is withdrawn when this is dropped"]
 pub struct Publication {
     ended: CancellationToken,
-    _withdraws: DropGuard,
+    _withdraw_on_drop: DropGuard,
 }
 
 /// An error from publishing a peer.
@@ -153,12 +153,14 @@ impl Publisher {
     /// Publishes an offer on a spawned task, so that cancellation cannot leave a service half started.
     async fn accept(&self, offer: Offer) -> Result<Publication, PublishError> {
         let (withdrawn, ended) = (CancellationToken::new(), CancellationToken::new());
-        let publication = Publication { ended: ended.clone(), _withdraws: withdrawn.clone().drop_guard() };
+        let publication =
+            Publication { ended: ended.clone(), _withdraw_on_drop: withdrawn.clone().drop_guard() };
         let (publisher, ended, (result_tx, joined)) = (self.clone(), ended.drop_guard(), oneshot::channel());
         self.node.spawn(async move {
             let _ended = ended;
             let joined = publisher.join(&offer).await;
-            // Sending fails only after a cancellation, which has already withdrawn the peer.
+            // Ignore a send failure: it means that the caller was cancelled, which has already withdrawn the
+            // peer.
             let _cancelled = result_tx.send(joined.clone());
             if joined.is_ok() {
                 withdrawn.run_until_cancelled(offer.member.peer().closed()).await;
@@ -184,12 +186,15 @@ impl Publisher {
             published.pool.add(Arc::clone(member));
         } else {
             let record_bytes: usize =
-                state.services.keys().chain([name]).map(|name| name.len() + RECORD_BYTES).sum();
+                state.services.keys().chain([name]).map(|name| name.len() + RECORD_OVERHEAD_BYTES).sum();
             if !state.services.is_empty() && record_bytes > PUBLISHED_BYTES_MAX {
                 return Err(PublishError::TooManyServices);
             }
             let take = |caller: &String| {
-                state.record.take(caller, name.len() + RECORD_BYTES).ok_or(PublishError::TooManyServices)
+                state
+                    .record_shares
+                    .take(caller, name.len() + RECORD_OVERHEAD_BYTES)
+                    .ok_or(PublishError::TooManyServices)
             };
             let share = caller.as_ref().map(take).transpose()?;
             if caller.as_ref().is_some_and(|caller| !state.budget.spend(caller, description)) {

@@ -31,7 +31,8 @@ pub(super) struct SessionState {
     pub(super) named: Named,
     /// The calls in flight. The drain waits for them.
     pub(super) calls: TaskTracker,
-    /// Weak, since the offers hold the peer, whose handlers hold this state.
+    /// The peer's services and callbacks. Weak to avoid a cycle: they hold the peer, whose handlers hold this
+    /// state.
     pub(super) offers: Weak<Offers>,
     /// Whether a call has arrived since the last idle check.
     was_used: AtomicBool,
@@ -40,49 +41,51 @@ pub(super) struct SessionState {
 /// Closes a session on drop, because its call tasks would otherwise keep it open.
 struct CloseOnDrop(Session);
 
-/// Serves a peer until its session ends.
-pub(super) async fn serve(listener_state: Arc<ListenerState>, arrival: Arrival) {
+/// Serves an incoming connection: completes the handshake, then handles the peer's calls until its session
+/// ends.
+pub(super) async fn serve(listener_state: Arc<ListenerState>, incoming: Arrival) {
     let shared = &listener_state.shared;
     let _counted = (
         listener_state.sessions.reserve(1, usize::MAX),
         shared.counters.qtalk_sessions.reserve(1, usize::MAX),
     );
-    let _ends_input =
+    let _signal_input_end =
         (listener_state.settings.address == Address::Stdio).then(|| shared.input_ended.drop_guard_ref());
-    let remote = arrival.remote_address();
+    let remote = incoming.remote_address();
     let handshake =
-        arrival.present(listener_state.certificate.current()).handshake(Some(shared.node.credentials()));
+        incoming.present(listener_state.certificate.current()).handshake(Some(shared.node.credentials()));
     let handshake = timeout(shared.limits.handshake_time, Box::pin(handshake));
-    let Some(visitor) = shared.drain_started.run_until_cancelled(handshake).await else { return };
-    let visitor = match visitor.unwrap_or_else(|late| Err(late.into())) {
-        Ok(visitor) => visitor,
+    let Some(accepted) = shared.drain_started.run_until_cancelled(handshake).await else { return };
+    let accepted = match accepted.unwrap_or_else(|late| Err(late.into())) {
+        Ok(accepted) => accepted,
         Err(error) => {
             shared.counters.count_broken_connection();
             return tracing::debug!(target: "qmesh::gateway", ?remote, %error, "a qtalk handshake has failed");
         }
     };
-    let session_guard = CloseOnDrop(visitor.session.clone());
-    match name(&listener_state, &visitor) {
-        Ok(named) => Box::pin(answer_calls(Arc::clone(&listener_state), visitor.session, named)).await,
-        Err(status) => Box::pin(refuse(&listener_state, visitor.session, status)).await,
+    let session_guard = CloseOnDrop(accepted.session.clone());
+    match identify_caller(&listener_state, &accepted) {
+        Ok(named) => Box::pin(answer_calls(Arc::clone(&listener_state), accepted.session, named)).await,
+        Err(status) => Box::pin(refuse(&listener_state, accepted.session, status)).await,
     }
     session_guard.0.close();
     session_guard.0.closed().await;
 }
 
-fn name(listener_state: &ListenerState, visitor: &Visitor) -> Result<Named, Status> {
-    if let (Some(named), None, None) = (&listener_state.without_proof, &visitor.certificate, &visitor.token) {
+fn identify_caller(listener_state: &ListenerState, accepted: &Visitor) -> Result<Named, Status> {
+    if let (Some(named), None, None) = (&listener_state.without_proof, &accepted.certificate, &accepted.token)
+    {
         return Ok(named.clone());
     }
     let peer = access::Peer {
-        is_on_loopback: visitor.address.is_none_or(|address| address.ip().to_canonical().is_loopback()),
-        certificate: visitor.certificate.clone(),
+        is_on_loopback: accepted.address.is_none_or(|address| address.ip().to_canonical().is_loopback()),
+        certificate: accepted.certificate.clone(),
         is_plaintext: false,
     };
     let auth = RequestAuth { peer: Arc::new(peer), authorization: None };
     let takes_tokens = matches!(listener_state.settings.address, Address::Ws(..) | Address::Wss(..));
-    let named = listener_state.shared.authenticate(&auth, visitor.token.as_deref());
-    named.map_err(|status| match visitor.certificate {
+    let named = listener_state.shared.authenticate(&auth, accepted.token.as_deref());
+    named.map_err(|status| match accepted.certificate {
         None if !takes_tokens => {
             Status::refusal(Code::Unauthenticated, "a certificate of the mesh is needed")
         }
@@ -160,7 +163,7 @@ fn config(listener_state: &ListenerState) -> PeerConfig {
     config.frame_bytes_max = limits.message_bytes_max;
     config.held_bytes_max = limits.message_bytes_max.saturating_mul(4);
     config.calls_max = limits.requests_per_connection as usize;
-    config.shared_room = Some(listener_state.room.clone());
+    config.shared_room = Some(listener_state.frame_budget.clone());
     config.reserved_bytes = limits.bodies_bytes_max / RESERVE_DIVISOR;
     (config.request_timeout, config.answer_timeout) = (limits.body_time, limits.idle_time);
     config

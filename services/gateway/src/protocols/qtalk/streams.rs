@@ -55,7 +55,7 @@ pub(super) async fn run(
     mut arguments: ExternalCall,
     call: Call,
 ) -> Result<(), HandlerError> {
-    let method = exchange.found.method();
+    let method = exchange.resolved.method();
     let (reader_tx, reader_rx) = oneshot::channel();
     arguments.upload = method.upload.then(|| Upload::items(&exchange, reader_rx, call.cancelled().boxed()));
     let is_raw = method.download && exchange.is_raw(&method.answer);
@@ -69,18 +69,18 @@ pub(super) async fn run(
     };
     // Poll the call first: the gateway's own rejections are ready at the first poll, and must precede
     // `Continue`.
-    let early = tokio::select! {
+    let early_answer = tokio::select! {
         biased;
         answer = &mut answer => Some(answer),
         () = continue_due => None,
     };
-    if let Some(Err(status)) = early {
+    if let Some(Err(status)) = early_answer {
         return Ok(call.fail(&status.message_with_outcome()).await?);
     }
     let (reader, mut writer) = call.proceed(exchange.codec().null()).await?;
     // Ignore a failure: without an upload, the receiver is already dropped.
     drop(reader_tx.send(reader));
-    let answer = match early {
+    let answer = match early_answer {
         Some(answer) => answer,
         None => answer.await,
     };
@@ -88,7 +88,7 @@ pub(super) async fn run(
         Ok(()) => {}
         Err(DeliveryError::Peer(error)) => return Err(error.into()),
         Err(DeliveryError::Call(status)) if is_raw => {
-            let (service, why) = (exchange.found.service.contract.name(), status.message_with_outcome());
+            let (service, why) = (exchange.resolved.service.contract.name(), status.message_with_outcome());
             tracing::debug!(target: "qmesh::gateway", service, why, "raw bytes for a qtalk peer were cut");
         }
         Err(DeliveryError::Call(status)) => writer.fail(&status.message_with_outcome()).await?,
@@ -104,7 +104,7 @@ async fn send(
     answer: Result<RawAnswer, Status>,
     writer: &mut FrameWriter,
 ) -> Result<(), DeliveryError> {
-    let (types, ty) = (exchange.found.service.contract.types(), &exchange.found.method().answer);
+    let (types, ty) = (exchange.resolved.service.contract.types(), &exchange.resolved.method().answer);
     match answer.map_err(DeliveryError::Call)?.body {
         RawBody::Value(value) => {
             let frames = exchange.return_values(value)?;
@@ -151,8 +151,8 @@ impl Upload {
     ) -> Receiver<Bytes> {
         let (exchange, in_flight) = (Arc::clone(exchange), exchange.state.calls.token());
         let items = reader.map(move |reader| {
-            let reader =
-                reader.map_err(|_no_continue| broken("the call has ended before its upload began"))?;
+            let reader = reader
+                .map_err(|_no_continue| upload_aborted("the call has ended before its upload began"))?;
             let upload = Self { exchange, reader, rest: Bytes::new(), cancelled, _in_flight: in_flight };
             Ok::<_, Failure>(stream::try_unfold(upload, |mut upload| async move {
                 Ok(upload.next().await?.map(|item| (item, upload)))
@@ -163,20 +163,20 @@ impl Upload {
 
     async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
         let exchange = Arc::clone(&self.exchange);
-        let ty = exchange.found.method().upload_item.as_ref().unwrap_or(&Type::Any);
+        let ty = exchange.resolved.method().upload_item.as_ref().unwrap_or(&Type::Any);
         let item = if exchange.is_raw(ty) {
-            self.next_raw().await.map_err(broken)?
+            self.next_raw().await.map_err(upload_aborted)?
         } else {
             let frame = self.next_frame().await?;
-            let item = frame.map(|frame| arguments::item(&exchange.found, ty, exchange.codec(), &frame));
+            let item = frame.map(|frame| arguments::item(&exchange.resolved, ty, exchange.codec(), &frame));
             item.transpose().map_err(|why| {
                 Failure::new(Outcome::Unknown, Reason::BadArguments, format!("an item is malformed: {why}"))
             })?
         };
-        // Check for cancellation: a reader ends the same way after EOF and CLOSE, but only EOF means that the
-        // upload is complete.
+        // Check for cancellation: the reader ends the same way after qtalk's EOF and CLOSE messages, but only
+        // EOF means that the upload is complete.
         if item.is_none() && (&mut self.cancelled).now_or_never().is_some() {
-            return Err(broken("the peer has closed the channel"));
+            return Err(upload_aborted("the peer has closed the channel"));
         }
         Ok(item)
     }
@@ -187,8 +187,8 @@ impl Upload {
         let (body_time, mut is_partial) = (self.exchange.shared().limits.body_time, false);
         loop {
             match timeout(body_time, self.reader.receive()).await {
-                Ok(frame) => return frame.map_err(broken),
-                Err(_) if is_partial => return Err(broken("an item has stalled")),
+                Ok(frame) => return frame.map_err(upload_aborted),
+                Err(_) if is_partial => return Err(upload_aborted("an item has stalled")),
                 Err(_) => is_partial = self.reader.waiting() > 0,
             }
         }
@@ -206,7 +206,7 @@ impl Upload {
     }
 }
 
-fn broken(why: impl std::fmt::Display) -> Failure {
+fn upload_aborted(why: impl std::fmt::Display) -> Failure {
     Failure::new(Outcome::Unknown, Reason::Cancelled, format!("the upload broke off: {why}"))
 }
 

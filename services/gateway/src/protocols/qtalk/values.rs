@@ -86,7 +86,7 @@ impl<'a> Typed<'a> {
         self.codec.encode(&self).map_err(unwritable)
     }
 
-    const fn part(self, ty: &'a Type, value: &'a Value) -> Self {
+    const fn child(self, ty: &'a Type, value: &'a Value) -> Self {
         Self { ty, value, ..self }
     }
 }
@@ -108,15 +108,15 @@ impl Serialize for Typed<'_> {
                 out.serialize_f64(float)
             }
             (ty, Value::Array(items)) => out.collect_seq(
-                items.iter().enumerate().map(|(index, item)| self.part(item_type(ty, index), item)),
+                items.iter().enumerate().map(|(index, item)| self.child(item_type(ty, index), item)),
             ),
             (Type::Map(Key::Integer(_), ty), Value::Object(object)) => {
-                out.collect_map(object.iter().map(|(key, member)| (Digits(key), self.part(ty, member))))
+                out.collect_map(object.iter().map(|(key, member)| (Digits(key), self.child(ty, member))))
             }
             (ty, Value::Object(object)) => out.collect_map(
                 object
                     .iter()
-                    .map(|(key, member)| (key, self.part(field_type(self.types, ty, object, key), member))),
+                    .map(|(key, member)| (key, self.child(field_type(self.types, ty, object, key), member))),
             ),
             (_, plain) => plain.serialize(out),
         }

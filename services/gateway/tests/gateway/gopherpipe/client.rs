@@ -1,4 +1,4 @@
-//! A node with a port for GopherPipe, and a client that writes its bytes without the gateway's code.
+//! A node with a GopherPipe port, and a client that encodes its frames without the gateway's code.
 
 use qmesh::{Authority, Export, Identity, MemoryNetwork, Node, NodeBuilder};
 use qmesh_gateway::{Gateway, PortAddress, Ports};
@@ -15,7 +15,7 @@ pub(super) const HEARTBEAT: u8 = 2;
 pub(super) const ERROR: u8 = 3;
 pub(super) const CLOSE: u8 = 4;
 
-/// The definition of the envelope's type, as Go has written it.
+/// The definition of the envelope's type, as Go's encoder writes it.
 const ENVELOPE: &[u8] = b"\x55\xff\x85\x03\x01\x01\x08Envelope\x01\xff\x86\0\x01\x05\x01\x07RPCType\x01\x06\0\
     \x01\x0bServiceName\x01\x0c\0\x01\x0aMethodName\x01\x0c\0\x01\x06CallID\x01\x06\0\x01\x04Body\x01\x0a\0\0\0";
 

@@ -7,14 +7,14 @@ use tokio::time::sleep;
 
 use super::{
     client::{CLOSE, DATA, Harness, call, frame, text},
-    logged_in, login, with_chat,
+    login, login_response, with_chat,
 };
 use crate::fixture::{eventually, open_gateway};
 
 const SHORT: Duration = Duration::from_millis(100);
 const CONNECTIONS: &str = "gopherpipe_connections";
 const BROKEN: &str = "connections_broken_total";
-const HELD: &str = "sessions_held_bytes";
+const HELD_BYTES: &str = "sessions_held_bytes";
 
 async fn limited(change: impl FnOnce(&mut Limits)) -> Harness {
     let mut limits = Limits::default();
@@ -49,7 +49,7 @@ async fn an_oversized_request_or_response_fails_but_the_connection_stays_open() 
         .await;
     client.expect_error("not sent: the call has more than 1000 bytes").await;
     client.expect_error("the call has run, but its answer cannot be sent").await;
-    assert_eq!(client.frame().await, logged_in(2));
+    assert_eq!(client.frame().await, login_response(2));
     assert_eq!(harness.metric("calls_ended_total", "RESOURCE_EXHAUSTED"), 1);
 }
 
@@ -61,17 +61,19 @@ async fn partial_frames_use_only_their_callers_share_and_do_not_block_small_call
         (harness.connect().await, harness.connect().await, harness.connect().await);
     header_only.send(&large[..100]).await;
     almost_complete.send(&large[..large.len() - 1]).await;
-    eventually("one frame is held", async || harness.metric(HELD, "") == 100_000).await;
+    eventually("one frame is held", async || harness.metric(HELD_BYTES, "") == 100_000).await;
     other.send(&[large, login(1)].concat()).await;
     other.expect_error("not sent: the gateway holds too many large frames of this caller").await;
-    assert_eq!(other.frame().await, logged_in(1));
+    assert_eq!(other.frame().await, login_response(1));
     drop(almost_complete);
-    eventually("the memory is free", async || harness.metric(HELD, "") == 0).await;
+    eventually("the memory is free", async || harness.metric(HELD_BYTES, "") == 0).await;
 }
 
 #[tokio::test]
 async fn slow_frames_slow_handshakes_and_stalled_readers_time_out() {
-    let harness = limited(|it| (it.body_time, it.handshake_time, it.idle_time) = (SHORT, SHORT, SHORT)).await;
+    let harness =
+        limited(|limits| (limits.body_time, limits.handshake_time, limits.idle_time) = (SHORT, SHORT, SHORT))
+            .await;
     let (mut slow, mut slow_handshake, mut not_reading) =
         (harness.connect().await, harness.connect().await, harness.connect().await);
     slow.send(&login(1)[..20]).await;
@@ -84,24 +86,26 @@ async fn slow_frames_slow_handshakes_and_stalled_readers_time_out() {
 
 #[tokio::test]
 async fn idle_connections_stay_open_until_slots_run_low() {
-    let harness = limited(|it| (it.connections, it.handshake_time, it.idle_time) = (4, SHORT, SHORT)).await;
-    let (mut early, mut pausing) = (harness.connect().await, harness.connect().await);
+    let harness =
+        limited(|limits| (limits.connections, limits.handshake_time, limits.idle_time) = (4, SHORT, SHORT))
+            .await;
+    let (mut unused, mut pausing) = (harness.connect().await, harness.connect().await);
     pausing.send(&login(1)).await;
-    assert_eq!(pausing.frame().await, logged_in(1));
+    assert_eq!(pausing.frame().await, login_response(1));
     // Wait for several multiples of both timeouts.
     sleep(3 * SHORT).await;
-    for client in [&mut early, &mut pausing] {
+    for client in [&mut unused, &mut pausing] {
         client.send(&login(2)).await;
-        assert_eq!(client.frame().await, logged_in(2));
+        assert_eq!(client.frame().await, login_response(2));
     }
     assert_eq!(harness.metric(CONNECTIONS, ""), 2);
 
-    let mut crowd = Vec::new();
+    let mut idle_clients = Vec::new();
     for bytes in [&b""[..], b"", b"\x01\0", b"\x01\0", b"", b"\x02\0\0\0\0"] {
-        crowd.push(harness.connect().await);
-        crowd.last_mut().unwrap().send(bytes).await;
+        idle_clients.push(harness.connect().await);
+        idle_clients.last_mut().unwrap().send(bytes).await;
     }
     let mut late = harness.connect().await;
     late.send(&[login(3), frame(CLOSE, b"")].concat()).await;
-    assert_eq!(late.frame().await, logged_in(3));
+    assert_eq!(late.frame().await, login_response(3));
 }

@@ -106,7 +106,7 @@ pub(super) struct Internals {
     pub(super) flooded: Arc<AtomicU64>,
     pub(super) notes: Mutex<Vec<String>>,
     pub(super) gate: Semaphore,
-    meeting: Barrier,
+    barrier: Barrier,
 }
 
 pub(super) struct Instance {
@@ -117,7 +117,7 @@ pub(super) struct Instance {
 impl Internals {
     pub(super) fn new() -> Arc<Self> {
         let (reads, flooded, notes) = Default::default();
-        Arc::new(Self { reads, flooded, notes, gate: Semaphore::new(0), meeting: Barrier::new(3) })
+        Arc::new(Self { reads, flooded, notes, gate: Semaphore::new(0), barrier: Barrier::new(3) })
     }
 
     pub(super) fn reads(&self) -> u64 {
@@ -160,7 +160,7 @@ impl Board for Instance {
     }
 
     async fn meet(&self) {
-        self.internals.meeting.wait().await;
+        self.internals.barrier.wait().await;
     }
 
     async fn echo(&self, sample: Sample) -> Sample {

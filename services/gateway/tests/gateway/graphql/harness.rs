@@ -90,7 +90,7 @@ impl Harness {
         self
     }
 
-    /// Starts a node with a further board.
+    /// Starts another node, which serves a board under the name `service`.
     pub(super) async fn serve(&self, service: &str) -> Node {
         let node = self.fixture.join("further", |node| with_board(node, service, &self.internals)).await;
         self.wait_for(service).await;
@@ -114,18 +114,25 @@ impl Harness {
         self.fixture.post_with("/graphql", headers, body).await
     }
 
-    /// Asserts that the whole request is rejected with `code` and a message that contains `named`.
-    pub(super) async fn assert_rejected(&self, query: &str, variables: Value, code: &str, named: &str) {
+    /// Asserts that the whole request is rejected with `code` and a message that contains `expected_text`.
+    pub(super) async fn assert_rejected(
+        &self,
+        query: &str,
+        variables: Value,
+        code: &str,
+        expected_text: &str,
+    ) {
         let answer = self.query_with(query, variables).await;
-        let (error, shown) = (&answer["errors"][0], format!("{query:.200} gave {:.400}", answer.to_string()));
+        let (error, failure_message) =
+            (&answer["errors"][0], format!("{query:.200} gave {:.400}", answer.to_string()));
         assert!(
-            answer.get("data").is_none() && error["message"].as_str().unwrap().contains(named),
-            "{shown}"
+            answer.get("data").is_none() && error["message"].as_str().unwrap().contains(expected_text),
+            "{failure_message}"
         );
-        assert_eq!(error["extensions"], json!({"code": code, "outcome": "not_sent"}), "{shown}");
+        assert_eq!(error["extensions"], json!({"code": code, "outcome": "not_sent"}), "{failure_message}");
     }
 
-    /// A socket on which nothing has been sent.
+    /// Opens a socket, without sending `connection_init`.
     pub(super) async fn socket(&self, protocol: &str) -> Client {
         let request = Request::get("/graphql")
             .header("connection", "upgrade")
@@ -138,7 +145,7 @@ impl Harness {
         Client(TokioIo::new(hyper::upgrade::on(response).await.unwrap()))
     }
 
-    /// A socket that the gateway has acknowledged.
+    /// Opens a socket, and waits for the gateway's `connection_ack`.
     pub(super) async fn client(&self) -> Client {
         self.client_with(Value::Null).await
     }

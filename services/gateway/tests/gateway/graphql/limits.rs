@@ -12,16 +12,16 @@ fn repeated(count: usize, part: impl Fn(usize) -> String) -> String {
 }
 
 /// A query whose deepest field has this depth.
-fn deep(depth: usize) -> String {
+fn query_of_depth(depth: usize) -> String {
     let (opened, closed) = ("inner {".repeat(depth - 2), "}".repeat(depth - 2));
     format!("{{ testBoard_tree(texts: [], bytes: 0) {{ {opened} text {closed} }} }}")
 }
 
 /// A query with 32 calls, half of them in a fragment, plus the fields in `more`.
-fn calls(more: &str) -> String {
-    let own = repeated(16, |number| format!("a{number}: testBoard_total"));
+fn query_with_32_calls(more: &str) -> String {
+    let direct = repeated(16, |number| format!("a{number}: testBoard_total"));
     let spread = repeated(16, |number| format!("b{number}: testOther_total"));
-    format!("{{ {own} ...Others {more} }} fragment Others on Query {{ {spread} }}")
+    format!("{{ {direct} ...Others {more} }} fragment Others on Query {{ {spread} }}")
 }
 
 #[tokio::test]
@@ -29,7 +29,9 @@ async fn a_request_at_the_limits_runs() {
     let harness = Harness::new().await;
     let selections = format!("{{ {} }}", "testBoard_total ".repeat(1000));
     let bytes = format!("{{ testBoard_total }}{}", " ".repeat((64 << 10) - 19));
-    for query in [deep(12), calls("__typename a0: testBoard_total"), selections, bytes] {
+    for query in
+        [query_of_depth(12), query_with_32_calls("__typename a0: testBoard_total"), selections, bytes]
+    {
         assert_eq!(harness.ask(&query).await.get("errors"), None);
     }
     assert_eq!(harness.internals.reads(), 1 + 32 + 1 + 1);
@@ -48,11 +50,14 @@ async fn a_request_past_a_limit_runs_nothing() {
         "fragment F on Query {{ testBoard_tree(bytes: 0, texts: [{}]) {{ text }} }}",
         "\"\" ".repeat(9000)
     );
-    for (query, named) in [
-        (deep(13), "more than 12 levels"),
-        (calls("testBoard_isLarge"), "more than 32 calls"),
-        (calls("testBoard_isLarge @skip(if: true)"), "more than 32 calls"),
-        (format!("subscription {{ live {}", calls("testBoard_isLarge }")), "more than 32 calls"),
+    for (query, expected_text) in [
+        (query_of_depth(13), "more than 12 levels"),
+        (query_with_32_calls("testBoard_isLarge"), "more than 32 calls"),
+        (query_with_32_calls("testBoard_isLarge @skip(if: true)"), "more than 32 calls"),
+        (
+            format!("subscription {{ live {}", query_with_32_calls("testBoard_isLarge }")),
+            "more than 32 calls",
+        ),
         (format!("{{ {} }}", repeated(17, |number| format!("a{number}: testBoard_total"))), "16 aliases"),
         (format!("{{ {} }}", "testBoard_total ".repeat(1001)), "more than 1000 fields"),
         (format!("{{ testBoard_total {} }}", "@a".repeat(1000)), "more than 1000 fields"),
@@ -69,7 +74,7 @@ async fn a_request_past_a_limit_runs_nothing() {
             "2 lists",
         ),
     ] {
-        harness.assert_rejected(&query, json!({}), EXHAUSTED, named).await;
+        harness.assert_rejected(&query, json!({}), EXHAUSTED, expected_text).await;
     }
     let multiplying = format!(
         "query($t: String!) {{ testBoard_tree(bytes: 0, texts: [{}]) {{ text }} }}",
@@ -84,9 +89,9 @@ async fn a_request_past_a_limit_runs_nothing() {
 #[tokio::test]
 async fn aliases_cannot_multiply_an_introspection() {
     let harness = Harness::new().await;
-    let named = |bytes| format!("{{ __schema {{ types {{ {}: name }} }} }}", "a".repeat(bytes));
-    assert_eq!(harness.ask(&named(128)).await.get("errors"), None);
-    harness.assert_rejected(&named(129), json!({}), EXHAUSTED, "more than 128 bytes").await;
+    let with_alias = |bytes| format!("{{ __schema {{ types {{ {}: name }} }} }}", "a".repeat(bytes));
+    assert_eq!(harness.ask(&with_alias(128)).await.get("errors"), None);
+    harness.assert_rejected(&with_alias(129), json!({}), EXHAUSTED, "more than 128 bytes").await;
     let multiplied = |schemas| {
         let schemas = repeated(schemas, |number| format!("s{number}: __schema {{ ...S }}"));
         let types = repeated(3, |number| format!("t{number}: types {{ name }}"));
@@ -99,7 +104,7 @@ async fn aliases_cannot_multiply_an_introspection() {
 }
 
 #[tokio::test]
-async fn small_values_of_a_variable_count_as_the_memory_that_they_take() {
+async fn each_small_value_in_a_variable_counts_against_the_size_limit() {
     let harness = Harness::new().await;
     let sum = "mutation($v: [Int!]!) { testBoard_sum(items: $v) }";
     assert_eq!(harness.query_with(sum, json!({"v": vec![1; 1000]})).await["data"]["testBoard_sum"], 1000);
@@ -161,7 +166,7 @@ async fn the_limits_are_configurable_and_introspection_is_exempt_from_the_depth_
     let mut limits = Limits::default();
     (limits.graphql_depth, limits.graphql_calls) = (2, 1);
     let harness = Harness::with(|gateway| gateway.limits(limits)).await;
-    harness.assert_rejected(&deep(3), json!({}), EXHAUSTED, "more than 2 levels").await;
+    harness.assert_rejected(&query_of_depth(3), json!({}), EXHAUSTED, "more than 2 levels").await;
     harness
         .assert_rejected("{ testBoard_total testOther_total }", json!({}), EXHAUSTED, "more than 1 calls")
         .await;

@@ -12,7 +12,7 @@ use super::{
 use crate::fixture::eventually;
 
 /// Several times the interval between runs. An event that has not occurred by then is assumed not to occur.
-const QUIET: Duration = Duration::from_millis(400);
+const QUIET_PERIOD: Duration = Duration::from_millis(400);
 
 async fn watch(harness: &Harness, fields: &str) -> Client {
     let mut client = harness.client().await;
@@ -27,7 +27,7 @@ async fn next(client: &mut Client) -> Value {
 /// Waits, then asserts that the service was read `reads` times and that nothing was sent.
 async fn assert_quiet(harness: &Harness, client: &mut Client, reads: u64) {
     eventually("the service is read", async || harness.internals.reads() >= reads).await;
-    sleep(QUIET).await;
+    sleep(QUIET_PERIOD).await;
     assert_eq!(harness.internals.reads(), reads);
     client.assert_no_message().await;
 }
@@ -89,7 +89,7 @@ async fn a_change_during_the_first_run_is_not_missed() {
     let mut client = watch(&harness, "total: testBoard_heldTotal").await;
     eventually("the service is read", async || harness.internals.reads() == 1).await;
     harness.fixture.back.client::<BoardClient>().add_shared(true).await.unwrap();
-    sleep(QUIET).await;
+    sleep(QUIET_PERIOD).await;
     harness.internals.gate.add_permits(2);
     assert_eq!(next(&mut client).await, json!({"total": 0}));
     assert_eq!(next(&mut client).await, json!({"total": 1}));
@@ -103,7 +103,7 @@ async fn changes_during_a_run_lead_to_one_more_run() {
     for _ in 0..50 {
         harness.fixture.back.client::<BoardClient>().add_shared(true).await.unwrap();
     }
-    sleep(QUIET).await;
+    sleep(QUIET_PERIOD).await;
     harness.internals.gate.add_permits(100);
     assert_eq!(
         [next(&mut client).await, next(&mut client).await],

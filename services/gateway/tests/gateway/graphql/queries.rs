@@ -45,7 +45,7 @@ async fn values_of_every_kind_round_trip() {
 async fn an_invalid_value_is_reported_with_its_path_and_nothing_runs() {
     let harness = Harness::new().await;
     let query = "query($s: TestBoard_SampleInput!) { testBoard_total testBoard_echo(sample: $s) { small } }";
-    for (field, value, named) in [
+    for (field, value, expected_text) in [
         ("itemId", json!("-1"), "$s.itemId"),
         ("itemId", json!(1e19), "$s.itemId"),
         ("colour", json!("BLUE"), "GREEN, DARK_RED"),
@@ -56,15 +56,15 @@ async fn an_invalid_value_is_reported_with_its_path_and_nothing_runs() {
     ] {
         let mut sample = sample();
         sample[field] = value;
-        harness.assert_rejected(query, json!({"s": sample}), "INVALID_ARGUMENT", named).await;
+        harness.assert_rejected(query, json!({"s": sample}), "INVALID_ARGUMENT", expected_text).await;
     }
     assert_eq!(harness.internals.reads(), 0);
 }
 
 #[tokio::test]
-async fn a_document_that_is_not_valid_is_refused_and_nothing_runs() {
+async fn an_invalid_document_is_rejected_and_nothing_runs() {
     let harness = Harness::new().await;
-    for (query, named) in [
+    for (query, expected_text) in [
         ("{ testBoard_total", "expected"),
         ("{ testBoard_total testBoard_totl }", "Did you mean \"testBoard_total\""),
         ("{ a: testBoard_total ... on Query { a: testBoard_isLarge } }", "give one of them an alias"),
@@ -76,7 +76,7 @@ async fn a_document_that_is_not_valid_is_refused_and_nothing_runs() {
         ("{ testBoard_total } fragment A on Query { ...A }", "no operation uses"),
         ("subscription { live { testBoard_total } }", "needs a WebSocket"),
     ] {
-        harness.assert_rejected(query, json!({"i": "1"}), "INVALID_ARGUMENT", named).await;
+        harness.assert_rejected(query, json!({"i": "1"}), "INVALID_ARGUMENT", expected_text).await;
     }
     assert_eq!(harness.internals.reads(), 0);
 }
@@ -91,7 +91,7 @@ async fn root_fields_run_concurrently_and_keep_their_order_in_the_response() {
 }
 
 #[tokio::test]
-async fn mutations_run_in_order_and_a_key_runs_once() {
+async fn mutations_run_in_order_and_a_repeated_field_runs_once() {
     let harness = Harness::new().await;
     let mutation = r#"mutation {
         testBoard_note(text: "slow", afterMillis: 200) testOther_note(text: "fast", afterMillis: 0)
@@ -113,15 +113,15 @@ async fn skip_and_include_follow_the_variables_of_each_request() {
 }
 
 #[tokio::test]
-async fn a_call_that_fails_is_null_with_its_code_and_its_outcome() {
+async fn a_failed_call_is_null_and_its_error_has_a_code_and_an_outcome() {
     let harness = Harness::new().await;
     let answer = harness.ask("{ testBoard_find(id: 7) bang: testOther_explode testBoard_total }").await;
     assert_eq!(answer["data"], json!({"testBoard_find": null, "bang": null, "testBoard_total": 0}));
-    let own = json!({
+    let service_error = json!({
         "message": "7 is not on the board", "locations": [{"line": 1, "column": 3}], "path": ["testBoard_find"],
         "extensions": {"code": "NOT_FOUND", "reason": "service_error", "error": {"wanted": "7"}},
     });
-    assert_eq!(answer["errors"][0], own);
+    assert_eq!(answer["errors"][0], service_error);
     assert_eq!(answer["errors"][1]["path"], json!(["bang"]));
     assert_eq!(
         answer["errors"][1]["extensions"],
@@ -142,11 +142,11 @@ async fn a_call_carries_the_caller_and_metadata_of_its_request() {
 
 #[tokio::test]
 async fn media_types_and_methods_decide_the_status() {
-    const NEWER: &str = "application/graphql-response+json";
+    const GRAPHQL_RESPONSE: &str = "application/graphql-response+json";
     let harness = Harness::new().await;
     for (accept, status, media_type) in [
-        (NEWER, 400, NEWER),
-        ("application/json, application/graphql-response+json", 400, NEWER),
+        (GRAPHQL_RESPONSE, 400, GRAPHQL_RESPONSE),
+        ("application/json, application/graphql-response+json", 400, GRAPHQL_RESPONSE),
         ("application/json, application/graphql-response+json;q=0.5", 200, "application/json"),
         ("text/html, */*;q=0.1", 200, "application/json"),
         ("text/html", 406, "application/json"),
@@ -162,7 +162,7 @@ async fn media_types_and_methods_decide_the_status() {
     }
     let failing = r#"{"query":"{ testBoard_find(id: 1) }"}"#;
     assert_eq!(
-        harness.post(&[("accept", NEWER)], failing).await.status.as_u16(),
+        harness.post(&[("accept", GRAPHQL_RESPONSE)], failing).await.status.as_u16(),
         200,
         "the response has data"
     );

@@ -59,9 +59,9 @@ trait Odd {
     async fn circle(&self, circle: Circle);
 }
 
-struct Oddity;
+struct OddService;
 
-impl Odd for Oddity {
+impl Odd for OddService {
     async fn echo(&self, item: Item) -> (Item, ItemInput) {
         (item, ItemInput { nothing: Nothing {} })
     }
@@ -72,7 +72,7 @@ impl Odd for Oddity {
 #[tokio::test]
 async fn names_invalid_in_graphql_are_rewritten_and_map_to_the_right_fields() {
     let harness = Harness::new().await;
-    let _odd = harness.fixture.join("odd", |node| node.serve(OddServer::new(|| Oddity))).await;
+    let _odd = harness.fixture.join("odd", |node| node.serve(OddServer::new(|| OddService))).await;
     harness.wait_for("odd").await;
     let query = "query($i: Odd_ItemInput2!) { odd_echo(item: $i) { _0 { itemId itemId2 _2GrE unnamed } _1 { __typename nothing } } }";
     let item = json!({"itemId": 1, "itemId2": 2, "_2GrE": 3, "unnamed": "TRUE2"});
@@ -81,7 +81,7 @@ async fn names_invalid_in_graphql_are_rewritten_and_map_to_the_right_fields() {
 }
 
 #[tokio::test]
-async fn services_whose_names_clash_both_get_a_suffix_and_others_are_left_alone() {
+async fn only_services_with_clashing_names_get_a_suffix() {
     let harness = Harness::new().await;
     harness.ask("mutation { testOther_add(amount: 5) }").await;
     let _twin = harness.serve("test_other").await;
@@ -110,7 +110,8 @@ async fn a_caller_sees_and_calls_only_what_the_rules_allow() {
         harness.post(&[("authorization", &bearer)], &json!({"query": query}).to_string()).await
     };
     let introspection = "{ services __schema { types { name fields { name } } mutationType { name } } }";
-    // The same documents are in the cache for a caller who may do everything.
+    // First run the documents as an unrestricted caller, to check that its cache entries are not used for the
+    // restricted caller.
     for query in [introspection, "{ testOther_total }", "mutation { testBoard_add(amount: 0) }"] {
         assert_eq!(harness.ask(query).await.get("errors"), None);
     }

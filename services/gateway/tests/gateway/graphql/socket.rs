@@ -66,18 +66,18 @@ async fn a_rejected_or_failed_operation_gets_an_error_and_the_socket_stays_open(
 async fn each_protocol_violation_has_its_close_code() {
     let harness = Harness::new().await;
     let init = || json!({"type": "connection_init"});
-    let with = |payload| json!({"type": "connection_init", "payload": payload});
+    let init_with = |payload| json!({"type": "connection_init", "payload": payload});
     for (messages, code) in [
         (vec![json!("text")], 4400),
         (vec![json!(["ping", null, null])], 4400),
-        (vec![with(json!("token"))], 4400),
+        (vec![init_with(json!("token"))], 4400),
         (vec![init(), json!({"type": "next", "id": "a", "payload": {}})], 4400),
         (vec![init(), json!({"type": "subscribe", "payload": {"query": LIVE}})], 4400),
         (vec![init(), json!({"type": "subscribe", "id": "a", "payload": {"query": 1}})], 4400),
         (vec![init(), subscribe(&"a".repeat(257))], 4400),
         (vec![subscribe("a")], 4401),
-        (vec![with(json!({"token": "0123456789abcdef0"}))], 4403),
-        (vec![with(json!({"Authorization": TOKEN}))], 4403),
+        (vec![init_with(json!({"token": "0123456789abcdef0"}))], 4403),
+        (vec![init_with(json!({"Authorization": TOKEN}))], 4403),
         (vec![json!({"type": "ping"})], 4408),
         (vec![init(), subscribe(&"ä".repeat(100)), subscribe(&"ä".repeat(100))], 4409),
         (vec![init(), init()], 4429),
@@ -92,7 +92,7 @@ async fn each_protocol_violation_has_its_close_code() {
 }
 
 #[tokio::test]
-async fn the_token_of_the_first_message_names_the_caller() {
+async fn the_token_in_connection_init_identifies_the_caller() {
     let harness = Harness::new().await;
     for payload in [json!({"token": TOKEN}), json!({"authorization": format!("Bearer {TOKEN}")})] {
         let mut client = harness.client_with(payload).await;
@@ -126,7 +126,7 @@ async fn an_expired_token_closes_the_socket_only_after_the_running_mutation() {
 }
 
 #[tokio::test]
-async fn an_operation_past_the_hundredth_is_refused_until_another_has_ended() {
+async fn an_operation_beyond_the_limit_is_rejected_until_another_finishes() {
     let harness = Harness::new().await;
     let mut client = harness.client().await;
     for id in (0..100).map(|id| id.to_string()) {

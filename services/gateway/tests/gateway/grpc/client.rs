@@ -52,7 +52,7 @@ pub(super) struct ErrorInfo {
     pub(super) metadata: BTreeMap<String, String>,
 }
 
-/// A message with its prefix.
+/// Encodes a message with gRPC's length prefix.
 pub(super) fn frame(message: &Value) -> Bytes {
     framed(0, message.to_string().as_bytes())
 }
@@ -76,7 +76,8 @@ impl Call {
         Self::open(fixture, path, headers, Receiver::of([frame(&message)])).await
     }
 
-    /// Calls a method with these bytes. If the stream is aborted, the client resets the call.
+    /// Calls a method with `body` as the raw request body. If that stream is aborted, the client resets the
+    /// call.
     pub(super) async fn open(
         fixture: &Fixture,
         path: &str,

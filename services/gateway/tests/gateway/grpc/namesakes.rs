@@ -7,8 +7,9 @@ use serde_json::{Value, json};
 use super::client::Call;
 use crate::fixture::{Fixture, eventually};
 
-/// A segment of a Protobuf name cannot start with a digit, so it gets a `_`.
-const SHARED: &str = "test._1._2";
+/// The Protobuf name of both services. A segment of a Protobuf name cannot start with a digit, so it gets a
+/// `_`.
+const SHARED_NAME: &str = "test._1._2";
 const ADA: &str = "Bearer 0123456789abcdef";
 const BOB: &str = "Bearer 1123456789abcdef";
 const EVE: &str = "Bearer 2123456789abcdef";
@@ -62,22 +63,22 @@ async fn health(fixture: &Fixture, token: &str, service: &str) -> Value {
 }
 
 #[tokio::test]
-async fn a_shared_name_means_the_one_service_that_is_allowed_and_offered() {
+async fn a_shared_name_resolves_only_if_one_service_is_allowed_and_served() {
     let (fixture, last) = start().await;
-    let refused = which(&fixture, ADA, SHARED).await.error().await;
+    let refused = which(&fixture, ADA, SHARED_NAME).await.error().await;
     assert_eq!(refused.code_and_outcome(), (Code::FailedPrecondition, "NOT_SENT"));
     assert!(refused.text.contains("test.1._2 and test._1.2"), "{refused:?}");
-    assert_eq!(health(&fixture, ADA, SHARED).await, "NOT_SERVING");
+    assert_eq!(health(&fixture, ADA, SHARED_NAME).await, "NOT_SERVING");
     assert_eq!(which(&fixture, ADA, "test.1._2").await.rest().await, [json!({"value": "first"})]);
 
-    assert_eq!(which(&fixture, BOB, SHARED).await.rest().await, [json!({"value": "last"})]);
-    assert_eq!(health(&fixture, BOB, SHARED).await, "SERVING");
-    let hidden = which(&fixture, EVE, SHARED).await.error().await;
+    assert_eq!(which(&fixture, BOB, SHARED_NAME).await.rest().await, [json!({"value": "last"})]);
+    assert_eq!(health(&fixture, BOB, SHARED_NAME).await, "SERVING");
+    let hidden = which(&fixture, EVE, SHARED_NAME).await.error().await;
     assert_eq!(hidden.code, Code::PermissionDenied);
     assert!(!hidden.text.contains("test.1") && !hidden.text.contains("_1.2"), "{hidden:?}");
 
     last.shutdown().await;
-    eventually("one service is left", async || health(&fixture, ADA, SHARED).await == "SERVING").await;
-    assert_eq!(which(&fixture, ADA, SHARED).await.rest().await, [json!({"value": "first"})]);
-    assert_eq!(health(&fixture, BOB, SHARED).await, "NOT_SERVING");
+    eventually("one service is left", async || health(&fixture, ADA, SHARED_NAME).await == "SERVING").await;
+    assert_eq!(which(&fixture, ADA, SHARED_NAME).await.rest().await, [json!({"value": "first"})]);
+    assert_eq!(health(&fixture, BOB, SHARED_NAME).await, "NOT_SERVING");
 }

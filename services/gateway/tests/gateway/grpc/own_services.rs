@@ -1,4 +1,4 @@
-//! Reflection and health.
+//! The gateway's own gRPC services: reflection and health.
 
 use bytes::Bytes;
 use data_encoding::BASE64;
@@ -37,7 +37,7 @@ impl Reflection {
         self.answers.next().await.unwrap()
     }
 
-    /// The services, without those of the gateway.
+    /// Lists the services, except the gateway's own.
     async fn services(&mut self) -> Vec<String> {
         let answer = self.ask(json!({"listServices": "*"})).await;
         let services = answer["listServicesResponse"]["service"].as_array().unwrap().iter();
@@ -56,8 +56,8 @@ impl Reflection {
     }
 }
 
-/// Ada may call two methods of the cart.
-async fn guarded() -> Fixture {
+/// Starts a gateway at which Ada may call only two methods of the cart.
+async fn restricted_gateway() -> Fixture {
     let callers = Callers::new().tokens("ada 0123456789abcdef").unwrap();
     let rules = Rules::new().allow(["client/ada"], ["shop.Cart/total", "shop.Cart/count"]).unwrap();
     EventLog::with_gateway(Gateway::new(callers).authorize_by(rules)).await.0
@@ -73,7 +73,7 @@ fn status(status: &str) -> Value {
 
 #[tokio::test]
 async fn reflection_shows_only_what_the_caller_may_call_with_its_comments() {
-    let fixture = guarded().await;
+    let fixture = restricted_gateway().await;
     for version in ["v1", "v1alpha"] {
         let mut reflection = Reflection::open(&fixture, version, &[ADA]).await;
         assert_eq!(reflection.services().await, ["shop.Cart"]);
@@ -109,8 +109,8 @@ async fn reflection_shows_only_what_the_caller_may_call_with_its_comments() {
 }
 
 #[tokio::test]
-async fn reflection_shows_no_error_of_a_hidden_method() {
-    let fixture = guarded().await;
+async fn reflection_hides_the_error_types_of_hidden_methods() {
+    let fixture = restricted_gateway().await;
     let pool = Reflection::open(&fixture, "v1", &[ADA]).await.pool("shop.Cart").await.unwrap();
     let messages = pool.all_messages().map(|message| message.name().to_owned());
     let mut types: Vec<_> = messages.chain(pool.all_enums().map(|values| values.name().to_owned())).collect();
@@ -119,8 +119,8 @@ async fn reflection_shows_no_error_of_a_hidden_method() {
 }
 
 #[tokio::test]
-async fn a_probe_without_a_token_cannot_hold_a_large_body() {
-    let fixture = guarded().await;
+async fn an_unauthenticated_health_check_rejects_a_large_body() {
+    let fixture = restricted_gateway().await;
     let large = json!({"service": "s".repeat(2000)});
     // The body never ends, so only its size can trigger a response.
     let (parts, body) = qmesh::stream(1);
@@ -153,8 +153,8 @@ async fn reflection_and_health_follow_the_directory_within_one_stream() {
 }
 
 #[tokio::test]
-async fn a_probe_without_a_token_can_check_only_the_gateway() {
-    let fixture = guarded().await;
+async fn an_unauthenticated_health_check_may_query_only_the_gateway() {
+    let fixture = restricted_gateway().await;
     assert_eq!(health(&fixture, &[], "").await.rest().await, [status("SERVING")]);
     assert_eq!(health(&fixture, &[ADA], "shop.Cart").await.rest().await, [status("SERVING")]);
     for service in ["test.Probe", "test.Nothing"] {

@@ -33,7 +33,7 @@ pub(crate) trait Probe {
 #[derive(Clone, Default)]
 pub(super) struct EventLog(watch::Sender<Vec<&'static str>>);
 
-/// Records when it is dropped.
+/// Records the event `dropped` when it is dropped.
 struct DropSignal(EventLog);
 
 impl EventLog {
@@ -72,7 +72,7 @@ impl EventLog {
         self.0.send_modify(|events| events.push(event));
     }
 
-    fn hold(&self) -> DropSignal {
+    fn record_start(&self) -> DropSignal {
         self.record_event("began");
         DropSignal(self.clone())
     }
@@ -86,7 +86,7 @@ impl Drop for DropSignal {
 
 impl Probe for EventLog {
     async fn hang(&self) {
-        let _held = self.hold();
+        let _drop_signal = self.record_start();
         pending().await
     }
 
@@ -118,9 +118,10 @@ impl Probe for EventLog {
     }
 
     async fn drip(&self) -> Receiver<u32> {
-        let items = futures_util::stream::unfold((self.hold(), true), |(held, is_first)| async move {
-            if is_first { Some((Ok(1), (held, false))) } else { pending().await }
-        });
+        let items =
+            futures_util::stream::unfold((self.record_start(), true), |(drop_signal, is_first)| async move {
+                if is_first { Some((Ok(1), (drop_signal, false))) } else { pending().await }
+            });
         Receiver::from_stream(items)
     }
 
@@ -134,7 +135,7 @@ impl Probe for EventLog {
     }
 
     async fn tally(&self, mut texts: Receiver<String>) -> u32 {
-        let (_held, mut count) = (self.hold(), 0);
+        let (_drop_signal, mut count) = (self.record_start(), 0);
         let end = loop {
             match texts.recv().await {
                 Ok(Some(_)) => self.record_event("text"),

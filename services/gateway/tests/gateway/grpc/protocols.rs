@@ -33,7 +33,7 @@ async fn metadata_propagates_in_both_directions_and_the_trace_continues() {
 }
 
 #[tokio::test]
-async fn an_answer_of_grpc_is_compressed_if_its_request_was() {
+async fn a_grpc_response_is_compressed_only_if_its_request_was() {
     let (fixture, _) = EventLog::start().await;
     let (text, accepts_gzip) = ("a".repeat(5000), ("grpc-accept-encoding", "gzip"));
     let request = json!({"text": text});

@@ -13,14 +13,14 @@ use crate::fixture::{Fixture, open_gateway};
 const TALLY: &str = "/test.Probe/Tally";
 
 #[tokio::test]
-async fn a_stream_in_both_directions_opens_with_its_arguments_and_answers_each_item_at_once() {
+async fn a_bidirectional_stream_starts_with_its_arguments_and_responds_to_each_item() {
     let fixture = Fixture::cart().await;
     let (prices, body) = qmesh::stream(1);
     prices.send(frame(&json!({"arguments": {"percent": 50}}))).await.unwrap();
     let mut call = Call::open(&fixture, "/shop.Cart/Discount", &[], body).await;
-    for (price, less) in [("200", "100"), ("1000", "500")] {
+    for (price, discounted) in [("200", "100"), ("1000", "500")] {
         prices.send(frame(&json!({"item": price}))).await.unwrap();
-        assert_eq!(call.next().await, Some(json!({"value": less})));
+        assert_eq!(call.next().await, Some(json!({"value": discounted})));
     }
     prices.finish();
     assert!(call.rest().await.is_empty());
@@ -88,14 +88,14 @@ async fn an_upload_that_breaks_never_looks_complete() {
     limits.message_bytes_max = 1000;
     let (fixture, events) = EventLog::with_gateway(open_gateway().limits(limits)).await;
     let (good, long) = (frame(&json!({"value": "a"})), json!({"value": "a".repeat(2000)}));
-    let breaks = [
+    let invalid_frames = [
         (frame(&long), Code::ResourceExhausted),
         (gzipped(&long), Code::ResourceExhausted),
         (framed(1, b"no gzip"), Code::InvalidArgument),
         (frame(&json!({"value": []})), Code::InvalidArgument),
         (good.slice(..8), Code::InvalidArgument),
     ];
-    for (bad, code) in breaks {
+    for (bad, code) in invalid_frames {
         let body = Receiver::of([good.clone(), bad]);
         let broken = Call::open(&fixture, TALLY, &[("grpc-encoding", "gzip")], body).await.error().await;
         assert_eq!(broken.code_and_outcome(), (code, "UNKNOWN"), "{broken:?}");

@@ -126,7 +126,7 @@ async fn a_callback_works_from_a_third_node_until_its_session_ends() {
 }
 
 #[tokio::test]
-async fn with_several_methods_the_selector_is_the_id_and_the_method() {
+async fn a_callback_with_several_methods_uses_id_dot_method_as_the_selector() {
     let ((harness, _), (calls_tx, mut calls_rx)) = (harness().await, mpsc::channel(2));
     let handlers = Handlers::new().raw("w1/", move |call: Call| {
         let calls_tx = calls_tx.clone();
@@ -159,7 +159,8 @@ async fn callbacks_per_session_are_limited_and_can_be_released() {
     keep(job(0..127)).await.unwrap();
     let refused = keep(job(127..129)).await.unwrap_err();
     assert!(refused.contains("at most 128 callbacks") && desk.0.lock().len() == 127, "{refused}");
-    // The rejected call leaked nothing, and a known function does not count again.
+    // This call succeeds because the rejected call leaked no slot, and the known function 0 does not count
+    // again.
     keep(job([200, 0])).await.unwrap();
 
     let other = harness.listeners.dial(Codec::Json, adders()).await;

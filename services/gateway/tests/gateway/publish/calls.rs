@@ -94,20 +94,23 @@ fn functions() -> Handlers {
         })
 }
 
-/// Adds `sum`, which sends an error to `broken` for each zero item, and when its stream fails.
-fn with_sum(handlers: Handlers, broken: mpsc::Sender<FrameError>) -> Handlers {
+/// Adds the handler `sum`. It sends an error to `events_tx` when its stream fails, and for each zero item,
+/// which tests use to see that the call has started.
+fn with_sum(handlers: Handlers, events_tx: mpsc::Sender<FrameError>) -> Handlers {
     handlers.raw("sum", move |call: Call| {
-        let broken = broken.clone();
+        let events_tx = events_tx.clone();
         async move {
             let ((mut sum,), null): ((u32,), _) = (call.decode()?, call.codec().null());
             let (mut reader, mut writer) = call.proceed(null).await?;
             loop {
                 match reader.receive().await {
-                    Ok(Some(frame)) if *frame == [0] => broken.send(FrameError::Missing("a summand")).await?,
+                    Ok(Some(frame)) if *frame == [0] => {
+                        events_tx.send(FrameError::Missing("a summand")).await?
+                    }
                     Ok(Some(frame)) => sum += Codec::Cbor.decode::<u32>(&frame)?,
                     Ok(None) => return Ok(writer.send_value(&sum).await?),
                     Err(error) => {
-                        broken.send(error).await?;
+                        events_tx.send(error).await?;
                         writer.closed().await;
                         return Ok(());
                     }
@@ -197,7 +200,7 @@ async fn clients_without_a_contract_call_a_peer() {
             text(other.call::<()>("peer.Tools.Divide", &(7, 0)).await.unwrap_err()),
             "division by zero"
         );
-        // A null reaches the peer, which wants a number.
+        // The gateway forwards a null unchecked, and the peer rejects it because it expects a number.
         let null = text(other.call::<i64>("peer.Tools.Subtract", &(2, ())).await.unwrap_err());
         assert!(null.contains("i64"), "{null}");
     }
@@ -205,8 +208,9 @@ async fn clients_without_a_contract_call_a_peer() {
 
 #[tokio::test]
 async fn streams_are_frames_after_continue_and_an_aborted_stream_is_never_complete() {
-    let (harness, (broken, mut errors)) = (Harness::start().await, mpsc::channel(1));
-    let peer = harness.published(Codec::Cbor, with_sum(functions(), broken), "peer.Tools", methods()).await;
+    let (harness, (events_tx, mut events)) = (Harness::start().await, mpsc::channel(1));
+    let peer =
+        harness.published(Codec::Cbor, with_sum(functions(), events_tx), "peer.Tools", methods()).await;
     let mut open = Vec::new();
     for node in [&harness.mesh.front, &harness.mesh.back] {
         let tools: ToolsClient = node.client();
@@ -214,20 +218,23 @@ async fn streams_are_frames_after_continue_and_an_aborted_stream_is_never_comple
         assert_eq!(counted, Vec::from_iter(0..1000));
         assert_eq!(tools.sum(5, Receiver::of(1..=100)).await.unwrap(), 5055);
 
-        let cut = [Ok(1), Err(Failure::new(Outcome::Unknown, Reason::Other, "the disk broke"))];
-        let failure = tools.sum(0, Receiver::from_stream(futures_util::stream::iter(cut))).await.unwrap_err();
+        let aborted_upload = [Ok(1), Err(Failure::new(Outcome::Unknown, Reason::Other, "the disk broke"))];
+        let failure = tools
+            .sum(0, Receiver::from_stream(futures_util::stream::iter(aborted_upload)))
+            .await
+            .unwrap_err();
         assert_eq!(failure.outcome(), Outcome::Unknown);
-        let reported = timeout(STEP_TIMEOUT, errors.recv()).await.unwrap().unwrap();
+        let reported = timeout(STEP_TIMEOUT, events.recv()).await.unwrap().unwrap();
         assert!(matches!(&reported, FrameError::Failed(why) if why.contains("the disk broke")), "{reported}");
 
-        // The call is cancelled while its stream is open.
+        // Cancel the call while its stream is open.
         let (_numbers, upload) = qmesh::stream::<u32>(1);
         let upload = Receiver::from_stream(futures_util::StreamExt::chain(Receiver::of([0]), upload));
         tokio::select! {
             sum = tools.sum(0, upload) => panic!("{sum:?}"),
-            begun = errors.recv() => assert!(matches!(begun, Some(FrameError::Missing(_)))),
+            begun = events.recv() => assert!(matches!(begun, Some(FrameError::Missing(_)))),
         }
-        let reported = timeout(STEP_TIMEOUT, errors.recv()).await.unwrap().unwrap();
+        let reported = timeout(STEP_TIMEOUT, events.recv()).await.unwrap().unwrap();
         assert!(
             matches!(reported, FrameError::Failed(_)),
             "expected an error frame after the cancellation, got {reported}"

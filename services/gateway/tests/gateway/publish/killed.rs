@@ -36,8 +36,8 @@ const LEDGER: &str = "TEST_PEER_LEDGER";
 const TEST: &str = "publish::killed::callers_of_a_killed_peer_fail_over_or_get_a_true_outcome";
 
 /// Calls with smaller ids never finish at the first peer.
-const HELD: u64 = 4;
-/// The callers on each node.
+const BLOCKED_CALLS: u64 = 4;
+/// Number of concurrent callers on each node.
 const CALLERS: usize = 4;
 
 #[qmesh::service(name = "peer.Ledger")]
@@ -66,13 +66,14 @@ async fn callers_of_a_killed_peer_fail_over_or_get_a_true_outcome() {
     }
 }
 
-/// Writes each call's id to the ledger before responding. Returns when its session ends.
+/// Runs as the peer process: writes each call's id to the log file `ledger` before responding. Returns when
+/// the session ends.
 async fn serve(address: &Address, ledger: &Path) {
-    let (file, holds) = (Arc::new(File::create(ledger).unwrap()), ledger.ends_with("first"));
+    let (file, blocks_calls) = (Arc::new(File::create(ledger).unwrap()), ledger.ends_with("first"));
     let handlers = Handlers::new().function("run", move |_, (id,): (u64,)| {
         (&*file).write_all(format!("{id}\n").as_bytes()).unwrap();
         async move {
-            if holds && id < HELD {
+            if blocks_calls && id < BLOCKED_CALLS {
                 pending().await
             } else {
                 sleep(Duration::from_millis(1)).await
@@ -123,15 +124,17 @@ async fn kill_under_load(second: SecondPeer) {
     let nodes = [&harness.mesh.front, &harness.mesh.back];
     let mut first = start_peer(&harness.listeners, &first_ledger);
     eventually("the peer is published", async || endpoints(nodes[1], "peer.Ledger") == 1).await;
-    // Ensures that each node has one call of each method in flight at the kill.
-    let held = (0..HELD).map(|id| third.spawn(call(nodes[usize::from(id >= HELD / 2)].client(), id, second)));
-    let held: Vec<_> = held.collect();
-    eventually("the first peer has received the held calls", async || {
-        executed_ids(&first_ledger).len() == held.len()
+    // Start the calls that never finish, so that each node has one call of each method in flight when the
+    // peer is killed.
+    let blocked = (0..BLOCKED_CALLS)
+        .map(|id| third.spawn(call(nodes[usize::from(id >= BLOCKED_CALLS / 2)].client(), id, second)));
+    let blocked: Vec<_> = blocked.collect();
+    eventually("the first peer has received the blocked calls", async || {
+        executed_ids(&first_ledger).len() == blocked.len()
     })
     .await;
 
-    let (next_id, is_killed) = (Arc::new(AtomicU64::new(HELD)), Arc::new(AtomicBool::new(false)));
+    let (next_id, is_killed) = (Arc::new(AtomicU64::new(BLOCKED_CALLS)), Arc::new(AtomicBool::new(false)));
     let callers = nodes.repeat(CALLERS).into_iter().map(|node| {
         let (client, next_id, is_killed) =
             (node.client::<LedgerClient>(), Arc::clone(&next_id), Arc::clone(&is_killed));
@@ -167,7 +170,7 @@ async fn kill_under_load(second: SecondPeer) {
 
     first.start_kill().unwrap();
     is_killed.store(true, SeqCst);
-    let mut answers: BTreeMap<_, _> = join_all(held).await.into_iter().map(Result::unwrap).collect();
+    let mut answers: BTreeMap<_, _> = join_all(blocked).await.into_iter().map(Result::unwrap).collect();
     answers.extend(join_all(callers).await.into_iter().flat_map(Result::unwrap));
     check(second, &answers, &[executed_ids(&first_ledger), executed_ids(&second_ledger)].concat());
 }
@@ -186,7 +189,7 @@ fn check(second: SecondPeer, answers: &BTreeMap<u64, Result<u64, Failure>>, exec
             Err(_) => runs == 0,
         };
         assert!(is_consistent, "{second:?}: call {id} ran {runs} times: {answer:?}");
-        if id < HELD {
+        if id < BLOCKED_CALLS {
             assert_eq!(
                 answer.is_ok(),
                 is_idempotent(id) && second != SecondPeer::Missing,

@@ -24,7 +24,7 @@ pub(super) trait Who {
 }
 
 /// Handlers for `peer.Who`. `name` returns `name`. `hold` adds a permit to `held`, and never returns.
-fn named(name: &'static str, held: &Arc<Semaphore>) -> Handlers {
+fn who_handlers(name: &'static str, held: &Arc<Semaphore>) -> Handlers {
     let held = Arc::clone(held);
     Handlers::new().function("name", move |_, _: Value| async move { Ok(name) }).function(
         "hold",
@@ -35,7 +35,7 @@ fn named(name: &'static str, held: &Arc<Semaphore>) -> Handlers {
     )
 }
 
-fn for_tools(names: &str) -> Gateway {
+fn gateway_that_allows_publishing(names: &str) -> Gateway {
     let rules = Rules::new().allow(["client/tools"], ["*"]).unwrap();
     let gateway = Gateway::new(Callers::new().without_proof("tools").unwrap()).authorize_by(rules);
     if names.is_empty() { gateway } else { gateway.allow_publishing("client/tools", names).unwrap() }
@@ -44,8 +44,10 @@ fn for_tools(names: &str) -> Gateway {
 #[tokio::test]
 async fn two_peers_at_one_node_share_the_calls_and_the_service_ends_with_the_last() {
     let (harness, held) = (Harness::start().await, Arc::new(Semaphore::new(0)));
-    let ada = harness.published(Codec::Json, named("ada", &held), "peer.Who", json!(["name", "hold"])).await;
-    let bob = harness.published(Codec::Cbor, named("bob", &held), "peer.Who", json!(["hold", "name"])).await;
+    let ada =
+        harness.published(Codec::Json, who_handlers("ada", &held), "peer.Who", json!(["name", "hold"])).await;
+    let bob =
+        harness.published(Codec::Cbor, who_handlers("bob", &held), "peer.Who", json!(["hold", "name"])).await;
     let who: WhoClient = harness.mesh.back.client();
     for name in ["ada", "bob", "ada", "bob"] {
         assert_eq!(who.name().await.unwrap(), name);
@@ -70,11 +72,11 @@ async fn two_peers_at_one_node_share_the_calls_and_the_service_ends_with_the_las
 #[tokio::test]
 async fn a_peer_restarts_with_other_methods_and_old_clients_reach_it() {
     let (harness, held) = (Harness::start().await, Arc::new(Semaphore::new(0)));
-    let old = harness.published(Codec::Json, named("old", &held), "peer.Who", json!(["name"])).await;
+    let old = harness.published(Codec::Json, who_handlers("old", &held), "peer.Who", json!(["name"])).await;
     let who: WhoClient = harness.mesh.back.client();
     assert_eq!(who.name().await.unwrap(), "old");
 
-    let new = harness.listeners.dial(Codec::Json, named("new", &held)).await;
+    let new = harness.listeners.dial(Codec::Json, who_handlers("new", &held)).await;
     let methods = || json!([{"name": "also", "selector": "name"}, "name"]);
     assert!(publish(&new, "peer.Who", methods()).await.unwrap_err().contains("with other methods"));
     old.session().close();
@@ -102,7 +104,7 @@ async fn a_pending_describe_finds_a_peer_published_at_the_same_node() {
 
 #[tokio::test]
 async fn a_peer_publishes_only_the_names_of_its_rule() {
-    let harness = Harness::with(for_tools("peer.*"), with_cart).await;
+    let harness = Harness::with(gateway_that_allows_publishing("peer.*"), with_cart).await;
     let peer = harness.listeners.dial(Codec::Json, Handlers::new()).await;
     let refused = publish(&peer, "shop.Cart", json!(["add_item"])).await.unwrap_err();
     assert!(refused.contains("client/tools may not publish \"shop.Cart\""), "{refused}");
@@ -110,7 +112,7 @@ async fn a_peer_publishes_only_the_names_of_its_rule() {
     publish(&peer, "peer.Who", json!(["name"])).await.unwrap();
 
     for (rule, expected_text) in [("", "may not publish"), ("*", "already serves a service")] {
-        let listeners = Listeners::open(for_tools(rule), &harness.mesh.back).await;
+        let listeners = Listeners::open(gateway_that_allows_publishing(rule), &harness.mesh.back).await;
         let peer = listeners.dial(Codec::Json, Handlers::new()).await;
         let refused = publish(&peer, "shop.Cart", json!(["add_item"])).await.unwrap_err();
         assert!(refused.contains(expected_text), "{refused}");
@@ -146,7 +148,7 @@ async fn an_invalid_publish_request_gets_a_specific_error() {
 async fn services_per_session_and_per_caller_are_limited() {
     let harness = Harness::start().await;
     let (mut peers, name) = (Vec::new(), |number: usize| format!("{number:084}"));
-    // Each of these names takes 100 bytes of the record.
+    // Each of these names takes 100 bytes of the node's directory record.
     for (numbers, expected_text) in [(0..8, "at most 8 services"), (8..10, "as many published services")] {
         let peer = harness.listeners.dial(Codec::Json, Handlers::new()).await;
         for number in numbers {
@@ -160,7 +162,7 @@ async fn services_per_session_and_per_caller_are_limited() {
 }
 
 #[tokio::test]
-async fn a_caller_cannot_use_up_the_tables_of_methods() {
+async fn a_caller_cannot_exhaust_the_memory_for_method_tables() {
     let harness = Harness::start().await;
     let methods =
         |version: usize| Value::from_iter((0..256).map(|number| format!("m{version:03}{number:060}")));
@@ -182,11 +184,11 @@ async fn a_caller_cannot_use_up_the_tables_of_methods() {
 }
 
 #[tokio::test]
-async fn a_program_publishes_a_peer_of_its_own_until_it_drops_the_publication() {
+async fn a_peer_published_through_the_api_is_withdrawn_when_its_publication_is_dropped() {
     let (harness, held) = (Harness::start().await, Arc::new(Semaphore::new(0)));
     let (ours, theirs) = tokio::io::duplex(4096);
     let peer = |io, handlers| Peer::new(Session::new(io, Config::default()), PeerConfig::default(), handlers);
-    let (ours, theirs) = (peer(ours, Handlers::new()), peer(theirs, named("ada", &held)));
+    let (ours, theirs) = (peer(ours, Handlers::new()), peer(theirs, who_handlers("ada", &held)));
     let (node, publisher) = (&harness.mesh.back, Publisher::new(&harness.mesh.back));
     let publish = async || publisher.publish("peer.Who", [PeerMethod::new("name")], ours.clone()).await;
 
@@ -216,7 +218,7 @@ async fn a_node_that_drains_waits_for_the_calls_at_its_peers() {
                 .directory()
                 .snapshot()
                 .node(front.id())
-                .is_some_and(|own| own.state == NodeState::Ready)
+                .is_some_and(|record| record.state == NodeState::Ready)
             {
                 sleep(Duration::from_millis(20)).await;
             }

@@ -97,14 +97,14 @@ async fn an_expired_token_ends_streams_and_then_the_session() {
 #[tokio::test]
 async fn pages_of_other_sites_get_no_websocket() {
     let harness = Harness::start(open_gateway().allow_origin("https://shop.example"), &[WS]).await;
-    let own = harness.socket().to_string();
+    let own_host = harness.socket().to_string();
     for (host, origin, status) in [
-        // As Go's dialer writes it.
-        (own.as_str(), format!("http://{own}/"), "101"),
-        (&own, "https://shop.example".to_owned(), "101"),
-        (&own, "https://other.example".to_owned(), "403"),
-        (&own, "http://127.0.0.1:1".to_owned(), "403"),
-        (&own, "null".to_owned(), "403"),
+        // Go's dialer appends a slash to the origin.
+        (own_host.as_str(), format!("http://{own_host}/"), "101"),
+        (&own_host, "https://shop.example".to_owned(), "101"),
+        (&own_host, "https://other.example".to_owned(), "403"),
+        (&own_host, "http://127.0.0.1:1".to_owned(), "403"),
+        (&own_host, "null".to_owned(), "403"),
         // DNS rebinding: the site has pointed its name at 127.0.0.1.
         ("other.example", "http://other.example".to_owned(), "403"),
     ] {

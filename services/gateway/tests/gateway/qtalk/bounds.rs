@@ -14,7 +14,7 @@ use super::harness::{CBOR, Harness, TCP, call, proceed, with_timeout};
 use crate::fixture::eventually;
 
 const SHORT: Duration = Duration::from_millis(300);
-const SAY: &[u8] = b"\0\0\0\x15{\"S\":\"echo.Echo.Say\"}";
+const SAY_HEADER: &[u8] = b"\0\0\0\x15{\"S\":\"echo.Echo.Say\"}";
 
 async fn assert_served(peer: &Peer) {
     assert_eq!(call(peer, "echo.Echo.Say", json!(["hi"])).await.unwrap(), "hi");
@@ -49,9 +49,9 @@ async fn a_malformed_oversized_or_stalled_call_does_not_affect_others() {
     let cases = [
         (b"\0\0\0\x02{]".to_vec(), "the call was not read"),
         (b"\xff\xff\xff\xff".to_vec(), "longer than the limit"),
-        ([SAY, b"\0\0\x03\xe9"].concat(), "longer than the limit of 1000"),
+        ([SAY_HEADER, b"\0\0\x03\xe9"].concat(), "longer than the limit of 1000"),
         (b"\0\0".to_vec(), "stalled"),
-        ([SAY, b"\0\0\0\x06[\""].concat(), "stalled"),
+        ([SAY_HEADER, b"\0\0\0\x06[\""].concat(), "stalled"),
     ];
     let cases = cases.map(async |(bytes, why)| {
         let answer = answer_to(&peer, &bytes).await;
@@ -126,10 +126,10 @@ async fn buffered_large_frames_are_limited_in_total_and_small_calls_succeed() {
     let refusal =
         async |selector, arguments| call(&other, selector, arguments).await.err().unwrap_or_default();
 
-    // Incomplete arguments. The other peer's call may hold the memory budget at the wrong moment, so each
-    // attempt sends new arguments.
+    // Use up the memory budget with incomplete arguments. The other peer's call may hold the budget at the
+    // wrong moment, so each attempt sends new arguments.
     let hoarder = harness.peer().await;
-    let unfinished = Bytes::from([SAY, &99_000_u32.to_be_bytes(), &[b' '; 90_000]].concat());
+    let unfinished = Bytes::from([SAY_HEADER, &99_000_u32.to_be_bytes(), &[b' '; 90_000]].concat());
     let held = parking_lot::Mutex::new(Vec::new());
     eventually("the memory budget for arguments is used up", async || {
         let mut channel = hoarder.session().open().await.unwrap();
@@ -141,7 +141,7 @@ async fn buffered_large_frames_are_limited_in_total_and_small_calls_succeed() {
     assert_served(&other).await;
     drop(held);
 
-    // Responses that are never read.
+    // Use up the memory budget for responses by never reading them.
     let mut config = Config::default();
     config.window_bytes_max = 1000;
     let not_reading = harness.peer_at(0, Dialer::new().config(config)).await;

@@ -95,14 +95,17 @@ async fn a_selector_names_a_method_in_each_spelling() {
     {
         assert_eq!(call(&peer, selector, json!(["a"])).await.unwrap(), "a:80/", "{selector}");
     }
-    for (selector, clean) in [
+    for (selector, normalized) in [
         ("tests.Kinds.Other", "/tests/Kinds/Other"),
         ("/tests.Other/GetUrl", "/tests/Other/GetUrl"),
         ("tests.Kinds.", "/tests/Kinds/"),
         ("GetUrl", "/GetUrl"),
         ("", "/"),
     ] {
-        assert_eq!(call(&peer, selector, json!(["a"])).await.unwrap_err(), format!("not found: {clean}"));
+        assert_eq!(
+            call(&peer, selector, json!(["a"])).await.unwrap_err(),
+            format!("not found: {normalized}")
+        );
     }
     let long = call(&peer, &"é.".repeat(400), Value::Null).await.unwrap_err();
     assert!(long.starts_with("not found: /é/é") && long.len() < 600, "{long}");
@@ -115,7 +118,7 @@ async fn a_selector_names_a_method_in_each_spelling() {
 #[tokio::test]
 async fn arguments_map_to_parameters_by_position() {
     let harness = Harness::open(&[TCP, CBOR]).await;
-    let takes =
+    let signature_error =
         "not sent: get_url(host: String, port: Option<u16>, path: Option<String>) takes 1 to 3 arguments";
     for index in 0..2 {
         let peer = harness.peer_at(index, Dialer::new()).await;
@@ -125,8 +128,8 @@ async fn arguments_map_to_parameters_by_position() {
             (json!(["a", 2.0]), Ok("a:2/".to_owned())),
             (json!("a"), Ok("a:80/".to_owned())),
             (json!({"host": "a", "path": "b"}), Ok("a:80/b".to_owned())),
-            (Value::Null, Err(format!("{takes}, and got 0"))),
-            (json!(["a", 1, "b", 2]), Err(format!("{takes}, and got 4"))),
+            (Value::Null, Err(format!("{signature_error}, and got 0"))),
+            (json!(["a", 1, "b", 2]), Err(format!("{signature_error}, and got 4"))),
             (json!([1]), Err("not sent: host: expected a string, found 1".to_owned())),
         ] {
             let answer = call(&peer, "tests.Kinds.GetUrl", arguments).await;
@@ -167,8 +170,8 @@ async fn a_service_error_is_verbatim_and_a_failure_starts_with_its_outcome() {
     let harness = Harness::open(&[TCP]).await;
     let peer = harness.peer().await;
     assert_eq!(call(&peer, "shop.Cart.RemoveItem", json!([7])).await.unwrap_err(), "the cart has no item 7");
-    let passed_on = call(&peer, "tests.Kinds.Refuse", json!(["not sent: no endpoint"])).await;
-    assert_eq!(passed_on.unwrap_err(), "the service has run, and failed: not sent: no endpoint");
+    let propagated = call(&peer, "tests.Kinds.Refuse", json!(["not sent: no endpoint"])).await;
+    assert_eq!(propagated.unwrap_err(), "the service has run, and failed: not sent: no endpoint");
     let panicked = call(&peer, "tests.Probe.Panic", Value::Null).await.unwrap_err();
     assert_eq!(panicked, "outcome unknown: the handler panicked");
     harness.mesh.back.shutdown().await;

@@ -39,7 +39,7 @@ async fn streams_are_frames_in_each_direction_and_in_both() {
 }
 
 #[tokio::test]
-async fn continue_comes_although_the_service_waits_for_the_upload() {
+async fn continue_is_sent_even_if_the_service_waits_for_the_upload() {
     let harness = Harness::open(&[TCP]).await;
     let peer = harness.peer().await;
     let mut reply = proceed(&peer, "tests.Kinds.AfterFirst", Value::Null).await;
@@ -61,7 +61,7 @@ async fn streams_of_bytes_are_raw_unless_the_address_asks_for_frames() {
         writer.close_write();
     });
     with_timeout(async { tokio::join!(write, reader.read_to_end(&mut returned)).1 }).await.unwrap();
-    assert!(returned == sent, "{} bytes have come back", returned.len());
+    assert!(returned == sent, "{} bytes were returned", returned.len());
 
     // A raw byte stream cannot carry an error.
     let (mut torn, mut bytes) = (proceed(&raw, "tests.Kinds.Torn", Value::Null).await, Vec::new());

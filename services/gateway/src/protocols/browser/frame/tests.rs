@@ -69,8 +69,8 @@ fn gateway_frames_encode_as_documented() {
     for digits in ["0", "18446744073709551615", "-9223372036854775808", "18446744073709551616"] {
         item.big_integer(digits).unwrap();
     }
-    let own = Status::from(Failure::from(qmesh::Status::new(Code::Aborted, "full")));
-    let own = Status { error: Some(Bytes::from_static(b"\"Full\"")), ..own };
+    let service_error = Status::from(Failure::from(qmesh::Status::new(Code::Aborted, "full")));
+    let service_error = Status { error: Some(Bytes::from_static(b"\"Full\"")), ..service_error };
     let refusal = Status::refusal(Code::Unauthenticated, "no");
     for (name, frame) in [
         ("welcome", Outgoing::Welcome(welcome)),
@@ -84,7 +84,10 @@ fn gateway_frames_encode_as_documented() {
         ("answer", Outgoing::Answer { id: 1, value: bytes("f6") }),
         (
             "failed",
-            Outgoing::Failed { id: 1, error: value::error(&own, Some((&Types::default(), &Type::Any))) },
+            Outgoing::Failed {
+                id: 1,
+                error: value::error(&service_error, Some((&Types::default(), &Type::Any))),
+            },
         ),
     ] {
         assert_eq!(frame.encode(), vector(name), "{name}");
@@ -99,10 +102,18 @@ fn a_hello_is_accepted_if_its_version_range_includes_ours() {
 
 #[test]
 fn malformed_frames_and_values_are_errors() {
-    let much_metadata = "05 01 60 60 f4 00 f6 f6 f6 b841";
-    for frame in
-        ["", "0a 01", "18ff", "04", "04 20", "03 00", "05 01 61ff", "05 01 7bffffffffffffffff", much_metadata]
-    {
+    let too_much_metadata = "05 01 60 60 f4 00 f6 f6 f6 b841";
+    for frame in [
+        "",
+        "0a 01",
+        "18ff",
+        "04",
+        "04 20",
+        "03 00",
+        "05 01 61ff",
+        "05 01 7bffffffffffffffff",
+        too_much_metadata,
+    ] {
         assert!(Incoming::decode(&bytes(frame)).is_err(), "{frame}");
     }
     let (deep, too_deep) = ("81".repeat(64) + "00", "81".repeat(65) + "00");

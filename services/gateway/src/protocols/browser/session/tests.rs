@@ -35,8 +35,8 @@ struct World {
     now: Instant,
     session: Session,
     is_connected: bool,
-    up: VecDeque<Incoming>,
-    down: VecDeque<Bytes>,
+    to_gateway: VecDeque<Incoming>,
+    to_client: VecDeque<Bytes>,
     attempt: u64,
     /// All counted frames of the client.
     sent: Vec<Incoming>,
@@ -78,8 +78,8 @@ impl World {
             now,
             session: Session::new(0, now),
             is_connected: true,
-            up: VecDeque::new(),
-            down: VecDeque::new(),
+            to_gateway: VecDeque::new(),
+            to_client: VecDeque::new(),
             attempt: 0,
             sent: Vec::new(),
             received: 0,
@@ -97,19 +97,19 @@ impl World {
             }
             Step::Upload => self.upload(),
             Step::Acknowledge if self.is_connected => {
-                self.up.push_back(Incoming::Ack { received: self.received });
+                self.to_gateway.push_back(Incoming::Ack { received: self.received });
             }
             Step::Serve => self.serve(),
             Step::Write(count) => {
                 let frames: Vec<_> = (0..count).map_while(|_| self.session.next_frame()).collect();
-                self.down.extend(frames.into_iter().filter(|_| self.is_connected));
+                self.to_client.extend(frames.into_iter().filter(|_| self.is_connected));
             }
             Step::ToGateway(count) => (0..count).for_each(|_| self.gateway_reads()),
             Step::ToClient(count) => (0..count).for_each(|_| self.client_reads()),
             Step::Disconnected { is_noticed } => {
                 self.is_connected = false;
-                self.up.clear();
-                self.down.clear();
+                self.to_gateway.clear();
+                self.to_client.clear();
                 if is_noticed {
                     self.session.park(self.now);
                 }
@@ -119,7 +119,7 @@ impl World {
                 self.session.resume(self.attempt, self.received, self.now).unwrap();
                 self.is_connected = is_welcomed;
                 let missing = self.sent.iter().skip(self.session.received().try_into().unwrap());
-                self.up.extend(missing.filter(|_| is_welcomed).cloned());
+                self.to_gateway.extend(missing.filter(|_| is_welcomed).cloned());
             }
             Step::Call | Step::Acknowledge | Step::Reconnect { .. } => {}
         }
@@ -129,7 +129,7 @@ impl World {
     }
 
     fn send(&mut self, frame: Incoming) {
-        self.up.extend(self.is_connected.then(|| frame.clone()));
+        self.to_gateway.extend(self.is_connected.then(|| frame.clone()));
         self.sent.push(frame);
     }
 
@@ -168,14 +168,14 @@ impl World {
     }
 
     fn gateway_reads(&mut self) {
-        let Some(frame) = self.up.pop_front() else { return };
+        let Some(frame) = self.to_gateway.pop_front() else { return };
         if let Some(Command::Begin(call)) = self.session.receive(frame, self.now).unwrap() {
             assert!(self.served.insert(call.id, ServedCall::default()).is_none(), "a call ran twice");
         }
     }
 
     fn client_reads(&mut self) {
-        let Some(frame) = self.down.pop_front() else { return };
+        let Some(frame) = self.to_client.pop_front() else { return };
         let mut reader = Reader::new(&frame);
         let (kind, id) = (reader.unsigned().unwrap(), reader.unsigned().unwrap());
         if kind == 4 {
@@ -236,7 +236,7 @@ fn calls_and_items_are_delivered_once_and_in_order_despite_disconnects() {
 }
 
 /// A session with one call, whose id is 1.
-fn with_a_call() -> (Session, Instant) {
+fn session_with_call() -> (Session, Instant) {
     let now = Instant::now();
     let mut session = Session::new(0, now);
     session.receive(call(1), now).unwrap();
@@ -249,7 +249,7 @@ fn write_all(session: &mut Session) -> Vec<Bytes> {
 
 #[test]
 fn a_stream_pauses_without_credit_and_a_session_pauses_without_acknowledgements() {
-    let (mut session, now) = with_a_call();
+    let (mut session, now) = session_with_call();
     session.item(1, item(1, 1));
     assert!(!session.wants_item(1));
     session.receive(Incoming::Credit { id: 1, bytes: u64::MAX }, now).unwrap();
@@ -282,7 +282,7 @@ fn a_call_counts_until_its_end_is_acknowledged() {
 }
 
 #[test]
-fn each_broken_rule_is_a_violation() {
+fn each_protocol_violation_is_detected() {
     let upload_event = |id| Incoming::Item { id, value: Bytes::new() };
     let without_stream = Incoming::Call(Box::new(Call { id: 2, ..Call::default() }));
     for (frames, violation) in [
@@ -293,14 +293,14 @@ fn each_broken_rule_is_a_violation() {
         (vec![without_stream, upload_event(2)], Violation::NoStream),
         (vec![Incoming::Ack { received: 1 }], Violation::WrongCount),
     ] {
-        let (mut session, now) = with_a_call();
+        let (mut session, now) = session_with_call();
         assert_eq!(frames.into_iter().find_map(|frame| session.receive(frame, now).err()), Some(violation));
     }
 }
 
 #[test]
 fn frames_that_race_with_the_end_of_their_call_are_dropped() {
-    let (mut session, now) = with_a_call();
+    let (mut session, now) = session_with_call();
     assert_eq!(session.receive(Incoming::Cancel { id: 1 }, now), Ok(Some(Command::Cancel(1))));
     session.end(1, CallResult::Complete);
     session.end(1, CallResult::Answer(Bytes::new()));
@@ -315,7 +315,7 @@ fn frames_that_race_with_the_end_of_their_call_are_dropped() {
 
 #[test]
 fn a_late_hello_of_an_older_connection_changes_nothing() {
-    let (mut session, now) = with_a_call();
+    let (mut session, now) = session_with_call();
     session.open(1);
     session.resume(2, 0, now).unwrap();
     assert_eq!(write_all(&mut session).len(), 1);
@@ -350,7 +350,7 @@ fn an_unresponsive_client_is_pinged_then_parked_and_expires_a_minute_later() {
 
 #[test]
 fn a_deadline_passes_while_the_session_is_parked() {
-    let (mut session, now) = with_a_call();
+    let (mut session, now) = session_with_call();
     for (id, milliseconds) in [(2, 1000), (3, u64::MAX)] {
         let timeout = Some(Duration::from_millis(milliseconds));
         session.receive(Incoming::Call(Box::new(Call { id, timeout, ..Call::default() })), now).unwrap();

@@ -31,15 +31,15 @@ struct Builder<'a> {
     go: GoTypes,
     ids: BTreeMap<&'a Type, TypeId>,
     /// Queue of named types to define, which avoids recursion on long chains.
-    waiting: Vec<(TypeId, &'a str)>,
+    undefined: Vec<(TypeId, &'a str)>,
 }
 
 impl<'a> Layout<'a> {
     pub(super) fn new(types: &'a Types, answer: &'a Type) -> Self {
         let mut builder =
-            Builder { types, go: GoTypes::default(), ids: BTreeMap::new(), waiting: Vec::new() };
+            Builder { types, go: GoTypes::default(), ids: BTreeMap::new(), undefined: Vec::new() };
         let (ty, mut field_numbers) = (builder.id(answer), BTreeMap::new());
-        while let Some((id, name)) = builder.waiting.pop() {
+        while let Some((id, name)) = builder.undefined.pop() {
             field_numbers.insert(name, builder.define(id, name));
         }
         Self { go: builder.go, ty, field_numbers }
@@ -77,7 +77,7 @@ impl<'a> Builder<'a> {
         let unnamed = |fields| GoType::Struct { name: String::new(), fields };
         let go = match ty {
             Type::Named(name) => {
-                self.waiting.push((id, name));
+                self.undefined.push((id, name));
                 return id;
             }
             Type::List(item, length) if length.max == Some(length.min) => {

@@ -20,8 +20,8 @@ const GOB_MATCHES_MAX: usize = 100_000;
 #[derive(Default)]
 pub(super) struct Matcher {
     /// Keyed by the Go type id and the address of the contract's fields or variants.
-    known: BTreeMap<(TypeId, *const ()), Rc<Matching>>,
-    compared: usize,
+    cache: BTreeMap<(TypeId, *const ()), Rc<Matching>>,
+    comparisons: usize,
 }
 
 /// The mapping between a Go struct and a contract's fields or variants.
@@ -67,19 +67,19 @@ impl Matcher {
         go: &[GoField],
         compare: impl FnOnce() -> Matching,
     ) -> Result<Rc<Matching>, ValueError> {
-        if let Some(known) = self.known.get(&(id, address)) {
-            return Ok(Rc::clone(known));
+        if let Some(cached) = self.cache.get(&(id, address)) {
+            return Ok(Rc::clone(cached));
         }
         let matching = Rc::new(compare());
         // A long name counts as several comparisons.
-        self.compared +=
+        self.comparisons +=
             1 + matching.numbers.len() + go.iter().map(|field| 1 + field.name.len() / 32).sum::<usize>();
-        if self.compared > GOB_MATCHES_MAX {
+        if self.comparisons > GOB_MATCHES_MAX {
             return Err(ValueError::new(
                 "the gob has too many types for the same values; use one type for each",
             ));
         }
-        self.known.insert((id, address), Rc::clone(&matching));
+        self.cache.insert((id, address), Rc::clone(&matching));
         Ok(matching)
     }
 }

@@ -13,7 +13,7 @@ pub(in crate::protocols::gopherpipe) struct Stream<'a> {
     /// The type of the value.
     pub(in crate::protocols::gopherpipe) ty: TypeId,
     pub(super) value: Reader<'a>,
-    has_more: bool,
+    has_trailing_bytes: bool,
 }
 
 /// Reads the value of a stream.
@@ -21,7 +21,7 @@ pub(in crate::protocols::gopherpipe) struct Decoder<'a> {
     pub(in crate::protocols::gopherpipe) types: &'a GoTypes,
     pub(in crate::protocols::gopherpipe) reader: Reader<'a>,
     depth: usize,
-    has_more: bool,
+    has_trailing_bytes: bool,
 }
 
 /// A struct that is being read.
@@ -45,7 +45,7 @@ impl<'a> Stream<'a> {
                 if !matches!(types.get(ty)?, GoType::Struct { .. }) && message.uint()? != 0 {
                     return Err(GobError::Malformed("no zero stands before a single value"));
                 }
-                return Ok(Self { types, ty, value: message, has_more: !rest.0.is_empty() });
+                return Ok(Self { types, ty, value: message, has_trailing_bytes: !rest.0.is_empty() });
             }
             if bytes.len() - rest.0.len() > GOB_DEFINITIONS_BYTES_MAX {
                 return Err(GobError::TooManyTypes);
@@ -59,7 +59,12 @@ impl<'a> Stream<'a> {
     }
 
     pub(in crate::protocols::gopherpipe) const fn decoder(&self) -> Decoder<'_> {
-        Decoder { types: &self.types, reader: self.value, depth: 0, has_more: self.has_more }
+        Decoder {
+            types: &self.types,
+            reader: self.value,
+            depth: 0,
+            has_trailing_bytes: self.has_trailing_bytes,
+        }
     }
 }
 
@@ -68,8 +73,8 @@ fn definition(mut message: Reader<'_>) -> Result<GoType, GobError> {
     /// Field counts of the definitions of an array, a slice, a struct, a map, and the three self-encoding
     /// kinds.
     const FIELD_COUNTS: [usize; 7] = [3, 2, 2, 3, 1, 1, 1];
-    const WRONG: GobError = GobError::Malformed("a definition does not have exactly one type");
-    let kind = message.field(&mut 0, FIELD_COUNTS.len())?.ok_or(WRONG)?;
+    const NOT_ONE_TYPE: GobError = GobError::Malformed("a definition does not have exactly one type");
+    let kind = message.field(&mut 0, FIELD_COUNTS.len())?.ok_or(NOT_ONE_TYPE)?;
     let (mut name, mut fields, mut numbers, mut next) = (String::new(), Vec::new(), [0; 2], 0);
     while let Some(field) = message.field(&mut next, FIELD_COUNTS[kind])? {
         match (kind, field) {
@@ -82,7 +87,7 @@ fn definition(mut message: Reader<'_>) -> Result<GoType, GobError> {
         }
     }
     if message.0 != [0] {
-        return Err(WRONG);
+        return Err(NOT_ONE_TYPE);
     }
     Ok(match kind {
         0 => GoType::Array { item: TypeId(numbers[0]), length: numbers[1] },
@@ -175,7 +180,11 @@ impl<'a> Decoder<'a> {
 
     /// Checks that the value was the end of the stream.
     pub(in crate::protocols::gopherpipe) const fn finish(&self) -> Result<(), GobError> {
-        if self.reader.0.is_empty() && !self.has_more { Ok(()) } else { Err(GobError::TrailingBytes) }
+        if self.reader.0.is_empty() && !self.has_trailing_bytes {
+            Ok(())
+        } else {
+            Err(GobError::TrailingBytes)
+        }
     }
 }
 

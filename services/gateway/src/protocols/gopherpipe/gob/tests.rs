@@ -6,7 +6,7 @@ use qmesh_test_support::seeded;
 
 use super::{reader::Reader, *};
 
-const FREE: TypeId = TypeId::FIRST_FREE;
+const TEST_TYPE: TypeId = TypeId::FIRST_FREE;
 
 fn skip(bytes: &[u8]) -> Result<(), GobError> {
     let stream = Stream::open(bytes)?;
@@ -17,9 +17,9 @@ fn skip(bytes: &[u8]) -> Result<(), GobError> {
 
 fn stream_of(ty: GoType, value: &[u8]) -> Vec<u8> {
     let mut types = GoTypes::default();
-    types.define(FREE, ty);
+    types.define(TEST_TYPE, ty);
     types.define(TypeId(99), GoType::Struct { name: String::new(), fields: Vec::new() });
-    encode(&types, FREE, value)
+    encode(&types, TEST_TYPE, value)
 }
 
 #[test]
@@ -60,7 +60,10 @@ fn streams_written_by_go_round_trip_byte_for_byte() {
         let stream = Stream::open(&bytes).unwrap();
         assert_eq!(skip(&bytes), Ok(()), "{vector}");
         assert_eq!(HEXLOWER.encode(&encode(&stream.types, stream.ty, stream.value.0)), vector);
-        assert!((0..bytes.len()).all(|cut| skip(&bytes[..cut]) == Err(GobError::Truncated)), "{vector}");
+        assert!(
+            (0..bytes.len()).all(|length| skip(&bytes[..length]) == Err(GobError::Truncated)),
+            "{vector}"
+        );
     }
 }
 
@@ -80,10 +83,11 @@ fn a_count_cannot_exceed_the_bytes_that_follow() {
 
 #[test]
 fn nesting_is_bounded() {
-    let nested = |levels| stream_of(GoType::Slice { item: FREE }, &[vec![1; levels - 1], vec![0]].concat());
+    let nested =
+        |levels| stream_of(GoType::Slice { item: TEST_TYPE }, &[vec![1; levels - 1], vec![0]].concat());
     assert_eq!(skip(&nested(GOB_DEPTH_MAX)), Ok(()));
     assert_eq!(skip(&nested(GOB_DEPTH_MAX + 1)), Err(GobError::TooDeep));
-    let list = GoType::Struct { name: String::new(), fields: vec![GoField::new("Next", FREE)] };
+    let list = GoType::Struct { name: String::new(), fields: vec![GoField::new("Next", TEST_TYPE)] };
     assert_eq!(skip(&stream_of(list, &vec![1; 1 << 20])), Err(GobError::TooDeep));
 }
 

@@ -14,22 +14,22 @@ const SERVICE_METHODS: i32 = 2;
 const NESTED_MESSAGES: i32 = 3;
 const NESTED_ENUMS: i32 = 4;
 
-/// Removes parts of one file.
+/// Removes the hidden declarations from one file.
 struct Pruner<'a> {
     /// The full names of services, methods and types.
     hidden: &'a BTreeSet<String>,
-    /// The paths that the removed parts had.
+    /// The paths that the removed declarations had.
     removed: Vec<Vec<i32>>,
 }
 
-/// The files of `pool` for a caller who may call the methods with these full names. `derived` names the files
-/// of Rust contracts.
+/// Returns the files of `pool`, pruned to the methods whose full names are in `callable`. `rust_files` names
+/// the files generated from Rust contracts.
 pub(super) fn files(
     pool: &DescriptorPool,
     callable: &BTreeSet<String>,
-    derived: &BTreeSet<String>,
+    rust_files: &BTreeSet<String>,
 ) -> FileDescriptorSet {
-    let hidden = hidden(pool, callable, derived);
+    let hidden = hidden(pool, callable, rust_files);
     let pruned =
         |file: &FileDescriptorProto| Pruner { hidden: &hidden, removed: Vec::new() }.file(file.clone());
     FileDescriptorSet { file: pool.file_descriptor_protos().map(pruned).collect() }
@@ -39,7 +39,7 @@ pub(super) fn files(
 fn hidden(
     pool: &DescriptorPool,
     callable: &BTreeSet<String>,
-    derived: &BTreeSet<String>,
+    rust_files: &BTreeSet<String>,
 ) -> BTreeSet<String> {
     let is_callable = |method: &MethodDescriptor| callable.contains(method.full_name());
     let methods = pool.services().flat_map(|service| service.methods().collect::<Vec<_>>());
@@ -53,11 +53,11 @@ fn hidden(
     // Keep the types of handwritten files that no hidden method uses, because they may be sent in an `Any`.
     // In a Rust contract, a type that no method uses belongs to an error, and errors are sent as JSON.
     let handwritten =
-        all.iter().filter(|(file, _)| !derived.contains(file.name())).map(|(_, kind)| kind.clone());
-    let others = handwritten.filter(|kind| name(kind).is_some_and(|name| !used_by_denied.contains(name)));
+        all.iter().filter(|(file, _)| !rust_files.contains(file.name())).map(|(_, kind)| kind.clone());
+    let standalone = handwritten.filter(|kind| name(kind).is_some_and(|name| !used_by_denied.contains(name)));
     let extended =
         pool.all_extensions().flat_map(|field| [field.kind(), Kind::Message(field.containing_message())]);
-    let needed = used_by(allowed.iter().flat_map(message_types).chain(others).chain(extended));
+    let needed = used_by(allowed.iter().flat_map(message_types).chain(standalone).chain(extended));
 
     let services = pool.services().filter(|service| !service.methods().any(|method| is_callable(&method)));
     (all.iter().filter_map(|(_, kind)| name(kind)).filter(|name| !needed.contains(*name)).map(str::to_owned))
@@ -117,12 +117,12 @@ impl Pruner<'_> {
         self.remove(messages, scope, path, DescriptorProto::name);
     }
 
-    /// Removes the hidden parts of the list at `path`.
-    fn remove<T>(&mut self, parts: &mut Vec<T>, scope: &str, path: &[i32], name: impl Fn(&T) -> &str) {
+    /// Removes the hidden declarations from the list at `path`.
+    fn remove<T>(&mut self, declarations: &mut Vec<T>, scope: &str, path: &[i32], name: impl Fn(&T) -> &str) {
         let mut index = -1;
-        parts.retain(|part| {
+        declarations.retain(|declaration| {
             index += 1;
-            let is_hidden = self.hidden.contains(&join(scope, name(part)));
+            let is_hidden = self.hidden.contains(&join(scope, name(declaration)));
             if is_hidden {
                 self.removed.push([path, &[index]].concat());
             }
@@ -130,13 +130,13 @@ impl Pruner<'_> {
         });
     }
 
-    /// Updates a comment's path after pruning. Returns false if its part was removed.
+    /// Updates a comment's path after pruning. Returns false if its declaration was removed.
     fn adjust_path(&self, path: &mut [i32]) -> bool {
         let before = path.to_vec();
         for (index, list) in self.removed.iter().filter_map(|removed| removed.split_last()) {
             match before.strip_prefix(list).and_then(<[i32]>::first) {
-                Some(own) if own == index => return false,
-                Some(own) if own > index => path[list.len()] -= 1,
+                Some(position) if position == index => return false,
+                Some(position) if position > index => path[list.len()] -= 1,
                 _ => {}
             }
         }

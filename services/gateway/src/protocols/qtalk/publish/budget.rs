@@ -1,7 +1,7 @@
 //! Limits the number of distinct services that external clients may publish.
 //!
 //! A process never frees a description's method table, and has a capacity of 4 MiB for tables. Each caller
-//! gets a share, and half of the capacity is reserved for the node's own program.
+//! gets a share, and half of the capacity is reserved for the application that runs the node.
 
 use std::collections::{HashMap, HashSet};
 
@@ -14,7 +14,7 @@ const CALLER_DESCRIPTIONS_BYTES_MAX: usize = 128 << 10;
 /// Maximum size of the distinct descriptions of all callers. Further new descriptions are rejected.
 const DESCRIPTIONS_BYTES_MAX: usize = 2 << 20;
 /// A method's overhead in a table, in addition to its signature, rounded up.
-const METHOD_BYTES: usize = 32;
+const METHOD_OVERHEAD_BYTES: usize = 32;
 
 /// Tracks the descriptions published so far.
 #[derive(Debug, Default)]
@@ -35,7 +35,7 @@ impl Budget {
         for method in &description.methods {
             hash.update(&[b'\n', method.idempotent.into()]);
             hash.update(method.signature.as_bytes());
-            bytes += method.signature.len() + METHOD_BYTES;
+            bytes += method.signature.len() + METHOD_OVERHEAD_BYTES;
         }
         if self.known.contains(&hash.digest128()) {
             return true;
@@ -65,7 +65,10 @@ mod tests {
             budget.spend(&service, &description(&service, &methods))
         };
         let accepted = (0..100).take_while(&mut is_accepted).count();
-        assert_eq!(accepted, DESCRIPTIONS_BYTES_MAX / (256 * (64 + "(args: ..) -> _".len() + METHOD_BYTES)));
+        assert_eq!(
+            accepted,
+            DESCRIPTIONS_BYTES_MAX / (256 * (64 + "(args: ..) -> _".len() + METHOD_OVERHEAD_BYTES))
+        );
         assert!(is_accepted(&0));
     }
 }

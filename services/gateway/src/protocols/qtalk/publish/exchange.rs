@@ -32,13 +32,14 @@ const ABORT_NOTICE_MAX: Duration = Duration::from_secs(1);
 /// Reads a peer's frames after Continue, while the caller's stream is sent to the peer.
 struct Frames {
     reader: FrameReader,
-    /// None once the caller's stream is complete.
+    /// The task that sends the caller's stream. `None` once that stream is complete.
     uploading: Option<JoinHandle<Result<(), Failure>>>,
     /// Aborts an unfinished upload when the call ends.
-    _ends_upload: DropGuard,
+    _abort_upload_on_drop: DropGuard,
 }
 
-/// Calls the function of `method`. Dropping the future or the items closes the channel, and drops `hold`.
+/// Calls the peer's function for `method`. Dropping the future or the response stream closes the channel, and
+/// drops `in_flight_guard`.
 ///
 /// # Errors
 /// The peer's error message becomes the service's own error. A failure is *not executed* only if nothing was
@@ -48,14 +49,15 @@ pub(crate) async fn call(
     peer: &Peer,
     method: &PeerMethod,
     call: &mut RawCall,
-    hold: impl Send + 'static,
+    in_flight_guard: impl Send + 'static,
 ) -> Result<RawAnswer, RawError> {
     let has_streams = method.upload || method.download;
     let deadline = cx.deadline().or_else(|| (!has_streams).then(|| Instant::now() + ONE_WAY_MAX));
-    let answer = exchange(cx, peer, method, call, hold);
+    let answer = exchange(cx, peer, method, call, in_flight_guard);
     let Some(deadline) = deadline else { return answer.await };
     timeout_at(deadline, answer).await.unwrap_or_else(|_| {
-        Err(unknown(Reason::DeadlineExceeded, "the peer has not answered within the call's time").into())
+        Err(unknown_outcome(Reason::DeadlineExceeded, "the peer has not answered within the call's time")
+            .into())
     })
 }
 
@@ -64,7 +66,7 @@ async fn exchange(
     peer: &Peer,
     method: &PeerMethod,
     call: &mut RawCall,
-    hold: impl Send + 'static,
+    in_flight_guard: impl Send + 'static,
 ) -> Result<RawAnswer, RawError> {
     let converter = Converter { mesh: call.codec, peer: peer.codec() };
     let arguments =
@@ -74,11 +76,11 @@ async fn exchange(
         })?;
     let replied = peer.call_frame(&method.selector, arguments).await;
     let Reply { value, continues, reader, writer, .. } =
-        replied.map_err(|error| failed(error, peer, converter))?;
+        replied.map_err(|error| call_error(error, peer, converter))?;
     if continues && !method.upload && !method.download {
         let detail =
             "the peer has answered with Continue, but the method has no streams: publish it with one";
-        return Err(unknown(Reason::BadReply, detail).into());
+        return Err(unknown_outcome(Reason::BadReply, detail).into());
     }
     let upload = call.upload.take().filter(|_| continues);
     let ended = CancellationToken::new();
@@ -87,12 +89,12 @@ async fn exchange(
         Some(items) => (Some(cx.node_ref().spawn(send(items, writer, converter, ended.clone()))), None),
         None => (None, Some(writer)),
     };
-    let frames = Frames { reader, uploading, _ends_upload: ended.drop_guard() };
+    let frames = Frames { reader, uploading, _abort_upload_on_drop: ended.drop_guard() };
     // Continue comes with a value, which is null unless it is an item.
     let is_null = |value: &Bytes| matches!(peer.codec().decode::<Option<IgnoredAny>>(value), Ok(None));
     let first = Some(value).filter(|value| !(method.upload || method.download) || !is_null(value));
     if method.download {
-        let rest = stream::try_unfold((frames, hold, idle_writer), |mut state| async move {
+        let rest = stream::try_unfold((frames, in_flight_guard, idle_writer), |mut state| async move {
             Ok::<_, Failure>(state.0.next().await?.map(|frame| (frame, state)))
         });
         let frames = stream::iter(first.map(Ok::<_, Failure>)).chain(rest);
@@ -112,8 +114,9 @@ async fn send(
     ended: CancellationToken,
 ) -> Result<(), Failure> {
     let sent = ended.run_until_cancelled(send_items(items, &mut writer, converter)).await;
-    let sent = sent
-        .unwrap_or_else(|| Err(unknown(Reason::Cancelled, "the call has ended before the caller's stream")));
+    let sent = sent.unwrap_or_else(|| {
+        Err(unknown_outcome(Reason::Cancelled, "the call has ended before the caller's stream"))
+    });
     // Send an error frame, because the half-close alone would look like the end of a complete stream.
     if let Err(failure) = &sent
         && !matches!(timeout(ABORT_NOTICE_MAX, writer.fail(failure.detail())).await, Ok(Ok(())))
@@ -129,17 +132,18 @@ async fn send_items(
     converter: Converter,
 ) -> Result<(), Failure> {
     let aborted = |aborted: Failure| {
-        unknown(aborted.reason(), format!("the caller's stream was cut: {}", aborted.detail()))
+        unknown_outcome(aborted.reason(), format!("the caller's stream was cut: {}", aborted.detail()))
     };
-    let invalid_item =
-        |why: String| unknown(Reason::BadArguments, format!("an item of the stream cannot be read: {why}"));
+    let invalid_item = |why: String| {
+        unknown_outcome(Reason::BadArguments, format!("an item of the stream cannot be read: {why}"))
+    };
     while let Some(item) = items.recv().await.map_err(aborted)? {
         let frame = converter.for_peer(item).map_err(invalid_item)?;
         match writer.send(frame).await {
             Ok(()) => {}
             // The peer has stopped accepting items, or disconnected. The reader detects which.
             Err(FrameError::Channel(_) | FrameError::Session(_)) => break,
-            Err(error) => return Err(broken(&error)),
+            Err(error) => return Err(frame_failure(&error)),
         }
     }
     Ok(())
@@ -152,12 +156,12 @@ impl Frames {
             let uploaded = tokio::select! {
                 biased;
                 uploaded = uploading => uploaded,
-                frame = self.reader.receive() => return frame.map_err(|error| broken(&error)),
+                frame = self.reader.receive() => return frame.map_err(|error| frame_failure(&error)),
             };
             self.uploading = None;
-            uploaded.map_err(|_cancelled| unknown(Reason::Unavailable, "the node has stopped"))??;
+            uploaded.map_err(|_cancelled| unknown_outcome(Reason::Unavailable, "the node has stopped"))??;
         }
-        self.reader.receive().await.map_err(|error| broken(&error))
+        self.reader.receive().await.map_err(|error| frame_failure(&error))
     }
 
     /// Reads all frames, because only the end of the stream shows how many values a function returns.
@@ -171,7 +175,7 @@ impl Frames {
                 let detail = format!(
                     "the peer returns more than {RETURN_VALUES_MAX} values, or {RETURN_BYTES_MAX} bytes"
                 );
-                return Err(unknown(Reason::TooLarge, detail));
+                return Err(unknown_outcome(Reason::TooLarge, detail));
             }
         }
         Ok(values)
@@ -180,7 +184,7 @@ impl Frames {
 
 /// Converts a failed call to the caller's error. The peer's message is never interpreted, so even `not found`
 /// is the service's own error.
-fn failed(error: CallError, peer: &Peer, converter: Converter) -> RawError {
+fn call_error(error: CallError, peer: &Peer, converter: Converter) -> RawError {
     match error {
         CallError::NotSent(why) => {
             let reason = match why {
@@ -190,7 +194,7 @@ fn failed(error: CallError, peer: &Peer, converter: Converter) -> RawError {
             };
             Failure::new(Outcome::NotExecuted, reason, format!("the peer did not get the call: {why}")).into()
         }
-        CallError::Unknown(why) => broken(&why).into(),
+        CallError::Unknown(why) => frame_failure(&why).into(),
         CallError::Remote(text) => {
             let text = excerpt(&text, ERROR_BYTES_MAX);
             match converter.mesh.encode(&text) {
@@ -205,7 +209,7 @@ fn failed(error: CallError, peer: &Peer, converter: Converter) -> RawError {
 }
 
 /// The failure of a call that the peer may have received.
-fn broken(error: &FrameError) -> Failure {
+fn frame_failure(error: &FrameError) -> Failure {
     let reason = match error {
         FrameError::Session(_) | FrameError::Channel(_) | FrameError::Missing(_) | FrameError::Cut => {
             Reason::ConnectionLost
@@ -213,19 +217,19 @@ fn broken(error: &FrameError) -> Failure {
         FrameError::Failed(text) => {
             let detail =
                 format!("the peer has ended its stream with an error: {}", excerpt(text, ERROR_BYTES_MAX));
-            return unknown(Reason::BadReply, detail);
+            return unknown_outcome(Reason::BadReply, detail);
         }
         FrameError::TooLong { .. } => Reason::TooLarge,
         FrameError::NoRoom { .. } => Reason::Overloaded,
         _ => Reason::BadReply,
     };
-    unknown(reason, format!("the call at the peer broke: {error}"))
+    unknown_outcome(reason, format!("the call at the peer broke: {error}"))
 }
 
 fn unreadable(why: &str) -> Failure {
-    unknown(Reason::BadReply, format!("the peer's answer cannot be read: {why}"))
+    unknown_outcome(Reason::BadReply, format!("the peer's answer cannot be read: {why}"))
 }
 
-fn unknown(reason: Reason, detail: impl Into<String>) -> Failure {
+fn unknown_outcome(reason: Reason, detail: impl Into<String>) -> Failure {
     Failure::new(Outcome::Unknown, reason, detail)
 }

@@ -33,7 +33,7 @@ pub(super) const ALL_ARGUMENTS: &str = "args";
 pub struct PeerMethod {
     pub(super) name: String,
     pub(super) selector: String,
-    /// None if the method takes any arguments.
+    /// The parameter names. `None` if the method takes any arguments.
     pub(super) parameters: Option<Vec<String>>,
     pub(super) upload: bool,
     pub(super) download: bool,
@@ -155,8 +155,8 @@ impl PeerMethod {
 
     pub(super) fn check(&self) -> Result<(), MethodError> {
         let parameters = self.parameters.as_deref().unwrap_or_default();
-        if let Some(wrong) = std::iter::once(&self.name).chain(parameters).find(|name| !is_name(name)) {
-            return Err(MethodError::Name(excerpt(wrong, NAME_BYTES_MAX + 1)));
+        if let Some(invalid) = std::iter::once(&self.name).chain(parameters).find(|name| !is_name(name)) {
+            return Err(MethodError::Name(excerpt(invalid, NAME_BYTES_MAX + 1)));
         }
         if self.selector.len() > SELECTOR_BYTES_MAX {
             return Err(MethodError::Selector(self.name.clone()));
@@ -178,7 +178,7 @@ impl PeerMethod {
             None => vec![parameter(ALL_ARGUMENTS, ty("..", json!({"type": ["array", "null"], "items": {}})))],
         };
         let mut list: Vec<_> =
-            parameters.iter().map(|one| format!("{}: {}", one.name, one.ty.rust)).collect();
+            parameters.iter().map(|parameter| format!("{}: {}", parameter.name, parameter.ty.rust)).collect();
         list.extend(self.upload.then(|| "upload: Receiver<_>".to_owned()));
         let output = if self.download { "Receiver<_>" } else { "_" };
         MethodDescription {
@@ -232,7 +232,7 @@ impl FromStr for PeerMethod {
     type Err = MethodError;
 
     fn from_str(text: &str) -> Result<Self, MethodError> {
-        let wrong = |what: &str| {
+        let invalid = |what: &str| {
             MethodError::Syntax(format!("{what}; a method reads like `svc.Add(a,b):idempotent`"))
         };
         let mut parts = text.split(':').map(str::trim);
@@ -243,7 +243,7 @@ impl FromStr for PeerMethod {
             .map_or_else(|| Self::new(head), |(name, selector)| Self::new(selector).named(name));
         if let Some(list) = list {
             let list =
-                list.strip_suffix(')').ok_or_else(|| wrong("the parameters do not end with `)`"))?.trim();
+                list.strip_suffix(')').ok_or_else(|| invalid("the parameters do not end with `)`"))?.trim();
             method = method.parameters(list.split(',').filter(|_| !list.is_empty()).map(str::trim));
         }
         for flag in parts {
@@ -252,7 +252,7 @@ impl FromStr for PeerMethod {
                 "download" => method.download(),
                 "upload" => method.upload(),
                 "both" => method.upload().download(),
-                _ => return Err(wrong("the flags are idempotent, download, upload and both")),
+                _ => return Err(invalid("the flags are idempotent, download, upload and both")),
             };
         }
         method.check().map(|()| method)
@@ -285,8 +285,8 @@ mod tests {
             assert_eq!(PeerMethod::from_json(json).unwrap(), method);
             assert_eq!(method.describe().signature, signature);
         }
-        for wrong in ["", "svc.", "a b", "a(x", "a(x,x)", "a(x,)", "a:fast", "1a", "a=b=c(ä)"] {
-            assert!(wrong.parse::<PeerMethod>().is_err(), "{wrong}");
+        for invalid in ["", "svc.", "a b", "a(x", "a(x,x)", "a(x,)", "a:fast", "1a", "a=b=c(ä)"] {
+            assert!(invalid.parse::<PeerMethod>().is_err(), "{invalid}");
         }
     }
 

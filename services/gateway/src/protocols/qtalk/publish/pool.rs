@@ -61,8 +61,9 @@ impl Pool {
     /// Picks the peer with the fewest calls in flight. Ties are broken round-robin.
     fn pick(&self, tried: &[Arc<Member>]) -> Option<Arc<Member>> {
         let mut members = self.0.lock();
-        let is_new = |member: &Arc<Member>| !tried.iter().any(|other| Arc::ptr_eq(other, member));
-        let candidates = members.iter().enumerate().filter(|(_, member)| member.is_alive() && is_new(member));
+        let is_untried = |member: &Arc<Member>| !tried.iter().any(|other| Arc::ptr_eq(other, member));
+        let candidates =
+            members.iter().enumerate().filter(|(_, member)| member.is_alive() && is_untried(member));
         let (index, _) = candidates.min_by_key(|(_, member)| member.load.len())?;
         let picked = members.remove(index)?;
         members.push_back(Arc::clone(&picked));
@@ -78,9 +79,9 @@ impl RawService for Pool {
         while tried.len() < OFFERS_MAX
             && let Some(member) = self.pick(&tried)
         {
-            let (method, hold) =
+            let (method, in_flight_guard) =
                 (&member.methods[call.method], (member.load.token(), member.session_calls.token()));
-            match exchange::call(cx, &member.peer, method, &mut call, hold).await {
+            match exchange::call(cx, &member.peer, method, &mut call, in_flight_guard).await {
                 Err(RawError::Failed(failure))
                     if failure.outcome() == Outcome::NotExecuted
                         && failure.reason() != Reason::BadArguments =>

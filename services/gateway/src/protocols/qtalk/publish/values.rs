@@ -22,10 +22,10 @@ pub(super) struct Converter {
     pub(super) peer: PeerCodec,
 }
 
-/// Any value, written for a peer in CBOR or else in JSON.
+/// Any value, transcoded for a peer: to CBOR if `IS_CBOR`, otherwise to JSON.
 struct ForPeer<const IS_CBOR: bool>(Bytes);
 
-/// Any value, written for the mesh in JSON or else in MessagePack.
+/// Any value, transcoded for the mesh: to JSON if `IS_JSON`, otherwise to MessagePack.
 struct ForMesh<const IS_JSON: bool>(Vec<u8>);
 
 impl Converter {
@@ -39,12 +39,12 @@ impl Converter {
     /// Converts a caller's value to a frame.
     pub(super) fn for_peer(self, value: Bytes) -> Result<Bytes, String> {
         match (self.mesh, self.peer) {
-            (Codec::Json, PeerCodec::Json) => self.peer.check(&value).map(|()| value).map_err(text),
+            (Codec::Json, PeerCodec::Json) => self.peer.check(&value).map(|()| value).map_err(error_text),
             (_, PeerCodec::Json) => {
-                self.mesh.decode(&value).map(|ForPeer::<false>(frame)| frame).map_err(text)
+                self.mesh.decode(&value).map(|ForPeer::<false>(frame)| frame).map_err(error_text)
             }
             (_, PeerCodec::Cbor) => {
-                self.mesh.decode(&value).map(|ForPeer::<true>(frame)| frame).map_err(text)
+                self.mesh.decode(&value).map(|ForPeer::<true>(frame)| frame).map_err(error_text)
             }
         }
     }
@@ -60,7 +60,7 @@ impl Converter {
             }
             _ => self.peer.decode(frame).map(|ForMesh::<false>(value)| value.into()),
         }
-        .map_err(text)
+        .map_err(error_text)
     }
 
     /// Combines a function's return values into one value. Several become an array.
@@ -68,7 +68,7 @@ impl Converter {
         if let [only] = frames {
             return self.for_mesh(only);
         }
-        frames.iter().try_for_each(|frame| self.peer.check(frame)).map_err(text)?;
+        frames.iter().try_for_each(|frame| self.peer.check(frame)).map_err(error_text)?;
         let array = match self.peer {
             PeerCodec::Json => [b"[", &frames.join(&b',')[..], b"]"].concat(),
             // An array of indefinite length.
@@ -83,10 +83,10 @@ fn json_array(parameters: Option<&[String]>, arguments: &[u8]) -> Result<Bytes, 
     let is_array = arguments.trim_ascii_start().starts_with(b"[");
     let values: Vec<&RawValue> = match parameters {
         None if is_array => return Ok(Bytes::copy_from_slice(arguments)),
-        None => return any_arguments(&serde_json::from_slice(arguments).map_err(text)?),
-        Some(_) if is_array => serde_json::from_slice(arguments).map_err(text)?,
+        None => return any_arguments(&serde_json::from_slice(arguments).map_err(error_text)?),
+        Some(_) if is_array => serde_json::from_slice(arguments).map_err(error_text)?,
         Some(names) => {
-            let given: BTreeMap<String, &RawValue> = serde_json::from_slice(arguments).map_err(text)?;
+            let given: BTreeMap<String, &RawValue> = serde_json::from_slice(arguments).map_err(error_text)?;
             if let Some(unknown) = given.keys().find(|name| !names.contains(name)) {
                 return Err(format!(
                     "{:?} is none of its parameters ({})",
@@ -102,7 +102,7 @@ fn json_array(parameters: Option<&[String]>, arguments: &[u8]) -> Result<Bytes, 
         Some(names) if names.len() != values.len() => {
             Err(format!("it has the parameters ({}), and got {} arguments", names.join(", "), values.len()))
         }
-        _ => serde_json::to_vec(&values).map(Bytes::from).map_err(text),
+        _ => serde_json::to_vec(&values).map(Bytes::from).map_err(error_text),
     }
 }
 
@@ -118,7 +118,7 @@ fn any_arguments(given: &BTreeMap<String, &RawValue>) -> Result<Bytes, String> {
     }
 }
 
-fn text(error: impl std::fmt::Display) -> String {
+fn error_text(error: impl std::fmt::Display) -> String {
     error.to_string()
 }
 
@@ -159,11 +159,11 @@ mod tests {
         {
             assert_eq!(array(None, json).unwrap(), any);
         }
-        for wrong in [r#"{"a":1}"#, r#"{"a":1,"b":2,"c":3}"#, "[1]", "7", ""] {
-            assert!(array(Some(&names), wrong).is_err(), "{wrong}");
+        for invalid in [r#"{"a":1}"#, r#"{"a":1,"b":2,"c":3}"#, "[1]", "7", ""] {
+            assert!(array(Some(&names), invalid).is_err(), "{invalid}");
         }
-        for wrong in [r#"{"a":1,"b":2}"#, r#"{"args":1}"#, "7"] {
-            assert!(array(None, wrong).is_err(), "{wrong}");
+        for invalid in [r#"{"a":1,"b":2}"#, r#"{"args":1}"#, "7"] {
+            assert!(array(None, invalid).is_err(), "{invalid}");
         }
     }
 
