@@ -29,7 +29,7 @@ pub(crate) fn join_unsupported(address: &Address) -> DialError {
     DialError::RefusedByPeer { address: address.clone(), reason }
 }
 
-/// Verifies the peer that we dialled.
+/// Verifies the acceptor, which is the peer that we dialled.
 pub(crate) fn verify_acceptor(
     ours: &Credentials,
     chain: &[CertificateDer<'_>],

@@ -40,7 +40,8 @@ where
             biased;
             result = attempts.next() => match result {
                 Some(Ok(connected)) => return Ok(connected),
-                // A rejection from one address is more informative than no response from another.
+                // Keep the earlier error: a rejection from one address is more informative than no response
+                // from another.
                 Some(Err(DialError::Unreachable(_) | DialError::NobodyListens(_))) if failure.is_some() => {}
                 Some(Err(error)) => failure = Some(error),
                 None => {}

@@ -82,7 +82,7 @@ enum Source {
     Host(Host),
     /// An in-memory CA. The keys live as long as this value.
     Issued { authority: Authority, keys: Mutex<BTreeMap<(Role, String), IssuedKey>> },
-    /// Like `Issued`, with keys derived from a seed.
+    /// Like `Issued`, with keys derived from a seed. Certificates are valid from about `since`.
     #[cfg(feature = "testing")]
     Seeded { authority: Authority, seed: u64, since: SystemTime },
     /// Credentials that were issued elsewhere.
@@ -138,8 +138,8 @@ impl Identity {
     #[cfg(feature = "testing")]
     #[must_use]
     pub fn seeded(authority: &Authority, seed: u64) -> Self {
-        // All certificates of this identity share one validity period. Otherwise nodes would renew them at a
-        // time that does not depend on the seed.
+        // Give all certificates of this identity the same validity period. Otherwise the time at which nodes
+        // renew them would vary between runs with the same seed.
         let since = SystemTime::now();
         Self(Arc::new(Source::Seeded { authority: authority.clone(), seed, since }))
     }

@@ -45,9 +45,9 @@ impl Incoming {
     /// Completes the handshake. It always finishes in bounded time, with a session, a rejection or a timeout.
     ///
     /// # Errors
-    /// [`HandshakeError`] reports which side rejected the other and why. No state is left behind. The peer is
-    /// unauthenticated, so only the local operator can tell whether the rejection matters: report the error
-    /// to them.
+    /// [`HandshakeError`] reports which side rejected the other and why. No state is left behind. Report the
+    /// error to the local operator: the peer is unauthenticated, so only the operator can tell whether the
+    /// rejection matters.
     ///
     /// # Cancel safety
     /// Cancelling rejects the peer.

@@ -60,7 +60,7 @@ impl MemoryNetwork {
     /// # Errors
     /// [`BindError::Taken`] while another endpoint uses the name.
     pub fn bind(&self, name: &str, credentials: Credentials) -> Result<MemoryEndpoint, BindError> {
-        let bound = self.0.with(|network, now| network.bind(name, credentials.id(), now));
+        let bound = self.0.update_with_time(|network, now| network.bind(name, credentials.id(), now));
         let binding = bound.ok_or_else(|| BindError::Taken(Address::memory(name)))?;
         let shared = self.0.clone();
         Ok(MemoryEndpoint(Arc::new(BoundEndpoint { shared, name: name.to_owned(), binding, credentials })))
@@ -71,8 +71,8 @@ impl MemoryNetwork {
     /// binds the name again ([`SessionClosed::Restarted`](crate::SessionClosed::Restarted)). The name is
     /// released immediately. An unknown name is ignored.
     pub fn crash(&self, name: &str) {
-        let gone = self.0.with(|network, now| network.crash(name, now));
-        drop(gone);
+        let removed = self.0.update_with_time(|network, now| network.crash(name, now));
+        drop(removed);
         self.0.incoming().notify_waiters();
     }
 
@@ -80,12 +80,12 @@ impl MemoryNetwork {
     /// time out, and data from its peers is queued. Healing links does not end the pause; a
     /// [crash](Self::crash) does.
     pub fn pause(&self, name: &str) {
-        self.0.with(|network, now| network.pause(name, now));
+        self.0.update_with_time(|network, now| network.pause(name, now));
     }
 
     /// Resumes a [paused](Self::pause) endpoint.
     pub fn resume(&self, name: &str) {
-        self.0.with(|network, now| network.resume(name, now));
+        self.0.update_with_time(|network, now| network.resume(name, now));
     }
 
     /// Sets both directions between `a` and `b` to `link`, from the next frame on.
@@ -96,7 +96,7 @@ impl MemoryNetwork {
 
     /// Sets one direction to `link`, from the next frame on.
     pub fn set_link_one_way(&self, from: &str, to: &str, link: Link) {
-        self.0.without_time(|network| {
+        self.0.update(|network| {
             let direction = network.direction(from, to);
             network.set_link(direction, link);
         });
@@ -104,14 +104,14 @@ impl MemoryNetwork {
 
     /// Sets the link for all directions that were not set individually.
     pub fn set_default_link(&self, link: Link) {
-        self.0.without_time(|network| network.set_default_link(link));
+        self.0.update(|network| network.set_default_link(link));
     }
 
     /// Limits each direction between `a` and `b` to `bytes_per_second`, from the next frame on. `None`
     /// removes the limit. The link queues 20 ms of traffic; further bytes stay in their channels, and are
     /// sent by priority.
     pub fn set_bandwidth(&self, a: &str, b: &str, bytes_per_second: Option<NonZeroU64>) {
-        self.0.with(|network, now| {
+        self.0.update_with_time(|network, now| {
             let direction = network.direction(a, b);
             network.set_bandwidth(direction, bytes_per_second, now);
             network.set_bandwidth(direction.reversed(), bytes_per_second, now);
@@ -123,7 +123,7 @@ impl MemoryNetwork {
     /// first.
     #[doc(alias = "partition")]
     pub fn cut(&self, a: &str, b: &str) {
-        self.0.with(|network, now| {
+        self.0.update_with_time(|network, now| {
             let direction = network.direction(a, b);
             network.cut([direction, direction.reversed()], now);
         });
@@ -131,7 +131,7 @@ impl MemoryNetwork {
 
     /// Partitions the link in one direction only.
     pub fn cut_one_way(&self, from: &str, to: &str) {
-        self.0.with(|network, now| {
+        self.0.update_with_time(|network, now| {
             let direction = network.direction(from, to);
             network.cut([direction], now);
         });
@@ -140,7 +140,7 @@ impl MemoryNetwork {
     /// Heals both directions between `a` and `b`. Sessions that are still open then receive the frames that
     /// were held back.
     pub fn heal(&self, a: &str, b: &str) {
-        self.0.with(|network, now| {
+        self.0.update_with_time(|network, now| {
             let direction = network.direction(a, b);
             network.heal(&[direction, direction.reversed()], now);
         });
@@ -149,7 +149,7 @@ impl MemoryNetwork {
     /// Partitions the groups from each other. Links within a group, and links to names that are in no group,
     /// are unchanged.
     pub fn isolate(&self, groups: &[&[&str]]) {
-        self.0.with(|network, now| {
+        self.0.update_with_time(|network, now| {
             let groups: Vec<Vec<NameId>> =
                 groups.iter().map(|group| group.iter().map(|name| network.name_id(name)).collect()).collect();
             let between = |a: usize, b: usize| {
@@ -165,6 +165,6 @@ impl MemoryNetwork {
 
     /// Heals all partitions.
     pub fn heal_all(&self) {
-        self.0.with(Network::heal_all);
+        self.0.update_with_time(Network::heal_all);
     }
 }

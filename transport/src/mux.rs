@@ -84,7 +84,7 @@ pub(crate) struct Mux {
 
 impl Mux {
     /// Creates a side that imposes the limits `ours` on the peer, and obeys the limits `theirs`. It buffers
-    /// at most `queued_max` unsent bytes, plus `TURN_BYTES` per channel.
+    /// at most `queued_max` unsent bytes, plus `TURN_BYTES` (one round-robin turn) per channel.
     pub(crate) fn new(role: SideRole, ours: Limits, theirs: Limits, queued_max: usize) -> Self {
         let (next, next_peer) = match role {
             SideRole::Dialer => (0, 1),
@@ -122,7 +122,7 @@ impl Mux {
 
     /// Takes the wakers of the tasks that are ready, for the caller to wake.
     pub(crate) fn take_woken(&mut self) -> Vec<Waker> {
-        // Leave an empty list in place, so that it keeps its allocation.
+        // If no task is ready, leave the list in place, so that it keeps its allocation.
         if self.woken.is_empty() { Vec::new() } else { std::mem::take(&mut self.woken) }
     }
 
@@ -218,13 +218,13 @@ impl Mux {
             if opener(id) == self.role as usize {
                 self.open_waiters.wake(&mut self.woken);
             }
-            self.forget_if_unused(id);
+            self.remove_if_unused(id);
         }
     }
 
-    fn forget_if_unused(&mut self, id: u64) {
-        let over = |channel: &ChannelState| channel.is_closed() || self.ended.is_some();
-        if self.channels.get(&id).is_some_and(|channel| over(channel) && !channel.is_held()) {
+    fn remove_if_unused(&mut self, id: u64) {
+        let is_finished = |channel: &ChannelState| channel.is_closed() || self.ended.is_some();
+        if self.channels.get(&id).is_some_and(|channel| is_finished(channel) && !channel.has_handles()) {
             self.channels.remove(&id);
         }
     }
@@ -238,7 +238,7 @@ fn opener(channel: u64) -> usize {
 #[cfg(any(test, feature = "__fuzzing"))]
 impl Mux {
     /// Panics if the peer has made this side buffer more than the limits allow.
-    fn check(&self) {
+    fn assert_within_limits(&self) {
         let channels = || self.channels.values();
         let unread: usize = channels().map(|channel| channel.incoming.unread_bytes()).sum();
         let queued: usize = channels().map(|channel| channel.outgoing.queued).sum();
@@ -250,7 +250,8 @@ impl Mux {
         assert!(shared.sum::<usize>() <= self.outbox.queued_max);
         let theirs = self.open[1 - self.role as usize];
         assert!(theirs <= self.ours.channels_max);
-        let queue_entries = self.outbox.notices.len() + self.outbox.blocked.len() + self.unaccepted.len();
+        let queue_entries =
+            self.outbox.control_queue.len() + self.outbox.blocked.len() + self.unaccepted.len();
         let channels_max = u64::from(self.ours.channels_max) + u64::from(self.theirs.channels_max);
         assert!(
             queue_entries as u64 <= 3 * channels_max,

@@ -55,21 +55,21 @@ mod tests {
 
     #[cfg(unix)]
     #[tokio::test]
-    async fn a_socket_that_was_left_behind_is_deserted() {
+    async fn a_socket_file_without_a_listener_proves_an_exit() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("node.sock");
         let address = Address::unix(path.to_str().unwrap());
         assert!(is_deserted(&address).await, "the socket does not exist");
         let listener = tokio::net::UnixListener::bind(&path).unwrap();
         assert!(!is_deserted(&address).await);
-        // The file stays, as after a kill.
+        // Dropping the listener leaves the socket file behind, as killing the process would.
         drop(listener);
         assert!(path.exists() && is_deserted(&address).await);
     }
 
     #[cfg(unix)]
     #[tokio::test]
-    async fn a_socket_that_closes_while_it_is_probed_is_deserted() {
+    async fn a_listener_that_closes_during_the_probe_proves_an_exit() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("node.sock");
         let address = Address::unix(path.to_str().unwrap());

@@ -1,12 +1,12 @@
 //! Protocol detection and dispatch for the connections on a byte stream port.
 //!
-//! Nodes speak TLS, either directly or inside WebSocket messages. Programs can add their own protocols. Any
-//! other client gets a short response that explains what this port is for. Detection uses bounded time and
-//! memory, and completes before a connection counts as an incoming peer.
+//! Nodes speak TLS, either directly or inside WebSocket messages. The application can register custom
+//! protocols. Any other client gets a short response that explains what this port is for. Detection uses
+//! bounded time and memory, and completes before a connection counts as an incoming peer.
 //!
 //! - `first_bytes`: detects the protocol; `http` and `gopher_pipe` recognize their protocols and respond to
 //!   them
-//! - `protocols`: the protocols that programs add
+//! - `protocols`: the custom protocols that the application registers
 //! - `dispatcher`: handles one connection
 //! - `byte_stream`: the trait that all connections implement
 

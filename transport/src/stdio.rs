@@ -53,10 +53,10 @@ use crate::{
 /// # }
 /// ```
 #[derive(Clone, Debug)]
-pub struct StdioEndpoint(Arc<Process>);
+pub struct StdioEndpoint(Arc<EndpointState>);
 
 /// State shared by the listener, the dialer and the session of one endpoint.
-struct Process {
+struct EndpointState {
     sessions: Sessions,
     other: Mutex<OtherProcess>,
     closed: CancellationToken,
@@ -73,10 +73,10 @@ enum OtherProcess {
 }
 
 #[derive(Debug)]
-struct StdioDialer(Arc<Process>);
+struct StdioDialer(Arc<EndpointState>);
 
 #[derive(Debug)]
-struct StdioListener(Arc<Process>);
+struct StdioListener(Arc<EndpointState>);
 
 // === impl StdioEndpoint ===
 
@@ -106,7 +106,7 @@ impl StdioEndpoint {
     pub fn of_child(child: Child, credentials: Credentials, config: StreamConfig) -> Result<Self, BindError> {
         let stream = ChildStream::new(child).ok_or_else(|| {
             let why = "the child needs `stdin(Stdio::piped())` and `stdout(Stdio::piped())`";
-            failed(io::Error::new(io::ErrorKind::InvalidInput, why))
+            bind_error(io::Error::new(io::ErrorKind::InvalidInput, why))
         })?;
         Self::new(OtherProcess::Running(Box::new(stream)), credentials, config)
     }
@@ -119,7 +119,7 @@ impl StdioEndpoint {
     /// are then left unchanged.
     pub fn of_parent(credentials: Credentials, config: StreamConfig) -> Result<Self, BindError> {
         config.validate()?;
-        Self::new(OtherProcess::Running(Box::new(parent::take().map_err(failed)?)), credentials, config)
+        Self::new(OtherProcess::Running(Box::new(parent::take().map_err(bind_error)?)), credentials, config)
     }
 
     /// Creates an endpoint over any two streams, such as pipes that this process has inherited. It can be
@@ -139,7 +139,11 @@ impl StdioEndpoint {
     fn new(other: OtherProcess, credentials: Credentials, config: StreamConfig) -> Result<Self, BindError> {
         config.validate()?;
         let sessions = Sessions::new(Arc::new(Tls::new(credentials)), config);
-        Ok(Self(Arc::new(Process { sessions, other: Mutex::new(other), closed: CancellationToken::new() })))
+        Ok(Self(Arc::new(EndpointState {
+            sessions,
+            other: Mutex::new(other),
+            closed: CancellationToken::new(),
+        })))
     }
 
     /// Returns a listener that accepts a single peer, the parent.
@@ -180,7 +184,7 @@ impl StdioEndpoint {
     }
 }
 
-fn failed(source: io::Error) -> BindError {
+fn bind_error(source: io::Error) -> BindError {
     BindError::Socket { address: Address::Stdio, source }
 }
 
@@ -188,9 +192,9 @@ fn ends() -> Ends {
     Ends { local: Address::Stdio, remote: Address::Stdio, process: None }
 }
 
-// === impl Process ===
+// === impl EndpointState ===
 
-impl Process {
+impl EndpointState {
     /// Takes the stream to the other process, or spawns the child.
     fn take_stream(&self) -> Result<Box<dyn ByteStream>, String> {
         let mut other = self.other.lock();
@@ -209,7 +213,7 @@ impl Process {
     }
 }
 
-impl fmt::Debug for Process {
+impl fmt::Debug for EndpointState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Process({:?})", self.sessions)
     }
@@ -227,8 +231,8 @@ impl Listener for StdioListener {
             self.0.closed.cancelled().await;
             return None;
         };
-        let own = Arc::clone(&self.0);
-        let handshake = Box::pin(async move { own.sessions.accept_over(stream, ends()).await });
+        let state = Arc::clone(&self.0);
+        let handshake = Box::pin(async move { state.sessions.accept_over(stream, ends()).await });
         Some(Incoming { remote_address: Address::Stdio, handshake })
     }
 

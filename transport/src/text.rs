@@ -10,7 +10,7 @@ const BYTE_ORDER_MARK: u16 = 0xfeff;
 /// reading continues with the next character.
 #[derive(Debug)]
 pub struct Utf8Reader<R> {
-    from: R,
+    inner: R,
     encoding: Option<Encoding>,
     /// A few bytes that were read, but not passed on yet.
     pending: Vec<u8>,
@@ -28,26 +28,26 @@ enum Encoding {
 // === impl Utf8Reader ===
 
 impl<R: Read> Utf8Reader<R> {
-    /// Wraps the reader `from`.
-    pub const fn new(from: R) -> Self {
-        Self { from, encoding: None, pending: Vec::new(), next_unit: None }
+    /// Wraps the reader `inner`.
+    pub const fn new(inner: R) -> Self {
+        Self { inner, encoding: None, pending: Vec::new(), next_unit: None }
     }
 
     /// Detects the encoding from the first two bytes. They are enough, since human-readable text contains no
     /// NUL characters.
     fn detect(&mut self) -> io::Result<Encoding> {
-        let mut start = self.bytes::<2>()?;
+        let mut start = self.read_bytes::<2>()?;
         let encoding = match start[..] {
             [0xff, 0xfe] | [1..=0xff, 0] => Encoding::Utf16(u16::from_le_bytes),
             [0xfe, 0xff] | [0, 1..=0xff] => Encoding::Utf16(u16::from_be_bytes),
             _ => Encoding::Utf8,
         };
         if start == [0xef, 0xbb] {
-            start.extend(self.bytes::<1>()?);
+            start.extend(self.read_bytes::<1>()?);
         }
         match (encoding, &start[..]) {
-            (Encoding::Utf16(unit), [one, other]) => {
-                self.next_unit = Some(unit([*one, *other])).filter(|unit| *unit != BYTE_ORDER_MARK);
+            (Encoding::Utf16(decode_unit), [one, other]) => {
+                self.next_unit = Some(decode_unit([*one, *other])).filter(|unit| *unit != BYTE_ORDER_MARK);
             }
             (_, [0xef, 0xbb, 0xbf]) => {}
             _ => self.pending = start,
@@ -57,16 +57,16 @@ impl<R: Read> Utf8Reader<R> {
     }
 
     /// Reads `COUNT` bytes, or fewer at the end of the input.
-    fn bytes<const COUNT: usize>(&mut self) -> io::Result<Vec<u8>> {
+    fn read_bytes<const COUNT: usize>(&mut self) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::with_capacity(COUNT);
-        self.from.by_ref().take(COUNT as u64).read_to_end(&mut bytes)?;
+        self.inner.by_ref().take(COUNT as u64).read_to_end(&mut bytes)?;
         Ok(bytes)
     }
 
     /// Reads the next UTF-16 character, and returns it as UTF-8. The result is empty at the end of the input.
-    fn character(&mut self, unit: fn([u8; 2]) -> u16) -> io::Result<Vec<u8>> {
-        let Some(first) = self.unit(unit)? else { return Ok(Vec::new()) };
-        let second = if (0xd800..0xdc00).contains(&first) { self.unit(unit)? } else { None };
+    fn read_character(&mut self, decode_unit: fn([u8; 2]) -> u16) -> io::Result<Vec<u8>> {
+        let Some(first) = self.read_unit(decode_unit)? else { return Ok(Vec::new()) };
+        let second = if (0xd800..0xdc00).contains(&first) { self.read_unit(decode_unit)? } else { None };
         let units: Vec<_> = [Some(first), second].into_iter().flatten().collect();
         String::from_utf16(&units).map(String::into_bytes).map_err(|_half| {
             self.next_unit = second;
@@ -74,13 +74,13 @@ impl<R: Read> Utf8Reader<R> {
         })
     }
 
-    fn unit(&mut self, unit: fn([u8; 2]) -> u16) -> io::Result<Option<u16>> {
+    fn read_unit(&mut self, decode_unit: fn([u8; 2]) -> u16) -> io::Result<Option<u16>> {
         if let Some(next) = self.next_unit.take() {
             return Ok(Some(next));
         }
-        match self.bytes::<2>()?[..] {
+        match self.read_bytes::<2>()?[..] {
             [] => Ok(None),
-            [one, other] => Ok(Some(unit([one, other]))),
+            [one, other] => Ok(Some(decode_unit([one, other]))),
             _ => {
                 Err(io::Error::new(ErrorKind::InvalidData, "the text is UTF-16, but ends within a character"))
             }
@@ -98,8 +98,8 @@ impl<R: Read> Read for Utf8Reader<R> {
             None => self.detect()?,
         };
         if self.pending.is_empty() {
-            let Encoding::Utf16(unit) = encoding else { return self.from.read(into) };
-            self.pending = self.character(unit)?;
+            let Encoding::Utf16(decode_unit) = encoding else { return self.inner.read(into) };
+            self.pending = self.read_character(decode_unit)?;
         }
         let count = self.pending.len().min(into.len());
         into[..count].copy_from_slice(&self.pending[..count]);

@@ -156,9 +156,12 @@ impl Tls {
         let credentials = self.credentials();
         let verifier = self.verifier(&credentials, None);
         let verdict = Arc::clone(&verifier.verdict);
-        // Send our CAs as hints. Without them, a browser offers its user every certificate that it has, and
-        // the mesh would reject them.
-        let anchors = credentials.authorities().iter().filter_map(|one| anchor_from_trusted_cert(one).ok());
+        // Send our CAs as hints. Without them, a browser offers its user every certificate that it has,
+        // although the mesh would reject those from other CAs.
+        let anchors = credentials
+            .authorities()
+            .iter()
+            .filter_map(|certificate| anchor_from_trusted_cert(certificate).ok());
         let hints = anchors.map(|anchor| DistinguishedName::in_sequence(&anchor.subject)).collect();
         let certificate = certificate.unwrap_or_else(|| presented(&credentials));
         let mut config = self.server(Arc::new(VisitorVerifier { verifier, hints }), certificate)?;
@@ -196,11 +199,11 @@ fn presented(credentials: &Credentials) -> Arc<SingleCertAndKey> {
 
 impl MeshVerifier {
     fn record(&self, verdict: Result<PeerIdentity, Refusal>) -> Result<(), Error> {
-        let answer =
+        let tls_result =
             verdict.as_ref().map(|_peer| ()).map_err(|refusal| Error::InvalidCertificate(refusal.as_tls()));
         // TLS verifies the peer once per handshake, so the first verdict is the one that applied.
         self.verdict.get_or_init(|| verdict);
-        answer
+        tls_result
     }
 
     fn verify_signature(

@@ -102,11 +102,12 @@ impl Web {
             connection = Box::new(connected.map_err(|error| outer_tls_error(&error))?);
         }
         let host = if host.contains(':') { format!("[{host}]") } else { host.clone() };
-        let mut request =
-            format!("{}://{host}:{port}{path}", address.scheme()).into_client_request().map_err(refused)?;
+        let mut request = format!("{}://{host}:{port}{path}", address.scheme())
+            .into_client_request()
+            .map_err(upgrade_error)?;
         request.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(WEBSOCKET_PROTOCOL));
         let upgraded = client_async_with_config(request, connection, Some(messages::limits())).await;
-        let (messages, _response) = upgraded.map_err(refused)?;
+        let (messages, _response) = upgraded.map_err(upgrade_error)?;
         Ok(Box::new(MessageBytes::new(messages, PING_EVERY)))
     }
 
@@ -140,7 +141,7 @@ pub(crate) async fn accept(connection: impl ByteStream) -> io::Result<impl ByteS
         Ok(response)
     };
     let accepted = accept_hdr_async_with_config(connection, confirm, Some(messages::limits())).await;
-    Ok(MessageBytes::new(accepted.map_err(refused)?, PING_EVERY))
+    Ok(MessageBytes::new(accepted.map_err(upgrade_error)?, PING_EVERY))
 }
 
 fn outer_tls_error(error: &io::Error) -> io::Error {
@@ -154,7 +155,7 @@ fn outer_tls_error(error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("the TLS of its web server: {error}{hint}"))
 }
 
-fn refused(error: tungstenite::Error) -> io::Error {
+fn upgrade_error(error: tungstenite::Error) -> io::Error {
     match error {
         tungstenite::Error::Io(error) => error,
         tungstenite::Error::Http(response) => {

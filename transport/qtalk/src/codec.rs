@@ -18,7 +18,7 @@ use serde::{
     de::{DeserializeOwned, DeserializeSeed, IgnoredAny},
 };
 
-use self::{cbor::Writer, deserializer::Deserializer, plain::Plain};
+use self::{cbor::Writer, deserializer::Deserializer, plain::Transcoder};
 
 /// Maximum nesting depth of lists and maps in a decoded value. Deeper values are rejected.
 const DEPTH_MAX: usize = 64;
@@ -42,7 +42,7 @@ pub enum Codec {
 #[non_exhaustive]
 pub enum CodecError {
     /// The bytes are not exactly one well-formed value.
-    #[error("the frame is not valid {}: {why}; both sides must use the same codec", codec.title())]
+    #[error("the frame is not valid {}: {why}; both sides must use the same codec", codec.display_name())]
     Malformed {
         /// The codec that was expected.
         codec: Codec,
@@ -88,7 +88,7 @@ struct GoJson;
 pub fn plain_cbor(frame: &[u8]) -> Result<Vec<u8>, CodecError> {
     let mut writer = Writer::with_capacity(frame.len());
     let mut deserializer = Deserializer::new(frame, Codec::Cbor);
-    Plain(&mut writer).deserialize(&mut deserializer)?;
+    Transcoder(&mut writer).deserialize(&mut deserializer)?;
     deserializer.end()?;
     Ok(writer.finish())
 }
@@ -170,7 +170,7 @@ impl Codec {
         }
     }
 
-    fn title(self) -> &'static str {
+    fn display_name(self) -> &'static str {
         match self {
             Self::Json => "JSON",
             Self::Cbor => "CBOR",
@@ -185,7 +185,7 @@ impl Codec {
 fn json_as_cbor(json: &[u8]) -> Result<Vec<u8>, CodecError> {
     let mut writer = Writer::with_capacity(json.len() + 8);
     let mut deserializer = serde_json::Deserializer::from_slice(json);
-    let read = Plain(&mut writer).deserialize(&mut deserializer).and_then(|()| deserializer.end());
+    let read = Transcoder(&mut writer).deserialize(&mut deserializer).and_then(|()| deserializer.end());
     match read {
         Ok(()) => Ok(writer.finish()),
         Err(_) if writer.depth() > DEPTH_MAX => Err(CodecError::TooDeep),

@@ -31,7 +31,7 @@ pub(crate) enum Writer {
 }
 
 /// Applies the same expression to each variant.
-macro_rules! each {
+macro_rules! dispatch {
     ($value:expr, $inner:ident => $action:expr) => {
         match $value {
             Self::Qmux($inner) => $action,
@@ -62,15 +62,15 @@ impl Handle {
     }
 
     pub(crate) fn close(&self) {
-        each!(self, handle => handle.close());
+        dispatch!(self, handle => handle.close());
     }
 
     pub(crate) async fn closed(&self) -> SessionError {
-        each!(self, handle => handle.closed().await)
+        dispatch!(self, handle => handle.closed().await)
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        each!(self, handle => handle.is_closed())
+        dispatch!(self, handle => handle.is_closed())
     }
 }
 
@@ -87,7 +87,7 @@ fn from_quic((reader, writer): (quic::Reader, quic::Writer)) -> (Reader, Writer)
 
 impl Reader {
     pub(crate) fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, ChannelError>> {
-        each!(self, half => half.poll_chunk(cx))
+        dispatch!(self, half => half.poll_chunk(cx))
     }
 
     pub(crate) fn poll_read(
@@ -95,7 +95,7 @@ impl Reader {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<Result<(), ChannelError>> {
-        each!(self, half => half.poll_read(cx, buffer))
+        dispatch!(self, half => half.poll_read(cx, buffer))
     }
 }
 
@@ -103,7 +103,7 @@ impl Reader {
 
 impl Writer {
     pub(crate) async fn write(&mut self, data: Bytes) -> Result<(), ChannelError> {
-        each!(self, half => half.write(data).await)
+        dispatch!(self, half => half.write(data).await)
     }
 
     pub(crate) fn poll_write(
@@ -111,15 +111,15 @@ impl Writer {
         cx: &mut Context<'_>,
         data: &[u8],
     ) -> Poll<Result<usize, ChannelError>> {
-        each!(self, half => half.poll_write(cx, data))
+        dispatch!(self, half => half.poll_write(cx, data))
     }
 
     pub(crate) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ChannelError>> {
-        each!(self, half => half.poll_flush(cx))
+        dispatch!(self, half => half.poll_flush(cx))
     }
 
     pub(crate) fn close_write(&mut self) {
-        each!(self, half => half.close_write());
+        dispatch!(self, half => half.close_write());
     }
 
     #[cfg(feature = "carriers")]
@@ -134,6 +134,6 @@ impl Writer {
 
     #[cfg(not(feature = "carriers"))]
     pub(crate) fn closed(&self) -> impl Future<Output = ()> + Send + use<> {
-        each!(self, half => half.closed())
+        dispatch!(self, half => half.closed())
     }
 }

@@ -62,7 +62,7 @@ impl Session {
     /// # Panics
     /// If called outside a tokio runtime with timers enabled.
     pub fn new(io: impl AsyncRead + AsyncWrite + Send + 'static, config: Config) -> Self {
-        Self::of(Handle::Qmux(qmux::Handle::spawn(ByteStream::new(io), config)))
+        Self::from_handle(Handle::Qmux(qmux::Handle::spawn(ByteStream::new(io), config)))
     }
 
     /// Starts a session on a message-based transport, such as the binary messages of a WebSocket. Each
@@ -74,10 +74,10 @@ impl Session {
         io: impl Stream<Item = io::Result<Bytes>> + Sink<Bytes, Error = io::Error> + Send + 'static,
         config: Config,
     ) -> Self {
-        Self::of(Handle::Qmux(qmux::Handle::spawn(Items::new(io), config)))
+        Self::from_handle(Handle::Qmux(qmux::Handle::spawn(Items::new(io), config)))
     }
 
-    pub(crate) const fn of(handle: Handle) -> Self {
+    pub(crate) const fn from_handle(handle: Handle) -> Self {
         Self { handle }
     }
 

@@ -67,7 +67,7 @@ impl FromStr for Address {
         if let Some(name) = strip_prefix(input, "relay://").filter(|name| crate::is_name(name)) {
             return Ok(Self::Relay(name.to_owned()));
         }
-        // In `unix:4433`, `unix` is a host.
+        // If only a port follows, `unix` or `stdio` is a host name and not a scheme, as in `unix:4433`.
         let after_prefix = |scheme| strip_prefix(input, scheme).filter(|rest| rest.parse::<u16>().is_err());
         if let Some(path) = after_prefix("unix:") {
             return unix(path)
@@ -84,8 +84,8 @@ impl FromStr for Address {
         };
         let end = location.find(['/', '?']).unwrap_or(location.len());
         let (location, path) = location.split_at(end);
-        let read = scheme.read(location, path);
-        read.map_err(|problem| parse_error(text, problem, scheme.suggest(location)))
+        let parsed = scheme.parse_address(location, path);
+        parsed.map_err(|problem| parse_error(text, problem, scheme.suggest(location)))
     }
 }
 
@@ -99,7 +99,8 @@ impl HostScheme {
             if let Some(location) = rest.strip_prefix("//") {
                 return Some(SchemeAndLocation { scheme, location });
             }
-            // `quic:127.0.0.1:4433` lacks its slashes; in `quic:4433`, `quic` is the host.
+            // Accept a scheme without its slashes, as in `quic:127.0.0.1:4433`. In `quic:4433`, however,
+            // `quic` is the host.
             if rest.contains(':') {
                 return Some(SchemeAndLocation { scheme, location: rest });
             }
@@ -111,7 +112,7 @@ impl HostScheme {
         }
     }
 
-    fn read(self, location: &str, path: &str) -> Result<Address, &'static str> {
+    fn parse_address(self, location: &str, path: &str) -> Result<Address, &'static str> {
         let HostAndPort { host, port } = host_and_port(location)?;
         let port = port.filter(|port| !port.is_empty());
         let port = port.map(|port| port.parse().map_err(|_no_number| "its port is not a number up to 65535"));
@@ -206,8 +207,8 @@ fn unix(rest: &str) -> Result<Address, BadSocketPath> {
 fn host_and_port(location: &str) -> Result<HostAndPort<'_>, &'static str> {
     let (host, port) = match location.strip_prefix('[') {
         Some(inner) => {
-            let (host, after_prefix) = inner.split_once(']').ok_or("its bracket is not closed")?;
-            (host, after_prefix.strip_prefix(':'))
+            let (host, after_bracket) = inner.split_once(']').ok_or("its bracket is not closed")?;
+            (host, after_bracket.strip_prefix(':'))
         }
         None if location.matches(':').count() > 1 => return Err("an IPv6 address needs brackets"),
         None => location.split_once(':').map_or((location, None), |(host, port)| (host, Some(port))),

@@ -224,8 +224,8 @@ impl Authority {
         options.lineage.write(&mut params, issuer);
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        // Set both purposes, as SPIFFE requires for every certificate. Only the role prevents a client from
-        // being dialled.
+        // Set both key usages, as SPIFFE requires for every certificate. A client cannot be dialled because
+        // of its role, not because of its key usage.
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth];
         let own = params.signed_by(key, &self.0.issuer)?.pem();
@@ -347,8 +347,8 @@ pub(super) fn mark_as_authority(params: &mut CertificateParams, path_length: u8)
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
 }
 
-/// Records the sequence number of the latest revocation list in the subject. Later lists use it to decide
-/// whether the certificate was issued before or after a revocation.
+/// Records the sequence number of the latest revocation list in the certificate's subject. Verifiers compare
+/// it with later lists to decide whether the certificate was issued before or after a revocation.
 pub(super) fn record_list_number(params: &mut CertificateParams, number: u64) -> Result<(), IdentityError> {
     if number > 0 {
         let number = DnValue::PrintableString(number.to_string().as_str().try_into()?);

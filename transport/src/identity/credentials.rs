@@ -43,8 +43,8 @@ struct Inner {
     authority_not_after: SystemTime,
     /// The trusted CA certificates.
     authorities: Vec<CertificateDer<'static>>,
-    /// Derives further secrets from the private key.
-    derive: hmac::Key,
+    /// An HMAC key for deriving further secrets from the private key.
+    derivation_key: hmac::Key,
 }
 
 impl Credentials {
@@ -81,12 +81,19 @@ impl Credentials {
         let expiry_times = authorities.iter().map(|authority| Ok(Validity::of(authority)?.not_after));
         let expiry_times = expiry_times.collect::<Result<Vec<_>, IdentityError>>()?;
         let authority_not_after = expiry_times.into_iter().max().unwrap_or(validity.not_after);
-        let derive = hmac::Key::new(hmac::HMAC_SHA256, key.secret_der());
+        let derivation_key = hmac::Key::new(hmac::HMAC_SHA256, key.secret_der());
         let certified = CertifiedKey::new(chain, signing);
         certified.keys_match().map_err(|_other| IdentityError::KeyMismatch)?;
         let certified = Arc::new(certified);
-        let inner =
-            Arc::new(Inner { peer, certified, trust, validity, authority_not_after, authorities, derive });
+        let inner = Arc::new(Inner {
+            peer,
+            certified,
+            trust,
+            validity,
+            authority_not_after,
+            authorities,
+            derivation_key,
+        });
         Ok(Self { inner, revocations: Revocations::default() })
     }
 
@@ -230,6 +237,7 @@ impl Credentials {
         now: UnixTime,
     ) -> Result<PeerIdentity, CertificateRefused> {
         let peer = self.inner.trust.verify(chain, now)?;
+        // Despite its name, `revoke` only checks whether the peer is revoked.
         if self.revocations.revoke(&peer) { Err(CertificateRefused::Revoked) } else { Ok(peer) }
     }
 
@@ -258,7 +266,7 @@ impl Credentials {
     /// Checks a newly issued certificate: it must be for the key in the request, and valid now.
     ///
     /// # Errors
-    /// The requester could not use the certificate.
+    /// The requester would not be able to use the certificate.
     pub fn check_issued(
         &self,
         certificate: &str,
@@ -303,7 +311,7 @@ impl Credentials {
     /// cannot be computed without the key.
     pub(crate) fn secret(&self, purpose: &str) -> [u8; 32] {
         let mut secret = [0; 32];
-        secret.copy_from_slice(hmac::sign(&self.inner.derive, purpose.as_bytes()).as_ref());
+        secret.copy_from_slice(hmac::sign(&self.inner.derivation_key, purpose.as_bytes()).as_ref());
         secret
     }
 

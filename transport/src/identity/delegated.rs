@@ -126,7 +126,7 @@ impl Authority {
     pub fn current(&self) -> Self {
         let (Some(_), Some(dir)) = (self.intermediate(), self.dir()) else { return self.clone() };
         match AuthorityFiles::read(dir) {
-            Ok(AuthorityFiles::Complete(now)) if now.trusted().id == self.trusted().id => now,
+            Ok(AuthorityFiles::Complete(reloaded)) if reloaded.trusted().id == self.trusted().id => reloaded,
             // The files are being replaced, so keep the loaded CA.
             _ => self.clone(),
         }

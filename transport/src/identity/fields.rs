@@ -26,7 +26,7 @@ const UNIVERSAL_STRING: u8 = 0x1C;
 
 /// Maximum encoded length of one arc of an object identifier: 63 bits, which fit in the `u64` that rcgen
 /// uses. A CA whose subject has a longer arc fails to open.
-const NUMBER_BYTES_MAX: usize = 9;
+const ARC_BYTES_MAX: usize = 9;
 
 const KEY_IDENTIFIER: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.14");
 const KEY_USAGE: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.15");
@@ -94,7 +94,14 @@ impl<'a> CertificateFields<'a> {
                 extensions.push(Entry::of(extension)?);
             }
         }
-        Some(Self { signed, signature: bits(signature)?, key: key_in(key)?, validity, subject, extensions })
+        Some(Self {
+            signed,
+            signature: bit_string_bytes(signature)?,
+            key: key_from_spki(key)?,
+            validity,
+            subject,
+            extensions,
+        })
     }
 
     /// Returns the validity period, or `None` if a date is malformed or before 1970.
@@ -104,7 +111,7 @@ impl<'a> CertificateFields<'a> {
         Some(Validity { not_before: system_time(from)?, not_after: system_time(to)? })
     }
 
-    /// Returns the value of the first subject attribute of this kind.
+    /// Returns the value of the first subject attribute with this object identifier.
     pub(super) fn attribute(&self, oid: &[u64]) -> Option<&'a str> {
         for set in elements(self.subject, Tag::Sequence)? {
             for attribute in elements(set, Tag::Set)? {
@@ -123,7 +130,7 @@ impl<'a> CertificateFields<'a> {
         for set in elements(self.subject, Tag::Sequence)? {
             let [attribute] = elements(set, Tag::Set)?[..] else { return None };
             let attribute = Entry::of(attribute)?;
-            name.push(DnType::from_oid(&attribute.arcs()?), attribute.as_name()?);
+            name.push(DnType::from_oid(&attribute.arcs()?), attribute.to_dn_value()?);
         }
         Some(name)
     }
@@ -199,7 +206,7 @@ impl<'a> Entry<'a> {
         let mut arcs = Vec::new();
         for bytes in self.oid.split_inclusive(|byte| *byte < 0x80) {
             let is_padded = bytes.first() == Some(&0x80);
-            if is_padded || bytes.len() > NUMBER_BYTES_MAX || *bytes.last()? >= 0x80 {
+            if is_padded || bytes.len() > ARC_BYTES_MAX || *bytes.last()? >= 0x80 {
                 return None;
             }
             let number = bytes.iter().fold(0_u64, |number, byte| (number << 7) | u64::from(*byte & 0x7F));
@@ -215,11 +222,11 @@ impl<'a> Entry<'a> {
     }
 
     fn text(&self) -> Option<&'a str> {
-        let texts = [Tag::Utf8String, Tag::PrintableString, Tag::Ia5String, Tag::NumericString];
-        str::from_utf8(self.value).ok().filter(|_| self.tag.is_some_and(|tag| texts.contains(&tag)))
+        let string_tags = [Tag::Utf8String, Tag::PrintableString, Tag::Ia5String, Tag::NumericString];
+        str::from_utf8(self.value).ok().filter(|_| self.tag.is_some_and(|tag| string_tags.contains(&tag)))
     }
 
-    fn as_name(&self) -> Option<DnValue> {
+    fn to_dn_value(&self) -> Option<DnValue> {
         let bytes = self.value;
         let Some(tag) = self.tag else {
             return UniversalString::from_utf32be(bytes.to_vec()).ok().map(DnValue::UniversalString);
@@ -250,7 +257,7 @@ impl CertifiableKey {
     }
 
     fn parse_with(algorithms: &[&'static SignatureAlgorithm], info: &[u8]) -> Result<Self, IdentityError> {
-        let key = key_in(info).ok_or(IdentityError::UnsupportedKey)?;
+        let key = key_from_spki(info).ok_or(IdentityError::UnsupportedKey)?;
         for &algorithm in algorithms {
             let key = Self { algorithm, key: key.to_vec() };
             if key.subject_public_key_info() == info {
@@ -288,14 +295,14 @@ fn elements(value: &[u8], tag: Tag) -> Option<Vec<&[u8]>> {
     Some(elements)
 }
 
-fn bits(value: &[u8]) -> Option<&[u8]> {
+fn bit_string_bytes(value: &[u8]) -> Option<&[u8]> {
     Some(BitStringRef::from_der(value).ok()?.raw_bytes())
 }
 
 /// The key in a `SubjectPublicKeyInfo`.
-fn key_in(info: &[u8]) -> Option<&[u8]> {
+fn key_from_spki(info: &[u8]) -> Option<&[u8]> {
     let [_algorithm, key] = elements(info, Tag::Sequence)?[..] else { return None };
-    bits(key)
+    bit_string_bytes(key)
 }
 
 /// Converts a certificate time to Unix time. The year has two digits until 2049, and four after that.

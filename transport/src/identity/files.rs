@@ -1,9 +1,9 @@
 //! Reads and writes files that contain secrets. The files are private to their owner, written atomically, and
 //! protected by an inter-process lock.
 //!
-//! A file written by root is handed to the owner of its directory, so an administrator's command never leaves
-//! files that a node running as another user cannot read. New files are never opened through a symlink, so
-//! that user cannot redirect root's writes.
+//! When root writes a file, the file's owner is changed to the owner of its directory. An administrator's
+//! command therefore never leaves files that a node running as another user cannot read. New files are never
+//! opened through a symlink, so the directory's owner cannot redirect root's writes.
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions},
@@ -22,8 +22,8 @@ pub(super) struct Lock(#[expect(dead_code, reason = "closing the file releases t
 pub(super) fn lock(dir: &Path) -> Result<Lock, IdentityError> {
     ensure_dir(dir)?;
     let path = dir.join("lock");
-    let file = open_lock(&path).map_err(|source| failed(&path, source))?;
-    file.lock().map_err(|source| failed(&path, source))?;
+    let file = open_lock(&path).map_err(|source| file_error(&path, source))?;
+    file.lock().map_err(|source| file_error(&path, source))?;
     Ok(Lock(file))
 }
 
@@ -32,13 +32,13 @@ pub(super) fn read(path: &Path) -> Result<Option<String>, IdentityError> {
     match fs::read(path) {
         Ok(bytes) => Ok(Some(pem::text(&bytes))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(failed(path, error)),
+        Err(error) => Err(file_error(path, error)),
     }
 }
 
 /// Reads a file that must exist into a string.
 pub(super) fn read_existing(path: &Path) -> Result<String, IdentityError> {
-    fs::read(path).map(|bytes| pem::text(&bytes)).map_err(|source| failed(path, source))
+    fs::read(path).map(|bytes| pem::text(&bytes)).map_err(|source| file_error(path, source))
 }
 
 /// Writes a file atomically with mode 0600. Readers see either the old or the new contents.
@@ -49,14 +49,14 @@ pub(super) fn write(path: &Path, text: &str) -> Result<(), IdentityError> {
         // Remove the temporary file, which may contain a secret. If that also fails, report the original
         // error.
         drop(fs::remove_file(&temp_path));
-        failed(path, source)
+        file_error(path, source)
     })
 }
 
 /// Removes a file, unless another process has done so.
 pub(super) fn remove(path: &Path) -> Result<(), IdentityError> {
     match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed(path, error)),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(file_error(path, error)),
         _ => Ok(()),
     }
 }
@@ -84,7 +84,7 @@ pub(super) fn ensure_dir(dir: &Path) -> Result<(), IdentityError> {
         Ok(()) => warn_if_chown_failed(dir, owner::chown_dir(dir)),
         // Another process created it first.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists && dir.is_dir() => {}
-        Err(source) => return Err(failed(dir, source)),
+        Err(source) => return Err(file_error(dir, source)),
     }
     Ok(())
 }
@@ -114,7 +114,7 @@ fn warn_if_chown_failed(path: &Path, chown_result: io::Result<()>) {
 
 /// Creates a file, which must not exist.
 fn create_new(path: &Path) -> io::Result<File> {
-    let file = private(OpenOptions::new().create_new(true).write(true)).open(path)?;
+    let file = with_private_mode(OpenOptions::new().create_new(true).write(true)).open(path)?;
     warn_if_chown_failed(path, owner::chown_file(&file, path));
     Ok(file)
 }
@@ -133,13 +133,13 @@ fn open_lock(path: &Path) -> io::Result<File> {
     }
 }
 
-fn private(options: &mut OpenOptions) -> &mut OpenOptions {
+fn with_private_mode(options: &mut OpenOptions) -> &mut OpenOptions {
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(options, 0o600);
     options
 }
 
-/// Hands files created by root to the owner of their directory.
+/// Changes the owner of files created by root to the owner of their directory.
 #[cfg(unix)]
 mod owner {
     use std::{
@@ -194,7 +194,7 @@ mod owner {
     }
 }
 
-fn failed(path: &Path, source: io::Error) -> IdentityError {
+fn file_error(path: &Path, source: io::Error) -> IdentityError {
     IdentityError::File { path: path.to_owned(), source }
 }
 

@@ -136,12 +136,18 @@ impl Host {
     fn read_stored(&self, role: Role, name: &str) -> Result<Option<Credentials>, IdentityError> {
         let owner_dir = self.owner_dir(role, name);
         let Some(certificate) = files::read(&owner_dir.join(CERTIFICATE_FILE))? else { return Ok(None) };
-        self.with_key(&owner_dir, &certificate).and_then(|loaded| check_owner(loaded, role, name)).map(Some)
+        self.credentials_with_stored_key(&owner_dir, &certificate)
+            .and_then(|loaded| check_owner(loaded, role, name))
+            .map(Some)
     }
 
-    /// Pairs `certificate` with its key in `owner_dir`. If a join was interrupted, the key is still in the
-    /// file used for the join request.
-    fn with_key(&self, owner_dir: &Path, certificate: &str) -> Result<Credentials, IdentityError> {
+    /// Builds credentials from `certificate` and its key in `owner_dir`. If a join was interrupted, the key
+    /// is still in the file used for the join request.
+    fn credentials_with_stored_key(
+        &self,
+        owner_dir: &Path,
+        certificate: &str,
+    ) -> Result<Credentials, IdentityError> {
         let read = |path: &Path| {
             let key = files::read_existing(path)?;
             Credentials::from_pem(certificate, &key, &self.trusted_pem)
@@ -163,7 +169,8 @@ impl Host {
         certificate_pem: &str,
     ) -> Result<Credentials, IdentityError> {
         let owner_dir = self.owner_dir(role, name);
-        let credentials = check_owner(self.with_key(&owner_dir, certificate_pem)?, role, name)?;
+        let credentials =
+            check_owner(self.credentials_with_stored_key(&owner_dir, certificate_pem)?, role, name)?;
         match self.read_stored(role, name) {
             Ok(Some(stored)) if stored.expires_at() >= credentials.expires_at() => Ok(stored),
             _ => {
@@ -217,7 +224,7 @@ fn join_request_key_file(invitation: &Invitation) -> String {
 }
 
 /// Stores the root CA certificate, which makes this directory part of the mesh.
-pub(super) fn trust(dir: &Path, authority_pem: &str) -> Result<Host, IdentityError> {
+pub(super) fn store_root_certificate(dir: &Path, authority_pem: &str) -> Result<Host, IdentityError> {
     let authority = dir.join(AUTHORITY);
     {
         let _lock = files::lock(&authority)?;
@@ -230,7 +237,7 @@ pub(super) fn trust(dir: &Path, authority_pem: &str) -> Result<Host, IdentityErr
 }
 
 /// Stores seed addresses, so that this host's nodes can find the mesh.
-pub(super) fn remember_seeds(dir: &Path, addresses: &[Address]) -> Result<(), IdentityError> {
+pub(super) fn store_seeds(dir: &Path, addresses: &[Address]) -> Result<(), IdentityError> {
     let lines: String = addresses.iter().map(|address| format!("{address}\n")).collect();
     files::write(&dir.join(SEEDS_FILE), &lines)
 }
@@ -309,12 +316,13 @@ fn read_or_issue(dir: &Path, authority: &Authority, name: &str) -> Result<Creden
 fn needs_renewal(existing: &Credentials, authority: &Authority, name: &str) -> Result<bool, IdentityError> {
     let now = SystemTime::now();
     let is_revoked = match authority.has_revoked(&existing.peer_identity()) {
-        // Keep using the certificate until it expires. Peers check it for revocation themselves.
+        // The revocation status is unknown, so keep using the certificate until it expires. Peers check it
+        // for revocation themselves.
         Err(error) if existing.expires_at() > now => {
             tracing::warn!(target: "qmesh::transport", %error, "the certificate of {name} is not renewed");
             return Ok(false);
         }
-        known => known?,
+        result => result?,
     };
     if is_revoked {
         return Err(IdentityError::Revoked { role: Role::Node, name: name.to_owned() });

@@ -131,7 +131,7 @@ impl Invitation {
     /// Decodes an invitation from the binary contents of a token.
     #[cfg(any(test, feature = "__fuzzing"))]
     pub(super) fn from_content(content: &[u8]) -> Option<Self> {
-        read(content)
+        decode_content(content)
     }
 
     /// The id by which the issuer looks up the invitation. It does not reveal the secret.
@@ -200,14 +200,15 @@ impl FromStr for Invitation {
         let text: String = text.split_whitespace().collect();
         let encoded = text.strip_prefix(PREFIX).ok_or(InvitationError::NotAToken)?;
         let bytes = BASE64URL_NOPAD.decode(encoded.as_bytes()).map_err(|_other| InvitationError::Damaged)?;
-        let (content, sum) = bytes.split_last_chunk::<CHECKSUM_BYTES>().ok_or(InvitationError::Damaged)?;
-        if checksum(content) != *sum {
+        let (content, expected_sum) =
+            bytes.split_last_chunk::<CHECKSUM_BYTES>().ok_or(InvitationError::Damaged)?;
+        if checksum(content) != *expected_sum {
             return Err(InvitationError::Damaged);
         }
         if content.first().is_some_and(|version| *version != VERSION) {
             return Err(InvitationError::Newer);
         }
-        read(content).ok_or(InvitationError::Damaged)
+        decode_content(content).ok_or(InvitationError::Damaged)
     }
 }
 
@@ -230,7 +231,7 @@ fn checksum(content: &[u8]) -> [u8; CHECKSUM_BYTES] {
     sum
 }
 
-fn read(content: &[u8]) -> Option<Invitation> {
+fn decode_content(content: &[u8]) -> Option<Invitation> {
     let (&[_version, role], mut rest) = content.split_first_chunk::<2>()?;
     let role = match role {
         0 => Role::Node,
@@ -249,7 +250,7 @@ fn read(content: &[u8]) -> Option<Invitation> {
         }
         let address = take_text(&mut rest)?;
         // Skip addresses that this version cannot parse: newer versions may add schemes.
-        addresses.extend(address.parse().ok().filter(|read: &Address| read.to_string() == address));
+        addresses.extend(address.parse().ok().filter(|parsed: &Address| parsed.to_string() == address));
     }
     // Reject larger expiry times, which do not fit in a `SystemTime` on every platform.
     let expires = Some(u64::from_be_bytes(*expires)).filter(|end| *end <= u32::MAX.into())?;

@@ -85,8 +85,9 @@ impl Issuer {
     }
 
     /// Whether this issuer should renew the peer's certificate. It renews certificates from its own CA at any
-    /// time. It renews those from another CA only in the last third of their lifetime, when that CA appears
-    /// to be gone. Revoking a host therefore normally affects only the members that this host admitted.
+    /// time. It renews certificates from another CA only in the last third of their lifetime, because that CA
+    /// has then evidently failed to renew them. Revoking a host therefore normally affects only the members
+    /// that this host admitted.
     #[must_use]
     pub fn renews(&self, peer: &PeerIdentity, now: SystemTime) -> bool {
         let authority = self.authority.current();

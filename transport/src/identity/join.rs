@@ -86,13 +86,14 @@ impl Identity {
         }
         let key = host::join_request_key(dir, &invitation)?;
         let IssuedPems { certificate, authority } = match request_with_retries(&invitation, &key).await {
-            // Another process on this host has just used the token.
+            // The request failed, but another process on this host has just joined with the same token.
             Err(_refused) if has_joined(&invitation, dir)? => return Ok(Self::open(dir)?),
             result => result?,
         };
-        let host = host::trust(dir, &authority)?;
-        // Store the certificate last: without the seed addresses, the host could never find the mesh.
-        host::remember_seeds(dir, &invitation.addresses)?;
+        let host = host::store_root_certificate(dir, &authority)?;
+        // Store the seeds before the certificate: a host with a certificate but no seed addresses could never
+        // find the mesh.
+        host::store_seeds(dir, &invitation.addresses)?;
         host.store_invited(&invitation, &key, &certificate)?;
         Ok(Self::open(dir)?)
     }
@@ -118,7 +119,7 @@ struct IssuedPems {
     authority: String,
 }
 
-/// The failures from one round of requests to all nodes.
+/// The failures from one attempt, which contacts all of the invitation's nodes.
 #[derive(Default)]
 struct Failures {
     /// The rejections and connection errors.

@@ -57,8 +57,12 @@ impl JoinRequest {
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (invitation, rest) = bytes.split_first_chunk::<16>()?;
         let (proof, public_key) = rest.split_first_chunk::<32>()?;
-        let is_key = (1..=PUBLIC_KEY_BYTES_MAX).contains(&public_key.len());
-        is_key.then(|| Self { invitation: *invitation, proof: *proof, public_key: public_key.to_vec() })
+        let is_valid_length = (1..=PUBLIC_KEY_BYTES_MAX).contains(&public_key.len());
+        is_valid_length.then(|| Self {
+            invitation: *invitation,
+            proof: *proof,
+            public_key: public_key.to_vec(),
+        })
     }
 
     /// Whether the request is for this key.
@@ -73,8 +77,8 @@ impl JoinAnswer {
     pub(crate) fn encode(&self) -> Vec<u8> {
         match self {
             Self::Certificate(pem) => [&[CERTIFICATE], pem.as_bytes()].concat(),
-            Self::Refused(why) => refusal(why, b""),
-            Self::RetryLater(why) => refusal(why, &[RETRY_SUFFIX]),
+            Self::Refused(why) => encode_refusal(why, b""),
+            Self::RetryLater(why) => encode_refusal(why, &[RETRY_SUFFIX]),
         }
     }
 
@@ -94,9 +98,9 @@ impl JoinAnswer {
     }
 }
 
-fn refusal(why: &str, end: &[u8]) -> Vec<u8> {
+fn encode_refusal(why: &str, suffix: &[u8]) -> Vec<u8> {
     let length = why.floor_char_boundary(REFUSAL_BYTES_MAX);
-    [&[REFUSED], &why.as_bytes()[..length], end].concat()
+    [&[REFUSED], &why.as_bytes()[..length], suffix].concat()
 }
 
 #[cfg(test)]

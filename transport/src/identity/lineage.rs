@@ -22,8 +22,8 @@ use super::{
     peer::issued_under,
 };
 
-/// Maximum number of hosts listed in a renewed certificate. The attribute holds up to 1024 characters. Beyond
-/// that number, the certificate is not renewed, and the host needs an invitation.
+/// Maximum number of hosts listed in a renewed certificate, whose attribute holds up to 1024 characters. A
+/// certificate that depends on more hosts is not renewed, and its owner needs an invitation.
 const ORIGINS_MAX: usize = 8;
 const DESCRIPTION: [u64; 4] = [2, 5, 4, 13];
 const FROM: &str = "from ";

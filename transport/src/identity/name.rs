@@ -45,8 +45,8 @@ impl SpiffeId {
         let mut parts = uri.strip_prefix("spiffe://")?.split('/');
         let (mesh, role, name) = (parts.next()?, parts.next()?, parts.next()?);
         let role = [Role::Node, Role::Client].into_iter().find(|known| known.segment() == role)?;
-        let complete = parts.next().is_none() && is_name(mesh) && is_name(name);
-        complete.then(|| Self { mesh: mesh.to_owned(), role, name: name.to_owned() })
+        let is_valid = parts.next().is_none() && is_name(mesh) && is_name(name);
+        is_valid.then(|| Self { mesh: mesh.to_owned(), role, name: name.to_owned() })
     }
 }
 

@@ -27,7 +27,7 @@ use parking_lot::RwLock;
 use rustls_pki_types::CertificateDer;
 
 use self::lists::Lists;
-pub(super) use self::stored::{path, read_all, set_aside};
+pub(super) use self::stored::{back_up_corrupt_list, path, read_all};
 use super::{PeerIdentity, Role, lineage::IssuingHost, name, peer::is_signed_by, trust::authority_id};
 use crate::NodeId;
 
@@ -161,7 +161,7 @@ impl RevocationList {
         }
         let number = field("number").and_then(|text| text.parse().ok()).ok_or(RevocationError::Malformed)?;
         let entry = |RevokedOwner { role, name, number }| (OwnerKey { role, name }, number);
-        let revoked: Revoked = lines.filter_map(owner).take(REVOKED_MAX).map(entry).collect();
+        let revoked: Revoked = lines.filter_map(parse_owner).take(REVOKED_MAX).map(entry).collect();
         Ok(Self(Arc::new(Inner { text: text.to_owned(), authority, number, revoked })))
     }
 
@@ -213,8 +213,9 @@ impl RevocationList {
     }
 }
 
-/// Parses an owner line. Other lines are reserved for newer versions.
-fn owner(line: &str) -> Option<RevokedOwner> {
+/// Parses a line that names a revoked owner. Returns `None` for other lines, which are reserved for newer
+/// versions.
+fn parse_owner(line: &str) -> Option<RevokedOwner> {
     let mut words = line.split(' ');
     let (role, owner, number) = (words.next()?, words.next()?, words.next()?);
     let role = [Role::Node, Role::Client].into_iter().find(|known| known.to_string() == role)?;
@@ -245,9 +246,9 @@ impl Revocations {
         self.0.read().values().flat_map(|lists| lists.all().iter().cloned()).collect()
     }
 
-    /// Returns `true` if these revocations may lack some from a list that a peer announces, so the list
-    /// should be fetched. `is_older` means that the peer also has a newer list, which omits some of this
-    /// list's revocations.
+    /// Returns `true` if a list that a peer announces may contain revocations that are missing here, so it
+    /// should be fetched. `is_older` means that the peer also has a newer list, which omits some of the
+    /// announced list's revocations.
     #[must_use]
     pub fn lack(&self, authority: NodeId, number: u64, is_older: bool) -> bool {
         self.0

@@ -115,7 +115,9 @@ impl Authority {
                 let path = revocation::path(dir, self.trusted().id);
                 let known = loop {
                     match self.revocations() {
-                        Err(IdentityError::Revocations { path, .. }) => revocation::set_aside(&path)?,
+                        Err(IdentityError::Revocations { path, .. }) => {
+                            revocation::back_up_corrupt_list(&path)?
+                        }
                         known => break known?,
                     }
                 };
@@ -177,9 +179,9 @@ impl Authority {
         Ok(self.lists()?.iter().any(|list| list.revokes_since(role, name, number)))
     }
 
-    /// Returns the number of the latest list, to record in new certificates. If the list cannot be read, the
-    /// current time works as well for an owner with a new key, because it is later than every revocation so
-    /// far.
+    /// Returns the number of the latest list, to record in new certificates. If the list cannot be read,
+    /// returns the current time in milliseconds. That is safe for an owner with a new key, because lists are
+    /// numbered by time, so it is later than every revocation so far.
     pub(super) fn number_for_certificates(&self) -> u64 {
         match self.revocations() {
             Ok(list) => list.map_or(0, |list| list.number()),
@@ -190,9 +192,9 @@ impl Authority {
         }
     }
 
-    /// Returns the list number for a renewed certificate, which is the number in the key's first certificate.
-    /// A number in the future is clamped: this CA cannot have issued it, and it would escape every
-    /// revocation.
+    /// Returns the list number for a renewed certificate. This is `first`, the number in the key's first
+    /// certificate, if there is one. A number in the future is clamped: this CA cannot have issued it, and it
+    /// would escape every revocation.
     pub(super) fn number_for_renewal(&self, first: Option<u64>) -> u64 {
         let newest = self.number_for_certificates();
         first.map_or(newest, |first| first.min(newest.max(unix_ms())))

@@ -268,7 +268,7 @@ fn mismatched_files_have_distinct_error_kinds() {
 }
 
 #[test]
-fn given_credentials_serve_their_own_name_and_role_only() {
+fn a_pem_identity_has_credentials_only_for_its_own_name_and_role() {
     let issued = authority().issue("lobby", Role::Node).unwrap();
     let identity =
         Identity::pem(issued.certificate_pem(), &issued.key().to_pem(), issued.authority_pem()).unwrap();
@@ -322,7 +322,7 @@ fn a_certificate_that_can_sign_others_is_not_a_member_certificate() {
     use ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
     use KeyUsagePurpose::{CrlSign, DigitalSignature, KeyCertSign};
     let both = [ClientAuth, ServerAuth];
-    // Existing clients may have certificates of the second form.
+    // Existing clients may have certificates that allow only `ClientAuth`.
     for (extended, usages) in [
         (&both[..], &[DigitalSignature][..]),
         (&[ClientAuth][..], &[DigitalSignature][..]),

@@ -74,20 +74,24 @@ impl Trust {
         let path = parsed
             .verify_for_usage(ALL_VERIFICATION_ALGS, &self.anchors, intermediates, now, usage, None, None)
             .map_err(refusal)?;
-        // Check this here, because webpki does not: SPIFFE forbids members to sign certificates.
+        // Reject a member certificate that can sign certificates. SPIFFE forbids this, but webpki does not
+        // check it.
         if fields.signs_certificates() {
             return Err(CertificateRefused::Purpose);
         }
         let key = &path.anchor().subject_public_key_info;
         let anchor_index = self.anchors.iter().position(|anchor| anchor.subject_public_key_info == *key);
         let authority = anchor_index.and_then(|at| authority_id(self.authorities.get(at)?));
-        // This may include certificates that the chain does not need. That is safe: they grant nothing, and
-        // can only cause a rejection.
+        // Collect the hosts of all presented intermediates, even those that the chain does not need. That is
+        // safe: extra hosts grant nothing, and can only cause a rejection.
         let issuers = intermediates.iter().filter_map(IssuingHost::named_by).collect();
         let mut needed = path.intermediate_certificates();
         let nearest = path.intermediate_certificates().next();
-        let signer = nearest.map(|own| NodeId::of_public_key(&own.subject_public_key_info())).or(authority);
-        let host = nearest.and_then(|own| IssuingHost::named_by(&own.der())).map(|host| host.name);
+        let signer = nearest
+            .map(|intermediate| NodeId::of_public_key(&intermediate.subject_public_key_info()))
+            .or(authority);
+        let host =
+            nearest.and_then(|intermediate| IssuingHost::named_by(&intermediate.der())).map(|host| host.name);
         let has_unnamed_issuer =
             needed.any(|certificate| IssuingHost::named_by(&certificate.der()).is_none());
         Ok(peer.with_verified_chain(VerifiedChain { authority, signer, host, issuers, has_unnamed_issuer }))

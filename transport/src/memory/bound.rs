@@ -32,19 +32,16 @@ impl BoundEndpoint {
 
     /// Dequeues the next incoming dial.
     pub(super) fn next_dial(&self) -> NextDial {
-        self.shared.without_time(|network| {
-            match network.bound(self.binding).map(|bound| bound.dials.as_mut()) {
-                None | Some(None) => NextDial::Closed,
-                Some(Some(dials)) => dials.pop_front().map_or(NextDial::NoneYet, NextDial::Dial),
-            }
+        self.shared.update(|network| match network.bound(self.binding).map(|bound| bound.dials.as_mut()) {
+            None | Some(None) => NextDial::Closed,
+            Some(Some(dials)) => dials.pop_front().map_or(NextDial::NoneYet, NextDial::Dial),
         })
     }
 
     /// Rejects all queued and future dials.
     pub(super) fn close_listener(&self) {
-        let refused = self
-            .shared
-            .without_time(|network| network.bound(self.binding).and_then(|bound| bound.dials.take()));
+        let refused =
+            self.shared.update(|network| network.bound(self.binding).and_then(|bound| bound.dials.take()));
         drop(refused);
         self.shared.incoming().notify_waiters();
     }
@@ -53,7 +50,7 @@ impl BoundEndpoint {
 impl Drop for BoundEndpoint {
     fn drop(&mut self) {
         // Dropping the queued dials notifies their dialers, so do it only after the lock is released.
-        let unbound = self.shared.without_time(|network| network.unbind(self.binding));
+        let unbound = self.shared.update(|network| network.unbind(self.binding));
         drop(unbound);
     }
 }

@@ -54,10 +54,10 @@ impl Frame {
 
     pub(super) fn decode(mut bytes: Bytes) -> Result<Self, FrameError> {
         let bytes = &mut bytes;
-        let frame = match bytes.try_get_u8().map_err(short)? {
+        let frame = match bytes.try_get_u8().map_err(truncated_error)? {
             1 => Self::Hello { chain: get_chain(bytes)? },
             2 => Self::Accept,
-            3 => Self::Refuse { alert: bytes.try_get_u8().map_err(short)? },
+            3 => Self::Refuse { alert: bytes.try_get_u8().map_err(truncated_error)? },
             kind => return Err(FrameError::Kind(kind)),
         };
         if bytes.is_empty() { Ok(frame) } else { Err(FrameError::Long) }
@@ -66,14 +66,14 @@ impl Frame {
 
 // === helpers ===
 
-fn short(_error: bytes::TryGetError) -> FrameError {
+fn truncated_error(_error: bytes::TryGetError) -> FrameError {
     FrameError::Short
 }
 
 fn get_chain(bytes: &mut Bytes) -> Result<Vec<CertificateDer<'static>>, FrameError> {
     let mut chain = Vec::new();
     while !bytes.is_empty() {
-        let length = bytes.try_get_u32().map_err(short)?;
+        let length = bytes.try_get_u32().map_err(truncated_error)?;
         let length = usize::try_from(length).map_err(|_beyond| FrameError::Short)?;
         if bytes.len() < length {
             return Err(FrameError::Short);

@@ -59,20 +59,20 @@ pub(super) async fn dial(
     expected: Option<NodeId>,
 ) -> Result<Arc<dyn Session>, DialError> {
     let address = Address::memory(name);
-    let limit = ours.shared.without_time(|network| network.config.handshake_timeout);
-    match timeout(limit, attempt(ours, name, expected, &address)).await {
+    let limit = ours.shared.update(|network| network.config.handshake_timeout);
+    match timeout(limit, dial_without_timeout(ours, name, expected, &address)).await {
         Ok(result) => result,
         Err(_elapsed) => Err(DialError::Unreachable(address)),
     }
 }
 
-async fn attempt(
+async fn dial_without_timeout(
     ours: &BoundEndpoint,
     name: &str,
     expected: Option<NodeId>,
     address: &Address,
 ) -> Result<Arc<dyn Session>, DialError> {
-    let to = ours.shared.without_time(|network| network.name_id(name));
+    let to = ours.shared.update(|network| network.name_id(name));
     let direction = Direction { from: ours.binding.name, to };
     let (near, far) = FramePipe::pair();
     let (tx, session) = oneshot::channel();
@@ -116,7 +116,7 @@ async fn attempt(
 
 /// Queues a dial at the endpoint `to`. Returns `false` if it is not listening or its queue is full.
 fn enqueue(shared: &Shared, to: NameId, dial: IncomingDial) -> bool {
-    let refused = shared.without_time(|network| {
+    let refused = shared.update(|network| {
         let limit = network.config.incoming_max;
         let dials = network.bound_at(to).and_then(|bound| bound.dials.as_mut());
         match dials.filter(|dials| dials.len() < limit) {
@@ -139,14 +139,14 @@ pub(super) async fn accept(
     ours: &BoundEndpoint,
 ) -> Result<MemorySession, HandshakeError> {
     let remote = Address::memory(dial.dialer.clone());
-    let limit = ours.shared.without_time(|network| network.config.handshake_timeout);
-    match timeout(limit, verify(dial, ours, &remote)).await {
+    let limit = ours.shared.update(|network| network.config.handshake_timeout);
+    match timeout(limit, accept_without_timeout(dial, ours, &remote)).await {
         Ok(result) => result,
         Err(_elapsed) => Err(HandshakeError::TimedOut { remote }),
     }
 }
 
-async fn verify(
+async fn accept_without_timeout(
     dial: IncomingDial,
     ours: &BoundEndpoint,
     remote: &Address,
@@ -218,11 +218,11 @@ fn hello_chain(frame: &Frame) -> Option<Vec<CertificateDer<'static>>> {
 
 /// Waits for the latency of this link, or forever if the link is partitioned.
 async fn wait_for_link(shared: &Shared, direction: Direction) {
-    let delay = shared.without_time(|network| network.sample_delay(direction));
+    let delay = shared.update(|network| network.sample_delay(direction));
     if !delay.is_zero() {
         sleep(delay).await;
     }
-    if shared.without_time(|network| network.is_partitioned(direction)) {
+    if shared.update(|network| network.is_partitioned(direction)) {
         std::future::pending::<()>().await;
     }
 }

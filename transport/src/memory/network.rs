@@ -72,7 +72,8 @@ struct SideState {
     in_flight: VecDeque<(Instant, Batch)>,
     /// When a timer next checks `in_flight`.
     arrival_due: Option<Instant>,
-    /// Whether a timer is already set for this side's next turn at a bottleneck. A turn sends one packet.
+    /// Whether a timer is already set for this side's next turn at a bottleneck (a bandwidth limit). A side
+    /// sends one packet per turn.
     awaits_turn: bool,
     /// The time since which the peer has been unreachable; `None` if it is reachable.
     unreachable_since: Option<Instant>,
@@ -131,7 +132,7 @@ impl Network {
         while self.next_due().is_some_and(|at| at <= now) {
             let Some(Reverse((at, _, due))) = self.timers.pop() else { return };
             match due {
-                Timer::Arrival(side) => self.arrive(side, at, now),
+                Timer::Arrival(side) => self.on_arrival_timer(side, at, now),
                 Timer::Turn(side) => self.take_turn(side, now),
                 Timer::IdleTimeout(side) => self.check_idle_timeout(side, now),
                 Timer::Restart(side) => self.check_restart(side, now),
@@ -140,11 +141,11 @@ impl Network {
     }
 
     fn schedule(&mut self, at: Instant, due: Timer) {
-        let number = self.next_number();
+        let number = self.next_id();
         self.timers.push(Reverse((at, number, due)));
     }
 
-    fn next_number(&mut self) -> u64 {
+    fn next_id(&mut self) -> u64 {
         self.last_id += 1;
         self.last_id
     }
@@ -159,7 +160,7 @@ impl Network {
         if self.bound.contains_key(&name) {
             return None;
         }
-        let binding = Binding { name, number: self.next_number() };
+        let binding = Binding { name, number: self.next_id() };
         self.bound.insert(name, BoundName { binding, node, dials: Some(VecDeque::new()) });
         self.schedule_restart_checks(now);
         Some(binding)
@@ -302,7 +303,7 @@ impl Network {
     /// Creates a session between two endpoints that have accepted each other. Each side starts with one
     /// handle.
     pub(super) fn connect(&mut self, dialer: Participant, acceptor: Participant) -> [SideId; 2] {
-        let session = self.next_number();
+        let session = self.next_id();
         let MemoryConfig { window, channels_max, .. } = self.config;
         let limits = Limits { channel_window: window, session_window: u32::MAX, channels_max };
         let side = |role, owner| SideState {
@@ -345,7 +346,7 @@ impl Network {
     /// Records that a handle was dropped.
     pub(super) fn release(&mut self, id: SideId) {
         self.side_mut(id).expect("a side lives as long as its handles").handles -= 1;
-        self.forget_if_ended(id);
+        self.remove_session_if_closed(id);
     }
 
     pub(super) fn stats(&self, id: SideId) -> Option<SessionStats> {
@@ -376,7 +377,7 @@ impl Network {
         woken.into_iter().for_each(Waker::wake);
         if ended {
             self.update_reachability(id.peer(), now);
-            self.forget_if_ended(id);
+            self.remove_session_if_closed(id);
         }
     }
 
@@ -414,7 +415,7 @@ impl Network {
 
     fn dispatch(&mut self, id: SideId, arrival: Instant, batch: Batch, now: Instant) {
         let Some(side) = self.side_mut(id) else { return };
-        // Bytes stay in order, as in a stream.
+        // Never arrive before an earlier batch, so that bytes stay in order.
         let arrival = side.in_flight.back().map_or(arrival, |(last, _)| arrival.max(*last));
         side.sent += batch.len() as u64;
         side.in_flight.push_back((arrival, batch));
@@ -436,8 +437,8 @@ impl Network {
         self.schedule(at, Timer::Arrival(id));
     }
 
-    fn arrive(&mut self, id: SideId, at: Instant, now: Instant) {
-        // Ignore an entry that was superseded by an earlier arrival.
+    fn on_arrival_timer(&mut self, id: SideId, at: Instant, now: Instant) {
+        // Ignore this timer if it was superseded by one for an earlier arrival.
         if let Some(side) = self.side_mut(id).filter(|side| side.arrival_due == Some(at)) {
             side.arrival_due = None;
             self.deliver(id, now);
@@ -447,8 +448,8 @@ impl Network {
     /// Delivers to the peer all batches from side `id` that have arrived.
     fn deliver(&mut self, id: SideId, now: Instant) {
         while let Some(Sides { side, peer }) = self.pair(id) {
-            let cut = self.is_partitioned(side.direction_to(peer));
-            let Some((arrival, _)) = side.in_flight.front().filter(|_| !cut) else { return };
+            let is_partitioned = self.is_partitioned(side.direction_to(peer));
+            let Some((arrival, _)) = side.in_flight.front().filter(|_| !is_partitioned) else { return };
             if *arrival > now {
                 let at = *arrival;
                 return self.schedule_arrival(id, at);
@@ -513,7 +514,7 @@ impl Network {
         }
     }
 
-    fn forget_if_ended(&mut self, id: SideId) {
+    fn remove_session_if_closed(&mut self, id: SideId) {
         let is_closed = |side: &SideState| side.handles == 0 && side.mux.ended().is_some();
         if self.sessions.get(&id.session).is_some_and(|sides| sides.iter().all(is_closed)) {
             self.sessions.remove(&id.session);

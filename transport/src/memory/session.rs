@@ -31,24 +31,24 @@ pub(crate) struct SideHandle {
 
 impl Side for SideHandle {
     fn act<T>(&self, act: impl FnOnce(&mut Mux) -> T) -> T {
-        self.shared.without_time(|network| network.act(self.id, Instant::now, act))
+        self.shared.update(|network| network.act(self.id, Instant::now, act))
     }
 
     fn stats(&self) -> SessionStats {
-        self.shared.without_time(|network| network.stats(self.id)).unwrap_or_default()
+        self.shared.update(|network| network.stats(self.id)).unwrap_or_default()
     }
 }
 
 impl Clone for SideHandle {
     fn clone(&self) -> Self {
-        self.shared.without_time(|network| network.add_handle(self.id));
+        self.shared.update(|network| network.add_handle(self.id));
         Self { shared: self.shared.clone(), id: self.id }
     }
 }
 
 impl Drop for SideHandle {
     fn drop(&mut self) {
-        self.shared.without_time(|network| network.release(self.id));
+        self.shared.update(|network| network.release(self.id));
     }
 }
 
@@ -63,7 +63,7 @@ impl SessionPair {
         binding: Binding,
         peer: PeerIdentity,
     ) -> Option<Self> {
-        let ids = acceptor.shared.without_time(|network| {
+        let ids = acceptor.shared.update(|network| {
             network.bound(acceptor.binding)?;
             network.bound(binding)?;
             let dialer = Participant { name: binding.name, node: peer.id() };
@@ -71,11 +71,16 @@ impl SessionPair {
             Some(network.connect(dialer, acceptor))
         })?;
         let [theirs, ours] = ids.map(|id| SideHandle { shared: acceptor.shared.clone(), id });
-        let (here, there) = (acceptor.address(), Address::memory(dialer));
-        let us = acceptor.credentials.peer_identity();
+        let (acceptor_address, dialer_address) = (acceptor.address(), Address::memory(dialer));
+        let acceptor_identity = acceptor.credentials.peer_identity();
         Some(Self {
-            dialer: MuxSession { side: theirs, peer: us, local: there.clone(), remote: here.clone() },
-            acceptor: MuxSession { side: ours, peer, local: here, remote: there },
+            dialer: MuxSession {
+                side: theirs,
+                peer: acceptor_identity,
+                local: dialer_address.clone(),
+                remote: acceptor_address.clone(),
+            },
+            acceptor: MuxSession { side: ours, peer, local: acceptor_address, remote: dialer_address },
         })
     }
 }

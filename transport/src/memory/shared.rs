@@ -42,16 +42,16 @@ impl Shared {
     }
 
     /// Modifies the network, passing the current time.
-    pub(super) fn with<T>(&self, change: impl FnOnce(&mut Network, Instant) -> T) -> T {
-        self.without_time(|network| change(network, Instant::now()))
+    pub(super) fn update_with_time<T>(&self, change: impl FnOnce(&mut Network, Instant) -> T) -> T {
+        self.update(|network| change(network, Instant::now()))
     }
 
     /// Modifies the network without reading the clock.
     #[inline]
-    pub(super) fn without_time<T>(&self, change: impl FnOnce(&mut Network) -> T) -> T {
+    pub(super) fn update<T>(&self, change: impl FnOnce(&mut Network) -> T) -> T {
         let mut state = self.0.state.lock();
         let result = change(&mut state.network);
-        let runtime_for_driver = self.driver_for(&mut state);
+        let runtime_for_driver = self.runtime_for_new_driver(&mut state);
         // Unlock before spawning: a runtime that is shutting down drops a new task at once, and dropping the
         // task takes this lock.
         drop(state);
@@ -67,7 +67,7 @@ impl Shared {
 
     /// Returns the runtime on which to start a driver, if a timer is pending and no driver is running.
     #[inline]
-    fn driver_for(&self, state: &mut State) -> Option<Handle> {
+    fn runtime_for_new_driver(&self, state: &mut State) -> Option<Handle> {
         let due = state.network.next_due()?;
         match state.driver_wakes_at {
             Some(wakes_at) if wakes_at <= due => None,

@@ -17,7 +17,7 @@ pub(super) struct ChannelState {
     pub(super) outgoing: WriteHalf,
     /// Whether the channel is queued to send control frames for `ReadHalf::stop`, `ReadHalf::ungranted` or
     /// `WriteHalf::reset`.
-    pub(super) has_notice: bool,
+    pub(super) has_pending_control: bool,
 }
 
 /// The direction in which the peer writes.
@@ -119,15 +119,15 @@ impl ChannelState {
             stop_watcher: None,
             delivery_watcher: None,
         };
-        Self { incoming, outgoing, has_notice: false }
+        Self { incoming, outgoing, has_pending_control: false }
     }
 
     pub(super) fn is_closed(&self) -> bool {
         self.incoming.end.is_some() && self.outgoing.end == WriteEnd::Sent
     }
 
-    /// Whether a handle to the channel exists, or is still to be handed out.
-    pub(super) const fn is_held(&self) -> bool {
+    /// Whether the reader or the writer still exists, or has yet to be returned by `accept`.
+    pub(super) const fn has_handles(&self) -> bool {
         !(self.incoming.dropped && self.outgoing.dropped)
     }
 

@@ -23,7 +23,7 @@ use super::varint::{self, Decoded, InvalidVarint};
 use crate::{CloseCode, ResetCode};
 
 /// The header that precedes a frame's payload. `Credit` extends the send window of one channel, and `Room`
-/// that of the whole session. `Plain` tells whether TLS is switched off after the hello.
+/// extends the send window of the whole session. `Plain` states whether TLS is switched off after the hello.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Header {
     Hello { version: u64, length: u64 },

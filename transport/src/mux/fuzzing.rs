@@ -29,13 +29,13 @@ pub fn transport_mux_session(mut bytes: &[u8]) {
         let (piece, rest) = rest.split_at(rest.len().min((*length).into()));
         side.receive(piece);
         bytes = rest;
-        drop(side.poll_accept(Waiter::idle()));
+        drop(side.poll_accept(Waiter::noop()));
         for channel in 0..4 {
             buffer.clear();
             drop(side.poll_read(channel, &cx, &mut buffer, 16));
             drop(side.poll_write(channel, &cx, &mut Bytes::from_static(b"word")));
         }
-        side.check();
+        side.assert_within_limits();
         side.take(&mut Batch::default(), 64);
         drop(side.take_woken());
     }

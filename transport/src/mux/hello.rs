@@ -11,7 +11,7 @@ use super::{
 const VERSION: u64 = 1;
 /// Maximum encoded size of the list of limits, in bytes. Newer versions may extend the list. A longer list
 /// fails the handshake.
-const ALLOWED_BYTES_MAX: usize = 256;
+const LIMIT_LIST_BYTES_MAX: usize = 256;
 
 /// The limits that one side imposes on the other.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -58,8 +58,8 @@ impl Hello {
     pub(crate) fn put(&self, out: &mut BytesMut) {
         let Limits { channel_window, session_window, channels_max } = self.limits;
         let mut list = BytesMut::new();
-        let always = [Some(channel_window), Some(session_window), Some(channels_max)];
-        let values = always.into_iter().chain([self.process, self.has_verified_process.then_some(1)]);
+        let required = [Some(channel_window), Some(session_window), Some(channels_max)];
+        let values = required.into_iter().chain([self.process, self.has_verified_process.then_some(1)]);
         for (number, value) in (1..).zip(values) {
             let Some(value) = value else { continue };
             varint::put(&mut list, number);
@@ -70,7 +70,7 @@ impl Hello {
     }
 
     /// Decodes the hello at the front of `bytes`, and returns it with its length. Returns `None` if it is
-    /// incomplete. A missing limit allows nothing, and unknown entries are skipped.
+    /// incomplete. A missing limit counts as zero, and unknown entries are skipped.
     pub(crate) fn get(bytes: &[u8]) -> Result<Option<Decoded<Self>>, HelloError> {
         let mut rest = bytes;
         let (version, length) = match Decoder::default().next(&mut rest)? {
@@ -79,12 +79,12 @@ impl Hello {
             Some(Header::Hello { version, length }) => (version, length),
             Some(_) => return Err(HelloError::Other),
         };
-        let list_bytes = usize::try_from(length).ok().filter(|length| *length <= ALLOWED_BYTES_MAX);
+        let list_bytes = usize::try_from(length).ok().filter(|length| *length <= LIMIT_LIST_BYTES_MAX);
         let list_bytes = list_bytes.ok_or(HelloError::Long(length))?;
         let Some((mut list, after_hello)) = rest.split_at_checked(list_bytes) else { return Ok(None) };
         let mut hello = Self { version: version.min(VERSION), ..Self::new(Limits::default()) };
         while !list.is_empty() {
-            let (number, value) = (take(&mut list)?, take(&mut list)?);
+            let (number, value) = (take_varint(&mut list)?, take_varint(&mut list)?);
             let value = u32::try_from(value).unwrap_or(u32::MAX);
             match number {
                 1 => hello.limits.channel_window = value,
@@ -114,7 +114,7 @@ pub(crate) fn get_plain(mut bytes: &[u8]) -> Result<Option<bool>, HelloError> {
     }
 }
 
-fn take(list: &mut &[u8]) -> Result<u64, FrameError> {
+fn take_varint(list: &mut &[u8]) -> Result<u64, FrameError> {
     let read = varint::get(list).map_err(|InvalidVarint| FrameError::Number)?;
     let Decoded { value: number, end: length } = read.ok_or(FrameError::Number)?;
     *list = &list[length..];

@@ -26,10 +26,10 @@ impl Mux {
         let read = incoming.take(buffer, limit);
         if read > 0 {
             incoming.ungranted += u32::try_from(read).expect("a read fits in the window");
-            let has_notice = incoming.has_credit_to_grant(self.ours.channel_window);
-            self.inbox.released(read);
-            if has_notice {
-                self.notify(id);
+            let has_pending_control = incoming.has_credit_to_grant(self.ours.channel_window);
+            self.inbox.record_released(read);
+            if has_pending_control {
+                self.schedule_control(id);
             }
             return Poll::Ready(Ok(read));
         }
@@ -55,9 +55,9 @@ impl Mux {
         if !has_ended {
             incoming.stop = Some(code);
         }
-        self.inbox.released(unread);
+        self.inbox.record_released(unread);
         if !has_ended && self.ended.is_none() {
-            self.notify(id);
+            self.schedule_control(id);
         }
     }
 
@@ -67,7 +67,7 @@ impl Mux {
             channel.incoming.dropped = true;
             channel.incoming.reader = None;
         }
-        self.forget_if_unused(id);
+        self.remove_if_unused(id);
     }
 }
 

@@ -39,12 +39,12 @@ impl Inbox {
     }
 
     /// Records that `bytes` are no longer buffered.
-    pub(super) fn released(&mut self, bytes: usize) {
+    pub(super) fn record_released(&mut self, bytes: usize) {
         self.ungranted += u32::try_from(bytes).expect("buffered bytes fit in the window");
     }
 
-    /// Whether to send the peer new session credit: true once the credit to grant is at least the credit that
-    /// the peer has left. Bytes that stalled readers hold count as neither.
+    /// Whether to send the peer new session credit. This is true once the ungranted credit is at least as
+    /// large as the peer's remaining credit. Unread bytes count towards neither.
     pub(super) fn has_window_to_grant(&self) -> bool {
         self.ungranted > 0 && self.ungranted >= self.peer_credit
     }
@@ -150,7 +150,7 @@ impl Mux {
                         incoming.put(piece);
                         self.woken.extend(incoming.reader.take());
                     }
-                    _ => self.inbox.released(piece.len()),
+                    _ => self.inbox.record_released(piece.len()),
                 }
                 if remaining > 0 {
                     self.inbox.payload = Some(Payload::Data { channel: id, remaining, is_last });
@@ -181,7 +181,7 @@ impl Mux {
         let incoming = &mut channel.incoming;
         incoming.end = Some(end);
         if matches!(end, StreamEnd::Reset(_)) {
-            self.inbox.released(incoming.clear());
+            self.inbox.record_released(incoming.clear());
         }
         self.woken.extend(incoming.reader.take());
         self.direction_ended(id);

@@ -1,14 +1,14 @@
 //! Decides which channel sends next: by priority, then round-robin.
 //!
-//! Channels of the same priority take turns of a limited number of bytes. A previously idle channel goes
-//! ahead of those that have been sending, so a small call does not wait behind a bulk transfer. It can jump
-//! the queue again only after all other channels have had a turn. The lowest priority gets an occasional turn
-//! to prevent starvation.
+//! Channels of the same priority take turns. In one turn, a channel sends a limited number of bytes. A
+//! previously idle ("fresh") channel goes ahead of those that have been sending, so a small call does not
+//! wait behind a bulk transfer. It can jump the queue again only after all other channels have had a turn.
+//! The lowest priority gets an occasional turn to prevent starvation.
 
 use std::collections::VecDeque;
 
 /// The number of priority levels above which empty levels are removed.
-const LEVELS_KEPT: usize = 4;
+const PRUNE_THRESHOLD: usize = 4;
 
 /// One in this many turns goes to the lowest priority that has data to send.
 const LOWEST_PRIORITY_INTERVAL: u32 = 8;
@@ -68,7 +68,7 @@ impl Schedule {
             Ok(index) => index,
             Err(_absent) => {
                 // Remove empty levels, because a program may use any number of priorities over time.
-                if self.levels.len() >= LEVELS_KEPT {
+                if self.levels.len() >= PRUNE_THRESHOLD {
                     self.levels.retain(|level| !level.is_empty());
                 }
                 let index = self.levels.partition_point(|level| level.priority > priority);
@@ -128,7 +128,7 @@ mod tests {
         for priority in (0..1000).map(|n: i32| (n * 7919) % 1000) {
             schedule.add(0, priority);
             assert_eq!(order(&mut schedule), [0]);
-            assert!(schedule.levels.len() <= LEVELS_KEPT);
+            assert!(schedule.levels.len() <= PRUNE_THRESHOLD);
         }
         let mut schedule = Schedule::default();
         for priority in [3, 1, 2, 5, 4] {

@@ -1,5 +1,5 @@
-//! Produces a side's output: short control frames (notices) first, then channel data. Channels take turns of
-//! up to `TURN_BYTES` each.
+//! Produces a side's output: short control frames first, then channel data. Channels take turns of up to
+//! `TURN_BYTES` each.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -19,8 +19,8 @@ pub(super) const TURN_BYTES: usize = 16 << 10;
 pub(super) struct Outbox {
     /// Channels that have data or an end of stream to send.
     pub(super) schedule: Schedule,
-    /// Channels that have a notice to send: new credit, a stop or a reset.
-    pub(super) notices: VecDeque<u64>,
+    /// Channels that have a control frame to send: new credit, a stop or a reset.
+    pub(super) control_queue: VecDeque<u64>,
     /// The number of unsent bytes across all channels, and its limit.
     pub(super) queued: usize,
     pub(super) queued_max: usize,
@@ -54,7 +54,7 @@ impl Outbox {
     pub(super) fn new(credit: u32, queued_max: usize) -> Self {
         Self {
             schedule: Schedule::default(),
-            notices: VecDeque::new(),
+            control_queue: VecDeque::new(),
             queued: 0,
             queued_max,
             credit,
@@ -111,7 +111,7 @@ impl Mux {
         outbox.close.is_some()
             || outbox.pings.is_due
             || outbox.pings.unanswered.is_some()
-            || !outbox.notices.is_empty()
+            || !outbox.control_queue.is_empty()
             || !outbox.schedule.is_empty()
             || self.inbox.has_window_to_grant()
     }
@@ -144,10 +144,10 @@ impl Mux {
         if let Some(bytes) = self.inbox.take_credit_grant() {
             batch.put_header(Header::Room { bytes });
         }
-        while let Some(id) = self.outbox.notices.pop_front() {
-            self.take_notices(id, batch);
+        while let Some(id) = self.outbox.control_queue.pop_front() {
+            self.take_control_frames(id, batch);
         }
-        // A ping confirms only the data of earlier batches, so it goes first.
+        // Send the ping before this batch's data, because it confirms only the data of earlier batches.
         if std::mem::take(&mut self.outbox.pings.is_due) {
             self.outbox.pings.sent += 1;
             batch.put_header(Header::Ping { number: self.outbox.pings.sent });
@@ -155,16 +155,16 @@ impl Mux {
         while batch.len() < limit
             && let Some(turn) = self.outbox.schedule.next()
         {
-            let is_alone = self.outbox.schedule.is_empty();
-            let turn_bytes = if is_alone { TURN_BYTES.max(limit - batch.len()) } else { TURN_BYTES };
+            let is_only_sender = self.outbox.schedule.is_empty();
+            let turn_bytes = if is_only_sender { TURN_BYTES.max(limit - batch.len()) } else { TURN_BYTES };
             self.take_data(turn.channel, turn.is_fresh, turn_bytes.min(limit), batch);
         }
         self.unblock();
     }
 
-    fn take_notices(&mut self, id: u64, batch: &mut Batch) {
+    fn take_control_frames(&mut self, id: u64, batch: &mut Batch) {
         let Some(channel) = self.channels.get_mut(&id) else { return };
-        channel.has_notice = false;
+        channel.has_pending_control = false;
         let incoming = &mut channel.incoming;
         if let Some(code) = incoming.stop.take().filter(|_| incoming.end.is_none()) {
             batch.put_header(Header::Stop { channel: id, code });
@@ -235,11 +235,11 @@ impl Mux {
         }
     }
 
-    /// Queues a channel to send its notices.
-    pub(super) fn notify(&mut self, id: u64) {
+    /// Queues a channel to send its control frames.
+    pub(super) fn schedule_control(&mut self, id: u64) {
         let Some(channel) = self.channels.get_mut(&id) else { return };
-        if !std::mem::replace(&mut channel.has_notice, true) {
-            self.outbox.notices.push_back(id);
+        if !std::mem::replace(&mut channel.has_pending_control, true) {
+            self.outbox.control_queue.push_back(id);
         }
     }
 }

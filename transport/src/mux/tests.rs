@@ -39,13 +39,13 @@ fn deliver_batch(from: &mut Mux, to: &mut Mux, limit: usize) {
     let mut batch = Batch::default();
     from.take(&mut batch, limit);
     batch.pieces().for_each(|piece| to.receive(piece));
-    from.check();
-    to.check();
+    from.assert_within_limits();
+    to.assert_within_limits();
     drop((from.take_woken(), to.take_woken()));
 }
 
 fn open(mux: &mut Mux) -> Option<u64> {
-    match mux.poll_open(Waiter::idle()) {
+    match mux.poll_open(Waiter::noop()) {
         Poll::Ready(Ok(id)) => Some(id),
         Poll::Ready(Err(_)) | Poll::Pending => None,
     }
@@ -141,13 +141,13 @@ fn discarded_data_releases_its_window() {
         let id = open(&mut pair.dialer).unwrap();
         assert!(write(&mut pair.dialer, id, "12345678").is_empty(), "round {round}");
         if round % 3 == 0 {
-            // Reset before it was sent.
+            // Reset the channel before its data is sent.
             drop_both(&mut pair.dialer, id);
         }
         pair.exchange();
-        assert_eq!(pair.acceptor.poll_accept(Waiter::idle()), Poll::Ready(Ok(id)));
+        assert_eq!(pair.acceptor.poll_accept(Waiter::noop()), Poll::Ready(Ok(id)));
         if round % 3 == 1 {
-            // Dropped by the reader after it has arrived.
+            // Drop the reader after the data has arrived.
             drop_both(&mut pair.acceptor, id);
             pair.exchange();
         }
@@ -193,17 +193,21 @@ fn a_writer_blocked_on_the_session_is_woken_when_capacity_is_free() {
 #[test]
 fn a_small_write_goes_before_the_rest_of_a_large_one() {
     let mut dialer = pair(LARGE).dialer;
-    let [bulk, more, small, urgent] = [(); 4].map(|()| open(&mut dialer).unwrap());
+    let [bulk, second_bulk, small, urgent] = [(); 4].map(|()| open(&mut dialer).unwrap());
     dialer.set_priority(urgent, 1);
-    for id in [bulk, more] {
+    for id in [bulk, second_bulk] {
         assert!(write(&mut dialer, id, vec![0; 100_000]).is_empty());
     }
-    assert_eq!(data_sent(&mut dialer, 20_000), [(bulk, 16_384), (more, 16_384)]);
+    assert_eq!(data_sent(&mut dialer, 20_000), [(bulk, 16_384), (second_bulk, 16_384)]);
     assert!(write(&mut dialer, small, "small").is_empty());
     assert!(write(&mut dialer, urgent, "urgent").is_empty());
     assert_eq!(data_sent(&mut dialer, 1000), [(urgent, 6), (small, 5), (bulk, 1000)]);
     assert!(write(&mut dialer, small, "again").is_empty());
-    assert_eq!(data_sent(&mut dialer, 16_395), [(more, 16_384), (small, 5)], "every channel gets a turn");
+    assert_eq!(
+        data_sent(&mut dialer, 16_395),
+        [(second_bulk, 16_384), (small, 5)],
+        "every channel gets a turn"
+    );
 }
 
 #[test]
@@ -226,9 +230,9 @@ fn channels_are_accepted_in_the_order_they_were_opened() {
     let (first, second) = (open(&mut pair.dialer).unwrap(), open(&mut pair.dialer).unwrap());
     write(&mut pair.dialer, second, "x");
     pair.exchange();
-    assert_eq!(pair.acceptor.poll_accept(Waiter::idle()), Poll::Ready(Ok(first)));
-    assert_eq!(pair.acceptor.poll_accept(Waiter::idle()), Poll::Ready(Ok(second)));
-    assert!(pair.acceptor.poll_accept(Waiter::idle()).is_pending());
+    assert_eq!(pair.acceptor.poll_accept(Waiter::noop()), Poll::Ready(Ok(first)));
+    assert_eq!(pair.acceptor.poll_accept(Waiter::noop()), Poll::Ready(Ok(second)));
+    assert!(pair.acceptor.poll_accept(Waiter::noop()).is_pending());
 }
 
 #[test]
@@ -238,7 +242,7 @@ fn a_closed_channel_frees_its_slot_and_leaks_nothing() {
     assert_eq!(open(&mut pair.dialer), None);
     pair.dialer.finish(id).unwrap();
     pair.exchange();
-    assert_eq!(pair.acceptor.poll_accept(Waiter::idle()), Poll::Ready(Ok(id)));
+    assert_eq!(pair.acceptor.poll_accept(Waiter::noop()), Poll::Ready(Ok(id)));
     for mux in [&mut pair.acceptor, &mut pair.dialer] {
         drop_both(mux, id);
     }
@@ -258,7 +262,7 @@ fn a_hundred_thousand_closed_channels_leak_no_state() {
         }
         pair.exchange();
         for id in &ids {
-            assert_eq!(pair.acceptor.poll_accept(Waiter::idle()), Poll::Ready(Ok(*id)));
+            assert_eq!(pair.acceptor.poll_accept(Waiter::noop()), Poll::Ready(Ok(*id)));
             assert_eq!(read(&mut pair.acceptor, *id, 100), Poll::Ready(Ok(b"question".to_vec())));
             write(&mut pair.acceptor, *id, "answer");
             pair.acceptor.finish(*id).unwrap();
@@ -272,7 +276,7 @@ fn a_hundred_thousand_closed_channels_leak_no_state() {
         pair.exchange();
         for mux in [&pair.dialer, &pair.acceptor] {
             assert!(mux.channels.is_empty() && mux.open == [0, 0] && mux.unaccepted.is_empty());
-            assert!(mux.outbox.notices.is_empty() && mux.outbox.pings.deliveries.is_empty());
+            assert!(mux.outbox.control_queue.is_empty() && mux.outbox.pings.deliveries.is_empty());
         }
     }
 }
@@ -371,7 +375,7 @@ fn a_million_hostile_opens_stay_within_the_bounds() {
         responsive.receive(&bytes_of(&[Header::Reset { channel, code }, Header::Stop { channel, code }]));
         largest = largest.max(responsive.channels.len());
         if channel % 64 == 0 {
-            while let Poll::Ready(Ok(id)) = responsive.poll_accept(Waiter::idle()) {
+            while let Poll::Ready(Ok(id)) = responsive.poll_accept(Waiter::noop()) {
                 drop_both(&mut responsive, id);
             }
             responsive.take(&mut sink, 1 << 16);
@@ -410,7 +414,7 @@ proptest::proptest! {
             if [1, 2, 3, 10].contains(&kind) {
                 acceptor.receive(&vec![b'x'; length.into()]);
             }
-            acceptor.check();
+            acceptor.assert_within_limits();
         }
     }
 

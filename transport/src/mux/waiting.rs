@@ -42,7 +42,7 @@ impl WaitQueue {
 #[cfg(any(test, feature = "__fuzzing"))]
 impl Waiter<'static> {
     /// A waiter with a no-op waker.
-    pub(super) fn idle() -> Self {
+    pub(super) fn noop() -> Self {
         Self { id: WaitId::default(), waker: Waker::noop() }
     }
 }

@@ -71,7 +71,7 @@ impl Mux {
         channel.outgoing.delivery = Delivery::Done;
         let unsent = channel.outgoing.clear();
         self.outbox.release_unsent(unsent);
-        self.notify(id);
+        self.schedule_control(id);
         self.unblock();
     }
 
@@ -126,6 +126,6 @@ impl Mux {
                 self.outbox.pings.deliveries.remove(&(number, id));
             }
         }
-        self.forget_if_unused(id);
+        self.remove_if_unused(id);
     }
 }

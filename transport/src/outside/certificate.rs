@@ -83,6 +83,7 @@ impl PortCertificate {
     /// # Cancel safety
     /// Cancelling closes the connection.
     pub async fn accept(&self, stream: TcpStream, mesh: Credentials) -> io::Result<SecuredStream> {
+        // `Own` presents this certificate instead of the mesh certificate.
         PortTls::Own(self.clone(), mesh).accept(stream).await
     }
 

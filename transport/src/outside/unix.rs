@@ -7,7 +7,7 @@ use tokio::net::UnixStream;
 use crate::stream::unix::{ListeningSocket, listen};
 
 /// Maximum number of connections waiting to be accepted.
-const WAITING: usize = 256;
+const BACKLOG: usize = 256;
 
 /// A listening Unix socket for processes of the same user. Dropping it removes its file.
 #[derive(Debug)]
@@ -19,7 +19,7 @@ impl UnixPort {
     /// # Errors
     /// Another process is listening on the path, or the OS rejects the path.
     pub fn bind(path: &Path) -> io::Result<Self> {
-        listen(path, WAITING).map(Self)
+        listen(path, BACKLOG).map(Self)
     }
 
     /// Accepts the next connection.

@@ -12,7 +12,7 @@ use quinn::{Connection, VarInt};
 /// The peer's channel limit at the start of a session.
 const INITIAL_CHANNELS: u32 = 64;
 
-/// Counts the channels that the peer has opened in one session.
+/// The peer's channel limit in one session, and the number of channels that it has open.
 #[derive(Debug)]
 pub(super) struct Allowance {
     open: Mutex<Usage>,
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn using_half_of_the_allowance_doubles_it_up_to_the_limit() {
+    fn the_limit_doubles_when_half_is_used_up_to_the_maximum() {
         let allowance = Arc::new(Allowance::new(100));
         let raised: Vec<_> = (1..=100).filter_map(|open| Some((open, allowance.raise_limit()?))).collect();
         assert_eq!(raised, [(32, 100)]);

@@ -101,8 +101,9 @@ impl RawReader for QuicReader {
                 Poll::Ready(Ok(0))
             }
             Ok(read) => {
-                let wanted = if read >= self.reserve_bytes { self.reserve_bytes * 2 } else { read * 2 };
-                self.reserve_bytes = wanted.clamp(*READ_RESERVE_BYTES.start(), *READ_RESERVE_BYTES.end());
+                let next_reserve = if read >= self.reserve_bytes { self.reserve_bytes * 2 } else { read * 2 };
+                self.reserve_bytes =
+                    next_reserve.clamp(*READ_RESERVE_BYTES.start(), *READ_RESERVE_BYTES.end());
                 Poll::Ready(Ok(read))
             }
             Err(error) => Poll::Ready(Err(self.fail_with(error))),
@@ -174,9 +175,9 @@ impl RawWriter for QuicWriter {
             return Poll::Ready(WriteError::Ended);
         }
         let stopped = self.stopped.get_or_insert_with(|| Box::pin(self.stream.stopped()));
-        let answer = ready!(stopped.as_mut().poll(cx));
+        let result = ready!(stopped.as_mut().poll(cx));
         self.stopped = None;
-        Poll::Ready(match answer {
+        Poll::Ready(match result {
             Ok(Some(code)) => WriteError::Stopped(reset_code(code)),
             Ok(None) | Err(StoppedError::ZeroRttRejected) => WriteError::Ended,
             Err(StoppedError::ConnectionLost(error)) => {
@@ -186,7 +187,7 @@ impl RawWriter for QuicWriter {
     }
 
     fn poll_delivered(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        // After `finish`, quinn reports here that the peer has acknowledged everything.
+        // Wait for `stopped`: after `finish`, quinn resolves it once the peer has acknowledged everything.
         let stopped = self.stopped.get_or_insert_with(|| Box::pin(self.stream.stopped()));
         let _either_way = ready!(stopped.as_mut().poll(cx));
         self.stopped = None;

@@ -14,9 +14,9 @@ const MTU_MIN: u16 = 1200;
 const MTU_MAX: u16 = 6500;
 /// Maximum number of bytes that an incoming peer may send before we accept its certificate. After that,
 /// `session_window` applies.
-const UNPROVEN_BYTES_MAX: u32 = 64 << 10;
+const UNAUTHENTICATED_BYTES_MAX: u32 = 64 << 10;
 /// Maximum time for which the peer may delay an acknowledgement while fewer than `unacknowledged_packets` are
-/// outstanding. Closing a stream waits for its acknowledgement, and so does a drain.
+/// outstanding. It is short because closing a stream and draining a node both wait for acknowledgements.
 const ACKNOWLEDGEMENT_DELAY_MAX: Duration = Duration::from_millis(5);
 
 /// The settings of a [`QuicEndpoint`](super::QuicEndpoint). Start from a preset and change what you
@@ -151,8 +151,8 @@ impl QuicConfig {
         ConfigError::check(self.session_window < 1 << 30, "session_window", "must be less than 1 GiB")?;
         ConfigError::check(self.send_window > 0, "send_window", "must be at least 1")?;
         ConfigError::check((MTU_MIN..=MTU_MAX).contains(&self.mtu_max), "mtu_max", "must be 1200 to 6500")?;
-        let is_acknowledged = (1..=10).contains(&self.unacknowledged_packets);
-        ConfigError::check(is_acknowledged, "unacknowledged_packets", "must be 1 to 10")?;
+        let is_threshold_valid = (1..=10).contains(&self.unacknowledged_packets);
+        ConfigError::check(is_threshold_valid, "unacknowledged_packets", "must be 1 to 10")?;
         ConfigError::check(self.udp_buffer > 0, "udp_buffer", "must be at least 1")?;
         ConfigError::check(self.incoming_max > 0, "incoming_max", "must be at least 1")
     }
@@ -165,7 +165,7 @@ impl QuicConfig {
 
     /// The settings of connections that we accept, until the peer is authenticated.
     pub(super) fn accepting(&self) -> Arc<TransportConfig> {
-        self.transport(0, self.session_window.min(UNPROVEN_BYTES_MAX))
+        self.transport(0, self.session_window.min(UNAUTHENTICATED_BYTES_MAX))
     }
 
     fn transport(&self, confirmations: u32, window: u32) -> Arc<TransportConfig> {

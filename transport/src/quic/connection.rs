@@ -32,8 +32,8 @@ impl SharedConnection {
     /// Converts `error` to the session's close reason. All callers get the same reason.
     pub(super) fn end_reason(&self, error: &ConnectionError) -> SessionClosed {
         let reason = || match error {
-            // An endpoint that shuts down closes its connections directly, without going through
-            // the sessions.
+            // Default to `SHUTDOWN` if no reason was recorded: an endpoint that shuts down closes its
+            // connections directly, without going through the sessions.
             ConnectionError::LocallyClosed => {
                 let shut_down = || (CloseCode::SHUTDOWN, "shutting down".to_owned());
                 let (code, reason) = self.closing.get().cloned().unwrap_or_else(shut_down);

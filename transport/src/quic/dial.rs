@@ -41,14 +41,14 @@ impl QuicDialer {
             return Err(DialError::Scheme(address.clone()));
         }
         let found = resolve(address, self.0.config.handshake_timeout).await?;
-        let (mut reachable, mut refusal) = (Vec::new(), None);
+        let (mut reachable, mut route_error) = (Vec::new(), None);
         for socket in found {
             match socket::check_route(self.0.bound, socket) {
                 Ok(()) => reachable.push(socket),
-                Err(source) => refusal = Some(source),
+                Err(source) => route_error = Some(source),
             }
         }
-        match refusal {
+        match route_error {
             Some(source) if reachable.is_empty() => {
                 Err(DialError::NoRoute { address: address.clone(), own: self.0.bound, source })
             }
@@ -107,8 +107,8 @@ impl QuicDialer {
     }
 }
 
-/// Connects, and waits for the acceptor to confirm that it has verified us. In TLS 1.3, the dialer's
-/// handshake completes before that.
+/// Connects, and waits for the acceptor to confirm that it has verified us. The confirmation is needed
+/// because, in TLS 1.3, the dialer's handshake completes before the acceptor verifies it.
 pub(super) async fn establish(connecting: Connecting) -> Result<Connection, ConnectionError> {
     let connection = connecting.await?;
     let mut confirmation = connection.accept_uni().await?;

@@ -58,9 +58,10 @@ impl QuicEndpoint {
         if !matches!(address, Address::Quic { .. }) {
             return Err(BindError::Scheme(address.clone()));
         }
-        let wanted = address.listening_socket().ok_or_else(|| BindError::HostName(address.clone()))?;
+        let listen_address =
+            address.listening_socket().ok_or_else(|| BindError::HostName(address.clone()))?;
         let failed = |source| BindError::Socket { address: address.clone(), source };
-        let socket = socket::bind(wanted, config.udp_buffer).map_err(failed)?;
+        let socket = socket::bind(listen_address, config.udp_buffer).map_err(failed)?;
         let tls = Tls::new(credentials);
         let accepting = server_config(&tls, &config).map_err(failed)?;
         Self::with_socket(socket, tls, config, Some(accepting)).map_err(failed)
@@ -89,15 +90,15 @@ impl QuicEndpoint {
         heap::retain_memory_for_bursts();
         let bound = socket.local_addr()?;
         let puncher = Puncher::of(&socket)?;
-        let own = endpoint_config(&tls, &config)?;
+        let quinn_config = endpoint_config(&tls, &config)?;
         #[cfg(target_os = "linux")]
         let socket = Arc::new(super::packets::PacketSocket::new(socket)?);
         #[cfg(not(target_os = "linux"))]
         let socket = runtime.wrap_udp_socket(socket)?;
-        let endpoint = Endpoint::new_with_abstract_socket(own, accepting.clone(), socket, runtime)?;
+        let endpoint = Endpoint::new_with_abstract_socket(quinn_config, accepting.clone(), socket, runtime)?;
         let (dialing, listening) = (config.dialing(), CancellationToken::new());
         let admits_newcomers = AtomicBool::new(false);
-        let own = BoundSocket {
+        let bound_socket = BoundSocket {
             endpoint,
             puncher,
             tls,
@@ -108,7 +109,7 @@ impl QuicEndpoint {
             listening,
             admits_newcomers,
         };
-        Ok(Self(Arc::new(own)))
+        Ok(Self(Arc::new(bound_socket)))
     }
 
     /// Returns a listener that accepts peers. For an endpoint created by [`client`](Self::client), it never
@@ -194,11 +195,11 @@ impl QuicEndpoint {
 
 fn endpoint_config(tls: &Tls, config: &QuicConfig) -> io::Result<EndpointConfig> {
     let reset_key = ResetKey(hmac::Key::new(hmac::HMAC_SHA256, &tls.credentials().secret("stateless reset")));
-    let mut own = EndpointConfig::new(Arc::new(reset_key));
-    own.cid_generator(|| Box::new(RandomIds)).min_reset_interval(RESET_INTERVAL);
-    let payload = config.mtu_max.max(own.get_max_udp_payload_size().try_into().unwrap_or(u16::MAX));
-    own.max_udp_payload_size(payload).map_err(io::Error::other)?;
-    Ok(own)
+    let mut quinn_config = EndpointConfig::new(Arc::new(reset_key));
+    quinn_config.cid_generator(|| Box::new(RandomIds)).min_reset_interval(RESET_INTERVAL);
+    let payload = config.mtu_max.max(quinn_config.get_max_udp_payload_size().try_into().unwrap_or(u16::MAX));
+    quinn_config.max_udp_payload_size(payload).map_err(io::Error::other)?;
+    Ok(quinn_config)
 }
 
 fn server_config(tls: &Tls, config: &QuicConfig) -> io::Result<ServerConfig> {

@@ -44,7 +44,7 @@ pub(crate) async fn ask_for_certificate(
     let mut failure = DialError::Unreachable(address.clone());
     for socket in found {
         match request_from(address, socket, invitation, key).await {
-            Ok(answered) => return Ok(answered),
+            Ok(reply) => return Ok(reply),
             Err(error) => failure = error,
         }
     }
@@ -58,12 +58,14 @@ async fn request_from(
     key: &PrivateKey,
 ) -> Result<JoinReply, DialError> {
     let failed = |reason: String| DialError::Transport { address: address.clone(), reason };
-    let broken = |error: &dyn std::fmt::Display| failed(error.to_string());
-    let JoinSetup { config: tls, verifier } = joining(invitation, key).map_err(|error| broken(&error))?;
-    let mut config = ClientConfig::new(crypto::client(tls).map_err(|error| broken(&error))?);
+    let transport_error = |error: &dyn std::fmt::Display| failed(error.to_string());
+    let JoinSetup { config: tls, verifier } =
+        joining(invitation, key).map_err(|error| transport_error(&error))?;
+    let mut config = ClientConfig::new(crypto::client(tls).map_err(|error| transport_error(&error))?);
     config.transport_config(QuicConfig::lan().dialing()).token_store(Arc::new(quinn::NoneTokenStore));
-    let endpoint = endpoint().map_err(|error| broken(&error))?;
-    let connecting = endpoint.connect_with(config, remote, SERVER_NAME).map_err(|error| broken(&error))?;
+    let endpoint = endpoint().map_err(|error| transport_error(&error))?;
+    let connecting =
+        endpoint.connect_with(config, remote, SERVER_NAME).map_err(|error| transport_error(&error))?;
     let connection = match timeout(QuicConfig::lan().handshake_timeout, establish(connecting)).await {
         Ok(Ok(connection)) => connection,
         Ok(Err(error)) => return Err(reason::join_error(&error, verifier.verdict(), address)),
@@ -91,7 +93,8 @@ pub(super) async fn send_request(
 async fn exchange(connection: &Connection, request: &[u8]) -> Result<Vec<u8>, String> {
     let (mut send, mut recv) = connection.open_bi().await.map_err(|error| error.to_string())?;
     send.write_all(request).await.map_err(|error| error.to_string())?;
-    // This fails only if the node has stopped reading, in which case the response gives the reason.
+    // Ignore the error: `finish` fails only if the node has stopped reading, and the response then gives the
+    // reason.
     drop(send.finish());
     recv.read_to_end(ANSWER_BYTES_MAX).await.map_err(|error| error.to_string())
 }

@@ -44,22 +44,22 @@ impl Listener for QuicListener {
 }
 
 async fn handshake(
-    own: Arc<BoundSocket>,
+    socket: Arc<BoundSocket>,
     incoming: quinn::Incoming,
     remote: Address,
 ) -> Result<Arrival, HandshakeError> {
     let failed = |reason: String| HandshakeError::Transport { remote: remote.clone(), reason };
-    let admission = own.admits_newcomers.load(Relaxed).then(Arc::<Admission>::default);
-    let acceptor = own.tls.acceptor(admission.as_ref());
+    let admission = socket.admits_newcomers.load(Relaxed).then(Arc::<Admission>::default);
+    let acceptor = socket.tls.acceptor(admission.as_ref());
     let HandshakeSetup { config: tls, verdict } = acceptor.map_err(|error| failed(error.to_string()))?;
     let tls = crypto::server(tls).map_err(|error| failed(error.to_string()))?;
-    let config = own.accepting.as_ref().map(|base| {
+    let config = socket.accepting.as_ref().map(|base| {
         let mut config = base.clone();
         config.crypto = tls;
         Arc::new(config)
     });
     let config = config.ok_or_else(|| failed("this endpoint does not listen".to_owned()))?;
-    let established = timeout(own.config.handshake_timeout, establish(incoming, config)).await;
+    let established = timeout(socket.config.handshake_timeout, establish(incoming, config)).await;
     let connection = match established {
         Ok(Ok(connection)) => connection,
         Ok(Err(error)) => return Err(reason::handshake_error(&error, &verdict, remote)),
@@ -69,13 +69,13 @@ async fn handshake(
         admission.as_ref().and_then(|admission| join::proven_key(admission, &connection))
     {
         let receiving = join::receive(connection.clone(), proven_key, remote.clone());
-        let received = timeout(own.config.handshake_timeout, receiving).await;
+        let received = timeout(socket.config.handshake_timeout, receiving).await;
         return received.unwrap_or(Err(HandshakeError::TimedOut { remote })).map(Arrival::Newcomer);
     }
     match verdict.get() {
         Some(Ok(peer)) => {
-            connection.set_receive_window(VarInt::from_u32(own.config.session_window));
-            Ok(Arrival::Session(Arc::new(QuicSession::new(connection, peer.clone(), &own))))
+            connection.set_receive_window(VarInt::from_u32(socket.config.session_window));
+            Ok(Arrival::Session(Arc::new(QuicSession::new(connection, peer.clone(), &socket))))
         }
         Some(Err(_)) | None => Err(failed("the handshake ended without a certificate check".to_owned())),
     }
@@ -88,7 +88,7 @@ async fn establish(
 ) -> Result<Connection, ConnectionError> {
     let connection = incoming.accept_with(config)?.await?;
     let mut confirmation = connection.open_uni().await?;
-    // These calls fail only if the connection fails, which the session reports to its user.
+    // Ignore errors: these calls fail only if the connection fails, which the session reports to its user.
     drop(confirmation.write_all(&[CONFIRMED]).await);
     drop(confirmation.finish());
     Ok(connection)

@@ -59,8 +59,8 @@ struct SendBuffer {
     wait: Mutex<Option<WritableWait>>,
 }
 
-/// Resolves when the buffer has capacity. Every waiting connection polls it, so a connection that closes does
-/// not stall the others.
+/// Resolves when the buffer has capacity. Every waiting connection polls this shared future, so a connection
+/// that closes does not stall the others.
 type WritableWait = Shared<BoxFuture<'static, ()>>;
 
 /// Notifies one connection when it can send.
@@ -71,9 +71,9 @@ struct WritablePoller {
 }
 
 impl PacketSocket {
-    /// Requires a running tokio runtime.
+    /// Wraps `socket`. Requires a running tokio runtime.
     pub(super) fn new(socket: UdpSocket) -> io::Result<Self> {
-        // This also makes the socket non-blocking.
+        // Creating the state also makes the socket non-blocking.
         let state = UdpSocketState::new((&socket).into())?;
         let buffer = Arc::new(SendBuffer::of(&socket)?);
         Ok(Self {
@@ -228,7 +228,7 @@ mod tests {
             let mut waiting = JoinSet::new();
             waiting.spawn(async move { writability(&mut active).await });
             assert!(timeout(Duration::from_millis(20), waiting.join_next()).await.is_err());
-            // The last sender to register is never polled again.
+            // The sender that registers last is abandoned: it is never polled again.
             assert!(writability(&mut abandoned).now_or_never().is_none());
             while receiver.recv(&mut [0; 1024]).is_ok() {}
             timeout(TEST_TIMEOUT, waiting.join_next()).await.unwrap().unwrap().unwrap();
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_packet_is_left_behind_after_a_full_read_or_a_short_one() {
+    async fn every_packet_is_received_after_full_and_short_reads() {
         let bind = || UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let (sender, socket) = (bind(), PacketSocket::new(bind()).unwrap());
         let (mut bytes, mut metadata) = ([[0; 64]; 5], [RecvMeta::default(); 5]);

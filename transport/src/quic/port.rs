@@ -22,18 +22,18 @@ const STREAMS: u32 = 100;
 /// Maximum number of unread bytes from a client, and of bytes buffered for sending to it.
 const WINDOW: u32 = 2 << 20;
 /// Maximum external clients waiting for their handshake. Further ones get no response.
-const WAITING: usize = 256;
+const INCOMING_MAX: usize = 256;
 
 /// A UDP port that serves one protocol to external clients over QUIC. Dropping it closes all its connections.
 #[derive(Debug)]
 pub struct QuicPort {
     endpoint: Endpoint,
-    offer: Arc<Offer>,
+    settings: Arc<PortSettings>,
 }
 
 /// The certificate and protocol that a port offers in each handshake.
 #[derive(Debug)]
-struct Offer {
+struct PortSettings {
     protocol: Vec<u8>,
     certificate: PortCertificate,
     transport: Arc<TransportConfig>,
@@ -44,7 +44,7 @@ struct Offer {
 #[doc(alias = "IncomingConnection")]
 pub struct QuicArrival {
     incoming: Incoming,
-    offer: Arc<Offer>,
+    settings: Arc<PortSettings>,
 }
 
 /// An established connection from an external client.
@@ -76,10 +76,11 @@ impl QuicPort {
         let mut transport = TransportConfig::default();
         transport.max_concurrent_bidi_streams(STREAMS.into()).max_concurrent_uni_streams(0_u8.into());
         transport.receive_window(WINDOW.into()).send_window(WINDOW.into()).datagram_receive_buffer_size(None);
+        // Present `certificate`, and verify client certificates against the mesh.
         let tls = PortTls::Own(certificate.clone(), mesh);
         Self::open(
             address,
-            Offer { protocol: protocol.into(), certificate, transport: transport.into() },
+            PortSettings { protocol: protocol.into(), certificate, transport: transport.into() },
             tls,
         )
     }
@@ -91,12 +92,16 @@ impl QuicPort {
     /// The OS failed to bind the address.
     pub fn bind_lasting(address: SocketAddr, protocol: &str, streams: u32) -> io::Result<Self> {
         let (certificate, transport) = (PortCertificate::throwaway()?, outsider::transport(streams).into());
+        // `Alone` means TLS without a mesh, so no client certificate is requested.
         let tls = PortTls::Alone(certificate.clone());
-        Self::open(address, Offer { protocol: protocol.into(), certificate, transport }, tls)
+        Self::open(address, PortSettings { protocol: protocol.into(), certificate, transport }, tls)
     }
 
-    fn open(address: SocketAddr, offer: Offer, tls: PortTls) -> io::Result<Self> {
-        Ok(Self { endpoint: Endpoint::server(offer.setup(tls)?.config, address)?, offer: Arc::new(offer) })
+    fn open(address: SocketAddr, settings: PortSettings, tls: PortTls) -> io::Result<Self> {
+        Ok(Self {
+            endpoint: Endpoint::server(settings.setup(tls)?.config, address)?,
+            settings: Arc::new(settings),
+        })
     }
 
     /// Returns the bound address.
@@ -115,19 +120,19 @@ impl QuicPort {
         loop {
             let incoming = self.endpoint.accept().await?;
             if incoming.remote_address_validated() {
-                return Some(QuicArrival { incoming, offer: Arc::clone(&self.offer) });
+                return Some(QuicArrival { incoming, settings: Arc::clone(&self.settings) });
             }
-            // This fails only if the client's address is already validated.
+            // Ask the client to validate its address. `retry` fails only if the address is already validated.
             drop(incoming.retry());
         }
     }
 }
 
-impl Offer {
+impl PortSettings {
     fn setup(&self, tls: PortTls) -> io::Result<HandshakeSetup<ServerConfig>> {
         let HandshakeSetup { config, verdict } = tls.setup(Some(&self.protocol))?;
         let mut config = ServerConfig::with_crypto(crypto::server(config).map_err(io::Error::other)?);
-        config.transport_config(Arc::clone(&self.transport)).max_incoming(WAITING);
+        config.transport_config(Arc::clone(&self.transport)).max_incoming(INCOMING_MAX);
         Ok(HandshakeSetup { config, verdict })
     }
 }
@@ -141,7 +146,7 @@ impl QuicArrival {
     /// # Cancel safety
     /// Cancelling closes the connection.
     pub async fn handshake(self, mesh: Credentials) -> io::Result<QuicVisitor> {
-        let tls = PortTls::Own(self.offer.certificate.clone(), mesh);
+        let tls = PortTls::Own(self.settings.certificate.clone(), mesh);
         self.connect(tls).await
     }
 
@@ -150,7 +155,7 @@ impl QuicArrival {
     /// # Errors
     /// The handshake failed.
     pub async fn connect(self, tls: PortTls) -> io::Result<QuicVisitor> {
-        let HandshakeSetup { config, verdict } = self.offer.setup(tls)?;
+        let HandshakeSetup { config, verdict } = self.settings.setup(tls)?;
         Ok(QuicVisitor::new(self.incoming.accept_with(Arc::new(config))?.await?, &verdict))
     }
 

@@ -1,8 +1,9 @@
 //! NAT hole punching: opens the local NAT for a peer before that peer sends anything.
 //!
-//! A masquerading router tracks an unexpected packet as a connection to itself. While that entry exists, the
-//! router maps its host's traffic to the sender to a different port, and hole punching fails. The first
-//! packet therefore has a low hop limit, so that it passes the local router without reaching the peer's.
+//! A NAT router that receives an unexpected packet from the peer records it as a connection to the router
+//! itself. While that entry exists, the router uses a different public port for its host's packets to the
+//! peer, and hole punching fails. Our first packet therefore has a low hop limit, so that it passes the local
+//! router without reaching the peer's router.
 
 use std::{
     io,
@@ -23,8 +24,8 @@ impl Puncher {
         Ok(Self(Mutex::new(socket.try_clone()?.into())))
     }
 
-    /// Sends a single byte, which is not a valid QUIC packet. A packet that another thread sends during these
-    /// microseconds also expires, and QUIC retransmits it.
+    /// Sends a single byte, which is not a valid QUIC packet. Any packet that another thread sends while the
+    /// hop limit is lowered also expires, and QUIC retransmits it.
     pub(super) fn punch(&self, to: SocketAddr) -> io::Result<()> {
         let socket = self.0.lock();
         let target = match to.ip() {
@@ -32,11 +33,11 @@ impl Puncher {
             _ => to,
         };
         let original_hops = if to.is_ipv4() { socket.ttl_v4() } else { socket.unicast_hops_v6() }?;
-        let limit =
+        let set_hop_limit =
             |hops| if to.is_ipv4() { socket.set_ttl_v4(hops) } else { socket.set_unicast_hops_v6(hops) };
-        limit(HOP_LIMIT)?;
+        set_hop_limit(HOP_LIMIT)?;
         let sent = socket.send_to(&[0], &target.into());
-        limit(original_hops).and(sent).map(drop)
+        set_hop_limit(original_hops).and(sent).map(drop)
     }
 }
 

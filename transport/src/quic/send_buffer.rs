@@ -13,8 +13,7 @@ use bytes::{Buf as _, Bytes};
 use parking_lot::Mutex;
 use quinn::{Connection, SendStream, WriteError};
 
-/// Bytes that one write may put into the reserve per turn. The last quarter of the reserve is for control and
-/// gossip.
+/// Maximum number of bytes that one write may put into the reserve.
 const QUANTUM_BYTES: usize = 4096;
 
 pub(super) struct SendBuffer {
@@ -29,8 +28,8 @@ pub(super) struct SendBuffer {
 pub(super) struct ReserveState {
     /// Whether the channel's priority is above the default.
     pub(super) is_urgent: bool,
-    /// Whether the channel has written a quantum of bulk data since it last waited. quinn wakes all waiting
-    /// writers when the reserve is empty again, so they take turns.
+    /// Whether the channel has used its turn, by writing one quantum of bulk data into the reserve since it
+    /// last waited. quinn wakes all waiting writers when the reserve is empty again, so they take turns.
     had_turn: bool,
 }
 
@@ -66,7 +65,8 @@ impl SendBuffer {
 }
 
 impl ReserveState {
-    /// How far above `window` a write of this length may fill the buffer. `None` if it has to wait.
+    /// Returns how far above `window` a write of this length may fill the buffer, or `None` if the write has
+    /// to wait. The last quarter of the reserve is for urgent channels, such as control and gossip.
     const fn reserve(&mut self, window: u64, length: usize) -> Option<u64> {
         if self.is_urgent {
             return Some(window);

@@ -28,11 +28,11 @@ pub(super) struct QuicSession {
 // === impl QuicSession ===
 
 impl QuicSession {
-    /// Creates a session for the local endpoint `own`.
-    pub(super) fn new(connection: Connection, peer: PeerIdentity, own: &BoundSocket) -> Self {
-        let allowance = Arc::new(Allowance::new(own.config.channels_max));
-        let shared = Arc::new(SharedConnection::new(connection, own.config.send_window));
-        Self { shared, peer, bound: own.bound, allowance }
+    /// Creates a session over `connection`, which belongs to the local endpoint `local_socket`.
+    pub(super) fn new(connection: Connection, peer: PeerIdentity, local_socket: &BoundSocket) -> Self {
+        let allowance = Arc::new(Allowance::new(local_socket.config.channels_max));
+        let shared = Arc::new(SharedConnection::new(connection, local_socket.config.send_window));
+        Self { shared, peer, bound: local_socket.bound, allowance }
     }
 
     fn channel(&self, send: SendStream, recv: RecvStream, accepted: Option<Arc<AcceptedChannel>>) -> Channel {

@@ -35,25 +35,25 @@ pub(super) fn bind_any(buffer: usize) -> io::Result<UdpSocket> {
         .or_else(|_no_ipv6| bind((Ipv4Addr::UNSPECIFIED, 0).into(), buffer))
 }
 
-/// Checks whether this host has a route from a socket bound to `own` to `remote`. Sends nothing.
+/// Checks whether this host has a route from a socket bound to `local` to `remote`. Sends nothing.
 ///
-/// The check has to come first, because quinn drops a packet that the OS refuses to send, and then waits for
-/// a response that never comes.
+/// Call this before dialling, because quinn silently drops a packet that the OS refuses to send, and then
+/// waits for a response that never comes.
 ///
 /// # Errors
 /// The reason why the OS would refuse to send packets.
-pub(super) fn check_route(own: SocketAddr, remote: SocketAddr) -> io::Result<()> {
-    let remote = match (own, remote.ip()) {
+pub(super) fn check_route(local: SocketAddr, remote: SocketAddr) -> io::Result<()> {
+    let remote = match (local, remote.ip()) {
         (SocketAddr::V4(_), IpAddr::V6(_)) => {
             return Err(io::Error::new(io::ErrorKind::Unsupported, "an IPv4 socket reaches no IPv6 address"));
         }
         (SocketAddr::V6(_), IpAddr::V4(ip)) => SocketAddr::new(ip.to_ipv6_mapped().into(), remote.port()),
         _ => remote,
     };
-    let mut probe_address = own;
+    let mut probe_address = local;
     probe_address.set_port(0);
     // If no second socket can be opened, assume that the address can be reached.
-    let probe = open(own).and_then(|probe| probe.bind(&probe_address.into()).map(|()| probe));
+    let probe = open(local).and_then(|probe| probe.bind(&probe_address.into()).map(|()| probe));
     probe.map_or(Ok(()), |probe| probe.connect(&remote.into()))
 }
 
@@ -90,8 +90,8 @@ mod tests {
         assert_eq!(request_buffers(&socket, system_limit / 2).unwrap(), system_limit / 2);
     }
 
-    fn check(own: &str, remote: &str) -> bool {
-        check_route(own.parse().unwrap(), remote.parse().unwrap()).is_ok()
+    fn check(local: &str, remote: &str) -> bool {
+        check_route(local.parse().unwrap(), remote.parse().unwrap()).is_ok()
     }
 
     #[test]

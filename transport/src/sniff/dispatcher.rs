@@ -15,7 +15,7 @@ use super::{
     ByteStream, Protocols, Rewound, SessionRequest, Visitor, VisitorStream,
     first_bytes::{DetectedProtocol, FIRST_BYTES_MAX},
     gopher_pipe, http,
-    protocols::{Program, ProtocolMatch},
+    protocols::{CustomHandler, ProtocolMatch},
 };
 use crate::{
     Address, BindError, PeerIdentity,
@@ -46,9 +46,9 @@ pub(crate) struct Dispatcher {
     pub(crate) web: Web,
 }
 
-/// The outcome of a connection that did not request a session.
+/// The reason why a connection did not become a session request. It is only logged.
 #[derive(Debug, thiserror::Error)]
-enum Outcome {
+enum NotASession {
     #[error("protocol detection timed out")]
     TimedOut,
     #[error("it closed")]
@@ -58,7 +58,7 @@ enum Outcome {
     #[error("it was sent a notice that this port is for nodes")]
     NoticeSent,
     #[error("it was handed to a program")]
-    Visitor,
+    PassedToHandler,
     #[error("the program did not accept it in time")]
     NotAccepted,
     #[error("the connection broke: {0}")]
@@ -67,16 +67,17 @@ enum Outcome {
     Tls(#[from] rustls::Error),
 }
 
-/// The stream of a visitor (a client of a custom protocol), and its authenticated identity, if any.
-struct AcceptedVisitor {
+/// The stream of a custom protocol's client, and its authenticated identity, if any.
+struct CustomClient {
     stream: Box<dyn ByteStream>,
     peer: Option<PeerIdentity>,
 }
 
-/// A peer's first bytes, and the protocol detected in them.
+/// The protocol detected in a peer's first bytes, its custom handler if there is one, and the stream with
+/// those bytes put back.
 struct Detection {
     detected: DetectedProtocol,
-    program: Option<Program>,
+    handler: Option<CustomHandler>,
     stream: Box<dyn ByteStream>,
 }
 
@@ -107,10 +108,10 @@ impl Dispatcher {
         }
     }
 
-    /// Checks that a listener can serve `wanted`, and combines that address with the bound socket address.
+    /// Checks that a listener can serve `requested`, and combines that address with the bound socket address.
     #[cfg(feature = "websocket")]
-    pub(crate) fn local_address(&self, wanted: &Address, bound: &Address) -> Result<Address, BindError> {
-        match wanted {
+    pub(crate) fn local_address(&self, requested: &Address, bound: &Address) -> Result<Address, BindError> {
+        match requested {
             Address::Ws { path, .. } => Ok(websocket::address(bound, path, false)),
             Address::Wss { path, .. } if self.web.has_certificate() => {
                 Ok(websocket::address(bound, path, true))
@@ -123,11 +124,11 @@ impl Dispatcher {
         }
     }
 
-    /// Checks that a listener can serve `wanted`, and combines that address with the bound socket address.
+    /// Checks that a listener can serve `requested`, and combines that address with the bound socket address.
     #[cfg(not(feature = "websocket"))]
-    pub(crate) fn local_address(&self, wanted: &Address, bound: &Address) -> Result<Address, BindError> {
-        match wanted {
-            Address::Ws { .. } | Address::Wss { .. } => Err(BindError::Scheme(wanted.clone())),
+    pub(crate) fn local_address(&self, requested: &Address, bound: &Address) -> Result<Address, BindError> {
+        match requested {
+            Address::Ws { .. } | Address::Wss { .. } => Err(BindError::Scheme(requested.clone())),
             _ => Ok(bound.clone()),
         }
     }
@@ -152,32 +153,33 @@ impl Dispatcher {
         &self,
         mut stream: Box<dyn ByteStream>,
         mut ends: Ends,
-    ) -> Result<SessionRequest, Outcome> {
+    ) -> Result<SessionRequest, NotASession> {
         let deadline = Instant::now() + DETECTION_TIMEOUT;
         for _ in 0..LAYERS_MAX {
-            let detection =
-                timeout_at(deadline, self.detect(stream)).await.map_err(|_elapsed| Outcome::TimedOut)??;
-            if let Some(program) = detection.program {
-                return Err(self.hand_to_program(detection.stream, &program, ends.remote, deadline).await);
+            let detection = timeout_at(deadline, self.detect(stream))
+                .await
+                .map_err(|_elapsed| NotASession::TimedOut)??;
+            if let Some(handler) = detection.handler {
+                return Err(self.pass_to_handler(detection.stream, &handler, ends.remote, deadline).await);
             }
             #[cfg(feature = "websocket")]
-            let detection = match timeout_at(deadline, self.enter_web(detection, &mut ends)).await {
+            let detection = match timeout_at(deadline, self.unwrap_web_layer(detection, &mut ends)).await {
                 Ok(Ok(Layer::Web(inner))) => {
                     stream = inner;
                     continue;
                 }
                 Ok(Ok(Layer::Last(detection))) => detection,
                 Ok(Err(error)) => return Err(error.into()),
-                Err(_elapsed) => return Err(Outcome::TimedOut),
+                Err(_elapsed) => return Err(NotASession::TimedOut),
             };
             return self.dispatch_builtin(detection, ends).await;
         }
-        Err(Outcome::Unknown)
+        Err(NotASession::Unknown)
     }
 
     /// Accepts the outer TLS of `wss` or a WebSocket upgrade, if the peer requests either.
     #[cfg(feature = "websocket")]
-    async fn enter_web(&self, detection: Detection, ends: &mut Ends) -> io::Result<Layer> {
+    async fn unwrap_web_layer(&self, detection: Detection, ends: &mut Ends) -> io::Result<Layer> {
         let inner: Box<dyn ByteStream> = match &detection.detected {
             DetectedProtocol::Tls(offered)
                 if self.web.has_certificate() && !Protocols::offers_qmesh_protocol(offered) =>
@@ -194,74 +196,78 @@ impl Dispatcher {
         Ok(Layer::Web(inner))
     }
 
-    /// Passes a node on to the listener, and handles all other peers.
-    async fn dispatch_builtin(&self, detection: Detection, ends: Ends) -> Result<SessionRequest, Outcome> {
+    /// Returns a node's connection as a session request. HTTP and GopherPipe clients get a notice instead.
+    async fn dispatch_builtin(
+        &self,
+        detection: Detection,
+        ends: Ends,
+    ) -> Result<SessionRequest, NotASession> {
         let Detection { detected, mut stream, .. } = detection;
         match detected {
             DetectedProtocol::Tls(_) => Ok(SessionRequest { stream, ends }),
             DetectedProtocol::Http | DetectedProtocol::WebSocket => {
                 let console = self.console.read().clone();
                 http::answer(&mut stream, console.as_deref()).await?;
-                Err(Outcome::NoticeSent)
+                Err(NotASession::NoticeSent)
             }
             DetectedProtocol::GopherPipe => {
                 gopher_pipe::serve(&mut stream).await?;
-                Err(Outcome::NoticeSent)
+                Err(NotASession::NoticeSent)
             }
-            DetectedProtocol::Undecided | DetectedProtocol::Unknown | DetectedProtocol::Program(_) => {
-                Err(Outcome::Unknown)
+            DetectedProtocol::Undecided | DetectedProtocol::Unknown | DetectedProtocol::Custom(_) => {
+                Err(NotASession::Unknown)
             }
         }
     }
 
     /// Reads until the protocol is detected.
-    async fn detect(&self, mut stream: Box<dyn ByteStream>) -> Result<Detection, Outcome> {
+    async fn detect(&self, mut stream: Box<dyn ByteStream>) -> Result<Detection, NotASession> {
         let mut bytes = BytesMut::with_capacity(READ_BYTES);
         loop {
             let bytes_left = u64::try_from(FIRST_BYTES_MAX - bytes.len()).unwrap_or(u64::MAX);
             if (&mut stream).take(bytes_left).read_buf(&mut bytes).await? == 0 {
-                return Err(Outcome::Closed);
+                return Err(NotASession::Closed);
             }
-            let ProtocolMatch { detected, program } = self.protocols.read().read(&bytes);
+            let ProtocolMatch { detected, handler } = self.protocols.read().read(&bytes);
             if detected != DetectedProtocol::Undecided || bytes.len() >= FIRST_BYTES_MAX {
                 let stream = Box::new(Rewound::new(bytes.freeze(), stream));
-                return Ok(Detection { detected, program, stream });
+                return Ok(Detection { detected, handler, stream });
             }
         }
     }
 
-    /// Hands a visitor to the program that serves its protocol.
-    async fn hand_to_program(
+    /// Passes a connection to the in-process handler of its custom protocol, as a [`Visitor`].
+    async fn pass_to_handler(
         &self,
         stream: Box<dyn ByteStream>,
-        program: &Program,
+        handler: &CustomHandler,
         remote_address: Address,
         deadline: Instant,
-    ) -> Outcome {
-        let handing_over = async {
-            let AcceptedVisitor { stream, peer } = match &program.alpn {
-                Some(name) => self.accept_visitor_tls(stream, name).await?,
-                None => AcceptedVisitor { stream, peer: None },
+    ) -> NotASession {
+        let passing = async {
+            let CustomClient { stream, peer } = match &handler.alpn {
+                Some(name) => self.accept_custom_tls(stream, name).await?,
+                None => CustomClient { stream, peer: None },
             };
             let visitor = Visitor { stream: VisitorStream::new(stream), peer, remote_address };
-            Ok::<_, Outcome>(program.visitors.send(visitor).await.is_ok())
+            Ok::<_, NotASession>(handler.visitors.send(visitor).await.is_ok())
         };
-        match timeout_at(deadline, handing_over).await {
-            Ok(Ok(true)) => Outcome::Visitor,
-            Ok(Ok(false)) | Err(_) => Outcome::NotAccepted,
+        match timeout_at(deadline, passing).await {
+            Ok(Ok(true)) => NotASession::PassedToHandler,
+            Ok(Ok(false)) | Err(_) => NotASession::NotAccepted,
             Ok(Err(outcome)) => outcome,
         }
     }
 
-    /// Performs the TLS handshake with a visitor, which may present a certificate.
-    async fn accept_visitor_tls(
+    /// Performs the TLS handshake with a custom protocol's client, which may present a certificate.
+    async fn accept_custom_tls(
         &self,
         stream: Box<dyn ByteStream>,
         protocol: &[u8],
-    ) -> Result<AcceptedVisitor, Outcome> {
+    ) -> Result<CustomClient, NotASession> {
         let HandshakeSetup { config, verdict } = self.tls.visitor_acceptor(protocol)?;
         let stream = TlsAcceptor::from(Arc::new(config)).accept(stream).await?;
         let peer = verdict.get().and_then(|verdict| verdict.clone().ok());
-        Ok(AcceptedVisitor { stream: Box::new(stream), peer })
+        Ok(CustomClient { stream: Box::new(stream), peer })
     }
 }

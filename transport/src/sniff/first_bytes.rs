@@ -26,20 +26,20 @@ pub(super) enum DetectedProtocol {
     /// A GopherPipe call.
     GopherPipe,
     /// The custom protocol at this index in the list.
-    Program(usize),
+    Custom(usize),
     /// An unknown protocol.
     Unknown,
 }
 
-/// Detects the protocol of a connection that starts with `bytes`. `programs` holds the prefixes of custom
+/// Detects the protocol of a connection that starts with `bytes`. `custom_prefixes` identifies the custom
 /// protocols, which take precedence over the built-in ones.
 ///
 /// Once a protocol is detected, further bytes never change the result.
-pub(super) fn read(bytes: &[u8], programs: &[&[u8]]) -> DetectedProtocol {
-    if let Some(found) = programs.iter().position(|first| bytes.starts_with(first)) {
-        return DetectedProtocol::Program(found);
+pub(super) fn read(bytes: &[u8], custom_prefixes: &[&[u8]]) -> DetectedProtocol {
+    if let Some(found) = custom_prefixes.iter().position(|first| bytes.starts_with(first)) {
+        return DetectedProtocol::Custom(found);
     }
-    if programs.iter().any(|first| first.starts_with(bytes)) {
+    if custom_prefixes.iter().any(|first| first.starts_with(bytes)) {
         return DetectedProtocol::Undecided;
     }
     match bytes {

@@ -8,17 +8,17 @@ use super::{
 };
 
 /// Maximum number of prefixes of an input to compare with the whole input.
-const CUTS_MAX: usize = 64;
+const PREFIXES_MAX: usize = 64;
 
 /// Fuzzes protocol detection with two custom protocols. Further bytes must never change a detected protocol.
 pub fn transport_first_bytes(bytes: &[u8]) {
-    let programs: [&[u8]; 2] = [b"SSH-", b"\x01chat"];
-    let whole = first_bytes::read(bytes, &programs);
-    for cut in (0..bytes.len()).step_by(bytes.len() / CUTS_MAX + 1) {
-        let detected = first_bytes::read(&bytes[..cut], &programs);
+    let custom_prefixes: [&[u8]; 2] = [b"SSH-", b"\x01chat"];
+    let whole = first_bytes::read(bytes, &custom_prefixes);
+    for length in (0..bytes.len()).step_by(bytes.len() / PREFIXES_MAX + 1) {
+        let detected = first_bytes::read(&bytes[..length], &custom_prefixes);
         assert!(
             detected == DetectedProtocol::Undecided || detected == whole,
-            "{detected:?} after {cut} bytes, and then {whole:?}"
+            "{detected:?} after {length} bytes, and then {whole:?}"
         );
     }
 }

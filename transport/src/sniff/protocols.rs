@@ -1,4 +1,4 @@
-//! Custom protocols that programs add to a node's listeners.
+//! Custom protocols that the application registers on a node's listeners.
 
 use std::{
     fmt,
@@ -20,12 +20,12 @@ use super::{
 };
 use crate::{Address, PeerIdentity};
 
-/// Maximum number of connections per protocol that are queued for the program. Further connections wait
-/// briefly, and are then rejected.
+/// Maximum number of connections per protocol that are queued until the application accepts them. Further
+/// connections wait briefly, and are then rejected.
 const WAITING_MAX: usize = 64;
 /// Maximum length of the prefix that identifies a custom protocol. A protocol with a longer prefix cannot be
 /// registered.
-const BEGINNING_BYTES_MAX: usize = 64;
+const PREFIX_BYTES_MAX: usize = 64;
 /// The prefix of qmesh's own protocol names.
 const RESERVED_PREFIX: &[u8] = b"qmesh";
 
@@ -99,20 +99,20 @@ enum Matcher {
 #[derive(Debug)]
 struct Entry {
     protocol: Protocol,
-    program: mpsc::Sender<Visitor>,
+    handler: mpsc::Sender<Visitor>,
 }
 
-/// The program that serves a peer's protocol.
-pub(super) struct Program {
+/// The in-process handler of a custom protocol: the queue that receives its connections.
+pub(super) struct CustomHandler {
     /// The ALPN name of the protocol, if it is detected by ALPN.
     pub(super) alpn: Option<Vec<u8>>,
     pub(super) visitors: mpsc::Sender<Visitor>,
 }
 
-/// The detected protocol, and the program that serves it, if any.
+/// The detected protocol, and its custom handler, if any.
 pub(super) struct ProtocolMatch {
     pub(super) detected: DetectedProtocol,
-    pub(super) program: Option<Program>,
+    pub(super) handler: Option<CustomHandler>,
 }
 
 // === impl Protocols ===
@@ -125,24 +125,24 @@ impl Protocols {
     pub fn add(&self, protocol: Protocol) -> Result<Visitors, ProtocolError> {
         protocol.0.validate().map_err(|rule| ProtocolError::Invalid { protocol: protocol.clone(), rule })?;
         let mut entries = self.0.write();
-        entries.retain(|entry| !entry.program.is_closed());
+        entries.retain(|entry| !entry.handler.is_closed());
         if entries.iter().any(|entry| entry.protocol.0.conflicts_with(&protocol.0)) {
             return Err(ProtocolError::Taken(protocol));
         }
-        let (program, visitors) = mpsc::channel(WAITING_MAX);
-        entries.push(Entry { protocol, program });
+        let (handler, visitors) = mpsc::channel(WAITING_MAX);
+        entries.push(Entry { protocol, handler });
         Ok(Visitors(visitors))
     }
 
-    /// Detects the protocol in a peer's first bytes, and finds the program that serves it, if any.
+    /// Detects the protocol in a peer's first bytes, and finds its custom handler, if any.
     pub(super) fn read(&self, bytes: &[u8]) -> ProtocolMatch {
         let entries = self.0.read();
-        let is_served = |entry: &&Entry| !entry.program.is_closed();
-        let by_bytes = entries.iter().filter(is_served).filter_map(|entry| match &entry.protocol.0 {
+        let is_served = |entry: &&Entry| !entry.handler.is_closed();
+        let prefix_entries = entries.iter().filter(is_served).filter_map(|entry| match &entry.protocol.0 {
             Matcher::FirstBytes(prefix) => Some((&prefix[..], entry)),
             Matcher::Alpn(_) | Matcher::Http => None,
         });
-        let (prefixes, by_bytes): (Vec<_>, Vec<_>) = by_bytes.unzip();
+        let (prefixes, prefix_entries): (Vec<_>, Vec<_>) = prefix_entries.unzip();
         let detected = super::first_bytes::read(bytes, &prefixes);
         let is_match = |entry: &&Entry| match (&entry.protocol.0, &detected) {
             (Matcher::Alpn(name), DetectedProtocol::Tls(offered)) => {
@@ -152,14 +152,14 @@ impl Protocols {
             _ => false,
         };
         let entry = match &detected {
-            DetectedProtocol::Program(found) => Some(by_bytes[*found]),
+            DetectedProtocol::Custom(found) => Some(prefix_entries[*found]),
             _ => entries.iter().filter(is_served).find(is_match),
         };
-        let program = entry.map(Entry::program);
-        ProtocolMatch { detected, program }
+        let handler = entry.map(Entry::handler);
+        ProtocolMatch { detected, handler }
     }
 
-    /// Whether a peer offers one of qmesh's own protocols, in which case it is not a visitor.
+    /// Whether a peer offers one of qmesh's own protocols, in which case no custom protocol applies.
     pub(super) fn offers_qmesh_protocol(offered: &[Vec<u8>]) -> bool {
         offered.iter().any(|name| name.starts_with(RESERVED_PREFIX))
     }
@@ -173,12 +173,12 @@ impl Protocols {
 // === impl Entry, Protocol, Matcher ===
 
 impl Entry {
-    fn program(&self) -> Program {
+    fn handler(&self) -> CustomHandler {
         let alpn = match &self.protocol.0 {
             Matcher::Alpn(name) => Some(name.clone()),
             Matcher::FirstBytes(_) | Matcher::Http => None,
         };
-        Program { alpn, visitors: self.program.clone() }
+        CustomHandler { alpn, visitors: self.handler.clone() }
     }
 }
 
@@ -211,7 +211,7 @@ impl Matcher {
                 Err("names in `qmesh` belong to qmesh itself")
             }
             Self::Alpn(_) => Ok(()),
-            Self::FirstBytes(prefix) if prefix.is_empty() || prefix.len() > BEGINNING_BYTES_MAX => {
+            Self::FirstBytes(prefix) if prefix.is_empty() || prefix.len() > PREFIX_BYTES_MAX => {
                 Err("first bytes are 1 to 64 bytes")
             }
             Self::FirstBytes(prefix) if prefixes_overlap(prefix, &TLS) => {

@@ -39,11 +39,11 @@ impl Port {
         peer
     }
 
-    /// Drives the port until `what` completes. No peer may request a session in that time.
-    async fn serve<T>(&mut self, what: impl Future<Output = T>) -> T {
+    /// Drives the port until `future` completes. No peer may request a session in that time.
+    async fn serve<T>(&mut self, future: impl Future<Output = T>) -> T {
         tokio::select! {
             biased;
-            done = what => done,
+            done = future => done,
             request = self.acceptor.next() => panic!("{} wants a session", request.ends.remote),
         }
     }
@@ -130,7 +130,7 @@ async fn exceeding_the_connection_limit_closes_the_oldest() {
 }
 
 #[tokio::test]
-async fn a_node_connection_is_passed_on_with_all_its_bytes() {
+async fn a_node_connection_becomes_a_session_request_with_all_its_bytes() {
     let mut port = Port::new();
     let config = port.dialer("attic").dialer(PROTOCOL, None).unwrap().config;
     let mut hello = Vec::new();
@@ -150,7 +150,7 @@ async fn a_node_connection_is_passed_on_with_all_its_bytes() {
 }
 
 #[tokio::test]
-async fn a_node_connection_is_passed_on_inside_websocket_messages() {
+async fn a_node_connection_over_websocket_becomes_a_session_request() {
     let mut port = Port::new();
     let config = port.dialer("attic").dialer(PROTOCOL, None).unwrap().config;
     let (peer, web) = (port.connect(), Web::new(&WebConfig::default()).unwrap());
@@ -210,12 +210,12 @@ async fn a_custom_protocol_gets_matching_connections_until_it_is_removed() {
     let mut port = Port::new();
     let mut visitors = port.dispatcher.protocols.read().add(Protocol::first_bytes("SSH-")).unwrap();
     let mut pages = port.dispatcher.protocols.read().add(Protocol::http()).unwrap();
-    for (program, sent) in [(&mut visitors, &b"SSH-2.0-any\r\n"[..]), (&mut pages, b"GET / HTTP/1.1\r\n\r\n")]
+    for (handler, sent) in [(&mut visitors, &b"SSH-2.0-any\r\n"[..]), (&mut pages, b"GET / HTTP/1.1\r\n\r\n")]
     {
         let mut peer = port.connect();
         let client_task = async {
             peer.write_all(sent).await.unwrap();
-            let mut visitor = program.accept().await.unwrap();
+            let mut visitor = handler.accept().await.unwrap();
             let mut read = vec![0; sent.len()];
             visitor.stream.read_exact(&mut read).await.unwrap();
             (visitor.peer, read)

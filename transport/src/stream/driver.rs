@@ -84,7 +84,7 @@ impl Driver {
             }
             let is_large = self.wire.received - received >= LARGE_READ_BYTES;
             if is_large {
-                // Wakes this task again after the other tasks have run.
+                // Schedule this task again, to run after the other ready tasks.
                 let _pending = pin!(yield_now()).poll(cx);
             }
             if !has_received || is_large {
@@ -118,7 +118,7 @@ impl Driver {
                 Poll::Ready(true) => {}
                 Poll::Ready(false) => return Poll::Ready(()),
                 Poll::Pending => {
-                    // If this is pending, the stream wakes this task to continue.
+                    // Flush before sleeping. If the flush is pending, the stream wakes this task to continue.
                     ready!(self.wire.poll_flush(cx));
                     return Poll::Pending;
                 }
@@ -134,7 +134,7 @@ impl Driver {
         }
         if has_received {
             self.liveness.record_received(now);
-            self.measure(now);
+            self.record_round_trip(now);
         }
         if std::mem::take(&mut self.checks_suspended) {
             self.timer.as_mut().reset(self.liveness.first_check());
@@ -166,7 +166,7 @@ impl Driver {
     }
 
     /// Records the round-trip time if the ping has been answered.
-    fn measure(&mut self, now: Instant) {
+    fn record_round_trip(&mut self, now: Instant) {
         if let Some((number, sent_at)) = self.pending_ping
             && self.side.act(|mux| mux.answered()) >= number
         {

@@ -52,7 +52,7 @@ impl StreamEndpoint {
         let tls = Arc::new(Tls::new(credentials));
         let dispatcher = dispatcher(&tls, &config)?;
         let listening = Listening::bind(address, config.incoming_max, Arc::clone(&dispatcher))?;
-        Ok(Self::with(listening, dispatcher, tls, config))
+        Ok(Self::from_parts(listening, dispatcher, tls, config))
     }
 
     /// Creates a dial-only endpoint.
@@ -63,10 +63,15 @@ impl StreamEndpoint {
         config.validate()?;
         let tls = Arc::new(Tls::new(credentials));
         let dispatcher = dispatcher(&tls, &config)?;
-        Ok(Self::with(Listening::without_socket(Arc::clone(&dispatcher)), dispatcher, tls, config))
+        Ok(Self::from_parts(Listening::without_socket(Arc::clone(&dispatcher)), dispatcher, tls, config))
     }
 
-    fn with(listening: Listening, dispatcher: Arc<Dispatcher>, tls: Arc<Tls>, config: StreamConfig) -> Self {
+    fn from_parts(
+        listening: Listening,
+        dispatcher: Arc<Dispatcher>,
+        tls: Arc<Tls>,
+        config: StreamConfig,
+    ) -> Self {
         let sessions = Arc::new(Sessions::new(tls, config));
         Self { sessions, listening: Arc::new(listening), dispatcher }
     }
@@ -107,7 +112,7 @@ impl StreamEndpoint {
         *self.dispatcher.console.write() = url;
     }
 
-    /// Connects to a program that serves the custom `protocol` (ALPN) on the node at `address`: see
+    /// Connects to the handler of the custom `protocol` (ALPN) on the node at `address`: see
     /// [`Protocol::alpn`](crate::Protocol::alpn). Both sides authenticate, as for a session. If the node
     /// rejects this side, the first read fails.
     ///

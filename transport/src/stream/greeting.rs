@@ -22,7 +22,7 @@ pub(super) struct HelloOutcome {
 pub(super) async fn tls_handshake(wire: &mut Wire) -> Result<BytesMut, SetupError> {
     let mut received = BytesMut::new();
     while wire.is_handshaking() {
-        wire.step(&mut received).await?;
+        wire.send_and_receive(&mut received).await?;
     }
     Ok(received)
 }
@@ -63,11 +63,11 @@ pub(super) async fn exchange_as_acceptor(
     send_hello(wire, limits, process, has_verified_process);
     if has_verified_process {
         // Read one TLS record at a time, because the bytes after the dialer's reply may be plaintext.
-        wire.read_records();
+        wire.read_one_record_at_a_time();
         let ends_tls = loop {
             match get_plain(&received)? {
                 Some(ends_tls) => break ends_tls,
-                None => wire.step(&mut received).await?,
+                None => wire.send_and_receive(&mut received).await?,
             }
         };
         received.clear();
@@ -90,6 +90,6 @@ async fn receive_hello(wire: &mut Wire, received: &mut BytesMut) -> Result<Hello
             received.advance(hello.end);
             return Ok(hello.value);
         }
-        wire.step(received).await?;
+        wire.send_and_receive(received).await?;
     }
 }

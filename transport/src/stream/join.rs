@@ -123,6 +123,6 @@ async fn read(wire: &mut Wire, received: &mut BytesMut, length_max: usize) -> Re
         if let Some(message) = get_message(received, length_max)? {
             return Ok(message.to_vec());
         }
-        wire.step(received).await?;
+        wire.send_and_receive(received).await?;
     }
 }

@@ -63,7 +63,7 @@ struct Accepted {
 impl Listening {
     pub(super) fn bind(
         address: &Address,
-        waiting_max: usize,
+        backlog: usize,
         dispatcher: Arc<Dispatcher>,
     ) -> Result<Self, BindError> {
         let failed = |source: io::Error| BindError::Socket { address: address.clone(), source };
@@ -72,15 +72,15 @@ impl Listening {
         }
         match address {
             Address::Tcp { .. } | Address::Ws { .. } | Address::Wss { .. } => {
-                let wanted =
+                let listen_address =
                     address.listening_socket().ok_or_else(|| BindError::HostName(address.clone()))?;
-                let listener = tcp::listen(wanted, waiting_max).map_err(failed)?;
+                let listener = tcp::listen(listen_address, backlog).map_err(failed)?;
                 let bound = tcp::address(listener.local_addr().map_err(failed)?);
                 let local = dispatcher.local_address(address, &bound)?;
                 Ok(Self::new(Some(Socket::Tcp(listener)), local, dispatcher))
             }
             #[cfg(unix)]
-            Address::Unix(path) => match unix::listen(path.as_ref(), waiting_max) {
+            Address::Unix(path) => match unix::listen(path.as_ref(), backlog) {
                 Ok(unix::ListeningSocket { listener, file }) => {
                     Ok(Self::new(Some(Socket::Unix { listener, _file: file }), address.clone(), dispatcher))
                 }
@@ -109,8 +109,8 @@ impl Listening {
 
     pub(super) fn close(&self) {
         self.closed.cancel();
-        // A task that is waiting in `accept` also drops the socket, and closes the connections that are in
-        // protocol detection.
+        // Release the socket. If a task is waiting in `accept`, it holds the acceptor's lock, and closes the
+        // connections that are in protocol detection itself.
         *self.socket.lock() = None;
         if let Ok(mut acceptor) = self.acceptor.try_lock() {
             acceptor.close();

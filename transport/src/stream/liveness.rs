@@ -18,8 +18,8 @@ pub(super) struct Liveness {
     pings_when_idle: bool,
     /// The time since which nothing has been received from the peer.
     silent_since: Instant,
-    /// Whether we have sent anything since `silent_since`.
-    is_answer_due: bool,
+    /// Whether we have sent anything since `silent_since`, so that a response is due.
+    is_response_due: bool,
     /// Whether we have pinged the peer since `silent_since`.
     has_pinged: bool,
     measured_at: Instant,
@@ -46,7 +46,7 @@ impl Liveness {
             keep_alive: config.keep_alive,
             pings_when_idle,
             silent_since: now,
-            is_answer_due: false,
+            is_response_due: false,
             has_pinged: false,
             measured_at: now,
         }
@@ -54,7 +54,7 @@ impl Liveness {
 
     pub(super) const fn record_received(&mut self, now: Instant) {
         self.silent_since = now;
-        self.is_answer_due = false;
+        self.is_response_due = false;
         self.has_pinged = false;
     }
 
@@ -63,7 +63,7 @@ impl Liveness {
         if was_suspended {
             self.silent_since = now;
         }
-        self.is_answer_due = true;
+        self.is_response_due = true;
     }
 
     /// The time of the first check.
@@ -74,7 +74,7 @@ impl Liveness {
     pub(super) fn check(&mut self, now: Instant) -> Check {
         let (silence, deadline) =
             (now.saturating_duration_since(self.silent_since), self.silent_since + self.idle_timeout);
-        if !self.pings_when_idle && !self.is_answer_due {
+        if !self.pings_when_idle && !self.is_response_due {
             Check::Suspend
         } else if self.has_pinged && now >= deadline {
             Check::Silent

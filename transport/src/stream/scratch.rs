@@ -11,7 +11,8 @@ thread_local! {
 
 /// Calls `read` with this thread's buffer, whose contents are unspecified.
 pub(super) fn with_buffer<T>(read: impl FnOnce(&mut [u8]) -> T) -> T {
-    // Streams can be nested. The inner one then gets a temporary buffer of its own.
+    // Take the buffer out of its cell, because streams can be nested. The inner stream then gets a temporary
+    // buffer of its own.
     let mut buffer = BUFFER.take();
     if buffer.is_empty() {
         buffer = vec![0; READ_BYTES];

@@ -64,7 +64,7 @@ pub(crate) struct Ends {
     pub(crate) process: Option<u32>,
 }
 
-/// The kind of peer that completed the TLS handshake.
+/// The kind of peer that completed the TLS handshake: a mesh member or a joining host.
 enum PeerKind {
     Member(HelloOutcome),
     Newcomer(CertificateRequest),
@@ -237,7 +237,7 @@ impl OpenSessions {
     /// Adds a session. Returns whether it must be closed immediately.
     fn add(&mut self, side: &StreamSide) -> bool {
         if self.sides.len() > 2 * self.pruned_len {
-            self.sides.retain(|side| !side.is_gone());
+            self.sides.retain(|side| !side.is_dropped());
             self.pruned_len = self.sides.len();
         }
         self.sides.push(WeakSide::of(side));

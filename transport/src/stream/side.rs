@@ -90,7 +90,8 @@ impl StreamSide {
         state.mux.take(batch, limit);
         let woken = state.mux.take_woken();
         if batch.is_empty() {
-            // Keep a stored waker, because the driver is always the same task.
+            // Store the waker only if there is none. The driver is always the same task, so a stored waker is
+            // still valid.
             state.driver.get_or_insert_with(|| cx.waker().clone());
             state.is_blocked = false;
         }
@@ -121,9 +122,10 @@ impl StreamSide {
 
     pub(super) fn set_round_trip(&self, measured: Duration) {
         let measured = u64::try_from(measured.as_micros()).unwrap_or(u64::MAX).max(1);
-        let before = self.0.round_trip_us.load(Relaxed);
-        // As in TCP, a new sample has a weight of one eighth, so a single delay has little effect.
-        let smoothed = if before == 0 { measured } else { before - before / 8 + measured / 8 };
+        let previous = self.0.round_trip_us.load(Relaxed);
+        // Smooth the estimate as TCP does: a new sample has a weight of one eighth, so a single delay has
+        // little effect.
+        let smoothed = if previous == 0 { measured } else { previous - previous / 8 + measured / 8 };
         self.0.round_trip_us.store(smoothed, Relaxed);
     }
 
@@ -144,7 +146,7 @@ impl WeakSide {
         self.0.upgrade().map(StreamSide)
     }
 
-    pub(super) fn is_gone(&self) -> bool {
+    pub(super) fn is_dropped(&self) -> bool {
         self.0.strong_count() == 0
     }
 }

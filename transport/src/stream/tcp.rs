@@ -22,19 +22,19 @@ use crate::{Address, DialError};
 const UNSENT_BYTES: u32 = 128 << 10;
 
 /// Listens on `address`. A socket on `[::]` serves IPv6 and IPv4.
-pub(super) fn listen(address: SocketAddr, waiting_max: usize) -> io::Result<TcpListener> {
+pub(super) fn listen(address: SocketAddr, backlog: usize) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     if address.is_ipv6() {
         socket.set_only_v6(!address.ip().is_unspecified())?;
     }
     // Reuse the address. Otherwise a restarted node would wait minutes for its old connections to leave
-    // `TIME_WAIT`. On Windows, this option would let two listeners share the port.
+    // `TIME_WAIT`. Skip this on Windows, where the option would let two listeners share the port.
     if cfg!(unix) {
         socket.set_reuse_address(true)?;
     }
     socket.set_nonblocking(true)?;
     socket.bind(&address.into())?;
-    socket.listen(i32::try_from(waiting_max).unwrap_or(i32::MAX))?;
+    socket.listen(i32::try_from(backlog).unwrap_or(i32::MAX))?;
     TcpListener::from_std(StdListener::from(socket))
 }
 
@@ -58,7 +58,7 @@ pub(super) async fn connect(
 
 /// Configures a new connection, and returns its addresses.
 pub(super) fn ends(stream: &TcpStream) -> io::Result<Ends> {
-    // Writes are already batched, so Nagle's algorithm would only delay them.
+    // Disable Nagle's algorithm: writes are already batched, so it would only delay them.
     stream.set_nodelay(true)?;
     #[cfg(any(target_os = "android", target_os = "linux"))]
     SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES)?;

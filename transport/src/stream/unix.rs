@@ -46,7 +46,7 @@ pub(crate) struct ListeningSocket {
 
 /// Listens on the socket `path`, replacing a stale socket left by a dead process. Fails with
 /// [`ErrorKind::AddrInUse`] if another process is listening there.
-pub(crate) fn listen(path: &Path, waiting_max: usize) -> io::Result<ListeningSocket> {
+pub(crate) fn listen(path: &Path, backlog: usize) -> io::Result<ListeningSocket> {
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     socket.set_nonblocking(true)?;
     for attempt in 1.. {
@@ -60,7 +60,7 @@ pub(crate) fn listen(path: &Path, waiting_max: usize) -> io::Result<ListeningSoc
     // Restrict access before `listen`. Until then no connection is possible, so other users never have
     // access.
     fs::set_permissions(path, Permissions::from_mode(MODE))?;
-    socket.listen(i32::try_from(waiting_max).unwrap_or(i32::MAX))?;
+    socket.listen(i32::try_from(backlog).unwrap_or(i32::MAX))?;
     Ok(ListeningSocket { listener: UnixListener::from_std(StdListener::from(socket))?, file })
 }
 
@@ -102,7 +102,7 @@ pub(super) fn ends(
     Ok(Ok(Ends { local: address.clone(), remote: address.clone(), process }))
 }
 
-/// Each user trusts itself and root. Root may also dial every user.
+/// Whether user `ours` trusts user `theirs`. Each user trusts itself and root. Root may also dial every user.
 fn trusts(ours: u32, theirs: u32, role: SideRole) -> bool {
     theirs == ours || theirs == ROOT || (ours == ROOT && role == SideRole::Dialer)
 }
@@ -124,7 +124,7 @@ fn open(path: &Path) -> io::Result<Socket> {
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     socket.set_nonblocking(true)?;
     ShortPath::new(path)?.with_path(|path| match socket.connect(&SockAddr::unix(path)?) {
-        // Report a full backlog as Linux does.
+        // macOS refuses connections when the backlog is full. Report that as `WouldBlock`, as Linux does.
         Err(error) if error.kind() == ErrorKind::ConnectionRefused && !is_unbound(path) => {
             Err(ErrorKind::WouldBlock.into())
         }
@@ -163,18 +163,18 @@ fn remove_stale(path: &Path) -> io::Result<()> {
     check_stale(path)?;
     // A live socket may have replaced the file since the check. So move the file aside first, and restore it
     // if a process is listening on it.
-    let aside = path.with_file_name(format!(".{inode:x}"));
-    match fs::rename(path, &aside) {
+    let moved_path = path.with_file_name(format!(".{inode:x}"));
+    match fs::rename(path, &moved_path) {
         Ok(()) => {}
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(error),
     }
-    let checked = check_stale(&aside);
-    if checked.is_err() {
-        fs::hard_link(&aside, path)?;
+    let stale_check = check_stale(&moved_path);
+    if stale_check.is_err() {
+        fs::hard_link(&moved_path, path)?;
     }
-    fs::remove_file(&aside)?;
-    checked
+    fs::remove_file(&moved_path)?;
+    stale_check
 }
 
 /// Checks that no process is listening on a socket.
@@ -224,9 +224,9 @@ impl ShortPath {
         Err(io::Error::new(ErrorKind::InvalidInput, why))
     }
 
-    /// Calls `with_path` with the path, which stays valid during the call.
-    fn with_path<T>(&self, with_path: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
-        with_path(&self.path)
+    /// Calls `action` with the path, which stays valid during the call.
+    fn with_path<T>(&self, action: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
+        action(&self.path)
     }
 }
 

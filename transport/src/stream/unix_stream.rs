@@ -39,7 +39,7 @@ fn register(socket: Arc<UnixStream>, interest: Interest) -> io::Result<AsyncFd<A
 impl QuietStream {
     pub(super) fn new(stream: tokio::net::UnixStream) -> io::Result<Self> {
         let stream = stream.into_std()?;
-        // The OS may grant less, which only slows bulk transfers.
+        // Ignore errors. The OS may grant a smaller buffer, which only slows bulk transfers.
         drop(SockRef::from(&stream).set_send_buffer_size(SEND_BUFFER_BYTES));
         let writing = Arc::new(stream.try_clone()?);
         Ok(Self { reading: register(Arc::new(stream), Interest::READABLE)?, writing, write_readiness: None })

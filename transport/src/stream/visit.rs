@@ -1,4 +1,4 @@
-//! Connects to custom protocols that programs serve on other nodes.
+//! Connects to custom protocols on other nodes.
 
 use std::sync::Arc;
 
@@ -18,7 +18,8 @@ use crate::{
     tls::HandshakeSetup,
 };
 
-/// Connects to the program that serves `protocol` on the node at `address`.
+/// Connects to the handler of `protocol` on the node at `address`, and returns the connection as a
+/// [`Visitor`].
 pub(super) async fn dial(
     sessions: &Sessions,
     address: &Address,

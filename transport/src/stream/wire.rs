@@ -35,7 +35,7 @@ pub(super) struct Wire {
     /// Whether the stream is plaintext, apart from records that TLS still has buffered.
     is_plain: bool,
     /// Whether to read one record at a time, because the stream may switch to plaintext after any record.
-    reads_records: bool,
+    reads_single_records: bool,
     /// Bytes that were read but not decrypted yet.
     undecrypted: BytesMut,
     /// Whether the peer has stopped accepting data. Its earlier data can still be read, and may give the
@@ -60,7 +60,7 @@ pub(super) enum WireError {
 }
 
 /// Adapts the stream for rustls to write to.
-struct Output<'a, 'b> {
+struct WriteAdapter<'a, 'b> {
     stream: &'a mut Box<dyn ByteStream>,
     cx: &'a mut Context<'b>,
 }
@@ -75,7 +75,7 @@ impl Wire {
             stream,
             tls: Some(Box::new(tls)),
             is_plain: false,
-            reads_records: false,
+            reads_single_records: false,
             undecrypted: BytesMut::new(),
             is_write_closed: false,
             is_unflushed: false,
@@ -86,17 +86,17 @@ impl Wire {
 
     /// Reads one record at a time until [`stay_encrypted`](Self::stay_encrypted) or
     /// [`switch_to_plaintext`](Self::switch_to_plaintext).
-    pub(super) const fn read_records(&mut self) {
-        self.reads_records = true;
+    pub(super) const fn read_one_record_at_a_time(&mut self) {
+        self.reads_single_records = true;
     }
 
     pub(super) const fn stay_encrypted(&mut self) {
-        self.reads_records = false;
+        self.reads_single_records = false;
     }
 
     /// Switches both directions to plaintext. Earlier writes are still encrypted.
     pub(super) const fn switch_to_plaintext(&mut self) {
-        (self.reads_records, self.is_plain) = (false, true);
+        (self.reads_single_records, self.is_plain) = (false, true);
     }
 
     /// The maximum size of one batch, in bytes.
@@ -155,7 +155,7 @@ impl Wire {
     fn poll_read(
         &mut self,
         cx: &mut Context<'_>,
-        take: impl FnOnce(&mut Self, &[u8]) -> Result<(), WireError>,
+        on_bytes: impl FnOnce(&mut Self, &[u8]) -> Result<(), WireError>,
     ) -> Poll<Result<(), WireError>> {
         with_buffer(|buffer| {
             let mut buffer = ReadBuf::new(buffer);
@@ -164,7 +164,7 @@ impl Wire {
             if buffer.filled().is_empty() {
                 return Poll::Ready(Err(WireError::Ended));
             }
-            Poll::Ready(take(self, buffer.filled()))
+            Poll::Ready(on_bytes(self, buffer.filled()))
         })
     }
 
@@ -199,14 +199,15 @@ impl Wire {
         {
             let mut slices = [IoSlice::new(&[]); PIECES];
             let count = batch.slices(&mut slices);
-            // This fails only if TLS has failed, which the next read reports.
+            // Discard the batch if the write fails. That happens only if TLS has failed, which the next read
+            // reports.
             let written = tls.writer().write_vectored(&slices[..count]);
             batch.advance(written.unwrap_or(batch.len()));
         }
         while !self.is_write_closed
             && let Some(tls) = self.tls.as_mut().filter(|tls| tls.wants_write())
         {
-            match tls.write_tls(&mut Output { stream: &mut self.stream, cx: &mut *cx }) {
+            match tls.write_tls(&mut WriteAdapter { stream: &mut self.stream, cx: &mut *cx }) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Poll::Pending,
                 written => {
                     self.record_write(written);
@@ -247,13 +248,18 @@ impl Wire {
     }
 
     /// Sends all pending data, and reads once.
-    pub(super) async fn step(&mut self, received: &mut BytesMut) -> Result<(), WireError> {
+    pub(super) async fn send_and_receive(&mut self, received: &mut BytesMut) -> Result<(), WireError> {
         poll_fn(|cx| {
             let sent = self.poll_send(cx, &mut Batch::default());
-            // If either is pending, the stream wakes this task to continue.
+            // Go on to read even if the send or the flush is pending. The stream wakes this task to continue
+            // them.
             let _may_wait = sent.is_pending() || self.poll_flush(cx).is_pending();
             let deliver = |bytes: &[u8]| received.extend_from_slice(bytes);
-            if self.reads_records { self.poll_record(cx, deliver) } else { self.poll_receive(cx, deliver) }
+            if self.reads_single_records {
+                self.poll_record(cx, deliver)
+            } else {
+                self.poll_receive(cx, deliver)
+            }
         })
         .await
     }
@@ -283,9 +289,9 @@ fn record_length(bytes: &[u8]) -> Option<usize> {
     Some(5 + usize::from(u16::from_be_bytes([high, low])))
 }
 
-// === impl Output ===
+// === impl WriteAdapter ===
 
-impl Output<'_, '_> {
+impl WriteAdapter<'_, '_> {
     fn pending_as_would_block(written: Poll<io::Result<usize>>) -> io::Result<usize> {
         match written {
             Poll::Ready(written) => written,
@@ -294,7 +300,7 @@ impl Output<'_, '_> {
     }
 }
 
-impl io::Write for Output<'_, '_> {
+impl io::Write for WriteAdapter<'_, '_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         Self::pending_as_would_block(Pin::new(&mut *self.stream).poll_write(self.cx, bytes))
     }

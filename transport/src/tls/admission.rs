@@ -43,7 +43,7 @@ use crate::{
 /// The state of one handshake in which the peer may be a joining host.
 #[derive(Debug, Default)]
 pub(crate) struct Admission {
-    is_newcomer: AtomicBool,
+    is_joining_host: AtomicBool,
     /// The key and certificates that the joining host presented.
     proven_key: OnceLock<ProvenKey>,
 }
@@ -59,15 +59,15 @@ pub(crate) struct ProvenKey {
 #[derive(Debug)]
 struct AdmissionCertResolver {
     admission: Arc<Admission>,
-    to_members: Arc<CertifiedKey>,
-    to_newcomers: Arc<CertifiedKey>,
+    member_chain: Arc<CertifiedKey>,
+    joining_host_chain: Arc<CertifiedKey>,
 }
 
 /// Lets a joining host prove possession of its key, and applies the normal verification to all other peers.
 #[derive(Debug)]
 struct AdmissionVerifier<V> {
     admission: Arc<Admission>,
-    members: Arc<V>,
+    member_verifier: Arc<V>,
 }
 
 // === impl Admission ===
@@ -77,20 +77,20 @@ impl Admission {
     pub(crate) fn presented(self: &Arc<Self>, credentials: &Credentials) -> Arc<dyn ResolvesServerCert> {
         let member = credentials.certified();
         let chain = [&member.cert[..], credentials.authorities()].concat();
-        let to_newcomers = Arc::new(CertifiedKey::new(chain, Arc::clone(&member.key)));
+        let joining_host_chain = Arc::new(CertifiedKey::new(chain, Arc::clone(&member.key)));
         Arc::new(AdmissionCertResolver {
             admission: Arc::clone(self),
-            to_members: Arc::clone(member),
-            to_newcomers,
+            member_chain: Arc::clone(member),
+            joining_host_chain,
         })
     }
 
-    /// Returns a verifier that handles joining hosts itself, and delegates other peers to `members`.
+    /// Returns a verifier that handles joining hosts itself, and delegates other peers to `member_verifier`.
     pub(crate) fn verifier(
         self: &Arc<Self>,
-        members: Arc<impl ClientCertVerifier + 'static>,
+        member_verifier: Arc<impl ClientCertVerifier + 'static>,
     ) -> Arc<dyn ClientCertVerifier> {
-        Arc::new(AdmissionVerifier { admission: Arc::clone(self), members })
+        Arc::new(AdmissionVerifier { admission: Arc::clone(self), member_verifier })
     }
 
     /// Returns the joining host's key and certificates, if the negotiated `protocol` is the join protocol.
@@ -118,17 +118,17 @@ impl ProvenKey {
 impl ResolvesServerCert for AdmissionCertResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let offers = |protocol: &[u8]| hello.alpn().into_iter().flatten().any(|offered| offered == protocol);
-        // This matches the ALPN negotiation, which prefers `PROTOCOL`. After a HelloRetryRequest, the second
-        // ClientHello counts.
-        let is_newcomer = offers(JOIN_PROTOCOL) && !offers(PROTOCOL);
-        self.admission.is_newcomer.store(is_newcomer, Relaxed);
-        Some(Arc::clone(if is_newcomer { &self.to_newcomers } else { &self.to_members }))
+        // A peer that offers both protocols is not a joining host, because the ALPN negotiation prefers
+        // `PROTOCOL`. After a HelloRetryRequest, the second ClientHello decides.
+        let is_joining_host = offers(JOIN_PROTOCOL) && !offers(PROTOCOL);
+        self.admission.is_joining_host.store(is_joining_host, Relaxed);
+        Some(Arc::clone(if is_joining_host { &self.joining_host_chain } else { &self.member_chain }))
     }
 }
 
 impl<V: ClientCertVerifier> ClientCertVerifier for AdmissionVerifier<V> {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.members.root_hint_subjects()
+        self.member_verifier.root_hint_subjects()
     }
 
     fn verify_client_cert(
@@ -137,11 +137,11 @@ impl<V: ClientCertVerifier> ClientCertVerifier for AdmissionVerifier<V> {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        if !self.admission.is_newcomer.load(Relaxed) {
-            return self.members.verify_client_cert(end_entity, intermediates, now);
+        if !self.admission.is_joining_host.load(Relaxed) {
+            return self.member_verifier.verify_client_cert(end_entity, intermediates, now);
         }
-        // The certificates are verified later, with the request. TLS checks that the peer has the private
-        // key.
+        // Accept any certificates here: they are verified later, with the request. TLS checks that the peer
+        // has the private key.
         let refused =
             |refused: CertificateRefused| Error::InvalidCertificate(Refusal::from(refused).as_tls());
         let public_key = public_key(end_entity).map_err(refused)?;
@@ -156,7 +156,7 @@ impl<V: ClientCertVerifier> ClientCertVerifier for AdmissionVerifier<V> {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.members.verify_tls12_signature(message, certificate, signed)
+        self.member_verifier.verify_tls12_signature(message, certificate, signed)
     }
 
     fn verify_tls13_signature(
@@ -165,10 +165,10 @@ impl<V: ClientCertVerifier> ClientCertVerifier for AdmissionVerifier<V> {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.members.verify_tls13_signature(message, certificate, signed)
+        self.member_verifier.verify_tls13_signature(message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.members.supported_verify_schemes()
+        self.member_verifier.supported_verify_schemes()
     }
 }

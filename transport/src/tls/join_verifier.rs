@@ -25,7 +25,7 @@ pub(crate) struct JoinSetup {
 
 /// Builds the TLS configuration and verifier for a host that requests a certificate for `key`.
 pub(crate) fn joining(invitation: &Invitation, key: &PrivateKey) -> Result<JoinSetup, Error> {
-    let own = key.self_signed().map_err(|error| Error::General(error.to_string()))?;
+    let self_signed = key.self_signed().map_err(|error| Error::General(error.to_string()))?;
     let verifier = Arc::new(JoinVerifier {
         invitation: invitation.clone(),
         provider: Arc::new(default_provider()),
@@ -36,7 +36,7 @@ pub(crate) fn joining(invitation: &Invitation, key: &PrivateKey) -> Result<JoinS
         .with_protocol_versions(&[&TLS13])?
         .dangerous()
         .with_custom_certificate_verifier(Arc::<JoinVerifier>::clone(&verifier))
-        .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own)));
+        .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(self_signed)));
     config.alpn_protocols = vec![JOIN_PROTOCOL.to_vec()];
     config.enable_sni = false;
     config.resumption = Resumption::disabled();

@@ -1,4 +1,4 @@
-//! Optional client certificates, for the clients (visitors) of custom protocols.
+//! Optional client certificates, for the clients of custom protocols (called visitors).
 
 use std::sync::Arc;
 

@@ -59,7 +59,7 @@ impl<S: ByteStream> MessageBytes<S> {
     /// Sends a ping if one is due. The reading task does this, because it is always polling.
     fn ping(&mut self, cx: &mut Context<'_>) {
         while self.ping.poll_tick(cx).is_ready() {
-            // If the connection is broken or full, the next read or write reports it.
+            // Ignore errors. If the connection is broken or full, the next read or write reports it.
             drop(Pin::new(&mut self.messages).start_send(Message::Ping(Bytes::new())));
         }
     }
@@ -85,7 +85,7 @@ impl<S: ByteStream> AsyncRead for MessageBytes<S> {
                 Some(Err(tungstenite::Error::Protocol(ProtocolError::ResetWithoutClosingHandshake))) => {
                     return Poll::Ready(Ok(()));
                 }
-                Some(Err(error)) => return Poll::Ready(Err(broken(error))),
+                Some(Err(error)) => return Poll::Ready(Err(to_io_error(error))),
             }
         }
         let length = self.unread.len().min(buffer.remaining());
@@ -109,12 +109,12 @@ impl<S: ByteStream> AsyncWrite for MessageBytes<S> {
         if length == 0 {
             return Poll::Ready(Ok(0));
         }
-        ready!(Pin::new(&mut self.messages).poll_ready(cx)).map_err(broken)?;
+        ready!(Pin::new(&mut self.messages).poll_ready(cx)).map_err(to_io_error)?;
         let mut message = Vec::with_capacity(length);
         for slice in slices {
             message.extend_from_slice(&slice[..slice.len().min(length - message.len())]);
         }
-        Pin::new(&mut self.messages).start_send(Message::Binary(message.into())).map_err(broken)?;
+        Pin::new(&mut self.messages).start_send(Message::Binary(message.into())).map_err(to_io_error)?;
         Poll::Ready(Ok(length))
     }
 
@@ -123,15 +123,15 @@ impl<S: ByteStream> AsyncWrite for MessageBytes<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.messages).poll_flush(cx).map_err(broken)
+        Pin::new(&mut self.messages).poll_flush(cx).map_err(to_io_error)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.messages).poll_close(cx).map_err(broken)
+        Pin::new(&mut self.messages).poll_close(cx).map_err(to_io_error)
     }
 }
 
-pub(super) fn broken(error: tungstenite::Error) -> io::Error {
+pub(super) fn to_io_error(error: tungstenite::Error) -> io::Error {
     match error {
         tungstenite::Error::Io(error) => error,
         tungstenite::Error::ConnectionClosed | tungstenite::Error::AlreadyClosed => {

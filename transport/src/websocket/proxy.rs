@@ -97,13 +97,13 @@ impl FromStr for HttpProxy {
         }
         let port =
             port.parse().map_err(|_no_number| ParseProxyError("its port is not a number up to 65535"))?;
-        let user = user.map(decode).transpose()?;
+        let user = user.map(percent_decode).transpose()?;
         Ok(Self { host: host.to_owned(), port, user })
     }
 }
 
 /// Decodes percent-encoded characters, such as `%40`.
-fn decode(text: &str) -> Result<String, ParseProxyError> {
+fn percent_decode(text: &str) -> Result<String, ParseProxyError> {
     let invalid = ParseProxyError("write a percent sign in its user or password as %25");
     let mut parts = text.split('%');
     let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();

@@ -22,7 +22,7 @@ use tokio_tungstenite::{
 };
 
 use self::metered::Metered;
-use super::messages::broken;
+use super::messages::to_io_error;
 
 /// The size of the read buffer, and of the write buffer in which small messages wait for a flush.
 const BUFFER_BYTES: usize = 16 << 10;
@@ -92,7 +92,8 @@ impl WebSocket {
         self.messages.get_mut().bytes_max = bytes_max;
     }
 
-    /// Flushes the pong for a ping, or counts it as queued.
+    /// Flushes the pong that tungstenite queued for a ping. If the flush is pending, counts the pong as
+    /// queued.
     fn answer_ping(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         self.waiting_pongs += 1;
         match Pin::new(&mut *self).poll_flush(cx) {
@@ -135,7 +136,7 @@ impl Stream for WebSocket {
             // Raw frames only occur when writing.
             Ok(tungstenite::Message::Frame(_)) => Err(io::ErrorKind::InvalidData.into()),
             Err(tungstenite::Error::Capacity(why)) => Err(io::Error::new(io::ErrorKind::FileTooLarge, why)),
-            Err(error) => Err(broken(error)),
+            Err(error) => Err(to_io_error(error)),
         }))
     }
 }
@@ -144,7 +145,7 @@ impl Sink<WebSocketMessage> for WebSocket {
     type Error = io::Error;
 
     fn poll_ready(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.messages).poll_ready(cx).map_err(broken)
+        Pin::new(&mut self.messages).poll_ready(cx).map_err(to_io_error)
     }
 
     fn start_send(mut self: Pin<&mut Self>, message: WebSocketMessage) -> io::Result<()> {
@@ -159,17 +160,17 @@ impl Sink<WebSocketMessage> for WebSocket {
                 tungstenite::Message::Close(Some(CloseFrame { code: code.into(), reason: reason.into() }))
             }
         };
-        Pin::new(&mut self.messages).start_send(message).map_err(broken)
+        Pin::new(&mut self.messages).start_send(message).map_err(to_io_error)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(Pin::new(&mut self.messages).poll_flush(cx)).map_err(broken)?;
+        ready!(Pin::new(&mut self.messages).poll_flush(cx)).map_err(to_io_error)?;
         self.waiting_pongs = 0;
         Poll::Ready(Ok(()))
     }
 
     fn poll_close(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.messages).poll_close(cx).map_err(broken)
+        Pin::new(&mut self.messages).poll_close(cx).map_err(to_io_error)
     }
 }
 

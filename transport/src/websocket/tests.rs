@@ -111,7 +111,7 @@ async fn a_rejection_by_a_proxy_or_web_server_is_reported() {
 }
 
 #[test]
-fn the_address_of_a_proxy_is_read_and_never_shows_its_password() {
+fn a_proxy_address_is_parsed_and_formatted_without_its_password() {
     for (text, read) in [
         ("http://10.0.0.1:3128", "http://10.0.0.1:3128"),
         ("proxy:80", "http://proxy:80"),
@@ -137,15 +137,15 @@ fn the_address_of_a_proxy_is_read_and_never_shows_its_password() {
 fn validation_names_the_unusable_certificate() {
     let (_, certificate) = certificate();
     let other_key = KeyPair::generate().unwrap().serialize_pem();
-    let of = |chain: &str, key: &str| WebConfig {
+    let config_with = |chain: &str, key: &str| WebConfig {
         certificate: Some(WebCertificate::from_pem(chain, key)),
         ..WebConfig::default()
     };
     for (config, field) in [
         (WebConfig { authorities: Some("none".to_owned()), ..WebConfig::default() }, "web.authorities"),
-        (of("", ""), "web.certificate"),
-        (of(certificate.chain(), ""), "web.certificate"),
-        (of(certificate.chain(), &other_key), "web.certificate"),
+        (config_with("", ""), "web.certificate"),
+        (config_with(certificate.chain(), ""), "web.certificate"),
+        (config_with(certificate.chain(), &other_key), "web.certificate"),
     ] {
         assert_eq!(Web::new(&config).err().map(|error| error.field), Some(field), "{config:?}");
     }

@@ -30,7 +30,7 @@ pub(crate) fn client(authorities: Option<&str>, protocol: &[u8]) -> Result<Arc<C
         None => roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned()),
     }
     let mut tls = ClientConfig::builder_with_provider(Arc::new(default_provider()))
-        // Some web proxies do not support TLS 1.3.
+        // Allow TLS 1.2 as well, because some web proxies do not support TLS 1.3.
         .with_protocol_versions(&[&TLS13, &TLS12])?
         .with_root_certificates(roots)
         .with_no_client_auth();

@@ -45,7 +45,7 @@ impl CaHost {
         self.issuer.invite(name, Role::Node, vec![self.cellar.local_address()]).unwrap().token()
     }
 
-    /// Responds to one joining host with the issuer's decision.
+    /// Responds to one joining host (a `Newcomer`) with the issuer's decision.
     async fn answer_one(&self) {
         let arrived = self.cellar.listener().accept().await.unwrap().arrival().await.unwrap();
         let Arrival::Newcomer(newcomer) = arrived else { panic!("{arrived:?} has a certificate") };
@@ -86,13 +86,13 @@ async fn a_token_can_be_retried_only_with_the_same_key() {
     let (ca_host, attic, thief) =
         (CaHost::open(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let token = ca_host.invite("attic");
-    let lose_one = async {
+    let lose_response = async {
         let arrived = ca_host.cellar.listener().accept().await.unwrap().arrival().await.unwrap();
         let Arrival::Newcomer(newcomer) = arrived else { panic!("{arrived:?}") };
         let CertificateRequest::New(request) = newcomer.request() else { panic!("expected an invitation") };
         ca_host.issuer.admit(request).unwrap();
     };
-    let (lost, ()) = tokio::join!(Identity::join(&token, attic.path()), lose_one);
+    let (lost, ()) = tokio::join!(Identity::join(&token, attic.path()), lose_response);
     assert!(matches!(lost, Err(JoinError::Unreachable { .. })), "{lost:?}");
 
     let refused = ca_host.join(&token, thief.path()).await.unwrap_err();
@@ -110,7 +110,8 @@ async fn an_interrupted_join_leaves_usable_credentials() {
     let (ca_host, attic) = (CaHost::open(), tempfile::tempdir().unwrap());
     let joined = ca_host.join(&ca_host.invite("attic"), attic.path()).await.unwrap();
     let id = joined.credentials("attic").unwrap().id();
-    // As if the disk had been full after the certificate was written.
+    // Simulate a disk that filled up after the certificate was written: the key is still in the join
+    // request's file.
     let home = attic.path().join("nodes/attic");
     std::fs::rename(home.join("key.pem"), home.join("0123.key.pem")).unwrap();
     let identity = Identity::open(attic.path()).unwrap();
@@ -183,17 +184,17 @@ async fn a_host_retries_after_a_temporary_failure() {
 async fn a_revoked_node_rejoins_with_a_new_token_and_a_new_key() {
     let (ca_host, attic) = (CaHost::open(), tempfile::tempdir().unwrap());
     let (first, unused) = (ca_host.invite("attic"), ca_host.invite("attic"));
-    let former = ca_host.join(&first, attic.path()).await.unwrap().credentials("attic").unwrap();
+    let original = ca_host.join(&first, attic.path()).await.unwrap().credentials("attic").unwrap();
     let list = ca_host.issuer.authority().revoke("attic", Role::Node).unwrap();
     let refused = ca_host.join(&unused, attic.path()).await.unwrap_err().to_string();
     assert!(refused.contains("was revoked after this token was created"), "{refused}");
-    let kept = Identity::open(attic.path()).unwrap().credentials("attic").unwrap();
-    assert_eq!(kept.id(), former.id(), "a refusal changes nothing");
+    let stored = Identity::open(attic.path()).unwrap().credentials("attic").unwrap();
+    assert_eq!(stored.id(), original.id(), "a rejected join leaves the stored identity unchanged");
 
     let identity = ca_host.join(&ca_host.invite("attic"), attic.path()).await.unwrap();
     let renewed = identity.credentials("attic").unwrap();
-    assert_ne!(renewed.id(), former.id());
-    assert!(list.revokes(&former.peer_identity()) && !list.revokes(&renewed.peer_identity()));
+    assert_ne!(renewed.id(), original.id());
+    assert!(list.revokes(&original.peer_identity()) && !list.revokes(&renewed.peer_identity()));
 }
 
 #[tokio::test]
@@ -204,8 +205,8 @@ async fn a_damaged_token_is_rejected_and_a_wrapped_token_is_accepted() {
     assert!(join(&token[..token.len() - 3]).await.contains("copy it as a whole"));
     assert!(join(&token.replace("qmesh_", "qmesh ")).await.contains("this is not a token"));
     assert!(join("").await.contains("qmesh ca invite"));
-    let broken = format!(" {}\n  {}\n", &token[..40], &token[40..]);
-    ca_host.join(&broken, attic.path()).await.unwrap();
+    let wrapped = format!(" {}\n  {}\n", &token[..40], &token[40..]);
+    ca_host.join(&wrapped, attic.path()).await.unwrap();
 }
 
 #[tokio::test]

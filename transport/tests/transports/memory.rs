@@ -75,7 +75,7 @@ async fn transfer(from: &Arc<dyn Session>, to: &Arc<dyn Session>, bytes: Bytes) 
 }
 
 /// Measures how long something takes.
-async fn time(work: impl Future<Output = ()>) -> Duration {
+async fn duration_of(work: impl Future<Output = ()>) -> Duration {
     let start = Instant::now();
     work.await;
     start.elapsed()
@@ -89,17 +89,17 @@ async fn a_link_delays_each_direction_separately() {
     let start = Instant::now();
     let pair = world.pair().await;
     assert_eq!(start.elapsed(), ms(80), "two round trips");
-    assert_eq!(time(transfer(&pair.dialed, &pair.accepted, Bytes::from_static(b"x"))).await, ms(30));
-    assert_eq!(time(transfer(&pair.accepted, &pair.dialed, Bytes::from_static(b"x"))).await, ms(10));
+    assert_eq!(duration_of(transfer(&pair.dialed, &pair.accepted, Bytes::from_static(b"x"))).await, ms(30));
+    assert_eq!(duration_of(transfer(&pair.accepted, &pair.dialed, Bytes::from_static(b"x"))).await, ms(10));
     assert_eq!(pair.dialed.stats().round_trip, ms(40));
 }
 
 #[tokio::test(start_paused = true)]
 async fn packet_loss_delays_data_without_losing_it() {
     let pair = World::new(7).pair().await;
-    let quick = time(transfer(&pair.dialed, &pair.accepted, Bytes::from(vec![7; 3 << 20]))).await;
+    let quick = duration_of(transfer(&pair.dialed, &pair.accepted, Bytes::from(vec![7; 3 << 20]))).await;
     pair.world.network.set_link("a", "b", Link { delay: ms(5), jitter: ms(5), loss: 0.3 });
-    let slow = time(transfer(&pair.dialed, &pair.accepted, Bytes::from(vec![8; 3 << 20]))).await;
+    let slow = duration_of(transfer(&pair.dialed, &pair.accepted, Bytes::from(vec![8; 3 << 20]))).await;
     assert_eq!(quick, Duration::ZERO);
     assert!(slow > ms(100), "{slow:?}");
 }
@@ -110,7 +110,7 @@ async fn the_seed_determines_the_run() {
         let world = World::new(seed);
         world.network.set_default_link(Link { delay: ms(5), jitter: ms(5), loss: 0.2 });
         let pair = world.pair().await;
-        time(transfer(&pair.dialed, &pair.accepted, Bytes::from(vec![0; 1 << 20]))).await
+        duration_of(transfer(&pair.dialed, &pair.accepted, Bytes::from(vec![0; 1 << 20]))).await
     };
     let first = run_with_seed(1).await;
     assert_eq!(run_with_seed(1).await, first);
@@ -149,9 +149,10 @@ async fn a_short_partition_delays_data_without_losing_it() {
         sleep(IDLE_TIMEOUT / 2).await;
         network.heal("a", "b");
     };
-    let took =
-        time(async { tokio::join!(cut, transfer(&pair.dialed, &pair.accepted, Bytes::from_static(b"x"))).0 })
-            .await;
+    let took = duration_of(async {
+        tokio::join!(cut, transfer(&pair.dialed, &pair.accepted, Bytes::from_static(b"x"))).0
+    })
+    .await;
     assert_eq!(took, ms(5) + IDLE_TIMEOUT / 2 + ms(10));
     sleep(3 * IDLE_TIMEOUT).await;
     assert!(pair.dialed.closed().now_or_never().is_none(), "the session is still open");
@@ -190,8 +191,8 @@ async fn a_partitioned_dial_times_out_and_an_unbound_name_fails_at_once() {
         let error = a.dialer().dial(&address.parse().unwrap(), None).await.unwrap_err();
         assert!(matches!(error, DialError::Unreachable(_)), "{error}");
     };
-    assert_eq!(time(dial(&b.local_address().to_string())).await, HANDSHAKE_TIMEOUT);
-    assert_eq!(time(dial("memory://nobody")).await, Duration::ZERO);
+    assert_eq!(duration_of(dial(&b.local_address().to_string())).await, HANDSHAKE_TIMEOUT);
+    assert_eq!(duration_of(dial("memory://nobody")).await, Duration::ZERO);
 }
 
 #[tokio::test(start_paused = true)]
@@ -218,7 +219,7 @@ async fn sessions_outlive_their_endpoints() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn another_key_under_the_same_name_resets_no_session() {
+async fn rebinding_a_name_with_another_key_is_not_reported_as_a_restart() {
     let pair = World::new(1).pair().await;
     pair.world.network.crash("b");
     let _other = pair.world.network.bind("b", pair.world.identity.credentials("c").unwrap()).unwrap();
@@ -297,9 +298,9 @@ async fn a_link_carries_its_bandwidth_until_the_limit_is_lifted() {
     let Pair { world, dialed, accepted, .. } = &World::new(1).pair().await;
     let megabyte = || transfer(dialed, accepted, vec![7; 1_000_000].into());
     world.network.set_bandwidth("a", "b", NonZeroU64::new(100_000));
-    let limited = time(megabyte()).await;
+    let limited = duration_of(megabyte()).await;
     assert!((ms(10_000)..ms(10_200)).contains(&limited), "{limited:?}");
-    let (lifted, ()) = tokio::join!(time(megabyte()), async {
+    let (lifted, ()) = tokio::join!(duration_of(megabyte()), async {
         sleep(ms(1000)).await;
         world.network.set_bandwidth("a", "b", None);
     });
@@ -307,13 +308,13 @@ async fn a_link_carries_its_bandwidth_until_the_limit_is_lifted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_high_priority_waits_only_for_the_queue_of_a_saturated_link() {
+async fn a_high_priority_write_overtakes_bulk_data_on_a_saturated_link() {
     let Pair { world, dialed, accepted, .. } = &World::new(1).pair().await;
     world.network.set_bandwidth("a", "b", NonZeroU64::new(100_000));
     let mut bulk = dialed.open().await.unwrap();
     bulk.writer.set_priority(-1);
     bulk.writer.write_all(vec![7; 200_000].into()).await.unwrap();
     let _unread = accepted.accept().await.unwrap();
-    let waited = time(transfer(dialed, accepted, "urgent".into())).await;
+    let waited = duration_of(transfer(dialed, accepted, "urgent".into())).await;
     assert!((ms(20)..ms(60)).contains(&waited), "{waited:?}");
 }

@@ -195,11 +195,11 @@ async fn a_dial_between_ipv4_and_ipv6_fails_at_once() {
     let credentials = identity.credentials("a").unwrap();
     let v6 = QuicEndpoint::bind(&"quic://[::1]:0".parse().unwrap(), credentials, config()).unwrap();
     let v4 = node(&identity, "b");
-    for (own, there) in [(&v6, &v4), (&v4, &v6)] {
-        let begin = tokio::time::Instant::now();
-        let refused = own.dialer().dial(&there.local_address(), None).await.unwrap_err();
+    for (own, target) in [(&v6, &v4), (&v4, &v6)] {
+        let start = tokio::time::Instant::now();
+        let refused = own.dialer().dial(&target.local_address(), None).await.unwrap_err();
         assert!(matches!(refused, DialError::NoRoute { .. }), "{refused}");
-        assert!(begin.elapsed() < config().handshake_timeout, "{refused}");
+        assert!(start.elapsed() < config().handshake_timeout, "{refused}");
     }
 }
 

@@ -78,16 +78,17 @@ async fn a_half_open_connection_is_detected_by_the_idle_timeout() {
     };
     let (a, b) = (bind("a"), bind("b"));
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-    let (through, silence) = (Address::tcp(listener.local_addr().unwrap()), CancellationToken::new());
+    let (relay_address, silence) = (Address::tcp(listener.local_addr().unwrap()), CancellationToken::new());
     let scenario = async {
-        let (dialed, accepted) = connect_pair(&a, &b, &through).await;
+        let (dialed, accepted) = connect_pair(&a, &b, &relay_address).await;
         tokio::time::sleep(config.idle_timeout * 2).await;
         silence.cancel();
-        let began = Instant::now();
+        let start = Instant::now();
         let ends = tokio::join!(dialed.closed(), accepted.closed());
         assert_eq!(ends, (SessionClosed::Silent, SessionClosed::Silent));
-        let took = began.elapsed();
-        // Leaves slack for a paused machine. The kernel would take minutes to notice.
+        let took = start.elapsed();
+        // The limit leaves slack for a paused machine. Without the idle timeout, the kernel would take
+        // minutes to notice.
         assert!(took < config.idle_timeout * 2, "after {took:?}");
     };
     tokio::select! {
@@ -97,7 +98,7 @@ async fn a_half_open_connection_is_detected_by_the_idle_timeout() {
 }
 
 #[tokio::test]
-async fn bulk_in_one_channel_delays_no_small_call_in_another() {
+async fn a_bulk_transfer_does_not_delay_small_calls_on_another_channel() {
     const ROUNDS: u32 = 200;
     let identity = identity();
     let (a, b) = (node(&identity, "a"), node(&identity, "b"));
@@ -125,12 +126,12 @@ async fn bulk_in_one_channel_delays_no_small_call_in_another() {
         }
     };
     let calling = async {
-        let (mut buffer, began) = (BytesMut::new(), Instant::now());
+        let (mut buffer, start) = (BytesMut::new(), Instant::now());
         for _ in 0..ROUNDS {
             small.reader.read(&mut buffer, 100).await.unwrap();
             small.writer.write_all(buffer.split().freeze()).await.unwrap();
         }
-        began.elapsed() / ROUNDS
+        start.elapsed() / ROUNDS
     };
     let per_call = tokio::select! {
         per_call = calling => per_call,
@@ -229,10 +230,10 @@ async fn a_new_host_gets_its_certificate_and_renews_it_over_a_stream() {
             assert!(matches!(newcomer.request(), CertificateRequest::Again(_)));
             newcomer.answer(Err("not today".to_owned())).await;
         };
-        let there = cellar.local_address();
-        let (answer, ()) = tokio::join!(attic.ask_for_renewal(&there), answering);
+        let ca_address = cellar.local_address();
+        let (answer, ()) = tokio::join!(attic.ask_for_renewal(&ca_address), answering);
         assert_eq!(answer.unwrap(), Err("not today".to_owned()));
-        connect_pair(&attic, &cellar, &there).await;
+        connect_pair(&attic, &cellar, &ca_address).await;
     }
 }
 

@@ -19,21 +19,22 @@ pub(super) struct Splitter {
     chunk: Bytes,
     /// The start of a frame that spans several chunks, including its length prefix.
     unfinished: Vec<u8>,
-    /// The memory budget reserved for the partial frame. The reservation lasts until the next read, because a
-    /// program that stops reading is usually waiting to forward the frame.
+    /// The memory budget reserved for the partial frame. It stays reserved after the frame is returned, until
+    /// the next read, because an application that stops reading is usually still waiting to forward that
+    /// frame.
     reservation: Reservation,
 }
 
 /// Encodes a value as a frame.
 pub(super) fn from_value<T: Serialize + ?Sized>(codec: Codec, value: &T) -> Result<Bytes, FrameError> {
-    finish_frame(end_line(codec, codec.append(new_frame(60), value)?))
+    finish_frame(append_newline(codec, codec.append(new_frame(60), value)?))
 }
 
 /// Frames an already encoded value.
 pub(super) fn from_encoded(codec: Codec, value: &[u8]) -> Result<Bytes, FrameError> {
     let mut frame = new_frame(value.len() + 1);
     frame.extend_from_slice(value);
-    finish_frame(end_line(codec, frame))
+    finish_frame(append_newline(codec, frame))
 }
 
 /// Builds a frame that ends a stream with an error.
@@ -61,7 +62,7 @@ fn new_frame(body_bytes: usize) -> Vec<u8> {
 }
 
 /// Ends JSON with a newline, as Go does.
-fn end_line(codec: Codec, mut frame: Vec<u8>) -> Vec<u8> {
+fn append_newline(codec: Codec, mut frame: Vec<u8>) -> Vec<u8> {
     if codec == Codec::Json && frame.last() != Some(&b'\n') {
         frame.push(b'\n');
     }
@@ -115,7 +116,7 @@ impl Splitter {
             if self.chunk.is_empty() {
                 return Ok(None);
             }
-            self.gather(frame_bytes.unwrap_or(PREFIX_BYTES))?;
+            self.fill_unfinished(frame_bytes.unwrap_or(PREFIX_BYTES))?;
         }
     }
 
@@ -141,7 +142,7 @@ impl Splitter {
     }
 
     /// Moves bytes from the chunk until the partial frame has `wanted` bytes.
-    fn gather(&mut self, wanted: usize) -> Result<(), FrameError> {
+    fn fill_unfinished(&mut self, wanted: usize) -> Result<(), FrameError> {
         let (length, capacity) = (self.unfinished.len(), self.unfinished.capacity());
         let more = (wanted - length).min(self.chunk.len());
         if length + more > capacity {

@@ -73,8 +73,8 @@ impl Handlers {
     }
 
     fn add(mut self, pattern: &str, handler: Handler) -> Self {
-        let before = Arc::make_mut(&mut self.0).insert(clean_selector(pattern), handler);
-        assert!(before.is_none(), "the pattern `{pattern}` has a handler already");
+        let replaced = Arc::make_mut(&mut self.0).insert(clean_selector(pattern), handler);
+        assert!(replaced.is_none(), "the pattern `{pattern}` has a handler already");
         self
     }
 }
@@ -91,13 +91,13 @@ impl Handler {
         Self::raw(move |call| {
             let running = call.decode().map(|arguments| function(call.peer().clone(), arguments));
             async move {
-                let running = running.map_err(wrong_arguments)?;
+                let running = running.map_err(arguments_error)?;
                 let frame = tokio::select! {
                     biased;
                     value = running => frame::from_value(call.codec(), &value?)?,
                     () = call.cancelled() => return Err("the caller has cancelled the call".into()),
                 };
-                call.succeed([frame], false).await?;
+                call.respond_ok([frame], false).await?;
                 Ok(())
             }
         })
@@ -121,8 +121,8 @@ impl fmt::Debug for Handler {
     }
 }
 
-/// Formats an error decoding the arguments. The messages match Go's, which callers expect.
-fn wrong_arguments(why: CodecError) -> String {
+/// Formats the error for arguments that cannot be decoded. The messages match Go's, which callers expect.
+fn arguments_error(why: CodecError) -> String {
     match why {
         CodecError::Length { expected, found } => format!("fn: expected {expected} params, got {found}"),
         why => format!("fn: args: {why}"),

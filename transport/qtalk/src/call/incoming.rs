@@ -90,7 +90,7 @@ impl Call {
     /// The value cannot be encoded, or the caller has disconnected or is not reading.
     pub async fn answer<T: Serialize + ?Sized>(self, value: &T) -> Result<(), FrameError> {
         let frame = frame::from_value(self.codec(), value)?;
-        self.succeed([frame], false).await.map(drop)
+        self.respond_ok([frame], false).await.map(drop)
     }
 
     /// Responds with several already encoded values, and closes the channel. An empty slice is sent as one
@@ -105,7 +105,7 @@ impl Call {
         }
         let frames = values.iter().map(|value| frame::from_encoded(self.codec(), value));
         let frames = frames.collect::<Result<Vec<_>, _>>()?;
-        self.succeed(frames, false).await.map(drop)
+        self.respond_ok(frames, false).await.map(drop)
     }
 
     /// Responds with an error, and closes the channel.
@@ -129,10 +129,10 @@ impl Call {
     /// The caller has disconnected or is not reading.
     pub async fn proceed(self, first: Bytes) -> Result<(FrameReader, FrameWriter), FrameError> {
         let frame = frame::from_encoded(self.codec(), &first)?;
-        self.succeed([frame], true).await
+        self.respond_ok([frame], true).await
     }
 
-    pub(super) async fn succeed(
+    pub(super) async fn respond_ok(
         self,
         values: impl IntoIterator<Item = Bytes>,
         continues: bool,
@@ -157,8 +157,8 @@ impl fmt::Debug for Call {
 // === impl PendingWriter ===
 
 impl PendingWriter {
-    pub(super) fn new(writer: FrameWriter, back: oneshot::Sender<FrameWriter>) -> Self {
-        Self(Some((writer, back)))
+    pub(super) fn new(writer: FrameWriter, return_tx: oneshot::Sender<FrameWriter>) -> Self {
+        Self(Some((writer, return_tx)))
     }
 
     fn get(&self) -> &FrameWriter {
@@ -172,9 +172,9 @@ impl PendingWriter {
 
 impl Drop for PendingWriter {
     fn drop(&mut self) {
-        if let Some((writer, back)) = self.0.take() {
+        if let Some((writer, return_tx)) = self.0.take() {
             // Ignore a failed send, which happens only if the runtime is shutting down.
-            drop(back.send(writer));
+            drop(return_tx.send(writer));
         }
     }
 }

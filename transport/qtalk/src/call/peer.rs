@@ -94,7 +94,8 @@ impl Peer {
         self.open(selector).await?.finish(frame).await
     }
 
-    /// Opens a channel, and sends the header of a call. From then on the function may run, even without arguments.
+    /// Opens a channel, and sends the header of a call. From then on the remote function may run, even if no
+    /// arguments follow.
     ///
     /// # Errors
     ///
@@ -106,7 +107,7 @@ impl Peer {
     pub async fn open(&self, selector: &str) -> Result<Request, CallError> {
         let open = async {
             let header = frame::from_value(self.codec(), &CallHeader { dialect: self.dialect(), selector })?;
-            let (reader, mut writer) = self.frames(self.0.session.open().await?);
+            let (reader, mut writer) = self.frame_halves(self.0.session.open().await?);
             writer.write_raw(header).await?;
             Ok::<_, FrameError>(Request { reader, writer })
         };
@@ -135,7 +136,7 @@ impl Peer {
         self.0.session.closed().await
     }
 
-    pub(super) fn frames(&self, channel: Channel) -> (FrameReader, FrameWriter) {
+    pub(super) fn frame_halves(&self, channel: Channel) -> (FrameReader, FrameWriter) {
         let PeerConfig { codec, frame_bytes_max, .. } = self.0.config;
         let (reader, writer) = channel.split();
         (
@@ -150,7 +151,7 @@ impl Peer {
 }
 
 /// Spawns a task for each incoming channel, until the session ends. The session's channel limit also limits
-/// these tasks, and [`Peer::closed`] reports why it ended.
+/// these tasks. The error from `accept` is ignored, because [`Peer::closed`] reports it.
 async fn accept(session: Session, state: Weak<State>) {
     while let Ok(channel) = session.accept().await
         && let Some(state) = state.upgrade()

@@ -27,6 +27,7 @@ struct Failure {
     rest: Option<ChannelReader>,
 }
 
+/// Serves the call on an incoming channel, and sends the error response if the call fails.
 pub(super) async fn channel(peer: Peer, channel: Channel) {
     let mut dialect = peer.dialect();
     let Some(Failure { mut writer, text, rest }) = run(&peer, channel, &mut dialect).await else { return };
@@ -49,15 +50,17 @@ async fn discard_rest(mut rest: ChannelReader) {
     while let Ok(Ok(Some(_))) = timeout(DISCARD_IDLE_MAX, rest.read()).await {}
 }
 
+/// Reads the call and runs its handler. Returns the error response that remains to be sent, if any.
 async fn run(peer: &Peer, channel: Channel, dialect: &mut Dialect) -> Option<Failure> {
-    let (mut reader, writer) = peer.frames(channel);
-    let (state, time) = (&peer.0, peer.0.config.request_timeout);
+    let (mut reader, writer) = peer.frame_halves(channel);
+    let (state, time_limit) = (&peer.0, peer.0.config.request_timeout);
     let mut reservation = peer.new_reservation();
-    let request = timeout(time, read(peer, &mut reader, dialect)).await;
-    let request = request.unwrap_or(Err(FrameError::Stalled(time))).and_then(|(spelling, arguments)| {
-        reservation.grow_to(arguments.len() + reader.waiting())?;
-        Ok((spelling, arguments))
-    });
+    let request = timeout(time_limit, read_request(peer, &mut reader, dialect)).await;
+    let request =
+        request.unwrap_or(Err(FrameError::Stalled(time_limit))).and_then(|(spelling, arguments)| {
+            reservation.grow_to(arguments.len() + reader.waiting())?;
+            Ok((spelling, arguments))
+        });
     let (spelling, arguments) = match request {
         Ok(request) => request,
         Err(why) => {
@@ -79,15 +82,16 @@ async fn run(peer: &Peer, channel: Channel, dialect: &mut Dialect) -> Option<Fai
         return Some(Failure { writer, text, rest: None });
     };
 
-    let (tx, unanswered) = oneshot::channel();
+    let (tx, returned_writer) = oneshot::channel();
     let (peer, dialect, writer) = (peer.clone(), *dialect, PendingWriter::new(writer, tx));
     let call = Call { peer, selector, spelling, dialect, arguments, reader, writer };
     let error = match AssertUnwindSafe(async { handler.run(call).await }).catch_unwind().await {
         Ok(result) => result.err().map(|why| truncate(why.to_string())),
-        Err(panic) => Some(format!("panic: {}", message(&*panic))),
+        Err(panic) => Some(format!("panic: {}", panic_message(&*panic))),
     };
-    // Wait for the writer to be returned or used, since the handler may have given the call to another task.
-    match (unanswered.await, error) {
+    // Wait until the writer is returned or used for a response, since the handler may have passed the call to
+    // another task.
+    match (returned_writer.await, error) {
         (Ok(writer), Some(text)) => Some(Failure { writer, text, rest: None }),
         (Ok(writer), None) => {
             Some(Failure { writer, text: "the function ended without an answer".to_owned(), rest: None })
@@ -102,9 +106,9 @@ async fn run(peer: &Peer, channel: Channel, dialect: &mut Dialect) -> Option<Fai
 
 /// Reads the selector and the first argument frame.
 ///
-/// This happens even for a call that will be rejected, because a Go caller that cannot write its arguments
-/// never reads the error.
-async fn read(
+/// The arguments are read even for a call that will be rejected, because a Go caller that cannot write its
+/// arguments never reads the error.
+async fn read_request(
     peer: &Peer,
     reader: &mut FrameReader,
     dialect: &mut Dialect,
@@ -122,8 +126,8 @@ async fn read(
     Ok((selector, arguments))
 }
 
-/// Truncates a handler's error message. The remote side may control its length, and no budget covers it while
-/// it is blocked on flow control.
+/// Truncates a handler's error message. The remote side may control the length of the message, and no memory
+/// budget covers it while the response is blocked on flow control.
 fn truncate(text: String) -> String {
     if text.len() <= ERROR_BYTES_MAX {
         return text;
@@ -131,7 +135,7 @@ fn truncate(text: String) -> String {
     format!("{}…", &text[..text.floor_char_boundary(ERROR_BYTES_MAX)])
 }
 
-fn message(panic: &(dyn Any + Send)) -> &str {
+fn panic_message(panic: &(dyn Any + Send)) -> &str {
     let formatted = panic.downcast_ref::<String>().map(String::as_str);
     formatted.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("the panic has no text")
 }

@@ -11,8 +11,8 @@ use crate::{Channel, Codec, Config, Session};
 
 const CODECS: [Codec; 2] = [Codec::Json, Codec::Cbor];
 
-/// A session without a peer, and a peer that serves the session's other end.
-fn serving(config: PeerConfig, handlers: Handlers) -> (Session, Peer) {
+/// Returns the two ends of a connection: a bare session for the test to drive, and a peer that serves it.
+fn session_and_peer(config: PeerConfig, handlers: Handlers) -> (Session, Peer) {
     let (bare, served) = tokio::io::duplex(64 << 10);
     (
         Session::new(bare, Config::default()),
@@ -23,7 +23,7 @@ fn serving(config: PeerConfig, handlers: Handlers) -> (Session, Peer) {
 /// A caller and a responder.
 fn peers(config: PeerConfig, handlers: Handlers) -> (Peer, Peer) {
     let codec = config.codec;
-    let (bare, responder) = serving(config, handlers);
+    let (bare, responder) = session_and_peer(config, handlers);
     (Peer::new(bare, PeerConfig::new(codec), Handlers::new()), responder)
 }
 
@@ -36,7 +36,7 @@ fn framed(body: &[u8]) -> Vec<u8> {
 }
 
 /// Opens a channel, and writes bytes to it.
-async fn opened(session: &Session, bytes: &[u8]) -> Channel {
+async fn open_and_write(session: &Session, bytes: &[u8]) -> Channel {
     let mut channel = session.open().await.unwrap();
     channel.write(Bytes::copy_from_slice(bytes)).await.unwrap();
     channel

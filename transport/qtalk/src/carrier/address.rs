@@ -116,8 +116,8 @@ impl Address {
         }
     }
 
-    /// Returns this address with the socket address that a listener is bound to.
-    pub(super) fn at(mut self, socket: SocketAddr) -> Self {
+    /// Replaces the host and port with `socket`, the address that a listener is bound to.
+    pub(super) fn with_socket(mut self, socket: SocketAddr) -> Self {
         if let Self::Tcp(endpoint)
         | Self::Tls(endpoint)
         | Self::Quic(endpoint)

@@ -109,7 +109,7 @@ impl Listener {
             Address::Unix(_) => return Err(io::ErrorKind::Unsupported.into()),
             Address::Stdio => (Port::Stdio(Some(stdio::take()?)), None),
         };
-        let address = socket.map_or_else(|| address.clone(), |socket| address.clone().at(socket));
+        let address = socket.map_or_else(|| address.clone(), |socket| address.clone().with_socket(socket));
         Ok(Self { port, setup: Arc::new(Setup { address, options }) })
     }
 
@@ -181,7 +181,7 @@ impl Arrival {
 
     async fn handshake_without_timeout(self, mesh: Option<Credentials>) -> io::Result<Visitor> {
         let address = self.remote_address();
-        let Self { connection, certificate: own, setup } = self;
+        let Self { connection, certificate: server_certificate, setup } = self;
         let (config, check) = (setup.options.config.clone(), setup.options.check_upgrade.as_ref());
         let (mut certificate, mut token) = (None, None);
         let mut upgraded = |upgraded: Upgraded| {
@@ -195,7 +195,8 @@ impl Arrival {
                     Address::Tcp(_) => Session::new(stream, config),
                     Address::Ws(..) => upgraded(websocket::accept(stream, check, true, config).await?),
                     secure => {
-                        let SecuredStream { stream, peer, .. } = tls(own, mesh)?.accept(stream).await?;
+                        let SecuredStream { stream, peer, .. } =
+                            port_tls(server_certificate, mesh)?.accept(stream).await?;
                         certificate = peer;
                         if matches!(secure, Address::Wss(..)) {
                             upgraded(websocket::accept(stream, check, false, config).await?)
@@ -206,7 +207,7 @@ impl Arrival {
                 }
             }
             Connection::Quic(arrival) => {
-                let visitor = arrival.connect(tls(own, mesh)?).await?;
+                let visitor = arrival.connect(port_tls(server_certificate, mesh)?).await?;
                 certificate = visitor.peer().cloned();
                 quic::session(visitor.into_connection(), &config)
             }
@@ -218,7 +219,9 @@ impl Arrival {
     }
 }
 
-fn tls(certificate: Option<PortCertificate>, mesh: Option<Credentials>) -> io::Result<PortTls> {
+/// Selects the TLS setup. `Own` presents the given certificate and verifies mesh certificates, `Mesh`
+/// presents the mesh certificate, and `Alone` works without a mesh.
+fn port_tls(certificate: Option<PortCertificate>, mesh: Option<Credentials>) -> io::Result<PortTls> {
     Ok(match (certificate, mesh) {
         (Some(certificate), Some(mesh)) => PortTls::Own(certificate, mesh),
         (None, Some(mesh)) => PortTls::Mesh(mesh),

@@ -37,18 +37,18 @@ pub(crate) struct Handle(Arc<SessionState>);
 struct SessionState {
     connection: QuicConnection,
     /// Limits locally opened channels. QUIC itself limits the channels that the peer opens.
-    own_channels: Arc<Semaphore>,
+    outgoing_permits: Arc<Semaphore>,
     closing: CancellationToken,
-    /// Dropped channels whose last bytes are still in flight.
+    /// One task for each dropped channel whose last bytes are still in flight.
     finishing: TaskTracker,
-    /// Set if some of those bytes may be lost.
+    /// Set if the session closed before those tasks finished, so that data may be lost.
     stalled: Arc<OnceLock<()>>,
     stall_timeout: Duration,
     runtime: runtime::Handle,
 }
 
 pub(super) fn bind(address: SocketAddr, config: &Config) -> io::Result<QuicPort> {
-    QuicPort::bind_lasting(address, PROTOCOL, streams(config))
+    QuicPort::bind_lasting(address, PROTOCOL, streams_max(config))
 }
 
 pub(super) async fn dial(
@@ -57,14 +57,17 @@ pub(super) async fn dial(
     authorities: Option<&str>,
     config: &Config,
 ) -> io::Result<Session> {
-    Ok(session(QuicConnection::dial(address, host, PROTOCOL, authorities, streams(config)).await?, config))
+    Ok(session(
+        QuicConnection::dial(address, host, PROTOCOL, authorities, streams_max(config)).await?,
+        config,
+    ))
 }
 
 /// Starts a session, and spawns the task that closes it.
 pub(super) fn session(connection: QuicConnection, config: &Config) -> Session {
-    let link = SessionState {
+    let state = SessionState {
         connection,
-        own_channels: Arc::new(Semaphore::new(config.channels_max.min(Semaphore::MAX_PERMITS))),
+        outgoing_permits: Arc::new(Semaphore::new(config.channels_max.min(Semaphore::MAX_PERMITS))),
         closing: CancellationToken::new(),
         finishing: TaskTracker::new(),
         stalled: Arc::default(),
@@ -72,9 +75,9 @@ pub(super) fn session(connection: QuicConnection, config: &Config) -> Session {
         runtime: runtime::Handle::current(),
     };
     let (connection, closing, finishing) =
-        (link.connection.clone(), link.closing.clone(), link.finishing.clone());
-    let (stalled, close_timeout) = (Arc::clone(&link.stalled), config.close_timeout);
-    link.runtime.spawn(async move {
+        (state.connection.clone(), state.closing.clone(), state.finishing.clone());
+    let (stalled, close_timeout) = (Arc::clone(&state.stalled), config.close_timeout);
+    state.runtime.spawn(async move {
         if closing.run_until_cancelled(connection.closed()).await.is_none() {
             finishing.close();
             if timeout(close_timeout, finishing.wait()).await.is_err() {
@@ -83,10 +86,10 @@ pub(super) fn session(connection: QuicConnection, config: &Config) -> Session {
             connection.close(CLOSE_CODE, CLOSE_REASON);
         }
     });
-    Session::of(seam::Handle::Quic(Handle(Arc::new(link))))
+    Session::from_handle(seam::Handle::Quic(Handle(Arc::new(state))))
 }
 
-fn streams(config: &Config) -> u32 {
+fn streams_max(config: &Config) -> u32 {
     u32::try_from(config.channels_max.min(config.accept_queue_max)).unwrap_or(u32::MAX)
 }
 
@@ -94,12 +97,12 @@ fn streams(config: &Config) -> u32 {
 
 impl Handle {
     pub(crate) async fn open(&self) -> Result<(Reader, Writer), SessionError> {
-        let link = &self.0;
-        let permit = Arc::clone(&link.own_channels).try_acquire_owned();
+        let state = &self.0;
+        let permit = Arc::clone(&state.outgoing_permits).try_acquire_owned();
         let permit = permit.map_err(|_full| SessionError::TooManyChannels)?;
-        let opened = link.closing.run_until_cancelled(link.connection.open()).await;
-        let (reader, writer) = opened.and_then(Result::ok).ok_or_else(|| link.end())?;
-        let (reader, mut writer) = halves::split(link, reader, writer, Some(permit));
+        let opened = state.closing.run_until_cancelled(state.connection.open()).await;
+        let (reader, writer) = opened.and_then(Result::ok).ok_or_else(|| state.end())?;
+        let (reader, mut writer) = halves::split(state, reader, writer, Some(permit));
         match writer.write(b"!"[..].into()).await {
             Ok(()) => Ok((reader, writer)),
             Err(ChannelError::Session(end)) => Err(end),
@@ -108,10 +111,10 @@ impl Handle {
     }
 
     pub(crate) async fn accept(&self) -> Result<(Reader, Writer), SessionError> {
-        let link = &self.0;
-        let accepted = link.closing.run_until_cancelled(link.connection.accept()).await;
-        let (reader, writer) = accepted.and_then(Result::ok).ok_or_else(|| link.end())?;
-        Ok(halves::split(link, reader, writer, None))
+        let state = &self.0;
+        let accepted = state.closing.run_until_cancelled(state.connection.accept()).await;
+        let (reader, writer) = accepted.and_then(Result::ok).ok_or_else(|| state.end())?;
+        Ok(halves::split(state, reader, writer, None))
     }
 
     pub(crate) fn close(&self) {
@@ -138,6 +141,7 @@ impl SessionState {
 
     /// Returns the reason why the session ended.
     fn end(&self) -> SessionError {
+        // `There` means that the peer closed the connection, and `Here` that this side did.
         match self.connection.end() {
             Some(QuicEnd::There) => SessionError::PeerClosed,
             Some(QuicEnd::Broken(error)) => error.into(),

@@ -23,14 +23,15 @@ async fn next(listener: &mut Listener) -> io::Result<Visitor> {
     listener.accept().await.unwrap().handshake(None).await
 }
 
-/// A certificate for 127.0.0.1, and its PEM encoding.
+/// Returns listener options with a self-signed certificate for 127.0.0.1, and that certificate as PEM.
 fn certificate() -> (ListenOptions, String) {
-    let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-    let certificate = PortCertificate::from_pem(&made.cert.pem(), &made.signing_key.serialize_pem()).unwrap();
-    (ListenOptions { certificate: Some(certificate), ..ListenOptions::default() }, made.cert.pem())
+    let generated = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    let certificate =
+        PortCertificate::from_pem(&generated.cert.pem(), &generated.signing_key.serialize_pem()).unwrap();
+    (ListenOptions { certificate: Some(certificate), ..ListenOptions::default() }, generated.cert.pem())
 }
 
-/// Sends more than a window from `opener`, and gets it back after a half-close.
+/// Sends more than one window of data from `opener`, and checks that `acceptor` echoes it after a half-close.
 async fn echo(opener: &Session, acceptor: &Session) {
     let sent: Vec<u8> = (0..3_000_000_u32).map(|number| number.to_le_bytes()[1]).collect();
     let open = async {
@@ -51,8 +52,8 @@ async fn echo(opener: &Session, acceptor: &Session) {
 
 #[tokio::test]
 async fn every_carrier_opens_channels_both_ways_and_closes() {
-    let folder = tempfile::tempdir().unwrap();
-    let unix = format!("unix://{}", folder.path().join("peer").display());
+    let dir = tempfile::tempdir().unwrap();
+    let unix = format!("unix://{}", dir.path().join("peer").display());
     let with_ports = ["tcp", "tls", "ws", "wss", "quic"].map(|scheme| format!("{scheme}://127.0.0.1:0"));
     for address in with_ports.iter().chain([&unix]) {
         let (options, pem) = certificate();
@@ -91,7 +92,7 @@ async fn a_certificate_of_another_authority_is_refused() {
 }
 
 #[tokio::test]
-async fn plaintext_stays_on_this_host() {
+async fn plaintext_is_rejected_outside_loopback() {
     for (address, remedy) in [("tcp://0.0.0.0:0", "tls://"), ("ws://[::]:0", "wss://")] {
         let address = address.parse().unwrap();
         let refusal = Listener::bind(&address, ListenOptions::default()).await.unwrap_err();
@@ -198,16 +199,16 @@ async fn the_handshake_with_an_unresponsive_peer_times_out() {
         let _silent = TcpStream::connect(listener.address().host_port().unwrap().to_string()).await.unwrap();
         let arrival = listener.accept().await.unwrap();
         tokio::time::pause();
-        let began = tokio::time::Instant::now();
+        let start = tokio::time::Instant::now();
         assert_eq!(arrival.handshake(None).await.unwrap_err().kind(), ErrorKind::TimedOut);
-        assert!(began.elapsed() < HANDSHAKE_TIME_MAX + Duration::from_secs(1));
+        assert!(start.elapsed() < HANDSHAKE_TIME_MAX + Duration::from_secs(1));
         tokio::time::resume();
     }
 }
 
 #[cfg(unix)]
 #[tokio::test]
-async fn a_child_carries_a_session_until_it_ends() {
+async fn a_session_over_the_stdio_of_a_child_lasts_until_the_child_exits() {
     // `cat` sends each message back, so the session is its own peer.
     let session = Dialer::new().spawn(Command::new("cat")).unwrap();
     echo(&session, &session).await;
@@ -215,7 +216,7 @@ async fn a_child_carries_a_session_until_it_ends() {
 }
 
 #[test]
-fn addresses_are_read_and_written() {
+fn addresses_are_parsed_and_formatted() {
     for text in
         ["tcp://127.0.0.1:7", "tls://a.example:7", "ws://[::1]:7", "wss://a.example:443/rpc", "stdio:"]
     {

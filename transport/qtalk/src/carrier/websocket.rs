@@ -41,7 +41,7 @@ pub(super) async fn accept(
         token = bearer(request.headers()).map(str::to_owned);
         check.map_or_else(|| check_origin(request.headers()), |check| check(request, is_plaintext))
     };
-    let socket = WebSocket::accept(stream, message_bytes(&config), check).await?;
+    let socket = WebSocket::accept(stream, message_bytes_max(&config), check).await?;
     Ok(Upgraded { session: session(socket, config), token })
 }
 
@@ -54,9 +54,9 @@ pub(super) async fn connect(
     config: Config,
 ) -> io::Result<Session> {
     let value = |text: String| {
-        let wrong =
+        let invalid_token =
             |_invalid| io::Error::new(io::ErrorKind::InvalidInput, "a token may contain only visible ASCII");
-        HeaderValue::try_from(text).map_err(wrong)
+        HeaderValue::try_from(text).map_err(invalid_token)
     };
     let mut headers = HeaderMap::new();
     // Send an origin, because Go's listener rejects a request without one.
@@ -67,7 +67,8 @@ pub(super) async fn connect(
         bearer.set_sensitive(true);
         headers.insert(AUTHORIZATION, bearer);
     }
-    let socket = WebSocket::connect(stream, &address.to_string(), headers, message_bytes(&config)).await?;
+    let socket =
+        WebSocket::connect(stream, &address.to_string(), headers, message_bytes_max(&config)).await?;
     Ok(session(socket, config))
 }
 
@@ -88,7 +89,7 @@ fn session(socket: WebSocket, config: Config) -> Session {
     Session::over_messages(messages, config)
 }
 
-const fn message_bytes(config: &Config) -> usize {
+const fn message_bytes_max(config: &Config) -> usize {
     config.packet_bytes_max as usize + EXTRA_BYTES
 }
 
@@ -97,8 +98,8 @@ fn bearer(headers: &HeaderMap) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
-/// Any web page can connect to a port on the browser's host. So accept only pages served from this host, and
-/// programs that send no origin or the listener's own address.
+/// Accepts only pages served from this host, and programs that send no origin or the listener's own address.
+/// Without this check, any web page could connect to a port on the browser's host.
 fn check_origin(headers: &HeaderMap) -> Result<(), String> {
     let Some(origin) = headers.get(ORIGIN) else { return Ok(()) };
     let origin = Uri::try_from(origin.as_bytes()).unwrap_or_default();

@@ -22,7 +22,7 @@ const FLOAT_32: u8 = 0xfa;
 const FLOAT_64: u8 = 0xfb;
 const BREAK: u8 = 0xff;
 
-/// A simple value, or the head of a list or map.
+/// A scalar value, or the head of a list or map. In CBOR, the head of an item holds its type and one number.
 #[derive(Debug)]
 pub(super) enum Item<'a> {
     Null,
@@ -79,11 +79,11 @@ impl<'a> Reader<'a> {
             return Ok(match (first, first >> 5) {
                 (FALSE | TRUE, _) => Item::Boolean(first == TRUE),
                 (NULL | UNDEFINED, _) => Item::Null,
-                (FLOAT_16, _) => number(half(u16::from_be_bytes(self.array()?))),
-                (FLOAT_32, _) => number(f32::from_be_bytes(self.array()?).into()),
-                (FLOAT_64, _) => number(f64::from_be_bytes(self.array()?)),
-                (_, UNSIGNED) => Item::Unsigned(self.definite(first)?.into()),
-                (_, NEGATIVE) => Item::Negative(-1 - i128::from(self.definite(first)?)),
+                (FLOAT_16, _) => float_item(decode_half_float(u16::from_be_bytes(self.array()?))),
+                (FLOAT_32, _) => float_item(f32::from_be_bytes(self.array()?).into()),
+                (FLOAT_64, _) => float_item(f64::from_be_bytes(self.array()?)),
+                (_, UNSIGNED) => Item::Unsigned(self.head_argument(first)?.into()),
+                (_, NEGATIVE) => Item::Negative(-1 - i128::from(self.head_argument(first)?)),
                 (_, BYTES) => match (tag, self.string(first)?) {
                     (Some(tag @ (TAG_UNSIGNED | TAG_NEGATIVE)), digits) => big_integer(tag, &digits),
                     (_, bytes) => Item::Bytes(bytes),
@@ -92,7 +92,7 @@ impl<'a> Reader<'a> {
                 (_, LIST) => Item::List(self.length(first)?),
                 (_, MAP) => Item::Map(self.length(first)?),
                 (_, TAG) => {
-                    tag = Some(self.definite(first)?);
+                    tag = Some(self.head_argument(first)?);
                     continue;
                 }
                 _ => return Err(malformed("a value starts with an invalid byte")),
@@ -125,18 +125,18 @@ impl<'a> Reader<'a> {
             if piece >> 5 != first >> 5 {
                 return Err(malformed("a string chunk has the wrong type"));
             }
-            let length = self.definite(piece)?;
+            let length = self.head_argument(piece)?;
             whole.extend_from_slice(self.take(length)?);
         }
         Ok(Cow::Owned(whole))
     }
 
     fn length(&mut self, first: u8) -> Result<Option<u64>, CodecError> {
-        if first & 0x1f == 0x1f { Ok(None) } else { self.definite(first).map(Some) }
+        if first & 0x1f == 0x1f { Ok(None) } else { self.head_argument(first).map(Some) }
     }
 
     /// Reads the argument of a head: a value, a length or a tag.
-    fn definite(&mut self, first: u8) -> Result<u64, CodecError> {
+    fn head_argument(&mut self, first: u8) -> Result<u64, CodecError> {
         match first & 0x1f {
             small @ 0..24 => Ok(small.into()),
             size @ 24..28 => {
@@ -173,8 +173,8 @@ fn text(bytes: Cow<'_, [u8]>) -> Result<Cow<'_, str>, CodecError> {
 /// Converts a float to an item. A whole float of up to 64 bits becomes an integer, because JavaScript writes
 /// integers beyond 32 bits as floats.
 #[expect(clippy::cast_possible_truncation, reason = "the float is whole and in range")]
-fn number(float: f64) -> Item<'static> {
-    // The range is exclusive, because integers wider than 64 bits round to its ends.
+fn float_item(float: f64) -> Item<'static> {
+    // Exclude both ends of the range, because integers wider than 64 bits round to them.
     match float {
         _ if float.fract() != 0.0 => Item::Float(float),
         _ if float.is_sign_positive() && float < u64::MAX as f64 => Item::Unsigned(float as u128),
@@ -184,7 +184,7 @@ fn number(float: f64) -> Item<'static> {
 }
 
 /// Decodes a half-precision float.
-fn half(bits: u16) -> f64 {
+fn decode_half_float(bits: u16) -> f64 {
     let fraction = f64::from(bits & 0x3ff);
     let magnitude = match bits >> 10 & 0x1f {
         0 => fraction / f64::from(1 << 24),
@@ -199,7 +199,9 @@ fn big_integer(tag: u64, digits: &[u8]) -> Item<'static> {
     let add_digit = |sum: u128, digit: &u8| Some(sum.checked_mul(256)? + u128::from(*digit));
     match digits.iter().try_fold(0, add_digit) {
         Some(magnitude) if tag == TAG_UNSIGNED => Item::Unsigned(magnitude),
-        Some(magnitude) => i128::try_from(magnitude).map_or(Item::Huge, |below| Item::Negative(-1 - below)),
+        Some(magnitude) => {
+            i128::try_from(magnitude).map_or(Item::Huge, |magnitude| Item::Negative(-1 - magnitude))
+        }
         None => Item::Huge,
     }
 }
@@ -260,13 +262,13 @@ impl Writer {
     }
 
     /// Opens a list or map, and reserves four bytes for its length.
-    pub(super) fn begin(&mut self, major: u8) -> OpenCollection {
+    pub(super) fn open_collection(&mut self, major: u8) -> OpenCollection {
         self.depth += 1;
         self.bytes.extend_from_slice(&[major << 5 | 26, 0, 0, 0, 0]);
         OpenCollection { length_at: self.bytes.len() - 4 }
     }
 
-    pub(super) fn complete(
+    pub(super) fn close_collection(
         &mut self,
         OpenCollection { length_at }: OpenCollection,
         length: usize,

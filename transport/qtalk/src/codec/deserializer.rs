@@ -101,7 +101,7 @@ impl<'de> Deserializer<'de> {
     }
 
     /// Reads a list whose length is fixed by its type. Null is an empty list.
-    fn list_of(&mut self, expected: usize) -> DecodeResult<Item<'de>> {
+    fn fixed_length_list(&mut self, expected: usize) -> DecodeResult<Item<'de>> {
         let item = match self.item()? {
             Item::Null => Item::List(Some(0)),
             item => item,
@@ -162,7 +162,7 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
     }
 
     fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> DecodeResult<V::Value> {
-        match self.list_of(0)? {
+        match self.fixed_length_list(0)? {
             Item::List(length) => self.read_nested(length, |_| visitor.visit_unit()),
             item => self.visit(item, visitor),
         }
@@ -204,7 +204,7 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(self, length: usize, visitor: V) -> DecodeResult<V::Value> {
-        let item = self.list_of(length)?;
+        let item = self.fixed_length_list(length)?;
         self.visit(item, visitor)
     }
 
@@ -256,8 +256,8 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
 // === impl Compound ===
 
 impl Compound<'_, '_> {
-    /// Counts down the remaining items. The declared length is not passed to serde as a size hint, because
-    /// serde would preallocate for it.
+    /// Returns whether another item follows, and counts it as read. The declared length is not passed to
+    /// serde as a size hint, because serde would preallocate for it.
     fn has_next(&mut self) -> bool {
         match &mut self.remaining {
             Some(0) => false,

@@ -23,7 +23,7 @@ enum Shape {
 ///
 /// If the decoder has a bug.
 pub fn qtalk_cbor(bytes: &[u8]) {
-    read(Codec::Cbor, bytes);
+    check_round_trip(Codec::Cbor, bytes);
     if let Ok(plain) = plain_cbor(bytes) {
         assert_eq!(Codec::Cbor.check(bytes), Ok(()));
         assert_eq!(plain_cbor(&plain), Ok(plain));
@@ -36,11 +36,11 @@ pub fn qtalk_cbor(bytes: &[u8]) {
 ///
 /// If the decoder has a bug.
 pub fn qtalk_json(bytes: &[u8]) {
-    read(Codec::Json, bytes);
+    check_round_trip(Codec::Json, bytes);
 }
 
 /// Checks that any value that decodes is well-formed, and can be encoded and decoded again.
-fn read(codec: Codec, bytes: &[u8]) {
+fn check_round_trip(codec: Codec, bytes: &[u8]) {
     if let Ok(value) = codec.decode::<serde_json::Value>(bytes) {
         assert_eq!(codec.check(bytes), Ok(()));
         assert_eq!(codec.encode(&value).and_then(|written| codec.decode(&written)), Ok(value));

@@ -7,10 +7,10 @@ use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visit
 use super::cbor::{LIST, MAP, Writer};
 
 /// Transcodes one value. The deserializer limits the depth.
-pub(super) struct Plain<'a>(pub(super) &'a mut Writer);
+pub(super) struct Transcoder<'a>(pub(super) &'a mut Writer);
 
 /// Transcodes a map key to a string.
-struct Key<'a>(&'a mut Writer);
+struct KeyTranscoder<'a>(&'a mut Writer);
 
 /// Generates visitor methods whose body is a single expression.
 macro_rules! visit {
@@ -22,9 +22,9 @@ macro_rules! visit {
     )*};
 }
 
-// === impl Plain ===
+// === impl Transcoder ===
 
-impl<'de> DeserializeSeed<'de> for Plain<'_> {
+impl<'de> DeserializeSeed<'de> for Transcoder<'_> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
@@ -32,7 +32,7 @@ impl<'de> DeserializeSeed<'de> for Plain<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Plain<'_> {
+impl<'de> Visitor<'de> for Transcoder<'_> {
     type Value = ();
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -56,26 +56,26 @@ impl<'de> Visitor<'de> for Plain<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<(), A::Error> {
-        let (list, mut length) = (self.0.begin(LIST), 0);
-        while items.next_element_seed(Plain(self.0))?.is_some() {
+        let (list, mut length) = (self.0.open_collection(LIST), 0);
+        while items.next_element_seed(Transcoder(self.0))?.is_some() {
             length += 1;
         }
-        self.0.complete(list, length).map_err(de::Error::custom)
+        self.0.close_collection(list, length).map_err(de::Error::custom)
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<(), A::Error> {
-        let (map, mut length) = (self.0.begin(MAP), 0);
-        while entries.next_key_seed(Key(self.0))?.is_some() {
-            entries.next_value_seed(Plain(self.0))?;
+        let (map, mut length) = (self.0.open_collection(MAP), 0);
+        while entries.next_key_seed(KeyTranscoder(self.0))?.is_some() {
+            entries.next_value_seed(Transcoder(self.0))?;
             length += 1;
         }
-        self.0.complete(map, length).map_err(de::Error::custom)
+        self.0.close_collection(map, length).map_err(de::Error::custom)
     }
 }
 
-// === impl Key ===
+// === impl KeyTranscoder ===
 
-impl<'de> DeserializeSeed<'de> for Key<'_> {
+impl<'de> DeserializeSeed<'de> for KeyTranscoder<'_> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
@@ -83,7 +83,7 @@ impl<'de> DeserializeSeed<'de> for Key<'_> {
     }
 }
 
-impl Visitor<'_> for Key<'_> {
+impl Visitor<'_> for KeyTranscoder<'_> {
     type Value = ();
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {

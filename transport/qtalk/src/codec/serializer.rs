@@ -43,7 +43,7 @@ macro_rules! compound {
             }
 
             fn end(self) -> EncodeResult {
-                self.complete()
+                self.close_collection()
             }
         }
     )*};
@@ -58,7 +58,7 @@ impl Writer {
                 self.head(major, length as u64);
                 None
             }
-            None => Some(self.begin(major)),
+            None => Some(self.open_collection(major)),
         };
         Compound { writer: self, placeholder, length: 0 }
     }
@@ -188,8 +188,8 @@ impl Compound<'_> {
         value.serialize(&mut *self.writer)
     }
 
-    fn complete(self) -> EncodeResult {
-        self.placeholder.map_or(Ok(()), |placeholder| self.writer.complete(placeholder, self.length))
+    fn close_collection(self) -> EncodeResult {
+        self.placeholder.map_or(Ok(()), |placeholder| self.writer.close_collection(placeholder, self.length))
     }
 }
 
@@ -215,6 +215,6 @@ impl ser::SerializeMap for Compound<'_> {
     }
 
     fn end(self) -> EncodeResult {
-        self.complete()
+        self.close_collection()
     }
 }

@@ -90,7 +90,7 @@ fn unit_is_written_as_null_and_bytes_as_in_go() {
 
 #[test]
 fn every_cbor_encoding_is_accepted() {
-    for (digits, meant) in [
+    for (digits, expected_value) in [
         ("f7", json!(null)),
         ("1b0000000000000001", json!(1)),
         ("7900026869", json!("hi")),
@@ -107,7 +107,7 @@ fn every_cbor_encoding_is_accepted() {
         ("c3 41 01", json!(-2)),
         ("d9d9f7 c1 1a514b67b0", json!(1_363_896_240)),
     ] {
-        assert_eq!(cbor(digits), Ok(meant), "{digits}");
+        assert_eq!(cbor(digits), Ok(expected_value), "{digits}");
     }
     assert_eq!(cbor("d840 42 0102"), Ok(Bytes::from_static(&[1, 2])));
     assert_eq!(cbor("d840 42 0102"), Ok(vec![1_u8, 2]));
@@ -117,7 +117,7 @@ fn every_cbor_encoding_is_accepted() {
 }
 
 #[test]
-fn a_whole_float_is_an_integer_and_an_integer_is_a_float() {
+fn whole_floats_decode_as_integers_and_integers_as_floats() {
     assert_eq!(json("[3.0, -1e3, 2]\n"), Ok((3_u8, -1000_i32, 2.0_f32)));
     assert_eq!(cbor("82 fb4270000000000000 02"), Ok((1_u64 << 40, 2.0_f64)));
     assert!(json::<f64>("-0.0").unwrap().is_sign_negative());
@@ -129,7 +129,7 @@ fn a_whole_float_is_an_integer_and_an_integer_is_a_float() {
 }
 
 #[test]
-fn the_nil_of_go_is_an_empty_list_map_or_string_of_bytes() {
+fn null_decodes_as_an_empty_list_map_or_byte_string() {
     let empty = (Vec::<u8>::new(), BTreeMap::<String, u8>::new(), Bytes::new());
     assert_eq!(json("[null, null, null]"), Ok(empty));
     assert_eq!((json("null"), json("[]")), (Ok(()), Ok(())));
@@ -138,11 +138,11 @@ fn the_nil_of_go_is_an_empty_list_map_or_string_of_bytes() {
 
 #[test]
 fn anything_but_exactly_one_value_is_malformed() {
-    let of_cbor = [
+    let invalid_cbor = [
         "", "18", "6268", "61ff", "8201", "9f01", "0102", "ff", "1c", "1f", "f0", "c2", "5f6161ff", "bf01ff",
     ];
-    let huge_claims = ["5bffffffffffffffff", "9bffffffffffffffff", "bbffffffffffffffff"];
-    for digits in of_cbor.into_iter().chain(huge_claims) {
+    let huge_lengths = ["5bffffffffffffffff", "9bffffffffffffffff", "bbffffffffffffffff"];
+    for digits in invalid_cbor.into_iter().chain(huge_lengths) {
         let error = Codec::Cbor.check(&bytes_of(digits));
         assert!(matches!(error, Err(CodecError::Malformed { .. })), "{digits}: {error:?}");
     }

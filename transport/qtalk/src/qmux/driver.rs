@@ -16,8 +16,8 @@ use super::{Machine, SessionError, carrier::Carrier, shared::Shared};
 
 /// Interval between timer ticks, while the state machine needs them.
 const TICK: Duration = Duration::from_millis(250);
-/// Linger time for one direction of the byte stream after the other has ended. After `close`, this extends to
-/// `close_timeout` while the peer is still sending.
+/// How long to wait for one direction of the byte stream after the other has ended. After `close`, the wait
+/// extends to `close_timeout` while the peer is still sending.
 const LINGER_MAX: Duration = Duration::from_secs(1);
 /// The driver yields to other tasks after this many reads.
 const READS_PER_POLL: usize = 64;
@@ -26,7 +26,7 @@ struct Driver<C> {
     carrier: C,
     shared: Arc<Shared>,
     has_input_ended: bool,
-    /// Whether bytes have arrived since `settle` last checked.
+    /// Whether bytes have arrived since `wait_for_peer` last checked.
     has_received: bool,
     sending: SendState,
     tick: Pin<Box<Sleep>>,
@@ -37,7 +37,7 @@ enum SendState {
     Idle,
     /// The state machine has output. The driver yields first, so that messages from other tasks are batched
     /// into one write.
-    Gathering,
+    Coalescing,
     Batch(Bytes),
     /// The write direction has ended, cleanly or with an error. Further output is discarded.
     Ended(Result<(), SessionError>),
@@ -66,15 +66,16 @@ pub(super) fn drive(
         tick,
         is_ticking: false,
     };
-    async move { finish.with(driver.run(close_timeout).await) }
+    async move { finish.set_outcome(driver.run(close_timeout).await) }
 }
 
 // === impl Driver ===
 
 impl<C: Carrier> Driver<C> {
     async fn run(mut self, close_timeout: Duration) -> SessionError {
-        self.until(|driver, machine| machine.reason().is_some() || driver.failure().is_some()).await;
-        if let Some(failure) = self.failure() {
+        self.drive_until(|driver, machine| machine.reason().is_some() || driver.send_failure().is_some())
+            .await;
+        if let Some(failure) = self.send_failure() {
             // Keep reading for a moment. If the peer responds and disconnects, a write can fail while the
             // response is still unread.
             self.linger(|driver, _| driver.has_input_ended).await;
@@ -83,7 +84,7 @@ impl<C: Carrier> Driver<C> {
         match self.reason() {
             SessionError::Closed => match timeout(close_timeout, self.flush()).await {
                 Ok(Ok(())) => {
-                    if timeout(close_timeout.max(LINGER_MAX), self.settle()).await.is_err() {
+                    if timeout(close_timeout.max(LINGER_MAX), self.wait_for_peer()).await.is_err() {
                         tracing::trace!("a qmux peer kept sending to a closed session");
                     }
                     self.reason()
@@ -103,13 +104,13 @@ impl<C: Carrier> Driver<C> {
 
     /// Sends all queued data, and shuts down the write direction.
     async fn flush(&mut self) -> Result<(), SessionError> {
-        self.until(|driver, machine| match driver.sending {
+        self.drive_until(|driver, machine| match driver.sending {
             SendState::Idle => machine.is_flushed(),
-            SendState::Gathering | SendState::Batch(_) => false,
+            SendState::Coalescing | SendState::Batch(_) => false,
             SendState::Ended(_) => true,
         })
         .await;
-        self.failure().map_or(Ok(()), Err)?;
+        self.send_failure().map_or(Ok(()), Err)?;
         self.sending = SendState::Ended(Ok(()));
         Ok(poll_fn(|cx| self.carrier.poll_close(cx)).await?)
     }
@@ -117,7 +118,7 @@ impl<C: Carrier> Driver<C> {
     /// Waits until the peer has finished or is idle, before the socket is closed. A message that arrives at a
     /// closed TCP socket resets the connection, and the OS then drops unsent data. A peer behind a slow link
     /// keeps sending WINDOW_ADJUST while that data arrives.
-    async fn settle(&mut self) {
+    async fn wait_for_peer(&mut self) {
         loop {
             self.has_received = false;
             self.linger(|driver, machine| {
@@ -130,19 +131,19 @@ impl<C: Carrier> Driver<C> {
             {
                 return;
             }
-            // `until` returns immediately while input is ready, so yield to let the timeout fire.
+            // `drive_until` returns immediately while input is ready, so yield to let the timeout fire.
             tokio::task::yield_now().await;
         }
     }
 
     async fn linger(&mut self, is_done: impl Fn(&Self, &Machine) -> bool + Send) {
-        if timeout(LINGER_MAX, self.until(is_done)).await.is_err() {
+        if timeout(LINGER_MAX, self.drive_until(is_done)).await.is_err() {
             tracing::trace!("a qmux peer did not close its write half in time");
         }
     }
 
     /// Drives the session until a condition holds.
-    async fn until(&mut self, is_done: impl Fn(&Self, &Machine) -> bool + Send) {
+    async fn drive_until(&mut self, is_done: impl Fn(&Self, &Machine) -> bool + Send) {
         poll_fn(move |cx| {
             let wanted_input = self.shared.update(|state| {
                 state.driver = None;
@@ -160,7 +161,7 @@ impl<C: Carrier> Driver<C> {
                     (is_done(self, machine), machine.has_output(), has_other_work)
                 });
             if has_output && matches!(self.sending, SendState::Idle) {
-                self.sending = SendState::Gathering;
+                self.sending = SendState::Coalescing;
             }
             if is_done {
                 return Poll::Ready(());
@@ -176,7 +177,7 @@ impl<C: Carrier> Driver<C> {
     fn send(&mut self, cx: &mut Context<'_>) {
         let take_output = || self.shared.update(|state| state.machine.take_output());
         match self.sending {
-            SendState::Gathering => self.sending = SendState::Batch(take_output()),
+            SendState::Coalescing => self.sending = SendState::Batch(take_output()),
             SendState::Ended(_) => drop(take_output()),
             SendState::Idle | SendState::Batch(_) => {}
         }
@@ -229,7 +230,7 @@ impl<C: Carrier> Driver<C> {
         }
     }
 
-    fn failure(&self) -> Option<SessionError> {
+    fn send_failure(&self) -> Option<SessionError> {
         if let SendState::Ended(Err(failure)) = &self.sending { Some(failure.clone()) } else { None }
     }
 
@@ -247,7 +248,7 @@ impl<C: Carrier> Driver<C> {
 // === impl FinishGuard ===
 
 impl FinishGuard {
-    fn with(mut self, outcome: SessionError) {
+    fn set_outcome(mut self, outcome: SessionError) {
         self.outcome = outcome;
     }
 }

@@ -55,16 +55,17 @@ pub fn qtalk_qmux_machine(bytes: &[u8]) {
     let config =
         Config { window_bytes_max: 64, channels_max: CHANNELS, accept_queue_max: 2, ..Config::default() };
     let stall = config.stall_timeout * 2;
-    let mut harness = Harness { machine: Machine::new(config), held: Vec::new(), peer: PeerModel::default() };
+    let mut harness =
+        Harness { machine: Machine::new(config), open_channels: Vec::new(), peer: PeerModel::default() };
     for &[step, which, amount] in bytes.as_chunks().0 {
         match step % 20 {
             step @ ..7 => harness.peer_acts(step, u32::from(which % 16), amount),
-            step => harness.program_acts(step, which.into(), amount),
+            step => harness.application_acts(step, which.into(), amount),
         }
         while harness.machine.next_event().is_some() {}
     }
-    let Harness { mut machine, held, mut peer } = harness;
-    held.into_iter().for_each(|id| machine.close(id));
+    let Harness { mut machine, open_channels, mut peer } = harness;
+    open_channels.into_iter().for_each(|id| machine.close(id));
     peer.verify(&machine.take_output());
     machine.elapse(stall);
     machine.elapse(stall);
@@ -78,7 +79,7 @@ pub fn qtalk_qmux_machine(bytes: &[u8]) {
 
 struct Harness {
     machine: Machine,
-    held: Vec<ChannelId>,
+    open_channels: Vec<ChannelId>,
     peer: PeerModel,
 }
 
@@ -93,11 +94,11 @@ struct PeerModel {
 
 #[derive(Default)]
 struct ChannelModel {
-    machines_id: Option<u32>,
+    id_in_machine: Option<u32>,
     window: u32,
     packet_max: u32,
     received: u32,
-    has_ended: bool,
+    has_received_eof: bool,
     is_closed: bool,
 }
 
@@ -106,9 +107,9 @@ struct ChannelModel {
 impl Harness {
     fn peer_acts(&mut self, step: u8, recipient: u32, amount: u8) {
         let (window, packet_max) = (u32::from(amount), 8 + u32::from(amount % 32));
-        let mut add = |machines_id| {
+        let mut add = |id_in_machine| {
             self.peer.channels.push(ChannelModel {
-                machines_id,
+                id_in_machine,
                 window,
                 packet_max,
                 ..ChannelModel::default()
@@ -134,15 +135,15 @@ impl Harness {
     }
 
     /// Errors are expected here, because the application tries every operation in every state.
-    fn program_acts(&mut self, step: u8, which: usize, amount: u8) {
+    fn application_acts(&mut self, step: u8, which: usize, amount: u8) {
         let machine = &mut self.machine;
-        let index = which.checked_rem(self.held.len());
+        let index = which.checked_rem(self.open_channels.len());
         let data = vec![amount; amount.into()];
-        match (step, index.map(|index| self.held[index])) {
-            (7, _) => self.held.extend(machine.open().ok()),
+        match (step, index.map(|index| self.open_channels[index])) {
+            (7, _) => self.open_channels.extend(machine.open().ok()),
             (8, _) => {
                 if let Poll::Ready(Ok(id)) = machine.accept() {
-                    self.held.push(id);
+                    self.open_channels.push(id);
                 }
             }
             (9, _) => self.peer.verify(&machine.take_output()),
@@ -161,7 +162,7 @@ impl Harness {
             (18, Some(id)) => machine.close_read(id),
             (19, Some(id)) => {
                 machine.close(id);
-                self.held.retain(|held| *held != id);
+                self.open_channels.retain(|open| *open != id);
             }
             _ => {}
         }
@@ -194,20 +195,23 @@ impl PeerModel {
 impl ChannelModel {
     fn verify(&mut self, message: Message, adjusted: &BTreeMap<u32, u32>) {
         assert!(!self.is_closed, "{message:?} comes after CLOSE");
-        let is_answer = matches!(message, Message::OpenConfirmation { .. } | Message::OpenFailure { .. });
+        let is_open_response =
+            matches!(message, Message::OpenConfirmation { .. } | Message::OpenFailure { .. });
         assert_eq!(
-            is_answer,
-            self.machines_id.is_none(),
+            is_open_response,
+            self.id_in_machine.is_none(),
             "the first message, and no other, responds to OPEN"
         );
         match message {
-            Message::OpenConfirmation { sender, .. } => self.machines_id = Some(sender),
+            Message::OpenConfirmation { sender, .. } => self.id_in_machine = Some(sender),
             Message::OpenFailure { .. } | Message::Close { .. } => self.is_closed = true,
-            Message::Eof { .. } => assert!(!std::mem::replace(&mut self.has_ended, true), "a second EOF"),
+            Message::Eof { .. } => {
+                assert!(!std::mem::replace(&mut self.has_received_eof, true), "a second EOF")
+            }
             Message::Data { length, .. } => {
                 self.received += length;
-                let adjusted = self.machines_id.and_then(|id| adjusted.get(&id)).unwrap_or(&0);
-                assert!(!self.has_ended && (1..=self.packet_max).contains(&length), "{message:?}");
+                let adjusted = self.id_in_machine.and_then(|id| adjusted.get(&id)).unwrap_or(&0);
+                assert!(!self.has_received_eof && (1..=self.packet_max).contains(&length), "{message:?}");
                 assert!(self.received <= self.window + adjusted, "{message:?} exceeds the window");
             }
             Message::Open { .. } | Message::WindowAdjust { .. } => {}

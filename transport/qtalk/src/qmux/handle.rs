@@ -136,16 +136,16 @@ impl Drop for Reader {
 
 impl Writer {
     pub(crate) async fn write(&mut self, mut data: Bytes) -> Result<(), ChannelError> {
-        let mut is_taken = false;
+        let mut is_queued = false;
         poll_fn(|cx| {
             let flushed = self.poll(cx, |machine, id| {
-                if !is_taken {
+                if !is_queued {
                     ready!(machine.write(id, &mut data))?;
-                    is_taken = true;
+                    is_queued = true;
                 }
                 machine.flushed(id)
             });
-            if is_taken {
+            if is_queued {
                 self.is_unfinished = !matches!(flushed, Poll::Ready(Ok(())));
             }
             flushed

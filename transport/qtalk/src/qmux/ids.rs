@@ -9,8 +9,8 @@ use std::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ChannelId(pub u32);
 
-/// Allocates ids sequentially, wrapping around. A freed id is therefore quarantined until 2^32 channels have
-/// been opened, without using any memory.
+/// Allocates ids sequentially, wrapping around. A freed id is therefore quarantined: it is not reused until
+/// 2^32 channels have been opened. This needs no list of freed ids.
 #[derive(Debug, Default)]
 pub(super) struct Ids {
     /// The number of ids allocated or skipped so far.

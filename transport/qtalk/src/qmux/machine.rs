@@ -49,7 +49,7 @@ pub struct Machine {
     config: Config,
     decoder: Decoder,
     /// Whether the incoming payload was charged to a channel's window.
-    is_payload_counted: bool,
+    is_payload_charged: bool,
     output: Output,
     events: VecDeque<Event>,
     ids: Ids,
@@ -58,7 +58,7 @@ pub struct Machine {
     /// How many of `channels` this side opened.
     opened_here: usize,
     /// The number of channels for which the peer has yet to send CLOSE.
-    unclosed: u64,
+    awaiting_peer_close: u64,
     unaccepted: VecDeque<ChannelId>,
     /// Channels waiting for space in the output, in round-robin order.
     send_queue: VecDeque<ChannelId>,
@@ -67,7 +67,7 @@ pub struct Machine {
     /// How long channels have been queued since the application last called `accept`.
     unaccepted_for: Duration,
     /// How long the output has been too full for replies.
-    unread_for: Duration,
+    output_full_for: Duration,
     reason: Option<SessionError>,
     /// Whether the session has stopped receiving and generating messages. `shut_down` does not set this,
     /// because queued data is still sent.
@@ -96,19 +96,19 @@ impl Machine {
     pub fn new(config: Config) -> Self {
         Self {
             decoder: Decoder::default(),
-            is_payload_counted: false,
+            is_payload_charged: false,
             output: Output::default(),
             events: VecDeque::new(),
             ids: Ids::default(),
             pool: Pool::new(&config),
             channels: IdMap::default(),
             opened_here: 0,
-            unclosed: 0,
+            awaiting_peer_close: 0,
             unaccepted: VecDeque::new(),
             send_queue: VecDeque::new(),
             has_pending_timer: false,
             unaccepted_for: Duration::ZERO,
-            unread_for: Duration::ZERO,
+            output_full_for: Duration::ZERO,
             reason: None,
             is_terminated: false,
             config,
@@ -164,7 +164,7 @@ impl Machine {
     pub fn close(&mut self, id: ChannelId) {
         let Some(entry) = self.channels.get_mut(&id) else { return };
         if self.is_terminated || !matches!(entry.stage, Stage::Open { .. }) {
-            return self.forget(id);
+            return self.free_channel(id);
         }
         entry.is_released = true;
         self.close_write(id);
@@ -215,7 +215,7 @@ impl Machine {
 
     /// Whether the peer has sent CLOSE for every channel. It has then received all data that it wants.
     pub const fn is_settled(&self) -> bool {
-        self.unclosed == 0
+        self.awaiting_peer_close == 0
     }
 
     fn check_running(&self) -> Result<(), SessionError> {
@@ -234,7 +234,7 @@ impl Machine {
         }
     }
 
-    fn forget(&mut self, id: ChannelId) {
+    fn free_channel(&mut self, id: ChannelId) {
         let Some(entry) = self.channels.remove(&id) else { return };
         self.opened_here -= usize::from(entry.is_opened_here);
         self.pool.reclaim(&entry.receive_window);

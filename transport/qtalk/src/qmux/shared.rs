@@ -38,11 +38,11 @@ pub(super) struct Waiters {
     pub(super) is_half_dropped: bool,
 }
 
-/// A parked driver, and the conditions that need not wake it.
+/// A parked driver, and the work that it already knew about when it parked. Only new work wakes it.
 #[derive(Debug)]
 pub(super) struct ParkedDriver {
     pub(super) waker: Waker,
-    pub(super) knows_of_output: bool,
+    pub(super) had_output: bool,
     pub(super) is_ticking: bool,
 }
 
@@ -91,8 +91,8 @@ impl Shared {
     /// lost.
     pub(super) fn park<T>(&self, waker: &Waker, is_ticking: bool, decide: impl FnOnce(&Machine) -> T) -> T {
         let mut state = self.state.lock();
-        let knows_of_output = state.machine.has_output();
-        state.driver = Some(ParkedDriver { waker: waker.clone(), knows_of_output, is_ticking });
+        let had_output = state.machine.has_output();
+        state.driver = Some(ParkedDriver { waker: waker.clone(), had_output, is_ticking });
         decide(&state.machine)
     }
 }
@@ -129,7 +129,7 @@ impl State {
 
 impl ParkedDriver {
     fn has_work(&self, machine: &Machine) -> bool {
-        (machine.has_output() && !self.knows_of_output)
+        (machine.has_output() && !self.had_output)
             || (machine.needs_time() && !self.is_ticking)
             || machine.reason().is_some()
     }

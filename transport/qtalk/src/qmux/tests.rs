@@ -34,7 +34,7 @@ fn bytes_of(message: Message) -> Vec<u8> {
 }
 
 /// # Panics
-/// `bytes` are not whole messages.
+/// If `bytes` ends in the middle of a message.
 fn messages(mut bytes: &[u8]) -> Vec<Message> {
     let mut messages = Vec::new();
     while !bytes.is_empty() {

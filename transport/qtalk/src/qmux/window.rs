@@ -49,7 +49,7 @@ pub(super) struct SendWindow {
     packet_max: u32,
     available: u32,
     /// Set once a write has been blocked too long. Later writes are split instead of waiting.
-    splits: bool,
+    always_splits: bool,
 }
 
 // === impl Pool ===
@@ -70,14 +70,15 @@ impl Pool {
         self.packet_max
     }
 
-    /// Allocates the window of a new channel, given the number of `others`. A granted window cannot be
-    /// revoked, so the nth channel gets 1/n of the first one's share, and idle channels never drain the pool.
+    /// Allocates the window of a new channel. `others` is the number of existing channels. A granted window
+    /// cannot be revoked, so the nth channel gets 1/n of the first one's share, and idle channels never drain
+    /// the pool.
     pub(super) fn allocate(&mut self, others: usize) -> ReceiveWindow {
         let rank = u32::try_from(others + 1).unwrap_or(u32::MAX);
         let wanted = (self.total / 16 / rank).clamp(self.per_channel, self.window_max);
         let size = self.per_channel + self.take(wanted - self.per_channel);
-        // Limit packets to half the window. Less than half is ever withheld, so a peer that waits until a
-        // full packet fits cannot deadlock.
+        // Limit packets to half the window. This side never withholds credit for half the window or more, so
+        // a peer that waits until a full packet fits cannot deadlock.
         let packet_max = self.packet_max.min(size / 2);
         ReceiveWindow { size, packet_max, available: size, unread: 0, peer_may_be_waiting: false }
     }
@@ -104,8 +105,8 @@ impl ReceiveWindow {
         self.packet_max
     }
 
-    /// Checks the header of DATA, before any of its payload is stored.
-    pub(super) const fn announce(&mut self, length: u32) -> Result<(), Violation> {
+    /// Checks the length in a DATA header and charges it to the window, before any of the payload is stored.
+    pub(super) const fn charge(&mut self, length: u32) -> Result<(), Violation> {
         if length > self.packet_max {
             return Err(Violation::PacketExceeded { length, packet_max: self.packet_max });
         }
@@ -127,15 +128,15 @@ impl ReceiveWindow {
         self.size - self.available - self.unread
     }
 
-    /// Whether the peer may be waiting for the uncredited bytes.
-    pub(super) const fn is_due(&self) -> bool {
+    /// Whether WINDOW_ADJUST should be sent now, because the peer may be waiting for the uncredited bytes.
+    pub(super) const fn needs_adjust(&self) -> bool {
         self.uncredited() >= self.size / 2
             || (self.peer_may_be_waiting && self.unread == 0 && self.uncredited() > 0)
     }
 
     /// Returns the increment for WINDOW_ADJUST, and grows the window if it was limiting the peer.
     pub(super) fn refill(&mut self, pool: &mut Pool) -> u32 {
-        if self.is_due() {
+        if self.needs_adjust() {
             let wanted = (pool.free / 8).min(pool.window_max);
             self.size += pool.take(wanted.saturating_sub(self.size));
         }
@@ -150,7 +151,7 @@ impl ReceiveWindow {
 
 impl SendWindow {
     /// Applies the sizes from the peer's OPEN or OPEN_CONFIRMATION.
-    pub(super) fn begin(&mut self, window: u32, packet_max: u32) -> Result<(), Violation> {
+    pub(super) fn init(&mut self, window: u32, packet_max: u32) -> Result<(), Violation> {
         self.initial = window;
         self.packet_max = packet_max.min(PACKET_BYTES_MAX);
         self.add(window)
@@ -162,20 +163,25 @@ impl SendWindow {
     }
 
     /// Whether a write should wait until it fits in one DATA message.
-    pub(super) fn keeps_whole(&self, bytes: usize) -> bool {
-        !self.splits && bytes <= self.packet_max.min(self.initial) as usize
+    pub(super) fn should_send_unsplit(&self, bytes: usize) -> bool {
+        !self.always_splits && bytes <= self.packet_max.min(self.initial) as usize
     }
 
     /// Returns the length of the next DATA message for `bytes` of unsent data, or 0 if it must wait.
-    pub(super) fn allows(&self, bytes: usize, is_whole: bool) -> u32 {
+    pub(super) fn next_data_length(&self, bytes: usize, must_not_split: bool) -> u32 {
         let length = u32::try_from(bytes).unwrap_or(u32::MAX).min(self.packet_max);
-        if is_whole && !self.splits && length > self.available { 0 } else { length.min(self.available) }
+        if must_not_split && !self.always_splits && length > self.available {
+            0
+        } else {
+            length.min(self.available)
+        }
     }
 
     /// Returns the length of the next DATA message for a writer that buffers the rest itself. It waits for
     /// more window only if the peer is qtalk-js.
-    pub(super) fn allows_now(&self, bytes: usize) -> usize {
-        self.allows(bytes, self.initial >= JS_WINDOW_BYTES && self.keeps_whole(bytes)) as usize
+    pub(super) fn next_data_length_unbuffered(&self, bytes: usize) -> usize {
+        self.next_data_length(bytes, self.initial >= JS_WINDOW_BYTES && self.should_send_unsplit(bytes))
+            as usize
     }
 
     pub(super) const fn spend(&mut self, length: u32) {
@@ -183,8 +189,8 @@ impl SendWindow {
     }
 
     /// Records how long a write has been blocked. A peer may withhold credit until its window is exhausted,
-    /// so the write is eventually split. The qtalk-js window holds 64 packets, so it never needs this.
+    /// so the write is eventually split. Writes to qtalk-js are exempt, because its window holds 64 packets.
     pub(super) fn record_wait(&mut self, time: Duration) {
-        self.splits |= time >= WHOLE_WAIT_MAX && self.available > 0 && self.initial < JS_WINDOW_BYTES;
+        self.always_splits |= time >= WHOLE_WAIT_MAX && self.available > 0 && self.initial < JS_WINDOW_BYTES;
     }
 }

@@ -43,7 +43,7 @@ fn the_root_extends_its_own_intermediate_for_the_same_host_and_key() {
 }
 
 #[test]
-fn a_host_whose_authority_has_expired_keeps_its_certificate_and_leaves_renewal_to_the_mesh() {
+fn a_host_with_an_expired_ca_uses_certificates_renewed_by_the_mesh() {
     let dir = tempfile::tempdir().unwrap();
     let (root, attic) = delegated(dir.path(), 366);
     let home = dir.path().join("attic");
@@ -72,7 +72,7 @@ fn a_host_whose_authority_has_expired_keeps_its_certificate_and_leaves_renewal_t
 }
 
 #[test]
-fn an_expiring_authority_leaves_longer_certificates_to_the_mesh() {
+fn the_mesh_renews_certificates_once_the_intermediate_ca_nears_expiry() {
     let dir = tempfile::tempdir().unwrap();
     let _authorities = delegated(dir.path(), 355);
     let identity = Identity::open(dir.path().join("attic")).unwrap();

@@ -118,7 +118,7 @@ fn an_authority_with_an_unusual_subject_issues_valid_certificates() {
 
 #[test]
 fn an_empty_truncated_or_oversized_oid_does_not_decode() {
-    let too_large = [vec![0x81_u8; NUMBER_BYTES_MAX], vec![0]].concat();
+    let too_large = [vec![0x81_u8; ARC_BYTES_MAX], vec![0]].concat();
     for oid in [vec![], vec![0x55, 0x84], too_large] {
         let entry = Entry { oid: &oid, tag: None, value: &[] };
         assert_eq!(entry.arcs(), None, "{oid:?}");

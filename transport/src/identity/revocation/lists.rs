@@ -6,10 +6,12 @@
 
 use super::{OwnerKey, RevocationList, Revoked, RevokedOwner};
 
-/// Maximum revocation lists trusted per CA when none contains another. The oldest is evicted with a warning.
+/// Maximum number of lists in effect for one CA. Several are needed only if none contains the others. Beyond
+/// the limit, the oldest is evicted with a warning.
 const LISTS_MAX: usize = 4;
-/// Maximum list ids to track as already fetched. The oldest is evicted, and may be fetched again.
-const READ_MAX: usize = 64;
+/// Maximum number of list numbers to track as already fetched. The oldest is evicted, and its list may be
+/// fetched again.
+const SEEN_NUMBERS_MAX: usize = 64;
 
 /// The lists of one CA, oldest first.
 #[derive(Clone, Debug, Default)]
@@ -24,7 +26,7 @@ impl Lists {
     /// revocation.
     pub(super) fn add(&mut self, list: &RevocationList) -> Option<Vec<RevokedOwner>> {
         if !self.has_seen(list.number()) {
-            let excess = (self.seen_numbers.len() + 1).saturating_sub(READ_MAX);
+            let excess = (self.seen_numbers.len() + 1).saturating_sub(SEEN_NUMBERS_MAX);
             self.seen_numbers.drain(..excess);
             self.seen_numbers.push(list.number());
         }

@@ -49,7 +49,7 @@ fn read_one(
 
 /// Renames a corrupt list to make way for a valid one. The file is kept because it may contain revocations
 /// that the valid list lacks, which an operator can still read.
-pub(in crate::identity) fn set_aside(damaged: &Path) -> Result<(), IdentityError> {
+pub(in crate::identity) fn back_up_corrupt_list(damaged: &Path) -> Result<(), IdentityError> {
     let backup = damaged.with_extension(format!("damaged-{}", unix_ms()));
     let (from, to) = (damaged.display(), backup.display());
     tracing::warn!(target: "qmesh::transport", "{from} is damaged: a newer list replaces it, and it is kept as {to}");
@@ -69,11 +69,11 @@ impl RevocationList {
         for stored in read_all(dir, self.authority(), read) {
             match stored {
                 Ok(list) => drop(lists.add(&list)),
-                Err(IdentityError::Revocations { path, .. }) => set_aside(&path)?,
+                Err(IdentityError::Revocations { path, .. }) => back_up_corrupt_list(&path)?,
                 Err(error) => return Err(error),
             }
         }
-        let before = lists.all().to_vec();
+        let previous_lists = lists.all().to_vec();
         if lists.add(self).is_none() {
             return Ok(());
         }
@@ -84,7 +84,7 @@ impl RevocationList {
             files::write(&older(list), list.text())?;
         }
         files::write(&path(dir, newest.authority()), newest.text())?;
-        for superseded in before.iter().filter(|list| !others.contains(list)) {
+        for superseded in previous_lists.iter().filter(|list| !others.contains(list)) {
             // Ignore errors: the previous latest list has no file under this name, and other leftovers are
             // removed when the next list is stored.
             drop(fs::remove_file(older(superseded)));

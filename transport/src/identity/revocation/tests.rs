@@ -14,7 +14,7 @@ fn issue(authority: &Authority, name: &str) -> Credentials {
 }
 
 /// Whether `verifier` rejects `other` because its certificate was revoked.
-fn refuses(verifier: &Credentials, other: &Credentials) -> bool {
+fn rejects_as_revoked(verifier: &Credentials, other: &Credentials) -> bool {
     let verdict = verifier.verify_peer(other.certificate_chain(), UnixTime::now());
     assert!(matches!(verdict, Ok(_) | Err(CertificateRefused::Revoked)), "{verdict:?}");
     verdict.is_err()
@@ -30,14 +30,14 @@ fn a_revocation_applies_only_to_certificates_issued_before_it() {
     for _ in 0..5 {
         let list = authority.revoke("lobby", Role::Node).unwrap();
         assert_eq!(revocations.replace(&list).unwrap().len(), 1);
-        assert!(issued.iter().all(|former| refuses(&verifier, former)));
+        assert!(issued.iter().all(|earlier| rejects_as_revoked(&verifier, earlier)));
         let renewed = issue(&authority, "lobby");
-        assert!(!refuses(&verifier, &renewed));
+        assert!(!rejects_as_revoked(&verifier, &renewed));
         issued.push(renewed);
     }
     let client = authority.issue("lobby", Role::Client).unwrap().credentials().unwrap();
-    assert!(!refuses(&verifier, &client), "a client with the same name is a different owner");
-    assert!(!refuses(&verifier, &verifier));
+    assert!(!rejects_as_revoked(&verifier, &client), "a client with the same name is a different owner");
+    assert!(!rejects_as_revoked(&verifier, &verifier));
 }
 
 #[test]
@@ -113,13 +113,13 @@ fn lines_of_newer_versions_are_skipped() {
     let list = authority.revoke("lobby", Role::Node).unwrap();
     let signed = format!("{}serial 17\n", list.text().split_once(SIGNATURE).unwrap().0);
     for line in ["node lobby", "node lobby 7 8", "queen lobby 7", "node Lobby 7", "node lobby x", ""] {
-        assert_eq!(owner(line), None, "{line}");
+        assert_eq!(parse_owner(line), None, "{line}");
     }
-    assert!(signed.lines().filter_map(owner).count() == 1);
+    assert!(signed.lines().filter_map(parse_owner).count() == 1);
 }
 
 #[test]
-fn a_list_is_stored_beside_the_authority_and_damage_causes_no_lockout() {
+fn a_list_is_stored_in_the_ca_directory_and_a_corrupt_one_does_not_prevent_issuing() {
     let dir = tempfile::tempdir().unwrap();
     let home = dir.path().join("authority");
     let authority = Authority::init(&home, "dev").unwrap();
@@ -165,12 +165,12 @@ fn certificates_issued_by_a_revoked_host_are_rejected_too() {
     let revocations = Revocations::default();
     let verifier = issue(&root, "judge").with_revocations(&revocations);
     let attic = issue(&intermediate, "attic");
-    assert!(!refuses(&verifier, &attic));
+    assert!(!rejects_as_revoked(&verifier, &attic));
     assert!(matches!(intermediate.revoke("judge", Role::Node), Err(IdentityError::NotTheRoot)));
     revocations.replace(&root.revoke("cellar", Role::Node).unwrap()).unwrap();
-    assert!(refuses(&verifier, &attic));
+    assert!(rejects_as_revoked(&verifier, &attic));
     let again = root.delegate("cellar", &dir.path().join("again")).unwrap();
-    assert!(!refuses(&verifier, &issue(&again, "attic")));
+    assert!(!rejects_as_revoked(&verifier, &issue(&again, "attic")));
 }
 
 #[test]
@@ -244,7 +244,7 @@ fn a_newer_list_never_undoes_a_revocation() {
             assert!(!revocations.lack(list.authority(), list.number(), true));
             verifier.store_revocations(list, &data).unwrap();
         }
-        assert!(victims.iter().all(|victim| refuses(&verifier, victim)));
+        assert!(victims.iter().all(|victim| rejects_as_revoked(&verifier, victim)));
         assert_eq!(revocations.lists(), [older.clone(), newer.clone()]);
 
         let restarted = Revocations::default();
@@ -263,7 +263,7 @@ fn a_newer_list_never_undoes_a_revocation() {
 // === lists that cannot be read ===
 
 #[test]
-fn nothing_is_reissued_while_revocations_are_unknown_and_no_list_is_lost() {
+fn a_corrupt_list_blocks_renewals_and_is_backed_up_when_replaced() {
     let dir = tempfile::tempdir().unwrap();
     let identity = Identity::dev(dir.path()).unwrap();
     let home = identity.authority_dir().unwrap();
@@ -284,8 +284,8 @@ fn nothing_is_reissued_while_revocations_are_unknown_and_no_list_is_lost() {
     issuer.authority().merge_revocations(&list).unwrap();
     issuer.renew(&lobby.peer_identity()).unwrap();
     let mut files = std::fs::read_dir(&home).unwrap().map(|entry| entry.unwrap().path());
-    let aside = files.find(|path| path.to_string_lossy().contains(".damaged-")).unwrap();
-    assert_eq!(std::fs::read_to_string(aside).unwrap(), "half a fi");
+    let backup = files.find(|path| path.to_string_lossy().contains(".damaged-")).unwrap();
+    assert_eq!(std::fs::read_to_string(backup).unwrap(), "half a fi");
 }
 
 // === certificate lineage ===
@@ -334,10 +334,10 @@ fn an_authority_renews_its_own_certificates_and_others_only_near_expiry() {
     let [root, attic] = [&home, &dir.path().join("attic")].map(|home| Issuer::open(home).unwrap());
     let peers = [&root, &attic].map(|issuer| issue(issuer.authority(), "loft").peer_identity());
     let day = std::time::Duration::from_hours(24);
-    for (days, others) in [(46, false), (59, false), (61, true), (100, true)] {
+    for (days, renews_others) in [(46, false), (59, false), (61, true), (100, true)] {
         let now = SystemTime::now() + day * days;
         assert!(root.renews(&peers[0], now) && attic.renews(&peers[1], now));
-        assert_eq!([root.renews(&peers[1], now), attic.renews(&peers[0], now)], [others; 2], "{days}");
+        assert_eq!([root.renews(&peers[1], now), attic.renews(&peers[0], now)], [renews_others; 2], "{days}");
     }
     // The host replaces its CA key.
     std::fs::remove_dir_all(dir.path().join("attic")).unwrap();

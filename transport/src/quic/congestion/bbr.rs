@@ -10,7 +10,8 @@ use std::{any::Any, sync::Arc, time::Instant};
 use quinn::congestion::{BbrConfig, Controller, ControllerFactory};
 use quinn_proto::RttEstimator;
 
-/// Loss is heavy if a round trip loses more than one in this many bytes, and more than a few packets.
+/// Loss is heavy if a round trip loses more than its bytes divided by this number, and more than a few
+/// packets.
 const HEAVY_LOSS_DIVISOR: u64 = 16;
 const FEW_PACKETS_BYTES: u64 = 6000;
 /// The lowest cap. It holds two of the largest packets.
@@ -37,8 +38,8 @@ impl Round {
         Self { started_at, delivered: 0, lost: 0 }
     }
 
-    /// Computes the cap after this round, given the `window` used in it. An outage delivers nothing, so it
-    /// gives no information about the path's capacity.
+    /// Computes the cap after this round trip, given the `window` used in it. The cap at most halves, because
+    /// an outage delivers nothing and so says nothing about the path's capacity.
     fn next_cap(&self, cap: u64, window: u64) -> u64 {
         if self.lost > FEW_PACKETS_BYTES.max((self.delivered + self.lost) / HEAVY_LOSS_DIVISOR) {
             self.delivered.max(window / 2).max(CAP_BYTES_MIN)

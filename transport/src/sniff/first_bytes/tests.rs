@@ -25,8 +25,8 @@ fn hello(protocols: &[&str]) -> Vec<u8> {
 }
 
 /// Feeds `bytes` one at a time. Returns how many were needed for detection, and the detected protocol.
-fn read_slowly(bytes: &[u8], programs: &[&[u8]]) -> (usize, DetectedProtocol) {
-    let results = (0..=bytes.len()).map(|length| (length, read(&bytes[..length], programs)));
+fn detect_byte_by_byte(bytes: &[u8], custom_prefixes: &[&[u8]]) -> (usize, DetectedProtocol) {
+    let results = (0..=bytes.len()).map(|length| (length, read(&bytes[..length], custom_prefixes)));
     results
         .into_iter()
         .find(|(_, detected)| *detected != DetectedProtocol::Undecided)
@@ -38,7 +38,7 @@ fn tls_protocols_are_detected_at_the_last_byte_of_the_client_hello() {
     for protocols in [&[][..], &["qmesh/1"], &["h2", "http/1.1"]] {
         let hello = hello(protocols);
         let offered = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
-        assert_eq!(read_slowly(&hello, &[]), (hello.len(), DetectedProtocol::Tls(offered)));
+        assert_eq!(detect_byte_by_byte(&hello, &[]), (hello.len(), DetectedProtocol::Tls(offered)));
     }
 }
 
@@ -52,13 +52,19 @@ fn a_client_hello_in_two_records_is_read() {
         [version, &length, part].concat()
     };
     let hello = [record(one), record(other)].concat();
-    assert_eq!(read_slowly(&hello, &[]), (hello.len(), DetectedProtocol::Tls(vec![b"qmesh/1".to_vec()])));
+    assert_eq!(
+        detect_byte_by_byte(&hello, &[]),
+        (hello.len(), DetectedProtocol::Tls(vec![b"qmesh/1".to_vec()]))
+    );
 }
 
 #[test]
 fn an_oversized_or_non_client_hello_tls_record_is_classified_immediately() {
-    assert_eq!(read_slowly(&[0x16, 3, 1, 0x40, 0], &[]), (5, DetectedProtocol::Unknown));
-    assert_eq!(read_slowly(&[0x16, 3, 1, 0, 4, 2, 0, 0, 0, 9], &[]), (9, DetectedProtocol::Tls(Vec::new())));
+    assert_eq!(detect_byte_by_byte(&[0x16, 3, 1, 0x40, 0], &[]), (5, DetectedProtocol::Unknown));
+    assert_eq!(
+        detect_byte_by_byte(&[0x16, 3, 1, 0, 4, 2, 0, 0, 0, 9], &[]),
+        (9, DetectedProtocol::Tls(Vec::new()))
+    );
 }
 
 #[test]
@@ -73,7 +79,7 @@ fn a_nodes_websocket_upgrade_is_distinguished_from_other_http() {
         (&upgrade.replace("qmesh-node.v1", "graphql"), DetectedProtocol::Http),
         (&upgrade.replace("GET", "POST"), DetectedProtocol::Http),
     ] {
-        assert_eq!(read_slowly(request.as_bytes(), &[]), (request.len(), detected), "{request}");
+        assert_eq!(detect_byte_by_byte(request.as_bytes(), &[]), (request.len(), detected), "{request}");
     }
     let endless = [b"GET / HTTP/1.1\r\nCookie: ".to_vec(), vec![b'a'; FIRST_BYTES_MAX]].concat();
     assert_eq!(read(&endless, &[]), DetectedProtocol::Http);
@@ -91,9 +97,9 @@ fn gopher_pipe_is_detected_by_its_frame_type() {
 
 #[test]
 fn custom_protocols_take_precedence() {
-    let programs: [&[u8]; 2] = [b"SSH-", b"\x01chat"];
-    assert_eq!(read_slowly(b"SSH-2.0", &programs), (4, DetectedProtocol::Program(0)));
-    assert_eq!(read_slowly(b"\x01chat!", &programs), (5, DetectedProtocol::Program(1)));
-    assert_eq!(read_slowly(b"\x01chess", &programs), (4, DetectedProtocol::GopherPipe));
-    assert_eq!(read_slowly(b"\x02\0", &programs), (1, DetectedProtocol::GopherPipe));
+    let custom_prefixes: [&[u8]; 2] = [b"SSH-", b"\x01chat"];
+    assert_eq!(detect_byte_by_byte(b"SSH-2.0", &custom_prefixes), (4, DetectedProtocol::Custom(0)));
+    assert_eq!(detect_byte_by_byte(b"\x01chat!", &custom_prefixes), (5, DetectedProtocol::Custom(1)));
+    assert_eq!(detect_byte_by_byte(b"\x01chess", &custom_prefixes), (4, DetectedProtocol::GopherPipe));
+    assert_eq!(detect_byte_by_byte(b"\x02\0", &custom_prefixes), (1, DetectedProtocol::GopherPipe));
 }

@@ -31,7 +31,7 @@ impl AsyncRead for Metered {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.bytes_max.is_some_and(|most| self.bytes_read >= most) {
+        if self.bytes_max.is_some_and(|limit| self.bytes_read >= limit) {
             return Poll::Ready(Err(io::ErrorKind::FileTooLarge.into()));
         }
         let before = buffer.filled().len();

@@ -13,7 +13,7 @@ use tokio_tungstenite::{
 };
 
 use super::{Metered, WebSocket, config};
-use crate::websocket::refused;
+use crate::websocket::upgrade_error;
 
 impl WebSocket {
     /// Reads an upgrade request and responds to it. If `check` returns a message, the client gets that
@@ -42,7 +42,7 @@ impl WebSocket {
                 let why = String::from_utf8_lossy(refusal.body().as_deref().unwrap_or_default());
                 io::Error::new(io::ErrorKind::PermissionDenied, why)
             }
-            other => refused(other),
+            other => upgrade_error(other),
         })?;
         Ok(Self { messages, waiting_pongs: 0 })
     }
@@ -58,11 +58,11 @@ impl WebSocket {
         headers: HeaderMap,
         message_bytes_max: usize,
     ) -> io::Result<Self> {
-        let mut request = url.into_client_request().map_err(refused)?;
+        let mut request = url.into_client_request().map_err(upgrade_error)?;
         request.headers_mut().extend(headers);
         let upgraded =
             client_async_with_config(request, Metered::new(stream), Some(config(message_bytes_max)));
-        let (messages, _response) = Box::pin(upgraded).await.map_err(refused)?;
+        let (messages, _response) = Box::pin(upgraded).await.map_err(upgrade_error)?;
         Ok(Self { messages, waiting_pongs: 0 })
     }
 }

@@ -40,7 +40,7 @@ pub(crate) async fn a_half_close_ends_one_direction_only(fixture: &impl Fixture)
     let (mut ours, mut theirs) = pair.channel().await;
     ours.writer.finish().unwrap();
     assert_eq!(read_all(&mut theirs.reader).await.unwrap(), "");
-    assert_eq!(read_all(&mut theirs.reader).await.unwrap(), "", "the end of the stream repeats");
+    assert_eq!(read_all(&mut theirs.reader).await.unwrap(), "", "a second read also returns EOF");
     theirs.writer.write_all(Bytes::from_static(b"still here")).await.unwrap();
     theirs.writer.finish().unwrap();
     assert_eq!(read_all(&mut ours.reader).await.unwrap(), "still here");
@@ -148,7 +148,8 @@ pub(crate) async fn a_stalled_reader_blocks_only_its_own_channel<F: Fixture>(fix
     let (mut ours, mut theirs) = pair.channel().await;
     let mut written = 0;
     let chunk = bytes(1024);
-    // The session responds quickly, so a writer that blocks this long is blocked by flow control.
+    // Write until a write blocks. The session responds quickly, so a write that takes this long is blocked by
+    // flow control.
     while timeout(Duration::from_millis(200), ours.writer.write_all(chunk.clone())).await.is_ok() {
         written += chunk.len();
         assert!(written <= F::STALL_BYTES_MAX, "{written} bytes were accepted while the reader stalled");

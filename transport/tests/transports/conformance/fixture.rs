@@ -124,7 +124,7 @@ pub(crate) fn mesh() -> Identity {
 
 /// Limits the time of a test, so that one that hangs fails.
 pub(crate) fn with_timeout<T>(test: impl Future<Output = T>) -> Pin<Box<impl Future<Output = T>>> {
-    Box::pin(async { timeout(Duration::from_secs(60), test).await.expect("the test hangs") })
+    Box::pin(async { timeout(Duration::from_secs(60), test).await.expect("the test timed out") })
 }
 
 /// Reads to the end of the stream.

@@ -32,7 +32,7 @@ fn bind(address: &Address, credentials: Credentials) -> Endpoint {
 impl Fixture for QuicFixture {
     const CHANNELS_MAX: usize = 1024;
     const STALL_BYTES_MAX: usize = (64 + 256) * 1024;
-    /// Long, because a busy machine may pause for a second.
+    /// The timeout is long, because a busy machine may pause for a second.
     const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 
     fn bind(&self, _name: &str, credentials: Credentials) -> Endpoint {
@@ -53,13 +53,13 @@ impl Fixture for QuicFixture {
 
     async fn stall_handshake(&self, address: &Address) {
         // Intercept the dialer's first packet and forward only that one.
-        let middle = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let interceptor = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let dialer = bind(&"quic://127.0.0.1:0".parse().unwrap(), mesh().credentials("silent").unwrap());
-        let dialing = dialer.dial(&Address::quic(middle.local_addr().unwrap()), None);
+        let dialing = dialer.dial(&Address::quic(interceptor.local_addr().unwrap()), None);
         let mut packet = [0; 2048];
-        let (length, _from) = middle.recv_from(&mut packet).await.unwrap();
+        let (length, _from) = interceptor.recv_from(&mut packet).await.unwrap();
         let target: SocketAddr = address.socket().unwrap();
-        middle.send_to(&packet[..length], target).await.unwrap();
+        interceptor.send_to(&packet[..length], target).await.unwrap();
         drop(dialing);
         dialer.crash();
     }

@@ -86,7 +86,7 @@ impl Fixture for StdioFixture {
     }
 
     fn is_not_listening(error: &DialError) -> bool {
-        // The process at the other end has exited.
+        // Over pipes, a process that has exited looks like one that rejects the session.
         matches!(error, DialError::RefusedByPeer { .. })
     }
 

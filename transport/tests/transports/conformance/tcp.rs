@@ -34,7 +34,7 @@ pub(crate) fn bind(address: &Address, credentials: Credentials) -> Endpoint {
 impl Fixture for TcpFixture {
     const CHANNELS_MAX: usize = 1024;
     const STALL_BYTES_MAX: usize = WINDOW as usize;
-    /// Long, because a busy machine may pause for a second.
+    /// The timeout is long, because a busy machine may pause for a second.
     const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
     const KILLED: SessionClosed = SessionClosed::Cut;
     const RESTARTED: SessionClosed = SessionClosed::Cut;
@@ -59,10 +59,10 @@ impl Fixture for TcpFixture {
 
     async fn stall_handshake(&self, address: &Address) {
         // Intercept the dialer's first bytes and forward only those.
-        let middle = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let interceptor = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let dialer = bind(&"tcp://127.0.0.1:0".parse().unwrap(), mesh().credentials("silent").unwrap());
-        let dialing = dialer.dial(&Address::tcp(middle.local_addr().unwrap()), None);
-        let (mut from, _) = middle.accept().await.unwrap();
+        let dialing = dialer.dial(&Address::tcp(interceptor.local_addr().unwrap()), None);
+        let (mut from, _) = interceptor.accept().await.unwrap();
         let mut client_hello = [0; 4096];
         let length = from.read(&mut client_hello).await.unwrap();
         let mut target = TcpStream::connect(address.socket().unwrap()).await.unwrap();

@@ -9,14 +9,14 @@ use super::*;
 const HEADER: &[u8] = br#"{"Selector":"svc.Upper"}"#;
 
 /// Reads the error response from a channel.
-async fn refusal(channel: Channel) -> String {
+async fn rejection(channel: Channel) -> String {
     let answer = read_to_end(channel).await;
     let header = answer[4..].strip_suffix(&framed(b"null\n")[..]).unwrap();
     Codec::Json.decode::<header::ResponseHeader>(header).unwrap().error.unwrap()
 }
 
 /// A call whose arguments claim 1 MiB, of which only `bytes` are sent.
-fn unfinished(bytes: usize) -> Vec<u8> {
+fn partial_call(bytes: usize) -> Vec<u8> {
     [framed(HEADER), vec![0, 0x10, 0, 0], vec![b' '; bytes]].concat()
 }
 
@@ -27,7 +27,7 @@ async fn settle() {
 
 #[tokio::test]
 async fn an_invalid_call_gets_an_error_with_the_reason() {
-    let (session, _responder) = serving(PeerConfig::default(), upper());
+    let (session, _responder) = session_and_peer(PeerConfig::default(), upper());
     for (bytes, why) in [
         (vec![0xff; 4], "a frame of 4294967295 bytes is longer than the limit of 4096"),
         ([framed(HEADER), vec![1, 0, 0, 1]].concat(), "16777217 bytes is longer than the limit of 16777216"),
@@ -35,26 +35,26 @@ async fn an_invalid_call_gets_an_error_with_the_reason() {
         (framed(b"{}"), "needs the key `Selector` or `S`"),
         (framed(br#"["a", null]"#), "expected the header of a call"),
         (framed(HEADER), "the channel ended before the arguments"),
-        (unfinished(3), "the channel ended in the middle of a frame"),
+        (partial_call(3), "the channel ended in the middle of a frame"),
     ] {
-        let mut channel = opened(&session, &bytes).await;
+        let mut channel = open_and_write(&session, &bytes).await;
         channel.close_write();
-        let refusal = refusal(channel).await;
-        assert!(refusal.starts_with("the call was not read: ") && refusal.contains(why), "{refusal}");
+        let rejection = rejection(channel).await;
+        assert!(rejection.starts_with("the call was not read: ") && rejection.contains(why), "{rejection}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_slowly_sent_call_times_out() {
-    let (session, responder) = serving(PeerConfig::default(), upper());
-    let (start, mut channel) = (Instant::now(), opened(&session, &unfinished(1)).await);
+    let (session, responder) = session_and_peer(PeerConfig::default(), upper());
+    let (start, mut channel) = (Instant::now(), open_and_write(&session, &partial_call(1)).await);
     let silent = session.open().await.unwrap();
     for _ in 0..4 {
         tokio::time::sleep(Duration::from_secs(7)).await;
         channel.write(" ".into()).await.unwrap();
     }
     for channel in [channel, silent] {
-        assert_eq!(refusal(channel).await, "the call was not read: the other side has stalled for 30s");
+        assert_eq!(rejection(channel).await, "the call was not read: the other side has stalled for 30s");
     }
     assert_eq!(start.elapsed().as_secs(), responder.0.config.request_timeout.as_secs());
 }
@@ -62,13 +62,13 @@ async fn a_slowly_sent_call_times_out() {
 #[tokio::test(start_paused = true)]
 async fn incomplete_frames_stay_within_their_budget() {
     let config = PeerConfig { held_bytes_max: 100_000, ..PeerConfig::default() };
-    let (session, _responder) = serving(config, upper());
+    let (session, _responder) = session_and_peer(config, upper());
     // A claimed length alone uses no budget.
-    let _claim = opened(&session, &unfinished(0)).await;
-    let first = opened(&session, &unfinished(60_000)).await;
+    let _claim = open_and_write(&session, &partial_call(0)).await;
+    let first = open_and_write(&session, &partial_call(60_000)).await;
     settle().await;
-    let refusal = refusal(opened(&session, &unfinished(60_000)).await).await;
-    assert!(refusal.contains("other calls are using the frame budget of 100000 bytes"), "{refusal}");
+    let rejection = rejection(open_and_write(&session, &partial_call(60_000)).await).await;
+    assert!(rejection.contains("other calls are using the frame budget of 100000 bytes"), "{rejection}");
 
     let (caller, large) = (Peer::new(session, PeerConfig::default(), Handlers::new()), ["a".repeat(60_000)]);
     assert_eq!(caller.call::<String>("svc.Upper", &["hi"]).await.unwrap(), "HI");
@@ -114,8 +114,8 @@ async fn a_long_handler_error_is_truncated() {
 async fn calls_within_the_reserve_pass_when_another_session_exhausts_the_shared_budget() {
     let room = Room::new(60_004);
     let config = PeerConfig { shared_room: Some(room.clone()), ..PeerConfig::default() };
-    let (greedy, _responder) = serving(config.clone(), upper());
-    let _channel = opened(&greedy, &unfinished(60_000)).await;
+    let (greedy, _responder) = session_and_peer(config.clone(), upper());
+    let _channel = open_and_write(&greedy, &partial_call(60_000)).await;
     settle().await;
     assert_eq!(room.held(), 60_004);
 
@@ -140,8 +140,8 @@ async fn calls_beyond_the_limit_are_rejected_until_one_finishes() {
     let (caller, _responder) = peers(PeerConfig { calls_max: 2, ..PeerConfig::default() }, handlers);
     let third = async {
         settle().await;
-        let refusal = remote_error(caller.call::<String>("svc.Upper", &["hi"]).await);
-        assert!(refusal.starts_with("the call was not run: 2 calls"), "{refusal}");
+        let rejection = remote_error(caller.call::<String>("svc.Upper", &["hi"]).await);
+        assert!(rejection.starts_with("the call was not run: 2 calls"), "{rejection}");
         gate.add_permits(1);
         Ok(())
     };
@@ -166,22 +166,22 @@ async fn an_unread_response_times_out() {
 #[tokio::test]
 async fn a_caller_is_notified_that_its_arguments_were_too_long() {
     let (caller, _responder) = peers(PeerConfig { frame_bytes_max: 1000, ..PeerConfig::default() }, upper());
-    let refusal = remote_error(caller.call_frame("svc.Upper", vec![b'1'; 8 << 20].into()).await);
-    assert!(refusal.contains("longer than the limit of 1000"), "{refusal}");
+    let rejection = remote_error(caller.call_frame("svc.Upper", vec![b'1'; 8 << 20].into()).await);
+    assert!(rejection.contains("longer than the limit of 1000"), "{rejection}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_rejected_frame_is_drained_until_a_timeout() {
     let (session, _responder) =
-        serving(PeerConfig { frame_bytes_max: 1000, ..PeerConfig::default() }, upper());
-    let whole = opened(&session, &[framed(HEADER), framed(&vec![b'1'; 8 << 20])].concat()).await;
-    assert!(refusal(whole).await.contains("longer than the limit of 1000"));
+        session_and_peer(PeerConfig { frame_bytes_max: 1000, ..PeerConfig::default() }, upper());
+    let whole = open_and_write(&session, &[framed(HEADER), framed(&vec![b'1'; 8 << 20])].concat()).await;
+    assert!(rejection(whole).await.contains("longer than the limit of 1000"));
 
     let start = Instant::now();
-    let silent = opened(&session, &unfinished(0)).await;
+    let silent = open_and_write(&session, &partial_call(0)).await;
     silent.closed().await;
     assert_eq!(start.elapsed().as_secs(), 1);
-    let mut endless = opened(&session, &unfinished(0)).await;
+    let mut endless = open_and_write(&session, &partial_call(0)).await;
     while endless.write(" ".into()).await.is_ok() {
         tokio::time::sleep(Duration::from_millis(700)).await;
     }
@@ -189,8 +189,8 @@ async fn a_rejected_frame_is_drained_until_a_timeout() {
 }
 
 #[tokio::test]
-async fn a_bad_answer_leaves_the_outcome_unknown() {
-    let (session, caller) = serving(PeerConfig::default(), Handlers::new());
+async fn a_malformed_response_leaves_the_outcome_unknown() {
+    let (session, caller) = session_and_peer(PeerConfig::default(), Handlers::new());
     for (answer, why) in [
         (vec![], "the channel ended before the answer"),
         (framed(b"{}"), "the channel ended before the value"),

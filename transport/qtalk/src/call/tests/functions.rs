@@ -10,7 +10,7 @@ use tokio::{
 use super::*;
 
 #[tokio::test]
-async fn the_exact_pattern_comes_first_and_then_the_longest_prefix() {
+async fn routing_prefers_an_exact_match_and_then_the_longest_prefix() {
     let mut handlers = Handlers::new();
     for pattern in ["a.b.c", "a.", "/a/b/", "a/b/c/d"] {
         handlers = handlers.function(pattern, move |_, (): ()| async move { Ok(pattern) });
@@ -78,7 +78,7 @@ async fn a_call_has_several_frames_of_arguments_and_several_values() {
 }
 
 #[tokio::test]
-async fn a_stream_goes_on_after_a_half_close_and_can_end_in_an_error() {
+async fn a_stream_continues_after_a_half_close_and_can_end_in_an_error() {
     let sum = Handlers::new().raw("Sum", |call| async move {
         let null = call.codec().null();
         let ((mut reader, mut writer), mut sum) = (call.proceed(null).await?, 0);
@@ -101,15 +101,15 @@ async fn a_stream_goes_on_after_a_half_close_and_can_end_in_an_error() {
 }
 
 #[tokio::test]
-async fn raw_bytes_pass_after_continue_even_if_they_came_with_the_arguments() {
+async fn raw_bytes_are_delivered_after_continue_even_if_sent_with_the_arguments() {
     let echo = Handlers::new().raw("Echo", |call| async move {
         let (mut reader, mut writer) = call.proceed("0".into()).await?;
         tokio::io::copy(&mut reader, &mut writer).await?;
         Ok(())
     });
-    let (session, _responder) = serving(PeerConfig::default(), echo);
+    let (session, _responder) = session_and_peer(PeerConfig::default(), echo);
     let mut channel =
-        opened(&session, &[framed(br#"{"S":"Echo"}"#), framed(b"0"), b"raw".into()].concat()).await;
+        open_and_write(&session, &[framed(br#"{"S":"Echo"}"#), framed(b"0"), b"raw".into()].concat()).await;
     channel.close_write();
     assert!(read_to_end(channel).await.ends_with(b"\x020\nraw"));
 
@@ -126,7 +126,7 @@ async fn raw_bytes_pass_after_continue_even_if_they_came_with_the_arguments() {
 
 #[tokio::test]
 async fn a_callback_works_during_its_call_and_is_unregistered_on_drop() {
-    // The responder calls the caller's function, and hands it a function in turn.
+    // The responder calls the caller's callback, and passes a callback of its own as the argument.
     let handlers = Handlers::new().function("Apply", |peer, (function,): (FunctionPointer,)| async move {
         let double = peer.callback(|_, (number,): (u32,)| async move { Ok(2 * number) });
         Ok(function.call::<u32>(&peer, &(&double,)).await?)
@@ -148,8 +148,9 @@ async fn a_callback_works_during_its_call_and_is_unregistered_on_drop() {
 
 #[tokio::test]
 async fn a_peer_adopts_the_received_dialect_unless_one_is_configured() {
-    for (own, expected) in [(None, Dialect::Short), (Some(Dialect::Selector), Dialect::Selector)] {
-        let (session, peer) = serving(PeerConfig { dialect: own, ..PeerConfig::default() }, upper());
+    for (configured, expected) in [(None, Dialect::Short), (Some(Dialect::Selector), Dialect::Selector)] {
+        let (session, peer) =
+            session_and_peer(PeerConfig { dialect: configured, ..PeerConfig::default() }, upper());
         let report_dialect = Handlers::new().raw("", |call| async move {
             let dialect = call.dialect().to_string();
             Ok(call.answer(&dialect).await?)
@@ -165,8 +166,9 @@ async fn a_peer_adopts_the_received_dialect_unless_one_is_configured() {
     }
 }
 
-/// A function that never returns. It sends out a receiver that closes when the function is dropped.
-fn endless() -> (Handlers, mpsc::Receiver<mpsc::Receiver<()>>) {
+/// Returns a handler that never returns, and a queue. Each call puts a receiver in the queue, which closes
+/// when that call's future is dropped.
+fn never_returning_handler() -> (Handlers, mpsc::Receiver<mpsc::Receiver<()>>) {
     let (started, starts) = mpsc::channel(1);
     let handlers = Handlers::new().function::<(), (), _>("Wait", move |_, ()| {
         let (alive, dropped) = mpsc::channel(1);
@@ -180,8 +182,8 @@ fn endless() -> (Handlers, mpsc::Receiver<mpsc::Receiver<()>>) {
 }
 
 #[tokio::test]
-async fn dropping_a_call_drops_its_function() {
-    let (handlers, mut starts) = endless();
+async fn dropping_a_call_cancels_the_remote_function() {
+    let (handlers, mut starts) = never_returning_handler();
     let (caller, _responder) = peers(PeerConfig::default(), handlers);
     let mut dropped = tokio::select! {
         answer = caller.call::<()>("Wait", &()) => panic!("{answer:?}"),
@@ -192,7 +194,7 @@ async fn dropping_a_call_drops_its_function() {
 
 #[tokio::test]
 async fn an_error_says_whether_the_function_may_have_run() {
-    let (handlers, mut starts) = endless();
+    let (handlers, mut starts) = never_returning_handler();
     let (caller, responder) = peers(PeerConfig::default(), handlers);
     let no_json = std::collections::BTreeMap::from([([1], 1)]);
     assert!(matches!(caller.call::<()>("Wait", &no_json).await, Err(CallError::NotSent(_))));

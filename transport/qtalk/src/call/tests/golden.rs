@@ -12,7 +12,7 @@ struct Encoding {
     arguments: &'static str,
     ok: &'static str,
     continues: &'static str,
-    boom: &'static str,
+    error_header: &'static str,
     value: &'static str,
     null: &'static str,
 }
@@ -24,7 +24,7 @@ const GO_JSON: Encoding = Encoding {
     arguments: "00000007 5b226869225d0a",
     ok: "00000020 7b224572726f72223a6e756c6c2c22436f6e74696e7565223a66616c73657d0a",
     continues: "0000001f 7b224572726f72223a6e756c6c2c22436f6e74696e7565223a747275657d0a",
-    boom: "00000022 7b224572726f72223a22626f6f6d222c22436f6e74696e7565223a66616c73657d0a",
+    error_header: "00000022 7b224572726f72223a22626f6f6d222c22436f6e74696e7565223a66616c73657d0a",
     value: "00000005 224849220a",
     null: "00000005 6e756c6c0a",
 };
@@ -35,7 +35,7 @@ const GO_CBOR: Encoding = Encoding {
     arguments: "00000004 81626869",
     ok: "00000012 a2654572726f72f668436f6e74696e7565f4",
     continues: "00000012 a2654572726f72f668436f6e74696e7565f5",
-    boom: "00000016 a2654572726f7264626f6f6d68436f6e74696e7565f4",
+    error_header: "00000016 a2654572726f7264626f6f6d68436f6e74696e7565f4",
     value: "00000003 624849",
     null: "00000001 f6",
 };
@@ -44,7 +44,7 @@ const DUPLEX_JSON: Encoding = Encoding {
     header: "00000012 7b2253223a227376632e5570706572227d0a",
     ok: "00000015 7b2245223a6e756c6c2c2243223a66616c73657d0a",
     continues: "00000014 7b2245223a6e756c6c2c2243223a747275657d0a",
-    boom: "00000017 7b2245223a22626f6f6d222c2243223a66616c73657d0a",
+    error_header: "00000017 7b2245223a22626f6f6d222c2243223a66616c73657d0a",
     ..GO_JSON
 };
 const DUPLEX_CBOR: Encoding = Encoding {
@@ -52,7 +52,7 @@ const DUPLEX_CBOR: Encoding = Encoding {
     header: "0000000d a16153697376632e5570706572",
     ok: "00000007 a26145f66143f4",
     continues: "00000007 a26145f66143f5",
-    boom: "0000000b a2614564626f6f6d6143f4",
+    error_header: "0000000b a2614564626f6f6d6143f4",
     ..GO_CBOR
 };
 /// qtalk-js writes no newline, and omits keys without a value.
@@ -61,7 +61,7 @@ const JS_JSON: Encoding = Encoding {
     arguments: "00000006 5b226869225d",
     ok: "00000012 7b22436f6e74696e7565223a66616c73657d",
     continues: "00000011 7b22436f6e74696e7565223a747275657d",
-    boom: "00000021 7b224572726f72223a22626f6f6d222c22436f6e74696e7565223a66616c73657d",
+    error_header: "00000021 7b224572726f72223a22626f6f6d222c22436f6e74696e7565223a66616c73657d",
     value: "00000004 22484922",
     null: "00000000",
     ..GO_JSON
@@ -71,7 +71,7 @@ const JS_CBOR: Encoding = Encoding {
     header: "00000016 b90001 6853656c6563746f72697376632e5570706572",
     ok: "00000014 b90002 654572726f72 f7 68436f6e74696e7565 f4",
     continues: "00000014 b90002 654572726f72 f7 68436f6e74696e7565 f5",
-    boom: "00000018 b90002 654572726f72 64626f6f6d 68436f6e74696e7565 f4",
+    error_header: "00000018 b90002 654572726f72 64626f6f6d 68436f6e74696e7565 f4",
     null: "00000001 f7",
     ..GO_CBOR
 };
@@ -99,11 +99,11 @@ async fn a_responder_reads_all_encodings_and_writes_the_go_encoding() {
         });
         for (handlers, answer) in [
             (upper(), joined(&[ours.ok, ours.value])),
-            (fails, joined(&[ours.boom, ours.null])),
+            (fails, joined(&[ours.error_header, ours.null])),
             (continues, joined(&[ours.continues, ours.null, ours.value])),
         ] {
-            let (session, _responder) = serving(PeerConfig::new(theirs.codec), handlers);
-            let channel = opened(&session, &joined(&[theirs.header, theirs.arguments])).await;
+            let (session, _responder) = session_and_peer(PeerConfig::new(theirs.codec), handlers);
+            let channel = open_and_write(&session, &joined(&[theirs.header, theirs.arguments])).await;
             assert_eq!(hex(&read_to_end(channel).await), hex(&answer), "{}", theirs.header);
         }
     }
@@ -113,7 +113,7 @@ async fn a_responder_reads_all_encodings_and_writes_the_go_encoding() {
 async fn a_caller_writes_the_go_encoding_and_reads_all_encodings() {
     for [theirs, ours] in ENCODINGS {
         let config = PeerConfig { dialect: Some(ours.dialect), ..PeerConfig::new(ours.codec) };
-        let (session, caller) = serving(config, Handlers::new());
+        let (session, caller) = session_and_peer(config, Handlers::new());
         let respond = async |answer: &[&str]| {
             let mut channel = session.accept().await.unwrap();
             channel.write(joined(answer).into()).await.unwrap();
@@ -123,7 +123,7 @@ async fn a_caller_writes_the_go_encoding_and_reads_all_encodings() {
 
         let answer = [theirs.ok, theirs.value];
         assert_eq!(tokio::join!(call(), respond(&answer)).0.unwrap(), "HI");
-        let answer = [theirs.boom, theirs.null];
+        let answer = [theirs.error_header, theirs.null];
         assert_eq!(remote_error(tokio::join!(call(), respond(&answer)).0), "boom");
 
         let stream = async {
@@ -139,7 +139,7 @@ async fn a_caller_writes_the_go_encoding_and_reads_all_encodings() {
 
 /// qtalk-js reads a frame from one message, and needs EOF before CLOSE.
 #[tokio::test]
-async fn each_frame_of_an_answer_is_one_message_of_qmux() {
+async fn each_response_frame_is_one_qmux_message() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     let (mut wire, served) = tokio::io::duplex(4096);

@@ -19,12 +19,12 @@ use crate::ChannelError;
 /// Maximum number of bytes returned by one read.
 const CHUNK_BYTES: usize = 16 << 10;
 
-/// State shared by both halves. The peer treats a stopped receive stream as the close of the channel, so it
-/// is stopped only when both halves are dropped.
+/// State shared by both halves. The peer interprets QUIC's STOP_SENDING as the close of the channel, so the
+/// receive stream is stopped only when both halves are dropped.
 #[derive(Debug)]
 struct Stream {
     reader: Mutex<QuicReader>,
-    link: Arc<SessionState>,
+    session: Arc<SessionState>,
     dropped: CancellationToken,
     _permit: Option<OwnedSemaphorePermit>,
 }
@@ -49,13 +49,14 @@ pub(crate) struct Writer {
 
 /// Wraps a stream as a channel. `permit` is the permit of a locally opened stream.
 pub(super) fn split(
-    link: &Arc<SessionState>,
+    session: &Arc<SessionState>,
     reader: QuicReader,
     writer: QuicWriter,
     permit: Option<OwnedSemaphorePermit>,
 ) -> (Reader, Writer) {
-    let (awaits_first_byte, link, dropped) = (permit.is_none(), Arc::clone(link), CancellationToken::new());
-    let stream = Arc::new(Stream { reader: Mutex::new(reader), link, dropped, _permit: permit });
+    let (awaits_first_byte, session, dropped) =
+        (permit.is_none(), Arc::clone(session), CancellationToken::new());
+    let stream = Arc::new(Stream { reader: Mutex::new(reader), session, dropped, _permit: permit });
     let writer = Writer {
         half: writer,
         rest: Bytes::new(),
@@ -71,7 +72,7 @@ pub(super) fn split(
 impl Stream {
     /// Returns the cause of a failed read or write.
     fn failure(&self) -> ChannelError {
-        if self.link.is_closed() { self.link.end().into() } else { ChannelError::Closed }
+        if self.session.is_closed() { self.session.end().into() } else { ChannelError::Closed }
     }
 }
 
@@ -123,7 +124,7 @@ impl Drop for Reader {
             cx.waker().wake_by_ref();
             Poll::Pending
         });
-        self.stream.link.runtime.spawn(dropped.run_until_cancelled_owned(discard));
+        self.stream.session.runtime.spawn(dropped.run_until_cancelled_owned(discard));
     }
 }
 
@@ -170,11 +171,11 @@ impl Writer {
 
     pub(crate) fn closed(&self) -> impl Future<Output = ()> + Send + use<> {
         let stopped = self.half.stopped();
-        let (connection, dropped) = (self.stream.link.connection.clone(), self.stream.dropped.clone());
+        let (connection, dropped) = (self.stream.session.connection.clone(), self.stream.dropped.clone());
         async move {
             let closed = async {
-                // If the peer has received all of our data, wait for the connection to close instead: QUIC
-                // then no longer reports whether the peer stops reading.
+                // If the peer has received all of our data, QUIC no longer reports whether the peer stops
+                // reading. In that case, wait for the connection to close instead.
                 if !stopped.await {
                     connection.closed().await;
                 }
@@ -187,7 +188,7 @@ impl Writer {
         if self.is_finished {
             return Poll::Ready(Err(ChannelError::WriteClosed));
         }
-        if self.stream.link.closing.is_cancelled() {
+        if self.stream.session.closing.is_cancelled() {
             return Poll::Ready(Err(self.stream.failure()));
         }
         self.half.poll_write(cx, data).map_err(|_ended| self.stream.failure())
@@ -200,9 +201,9 @@ impl Drop for Writer {
         if !self.is_reset {
             // Keep the connection open until the peer has these bytes. The timer needs a runtime, so create
             // it inside the task.
-            let (link, received) = (&self.stream.link, self.half.stopped());
-            let limit = link.stall_timeout;
-            link.finishing.spawn_on(async move { timeout(limit, received).await }, &link.runtime);
+            let (session, received) = (&self.stream.session, self.half.stopped());
+            let limit = session.stall_timeout;
+            session.finishing.spawn_on(async move { timeout(limit, received).await }, &session.runtime);
         }
     }
 }

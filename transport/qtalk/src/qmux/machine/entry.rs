@@ -16,14 +16,14 @@ pub(super) struct Entry {
     pub(super) receive_window: ReceiveWindow,
     pub(super) unread: VecDeque<u8>,
     /// The application has stopped reading, so input is discarded.
-    pub(super) discards: bool,
-    pub(super) has_peer_ended: bool,
+    pub(super) discards_input: bool,
+    pub(super) has_received_eof: bool,
 
     pub(super) send_window: SendWindow,
     /// The rest of the last write.
     pub(super) unsent: Bytes,
     /// `unsent` is held back until it fits in one DATA message.
-    pub(super) is_whole: bool,
+    pub(super) must_not_split: bool,
     /// A write is blocked on flow control.
     pub(super) wants_window: bool,
     /// A write will never be sent completely.
@@ -31,7 +31,7 @@ pub(super) struct Entry {
     /// The channel is queued for space in the output.
     pub(super) is_queued: bool,
     /// How long `unsent` has waited for window since the last DATA.
-    pub(super) waited: Duration,
+    pub(super) blocked_for: Duration,
     pub(super) eof: Eof,
 }
 
@@ -67,15 +67,15 @@ impl Entry {
             is_released: false,
             receive_window,
             unread: VecDeque::new(),
-            discards: false,
-            has_peer_ended: false,
+            discards_input: false,
+            has_received_eof: false,
             send_window: SendWindow::default(),
             unsent: Bytes::new(),
-            is_whole: false,
+            must_not_split: false,
             wants_window: false,
             has_lost_data: false,
             is_queued: false,
-            waited: Duration::ZERO,
+            blocked_for: Duration::ZERO,
             eof: Eof::NotRequested,
         }
     }

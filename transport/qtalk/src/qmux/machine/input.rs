@@ -61,7 +61,7 @@ impl Machine {
         }
         let id = self.ids.next(|id| self.channels.contains_key(&id));
         let mut entry = Entry::new(Stage::Open { remote }, self.pool.allocate(self.channels.len()));
-        entry.send_window.begin(window, packet_max)?;
+        entry.send_window.init(window, packet_max)?;
         self.output.control(Message::OpenConfirmation {
             recipient: remote,
             sender: id.0,
@@ -69,7 +69,7 @@ impl Machine {
             packet_max: entry.receive_window.packet_max(),
         });
         self.channels.insert(id, entry);
-        self.unclosed += 1;
+        self.awaiting_peer_close += 1;
         if self.unaccepted.is_empty() {
             self.events.push_back(Event::Incoming);
         }
@@ -89,24 +89,24 @@ impl Machine {
             return Err(Violation::PacketSize(packet_max));
         }
         let Some(entry) = self.find(id)? else {
-            // The application abandoned the open. The peer's id, needed to close the channel, arrives only in
-            // this message.
+            // The application abandoned the open. Close the channel now, because the peer's id for it arrives
+            // only in this message.
             self.output.control(Message::Eof { recipient: remote });
             self.output.control(Message::Close { recipient: remote });
-            self.unclosed += 1;
+            self.awaiting_peer_close += 1;
             return Ok(());
         };
         let Stage::Opening { has_peer_closed } = entry.stage else {
             return Err(Violation::UnaskedAnswer(id.0));
         };
-        entry.send_window.begin(window, packet_max)?;
+        entry.send_window.init(window, packet_max)?;
         entry.stage = Stage::Open { remote };
-        self.unclosed += 1;
+        self.awaiting_peer_close += 1;
         self.events.push_back(Event::Writable(id));
         if has_peer_closed {
             return self.on_close(id);
         }
-        self.consumed(id, 0);
+        self.on_consumed(id, 0);
         self.send(id);
         Ok(())
     }
@@ -133,8 +133,8 @@ impl Machine {
 
     fn on_data(&mut self, id: ChannelId, length: u32) -> Result<(), Violation> {
         let packet_max = self.pool.packet_max();
-        self.is_payload_counted = match self.find_active(id)? {
-            Some(entry) => entry.receive_window.announce(length).map(|()| true)?,
+        self.is_payload_charged = match self.find_active(id)? {
+            Some(entry) => entry.receive_window.charge(length).map(|()| true)?,
             None if length > packet_max => return Err(Violation::PacketExceeded { length, packet_max }),
             None => false,
         };
@@ -144,10 +144,10 @@ impl Machine {
     fn on_payload(&mut self, id: ChannelId, bytes: &[u8]) {
         // Ignore a payload that was not charged to this channel. After the ids wrap around, an id can be
         // reassigned in the middle of a payload.
-        let is_wanted = |entry: &&mut Entry| self.is_payload_counted && entry.accepts_input();
+        let is_wanted = |entry: &&mut Entry| self.is_payload_charged && entry.accepts_input();
         let Some(entry) = self.channels.get_mut(&id).filter(is_wanted) else { return };
-        if entry.discards {
-            return self.consumed(id, bytes.len());
+        if entry.discards_input {
+            return self.on_consumed(id, bytes.len());
         }
         if entry.unread.is_empty() {
             self.events.push_back(Event::Readable(id));
@@ -156,8 +156,8 @@ impl Machine {
     }
 
     fn on_eof(&mut self, id: ChannelId) -> Result<(), Violation> {
-        if let Some(entry) = self.find_active(id)?.filter(|entry| !entry.has_peer_ended) {
-            entry.has_peer_ended = true;
+        if let Some(entry) = self.find_active(id)?.filter(|entry| !entry.has_received_eof) {
+            entry.has_received_eof = true;
             self.events.push_back(Event::Readable(id));
         }
         Ok(())
@@ -165,7 +165,7 @@ impl Machine {
 
     fn on_close(&mut self, id: ChannelId) -> Result<(), Violation> {
         let Some(entry) = self.find(id)? else {
-            self.unclosed = self.unclosed.saturating_sub(1);
+            self.awaiting_peer_close = self.awaiting_peer_close.saturating_sub(1);
             return Ok(());
         };
         match entry.stage {
@@ -175,20 +175,21 @@ impl Machine {
             // CLOSE.
             Stage::Open { remote } => {
                 entry.stage = Stage::Closed;
-                entry.has_peer_ended = true;
+                entry.has_received_eof = true;
                 entry.discard_unsent();
                 if entry.is_released {
-                    self.forget(id);
+                    self.free_channel(id);
                 }
                 self.output.control(Message::Close { recipient: remote });
-                self.unclosed = self.unclosed.saturating_sub(1);
+                self.awaiting_peer_close = self.awaiting_peer_close.saturating_sub(1);
                 self.events.push_back(Event::Closed(id));
             }
         }
         Ok(())
     }
 
-    /// Returns `None` for a quarantined id. Well-behaved peers send late messages for such ids.
+    /// Looks up a channel. Returns `None` if it has been freed, since well-behaved peers send late messages
+    /// for such channels.
     fn find(&mut self, id: ChannelId) -> Result<Option<&mut Entry>, Violation> {
         if self.ids.was_allocated(id) {
             Ok(self.channels.get_mut(&id))

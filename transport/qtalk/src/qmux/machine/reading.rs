@@ -21,7 +21,7 @@ impl Machine {
     pub fn read(&mut self, id: ChannelId) -> Poll<Result<Option<Bytes>, ChannelError>> {
         let Some(entry) = ready!(self.readable(id))? else { return Poll::Ready(Ok(None)) };
         let bytes = Bytes::from(Vec::from(mem::take(&mut entry.unread)));
-        self.consumed(id, bytes.len());
+        self.on_consumed(id, bytes.len());
         Poll::Ready(Ok(Some(bytes)))
     }
 
@@ -35,7 +35,7 @@ impl Machine {
         let length = front.len().min(buffer.remaining_mut());
         buffer.put_slice(&front[..length]);
         entry.unread.drain(..length);
-        self.consumed(id, length);
+        self.on_consumed(id, length);
         Poll::Ready(Ok(()))
     }
 
@@ -43,16 +43,16 @@ impl Machine {
     /// can finish its write and read the response.
     pub fn close_read(&mut self, id: ChannelId) {
         let Some(entry) = self.channels.get_mut(&id) else { return };
-        entry.discards = true;
+        entry.discards_input = true;
         let length = mem::take(&mut entry.unread).len();
-        self.consumed(id, length);
+        self.on_consumed(id, length);
     }
 
     /// Returns the channel if it has data, or `None` at EOF.
     fn readable(&mut self, id: ChannelId) -> Poll<Result<Option<&mut Entry>, ChannelError>> {
         match self.channels.get_mut(&id) {
             Some(entry) if !entry.unread.is_empty() => Poll::Ready(Ok(Some(entry))),
-            Some(entry) if entry.has_peer_ended || entry.discards => Poll::Ready(Ok(None)),
+            Some(entry) if entry.has_received_eof || entry.discards_input => Poll::Ready(Ok(None)),
             Some(entry) if entry.stage != Stage::Refused => match &self.reason {
                 Some(reason) => Poll::Ready(Err(reason.clone().into())),
                 None => Poll::Pending,
@@ -61,12 +61,12 @@ impl Machine {
         }
     }
 
-    /// Replenishes the window if the peer may be blocked on it. Smaller amounts are deferred to `elapse`, so
-    /// a short call needs no WINDOW_ADJUST at all.
-    pub(super) fn consumed(&mut self, id: ChannelId, bytes: usize) {
+    /// Records that the application consumed `bytes`, and replenishes the window if the peer may be blocked
+    /// on it. Smaller amounts are deferred to `elapse`, so a short call needs no WINDOW_ADJUST at all.
+    pub(super) fn on_consumed(&mut self, id: ChannelId, bytes: usize) {
         let Some(entry) = self.channels.get_mut(&id) else { return };
         entry.receive_window.consume(bytes);
-        if entry.receive_window.is_due() {
+        if entry.receive_window.needs_adjust() {
             self.replenish_window(id);
         } else {
             self.has_pending_timer |= entry.receive_window.uncredited() > 0;

@@ -17,8 +17,8 @@ impl Machine {
             return;
         }
         if !self.output.has_room_for_control() {
-            self.unread_for += time;
-            if self.unread_for >= self.config.stall_timeout {
+            self.output_full_for += time;
+            if self.output_full_for >= self.config.stall_timeout {
                 return self.end(SessionError::Stalled);
             }
         }
@@ -32,7 +32,7 @@ impl Machine {
         let ids: Vec<_> = self.channels.keys().copied().collect();
         for id in ids {
             self.replenish_window(id);
-            self.wait_for_window(id, time);
+            self.age_blocked_write(id, time);
         }
     }
 
@@ -41,14 +41,14 @@ impl Machine {
         self.unaccepted_for > self.config.stall_timeout
     }
 
-    fn wait_for_window(&mut self, id: ChannelId, time: Duration) {
+    fn age_blocked_write(&mut self, id: ChannelId, time: Duration) {
         let Some(entry) = self.channels.get_mut(&id) else { return };
         if entry.unsent.is_empty() || entry.is_queued {
             return;
         }
-        entry.waited += time;
-        entry.send_window.record_wait(entry.waited);
-        if entry.is_released && entry.waited >= self.config.stall_timeout {
+        entry.blocked_for += time;
+        entry.send_window.record_wait(entry.blocked_for);
+        if entry.is_released && entry.blocked_for >= self.config.stall_timeout {
             entry.discard_unsent();
         }
         self.send(id);

@@ -22,7 +22,7 @@ impl Machine {
     /// The channel is closed for writing, or the session has ended.
     pub fn write(&mut self, id: ChannelId, data: &mut Bytes) -> Poll<Result<(), ChannelError>> {
         let entry = ready!(self.writable(id))?;
-        entry.is_whole = entry.send_window.keeps_whole(data.len());
+        entry.must_not_split = entry.send_window.should_send_unsplit(data.len());
         entry.unsent = mem::take(data);
         self.send(id);
         Poll::Ready(Ok(()))
@@ -35,7 +35,7 @@ impl Machine {
     /// As for [`write`](Self::write).
     pub fn write_from(&mut self, id: ChannelId, data: &[u8]) -> Poll<Result<usize, ChannelError>> {
         let entry = ready!(self.writable(id))?;
-        let length = entry.send_window.allows_now(data.len());
+        let length = entry.send_window.next_data_length_unbuffered(data.len());
         entry.wants_window = length == 0 && !data.is_empty();
         if entry.wants_window {
             return Poll::Pending;
@@ -80,7 +80,7 @@ impl Machine {
     /// is sent, because a full output is what applies backpressure to writers.
     pub fn take_output(&mut self) -> Bytes {
         let bytes = self.output.take();
-        self.unread_for = Duration::ZERO;
+        self.output_full_for = Duration::ZERO;
         while self.output.has_room_for_data()
             && let Some(id) = self.send_queue.pop_front()
         {
@@ -124,7 +124,7 @@ impl Machine {
         let Some(entry) = self.channels.get_mut(&id).filter(|_| !self.is_terminated) else { return };
         let Stage::Open { remote } = entry.stage else { return };
         if !entry.unsent.is_empty() {
-            if entry.send_window.allows(entry.unsent.len(), entry.is_whole) == 0 {
+            if entry.send_window.next_data_length(entry.unsent.len(), entry.must_not_split) == 0 {
                 self.has_pending_timer = true;
             } else if !mem::replace(&mut entry.is_queued, true) {
                 self.send_queue.push_back(id);
@@ -140,7 +140,7 @@ impl Machine {
             if entry.eof == Eof::Sent {
                 self.output.control(Message::Close { recipient: remote });
             }
-            self.forget(id);
+            self.free_channel(id);
         }
     }
 
@@ -148,12 +148,12 @@ impl Machine {
     fn send_packet(&mut self, id: ChannelId) -> bool {
         let Some(entry) = self.channels.get_mut(&id) else { return false };
         let Stage::Open { remote } = entry.stage else { return false };
-        let length = entry.send_window.allows(entry.unsent.len(), entry.is_whole);
+        let length = entry.send_window.next_data_length(entry.unsent.len(), entry.must_not_split);
         if length == 0 {
             return false;
         }
         entry.send_window.spend(length);
-        entry.waited = Duration::ZERO;
+        entry.blocked_for = Duration::ZERO;
         self.output.data(remote, &entry.unsent.split_to(length as usize));
         if entry.unsent.is_empty() {
             self.events.push_back(Event::Writable(id));

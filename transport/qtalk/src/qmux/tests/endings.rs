@@ -29,7 +29,7 @@ async fn queued_data_arrives_after_the_last_handle_is_dropped() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn closed_waits_until_queued_data_has_got_its_window_and_is_written() {
+async fn closed_waits_until_data_blocked_on_flow_control_is_written() {
     let (session, mut channel, mut peer) = accepted("64 00000007 00000000 01000000").await;
     assert!(channel.write("zz".into()).now_or_never().is_none());
     channel.close_write();
@@ -58,7 +58,8 @@ async fn a_slow_reader_gets_all_data_that_a_dropped_writer_accepted() {
     assert_eq!(read, [7; 130]);
 }
 
-/// On TCP, a WINDOW_ADJUST arriving at a closed socket would cause a reset and lose the data in flight.
+/// The session lingers because, on TCP, a WINDOW_ADJUST that arrives at a closed socket causes a reset, which
+/// loses the data in flight.
 #[tokio::test(start_paused = true)]
 async fn a_closed_session_lingers_while_the_peer_reads_until_a_timeout() {
     for (adjusts, expected) in [(0, 1000), (4, 3800), (20, 5000)] {
@@ -129,13 +130,14 @@ async fn a_failed_write_ends_the_session_after_the_last_input() {
     assert_eq!(channel.read().await.unwrap().unwrap(), "zz");
 }
 
-/// In Go, only one caller of `Accept` is notified of the end, and a broken stream makes a server panic.
+/// This differs from Go, where only one caller of `Accept` is notified of the end, and a broken stream makes
+/// a server panic.
 #[tokio::test(start_paused = true)]
 async fn a_violation_closes_the_stream_without_a_message_and_fails_all_handles() {
     let (session, channel, mut peer) = accepted("64 00000007 00000000 01000000").await;
     let (mut reader, mut writer) = channel.split();
     let closed = writer.closed();
-    let breaking = async {
+    let violating = async {
         expect(&mut peer, "64 00000001 00100000 00080000").await;
         peer.write_all(&[99]).await.unwrap();
         assert_eq!(peer.read(&mut [0]).await.unwrap(), 0);
@@ -150,7 +152,7 @@ async fn a_violation_closes_the_stream_without_a_message_and_fails_all_handles()
         )
     };
     let ((first, second, opened, read, written), (), ()) =
-        timeout(LONG, async { tokio::join!(waiting, closed, breaking) }).await.unwrap();
+        timeout(LONG, async { tokio::join!(waiting, closed, violating) }).await.unwrap();
     for result in [first, second, opened, session.accept().await, session.open().await] {
         assert!(matches!(result, Err(SessionError::Protocol(Violation::UnknownType(99)))));
     }

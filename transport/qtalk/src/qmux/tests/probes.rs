@@ -1,5 +1,6 @@
-//! One test for each probe that was sent to a qtalk-go echo peer. Comments note deliberate differences. This
-//! side also advertises 2 MiB and 1 MiB, where Go uses 1 GiB and 16 MiB.
+//! Replays probes: byte sequences that were sent to a qtalk-go echo server to record its behavior. Comments
+//! note where this side deliberately differs. It also advertises a window of 2 MiB and packets of 1 MiB,
+//! where Go uses 1 GiB and 16 MiB.
 
 use std::{task::Poll, time::Duration};
 
@@ -35,7 +36,7 @@ fn open_is_confirmed() {
 
 /// Go adjusts the window after each read. This side batches small adjustments until the next tick.
 #[test]
-fn data_is_echoed_and_its_window_comes_back() {
+fn data_is_echoed_and_its_window_is_replenished() {
     let mut machine = Machine::accepted(OPEN_7);
     machine
         .receives("68 00000000 00000005 48656c6c6f")
@@ -81,7 +82,7 @@ fn open_with_a_packet_size_out_of_range_is_refused() {
 }
 
 #[test]
-fn ten_bytes_pass_a_window_of_three_as_it_opens() {
+fn a_write_larger_than_the_window_is_sent_as_credit_arrives() {
     let mut machine = Machine::accepted("64 00000007 00000003 00000009");
     machine
         .receives("68 00000000 0000000a 00010203040506070809")
@@ -92,7 +93,7 @@ fn ten_bytes_pass_a_window_of_three_as_it_opens() {
 }
 
 #[test]
-fn twenty_bytes_pass_in_packets_of_nine() {
+fn a_write_larger_than_the_packet_size_is_split() {
     Machine::accepted("64 00000007 40000000 00000009")
         .receives("68 00000000 00000014 000102030405060708 090a0b0c0d0e0f1011 1213")
         .echoes()
@@ -143,7 +144,7 @@ fn adjust_after_the_exchange_of_close_is_ignored() {
 }
 
 #[test]
-fn the_types_99_and_107_end_the_session() {
+fn unknown_message_types_end_the_session() {
     Machine::accepted(OPEN_7).receives("63").assert_violation(Violation::UnknownType(99));
     Machine::accepted(OPEN_7).receives("6b").assert_violation(Violation::UnknownType(107));
 }
@@ -169,7 +170,7 @@ fn an_answer_to_open_for_an_inbound_channel_ends_the_session() {
 }
 
 #[test]
-fn a_truncated_header_waits() {
+fn a_partial_header_is_buffered_until_the_rest_arrives() {
     let mut machine = Machine::fresh();
     machine.receives("64 00000007 4000").assert_sent("").receives("0000 01000000").assert_sent(CONFIRM_7);
     assert_eq!(ready(machine.accept()), FIRST);

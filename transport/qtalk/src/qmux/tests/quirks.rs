@@ -9,10 +9,10 @@ use crate::{
     qmux::{ChannelId, Event, Machine, Message, Violation},
 };
 
-const LATE: &str = "68 00000000 00000002 7a7a 67 00000000 00000001 69 00000000 6a 00000000";
+const LATE_MESSAGES: &str = "68 00000000 00000002 7a7a 67 00000000 00000001 69 00000000 6a 00000000";
 const CONFIRMATION: &str = "65 00000000 00000007 40000000 01000000";
 
-fn opening() -> Machine {
+fn machine_with_pending_open() -> Machine {
     let mut machine = Machine::fresh();
     assert_eq!(machine.open().unwrap(), FIRST);
     machine.assert_sent("64 00000000 00200000 00100000");
@@ -34,7 +34,7 @@ fn nothing_is_sent_after_close() {
 #[test]
 fn messages_after_the_peers_own_close_are_ignored() {
     let mut machine = Machine::accepted(OPEN_7);
-    machine.receives("6a 00000000").assert_sent("6a 00000007").receives(LATE).assert_sent("");
+    machine.receives("6a 00000000").assert_sent("6a 00000007").receives(LATE_MESSAGES).assert_sent("");
     assert_eq!(ready(machine.read(FIRST)), None);
 }
 
@@ -44,7 +44,7 @@ fn data_after_our_close_is_ignored_and_never_reaches_the_next_channel() {
     machine.close(FIRST);
     machine.assert_sent("69 00000007 6a 00000007").receives(OPEN_7).take_output();
     let next = ready(machine.accept());
-    machine.receives(LATE).assert_sent("");
+    machine.receives(LATE_MESSAGES).assert_sent("");
     assert!(machine.read(next).is_pending() && !machine.is_closed(next));
 }
 
@@ -57,8 +57,8 @@ fn a_channel_that_is_closed_within_a_payload_leaves_the_stream_readable() {
 }
 
 #[test]
-fn data_and_eof_before_the_confirmation_are_kept_and_window_comes_back_after_it() {
-    let mut machine = opening();
+fn data_and_eof_before_the_confirmation_are_buffered_and_credited_after_it() {
+    let mut machine = machine_with_pending_open();
     machine.receive(&bytes_of(Message::Data { recipient: 0, length: 1 << 20 }));
     assert!(machine.receives("69 00000000").opened(FIRST).is_pending());
     assert_eq!(ready(machine.read(FIRST)).unwrap().len(), 1 << 20);
@@ -70,7 +70,7 @@ fn data_and_eof_before_the_confirmation_are_kept_and_window_comes_back_after_it(
 
 #[test]
 fn close_before_the_confirmation_is_answered_after_it() {
-    let mut machine = opening();
+    let mut machine = machine_with_pending_open();
     machine
         .receives("68 00000000 00000002 7a7a 6a 00000000")
         .assert_sent("")
@@ -83,7 +83,7 @@ fn close_before_the_confirmation_is_answered_after_it() {
 
 #[test]
 fn an_abandoned_open_is_closed_when_its_confirmation_comes() {
-    let mut machine = opening();
+    let mut machine = machine_with_pending_open();
     machine.close(FIRST);
     machine
         .assert_sent("")
@@ -139,14 +139,14 @@ fn close_is_answered_without_waiting_for_the_application() {
 }
 
 #[test]
-fn a_frame_of_16_mib_is_one_data() {
+fn a_frame_of_16_mib_is_one_data_message() {
     let mut machine = Machine::accepted(OPEN_7);
     machine.writes(FIRST, vec![0; 1 << 24]);
     assert_eq!(messages(&machine.take_output()), [Message::Data { recipient: 7, length: 1 << 24 }]);
 }
 
 #[test]
-fn a_write_that_fits_the_first_window_waits_to_stay_whole() {
+fn a_write_that_fits_the_initial_window_waits_instead_of_being_split() {
     let mut machine = Machine::accepted("64 00000007 00000004 00000009");
     machine
         .writes(FIRST, "aa")
@@ -171,12 +171,12 @@ fn a_peer_that_adjusts_only_an_empty_window_delays_one_write_by_a_second() {
 }
 
 #[test]
-fn a_write_to_the_window_of_javascript_is_never_split() {
+fn a_write_to_a_javascript_peer_is_never_split() {
     let mut window = crate::qmux::window::SendWindow::default();
-    window.begin(1 << 30, 1 << 24).unwrap();
+    window.init(1 << 30, 1 << 24).unwrap();
     window.spend((1 << 30) - 3);
     window.record_wait(Duration::MAX);
-    assert_eq!(window.allows(4, window.keeps_whole(4)), 0);
+    assert_eq!(window.next_data_length(4, window.should_send_unsplit(4)), 0);
 }
 
 /// qtalk-js sends one packet of a long write, and the next one only after a WINDOW_ADJUST that
@@ -198,7 +198,8 @@ fn each_full_packet_is_followed_by_an_adjust_even_if_the_window_is_far_from_empt
     }
 }
 
-/// Clients from 2019 and 2020 are not supported, but must not use extra memory.
+/// Clients from 2019 and 2020 ignore flow control. They are not supported, but must not make this side use
+/// extra memory.
 #[test]
 fn windows_are_enforced_for_clients_without_flow_control() {
     let mut machine = Machine::accepted("64 00000007 00200000 00008000");

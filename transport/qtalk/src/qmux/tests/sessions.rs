@@ -103,15 +103,15 @@ async fn an_unread_channel_blocks_only_its_writer_and_loses_nothing() {
     let (mut writer, mut reader) = channel(&left, &right).await;
     let mut writing = pin!(async move { writer.write(vec![7; 16 << 20].into()).await });
     assert!(timeout(LONG, &mut writing).await.is_err());
-    let (mut other, mut others_end) = channel(&left, &right).await;
+    let (mut other, mut other_reader) = channel(&left, &right).await;
     other.write("hello".into()).await.unwrap();
-    assert_eq!(others_end.read().await.unwrap().unwrap(), "hello");
+    assert_eq!(other_reader.read().await.unwrap().unwrap(), "hello");
     let (written, read) = tokio::join!(writing, read_all(&mut reader));
     assert!(written.is_ok() && read.unwrap() == vec![7; 16 << 20]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_channel_is_a_byte_stream_of_tokio_even_with_the_smallest_windows() {
+async fn async_read_and_async_write_work_with_the_smallest_windows() {
     let (left, right) = pair(Config { window_bytes_max: 0, ..Config::default() });
     let (near, far) = channel(&left, &right).await;
     let ((mut reader, mut writer), (mut far_reader, mut far_writer)) = (near.split(), far.split());
@@ -204,7 +204,7 @@ impl AsyncWrite for Recorder {
 }
 
 #[tokio::test(start_paused = true)]
-async fn concurrent_calls_share_writes_of_whole_messages_and_need_no_adjust() {
+async fn concurrent_calls_are_batched_into_few_writes_without_window_adjusts() {
     let ((output, server_input), (server_output, input)) = (duplex(1 << 20), duplex(1 << 20));
     let writes = Arc::default();
     let client =
@@ -251,7 +251,7 @@ impl Sink<Bytes> for Queues {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_sent_item_is_one_message_however_the_peer_splits_its_own() {
+async fn each_sent_item_is_one_message_and_received_items_need_not_align() {
     let ((to_session, input), (output, mut from_session)) = (mpsc::channel(9), mpsc::channel(9));
     let session = Session::over_messages(Queues(input, output), Config::default());
     for item in ["64 00000007", "", "40000000 01000000 68 00000000 00000002 7a", "7a 69 00000000"] {

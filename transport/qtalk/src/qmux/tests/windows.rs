@@ -69,7 +69,7 @@ impl Pair {
 
 /// No time passes in this test, so nothing here depends on a timer.
 #[test]
-fn two_machines_deliver_every_byte_in_order_and_never_wait_for_each_other() {
+fn two_machines_deliver_every_byte_in_order_without_deadlock() {
     seeded::run(&(configs(), vec((0..5_u8, 0..2_u8, 0..24_usize), 0..40)), |(config, steps)| {
         let unit = Pool::new(&config).allocate(0).packet_max() as usize / 8 + 1;
         let mut pair = Pair {
@@ -94,7 +94,7 @@ fn two_machines_deliver_every_byte_in_order_and_never_wait_for_each_other() {
 }
 
 #[test]
-fn a_write_that_fits_is_one_data_and_no_data_exceeds_window_or_packet() {
+fn writes_that_fit_are_not_split_and_data_respects_window_and_packet_size() {
     let steps = vec((any::<bool>(), 1..80_u32), 0..40);
     seeded::run(&(0..100_u32, 9..60_u32, steps), |(first, packet_max, steps)| {
         let mut machine = Machine::fresh();
@@ -131,9 +131,9 @@ fn windows_never_exceed_the_pool_and_are_all_reclaimed() {
                 pool.reclaim(&windows.swap_remove(index.index(windows.len())));
             } else {
                 let window = index.get_mut(&mut windows);
-                window.announce(window.packet_max()).unwrap();
+                window.charge(window.packet_max()).unwrap();
                 window.consume(window.packet_max() as usize);
-                assert!(window.is_due() && window.refill(&mut pool) >= window.packet_max());
+                assert!(window.needs_adjust() && window.refill(&mut pool) >= window.packet_max());
             }
             for window in &windows {
                 assert!(window.size() <= config.window_bytes_max.max(18));
