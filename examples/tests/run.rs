@@ -57,7 +57,7 @@ fn chat(arguments: &[&str]) -> Result<Subprocess> {
 
 /// Checks the next line that an example prints.
 async fn expect_line(example: &mut Subprocess, wanted: &str) -> Result<()> {
-    let line = example.hear().await.unwrap_or_default();
+    let line = example.read_line().await.unwrap_or_default();
     ensure!(line.contains(wanted), "{line:?} instead of {wanted:?}");
     Ok(())
 }
@@ -72,9 +72,9 @@ async fn members_chat_from_separate_processes() -> Result<()> {
     expect_line(&mut ada, "ada is in the room").await?;
     let mut grace = chat(&["join", "grace", directory])?;
     expect_line(&mut grace, "grace is in the room").await?;
-    ada.say("hello").await;
+    ada.write_line("hello").await;
     expect_line(&mut grace, "ada: hello").await?;
-    grace.say("who is there?").await;
+    grace.write_line("who is there?").await;
     expect_line(&mut ada, "grace: who is there?").await?;
     assert_eq!(ada.ended().await.code, 0);
     assert_eq!(room.ended().await.code, 0);

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use qmesh::{Context, Server};
 use tokio::{task::yield_now, time::sleep};
 
-use crate::{EXPECTED, secs};
+use crate::{EXPECTED_PANIC, secs};
 
 /// The receipts of an account, each counted once.
 #[qmesh::service(name = "tests.Account")]
@@ -46,11 +46,11 @@ pub struct Store(Arc<Mutex<StoreState>>);
 struct StoreState {
     accounts: BTreeMap<String, SavedAccount>,
     /// The current activations by key, as node and epoch.
-    alive: BTreeMap<String, BTreeSet<(String, u64)>>,
+    active: BTreeMap<String, BTreeSet<(String, u64)>>,
     /// Activations of one entity that overlapped.
     overlaps: Vec<String>,
     /// Number of writes rejected because a later activation had already written.
-    refused: usize,
+    rejected_writes: usize,
     /// Number of upcoming writes that will fail.
     failing_writes: usize,
     /// All writes fail for keys with this prefix.
@@ -67,19 +67,20 @@ struct SavedAccount {
 
 /// One activation of an account.
 #[derive(Debug)]
-pub struct Ledger {
+pub struct AccountEntity {
     store: Store,
     receipts: BTreeSet<u64>,
     /// The key, node and epoch. Set on activation.
-    life: Option<(String, String, u64)>,
+    activation: Option<(String, String, u64)>,
 }
 
 /// Creates a server whose entities load their state from the store, and save it when they stop.
 #[must_use]
-pub fn server(store: &Store) -> Server<AccountContract, Ledger> {
+pub fn server(store: &Store) -> Server<AccountContract, AccountEntity> {
     let store = store.clone();
-    let make = move |_key: &str| Ledger { store: store.clone(), receipts: BTreeSet::new(), life: None };
-    AccountServer::per_key(make).started(Ledger::load).stopping(Ledger::save)
+    let factory =
+        move |_key: &str| AccountEntity { store: store.clone(), receipts: BTreeSet::new(), activation: None };
+    AccountServer::per_key(factory).started(AccountEntity::load).stopping(AccountEntity::save)
 }
 
 impl Store {
@@ -91,8 +92,8 @@ impl Store {
 
     /// Returns the number of active entities.
     #[must_use]
-    pub fn alive(&self) -> usize {
-        self.0.lock().alive.values().map(BTreeSet::len).sum()
+    pub fn active(&self) -> usize {
+        self.0.lock().active.values().map(BTreeSet::len).sum()
     }
 
     /// Returns the activations of one entity that overlapped.
@@ -103,39 +104,39 @@ impl Store {
 
     /// Returns the number of rejected writes from earlier activations.
     #[must_use]
-    pub fn refused(&self) -> usize {
-        self.0.lock().refused
+    pub fn rejected_writes(&self) -> usize {
+        self.0.lock().rejected_writes
     }
 
     /// Makes the next `writes` writes fail.
-    pub fn fail(&self, writes: usize) {
+    pub fn fail_next_writes(&self, writes: usize) {
         self.0.lock().failing_writes = writes;
     }
 
     /// Makes all writes fail for keys with this prefix. `None` clears the fault.
-    pub fn refuse_keys(&self, prefix: Option<&str>) {
+    pub fn fail_writes_for_prefix(&self, prefix: Option<&str>) {
         self.0.lock().failing_prefix = prefix.map(str::to_owned);
     }
 
     /// Makes each write take `time`.
-    pub fn slow_down(&self, time: Duration) {
+    pub fn set_write_delay(&self, time: Duration) {
         self.0.lock().write_delay = time;
     }
 
     async fn write(&self, cx: &Context, receipts: &BTreeSet<u64>) -> Result<(), String> {
         let write_delay = self.0.lock().write_delay;
         sleep(write_delay).await;
-        let mut saved = self.0.lock();
-        if saved.failing_writes > 0 {
-            saved.failing_writes -= 1;
+        let mut state = self.0.lock();
+        if state.failing_writes > 0 {
+            state.failing_writes -= 1;
             return Err("the disk is full".to_owned());
         }
-        if saved.failing_prefix.as_ref().is_some_and(|prefix| cx.key().starts_with(prefix)) {
+        if state.failing_prefix.as_ref().is_some_and(|prefix| cx.key().starts_with(prefix)) {
             return Err("the disk is full".to_owned());
         }
-        let account = saved.accounts.entry(cx.key().to_owned()).or_default();
+        let account = state.accounts.entry(cx.key().to_owned()).or_default();
         if cx.epoch() < account.epoch {
-            saved.refused += 1;
+            state.rejected_writes += 1;
             cx.discard_entity();
             return Err("a later life has written".to_owned());
         }
@@ -144,24 +145,24 @@ impl Store {
     }
 }
 
-impl Ledger {
+impl AccountEntity {
     async fn load(&mut self, cx: &Context) {
         // Like a real store, respond asynchronously.
         yield_now().await;
         let (key, node, epoch) = (cx.key().to_owned(), cx.node().to_owned(), cx.epoch());
-        let mut saved = self.store.0.lock();
-        let activations = saved.alive.entry(key.clone()).or_default();
+        let mut state = self.store.0.lock();
+        let activations = state.active.entry(key.clone()).or_default();
         activations.insert((node.clone(), epoch));
         if activations.len() > 1 {
             let overlap = format!("{key}: {activations:?}");
-            saved.overlaps.push(overlap);
+            state.overlaps.push(overlap);
         }
-        let account = saved.accounts.entry(key.clone()).or_default();
+        let account = state.accounts.entry(key.clone()).or_default();
         account.epoch = account.epoch.max(epoch);
         cx.observe_epoch(account.epoch);
         self.receipts = account.receipts.clone();
-        drop(saved);
-        self.life = Some((key, node, epoch));
+        drop(state);
+        self.activation = Some((key, node, epoch));
     }
 
     async fn save(&mut self, cx: &Context) -> Result<(), String> {
@@ -169,9 +170,9 @@ impl Ledger {
     }
 }
 
-// === impl Ledger ===
+// === impl AccountEntity ===
 
-impl Account for Ledger {
+impl Account for AccountEntity {
     async fn pay(&mut self, cx: &Context, receipt: u64) -> String {
         self.receipts.insert(receipt);
         cx.node().to_owned()
@@ -203,14 +204,14 @@ impl Account for Ledger {
     }
 
     async fn fall(&mut self) {
-        panic!("{EXPECTED}");
+        panic!("{EXPECTED_PANIC}");
     }
 }
 
-impl Drop for Ledger {
+impl Drop for AccountEntity {
     fn drop(&mut self) {
-        let Some((key, node, epoch)) = self.life.take() else { return };
-        if let Some(activations) = self.store.0.lock().alive.get_mut(&key) {
+        let Some((key, node, epoch)) = self.activation.take() else { return };
+        if let Some(activations) = self.store.0.lock().active.get_mut(&key) {
             activations.remove(&(node, epoch));
         }
     }

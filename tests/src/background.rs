@@ -21,60 +21,62 @@ pub struct Background {
     pub tally: Arc<Tally>,
     stop: Arc<AtomicBool>,
     callers: Vec<JoinHandle<()>>,
-    last: watch::Sender<String>,
+    /// The name of the node that served the latest call.
+    last_server: watch::Sender<String>,
 }
 
 impl Background {
-    /// Starts the callers. Each call returns the name of the node that served it. A caller waits for `pace`
-    /// between calls.
+    /// Starts the callers. Each call returns the name of the node that served it. A caller waits for
+    /// `interval` between calls.
     pub fn start<F>(
         callers: usize,
-        pace: Duration,
+        interval: Duration,
         call: impl Fn() -> F + Clone + Send + Sync + 'static,
     ) -> Self
     where
         F: Future<Output = Result<String, Failure>> + Send + 'static,
     {
         let (tally, stop) = (Arc::new(Tally::default()), Arc::new(AtomicBool::new(false)));
-        let last = watch::Sender::new(String::new());
+        let last_server = watch::Sender::new(String::new());
         let run = |_| {
-            let (tally, stop, call, last) =
-                (Arc::clone(&tally), Arc::clone(&stop), call.clone(), last.clone());
+            let (tally, stop, call, last_server) =
+                (Arc::clone(&tally), Arc::clone(&stop), call.clone(), last_server.clone());
             spawn(async move {
                 while !stop.load(Relaxed) {
                     if let Ok(served) = tally.count(call().await) {
-                        last.send_replace(served);
+                        last_server.send_replace(served);
                     }
-                    sleep(pace).await;
+                    sleep(interval).await;
                 }
             })
         };
         let callers = (0..callers).map(run).collect();
-        Self { tally, stop, callers, last }
+        Self { tally, stop, callers, last_server }
     }
 
     /// Waits until `node` has served a call.
     ///
     /// # Panics
-    /// If that takes longer than thirty seconds.
-    pub async fn served_by(&self, node: &str) {
-        let mut last = self.last.subscribe();
+    /// Panics if that takes longer than thirty seconds.
+    pub async fn wait_until_served_by(&self, node: &str) {
+        let mut last_server = self.last_server.subscribe();
         let served =
-            tokio::time::timeout(Duration::from_secs(30), last.wait_for(|served| served == node)).await;
+            tokio::time::timeout(Duration::from_secs(30), last_server.wait_for(|served| served == node))
+                .await;
         assert!(served.is_ok(), "no call was served by {node} within thirty seconds: {}", self.tally);
     }
 
     /// Waits until `more` further calls have been answered.
     ///
     /// # Panics
-    /// If that takes longer than thirty seconds.
-    pub async fn answers(&self, more: u64) {
-        let mut last = self.last.subscribe();
+    /// Panics if that takes longer than thirty seconds.
+    pub async fn wait_for_answers(&self, more: u64) {
+        let mut last_server = self.last_server.subscribe();
         let enough = self.tally.answered() + more;
         let answered = tokio::time::timeout(Duration::from_secs(30), async {
             while self.tally.answered() < enough {
                 // Ignore the result: this cannot fail, because `self` holds the sender.
-                drop(last.changed().await);
+                drop(last_server.changed().await);
             }
         });
         assert!(
@@ -90,9 +92,9 @@ impl Background {
     /// If a caller panicked, or a call does not finish.
     pub async fn stop(self) -> Arc<Tally> {
         self.stop.store(true, Relaxed);
-        let ended = tokio::time::timeout(Duration::from_secs(60), join_all(self.callers)).await;
-        for ended in ended.expect("the last calls finish within a minute") {
-            ended.expect("a caller does not panic");
+        let joined = tokio::time::timeout(Duration::from_secs(60), join_all(self.callers)).await;
+        for joined in joined.expect("the last calls finish within a minute") {
+            joined.expect("a caller does not panic");
         }
         self.tally
     }

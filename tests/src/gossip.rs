@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::{runtime::Builder, time::sleep};
 
 pub use self::{chart::chart, table::table};
-use self::{mesh::GossipMesh, processor::processor_time};
+use self::{mesh::GossipMesh, processor::cpu_time};
 
 /// Number of gossip rounds that a new mesh needs to reach a steady state.
 const SETTLING_ROUNDS: u32 = 10;
@@ -38,7 +38,7 @@ pub enum Preset {
     Wan,
 }
 
-/// A mesh to measure.
+/// The parameters of a mesh to measure.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Shape {
     /// The gossip protocol.
@@ -79,20 +79,20 @@ pub struct Figures {
 /// Fails if the directories do not converge.
 pub fn measure(shape: Shape) -> anyhow::Result<Figures> {
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build()?;
-    let figures = runtime.block_on(measured(shape));
+    let figures = runtime.block_on(run_measurement(shape));
     figures.with_context(|| shape.to_string())
 }
 
-async fn measured(shape: Shape) -> anyhow::Result<Figures> {
+async fn run_measurement(shape: Shape) -> anyhow::Result<Figures> {
     let mut config = shape.preset.config();
     config.protocol = shape.protocol;
     let interval = config.interval;
-    let mut mesh = GossipMesh::of(config, shape.nodes).await?;
+    let mut mesh = GossipMesh::start(config, shape.nodes).await?;
     sleep(interval * SETTLING_ROUNDS).await;
 
-    let (before, began) = (mesh.sums(), processor_time()?);
+    let (before, began) = (mesh.totals(), cpu_time()?);
     sleep(interval * MEASURED_ROUNDS).await;
-    let (after, cpu) = (mesh.sums(), processor_time()? - began);
+    let (after, cpu) = (mesh.totals(), cpu_time()? - began);
     let per_node_s = 1.0 / (shape.nodes as f64 * (interval * MEASURED_ROUNDS).as_secs_f64());
 
     let mut join = Duration::ZERO;

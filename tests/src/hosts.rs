@@ -30,9 +30,9 @@ use crate::{Stalls, millis};
 pub const INSIDE: &str = "--inside";
 /// Timeout for all scenarios together.
 const RUN_TIMEOUT: Duration = Duration::from_secs(150);
-/// A machine pause of this length can close sessions, whose idle timeout is one second, and it skews all
-/// timings.
-const DISTURBANCE: Duration = Duration::from_millis(300);
+/// The shortest machine pause that makes a failed check inconclusive. Such a pause can close sessions, whose
+/// idle timeout is one second, and it skews all timings.
+const DISTURBING_PAUSE_MIN: Duration = Duration::from_millis(300);
 
 /// A check failed while the machine was paused, so the failure is inconclusive.
 #[derive(Debug, thiserror::Error)]
@@ -73,5 +73,7 @@ async fn unless_disturbed(what: &'static str, scenario: impl Future<Output = Res
     // Sleep briefly first: after a pause, this task may wake before the task that measures pauses.
     sleep(millis(30)).await;
     let longest = stalls.longest();
-    result.map_err(|error| if longest < DISTURBANCE { error } else { Disturbed(longest, error).into() })
+    result.map_err(
+        |error| if longest < DISTURBING_PAUSE_MIN { error } else { Disturbed(longest, error).into() },
+    )
 }

@@ -4,7 +4,7 @@
 //! - [`watch`]: waits for a state of the directory, for events and for sessions
 //! - [`work`]: a service that responds with the name of its node
 //! - [`accounts`]: a service with an entity for each account, and a store for their states
-//! - [`shapes`]: a service with a method for each shape of call, and a log of what its handlers observed
+//! - [`shapes`]: a service with unary, one-way and streaming methods, and a log of what its handlers observed
 //! - [`Tally`]: counts calls by outcome
 //! - [`Background`]: callers that keep calling while a test injects faults
 //! - [`Stalls`]: measures how long the machine itself paused
@@ -67,16 +67,16 @@ pub fn spawn<T: Send + 'static>(
 
 /// The message of a panic that a test causes on purpose. After [`expect_panics`], it is not
 /// printed.
-pub const EXPECTED: &str = "an intentional test panic";
+pub const EXPECTED_PANIC: &str = "an intentional test panic";
 
-/// Hides panics with the message [`EXPECTED`]. Printing a thousand backtraces takes longer than the
+/// Hides panics with the message [`EXPECTED_PANIC`]. Printing a thousand backtraces takes longer than the
 /// test.
 pub fn expect_panics() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         let print = panic::take_hook();
         panic::set_hook(Box::new(move |info| {
-            if info.payload_as_str() != Some(EXPECTED) {
+            if info.payload_as_str() != Some(EXPECTED_PANIC) {
                 print(info);
             }
         }));

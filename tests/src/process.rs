@@ -22,7 +22,7 @@ pub struct Process {
     child: Subprocess,
 }
 
-/// The path between two processes.
+/// The transport between two processes.
 #[derive(Clone, Copy, Debug)]
 pub enum Over {
     /// QUIC on the loopback interface.
@@ -34,7 +34,7 @@ pub enum Over {
 }
 
 impl Over {
-    /// All paths.
+    /// All transports.
     pub const ALL: [Self; 3] = [Self::Quic, Self::Tcp, Self::Unix];
 
     /// An address of this kind for the node `name` to listen on.
@@ -57,7 +57,7 @@ impl Process {
         Self::run(Command::new(binary).arg(data_dir).arg(name), name).await
     }
 
-    /// Like [`start`](Self::start), with a node that listens only on this path.
+    /// Like [`start`](Self::start), with a node that listens only on this transport.
     ///
     /// # Errors
     /// See [`start`](Self::start).
@@ -87,7 +87,7 @@ impl Process {
     async fn run(command: &mut Command, name: &str) -> Result<Self> {
         command.env(ROLE, "endpoint").stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = Subprocess::start(command);
-        let first_line = child.hear().await;
+        let first_line = child.read_line().await;
         ensure!(first_line.as_deref() == Some(READY), "{name} said {first_line:?}");
         Ok(Self { child })
     }
@@ -105,8 +105,8 @@ impl Process {
     /// # Errors
     /// Fails if the process has exited.
     pub async fn longest_pause(&mut self) -> Result<Duration> {
-        self.child.say("").await;
-        let micros = self.child.hear().await.context("the process has exited")?;
+        self.child.write_line("").await;
+        let micros = self.child.read_line().await.context("the process has exited")?;
         Ok(Duration::from_micros(micros.parse()?))
     }
 
@@ -119,7 +119,7 @@ impl Process {
     ///
     /// # Errors
     /// Fails if the process exits with an error.
-    pub async fn end(self) -> Result<()> {
+    pub async fn shut_down(self) -> Result<()> {
         let code = self.child.ended().await.code;
         ensure!(code == 0, "the process exited with code {code}");
         Ok(())

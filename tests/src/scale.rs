@@ -28,9 +28,11 @@ const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Timeout for the nodes to detect a killed node.
 const DETECTION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// During an overload, a process runs for one burst in each round.
-const BURST: Duration = Duration::from_millis(400);
-const BURSTS_PER_ROUND: usize = 20;
+/// During the simulated overload, the processes are stopped, and groups of them take turns to run for this
+/// long.
+const TIME_SLICE: Duration = Duration::from_millis(400);
+/// The number of groups that take turns during the overload.
+const OVERLOAD_GROUPS: usize = 20;
 
 /// The unit of CPU time in `/proc` on Linux.
 const TICKS_PER_S: u64 = 100;
@@ -72,10 +74,10 @@ struct Member {
     number: usize,
     child: Child,
     _stdin: ChildStdin,
-    /// The number of nodes that it lists, and the time of the last change in nanoseconds since the Unix
-    /// epoch.
+    /// The number of nodes in the member's directory.
     node_count: usize,
-    since: u64,
+    /// The time at which `node_count` last changed, in nanoseconds since the Unix epoch.
+    changed_at: u64,
 }
 
 /// A line of output from a member.
@@ -101,9 +103,9 @@ pub async fn measure(plan: Plan) -> Result<Figures> {
     let agreed_at = agreed.context("the nodes did not discover each other")?;
     sleep(plan.settle).await;
 
-    let (before, began) = (processor_time(&members)?, Instant::now());
+    let (before, began) = (cpu_time(&members)?, Instant::now());
     sleep(plan.measure).await;
-    let cpu = (processor_time(&members)? - before).as_secs_f64() / began.elapsed().as_secs_f64();
+    let cpu = (cpu_time(&members)? - before).as_secs_f64() / began.elapsed().as_secs_f64();
     let resident = members.iter().map(resident_bytes).sum::<Result<u64>>()?;
     while let Ok(report) = reports.try_recv() {
         ensure!(
@@ -119,13 +121,13 @@ pub async fn measure(plan: Plan) -> Result<Figures> {
     killed.child.kill().await?;
     let noticed = until_all_list(&mut members, &mut reports, plan.nodes - 1, DETECTION_TIMEOUT).await;
     let last_notice = noticed.context("the kill was not detected")?;
-    let first_notice = members.iter().map(|member| member.since).min().unwrap_or(last_notice);
+    let first_notice = members.iter().map(|member| member.changed_at).min().unwrap_or(last_notice);
     // Delayed heartbeats must not bring the killed node back.
     sleep(plan.settle).await;
     if let Ok(report) = reports.try_recv() {
         bail!("after the kill, a node lists {} nodes, not {}", report.node_count, plan.nodes - 1);
     }
-    let recover_s = recovery(&mut members, &mut reports, plan).await?.as_secs_f64();
+    let recover_s = measure_recovery(&mut members, &mut reports, plan).await?.as_secs_f64();
     let millis = |at: u64| at.saturating_sub(killed_at) as f64 / 1e6;
     Ok(Figures {
         nodes: plan.nodes,
@@ -140,7 +142,7 @@ pub async fn measure(plan: Plan) -> Result<Figures> {
 
 /// Simulates an overloaded host: each process runs for a twentieth of the time, in bursts that are seconds
 /// apart. Returns the time that the mesh then takes to converge permanently.
-async fn recovery(
+async fn measure_recovery(
     members: &mut [Member],
     reports: &mut mpsc::Receiver<CountReport>,
     plan: Plan,
@@ -148,16 +150,16 @@ async fn recovery(
     let signal_all = |members: &[Member], signal| members.iter().try_for_each(|member| member.signal(signal));
     signal_all(members, Signal::STOP)?;
     let ends_at = Instant::now() + plan.overload;
-    for group in members.chunks(members.len().div_ceil(BURSTS_PER_ROUND)).cycle() {
+    for group in members.chunks(members.len().div_ceil(OVERLOAD_GROUPS)).cycle() {
         if Instant::now() >= ends_at {
             break;
         }
         signal_all(group, Signal::CONT)?;
-        sleep(BURST).await;
+        sleep(TIME_SLICE).await;
         signal_all(group, Signal::STOP)?;
     }
     signal_all(members, Signal::CONT)?;
-    let (relieved_at, nodes) = (now(), members.len());
+    let (overload_ended_at, nodes) = (now(), members.len());
     // A node is falsely declared dead only after a long silence, so the quiet period must be longer than
     // that.
     let quiet_period = plan.settle.max(plan.overload);
@@ -166,7 +168,9 @@ async fn recovery(
             let agreed_at = until_all_list(members, reports, nodes, CONVERGENCE_TIMEOUT).await?;
             match timeout(quiet_period, reports.recv()).await {
                 Ok(line) => line.context("all processes have ended")?.apply(members),
-                Err(_elapsed) => return Ok(Duration::from_nanos(agreed_at.saturating_sub(relieved_at))),
+                Err(_elapsed) => {
+                    return Ok(Duration::from_nanos(agreed_at.saturating_sub(overload_ended_at)));
+                }
             }
         }
     };
@@ -220,7 +224,13 @@ fn start(data_dir: &Path, number: usize, report_sender: mpsc::Sender<CountReport
             }
         }
     });
-    Ok(Member { number, child, _stdin: stdin.context("the input is not piped")?, node_count: 0, since: 0 })
+    Ok(Member {
+        number,
+        child,
+        _stdin: stdin.context("the input is not piped")?,
+        node_count: 0,
+        changed_at: 0,
+    })
 }
 
 /// Waits until each member lists this many nodes. Returns the time at which the last member did.
@@ -242,11 +252,11 @@ async fn until_all_list(
         bail!("not within {limit:?}: the nodes list {counts:?} nodes, not {node_count}");
     };
     agreed?;
-    Ok(members.iter().map(|member| member.since).max().unwrap_or(0))
+    Ok(members.iter().map(|member| member.changed_at).max().unwrap_or(0))
 }
 
 /// Returns the total CPU time of all members so far.
-fn processor_time(members: &[Member]) -> Result<Duration> {
+fn cpu_time(members: &[Member]) -> Result<Duration> {
     let ticks = |member: &Member| -> Result<u64> {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", member.id()?))?;
         // Skip the program name, which is in brackets and may contain spaces.
@@ -272,7 +282,7 @@ fn now() -> u64 {
 impl CountReport {
     fn apply(self, members: &mut [Member]) {
         if let Some(member) = members.iter_mut().find(|member| member.number == self.member) {
-            (member.node_count, member.since) = (self.node_count, self.at);
+            (member.node_count, member.changed_at) = (self.node_count, self.at);
         }
     }
 }

@@ -28,17 +28,17 @@ pub trait Shapes {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HandlerEvent {
     /// A call started.
-    Began,
+    Started,
     /// A one-way send with this number arrived.
     OneWay(u64),
     /// An item of the caller's stream arrived.
     Item,
     /// The caller's stream was aborted.
-    Cut(Reason),
+    UploadAborted(Reason),
     /// The caller's stream finished normally.
-    Finished,
+    UploadFinished,
     /// The caller stopped reading the service's stream.
-    Gone(Reason),
+    DownloadAbandoned(Reason),
     /// A `&self` handler was dropped.
     Dropped,
     /// A `&mut self` handler learned that its call was cancelled.
@@ -61,13 +61,13 @@ struct DropGuard(Witness);
 
 impl Shapes for ShapesService {
     async fn ask(&self) -> u64 {
-        self.0.record(HandlerEvent::Began);
+        self.0.record(HandlerEvent::Started);
         let _running = DropGuard(self.0.clone());
         std::future::pending().await
     }
 
     async fn alter(&mut self, cx: &Context, number: u64) -> u64 {
-        self.0.record(HandlerEvent::Began);
+        self.0.record(HandlerEvent::Started);
         cx.cancelled().await;
         self.0.record(HandlerEvent::Cancelled);
         number
@@ -79,7 +79,7 @@ impl Shapes for ShapesService {
     }
 
     async fn upload(&mut self, mut numbers: Receiver<u64>) -> u64 {
-        self.0.record(HandlerEvent::Began);
+        self.0.record(HandlerEvent::Started);
         let mut sum = 0;
         while let Some(number) = self.0.next(&mut numbers).await {
             sum += number;
@@ -88,7 +88,7 @@ impl Shapes for ShapesService {
     }
 
     async fn download(&self, cx: &Context) -> Receiver<u64> {
-        self.0.record(HandlerEvent::Began);
+        self.0.record(HandlerEvent::Started);
         let (sender, receiver) = stream(4);
         let witness = self.0.clone();
         cx.spawn(async move {
@@ -102,7 +102,7 @@ impl Shapes for ShapesService {
     }
 
     async fn both(&self, cx: &Context, mut numbers: Receiver<u64>) -> Receiver<u64> {
-        self.0.record(HandlerEvent::Began);
+        self.0.record(HandlerEvent::Started);
         let (sender, receiver) = stream(4);
         let witness = self.0.clone();
         cx.spawn(async move {
@@ -110,7 +110,8 @@ impl Shapes for ShapesService {
                 // Keep reading: the caller's stream ends independently of this one.
                 witness.send(&sender, number).await;
             }
-            // Always report `Gone`, even if the caller was still reading when its own stream ended.
+            // Always report `DownloadAbandoned`, even if the caller was still reading when its own stream
+            // ended.
             sender.closed().await;
             witness.send(&sender, 0).await;
         });
@@ -121,27 +122,27 @@ impl Shapes for ShapesService {
 impl Witness {
     /// Returns all events so far.
     #[must_use]
-    pub fn seen(&self) -> Vec<HandlerEvent> {
+    pub fn events(&self) -> Vec<HandlerEvent> {
         self.0.borrow().clone()
     }
 
     /// Waits until `holds` is true for the recorded events.
     pub async fn until(&self, holds: impl Fn(&[HandlerEvent]) -> bool) {
         // Ignore the result: this cannot fail, because `self` holds the sender.
-        drop(self.0.subscribe().wait_for(|seen| holds(seen)).await);
+        drop(self.0.subscribe().wait_for(|events| holds(events)).await);
     }
 
-    fn record(&self, what: HandlerEvent) {
-        self.0.send_modify(|seen| seen.push(what));
+    fn record(&self, event: HandlerEvent) {
+        self.0.send_modify(|events| events.push(event));
     }
 
-    /// Receives the next item of the caller's stream, if there is one.
+    /// Receives the next item of the caller's stream, and records it or how the stream ended.
     async fn next(&self, numbers: &mut Receiver<u64>) -> Option<u64> {
         let next = numbers.recv().await;
         self.record(match &next {
             Ok(Some(_)) => HandlerEvent::Item,
-            Ok(None) => HandlerEvent::Finished,
-            Err(failure) => HandlerEvent::Cut(failure.reason()),
+            Ok(None) => HandlerEvent::UploadFinished,
+            Err(failure) => HandlerEvent::UploadAborted(failure.reason()),
         });
         next.unwrap_or_default()
     }
@@ -150,7 +151,7 @@ impl Witness {
     async fn send(&self, to: &Sender<u64>, number: u64) -> bool {
         let sent = to.send(number).await;
         if let Err(failure) = &sent {
-            self.record(HandlerEvent::Gone(failure.reason()));
+            self.record(HandlerEvent::DownloadAbandoned(failure.reason()));
         }
         sent.is_ok()
     }

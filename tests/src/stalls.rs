@@ -17,7 +17,7 @@ use tokio::{
 use crate::{millis, spawn};
 
 /// How long the task sleeps each time.
-const STEP: Duration = millis(10);
+const SAMPLE_INTERVAL: Duration = millis(10);
 /// The tolerated timer inaccuracy. Any longer delay counts as a pause.
 const TOLERANCE: Duration = millis(5);
 
@@ -31,7 +31,7 @@ pub struct Stalls {
 /// The total and the longest pause, in microseconds.
 #[derive(Debug, Default)]
 struct Pauses {
-    lost: AtomicU64,
+    total: AtomicU64,
     longest: AtomicU64,
 }
 
@@ -44,11 +44,11 @@ impl Stalls {
         let task = spawn(async move {
             loop {
                 let start = Instant::now();
-                sleep(STEP).await;
-                let late = start.elapsed().saturating_sub(STEP);
+                sleep(SAMPLE_INTERVAL).await;
+                let late = start.elapsed().saturating_sub(SAMPLE_INTERVAL);
                 if late > TOLERANCE {
                     let micros = u64::try_from(late.as_micros()).unwrap_or(u64::MAX);
-                    task_pauses.lost.fetch_add(micros, Relaxed);
+                    task_pauses.total.fetch_add(micros, Relaxed);
                     task_pauses.longest.fetch_max(micros, Relaxed);
                 }
             }
@@ -58,8 +58,8 @@ impl Stalls {
 
     /// The sum of all pauses so far.
     #[must_use]
-    pub fn lost(&self) -> Duration {
-        Duration::from_micros(self.pauses.lost.load(Relaxed))
+    pub fn total(&self) -> Duration {
+        Duration::from_micros(self.pauses.total.load(Relaxed))
     }
 
     /// The longest pause so far.

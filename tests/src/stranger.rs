@@ -72,7 +72,7 @@ impl Stranger {
     ///
     /// # Errors
     /// Fails if the name is taken.
-    pub fn guest_in_memory(network: &MemoryNetwork, identity: &Identity, target: &str) -> Result<Self> {
+    pub fn cli_client_in_memory(network: &MemoryNetwork, identity: &Identity, target: &str) -> Result<Self> {
         let endpoint = network.bind("stranger", identity.client_credentials("stranger")?)?;
         Ok(Self { dialer: endpoint.dialer(), target: Address::memory(target), _socket: None })
     }
@@ -92,7 +92,7 @@ impl Stranger {
     ///
     /// # Errors
     /// Fails if no socket can be opened.
-    pub fn command_line(identity: &Identity, target: Address) -> Result<Self> {
+    pub fn cli_client_over_quic(identity: &Identity, target: Address) -> Result<Self> {
         let endpoint =
             QuicEndpoint::client(identity.client_credentials("stranger")?, TestMesh::quic_config().quic)?;
         Ok(Self { dialer: endpoint.dialer(), target, _socket: Some(endpoint) })
@@ -102,7 +102,7 @@ impl Stranger {
     ///
     /// # Errors
     /// Fails if the handshake fails.
-    pub async fn knock(&self) -> Result<Arc<dyn Session>> {
+    pub async fn dial(&self) -> Result<Arc<dyn Session>> {
         Ok(self.dialer.dial(&self.target, None).await?)
     }
 
@@ -110,8 +110,8 @@ impl Stranger {
     ///
     /// # Errors
     /// Fails if the session closes.
-    pub async fn say(&self, bytes: impl Into<Bytes>) -> Result<(Arc<dyn Session>, Channel)> {
-        let session = self.knock().await?;
+    pub async fn dial_and_send(&self, bytes: impl Into<Bytes>) -> Result<(Arc<dyn Session>, Channel)> {
+        let session = self.dial().await?;
         let channel = open(&*session, bytes).await?;
         Ok((session, channel))
     }
@@ -121,7 +121,7 @@ impl Stranger {
     /// # Errors
     /// Fails if the hello is rejected.
     pub async fn introduce(&self, mesh: &str) -> Result<(Arc<dyn Session>, Channel)> {
-        let (session, mut control) = self.say(frame(kind::HELLO, &hello(1, mesh))).await?;
+        let (session, mut control) = self.dial_and_send(frame(kind::HELLO, &hello(1, mesh))).await?;
         let (kind, _) = read_frame(&mut control).await?.context("no hello came back")?;
         ensure!(kind == kind::HELLO, "a frame of kind {kind:#04x} instead of a hello");
         Ok((session, control))
@@ -132,7 +132,7 @@ impl Stranger {
 ///
 /// # Errors
 /// Fails if the session closes or the response is malformed.
-pub async fn ask(control: &mut Channel, question: &serde_json::Value) -> Result<serde_json::Value> {
+pub async fn query(control: &mut Channel, question: &serde_json::Value) -> Result<serde_json::Value> {
     let request = [vec![0x08, 1], field(2, question.to_string().as_bytes())].concat();
     control.writer.write_all(frame(kind::CONTROL, &field(4, &request))).await?;
     let (kind, answer) = read_frame(control).await?.context("the control channel ended")?;
@@ -189,9 +189,10 @@ pub fn list_announcement(authority: NodeId, number: u64) -> Bytes {
     frame(kind::CONTROL, &field(6, &field(1, &list)))
 }
 
-/// Encodes the request to open a call channel, in Protobuf. Each method is a name and a signature.
+/// Encodes the payload of an `OPEN` frame, which opens a call channel, in Protobuf. Each method is a name and
+/// a signature.
 #[must_use]
-pub fn opening(service: &str, codec: &str, methods: &[(&str, &str)]) -> Vec<u8> {
+pub fn open_request(service: &str, codec: &str, methods: &[(&str, &str)]) -> Vec<u8> {
     let method = |(name, signature): &(&str, &str)| field(3, &[text(1, name), text(2, signature)].concat());
     [text(1, service), text(2, codec), methods.iter().flat_map(method).collect()].concat()
 }

@@ -83,9 +83,9 @@ impl Run {
 /// The time that calls queued at slow services have to finish after all faults are repaired.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(180);
 /// The duration of the load in a real-time run.
-const REAL_MAX: Duration = Duration::from_secs(4);
+const REAL_TIME_LOAD_MAX: Duration = Duration::from_secs(4);
 /// A run that takes longer than this is considered hung.
-const VIRTUAL_MAX: Duration = Duration::from_secs(60 * 60);
+const HANG_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
 /// Runs one seed, and returns its log too. Gossip uses chitchat if `chitchat` is set.
 ///
@@ -94,7 +94,7 @@ const VIRTUAL_MAX: Duration = Duration::from_secs(60 * 60);
 #[must_use]
 pub fn run(seed: u64, chitchat: bool) -> (Run, Log) {
     let (run, log) = simulate(async move {
-        let result = timeout(VIRTUAL_MAX, Box::pin(run_both(seed, chitchat))).await;
+        let result = timeout(HANG_TIMEOUT, Box::pin(run_all_meshes(seed, chitchat))).await;
         result.unwrap_or_else(|_| panic!("the run hung for an hour of virtual time"))
     });
     (Run { fingerprint: log.fingerprint(), ..run }, log)
@@ -121,14 +121,14 @@ pub fn run_over(seed: u64, path: &'static str) -> Run {
     };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     runtime.expect("the runtime builds").block_on(async {
-        let scenario = Scenario::draw(seed).within(REAL_MAX);
-        run_on(scenario, |builder| builder.listen(listen)).await
+        let scenario = Scenario::draw(seed).shorten_to(REAL_TIME_LOAD_MAX);
+        run_scenario(scenario, |builder| builder.listen(listen)).await
     })
 }
 
-async fn run_both(seed: u64, chitchat: bool) -> Run {
+async fn run_all_meshes(seed: u64, chitchat: bool) -> Run {
     let gossip = |builder: MeshBuilder| if chitchat { builder.chitchat() } else { builder };
-    let mut run = run_on(Scenario::draw(seed), gossip).await;
+    let mut run = run_scenario(Scenario::draw(seed), gossip).await;
     let gray = Box::pin(gray::run(seed, gossip(Mesh::builder()))).await;
     run.faults += gray.faults;
     run.gray_calls = gray.calls;
@@ -145,7 +145,7 @@ async fn run_both(seed: u64, chitchat: bool) -> Run {
     run
 }
 
-async fn run_on(scenario: Scenario, connect: impl FnOnce(MeshBuilder) -> MeshBuilder) -> Run {
+async fn run_scenario(scenario: Scenario, connect: impl FnOnce(MeshBuilder) -> MeshBuilder) -> Run {
     let (serving, panics) = (scenario.serving.clone(), scenario.panics);
     // Created before the mesh, since the handlers of its services write to the same ledger.
     let ledger = qmesh::testing::Ledger::default();
@@ -175,9 +175,9 @@ async fn run_on(scenario: Scenario, connect: impl FnOnce(MeshBuilder) -> MeshBui
         violations.push(format!("{} node incarnations are still referenced", report.lives_held));
     }
     let sums = ledger.sums();
-    violations.extend(acknowledged_wrongly(&sums, &report.one_way));
+    violations.extend(check_acknowledgements(&sums, &report.one_way));
     if scenario.plan.steps.is_empty() && scenario.panics == 0.0 {
-        violations.extend(lost_without_a_fault(&sums, &report.one_way));
+        violations.extend(check_no_send_lost(&sums, &report.one_way));
     }
     Run {
         seed: scenario.seed,
@@ -206,13 +206,13 @@ async fn probe(mesh: &Mesh, number: usize) -> Option<String> {
 
 /// Checks that no node acknowledges a one-way send that was never accepted, or counts a send as handled when
 /// no handler started it.
-fn acknowledged_wrongly(sums: &Sums, reported: &OneWayCounts) -> Option<String> {
+fn check_acknowledgements(sums: &Sums, reported: &OneWayCounts) -> Option<String> {
     let wrong = reported.handled > sums.one_way_handled || reported.accepted > sums.one_way;
     wrong.then(|| format!("one-way sends: the nodes count {reported:?}, the test counts {sums:?}"))
 }
 
 /// Checks that every accepted one-way send is handled, in a run without faults.
-fn lost_without_a_fault(sums: &Sums, reported: &OneWayCounts) -> Option<String> {
+fn check_no_send_lost(sums: &Sums, reported: &OneWayCounts) -> Option<String> {
     let lost = reported.accepted > reported.handled || sums.one_way > sums.one_way_handled;
     lost.then(|| {
         format!(

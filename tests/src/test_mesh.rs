@@ -38,16 +38,16 @@ impl TestMesh {
         builder.config(Config::local()).seed(Address::memory("node-0"))
     }
 
-    /// Starts `node-0`, configured by `furnish`, and a node `guest` that serves nothing. Waits until their
+    /// Starts `node-0`, configured by `configure`, and a node `guest` that serves nothing. Waits until their
     /// directories converge.
     ///
     /// # Panics
     /// If a node does not start, or they do not converge within ten seconds.
-    pub async fn host_and_guest(&self, furnish: impl FnOnce(NodeBuilder) -> NodeBuilder) -> [Node; 2] {
-        let host = furnish(self.node("node-0")).start().await.expect("the host starts");
+    pub async fn host_and_guest(&self, configure: impl FnOnce(NodeBuilder) -> NodeBuilder) -> [Node; 2] {
+        let host = configure(self.node("node-0")).start().await.expect("the host starts");
         let guest = self.node("guest").start().await.expect("the guest starts");
         let nodes = [host, guest];
-        watch::agree(&nodes, secs(10)).await;
+        watch::converged(&nodes, secs(10)).await;
         nodes
     }
 
@@ -68,7 +68,7 @@ impl TestMesh {
     }
 
     /// Shuts all these nodes down at the same time.
-    pub async fn end(nodes: impl IntoIterator<Item = Node>) {
+    pub async fn shut_down(nodes: impl IntoIterator<Item = Node>) {
         let nodes: Vec<_> = nodes.into_iter().collect();
         join_all(nodes.iter().map(Node::shutdown)).await;
     }

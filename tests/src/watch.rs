@@ -8,7 +8,7 @@ pub use qmesh_test_support::wait::within;
 use tokio::time::{Instant, timeout};
 
 /// The age of a session after which its predecessor has closed, unless long calls keep it open.
-const SETTLED: Duration = Duration::from_millis(800);
+const SETTLED_AGE: Duration = Duration::from_millis(800);
 
 /// Waits until `holds` is true for the directory of `node`, and returns how long that took.
 ///
@@ -23,7 +23,7 @@ pub async fn until(node: &Node, limit: Duration, what: &str, holds: impl Fn(&Sna
         }
     });
     if reached.await.is_err() {
-        panic!("{} waited {limit:?} for: {what}; its directory has {:?}", node.name(), view(node));
+        panic!("{} waited {limit:?} for: {what}; its directory has {:?}", node.name(), node_names(node));
     }
     start.elapsed()
 }
@@ -33,7 +33,7 @@ pub async fn until(node: &Node, limit: Duration, what: &str, holds: impl Fn(&Sna
 ///
 /// # Panics
 /// If they do not agree within `limit`.
-pub async fn agree(nodes: &[Node], limit: Duration) -> Duration {
+pub async fn converged(nodes: &[Node], limit: Duration) -> Duration {
     let start = Instant::now();
     let wanted = own_records(nodes);
     let all = nodes
@@ -57,9 +57,9 @@ pub async fn endpoints(node: &Node, service: &str, count: usize) {
 ///
 /// # Panics
 /// If that takes longer than thirty seconds.
-pub async fn settled(node: &Node, peer: &str) {
+pub async fn session_settled(node: &Node, peer: &str) {
     let what = format!("{} keeps its session with {peer}", node.name());
-    let is_settled = || session_age(node, peer).is_some_and(|age| age >= SETTLED);
+    let is_settled = || session_age(node, peer).is_some_and(|age| age >= SETTLED_AGE);
     within(Duration::from_secs(30), &what, is_settled).await;
 }
 
@@ -105,7 +105,7 @@ pub async fn events_until(
 
 /// The names of the live nodes in the directory of `node`.
 #[must_use]
-pub fn view(node: &Node) -> Vec<String> {
+pub fn node_names(node: &Node) -> Vec<String> {
     let mut names: Vec<_> = node.directory().snapshot().nodes().map(|record| record.name.clone()).collect();
     names.sort_unstable();
     names

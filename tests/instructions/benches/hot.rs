@@ -21,17 +21,17 @@ const TIMES: u64 = 1000;
 const TIMES_OVER_QUIC: u64 = 64_000;
 
 /// Fails if a path exceeds `instructions` by more than 5 %.
-fn within(instructions: u64) -> LibraryBenchmarkConfig {
-    at_most(instructions * TIMES * 105 / 100)
+fn budget(instructions: u64) -> LibraryBenchmarkConfig {
+    instruction_limit(instructions * TIMES * 105 / 100)
 }
 
 /// Fails if a path over QUIC exceeds `instructions` by more than 10 %. These counts vary by up to 6 % between
 /// runs, and the encryption code depends on the CPU.
-fn over_quic_within(instructions: u64) -> LibraryBenchmarkConfig {
-    at_most(instructions * TIMES_OVER_QUIC * 110 / 100)
+fn quic_budget(instructions: u64) -> LibraryBenchmarkConfig {
+    instruction_limit(instructions * TIMES_OVER_QUIC * 110 / 100)
 }
 
-fn at_most(limit: u64) -> LibraryBenchmarkConfig {
+fn instruction_limit(limit: u64) -> LibraryBenchmarkConfig {
     let mut config = LibraryBenchmarkConfig::default();
     config.tool(Callgrind::default().hard_limits([(EventKind::Ir, limit)]));
     config
@@ -95,111 +95,111 @@ fn retaining_traces(per_second: u32) -> World {
 
 const PAYLOAD: [u8; 64] = [7; 64];
 
-#[library_benchmark(config = within(63))]
+#[library_benchmark(config = budget(63))]
 fn frame_encode() -> usize {
     encode_frames(black_box(TIMES as usize), &PAYLOAD).len()
 }
 
-#[library_benchmark(config = within(15))]
+#[library_benchmark(config = budget(15))]
 #[bench::of_64_bytes(encode_frames(TIMES as usize, &PAYLOAD))]
 fn frame_decode(bytes: bytes::Bytes) -> usize {
     decode_frames(black_box(bytes))
 }
 
-#[library_benchmark(config = within(150))]
+#[library_benchmark(config = budget(150))]
 #[bench::queue(Queue::new(64))]
 fn admission(queue: Queue<PeerContract>) -> usize {
     queue.admit(black_box(TIMES as usize))
 }
 
-#[library_benchmark(config = within(170))]
+#[library_benchmark(config = budget(170))]
 #[bench::one_service(remote_service())]
 fn directory_lookup(world: World) -> Counted<usize> {
     world.count(|world| world.look_up(black_box(TIMES as usize)))
 }
 
-#[library_benchmark(config = within(116))]
+#[library_benchmark(config = budget(116))]
 #[bench::one_endpoint(remote_service())]
 fn endpoint_pick(world: World) -> Counted<usize> {
     world.count(|world| pick(&world.client, black_box(TIMES as usize)))
 }
 
-#[library_benchmark(config = within(9_530))]
+#[library_benchmark(config = budget(9_530))]
 #[bench::one_at_a_time(local_service())]
 fn call_in_one_node(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
-#[library_benchmark(config = within(22_783))]
+#[library_benchmark(config = budget(22_783))]
 #[bench::one_at_a_time(remote_service())]
 fn call_between_nodes(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
-#[library_benchmark(config = within(24_691))]
+#[library_benchmark(config = budget(24_691))]
 #[bench::one_at_a_time(three_instances())]
 fn call_balanced(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
-#[library_benchmark(config = within(22_803))]
+#[library_benchmark(config = budget(22_803))]
 #[bench::one_at_a_time(retaining_traces(0))]
 fn call_unrecorded(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
-#[library_benchmark(config = within(50_770))]
+#[library_benchmark(config = budget(50_770))]
 #[bench::one_at_a_time(retaining_traces(1_000_000))]
 fn call_kept(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
-#[library_benchmark(config = within(23_336))]
+#[library_benchmark(config = budget(23_336))]
 #[bench::one_at_a_time(unsampled())]
 fn call_unsampled(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
-#[library_benchmark(config = within(38_299))]
+#[library_benchmark(config = budget(38_299))]
 #[bench::one_at_a_time(layered())]
 fn call_through_layers(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
-#[library_benchmark(config = within(3_830))]
+#[library_benchmark(config = budget(3_830))]
 #[bench::flat_out(local_service())]
 fn send_in_one_node(world: World) -> Counted<u64> {
     world.count(|world| world.send(black_box(TIMES)))
 }
 
-#[library_benchmark(config = within(889))]
+#[library_benchmark(config = budget(889))]
 #[bench::flat_out(remote_service())]
 fn send_between_nodes(world: World) -> Counted<u64> {
     world.count(|world| world.send(black_box(TIMES)))
 }
 
-#[library_benchmark(config = over_quic_within(8_735))]
+#[library_benchmark(config = quic_budget(8_735))]
 #[bench::by_64_callers(Loopback::warmed_by(Loopback::call))]
 fn call_over_quic(nodes: Loopback) -> Loopback {
     nodes.call(black_box(TIMES_OVER_QUIC));
     nodes
 }
 
-#[library_benchmark(config = over_quic_within(9_227))]
+#[library_benchmark(config = quic_budget(9_227))]
 #[bench::by_64_callers(Loopback::with_servers(3, Loopback::call))]
 fn call_balanced_over_quic(nodes: Loopback) -> Loopback {
     nodes.call(black_box(TIMES_OVER_QUIC));
     nodes
 }
 
-#[library_benchmark(config = over_quic_within(2_096))]
+#[library_benchmark(config = quic_budget(2_096))]
 #[bench::flat_out(Loopback::warmed_by(Loopback::send))]
 fn send_over_quic(nodes: Loopback) -> Loopback {
     nodes.send(black_box(TIMES_OVER_QUIC));
     nodes
 }
 
-#[library_benchmark(config = over_quic_within(2_584))]
+#[library_benchmark(config = quic_budget(2_584))]
 #[bench::flat_out(Loopback::warmed_by(Loopback::receive))]
 fn item_over_quic(nodes: Loopback) -> Loopback {
     nodes.receive(black_box(TIMES_OVER_QUIC));

@@ -64,10 +64,10 @@ impl World {
     /// Starts a node that serves. If `remote` is set, a second node calls it; otherwise the first
     /// node calls itself.
     #[must_use]
-    pub fn new(remote: bool, furnish: impl FnOnce(MeshBuilder) -> MeshBuilder) -> Self {
+    pub fn new(remote: bool, configure: impl FnOnce(MeshBuilder) -> MeshBuilder) -> Self {
         // The nodes retain one trace per second. The first call uses that budget, and since virtual time
         // stands still, no other trace is retained.
-        Self::retaining_traces(1, remote, furnish)
+        Self::retaining_traces(1, remote, configure)
     }
 
     /// Like [`new`](Self::new), with nodes that retain `per_second` traces per second.
@@ -75,14 +75,14 @@ impl World {
     pub fn retaining_traces(
         per_second: u32,
         remote: bool,
-        furnish: impl FnOnce(MeshBuilder) -> MeshBuilder,
+        configure: impl FnOnce(MeshBuilder) -> MeshBuilder,
     ) -> Self {
         let mut config = Config::local();
         config.kept_traces_per_second = per_second;
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
         let runtime = runtime.expect("a runtime without I/O builds");
         let (mesh, client) = runtime.block_on(async {
-            let mesh = furnish(Mesh::builder().nodes(2).seed(7).config(config)).build().await;
+            let mesh = configure(Mesh::builder().nodes(2).seed(7).config(config)).build().await;
             let client = mesh.client::<PeerClient>(usize::from(remote));
             client.echo(1).await.expect("the service answers");
             (mesh, client)
@@ -92,8 +92,8 @@ impl World {
 
     /// Replaces the client, for example by one with layers.
     #[must_use]
-    pub fn with(self, furnish: impl FnOnce(PeerClient) -> PeerClient) -> Self {
-        Self { client: furnish(self.client), ..self }
+    pub fn with(self, configure: impl FnOnce(PeerClient) -> PeerClient) -> Self {
+        Self { client: configure(self.client), ..self }
     }
 
     /// Runs a path in this mesh.

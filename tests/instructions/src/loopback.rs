@@ -19,7 +19,7 @@ use tokio::{
 const CALLERS: u64 = 64;
 /// Number of warm-up operations of each kind, so that windows and buffers reach their steady-state sizes.
 const WARM_UP: u64 = 10_000;
-/// The clock advances by this much after each round of tasks.
+/// The virtual clock advances by this much each time the other tasks have been polled.
 const CLOCK_STEP: Duration = Duration::from_micros(50);
 
 /// The service, with the same messages as in the comparison benchmarks.
@@ -35,6 +35,7 @@ trait Busy {
     async fn items(&self, count: u64) -> Receiver<Bytes>;
 }
 
+/// The service. Counts the one-way sends that it has received.
 #[derive(Debug, Default)]
 struct Messages(u64);
 

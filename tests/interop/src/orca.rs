@@ -1,4 +1,4 @@
-//! Load reports, which the cases `orca_per_rpc` and `orca_oob` set and read back.
+//! ORCA load reports, which gRPC's interop cases `orca_per_rpc` and `orca_oob` set and read back.
 
 use data_encoding::BASE64;
 use futures_util::stream;

@@ -16,8 +16,8 @@ mod protos {
     qmesh::include_protos!("interop");
 }
 
-const INITIAL: &str = "x-grpc-test-echo-initial";
-const TRAILING: &str = "x-grpc-test-echo-trailing-bin";
+const ECHO_HEADER: &str = "x-grpc-test-echo-initial";
+const ECHO_TRAILER: &str = "x-grpc-test-echo-trailing-bin";
 const ENCODING: &str = "grpc-encoding";
 
 type Responses = Result<Receiver<StreamingOutputCallResponse>, Status>;
@@ -53,11 +53,11 @@ impl TestService for Interop {
     async fn streaming_output_call(&self, cx: &Context, request: StreamingOutputCallRequest) -> Responses {
         let compression_flags =
             request.response_parameters.iter().map(|requested| is_set(requested.compressed));
-        let plain = compression_flags.enumerate().filter(|(_, should_compress)| !should_compress);
-        let plain: Vec<_> = plain.map(|(position, _)| position.to_string()).collect();
+        let uncompressed = compression_flags.enumerate().filter(|(_, should_compress)| !should_compress);
+        let uncompressed: Vec<_> = uncompressed.map(|(position, _)| position.to_string()).collect();
         compress_if(cx, true)?;
-        if !plain.is_empty() {
-            cx.add_header("qmesh-uncompressed", plain.join(",")).map_err(internal)?;
+        if !uncompressed.is_empty() {
+            cx.add_header("qmesh-uncompressed", uncompressed.join(",")).map_err(internal)?;
         }
         self.full_duplex_call(cx, Receiver::of([request])).await
     }
@@ -128,11 +128,11 @@ fn report(requested: TestOrcaReport) -> Report {
 }
 
 fn echo_metadata(cx: &Context) -> Result<(), Status> {
-    if let Some(value) = cx.metadata().get(INITIAL) {
-        cx.add_header(INITIAL, value).map_err(internal)?;
+    if let Some(value) = cx.metadata().get(ECHO_HEADER) {
+        cx.add_header(ECHO_HEADER, value).map_err(internal)?;
     }
-    if let Some(value) = cx.metadata().get(TRAILING) {
-        cx.add_trailer(TRAILING, value).map_err(internal)?;
+    if let Some(value) = cx.metadata().get(ECHO_TRAILER) {
+        cx.add_trailer(ECHO_TRAILER, value).map_err(internal)?;
     }
     Ok(())
 }

@@ -36,7 +36,7 @@ struct Options {
     presets: Vec<Preset>,
     protocols: Vec<Protocol>,
     threads: usize,
-    beside: Option<PathBuf>,
+    earlier_run: Option<PathBuf>,
     chart: Option<PathBuf>,
     json: bool,
 }
@@ -48,7 +48,7 @@ fn main() -> anyhow::Result<()> {
         return Ok(());
     };
     let mut all = measure_all(&options)?;
-    if let Some(path) = &options.beside {
+    if let Some(path) = &options.earlier_run {
         let json = fs::read_to_string(path).with_context(|| path.display().to_string())?;
         let line = json.lines().last().context("the file is empty")?;
         all.extend(
@@ -79,21 +79,21 @@ fn measure_all(options: &Options) -> anyhow::Result<Vec<Figures>> {
     }
     let mut order: Vec<_> = (0..shapes.len()).collect();
     order.sort_by_key(|at| std::cmp::Reverse(shapes[*at].nodes));
-    let (next, done) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
+    let (next, results) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
     thread::scope(|scope| {
         for _ in 0..options.threads {
             scope.spawn(|| {
                 while let Some(at) = order.get(next.fetch_add(1, Relaxed)) {
                     let figures = measure(shapes[*at]);
                     eprintln!("{}: done", shapes[*at]);
-                    done.lock().expect("no thread panics while it holds the lock").push((*at, figures));
+                    results.lock().expect("no thread panics while it holds the lock").push((*at, figures));
                 }
             });
         }
     });
-    let mut done = done.into_inner().expect("no thread panics while it holds the lock");
-    done.sort_by_key(|(at, _)| *at);
-    done.into_iter().map(|(_, figures)| figures).collect()
+    let mut results = results.into_inner().expect("no thread panics while it holds the lock");
+    results.sort_by_key(|(at, _)| *at);
+    results.into_iter().map(|(_, figures)| figures).collect()
 }
 
 impl Options {
@@ -104,7 +104,7 @@ impl Options {
             presets: Preset::ALL.to_vec(),
             protocols: PROTOCOLS.map(|(protocol, _)| protocol).to_vec(),
             threads: thread::available_parallelism().map_or(1, usize::from),
-            beside: None,
+            earlier_run: None,
             chart: None,
             json: false,
         };
@@ -115,7 +115,7 @@ impl Options {
                 "--presets" => options.presets = parse_list(&value()?, preset)?,
                 "--protocols" => options.protocols = parse_list(&value()?, protocol)?,
                 "--threads" => options.threads = value()?.parse().context("--threads needs a number")?,
-                "--beside" => options.beside = Some(value()?.into()),
+                "--beside" => options.earlier_run = Some(value()?.into()),
                 "--chart" => options.chart = Some(value()?.into()),
                 "-o" if value()? == "json" => options.json = true,
                 "-h" | "--help" => return Ok(None),

@@ -17,7 +17,7 @@ It needs root, `ip` (iproute2), `nft` (nftables), `unshare` and `mount` (util-li
 folder: cargo build, then target/debug/hosts.";
 
 /// The exit code for a check that failed while the machine was paused: `EX_TEMPFAIL` of BSD's sysexits.h.
-const DISTURBED: u8 = 75;
+const EXIT_INCONCLUSIVE: u8 = 75;
 
 #[tokio::main]
 async fn main() -> anyhow::Result<ExitCode> {
@@ -27,7 +27,7 @@ async fn main() -> anyhow::Result<ExitCode> {
         [hosts::INSIDE] => match hosts::run().await {
             Err(error) if error.is::<hosts::Disturbed>() => {
                 eprintln!("{error:#}");
-                Ok(ExitCode::from(DISTURBED))
+                Ok(ExitCode::from(EXIT_INCONCLUSIVE))
             }
             result => result.map(|()| ExitCode::SUCCESS),
         },

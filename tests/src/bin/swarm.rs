@@ -15,7 +15,7 @@ use std::{
 use anyhow::{Context as _, bail};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use qmesh_tests::{
-    EXPECTED,
+    EXPECTED_PANIC,
     swarm::{self, Run},
 };
 use serde::Serialize;
@@ -42,7 +42,7 @@ struct Options {
     first_seed: u64,
     replay: Option<u64>,
     chitchat: bool,
-    /// The path between the nodes, unless they are connected in memory.
+    /// The transport between the nodes (`tcp`, `unix` or `quic`), or `None` for the in-memory network.
     over: Option<&'static str>,
     json: bool,
 }
@@ -66,7 +66,7 @@ struct Totals {
 
 thread_local! {
     /// The message of the last panic of this thread.
-    static PANIC: RefCell<String> = const { RefCell::new(String::new()) };
+    static LAST_PANIC: RefCell<String> = const { RefCell::new(String::new()) };
 }
 
 fn main() -> anyhow::Result<ExitCode> {
@@ -75,8 +75,8 @@ fn main() -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     };
     panic::set_hook(Box::new(|info| {
-        if info.payload_as_str() != Some(EXPECTED) {
-            PANIC.set(info.to_string());
+        if info.payload_as_str() != Some(EXPECTED_PANIC) {
+            LAST_PANIC.set(info.to_string());
         }
     }));
     match options.replay {
@@ -122,13 +122,13 @@ fn run(seed: u64, options: Options) -> Run {
         Some(path) => swarm::run_over(seed, path),
         None => swarm::run(seed, options.chitchat).0,
     });
-    result.unwrap_or_else(|_| Run::panicked(seed, PANIC.take()))
+    result.unwrap_or_else(|_| Run::panicked(seed, LAST_PANIC.take()))
 }
 
 fn replay(seed: u64, chitchat: bool) -> anyhow::Result<ExitCode> {
     let mut out = std::io::stdout().lock();
     let Ok((run, log)) = panic::catch_unwind(|| swarm::run(seed, chitchat)) else {
-        writeln!(out, "{}", PANIC.take())?;
+        writeln!(out, "{}", LAST_PANIC.take())?;
         return Ok(ExitCode::FAILURE);
     };
     for entry in log.entries() {

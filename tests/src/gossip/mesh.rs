@@ -40,7 +40,7 @@ struct Node {
 
 /// Counters summed over all live nodes.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Sums {
+pub(super) struct Totals {
     pub(super) bytes: u64,
     pub(super) messages: u64,
     pub(super) changes: u64,
@@ -48,7 +48,7 @@ pub(super) struct Sums {
 
 impl GossipMesh {
     /// Starts the nodes within two intervals, and waits until they have discovered each other.
-    pub(super) async fn of(config: Config, nodes: usize) -> anyhow::Result<Self> {
+    pub(super) async fn start(config: Config, nodes: usize) -> anyhow::Result<Self> {
         let identity = Identity::seeded(&Authority::ephemeral("scale")?, SEED);
         let (network, mut tasks) = (Arc::new(Network::default()), JoinSet::new());
         tasks.spawn(Arc::clone(&network).deliver());
@@ -70,7 +70,7 @@ impl GossipMesh {
         let id = credentials.id();
         let carrier = Arc::new(Link { from: id, network: Arc::clone(&self.network) });
         let map = GopherMap::start(self.config.clone(), credentials, 1, announcement(&name), carrier).await?;
-        self.network.enter(id, map.clone());
+        self.network.attach(id, map.clone());
         let supervisor = self.tasks.spawn(supervise(map.clone()));
         if let Some((parent, node)) =
             self.ids.get(self.ids.len() / 2).and_then(|parent| self.nodes.get_key_value(parent))
@@ -88,7 +88,7 @@ impl GossipMesh {
         // Kill the node with the lowest id. The ids are hashes, so this is a random node.
         if let Some((id, node)) = self.nodes.pop_first() {
             node.supervisor.abort();
-            self.network.leave(id);
+            self.network.detach(id);
         }
     }
 
@@ -104,13 +104,13 @@ impl GossipMesh {
         Ok(began.elapsed())
     }
 
-    pub(super) fn sums(&self) -> Sums {
-        self.nodes.values().fold(Sums::default(), |sums, node| {
+    pub(super) fn totals(&self) -> Totals {
+        self.nodes.values().fold(Totals::default(), |totals, node| {
             let stats = node.map.stats();
-            Sums {
-                bytes: sums.bytes + stats.bytes_out,
-                messages: sums.messages + stats.messages_out,
-                changes: sums.changes + node.map.directory().version(),
+            Totals {
+                bytes: totals.bytes + stats.bytes_out,
+                messages: totals.messages + stats.messages_out,
+                changes: totals.changes + node.map.directory().version(),
             }
         })
     }
@@ -123,7 +123,7 @@ impl GossipMesh {
     }
 }
 
-/// Restarts gossip as the supervisor of the runtime does.
+/// Restarts gossip until it stops gracefully (`InOrder`), as the runtime's supervisor does.
 async fn supervise(map: GopherMap) {
     while map.stopped().await != GossipStopped::InOrder {
         map.restart().await.expect("gossip restarts with the same record");

@@ -23,7 +23,7 @@ const DELAY: Duration = Duration::from_millis(1);
 pub(super) struct Network {
     queue: Mutex<VecDeque<Message>>,
     queued: Notify,
-    up: Mutex<BTreeMap<NodeId, GopherMap>>,
+    live_nodes: Mutex<BTreeMap<NodeId, GopherMap>>,
 }
 
 struct Message {
@@ -40,12 +40,12 @@ pub(super) struct Link {
 }
 
 impl Network {
-    pub(super) fn enter(&self, id: NodeId, map: GopherMap) {
-        self.up.lock().insert(id, map);
+    pub(super) fn attach(&self, id: NodeId, map: GopherMap) {
+        self.live_nodes.lock().insert(id, map);
     }
 
-    pub(super) fn leave(&self, id: NodeId) {
-        self.up.lock().remove(&id);
+    pub(super) fn detach(&self, id: NodeId) {
+        self.live_nodes.lock().remove(&id);
     }
 
     /// Delivers messages forever.
@@ -57,7 +57,7 @@ impl Network {
                 continue;
             };
             sleep_until(message.arrives_at).await;
-            let map = self.up.lock().get(&message.to).cloned();
+            let map = self.live_nodes.lock().get(&message.to).cloned();
             if let Some(map) = map {
                 map.received(message.from, message.bytes);
             }

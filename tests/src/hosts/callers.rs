@@ -26,7 +26,7 @@ pub(super) struct Callers {
 struct Call {
     began: Instant,
     ended: Instant,
-    /// The host that served it.
+    /// The name of the host that served the call, or the failure.
     served_by: Result<String, Failure>,
 }
 
@@ -42,13 +42,13 @@ const CALLERS: usize = 4;
 /// The duration of a handler. It takes up most of a caller's time, so that every fault hits calls in flight.
 const WORK_MS: u64 = 50;
 /// The delay between a caller's calls.
-const PACE: Duration = millis(10);
+const CALL_INTERVAL: Duration = millis(10);
 /// The timeout of a call.
-const DEADLINE: Duration = secs(2);
+const CALL_TIMEOUT: Duration = secs(2);
 /// The time by which a call may overrun its timeout, since the machine may be busy.
-const LATENESS_MAX: Duration = millis(500);
+const OVERRUN_MAX: Duration = millis(500);
 /// A call that takes longer than this was disturbed by a fault.
-const UNDISTURBED_MAX: Duration = millis(250);
+const NORMAL_LATENCY_MAX: Duration = millis(250);
 
 // === impl Callers ===
 
@@ -86,14 +86,14 @@ impl Drop for Callers {
 async fn call_in_loop(mut client: ControlClient, calls: Arc<Mutex<Vec<Call>>>) -> Result<()> {
     loop {
         let began = Instant::now();
-        let answer = client.call("clock.Clock", "wait", json!({ "millis": WORK_MS }), DEADLINE).await?;
+        let answer = client.call("clock.Clock", "wait", json!({ "millis": WORK_MS }), CALL_TIMEOUT).await?;
         let served_by = match answer {
             Ok(reading) => Ok(reading["node"].as_str().unwrap_or("nobody").to_owned()),
             Err(CallError::Failed(failure)) => Err(failure),
             Err(CallError::Service(error)) => return Err(error.into()),
         };
         calls.lock().push(Call { began, ended: Instant::now(), served_by });
-        sleep(PACE).await;
+        sleep(CALL_INTERVAL).await;
     }
 }
 
@@ -103,7 +103,7 @@ impl Calls {
     /// The time until the end of the last call that failed or was disturbed.
     pub(super) fn disturbed_for(&self) -> Duration {
         let disturbed =
-            self.calls.iter().filter(|call| call.served_by.is_err() || call.took() > UNDISTURBED_MAX);
+            self.calls.iter().filter(|call| call.served_by.is_err() || call.took() > NORMAL_LATENCY_MAX);
         disturbed.map(|call| call.ended - self.since).max().unwrap_or_default()
     }
 
@@ -121,7 +121,10 @@ impl Calls {
     pub(super) fn check_deadlines(&self) -> Result<()> {
         ensure!(!self.calls.is_empty(), "there were no calls");
         let slowest = self.slowest();
-        ensure!(slowest <= DEADLINE + LATENESS_MAX, "a call with timeout {DEADLINE:?} took {slowest:?}");
+        ensure!(
+            slowest <= CALL_TIMEOUT + OVERRUN_MAX,
+            "a call with timeout {CALL_TIMEOUT:?} took {slowest:?}"
+        );
         Ok(())
     }
 

@@ -16,10 +16,10 @@ use crate::{millis, secs, spawn};
 #[derive(Debug)]
 pub(super) struct Directory {
     history: Arc<Mutex<Vec<(Instant, Reading)>>>,
-    watching: JoinHandle<()>,
+    watcher: JoinHandle<()>,
 }
 
-/// The nodes in a directory, by name. `None` while the host is unresponsive.
+/// A snapshot of a directory: its nodes by name, or `None` while the host is unresponsive.
 pub(super) type Reading = Option<BTreeMap<String, NodeEntry>>;
 
 /// A directory's entry for one node.
@@ -45,8 +45,8 @@ impl Directory {
     /// Watches the directory of the node at `address`.
     pub(super) fn watch(address: Address, identity: Identity) -> Self {
         let history = Arc::new(Mutex::new(vec![(Instant::now(), None)]));
-        let watching = spawn(watch(address, identity, Arc::clone(&history)));
-        Self { history, watching }
+        let watcher = spawn(watch(address, identity, Arc::clone(&history)));
+        Self { history, watcher }
     }
 
     /// The latest reading.
@@ -54,17 +54,17 @@ impl Directory {
         self.history.lock().last().and_then(|(_, reading)| reading.clone())
     }
 
-    /// Whether `holds` was true for every reading since `then`.
-    pub(super) fn always(&self, then: Instant, holds: impl Fn(&Reading) -> bool) -> bool {
+    /// Whether `holds` was true for every reading since the time `since`.
+    pub(super) fn always(&self, since: Instant, holds: impl Fn(&Reading) -> bool) -> bool {
         let history = self.history.lock();
-        let first = history.partition_point(|(at, _)| *at <= then).saturating_sub(1);
+        let first = history.partition_point(|(at, _)| *at <= since).saturating_sub(1);
         history[first..].iter().all(|(_, reading)| holds(reading))
     }
 }
 
 impl Drop for Directory {
     fn drop(&mut self) {
-        self.watching.abort();
+        self.watcher.abort();
     }
 }
 

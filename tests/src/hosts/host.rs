@@ -14,14 +14,14 @@ use tokio::{
     time::timeout,
 };
 
-use super::network::{Network, tool};
+use super::network::{Network, run_tool};
 
 /// The port of every node.
 pub(super) const PORT: u16 = 4433;
 /// Where each host sees its data directory.
-const OWN_FILES: &str = "/mnt";
+const DATA_DIR: &str = "/mnt";
 /// How long a node may take to start or to shut down.
-const START_STOP_MAX: Duration = Duration::from_secs(20);
+const START_STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A host and its running node.
 #[derive(Debug)]
@@ -62,9 +62,10 @@ impl Host {
     /// Shuts the node down and starts it again, at the host's current address.
     pub(super) async fn restart(&mut self) -> Result<()> {
         let id = self.process.id().context("the process has ended")?;
-        tool(&format!("kill -TERM {id}"))?;
-        let ended = timeout(START_STOP_MAX, self.process.wait()).await.context("the node did not exit")??;
-        ensure!(ended.success(), "{} ended with {ended}", self.name());
+        run_tool(&format!("kill -TERM {id}"))?;
+        let status =
+            timeout(START_STOP_TIMEOUT, self.process.wait()).await.context("the node did not exit")??;
+        ensure!(status.success(), "{} ended with {status}", self.name());
         self.process = self.serve_args.start(&self.network).await?;
         Ok(())
     }
@@ -91,22 +92,22 @@ impl ServeArgs {
         // their Unix sockets.
         let data = self.folder.join("data");
         fs::create_dir_all(&data)?;
-        let own_files = format!("mount --bind {} {OWN_FILES} && exec \"$@\"", data.display());
+        let mount_and_exec = format!("mount --bind {} {DATA_DIR} && exec \"$@\"", data.display());
         let mut serve = Command::new("ip");
-        serve.args(["netns", "exec", name, "unshare", "--mount", "sh", "-c", &own_files, "sh"]);
+        serve.args(["netns", "exec", name, "unshare", "--mount", "sh", "-c", &mount_and_exec, "sh"]);
         serve.arg(&self.qmesh).args(["serve", self.service]);
         serve.args(["-o", "json", "--preset", "local", "--listen", &url]);
         for seed in &self.seeds {
             serve.args(["--seed", seed]);
         }
-        serve.arg("--cert").arg(certificate(&self.folder, name)).args(["--data-dir", OWN_FILES]);
+        serve.arg("--cert").arg(certificate(&self.folder, name)).args(["--data-dir", DATA_DIR]);
         let log = File::options().create(true).append(true).open(self.log())?;
         serve.env("RUST_LOG", "qmesh=info").stderr(log).stdout(Stdio::piped()).kill_on_drop(true);
         let mut process = serve.spawn()?;
         let stdout = process.stdout.take().context("the node's output is not piped")?;
         let mut lines = BufReader::new(stdout).lines();
         let first_line =
-            timeout(START_STOP_MAX, lines.next_line()).await.context("the node did not start")??;
+            timeout(START_STOP_TIMEOUT, lines.next_line()).await.context("the node did not start")??;
         let stderr_text = || fs::read_to_string(self.log()).unwrap_or_default();
         ensure!(
             first_line.is_some_and(|first_line| first_line.contains(&url)),

@@ -5,7 +5,7 @@ use std::{net::Ipv4Addr, process::Command};
 use anyhow::{Context as _, Result, ensure};
 
 /// The address of the CLI clients that watch and call the hosts. Their interface is the bridge itself.
-const WATCHERS: &str = "10.0.0.254/24";
+const CLIENT_ADDRESS: &str = "10.0.0.254/24";
 const BRIDGE: &str = "cable";
 
 /// A host's network: a namespace with one interface on the bridge.
@@ -16,7 +16,7 @@ pub(super) struct Network {
 }
 
 /// Runs a tool and returns what it prints.
-pub(super) fn tool(line: &str) -> Result<String> {
+pub(super) fn run_tool(line: &str) -> Result<String> {
     let mut words = line.split_whitespace();
     let program = words.next().context("the command line is empty")?;
     let output = Command::new(program).args(words).output();
@@ -29,11 +29,11 @@ pub(super) fn tool(line: &str) -> Result<String> {
 /// Sets up the bridge. `/run`, where `ip netns` keeps its names, is a new mount that only this
 /// process and its children see.
 pub(super) fn set_up() -> Result<()> {
-    tool("mount -t tmpfs tmpfs /run")?;
-    tool("ip link set lo up")?;
-    tool(&format!("ip link add {BRIDGE} type bridge"))?;
-    tool(&format!("ip addr add {WATCHERS} dev {BRIDGE}"))?;
-    tool(&format!("ip link set {BRIDGE} up"))?;
+    run_tool("mount -t tmpfs tmpfs /run")?;
+    run_tool("ip link set lo up")?;
+    run_tool(&format!("ip link add {BRIDGE} type bridge"))?;
+    run_tool(&format!("ip addr add {CLIENT_ADDRESS} dev {BRIDGE}"))?;
+    run_tool(&format!("ip link set {BRIDGE} up"))?;
     Ok(())
 }
 
@@ -42,20 +42,20 @@ pub(super) fn set_up() -> Result<()> {
 impl Network {
     /// Adds a host to the bridge.
     pub(super) fn add(name: &'static str, address: Ipv4Addr) -> Result<Self> {
-        tool(&format!("ip netns add {name}"))?;
-        tool(&format!("ip link add to-{name} type veth peer name eth0 netns {name}"))?;
-        tool(&format!("ip link set to-{name} master {BRIDGE} up"))?;
-        tool(&format!("ip -n {name} link set lo up"))?;
-        tool(&format!("ip -n {name} link set eth0 up"))?;
-        tool(&format!("ip -n {name} addr add {address}/24 dev eth0"))?;
+        run_tool(&format!("ip netns add {name}"))?;
+        run_tool(&format!("ip link add to-{name} type veth peer name eth0 netns {name}"))?;
+        run_tool(&format!("ip link set to-{name} master {BRIDGE} up"))?;
+        run_tool(&format!("ip -n {name} link set lo up"))?;
+        run_tool(&format!("ip -n {name} link set eth0 up"))?;
+        run_tool(&format!("ip -n {name} addr add {address}/24 dev eth0"))?;
         Ok(Self { name, address })
     }
 
     /// Replaces the address of the host.
     pub(super) fn move_to(&mut self, address: Ipv4Addr) -> Result<()> {
         let Self { name, address: old } = self;
-        tool(&format!("ip -n {name} addr del {old}/24 dev eth0"))?;
-        tool(&format!("ip -n {name} addr add {address}/24 dev eth0"))?;
+        run_tool(&format!("ip -n {name} addr del {old}/24 dev eth0"))?;
+        run_tool(&format!("ip -n {name} addr add {address}/24 dev eth0"))?;
         self.address = address;
         Ok(())
     }
@@ -81,20 +81,20 @@ impl Network {
     }
 
     /// Counts packets to `address` from now on.
-    pub(super) fn count_to(&self, address: Ipv4Addr) -> Result<()> {
+    pub(super) fn count_packets_to(&self, address: Ipv4Addr) -> Result<()> {
         self.nft("add table inet seen")?;
         self.nft("add chain inet seen leaving { type filter hook output priority 0 ; }")?;
         self.nft(&format!("add rule inet seen leaving ip daddr {address} counter"))
     }
 
     /// The number of counted packets.
-    pub(super) fn counted(&self) -> Result<u64> {
-        let listed = tool(&format!("ip netns exec {} nft list table inet seen", self.name))?;
+    pub(super) fn packet_count(&self) -> Result<u64> {
+        let listed = run_tool(&format!("ip netns exec {} nft list table inet seen", self.name))?;
         let packets = listed.split_once("counter packets ").and_then(|(_, rest)| rest.split_once(' '));
         Ok(packets.with_context(|| format!("no counter in {listed}"))?.0.parse()?)
     }
 
     fn nft(&self, command: &str) -> Result<()> {
-        tool(&format!("ip netns exec {} nft {command}", self.name)).map(drop)
+        run_tool(&format!("ip netns exec {} nft {command}", self.name)).map(drop)
     }
 }

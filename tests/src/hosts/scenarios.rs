@@ -17,16 +17,16 @@ const KILL_DETECTION_MAX: Duration = secs(2);
 /// closes, so the failure detector has to time out.
 const PARTITION_DETECTION_MAX: Duration = secs(3);
 /// How long a revoked host, and its streams, may stay in the mesh.
-const REVOKED_MAX: Duration = secs(5);
+const REVOCATION_DELAY_MAX: Duration = secs(5);
 /// Maximum time to fall back to TCP after UDP is blocked: one second to time out, and one to try the next
 /// path.
-const TCP_MAX: Duration = secs(3);
+const TCP_FALLBACK_MAX: Duration = secs(3);
 /// How long a fault lasts after the hosts noticed it.
 const FAULT_DURATION: Duration = secs(3);
 /// How long the mesh is watched after a repair.
-const OBSERVATION: Duration = secs(2);
-/// The time that the failure detector needs to learn its peers' heartbeat intervals, after which it detects
-/// failures promptly.
+const OBSERVATION_PERIOD: Duration = secs(2);
+/// The time that the failure detector needs to learn its peers' heartbeat intervals. Until then it is slow to
+/// detect failures.
 const DETECTOR_WARM_UP: Duration = secs(4);
 /// The second address of `c`.
 const NEW_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 33);
@@ -48,11 +48,11 @@ async fn all(world: &mut World, began: Instant) -> Result<()> {
     let starts =
         async { print("three hosts start", &[("all know each other", world.until_converged(began).await?)]) };
     unless_disturbed("the hosts meet", starts).await?;
-    sleep(OBSERVATION).await;
-    unless_disturbed("a host is cut off", cut_both_ways(world)).await?;
-    let one_way = cut_a_path(world, "what b sends to a is lost", &[(B, A)]);
+    sleep(OBSERVATION_PERIOD).await;
+    unless_disturbed("a host is cut off", isolate_a(world)).await?;
+    let one_way = cut_link_between_a_and_b(world, "what b sends to a is lost", &[(B, A)]);
     unless_disturbed("a path is cut one way", one_way).await?;
-    let both_ways = cut_a_path(world, "a and b reach only c", &[(A, B), (B, A)]);
+    let both_ways = cut_link_between_a_and_b(world, "a and b reach only c", &[(A, B), (B, A)]);
     unless_disturbed("a path is cut both ways", both_ways).await?;
     unless_disturbed("UDP is blocked", block_udp(world)).await?;
     unless_disturbed("an address changes", change_address(world)).await?;
@@ -63,7 +63,7 @@ async fn all(world: &mut World, began: Instant) -> Result<()> {
 
 /// Partitions `a` from both serving hosts. Calls must fail within their timeout, and succeed again after the
 /// partition heals.
-async fn cut_both_ways(world: &World) -> Result<()> {
+async fn isolate_a(world: &World) -> Result<()> {
     let cut = world.cut(&[(A, B), (B, A), (A, C), (C, A)])?;
     let a_detected = world.until(cut, "a sees itself alone", |world| world.sees_exactly(A, &[A])).await?;
     let is_partitioned = |world: &World| {
@@ -83,7 +83,7 @@ async fn cut_both_ways(world: &World) -> Result<()> {
 
 /// Blocks only the path between `a` and `b`. They lose their session, but no host may be declared dead and no
 /// call may fail.
-async fn cut_a_path(world: &World, what: &str, links: &[(usize, usize)]) -> Result<()> {
+async fn cut_link_between_a_and_b(world: &World, what: &str, links: &[(usize, usize)]) -> Result<()> {
     let cut = world.cut(links)?;
     let a_detected = world.until(cut, "a has no session with b", |world| !world.has_session(A, B)).await?;
     let disconnected = |world: &World| !world.has_session(A, B) && !world.has_session(B, A);
@@ -108,7 +108,7 @@ async fn heal(world: &World, what: &str) -> Result<()> {
     let agreed = world.until_converged(healed).await?;
     sleep(millis(100)).await;
     let settled = Instant::now();
-    sleep(OBSERVATION).await;
+    sleep(OBSERVATION_PERIOD).await;
     let disturbed = world.callers.since(healed)?.disturbed_for();
     print(what, &[("all agree", agreed), ("calls are as before", disturbed)])?;
     let calls = world.callers.since(settled)?;
@@ -128,10 +128,10 @@ async fn block_udp(world: &mut World) -> Result<()> {
     world.hosts[C].restart().await?;
     let joined =
         world.until(on_tcp_since, "c is back over TCP", |world| world.all_sessions_use("tcp")).await?;
-    sleep(OBSERVATION).await;
+    sleep(OBSERVATION_PERIOD).await;
     let opened = world.heal()?;
     let back = world.until(opened, "all sessions take QUIC", |world| world.all_sessions_use("quic")).await?;
-    sleep(OBSERVATION).await;
+    sleep(OBSERVATION_PERIOD).await;
     let calls = world.callers.since(on_tcp_since)?;
     print(
         "UDP is blocked",
@@ -140,7 +140,7 @@ async fn block_udp(world: &mut World) -> Result<()> {
     print_calls(&calls)?;
     calls.check_all_succeeded()?;
     ensure!(calls.served_after(joined).contains_key("c"), "c served no call: {calls}");
-    ensure!(moved <= TCP_MAX, "it took {moved:?} until TCP was in use");
+    ensure!(moved <= TCP_FALLBACK_MAX, "it took {moved:?} until TCP was in use");
     Ok(())
 }
 
@@ -149,12 +149,12 @@ async fn block_udp(world: &mut World) -> Result<()> {
 async fn change_address(world: &mut World) -> Result<()> {
     let old = world.hosts[C].network.address;
     for observer in [A, B] {
-        world.hosts[observer].network.count_to(old)?;
+        world.hosts[observer].network.count_packets_to(old)?;
     }
     let began = Instant::now();
     sleep(millis(500)).await;
-    let dialled_before = dialled(world)?;
-    ensure!(dialled_before.iter().all(|packets| *packets > 0), "no packets to {old} were counted");
+    let packets_before = packets_to_old_address(world)?;
+    ensure!(packets_before.iter().all(|packets| *packets > 0), "no packets to {old} were counted");
     let moved = Instant::now();
     world.move_to(C, NEW_ADDRESS)?;
     world.hosts[C].restart().await?;
@@ -162,20 +162,20 @@ async fn change_address(world: &mut World) -> Result<()> {
     let agreed = world.until_converged(moved).await?;
     // Wait for dials that are already in progress, which may last until the handshake timeout.
     sleep(secs(5)).await;
-    let dialled_then = dialled(world)?;
+    let packets_after_move = packets_to_old_address(world)?;
     sleep(FAULT_DURATION).await;
     let calls = world.callers.since(began)?;
     print("c moves, and is restarted", &[("it runs again", restarted), ("all agree", agreed)])?;
     print_calls(&calls)?;
-    ensure!(dialled(world)? == dialled_then, "{old} is still dialled");
+    ensure!(packets_to_old_address(world)? == packets_after_move, "{old} is still dialled");
     calls.check_all_succeeded()?;
     ensure!(calls.served_after(agreed + secs(1)).contains_key("c"), "c served no call: {calls}");
     Ok(())
 }
 
 /// Returns the number of packets that `a` and `b` have sent to the original address of `c`.
-fn dialled(world: &World) -> Result<[u64; 2]> {
-    Ok([world.hosts[A].network.counted()?, world.hosts[B].network.counted()?])
+fn packets_to_old_address(world: &World) -> Result<[u64; 2]> {
+    Ok([world.hosts[A].network.packet_count()?, world.hosts[B].network.packet_count()?])
 }
 
 /// Revokes the certificate of `c`. It must soon be removed from the mesh, along with the streams that it
@@ -191,10 +191,13 @@ async fn revoke(world: &mut World) -> Result<()> {
     print("c is revoked", &[("all know", all_detected), ("its stream ends", cut)])?;
     print_calls(&calls)?;
     calls.check_all_succeeded()?;
-    ensure!(all_detected.max(cut) <= REVOKED_MAX, "it took {all_detected:?}, and {cut:?} for the stream");
+    ensure!(
+        all_detected.max(cut) <= REVOCATION_DELAY_MAX,
+        "it took {all_detected:?}, and {cut:?} for the stream"
+    );
     ensure!(out(world), "c came back");
     let certified = Instant::now();
-    world.certify(C).await?;
+    world.reissue_certificate(C).await?;
     print("c has a new certificate", &[("all agree", world.until_converged(certified).await?)])?;
     sleep(DETECTOR_WARM_UP).await;
     Ok(())
@@ -207,7 +210,7 @@ async fn kill(world: &mut World) -> Result<()> {
     let a_detected = world.until(killed, "a sees b gone", |world| world.sees_exactly(A, &[A, C])).await?;
     let gone = |world: &World| [A, C].iter().all(|observer| world.sees_exactly(*observer, &[A, C]));
     let all_detected = world.until(killed, "all see b gone", gone).await?;
-    sleep(OBSERVATION).await;
+    sleep(OBSERVATION_PERIOD).await;
     let calls = world.callers.since(killed)?;
     let disturbed = calls.disturbed_for();
     print(

@@ -14,7 +14,7 @@ use super::{
     callers::Callers,
     directory::{Directory, NodeEntry},
     host::{Host, PORT, ServeArgs, certificate},
-    network::{self, Network, tool},
+    network::{self, Network, run_tool},
 };
 use crate::{millis, secs, spawn};
 
@@ -35,7 +35,7 @@ const RESPONSE_TIMEOUT: Duration = secs(2);
 /// Maximum number of streams to open while trying to reach a specific host.
 const STREAMS_MAX: usize = 32;
 /// Timeout for [`World::until`]. It exceeds the maximum backoff on a blocked path.
-const UNTIL_MAX: Duration = secs(40);
+const WAIT_TIMEOUT: Duration = secs(40);
 
 /// The hosts with their watchers and callers.
 #[derive(Debug)]
@@ -90,7 +90,7 @@ impl World {
     }
 
     /// Gives a host a certificate with a new key, and restarts its node.
-    pub(super) async fn certify(&mut self, host: usize) -> Result<()> {
+    pub(super) async fn reissue_certificate(&mut self, host: usize) -> Result<()> {
         let name = self.hosts[host].name();
         let certificate = certificate(&Path::new(FOLDER).join(name), name);
         std::fs::remove_file(certificate.with_extension("key.pem"))?;
@@ -181,8 +181,8 @@ impl World {
         while !holds(self) {
             let readings: Vec<_> = self.directories.iter().map(Directory::now).collect();
             ensure!(
-                since.elapsed() < UNTIL_MAX,
-                "not within {UNTIL_MAX:?}: {what}; the hosts see {readings:#?}"
+                since.elapsed() < WAIT_TIMEOUT,
+                "not within {WAIT_TIMEOUT:?}: {what}; the hosts see {readings:#?}"
             );
             sleep(millis(5)).await;
         }
@@ -216,11 +216,11 @@ impl World {
         self.node_entry(observer, other).is_some_and(|node_entry| node_entry.connected)
     }
 
-    /// Checks that no host has been missing in any directory since `then`.
-    pub(super) fn check_no_host_missing(&self, then: Instant) -> Result<()> {
+    /// Checks that no host has been missing in any directory since `since`.
+    pub(super) fn check_no_host_missing(&self, since: Instant) -> Result<()> {
         for (host, directory) in self.hosts.iter().zip(&self.directories) {
             let full =
-                directory.always(then, |reading| reading.as_ref().is_some_and(|reading| reading.len() == 3));
+                directory.always(since, |reading| reading.as_ref().is_some_and(|reading| reading.len() == 3));
             ensure!(full, "the directory of {} lacked a live host, or did not answer", host.name());
         }
         Ok(())
@@ -240,7 +240,7 @@ impl World {
 fn ca(arguments: &str) -> Result<()> {
     let qmesh = std::env::current_exe()?.with_file_name("qmesh");
     let (action, rest) = arguments.split_once(' ').context("the action has no arguments")?;
-    tool(&format!("{} ca {action} --dir {FOLDER}/authority {rest}", qmesh.display())).map(drop)
+    run_tool(&format!("{} ca {action} --dir {FOLDER}/authority {rest}", qmesh.display())).map(drop)
 }
 
 /// The first address of a host.

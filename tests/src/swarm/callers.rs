@@ -23,15 +23,15 @@ use super::{
 /// Calls until the end of the scenario. It pauses while its node is down.
 pub(super) async fn run(mesh: &Mesh, scenario: &Scenario, number: usize) {
     let mut rng = StdRng::seed_from_u64(scenario.seed ^ (number as u64 + 1) << 40);
-    let home = rng.random_range(0..scenario.nodes);
+    let node_index = rng.random_range(0..scenario.nodes);
     let kinds = WeightedIndex::new(scenario.weights).expect("one of the weights is above 0");
     let start = tokio::time::Instant::now();
-    let mut pinned = Pinned::of(number);
+    let mut pinned = Pinned::new(number);
     while start.elapsed() < scenario.duration {
-        sleep(scenario.pace.mul_f64(rng.random())).await;
-        let Some(node) = mesh.running(home) else { continue };
-        let trusted = service::is_trusted(node.name());
-        let work = Work { ledger: mesh.ledger(), client: node.client(), trusted };
+        sleep(scenario.call_delay_max.mul_f64(rng.random())).await;
+        let Some(node) = mesh.running(node_index) else { continue };
+        let is_trusted = service::is_trusted(node.name());
+        let work = Caller { ledger: mesh.ledger(), client: node.client(), is_trusted };
         drop(node);
         let limit = Duration::from_millis(rng.random_range(20..5_000));
         let millis = rng.random_range(0..scenario.work_ms);
@@ -49,14 +49,14 @@ pub(super) async fn run(mesh: &Mesh, scenario: &Scenario, number: usize) {
 }
 
 /// A client with the ledger of its calls.
-struct Work<'a> {
+struct Caller<'a> {
     ledger: &'a Ledger,
     client: WorkClient,
     /// Whether its node may call the protected methods.
-    trusted: bool,
+    is_trusted: bool,
 }
 
-impl Work<'_> {
+impl Caller<'_> {
     async fn call_once(
         &self,
         kind: usize,
@@ -75,8 +75,8 @@ impl Work<'_> {
             }
             4 => return fetch(ledger, client, limit, millis).await,
             5 => return store(ledger, client, limit, millis).await,
-            6 => return pinned.ask(ledger, client, rng, (limit, millis)).await,
-            _ => return self.guarded(limit, rng.random_bool(0.5)).await,
+            6 => return pinned.call_concurrently(ledger, client, rng, (limit, millis)).await,
+            _ => return self.call_protected(limit, rng.random_bool(0.5)).await,
         };
         // The ledger has recorded the outcome.
         drop(answer);
@@ -84,8 +84,8 @@ impl Work<'_> {
 
     /// Calls a protected method. An unauthorized node must learn that the call was not executed; an
     /// authorized node must never be denied.
-    async fn guarded(&self, limit: Duration, streams: bool) {
-        let Self { ledger, client, trusted } = self;
+    async fn call_protected(&self, limit: Duration, streams: bool) {
+        let Self { ledger, client, is_trusted } = self;
         let failed = if streams {
             let opened = ledger.call(CallKind::Once, limit, |id| client.archive(id, 3).timeout(limit)).await;
             opened.err()
@@ -94,12 +94,12 @@ impl Work<'_> {
         };
         let refused = failed.as_ref().is_some_and(|failure| failure.reason() == Reason::Refused);
         match &failed {
-            None if !trusted => {
+            None if !is_trusted => {
                 ledger.violate("a protected method answered a caller without the right to call it")
             }
-            Some(failure) if refused && (*trusted || failure.outcome() != Outcome::NotExecuted) => {
+            Some(failure) if refused && (*is_trusted || failure.outcome() != Outcome::NotExecuted) => {
                 ledger.violate(format!(
-                    "a protected method refused a caller (who may call it: {trusted}): {failure}"
+                    "a protected method refused a caller (who may call it: {is_trusted}): {failure}"
                 ));
             }
             _ => {}

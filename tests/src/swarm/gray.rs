@@ -10,11 +10,11 @@
 //! - **Diagnosis.** A persistent fault is reported, and a healthy mesh has no findings.
 
 mod diagnosis;
+mod gray_fault;
 mod load;
 mod recovery;
 mod scenario;
 mod service;
-mod trouble;
 
 use std::time::Duration;
 
@@ -29,13 +29,13 @@ use self::{
 use crate::accounts::{self, Store};
 
 /// The time that a mesh runs before its first fault, so that all nodes have taken ownership of their keys.
-const START: Duration = Duration::from_secs(3);
+const WARM_UP: Duration = Duration::from_secs(3);
 /// How long calls run before a fault, and after its repair.
 const MARGIN: Duration = Duration::from_secs(2);
 
 /// The result of the gray fault checks.
 #[derive(Debug, Default)]
-pub(super) struct Outcome {
+pub(super) struct GrayResult {
     pub(super) faults: u64,
     /// The calls that had to succeed.
     pub(super) calls: u64,
@@ -45,28 +45,28 @@ pub(super) struct Outcome {
 
 /// Runs the episodes of a seed, one after the other. An episode is a set of faults that start and end
 /// together.
-pub(super) async fn run(seed: u64, builder: MeshBuilder) -> Outcome {
+pub(super) async fn run(seed: u64, builder: MeshBuilder) -> GrayResult {
     let (scenario, store) = (Scenario::draw(seed), Store::default());
     let mesh = start(&scenario, &store, builder).await;
     mesh.log().note(format!("{scenario:?}"));
-    sleep(START).await;
-    let mut outcome = Outcome::default();
-    outcome.violations.extend(diagnosis::check_quiet(&mesh).await);
+    sleep(WARM_UP).await;
+    let mut result = GrayResult::default();
+    result.violations.extend(diagnosis::check_no_findings(&mesh).await);
     for (number, episode) in scenario.episodes.iter().enumerate() {
         let load = Load::new(&mesh, &scenario, number);
-        let (mut violations, ()) = join(play(&mesh, episode, &load), load.run()).await;
+        let (mut violations, ()) = join(run_episode(&mesh, episode, &load), load.run()).await;
         violations.extend(load.check_availability());
         violations.extend(recovery::check(&mesh, &scenario, &store, &load.payments()).await);
-        outcome.faults += episode.troubles.len() as u64;
-        outcome.calls += load.counted_calls();
-        outcome
+        result.faults += episode.gray_faults.len() as u64;
+        result.calls += load.counted_calls();
+        result
             .violations
-            .extend(violations.into_iter().map(|rule| format!("{rule}; {:?}", episode.troubles)));
+            .extend(violations.into_iter().map(|rule| format!("{rule}; {:?}", episode.gray_faults)));
     }
-    outcome.violations.extend(diagnosis::check_quiet_again(&mesh).await);
-    outcome.virtual_seconds = mesh.elapsed().as_secs_f64();
-    outcome.violations.extend(mesh.finish().await.violations);
-    outcome
+    result.violations.extend(diagnosis::check_findings_clear(&mesh).await);
+    result.virtual_seconds = mesh.elapsed().as_secs_f64();
+    result.violations.extend(mesh.finish().await.violations);
+    result
 }
 
 async fn start(scenario: &Scenario, store: &Store, builder: MeshBuilder) -> Mesh {
@@ -84,20 +84,20 @@ async fn start(scenario: &Scenario, store: &Store, builder: MeshBuilder) -> Mesh
 }
 
 /// Injects the faults of an episode, checks their diagnosis, and repairs them. Returns the violations.
-async fn play(mesh: &Mesh, episode: &Episode, load: &Load<'_>) -> Vec<String> {
+async fn run_episode(mesh: &Mesh, episode: &Episode, load: &Load<'_>) -> Vec<String> {
     sleep(MARGIN).await;
-    for fault in episode.troubles.iter().flat_map(|trouble| trouble.faults()) {
+    for fault in episode.gray_faults.iter().flat_map(|gray_fault| gray_fault.faults()) {
         mesh.inject(fault).await;
     }
-    load.note_fault();
-    let traffic = join_all(episode.troubles.iter().map(|trouble| trouble.traffic(mesh)));
-    let lasting = async {
+    load.record_fault_onset();
+    let traffic = join_all(episode.gray_faults.iter().map(|gray_fault| gray_fault.traffic(mesh)));
+    let wait_and_diagnose = async {
         sleep(episode.length).await;
         diagnosis::check_reported(mesh, episode).await
     };
     let violations = tokio::select! {
         biased;
-        violations = lasting => violations,
+        violations = wait_and_diagnose => violations,
         _ = traffic => unreachable!("the traffic of a fault does not end"),
     };
     load.stop_writes();

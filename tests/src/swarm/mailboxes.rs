@@ -1,10 +1,11 @@
-//! The third mesh of a swarm run: mailbox nodes join and leave, and are killed or paused during the handover.
+//! The third mesh of a swarm run: mailbox nodes join and leave, and are killed or paused while they hand
+//! mailboxes over.
 //!
 //! - **Safety.** Every message with a receipt is delivered, first deliveries are in order, and no message is
 //!   delivered after its acknowledgement. The access rule for senders always holds.
-//! - **Availability.** A mailbox responds if all of its rows are on one healthy node. The exception is when
-//!   that node cannot know this, because the other side of the handover failed between a batch of rows and
-//!   its confirmation.
+//! - **Availability.** A mailbox responds if all of its rows are on one healthy node. The exception is a
+//!   handover whose other node failed between a batch of rows and its confirmation: the healthy node then
+//!   cannot know that it has all rows.
 //! - **Recovery.** When all members are back, no mailbox stays half moved.
 
 mod disk;
@@ -26,11 +27,11 @@ const INSTANCES: [usize; 4] = [2, 3, 4, 5];
 const MAILBOXES: usize = 6;
 const EPISODES: usize = 3;
 /// The time that nodes get to detect a fault or its repair, and to finish their handovers.
-const SETTLE: Duration = Duration::from_secs(8);
+const SETTLE_TIME: Duration = Duration::from_secs(8);
 
 /// The result of the mailbox checks.
 #[derive(Debug, Default)]
-pub(super) struct Outcome {
+pub(super) struct MailboxResult {
     pub(super) faults: u64,
     /// Number of times that a mailbox had to respond while a member was down.
     pub(super) checks: u64,
@@ -48,13 +49,13 @@ struct Cluster {
 }
 
 /// Runs the episodes of a seed, one after the other. An episode is one handover with one fault.
-pub(super) async fn run(seed: u64) -> Outcome {
+pub(super) async fn run(seed: u64) -> MailboxResult {
     let mut rng = StdRng::seed_from_u64(seed ^ 0x3A11);
     let cluster = Cluster::start(seed, &mut rng).await;
-    let (mut outcome, unauthorized) = (Outcome::default(), Mailboxes::new(&cluster.mesh.node(1)));
+    let (mut result, unauthorized) = (MailboxResult::default(), Mailboxes::new(&cluster.mesh.node(1)));
     let episodes = async {
         for _ in 0..EPISODES {
-            Box::pin(cluster.play(&mut rng, &mut outcome)).await;
+            Box::pin(cluster.run_episode(&mut rng, &mut result)).await;
         }
     };
     tokio::select! {
@@ -67,10 +68,10 @@ pub(super) async fn run(seed: u64) -> Outcome {
     join_all(cluster.mailboxes.iter().map(|mailbox| mailbox.drain(&cluster.owner))).await;
     let Cluster { mesh, mailboxes, owner, .. } = cluster;
     drop((owner, unauthorized));
-    outcome.violations.extend(mailboxes.into_iter().flat_map(|mailbox| mailbox.violations.into_inner()));
-    outcome.virtual_seconds = mesh.elapsed().as_secs_f64();
-    outcome.violations.extend(mesh.finish().await.violations);
-    outcome
+    result.violations.extend(mailboxes.into_iter().flat_map(|mailbox| mailbox.violations.into_inner()));
+    result.virtual_seconds = mesh.elapsed().as_secs_f64();
+    result.violations.extend(mesh.finish().await.violations);
+    result
 }
 
 impl Cluster {
@@ -89,7 +90,7 @@ impl Cluster {
             if serving.lock().contains(&site.number()) { node.serve(service.server()) } else { node }
         });
         let mesh = mesh.build().await;
-        sleep(SETTLE).await;
+        sleep(SETTLE_TIME).await;
         let owner = Mailboxes::new(&mesh.node(0));
         // In some seeds, the first mailbox moves in several batches.
         let is_large = rng.random_bool(0.2);
@@ -103,7 +104,7 @@ impl Cluster {
 
     /// Makes a node join or leave, fails a member during the handover, checks availability, and repairs
     /// everything.
-    async fn play(&self, rng: &mut StdRng, outcome: &mut Outcome) {
+    async fn run_episode(&self, rng: &mut StdRng, result: &mut MailboxResult) {
         let (mesh, mover) = (&self.mesh, INSTANCES[rng.random_range(0..INSTANCES.len())]);
         let joins = self.members.lock().insert(mover);
         let members = Vec::from_iter(self.members.lock().iter().copied());
@@ -112,14 +113,15 @@ impl Cluster {
         // assumes that it is the first.
         let victim = if joins && members.len() == 2 { mover } else { victim };
         // Delay the fault further for a join, because a joining node first waits for the directory.
-        let after = Duration::from_millis(
+        let fault_delay = Duration::from_millis(
             rng.random_range(0..400) + if joins { rng.random_range(0..500) } else { 0 },
         );
         let (is_paused, restarts_early) =
             (rng.random_bool(0.3) && (joins || victim != mover), rng.random_bool(0.5));
-        let moving = async { if joins { mesh.restart(mover).await } else { mesh.stop(mover).await } };
+        let membership_change =
+            async { if joins { mesh.restart(mover).await } else { mesh.stop(mover).await } };
         let fault = async {
-            sleep(after).await;
+            sleep(fault_delay).await;
             if is_paused {
                 mesh.pause(victim);
             } else {
@@ -127,35 +129,37 @@ impl Cluster {
                 self.disks[victim].lose_power();
             }
         };
-        join(moving, fault).await;
-        outcome.faults += 2;
+        join(membership_change, fault).await;
+        result.faults += 2;
         if restarts_early && !joins && victim != mover {
             mesh.restart(mover).await;
         }
-        sleep(SETTLE).await;
-        outcome.checks += self.check_whole_mailboxes().await;
+        sleep(SETTLE_TIME).await;
+        result.checks += self.check_availability().await;
         for member in members {
             mesh.resume(member);
             if mesh.running(member).is_none() {
                 mesh.restart(member).await;
             }
         }
-        sleep(SETTLE).await;
+        sleep(SETTLE_TIME).await;
         for mailbox in &self.mailboxes {
             let holders = self.disks.iter().filter(|disk| disk.has_rows(&mailbox.name)).count();
-            if holders != 1 || self.disks.iter().any(|disk| disk.has_mark(&mailbox.name)) {
+            if holders != 1 || self.disks.iter().any(|disk| disk.is_partly_moved(&mailbox.name)) {
                 mailbox.record_violation(&format!("stays half moved, on {holders} nodes"));
             }
         }
     }
 
     /// Queries each mailbox that is stored entirely on one healthy node. Returns how many there are.
-    async fn check_whole_mailboxes(&self) -> u64 {
+    async fn check_availability(&self) -> u64 {
         let mut checks = 0;
         for mailbox in &self.mailboxes {
             let holders = self.disks.iter().enumerate().filter(|(_, disk)| disk.has_rows(&mailbox.name));
             let [(node, disk)] = Vec::from_iter(holders)[..] else { continue };
-            if self.mesh.running(node).is_none() || self.mesh.is_paused(node) || disk.has_mark(&mailbox.name)
+            if self.mesh.running(node).is_none()
+                || self.mesh.is_paused(node)
+                || disk.is_partly_moved(&mailbox.name)
             {
                 continue;
             }

@@ -12,7 +12,7 @@ use rand::{RngExt, rngs::StdRng};
 use super::service::WorkClient;
 
 /// Maximum number of concurrent calls.
-const BURST: u64 = 8;
+const CONCURRENT_CALLS_MAX: u64 = 8;
 
 /// The pinned client of one caller. When its endpoint is lost, a new client replaces it.
 #[derive(Debug)]
@@ -27,13 +27,13 @@ pub(super) struct Pinned {
 }
 
 impl Pinned {
-    pub(super) const fn of(caller: usize) -> Self {
+    pub(super) const fn new(caller: usize) -> Self {
         Self { caller, generation: 0, client: None, last_number: 0 }
     }
 
     /// Makes a few calls at once. If their endpoint is lost, the next calls use a new client. If
     /// this future is dropped, the client stays pinned.
-    pub(super) async fn ask(
+    pub(super) async fn call_concurrently(
         &mut self,
         ledger: &Ledger,
         client: &WorkClient,
@@ -42,14 +42,14 @@ impl Pinned {
     ) {
         let client = self.client.get_or_insert_with(|| client.pinned()).clone();
         let name = format!("caller {}, pin {}", self.caller, self.generation);
-        let burst = (0..rng.random_range(1..=BURST)).map(|_| {
+        let burst = (0..rng.random_range(1..=CONCURRENT_CALLS_MAX)).map(|_| {
             self.last_number += 1;
             call_once(ledger, &client, &name, (self.last_number, rng.random_bool(0.5)), (limit, millis))
         });
         let burst: Vec<_> = burst.collect();
         let answers = join_all(burst).await;
         if answers.iter().flatten().any(is_lost) {
-            *self = Self { generation: self.generation + 1, ..Self::of(self.caller) };
+            *self = Self { generation: self.generation + 1, ..Self::new(self.caller) };
         }
     }
 }

@@ -7,7 +7,7 @@ use qmesh::testing::{FaultPlan, Link};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 /// Number of kinds of calls. Each seed uses a subset.
-pub(super) const KINDS: usize = 8;
+pub(super) const CALL_KINDS: usize = 8;
 
 /// A mesh, its load and its faults.
 #[derive(Clone, Debug)]
@@ -24,9 +24,9 @@ pub(super) struct Scenario {
     pub(super) one_way_window: u64,
     pub(super) callers: usize,
     /// The relative frequency of each kind of call.
-    pub(super) weights: [u32; KINDS],
+    pub(super) weights: [u32; CALL_KINDS],
     /// The maximum delay between a caller's calls.
-    pub(super) pace: Duration,
+    pub(super) call_delay_max: Duration,
     /// The maximum duration of a handler, in milliseconds.
     pub(super) work_ms: u64,
     /// The fraction of calls that the caller abandons before the response.
@@ -39,9 +39,10 @@ impl Scenario {
     pub(super) fn draw(seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
         let nodes = rng.random_range(2..=7);
-        let mut serving: Vec<_> = (0..nodes).map(|_| rng.random_bool(0.6).then(|| queue(&mut rng))).collect();
-        let always = rng.random_range(0..nodes);
-        serving[always] = Some(queue(&mut rng));
+        let mut serving: Vec<_> =
+            (0..nodes).map(|_| rng.random_bool(0.6).then(|| queue_capacity(&mut rng))).collect();
+        let guaranteed_server = rng.random_range(0..nodes);
+        serving[guaranteed_server] = Some(queue_capacity(&mut rng));
         let millis = |rng: &mut StdRng, most: u64| Duration::from_millis(rng.random_range(0..most));
         let link = match rng.random_range(0..3) {
             0 => Link::default(),
@@ -49,8 +50,8 @@ impl Scenario {
             _ => Link { delay: millis(&mut rng, 5), jitter: millis(&mut rng, 20), loss: 0.02 },
         };
         let mut weights =
-            [(); KINDS].map(|()| if rng.random_bool(0.6) { rng.random_range(1..10) } else { 0 });
-        weights[rng.random_range(0..KINDS)] += 1;
+            [(); CALL_KINDS].map(|()| if rng.random_bool(0.6) { rng.random_range(1..10) } else { 0 });
+        weights[rng.random_range(0..CALL_KINDS)] += 1;
         let duration = Duration::from_secs(rng.random_range(5..30));
         let faults = rng.random_range(0..24);
         Self {
@@ -62,7 +63,7 @@ impl Scenario {
             one_way_window: [1, 4, 16, 64][rng.random_range(0..4)],
             callers: rng.random_range(1..=12),
             weights,
-            pace: millis(&mut rng, 200) + Duration::from_millis(1),
+            call_delay_max: millis(&mut rng, 200) + Duration::from_millis(1),
             work_ms: rng.random_range(1..100),
             abandoned: if rng.random_bool(0.3) { 0.1 } else { 0.0 },
             duration,
@@ -71,17 +72,17 @@ impl Scenario {
     }
 
     /// Shortens the scenario to at most `duration`.
-    pub(super) fn within(mut self, duration: Duration) -> Self {
-        let share = duration.as_secs_f64() / self.duration.as_secs_f64();
-        if share < 1.0 {
+    pub(super) fn shorten_to(mut self, duration: Duration) -> Self {
+        let factor = duration.as_secs_f64() / self.duration.as_secs_f64();
+        if factor < 1.0 {
             self.duration = duration;
-            self.plan.steps.iter_mut().for_each(|(at, _)| *at = at.mul_f64(share));
+            self.plan.steps.iter_mut().for_each(|(at, _)| *at = at.mul_f64(factor));
         }
         self
     }
 }
 
 /// Picks a queue capacity. Short queues shed load, and long queues delay calls.
-fn queue(rng: &mut StdRng) -> usize {
+fn queue_capacity(rng: &mut StdRng) -> usize {
     [1, 2, 8, 64, 1024][rng.random_range(0..5)]
 }

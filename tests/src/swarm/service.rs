@@ -9,7 +9,7 @@ use qmesh::{
 };
 use tokio::time::sleep;
 
-use crate::EXPECTED;
+use crate::EXPECTED_PANIC;
 
 /// One method for each kind of call. `id` is the call's number in the ledger.
 #[qmesh::service(name = "swarm.Work")]
@@ -72,7 +72,7 @@ pub(super) fn is_trusted(node: &str) -> bool {
 
 impl Worker {
     /// Checks, from inside a protected handler, that the caller is authorized.
-    fn check(&self, cx: &Context, id: u64) {
+    fn check_authorized(&self, cx: &Context, id: u64) {
         let caller = cx.caller().name();
         if !is_trusted(caller) {
             self.ledger.violate(format!("call {id} was handled, though {caller} may not make it"));
@@ -90,9 +90,9 @@ impl Worker {
 
     /// Like [`work`](Self::work), but may panic. Only for calls that are not retried: a retry would
     /// panic again.
-    async fn risky_work(&self, id: u64, millis: u64) -> u64 {
+    async fn work_or_panic(&self, id: u64, millis: u64) -> u64 {
         self.work(id, millis).await;
-        assert!(!(id + 1).is_multiple_of(self.panics_every), "{EXPECTED}");
+        assert!(!(id + 1).is_multiple_of(self.panics_every), "{EXPECTED_PANIC}");
         id
     }
 }
@@ -103,15 +103,15 @@ impl Work for Worker {
     }
 
     async fn share(&self, id: u64, millis: u64) -> u64 {
-        self.risky_work(id, millis).await
+        self.work_or_panic(id, millis).await
     }
 
     async fn alone(&mut self, id: u64, millis: u64) -> u64 {
-        self.risky_work(id, millis).await
+        self.work_or_panic(id, millis).await
     }
 
     async fn note(&mut self, id: u64, millis: u64) {
-        self.risky_work(id, millis).await;
+        self.work_or_panic(id, millis).await;
     }
 
     async fn fetch(&self, id: u64, count: u64) -> Receiver<u64> {
@@ -124,21 +124,21 @@ impl Work for Worker {
 
     async fn step(&self, id: u64, client: String, number: u64, millis: u64) -> u64 {
         self.ledger.in_order(&client, number);
-        self.risky_work(id, millis).await
+        self.work_or_panic(id, millis).await
     }
 
     async fn mark(&mut self, id: u64, client: String, number: u64, millis: u64) {
         self.ledger.in_order(&client, number);
-        self.risky_work(id, millis).await;
+        self.work_or_panic(id, millis).await;
     }
 
     async fn vault(&self, cx: &Context, id: u64) -> u64 {
-        self.check(cx, id);
+        self.check_authorized(cx, id);
         self.work(id, 0).await
     }
 
     async fn archive(&self, cx: &Context, id: u64, count: u64) -> Receiver<u64> {
-        self.check(cx, id);
+        self.check_authorized(cx, id);
         self.fetch(id, count).await
     }
 

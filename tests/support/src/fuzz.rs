@@ -60,8 +60,8 @@ const PREFIXES_MAX: usize = 300;
 /// `fuzz/` do not have the same targets, or cargo-fuzz would not run one of them.
 pub fn try_all(prefix: &str, targets: &[Target]) {
     assert_eq!(
-        names(prefix),
-        sorted(targets),
+        target_files(prefix),
+        sorted_names(targets),
         "the files of fuzz/fuzz_targets and the targets of this crate"
     );
     for target in targets {
@@ -75,7 +75,7 @@ impl Target {
     fn check_files(&self) {
         let (name, file) = (self.name, format!("fuzz_targets/{}.rs", self.name));
         let has = |file: &str, part: String| {
-            fs::read_to_string(in_fuzz(file)).is_ok_and(|text| text.replace('\r', "").contains(&part))
+            fs::read_to_string(fuzz_path(file)).is_ok_and(|text| text.replace('\r', "").contains(&part))
         };
         let is_listed = has("Cargo.toml", format!("name = \"{name}\"\npath = \"{file}\""));
         assert!(is_listed, "fuzz/Cargo.toml has no [[bin]] for {file}");
@@ -104,13 +104,13 @@ impl Target {
     }
 
     fn check(&self, bytes: &[u8], peak: &Cell<u64>) -> Result<(), String> {
-        let held = (self.measure)(bytes);
-        peak.set(peak.get().max(held));
-        if held <= self.peak_bytes_max {
+        let allocated = (self.measure)(bytes);
+        peak.set(peak.get().max(allocated));
+        if allocated <= self.peak_bytes_max {
             return Ok(());
         }
         let (length, limit) = (bytes.len(), self.peak_bytes_max);
-        Err(format!("an input of {length} bytes allocated {held} bytes; the limit is {limit}"))
+        Err(format!("an input of {length} bytes allocated {allocated} bytes; the limit is {limit}"))
     }
 }
 
@@ -119,14 +119,14 @@ fn input(corpus: Vec<Vec<u8>>) -> impl Strategy<Value = Vec<u8>> {
     let change = (0_u8..5, any::<Index>(), any::<Index>(), vec(any::<u8>(), 1..8));
     let changed = (prop::sample::select(corpus), vec(change, 1..4)).prop_map(|(mut bytes, changes)| {
         for (kind, at, to, new) in changes {
-            apply(&mut bytes, kind, (at, to), &new);
+            mutate(&mut bytes, kind, (at, to), &new);
         }
         bytes
     });
     prop_oneof![1 => vec(any::<u8>(), 0..RANDOM_BYTES_MAX), 3 => changed]
 }
 
-fn apply(bytes: &mut Vec<u8>, kind: u8, (at, to): (Index, Index), new: &[u8]) {
+fn mutate(bytes: &mut Vec<u8>, kind: u8, (at, to): (Index, Index), new: &[u8]) {
     let (one, other) = (at.index(bytes.len() + 1), to.index(bytes.len() + 1));
     let range = one.min(other)..one.max(other);
     match kind {
@@ -142,14 +142,14 @@ fn apply(bytes: &mut Vec<u8>, kind: u8, (at, to): (Index, Index), new: &[u8]) {
     }
 }
 
-fn sorted(targets: &[Target]) -> Vec<String> {
+fn sorted_names(targets: &[Target]) -> Vec<String> {
     let mut names: Vec<_> = targets.iter().map(|target| target.name.to_owned()).collect();
     names.sort();
     names
 }
 
 /// The targets in `fuzz/` whose names start with `prefix`.
-fn names(prefix: &str) -> Vec<String> {
+fn target_files(prefix: &str) -> Vec<String> {
     let files = entries("fuzz_targets").into_iter();
     let names = files.filter_map(|path| Some(path.file_stem()?.to_string_lossy().into_owned()));
     names.filter(|name| name.starts_with(prefix)).collect()
@@ -165,12 +165,12 @@ fn corpus(target: &str) -> Vec<(String, Vec<u8>)> {
     corpus
 }
 
-fn in_fuzz(path: &str) -> PathBuf {
+fn fuzz_path(path: &str) -> PathBuf {
     PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../../fuzz")).join(path)
 }
 
 fn entries(folder: &str) -> Vec<PathBuf> {
-    let folder = in_fuzz(folder);
+    let folder = fuzz_path(folder);
     let found = fs::read_dir(&folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
     let mut paths: Vec<_> = found.map(|entry| entry.expect("an entry can be read").path()).collect();
     paths.sort();

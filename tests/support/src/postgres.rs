@@ -1,4 +1,5 @@
-//! A PostgreSQL server for one test, from Debian's package. It listens on a Unix socket, and on loopback if asked.
+//! A PostgreSQL server for one test, from Debian's package. It listens on a Unix socket, and on loopback if
+//! asked.
 
 mod pooler;
 
@@ -34,8 +35,8 @@ impl Server {
         server
     }
 
-    /// Starts a server that also listens on 127.0.0.1, with these lines of `pg_hba.conf`. The role `ada` has the
-    /// password `hunter2`.
+    /// Starts a server that also listens on 127.0.0.1, with these lines of `pg_hba.conf`. The role `ada` has
+    /// the password `hunter2`.
     ///
     /// Its directory contains these certificates as `NAME.crt` and `NAME.key`. The server presents `server`.
     ///
@@ -56,7 +57,7 @@ impl Server {
         fs::write(server.file("data/pg_hba.conf"), format!("local all all trust\n{rules}\n"))
             .expect("pg_hba.conf is writable");
         server.configure("listen_addresses = '127.0.0.1'\nssl = on\nssl_ca_file = '../root.crt'");
-        server.show("server");
+        server.restart_with_certificate("server");
         server.sql("CREATE ROLE ada SUPERUSER LOGIN PASSWORD 'hunter2'");
         server
     }
@@ -96,7 +97,7 @@ impl Server {
         self.folder().join(name)
     }
 
-    /// Its port, which is also in the name of its socket.
+    /// The server's port, which is also in the name of its socket.
     #[must_use]
     pub const fn port(&self) -> u16 {
         self.port
@@ -123,7 +124,7 @@ impl Server {
     }
 
     /// Restarts the server with another of its certificates.
-    pub fn show(&self, certificate: &str) {
+    pub fn restart_with_certificate(&self, certificate: &str) {
         self.configure(&format!(
             "ssl_cert_file = '../{certificate}.crt'\nssl_key_file = '../{certificate}.key'"
         ));
@@ -194,9 +195,9 @@ impl Server {
     }
 
     fn run(&self, program: &str, arguments: &[&str]) -> String {
-        let ran = self.command(program).args(arguments).output().expect("PostgreSQL is installed");
-        assert!(ran.status.success(), "{program}: {}", String::from_utf8_lossy(&ran.stderr));
-        String::from_utf8_lossy(&ran.stdout).trim().to_owned()
+        let output = self.command(program).args(arguments).output().expect("PostgreSQL is installed");
+        assert!(output.status.success(), "{program}: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8_lossy(&output.stdout).trim().to_owned()
     }
 
     fn command(&self, program: &str) -> Command {

@@ -97,27 +97,27 @@ impl Subprocess {
     }
 
     /// Writes a line to the standard input.
-    pub async fn say(&mut self, line: &str) {
+    pub async fn write_line(&mut self, line: &str) {
         self.stdin().write_all(format!("{line}\n").as_bytes()).await.expect("the program reads its input");
     }
 
     /// The next line of the standard output, or `None` at its end.
-    pub async fn hear(&mut self) -> Option<String> {
+    pub async fn read_line(&mut self) -> Option<String> {
         self.stdout.next_line().await
     }
 
     /// Skips to the next line of the standard output that contains `text`, and returns that line.
-    pub async fn says(&mut self, text: &str) -> String {
+    pub async fn wait_for_stdout(&mut self, text: &str) -> String {
         self.stdout.find(text).await
     }
 
     /// Skips to the next line of the standard error that contains `text`, and returns that line.
-    pub async fn logs(&mut self, text: &str) -> String {
+    pub async fn wait_for_stderr(&mut self, text: &str) -> String {
         self.stderr.find(text).await
     }
 
     /// Closes the standard output.
-    pub fn stop_listening(&mut self) {
+    pub fn close_stdout(&mut self) {
         self.stdout = Output(None);
     }
 
@@ -135,11 +135,11 @@ impl Subprocess {
     /// Closes the standard input, and waits for the exit.
     pub async fn ended(mut self) -> ProcessOutput {
         self.stdin = None;
-        self.ended_by_itself().await
+        self.wait_for_exit().await
     }
 
     /// Waits for the exit, while the standard input stays open.
-    pub async fn ended_by_itself(mut self) -> ProcessOutput {
+    pub async fn wait_for_exit(mut self) -> ProcessOutput {
         let (stdout, stderr) = (self.stdout.rest().await, self.stderr.rest().await);
         let status = timeout(STEP_TIMEOUT, self.child.wait()).await.expect("the program exits in time");
         ProcessOutput { code: status.expect("a child has a status").code().unwrap_or(-1), stdout, stderr }

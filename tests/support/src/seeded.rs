@@ -8,7 +8,7 @@ use proptest::{
 /// Tests a property with random values.
 ///
 /// # Panics
-/// The property does not hold.
+/// Panics if the property does not hold for some value.
 pub fn run<S: Strategy>(values: &S, property: impl Fn(S::Value)) {
     let config = Config { cases: 1_000, failure_persistence: None, ..Config::default() };
     let rng = TestRng::from_seed(RngAlgorithm::ChaCha, &[7; 32]);

@@ -2,11 +2,11 @@
 
 use std::{io, os::unix::net::UnixDatagram};
 
-/// The next notification.
+/// Receives the next notification.
 ///
 /// # Errors
-/// The read timeout of the socket has passed.
-pub fn hear(socket: &UnixDatagram) -> io::Result<String> {
+/// Fails if the read timeout of the socket has passed.
+pub fn next_notification(socket: &UnixDatagram) -> io::Result<String> {
     let mut text = [0; 256];
     loop {
         match socket.recv(&mut text) {

@@ -53,7 +53,8 @@ pub(crate) fn graph(files: &[&Source]) -> Graph {
     let is_product = |name: &str| !name.split('/').any(|part| HARNESSES.contains(&part));
     let edges = |(name, references): &(&str, &[Reference])| {
         let imports = references.iter().filter(|reference| reference.exported_as.is_none());
-        let used = imports.filter_map(|reference| resolver.definer(resolver.absolute(name, reference)?));
+        let used =
+            imports.filter_map(|reference| resolver.defining_module(resolver.absolute(name, reference)?));
         (
             (*name).to_owned(),
             used.filter(|used| used != name && is_product(used)).map(str::to_owned).collect(),
@@ -92,7 +93,7 @@ impl Resolver<'_> {
     }
 
     /// The module that defines the item at a path, or `None` if the item is re-exported from another crate.
-    fn definer(&self, mut path: Vec<String>) -> Option<&str> {
+    fn defining_module(&self, mut path: Vec<String>) -> Option<&str> {
         for _ in 0..REEXPORTS_MAX {
             let is_known =
                 |prefix: &[String]| self.modules.contains_key(prefix) || self.exports.contains_key(prefix);

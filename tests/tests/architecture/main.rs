@@ -1,5 +1,5 @@
-//! Checks the architecture against the sources: dependencies between crates, layers within each crate, the places that may
-//! use a library, and the layout of files.
+//! Checks the architecture against the sources: dependencies between crates, layers within each crate, the
+//! places that may use a library, and the layout of files.
 
 mod crates;
 mod imports;
@@ -133,7 +133,7 @@ fn packages_depend_in_one_direction() {
 
 #[test]
 fn wrapped_libraries_are_used_by_their_owner_only() {
-    let hidden = [
+    let wrapped = [
         ("quinn", "qmesh-transport"),
         ("rustls", "qmesh-transport"),
         ("tungstenite", "qmesh-transport"),
@@ -151,8 +151,8 @@ fn wrapped_libraries_are_used_by_their_owner_only() {
     let packages = packages();
     let mut rule = Rule::new("only the crate that wraps a library may use it");
     for Package { name, directory, dependencies } in packages.values() {
-        let files: Vec<_> = FILES.iter().filter(|file| belongs(&file.path, directory)).collect();
-        for (dependency, owner) in hidden.iter().filter(|(_, owner)| owner != name) {
+        let files: Vec<_> = FILES.iter().filter(|file| belongs_to_package(&file.path, directory)).collect();
+        for (dependency, owner) in wrapped.iter().filter(|(_, owner)| owner != name) {
             let violation = || format!("{name} depends on {dependency}, which only {owner} may");
             let exception =
                 exceptions.iter().find(|(package, library, _)| package == name && library == dependency);
@@ -162,7 +162,7 @@ fn wrapped_libraries_are_used_by_their_owner_only() {
                 if !source.content.contains(&path) {
                     continue;
                 }
-                for (line, _) in source.code().filter(|(_, line)| names(line, &path)) {
+                for (line, _) in source.code().filter(|(_, line)| mentions(line, &path)) {
                     rule.require(exception.is_some_and(|(_, _, allowed)| file == allowed), || {
                         format!("{file}:{line} uses {dependency}")
                     });
@@ -174,7 +174,7 @@ fn wrapped_libraries_are_used_by_their_owner_only() {
 }
 
 /// Whether a file belongs to the package in `directory`, and not to a package nested in it.
-fn belongs(file: &str, directory: &Path) -> bool {
+fn belongs_to_package(file: &str, directory: &Path) -> bool {
     let mut above = root().join(file);
     while above.pop() {
         if above.join("Cargo.toml").exists() {
@@ -185,7 +185,7 @@ fn belongs(file: &str, directory: &Path) -> bool {
 }
 
 /// Whether a line contains `path`, other than as the suffix of a longer identifier or path.
-fn names(line: &str, path: &str) -> bool {
+fn mentions(line: &str, path: &str) -> bool {
     let is_word = |character: char| character.is_alphanumeric() || "_\"'`:".contains(character);
     line.match_indices(path).any(|(at, _)| !line[..at].ends_with(is_word))
 }
@@ -195,8 +195,8 @@ fn only_one_module_of_discovery_uses_chitchat() {
     let mut rule = Rule::new("only discovery/src/gossip uses chitchat");
     for source @ Source { path: file, .. } in sources(&packages(), &["qmesh-discovery"]) {
         let inside = file.starts_with("discovery/src/gossip.rs") || file.starts_with("discovery/src/gossip/");
-        let named = source.code().any(|(_, line)| names(line, "chitchat::"));
-        rule.require(inside || !named, || file.clone());
+        let is_mentioned = source.code().any(|(_, line)| mentions(line, "chitchat::"));
+        rule.require(inside || !is_mentioned, || file.clone());
     }
     rule.check();
 }
@@ -205,11 +205,11 @@ fn only_one_module_of_discovery_uses_chitchat() {
 fn one_module_of_transport_selects_the_crypto_provider() {
     let mut rule = Rule::new("transport/src/crypto.rs chooses between aws-lc and ring");
     for source @ Source { path: file, .. } in sources(&packages(), &["qmesh-transport"]) {
-        let named = source.code().any(|(_, line)| {
+        let is_mentioned = source.code().any(|(_, line)| {
             let mut words = line.split(|character: char| !character.is_alphanumeric() && character != '_');
             words.any(|word| word == "aws_lc_rs" || word == "ring")
         });
-        rule.require(file == "transport/src/crypto.rs" || !named, || file.clone());
+        rule.require(file == "transport/src/crypto.rs" || !is_mentioned, || file.clone());
     }
     rule.check();
 }
@@ -237,8 +237,10 @@ fn only_wire_code_uses_prost() {
     ];
     let mut rule = Rule::new("only code that encodes or decodes wire messages uses prost");
     for source @ Source { path: file, .. } in sources(&packages(), &LIBRARIES) {
-        let named = source.code().any(|(_, line)| names(line, "prost::"));
-        rule.require(!named || allowed.iter().any(|allowed| file.starts_with(allowed)), || file.clone());
+        let is_mentioned = source.code().any(|(_, line)| mentions(line, "prost::"));
+        rule.require(!is_mentioned || allowed.iter().any(|allowed| file.starts_with(allowed)), || {
+            file.clone()
+        });
     }
     rule.check();
 }
@@ -249,8 +251,8 @@ fn one_module_of_the_runtime_uses_opentelemetry() {
     for source @ Source { path: file, .. } in sources(&packages(), &LIBRARIES) {
         let inside = file == "runtime/src/telemetry.rs" || file.starts_with("runtime/src/telemetry/");
         let all = ["opentelemetry::", "opentelemetry_sdk::", "opentelemetry_otlp::", "prometheus::"];
-        let named = source.code().any(|(_, line)| all.iter().any(|path| names(line, path)));
-        rule.require(inside || !named, || file.clone());
+        let is_mentioned = source.code().any(|(_, line)| all.iter().any(|path| mentions(line, path)));
+        rule.require(inside || !is_mentioned, || file.clone());
     }
     rule.check();
 }
@@ -267,8 +269,10 @@ fn only_http_code_uses_hyper() {
     ];
     for source @ Source { path: file, .. } in sources(&packages(), &LIBRARIES) {
         let all = ["hyper::", "hyper_util::", "http_body_util::"];
-        let named = source.code().any(|(_, line)| all.iter().any(|path| names(line, path)));
-        rule.require(!named || allowed.iter().any(|allowed| file.starts_with(allowed)), || file.clone());
+        let is_mentioned = source.code().any(|(_, line)| all.iter().any(|path| mentions(line, path)));
+        rule.require(!is_mentioned || allowed.iter().any(|allowed| file.starts_with(allowed)), || {
+            file.clone()
+        });
     }
     rule.check();
 }
@@ -290,23 +294,24 @@ fn one_file_of_the_runtime_spawns() {
 #[test]
 fn simulated_code_is_deterministic() {
     let mut rule = Rule::new("a simulation must replay exactly from its seed (ARCHITECTURE.md, Simulation)");
-    let simulated = |file: &str| {
+    let is_simulated = |file: &str| {
         let gossip = file.starts_with("discovery/src/gossip.rs") || file.starts_with("discovery/src/gossip/");
-        let real = file.starts_with("transport/src/quic") || file.starts_with("transport/src/identity");
-        !gossip && !real
+        let is_real_io = file.starts_with("transport/src/quic") || file.starts_with("transport/src/identity");
+        !gossip && !is_real_io
     };
     let sources = sources(&packages(), &["qmesh-transport", "qmesh-discovery", "qmesh"]);
-    for source @ Source { path: file, .. } in sources.into_iter().filter(|source| simulated(&source.path)) {
+    for source @ Source { path: file, .. } in sources.into_iter().filter(|source| is_simulated(&source.path))
+    {
         let lines: Vec<_> = source.code().collect();
         for (at, (number, line)) in lines.iter().enumerate() {
             let next = lines.get(at + 1).map_or("", |(_, next)| next.trim());
-            let place = || format!("{file}:{number} {}", line.trim());
-            rule.require(!line.contains("select! {") || next == "biased;", place);
+            let location = || format!("{file}:{number} {}", line.trim());
+            rule.require(!line.contains("select! {") || next == "biased;", location);
             let random_sources =
                 ["rand::random", "rand::rng(", "sync::watch", "thread_rng", "SystemTime::now"];
             let allowed = ["runtime/src/random.rs", "runtime/src/time/wall_clock.rs"];
             let is_random = random_sources.iter().any(|name| line.contains(name));
-            rule.require(!is_random || allowed.contains(&file.as_str()), place);
+            rule.require(!is_random || allowed.contains(&file.as_str()), location);
         }
     }
     rule.check();
@@ -332,7 +337,7 @@ fn only_the_run_module_touches_process_state() {
     for source @ Source { path: file, .. } in sources(&packages(), &LIBRARIES) {
         let inside = file == "runtime/src/run.rs" || file.starts_with("runtime/src/run/");
         for (line, text) in source.code().filter(|_| !inside) {
-            rule.require(!process_apis.iter().any(|named| text.contains(named)), || {
+            rule.require(!process_apis.iter().any(|api| text.contains(api)), || {
                 format!("{file}:{line} {}", text.trim())
             });
         }
@@ -367,7 +372,7 @@ fn every_file_has_a_header_and_is_compiled() {
         let is_fixture = file.contains("/compile_fail/");
         header.require(is_fixture || content.starts_with("//!"), || file.clone());
         mods.require(!file.ends_with("/mod.rs"), || file.clone());
-        dead.require(is_fixture || is_in_use(file), || file.clone());
+        dead.require(is_fixture || is_compiled(file), || file.clone());
     }
     header.check();
     mods.check();
@@ -375,18 +380,18 @@ fn every_file_has_a_header_and_is_compiled() {
 }
 
 /// Whether the file is the root of a cargo target, or its parent declares it as a module.
-fn is_in_use(file: &str) -> bool {
+fn is_compiled(file: &str) -> bool {
     let path = Path::new(file);
     let (Some(stem), Some(directory)) = (path.file_stem(), path.parent()) else { return false };
     let stem = stem.to_string_lossy();
-    let stands_alone = matches!(&*stem, "main" | "lib" | "build")
+    let is_target_root = matches!(&*stem, "main" | "lib" | "build")
         || ["tests", "examples", "benches", "bin", "fuzz_targets"]
             .iter()
             .any(|name| directory.ends_with(name));
-    if stands_alone {
+    if is_target_root {
         return true;
     }
-    let beside = ["main.rs", "lib.rs"].map(|name| directory.join(name));
+    let crate_roots = ["main.rs", "lib.rs"].map(|name| directory.join(name));
     let above = directory.with_extension("rs");
     let declares = |content: &str| {
         let declaration = format!("mod {stem};");
@@ -396,6 +401,6 @@ fn is_in_use(file: &str) -> bool {
     };
     FILES.iter().any(|Source { path: file, content, .. }| {
         let file = Path::new(file);
-        (file == above || beside.iter().any(|beside| beside == file)) && declares(content)
+        (file == above || crate_roots.iter().any(|root| root == file)) && declares(content)
     })
 }

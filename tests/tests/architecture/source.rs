@@ -39,12 +39,12 @@ pub(crate) struct Reference {
 struct Parsed {
     /// The lines of the file, with test code replaced by spaces.
     lines: Vec<String>,
-    found: Found,
+    collector: Collector,
 }
 
 /// The results of a walk over a syntax tree.
 #[derive(Default)]
-struct Found {
+struct Collector {
     references: Vec<Reference>,
     test_spans: Vec<(LineColumn, LineColumn)>,
     /// Modules that are declared as `#[cfg(test)] mod NAME;`.
@@ -92,7 +92,7 @@ impl Source {
 
     /// The `use` declarations, and the paths that start with `crate` or `super`, outside of test code.
     pub(crate) fn references(&self) -> &[Reference] {
-        &self.parsed().found.references
+        &self.parsed().collector.references
     }
 
     /// Whether the file's module, or one of its ancestors, is declared under `#[cfg(test)]`.
@@ -104,7 +104,7 @@ impl Source {
         let mut parents = FILES.iter().filter(|file| parents.contains(&file.path) && file.path != self.path);
         parents.any(|parent| {
             let is_root = parent.path.ends_with("/lib.rs") || parent.path.ends_with("/main.rs");
-            parent.parsed().found.test_modules.contains(name) || (!is_root && parent.is_test_module())
+            parent.parsed().collector.test_modules.contains(name) || (!is_root && parent.is_test_module())
         })
     }
 
@@ -112,19 +112,20 @@ impl Source {
         self.parsed.get_or_init(|| {
             let tree =
                 syn::parse_file(&self.content).unwrap_or_else(|error| panic!("{}: {error}", self.path));
-            let mut found = Found::default();
-            found.visit_file(&tree);
+            let mut collector = Collector::default();
+            collector.visit_file(&tree);
             let blanked = |(line, text): (usize, &str)| {
                 let blank = |(column, character)| {
                     let at = LineColumn { line, column };
-                    let is_test = found.test_spans.iter().any(|(start, end)| (*start..*end).contains(&at));
+                    let is_test =
+                        collector.test_spans.iter().any(|(start, end)| (*start..*end).contains(&at));
                     if is_test { ' ' } else { character }
                 };
-                let is_touched =
-                    found.test_spans.iter().any(|(start, end)| (start.line..=end.line).contains(&line));
-                if is_touched { text.chars().enumerate().map(blank).collect() } else { text.to_owned() }
+                let has_test_code =
+                    collector.test_spans.iter().any(|(start, end)| (start.line..=end.line).contains(&line));
+                if has_test_code { text.chars().enumerate().map(blank).collect() } else { text.to_owned() }
             };
-            Parsed { lines: (1..).zip(self.content.lines()).map(blanked).collect(), found }
+            Parsed { lines: (1..).zip(self.content.lines()).map(blanked).collect(), collector }
         })
     }
 }
@@ -140,15 +141,16 @@ fn requires_test(predicate: &Meta) -> bool {
     !list.path.is_ident("not") && operands.iter().any(requires_test)
 }
 
-impl Found {
-    /// Visits a node that can have attributes, and discards its references if it is test code. Returns whether it is.
+impl Collector {
+    /// Visits a node that can have attributes, and discards its references if it is test code. Returns
+    /// whether it is.
     fn node(&mut self, node: &impl Spanned, walk: impl FnOnce(&mut Self)) -> bool {
-        let (outer, known) = (std::mem::take(&mut self.is_test), self.references.len());
+        let (outer, reference_count) = (std::mem::take(&mut self.is_test), self.references.len());
         walk(self);
         let is_test = std::mem::replace(&mut self.is_test, outer);
         if is_test {
             let span = node.span();
-            self.references.truncate(known);
+            self.references.truncate(reference_count);
             self.test_spans.push((span.start(), span.end()));
         }
         is_test
@@ -202,12 +204,12 @@ impl Found {
 macro_rules! nodes_with_attributes {
     ($($visit:ident: $node:ident),*) => {$(
         fn $visit(&mut self, node: &'ast syn::$node) {
-            self.node(node, |found| visit::$visit(found, node));
+            self.node(node, |collector| visit::$visit(collector, node));
         }
     )*};
 }
 
-impl<'ast> Visit<'ast> for Found {
+impl<'ast> Visit<'ast> for Collector {
     nodes_with_attributes! {
         visit_impl_item: ImplItem, visit_trait_item: TraitItem, visit_stmt: Stmt, visit_expr: Expr, visit_arm: Arm,
         visit_field: Field, visit_field_value: FieldValue, visit_field_pat: FieldPat, visit_variant: Variant,
@@ -215,7 +217,7 @@ impl<'ast> Visit<'ast> for Found {
     }
 
     fn visit_item(&mut self, item: &'ast syn::Item) {
-        if self.node(item, |found| visit::visit_item(found, item))
+        if self.node(item, |collector| visit::visit_item(collector, item))
             && let syn::Item::Mod(module) = item
         {
             self.test_modules.insert(module.ident.to_string());

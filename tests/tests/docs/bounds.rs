@@ -143,10 +143,8 @@ fn constants() -> Vec<(String, String)> {
             if path.is_dir() && !path.ends_with("tests") {
                 directories.push(path);
             } else if path.extension().is_some_and(|extension| extension == "rs") {
-                let file = path
-                    .strip_prefix(root())
-                    .expect("it is in the workspace")
-                    .with_extension("the file is in the workspace");
+                let file =
+                    path.strip_prefix(root()).expect("the file is in the workspace").with_extension("");
                 let parts = file.iter().map(|part| part.to_string_lossy()).filter(|part| part != "src");
                 let module = parts.collect::<Vec<_>>().join("::");
                 let text = read(&path);
@@ -186,40 +184,44 @@ fn integer(expression: &str) -> Option<u64> {
 #[test]
 fn every_setting_has_one_row_with_its_default() {
     let mut settings = settings();
-    let mut wrong = Vec::new();
+    let mut mismatches = Vec::new();
     for Row { headings, cells } in rows().iter().filter(|row| !row.lists_constants()) {
         let name = (headings[0].clone(), cells[0].clone());
-        let written: Defaults = cells[1].split(" / ").map(|preset| quantities(preset, " to ")).collect();
+        let documented: Defaults = cells[1].split(" / ").map(|preset| quantities(preset, " to ")).collect();
         match settings.remove(&name) {
-            None => wrong.push(format!("{name:?} is not a setting, or has two rows")),
-            Some(defaults) if defaults == written => {}
-            Some(defaults) => wrong.push(format!("{name:?} is {defaults:?}, but the page has {}", cells[1])),
+            None => mismatches.push(format!("{name:?} is not a setting, or has two rows")),
+            Some(defaults) if defaults == documented => {}
+            Some(defaults) => {
+                mismatches.push(format!("{name:?} is {defaults:?}, but the page has {}", cells[1]))
+            }
         }
     }
-    wrong.extend(settings.keys().map(|name| format!("{name:?} has no row")));
-    assert!(wrong.is_empty(), "docs/reference/limits.md:\n{}", wrong.join("\n"));
+    mismatches.extend(settings.keys().map(|name| format!("{name:?} has no row")));
+    assert!(mismatches.is_empty(), "docs/reference/limits.md:\n{}", mismatches.join("\n"));
 }
 
 #[test]
 fn every_fixed_limit_equals_its_constant() {
     let constants = constants();
-    let (mut wrong, mut compared) = (Vec::new(), 0);
+    let (mut mismatches, mut compared) = (Vec::new(), 0);
     for Row { cells, .. } in rows().iter().filter(|row| row.lists_constants()) {
-        let (written, names) = (quantities(&cells[1], "; "), cells[2].split("; "));
-        assert_eq!(written.len(), names.clone().count(), "each value needs a constant: {cells:?}");
-        for (name, written) in names.zip(written) {
+        let (documented, names) = (quantities(&cells[1], "; "), cells[2].split("; "));
+        assert_eq!(documented.len(), names.clone().count(), "each value needs a constant: {cells:?}");
+        for (name, documented) in names.zip(documented) {
             let suffix = format!("::{name}");
             let found: Vec<_> = constants.iter().filter(|(path, _)| path.ends_with(&suffix)).collect();
             match found[..] {
-                [(_, expression)] if evaluate(expression) == Some(written) => compared += 1,
+                [(_, expression)] if evaluate(expression) == Some(documented) => compared += 1,
                 [(_, expression)] => {
-                    wrong.push(format!("{name} is {expression}, but the page has {}", cells[1]))
+                    mismatches.push(format!("{name} is {expression}, but the page has {}", cells[1]))
                 }
-                _ => wrong.push(format!("{name} must match exactly one constant, and matches {found:?}")),
+                _ => {
+                    mismatches.push(format!("{name} must match exactly one constant, and matches {found:?}"))
+                }
             }
         }
     }
-    assert!(wrong.is_empty(), "docs/reference/limits.md:\n{}", wrong.join("\n"));
+    assert!(mismatches.is_empty(), "docs/reference/limits.md:\n{}", mismatches.join("\n"));
     assert!(compared > 40, "only {compared} constants were compared");
 }
 

@@ -57,7 +57,7 @@ fn sources(text: &str) -> Vec<String> {
 
 /// The anchors of the headings in `text`, as GitHub generates them.
 fn anchors(text: &str) -> BTreeSet<String> {
-    let mut times = BTreeMap::new();
+    let mut occurrences = BTreeMap::new();
     let mut is_code = false;
     let mut anchors = BTreeSet::new();
     for line in text.lines() {
@@ -66,9 +66,10 @@ fn anchors(text: &str) -> BTreeSet<String> {
         if is_code || heading.len() == line.len() || !heading.starts_with(' ') {
             continue;
         }
-        let kept = |each: &char| each.is_alphanumeric() || " -_".contains(*each);
-        let anchor = heading.trim().to_lowercase().chars().filter(kept).collect::<String>().replace(' ', "-");
-        let before = times.entry(anchor.clone()).or_insert(0);
+        let is_allowed = |each: &char| each.is_alphanumeric() || " -_".contains(*each);
+        let anchor =
+            heading.trim().to_lowercase().chars().filter(is_allowed).collect::<String>().replace(' ', "-");
+        let before = occurrences.entry(anchor.clone()).or_insert(0);
         anchors.insert(if *before == 0 { anchor } else { format!("{anchor}-{before}") });
         *before += 1;
     }
@@ -96,8 +97,8 @@ fn every_link_leads_to_a_file_and_heading_that_exist() {
     for document in files("md") {
         let text = fs::read_to_string(&document).expect("a document is text");
         // Skip external links and intra-doc links.
-        let is_ours = |link: &String| !link.contains("://") && !link.contains("::");
-        for link in links(&text).into_iter().filter(is_ours) {
+        let is_local = |link: &String| !link.contains("://") && !link.contains("::");
+        for link in links(&text).into_iter().filter(is_local) {
             count += 1;
             if let Some(why_broken) = why_broken(&document, &link) {
                 let document =
@@ -113,12 +114,12 @@ fn every_link_leads_to_a_file_and_heading_that_exist() {
 #[test]
 fn every_source_file_that_a_page_names_exists() {
     // These names are only examples.
-    let invented = ["foo.rs", "foo/tests.rs", "mod.rs", "tests/mesh.rs"];
+    let placeholders = ["foo.rs", "foo/tests.rs", "mod.rs", "tests/mesh.rs"];
     let known = files("rs");
     let (mut missing, mut count) = (Vec::new(), 0);
     for document in files("md") {
         let text = fs::read_to_string(&document).expect("a document is text");
-        for source in sources(&text).iter().filter(|source| !invented.contains(&source.as_str())) {
+        for source in sources(&text).iter().filter(|source| !placeholders.contains(&source.as_str())) {
             count += 1;
             if !known.iter().any(|file| file.ends_with(source)) {
                 let document =

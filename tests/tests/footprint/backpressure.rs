@@ -18,12 +18,14 @@ const ITEM_BYTES: usize = 64 * 1024;
 const ITEMS: u64 = 16 * 1024;
 const GROWTH_MAX: u64 = 10 << 20;
 
+/// The producer.
 #[qmesh::service(name = "tests.Well")]
 trait Well {
     /// Sends a gigabyte, as fast as the caller reads it.
     async fn draw(&self, cx: &Context) -> Receiver<String>;
 }
 
+/// The service between the producer and the consumer.
 #[qmesh::service(name = "tests.Pipe")]
 trait Pipe {
     /// Forwards the stream of `Well`.
@@ -31,14 +33,14 @@ trait Pipe {
 }
 
 #[derive(Clone, Default)]
-struct Spring {
-    drawn: Arc<AtomicU64>,
+struct Producer {
+    produced: Arc<AtomicU64>,
     saw_consumer_close: Arc<AtomicBool>,
 }
 
-struct Hose;
+struct Forwarder;
 
-impl Well for Spring {
+impl Well for Producer {
     async fn draw(&self, cx: &Context) -> Receiver<String> {
         let (sender, receiver) = stream(16);
         let own = self.clone();
@@ -48,7 +50,7 @@ impl Well for Spring {
                     own.saw_consumer_close.store(true, Relaxed);
                     return;
                 }
-                own.drawn.fetch_add(1, Relaxed);
+                own.produced.fetch_add(1, Relaxed);
             }
             sender.finish();
         });
@@ -56,7 +58,7 @@ impl Well for Spring {
     }
 }
 
-impl Pipe for Hose {
+impl Pipe for Forwarder {
     async fn draw(&self, cx: &Context) -> Result<Receiver<String>, Failure> {
         cx.client::<WellClient>().draw().await
     }
@@ -69,14 +71,15 @@ async fn a_consumer_two_hops_away_that_does_not_read_stops_the_producer() -> Res
             .await;
     }
     let mesh = TestMesh::new();
-    let spring = Spring::default();
-    let served = spring.clone();
+    let producer = Producer::default();
+    let served = producer.clone();
     let well = WellServer::new(move || served.clone());
     let source = mesh.quic_node("source", None).serve(well).start().await?;
-    let between = mesh.quic_node("between", Some(&source)).serve(PipeServer::new(|| Hose)).start().await?;
+    let between =
+        mesh.quic_node("between", Some(&source)).serve(PipeServer::new(|| Forwarder)).start().await?;
     let guest = mesh.quic_node("guest", Some(&source)).start().await?;
     let nodes = [source, between, guest];
-    watch::agree(&nodes, secs(10)).await;
+    watch::converged(&nodes, secs(10)).await;
     let client = nodes[2].client::<PipeClient>();
     // A first run, so that memory which is allocated only once does not count.
     let mut items = client.draw().await?;
@@ -84,31 +87,31 @@ async fn a_consumer_two_hops_away_that_does_not_read_stops_the_producer() -> Res
         ensure!(items.recv().await?.is_some_and(|item| item.len() == ITEM_BYTES), "an item is missing");
     }
     drop(items);
-    let is_over = || spring.saw_consumer_close.load(Relaxed);
-    watch::within(secs(30), "the producer learns that the consumer has gone", is_over).await;
+    let saw_close = || producer.saw_consumer_close.load(Relaxed);
+    watch::within(secs(30), "the producer learns that the consumer has gone", saw_close).await;
 
-    let (before, drawn_before) = (resident_bytes()?, spring.drawn.load(Relaxed));
+    let (before, produced_before) = (resident_bytes()?, producer.produced.load(Relaxed));
     let mut items = client.draw().await?;
     let mut peak_growth = 0;
     for _ in 0..20 {
         sleep(millis(100)).await;
         peak_growth = peak_growth.max(resident_bytes()?.saturating_sub(before));
     }
-    let drawn = spring.drawn.load(Relaxed) - drawn_before;
+    let produced = producer.produced.load(Relaxed) - produced_before;
     println!(
-        "1 GiB on offer, nothing read: {drawn} items of 64 KiB were drawn, memory grew by {} KiB",
+        "1 GiB on offer, nothing read: {produced} items of 64 KiB were drawn, memory grew by {} KiB",
         peak_growth / 1024
     );
     ensure!(peak_growth < GROWTH_MAX, "memory grew by {peak_growth} bytes");
-    ensure!(drawn < ITEMS / 50, "{drawn} items were drawn though none was read");
+    ensure!(produced < ITEMS / 50, "{produced} items were drawn though none was read");
     sleep(millis(500)).await;
-    ensure!(spring.drawn.load(Relaxed) - drawn_before == drawn, "the producer was not blocked");
+    ensure!(producer.produced.load(Relaxed) - produced_before == produced, "the producer was not blocked");
 
     // The producer resumes once the consumer reads again.
-    for _ in 0..drawn + 100 {
+    for _ in 0..produced + 100 {
         ensure!(items.recv().await?.is_some_and(|item| item.len() == ITEM_BYTES), "an item is missing");
     }
     drop(items);
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
     Ok(())
 }

@@ -37,14 +37,14 @@ trait Belt {
 }
 
 #[derive(Clone, Default)]
-struct Packer {
+struct SlowService {
     handled: Arc<AtomicU64>,
     out_of_order: Arc<AtomicBool>,
 }
 
-impl Belt for Packer {
+impl Belt for SlowService {
     async fn put(&mut self, number: u64, ballast: String) {
-        // Slower than the client sends.
+        // Burn CPU time, so that the service is slower than the client.
         for _ in 0..3 {
             black_box(ballast.bytes().map(u64::from).sum::<u64>());
         }
@@ -58,21 +58,18 @@ impl Belt for Packer {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hundred_thousand_sends_flat_out_are_handled_in_order_in_bounded_memory() -> Result<()> {
+async fn sends_at_full_speed_are_handled_in_order_in_bounded_memory() -> Result<()> {
     if !is_isolated() {
-        return run_isolated(
-            "flat_out::a_hundred_thousand_sends_flat_out_are_handled_in_order_in_bounded_memory",
-        )
-        .await;
+        return run_isolated("flat_out::sends_at_full_speed_are_handled_in_order_in_bounded_memory").await;
     }
     let mesh = TestMesh::new();
-    let packer = Packer::default();
-    let served = packer.clone();
+    let slow_service = SlowService::default();
+    let served = slow_service.clone();
     let belt = BeltServer::new(move || served.clone());
     let serving = mesh.quic_node("serving", None).serve(belt).start().await?;
     let guest = mesh.quic_node("guest", Some(&serving)).start().await?;
     let nodes = [serving, guest];
-    watch::agree(&nodes, secs(10)).await;
+    watch::converged(&nodes, secs(10)).await;
     let client = nodes[1].client::<BeltClient>().pinned();
     client.count().await?;
 
@@ -83,12 +80,12 @@ async fn a_hundred_thousand_sends_flat_out_are_handled_in_order_in_bounded_memor
         let mut backlog_max = 0;
         for number in 0..SENDS {
             client.put(number, ballast.clone()).timeout(secs(60)).await?;
-            backlog_max = backlog_max.max(number + 1 - packer.handled.load(Relaxed).min(number + 1));
+            backlog_max = backlog_max.max(number + 1 - slow_service.handled.load(Relaxed).min(number + 1));
         }
         let sent_after = start.elapsed();
         let handled = client.count().timeout(secs(60)).await?;
         ensure!(handled == SENDS, "{handled} were handled");
-        ensure!(!packer.out_of_order.load(Relaxed), "some were handled out of order");
+        ensure!(!slow_service.out_of_order.load(Relaxed), "some were handled out of order");
         Ok((sent_after, backlog_max))
     });
     tokio::pin!(sending);
@@ -108,6 +105,6 @@ async fn a_hundred_thousand_sends_flat_out_are_handled_in_order_in_bounded_memor
     );
     ensure!(backlog_max > 1000, "only {backlog_max} sends were queued: the sender was not ahead");
     ensure!(grown < GROWTH_MAX, "memory grew by {grown} bytes");
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
     Ok(())
 }

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use qmesh::{Address, Identity};
 use qmesh_tests::{
     Process, millis, secs,
-    stranger::{Stranger, frame, header, kind, open, opening, read_frame},
+    stranger::{Stranger, frame, header, kind, open, open_request, read_frame},
 };
 use tokio::{
     net::UdpSocket,
@@ -46,7 +46,7 @@ impl Target {
     }
 
     /// Returns the node's peak memory growth while `attack` runs.
-    async fn grows_by(&self, attack: impl Future<Output = Result<()>>) -> Result<u64> {
+    async fn peak_growth_during(&self, attack: impl Future<Output = Result<()>>) -> Result<u64> {
         let before = self.process.resident_bytes()?;
         let mut peak = before;
         let mut attack = std::pin::pin!(attack);
@@ -80,7 +80,7 @@ async fn a_peer_without_a_certificate_uses_less_than_a_megabyte() -> Result<()> 
         let dials = (0..PEERS).map(async |number| {
             if number % 2 == 0 {
                 let stranger = Stranger::over_quic(&foreign, target.address.clone())?;
-                ensure!(stranger.knock().await.is_err(), "a certificate of another CA was accepted");
+                ensure!(stranger.dial().await.is_err(), "a certificate of another CA was accepted");
                 return Ok(());
             }
             // The relay drops the node's responses.
@@ -94,17 +94,17 @@ async fn a_peer_without_a_certificate_uses_less_than_a_megabyte() -> Result<()> 
                 }
                 Ok::<_, anyhow::Error>(())
             };
-            let dialled = timeout(secs(4), async { tokio::join!(forward, stranger.knock()).1.is_ok() }).await;
+            let dialled = timeout(secs(4), async { tokio::join!(forward, stranger.dial()).1.is_ok() }).await;
             ensure!(!dialled.unwrap_or(false), "a handshake completed without the node's responses");
             Ok(())
         });
         join_all(dials).await.into_iter().collect()
     };
-    let grown = target.grows_by(attack).await?;
-    let each = grown / PEERS;
-    println!("{PEERS} peers without a certificate: {} KiB, {} KiB each", grown >> 10, each >> 10);
+    let growth = target.peak_growth_during(attack).await?;
+    let each = growth / PEERS;
+    println!("{PEERS} peers without a certificate: {} KiB, {} KiB each", growth >> 10, each >> 10);
     assert!(each < MIB / 2, "{each} bytes for each peer");
-    target.process.end().await
+    target.process.shut_down().await
 }
 
 /// A member opens as many channels as allowed, starts a maximum-size call on each, finishes none, and reads
@@ -123,7 +123,7 @@ async fn a_member_uses_no_more_memory_than_its_limit() -> Result<()> {
     let (mut opened, mut sent) = (0_u64, 0_u64);
     let attack = async {
         let request =
-            frame(kind::OPEN, &opening("tests.Work", "msgpack", &[("whoami", "whoami() -> String")]));
+            frame(kind::OPEN, &open_request("tests.Work", "msgpack", &[("whoami", "whoami() -> String")]));
         let floods = [4 << 20, 60 << 10].map(|length| header(kind::CALL, length, &vec![0; 59 << 10]));
         let mut held = Vec::new();
         let end = Instant::now() + secs(40);
@@ -143,17 +143,17 @@ async fn a_member_uses_no_more_memory_than_its_limit() -> Result<()> {
         sleep(secs(1)).await;
         Ok(())
     };
-    let grown = target.grows_by(attack).await?;
+    let growth = target.peak_growth_during(attack).await?;
     let limit = SESSION_WINDOW + SEND_WINDOW + LARGE_FRAMES + opened * CHANNEL_BYTES;
     println!(
         "a hostile member: {opened} channels, {} KiB sent whole: {} KiB of its {} KiB",
         sent >> 10,
-        grown >> 10,
+        growth >> 10,
         limit >> 10
     );
     ensure!(opened > 500, "only {opened} channels in time");
-    assert!(grown < limit, "{grown} bytes; the limit is {limit}");
-    target.process.end().await
+    assert!(growth < limit, "{growth} bytes; the limit is {limit}");
+    target.process.shut_down().await
 }
 
 /// A member requests a gigabyte over several channels, and reads none of it.
@@ -170,7 +170,7 @@ async fn unread_responses_stay_within_their_memory_limit() -> Result<()> {
     let (session, _control) = stranger.introduce("dev").await?;
     let attack = async {
         let method = ("text", "text(bytes: usize, millis: u64) -> String");
-        let request = frame(kind::OPEN, &opening("tests.Work", "msgpack", &[method]));
+        let request = frame(kind::OPEN, &open_request("tests.Work", "msgpack", &[method]));
         // Each call returns 4,000,000 bytes after 100 ms, so all start before any responds. The timeout is
         // ten seconds.
         let call =
@@ -188,7 +188,7 @@ async fn unread_responses_stay_within_their_memory_limit() -> Result<()> {
         // Other peers are still served.
         let bystander = Stranger::over_quic(&target.identity, target.address.clone())?;
         let (session, _control) = bystander.introduce("dev").await?;
-        let whoami = opening("tests.Work", "msgpack", &[("whoami", "whoami() -> String")]);
+        let whoami = open_request("tests.Work", "msgpack", &[("whoami", "whoami() -> String")]);
         let mut channel = open(&*session, frame(kind::OPEN, &whoami)).await?;
         read_frame(&mut channel).await?.context("no answer")?;
         channel.writer.write_all(frame(kind::CALL, &[0, 0, 0x90, 0x4e, 0x90])).await?;
@@ -196,17 +196,17 @@ async fn unread_responses_stay_within_their_memory_limit() -> Result<()> {
         ensure!(answer[..2] == [0, 0], "the bystander's call failed: {answer:?}");
         Ok(())
     };
-    let grown = target.grows_by(attack).await?;
+    let growth = target.peak_growth_during(attack).await?;
     let wanted = u64::from(CALLS) * CHANNELS as u64 * 4;
-    println!("{wanted} MB of answers that nobody reads: {} KiB of {} KiB", grown >> 10, LIMIT >> 10);
-    assert!(grown > 32 * MIB, "only {grown} bytes: no responses were generated");
-    assert!(grown < LIMIT + SLACK, "{grown} bytes; the limit is {LIMIT}");
-    target.process.end().await
+    println!("{wanted} MB of answers that nobody reads: {} KiB of {} KiB", growth >> 10, LIMIT >> 10);
+    assert!(growth > 32 * MIB, "only {growth} bytes: no responses were generated");
+    assert!(growth < LIMIT + SLACK, "{growth} bytes; the limit is {LIMIT}");
+    target.process.shut_down().await
 }
 
 /// A member makes one large call on each of many channels in turn, and keeps the channels open.
 #[tokio::test]
-async fn large_calls_leave_nothing_behind() -> Result<()> {
+async fn finished_large_calls_release_their_memory() -> Result<()> {
     const CHANNELS: u64 = 40;
     const CALL: usize = 4_000_000;
     // One call, as received and as decoded, plus memory that the allocator retains.
@@ -215,7 +215,7 @@ async fn large_calls_leave_nothing_behind() -> Result<()> {
     let stranger = Stranger::over_quic(&target.identity, target.address.clone())?;
     let (session, _control) = stranger.introduce("dev").await?;
     let attack = async {
-        let whoami = opening("tests.Work", "msgpack", &[("whoami", "whoami() -> String")]);
+        let whoami = open_request("tests.Work", "msgpack", &[("whoami", "whoami() -> String")]);
         // Arguments that the service cannot decode.
         let large = frame(kind::CALL, &[&[0, 0, 0x90, 0x4e][..], &vec![0xc1; CALL]].concat());
         let mut held = Vec::new();
@@ -230,8 +230,8 @@ async fn large_calls_leave_nothing_behind() -> Result<()> {
         }
         Ok(())
     };
-    let grown = target.grows_by(attack).await?;
-    println!("{CHANNELS} channels, a call of {CALL} bytes on each: {} KiB", grown >> 10);
-    assert!(grown < GROWTH_MAX, "{grown} bytes are held");
-    target.process.end().await
+    let growth = target.peak_growth_during(attack).await?;
+    println!("{CHANNELS} channels, a call of {CALL} bytes on each: {} KiB", growth >> 10);
+    assert!(growth < GROWTH_MAX, "{growth} bytes are held");
+    target.process.shut_down().await
 }

@@ -14,7 +14,8 @@ use tokio::{process::Command, sync::RwLock};
 /// The environment variable that marks a process started by [`run_isolated`].
 const ISOLATED: &str = "TEST_ISOLATED";
 
-/// An isolated test locks this exclusively, so that the floods of other tests do not starve it of CPU time.
+/// Keeps isolated tests from running alongside the others, whose floods would starve them of CPU time. An
+/// isolated test takes the write lock, and the others take the read lock.
 static MACHINE: RwLock<()> = RwLock::const_new(());
 
 fn is_isolated() -> bool {

@@ -8,12 +8,13 @@ use std::sync::{
 use bytes::Bytes;
 use qmesh::{Context, Decision, Failure, Node, Outcome, Reason, Receiver, Rules};
 use qmesh_tests::{
-    EXPECTED, TestMesh, expect_panics, millis, secs,
-    stranger::{self, Stranger, frame, kind, opening, read_frame},
+    EXPECTED_PANIC, TestMesh, expect_panics, millis, secs,
+    stranger::{self, Stranger, frame, kind, open_request, read_frame},
 };
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
+/// A method of each call shape. `look` returns its caller, and the CLI client on whose behalf it calls.
 #[qmesh::service(name = "tests.Vault")]
 pub(crate) trait Vault {
     async fn look(&self, cx: &Context) -> String;
@@ -71,7 +72,7 @@ async fn nodes(mesh: &TestMesh, server: qmesh::Server<VaultContract, CountingVau
 }
 
 /// Makes one call of each shape, except [`Vault::look`].
-async fn all_shapes(node: &Node) -> Vec<Result<(), Failure>> {
+async fn call_all_shapes(node: &Node) -> Vec<Result<(), Failure>> {
     let vault = node.client::<VaultClient>();
     let (sender, items) = qmesh::stream(1);
     sender.finish();
@@ -100,10 +101,10 @@ async fn without_a_policy_every_node_may_call() {
     let (mesh, handlers) = (TestMesh::new(), CountingVault::default());
     let nodes = nodes(&mesh, server(&handlers)).await;
     for node in &nodes {
-        assert!(all_shapes(node).await.iter().all(Result::is_ok));
+        assert!(call_all_shapes(node).await.iter().all(Result::is_ok));
     }
     assert_eq!(nodes[0].counts().refused_calls, 0);
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -115,7 +116,7 @@ async fn denied_calls_of_every_shape_are_refused_locally_and_remotely() {
     for node in &nodes {
         let caller = format!("node/{}", node.name());
         assert_eq!(node.client::<VaultClient>().look().await.unwrap(), format!("{caller} for None"));
-        for called in all_shapes(node).await {
+        for called in call_all_shapes(node).await {
             let failure = called.unwrap_err();
             assert_eq!(
                 (failure.outcome(), failure.reason()),
@@ -136,7 +137,7 @@ async fn denied_calls_of_every_shape_are_refused_locally_and_remotely() {
         0,
         "refused calls are not retried"
     );
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -148,13 +149,13 @@ async fn both_the_node_policy_and_the_service_policy_must_allow_a_call() {
     let server = server(&handlers).authorize(policy);
     let allowed = rules(&["*"], &["*/look", "*/open"]);
     let [host, guest] = mesh.host_and_guest(|host| host.authorize_by(allowed).serve(server)).await;
-    let (here, there) = (host.client::<VaultClient>(), guest.client::<VaultClient>());
-    here.look().await.unwrap();
-    there.open().await.unwrap();
-    for refused in [here.open().await.map(drop), there.list().await.map(drop)] {
+    let (local, remote) = (host.client::<VaultClient>(), guest.client::<VaultClient>());
+    local.look().await.unwrap();
+    remote.open().await.unwrap();
+    for refused in [local.open().await.map(drop), remote.list().await.map(drop)] {
         assert_eq!(refused.unwrap_err().reason(), Reason::Refused);
     }
-    TestMesh::end([host, guest]).await;
+    TestMesh::shut_down([host, guest]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -162,7 +163,7 @@ async fn a_policy_that_panics_denies_only_that_call() {
     expect_panics();
     let (mesh, handlers) = (TestMesh::new(), CountingVault::default());
     let policy = |_: &qmesh::Caller, _: &str, method: &str| {
-        assert!(method != "open", "{EXPECTED}");
+        assert!(method != "open", "{EXPECTED_PANIC}");
         Decision::Allow
     };
     let nodes = nodes(&mesh, server(&handlers).authorize(policy)).await;
@@ -171,7 +172,7 @@ async fn a_policy_that_panics_denies_only_that_call() {
         assert_eq!(vault.open().await.unwrap_err().reason(), Reason::Refused);
         vault.look().await.unwrap();
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -182,7 +183,7 @@ async fn denied_calls_that_a_peer_sends_anyway_are_refused_and_counted() {
     let stranger = Stranger::in_memory(&mesh.network, &mesh.identity, "node-0").unwrap();
     let (session, _control) = stranger.introduce("tests").await.unwrap();
     let methods = [("knock", "knock() one-way"), ("open", "open() -> String")];
-    let request = opening("tests.Vault", "msgpack", &methods);
+    let request = open_request("tests.Vault", "msgpack", &methods);
     let mut channel = stranger::open(&*session, frame(kind::OPEN, &request)).await.unwrap();
     let (opened, answer) = read_frame(&mut channel).await.unwrap().unwrap();
     assert_eq!(opened, kind::OPENED);
@@ -212,23 +213,23 @@ async fn denied_calls_that_a_peer_sends_anyway_are_refused_and_counted() {
     );
     assert_eq!((host.counts().refused_calls, host.counts().broken_channels), (4, 0));
     assert_eq!(handlers.0.load(Relaxed), 0);
-    TestMesh::end([host]).await;
+    TestMesh::shut_down([host]).await;
 }
 
 /// Requests a call through a node, as the CLI does. Returns the response.
 async fn call_as_cli(mesh: &TestMesh, node: &str, method: &str) -> Value {
-    let guest = Stranger::guest_in_memory(&mesh.network, &mesh.identity, node).unwrap();
+    let guest = Stranger::cli_client_in_memory(&mesh.network, &mesh.identity, node).unwrap();
     let (_session, mut control) = guest.introduce("tests").await.unwrap();
     let call = json!({"service": "tests.Vault", "method": method, "arguments": {}, "timeout_ms": 1000});
-    let answer = stranger::ask(&mut control, &json!({"call": call})).await.unwrap();
+    let answer = stranger::query(&mut control, &json!({"call": call})).await.unwrap();
     answer["failed"].as_object().map_or_else(|| answer.clone(), |failed| failed["detail"].clone())
 }
 
 /// Like [`call_as_cli`], on a separate channel. Returns the reply as text.
 async fn call_as_cli_on_channel(mesh: &TestMesh, node: &str, method: &str) -> String {
-    let guest = Stranger::guest_in_memory(&mesh.network, &mesh.identity, node).unwrap();
+    let guest = Stranger::cli_client_in_memory(&mesh.network, &mesh.identity, node).unwrap();
     let (session, _control) = guest.introduce("tests").await.unwrap();
-    let request = opening("tests.Vault", "json", &[(method, "")]);
+    let request = open_request("tests.Vault", "json", &[(method, "")]);
     // The request claims to come from another caller. It gives the node a second to find an
     // endpoint.
     let forged_caller =
@@ -260,12 +261,12 @@ async fn a_cli_client_of_the_serving_node_calls_under_its_own_name() {
     assert!(!message.contains("node/node-0") && !message.contains("ops"), "{message}");
     assert_eq!(handlers.0.load(Relaxed), 1);
     assert_eq!(nodes[0].counts().refused_calls, 3);
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_cli_client_does_not_get_the_permissions_of_its_node() {
-    let elsewhere = "node/guest for Some(\"client/stranger\")";
+    let expected_caller = "node/guest for Some(\"client/stranger\")";
     for (callers, is_allowed) in [
         (&["node/guest", "client/stranger"][..], true),
         // Only the node is allowed to call, or only its CLI client.
@@ -276,7 +277,7 @@ async fn a_cli_client_does_not_get_the_permissions_of_its_node() {
         let nodes = nodes(&mesh, server(&handlers).authorize_by(rules(callers, &["*"]))).await;
         let message = call_as_cli(&mesh, "guest", "look").await;
         if is_allowed {
-            assert_eq!(message, json!({ "value": elsewhere }));
+            assert_eq!(message, json!({ "value": expected_caller }));
             let message = call_as_cli_on_channel(&mesh, "guest", "list").await;
             assert!(!message.contains("may not call") && handlers.0.load(Relaxed) == 2, "{message}");
             continue;
@@ -291,6 +292,6 @@ async fn a_cli_client_does_not_get_the_permissions_of_its_node() {
         let message = call_as_cli_on_channel(&mesh, "guest", "list").await;
         assert!(message.contains("may not call tests.Vault/list on behalf of client/stranger"), "{message}");
         assert_eq!(handlers.0.load(Relaxed), 0, "{callers:?}");
-        TestMesh::end(nodes).await;
+        TestMesh::shut_down(nodes).await;
     }
 }

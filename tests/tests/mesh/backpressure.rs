@@ -28,15 +28,16 @@ const SESSION_WINDOW: u32 = 8 << 20;
 pub(crate) trait Files {
     async fn download(&self, count: usize) -> Receiver<Bytes>;
     async fn echo(&self, chunks: Receiver<Bytes>) -> Receiver<Bytes>;
+    /// Streams `count` items of 1 MiB.
     async fn large(&self, count: usize) -> Receiver<Bytes>;
     /// Returns the number of chunks that all downloads have produced.
     async fn sent(&self) -> usize;
 }
 
 #[derive(Default)]
-struct Source(Arc<AtomicUsize>);
+struct FileService(Arc<AtomicUsize>);
 
-impl Files for Source {
+impl Files for FileService {
     async fn download(&self, count: usize) -> Receiver<Bytes> {
         let sent = Arc::clone(&self.0);
         Receiver::of(chunks(count).inspect(move |_| _ = sent.fetch_add(1, Relaxed)))
@@ -59,17 +60,19 @@ fn chunks(count: usize) -> impl Iterator<Item = Bytes> {
     std::iter::repeat_n(Bytes::from_static(&CHUNK), count)
 }
 
-fn pair(mut config: Config) -> MeshBuilder {
+fn two_nodes(mut config: Config) -> MeshBuilder {
     config.quic.session_window = SESSION_WINDOW;
     config.call_timeout = secs(30);
     Mesh::builder().nodes(2).config(config).furnish(|site, node| {
-        if site.number() == 0 { node.serve(FilesServer::new(Source::default)) } else { node }
+        if site.number() == 0 { node.serve(FilesServer::new(FileService::default)) } else { node }
     })
 }
 
 async fn count(mut stream: Receiver<Bytes>) -> usize {
     let mut count = 0;
-    while let Some(chunk) = timeout(secs(30), stream.recv()).await.expect("the stream hangs").unwrap() {
+    while let Some(chunk) =
+        timeout(secs(30), stream.recv()).await.expect("the next chunk arrives in time").unwrap()
+    {
         assert!(chunk == CHUNK[..], "the received bytes differ");
         count += 1;
     }
@@ -89,7 +92,7 @@ async fn stall_and_resume(path: &str, listen: impl Fn(usize) -> String + Send + 
     config.quic.idle_timeout = secs(60);
     config.gossip = Config::wan().gossip;
     let mesh =
-        pair(config).listen(move |site| listen(site.number()).parse::<Address>().unwrap()).build().await;
+        two_nodes(config).listen(move |site| listen(site.number()).parse::<Address>().unwrap()).build().await;
     assert!(mesh.node(1).nodes().iter().any(|node| node.path.as_deref() == Some(path)));
     let client: FilesClient = mesh.client(1);
     let mut stalled = Vec::new();
@@ -108,23 +111,23 @@ async fn stall_and_resume(path: &str, listen: impl Fn(usize) -> String + Send + 
 }
 
 #[tokio::test]
-async fn stalled_streams_hold_up_no_other_over_quic() {
+async fn stalled_streams_do_not_block_others_over_quic() {
     stall_and_resume("quic", |_| "quic://127.0.0.1:0".to_owned()).await;
 }
 
 #[tokio::test]
-async fn stalled_streams_hold_up_no_other_over_tcp() {
+async fn stalled_streams_do_not_block_others_over_tcp() {
     stall_and_resume("tcp", |_| "tcp://127.0.0.1:0".to_owned()).await;
 }
 
 #[tokio::test]
-async fn stalled_streams_hold_up_no_other_over_websocket() {
+async fn stalled_streams_do_not_block_others_over_websocket() {
     stall_and_resume("ws", |_| "ws://127.0.0.1:0".to_owned()).await;
 }
 
 #[cfg(unix)]
 #[tokio::test]
-async fn stalled_streams_hold_up_no_other_over_a_unix_socket() {
+async fn stalled_streams_do_not_block_others_over_a_unix_socket() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().display().to_string();
     stall_and_resume("unix", move |number| format!("unix://{path}/{number}.sock")).await;
@@ -137,7 +140,7 @@ async fn large_items_beyond_the_memory_limit_of_a_session_are_queued() {
     config.call_timeout = secs(60);
     let mesh =
         Mesh::builder().nodes(2).config(config).listen(|_| "quic://127.0.0.1:0".parse::<Address>().unwrap());
-    let mesh = mesh.furnish(|_, node| node.serve(FilesServer::new(Source::default))).build().await;
+    let mesh = mesh.furnish(|_, node| node.serve(FilesServer::new(FileService::default))).build().await;
     let client = mesh.client::<FilesClient>(1).at("node-0");
     let streams = try_join_all((0..100).map(|_| client.large(2_usize))).await.unwrap();
     let reads = streams.into_iter().map(async |mut stream| {
@@ -146,29 +149,35 @@ async fn large_items_beyond_the_memory_limit_of_a_session_are_queued() {
         }
         Ok::<_, qmesh::Failure>(())
     });
-    timeout(secs(60), try_join_all(reads)).await.expect("the streams hang").unwrap();
+    timeout(secs(60), try_join_all(reads)).await.expect("all streams finish in time").unwrap();
     drop(client);
     mesh.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_thousand_stalled_streams_hold_bounded_memory_and_leave_a_long_link_to_others() {
-    let mesh = pair(Config::lan()).link(Link::with_delay(millis(25))).build().await;
+async fn a_thousand_stalled_streams_use_bounded_memory_and_do_not_slow_a_high_latency_link() {
+    let mesh = two_nodes(Config::lan()).link(Link::with_delay(millis(25))).build().await;
     let client: FilesClient = mesh.client(1);
-    let alone = time_download(&client, 512).await;
+    let baseline = time_download(&client, 512).await;
     let stalled = try_join_all((0..1024).map(|_| client.download(1000))).await.unwrap();
     sleep(secs(10)).await;
-    let held = (client.sent().await.unwrap() - 512) * CHUNK.len();
-    assert!(held <= stalled.len() * (640 << 10) + SESSION_WINDOW as usize, "{held} bytes");
-    let beside = time_download(&client, 512).await;
-    assert!(beside <= alone + alone / 10, "{beside:?} with stalled streams, {alone:?} without");
+    let buffered_bytes = (client.sent().await.unwrap() - 512) * CHUNK.len();
+    assert!(
+        buffered_bytes <= stalled.len() * (640 << 10) + SESSION_WINDOW as usize,
+        "{buffered_bytes} bytes"
+    );
+    let with_stalled = time_download(&client, 512).await;
+    assert!(
+        with_stalled <= baseline + baseline / 10,
+        "{with_stalled:?} with stalled streams, {baseline:?} without"
+    );
     drop((stalled, client));
     mesh.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_saturates_its_link_stays_alive_and_its_gossip_arrives() {
-    for builder in [pair(Config::local()), pair(Config::local()).chitchat()] {
+    for builder in [two_nodes(Config::local()), two_nodes(Config::local()).chitchat()] {
         let mesh = builder.build().await;
         let client: FilesClient = mesh.client(1);
         mesh.network().set_bandwidth("node-0", "node-1", NonZeroU64::new(100_000));
@@ -176,8 +185,9 @@ async fn a_node_that_saturates_its_link_stays_alive_and_its_gossip_arrives() {
         let reading: Vec<_> = streams.into_iter().map(|stream| spawn(count(stream))).collect();
         let is_offered = || !mesh.node(1).directory().snapshot().endpoints("tests.Files").is_empty();
         for _ in 0..40 {
-            // One turn of each stream takes 200 ms in all, and the first call needs two round trips.
-            timeout(millis(500), client.sent()).await.expect("the streams delayed a call").unwrap();
+            // Sending one piece of each stream takes 200 ms in total, and the first call needs two round
+            // trips.
+            timeout(millis(500), client.sent()).await.expect("the streams do not delay a call").unwrap();
             assert!(is_offered());
             sleep(millis(100)).await;
         }

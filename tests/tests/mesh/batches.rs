@@ -1,12 +1,12 @@
 //! Calls and one-way sends that are sent and run in batches. Each has the same outcome as it would have
-//! alone.
+//! without batching.
 
 use std::{sync::Arc, time::Duration};
 
 use futures_util::{FutureExt as _, future::join_all};
 use parking_lot::Mutex;
 use qmesh::{Caller, Config, Context, Decision, Node, Outcome, Reason, RestartPolicy, Server};
-use qmesh_tests::{EXPECTED, TestMesh, expect_panics, millis, secs, watch};
+use qmesh_tests::{EXPECTED_PANIC, TestMesh, expect_panics, millis, secs, watch};
 use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
 use tokio::time::{Instant, advance, sleep, timeout};
 
@@ -20,7 +20,7 @@ pub(crate) enum Step {
     /// Records how many of the service's slots are in use.
     CountsSlots,
     Panics,
-    /// Starts a call to `tests.Faulty` and drops it. The first attempt keeps its share of the retry budget.
+    /// Starts a call to `tests.Faulty` and drops it, without returning that call's share of the retry budget.
     DropsACall,
     /// Calls `tests.Faulty` until no retry is left.
     Retries,
@@ -34,12 +34,14 @@ impl<'de> Deserialize<'de> for Brittle {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         match u64::deserialize(deserializer)? {
             number if number % 10 == 3 => Err(D::Error::custom("it ends in 3")),
-            number if number % 10 == 7 => panic!("{EXPECTED}"),
+            number if number % 10 == 7 => panic!("{EXPECTED_PANIC}"),
             number => Ok(Self(number)),
         }
     }
 }
 
+/// `exclusive`, `beside` (a one-way send that may overlap with others) and `shared` perform their step, and
+/// record their number. `brittle` records its number if it can be decoded.
 #[qmesh::service(name = "tests.Steps")]
 pub(crate) trait Steps {
     #[oneway]
@@ -64,22 +66,23 @@ pub(crate) trait Faulty {
 #[derive(Clone, Default)]
 struct Recorder {
     numbers: Arc<Mutex<Vec<u64>>>,
-    /// The node of the service, for one `Step::CountsSlots`.
+    /// The node of the service. `Step::CountsSlots` takes it, so that step can run only once.
     host: Arc<Mutex<Option<Node>>>,
 }
 
 impl Recorder {
-    async fn take(&self, cx: &Context, number: u64, step: Step) {
+    async fn perform(&self, cx: &Context, number: u64, step: Step) {
         match step {
             Step::Nothing => {}
             Step::Waits => sleep(millis(20)).await,
-            // `advance` moves the virtual clock at its first poll.
+            // `advance` moves the virtual clock at its first poll, so the handler takes time without
+            // yielding.
             Step::Computes => assert!(advance(Duration::from_micros(10)).now_or_never().is_none()),
             Step::CountsSlots => {
                 let host = self.host.lock().take().unwrap();
                 self.numbers.lock().push(taken_slots(&host) as u64);
             }
-            Step::Panics => panic!("{EXPECTED}"),
+            Step::Panics => panic!("{EXPECTED_PANIC}"),
             Step::DropsACall => assert!(cx.client::<FaultyClient>().fail(number).now_or_never().is_none()),
             Step::Retries => assert!(cx.client::<FaultyClient>().fail(number).await.is_err()),
         }
@@ -93,11 +96,11 @@ impl Recorder {
 
 impl Steps for Recorder {
     async fn exclusive(&mut self, cx: &Context, number: u64, step: Step) {
-        self.take(cx, number, step).await;
+        self.perform(cx, number, step).await;
     }
 
     async fn beside(&self, cx: &Context, number: u64, step: Step) {
-        self.take(cx, number, step).await;
+        self.perform(cx, number, step).await;
     }
 
     async fn brittle(&mut self, number: Brittle) {
@@ -105,7 +108,7 @@ impl Steps for Recorder {
     }
 
     async fn shared(&self, cx: &Context, number: u64, step: Step) {
-        self.take(cx, number, step).await;
+        self.perform(cx, number, step).await;
     }
 
     async fn quick(&self, cx: &Context) -> String {
@@ -121,26 +124,26 @@ impl Steps for Recorder {
 impl Faulty for Recorder {
     async fn fail(&self, number: u64) {
         self.numbers.lock().push(number);
-        panic!("{EXPECTED}");
+        panic!("{EXPECTED_PANIC}");
     }
 }
 
 /// A host, a guest, and the guest's client, whose channel is open.
-async fn host_and_guest(mesh: &TestMesh, noted: &Recorder) -> ([Node; 2], StepsClient) {
-    host_and_guest_with(mesh, noted, |server| server).await
+async fn host_and_guest(mesh: &TestMesh, recorder: &Recorder) -> ([Node; 2], StepsClient) {
+    host_and_guest_with(mesh, recorder, |server| server).await
 }
 
 /// Like `host_and_guest`, for a service with other settings.
 async fn host_and_guest_with(
     mesh: &TestMesh,
-    noted: &Recorder,
+    recorder: &Recorder,
     set_up: impl FnOnce(Server<StepsContract, Recorder>) -> Server<StepsContract, Recorder>,
 ) -> ([Node; 2], StepsClient) {
     expect_panics();
     let mut config = Config::local();
     config.retries_per_second = 1_000_000;
-    let noted = noted.clone();
-    let server = set_up(StepsServer::new(move || noted.clone()));
+    let recorder = recorder.clone();
+    let server = set_up(StepsServer::new(move || recorder.clone()));
     let nodes = mesh.host_and_guest(|host| host.config(config).serve(server)).await;
     let client = nodes[1].client::<StepsClient>();
     client.quick().await.unwrap();
@@ -157,13 +160,13 @@ const fn step_of(number: u64) -> Step {
 
 #[tokio::test(start_paused = true)]
 async fn other_sends_run_in_order_when_one_waits_or_panics() {
-    let (mesh, noted) = (TestMesh::new(), Recorder::default());
-    let (nodes, client) = host_and_guest(&mesh, &noted).await;
+    let (mesh, recorder) = (TestMesh::new(), Recorder::default());
+    let (nodes, client) = host_and_guest(&mesh, &recorder).await;
     for number in 0..12 {
         client.exclusive(number, step_of(number)).try_send().unwrap();
     }
     sleep(secs(1)).await;
-    assert_eq!(noted.numbers(), [0, 1, 2, 3, 4, 5, 6, 8, 9, 10, 11]);
+    assert_eq!(recorder.numbers(), [0, 1, 2, 3, 4, 5, 6, 8, 9, 10, 11]);
     assert_eq!(outcomes(nodes).await, (11, 0, 1));
 }
 
@@ -176,16 +179,17 @@ fn taken_slots(host: &Node) -> usize {
 /// these counts when the channel closes.
 async fn outcomes(nodes: [Node; 2]) -> (u64, u64, u64) {
     let guest = nodes[1].clone();
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
     let counts = guest.counts().one_way;
     (counts.handled, counts.refused, counts.unknown)
 }
 
 #[tokio::test(start_paused = true)]
 async fn only_an_undecodable_send_is_refused_and_its_slot_is_released() {
-    let (mesh, noted) = (TestMesh::new(), Recorder::default());
-    let never = RestartPolicy { intensity: 0, ..RestartPolicy::default() };
-    let (nodes, client) = host_and_guest_with(&mesh, &noted, |server| server.restart(never).queue(20)).await;
+    let (mesh, recorder) = (TestMesh::new(), Recorder::default());
+    let no_restart = RestartPolicy { intensity: 0, ..RestartPolicy::default() };
+    let (nodes, client) =
+        host_and_guest_with(&mesh, &recorder, |server| server.restart(no_restart).queue(20)).await;
     // Some batches start with an undecodable send, and some end with one.
     let mut expected = Vec::new();
     for first in 0..10 {
@@ -196,7 +200,7 @@ async fn only_an_undecodable_send_is_refused_and_its_slot_is_released() {
         sleep(secs(1)).await;
         assert_eq!(taken_slots(&nodes[0]), 0);
     }
-    assert_eq!(noted.numbers(), expected);
+    assert_eq!(recorder.numbers(), expected);
     client.exclusive(0, Step::Waits).await.unwrap();
     sleep(millis(10)).await;
     assert_eq!(taken_slots(&nodes[0]), 1, "a slot was released twice");
@@ -205,8 +209,8 @@ async fn only_an_undecodable_send_is_refused_and_its_slot_is_released() {
 
 #[tokio::test(start_paused = true)]
 async fn a_batch_of_sends_waits_for_slots_and_stays_ahead_of_a_later_call() {
-    let (mesh, noted) = (TestMesh::new(), Recorder::default());
-    let (nodes, client) = host_and_guest_with(&mesh, &noted, |server| server.queue(20)).await;
+    let (mesh, recorder) = (TestMesh::new(), Recorder::default());
+    let (nodes, client) = host_and_guest_with(&mesh, &recorder, |server| server.queue(20)).await;
     for number in 0..100 {
         client
             .exclusive(number, if number % 45 == 5 { Step::Waits } else { Step::Nothing })
@@ -214,7 +218,7 @@ async fn a_batch_of_sends_waits_for_slots_and_stays_ahead_of_a_later_call() {
             .unwrap();
     }
     client.shared(100, Step::Nothing).await.unwrap();
-    assert!(noted.numbers().into_iter().eq(0..=100), "{:?}", noted.numbers());
+    assert!(recorder.numbers().into_iter().eq(0..=100), "{:?}", recorder.numbers());
     assert_eq!(outcomes(nodes).await, (100, 0, 0));
 }
 
@@ -222,9 +226,9 @@ async fn a_batch_of_sends_waits_for_slots_and_stays_ahead_of_a_later_call() {
 async fn slow_sends_release_their_slots_before_their_batch_finishes() {
     for (step, slots_at_the_end) in [(Step::Nothing, 65..=200), (Step::Computes, 1..=64)] {
         for is_exclusive in [true, false] {
-            let (mesh, noted) = (TestMesh::new(), Recorder::default());
-            let (nodes, client) = host_and_guest(&mesh, &noted).await;
-            *noted.host.lock() = Some(nodes[0].clone());
+            let (mesh, recorder) = (TestMesh::new(), Recorder::default());
+            let (nodes, client) = host_and_guest(&mesh, &recorder).await;
+            *recorder.host.lock() = Some(nodes[0].clone());
             for number in 0..200 {
                 let step = if number == 199 { Step::CountsSlots } else { step };
                 if is_exclusive {
@@ -234,7 +238,7 @@ async fn slow_sends_release_their_slots_before_their_batch_finishes() {
                 }
             }
             sleep(secs(1)).await;
-            let mut numbers = noted.numbers();
+            let mut numbers = recorder.numbers();
             let slots = numbers.remove(199);
             assert!(slots_at_the_end.contains(&slots), "{step:?}: {slots} slots were taken");
             assert_eq!(numbers, Vec::from_iter(0..200));
@@ -245,49 +249,49 @@ async fn slow_sends_release_their_slots_before_their_batch_finishes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn sends_behind_the_last_panic_of_a_service_are_refused() {
-    let (mesh, noted) = (TestMesh::new(), Recorder::default());
-    let never = RestartPolicy { intensity: 0, ..RestartPolicy::default() };
-    let (nodes, client) = host_and_guest_with(&mesh, &noted, |server| server.restart(never)).await;
+async fn sends_queued_behind_a_fatal_panic_are_refused() {
+    let (mesh, recorder) = (TestMesh::new(), Recorder::default());
+    let no_restart = RestartPolicy { intensity: 0, ..RestartPolicy::default() };
+    let (nodes, client) = host_and_guest_with(&mesh, &recorder, |server| server.restart(no_restart)).await;
     for number in 0..100 {
         client.exclusive(number, step_of(number)).try_send().unwrap();
     }
     sleep(secs(1)).await;
-    assert!(noted.numbers().into_iter().eq(0..7), "{:?}", noted.numbers());
+    assert!(recorder.numbers().into_iter().eq(0..7), "{:?}", recorder.numbers());
     assert_eq!(outcomes(nodes).await, (7, 92, 1));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shared_send_that_waits_holds_up_no_send_behind_it() {
-    let (mesh, noted) = (TestMesh::new(), Recorder::default());
-    let (nodes, client) = host_and_guest(&mesh, &noted).await;
+async fn a_waiting_shared_send_does_not_block_later_sends() {
+    let (mesh, recorder) = (TestMesh::new(), Recorder::default());
+    let (nodes, client) = host_and_guest(&mesh, &recorder).await;
     for number in 0..10 {
         client.beside(number, if number == 3 { Step::Waits } else { Step::Nothing }).try_send().unwrap();
     }
     sleep(secs(1)).await;
-    assert_eq!(noted.numbers(), [0, 1, 2, 4, 5, 6, 7, 8, 9, 3]);
+    assert_eq!(recorder.numbers(), [0, 1, 2, 4, 5, 6, 7, 8, 9, 3]);
     assert_eq!(outcomes(nodes).await, (10, 0, 0));
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_send_of_a_batch_passes_a_policy_that_denies_its_method() {
-    let (mesh, noted) = (TestMesh::new(), Recorder::default());
+async fn a_policy_denies_every_send_of_a_batch() {
+    let (mesh, recorder) = (TestMesh::new(), Recorder::default());
     let policy = |_: &Caller, _: &str, method: &str| {
         if method == "exclusive" { Decision::Deny } else { Decision::Allow }
     };
-    let (nodes, client) = host_and_guest_with(&mesh, &noted, |server| server.authorize(policy)).await;
+    let (nodes, client) = host_and_guest_with(&mesh, &recorder, |server| server.authorize(policy)).await;
     for number in 0..20 {
         assert_eq!(client.exclusive(number, Step::Nothing).try_send().unwrap_err().reason(), Reason::Refused);
     }
     sleep(secs(1)).await;
-    assert_eq!((noted.numbers(), nodes[0].counts().refused_calls), (vec![], 20));
-    TestMesh::end(nodes).await;
+    assert_eq!((recorder.numbers(), nodes[0].counts().refused_calls), (vec![], 20));
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_call_that_is_cancelled_behind_a_batch_frees_its_slot_for_the_batch() {
-    let (mesh, noted) = (TestMesh::new(), Recorder::default());
-    let (nodes, client) = host_and_guest_with(&mesh, &noted, |server| server.queue(20)).await;
+    let (mesh, recorder) = (TestMesh::new(), Recorder::default());
+    let (nodes, client) = host_and_guest_with(&mesh, &recorder, |server| server.queue(20)).await;
     let mut calls = join_all((100..120).map(|number| client.shared(number, Step::Waits)));
     assert!(timeout(millis(5), &mut calls).await.is_err());
     assert_eq!(taken_slots(&nodes[0]), 20);
@@ -296,14 +300,14 @@ async fn a_call_that_is_cancelled_behind_a_batch_frees_its_slot_for_the_batch() 
     }
     drop(calls);
     sleep(millis(10)).await;
-    assert!(noted.numbers().into_iter().eq(0..10), "{:?}", noted.numbers());
-    TestMesh::end(nodes).await;
+    assert!(recorder.numbers().into_iter().eq(0..10), "{:?}", recorder.numbers());
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shared_call_that_waits_holds_up_no_call_behind_it() {
-    let (mesh, noted) = (TestMesh::new(), Recorder::default());
-    let (nodes, client) = host_and_guest(&mesh, &noted).await;
+async fn a_waiting_shared_call_does_not_block_later_calls() {
+    let (mesh, recorder) = (TestMesh::new(), Recorder::default());
+    let (nodes, client) = host_and_guest(&mesh, &recorder).await;
     let began = Instant::now();
     let calls = (0..7).map(async |number| {
         client.shared(number, step_of(number)).await.unwrap();
@@ -311,37 +315,37 @@ async fn a_shared_call_that_waits_holds_up_no_call_behind_it() {
     });
     assert_eq!(join_all(calls).await, [false, false, false, true, true, false, false]);
     assert!(began.elapsed() < millis(40), "the two waiting calls did not overlap");
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shared_call_that_panics_fails_alone() {
-    let (mesh, noted) = (TestMesh::new(), Recorder::default());
-    let (nodes, client) = host_and_guest(&mesh, &noted).await;
+async fn a_panic_in_a_shared_call_fails_only_that_call() {
+    let (mesh, recorder) = (TestMesh::new(), Recorder::default());
+    let (nodes, client) = host_and_guest(&mesh, &recorder).await;
     let calls = (5..10).map(async |number| client.shared(number, step_of(number)).await);
     for (number, answer) in (5..).zip(join_all(calls).await) {
-        let fate = answer.map_err(|failure| (failure.outcome(), failure.reason()));
-        assert_eq!(fate, if number == 7 { Err((Outcome::Unknown, Reason::Panicked)) } else { Ok(()) });
+        let outcome = answer.map_err(|failure| (failure.outcome(), failure.reason()));
+        assert_eq!(outcome, if number == 7 { Err((Outcome::Unknown, Reason::Panicked)) } else { Ok(()) });
     }
-    assert_eq!(noted.numbers(), [5, 6, 8, 9]);
-    TestMesh::end(nodes).await;
+    assert_eq!(recorder.numbers(), [5, 6, 8, 9]);
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_send_has_retries_of_its_own() {
+async fn each_send_of_a_batch_has_its_own_retry_budget() {
     let (mesh, attempts) = (TestMesh::new(), Recorder::default());
     let ([host, guest], client) = host_and_guest(&mesh, &Recorder::default()).await;
     let mut restart = RestartPolicy { intensity: u32::MAX, ..RestartPolicy::default() };
     (restart.backoff_min, restart.backoff_max) = (millis(1), millis(1));
     // Start two instances, because a panic is retried only on another instance.
     let faulty = async |name| {
-        let noted = attempts.clone();
-        let server = FaultyServer::new(move || noted.clone()).restart(restart);
+        let recorder = attempts.clone();
+        let server = FaultyServer::new(move || recorder.clone()).restart(restart);
         mesh.node(name).serve(server).start().await.unwrap()
     };
     let nodes = [host, guest, faulty("faulty").await, faulty("other").await];
-    watch::agree(&nodes, secs(10)).await;
-    let attempts_of = |number| attempts.numbers().into_iter().filter(|noted| *noted == number).count();
+    watch::converged(&nodes, secs(10)).await;
+    let attempts_of = |number| attempts.numbers().into_iter().filter(|recorded| *recorded == number).count();
 
     client.exclusive(0, Step::Retries).await.unwrap();
     sleep(secs(5)).await;
@@ -352,18 +356,18 @@ async fn each_send_has_retries_of_its_own() {
     client.exclusive(9, Step::Retries).try_send().unwrap();
     sleep(secs(5)).await;
     assert_eq!(attempts_of(9), attempts_of(0));
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn quick_calls_travel_together_and_slow_calls_are_spread() {
+async fn quick_calls_are_batched_to_one_endpoint_and_slow_calls_are_spread() {
     let mesh = TestMesh::new();
     let mut nodes = Vec::new();
     for name in ["node-0", "second"] {
         nodes.push(mesh.node(name).serve(StepsServer::new(Recorder::default)).start().await.unwrap());
     }
     nodes.push(mesh.node("guest").start().await.unwrap());
-    watch::agree(&nodes, secs(10)).await;
+    watch::converged(&nodes, secs(10)).await;
     let client = nodes[2].client::<StepsClient>();
     let at_second = |names: Vec<String>| names.iter().filter(|name| *name == "second").count();
     let quick =
@@ -378,10 +382,13 @@ async fn quick_calls_travel_together_and_slow_calls_are_spread() {
 
     assert!(matches!(quick(16).await, 0 | 16));
     assert!((7..=9).contains(&slow(16).await));
-    let mut many = 0;
+    let mut calls_at_second = 0;
     for _ in 0..20 {
-        many += quick(30).await;
+        calls_at_second += quick(30).await;
     }
-    assert!((90..=510).contains(&many), "one endpoint got nearly all groups: {many} of 600");
-    TestMesh::end(nodes).await;
+    assert!(
+        (90..=510).contains(&calls_at_second),
+        "one endpoint got nearly all groups: {calls_at_second} of 600"
+    );
+    TestMesh::shut_down(nodes).await;
 }

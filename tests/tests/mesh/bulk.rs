@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use qmesh::{Config, Node, Reason, Receiver, stream};
-use qmesh_tests::{EXPECTED, TestMesh, expect_panics, millis, secs, spawn};
+use qmesh_tests::{EXPECTED_PANIC, TestMesh, expect_panics, millis, secs, spawn};
 use qmesh_transport::Link;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
@@ -31,7 +31,7 @@ pub(crate) struct Explosive(u8);
 
 impl From<u8> for Explosive {
     fn from(number: u8) -> Self {
-        assert!(number == 0, "{EXPECTED}");
+        assert!(number == 0, "{EXPECTED_PANIC}");
         Self(number)
     }
 }
@@ -47,12 +47,12 @@ impl From<u8> for Small {
     }
 }
 
-struct Source {
+struct BulkService {
     /// Gets a message when the sender of `numbers` learns that the receiver has stopped.
     stopped: tokio::sync::mpsc::Sender<()>,
 }
 
-impl Bulk for Source {
+impl Bulk for BulkService {
     async fn chunks(&self, sizes: Vec<usize>) -> Receiver<Bytes> {
         Receiver::of(sizes.into_iter().map(chunk))
     }
@@ -97,7 +97,7 @@ struct Pair {
 
 async fn pair(mesh: &TestMesh, config: Config) -> Pair {
     let (sender, stopped) = tokio::sync::mpsc::channel(1);
-    let server = BulkServer::new(move || Source { stopped: sender.clone() });
+    let server = BulkServer::new(move || BulkService { stopped: sender.clone() });
     let nodes = mesh.host_and_guest(|host| host.config(config).serve(server)).await;
     Pair { client: nodes[1].client(), nodes, stopped }
 }
@@ -112,7 +112,7 @@ async fn bytes_of_all_sizes_come_back_whole_and_in_order() {
     let mut cut = client.chunks(vec![65_536, 5 << 20]).await.unwrap();
     assert!(cut.recv().await.unwrap() == Some(chunk(65_536)));
     assert_eq!(cut.recv().await.unwrap_err().reason(), Reason::TooLarge);
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -126,7 +126,7 @@ async fn an_item_that_cannot_be_read_ends_the_stream_after_the_items_before_it()
     // The sender is stopped even though the receiver still exists.
     timeout(secs(1), stopped.recv()).await.unwrap().unwrap();
     assert!(numbers.recv().now_or_never().unwrap().is_err(), "a stream that failed never looks complete");
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -134,11 +134,11 @@ async fn an_item_that_makes_its_reader_panic_ends_the_stream_and_not_the_handler
     expect_panics();
     let Pair { nodes, client, .. } = pair(&TestMesh::new(), Config::local()).await;
     assert!(client.has_failed(Receiver::of([Explosive(0), Explosive(1)])).await.unwrap());
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn receivers_that_are_left_in_the_middle_of_a_large_item_hold_up_no_other_stream() {
+async fn receivers_abandoned_while_decoding_a_large_item_block_no_other_stream() {
     let Pair { nodes, client, .. } = pair(&TestMesh::new(), Config::local()).await;
     let mut unfinished = Vec::new();
     for _ in 0..40 {
@@ -152,11 +152,11 @@ async fn receivers_that_are_left_in_the_middle_of_a_large_item_hold_up_no_other_
     for mut texts in unfinished {
         assert_eq!(texts.recv().await.unwrap().unwrap().len(), 300_000, "a cancelled `recv` loses nothing");
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 /// Makes a call every millisecond, regardless of latency.
-async fn call_for_ever(client: &BulkClient) -> ! {
+async fn call_forever(client: &BulkClient) -> ! {
     loop {
         let client = client.clone();
         spawn(async move { client.ping().await });
@@ -165,7 +165,7 @@ async fn call_for_ever(client: &BulkClient) -> ! {
 }
 
 #[tokio::test(start_paused = true)]
-async fn paced_streams_take_turns() {
+async fn a_short_paced_stream_does_not_wait_for_a_long_one() {
     let mesh = TestMesh::new();
     let Pair { nodes, client, .. } = pair(&mesh, Config::local()).await;
     mesh.network.set_link_one_way("node-0", "guest", Link::with_delay(millis(1)));
@@ -180,13 +180,13 @@ async fn paced_streams_take_turns() {
         biased;
         _ = long => panic!("the short stream has waited for the long one"),
         took = short => assert!(took <= millis(8), "{took:?}"),
-        _ = call_for_ever(&client) => {}
+        _ = call_forever(&client) => {}
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 /// How long a download of 4 MiB takes in virtual time, on a path with this round trip.
-async fn download(round_trip: Duration, pace_streams: bool, has_calls: bool) -> Duration {
+async fn time_download(round_trip: Duration, pace_streams: bool, has_calls: bool) -> Duration {
     let (mesh, mut config) = (TestMesh::new(), Config::local());
     config.limits.pace_streams = pace_streams;
     let Pair { nodes, client, .. } = pair(&mesh, config).await;
@@ -196,26 +196,27 @@ async fn download(round_trip: Duration, pace_streams: bool, has_calls: bool) -> 
     let chunks = tokio::select! {
         biased;
         chunks = async { client.chunks(sizes.clone()).await.unwrap().collect().await.unwrap() } => chunks,
-        never = call_for_ever(&client), if has_calls => never,
+        never = call_forever(&client), if has_calls => never,
     };
     let took = began.elapsed();
     assert!(chunks.into_iter().eq(sizes.into_iter().map(chunk)), "the received bytes differ");
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
     took
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_stream_yields_only_to_frequent_calls_and_arrives_whole() {
     let short = millis(1);
-    let alone = download(short, false, false).await;
-    assert!(download(short, true, true).await > alone + millis(5), "the stream was not paced");
-    assert_eq!(download(short, true, false).await, alone, "without calls");
-    assert_eq!(download(short, false, true).await, alone, "with pacing turned off");
+    let baseline = time_download(short, false, false).await;
+    assert!(time_download(short, true, true).await > baseline + millis(5), "the stream was not paced");
+    assert_eq!(time_download(short, true, false).await, baseline, "without calls");
+    assert_eq!(time_download(short, false, true).await, baseline, "with pacing turned off");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_on_a_long_path_loses_only_the_round_trips_that_measure_the_path() {
+async fn pacing_delays_a_stream_on_a_high_latency_path_by_only_a_few_round_trips() {
     let long = millis(20);
-    let (alone, beside_calls) = (download(long, false, false).await, download(long, true, true).await);
-    assert!(beside_calls <= alone + 6 * long, "{beside_calls:?} beside calls, {alone:?} alone");
+    let (baseline, beside_calls) =
+        (time_download(long, false, false).await, time_download(long, true, true).await);
+    assert!(beside_calls <= baseline + 6 * long, "{beside_calls:?} beside calls, {baseline:?} alone");
 }

@@ -4,7 +4,7 @@ use qmesh::{
     Address, Authority, Code, Config, Context, Finding, Identity, MemoryNetwork, Node, RestartPolicy, Status,
     testing::Mesh,
 };
-use qmesh_tests::{Background, EXPECTED, expect_panics, millis, secs, spawn, work};
+use qmesh_tests::{Background, EXPECTED_PANIC, expect_panics, millis, secs, spawn, work};
 use tokio::time::sleep;
 
 #[qmesh::service(name = "tests.Stock")]
@@ -17,9 +17,9 @@ pub(crate) trait Stock {
     async fn crash(&mut self) -> u32;
 }
 
-struct Shelf;
+struct StockService;
 
-impl Stock for Shelf {
+impl Stock for StockService {
     async fn level(&self, cx: &Context, broken: String) -> Result<u32, Status> {
         sleep(millis(1)).await;
         if cx.node().starts_with(&broken) {
@@ -34,7 +34,7 @@ impl Stock for Shelf {
     }
 
     async fn crash(&mut self) -> u32 {
-        panic!("{EXPECTED}")
+        panic!("{EXPECTED_PANIC}")
     }
 }
 
@@ -42,7 +42,9 @@ impl Stock for Shelf {
 async fn mesh(config: Config) -> Mesh {
     let mesh = Mesh::builder().nodes(4).config(config).furnish(|site, node| match site.number() {
         3 => node,
-        _ => node.serve(work::server()).serve(StockServer::new(|| Shelf).restart(RestartPolicy::forever())),
+        _ => node
+            .serve(work::server())
+            .serve(StockServer::new(|| StockService).restart(RestartPolicy::forever())),
     });
     let mesh = mesh.build().await;
     sleep(secs(2)).await;
@@ -53,20 +55,20 @@ async fn assert_no_findings(node: &Node) {
     assert_eq!(node.diagnose().await.findings, []);
 }
 
-async fn found(node: &Node, kind: &str) -> Vec<Finding> {
+async fn findings_of_kind(node: &Node, kind: &str) -> Vec<Finding> {
     node.diagnose().await.findings.into_iter().filter(|finding| finding.kind == kind).collect()
 }
 
 /// The subjects of the findings of one kind.
-async fn about(node: &Node, kind: &str) -> Vec<String> {
-    found(node, kind).await.into_iter().map(|finding| finding.about).collect()
+async fn subjects(node: &Node, kind: &str) -> Vec<String> {
+    findings_of_kind(node, kind).await.into_iter().map(|finding| finding.about).collect()
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_rolling_restart_under_load_and_application_errors_are_no_findings() {
     let mesh = mesh(Config::lan()).await;
     let (work, stock) = (mesh.client::<work::WorkClient>(3), mesh.client::<StockClient>(3));
-    // Long calls make each drain outlast two polls.
+    // The calls last seven seconds, so that each drain spans several checks.
     let load = Background::start(12, millis(100), move || {
         let (work, stock) = (work.clone(), stock.clone());
         async move {
@@ -91,7 +93,7 @@ async fn a_rolling_restart_under_load_and_application_errors_are_no_findings() {
     };
     tokio::select! {
         biased;
-        () = restarts => load.answers(10).await,
+        () = restarts => load.wait_for_answers(10).await,
         () = checks => {}
     }
 }
@@ -124,17 +126,17 @@ async fn a_restart_loop_is_a_finding_while_it_lasts_but_one_panic_is_not() {
     let mesh = mesh(Config::lan()).await;
     let (node, stock) = (mesh.node(3), mesh.client::<StockClient>(3));
     stock.crash().await.unwrap_err();
-    assert_eq!(found(&node, "restart_loop").await, []);
+    assert_eq!(findings_of_kind(&node, "restart_loop").await, []);
     for _ in 0..9 {
         stock.crash().await.unwrap_err();
     }
-    let loops = found(&node, "restart_loop").await;
+    let loops = findings_of_kind(&node, "restart_loop").await;
     assert!(
         loops[0].about.starts_with("tests.Stock on node-") && loops[0].what.contains("panicked"),
         "{loops:?}"
     );
     sleep(secs(40)).await;
-    assert_eq!(found(&node, "restart_loop").await, []);
+    assert_eq!(findings_of_kind(&node, "restart_loop").await, []);
 }
 
 #[tokio::test(start_paused = true)]
@@ -148,7 +150,7 @@ async fn a_dead_node_is_remembered_through_a_rolling_restart_until_it_is_back_or
         sleep(secs(3)).await;
     }
     let node = mesh.node(0);
-    let dead = found(&node, "gone").await;
+    let dead = findings_of_kind(&node, "gone").await;
     assert!(matches!(&dead[..], [one] if one.what.starts_with("node-3 stopped responding 2m")), "{dead:?}");
     mesh.restart(3).await;
     sleep(secs(10)).await;
@@ -157,7 +159,7 @@ async fn a_dead_node_is_remembered_through_a_rolling_restart_until_it_is_back_or
 
     mesh.crash(3);
     sleep(secs(20)).await;
-    assert_eq!(about(&node, "gone").await, ["node-3"]);
+    assert_eq!(subjects(&node, "gone").await, ["node-3"]);
     mesh.cut(0, 1);
     assert!(node.forget("node-3").await);
     sleep(secs(10)).await;
@@ -190,19 +192,19 @@ async fn a_new_node_with_the_same_services_replaces_one_dead_node() {
         node
     };
     let (hub, _sibling) = (start("hub", false).await, start("sibling", true).await);
-    let mut doomed = Vec::new();
+    let mut victims = Vec::new();
     for (name, serves) in [("first", true), ("second", true), ("gateway", false)] {
-        doomed.push(start(name, serves).await);
+        victims.push(start(name, serves).await);
     }
-    for node in doomed {
+    for node in victims {
         network.crash(node.name());
         drop(node);
         sleep(secs(20)).await;
     }
-    let _unlike = start("load", false).await;
-    assert_eq!(about(&hub, "gone").await, ["first", "gateway", "second"]);
+    let _with_other_services = start("load", false).await;
+    assert_eq!(subjects(&hub, "gone").await, ["first", "gateway", "second"]);
     let _replacements = (start("third", true).await, start("gateway-2", false).await);
-    assert_eq!(about(&hub, "gone").await, ["second"]);
+    assert_eq!(subjects(&hub, "gone").await, ["second"]);
     let _last = start("fourth", true).await;
     assert_no_findings(&hub).await;
 }
@@ -214,12 +216,12 @@ async fn a_node_that_starts_without_its_peers_is_alone_until_they_are_forgotten(
     mesh.restart(3).await;
     sleep(secs(30)).await;
     let node = mesh.node(3);
-    let alone = found(&node, "alone").await;
+    let alone = findings_of_kind(&node, "alone").await;
     assert!(matches!(&alone[..], [one] if one.what.ends_with("without node-0, node-1, node-2")), "{alone:?}");
     for name in ["node-0", "node-1", "node-2"] {
         assert!(node.forget(name).await);
     }
-    assert_eq!(found(&node, "alone").await, []);
+    assert_eq!(findings_of_kind(&node, "alone").await, []);
 }
 
 /// Makes 500 calls, which fail on the nodes whose names begin with `broken`.
@@ -236,7 +238,7 @@ async fn call_levels(mesh: &Mesh, broken: &str) -> usize {
 async fn an_ejected_instance_is_found_until_it_is_restored() {
     let mesh = mesh(Config::lan()).await;
     call_levels(&mesh, "node-1").await;
-    let ejected = found(&mesh.node(0), "ejected").await;
+    let ejected = findings_of_kind(&mesh.node(0), "ejected").await;
     let what = "tests.Stock on node-1 was ejected by node-3 ";
     assert!(matches!(&ejected[..], [one] if one.what.starts_with(what)), "{ejected:?}");
     for _ in 0..3 {
@@ -250,7 +252,7 @@ async fn calls_that_fail_or_time_out_at_all_instances_are_found() {
     let mesh = mesh(Config::lan()).await;
     assert_eq!(call_levels(&mesh, "node").await, 500);
     mesh.client::<work::WorkClient>(2).pause(5000_u64).timeout(secs(1)).await.unwrap_err();
-    let failing = found(&mesh.node(0), "failing_calls").await;
+    let failing = findings_of_kind(&mesh.node(0), "failing_calls").await;
     assert!(failing[0].what.starts_with("500 calls of tests.Stock from node-3 failed"), "{failing:?}");
     assert!(failing[1].what.starts_with("1 call of tests.Work from node-2 failed"), "{failing:?}");
     sleep(secs(30)).await;

@@ -16,19 +16,19 @@ pub(crate) struct Broken(#[from] Failure);
 
 #[qmesh::service(name = "tests.Tap")]
 pub(crate) trait Tap {
-    /// Sends `count` drops, one every 100 ms.
+    /// Sends `count` numbers, one every 100 ms.
     async fn drops(&self, cx: &Context, count: u64) -> Receiver<u64>;
-    /// Sends back each drop that it receives.
+    /// Sends back each number that it receives.
     async fn pipe(&self, cx: &Context, drops: Receiver<u64>) -> Receiver<u64>;
-    /// Returns the number of received drops.
+    /// Returns how many numbers it received.
     async fn fill(&self, drops: Receiver<u64>) -> Result<u64, Broken>;
-    /// Sends a drop every 100 ms until the node drains.
+    /// Sends a number every 100 ms until the node drains.
     async fn careful(&self, cx: &Context) -> Receiver<u64>;
-    /// Sends `count` buckets of 50 KB.
+    /// Sends `count` items of 50 KB.
     async fn buckets(&self, count: u64) -> Receiver<Vec<u8>>;
 }
 
-struct Water;
+struct TapService;
 
 #[qmesh::service(name = "tests.News")]
 pub(crate) trait News {
@@ -38,9 +38,9 @@ pub(crate) trait News {
 
 /// Holds the streams to its readers.
 #[derive(Default)]
-struct Desk(Vec<Sender<u64>>);
+struct NewsService(Vec<Sender<u64>>);
 
-impl News for Desk {
+impl News for NewsService {
     async fn follow(&mut self, cx: &Context) -> Receiver<u64> {
         let (sender, receiver) = cx.stream(4);
         for headline in 0..3 {
@@ -51,8 +51,8 @@ impl News for Desk {
     }
 }
 
-/// A stream of drops, one every 100 ms.
-fn dripping(count: u64) -> Receiver<u64> {
+/// A stream of `count` numbers, one every 100 ms.
+fn slow_numbers(count: u64) -> Receiver<u64> {
     let drops = futures_util::stream::iter(0..count);
     Receiver::from_stream(drops.then(|drop| async move {
         sleep(millis(100)).await;
@@ -60,10 +60,10 @@ fn dripping(count: u64) -> Receiver<u64> {
     }))
 }
 
-impl Tap for Water {
+impl Tap for TapService {
     async fn drops(&self, cx: &Context, count: u64) -> Receiver<u64> {
         let (sender, receiver) = stream(1);
-        cx.spawn(async move { drop(dripping(count).forward(sender).await) });
+        cx.spawn(async move { drop(slow_numbers(count).forward(sender).await) });
         receiver
     }
 
@@ -83,7 +83,7 @@ impl Tap for Water {
 
     async fn careful(&self, cx: &Context) -> Receiver<u64> {
         assert!(!cx.is_draining());
-        Receiver::from_stream(dripping(u64::MAX).take_until(cx.draining()))
+        Receiver::from_stream(slow_numbers(u64::MAX).take_until(cx.draining()))
     }
 
     async fn buckets(&self, count: u64) -> Receiver<Vec<u8>> {
@@ -95,7 +95,7 @@ impl Tap for Water {
 async fn host_and_guest(mesh: &TestMesh) -> [Node; 2] {
     let mut config = Config::local();
     config.drain_timeout = secs(2);
-    mesh.host_and_guest(|host| host.config(config).serve(TapServer::new(|| Water))).await
+    mesh.host_and_guest(|host| host.config(config).serve(TapServer::new(|| TapService))).await
 }
 
 /// Shuts the node down, and returns how many milliseconds that took.
@@ -111,12 +111,12 @@ async fn a_drain_waits_for_streams_in_either_direction() {
     let [host, guest] = host_and_guest(&mesh).await;
     let (client, id) = (guest.client::<TapClient>(), host.id());
     let drops = client.drops(15).await.unwrap();
-    let echo = client.pipe(dripping(12)).await.unwrap();
+    let echo = client.pipe(slow_numbers(12)).await.unwrap();
     let filling = client.clone();
-    let filled = spawn(async move { filling.fill(dripping(10)).await });
+    let filled = spawn(async move { filling.fill(slow_numbers(10)).await });
     sleep(millis(50)).await;
 
-    let ended = spawn(shut_down(host));
+    let shutdown_task = spawn(shut_down(host));
     watch::until(&guest, secs(1), "the host drains", |snapshot| {
         snapshot.node(id).is_some_and(|record| record.state == NodeState::Draining)
     })
@@ -127,9 +127,9 @@ async fn a_drain_waits_for_streams_in_either_direction() {
     assert!(drops.unwrap().into_iter().eq(0..15), "the download is whole");
     assert!(echo.unwrap().into_iter().eq(0..12), "the bidirectional stream is complete");
     assert_eq!(filled.unwrap(), Ok(10), "the upload is complete");
-    let took = ended.await.unwrap();
+    let took = shutdown_task.await.unwrap();
     assert!((1400..1950).contains(&took), "the drain must last as long as the streams: {took} ms");
-    TestMesh::end([guest]).await;
+    TestMesh::shut_down([guest]).await;
 }
 
 fn assert_drained(failure: &Failure) {
@@ -153,10 +153,10 @@ async fn endless_streams_are_aborted_at_the_drain_timeout() {
             }
         }
     });
-    let filling = spawn(async move { client.fill(dripping(u64::MAX)).await });
+    let filling = spawn(async move { client.fill(slow_numbers(u64::MAX)).await });
     sleep(millis(50)).await;
 
-    let ended = spawn(shut_down(host));
+    let shutdown_task = spawn(shut_down(host));
     for stream in [endless, echo] {
         let items: Vec<_> = StreamExt::collect(stream).await;
         let (last, items) = items.split_last().unwrap();
@@ -168,9 +168,9 @@ async fn endless_streams_are_aborted_at_the_drain_timeout() {
         CallError::Service(Broken(failure)) => assert_drained(&failure),
         CallError::Failed(failure) => panic!("expected the handler's own error: {failure}"),
     }
-    let took = ended.await.unwrap();
+    let took = shutdown_task.await.unwrap();
     assert!((2000..2600).contains(&took), "{took} ms");
-    TestMesh::end([guest]).await;
+    TestMesh::shut_down([guest]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -186,7 +186,7 @@ async fn an_unread_stream_is_aborted_at_the_drain_timeout() {
     assert!((1..1000).contains(&items.len()), "the buffered items are readable: {}", items.len());
     let failure = last.as_ref().unwrap_err();
     assert_eq!((failure.outcome(), failure.reason()), (Outcome::Unknown, Reason::Unavailable), "{failure}");
-    TestMesh::end([guest]).await;
+    TestMesh::shut_down([guest]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -210,7 +210,7 @@ async fn a_busy_stream_is_aborted_between_two_items() {
     let failure = last.as_ref().unwrap_err();
     assert_drained(failure);
     assert!(failure.detail().contains("node-0"), "the failure names the draining node: {failure}");
-    TestMesh::end([guest]).await;
+    TestMesh::shut_down([guest]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -219,22 +219,22 @@ async fn a_service_can_end_its_streams_when_the_drain_starts() {
     let [host, guest] = host_and_guest(&mesh).await;
     let received = guest.client::<TapClient>().careful().await.unwrap();
     sleep(secs(1)).await;
-    let ended = spawn(shut_down(host));
+    let shutdown_task = spawn(shut_down(host));
     let received = received.collect().await.expect("the stream ends cleanly").len();
     assert!((9..=10).contains(&received), "{received} in a second");
-    let took = ended.await.unwrap();
+    let took = shutdown_task.await.unwrap();
     assert!(took < 800, "{took} ms");
-    TestMesh::end([guest]).await;
+    TestMesh::shut_down([guest]).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_nodes_own_calls_are_waited_for_while_their_streams_move() {
+async fn a_drain_waits_for_outgoing_calls_while_their_streams_make_progress() {
     let mesh = TestMesh::new();
     let [host, guest] = host_and_guest(&mesh).await;
     let client = guest.client::<TapClient>();
     let filled = spawn({
         let client = client.clone();
-        async move { client.fill(dripping(15)).await }
+        async move { client.fill(slow_numbers(15)).await }
     });
     sleep(millis(50)).await;
     let took = shut_down(guest).await;
@@ -250,41 +250,41 @@ async fn a_nodes_own_calls_are_waited_for_while_their_streams_move() {
     let (_echo, _filled) = (client.pipe(uploaded).await.unwrap(), client.drops(0).await.unwrap());
     let took = shut_down(guest).await;
     assert!(took < 1100, "{took} ms");
-    TestMesh::end([host]).await;
+    TestMesh::shut_down([host]).await;
 }
 
 /// A finished stream arrives whole even if the caller is slow. Of these 10 MB, the caller buffers at most 64
-/// buckets and a window of 1.25 MB.
+/// items and a window of 1.25 MB.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_finished_stream_arrives_whole_over_quic() {
     let mesh = TestMesh::new();
-    let host = mesh.quic_node("host", None).serve(TapServer::new(|| Water)).start().await.unwrap();
+    let host = mesh.quic_node("host", None).serve(TapServer::new(|| TapService)).start().await.unwrap();
     let guest = mesh.quic_node("guest", Some(&host)).start().await.unwrap();
     let mut buckets = guest.client::<TapClient>().buckets(200).await.unwrap();
-    let ended = spawn(shut_down(host));
+    let shutdown_task = spawn(shut_down(host));
     sleep(secs(1)).await;
-    assert!(!ended.is_finished(), "the shutdown did not wait for the stream");
+    assert!(!shutdown_task.is_finished(), "the shutdown did not wait for the stream");
     for number in 0..200 {
         let bucket = buckets.recv().await.unwrap_or_else(|cut| panic!("cut after {number}: {cut}"));
         assert_eq!(bucket.map(|bucket| bucket.len()), Some(50_000));
     }
     assert_eq!(buckets.recv().await, Ok(None));
-    ended.await.unwrap();
-    TestMesh::end([guest]).await;
+    shutdown_task.await.unwrap();
+    TestMesh::shut_down([guest]).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_that_the_state_holds_ends_with_the_drain() {
+async fn a_drain_finishes_streams_whose_senders_are_in_the_service_state() {
     let mesh = TestMesh::new();
-    let [host, guest] = mesh.host_and_guest(|host| host.serve(NewsServer::new(Desk::default))).await;
-    let (near, far) = (host.client::<NewsClient>().follow(), guest.client::<NewsClient>().follow());
-    let (near, mut far) = (near.await.unwrap(), far.await.unwrap());
-    assert_eq!(far.recv().await, Ok(Some(0)));
+    let [host, guest] = mesh.host_and_guest(|host| host.serve(NewsServer::new(NewsService::default))).await;
+    let (on_host, on_guest) = (host.client::<NewsClient>().follow(), guest.client::<NewsClient>().follow());
+    let (on_host, mut on_guest) = (on_host.await.unwrap(), on_guest.await.unwrap());
+    assert_eq!(on_guest.recv().await, Ok(Some(0)));
     let took = shut_down(host).await;
     assert!(took < 800, "{took} ms");
-    assert_eq!(far.collect().await, Ok(vec![1, 2]), "the sent items arrive, then a clean end");
-    assert_eq!(near.collect().await, Ok(vec![0, 1, 2]));
-    TestMesh::end([guest]).await;
+    assert_eq!(on_guest.collect().await, Ok(vec![1, 2]), "the sent items arrive, then a clean end");
+    assert_eq!(on_host.collect().await, Ok(vec![0, 1, 2]));
+    TestMesh::shut_down([guest]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -293,15 +293,15 @@ async fn a_drain_reports_what_it_waits_for() {
     let [host, guest] = host_and_guest(&mesh).await;
     let client = guest.client::<TapClient>();
     let streams = (client.drops(15).await.unwrap(), client.drops(15).await.unwrap());
-    let (events, ended) = (host.events(), spawn(shut_down(host)));
+    let (events, shutdown_task) = (host.events(), spawn(shut_down(host)));
     let (one, other) = tokio::join!(streams.0.collect(), streams.1.collect());
     assert!(one.is_ok() && other.is_ok());
-    ended.await.unwrap();
+    shutdown_task.await.unwrap();
     let events: Vec<_> = events.map(|happened| happened.event).collect().await;
     let waiting = events.iter().filter(|event| matches!(event, MeshEvent::Waiting { .. }));
     assert_eq!(
         waiting.map(ToString::to_string).collect::<Vec<_>>(),
         ["the node is waiting for 2 streams of tests.Tap/drops of guest, up to 1 s"]
     );
-    TestMesh::end([guest]).await;
+    TestMesh::shut_down([guest]).await;
 }

@@ -13,7 +13,8 @@ pub(crate) trait Dynamic {
     async fn add(&mut self, one: u64, other: u64) -> Result<u64, String>;
     #[oneway]
     async fn tell(&mut self, cx: &Context, text: String);
-    /// Returns what was told last, with the metadata `request`.
+    /// Returns the text of the last `tell` with its metadata `request`, and the metadata `request` of this
+    /// call.
     async fn told(&self, cx: &Context) -> [String; 2];
     async fn sum(&self, numbers: Receiver<u64>) -> u64;
     async fn count(&self, to: u64) -> Result<Receiver<u64>, String>;
@@ -22,9 +23,9 @@ pub(crate) trait Dynamic {
 }
 
 #[derive(Default)]
-struct Board(String);
+struct DynamicService(String);
 
-impl Dynamic for Board {
+impl Dynamic for DynamicService {
     async fn add(&mut self, one: u64, other: u64) -> Result<u64, String> {
         one.checked_add(other).ok_or_else(|| "too much".to_owned())
     }
@@ -60,7 +61,7 @@ impl Dynamic for Board {
 
 /// The node that serves, and one that calls it.
 async fn nodes(mesh: &TestMesh) -> [Node; 2] {
-    mesh.host_and_guest(|host| host.serve(DynamicServer::new(Board::default))).await
+    mesh.host_and_guest(|host| host.serve(DynamicServer::new(DynamicService::default))).await
 }
 
 #[tokio::test(start_paused = true)]
@@ -68,42 +69,43 @@ async fn methods_are_called_by_name_on_this_node_and_on_others() {
     let mesh = TestMesh::new();
     let nodes = nodes(&mesh).await;
     for node in &nodes {
-        let board = node.dynamic("tests.Dynamic");
-        for board in [board.clone(), board.at("node-0")] {
-            assert_eq!(board.call("add", &json!({"one": 1, "other": 2})).await.unwrap(), 3);
-            assert_eq!(board.call("Add", &json!({"one": 1, "other": 2})).await.unwrap(), 3);
-            let error = board.call("add", &json!({"one": u64::MAX, "other": 1})).await.unwrap_err();
+        let client = node.dynamic("tests.Dynamic");
+        for client in [client.clone(), client.at("node-0")] {
+            assert_eq!(client.call("add", &json!({"one": 1, "other": 2})).await.unwrap(), 3);
+            assert_eq!(client.call("Add", &json!({"one": 1, "other": 2})).await.unwrap(), 3);
+            let error = client.call("add", &json!({"one": u64::MAX, "other": 1})).await.unwrap_err();
             assert!(
                 matches!(error, CallError::Service(ServiceError(Value::String(text))) if text == "too much")
             );
-            board.call("tell", &json!({"text": "hello"})).metadata("request", "7").await.unwrap();
-            let told = board.call("told", &json!({})).metadata("request", "8").timeout(secs(5)).await;
+            client.call("tell", &json!({"text": "hello"})).metadata("request", "7").await.unwrap();
+            let told = client.call("told", &json!({})).metadata("request", "8").timeout(secs(5)).await;
             assert_eq!(told.unwrap(), json!(["hello 7", "8"]));
         }
     }
     let failure = nodes[1].dynamic("tests.Nobody").call("add", &json!({})).fail_fast().await.unwrap_err();
     assert_eq!(failure.failure().map(qmesh::Failure::outcome), Some(Outcome::NotSent), "{failure}");
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn clients_for_keys_share_one_channel() {
     let mesh = TestMesh::new();
     let nodes = nodes(&mesh).await;
-    let board = nodes[1].dynamic("tests.Dynamic");
+    let client = nodes[1].dynamic("tests.Dynamic");
     for key in 0..50 {
-        board.by_key(&format!("key-{key}")).call("told", &json!({})).await.unwrap();
-        board.at("node-0").call("told", &json!({})).await.unwrap();
+        client.by_key(&format!("key-{key}")).call("told", &json!({})).await.unwrap();
+        client.at("node-0").call("told", &json!({})).await.unwrap();
     }
     let tree = nodes[0].tree();
     let channels = tree.iter().filter(|actor| actor.path.contains("/channel/")).count();
     assert!(channels < 5, "{channels} channels");
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
-/// An instance stops waiting for a key after 10 s, and its node then retries.
+/// An instance stops waiting for the handover of a key after 10 s. The caller, which is on the same node,
+/// must then retry.
 #[tokio::test(start_paused = true)]
-async fn a_call_for_a_key_is_tried_again_on_its_own_node() {
+async fn a_keyed_call_to_the_local_instance_is_retried() {
     let mesh = TestMesh::new();
     let old = mesh.node("node-0").serve(work::server()).start().await.unwrap();
     let client = old.client::<WorkClient>();
@@ -112,17 +114,17 @@ async fn a_call_for_a_key_is_tried_again_on_its_own_node() {
     tokio::time::sleep(secs(1)).await;
     let new = mesh.node("new").serve(work::server()).start().await.unwrap();
     let nodes = [old, new];
-    watch::agree(&nodes, secs(10)).await;
+    watch::converged(&nodes, secs(10)).await;
     let work = nodes[1].dynamic("tests.Work");
     let calls =
         (0..20).map(|key| work.by_key(&format!("key-{key}")).call("whoami", &json!({})).timeout(secs(25)));
-    let homes = futures_util::future::join_all(calls.map(IntoFuture::into_future)).await;
-    let homes: Vec<_> = homes.into_iter().map(Result::unwrap).collect();
-    assert!(homes.contains(&json!("new")) && homes.contains(&json!("node-0")), "{homes:?}");
+    let owners = futures_util::future::join_all(calls.map(IntoFuture::into_future)).await;
+    let owners: Vec<_> = owners.into_iter().map(Result::unwrap).collect();
+    assert!(owners.contains(&json!("new")) && owners.contains(&json!("node-0")), "{owners:?}");
     for call in slow {
         call.await.unwrap().unwrap();
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -130,17 +132,17 @@ async fn streams_go_in_both_directions() {
     let mesh = TestMesh::new();
     let nodes = nodes(&mesh).await;
     for node in &nodes {
-        let board = node.dynamic("tests.Dynamic");
+        let client = node.dynamic("tests.Dynamic");
         let numbers = || Receiver::of((0..200).map(Value::from));
-        assert_eq!(board.call("sum", &json!({})).upload(numbers()).await.unwrap(), 19_900);
-        let counted = board.call("count", &json!({"to": 300})).items().await.unwrap().collect().await;
+        assert_eq!(client.call("sum", &json!({})).upload(numbers()).await.unwrap(), 19_900);
+        let counted = client.call("count", &json!({"to": 300})).items().await.unwrap().collect().await;
         assert_eq!(counted.unwrap(), (0..300).map(Value::from).collect::<Vec<_>>());
-        let doubled = board.call("double", &json!({})).upload(numbers()).items().await.unwrap();
+        let doubled = client.call("double", &json!({})).upload(numbers()).items().await.unwrap();
         assert_eq!(doubled.collect().await.unwrap()[199], 398);
 
         // Send more than any buffer holds, alternating sends and receives in one task.
         let (sender, upload) = stream(1);
-        let mut doubled = board.call("double", &json!({})).upload(upload).items().await.unwrap();
+        let mut doubled = client.call("double", &json!({})).upload(upload).items().await.unwrap();
         for number in 0..10 {
             sender.send(json!(number)).await.unwrap();
             sender.send(json!(number)).await.unwrap();
@@ -149,34 +151,34 @@ async fn streams_go_in_both_directions() {
         assert_eq!(doubled.recv().await.unwrap(), Some(json!(0)));
         assert_eq!(doubled.collect().await.unwrap().len(), 19);
 
-        let error = board.call("count", &json!({"to": 2000})).items().await.unwrap_err();
+        let error = client.call("count", &json!({"to": 2000})).items().await.unwrap_err();
         assert!(matches!(error, CallError::Service(ServiceError(Value::String(text))) if text == "too far"));
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_that_breaks_is_cut_on_the_other_side() {
+async fn a_dropped_or_idle_stream_is_aborted_on_the_other_side() {
     let mesh = TestMesh::new();
     let nodes = nodes(&mesh).await;
     for node in &nodes {
-        let board = node.dynamic("tests.Dynamic");
+        let client = node.dynamic("tests.Dynamic");
         let (sender, upload) = stream(1);
-        let mut doubled = board.call("double", &json!({})).upload(upload).items().await.unwrap();
+        let mut doubled = client.call("double", &json!({})).upload(upload).items().await.unwrap();
         sender.send(json!(1)).await.unwrap();
         assert_eq!(doubled.recv().await.unwrap(), Some(json!(2)));
         drop(sender);
         doubled.recv().await.expect_err("the caller's stream was cut");
 
         let (sender, upload) = stream(1);
-        let doubled = board.call("double", &json!({})).upload(upload).items().await.unwrap();
+        let doubled = client.call("double", &json!({})).upload(upload).items().await.unwrap();
         drop(doubled);
         timeout(secs(5), sender.closed()).await.expect("the service learns that nobody reads");
 
-        let idle = board.call("never", &json!({})).idle_timeout(secs(2)).items().await.unwrap();
+        let idle = client.call("never", &json!({})).idle_timeout(secs(2)).items().await.unwrap();
         assert_eq!(idle.collect().await.unwrap_err().reason(), Reason::Idle);
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -184,18 +186,18 @@ async fn a_call_whose_streams_do_not_match_its_method_fails_with_advice() {
     let mesh = TestMesh::new();
     let nodes = nodes(&mesh).await;
     for node in &nodes {
-        let board = node.dynamic("tests.Dynamic");
+        let client = node.dynamic("tests.Dynamic");
         let none = json!({});
         let upload = || Receiver::of([json!(1)]);
         let wrong = [
             (
-                board.call("sum", &none).items().await.map(drop),
+                client.call("sum", &none).items().await.map(drop),
                 "`sum` takes a stream: pass one with `upload`",
             ),
-            (board.call("told", &none).items().await.map(drop), "`told` returns no stream"),
-            (board.call("told", &none).upload(upload()).await.map(drop), "`told` takes no stream"),
-            (board.call("double", &none).upload(upload()).await.map(drop), "request it with `items`"),
-            (board.call("never", &none).await.map(drop), "`never` has streams"),
+            (client.call("told", &none).items().await.map(drop), "`told` returns no stream"),
+            (client.call("told", &none).upload(upload()).await.map(drop), "`told` takes no stream"),
+            (client.call("double", &none).upload(upload()).await.map(drop), "request it with `items`"),
+            (client.call("never", &none).await.map(drop), "`never` has streams"),
         ];
         for (called, text) in wrong {
             let failure = called.unwrap_err();
@@ -203,5 +205,5 @@ async fn a_call_whose_streams_do_not_match_its_method_fails_with_advice() {
             assert!(failure.to_string().contains(text), "{failure}");
         }
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }

@@ -5,13 +5,13 @@ use std::sync::{Arc, OnceLock};
 use qmesh::{Context, MeshEvent, Node, Outcome, Reason, Server, ServiceClient, testing::Mesh};
 use qmesh_tests::{
     TestMesh,
-    accounts::{self, AccountClient, AccountContract, Ledger, Store},
+    accounts::{self, AccountClient, AccountContract, AccountEntity, Store},
     expect_panics, millis, secs, spawn, watch,
 };
 use tokio::time::{Instant, sleep};
 
 /// A single node that serves accounts.
-async fn bank(server: Server<AccountContract, Ledger>) -> (Node, AccountClient) {
+async fn single_node(server: Server<AccountContract, AccountEntity>) -> (Node, AccountClient) {
     let node = TestMesh::new().node("node-0").serve(server).start().await.unwrap();
     let client = node.client();
     (node, client)
@@ -19,7 +19,7 @@ async fn bank(server: Server<AccountContract, Ledger>) -> (Node, AccountClient) 
 
 #[tokio::test(start_paused = true)]
 async fn each_key_has_a_state_and_a_queue_of_its_own() {
-    let (node, account) = bank(accounts::server(&Store::default())).await;
+    let (node, account) = single_node(accounts::server(&Store::default())).await;
     let (ada, bob) = (account.by_key("ada"), account.by_key("bob"));
     for receipt in [1, 2, 2] {
         ada.pay(receipt).await.unwrap();
@@ -31,7 +31,7 @@ async fn each_key_has_a_state_and_a_queue_of_its_own() {
     sleep(millis(10)).await;
     let start = Instant::now();
     bob.pay(2).await.unwrap();
-    assert!(start.elapsed() < millis(10), "bob does not wait for ada");
+    assert!(start.elapsed() < millis(10), "a call to `bob` does not wait for the busy entity `ada`");
     busy.await.unwrap().unwrap();
     assert_eq!(node.services()[0].nodes, ["node-0"]);
     node.shutdown().await;
@@ -53,34 +53,34 @@ async fn a_call_without_a_key_fails_with_advice() {
         }
         account.by_key(&"x".repeat(256)).count().await.unwrap();
     }
-    TestMesh::end([host, guest]).await;
+    TestMesh::shut_down([host, guest]).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_idle_entity_is_saved_and_passivated_and_the_next_call_finds_its_state() {
     let store = Store::default();
-    let (node, account) = bank(accounts::server(&store).idle_timeout(secs(60))).await;
+    let (node, account) = single_node(accounts::server(&store).idle_timeout(secs(60))).await;
     let ada = account.by_key("ada");
     ada.pay(1).await.unwrap();
     let (_, first) = ada.life().await.unwrap();
     sleep(secs(50)).await;
     ada.pay(2).await.unwrap();
     sleep(secs(50)).await;
-    assert_eq!((store.alive(), store.receipts("ada").len()), (1, 0), "the entity was used 50 s ago");
+    assert_eq!((store.active(), store.receipts("ada").len()), (1, 0), "the entity was used 50 s ago");
     sleep(secs(30)).await;
-    assert_eq!((store.alive(), store.receipts("ada").len()), (0, 2));
+    assert_eq!((store.active(), store.receipts("ada").len()), (0, 2));
     assert_eq!(ada.count().await.unwrap(), 2);
     assert!(ada.life().await.unwrap().1 > first, "the epoch grows with each activation");
     node.shutdown().await;
-    assert_eq!((store.alive(), store.overlaps()), (0, vec![]));
+    assert_eq!((store.active(), store.overlaps()), (0, vec![]));
 }
 
 /// The call arrives while the entity runs its `stopping` hook.
 #[tokio::test(start_paused = true)]
 async fn a_call_during_passivation_waits_for_the_next_activation() {
     let store = Store::default();
-    store.slow_down(secs(3));
-    let (node, account) = bank(accounts::server(&store).idle_timeout(secs(4))).await;
+    store.set_write_delay(secs(3));
+    let (node, account) = single_node(accounts::server(&store).idle_timeout(secs(4))).await;
     let ada = account.by_key("ada");
     let mut waited = 0;
     for receipt in 0..40_u64 {
@@ -96,23 +96,23 @@ async fn a_call_during_passivation_waits_for_the_next_activation() {
     node.shutdown().await;
 }
 
-/// A till that pays its last receipt when its node stops.
+/// A service that calls an account from its `stopping` hook.
 #[qmesh::service(name = "tests.Till")]
 trait Till {
     async fn open(&mut self);
 }
 
-/// Whether the last receipt was paid.
+/// Records whether the payment in the `stopping` hook succeeded.
 #[derive(Clone, Default)]
-struct LastReceipt(Arc<OnceLock<bool>>);
+struct LatePayer(Arc<OnceLock<bool>>);
 
-impl Till for LastReceipt {
+impl Till for LatePayer {
     async fn open(&mut self) {}
 }
 
-impl LastReceipt {
+impl LatePayer {
     async fn close(&mut self, cx: &Context) {
-        // Wait until no entity is left.
+        // Wait until all entities have been passivated.
         sleep(secs(1)).await;
         let account = cx.client::<AccountClient>().by_key("late");
         self.0.set(account.pay(1).timeout(millis(500)).await.is_ok()).unwrap();
@@ -121,25 +121,25 @@ impl LastReceipt {
 
 #[tokio::test(start_paused = true)]
 async fn a_change_that_an_entity_confirms_during_shutdown_is_saved() {
-    let (store, last) = (Store::default(), LastReceipt::default());
+    let (store, last) = (Store::default(), LatePayer::default());
     let factory = last.clone();
-    let till = TillServer::new(move || factory.clone()).stopping(LastReceipt::close);
+    let till = TillServer::new(move || factory.clone()).stopping(LatePayer::close);
     let node = TestMesh::new().node("node-0").serve(accounts::server(&store)).serve(till);
     node.start().await.unwrap().shutdown().await;
     let was_paid = *last.0.get().unwrap();
     assert_eq!(store.receipts("late").len(), usize::from(was_paid), "paid: {was_paid}");
-    assert_eq!(store.alive(), 0);
+    assert_eq!(store.active(), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_least_recently_used_entities_are_evicted_first() {
     let store = Store::default();
-    let (node, account) = bank(accounts::server(&store).entities_max(100)).await;
+    let (node, account) = single_node(accounts::server(&store).entities_max(100)).await;
     for key in 0..150 {
         account.by_key(&format!("key-{key}")).pay(key).await.unwrap();
         sleep(millis(10)).await;
     }
-    assert!(store.alive() <= 100, "{} live", store.alive());
+    assert!(store.active() <= 100, "{} live", store.active());
     let is_saved = |key: u64| !store.receipts(&format!("key-{key}")).is_empty();
     assert!((0..50).all(is_saved) && !(100..150).any(is_saved), "the oldest entities were passivated");
     node.shutdown().await;
@@ -150,7 +150,7 @@ async fn the_least_recently_used_entities_are_evicted_first() {
 async fn a_panic_loses_the_state_of_only_one_entity() {
     expect_panics();
     let (node, account) =
-        bank(accounts::server(&Store::default()).restart(qmesh::RestartPolicy::default())).await;
+        single_node(accounts::server(&Store::default()).restart(qmesh::RestartPolicy::default())).await;
     let (ada, bob) = (account.by_key("ada"), account.by_key("bob"));
     let mut events = node.events();
     ada.pay(1).await.unwrap();
@@ -183,21 +183,21 @@ async fn a_panic_loses_the_state_of_only_one_entity() {
 #[tokio::test(start_paused = true)]
 async fn an_entity_that_cannot_be_saved_stays_active() {
     let store = Store::default();
-    let (node, account) = bank(accounts::server(&store).idle_timeout(secs(10))).await;
+    let (node, account) = single_node(accounts::server(&store).idle_timeout(secs(10))).await;
     let ada = account.by_key("ada");
     ada.pay(1).await.unwrap();
-    store.fail(6);
+    store.fail_next_writes(6);
     sleep(secs(18)).await;
-    assert_eq!((store.alive(), store.receipts("ada").len()), (1, 0));
+    assert_eq!((store.active(), store.receipts("ada").len()), (1, 0));
     assert_eq!(ada.count().await.unwrap(), 1);
     sleep(secs(60)).await;
-    assert_eq!((store.alive(), store.receipts("ada").len()), (0, 1));
+    assert_eq!((store.active(), store.receipts("ada").len()), (0, 1));
     node.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_entity_may_call_others_but_a_call_to_itself_fails_immediately() {
-    let (node, account) = bank(accounts::server(&Store::default())).await;
+    let (node, account) = single_node(accounts::server(&Store::default())).await;
     account.by_key("bob").pay(1).await.unwrap();
     let ada = account.by_key("ada");
     assert_eq!(ada.ask("bob").await.unwrap(), 1);
@@ -209,7 +209,7 @@ async fn an_entity_may_call_others_but_a_call_to_itself_fails_immediately() {
 
 #[tokio::test(start_paused = true)]
 async fn the_tree_counts_entities_and_does_not_list_them() {
-    let (node, account) = bank(accounts::server(&Store::default())).await;
+    let (node, account) = single_node(accounts::server(&Store::default())).await;
     for key in 0..2000 {
         account.by_key(&key.to_string()).count().await.unwrap();
     }
@@ -221,7 +221,7 @@ async fn the_tree_counts_entities_and_does_not_list_them() {
 }
 
 /// Runs `scenario` on three serving nodes and a calling node. Checks that no activations overlap.
-async fn with_three_instances(end: impl AsyncFnOnce(&Mesh, &Store)) {
+async fn with_three_instances(scenario: impl AsyncFnOnce(&Mesh, &Store)) {
     let store = Store::default();
     let served = store.clone();
     let mesh = Mesh::builder().nodes(4).furnish(move |site, node| match site.number() {
@@ -230,10 +230,10 @@ async fn with_three_instances(end: impl AsyncFnOnce(&Mesh, &Store)) {
     });
     let mesh = mesh.build().await;
     watch::endpoints(&mesh.node(0), "tests.Account", 3).await;
-    end(&mesh, &store).await;
+    scenario(&mesh, &store).await;
     assert_eq!(store.overlaps(), Vec::<String>::new());
     mesh.shutdown().await;
-    assert_eq!(store.alive(), 0);
+    assert_eq!(store.active(), 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -241,24 +241,24 @@ async fn entities_move_with_their_state_when_nodes_leave_and_join() {
     Box::pin(with_three_instances(async |mesh, store| {
         let account = mesh.client::<AccountClient>(0);
         let keys: Vec<_> = (0..60_u64).map(|key| (key, account.by_key(&format!("key-{key}")))).collect();
-        let mut homes = Vec::new();
+        let mut owners = Vec::new();
         for (receipt, client) in &keys {
-            homes.push(client.pay(*receipt).await.unwrap());
+            owners.push(client.pay(*receipt).await.unwrap());
         }
-        assert!(homes.iter().any(|home| home == "node-3"), "node-3 has some keys");
+        assert!(owners.iter().any(|owner| owner == "node-3"), "node-3 has some keys");
         mesh.stop(3).await;
-        for ((receipt, client), home) in keys.iter().zip(&homes) {
+        for ((receipt, client), owner) in keys.iter().zip(&owners) {
             let now = client.pay(1000 + receipt).await.unwrap();
-            assert!(now != "node-3" && (now == *home || home == "node-3"), "only the keys of node-3 move");
+            assert!(now != "node-3" && (now == *owner || owner == "node-3"), "only the keys of node-3 move");
             assert_eq!(client.count().await.unwrap(), 2);
         }
         mesh.restart(3).await;
         watch::endpoints(&mesh.node(0), "tests.Account", 3).await;
-        for ((receipt, client), home) in keys.iter().zip(&homes) {
-            assert_eq!(client.pay(2000 + receipt).await.unwrap(), *home);
+        for ((receipt, client), owner) in keys.iter().zip(&owners) {
+            assert_eq!(client.pay(2000 + receipt).await.unwrap(), *owner);
             assert_eq!(client.count().await.unwrap(), 3);
         }
-        assert!(store.alive() <= 60);
+        assert!(store.active() <= 60);
     }))
     .await;
 }
@@ -271,19 +271,23 @@ async fn a_partition_may_cause_two_activations_and_the_store_rejects_the_older_o
     let mesh = mesh.build().await;
     watch::endpoints(&mesh.node(0), "tests.Account", 2).await;
     let [one, other] = [0, 1].map(|node| mesh.client::<AccountClient>(node).by_key("ada"));
-    let (home, first) = one.life().await.unwrap();
-    let (near, far) = if home == "node-0" { (one, other) } else { (other, one) };
-    near.pay(1).await.unwrap();
+    let (owner, first) = one.life().await.unwrap();
+    let (at_owner, at_other_node) = if owner == "node-0" { (one, other) } else { (other, one) };
+    at_owner.pay(1).await.unwrap();
     mesh.cut(0, 1);
-    let (_, second) = far.life().timeout(secs(10)).await.unwrap();
+    let (_, second) = at_other_node.life().timeout(secs(10)).await.unwrap();
     assert!(second > first && store.overlaps().len() == 1, "each side has an activation");
-    far.pay_safely(2).await.unwrap();
-    let refused = near.pay_safely(3).await.unwrap_err().to_string();
+    at_other_node.pay_safely(2).await.unwrap();
+    let refused = at_owner.pay_safely(3).await.unwrap_err().to_string();
     assert!(refused.contains("a later life has written"), "{refused}");
-    assert_eq!((store.refused(), store.receipts("ada").len()), (1, 1));
+    assert_eq!((store.rejected_writes(), store.receipts("ada").len()), (1, 1));
     mesh.heal();
     mesh.agree(secs(20)).await;
-    watch::within(secs(20), "one activation is left", || store.alive() <= 1).await;
-    assert_eq!([near.count().await.unwrap(), far.count().await.unwrap()], [1, 1], "the entity was reloaded");
+    watch::within(secs(20), "one activation is left", || store.active() <= 1).await;
+    assert_eq!(
+        [at_owner.count().await.unwrap(), at_other_node.count().await.unwrap()],
+        [1, 1],
+        "the entity was reloaded"
+    );
     mesh.shutdown().await;
 }

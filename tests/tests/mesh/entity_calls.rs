@@ -14,9 +14,11 @@ use tokio::time::{Instant, sleep};
 
 #[qmesh::service(name = "tests.Purse")]
 trait Purse {
-    /// Sets a coin aside, which the `stopping` hook sends to this entity.
+    /// Records a debt: the `stopping` hook will call `take` on the entity `key` of `service`.
     async fn owe(&mut self, service: String, key: String);
+    /// Adds one coin.
     async fn take(&mut self);
+    /// Like `take`, as a one-way send.
     #[oneway]
     async fn take_unasked(&mut self);
     /// Sleeps for `millis` milliseconds, then calls `visit` on the first key with the remaining keys.
@@ -24,13 +26,13 @@ trait Purse {
 }
 
 #[derive(Clone, Default)]
-struct Coins {
+struct PurseEntity {
     taken: usize,
     debt: Option<(String, String)>,
     store: Arc<Mutex<BTreeMap<String, usize>>>,
 }
 
-impl Purse for Coins {
+impl Purse for PurseEntity {
     async fn owe(&mut self, service: String, key: String) {
         self.debt = Some((service, key));
     }
@@ -51,7 +53,7 @@ impl Purse for Coins {
     }
 }
 
-impl Coins {
+impl PurseEntity {
     async fn load(&mut self, cx: &Context) {
         sleep(millis(2)).await;
         self.taken = self.store.lock().get(cx.key()).copied().unwrap_or_default();
@@ -60,7 +62,7 @@ impl Coins {
         self.debt = other.map(|(_, other)| (PURSE.to_owned(), other.to_owned()));
     }
 
-    async fn settle(&mut self, cx: &Context) -> Result<(), Failure> {
+    async fn pay_debt_and_save(&mut self, cx: &Context) -> Result<(), Failure> {
         match &self.debt {
             Some((service, key)) if service == ONE_WAY => {
                 cx.client::<PurseClient>().by_key(key).take_unasked().await?;
@@ -85,18 +87,18 @@ const KEYS: usize = 700;
 type Creditor = fn(usize) -> (&'static str, usize);
 
 /// The call patterns: all to one entity, all to an entity of another service, a ring, and pairs.
-const SHAPES: [Creditor; 4] =
+const CALL_PATTERNS: [Creditor; 4] =
     [|_| (PURSE, KEYS), |_| (BANK, KEYS + 1), |key| (PURSE, (key + 1) % KEYS), |key| (PURSE, key ^ 1)];
 
-async fn purses(nodes: usize) -> (Mesh, Coins) {
-    let coins = Coins::default();
+async fn start_mesh(nodes: usize) -> (Mesh, PurseEntity) {
+    let coins = PurseEntity::default();
     let served = coins.clone();
     let mesh = Mesh::builder().nodes(nodes).link(Link { delay: millis(1), ..Link::default() });
     let mesh = mesh.furnish(move |_, node| {
         [PURSE, BANK].into_iter().fold(node, |node, name| {
             let coins = served.clone();
             let server = PurseServer::per_key(move |_| coins.clone()).named(name);
-            node.serve(server.started(Coins::load).stopping(Coins::settle))
+            node.serve(server.started(PurseEntity::load).stopping(PurseEntity::pay_debt_and_save))
         })
     });
     let mesh = mesh.build().await;
@@ -108,7 +110,8 @@ fn purse(mesh: &Mesh, key: impl ToString) -> PurseClient {
     mesh.client::<PurseClient>(0).by_key(&key.to_string())
 }
 
-async fn run_into_debt(mesh: &Mesh, creditor: Creditor) {
+/// Makes every entity owe one coin to its creditor.
+async fn assign_debts(mesh: &Mesh, creditor: Creditor) {
     purse(mesh, KEYS).visit(vec![], 0_u64).await.unwrap();
     let debts = (0..KEYS).map(|key| purse(mesh, key).owe(creditor(key).0, creditor(key).1.to_string()));
     join_all(debts).await.into_iter().for_each(Result::unwrap);
@@ -126,27 +129,27 @@ async fn stop_all(mesh: Mesh, limit: Duration) {
 
 #[tokio::test(start_paused = true)]
 async fn stopping_hooks_can_call_entities_in_a_drain_and_on_the_last_node() {
-    for (shape, creditor) in SHAPES.into_iter().enumerate() {
-        let (mesh, coins) = purses(2).await;
-        run_into_debt(&mesh, creditor).await;
+    for (pattern, creditor) in CALL_PATTERNS.into_iter().enumerate() {
+        let (mesh, coins) = start_mesh(2).await;
+        assign_debts(&mesh, creditor).await;
         stop_all(mesh, secs(4)).await;
-        assert_eq!(coins.store.lock().values().sum::<usize>(), KEYS, "shape {shape}");
+        assert_eq!(coins.store.lock().values().sum::<usize>(), KEYS, "shape {pattern}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn one_way_sends_of_stopping_hooks_reach_entities_that_are_stopping() {
-    let (mesh, coins) = purses(1).await;
-    run_into_debt(&mesh, |key| (ONE_WAY, key ^ 1)).await;
+    let (mesh, coins) = start_mesh(1).await;
+    assign_debts(&mesh, |key| (ONE_WAY, key ^ 1)).await;
     stop_all(mesh, secs(4)).await;
     assert_eq!(coins.store.lock().values().sum::<usize>(), KEYS);
 }
 
 #[tokio::test(start_paused = true)]
 async fn entities_of_two_nodes_that_call_each_other_move_to_a_third() {
-    let (mesh, coins) = purses(3).await;
+    let (mesh, coins) = start_mesh(3).await;
     mesh.stop(2).await;
-    run_into_debt(&mesh, SHAPES[3]).await;
+    assign_debts(&mesh, CALL_PATTERNS[3]).await;
     mesh.restart(2).await;
     sleep(secs(2)).await;
     let visits = (0..KEYS).map(|key| purse(&mesh, key).visit(vec![], 0_u64).timeout(secs(5)));
@@ -156,24 +159,24 @@ async fn entities_of_two_nodes_that_call_each_other_move_to_a_third() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn entities_that_wake_each_other_without_end_do_not_hold_up_the_last_node() {
-    let (mesh, _) = purses(1).await;
+async fn entities_that_keep_reactivating_each_other_do_not_block_shutdown() {
+    let (mesh, _) = start_mesh(1).await;
     purse(&mesh, "ping").take().await.unwrap();
     stop_all(mesh, secs(4)).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn nodes_that_all_stop_at_once_do_not_wait_for_each_other_until_the_timeout() {
-    let (mesh, _) = purses(2).await;
-    run_into_debt(&mesh, SHAPES[2]).await;
+    let (mesh, _) = start_mesh(2).await;
+    assign_debts(&mesh, CALL_PATTERNS[2]).await;
     let start = Instant::now();
     mesh.shutdown().await;
     assert!(start.elapsed() < secs(10), "{:?}", start.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cycle_of_calls_fails_soon_and_is_named() {
-    let (mesh, _) = purses(3).await;
+async fn a_call_cycle_fails_quickly_and_the_error_lists_it() {
+    let (mesh, _) = start_mesh(3).await;
     for round in 0..8 {
         let [a, b, c] = ["a", "b", "c"].map(|name| format!("{name}{round}"));
         let start = Instant::now();
@@ -190,7 +193,7 @@ async fn a_cycle_of_calls_fails_soon_and_is_named() {
 
 #[tokio::test(start_paused = true)]
 async fn a_long_wait_for_a_busy_entity_is_no_cycle() {
-    let (mesh, _) = purses(3).await;
+    let (mesh, _) = start_mesh(3).await;
     let visits = (0..6).map(|key| purse(&mesh, key).visit(vec![(key + 1).to_string()], 600_u64));
     join_all(visits).await.into_iter().for_each(Result::unwrap);
     mesh.shutdown().await;

@@ -25,11 +25,12 @@ enum Stop {
     Killed,
 }
 
-/// Pays into accounts while the nodes stop and restart in turn. Returns the responses by key.
+/// Pays into accounts while the nodes stop and restart in turn. Returns the acknowledged receipts for each
+/// key.
 async fn run_with_faults(
     seed: u64,
     store: &Store,
-    ends: &[Stop],
+    stops: &[Stop],
     saves_each_payment: bool,
 ) -> Vec<BTreeSet<u64>> {
     let served = store.clone();
@@ -40,13 +41,13 @@ async fn run_with_faults(
     let mesh = mesh.build().await;
     watch::endpoints(&mesh.node(0), "tests.Account", 3).await;
     let mut random = StdRng::seed_from_u64(seed);
-    let answered = Arc::new(Mutex::new(vec![BTreeSet::new(); usize::try_from(KEYS).unwrap()]));
+    let acknowledged = Arc::new(Mutex::new(vec![BTreeSet::new(); usize::try_from(KEYS).unwrap()]));
     let receipts = Arc::new(std::sync::atomic::AtomicU64::new(0));
     let client = mesh.client::<AccountClient>(0);
     let call = {
-        let (answered, client) = (Arc::clone(&answered), client.clone());
+        let (acknowledged, client) = (Arc::clone(&acknowledged), client.clone());
         move || {
-            let (answered, client) = (Arc::clone(&answered), client.clone());
+            let (acknowledged, client) = (Arc::clone(&acknowledged), client.clone());
             let receipt = receipts.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
             async move {
                 let key = receipt % KEYS;
@@ -55,16 +56,16 @@ async fn run_with_faults(
                     true => account.pay_safely(receipt).await.map_err(failure)?,
                     false => account.pay(receipt).await?,
                 };
-                answered.lock()[usize::try_from(key).unwrap()].insert(receipt);
+                acknowledged.lock()[usize::try_from(key).unwrap()].insert(receipt);
                 Ok(node)
             }
         }
     };
     let load = Background::start(6, millis(7), call);
-    for end in ends {
+    for stop in stops {
         sleep(millis(random.random_range(500..4000))).await;
         let number = random.random_range(1..4);
-        match end {
+        match stop {
             Stop::Graceful => mesh.stop(number).await,
             Stop::Killed => mesh.crash(number),
         }
@@ -77,8 +78,8 @@ async fn run_with_faults(
     assert_eq!(store.overlaps(), Vec::<String>::new(), "entities with overlapping activations");
     drop(client);
     mesh.shutdown().await;
-    assert_eq!(store.alive(), 0);
-    Arc::into_inner(answered).unwrap().into_inner()
+    assert_eq!(store.active(), 0);
+    Arc::into_inner(acknowledged).unwrap().into_inner()
 }
 
 fn failure(error: CallError<String>) -> Failure {
@@ -88,9 +89,9 @@ fn failure(error: CallError<String>) -> Failure {
     }
 }
 
-fn check(store: &Store, answered: &[BTreeSet<u64>]) {
-    assert!(answered.iter().all(|receipts| receipts.len() > 10), "too few calls");
-    for (key, receipts) in answered.iter().enumerate() {
+fn assert_all_saved(store: &Store, acknowledged: &[BTreeSet<u64>]) {
+    assert!(acknowledged.iter().all(|receipts| receipts.len() > 10), "too few calls");
+    for (key, receipts) in acknowledged.iter().enumerate() {
         let saved = store.receipts(&format!("key-{key}"));
         let lost: Vec<_> = receipts.difference(&saved).collect();
         assert!(lost.is_empty(), "key-{key} has lost {lost:?}");
@@ -101,8 +102,8 @@ fn check(store: &Store, answered: &[BTreeSet<u64>]) {
 fn rolling_restarts_lose_no_state_and_fail_no_call() {
     each_seed(seeds(0..2, std::env::var("QMESH_SEED").ok()), async |seed| {
         let store = Store::default();
-        let answered = Box::pin(run_with_faults(seed, &store, &[Stop::Graceful; 6], false)).await;
-        check(&store, &answered);
+        let acknowledged = Box::pin(run_with_faults(seed, &store, &[Stop::Graceful; 6], false)).await;
+        assert_all_saved(&store, &acknowledged);
     });
 }
 
@@ -110,8 +111,8 @@ fn rolling_restarts_lose_no_state_and_fail_no_call() {
 fn killed_nodes_lose_nothing_that_was_saved_and_fail_no_call() {
     each_seed(seeds(100..102, std::env::var("QMESH_SEED").ok()), async |seed| {
         let store = Store::default();
-        let ends = [Stop::Killed, Stop::Graceful, Stop::Killed, Stop::Killed];
-        let answered = Box::pin(run_with_faults(seed, &store, &ends, true)).await;
-        check(&store, &answered);
+        let stops = [Stop::Killed, Stop::Graceful, Stop::Killed, Stop::Killed];
+        let acknowledged = Box::pin(run_with_faults(seed, &store, &stops, true)).await;
+        assert_all_saved(&store, &acknowledged);
     });
 }

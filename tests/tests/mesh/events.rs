@@ -6,7 +6,7 @@ use qmesh::{
     RestartPolicy,
 };
 use qmesh_tests::{
-    EXPECTED, TestMesh, expect_panics, millis, secs, spawn,
+    EXPECTED_PANIC, TestMesh, expect_panics, millis, secs, spawn,
     stranger::{self, Stranger, frame, kind},
     watch::{self, events_until},
     work,
@@ -25,7 +25,7 @@ struct Service;
 
 impl Eventful for Service {
     async fn panic(&mut self) {
-        panic!("{EXPECTED}");
+        panic!("{EXPECTED_PANIC}");
     }
 
     async fn wait(&mut self, _cx: &Context, millis: u64) {
@@ -39,7 +39,7 @@ fn of_kind(kind: &str) -> impl Fn(&MeshEvent) -> bool {
     move |event| event.kind() == kind
 }
 
-const MEMBERS: &[&str] = &[
+const MEMBERSHIP_KINDS: &[&str] = &[
     "started",
     "joined",
     "restarted",
@@ -57,7 +57,7 @@ async fn a_join_a_leave_a_kill_and_a_restart_are_reported_in_order() {
     let mesh = TestMesh::new();
     let first = mesh.node("node-0").start().await.unwrap();
     let mut events = first.events();
-    let started = events_until(&mut events, MEMBERS, of_kind("started")).await;
+    let started = events_until(&mut events, MEMBERSHIP_KINDS, of_kind("started")).await;
     let MeshEvent::Started { addresses, .. } = &started[0] else { panic!("{started:?}") };
     assert_eq!(addresses, &["memory://node-0"]);
 
@@ -70,8 +70,11 @@ async fn a_join_a_leave_a_kill_and_a_restart_are_reported_in_order() {
     let up = MeshEvent::SessionUp { peer: peer(), path: "memory".to_owned(), dialled: false };
 
     let second = mesh.node("node-1").start().await.unwrap();
-    watch::agree(&[first.clone(), second.clone()], secs(10)).await;
-    assert_eq!(events_until(&mut events, MEMBERS, of_kind("joined")).await, [up.clone(), joined(&second)]);
+    watch::converged(&[first.clone(), second.clone()], secs(10)).await;
+    assert_eq!(
+        events_until(&mut events, MEMBERSHIP_KINDS, of_kind("joined")).await,
+        [up.clone(), joined(&second)]
+    );
 
     let mut leaving = second.events();
     second.shutdown().await;
@@ -80,7 +83,7 @@ async fn a_join_a_leave_a_kill_and_a_restart_are_reported_in_order() {
         reported.iter().all(|reported| reported.event.kind() != "suspected"),
         "a leaving node suspects no peer: {reported:?}"
     );
-    let gone = events_until(&mut events, MEMBERS, of_kind("session_down")).await;
+    let gone = events_until(&mut events, MEMBERSHIP_KINDS, of_kind("session_down")).await;
     let [MeshEvent::Draining { .. }, MeshEvent::Left { .. }, MeshEvent::SessionDown { why, .. }] = &gone[..]
     else {
         panic!("{gone:?}")
@@ -89,12 +92,12 @@ async fn a_join_a_leave_a_kill_and_a_restart_are_reported_in_order() {
     assert!(gone.iter().all(|event| event.peer() == Some("node-1")), "{gone:?}");
 
     let third = mesh.node("node-1").start().await.unwrap();
-    watch::agree(&[first.clone(), third.clone()], secs(10)).await;
-    assert_eq!(events_until(&mut events, MEMBERS, of_kind("joined")).await, [up, joined(&third)]);
+    watch::converged(&[first.clone(), third.clone()], secs(10)).await;
+    assert_eq!(events_until(&mut events, MEMBERSHIP_KINDS, of_kind("joined")).await, [up, joined(&third)]);
 
-    // This is like killing its process.
+    // Simulate a killed process.
     mesh.network.crash("node-1");
-    let dead = events_until(&mut events, MEMBERS, of_kind("died")).await;
+    let dead = events_until(&mut events, MEMBERSHIP_KINDS, of_kind("died")).await;
     let kinds: Vec<_> = dead.iter().map(MeshEvent::kind).collect();
     assert_eq!(kinds, ["session_down", "suspected", "died"], "{dead:?}");
     drop(third);
@@ -186,7 +189,7 @@ async fn refusal_events_are_rate_limited_and_count_the_suppressed_ones() {
     }
     assert_eq!(left_out, [0, 49]);
     assert_eq!(host.counts().refused_calls, 51);
-    TestMesh::end([host, guest]).await;
+    TestMesh::shut_down([host, guest]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -211,7 +214,7 @@ async fn a_service_without_free_slots_is_reported() {
 
 #[tokio::test(start_paused = true)]
 async fn a_channel_that_is_dropped_before_its_first_frame_is_not_broken() {
-    for caller in [Stranger::in_memory, Stranger::guest_in_memory] {
+    for caller in [Stranger::in_memory, Stranger::cli_client_in_memory] {
         let mesh = TestMesh::new();
         let node = mesh.node("node-0").start().await.unwrap();
         let caller = caller(&mesh.network, &mesh.identity, "node-0").unwrap();
@@ -246,7 +249,7 @@ async fn non_members_and_false_gossip_are_reported() {
 
     let others = Identity::issued_by(&Authority::ephemeral("others").unwrap());
     let stranger = Stranger::in_memory(&mesh.network, &others, "node-0").unwrap();
-    stranger.knock().await.unwrap_err();
+    stranger.dial().await.unwrap_err();
     let reported = events_until(&mut events, &["peer_refused"], of_kind("peer_refused")).await;
     let [MeshEvent::PeerRefused { address, why }] = &reported[..] else { panic!("{reported:?}") };
     assert!(address == "memory://stranger" && why.contains("another mesh"), "{reported:?}");
@@ -259,7 +262,7 @@ async fn an_unresponsive_seed_is_reported_once() {
     let node = mesh.node("node-1").start().await.unwrap();
     sleep(secs(60)).await;
     let first = mesh.node("node-0").start().await.unwrap();
-    watch::agree(&[first.clone(), node.clone()], secs(30)).await;
+    watch::converged(&[first.clone(), node.clone()], secs(30)).await;
     let mut events = node.events();
     let kinds = ["seed_silent", "seed_answers"];
     let reported = events_until(&mut events, &kinds, of_kind("seed_answers")).await;
@@ -268,7 +271,7 @@ async fn an_unresponsive_seed_is_reported_once() {
         panic!("{reported:?}")
     };
     assert_eq!((address.as_str(), again.as_str()), ("memory://node-0", "memory://node-0"));
-    TestMesh::end([first, node]).await;
+    TestMesh::shut_down([first, node]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -290,10 +293,10 @@ async fn nodes_that_refuse_each_other_report_it_once() {
 }
 
 /// Queries a node as the CLI does, and returns the response.
-async fn ask(mesh: &TestMesh, node: &str, question: Value) -> Value {
-    let guest = Stranger::guest_in_memory(&mesh.network, &mesh.identity, node).unwrap();
+async fn query_as_cli(mesh: &TestMesh, node: &str, question: Value) -> Value {
+    let guest = Stranger::cli_client_in_memory(&mesh.network, &mesh.identity, node).unwrap();
     let (_session, mut control) = guest.introduce("tests").await.unwrap();
-    stranger::ask(&mut control, &question).await.unwrap()
+    stranger::query(&mut control, &question).await.unwrap()
 }
 
 #[tokio::test(start_paused = true)]
@@ -304,9 +307,9 @@ async fn two_partitioned_nodes_report_each_other_unreachable() {
     for name in names {
         nodes.push(mesh.node(name).serve(work::server()).start().await.unwrap());
     }
-    watch::agree(&nodes, secs(10)).await;
+    watch::converged(&nodes, secs(10)).await;
     let about: About =
-        serde_json::from_value(ask(&mesh, "node-0", json!("about")).await["about"].take()).unwrap();
+        serde_json::from_value(query_as_cli(&mesh, "node-0", json!("about")).await["about"].take()).unwrap();
     assert_eq!(
         (about.node.as_str(), about.mesh.as_str(), &about.knows[..]),
         ("node-0", "tests", &names.map(str::to_owned)[..])
@@ -329,7 +332,7 @@ async fn two_partitioned_nodes_report_each_other_unreachable() {
     let [MeshEvent::Unreachable { peer, addresses, .. }] = &reported[..] else { panic!("{reported:?}") };
     assert_eq!((peer.as_str(), &addresses[..]), ("node-2", &["memory://node-2".to_owned()][..]));
     let about: About =
-        serde_json::from_value(ask(&mesh, "node-1", json!("about")).await["about"].take()).unwrap();
+        serde_json::from_value(query_as_cli(&mesh, "node-1", json!("about")).await["about"].take()).unwrap();
     let [unreachable] = &about.unreachable[..] else { panic!("{about:?}") };
     assert_eq!((unreachable.peer.as_deref(), unreachable.silent), (Some("node-2"), true), "{unreachable:?}");
 
@@ -342,9 +345,9 @@ async fn two_partitioned_nodes_report_each_other_unreachable() {
     .await;
     sleep(secs(5)).await;
     let about: About =
-        serde_json::from_value(ask(&mesh, "node-1", json!("about")).await["about"].take()).unwrap();
+        serde_json::from_value(query_as_cli(&mesh, "node-1", json!("about")).await["about"].take()).unwrap();
     assert_eq!(about.unreachable, []);
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -352,7 +355,7 @@ async fn a_cli_client_resumes_reading_and_waits_for_new_events() {
     let mesh = TestMesh::new();
     let node = mesh.node("node-0").serve(work::server()).start().await.unwrap();
     let read = async |question: Value| {
-        let answer = ask(&mesh, "node-0", json!({ "events": question })).await;
+        let answer = query_as_cli(&mesh, "node-0", json!({ "events": question })).await;
         let events: Vec<Happened> = serde_json::from_value(answer["events"]["events"].clone()).unwrap();
         events
     };
@@ -370,5 +373,5 @@ async fn a_cli_client_resumes_reading_and_waits_for_new_events() {
         mesh.node("node-1").start().await.unwrap()
     });
     assert_eq!(next[0].event.peer(), Some("node-1"), "{next:?}");
-    TestMesh::end([node, other]).await;
+    TestMesh::shut_down([node, other]).await;
 }

@@ -1,7 +1,7 @@
 //! The recipe of docs/guides/entities.md under pauses, partitions and a failing database: no acknowledged
 //! write is lost, and no response is stale afterwards.
 
-#[expect(unreachable_pub, reason = "it is the code of the page")]
+#[expect(unreachable_pub, reason = "the module is a verbatim copy of the page's code")]
 mod recipe;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -62,7 +62,7 @@ impl Database {
 }
 
 /// Nodes 0 to 2 serve carts, and node 3 only calls.
-async fn shop(builder: MeshBuilder) -> (Mesh, Database) {
+async fn start_mesh(builder: MeshBuilder) -> (Mesh, Database) {
     let database = Database::default();
     let served = database.clone();
     let builder = builder.nodes(4).link(Link { delay: millis(2), jitter: millis(2), loss: 0.0 });
@@ -91,17 +91,17 @@ fn the_page_shows_the_code_that_is_tested() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_that_waited_for_a_paused_node_see_what_was_written_meanwhile() {
+async fn calls_queued_on_a_paused_node_see_writes_made_during_the_pause() {
     for builder in [Mesh::builder(), Mesh::builder().chitchat()] {
-        let (mesh, _) = shop(builder).await;
-        let (home, ada) = (owner(&mesh, "ada").await, cart(&mesh, 3, "ada"));
+        let (mesh, _) = start_mesh(builder).await;
+        let (owner_node, ada) = (owner(&mesh, "ada").await, cart(&mesh, 3, "ada"));
         ada.add("pear").await.unwrap();
-        mesh.pause(home);
+        mesh.pause(owner_node);
         sleep(secs(8)).await;
         ada.add("fig").await.unwrap();
-        let waiting = spawn(cart(&mesh, home, "ada").items());
+        let waiting = spawn(cart(&mesh, owner_node, "ada").items());
         sleep(millis(10)).await;
-        mesh.resume(home);
+        mesh.resume(owner_node);
         assert_eq!(waiting.await.unwrap().unwrap(), ["pear", "fig"]);
         for _ in 0..500 {
             assert_eq!(ada.items().await.unwrap(), ["pear", "fig"]);
@@ -111,30 +111,30 @@ async fn calls_that_waited_for_a_paused_node_see_what_was_written_meanwhile() {
 }
 
 /// The shorter partitions heal after the peers have declared the owner dead, but before the owner has
-/// declared them dead.
+/// declared its peers dead.
 #[tokio::test(start_paused = true)]
 async fn an_owner_that_was_declared_dead_reloads_before_it_responds() {
-    for more in [0, 300, 15_000] {
-        let (mesh, _) = shop(Mesh::builder().seed(more)).await;
-        let (home, ada) = (owner(&mesh, "ada").await, cart(&mesh, 3, "ada"));
+    for extra_ms in [0, 300, 15_000] {
+        let (mesh, _) = start_mesh(Mesh::builder().seed(extra_ms)).await;
+        let (owner_node, ada) = (owner(&mesh, "ada").await, cart(&mesh, 3, "ada"));
         ada.add("pear").await.unwrap();
-        (0..4).filter(|other| *other != home).for_each(|other| mesh.cut_one_way(home, other));
+        (0..4).filter(|other| *other != owner_node).for_each(|other| mesh.cut_one_way(owner_node, other));
         sleep(millis(1100)).await;
         ada.add("fig").await.unwrap();
-        sleep(millis(more)).await;
+        sleep(millis(extra_ms)).await;
         mesh.heal();
         let end = Instant::now() + secs(10);
         while Instant::now() < end {
-            assert_eq!(ada.items().await.unwrap(), ["pear", "fig"], "{more}");
+            assert_eq!(ada.items().await.unwrap(), ["pear", "fig"], "{extra_ms}");
         }
-        assert_eq!(owner(&mesh, "ada").await, home);
+        assert_eq!(owner(&mesh, "ada").await, owner_node);
         mesh.shutdown().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_beyond_a_partition_is_seen_although_its_node_was_killed() {
-    let (mesh, _) = shop(Mesh::builder()).await;
+async fn a_write_on_an_isolated_node_is_visible_after_that_node_is_killed() {
+    let (mesh, _) = start_mesh(Mesh::builder()).await;
     let (other, ada) = ((owner(&mesh, "ada").await + 1) % 3, cart(&mesh, 3, "ada"));
     ada.add("pear").await.unwrap();
     mesh.inject(Fault::Isolate(other)).await;
@@ -148,7 +148,7 @@ async fn a_write_beyond_a_partition_is_seen_although_its_node_was_killed() {
 
 #[tokio::test(start_paused = true)]
 async fn a_failed_save_does_not_stay_in_memory() {
-    let (mesh, database) = shop(Mesh::builder()).await;
+    let (mesh, database) = start_mesh(Mesh::builder()).await;
     let ada = cart(&mesh, 3, "ada");
     ada.add("pear").await.unwrap();
     for (outage, item) in [(Outage::Refuses, "fig"), (Outage::LosesAnswers, "plum")] {
@@ -162,8 +162,8 @@ async fn a_failed_save_does_not_stay_in_memory() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stored_epoch_from_a_fast_clock_locks_no_key() {
-    let (mesh, database) = shop(Mesh::builder()).await;
+async fn a_stored_epoch_from_a_fast_clock_does_not_block_its_key() {
+    let (mesh, database) = start_mesh(Mesh::builder()).await;
     let row = Row { epoch: 1_800_000_000_000_000, items: vec!["pear".to_owned()] };
     database.0.lock().rows.insert("ada".to_owned(), row);
     assert_eq!(cart(&mesh, 3, "ada").add("fig").await.unwrap(), 2);
@@ -171,8 +171,8 @@ async fn a_stored_epoch_from_a_fast_clock_locks_no_key() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_load_that_fails_or_hangs_locks_no_key() {
-    let (mesh, database) = shop(Mesh::builder()).await;
+async fn a_failed_or_hung_load_does_not_block_its_key() {
+    let (mesh, database) = start_mesh(Mesh::builder()).await;
     for (outage, why) in [(Outage::Refuses, "the database is away"), (Outage::Hangs, "`load`")] {
         let cart = cart(&mesh, 3, why);
         database.set(Some(outage));
@@ -187,8 +187,8 @@ async fn a_load_that_fails_or_hangs_locks_no_key() {
 #[tokio::test(start_paused = true)]
 async fn a_partial_partition_blocks_no_key() {
     for builder in [Mesh::builder(), Mesh::builder().chitchat()] {
-        let (mesh, _) = shop(builder).await;
-        // In the end, the instances can reach each other only through the caller.
+        let (mesh, _) = start_mesh(builder).await;
+        // After the last cut, the instances can reach each other only through the caller.
         for (one, other) in [(0, 1), (0, 2), (1, 2)] {
             mesh.cut(one, other);
             sleep(secs(10)).await;
@@ -202,7 +202,7 @@ async fn a_partial_partition_blocks_no_key() {
 }
 
 /// Adds items from one node for `time`. Returns the acknowledged ones with their keys.
-async fn fill(mesh: &Mesh, node: usize, time: Duration) -> Vec<(String, String)> {
+async fn add_items(mesh: &Mesh, node: usize, time: Duration) -> Vec<(String, String)> {
     let (end, mut added) = (Instant::now() + time, Vec::new());
     for number in (0..u32::MAX).take_while(|_| Instant::now() < end) {
         sleep(millis(150)).await;
@@ -220,7 +220,7 @@ async fn fill(mesh: &Mesh, node: usize, time: Duration) -> Vec<(String, String)>
 #[test]
 fn random_faults_lose_no_acknowledged_write_and_leave_no_stale_cart() {
     each_seed(seeds(0..6, std::env::var("QMESH_SEED").ok()), async |seed| {
-        let (mesh, database) = shop(Mesh::builder().seed(seed)).await;
+        let (mesh, database) = start_mesh(Mesh::builder().seed(seed)).await;
         let (mut plan, mut rng) = (FaultPlan::draw(seed, 4, 10, secs(20)), StdRng::seed_from_u64(seed));
         let pause: [fn(usize) -> Fault; 2] = [Fault::Pause, Fault::Resume];
         let kinds = [pause, [Fault::Isolate, Fault::Rejoin]];
@@ -228,7 +228,7 @@ fn random_faults_lose_no_acknowledged_write_and_leave_no_stale_cart() {
             let (node, at) = (rng.random_range(0..3), millis(rng.random_range(0..18_000)));
             plan.steps.extend([(at, begins(node)), (at + millis(rng.random_range(500..6000)), ends(node))]);
         }
-        let filling = join_all((0..4).map(|node| fill(&mesh, node, secs(20))));
+        let filling = join_all((0..4).map(|node| add_items(&mesh, node, secs(20))));
         let (added, ()) = tokio::join!(filling, mesh.play(&plan));
         mesh.mend().await;
         assert!(added.concat().len() > 20);

@@ -1,6 +1,7 @@
 //! A peer with valid credentials breaks the protocol in every way. It soon gets a typed error or a
 //! closed connection, and other peers are not affected.
 
+/// Defines two tests for each attack: one in memory, and one over QUIC.
 macro_rules! on_both_transports {
     ($($attack:ident),* $(,)?) => {
         mod in_memory {
@@ -29,18 +30,18 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use qmesh_tests::{
     TestMesh, secs,
-    stranger::{self, Stranger, frame, header, hello, kind, opening, read_frame},
+    stranger::{self, Stranger, frame, header, hello, kind, open_request, read_frame},
     work,
 };
 use qmesh_transport::{Channel, Session};
 use tokio::time::{Instant, timeout};
 
-use self::scene::{Pace, REAL, Scene, config};
+use self::scene::{REAL_TIME, Scene, TimeLimits, config};
 
 const WHOAMI: (&str, &str) = ("whoami", "whoami() -> String");
 
 /// Malformed data sent at the start of a session, instead of a hello.
-fn bad_beginnings() -> Vec<(&'static str, Bytes)> {
+fn bad_hellos() -> Vec<(&'static str, Bytes)> {
     vec![
         ("a frame of no known kind", frame(0xff, b"what?")),
         ("a frame that has no place here", frame(kind::CALL, &[0, 0, 0])),
@@ -54,18 +55,18 @@ fn bad_beginnings() -> Vec<(&'static str, Bytes)> {
     ]
 }
 
-async fn sessions_that_begin_badly_are_closed(scene: Scene) {
-    let Pace { opening, slack } = scene.pace;
+async fn sessions_without_a_valid_hello_are_closed(scene: Scene) {
+    let TimeLimits { opening, slack } = scene.time_limits;
     let refused = scene.host.counts().refused_sessions;
-    let beginnings = bad_beginnings();
-    let count = beginnings.len() as u64;
-    let attacks = beginnings.into_iter().map(async |(what, bytes)| {
-        let (session, _channel) = scene.stranger.say(bytes).await.unwrap();
+    let hellos = bad_hellos();
+    let count = hellos.len() as u64;
+    let attacks = hellos.into_iter().map(async |(what, bytes)| {
+        let (session, _channel) = scene.stranger.dial_and_send(bytes).await.unwrap();
         let closed = timeout(opening + slack, session.closed()).await;
         assert!(closed.is_ok(), "{what}: the session is still open");
     });
     let silent = async {
-        let session = scene.stranger.knock().await.unwrap();
+        let session = scene.stranger.dial().await.unwrap();
         assert!(
             timeout(opening + slack, session.closed()).await.is_ok(),
             "silence: the session is still open"
@@ -74,10 +75,10 @@ async fn sessions_that_begin_badly_are_closed(scene: Scene) {
     tokio::join!(join_all(attacks), silent);
     let refused = scene.host.counts().refused_sessions - refused;
     assert_eq!(refused, count + 1, "each refused session was counted");
-    scene.end().await;
+    scene.finish().await;
 }
 
-/// Malformed channel openings.
+/// Malformed data sent at the start of a channel, instead of an `OPEN` frame.
 fn bad_openings() -> Vec<(&'static str, Bytes)> {
     vec![
         ("a frame of no known kind", frame(0xff, b"what?")),
@@ -98,11 +99,11 @@ fn bad_openings() -> Vec<(&'static str, Bytes)> {
     ]
 }
 
-async fn channels_that_begin_badly_are_closed(scene: Scene) {
+async fn channels_without_a_valid_open_frame_are_closed(scene: Scene) {
     let broken = scene.host.counts().broken_channels;
     let (session, _control) = scene.stranger.introduce("tests").await.unwrap();
     let openings = bad_openings();
-    let slack = scene.pace.opening + scene.pace.slack;
+    let slack = scene.time_limits.opening + scene.time_limits.slack;
     let count = openings.len() as u64;
     join_all(openings.into_iter().map(async |(what, bytes)| {
         let mut channel = stranger::open(&*session, bytes).await.unwrap();
@@ -110,22 +111,22 @@ async fn channels_that_begin_badly_are_closed(scene: Scene) {
         assert!(stopped.is_ok(), "{what}: the channel is still open");
     }))
     .await;
-    // A truncated opening, followed by a clean end of the stream.
+    // A truncated `OPEN` frame, followed by a clean end of the stream.
     let mut cut = stranger::open(&*session, header(kind::OPEN, 64, b"half")).await.unwrap();
     cut.writer.finish().unwrap();
     assert_eq!(read_frame(&mut cut).await.unwrap(), None);
 
     // The session survives the attacks: a proper call succeeds.
-    let mut channel = opened(&*session, &[WHOAMI]).await;
+    let mut channel = open_work_channel(&*session, &[WHOAMI]).await;
     channel.writer.write_all(call(1, 0)).await.unwrap();
     let (kind, reply) = read_frame(&mut channel).await.unwrap().unwrap();
     assert_eq!((kind, &reply[..2]), (kind::REPLY, &[1, 0][..]), "{reply:?}");
     let broken = scene.host.counts().broken_channels - broken;
     assert_eq!(broken, count + 1, "each broken channel was counted");
-    scene.end().await;
+    scene.finish().await;
 }
 
-/// Malformed frames on a channel for calls, after a proper opening.
+/// Malformed frames on a call channel that was opened properly.
 fn bad_calls() -> Vec<(&'static str, Bytes)> {
     vec![
         ("a frame of no known kind", frame(0xff, b"what?")),
@@ -148,13 +149,13 @@ fn bad_calls() -> Vec<(&'static str, Bytes)> {
 }
 
 /// Opens a channel for calls of these methods.
-async fn opened(session: &dyn Session, methods: &[(&str, &str)]) -> Channel {
-    opened_at(session, "tests.Work", methods).await
+async fn open_work_channel(session: &dyn Session, methods: &[(&str, &str)]) -> Channel {
+    open_channel(session, "tests.Work", methods).await
 }
 
 /// Opens a channel for calls of these methods of a service.
-async fn opened_at(session: &dyn Session, service: &str, methods: &[(&str, &str)]) -> Channel {
-    let request = opening(service, "msgpack", methods);
+async fn open_channel(session: &dyn Session, service: &str, methods: &[(&str, &str)]) -> Channel {
+    let request = open_request(service, "msgpack", methods);
     let mut channel = stranger::open(session, frame(kind::OPEN, &request)).await.unwrap();
     let (kind, answer) = read_frame(&mut channel).await.unwrap().unwrap();
     assert_eq!(kind, kind::OPENED, "{}", String::from_utf8_lossy(&answer));
@@ -178,14 +179,14 @@ async fn calls_that_break_the_protocol_end_their_channel(scene: Scene) {
     let (attacks, broken) = (bad_calls(), scene.host.counts().broken_channels);
     let count = attacks.len() as u64;
     join_all(attacks.into_iter().map(async |(what, bytes)| {
-        let mut channel = opened(&*session, &methods).await;
+        let mut channel = open_work_channel(&*session, &methods).await;
         channel.writer.write_all(bytes).await.unwrap();
-        let stopped = timeout(scene.pace.slack, channel.writer.stopped()).await;
+        let stopped = timeout(scene.time_limits.slack, channel.writer.stopped()).await;
         assert!(stopped.is_ok(), "{what}: the channel is still open");
     }))
     .await;
     assert_eq!(scene.host.counts().broken_channels - broken, count, "each broken channel was counted");
-    scene.end().await;
+    scene.finish().await;
 }
 
 async fn unknown_services_codecs_and_methods_are_refused_with_a_reason(scene: Scene) {
@@ -202,14 +203,14 @@ async fn unknown_services_codecs_and_methods_are_refused_with_a_reason(scene: Sc
             "tests.Work speaks msgpack, json, msgpack-exact, not `morse`; `Server::codec` adds a codec to a service",
         ),
     ] {
-        let request = opening(service, codec, &[WHOAMI]);
+        let request = open_request(service, codec, &[WHOAMI]);
         let mut channel = stranger::open(&*session, frame(kind::OPEN, &request)).await.unwrap();
         let (kind, answer) = read_frame(&mut channel).await.unwrap().unwrap();
         let answer = String::from_utf8_lossy(&answer);
         assert!(kind == kind::REFUSED && answer.contains(message), "{answer}");
     }
     let methods = [WHOAMI, ("vanish", "vanish()"), ("add", "add(amount: i8) -> u64")];
-    let request = opening("tests.Work", "msgpack", &methods);
+    let request = open_request("tests.Work", "msgpack", &methods);
     let mut channel = stranger::open(&*session, frame(kind::OPEN, &request)).await.unwrap();
     let (kind, answer) = read_frame(&mut channel).await.unwrap().unwrap();
     let answer = String::from_utf8_lossy(&answer);
@@ -235,7 +236,7 @@ async fn unknown_services_codecs_and_methods_are_refused_with_a_reason(scene: Sc
     );
     let (_, second) = read_frame(&mut channel).await.unwrap().unwrap();
     assert_eq!(second[..2], [2, 0], "{second:?}");
-    scene.end().await;
+    scene.finish().await;
 }
 
 async fn the_serving_node_validates_references(scene: Scene) {
@@ -255,21 +256,21 @@ async fn the_serving_node_validates_references(scene: Scene) {
         ([&this_incarnation[..], &[0x42, 1, 7]].concat(), kind::REFUSED, "invalid callback"),
         (callback, kind::REFUSED, "invalid callback"),
     ] {
-        let request = [&opening("tests.Work", "msgpack", &[WHOAMI])[..], &reference].concat();
+        let request = [&open_request("tests.Work", "msgpack", &[WHOAMI])[..], &reference].concat();
         let mut channel = stranger::open(&*session, frame(kind::OPEN, &request)).await.unwrap();
         let (kind, answer) = read_frame(&mut channel).await.unwrap().unwrap();
         let answer = String::from_utf8_lossy(&answer);
         assert!(kind == expected && answer.contains(message), "{reference:?}: {answer}");
     }
-    scene.end().await;
+    scene.finish().await;
 }
 
-async fn a_flood_of_silent_sessions_and_channels_keeps_nobody_out(scene: Scene) {
+async fn a_flood_of_idle_sessions_and_channels_blocks_no_other_peer(scene: Scene) {
     let (session, _control) = scene.stranger.introduce("tests").await.unwrap();
     let start = Instant::now();
     let flood = async {
         // Exceed the node's limits on pending sessions and pending channels.
-        let sessions = join_all((0..100).map(|_| scene.stranger.knock())).await;
+        let sessions = join_all((0..100).map(|_| scene.stranger.dial())).await;
         let channels =
             join_all((0..200).map(|_| stranger::open(&*session, Bytes::from_static(&[kind::OPEN])))).await;
         std::future::pending::<()>().await;
@@ -278,12 +279,12 @@ async fn a_flood_of_silent_sessions_and_channels_keeps_nobody_out(scene: Scene) 
     let mut flood = Box::pin(flood);
     tokio::select! {
         () = &mut flood => {}
-        () = scene.healthy.answers(100) => {}
+        () = scene.healthy_load.wait_for_answers(100) => {}
     }
-    let limit = secs(3) + scene.pace.slack;
+    let limit = secs(3) + scene.time_limits.slack;
     assert!(start.elapsed() < limit, "the healthy guest was delayed: {:?}", start.elapsed());
     // A new peer can connect during the flood.
-    let knock = async {
+    let connect = async {
         loop {
             if let Ok(introduced) = scene.stranger.introduce("tests").await {
                 return introduced;
@@ -292,10 +293,10 @@ async fn a_flood_of_silent_sessions_and_channels_keeps_nobody_out(scene: Scene) 
     };
     tokio::select! {
         () = &mut flood => {}
-        introduced = timeout(secs(10), knock) => drop(introduced.expect("a new peer can connect")),
+        introduced = timeout(secs(10), connect) => drop(introduced.expect("a new peer can connect")),
     }
     drop(flood);
-    scene.end().await;
+    scene.finish().await;
 }
 
 async fn garbage_on_the_control_channel_closes_only_its_session(scene: Scene) {
@@ -304,27 +305,30 @@ async fn garbage_on_the_control_channel_closes_only_its_session(scene: Scene) {
     {
         let (session, mut control) = scene.stranger.introduce("tests").await.unwrap();
         control.writer.write_all(garbage).await.unwrap();
-        assert!(timeout(scene.pace.slack, session.closed()).await.is_ok(), "the session is still open");
+        assert!(
+            timeout(scene.time_limits.slack, session.closed()).await.is_ok(),
+            "the session is still open"
+        );
     }
-    scene.end().await;
+    scene.finish().await;
 }
 
 on_both_transports!(
-    sessions_that_begin_badly_are_closed,
-    channels_that_begin_badly_are_closed,
+    sessions_without_a_valid_hello_are_closed,
+    channels_without_a_valid_open_frame_are_closed,
     calls_that_break_the_protocol_end_their_channel,
     unknown_services_codecs_and_methods_are_refused_with_a_reason,
     the_serving_node_validates_references,
-    a_flood_of_silent_sessions_and_channels_keeps_nobody_out,
+    a_flood_of_idle_sessions_and_channels_blocks_no_other_peer,
     garbage_on_the_control_channel_closes_only_its_session,
 );
 
 #[tokio::test]
-async fn a_command_line_that_breaks_the_protocol_loses_its_channel() {
+async fn a_cli_client_that_breaks_the_protocol_loses_its_channel() {
     let mesh = TestMesh::new();
     let host =
-        mesh.quic_node("node-0", None).config(config(REAL)).serve(work::server()).start().await.unwrap();
-    let stranger = Stranger::command_line(&mesh.identity, host.addresses().remove(0)).unwrap();
+        mesh.quic_node("node-0", None).config(config(REAL_TIME)).serve(work::server()).start().await.unwrap();
+    let stranger = Stranger::cli_client_over_quic(&mesh.identity, host.addresses().remove(0)).unwrap();
     let (session, _control) = stranger.introduce("tests").await.unwrap();
     let attacks = [
         ("a frame of no known kind", frame(0xff, b"what?")),
@@ -337,7 +341,7 @@ async fn a_command_line_that_breaks_the_protocol_loses_its_channel() {
     for (what, bytes) in attacks {
         let mut channel = stranger::open(&*session, bytes).await.unwrap();
         assert!(
-            timeout(REAL.slack, channel.writer.stopped()).await.is_ok(),
+            timeout(REAL_TIME.slack, channel.writer.stopped()).await.is_ok(),
             "{what}: the channel is still open"
         );
     }
@@ -346,10 +350,13 @@ async fn a_command_line_that_breaks_the_protocol_loses_its_channel() {
     // Open more idle channels than are served at once. After they time out, other channels are served.
     let silent =
         join_all((0..80).map(|_| stranger::open(&*session, Bytes::from_static(&[kind::OPEN])))).await;
-    let request = opening("tests.Work", "json", &[("whoami", "")]);
+    let request = open_request("tests.Work", "json", &[("whoami", "")]);
     let mut channel = stranger::open(&*session, frame(kind::OPEN, &request)).await.unwrap();
-    let (kind, _) =
-        timeout(2 * (REAL.opening + REAL.slack), read_frame(&mut channel)).await.unwrap().unwrap().unwrap();
+    let (kind, _) = timeout(2 * (REAL_TIME.opening + REAL_TIME.slack), read_frame(&mut channel))
+        .await
+        .unwrap()
+        .unwrap()
+        .unwrap();
     assert_eq!(kind, kind::OPENED);
     drop(silent);
     host.shutdown().await;
@@ -357,7 +364,7 @@ async fn a_command_line_that_breaks_the_protocol_loses_its_channel() {
 
 /// Sends datagrams that are not QUIC, and handshakes of which only the first packet arrives.
 #[tokio::test]
-async fn handshakes_that_never_finish_keep_nobody_out() {
+async fn unfinished_handshakes_block_no_other_peer() {
     let scene = Scene::over_quic().await;
     let host = scene.host.addresses()[0].socket().unwrap();
     let relay = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
@@ -374,10 +381,10 @@ async fn handshakes_that_never_finish_keep_nobody_out() {
             relay.send_to(&buffer[..length], host).await.unwrap();
         }
     };
-    let dials = join_all((0..16).map(|_| stuck.knock()));
+    let dials = join_all((0..16).map(|_| stuck.dial()));
     let (_, dialled) = tokio::join!(forward, dials);
     assert!(dialled.iter().all(Result::is_err), "a handshake completed without responses");
     let (session, _control) = scene.stranger.introduce("tests").await.unwrap();
     drop(session);
-    scene.end().await;
+    scene.finish().await;
 }

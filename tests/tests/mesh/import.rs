@@ -25,9 +25,9 @@ mod generated {
 }
 
 /// Reports the progress of uploads to `total`: each item, and how the stream ended.
-struct Shelves(mpsc::Sender<&'static str>);
+struct DepotService(mpsc::Sender<&'static str>);
 
-impl Depot for Shelves {
+impl Depot for DepotService {
     async fn store(&mut self, _: &Context, parcel: Parcel) -> Result<Parcel, Status> {
         if parcel.id == 0 { Err(Status::new(Code::InvalidArgument, "no id")) } else { Ok(parcel) }
     }
@@ -65,7 +65,7 @@ fn parcel(id: u64) -> Parcel {
 }
 
 /// Drains the pending change notifications.
-async fn settle(changes: &mut Receiver<()>) {
+async fn drain_notifications(changes: &mut Receiver<()>) {
     while let Ok(change) = timeout(millis(300), changes.recv()).await {
         assert_eq!(change, Ok(Some(())));
     }
@@ -74,10 +74,11 @@ async fn settle(changes: &mut Receiver<()>) {
 #[tokio::test]
 async fn a_generated_client_calls_all_shapes_of_an_imported_service() {
     let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let [theirs, ours] = folders.each_ref().map(|folder| Identity::dev(folder.path()).unwrap());
+    let [grpc_identity, mesh_identity] =
+        folders.each_ref().map(|folder| Identity::dev(folder.path()).unwrap());
     let (progress, mut uploads) = mpsc::channel(8);
-    let depot = DepotServer::new(move || Shelves(progress.clone()));
-    let server = Node::builder("server").identity(theirs).serve(depot).start().await.unwrap();
+    let depot = DepotServer::new(move || DepotService(progress.clone()));
+    let server = Node::builder("server").identity(grpc_identity).serve(depot).start().await.unwrap();
     let gateway = Gateway::new(Callers::new()).trust_loopback();
     let port = gateway.listen(&server, "127.0.0.1:0".parse().unwrap()).await.unwrap();
     let import = Import::of(format!("grpc://{}/tests.depot.Depot", port.address()).parse().unwrap());
@@ -91,8 +92,9 @@ async fn a_generated_client_calls_all_shapes_of_an_imported_service() {
         }
     };
     let imported = timeout(secs(10), Box::pin(offered)).await.unwrap();
-    let importer = Node::builder("importer").identity(ours.clone()).serve(imported).start().await.unwrap();
-    let caller = Node::builder("caller").identity(ours).start().await.unwrap();
+    let importer =
+        Node::builder("importer").identity(mesh_identity.clone()).serve(imported).start().await.unwrap();
+    let caller = Node::builder("caller").identity(mesh_identity).start().await.unwrap();
 
     for node in [&importer, &caller] {
         let depot = node.client_named::<DepotClient>("legacy.Depot");
@@ -111,14 +113,22 @@ async fn a_generated_client_calls_all_shapes_of_an_imported_service() {
         let (sender, parcels) = stream(1);
         let mut changes = node.changes("legacy.Depot").await.unwrap();
         let mut moved = depot.r#move(parcels).await.unwrap();
-        settle(&mut changes).await;
+        drain_notifications(&mut changes).await;
         sender.send(parcel(3)).await.unwrap();
         assert_eq!(moved.recv().await, Ok(Some(depot::Status { moved: 3 })));
-        assert_eq!(timeout(secs(5), changes.recv()).await, Ok(Ok(Some(()))), "a change at a message");
-        settle(&mut changes).await;
+        assert_eq!(
+            timeout(secs(5), changes.recv()).await,
+            Ok(Ok(Some(()))),
+            "a message triggers a change notification"
+        );
+        drain_notifications(&mut changes).await;
         sender.finish();
         assert_eq!(moved.recv().await, Ok(None));
-        assert_eq!(timeout(secs(5), changes.recv()).await, Ok(Ok(Some(()))), "a change at the end");
+        assert_eq!(
+            timeout(secs(5), changes.recv()).await,
+            Ok(Ok(Some(()))),
+            "the end of the stream triggers a change notification"
+        );
 
         assert_eq!(depot.total(Receiver::of([])).await.unwrap().cents, 5);
         assert_eq!(uploads.recv().await, Some("whole"));
@@ -149,7 +159,7 @@ async fn a_generated_client_calls_all_shapes_of_an_imported_service() {
 }
 
 #[test]
-fn plaintext_stays_on_this_host_and_a_wrong_url_is_explained() {
+fn plaintext_urls_must_be_loopback_and_invalid_urls_get_specific_errors() {
     for url in [
         "grpcs://a.example/a.B",
         "grpcs://[::1]:1/B",

@@ -41,22 +41,22 @@ impl Instance for Sum {
 }
 
 /// Three nodes that serve.
-async fn three(mesh: &TestMesh) -> [Node; 3] {
+async fn three_instances(mesh: &TestMesh) -> [Node; 3] {
     let host = async |name| {
         let builder = mesh.node(name).serve(InstanceServer::new(Sum::default));
         builder.serve(work::server()).start().await.unwrap()
     };
     let nodes = [host("node-0").await, host("node-1").await, host("node-2").await];
-    watch::agree(&nodes, secs(10)).await;
+    watch::converged(&nodes, secs(10)).await;
     nodes
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_at_a_node_reaches_that_instance_alone() {
+async fn a_client_for_a_named_node_calls_only_that_instance() {
     let mesh = TestMesh::new();
-    let nodes = three(&mesh).await;
+    let nodes = three_instances(&mesh).await;
     let instance = nodes[0].client::<InstanceClient>();
-    // The first is the calling node itself.
+    // The first node is also the caller, so its calls are local.
     for (node, number) in nodes.iter().zip(1..) {
         let names = [node.name().to_owned(), node.id().to_string()];
         for at in names.map(|name| instance.at(&name)) {
@@ -77,7 +77,7 @@ async fn a_client_at_a_node_reaches_that_instance_alone() {
             "only this instance got the sends"
         );
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -92,13 +92,13 @@ async fn an_instance_of_weight_0_is_called_only_by_name() {
         assert_eq!(work.whoami().await.unwrap(), "node-0");
     }
     assert_eq!(work.at("spare").whoami().await.unwrap(), "spare");
-    TestMesh::end(nodes.into_iter().chain([guest])).await;
+    TestMesh::shut_down(nodes.into_iter().chain([guest])).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_call_to_a_missing_node_names_that_node() {
     let mesh = TestMesh::new();
-    let nodes = three(&mesh).await;
+    let nodes = three_instances(&mesh).await;
     let guest = mesh.node("guest").start().await.unwrap();
     watch::endpoints(&guest, "tests.Work", 3).await;
     let work = guest.client::<WorkClient>();
@@ -109,13 +109,13 @@ async fn a_call_to_a_missing_node_names_that_node() {
     assert_eq!(failure.to_string(), text);
     let failure = work.at("guest").whoami().fail_fast().await.unwrap_err();
     assert!(failure.detail().starts_with("guest does not offer tests.Work"), "{failure}");
-    TestMesh::end(nodes.into_iter().chain([guest])).await;
+    TestMesh::shut_down(nodes.into_iter().chain([guest])).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_call_waits_for_its_node_and_finds_it_after_a_restart() {
     let mesh = TestMesh::new();
-    let nodes = three(&mesh).await;
+    let nodes = three_instances(&mesh).await;
     let at = nodes[0].client::<WorkClient>().at("node-2");
     assert_eq!(at.whoami().await.unwrap(), "node-2");
     let [first, second, third] = nodes;
@@ -125,13 +125,13 @@ async fn a_call_waits_for_its_node_and_finds_it_after_a_restart() {
     assert!(!waiting.is_finished(), "no other instance accepts the call");
     let again = TestMesh::start_once_free(|| mesh.node("node-2").serve(work::server())).await;
     assert_eq!(waiting.await.unwrap().unwrap(), "node-2");
-    TestMesh::end([first, second, again]).await;
+    TestMesh::shut_down([first, second, again]).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_asks_every_instance_and_names_the_nodes() {
+async fn each_calls_every_instance_and_labels_the_responses_by_node() {
     let mesh = TestMesh::new();
-    let nodes = three(&mesh).await;
+    let nodes = three_instances(&mesh).await;
     let instance = nodes[1].client::<InstanceClient>();
     let names = instance.each(|one| async move { one.name().await }).await;
     let names: Vec<_> = names.into_iter().map(|FromNode { node, answer }| (node, answer.unwrap())).collect();
@@ -147,5 +147,5 @@ async fn each_asks_every_instance_and_names_the_nodes() {
     assert_eq!(at, [FromNode { node: "node-0".to_owned(), answer: Ok(0) }]);
     let nobody = first.client_named::<InstanceClient>("tests.nobody").each(|one| one.sum()).await;
     assert_eq!(nobody, []);
-    TestMesh::end([first, second]).await;
+    TestMesh::shut_down([first, second]).await;
 }

@@ -1,4 +1,5 @@
-//! New hosts that join by a token, and certificates that the mesh renews.
+//! New hosts that join by a token, and certificates that the mesh renews. In most tests `cellar` holds the
+//! CA, and `attic` joins or renews.
 
 use std::{
     fs,
@@ -25,7 +26,7 @@ fn quiet_node(mesh: &TestMesh, name: &str) -> NodeBuilder {
 const DAY: Duration = Duration::from_hours(24);
 
 /// The data directory of a host that holds the CA of mesh `home`.
-fn office() -> (TempDir, Issuer) {
+fn create_ca() -> (TempDir, Issuer) {
     let dir = tempfile::tempdir().unwrap();
     let home = dir.path().join("authority");
     Authority::init(&home, "home").unwrap();
@@ -38,7 +39,7 @@ fn node(name: &str, dir: &Path) -> NodeBuilder {
 }
 
 /// Waits for an event of this kind, and returns it.
-async fn event(node: &Node, kind: &str) -> MeshEvent {
+async fn wait_for_event(node: &Node, kind: &str) -> MeshEvent {
     let (mut events, mut others) = (node.events(), Vec::new());
     let found = async {
         loop {
@@ -55,31 +56,31 @@ async fn event(node: &Node, kind: &str) -> MeshEvent {
 
 #[tokio::test]
 async fn hosts_that_share_no_directory_join_by_tokens_and_find_the_mesh_by_themselves() {
-    let ((office, issuer), attic, loft) =
-        (office(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let cellar = node("cellar", office.path()).start().await.unwrap();
+    let ((ca_dir, issuer), attic, loft) =
+        (create_ca(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let cellar = node("cellar", ca_dir.path()).start().await.unwrap();
     let token = issuer.invite("attic", Role::Node, cellar.addresses()).unwrap().token();
     Identity::join(&token, attic.path()).await.unwrap();
-    let issued = event(&cellar, "certificate_issued").await;
+    let issued = wait_for_event(&cellar, "certificate_issued").await;
     assert!(
         matches!(&issued, MeshEvent::CertificateIssued { owner, renewed: false } if owner == "node/attic")
     );
     let attic = node("attic", attic.path()).start().await.unwrap();
-    watch::agree(&[cellar.clone(), attic.clone()], secs(60)).await;
+    watch::converged(&[cellar.clone(), attic.clone()], secs(60)).await;
 
-    // The node in the attic cannot issue certificates, and passes the request on.
+    // The node `attic` cannot issue certificates, so it forwards the request.
     let token = issuer.invite("loft", Role::Node, attic.addresses()).unwrap().token();
     Identity::join(&token, loft.path()).await.unwrap();
     let loft = node("loft", loft.path()).start().await.unwrap();
     let nodes = [cellar, attic, loft];
-    watch::agree(&nodes, secs(60)).await;
-    TestMesh::end(nodes).await;
+    watch::converged(&nodes, secs(60)).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test]
 async fn a_join_without_an_issuer_fails_with_advice_and_the_token_works_later() {
-    let ((office, issuer), attic, loft) =
-        (office(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let ((ca_dir, issuer), attic, loft) =
+        (create_ca(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let issued = issuer.authority().issue("attic", Role::Node).unwrap();
     let [certificate, key, authority] = issued.write(attic.path()).unwrap();
     let identity = Identity::pem_files(certificate, key, authority).unwrap();
@@ -89,22 +90,22 @@ async fn a_join_without_an_issuer_fails_with_advice_and_the_token_works_later() 
     let refused = Identity::join(&token, loft.path()).await.unwrap_err();
     let JoinError::Refused(why) = &refused else { panic!("{refused}") };
     assert!(why.contains("start one whose data directory holds the authority"), "{why}");
-    event(&attic, "newcomer_refused").await;
+    wait_for_event(&attic, "newcomer_refused").await;
 
     let seed = attic.addresses().remove(0);
-    let cellar = node("cellar", office.path()).seed(seed).start().await.unwrap();
+    let cellar = node("cellar", ca_dir.path()).seed(seed).start().await.unwrap();
     let nodes = [attic, cellar];
-    watch::agree(&nodes, secs(60)).await;
+    watch::converged(&nodes, secs(60)).await;
     Identity::join(&token, loft.path()).await.unwrap();
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test]
 async fn a_node_with_invitations_disabled_rejects_a_join() {
-    let ((office, issuer), attic) = (office(), tempfile::tempdir().unwrap());
+    let ((ca_dir, issuer), attic) = (create_ca(), tempfile::tempdir().unwrap());
     let mut config = TestMesh::quic_config();
     config.invitations = false;
-    let cellar = node("cellar", office.path()).config(config).start().await.unwrap();
+    let cellar = node("cellar", ca_dir.path()).config(config).start().await.unwrap();
     let token = issuer.invite("attic", Role::Node, cellar.addresses()).unwrap().token();
     let refused = Identity::join(&token, attic.path()).await.unwrap_err();
     assert!(matches!(refused, JoinError::Unreachable { .. }), "{refused}");
@@ -112,31 +113,32 @@ async fn a_node_with_invitations_disabled_rejects_a_join() {
 }
 
 #[tokio::test]
-async fn a_host_joins_although_one_authority_refuses_it_for_good() {
-    let ((office, issuer), (copy, _), hall) = (office(), office(), tempfile::tempdir().unwrap());
-    let homes = [&office, &copy].map(|dir| dir.path().join("authority"));
+async fn a_host_joins_although_one_ca_node_rejects_it_permanently() {
+    let ((ca_dir, issuer), (copy, _), hall) = (create_ca(), create_ca(), tempfile::tempdir().unwrap());
+    let homes = [&ca_dir, &copy].map(|dir| dir.path().join("authority"));
     for file in ["authority.pem", "authority.key.pem"] {
         fs::copy(homes[0].join(file), homes[1].join(file)).unwrap();
     }
-    let cellar = node("cellar", office.path()).start().await.unwrap();
+    let cellar = node("cellar", ca_dir.path()).start().await.unwrap();
     let seed = cellar.addresses().remove(0);
     let loft = node("loft", copy.path()).seed(seed.clone()).start().await.unwrap();
     let attic = Identity::issued_by(issuer.authority());
     let attic = Node::builder("attic").identity(attic).config(TestMesh::quic_config()).seed(seed);
     let attic = attic.start().await.unwrap();
     let token = issuer.invite("hall", Role::Node, attic.addresses()).unwrap().token();
-    // Both nodes have the token. The node with the lower id reports that another host has used it.
-    let [made, known] = homes.map(|home| home.join("invitations"));
-    fs::create_dir(&known).unwrap();
-    let file = fs::read_dir(&made).unwrap().map(|file| file.unwrap().file_name());
+    // Give both CA nodes the invitation, and mark it as used by another key on the node with the lower id.
+    let [original, copied] = homes.map(|home| home.join("invitations"));
+    fs::create_dir(&copied).unwrap();
+    let file = fs::read_dir(&original).unwrap().map(|file| file.unwrap().file_name());
     let file = file.into_iter().find(|name| name != "lock").unwrap();
-    fs::copy(made.join(&file), known.join(&file)).unwrap();
-    let spoilt = if cellar.id() < loft.id() { made } else { known }.join(&file);
-    fs::write(&spoilt, format!("{}\nanother key\n", fs::read_to_string(&spoilt).unwrap())).unwrap();
+    fs::copy(original.join(&file), copied.join(&file)).unwrap();
+    let used_invitation = if cellar.id() < loft.id() { original } else { copied }.join(&file);
+    fs::write(&used_invitation, format!("{}\nanother key\n", fs::read_to_string(&used_invitation).unwrap()))
+        .unwrap();
     let nodes = [cellar, loft, attic];
-    watch::agree(&nodes, secs(60)).await;
+    watch::converged(&nodes, secs(60)).await;
     Identity::join(&token, hall.path()).await.unwrap();
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 /// Issues a certificate that is two thirds through its lifetime, and returns the identity stored in its
@@ -156,7 +158,7 @@ fn certificate_of_age(authority: &Authority, name: &str, days: u32, dir: &Path) 
 
 #[tokio::test(start_paused = true)]
 async fn a_certificate_is_renewed_by_the_mesh_and_the_next_start_finds_the_new_one() {
-    let ((office, issuer), attic, mesh) = (office(), tempfile::tempdir().unwrap(), TestMesh::new());
+    let ((ca_dir, issuer), attic, mesh) = (create_ca(), tempfile::tempdir().unwrap(), TestMesh::new());
     let identity = old_certificate(issuer.authority(), "attic", attic.path());
     let old = identity.credentials("attic").unwrap();
     let attic = quiet_node(&mesh, "attic").identity(identity.clone()).start().await.unwrap();
@@ -164,20 +166,20 @@ async fn a_certificate_is_renewed_by_the_mesh_and_the_next_start_finds_the_new_o
     tokio::time::sleep(Duration::from_hours(5)).await;
     assert_eq!(identity.credentials("attic").unwrap().expires_at(), old.expires_at());
     let cellar =
-        quiet_node(&mesh, "node-0").identity(Identity::open(office.path()).unwrap()).start().await.unwrap();
-    event(&attic, "certificate_renewed").await;
-    let issued = event(&cellar, "certificate_issued").await;
+        quiet_node(&mesh, "node-0").identity(Identity::open(ca_dir.path()).unwrap()).start().await.unwrap();
+    wait_for_event(&attic, "certificate_renewed").await;
+    let issued = wait_for_event(&cellar, "certificate_issued").await;
     assert!(
         matches!(&issued, MeshEvent::CertificateIssued { owner, renewed: true } if owner == "node/attic")
     );
     let renewed = identity.credentials("attic").unwrap();
     assert!(renewed.id() == old.id() && renewed.expires_at() > old.expires_at() + 50 * DAY);
-    TestMesh::end([attic, cellar]).await;
+    TestMesh::shut_down([attic, cellar]).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_certificate_is_renewed_where_it_was_issued_unless_that_authority_seems_to_be_gone() {
-    let ((office, issuer), attic, mesh) = (office(), tempfile::tempdir().unwrap(), TestMesh::new());
+async fn a_certificate_is_renewed_by_its_issuer_unless_that_issuer_stays_unreachable() {
+    let ((ca_dir, issuer), attic, mesh) = (create_ca(), tempfile::tempdir().unwrap(), TestMesh::new());
     issuer.authority().delegate("node-0", &attic.path().join("authority")).unwrap();
     let attic =
         quiet_node(&mesh, "node-0").identity(Identity::open(attic.path()).unwrap()).start().await.unwrap();
@@ -192,40 +194,40 @@ async fn a_certificate_is_renewed_where_it_was_issued_unless_that_authority_seem
     let [first, second] = [("young", &young), ("old", &old)]
         .map(|(name, identity)| quiet_node(&mesh, name).identity(identity.clone()).start());
     let (first, second) = (first.await.unwrap(), second.await.unwrap());
-    event(&second, "certificate_renewed").await;
+    wait_for_event(&second, "certificate_renewed").await;
     assert_eq!(hosts(&old, "old"), ["node-0"], "the certificate depends on the host that renewed it");
     tokio::time::sleep(Duration::from_hours(5)).await;
     let before = young.credentials("young").unwrap().expires_at();
     assert!(before < SystemTime::now() + 41 * DAY, "renewal waits for the original CA");
 
     let cellar =
-        quiet_node(&mesh, "cellar").identity(Identity::open(office.path()).unwrap()).start().await.unwrap();
-    event(&first, "certificate_renewed").await;
+        quiet_node(&mesh, "cellar").identity(Identity::open(ca_dir.path()).unwrap()).start().await.unwrap();
+    wait_for_event(&first, "certificate_renewed").await;
     assert!(young.credentials("young").unwrap().expires_at() > before && hosts(&young, "young").is_empty());
-    TestMesh::end([first, second, attic, cellar]).await;
+    TestMesh::shut_down([first, second, attic, cellar]).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_renewal_whose_answer_is_lost_is_tried_again_within_a_minute() {
-    let ((office, issuer), attic, mesh) = (office(), tempfile::tempdir().unwrap(), TestMesh::new());
+    let ((ca_dir, issuer), attic, mesh) = (create_ca(), tempfile::tempdir().unwrap(), TestMesh::new());
     let identity = certificate_of_age(issuer.authority(), "attic", 50, attic.path());
     let attic = quiet_node(&mesh, "attic").identity(identity).start().await.unwrap();
     mesh.network.set_link("attic", "node-0", Link { delay: millis(50), ..Link::default() });
     let cellar =
-        quiet_node(&mesh, "node-0").identity(Identity::open(office.path()).unwrap()).start().await.unwrap();
-    event(&attic, "session_up").await;
+        quiet_node(&mesh, "node-0").identity(Identity::open(ca_dir.path()).unwrap()).start().await.unwrap();
+    wait_for_event(&attic, "session_up").await;
     mesh.network.cut("attic", "node-0");
-    event(&attic, "certificate_not_renewed").await;
+    wait_for_event(&attic, "certificate_not_renewed").await;
     mesh.network.heal_all();
-    event(&attic, "certificate_renewed").await;
-    TestMesh::end([attic, cellar]).await;
+    wait_for_event(&attic, "certificate_renewed").await;
+    TestMesh::shut_down([attic, cellar]).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn in_a_large_mesh_a_node_finds_the_one_that_renews_its_certificate() {
-    let ((_office, issuer), mesh) = (office(), TestMesh::new());
+    let ((_ca_dir, issuer), mesh) = (create_ca(), TestMesh::new());
     let [cellar, attic] = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let below = issuer.authority().delegate("cellar", &cellar.path().join("authority")).unwrap();
+    let intermediate = issuer.authority().delegate("cellar", &cellar.path().join("authority")).unwrap();
     let (members, mut nodes) = (Identity::issued_by(issuer.authority()), Vec::new());
     // Too many nodes for a full mesh, so a joining node has sessions with only a few.
     for number in 0..18 {
@@ -235,65 +237,65 @@ async fn in_a_large_mesh_a_node_finds_the_one_that_renews_its_certificate() {
     nodes.push(
         quiet_node(&mesh, "cellar").identity(Identity::open(cellar.path()).unwrap()).start().await.unwrap(),
     );
-    watch::agree(&nodes, secs(60)).await;
-    let identity = certificate_of_age(&below, "attic", 50, attic.path());
+    watch::converged(&nodes, secs(60)).await;
+    let identity = certificate_of_age(&intermediate, "attic", 50, attic.path());
     let before = identity.credentials("attic").unwrap().expires_at();
     let attic = quiet_node(&mesh, "attic").identity(identity.clone()).start().await.unwrap();
-    event(&attic, "certificate_renewed").await;
+    wait_for_event(&attic, "certificate_renewed").await;
     assert!(identity.credentials("attic").unwrap().expires_at() > before);
     nodes.push(attic);
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_intermediate_ca_is_renewed_while_the_first_ca_is_reachable() {
-    let ((office, issuer), attic, mesh) = (office(), tempfile::tempdir().unwrap(), TestMesh::new());
+    let ((ca_dir, issuer), attic, mesh) = (create_ca(), tempfile::tempdir().unwrap(), TestMesh::new());
     let home = attic.path().join("authority");
-    let below = issuer.authority().delegate("attic", &home).unwrap();
-    let end = below.intermediate_expires_at().unwrap();
-    // Its certificate has one month left, as if it had been issued eleven months ago.
-    let present = fs::read_to_string(home.join("intermediate.pem")).unwrap();
-    let aged = issuer.authority().extend(&present, "attic", SystemTime::now() - 335 * DAY).unwrap();
+    let intermediate = issuer.authority().delegate("attic", &home).unwrap();
+    let end = intermediate.intermediate_expires_at().unwrap();
+    // Leave the intermediate CA's certificate one month, as if it had been issued eleven months ago.
+    let current_pem = fs::read_to_string(home.join("intermediate.pem")).unwrap();
+    let aged = issuer.authority().extend(&current_pem, "attic", SystemTime::now() - 335 * DAY).unwrap();
     fs::write(home.join("intermediate.pem"), aged).unwrap();
     let attic =
         quiet_node(&mesh, "attic").identity(Identity::open(attic.path()).unwrap()).start().await.unwrap();
     let cellar =
-        quiet_node(&mesh, "node-0").identity(Identity::open(office.path()).unwrap()).start().await.unwrap();
+        quiet_node(&mesh, "node-0").identity(Identity::open(ca_dir.path()).unwrap()).start().await.unwrap();
     let nodes = [attic, cellar];
-    watch::agree(&nodes, secs(60)).await;
+    watch::converged(&nodes, secs(60)).await;
     tokio::time::sleep(Duration::from_hours(2)).await;
     let now = Authority::open(&home).unwrap();
-    assert!(now.intermediate_expires_at().unwrap() >= end && now.signer() == below.signer());
-    TestMesh::end(nodes).await;
+    assert!(now.intermediate_expires_at().unwrap() >= end && now.signer() == intermediate.signer());
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test]
-async fn a_node_that_was_off_for_weeks_comes_back_by_itself() {
-    let ((office, issuer), attic) = (office(), tempfile::tempdir().unwrap());
+async fn a_node_with_an_expired_certificate_renews_it_and_rejoins() {
+    let ((ca_dir, issuer), attic) = (create_ca(), tempfile::tempdir().unwrap());
     let mut options = IssueOptions::new("attic", Role::Node);
     let now = SystemTime::now();
     (options.not_before, options.not_after) = (now - 100 * DAY, now - 10 * DAY);
     let expired = issuer.authority().issue_with(&options).unwrap();
     let [certificate, key, trusted] = expired.write(attic.path()).unwrap();
     let identity = Identity::pem_files(certificate, key, trusted).unwrap();
-    let cellar = node("cellar", office.path()).start().await.unwrap();
+    let cellar = node("cellar", ca_dir.path()).start().await.unwrap();
     let attic = Node::builder("attic").identity(identity).config(TestMesh::quic_config());
     let attic = attic.seed(cellar.addresses().remove(0)).start().await.unwrap();
-    event(&attic, "certificate_renewed").await;
+    wait_for_event(&attic, "certificate_renewed").await;
     let nodes = [cellar, attic];
-    watch::agree(&nodes, secs(60)).await;
-    TestMesh::end(nodes).await;
+    watch::converged(&nodes, secs(60)).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test]
 async fn an_expired_node_without_seeds_is_renewed_through_a_stored_peer() {
-    let ((office, issuer), data) = (office(), tempfile::tempdir().unwrap());
+    let ((ca_dir, issuer), data) = (create_ca(), tempfile::tempdir().unwrap());
     let mut options = IssueOptions::new("attic", Role::Node);
     let now = SystemTime::now();
     (options.not_before, options.not_after) = (now - 100 * DAY, now - 10 * DAY);
     let [certificate, key, trusted] =
         issuer.authority().issue_with(&options).unwrap().write(data.path()).unwrap();
-    let cellar = node("cellar", office.path()).start().await.unwrap();
+    let cellar = node("cellar", ca_dir.path()).start().await.unwrap();
     let peer = serde_json::json!({"name": "cellar", "addresses": [cellar.addresses()[0].to_string()]});
     let stored = serde_json::json!({"format": 1, "peers": {cellar.id().to_string(): peer}});
     fs::create_dir_all(data.path().join("nodes/attic")).unwrap();
@@ -301,13 +303,13 @@ async fn an_expired_node_without_seeds_is_renewed_through_a_stored_peer() {
     let attic = Node::builder("attic").identity(Identity::pem_files(certificate, key, trusted).unwrap());
     let attic = attic.config(TestMesh::quic_config()).data_dir(data.path()).start().await.unwrap();
     let nodes = [cellar, attic];
-    watch::agree(&nodes, secs(60)).await;
-    TestMesh::end(nodes).await;
+    watch::converged(&nodes, secs(60)).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn externally_managed_certificate_files_are_not_renewed() {
-    let ((office, issuer), attic, mesh) = (office(), tempfile::tempdir().unwrap(), TestMesh::new());
+    let ((ca_dir, issuer), attic, mesh) = (create_ca(), tempfile::tempdir().unwrap(), TestMesh::new());
     old_certificate(issuer.authority(), "attic", attic.path());
     // The file names that cert-manager uses.
     let paths = [("attic.pem", "tls.crt"), ("attic.key.pem", "tls.key"), ("authority.pem", "ca.crt")];
@@ -319,10 +321,10 @@ async fn externally_managed_certificate_files_are_not_renewed() {
     let identity = Identity::pem_files(&certificate, key, trusted).unwrap();
     let attic = quiet_node(&mesh, "attic").identity(identity).start().await.unwrap();
     let cellar =
-        quiet_node(&mesh, "node-0").identity(Identity::open(office.path()).unwrap()).start().await.unwrap();
+        quiet_node(&mesh, "node-0").identity(Identity::open(ca_dir.path()).unwrap()).start().await.unwrap();
     let nodes = [attic, cellar];
-    watch::agree(&nodes, secs(60)).await;
+    watch::converged(&nodes, secs(60)).await;
     tokio::time::sleep(Duration::from_hours(3)).await;
     assert_eq!(fs::read(&certificate).unwrap(), before);
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }

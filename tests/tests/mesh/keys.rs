@@ -8,18 +8,19 @@ use qmesh::{
     testing::{Mesh, each_seed, seeds},
 };
 use qmesh_tests::{
-    Background, EXPECTED, TestMesh, expect_panics, millis, secs, spawn, watch,
+    Background, EXPECTED_PANIC, TestMesh, expect_panics, millis, secs, spawn, watch,
     work::{self, WorkClient},
 };
 use tokio::time::sleep;
 
-async fn homes(node: &Node) -> Vec<String> {
+/// The node that serves each of a hundred keys.
+async fn owners(node: &Node) -> Vec<String> {
     let client = node.client::<WorkClient>();
-    let mut homes = Vec::new();
+    let mut owners = Vec::new();
     for key in 0..100 {
-        homes.push(client.by_key(&format!("key-{key}")).whoami().await.unwrap());
+        owners.push(client.by_key(&format!("key-{key}")).whoami().await.unwrap());
     }
-    homes
+    owners
 }
 
 #[tokio::test(start_paused = true)]
@@ -29,20 +30,20 @@ async fn all_calls_for_a_key_go_to_one_instance_and_few_keys_move_when_the_set_c
         _ => node.serve(work::server()),
     });
     let mesh = mesh.build().await;
-    let before = homes(&mesh.node(0)).await;
-    let share = |name: &str| before.iter().filter(|home| *home == name).count();
+    let before = owners(&mesh.node(0)).await;
+    let share = |name: &str| before.iter().filter(|owner| *owner == name).count();
     assert!((1..5).all(|number| share(&format!("node-{number}")) > 10), "{before:?}");
     for number in 0..5 {
-        assert_eq!(homes(&mesh.node(number)).await, before, "all callers agree, including the instances");
+        assert_eq!(owners(&mesh.node(number)).await, before, "all callers agree, including the instances");
     }
     mesh.crash(4);
     mesh.agree(secs(10)).await;
-    for (home, after) in before.iter().zip(homes(&mesh.node(0)).await) {
-        assert!(after != "node-4" && (*home == after || home == "node-4"), "{home} -> {after}");
+    for (owner, after) in before.iter().zip(owners(&mesh.node(0)).await) {
+        assert!(after != "node-4" && (*owner == after || owner == "node-4"), "{owner} -> {after}");
     }
     mesh.restart(4).await;
     mesh.agree(secs(10)).await;
-    assert_eq!(homes(&mesh.node(1)).await, before, "the keys move back");
+    assert_eq!(owners(&mesh.node(1)).await, before, "the keys move back");
     mesh.shutdown().await;
 }
 
@@ -53,17 +54,18 @@ async fn an_instance_without_weight_owns_no_key() {
     let light = mesh.node("light").serve(work::server()).start().await.unwrap();
     let idle = mesh.node("idle").serve(work::server().weight(0)).start().await.unwrap();
     let nodes = [heavy, light, idle];
-    watch::agree(&nodes, secs(10)).await;
-    let homes = homes(&nodes[2]).await;
-    let share = |name: &str| homes.iter().filter(|home| *home == name).count();
+    watch::converged(&nodes, secs(10)).await;
+    let owners = owners(&nodes[2]).await;
+    let share = |name: &str| owners.iter().filter(|owner| *owner == name).count();
     assert_eq!(share("idle"), 0);
-    assert!(share("node-0") > 60 && share("light") > 10, "{homes:?}");
-    TestMesh::end(nodes).await;
+    assert!(share("node-0") > 60 && share("light") > 10, "{owners:?}");
+    TestMesh::shut_down(nodes).await;
 }
 
 /// Records which handlers run concurrently for a key.
 #[qmesh::service(name = "tests.Desk")]
 pub(crate) trait Desk {
+    /// Runs for `millis` milliseconds, and returns the name of the node.
     #[idempotent]
     async fn sit(&self, cx: &Context, millis: u64) -> String;
     /// Panics.
@@ -71,51 +73,53 @@ pub(crate) trait Desk {
 }
 
 #[derive(Clone, Default)]
-struct Seats(Arc<Mutex<Taken>>);
+struct DeskService(Arc<Mutex<RunningHandlers>>);
 
 #[derive(Default)]
-struct Taken {
+struct RunningHandlers {
     /// The nodes whose handlers run, by key.
     nodes: BTreeMap<String, Vec<String>>,
     /// The keys that had handlers running on two nodes at once.
     overlaps: Vec<String>,
 }
 
-impl Desk for Seats {
+impl Desk for DeskService {
     async fn sit(&self, cx: &Context, millis: u64) -> String {
         let (key, node) = (cx.key().to_owned(), cx.node().to_owned());
         {
-            let mut seats = self.0.lock();
-            let nodes = seats.nodes.entry(key.clone()).or_default();
+            let mut desk_service = self.0.lock();
+            let nodes = desk_service.nodes.entry(key.clone()).or_default();
             nodes.push(node.clone());
-            let are_two = nodes.iter().any(|other| *other != node);
-            if are_two {
-                let two = format!("{key}: {nodes:?}");
-                seats.overlaps.push(two);
+            let overlaps_with_other_node = nodes.iter().any(|other| *other != node);
+            if overlaps_with_other_node {
+                let overlap = format!("{key}: {nodes:?}");
+                desk_service.overlaps.push(overlap);
             }
         }
-        let _leave = SeatGuard(self.clone(), key, node.clone());
+        let _guard = HandlerGuard(self.clone(), key, node.clone());
         sleep(Duration::from_millis(millis)).await;
         node
     }
 
     async fn fall(&self) {
-        panic!("{EXPECTED}");
+        panic!("{EXPECTED_PANIC}");
     }
 }
 
-impl Seats {
+impl DeskService {
+    /// A slow `started` hook.
     async fn open(&mut self, _cx: &Context) {
         sleep(secs(8)).await;
     }
 }
 
-struct SeatGuard(Seats, String, String);
+/// Removes a handler from the records when it is dropped. Holds the key and the node.
+struct HandlerGuard(DeskService, String, String);
 
-impl Drop for SeatGuard {
+impl Drop for HandlerGuard {
     fn drop(&mut self) {
-        let mut seats = self.0.0.lock();
-        let nodes = seats.nodes.entry(std::mem::take(&mut self.1)).or_default();
+        let mut desk_service = self.0.0.lock();
+        let nodes = desk_service.nodes.entry(std::mem::take(&mut self.1)).or_default();
         if let Some(index) = nodes.iter().position(|node| *node == self.2) {
             nodes.remove(index);
         }
@@ -125,13 +129,13 @@ impl Drop for SeatGuard {
 #[test]
 fn a_key_begins_at_its_new_instance_after_the_calls_at_the_old_one() {
     each_seed(seeds(0..2, std::env::var("QMESH_SEED").ok()), async |seed| {
-        let seats = Seats::default();
-        let served = seats.clone();
+        let desk_service = DeskService::default();
+        let served = desk_service.clone();
         let mesh = Mesh::builder().nodes(4).seed(seed).furnish(move |site, node| match site.number() {
             0 => node,
             _ => {
-                let seats = served.clone();
-                node.serve(DeskServer::new(move || seats.clone()))
+                let desk_service = served.clone();
+                node.serve(DeskServer::new(move || desk_service.clone()))
             }
         });
         let mesh = mesh.build().await;
@@ -156,20 +160,25 @@ fn a_key_begins_at_its_new_instance_after_the_calls_at_the_old_one() {
         for load in load {
             load.stop().await.assert_no_failure();
         }
-        assert_eq!(seats.0.lock().overlaps, Vec::<String>::new(), "two instances served one key at a time");
+        assert_eq!(
+            desk_service.0.lock().overlaps,
+            Vec::<String>::new(),
+            "two instances served one key at a time"
+        );
         drop(client);
         mesh.shutdown().await;
     });
 }
 
-/// A service that is restarting or has failed permanently leaves the directory, while `&self` calls of its
-/// previous run continue.
-async fn fail_under_a_call(restart: RestartPolicy) {
+/// Fails an instance while one of its `&self` calls runs, and checks that the key moves only after that call.
+/// The instance leaves the directory at once, whether it restarts or has failed permanently.
+async fn fail_during_a_call(restart: RestartPolicy) {
     expect_panics();
-    let (mesh, seats) = (TestMesh::new(), Seats::default());
+    let (mesh, desk_service) = (TestMesh::new(), DeskService::default());
     let serve = async |name: &str| {
-        let seats = seats.clone();
-        let server = DeskServer::new(move || seats.clone()).started(Seats::open).restart(restart);
+        let desk_service = desk_service.clone();
+        let server =
+            DeskServer::new(move || desk_service.clone()).started(DeskService::open).restart(restart);
         mesh.node(name).serve(server).start().await.unwrap()
     };
     let nodes = [serve("node-0").await, serve("one").await, mesh.node("guest").start().await.unwrap()];
@@ -188,27 +197,27 @@ async fn fail_under_a_call(restart: RestartPolicy) {
     assert_eq!(desk.by_key(&key.to_string()).sit(0_u64).await.unwrap(), "node-0");
     assert!(start.elapsed() > secs(4), "{:?}", start.elapsed());
     assert_eq!(slow.await.unwrap().unwrap(), "one");
-    assert_eq!(seats.0.lock().overlaps, Vec::<String>::new());
-    TestMesh::end(nodes).await;
+    assert_eq!(desk_service.0.lock().overlaps, Vec::<String>::new());
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_key_moves_only_after_the_calls_of_a_restarting_instance_finish() {
-    fail_under_a_call(RestartPolicy::default()).await;
+    fail_during_a_call(RestartPolicy::default()).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_key_moves_only_after_the_calls_of_a_failed_instance_finish() {
-    fail_under_a_call(RestartPolicy { intensity: 0, ..RestartPolicy::default() }).await;
+    fail_during_a_call(RestartPolicy { intensity: 0, ..RestartPolicy::default() }).await;
 }
 
-/// The new node calls before it has discovered the other node.
+/// The new node makes calls before it has discovered the old node.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_has_just_started_takes_no_key_of_others() {
-    let (mesh, seats) = (TestMesh::new(), Seats::default());
+async fn a_new_node_does_not_serve_keys_that_are_in_use_elsewhere() {
+    let (mesh, desk_service) = (TestMesh::new(), DeskService::default());
     let serve = async |name: &str| {
-        let seats = seats.clone();
-        mesh.node(name).serve(DeskServer::new(move || seats.clone())).start().await.unwrap()
+        let desk_service = desk_service.clone();
+        mesh.node(name).serve(DeskServer::new(move || desk_service.clone())).start().await.unwrap()
     };
     let old = serve("node-0").await;
     let sit = |node: &Node, millis: u64| -> Vec<_> {
@@ -219,13 +228,13 @@ async fn a_node_that_has_just_started_takes_no_key_of_others() {
     sleep(secs(2)).await;
     let new = serve("new").await;
     calls.extend(sit(&new, 10));
-    let mut homes = Vec::new();
+    let mut owners = Vec::new();
     for call in calls {
-        homes.push(call.await.unwrap().unwrap());
+        owners.push(call.await.unwrap().unwrap());
     }
-    assert_eq!(seats.0.lock().overlaps, Vec::<String>::new());
-    assert!(homes[20..].iter().any(|home| home == "new"), "{homes:?}");
-    TestMesh::end([old, new]).await;
+    assert_eq!(desk_service.0.lock().overlaps, Vec::<String>::new());
+    assert!(owners[20..].iter().any(|owner| owner == "new"), "{owners:?}");
+    TestMesh::shut_down([old, new]).await;
 }
 
 /// Records the numbers that arrive for each key, in order.
@@ -233,7 +242,7 @@ async fn a_node_that_has_just_started_takes_no_key_of_others() {
 pub(crate) trait Journal {
     #[oneway]
     async fn note(&mut self, cx: &Context, number: u64);
-    /// Returns the notes for the key, after `millis` milliseconds.
+    /// Returns the numbers recorded for the key, after `millis` milliseconds.
     async fn notes(&self, cx: &Context, millis: u64) -> Vec<u64>;
 }
 
@@ -287,7 +296,7 @@ async fn calls_for_a_key_keep_their_order_while_it_moves() {
     for notes in (0..20).map(note).collect::<Vec<_>>() {
         assert_eq!(notes.await.unwrap(), (0..100).collect::<Vec<_>>());
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -303,7 +312,7 @@ async fn cancelled_calls_leave_the_queue_while_their_key_moves() {
     assert!(cancelled >= 4, "{cancelled} calls had to wait");
     sleep(millis(100)).await;
     journal.at("new").notes(0_u64).timeout(millis(50)).retries(0).await.expect("the queue has room");
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 /// Only the call for the moving key waits.
@@ -320,20 +329,23 @@ async fn a_slow_call_blocks_only_its_own_key() {
     sleep(millis(100)).await;
     let new = mesh.node("new").serve(work::server()).start().await.unwrap();
     watch::endpoints(&guest, "tests.Work", 2).await;
-    let (mut at_once, mut late) = (0, 0);
+    let (mut immediate, mut delayed) = (0, 0);
     for key in 0..40 {
         let start = tokio::time::Instant::now();
-        let home = work.by_key(&format!("key-{key}")).whoami().await.unwrap();
-        if home == "new" && start.elapsed() > secs(1) {
+        let owner = work.by_key(&format!("key-{key}")).whoami().await.unwrap();
+        if owner == "new" && start.elapsed() > secs(1) {
             assert!(key < 20, "a key without a running call was delayed");
-            late += 1;
-        } else if home == "new" {
-            at_once += 1;
+            delayed += 1;
+        } else if owner == "new" {
+            immediate += 1;
         }
     }
-    assert!(late == 1 && at_once > 5, "expected one delayed call: {late} delayed, {at_once} immediate");
+    assert!(
+        delayed == 1 && immediate > 5,
+        "expected one delayed call: {delayed} delayed, {immediate} immediate"
+    );
     for call in slow {
         assert_eq!(call.await.unwrap().unwrap(), "node-0");
     }
-    TestMesh::end([old, new, guest]).await;
+    TestMesh::shut_down([old, new, guest]).await;
 }

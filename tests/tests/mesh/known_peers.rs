@@ -32,7 +32,7 @@ fn a_partition_of_any_length_heals() {
         for length in [20, 330] {
             mesh.network().isolate(&[&["node-3", "node-4"], &["node-5", "node-6"]]);
             sleep(secs(length)).await;
-            assert_eq!(watch::view(&mesh.node(3)), ["node-3", "node-4"]);
+            assert_eq!(watch::node_names(&mesh.node(3)), ["node-3", "node-4"]);
             mesh.heal();
             mesh.agree(secs(15)).await;
         }
@@ -67,8 +67,8 @@ async fn a_node_reports_once_that_it_is_alone_and_when_it_rejoins() {
     mesh.network.cut("node-0", "guest");
     sleep(secs(60)).await;
     mesh.network.heal_all();
-    let told = watch::events_until(&mut events, &["alone"], |event| event.kind() == "rejoined").await;
-    assert_eq!(told, [MeshEvent::Alone { for_s: 2, missing: vec!["node-0".to_owned()] }]);
+    let reported = watch::events_until(&mut events, &["alone"], |event| event.kind() == "rejoined").await;
+    assert_eq!(reported, [MeshEvent::Alone { for_s: 2, missing: vec!["node-0".to_owned()] }]);
 
     sleep(secs(5)).await;
     nodes[0].shutdown().await;
@@ -76,7 +76,7 @@ async fn a_node_reports_once_that_it_is_alone_and_when_it_rejoins() {
     while let Some(Some(happened)) = events.next().now_or_never() {
         assert_ne!(happened.event.kind(), "alone", "the only peer left gracefully");
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -89,7 +89,7 @@ async fn a_joined_node_that_never_had_a_peer_is_alone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn stored_peers_of_format_1_are_dialled_and_a_damaged_file_stops_no_start() {
+async fn stored_peers_of_format_1_are_dialled_and_a_damaged_file_is_ignored() {
     let sample = include_str!("known_peers/format-1.json");
     for (stored, expected) in [(sample, &["attic", "cellar", "hall"][..]), (&sample[..40], &["attic"])] {
         let (mesh, data) = (TestMesh::new(), tempfile::tempdir().unwrap());
@@ -101,7 +101,7 @@ async fn stored_peers_of_format_1_are_dialled_and_a_damaged_file_stops_no_start(
             start_in(&mesh, "attic", data.path()).await,
         ];
         sleep(secs(10)).await;
-        assert_eq!(watch::view(&nodes[2]), expected);
-        TestMesh::end(nodes).await;
+        assert_eq!(watch::node_names(&nodes[2]), expected);
+        TestMesh::shut_down(nodes).await;
     }
 }

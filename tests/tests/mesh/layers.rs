@@ -21,12 +21,12 @@ use tower::{
     util::{MapRequestLayer, MapResultLayer},
 };
 
-use self::fixture::{Clerk, DeskClient, SHAPES, call_each_shape, facts, server};
+use self::fixture::{DeskClient, DeskService, SHAPES, call_each_shape, outcome_and_reason, server};
 
 /// The nodes of [`fixture::nodes`], after a first call from each, so that no test measures the time to open a
 /// channel.
-async fn nodes(mesh: &TestMesh, clerk: &Clerk) -> [Node; 2] {
-    let nodes = fixture::nodes(mesh, server(clerk)).await;
+async fn nodes(mesh: &TestMesh, service_state: &DeskService) -> [Node; 2] {
+    let nodes = fixture::nodes(mesh, server(service_state)).await;
     for node in &nodes {
         node.client::<DeskClient>().label().await.unwrap();
     }
@@ -35,18 +35,20 @@ async fn nodes(mesh: &TestMesh, clerk: &Clerk) -> [Node; 2] {
 
 #[tokio::test(start_paused = true)]
 async fn calls_of_every_shape_pass_the_layers_and_may_be_labelled() {
-    let (mesh, clerk) = (TestMesh::new(), Clerk::default());
-    let nodes = nodes(&mesh, &clerk).await;
+    let (mesh, service_state) = (TestMesh::new(), DeskService::default());
+    let nodes = nodes(&mesh, &service_state).await;
     for node in &nodes {
         let (seen, answers) = (Arc::new(Mutex::new(Vec::new())), Arc::new(Mutex::new(Vec::new())));
-        let (saw, answered) = (Arc::clone(&seen), Arc::clone(&answers));
+        let (seen_by_layer, answers_by_layer) = (Arc::clone(&seen), Arc::clone(&answers));
         let label = MapRequestLayer::new(move |mut request: Request| {
-            saw.lock().push(format!("{}/{}", request.service(), request.method()));
+            seen_by_layer.lock().push(format!("{}/{}", request.service(), request.method()));
             request.set_metadata("label", "blue");
             request
         });
         let record_result = MapResultLayer::new(move |answer: Result<Response, Failure>| {
-            answered.lock().push(answer.as_ref().map(Response::is_service_error).map_err(Failure::outcome));
+            answers_by_layer
+                .lock()
+                .push(answer.as_ref().map(Response::is_service_error).map_err(Failure::outcome));
             answer
         });
         let desk = node.client::<DeskClient>().layer(label).layer(record_result);
@@ -64,24 +66,25 @@ async fn calls_of_every_shape_pass_the_layers_and_may_be_labelled() {
         assert_eq!(*answers.lock(), wanted);
         assert_eq!(node.client::<DeskClient>().label().await.unwrap(), "", "other clients have no layer");
     }
-    assert_eq!(*clerk.notes.lock(), [1, 2, 3, 1, 2, 3]);
-    TestMesh::end(nodes).await;
+    assert_eq!(*service_state.notes.lock(), [1, 2, 3, 1, 2, 3]);
+    TestMesh::shut_down(nodes).await;
 }
 
-/// Forwards only calls of `label`. Other calls fail with an error, or never complete.
+/// A middleware that forwards only calls of `label`. Other calls fail with `error`, or never complete if it
+/// is `None`.
 #[derive(Clone)]
-pub(crate) struct Stop {
+pub(crate) struct Interceptor {
     next: Arc<Mutex<Next>>,
     error: Option<Failure>,
 }
 
-impl Stop {
+impl Interceptor {
     pub(crate) fn new(next: Next, error: Option<Failure>) -> Self {
         Self { next: Arc::new(Mutex::new(next)), error }
     }
 }
 
-impl Service<Request> for Stop {
+impl Service<Request> for Interceptor {
     type Response = Response;
     type Error = Failure;
     type Future = futures_util::future::BoxFuture<'static, Result<Response, Failure>>;
@@ -107,13 +110,13 @@ impl Service<Request> for Stop {
 
 #[tokio::test(start_paused = true)]
 async fn a_call_that_no_layer_forwards_is_not_sent() {
-    let (mesh, clerk) = (TestMesh::new(), Clerk::default());
-    let nodes = nodes(&mesh, &clerk).await;
+    let (mesh, service_state) = (TestMesh::new(), DeskService::default());
+    let nodes = nodes(&mesh, &service_state).await;
     let broken = Failure::new(Outcome::Unknown, Reason::Unavailable, "a fault for a test");
     for (error, reason) in [(Some(broken), Reason::Unavailable), (None, Reason::DeadlineExceeded)] {
         for node in &nodes {
             let error = error.clone();
-            let stop = layer_fn(move |next| Stop::new(next, error.clone()));
+            let stop = layer_fn(move |next| Interceptor::new(next, error.clone()));
             let desk = node.client::<DeskClient>().layer(stop);
             let (_sender, items) = qmesh::stream(1);
             let failures = [
@@ -123,20 +126,20 @@ async fn a_call_that_no_layer_forwards_is_not_sent() {
                 desk.note(1).timeout(secs(1)).await.unwrap_err(),
             ];
             for failure in failures {
-                assert_eq!(facts(&failure), (Outcome::NotSent, reason), "{failure}");
+                assert_eq!(outcome_and_reason(&failure), (Outcome::NotSent, reason), "{failure}");
             }
             assert_eq!(desk.note(1).try_send().unwrap_err().outcome(), Outcome::NotSent);
             desk.label().await.unwrap();
         }
     }
-    assert_eq!((clerk.notes.lock().len(), clerk.waited.load(Relaxed)), (0, 0));
-    TestMesh::end(nodes).await;
+    assert_eq!((service_state.notes.lock().len(), service_state.completed_waits.load(Relaxed)), (0, 0));
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_rate_limit_paces_all_clones_of_a_client() {
-    let (mesh, clerk) = (TestMesh::new(), Clerk::default());
-    let nodes = nodes(&mesh, &clerk).await;
+    let (mesh, service_state) = (TestMesh::new(), DeskService::default());
+    let nodes = nodes(&mesh, &service_state).await;
     for node in &nodes {
         let desk = node.client::<DeskClient>().layer(RateLimitLayer::new(2, secs(1)));
         let start = Instant::now();
@@ -155,15 +158,15 @@ async fn a_rate_limit_paces_all_clones_of_a_client() {
         sleep(secs(1)).await;
         desk.note(8).try_send().unwrap();
         desk.label().await.unwrap();
-        assert_eq!(*std::mem::take(&mut *clerk.notes.lock()), [0, 1, 2, 3, 4, 5, 8]);
+        assert_eq!(*std::mem::take(&mut *service_state.notes.lock()), [0, 1, 2, 3, 4, 5, 8]);
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn stock_layers_limit_shed_and_time_out() {
-    let (mesh, clerk) = (TestMesh::new(), Clerk::default());
-    let nodes = nodes(&mesh, &clerk).await;
+async fn standard_tower_layers_limit_shed_and_time_out() {
+    let (mesh, service_state) = (TestMesh::new(), DeskService::default());
+    let nodes = nodes(&mesh, &service_state).await;
     for node in &nodes {
         let plain = node.client::<DeskClient>();
         // One call at a time; the second one waits.
@@ -173,8 +176,8 @@ async fn stock_layers_limit_shed_and_time_out() {
         first.and(second).unwrap();
         assert!(start.elapsed() >= millis(200), "{:?}", start.elapsed());
         // A cancelled call frees its slot.
-        let given_up = tokio::time::timeout(millis(10), one.wait(10_000)).await;
-        assert!(given_up.is_err());
+        let abandoned = tokio::time::timeout(millis(10), one.wait(10_000)).await;
+        assert!(abandoned.is_err());
         one.wait(0).await.unwrap();
 
         let shed = ServiceBuilder::new().layer(LoadShedLayer::new()).layer(ConcurrencyLimitLayer::new(1));
@@ -182,21 +185,25 @@ async fn stock_layers_limit_shed_and_time_out() {
         let (first, second) = tokio::join!(shed.wait(100), shed.wait(100));
         first.unwrap();
         let failure = second.unwrap_err();
-        assert_eq!(facts(&failure), (Outcome::NotSent, Reason::Overloaded), "{failure}");
+        assert_eq!(outcome_and_reason(&failure), (Outcome::NotSent, Reason::Overloaded), "{failure}");
 
-        let waited = clerk.waited.load(Relaxed);
+        let completed_waits = service_state.completed_waits.load(Relaxed);
         let failure = plain.layer(TimeoutLayer::new(millis(50))).wait(100).await.unwrap_err();
-        assert_eq!(facts(&failure), (Outcome::Unknown, Reason::DeadlineExceeded), "{failure}");
+        assert_eq!(outcome_and_reason(&failure), (Outcome::Unknown, Reason::DeadlineExceeded), "{failure}");
         sleep(secs(1)).await;
-        assert_eq!(clerk.waited.load(Relaxed), waited, "the timed-out call was cancelled");
+        assert_eq!(
+            service_state.completed_waits.load(Relaxed),
+            completed_waits,
+            "the timed-out call was cancelled"
+        );
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_first_layer_is_the_outermost() {
-    let (mesh, clerk) = (TestMesh::new(), Clerk::default());
-    let nodes = nodes(&mesh, &clerk).await;
+    let (mesh, service_state) = (TestMesh::new(), DeskService::default());
+    let nodes = nodes(&mesh, &service_state).await;
     let label = |label: &'static str| {
         MapRequestLayer::new(move |mut request: Request| {
             let label = format!("{}{label}", request.metadata().get("label").unwrap_or_default());
@@ -206,16 +213,16 @@ async fn the_first_layer_is_the_outermost() {
     };
     let desk = nodes[1].client::<DeskClient>().layer(label("a")).layer(Identity::new()).layer(label("b"));
     assert_eq!(desk.label().await.unwrap(), "ab");
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 /// Serves one call and fails all later ones, like a `tower::buffer` whose worker has exited.
-struct Brittle {
+struct FailsAfterOneCall {
     next: Next,
     is_broken: bool,
 }
 
-impl Service<Request> for Brittle {
+impl Service<Request> for FailsAfterOneCall {
     type Response = Response;
     type Error = Failure;
     type Future = <Next as Service<Request>>::Future;
@@ -235,15 +242,16 @@ impl Service<Request> for Brittle {
 
 #[tokio::test(start_paused = true)]
 async fn a_permanently_broken_layer_is_rebuilt() {
-    let (mesh, clerk) = (TestMesh::new(), Clerk::default());
-    let nodes = nodes(&mesh, &clerk).await;
+    let (mesh, service_state) = (TestMesh::new(), DeskService::default());
+    let nodes = nodes(&mesh, &service_state).await;
     for node in &nodes {
-        let desk = node.client::<DeskClient>().layer(layer_fn(|next| Brittle { next, is_broken: false }));
+        let desk =
+            node.client::<DeskClient>().layer(layer_fn(|next| FailsAfterOneCall { next, is_broken: false }));
         for _ in 0..2 {
             desk.label().await.unwrap();
             let failure = desk.label().await.unwrap_err();
             assert_eq!((failure.outcome(), failure.detail()), (Outcome::NotSent, "it is broken"));
         }
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }

@@ -18,24 +18,26 @@ use tracing::{
 };
 use tracing_subscriber::{EnvFilter, Layer as _, fmt, layer::SubscriberExt as _};
 
+/// Each method logs its own name.
 #[qmesh::service(name = "tests.Talk")]
 pub(crate) trait Talk {
     async fn quick(&self);
-    /// Goes on in a task of its own.
+    /// Sleeps before it logs a warning, so the runtime moves the handler to a separate task. Returns the
+    /// trace id.
     async fn slow(&self, cx: &Context) -> Option<String>;
     async fn alone(&mut self);
     #[oneway]
     async fn tell(&mut self);
     async fn watch(&self) -> Receiver<u64>;
-    /// Starts a task.
+    /// Spawns a task that logs after the handler has returned.
     async fn spawn(&self, cx: &Context);
-    /// Has a span of its own.
+    /// Logs inside a span that the handler creates.
     async fn trace(&self);
 }
 
-struct Talker;
+struct LoggingService;
 
-impl Talk for Talker {
+impl Talk for LoggingService {
     async fn quick(&self) {
         info!("quick");
     }
@@ -71,7 +73,7 @@ impl Talk for Talker {
     }
 }
 
-impl Talker {
+impl LoggingService {
     #[expect(clippy::unused_async, reason = "a job is asynchronous")]
     async fn load(&mut self, _cx: &Context) {
         info!("load");
@@ -100,10 +102,11 @@ impl Write for Log {
 /// Sets the subscriber of this thread.
 ///
 /// While only one subscriber exists, `tracing` lets the first thread that reaches a span disable it for all
-/// threads. That may be a test without a subscriber, so a second one is kept alive.
+/// threads. That thread may run a test without a subscriber, so this function keeps a second subscriber
+/// alive.
 pub(crate) fn subscribe(subscriber: impl Subscriber + Send + Sync + 'static) -> DefaultGuard {
-    static SECOND: LazyLock<Dispatch> = LazyLock::new(|| Dispatch::new(NoSubscriber::default()));
-    LazyLock::force(&SECOND);
+    static SECOND_SUBSCRIBER: LazyLock<Dispatch> = LazyLock::new(|| Dispatch::new(NoSubscriber::default()));
+    LazyLock::force(&SECOND_SUBSCRIBER);
     tracing::subscriber::set_default(subscriber)
 }
 
@@ -133,7 +136,8 @@ async fn every_line_of_a_service_names_its_call_and_its_trace() {
     let log = Log::default();
     let _logging = log.json();
     let mesh = TestMesh::new();
-    let server = TalkServer::new(|| Talker).started(Talker::load).stopping(Talker::save);
+    let server =
+        TalkServer::new(|| LoggingService).started(LoggingService::load).stopping(LoggingService::save);
     let [host, guest] = mesh.host_and_guest(|host| host.serve(server)).await;
     let talk = guest.client::<TalkClient>();
     talk.quick().await.unwrap();
@@ -143,19 +147,19 @@ async fn every_line_of_a_service_names_its_call_and_its_trace() {
     assert_eq!(talk.watch().await.unwrap().collect().await.unwrap(), [1]);
     talk.spawn().await.unwrap();
     sleep(secs(1)).await;
-    TestMesh::end([host, guest]).await;
+    TestMesh::shut_down([host, guest]).await;
 
     let lines: Vec<Value> = log.lines().iter().map(|line| serde_json::from_str(line).unwrap()).collect();
-    let said: Vec<_> = lines.iter().map(|line| line["fields"]["message"].as_str().unwrap()).collect();
-    assert_eq!(said, ["load", "quick", "slow", "alone", "tell", "watch", "spawn", "save"]);
+    let logged: Vec<_> = lines.iter().map(|line| line["fields"]["message"].as_str().unwrap()).collect();
+    assert_eq!(logged, ["load", "quick", "slow", "alone", "tell", "watch", "spawn", "save"]);
     for line in &lines {
-        let (said, span) = (&line["fields"]["message"], &line["span"]);
+        let (logged, span) = (&line["fields"]["message"], &line["span"]);
         assert_eq!(span["service"], "tests.Talk", "{line}");
         assert_eq!(line["spans"].as_array().unwrap().len(), 1, "expected exactly one span: {line}");
-        if ["load", "save"].contains(&said.as_str().unwrap()) {
-            assert_eq!((&span["name"], &span["job"]), (&"job".into(), said), "{line}");
+        if ["load", "save"].contains(&logged.as_str().unwrap()) {
+            assert_eq!((&span["name"], &span["job"]), (&"job".into(), logged), "{line}");
         } else {
-            assert_eq!((&span["method"], &span["caller"]), (said, &"node/guest".into()), "{line}");
+            assert_eq!((&span["method"], &span["caller"]), (logged, &"node/guest".into()), "{line}");
             assert_eq!(span["trace"].as_str().unwrap().len(), 32, "{line}");
         }
     }
@@ -167,26 +171,26 @@ async fn a_warning_names_its_call_even_if_only_warnings_are_logged() {
     let log = Log::default();
     let _logging = log.warnings();
     let mesh = TestMesh::new();
-    let nodes = mesh.host_and_guest(|host| host.serve(TalkServer::new(|| Talker))).await;
+    let nodes = mesh.host_and_guest(|host| host.serve(TalkServer::new(|| LoggingService))).await;
     let talk = nodes[1].client::<TalkClient>();
     talk.quick().await.unwrap();
     let trace = talk.slow().await.unwrap().unwrap();
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
     let lines = log.lines();
     let call = format!("slow service=tests.Talk method=slow caller=node/guest trace={trace}");
     assert!(lines.len() == 1 && lines[0].contains(" call:") && lines[0].ends_with(&call), "{lines:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn spans_that_a_program_exports_are_sampled_as_the_call_is() {
+async fn application_spans_follow_the_sampling_decision_of_the_call() {
     for (sampling, exported) in [(Sampling::Always, vec!["own", "call"]), (Sampling::Never, Vec::new())] {
         let (mesh, mut spans) = (TestMesh::new(), Spans::default());
-        let host = mesh.node("node-0").serve(TalkServer::new(|| Talker));
+        let host = mesh.node("node-0").serve(TalkServer::new(|| LoggingService));
         let nodes = [
             spans.record("host", host, Sampling::Always).start().await.unwrap(),
             spans.record("guest", mesh.node("guest"), sampling).start().await.unwrap(),
         ];
-        watch::agree(&nodes, secs(10)).await;
+        watch::converged(&nodes, secs(10)).await;
         let layer = tracing_opentelemetry::layer().with_tracer(spans.provider("host").tracer("a program"));
         let layer = layer.with_filter(EnvFilter::new("mesh=info,qmesh::call=info"));
         let exporting = subscribe(tracing_subscriber::registry().with(layer));
@@ -201,6 +205,6 @@ async fn spans_that_a_program_exports_are_sampled_as_the_call_is() {
             // `tree` also checks that all spans are in one trace.
             assert!(spans.tree().iter().any(|line| line.trim() == "host: call"), "{:?}", spans.tree());
         }
-        TestMesh::end(nodes).await;
+        TestMesh::shut_down(nodes).await;
     }
 }

@@ -10,12 +10,12 @@ use qmesh_tests::{
 use qmesh_transport::{CloseCode, SessionClosed};
 use tokio::time::{advance, sleep, timeout};
 
-async fn fifty(mesh: &TestMesh) -> Vec<Node> {
+async fn fifty_nodes(mesh: &TestMesh) -> Vec<Node> {
     let mut nodes = Vec::new();
     for number in 0..50 {
         nodes.push(mesh.node(&format!("node-{number}")).serve(work::server()).start().await.unwrap());
     }
-    watch::agree(&nodes, secs(10)).await;
+    watch::converged(&nodes, secs(10)).await;
     // Wait for the startup grace period, during which a node declares no peer dead.
     sleep(secs(4)).await;
     nodes
@@ -24,33 +24,33 @@ async fn fifty(mesh: &TestMesh) -> Vec<Node> {
 #[tokio::test(start_paused = true)]
 async fn fifty_nodes_that_join_through_one_seed_agree_and_notice_deaths_departures_and_restarts() {
     let mesh = TestMesh::new();
-    let mut nodes = fifty(&mesh).await;
+    let mut nodes = fifty_nodes(&mesh).await;
 
     let killed = nodes.swap_remove(20);
     mesh.network.crash(killed.name());
     drop(killed);
-    let took = watch::agree(&nodes, secs(2)).await;
+    let took = watch::converged(&nodes, secs(2)).await;
     println!("a killed one is gone everywhere after {took:?}");
 
     let leaving = nodes.swap_remove(30);
-    let (took, ()) = tokio::join!(watch::agree(&nodes, secs(1)), leaving.shutdown());
+    let (took, ()) = tokio::join!(watch::converged(&nodes, secs(1)), leaving.shutdown());
     println!("one that left is gone everywhere after {took:?}");
 
-    let former = nodes.swap_remove(10);
-    let (id, name) = (former.id(), former.name().to_owned());
-    let incarnation = former.directory().snapshot().node(id).unwrap().incarnation;
+    let crashed = nodes.swap_remove(10);
+    let (id, name) = (crashed.id(), crashed.name().to_owned());
+    let incarnation = crashed.directory().snapshot().node(id).unwrap().incarnation;
     mesh.network.crash(&name);
-    drop(former);
-    let again = mesh.node(&name).serve(work::server()).start().await.unwrap();
-    assert_eq!(again.id(), id, "a node keeps its id");
+    drop(crashed);
+    let restarted = mesh.node(&name).serve(work::server()).start().await.unwrap();
+    assert_eq!(restarted.id(), id, "a node keeps its id");
     assert!(
-        again.directory().snapshot().node(id).unwrap().incarnation > incarnation,
+        restarted.directory().snapshot().node(id).unwrap().incarnation > incarnation,
         "a restart increases the incarnation"
     );
-    nodes.push(again);
-    let took = watch::agree(&nodes, secs(2)).await;
+    nodes.push(restarted);
+    let took = watch::converged(&nodes, secs(2)).await;
     println!("a restarted one has replaced its former self everywhere after {took:?}");
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -60,18 +60,18 @@ async fn nodes_that_dial_each_other_at_once_settle_on_one_session() {
         let names = ["node-0", "b", "c", "d", "e"];
         let starts = names.map(|name| mesh.node(name).serve(work::server()).start());
         let nodes: Vec<_> = join_all(starts).await.into_iter().map(|node| node.unwrap()).collect();
-        watch::agree(&nodes, secs(5)).await;
+        watch::converged(&nodes, secs(5)).await;
         sleep(secs(3)).await;
         for node in &nodes {
             let unconnected: Vec<_> = node.nodes().into_iter().filter(|node| !node.connected).collect();
             assert!(unconnected.is_empty(), "{} has no session with {unconnected:?}", node.name());
         }
-        TestMesh::end(nodes).await;
+        TestMesh::shut_down(nodes).await;
     }
 }
 
-/// The later dial must win. If the most recently introduced session won, the dialler could choose
-/// differently, and each side would retire the session that its peer uses.
+/// The session of the later dial must win. If the order of the hellos decided, the two sides could disagree,
+/// and each would retire the session that the other uses.
 #[tokio::test(start_paused = true)]
 async fn the_later_of_two_dials_wins_regardless_of_the_order_of_their_hellos() {
     let mesh = TestMesh::new();
@@ -79,18 +79,19 @@ async fn the_later_of_two_dials_wins_regardless_of_the_order_of_their_hellos() {
     let stranger = Stranger::in_memory(&mesh.network, &mesh.identity, "node-0").unwrap();
     let mut sessions = Vec::new();
     for dial in [2, 1, 3, 3] {
-        let said = [hello(1, "tests"), vec![0x40, dial]].concat();
-        let (session, mut control) = stranger.say(frame(kind::HELLO, &said)).await.unwrap();
+        let hello_with_dial_number = [hello(1, "tests"), vec![0x40, dial]].concat();
+        let (session, mut control) =
+            stranger.dial_and_send(frame(kind::HELLO, &hello_with_dial_number)).await.unwrap();
         assert_eq!(read_frame(&mut control).await.unwrap().unwrap().0, kind::HELLO);
         sleep(millis(10)).await;
         sessions.push((session, control));
     }
-    let mut ended = Vec::new();
+    let mut is_closed = Vec::new();
     for (session, _control) in &sessions {
-        ended.push(timeout(millis(1), session.closed()).await.is_ok());
+        is_closed.push(timeout(millis(1), session.closed()).await.is_ok());
     }
     assert_eq!(
-        ended,
+        is_closed,
         [false, true, false, false],
         "a replaced session may finish its calls, but an outdated dial is closed at once"
     );
@@ -101,7 +102,7 @@ async fn the_later_of_two_dials_wins_regardless_of_the_order_of_their_hellos() {
     let (last, _control) = &sessions[3];
     timeout(secs(10), last.closed()).await.expect_err("the last session stays open");
     drop(sessions);
-    TestMesh::end([node]).await;
+    TestMesh::shut_down([node]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -115,7 +116,7 @@ async fn nodes_with_different_gossip_protocols_do_not_join() {
     for node in [&first, &other] {
         assert_eq!(node.directory().snapshot().nodes().count(), 1, "{} sees itself alone", node.name());
     }
-    TestMesh::end([first, other]).await;
+    TestMesh::shut_down([first, other]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -127,12 +128,12 @@ async fn a_suspended_node_declares_no_peer_dead() {
             nodes.push(mesh.node(&format!("node-{number}")).config(config.clone()).start().await.unwrap());
         }
         sleep(secs(10)).await;
-        watch::agree(&nodes, secs(1)).await;
+        watch::converged(&nodes, secs(1)).await;
         let mut events = nodes[0].events();
         // The clock jumps, as for a host that was suspended.
         advance(secs(10)).await;
         sleep(secs(10)).await;
-        TestMesh::end(nodes).await;
+        TestMesh::shut_down(nodes).await;
         while let Some(happened) = events.next().await {
             assert_ne!(happened.event.kind(), "died", "{protocol:?}: {}", happened.event);
         }

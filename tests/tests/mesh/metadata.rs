@@ -18,15 +18,15 @@ pub(crate) trait Labels {
 }
 
 #[derive(Default)]
-struct Desk(Vec<(String, String)>);
+struct LabelsService(Vec<(String, String)>);
 
-fn all(cx: &Context) -> Vec<(String, String)> {
+fn metadata_of(cx: &Context) -> Vec<(String, String)> {
     cx.metadata().iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
 }
 
-impl Labels for Desk {
+impl Labels for LabelsService {
     async fn labels(&self, cx: &Context) -> Vec<(String, String)> {
-        all(cx)
+        metadata_of(cx)
     }
 
     async fn labels_below(&self, cx: &Context) -> Result<Vec<(String, String)>, Failure> {
@@ -35,7 +35,7 @@ impl Labels for Desk {
 
     async fn stream(&self, cx: &Context) -> Receiver<String> {
         let (sender, receiver) = qmesh::stream(4);
-        let labels = all(cx);
+        let labels = metadata_of(cx);
         cx.spawn(async move {
             for (key, value) in labels {
                 sender.send(format!("{key}={value}")).await.unwrap();
@@ -46,7 +46,7 @@ impl Labels for Desk {
     }
 
     async fn note(&mut self, cx: &Context) {
-        self.0 = all(cx);
+        self.0 = metadata_of(cx);
     }
 
     async fn noted(&self) -> Vec<(String, String)> {
@@ -55,28 +55,32 @@ impl Labels for Desk {
 }
 
 #[tokio::test(start_paused = true)]
-async fn metadata_reaches_the_handler_of_every_shape_here_and_elsewhere() {
+async fn metadata_reaches_local_and_remote_handlers_of_every_shape() {
     let mesh = TestMesh::new();
-    let nodes = mesh.host_and_guest(|host| host.serve(LabelsServer::new(Desk::default))).await;
+    let nodes = mesh.host_and_guest(|host| host.serve(LabelsServer::new(LabelsService::default))).await;
     let blue = vec![("tenant".to_owned(), "Blue".to_owned())];
     for node in &nodes {
         let client = node.client::<LabelsClient>();
         assert_eq!(client.labels().await.unwrap(), []);
         assert_eq!(client.labels().metadata("tenant", "Red").metadata("tenant", "Blue").await.unwrap(), blue);
-        assert_eq!(client.labels_below().metadata("tenant", "Blue").await.unwrap(), [], "not inherited");
+        assert_eq!(
+            client.labels_below().metadata("tenant", "Blue").await.unwrap(),
+            [],
+            "nested calls do not inherit metadata"
+        );
         let items = client.stream().metadata("tenant", "Blue").await.unwrap().collect().await.unwrap();
         assert_eq!(items, ["tenant=Blue"]);
         client.note().metadata("tenant", "Blue").await.unwrap();
         assert_eq!(client.noted().await.unwrap(), blue);
         client.note().await.unwrap();
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_call_with_invalid_or_oversized_metadata_is_not_sent() {
     let mesh = TestMesh::new();
-    let nodes = mesh.host_and_guest(|host| host.serve(LabelsServer::new(Desk::default))).await;
+    let nodes = mesh.host_and_guest(|host| host.serve(LabelsServer::new(LabelsService::default))).await;
     let client = nodes[1].client::<LabelsClient>();
     client.labels().metadata("k", "x".repeat(8191)).await.unwrap();
     let large = "x".repeat(8192);
@@ -93,5 +97,5 @@ async fn a_call_with_invalid_or_oversized_metadata_is_not_sent() {
     let failure = client.labels().metadata("Tenant", "blue").await.unwrap_err();
     assert_eq!((failure.outcome(), failure.reason()), (Outcome::NotSent, Reason::BadArguments), "{failure}");
     assert_eq!(client.labels().await.unwrap(), [], "the channel still works");
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }

@@ -7,7 +7,7 @@ use opentelemetry_sdk::metrics::{
     data::{AggregatedMetrics, MetricData, ResourceMetrics},
 };
 use qmesh::{Context, Node, Receiver, Telemetry};
-use qmesh_tests::{EXPECTED, TestMesh, expect_panics, millis, secs, watch};
+use qmesh_tests::{EXPECTED_PANIC, TestMesh, expect_panics, millis, secs, watch};
 use tokio::time::{sleep, timeout};
 
 #[qmesh::service(name = "tests.Measured")]
@@ -34,7 +34,7 @@ impl Measured for Service {
     }
 
     async fn panic(&self) {
-        panic!("{EXPECTED}");
+        panic!("{EXPECTED_PANIC}");
     }
 
     async fn wait(&self, _cx: &Context, millis: u64) {
@@ -91,8 +91,8 @@ fn exported(read: &ResourceMetrics) -> BTreeMap<String, Exported> {
                 AggregatedMetrics::I64(_) => panic!("{} counts below 0", metric.name()),
             };
             let metrics = Exported { kind, unit: metric.unit().to_owned(), points };
-            let twice = all.insert(metric.name().to_owned(), metrics);
-            assert!(twice.is_none(), "{} is there twice", metric.name());
+            let duplicate = all.insert(metric.name().to_owned(), metrics);
+            assert!(duplicate.is_none(), "{} is there twice", metric.name());
         }
     }
     all
@@ -136,7 +136,7 @@ where
 
 impl Exported {
     /// The sum of all points that have this label.
-    fn of(&self, key: &str, value: &str) -> f64 {
+    fn sum_with_label(&self, key: &str, value: &str) -> f64 {
         let has =
             |labels: &[(String, String)]| labels.iter().any(|(one, other)| one == key && other == value);
         self.points.iter().filter(|(labels, _)| has(labels)).map(|(_, number)| number).sum()
@@ -147,7 +147,8 @@ impl Exported {
     }
 }
 
-async fn two(mesh: &TestMesh) -> (Meter, Meter, [Node; 2]) {
+/// Starts a serving and a calling node. Returns their meters, and the nodes.
+async fn measured_nodes(mesh: &TestMesh) -> (Meter, Meter, [Node; 2]) {
     expect_panics();
     let (serving, calling) = (Meter::new(), Meter::new());
     let server = MeasuredServer::new(|| Service).authorize(|_, _, method| match method {
@@ -157,12 +158,12 @@ async fn two(mesh: &TestMesh) -> (Meter, Meter, [Node; 2]) {
     let node = mesh.node("node-0").serve(server).telemetry(Telemetry::none().metrics(&serving.0));
     let caller = mesh.node("caller").telemetry(Telemetry::none().metrics(&calling.0));
     let nodes = [node.start().await.unwrap(), caller.start().await.unwrap()];
-    watch::agree(&nodes, secs(10)).await;
+    watch::converged(&nodes, secs(10)).await;
     (serving, calling, nodes)
 }
 
 /// Generates calls of every kind.
-async fn work(node: &Node) {
+async fn make_calls(node: &Node) {
     let client = node.client::<MeasuredClient>();
     for _ in 0..3 {
         client.ask().await.unwrap();
@@ -181,32 +182,32 @@ async fn work(node: &Node) {
 #[tokio::test(start_paused = true)]
 async fn calls_are_measured_on_both_sides_and_the_counts_match() {
     let mesh = TestMesh::new();
-    let (serving, calling, nodes) = two(&mesh).await;
-    work(&nodes[1]).await;
+    let (serving, calling, nodes) = measured_nodes(&mesh).await;
+    make_calls(&nodes[1]).await;
     let (service, caller) = (serving.read(), calling.read());
-    let (service_took, caller_took) =
+    let (server_durations, client_durations) =
         (&service["rpc.server.call.duration"], &caller["rpc.client.call.duration"]);
     for (method, calls) in
         [("ask", 3.0), ("fail", 1.0), ("panic", 1.0), ("tell", 1.0), ("sum", 1.0), ("wait", 2.0)]
     {
         let method = format!("tests.Measured/{method}");
-        assert_eq!(caller_took.of("rpc.method", &method), calls, "{method} at its caller");
+        assert_eq!(client_durations.sum_with_label("rpc.method", &method), calls, "{method} at its caller");
     }
-    assert_eq!(service_took.of("rpc.method", "tests.Measured/ask"), 4.0);
-    assert_eq!(caller_took.of("rpc.method", "_OTHER"), 1.0);
-    assert_eq!(service_took.of("rpc.method", "_OTHER"), 0.0);
+    assert_eq!(server_durations.sum_with_label("rpc.method", "tests.Measured/ask"), 4.0);
+    assert_eq!(client_durations.sum_with_label("rpc.method", "_OTHER"), 1.0);
+    assert_eq!(server_durations.sum_with_label("rpc.method", "_OTHER"), 0.0);
     let statuses = |took: &Exported| {
         let codes = ["ok", "service_error", "panicked", "refused", "deadline_exceeded", "cancelled"];
-        codes.map(|code| took.of("rpc.response.status_code", code))
+        codes.map(|code| took.sum_with_label("rpc.response.status_code", code))
     };
-    assert_eq!(statuses(caller_took), [6.0, 1.0, 1.0, 1.0, 1.0, 1.0]);
+    assert_eq!(statuses(client_durations), [6.0, 1.0, 1.0, 1.0, 1.0, 1.0]);
     // The handlers of abandoned calls were dropped.
-    assert_eq!(statuses(service_took), [6.0, 1.0, 1.0, 1.0, 0.0, 2.0]);
+    assert_eq!(statuses(server_durations), [6.0, 1.0, 1.0, 1.0, 0.0, 2.0]);
     let ended = &caller["qmesh.calls.ended"];
     let ends = ["answered", "service_error", "not_executed", "unknown", "given_up", "not_sent"];
-    assert_eq!(ends.map(|end| ended.of("qmesh.end", end)), [6.0, 1.0, 1.0, 2.0, 1.0, 0.0]);
+    assert_eq!(ends.map(|end| ended.sum_with_label("qmesh.end", end)), [6.0, 1.0, 1.0, 2.0, 1.0, 0.0]);
     assert_eq!(ended.sum(), caller["qmesh.calls.started"].sum());
-    assert_eq!(caller_took.sum(), ended.sum());
+    assert_eq!(client_durations.sum(), ended.sum());
 
     // One more call is in flight.
     let client = nodes[1].client::<MeasuredClient>();
@@ -214,12 +215,12 @@ async fn calls_are_measured_on_both_sides_and_the_counts_match() {
     sleep(millis(500)).await;
     let (service, caller) = (serving.read(), calling.read());
     assert_eq!(caller["qmesh.calls.started"].sum() - caller["qmesh.calls.ended"].sum(), 1.0);
-    assert_eq!(service["qmesh.service.queue.depth"].of("qmesh.service", "tests.Measured"), 1.0);
-    assert_eq!(service["qmesh.service.restarts"].of("qmesh.service", "tests.Measured"), 1.0);
-    assert_eq!(service["qmesh.sessions"].of("qmesh.path", "memory"), 1.0);
+    assert_eq!(service["qmesh.service.queue.depth"].sum_with_label("qmesh.service", "tests.Measured"), 1.0);
+    assert_eq!(service["qmesh.service.restarts"].sum_with_label("qmesh.service", "tests.Measured"), 1.0);
+    assert_eq!(service["qmesh.sessions"].sum_with_label("qmesh.path", "memory"), 1.0);
     assert_eq!(service["qmesh.calls.refused"].sum(), 1.0);
     in_flight.await.unwrap().unwrap();
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
     let last = calling.read();
     assert_eq!(
         last["qmesh.calls.started"].sum(),
@@ -229,7 +230,8 @@ async fn calls_are_measured_on_both_sides_and_the_counts_match() {
     assert!(!last.contains_key("qmesh.sessions"), "a stopped node exports no sessions");
 }
 
-/// The table of `docs/reference/metrics.md`: by name, the kind, the unit, the labels, and whether it may be absent.
+/// The table of `docs/reference/metrics.md`: by name, the kind, the unit, the labels, and whether it may be
+/// absent.
 fn documented() -> BTreeMap<String, (String, String, Vec<String>, bool)> {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/metrics.md");
     let text = fs::read_to_string(path).unwrap();
@@ -237,14 +239,14 @@ fn documented() -> BTreeMap<String, (String, String, Vec<String>, bool)> {
     let rows = table.lines().skip(2).take_while(|line| line.starts_with('|'));
     let row = |line: &str| {
         let cells: Vec<_> = line.trim_matches('|').split('|').map(str::trim).collect();
-        let [name, kind, unit, labels, question] = cells[..] else { panic!("{line}") };
+        let [name, kind, unit, labels, description] = cells[..] else { panic!("{line}") };
         let labels = labels.split(", ").filter(|label| !label.is_empty());
         let mut labels: Vec<_> = labels.map(|label| label.trim_matches('`').to_owned()).collect();
         labels.push("qmesh.node".to_owned());
         labels.sort();
         (
             name.trim_matches('`').to_owned(),
-            (kind.to_owned(), unit.to_owned(), labels, question.contains("Absent until")),
+            (kind.to_owned(), unit.to_owned(), labels, description.contains("Absent until")),
         )
     };
     rows.map(row).collect()
@@ -253,9 +255,9 @@ fn documented() -> BTreeMap<String, (String, String, Vec<String>, bool)> {
 #[tokio::test(start_paused = true)]
 async fn the_metrics_page_matches_the_exported_metrics() {
     let mesh = TestMesh::new();
-    let (serving, calling, nodes) = two(&mesh).await;
-    work(&nodes[1]).await;
-    work(&nodes[0]).await;
+    let (serving, calling, nodes) = measured_nodes(&mesh).await;
+    make_calls(&nodes[1]).await;
+    make_calls(&nodes[0]).await;
     let mut all = serving.read();
     for (name, exported) in calling.read() {
         all.entry(name).or_default().points.extend(exported.points);
@@ -273,5 +275,5 @@ async fn the_metrics_page_matches_the_exported_metrics() {
     for (name, (.., may_be_absent)) in &documented {
         assert!(*may_be_absent || all.contains_key(name), "nothing exports {name}");
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }

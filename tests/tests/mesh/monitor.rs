@@ -2,7 +2,7 @@
 
 use qmesh::{Certainty, EndReason, Ended, Node, RestartPolicy, ServiceClient};
 use qmesh_tests::{
-    EXPECTED, TestMesh,
+    EXPECTED_PANIC, TestMesh,
     accounts::{self, AccountClient, Store},
     expect_panics, millis, secs, watch,
 };
@@ -11,42 +11,43 @@ use tokio::time::timeout;
 #[qmesh::service(name = "tests.Mortal")]
 pub(crate) trait Mortal {
     async fn live(&self) -> u64;
+    /// Panics.
     async fn die(&mut self);
 }
 
 #[derive(Default)]
-struct Creature;
+struct MortalService;
 
-impl Mortal for Creature {
+impl Mortal for MortalService {
     async fn live(&self) -> u64 {
         1
     }
 
     async fn die(&mut self) {
-        panic!("{EXPECTED}");
+        panic!("{EXPECTED_PANIC}");
     }
 }
 
-fn server() -> qmesh::Server<MortalContract, Creature> {
-    MortalServer::new(Creature::default)
+fn server() -> qmesh::Server<MortalContract, MortalService> {
+    MortalServer::new(MortalService::default)
 }
 
-/// A node `guest` without services, and two nodes that serve.
+/// A node without services, and the nodes `one` and `two`, which serve.
 async fn guest_and_two(mesh: &TestMesh) -> [Node; 3] {
     let guest = mesh.node("node-0").start().await.unwrap();
     let host = async |name| mesh.node(name).serve(server()).start().await.unwrap();
     let nodes = [guest, host("one").await, host("two").await];
-    watch::agree(&nodes, secs(10)).await;
+    watch::converged(&nodes, secs(10)).await;
     nodes
 }
 
-fn check(ended: &Ended, node: Option<&str>, why: &EndReason, certainty: Certainty) {
+fn assert_ended(ended: &Ended, node: Option<&str>, why: &EndReason, certainty: Certainty) {
     assert_eq!((ended.what.service.as_str(), ended.what.node.as_deref()), ("tests.Mortal", node), "{ended}");
     assert_eq!((&ended.why, ended.certainty), (why, certainty), "{ended}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_panic_ends_the_instance_though_it_restarts() {
+async fn a_panic_is_reported_although_the_instance_restarts() {
     expect_panics();
     let mesh = TestMesh::new();
     let nodes = guest_and_two(&mesh).await;
@@ -58,7 +59,7 @@ async fn a_panic_ends_the_instance_though_it_restarts() {
         one.ready().await;
         two.ready().await;
         mortal.at("one").die().await.unwrap_err();
-        check(&one.await, Some("one"), &failed, Certainty::Proven);
+        assert_ended(&one.await, Some("one"), &failed, Certainty::Proven);
 
         mortal.at("one").live().await.unwrap();
         let mut next = mortal.at("one").monitor();
@@ -66,9 +67,9 @@ async fn a_panic_ends_the_instance_though_it_restarts() {
         timeout(secs(100), &mut next).await.unwrap_err();
         timeout(millis(1), &mut two).await.unwrap_err();
         mortal.at("one").die().await.unwrap_err();
-        check(&next.await, Some("one"), &failed, Certainty::Proven);
+        assert_ended(&next.await, Some("one"), &failed, Certainty::Proven);
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -86,7 +87,7 @@ async fn a_termination_between_polls_is_reported_later() {
     }
     let ended = monitor.await;
     assert!(matches!(ended.why, EndReason::Failed(_)), "{ended}");
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -98,19 +99,19 @@ async fn the_termination_of_a_node_is_reported_with_its_reason() {
     let mut monitor = mortal.at("one").monitor();
     monitor.ready().await;
     let (ended, ()) = tokio::join!(monitor, one.shutdown());
-    check(&ended, Some("one"), &EndReason::Left, Certainty::Proven);
+    assert_ended(&ended, Some("one"), &EndReason::Left, Certainty::Proven);
 
     let mut monitor = mortal.at("two").monitor();
     monitor.ready().await;
     // The node stops as if it had been killed, and restarts before the failure detector notices.
     drop(two);
     let two = TestMesh::start_once_free(|| mesh.node("two").serve(server())).await;
-    check(&monitor.await, Some("two"), &EndReason::Replaced, Certainty::Proven);
+    assert_ended(&monitor.await, Some("two"), &EndReason::Replaced, Certainty::Proven);
 
     let mut monitor = mortal.at("two").monitor();
     monitor.ready().await;
     drop(two);
-    check(&monitor.await, Some("two"), &EndReason::Silent, Certainty::Presumed);
+    assert_ended(&monitor.await, Some("two"), &EndReason::Silent, Certainty::Presumed);
     guest.shutdown().await;
 }
 
@@ -123,7 +124,7 @@ async fn a_service_ends_with_its_last_instance() {
     one.shutdown().await;
     timeout(secs(5), &mut monitor).await.expect_err("the other instance is still running");
     let (ended, ()) = tokio::join!(monitor, two.shutdown());
-    check(&ended, None, &EndReason::Left, Certainty::Proven);
+    assert_ended(&ended, None, &EndReason::Left, Certainty::Proven);
     guest.shutdown().await;
 }
 
@@ -136,7 +137,7 @@ async fn an_unresponsive_instance_makes_the_termination_of_a_service_uncertain()
     drop(one);
     watch::endpoints(&guest, "tests.Mortal", 1).await;
     let (ended, ()) = tokio::join!(monitor, two.shutdown());
-    check(&ended, None, &EndReason::Silent, Certainty::Presumed);
+    assert_ended(&ended, None, &EndReason::Silent, Certainty::Presumed);
     guest.shutdown().await;
 }
 
@@ -152,9 +153,9 @@ async fn a_service_that_fails_too_often_has_ended() {
     instance.ready().await;
     mortal.die().await.unwrap_err();
     let failed = EndReason::Failed("a handler panicked".to_owned());
-    check(&instance.await, Some("node-0"), &failed, Certainty::Proven);
-    check(&service.await, None, &EndReason::Withdrawn, Certainty::Proven);
-    TestMesh::end([host, guest]).await;
+    assert_ended(&instance.await, Some("node-0"), &failed, Certainty::Proven);
+    assert_ended(&service.await, None, &EndReason::Withdrawn, Certainty::Proven);
+    TestMesh::shut_down([host, guest]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -168,25 +169,25 @@ async fn a_missing_target_is_reported_immediately() {
         timeout(millis(100), monitor).await.unwrap()
     };
     let not_there = EndReason::NotThere;
-    check(&immediate_result(mortal.at("nobody")).await, Some("nobody"), &not_there, Certainty::Proven);
-    check(&immediate_result(mortal.at("node-0")).await, Some("node-0"), &not_there, Certainty::Proven);
+    assert_ended(&immediate_result(mortal.at("nobody")).await, Some("nobody"), &not_there, Certainty::Proven);
+    assert_ended(&immediate_result(mortal.at("node-0")).await, Some("node-0"), &not_there, Certainty::Proven);
     let unknown = immediate_result(nodes[0].client_named("tests.unknown")).await;
     assert_eq!((unknown.what.service.as_str(), unknown.why), ("tests.unknown", not_there));
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_monitor_ends_with_its_own_node() {
     let mesh = TestMesh::new();
     let [guest, one, two] = guest_and_two(&mesh).await;
-    let (there, here) = (guest.client::<MortalClient>().at("one"), one.client::<MortalClient>().at("one"));
-    let (mut there, mut here) = (there.monitor(), here.monitor());
-    there.ready().await;
-    here.ready().await;
+    let (remote, local) = (guest.client::<MortalClient>().at("one"), one.client::<MortalClient>().at("one"));
+    let (mut remote, mut local) = (remote.monitor(), local.monitor());
+    remote.ready().await;
+    local.ready().await;
     guest.shutdown().await;
-    check(&there.await, Some("one"), &EndReason::Unwatched, Certainty::Presumed);
+    assert_ended(&remote.await, Some("one"), &EndReason::Unwatched, Certainty::Presumed);
     one.shutdown().await;
-    check(&here.await, Some("one"), &EndReason::Left, Certainty::Proven);
+    assert_ended(&local.await, Some("one"), &EndReason::Left, Certainty::Proven);
     two.shutdown().await;
 }
 
@@ -215,7 +216,8 @@ async fn the_termination_of_an_entity_is_reported_with_its_reason() {
         monitor.ready().await;
         timeout(secs(30), &mut monitor).await.expect_err("the entity's idle timeout has not passed");
         let ended = timeout(secs(60), monitor).await.unwrap();
+        // `PutAway` means that the idle entity was passivated.
         assert_eq!((ended.why, ended.certainty), (EndReason::PutAway, Certainty::Proven));
     }
-    TestMesh::end([host, guest]).await;
+    TestMesh::shut_down([host, guest]).await;
 }

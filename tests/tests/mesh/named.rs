@@ -12,14 +12,15 @@ pub(crate) trait Region {
     async fn name(&self) -> String;
     #[oneway]
     async fn note(&mut self, text: String);
-    /// Asks the service of this name.
+    /// Calls `name` on the service that is served under this name.
     async fn ask(&self, cx: &Context, name: String) -> String;
+    /// Never responds.
     async fn stay(&self);
 }
 
-struct Shelf(&'static str);
+struct RegionService(&'static str);
 
-impl Region for Shelf {
+impl Region for RegionService {
     async fn name(&self) -> String {
         self.0.to_owned()
     }
@@ -36,13 +37,13 @@ impl Region for Shelf {
 }
 
 fn regions(node: NodeBuilder) -> NodeBuilder {
-    node.serve(RegionServer::new(|| Shelf("eu")).named("region.eu"))
-        .serve(RegionServer::new(|| Shelf("us")).named("region.us"))
-        .serve(RegionServer::new(|| Shelf("all")))
+    node.serve(RegionServer::new(|| RegionService("eu")).named("region.eu"))
+        .serve(RegionServer::new(|| RegionService("us")).named("region.us"))
+        .serve(RegionServer::new(|| RegionService("all")))
 }
 
 #[tokio::test(start_paused = true)]
-async fn services_of_one_contract_live_on_one_node_under_their_names() {
+async fn one_node_serves_one_contract_under_several_names() {
     let mesh = TestMesh::new();
     let nodes = mesh.host_and_guest(regions).await;
     for node in &nodes {
@@ -50,7 +51,11 @@ async fn services_of_one_contract_live_on_one_node_under_their_names() {
         assert_eq!(client("region.eu").name().await.unwrap(), "eu");
         assert_eq!(client("region.us").name().await.unwrap(), "us");
         assert_eq!(node.client::<RegionClient>().name().await.unwrap(), "all");
-        assert_eq!(client("region.eu").ask("region.us").await.unwrap(), "us", "a handler's client");
+        assert_eq!(
+            client("region.eu").ask("region.us").await.unwrap(),
+            "us",
+            "a handler can call a service by name"
+        );
         client("region.us").note("hello").await.unwrap();
 
         let names: Vec<_> = node.services().into_iter().map(|service| service.name).collect();
@@ -60,7 +65,7 @@ async fn services_of_one_contract_live_on_one_node_under_their_names() {
     assert!(paths.contains(&"node/service/region.eu".to_owned()), "{paths:?}");
     let loads: Vec<_> = nodes[0].traffic().services.into_iter().map(|load| load.service).collect();
     assert_eq!(loads, ["region.eu", "region.us", "tests.Region"]);
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -79,7 +84,7 @@ async fn failures_traces_and_traffic_have_the_name_of_the_service() {
     let flows = nodes[0].traffic().flows;
     let flow = flows.iter().find(|flow| flow.service == "region.us").expect("the handler's call has a flow");
     assert_eq!(flow.from, "region.eu");
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -114,15 +119,16 @@ async fn rules_and_layers_know_the_name_of_the_service() {
         request
     });
     assert_eq!(client("region.eu").layer(layer).name().await.unwrap(), "eu");
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_wrong_name_is_refused_with_the_reason() {
     let mesh = TestMesh::new();
     let start = async |names: &[&str]| {
-        let serve =
-            |node: NodeBuilder, name: &&str| node.serve(RegionServer::new(|| Shelf("one")).named(*name));
+        let serve = |node: NodeBuilder, name: &&str| {
+            node.serve(RegionServer::new(|| RegionService("one")).named(*name))
+        };
         names.iter().fold(mesh.node("node-0"), serve).start().await.unwrap_err()
     };
     let StartError::Service { name, reason } = start(&["region eu"]).await else { panic!() };
@@ -139,15 +145,15 @@ async fn a_wrong_name_is_refused_with_the_reason() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn clients_of_many_names_leave_nothing_behind() {
+async fn a_client_still_works_after_thousands_of_clients_with_other_names() {
     let mesh = TestMesh::new();
     let nodes = mesh.host_and_guest(regions).await;
-    let kept = nodes[1].client_named::<RegionClient>("region.eu");
+    let long_lived = nodes[1].client_named::<RegionClient>("region.eu");
     for number in 0..2000 {
         let client = nodes[1].client_named::<RegionClient>(&format!("region.{number}"));
         client.name().fail_fast().await.unwrap_err();
     }
-    assert_eq!(kept.name().await.unwrap(), "eu");
+    assert_eq!(long_lived.name().await.unwrap(), "eu");
     watch::endpoints(&nodes[1], "region.eu", 1).await;
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }

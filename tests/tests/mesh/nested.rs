@@ -10,14 +10,15 @@ use std::{
 };
 
 use qmesh::{CallError, Config, Context, Failure, Node, Outcome, Reason, Receiver, RestartPolicy, stream};
-use qmesh_tests::{EXPECTED, TestMesh, expect_panics, millis, secs, spawn, watch, work};
+use qmesh_tests::{EXPECTED_PANIC, TestMesh, expect_panics, millis, secs, spawn, watch, work};
 use tokio::time::{Instant, sleep, timeout};
 use tower::layer::util::Identity;
 
 /// `Ping` and `Pong` call each other, so that every call goes from one node to the other.
 #[qmesh::service(name = "tests.Ping")]
 pub(crate) trait Ping {
-    /// Makes a chain of `below` nested calls. The last handler does what [`Last`] says.
+    /// Makes a chain of `below` nested calls. [`Last`] sets the behaviour of the last handler. Returns the
+    /// time that each handler had left, innermost first.
     #[idempotent]
     async fn ping(&self, cx: &Context, below: u32) -> Vec<Duration>;
 }
@@ -37,8 +38,9 @@ enum Last {
     Hangs,
 }
 
+/// Implements `Ping` and `Pong`, and records what their handlers did.
 #[derive(Clone, Default)]
-struct Players {
+struct Chain {
     last: Last,
     executions_of_last: Arc<AtomicU64>,
     executions: Arc<AtomicU64>,
@@ -49,16 +51,16 @@ struct Players {
 }
 
 /// Records that it was dropped.
-struct Dropped(Arc<AtomicBool>);
+struct DropFlag(Arc<AtomicBool>);
 
-impl Drop for Dropped {
+impl Drop for DropFlag {
     fn drop(&mut self) {
         self.0.store(true, Relaxed);
     }
 }
 
-impl Players {
-    async fn play(
+impl Chain {
+    async fn run_handler(
         &self,
         cx: &Context,
         below: u32,
@@ -74,16 +76,16 @@ impl Players {
                 }
                 Err(failure) => {
                     self.failure.lock().get_or_insert(failure);
-                    panic!("{EXPECTED}");
+                    panic!("{EXPECTED_PANIC}");
                 }
             }
         }
         self.executions_of_last.fetch_add(1, Relaxed);
         match self.last {
             Last::Answers => {}
-            Last::Panics => panic!("{EXPECTED}"),
+            Last::Panics => panic!("{EXPECTED_PANIC}"),
             Last::Hangs => {
-                let _dropped = Dropped(Arc::clone(&self.was_dropped));
+                let _dropped = DropFlag(Arc::clone(&self.was_dropped));
                 std::future::pending().await
             }
         }
@@ -91,27 +93,27 @@ impl Players {
     }
 }
 
-impl Ping for Players {
+impl Ping for Chain {
     async fn ping(&self, cx: &Context, below: u32) -> Vec<Duration> {
         let pong = cx.client::<PongClient>();
         let next = async { pong.pong(below - 1).timeout(secs(60)).await };
-        self.play(cx, below, next).await
+        self.run_handler(cx, below, next).await
     }
 }
 
-impl Pong for Players {
+impl Pong for Chain {
     async fn pong(&self, cx: &Context, below: u32) -> Vec<Duration> {
         let ping = cx.client::<PingClient>();
         let next = async { ping.ping(below - 1).await };
-        self.play(cx, below, next).await
+        self.run_handler(cx, below, next).await
     }
 }
 
 /// Two nodes that call each other, and a guest that makes the first call.
-async fn start_nodes(mesh: &TestMesh, players: &Players) -> Vec<Node> {
+async fn start_nodes(mesh: &TestMesh, chain: &Chain) -> Vec<Node> {
     expect_panics();
     let mut config = Config::local();
-    // The node's retry rate is high enough to have no effect, since the tests are about the limit of a call
+    // Make the node's retry rate too high to matter, since these tests are about the retry limit of a call
     // tree.
     config.retries_per_second = 1_000_000;
     let restart = RestartPolicy {
@@ -122,12 +124,12 @@ async fn start_nodes(mesh: &TestMesh, players: &Players) -> Vec<Node> {
     };
     let mut nodes = Vec::new();
     // Start second instances, because a panic is retried only on another instance.
-    let second_instances = matches!(players.last, Last::Panics).then_some(["second-ping", "second-pong"]);
+    let second_instances = matches!(chain.last, Last::Panics).then_some(["second-ping", "second-pong"]);
     for name in ["node-0", "pong", "guest"].into_iter().chain(second_instances.into_iter().flatten()) {
-        let (one, other) = (players.clone(), players.clone());
+        let (one, other) = (chain.clone(), chain.clone());
         let ping = PingServer::new(move || one.clone()).restart(restart);
         let pong = PongServer::new(move || other.clone()).restart(restart);
-        let (ping, pong) = match players.layered {
+        let (ping, pong) = match chain.layered {
             true => (ping.layer(Identity::new()), pong.layer(Identity::new())),
             false => (ping, pong),
         };
@@ -139,67 +141,68 @@ async fn start_nodes(mesh: &TestMesh, players: &Players) -> Vec<Node> {
         };
         nodes.push(node.start().await.unwrap());
     }
-    watch::agree(&nodes, secs(10)).await;
+    watch::converged(&nodes, secs(10)).await;
     nodes
 }
 
 #[tokio::test(start_paused = true)]
 async fn nested_calls_inherit_the_deadline() {
     let mesh = TestMesh::new();
-    let players = Players::default();
-    let nodes = start_nodes(&mesh, &players).await;
+    let chain = Chain::default();
+    let nodes = start_nodes(&mesh, &chain).await;
     let remaining = nodes[2].client::<PingClient>().ping(4).timeout(millis(700)).await.unwrap();
     assert_eq!(remaining.len(), 5);
     assert!(remaining.iter().all(|left| *left <= millis(700)), "{remaining:?}");
     assert!(remaining.is_sorted(), "each nested call has less time: {remaining:?}");
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn cancelling_a_call_cancels_its_nested_calls() {
     let mesh = TestMesh::new();
-    let players = Players { last: Last::Hangs, ..Players::default() };
-    let nodes = start_nodes(&mesh, &players).await;
+    let chain = Chain { last: Last::Hangs, ..Chain::default() };
+    let nodes = start_nodes(&mesh, &chain).await;
     let client = nodes[2].client::<PingClient>();
     let call = spawn(async move { client.ping(3).await });
-    watch::within(secs(5), "the last handler runs", || players.executions_of_last.load(Relaxed) == 1).await;
+    watch::within(secs(5), "the last handler runs", || chain.executions_of_last.load(Relaxed) == 1).await;
     call.abort();
-    watch::within(millis(100), "the last handler is dropped", || players.was_dropped.load(Relaxed)).await;
-    TestMesh::end(nodes).await;
+    watch::within(millis(100), "the last handler is dropped", || chain.was_dropped.load(Relaxed)).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn retries_of_nested_calls_do_not_multiply() {
     for layered in [false, true] {
         let mesh = TestMesh::new();
-        let players = Players { last: Last::Panics, layered, ..Players::default() };
-        let nodes = start_nodes(&mesh, &players).await;
+        let chain = Chain { last: Last::Panics, layered, ..Chain::default() };
+        let nodes = start_nodes(&mesh, &chain).await;
         let failure = nodes[2].client::<PingClient>().ping(4).retries(3).timeout(secs(60)).await.unwrap_err();
         assert_eq!((failure.outcome(), failure.reason()), (Outcome::Unknown, Reason::Panicked), "{failure}");
-        let deepest = players.failure.lock().take().unwrap();
+        let deepest = chain.failure.lock().take().unwrap();
         assert!(deepest.detail().contains("call tree"), "{deepest}");
-        let last = players.executions_of_last.swap(0, Relaxed);
-        // Five calls that each retry once would make 32.
+        let last = chain.executions_of_last.swap(0, Relaxed);
+        // Without a limit for the tree, five nested calls that each retry once would run the last handler 32
+        // times.
         assert!((2..=4).contains(&last), "one attempt and at most three repeats: {last}");
 
         // The default allows 16 retries in a call tree.
         nodes[2].client::<PingClient>().ping(4).timeout(secs(60)).await.unwrap_err();
-        let last = players.executions_of_last.load(Relaxed);
+        let last = chain.executions_of_last.load(Relaxed);
         assert!((5..=17).contains(&last), "{last}");
-        TestMesh::end(nodes).await;
+        TestMesh::shut_down(nodes).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn services_that_call_each_other_in_a_circle_are_stopped() {
     let mesh = TestMesh::new();
-    let players = Players::default();
-    let nodes = start_nodes(&mesh, &players).await;
+    let chain = Chain::default();
+    let nodes = start_nodes(&mesh, &chain).await;
     nodes[2].client::<PingClient>().ping(u32::MAX).retries(0).await.unwrap_err();
-    let failure = players.failure.lock().clone().unwrap();
+    let failure = chain.failure.lock().clone().unwrap();
     assert_eq!((failure.outcome(), failure.reason()), (Outcome::NotSent, Reason::TooManyHops), "{failure}");
-    assert_eq!(players.executions.load(Relaxed), 33, "the first call and 32 nested calls");
-    TestMesh::end(nodes).await;
+    assert_eq!(chain.executions.load(Relaxed), 33, "the first call and 32 nested calls");
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -208,7 +211,7 @@ async fn work_that_ran_although_it_was_cancelled_is_counted() {
     let server = mesh.node("node-0").serve(work::server()).start().await.unwrap();
     let guest = mesh.node("guest").start().await.unwrap();
     let nodes = [server, guest];
-    watch::agree(&nodes, secs(10)).await;
+    watch::converged(&nodes, secs(10)).await;
     let client = nodes[1].client::<work::WorkClient>();
     assert!(timeout(millis(100), client.add(1, 500)).await.is_err());
     sleep(millis(50)).await;
@@ -216,12 +219,12 @@ async fn work_that_ran_although_it_was_cancelled_is_counted() {
     sleep(secs(1)).await;
     assert_eq!(nodes[0].counts().ran_cancelled, 1);
     assert_eq!(client.add(0, 0).await.unwrap(), 1, "the cancelled call ran");
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[qmesh::service(name = "tests.Pump")]
 pub(crate) trait Pump {
-    /// Calls the well with a stream that does not end.
+    /// Calls `Well::fill` with a stream that never ends.
     async fn pump(&mut self, cx: &Context);
 }
 
@@ -231,16 +234,16 @@ pub(crate) trait Well {
     async fn fill(&self, cx: &Context, drops: Receiver<u64>) -> u64;
 }
 
-/// Records how long the call of the well lasted and how it failed, and the time that the well had
-/// left.
+/// Implements `Pump` and `Well`. Records the duration and the failure of the call to `fill`, and the time
+/// that its handler had left.
 #[derive(Clone, Default)]
-struct Poured {
+struct UploadRecorder {
     ended: Arc<parking_lot::Mutex<Option<(Duration, Failure)>>>,
     time_left: Arc<parking_lot::Mutex<Option<Duration>>>,
     was_dropped: Arc<AtomicBool>,
 }
 
-impl Pump for Poured {
+impl Pump for UploadRecorder {
     async fn pump(&mut self, cx: &Context) {
         let start = Instant::now();
         let (_open, drops) = stream(1);
@@ -249,48 +252,49 @@ impl Pump for Poured {
     }
 }
 
-impl Well for Poured {
+impl Well for UploadRecorder {
     async fn fill(&self, cx: &Context, drops: Receiver<u64>) -> u64 {
         let _open = drops;
         *self.time_left.lock() = cx.remaining();
-        let _dropped = Dropped(Arc::clone(&self.was_dropped));
+        let _dropped = DropFlag(Arc::clone(&self.was_dropped));
         std::future::pending().await
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_with_an_upload_ends_before_the_call_that_the_handler_serves() {
-    for is_near in [true, false] {
+async fn a_nested_upload_times_out_before_the_outer_call() {
+    for is_local in [true, false] {
         let mesh = TestMesh::new();
-        let poured = Poured::default();
-        let (pump, well) = (poured.clone(), poured.clone());
+        let recorder = UploadRecorder::default();
+        let (pump, well) = (recorder.clone(), recorder.clone());
         let (pump, well) = (PumpServer::new(move || pump.clone()), WellServer::new(move || well.clone()));
         let (mut host, mut other) = (mesh.node("node-0").serve(pump), mesh.node("other"));
-        if is_near {
+        if is_local {
             host = host.serve(well);
         } else {
             other = other.serve(well);
         }
         let nodes = [host.start().await.unwrap(), other.start().await.unwrap()];
-        watch::agree(&nodes, secs(10)).await;
+        watch::converged(&nodes, secs(10)).await;
         nodes[1].client::<PumpClient>().pump().timeout(millis(500)).await.unwrap();
-        let (after, failure) = poured.ended.lock().clone().unwrap();
-        let facts = (failure.outcome(), failure.reason());
-        assert_eq!(facts, (Outcome::Unknown, Reason::DeadlineExceeded), "{failure}");
+        let (after, failure) = recorder.ended.lock().clone().unwrap();
+        let outcome_and_reason = (failure.outcome(), failure.reason());
+        assert_eq!(outcome_and_reason, (Outcome::Unknown, Reason::DeadlineExceeded), "{failure}");
         assert!((millis(450)..millis(500)).contains(&after), "{after:?}");
         assert!(
-            poured.time_left.lock().is_some_and(|time_left| time_left <= millis(500)),
+            recorder.time_left.lock().is_some_and(|time_left| time_left <= millis(500)),
             "the well inherits the deadline"
         );
-        watch::within(millis(100), "the well stops", || poured.was_dropped.load(Relaxed)).await;
-        TestMesh::end(nodes).await;
+        watch::within(millis(100), "the well stops", || recorder.was_dropped.load(Relaxed)).await;
+        TestMesh::shut_down(nodes).await;
     }
 }
 
 #[qmesh::service(name = "tests.Mirror")]
 pub(crate) trait Mirror {
-    /// Calls the method `method` of its own service.
+    /// Calls the method `method` of its own service, while it has exclusive access.
     async fn alone(&mut self, cx: &Context, method: String) -> Result<u64, Failure>;
+    /// Like `alone`, with shared access.
     async fn beside(&self, cx: &Context, method: String) -> Result<u64, Failure>;
     async fn count(&self) -> u64;
     async fn add(&mut self) -> u64;
@@ -298,10 +302,10 @@ pub(crate) trait Mirror {
     async fn note(&mut self);
 }
 
-struct Glass;
+struct MirrorService;
 
 /// Calls the method `method` of the same service.
-async fn reflect(cx: &Context, method: &str) -> Result<u64, Failure> {
+async fn call_own_service(cx: &Context, method: &str) -> Result<u64, Failure> {
     let own = cx.client::<MirrorClient>();
     match method {
         "count" => own.count().await,
@@ -310,13 +314,13 @@ async fn reflect(cx: &Context, method: &str) -> Result<u64, Failure> {
     }
 }
 
-impl Mirror for Glass {
+impl Mirror for MirrorService {
     async fn alone(&mut self, cx: &Context, method: String) -> Result<u64, Failure> {
-        reflect(cx, &method).await
+        call_own_service(cx, &method).await
     }
 
     async fn beside(&self, cx: &Context, method: String) -> Result<u64, Failure> {
-        reflect(cx, &method).await
+        call_own_service(cx, &method).await
     }
 
     async fn count(&self) -> u64 {
@@ -333,7 +337,7 @@ impl Mirror for Glass {
 #[tokio::test(start_paused = true)]
 async fn a_call_that_would_deadlock_its_own_service_fails_immediately() {
     let mesh = TestMesh::new();
-    let host = mesh.node("node-0").serve(MirrorServer::new(|| Glass)).start().await.unwrap();
+    let host = mesh.node("node-0").serve(MirrorServer::new(|| MirrorService)).start().await.unwrap();
     let guest = mesh.node("guest").start().await.unwrap();
     watch::endpoints(&guest, "tests.Mirror", 1).await;
     for node in [&host, &guest] {
@@ -354,5 +358,5 @@ async fn a_call_that_would_deadlock_its_own_service_fails_immediately() {
         assert_eq!(mirror.alone("note").await, Ok(0), "a one-way send does not wait for its handler");
         assert!(start.elapsed() < millis(500), "{:?}", start.elapsed());
     }
-    TestMesh::end([host, guest]).await;
+    TestMesh::shut_down([host, guest]).await;
 }

@@ -15,20 +15,20 @@ async fn two_meshes_in_one_process_are_independent() {
         one.node("b").start().await.unwrap(),
     ];
     let other = [other.node("node-0").start().await.unwrap(), other.node("b").start().await.unwrap()];
-    watch::agree(&one, secs(10)).await;
-    watch::agree(&other, secs(10)).await;
+    watch::converged(&one, secs(10)).await;
+    watch::converged(&other, secs(10)).await;
     assert_eq!(one[1].client::<WorkClient>().whoami().await.unwrap(), "node-0");
     let failure = other[1].client::<WorkClient>().whoami().timeout(secs(1)).await.unwrap_err();
     assert_eq!(failure.outcome(), Outcome::NotSent, "{failure}");
-    TestMesh::end(one.into_iter().chain(other)).await;
+    TestMesh::shut_down(one.into_iter().chain(other)).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_is_dropped_is_like_a_killed_one() {
     let mesh = TestMesh::new();
-    let lobby = mesh.node("node-0").start().await.unwrap();
+    let seed_node = mesh.node("node-0").start().await.unwrap();
     let dropped = mesh.node("dropped").serve(work::server()).start().await.unwrap();
-    let client = lobby.client::<WorkClient>();
+    let client = seed_node.client::<WorkClient>();
     assert_eq!(client.whoami().await.unwrap(), "dropped");
     let in_flight = spawn({
         let client = client.clone();
@@ -42,13 +42,13 @@ async fn a_node_that_is_dropped_is_like_a_killed_one() {
     let failure = in_flight.await.unwrap().unwrap_err();
     assert_eq!(failure.outcome(), Outcome::Unknown, "{failure}");
     assert!(start.elapsed() < millis(1100), "calls fail when their session closes: {:?}", start.elapsed());
-    watch::endpoints(&lobby, "tests.Work", 0).await;
+    watch::endpoints(&seed_node, "tests.Work", 0).await;
     assert!(start.elapsed() < secs(2), "{:?}", start.elapsed());
 
     // The name and the address of the dropped node are free again.
     let again = mesh.node("dropped").serve(work::server()).start().await.unwrap();
     assert_eq!(client.whoami().await.unwrap(), "dropped");
-    TestMesh::end([again, lobby]).await;
+    TestMesh::shut_down([again, seed_node]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -66,7 +66,7 @@ async fn a_node_stops_with_its_last_handle_even_if_clients_remain() {
 }
 
 #[tokio::test]
-async fn a_node_that_has_ended_frees_its_address_though_clients_of_it_are_kept() {
+async fn a_stopped_node_frees_its_address_although_its_clients_still_exist() {
     let mesh = TestMesh::new();
     let node = mesh.node("node-0").serve(work::server()).start().await.unwrap();
     let client = node.client::<WorkClient>();
@@ -76,7 +76,7 @@ async fn a_node_that_has_ended_frees_its_address_though_clients_of_it_are_kept()
     let first = mesh.quic_node("first", None).start().await.unwrap();
     let (address, second_client) = (first.addresses().remove(0), first.client::<WorkClient>());
     first.shutdown().await;
-    // The socket closes once the task of quinn notices that its endpoint is gone.
+    // The socket closes only when quinn's task notices that its endpoint is gone, so retry the start.
     let second = || mesh.quic_node("second", None).listen(address.clone());
     TestMesh::start_once_free(second).await.shutdown().await;
     drop((client, second_client, node, first));
@@ -126,7 +126,7 @@ async fn an_unused_remote_service_needs_no_actor_and_no_channel() {
         let host = mesh.node("node-0");
         let host = if serves { host.serve(work::server()) } else { host }.start().await.unwrap();
         let nodes = [host, mesh.node("guest").start().await.unwrap()];
-        watch::agree(&nodes, secs(10)).await;
+        watch::converged(&nodes, secs(10)).await;
         watch::endpoints(&nodes[1], "tests.Work", usize::from(serves)).await;
         trees.push([paths(&nodes[0]).len() - usize::from(serves), paths(&nodes[1]).len()]);
         if serves {
@@ -138,7 +138,7 @@ async fn an_unused_remote_service_needs_no_actor_and_no_channel() {
                 paths(&nodes[1])
             );
         }
-        TestMesh::end(nodes).await;
+        TestMesh::shut_down(nodes).await;
     }
     assert_eq!(trees[0], trees[1]);
 }

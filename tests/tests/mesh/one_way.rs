@@ -7,8 +7,8 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use qmesh::{Config, Node, Outcome, Reason, RestartPolicy};
 use qmesh_tests::{
-    EXPECTED, TestMesh, expect_panics, millis, secs,
-    stranger::{self, Stranger, frame, kind, opening, read_frame},
+    EXPECTED_PANIC, TestMesh, expect_panics, millis, secs,
+    stranger::{self, Stranger, frame, kind, open_request, read_frame},
     watch,
 };
 use serde_json::{Value, json};
@@ -18,64 +18,65 @@ const SENDS: u64 = 10_000;
 
 #[qmesh::service(name = "tests.Notes")]
 pub(crate) trait Notes {
+    /// Records the number.
     #[oneway]
     async fn note(&mut self, number: u64);
     async fn count(&self) -> u64;
 }
 
 #[derive(Clone, Default)]
-struct Book {
-    noted: Arc<Mutex<Vec<u64>>>,
-    pause: Duration,
+struct NotesService {
+    received: Arc<Mutex<Vec<u64>>>,
+    handler_delay: Duration,
     panics_at: Option<u64>,
 }
 
-impl Notes for Book {
+impl Notes for NotesService {
     async fn note(&mut self, number: u64) {
-        if !self.pause.is_zero() {
-            sleep(self.pause).await;
+        if !self.handler_delay.is_zero() {
+            sleep(self.handler_delay).await;
         }
-        assert!(self.panics_at != Some(number), "{EXPECTED}");
-        self.noted.lock().push(number);
+        assert!(self.panics_at != Some(number), "{EXPECTED_PANIC}");
+        self.received.lock().push(number);
     }
 
     async fn count(&self) -> u64 {
-        self.noted.lock().len() as u64
+        self.received.lock().len() as u64
     }
 }
 
-async fn host_and_guest(mesh: &TestMesh, book: &Book, queue: usize) -> [Node; 2] {
-    let book = book.clone();
-    let server = NotesServer::new(move || book.clone()).queue(queue);
+async fn host_and_guest(mesh: &TestMesh, notes: &NotesService, queue: usize) -> [Node; 2] {
+    let notes = notes.clone();
+    let server = NotesServer::new(move || notes.clone()).queue(queue);
     mesh.host_and_guest(|host| host.serve(server)).await
 }
 
 #[tokio::test(start_paused = true)]
-async fn ten_thousand_arrive_in_order() {
+async fn ten_thousand_sends_arrive_in_order() {
     for sender in [0, 1] {
-        let (mesh, book) = (TestMesh::new(), Book::default());
-        let nodes = host_and_guest(&mesh, &book, 1024).await;
+        let (mesh, notes) = (TestMesh::new(), NotesService::default());
+        let nodes = host_and_guest(&mesh, &notes, 1024).await;
         let client = nodes[sender].client::<NotesClient>();
         for number in 0..SENDS {
             client.note(number).await.unwrap();
         }
         // This call comes after all sends, since it uses the same channel.
         assert_eq!(client.count().await.unwrap(), SENDS);
-        assert!(book.noted.lock().iter().copied().eq(0..SENDS));
-        TestMesh::end(nodes).await;
+        assert!(notes.received.lock().iter().copied().eq(0..SENDS));
+        TestMesh::shut_down(nodes).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_sender_waits_for_a_slow_service() {
     const QUEUE: u64 = 16;
-    let book = Book { pause: millis(1), ..Book::default() };
+    let notes = NotesService { handler_delay: millis(1), ..NotesService::default() };
     for sender in [0, 1] {
         let mesh = TestMesh::new();
-        book.noted.lock().clear();
+        notes.received.lock().clear();
         let mut config = Config::local();
         config.limits.one_way_window = 64;
-        let served = book.clone();
+        let served = notes.clone();
         let server = NotesServer::new(move || served.clone()).queue(usize::try_from(QUEUE).unwrap());
         let nodes = mesh.host_and_guest(|host| host.config(config).serve(server)).await;
         let client = nodes[sender].client::<NotesClient>();
@@ -83,13 +84,13 @@ async fn a_sender_waits_for_a_slow_service() {
         let start = Instant::now();
         for number in 0..1000 {
             client.note(number).await.unwrap();
-            let outstanding = number + 1 - book.noted.lock().len() as u64;
+            let outstanding = number + 1 - notes.received.lock().len() as u64;
             assert!(outstanding <= 64 + QUEUE, "{outstanding} sends are outstanding");
         }
         assert!(start.elapsed() > millis(800), "the sender was not slowed down: {:?}", start.elapsed());
         sleep(secs(1)).await;
-        assert!(book.noted.lock().iter().copied().take(1000).eq(0..1000));
-        TestMesh::end(nodes).await;
+        assert!(notes.received.lock().iter().copied().take(1000).eq(0..1000));
+        TestMesh::shut_down(nodes).await;
     }
 }
 
@@ -102,19 +103,19 @@ fn send(method: u8, number: u8) -> Bytes {
 async fn the_outcome_of_each_send_is_acknowledged() {
     expect_panics();
     let restarts = RestartPolicy::default();
-    let never = RestartPolicy { intensity: 0, ..RestartPolicy::default() };
+    let no_restart = RestartPolicy { intensity: 0, ..RestartPolicy::default() };
     // Send number 3 panics. Of the last two sends, one is for a method that is not one-way, and one
     // has malformed arguments.
-    for (policy, [handled, refused, unknown]) in [(restarts, [9, 2, 1]), (never, [3, 8, 1])] {
+    for (policy, [handled, refused, unknown]) in [(restarts, [9, 2, 1]), (no_restart, [3, 8, 1])] {
         let mesh = TestMesh::new();
-        let book = Book { panics_at: Some(3), ..Book::default() };
-        let served = book.clone();
+        let notes = NotesService { panics_at: Some(3), ..NotesService::default() };
+        let served = notes.clone();
         let server = NotesServer::new(move || served.clone()).restart(policy);
         let host = mesh.node("node-0").serve(server).start().await.unwrap();
         let stranger = Stranger::in_memory(&mesh.network, &mesh.identity, "node-0").unwrap();
         let (session, _control) = stranger.introduce("tests").await.unwrap();
         let methods = [("note", "note(number: u64) one-way"), ("count", "count() -> u64")];
-        let request = opening("tests.Notes", "msgpack", &methods);
+        let request = open_request("tests.Notes", "msgpack", &methods);
         let mut channel = stranger::open(&*session, frame(kind::OPEN, &request)).await.unwrap();
         assert_eq!(read_frame(&mut channel).await.unwrap().unwrap().0, kind::OPENED);
 
@@ -129,18 +130,18 @@ async fn the_outcome_of_each_send_is_acknowledged() {
             }
         };
         assert_eq!(last[..], [handled, refused, unknown], "handled, refused, unknown");
-        assert_eq!(book.noted.lock().len(), usize::from(handled));
-        TestMesh::end([host]).await;
+        assert_eq!(notes.received.lock().len(), usize::from(handled));
+        TestMesh::shut_down([host]).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_call_frame_for_a_one_way_method_is_rejected() {
-    let (mesh, book) = (TestMesh::new(), Book::default());
-    let nodes = host_and_guest(&mesh, &book, 1024).await;
+    let (mesh, notes) = (TestMesh::new(), NotesService::default());
+    let nodes = host_and_guest(&mesh, &notes, 1024).await;
     let stranger = Stranger::in_memory(&mesh.network, &mesh.identity, "node-0").unwrap();
     let (session, _control) = stranger.introduce("tests").await.unwrap();
-    let request = opening("tests.Notes", "msgpack", &[("note", "note(number: u64) one-way")]);
+    let request = open_request("tests.Notes", "msgpack", &[("note", "note(number: u64) one-way")]);
     let mut channel = stranger::open(&*session, frame(kind::OPEN, &request)).await.unwrap();
     assert_eq!(read_frame(&mut channel).await.unwrap().unwrap().0, kind::OPENED);
     channel.writer.write_all(frame(kind::CALL, &[7, 0, 0x90, 0x4e, 0x91, 1])).await.unwrap();
@@ -157,14 +158,15 @@ async fn a_call_frame_for_a_one_way_method_is_rejected() {
         assert_eq!(answer, Value::Null);
     }
     assert_eq!(nodes[1].client::<NotesClient>().count().await.unwrap(), 2);
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 /// The sends start before the service is ready. Its queue has one slot.
 #[tokio::test(start_paused = true)]
-async fn a_sender_waits_for_a_slow_service_that_was_not_there_at_first() {
-    let (mesh, book) = (TestMesh::new(), Book { pause: millis(300), ..Book::default() });
-    let served = book.clone();
+async fn a_sender_waits_for_a_slow_service_that_is_still_warming_up() {
+    let (mesh, notes) =
+        (TestMesh::new(), NotesService { handler_delay: millis(300), ..NotesService::default() });
+    let served = notes.clone();
     let server = NotesServer::new(move || served.clone()).queue(1).ready_when(|_| async {
         sleep(millis(100)).await;
         Ok::<_, String>(())
@@ -175,7 +177,7 @@ async fn a_sender_waits_for_a_slow_service_that_was_not_there_at_first() {
         sent.unwrap();
     }
     sleep(secs(1)).await;
-    assert_eq!(book.noted.lock().len(), 10);
+    assert_eq!(notes.received.lock().len(), 10);
 
     // Calls by name also wait for a slot, but no longer than their timeout.
     client.note(10).await.unwrap();
@@ -185,18 +187,18 @@ async fn a_sender_waits_for_a_slow_service_that_was_not_there_at_first() {
     let (sent, late) = tokio::join!(call(secs(1)), call(millis(200)));
     assert_eq!(sent.unwrap(), Value::Null);
     let late = late.unwrap_err();
-    let facts = late.failure().map(|failure| (failure.outcome(), failure.reason()));
-    assert_eq!(facts, Some((Outcome::NotSent, Reason::Overloaded)), "{late}");
-    TestMesh::end([host]).await;
+    let outcome_and_reason = late.failure().map(|failure| (failure.outcome(), failure.reason()));
+    assert_eq!(outcome_and_reason, Some((Outcome::NotSent, Reason::Overloaded)), "{late}");
+    TestMesh::shut_down([host]).await;
 }
 
 /// Makes ten one-way sends, and gracefully shuts down the sending or the serving node. Returns the counts
 /// `accepted`, `handled` and `lost`.
-async fn counts_after_a_drain(pause: Duration, drains: impl AsyncFnOnce(&Node, &Node)) -> [u64; 3] {
-    let (mesh, book) = (TestMesh::new(), Book { pause, ..Book::default() });
+async fn counts_after_a_drain(handler_delay: Duration, drains: impl AsyncFnOnce(&Node, &Node)) -> [u64; 3] {
+    let (mesh, notes) = (TestMesh::new(), NotesService { handler_delay, ..NotesService::default() });
     let mut config = Config::local();
     config.drain_timeout = secs(2);
-    let served = book.clone();
+    let served = notes.clone();
     let server = NotesServer::new(move || served.clone());
     let host = mesh.node("node-0").config(config.clone()).serve(server).start().await.unwrap();
     let guest = mesh.node("guest").config(config).start().await.unwrap();
@@ -206,8 +208,8 @@ async fn counts_after_a_drain(pause: Duration, drains: impl AsyncFnOnce(&Node, &
         client.note(number).await.unwrap();
     }
     drains(&host, &guest).await;
-    let handled = book.noted.lock().len() as u64;
-    TestMesh::end([guest.clone(), host]).await;
+    let handled = notes.received.lock().len() as u64;
+    TestMesh::shut_down([guest.clone(), host]).await;
     let counts = guest.counts().one_way;
     assert_eq!(counts.handled, handled, "{counts:?}");
     [counts.accepted, counts.handled, counts.lost]

@@ -11,19 +11,21 @@ use tokio::{
 
 /// The duration of a call. The service therefore handles a hundred calls a second.
 const CALL_DURATION: Duration = millis(10);
+/// The number of calls that the service can handle per second.
 const CAPACITY: usize = 100;
 const LOAD_DURATION: Duration = secs(20);
 const TIMEOUT: Duration = secs(2);
 
 #[qmesh::service(name = "tests.Crank")]
 pub(crate) trait Crank {
+    /// Occupies the service for `CALL_DURATION`.
     async fn turn(&mut self) -> u64;
 }
 
 #[derive(Default)]
-struct Millstone(u64);
+struct SlowService(u64);
 
-impl Crank for Millstone {
+impl Crank for SlowService {
     async fn turn(&mut self) -> u64 {
         sleep(CALL_DURATION).await;
         self.0 += 1;
@@ -72,27 +74,28 @@ async fn load(caller: &Node, per_second: u32) -> LoadResult {
     }
     answered.sort_unstable();
     refused.sort_unstable();
-    let at = |times: &[Duration], percent: usize| {
+    let percentile = |times: &[Duration], percent: usize| {
         times
             .get((times.len() * percent / 100).min(times.len().saturating_sub(1)))
             .copied()
             .unwrap_or_default()
     };
     // The calls that are still queued at the end run after the load.
-    let lasted = LOAD_DURATION + at(&answered, 100);
+    let lasted = LOAD_DURATION + percentile(&answered, 100);
     LoadResult {
         throughput: answered.len() * 1000 / usize::try_from(lasted.as_millis()).unwrap(),
-        latency_p50: at(&answered, 50),
-        latency_p99: at(&answered, 99),
+        latency_p50: percentile(&answered, 50),
+        latency_p99: percentile(&answered, 99),
         refused: refused.len(),
-        refused_p50: at(&refused, 50),
+        refused_p50: percentile(&refused, 50),
         late,
     }
 }
 
+/// Measures the service at several loads, each given as a percentage of its capacity.
 async fn curve(queue: usize, is_local: bool) -> Vec<(u32, LoadResult)> {
     let mesh = TestMesh::new();
-    let server = CrankServer::new(Millstone::default).queue(queue);
+    let server = CrankServer::new(SlowService::default).queue(queue);
     let nodes = mesh.host_and_guest(|host| host.serve(server)).await;
     let mut curve = Vec::new();
     for factor in [50, 90, 120, 200, 400] {
@@ -101,7 +104,7 @@ async fn curve(queue: usize, is_local: bool) -> Vec<(u32, LoadResult)> {
         curve.push((factor, point));
         sleep(secs(5)).await;
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
     curve
 }
 

@@ -9,38 +9,38 @@ use tokio::{
 };
 
 #[tokio::test]
-async fn a_protocol_by_alpn_learns_the_proven_name_of_its_caller() -> Result<()> {
+async fn a_protocol_selected_by_alpn_gets_the_authenticated_name_of_its_caller() -> Result<()> {
     let mesh = TestMesh::new();
     let host = mesh.quic_node("host", None).start().await?;
     let guest = mesh.quic_node("guest", Some(&host)).start().await?;
-    watch::agree(&[host.clone(), guest.clone()], secs(20)).await;
-    let mut visitors = host.speak(Protocol::alpn("chat/1"))?;
+    watch::converged(&[host.clone(), guest.clone()], secs(20)).await;
+    let mut listener = host.speak(Protocol::alpn("chat/1"))?;
 
     let mut stream = guest.visit("host", "chat/1").await?;
     stream.write_u8(7).await?;
     stream.flush().await?;
-    let mut visitor = visitors.accept().await.context("the node runs")?;
-    assert_eq!(visitor.peer.context("the guest is proven")?.name(), "the guest is authenticated");
-    assert_eq!(visitor.stream.read_u8().await?, 7);
+    let mut connection = listener.accept().await.context("the node runs")?;
+    assert_eq!(connection.peer.context("the guest is authenticated")?.name(), "guest");
+    assert_eq!(connection.stream.read_u8().await?, 7);
 
     for (node, protocol) in [("host", "chat/2"), ("nobody", "chat/1")] {
         let failure = guest.visit(node, protocol).await.expect_err("the node or the protocol does not exist");
         assert_eq!(failure.outcome(), Outcome::NotSent, "{failure}");
     }
-    TestMesh::end([host, guest]).await;
-    assert!(visitors.accept().await.is_none(), "the protocol ends with its node");
+    TestMesh::shut_down([host, guest]).await;
+    assert!(listener.accept().await.is_none(), "the protocol ends with its node");
     Ok(())
 }
 
 #[tokio::test]
-async fn a_protocol_by_first_bytes_gets_these_bytes_too() -> Result<()> {
+async fn a_protocol_selected_by_its_first_bytes_also_receives_those_bytes() -> Result<()> {
     let host = TestMesh::new().quic_node("host", None).start().await?;
-    let mut visitors = host.speak(Protocol::first_bytes("CHAT"))?;
+    let mut listener = host.speak(Protocol::first_bytes("CHAT"))?;
     connect(&host).await?.write_all(b"CHAT hello").await?;
-    let (mut visitor, mut said) = (visitors.accept().await.context("the node runs")?, String::new());
-    visitor.stream.read_to_string(&mut said).await?;
-    assert_eq!(said, "CHAT hello");
-    assert!(visitor.peer.is_none(), "no peer is authenticated without TLS");
+    let (mut connection, mut received) = (listener.accept().await.context("the node runs")?, String::new());
+    connection.stream.read_to_string(&mut received).await?;
+    assert_eq!(received, "CHAT hello");
+    assert!(connection.peer.is_none(), "no peer is authenticated without TLS");
     host.shutdown().await;
     Ok(())
 }

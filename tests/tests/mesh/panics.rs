@@ -8,7 +8,9 @@ use std::sync::{
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use qmesh::{Failure, Node, Outcome, Reason, RestartPolicy};
-use qmesh_tests::{Background, EXPECTED, Tally, TestMesh, expect_panics, millis, secs, spawn, watch, work};
+use qmesh_tests::{
+    Background, EXPECTED_PANIC, Tally, TestMesh, expect_panics, millis, secs, spawn, watch, work,
+};
 
 const CALLERS: u64 = 64;
 const CALLS_EACH: u64 = 10;
@@ -22,36 +24,37 @@ pub(crate) trait Shaky {
 /// Records what the service did, in order and across restarts.
 #[derive(Clone, Default)]
 struct Log {
-    begun: Arc<Mutex<Vec<u64>>>,
+    started_calls: Arc<Mutex<Vec<u64>>>,
     starts: Arc<AtomicU64>,
 }
 
-struct Steps(Log);
+struct ShakyService(Log);
 
-impl Steps {
+impl ShakyService {
     fn new(log: &Log) -> Self {
         log.starts.fetch_add(1, Relaxed);
         Self(log.clone())
     }
 }
 
-impl Shaky for Steps {
+impl Shaky for ShakyService {
     async fn step(&mut self, number: u64) -> u64 {
         let count = {
-            let mut begun = self.0.begun.lock();
-            begun.push(number);
-            begun.len()
+            let mut started_calls = self.0.started_calls.lock();
+            started_calls.push(number);
+            started_calls.len()
         };
-        assert!(!count.is_multiple_of(10), "{EXPECTED}");
+        assert!(!count.is_multiple_of(10), "{EXPECTED_PANIC}");
         number
     }
 }
 
-/// A node with the shaky service and a steady one, and a guest that calls both.
+/// A node with the panicking service and a healthy one, and a guest that calls both.
 struct Scene {
     log: Log,
     host: Node,
     guest: Node,
+    /// Continuous calls to the healthy service.
     steady: Background,
 }
 
@@ -60,21 +63,21 @@ impl Scene {
         expect_panics();
         let mesh = TestMesh::new();
         let log = Log::default();
-        let kept = log.clone();
-        let shaky = ShakyServer::new(move || Steps::new(&kept)).restart(restart);
+        let factory_log = log.clone();
+        let shaky = ShakyServer::new(move || ShakyService::new(&factory_log)).restart(restart);
         let [host, guest] = mesh.host_and_guest(|host| host.serve(shaky).serve(work::server())).await;
         let client = guest.client::<work::WorkClient>();
         let steady = Background::start(4, millis(1), move || {
             let client = client.clone();
             async move { client.whoami().await }
         });
-        steady.answers(10).await;
+        steady.wait_for_answers(10).await;
         Self { log, host, guest, steady }
     }
 
     /// Every caller makes all of its calls at once. Half of the callers are on the node that
     /// serves, half on the guest.
-    async fn storm(&self) -> Vec<Result<u64, Failure>> {
+    async fn call_all_at_once(&self) -> Vec<Result<u64, Failure>> {
         let caller = |caller: u64| {
             let node = if caller.is_multiple_of(2) { &self.guest } else { &self.host };
             let client = node.client::<ShakyClient>();
@@ -87,10 +90,10 @@ impl Scene {
         answers.into_iter().flat_map(|answers| answers.unwrap()).collect()
     }
 
-    async fn end(self) -> Log {
-        self.steady.answers(100).await;
+    async fn finish(self) -> Log {
+        self.steady.wait_for_answers(100).await;
         self.steady.stop().await.assert_no_failure();
-        TestMesh::end([self.guest, self.host]).await;
+        TestMesh::shut_down([self.guest, self.host]).await;
         self.log
     }
 }
@@ -109,34 +112,34 @@ fn tally(answers: Vec<Result<u64, Failure>>) -> Tally {
 }
 
 #[tokio::test(start_paused = true)]
-async fn within_its_intensity_a_service_that_panics_executes_its_whole_queue() {
+async fn within_its_restart_limit_a_panicking_service_runs_all_queued_calls() {
     let restart = RestartPolicy { intensity: 1000, backoff_max: millis(20), ..RestartPolicy::default() };
     let scene = Scene::start(restart).await;
-    let tally = tally(scene.storm().await);
+    let tally = tally(scene.call_all_at_once().await);
     assert_eq!(
         tally.failed(Outcome::Unknown),
         CALLS / 10,
         "only calls that panicked have an unknown outcome: {tally}"
     );
     assert_eq!(tally.answered(), CALLS - CALLS / 10, "{tally}");
-    let log = scene.end().await;
-    let mut begun = log.begun.lock().clone();
-    begun.sort_unstable();
-    assert!(begun.into_iter().eq(0..CALLS), "every call began exactly once");
+    let log = scene.finish().await;
+    let mut started_calls = log.started_calls.lock().clone();
+    started_calls.sort_unstable();
+    assert!(started_calls.into_iter().eq(0..CALLS), "every call began exactly once");
     assert_eq!(log.starts.load(Relaxed), CALLS / 10 + 1, "the factory ran for each restart");
 }
 
 #[tokio::test(start_paused = true)]
-async fn beyond_its_intensity_a_service_that_panics_executes_nothing_of_its_queue() {
+async fn beyond_its_restart_limit_a_panicking_service_runs_no_more_queued_calls() {
     let restart = RestartPolicy { intensity: 3, ..RestartPolicy::default() };
     let scene = Scene::start(restart).await;
-    let tally = tally(scene.storm().await);
+    let tally = tally(scene.call_all_at_once().await);
     assert_eq!(tally.failed(Outcome::Unknown), 4, "three restarts and the final panic: {tally}");
     assert_eq!(tally.answered(), 36, "{tally}");
     assert_eq!(tally.failed(Outcome::NotExecuted), CALLS - 40, "{tally}");
     watch::endpoints(&scene.guest, "tests.Shaky", 0).await;
-    let log = scene.end().await;
-    assert_eq!(log.begun.lock().len(), 40, "no queued call started");
+    let log = scene.finish().await;
+    assert_eq!(log.started_calls.lock().len(), 40, "no queued call started");
     assert_eq!(log.starts.load(Relaxed), 4);
 }
 
@@ -151,7 +154,7 @@ impl serde::Serialize for Touchy {
         use serde::ser::SerializeStruct;
         let mut fields = serializer.serialize_struct("Touchy", 1)?;
         fields.serialize_field("text", &self.text)?;
-        panic!("{EXPECTED}");
+        panic!("{EXPECTED_PANIC}");
     }
 }
 
@@ -161,9 +164,9 @@ trait Touching {
     async fn numbers(&self) -> Vec<u64>;
 }
 
-struct Finger;
+struct TouchingService;
 
-impl Touching for Finger {
+impl Touching for TouchingService {
     async fn touch(&self) -> Touchy {
         Touchy { text: "nobody else's".to_owned() }
     }
@@ -177,9 +180,9 @@ impl Touching for Finger {
 async fn a_partly_encoded_response_does_not_leak_into_the_next() {
     expect_panics();
     let mesh = TestMesh::new();
-    let nodes = mesh.host_and_guest(|host| host.serve(TouchingServer::new(|| Finger))).await;
+    let nodes = mesh.host_and_guest(|host| host.serve(TouchingServer::new(|| TouchingService))).await;
     let touching = nodes[1].client::<TouchingClient>();
     assert_eq!(touching.touch().await.unwrap_err().reason(), Reason::Panicked);
     assert_eq!(touching.numbers().await.unwrap(), [7]);
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }

@@ -26,7 +26,7 @@ fn path(node: &Node, peer: &str) -> Option<String> {
 }
 
 /// Waits until the session with a peer uses this path. Returns how long that took.
-async fn until(node: &Node, peer: &str, wanted: &str) -> Duration {
+async fn wait_for_path(node: &Node, peer: &str, wanted: &str) -> Duration {
     let start = Instant::now();
     let what = format!("the path to {peer} is {wanted}");
     poll(secs(60), millis(5), &what, || ready(path(node, peer).as_deref() == Some(wanted))).await;
@@ -38,13 +38,13 @@ fn a_session_leaves_a_blocked_path_and_comes_back_without_a_failed_call() {
     each_seed(seeds(0..2, std::env::var("QMESH_SEED").ok()), async |seed| {
         let mesh = mesh(seed).build().await;
         let (caller, server) = (mesh.node(0), mesh.node(2));
-        until(&caller, "node-2", "memory").await;
+        wait_for_path(&caller, "node-2", "memory").await;
 
         mesh.cut(0, 2);
-        let took = until(&caller, "node-2", "tcp").await;
+        let took = wait_for_path(&caller, "node-2", "tcp").await;
         // The session times out after a second.
         assert!(took < secs(1) + secs(1), "the next path was in use after {took:?}");
-        until(&server, "node-0", "tcp").await;
+        wait_for_path(&server, "node-0", "tcp").await;
         sleep(secs(10)).await;
         let info = caller.nodes().into_iter().find(|node| node.name == "node-2").unwrap();
         assert!(info.blocked.contains_key("unix"), "the blocked path is reported: {info:?}");
@@ -60,9 +60,9 @@ fn a_session_leaves_a_blocked_path_and_comes_back_without_a_failed_call() {
         });
         sleep(secs(1)).await;
         mesh.heal();
-        let took = until(&caller, "node-2", "memory").await;
+        let took = wait_for_path(&caller, "node-2", "memory").await;
         assert!(took < secs(40), "the better path was taken after {took:?}");
-        until(&server, "node-0", "memory").await;
+        wait_for_path(&server, "node-0", "memory").await;
         calling.await.unwrap();
         long_call.await.unwrap().expect("the old session finishes its calls");
         mesh.shutdown().await;
@@ -90,10 +90,10 @@ fn both_nodes_keep_the_same_session_on_whatever_paths_they_dial() {
 #[tokio::test(start_paused = true)]
 async fn failed_dials_back_off_with_jitter() {
     let mesh = TestMesh::new();
-    let stranger = Identity::issued_by(&Authority::ephemeral("other").unwrap());
-    let wall = mesh.network.bind("wall", stranger.credentials("wall").unwrap()).unwrap();
-    // Only `caller` reaches the address that `hidden` announces, and it learns from gossip that `hidden` is
-    // alive.
+    let foreign_identity = Identity::issued_by(&Authority::ephemeral("other").unwrap());
+    let wall = mesh.network.bind("wall", foreign_identity.credentials("wall").unwrap()).unwrap();
+    // `hidden` announces the address `wall`, where every handshake fails. Only `caller` can reach that
+    // address, and it keeps dialling because gossip says that `hidden` is alive.
     mesh.network.cut("node-0", "wall");
     mesh.network.cut("caller", "hidden");
     let nodes = [
@@ -110,5 +110,5 @@ async fn failed_dials_back_off_with_jitter() {
     let (shortest, longest) = (*delays[8..].iter().min().unwrap(), *delays[8..].iter().max().unwrap());
     assert!(shortest > delays[0] + millis(500), "the delays grow: {delays:?}");
     assert!(longest > shortest + millis(100), "the delays differ: {delays:?}");
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }

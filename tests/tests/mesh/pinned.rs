@@ -5,17 +5,20 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use qmesh::{Config, Context, MemoryNetwork, Node, Outcome, Reason, Receiver, RestartPolicy, ServiceClient};
-use qmesh_tests::{EXPECTED, TestMesh, expect_panics, millis, secs, spawn, watch};
+use qmesh_tests::{EXPECTED_PANIC, TestMesh, expect_panics, millis, secs, spawn, watch};
 use tokio::time::{Instant, sleep};
 
 #[qmesh::service(name = "tests.Diary")]
 pub(crate) trait Diary {
     /// Records the number when the call begins, then takes a while.
     async fn enter(&self, cx: &Context, number: u64, ballast: Vec<u8>) -> String;
+    /// Records the number.
     #[oneway]
     async fn note(&mut self, number: u64);
+    /// Records the number after `pause` milliseconds.
     #[oneway]
     async fn slow_note(&mut self, number: u64, pause: u64);
+    /// Ignores its argument.
     #[oneway]
     async fn speak(&self, words: String);
     /// Returns all numbers so far.
@@ -24,13 +27,14 @@ pub(crate) trait Diary {
     async fn tour(&self, cx: &Context) -> Receiver<String>;
     /// Sends items without end, as fast as the caller reads them.
     async fn bulk(&self) -> Receiver<String>;
+    /// Panics.
     async fn burn(&mut self);
 }
 
 #[derive(Clone, Default)]
-struct Pages(Arc<Mutex<Vec<u64>>>);
+struct DiaryService(Arc<Mutex<Vec<u64>>>);
 
-impl Diary for Pages {
+impl Diary for DiaryService {
     async fn enter(&self, cx: &Context, number: u64, _ballast: Vec<u8>) -> String {
         self.0.lock().push(number);
         sleep(millis(1)).await;
@@ -61,30 +65,30 @@ impl Diary for Pages {
     }
 
     async fn burn(&mut self) {
-        panic!("{EXPECTED}");
+        panic!("{EXPECTED_PANIC}");
     }
 }
 
 async fn host(mesh: &TestMesh, name: &str, queue: usize) -> Node {
-    let server = DiaryServer::new(Pages::default).queue(queue);
+    let server = DiaryServer::new(DiaryService::default).queue(queue);
     mesh.node(name).serve(server).start().await.unwrap()
 }
 
 /// Two nodes that serve, and one that does not.
-async fn library(mesh: &TestMesh) -> [Node; 3] {
+async fn two_hosts_and_guest(mesh: &TestMesh) -> [Node; 3] {
     let nodes = [
         host(mesh, "node-0", 1024).await,
         host(mesh, "other", 1024).await,
         mesh.node("guest").start().await.unwrap(),
     ];
-    watch::agree(&nodes, secs(10)).await;
+    watch::converged(&nodes, secs(10)).await;
     nodes
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_endpoint_serves_everything() {
+async fn one_endpoint_serves_all_calls_of_a_pinned_client() {
     let mesh = TestMesh::new();
-    let nodes = library(&mesh).await;
+    let nodes = two_hosts_and_guest(&mesh).await;
     for _ in 0..8 {
         let pinned = nodes[2].client::<DiaryClient>().pinned();
         let first = pinned.enter(0, vec![]).await.unwrap();
@@ -101,18 +105,18 @@ async fn one_endpoint_serves_everything() {
     names.sort_unstable();
     names.dedup();
     assert_eq!(names, ["node-0", "other"], "each pinned client picks its own endpoint");
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
-/// Makes small and large calls and one-way sends at the same time, before the node knows an
-/// endpoint. They must arrive in order.
-async fn keeps_the_order(serving: Node, client: DiaryClient) {
-    in_order(&client.pinned()).await;
+/// Checks the order of calls that start before the node knows an endpoint, then shuts the serving node down.
+async fn assert_order_and_shut_down(serving: Node, client: DiaryClient) {
+    assert_order(&client.pinned()).await;
     serving.shutdown().await;
 }
 
-async fn in_order(pinned: &DiaryClient) {
-    let asked = (0..300).map(|number| {
+/// Makes small and large calls and one-way sends at the same time, and checks that they arrive in order.
+async fn assert_order(pinned: &DiaryClient) {
+    let calls = (0..300).map(|number| {
         let pinned = pinned.clone();
         async move {
             match number % 30 {
@@ -122,7 +126,7 @@ async fn in_order(pinned: &DiaryClient) {
             }
         }
     });
-    join_all(asked).await;
+    join_all(calls).await;
     assert!(pinned.pages().await.unwrap().into_iter().eq(0..300));
 }
 
@@ -132,7 +136,7 @@ async fn calls_start_in_order_on_another_node() {
     let guest = mesh.node("guest").start().await.unwrap();
     let client = guest.client::<DiaryClient>();
     let serving = host(&mesh, "node-0", 1024).await;
-    keeps_the_order(serving, client).await;
+    assert_order_and_shut_down(serving, client).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -140,45 +144,45 @@ async fn calls_start_in_order_on_the_same_node_with_few_slots() {
     let mesh = TestMesh::new();
     let serving = host(&mesh, "node-0", 2).await;
     let client = serving.client();
-    keeps_the_order(serving, client).await;
+    assert_order_and_shut_down(serving, client).await;
 }
 
 #[tokio::test]
 async fn calls_start_in_order_over_quic() {
     let mesh = TestMesh::new();
-    let server = DiaryServer::new(Pages::default);
+    let server = DiaryServer::new(DiaryService::default);
     let serving = mesh.quic_node("serving", None).serve(server).start().await.unwrap();
     let guest = mesh.quic_node("guest", Some(&serving)).start().await.unwrap();
     let client = guest.client::<DiaryClient>();
-    keeps_the_order(serving, client).await;
+    assert_order_and_shut_down(serving, client).await;
 }
 
 #[tokio::test]
 async fn calls_start_in_order_beside_a_bulk_stream() {
     let mesh = TestMesh::new();
     let serving =
-        mesh.quic_node("serving", None).serve(DiaryServer::new(Pages::default)).start().await.unwrap();
+        mesh.quic_node("serving", None).serve(DiaryServer::new(DiaryService::default)).start().await.unwrap();
     let guest = mesh.quic_node("guest", Some(&serving)).start().await.unwrap();
     let pinned = guest.client::<DiaryClient>().pinned();
     let mut items = pinned.bulk().timeout(secs(60)).await.unwrap();
     items.recv().await.unwrap();
-    let mut moved = 0;
+    let mut items_received = 0;
     let bulk = async {
         while items.recv().await.unwrap().is_some() {
-            moved += 1;
+            items_received += 1;
         }
     };
     tokio::select! {
         () = bulk => panic!("the endless stream ended"),
-        () = in_order(&pinned) => {}
+        () = assert_order(&pinned) => {}
     }
-    assert!(moved > 0, "the stream made no progress during the calls");
+    assert!(items_received > 0, "the stream made no progress during the calls");
     drop(items);
-    TestMesh::end([serving, guest]).await;
+    TestMesh::shut_down([serving, guest]).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hundred_thousand_sends_flat_out_stay_in_order() {
+async fn a_hundred_thousand_sends_at_full_speed_stay_in_order() {
     let mesh = TestMesh::new();
     let nodes = [host(&mesh, "node-0", 1024).await, mesh.node("guest").start().await.unwrap()];
     let pinned = nodes[1].client::<DiaryClient>().pinned();
@@ -186,17 +190,17 @@ async fn a_hundred_thousand_sends_flat_out_stay_in_order() {
         pinned.note(number).await.unwrap();
     }
     assert!(pinned.pages().await.unwrap().into_iter().eq(0..100_000));
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_endpoint_fails_every_call_until_the_client_is_pinned_anew() {
+async fn a_lost_endpoint_fails_every_call_until_the_client_is_pinned_again() {
     let mesh = TestMesh::new();
-    let [one, other, guest] = library(&mesh).await;
+    let [one, other, guest] = two_hosts_and_guest(&mesh).await;
     let client = guest.client::<DiaryClient>();
     let pinned = client.pinned();
     let first = pinned.enter(1, vec![]).await.unwrap();
-    let (lost, stays) = if first == "node-0" { (one, other) } else { (other, one) };
+    let (lost, survivor) = if first == "node-0" { (one, other) } else { (other, one) };
     drop(lost);
     sleep(secs(3)).await;
     for _ in 0..3 {
@@ -210,24 +214,24 @@ async fn a_lost_endpoint_fails_every_call_until_the_client_is_pinned_anew() {
         assert_eq!(pinned.note(2).await.unwrap_err().outcome(), Outcome::NotSent);
         assert_eq!(pinned.tour().await.unwrap_err().outcome(), Outcome::NotSent);
     }
-    assert_eq!(client.pinned().enter(3, vec![]).await.unwrap(), stays.name());
+    assert_eq!(client.pinned().enter(3, vec![]).await.unwrap(), survivor.name());
 
     // After a restart, the node counts as another endpoint.
     let again = host(&mesh, &first, 1024).await;
     watch::endpoints(&guest, "tests.Diary", 2).await;
     assert_eq!(pinned.enter(4, vec![]).await.unwrap_err().outcome(), Outcome::NotSent);
-    TestMesh::end([again, stays, guest]).await;
+    TestMesh::shut_down([again, survivor, guest]).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_endpoint_on_the_same_node_is_lost_as_any_other() {
+async fn a_lost_local_endpoint_fails_calls_like_a_remote_one() {
     expect_panics();
     let mesh = TestMesh::new();
     let restarts = RestartPolicy { intensity: 1, ..RestartPolicy::default() };
-    let server = DiaryServer::new(Pages::default).restart(restarts);
+    let server = DiaryServer::new(DiaryService::default).restart(restarts);
     let one = mesh.node("node-0").serve(server).start().await.unwrap();
     let other = host(&mesh, "other", 1024).await;
-    watch::agree(&[one.clone(), other.clone()], secs(10)).await;
+    watch::converged(&[one.clone(), other.clone()], secs(10)).await;
     let client = one.client::<DiaryClient>();
     let pinned = client.pinned();
     assert_eq!(pinned.enter(1, vec![]).await.unwrap(), "node-0");
@@ -249,7 +253,7 @@ async fn a_lost_endpoint_on_the_same_node_is_lost_as_any_other() {
     let failure = pinned.pages().await.unwrap_err();
     assert_eq!((failure.reason(), failure.endpoint()), (Reason::Unavailable, Some("node-0")), "{failure}");
     assert_eq!(client.pinned().enter(4, vec![]).await.unwrap(), "other");
-    TestMesh::end([one, other]).await;
+    TestMesh::shut_down([one, other]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -260,9 +264,9 @@ async fn a_rejected_call_is_not_retried_on_another_endpoint() {
         host(&mesh, "other", 1024).await,
         mesh.node("guest").start().await.unwrap(),
     ];
-    watch::agree(&nodes, secs(10)).await;
-    let narrow = nodes[0].client::<DiaryClient>();
-    narrow.slow_note(0, 60_000).await.unwrap();
+    watch::converged(&nodes, secs(10)).await;
+    let small_queue = nodes[0].client::<DiaryClient>();
+    small_queue.slow_note(0, 60_000).await.unwrap();
     sleep(millis(500)).await;
     let client = nodes[2].client::<DiaryClient>();
     let mut refused = 0;
@@ -271,14 +275,14 @@ async fn a_rejected_call_is_not_retried_on_another_endpoint() {
         match client.pinned().enter(1, vec![]).await {
             Ok(name) => assert_eq!(name, "other"),
             Err(failure) => {
-                let facts = (failure.outcome(), failure.reason(), failure.endpoint());
-                assert_eq!(facts, (Outcome::NotExecuted, Reason::Overloaded, Some("node-0")), "{failure}");
+                let details = (failure.outcome(), failure.reason(), failure.endpoint());
+                assert_eq!(details, (Outcome::NotExecuted, Reason::Overloaded, Some("node-0")), "{failure}");
                 refused += 1;
             }
         }
     }
     assert!(refused > 0, "no client was pinned to the busy endpoint");
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -293,30 +297,32 @@ async fn a_pin_survives_the_replacement_of_its_session() {
             sleep(millis(1)).await;
         }
         assert!(pinned.pages().await.unwrap().into_iter().eq(0..200));
-        TestMesh::end(nodes).await;
+        TestMesh::shut_down(nodes).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn trying_to_send_never_waits() {
+async fn try_send_never_waits() {
     let mesh = TestMesh::new();
     let mut config = Config::local();
     config.limits.one_way_window = 4;
-    let server = DiaryServer::new(Pages::default).queue(4);
+    let server = DiaryServer::new(DiaryService::default).queue(4);
     let host = mesh.node("node-0").config(config).serve(server).start().await.unwrap();
     let nodes = [host, mesh.node("guest").start().await.unwrap()];
-    let far = nodes[1].client::<DiaryClient>();
-    let failure = far.note(0).try_send().unwrap_err();
+    let remote = nodes[1].client::<DiaryClient>();
+    let failure = remote.note(0).try_send().unwrap_err();
     assert_eq!((failure.outcome(), failure.reason()), (Outcome::NotSent, Reason::Unreachable), "{failure}");
-    far.pages().await.unwrap();
-    let failure = far.speak("x".repeat(5 << 20)).try_send().unwrap_err();
+    remote.pages().await.unwrap();
+    let failure = remote.speak("x".repeat(5 << 20)).try_send().unwrap_err();
     assert_eq!((failure.outcome(), failure.reason()), (Outcome::NotSent, Reason::TooLarge), "{failure}");
-    for client in [far.clone(), nodes[0].client(), far.pinned(), nodes[0].client::<DiaryClient>().pinned()] {
+    for client in
+        [remote.clone(), nodes[0].client(), remote.pinned(), nodes[0].client::<DiaryClient>().pinned()]
+    {
         client.pages().await.unwrap();
         let sent: Vec<_> = (0..20).map(|number| client.slow_note(number, 10).try_send()).collect();
-        let taken = sent.iter().take_while(|sent| sent.is_ok()).count();
-        assert!((1..20).contains(&taken), "{taken} sends were accepted");
-        let failure = sent[taken].clone().unwrap_err();
+        let accepted = sent.iter().take_while(|sent| sent.is_ok()).count();
+        assert!((1..20).contains(&accepted), "{accepted} sends were accepted");
+        let failure = sent[accepted].clone().unwrap_err();
         assert_eq!(
             (failure.outcome(), failure.reason()),
             (Outcome::NotSent, Reason::Overloaded),
@@ -325,25 +331,25 @@ async fn trying_to_send_never_waits() {
         sleep(secs(1)).await;
         client.note(0).try_send().unwrap();
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_call_behind_a_retired_channel_times_out_at_its_deadline() {
     let mesh = TestMesh::new();
-    let [host, other, guest] = library(&mesh).await;
+    let [host, other, guest] = two_hosts_and_guest(&mesh).await;
     other.shutdown().await;
     let client = guest.client::<DiaryClient>();
     let pinned = client.pinned();
     pinned.pages().await.unwrap();
-    // The calls of another client keep the shared channel open.
+    // Keep the shared channel open during the drain, with the calls of another client.
     client.slow_note(0, 20_000).await.unwrap();
     let busy = spawn({
         let client = client.clone();
         async move { client.pages().timeout(secs(60)).await }
     });
     sleep(millis(10)).await;
-    let ending = spawn(async move { host.shutdown().await });
+    let shutdown_task = spawn(async move { host.shutdown().await });
     sleep(millis(50)).await;
     let start = Instant::now();
     let failure = pinned.pages().timeout(millis(200)).await.unwrap_err();
@@ -354,6 +360,6 @@ async fn a_call_behind_a_retired_channel_times_out_at_its_deadline() {
     );
     assert!(start.elapsed() < millis(250), "{:?}", start.elapsed());
     busy.await.unwrap().unwrap();
-    ending.await.unwrap();
-    TestMesh::end([guest]).await;
+    shutdown_task.await.unwrap();
+    TestMesh::shut_down([guest]).await;
 }

@@ -13,9 +13,10 @@ use qmesh::{
     Config, Context, Outcome, Reason, RestartPolicy, Server,
     testing::{Link, Mesh},
 };
-use qmesh_tests::{EXPECTED, expect_panics, millis, secs};
+use qmesh_tests::{EXPECTED_PANIC, expect_panics, millis, secs};
 use tokio::time::{Instant, sleep};
 
+/// Both methods divide 100 by `parts`, and panic if it is 0.
 #[qmesh::service(name = "tests.Cake")]
 pub(crate) trait Cake {
     #[idempotent]
@@ -24,17 +25,17 @@ pub(crate) trait Cake {
 }
 
 #[derive(Clone, Default)]
-struct Knife {
+struct CakeService {
     runs: Arc<AtomicU32>,
     starts: Arc<AtomicU32>,
     cannot_start: Arc<AtomicBool>,
 }
 
-impl Cake for Knife {
+impl Cake for CakeService {
     async fn share(&self, parts: u32) -> u32 {
         self.runs.fetch_add(1, Relaxed);
         sleep(millis(1)).await;
-        assert!(parts > 0, "{EXPECTED}");
+        assert!(parts > 0, "{EXPECTED_PANIC}");
         100 / parts
     }
 
@@ -43,24 +44,24 @@ impl Cake for Knife {
     }
 }
 
-impl Knife {
+impl CakeService {
     async fn start(&mut self, _: &Context) {
         self.starts.fetch_add(1, Relaxed);
         sleep(millis(5)).await;
-        assert!(!self.cannot_start.load(Relaxed), "{EXPECTED}");
+        assert!(!self.cannot_start.load(Relaxed), "{EXPECTED_PANIC}");
     }
 }
 
-type Settings = fn(Server<CakeContract, Knife>) -> Server<CakeContract, Knife>;
+type Settings = fn(Server<CakeContract, CakeService>) -> Server<CakeContract, CakeService>;
 
 /// Nodes 0 and 1 call, and the others serve.
-async fn start(instances: usize, knife: &Knife, settings: Settings) -> Mesh {
+async fn start(instances: usize, cake: &CakeService, settings: Settings) -> Mesh {
     expect_panics();
-    let knife = knife.clone();
+    let cake = cake.clone();
     let mesh = Mesh::builder().nodes(instances + 2).config(Config::lan()).link(Link::with_delay(millis(1)));
     let mesh = mesh.furnish(move |site, node| {
-        let knife = knife.clone();
-        if site.number() < 2 { node } else { node.serve(settings(CakeServer::new(move || knife.clone()))) }
+        let cake = cake.clone();
+        if site.number() < 2 { node } else { node.serve(settings(CakeServer::new(move || cake.clone()))) }
     });
     let mesh = mesh.build().await;
     sleep(secs(2)).await;
@@ -70,20 +71,20 @@ async fn start(instances: usize, knife: &Knife, settings: Settings) -> Mesh {
 #[tokio::test(start_paused = true)]
 async fn a_panic_is_retried_once_and_only_on_another_instance() {
     for (instances, runs) in [(1, 1), (2, 2), (5, 2)] {
-        let knife = Knife::default();
-        let mesh = start(instances, &knife, |server| server).await;
+        let cake = CakeService::default();
+        let mesh = start(instances, &cake, |server| server).await;
         let began = Instant::now();
         assert_eq!(mesh.client::<CakeClient>(0).share(0).await.unwrap_err().reason(), Reason::Panicked);
-        assert_eq!(knife.runs.load(Relaxed), runs);
+        assert_eq!(cake.runs.load(Relaxed), runs);
         assert!(began.elapsed() < millis(100));
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn good_calls_are_served_while_a_bad_one_is_repeated() {
-    let all: [Settings; 2] = [|server| server, |server| server.started(Knife::start)];
+    let all: [Settings; 2] = [|server| server, |server| server.started(CakeService::start)];
     for (instances, settings) in [1, 3].into_iter().flat_map(|count| all.map(|one| (count, one))) {
-        let mesh = start(instances, &Knife::default(), settings).await;
+        let mesh = start(instances, &CakeService::default(), settings).await;
         let bad = mesh.client::<CakeClient>(0);
         let repeat = join_all((0..4).map(async |number| {
             loop {
@@ -103,24 +104,24 @@ async fn good_calls_are_served_while_a_bad_one_is_repeated() {
 
 #[tokio::test(start_paused = true)]
 async fn a_service_that_cannot_start_backs_off_and_comes_back() {
-    let knife = Knife::default();
-    let mesh = start(1, &knife, |server| server.started(Knife::start)).await;
+    let cake = CakeService::default();
+    let mesh = start(1, &cake, |server| server.started(CakeService::start)).await;
     let client = mesh.client::<CakeClient>(0);
-    knife.cannot_start.store(true, Relaxed);
+    cake.cannot_start.store(true, Relaxed);
     client.eat(0).await.unwrap_err();
     client.eat(1).timeout(secs(30)).await.unwrap_err();
-    assert!((30..40).contains(&knife.starts.load(Relaxed)), "{:?}", knife.starts);
+    assert!((30..40).contains(&cake.starts.load(Relaxed)), "{:?}", cake.starts);
     assert!(mesh.node(0).directory().snapshot().endpoints("tests.Cake").is_empty());
-    knife.cannot_start.store(false, Relaxed);
+    cake.cannot_start.store(false, Relaxed);
     assert_eq!(client.eat(1).timeout(secs(3)).await, Ok(100));
 }
 
 #[tokio::test(start_paused = true)]
 async fn calls_in_the_queue_of_a_service_that_cannot_restart_are_not_executed() {
-    let knife = Knife::default();
-    let mesh = start(1, &knife, |server| server.started(Knife::start)).await;
+    let cake = CakeService::default();
+    let mesh = start(1, &cake, |server| server.started(CakeService::start)).await;
     let client = mesh.client::<CakeClient>(0);
-    knife.cannot_start.store(true, Relaxed);
+    cake.cannot_start.store(true, Relaxed);
     client.eat(0).await.unwrap_err();
     let began = Instant::now();
     assert_ne!(client.eat(1).fail_fast().await.unwrap_err().outcome(), Outcome::Unknown);
@@ -128,8 +129,8 @@ async fn calls_in_the_queue_of_a_service_that_cannot_restart_are_not_executed() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_policy_of_the_program_keeps_its_backoff_and_its_limit() {
-    let mesh = start(1, &Knife::default(), |server| server.restart(RestartPolicy::default())).await;
+async fn a_custom_restart_policy_keeps_its_backoff_and_its_limit() {
+    let mesh = start(1, &CakeService::default(), |server| server.restart(RestartPolicy::default())).await;
     let (client, began) = (mesh.client::<CakeClient>(0), Instant::now());
     for _ in 0..6 {
         assert_eq!(client.eat(0).await.unwrap_err().reason(), Reason::Panicked);

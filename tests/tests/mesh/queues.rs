@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use qmesh::{Config, Failure, Outcome, Reason, ServiceClient as _};
 use qmesh_tests::{
-    EXPECTED, TestMesh, expect_panics, millis, secs, spawn,
+    EXPECTED_PANIC, TestMesh, expect_panics, millis, secs, spawn,
     work::{self, WorkClient},
 };
 use serde_json::json;
@@ -31,7 +31,7 @@ async fn a_slot_is_free_as_soon_as_its_call_has_ended() {
         one.unwrap();
         other.unwrap();
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -59,7 +59,7 @@ async fn calls_that_are_queued_at_the_drain_timeout_never_start() {
     }
     // The first call ran for its two seconds; the second was aborted.
     assert_eq!((ran, outcomes), (1, [1, 8]), "ran, [unknown, not executed]");
-    TestMesh::end([guest]).await;
+    TestMesh::shut_down([guest]).await;
 }
 
 /// The service drops a handler soon after its call's deadline, but callers must still get a deadline error.
@@ -77,7 +77,7 @@ async fn callers_that_time_out_get_a_deadline_error() {
             assert_eq!(failure.reason(), Reason::DeadlineExceeded, "{failure}");
         }
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[qmesh::service(name = "tests.Fragile")]
@@ -85,11 +85,11 @@ pub(crate) trait Fragile {
     async fn touch(&mut self, breaks: bool) -> u64;
 }
 
-struct Vase;
+struct FragileService;
 
-impl Fragile for Vase {
+impl Fragile for FragileService {
     async fn touch(&mut self, breaks: bool) -> u64 {
-        assert!(!breaks, "{EXPECTED}");
+        assert!(!breaks, "{EXPECTED_PANIC}");
         1
     }
 }
@@ -98,7 +98,8 @@ impl Fragile for Vase {
 async fn a_panic_resets_the_depth_and_the_age_of_the_queue() {
     expect_panics();
     let mesh = TestMesh::new();
-    let host = mesh.node("node-0").serve(FragileServer::new(|| Vase).queue(1)).start().await.unwrap();
+    let host =
+        mesh.node("node-0").serve(FragileServer::new(|| FragileService).queue(1)).start().await.unwrap();
     let client = host.client::<FragileClient>();
     assert_eq!(client.touch(true).await.unwrap_err().reason(), Reason::Panicked);
     sleep(secs(60)).await;
@@ -108,11 +109,11 @@ async fn a_panic_resets_the_depth_and_the_age_of_the_queue() {
     // The second call waits for the slot of the first one, and gets it.
     let (one, other) = tokio::join!(client.touch(false), client.touch(false));
     assert_eq!((one.unwrap(), other.unwrap()), (1, 1));
-    TestMesh::end([host]).await;
+    TestMesh::shut_down([host]).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_argument_of_a_megabyte_is_not_quoted_whole() {
+async fn an_error_truncates_a_huge_invalid_argument() {
     let mesh = TestMesh::new();
     let nodes = mesh.host_and_guest(|host| host.serve(work::server())).await;
     let start = Instant::now();
@@ -122,7 +123,7 @@ async fn an_argument_of_a_megabyte_is_not_quoted_whole() {
     assert_eq!((failure.outcome(), failure.reason()), (Outcome::NotExecuted, Reason::BadArguments));
     assert!(failure.detail().len() < 2_000 && failure.detail().contains("cannot read the arguments of `"));
     assert!(start.elapsed() < secs(1));
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[qmesh::service(name = "tests.Blocker")]
@@ -150,7 +151,7 @@ impl Blocker for Counter {
 
 /// Runs in real time, because the handler blocks the thread.
 #[tokio::test]
-async fn a_deadline_that_passes_behind_a_blocking_handler_keeps_the_call_from_running() {
+async fn a_call_that_expires_behind_a_blocking_handler_does_not_run() {
     let client = BlockerClient::local(BlockerServer::new(Counter::default)).await.unwrap();
     let (sent, late) = tokio::join!(client.block(100), client.count().timeout(millis(50)));
     sent.unwrap();

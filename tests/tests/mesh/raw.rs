@@ -42,7 +42,7 @@ struct Mute {
 
 #[qmesh::service(name = "tests.Shop")]
 trait Shop {
-    /// The caller from outside, the key, the metadata `tenant`, and the trace.
+    /// Returns the external caller, the key, the metadata `tenant`, and the trace id.
     async fn about(&self, cx: &Context) -> [String; 4];
     async fn buy(&mut self, cx: &Context, item: String) -> Result<u32, SoldOut>;
     async fn mute(&self) -> Result<(), Mute>;
@@ -50,17 +50,17 @@ trait Shop {
     #[oneway]
     async fn reset(&mut self);
     async fn sum(&self, numbers: Receiver<u64>) -> u64;
-    /// Echoes texts, and ends with a status at an empty one.
+    /// Echoes the strings. An empty string aborts the stream with a status.
     async fn echo(&self, cx: &Context, texts: Receiver<String>) -> Receiver<String>;
-    /// How many headers fit, and whether wrong ones are refused.
+    /// Adds headers of `bytes` bytes. Returns how many fit, and whether invalid ones are rejected.
     async fn crowd(&self, cx: &Context, bytes: usize) -> (usize, bool);
     async fn hang(&self);
 }
 
 #[derive(Default)]
-struct Till(u32);
+struct ShopService(u32);
 
-impl Shop for Till {
+impl Shop for ShopService {
     async fn about(&self, cx: &Context) -> [String; 4] {
         let caller = cx.on_behalf_of().unwrap_or_else(|| cx.caller()).to_string();
         let tenant = cx.metadata().get("tenant").unwrap_or_default().to_owned();
@@ -136,13 +136,13 @@ fn expected_metadata() -> AnswerMetadata {
 
 #[track_caller]
 fn value(answer: Result<RawAnswer, RawError>) -> Bytes {
-    let RawBody::Value(value) = answer.unwrap().body else { panic!("a stream") };
+    let RawBody::Value(value) = answer.unwrap().body else { panic!("expected a value, not a stream") };
     value
 }
 
 #[track_caller]
 fn items(answer: RawAnswer) -> Receiver<Bytes> {
-    let RawBody::Items(items) = answer.body else { panic!("a value") };
+    let RawBody::Items(items) = answer.body else { panic!("expected a stream, not a value") };
     items
 }
 
@@ -159,7 +159,7 @@ fn failed(answer: Result<RawAnswer, RawError>) -> (Outcome, Reason) {
 }
 
 async fn shops(mesh: &TestMesh) -> [Node; 2] {
-    mesh.host_and_guest(|host| host.serve(ShopServer::new(Till::default))).await
+    mesh.host_and_guest(|host| host.serve(ShopServer::new(ShopService::default))).await
 }
 
 #[tokio::test(start_paused = true)]
@@ -196,7 +196,7 @@ async fn a_call_has_its_caller_key_metadata_trace_and_timeout() {
         let in_msgpack = request("buy", Codec::MessagePack.encode(&("pear",)).unwrap());
         assert_eq!(value(client(node, "tests.Shop", Codec::MessagePack).call(in_msgpack).await), [1][..]);
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -217,15 +217,16 @@ async fn calls_share_one_channel() {
         );
     }
     assert_eq!(channels(), before);
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_own_error_has_its_text_and_code_and_an_answer_its_metadata() {
+async fn service_errors_carry_text_and_code_and_responses_carry_metadata() {
     let mesh = TestMesh::new();
-    let plain = |host: qmesh::NodeBuilder| host.serve(ShopServer::new(Till::default));
-    let layered =
-        ShopServer::new(Till::default).named("tests.Layered").layer(tower::layer::util::Identity::new());
+    let plain = |host: qmesh::NodeBuilder| host.serve(ShopServer::new(ShopService::default));
+    let layered = ShopServer::new(ShopService::default)
+        .named("tests.Layered")
+        .layer(tower::layer::util::Identity::new());
     let nodes = mesh.host_and_guest(|host| plain(host).serve(layered)).await;
     for (node, service) in nodes.iter().flat_map(|node| [(node, "tests.Shop"), (node, "tests.Layered")]) {
         let shop = client(node, service, Codec::Json);
@@ -259,7 +260,7 @@ async fn an_own_error_has_its_text_and_code_and_an_answer_its_metadata() {
         let typed = node.client_named::<ShopClient>(service).buy("fig").await;
         assert_eq!(typed, Err(CallError::Service(SoldOut("fig".to_owned()))));
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -290,11 +291,11 @@ async fn streams_carry_bytes_and_end_with_a_code() {
             assert_eq!(end.to_string(), "outcome unknown: DATA_LOSS:  no  way ☺ ");
         }
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_policies_judge_the_caller_from_outside_also_while_its_stream_runs() {
+async fn policies_apply_to_an_external_caller_and_to_its_open_streams() {
     let mesh = TestMesh::new();
     let nodes = shops(&mesh).await;
     for node in &nodes {
@@ -311,16 +312,16 @@ async fn the_policies_judge_the_caller_from_outside_also_while_its_stream_runs()
         }
         node.client::<ShopClient>().about().await.unwrap();
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 /// Serves the contract `Shop` without its types.
 #[derive(Clone, Default)]
-struct Stall {
+struct RawShop {
     resets: Arc<AtomicU32>,
 }
 
-impl RawService for Stall {
+impl RawService for RawShop {
     async fn call(&self, cx: &Context, call: RawCall) -> Result<RawAnswer, RawError> {
         let codec = call.codec;
         let body = match Description::of::<ShopContract>().methods[call.method].name.as_str() {
@@ -351,21 +352,21 @@ impl RawService for Stall {
             "echo" => RawBody::Items(call.upload.unwrap()),
             // A wrong response: the method should return a stream.
             "refuse" => RawBody::Value(Bytes::new()),
-            "crowd" => panic!("{}", qmesh_tests::EXPECTED),
+            "crowd" => panic!("{}", qmesh_tests::EXPECTED_PANIC),
             _ => std::future::pending().await,
         };
         Ok(body.into())
     }
 }
 
-fn stall(description: Description, stall: Stall) -> Result<Server<RawContract, Stall>, RawServerError> {
-    RawServer::new(description, &[Codec::Exact, Codec::Json], move || stall.clone())
+fn raw_shop(description: Description, shop: RawShop) -> Result<Server<RawContract, RawShop>, RawServerError> {
+    RawServer::new(description, &[Codec::Exact, Codec::Json], move || shop.clone())
 }
 
 #[tokio::test(start_paused = true)]
 async fn typed_clients_call_a_service_without_a_contract() {
-    let (mesh, state) = (TestMesh::new(), Stall::default());
-    let server = stall(Description::of::<ShopContract>(), state.clone()).unwrap();
+    let (mesh, state) = (TestMesh::new(), RawShop::default());
+    let server = raw_shop(Description::of::<ShopContract>(), state.clone()).unwrap();
     let nodes = mesh.host_and_guest(|host| host.serve(server)).await;
     for node in &nodes {
         assert_eq!(node.describe("tests.Shop").await.unwrap(), Description::of::<ShopContract>());
@@ -383,14 +384,14 @@ async fn typed_clients_call_a_service_without_a_contract() {
         assert!(passed.starts_with(&format!("00-{TRACE}-")) && passed.ends_with("-01"), "{passed}");
     }
     assert_eq!(state.resets.load(Relaxed), 4);
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_service_without_a_contract_has_outcomes_policies_and_changes() {
+async fn a_raw_service_reports_outcomes_and_changes_and_obeys_policies() {
     qmesh_tests::expect_panics();
     let mesh = TestMesh::new();
-    let server = stall(Description::of::<ShopContract>(), Stall::default()).unwrap();
+    let server = raw_shop(Description::of::<ShopContract>(), RawShop::default()).unwrap();
     let server = server.authorize(|caller, _, method| {
         if caller.name() == "ada" && method == "sum" { Decision::Deny } else { Decision::Allow }
     });
@@ -418,19 +419,19 @@ async fn a_service_without_a_contract_has_outcomes_policies_and_changes() {
             assert_eq!(failed(shop.call(request).await), expected);
         }
         value(shop.call(request("about", "{}")).await);
-        let unspoken =
+        let unknown_codec =
             client(node, "tests.Shop", Codec::MessagePack).call(request("about", &b"\x90"[..])).await;
-        assert_eq!(failed(unspoken), (Outcome::NotExecuted, Reason::UnknownCodec));
+        assert_eq!(failed(unknown_codec), (Outcome::NotExecuted, Reason::UnknownCodec));
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[test]
-fn a_wrong_description_is_refused_and_an_equal_one_takes_no_more_memory() {
+fn invalid_descriptions_are_rejected_and_equal_ones_are_stored_once() {
     let changed = |change: &dyn Fn(&mut Description)| {
         let mut description = Description::of::<ShopContract>();
         change(&mut description);
-        stall(description, Stall::default()).map(drop)
+        raw_shop(description, RawShop::default()).map(drop)
     };
     assert!(matches!(changed(&|all| all.service = "two words".to_owned()), Err(RawServerError::Name(_))));
     assert_eq!(
@@ -445,7 +446,8 @@ fn a_wrong_description_is_refused_and_an_equal_one_takes_no_more_memory() {
         let wrong = changed(&|all| all.methods[0].signature = signature.to_owned());
         assert_eq!(wrong, Err(RawServerError::Signature("about".to_owned())), "{signature}");
     }
-    // Three of these fit within the limit, and leave capacity for the other tests.
+    // Three distinct signatures of 1 MiB fit within the process-wide limit, and leave capacity for the other
+    // tests.
     let large = |letter: &str| {
         changed(&|all| all.methods[0].signature = format!("about() -> {}", letter.repeat(1 << 20)))
     };

@@ -14,18 +14,18 @@ trait Desk {
     async fn read(&self) -> u64;
     #[oneway]
     async fn knock(&self);
-    /// Numbers without end.
+    /// Returns an endless stream of numbers.
     async fn follow(&self, cx: &Context) -> Receiver<u64>;
-    /// As `follow`, for a rule of its own.
+    /// Like `follow`. A second method, so that a rule can allow one and deny the other.
     async fn listen(&self, cx: &Context) -> Receiver<u64>;
     /// The sum of a stream that may have no end.
     async fn add(&self, numbers: Receiver<u64>) -> u64;
 }
 
 #[derive(Default)]
-struct Clerk;
+struct DeskService;
 
-impl Desk for Clerk {
+impl Desk for DeskService {
     async fn read(&self) -> u64 {
         7
     }
@@ -58,7 +58,8 @@ fn rules(calls: &[&str]) -> Rules {
 }
 
 async fn nodes(mesh: &TestMesh) -> [Node; 2] {
-    mesh.host_and_guest(|host| host.authorize_by(rules(&["*"])).serve(DeskServer::new(Clerk::default))).await
+    mesh.host_and_guest(|host| host.authorize_by(rules(&["*"])).serve(DeskServer::new(DeskService::default)))
+        .await
 }
 
 /// A plain call and a one-way send.
@@ -81,7 +82,7 @@ async fn a_permission_can_be_revoked_and_granted_again_on_an_open_channel() {
         assert!(short_calls(node).await.iter().all(Result::is_ok));
     }
     nodes[0].authorize_by(rules(&["tests.Desk/follow"]));
-    // The sender of one-way sends is notified of its permissions by a frame, which takes time to arrive.
+    // Wait for the frame that tells the sender of one-way sends its new permissions.
     sleep(millis(5)).await;
     for node in &nodes {
         for called in short_calls(node).await {
@@ -93,7 +94,7 @@ async fn a_permission_can_be_revoked_and_granted_again_on_an_open_channel() {
     for node in &nodes {
         assert!(short_calls(node).await.iter().all(Result::is_ok), "{}", node.name());
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -102,13 +103,13 @@ async fn streams_that_are_now_forbidden_end_and_all_others_go_on() {
     let nodes = nodes(&mesh).await;
     // The host also calls its own service. These streams use no channel.
     for caller in &nodes {
-        cut_and_go_on(&nodes[0], caller).await;
+        assert_only_forbidden_streams_end(&nodes[0], caller).await;
         nodes[0].authorize_by(rules(&["*"]));
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
-async fn cut_and_go_on(host: &Node, caller: &Node) {
+async fn assert_only_forbidden_streams_end(host: &Node, caller: &Node) {
     let (refused, desk) = (host.counts().refused_calls, caller.client::<DeskClient>());
     let (mut forbidden, mut allowed) = (desk.follow().await.unwrap(), desk.listen().await.unwrap());
     let adding = desk.add(endless());
@@ -132,7 +133,7 @@ async fn cut_and_go_on(host: &Node, caller: &Node) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn streams_by_the_names_of_methods_end_too() {
+async fn forbidden_streams_of_dynamic_calls_end_too() {
     let mesh = TestMesh::new();
     let nodes = nodes(&mesh).await;
     for caller in &nodes {
@@ -148,17 +149,17 @@ async fn streams_by_the_names_of_methods_end_too() {
         check_refused(&cut, Outcome::Unknown, caller);
         nodes[0].authorize_by(rules(&["*"]));
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_policy_over_shared_state_is_evaluated_again_on_reauthorize() {
     let (mesh, is_open) = (TestMesh::new(), Arc::new(AtomicBool::new(true)));
-    let asked = Arc::clone(&is_open);
+    let policy_flag = Arc::clone(&is_open);
     let policy = move |_: &qmesh::Caller, _: &str, _: &str| {
-        if asked.load(Relaxed) { Decision::Allow } else { Decision::Deny }
+        if policy_flag.load(Relaxed) { Decision::Allow } else { Decision::Deny }
     };
-    let server = DeskServer::new(Clerk::default).authorize(policy);
+    let server = DeskServer::new(DeskService::default).authorize(policy);
     let nodes = mesh.host_and_guest(|host| host.serve(server)).await;
     let desk = nodes[1].client::<DeskClient>();
     desk.read().await.unwrap();
@@ -166,5 +167,5 @@ async fn a_policy_over_shared_state_is_evaluated_again_on_reauthorize() {
     desk.read().await.expect("the decision is cached until `reauthorize`");
     nodes[0].reauthorize();
     check_refused(&desk.read().await.unwrap_err(), Outcome::NotExecuted, &nodes[1]);
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }

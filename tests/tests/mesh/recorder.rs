@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use qmesh::{Config, Context, Failure, Node, NodeBuilder, Reason, Receiver, SpanInfo, TraceFilter};
-use qmesh_tests::{EXPECTED, TestMesh, expect_panics, millis, secs, watch};
+use qmesh_tests::{EXPECTED_PANIC, TestMesh, expect_panics, millis, secs, watch};
 use tokio::time::sleep;
 
 #[qmesh::service(name = "tests.Front")]
@@ -48,7 +48,7 @@ impl Front for Service {
 
 impl Back for Service {
     async fn panics(&self) -> u64 {
-        panic!("{EXPECTED}")
+        panic!("{EXPECTED_PANIC}")
     }
 }
 
@@ -59,7 +59,7 @@ fn with_trace_rate(builder: NodeBuilder, per_second: u32) -> NodeBuilder {
 }
 
 /// The nodes `back`, `front` and `caller`. `per_second` sets how many traces each retains per second.
-async fn three(mesh: &TestMesh, per_second: [u32; 3]) -> [Node; 3] {
+async fn three_nodes(mesh: &TestMesh, per_second: [u32; 3]) -> [Node; 3] {
     let [back, front, caller] = per_second;
     let back = with_trace_rate(mesh.node("node-0"), back).serve(BackServer::new(|| Service));
     let front = with_trace_rate(mesh.node("front"), front).serve(FrontServer::new(|| Service));
@@ -68,7 +68,7 @@ async fn three(mesh: &TestMesh, per_second: [u32; 3]) -> [Node; 3] {
         front.start().await.unwrap(),
         with_trace_rate(mesh.node("caller"), caller).start().await.unwrap(),
     ];
-    watch::agree(&nodes, secs(10)).await;
+    watch::converged(&nodes, secs(10)).await;
     nodes
 }
 
@@ -85,26 +85,26 @@ fn spans(nodes: &[Node], trace: &str) -> Vec<SpanInfo> {
 
 /// The spans as lines, each below its parent.
 fn tree(spans: &[SpanInfo]) -> Vec<String> {
-    fn below(spans: &[SpanInfo], parent: Option<&str>, depth: usize, lines: &mut Vec<String>) {
+    fn render_children(spans: &[SpanInfo], parent: Option<&str>, depth: usize, lines: &mut Vec<String>) {
         let mut children: Vec<_> = spans.iter().filter(|span| span.parent.as_deref() == parent).collect();
         children.sort_by_key(|span| span.unix_us);
         for span in children {
             let SpanInfo { node, kind, name, status, .. } = span;
             lines.push(format!("{}{node}: {kind} {name} {status}", "  ".repeat(depth)).trim_end().to_owned());
-            below(spans, Some(&span.span), depth + 1, lines);
+            render_children(spans, Some(&span.span), depth + 1, lines);
         }
     }
     let mut lines = Vec::new();
-    below(spans, None, 0, &mut lines);
+    render_children(spans, None, 0, &mut lines);
     assert_eq!(lines.len(), spans.len(), "parents are missing: {lines:#?} of {spans:#?}");
     lines
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failed_call_across_three_nodes_is_kept_by_each_of_them() {
+async fn a_failed_call_across_three_nodes_is_retained_by_each_node() {
     expect_panics();
     let mesh = TestMesh::new();
-    let nodes = three(&mesh, [50, 50, 50]).await;
+    let nodes = three_nodes(&mesh, [50, 50, 50]).await;
     assert!(nodes[2].client::<FrontClient>().breaks().await.is_err());
     sleep(millis(10)).await;
     let failed = nodes[1].traces(&with_outcome("panicked"));
@@ -136,13 +136,13 @@ async fn a_failed_call_across_three_nodes_is_kept_by_each_of_them() {
     assert_eq!(attempt.attributes["qmesh.candidates"], serde_json::json!(["front 0 connected"]));
     assert_eq!(attempt.attributes["qmesh.path"], "memory");
     assert_eq!(attempt.attributes["qmesh.retries.left"], 8);
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_call_stays_after_thousands_of_fast_ones() {
+async fn a_slow_call_is_still_retained_after_thousands_of_fast_ones() {
     let mesh = TestMesh::new();
-    let nodes = three(&mesh, [100_000; 3]).await;
+    let nodes = three_nodes(&mesh, [100_000; 3]).await;
     let client = nodes[2].client::<FrontClient>();
     client.fast().await.unwrap();
     client.slow().await.unwrap();
@@ -152,45 +152,45 @@ async fn a_slow_call_stays_after_thousands_of_fast_ones() {
     let mut slow = TraceFilter::default();
     slow.min_ms = 100;
     for node in [&nodes[1], &nodes[2]] {
-        let kept = node.traces(&slow);
-        assert_eq!(kept.len(), 1, "{kept:#?}");
-        assert_eq!(kept[0].method, "slow");
-        assert!((150_000..200_000).contains(&kept[0].duration_us), "{kept:#?}");
+        let retained = node.traces(&slow);
+        assert_eq!(retained.len(), 1, "{retained:#?}");
+        assert_eq!(retained[0].method, "slow");
+        assert!((150_000..200_000).contains(&retained[0].duration_us), "{retained:#?}");
     }
     let all = spans(&nodes, &nodes[1].traces(&slow)[0].trace);
     assert_eq!(tree(&all).len(), 5);
     let mut everything = TraceFilter::default();
     everything.max = u32::MAX;
     assert_eq!(nodes[1].traces(&everything).len(), 1024, "the limit of one response");
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn whole_traces_are_retained_at_the_configured_rate() {
     let mesh = TestMesh::new();
-    let nodes = three(&mesh, [10, 10, 10]).await;
+    let nodes = three_nodes(&mesh, [10, 10, 10]).await;
     let client = nodes[2].client::<FrontClient>();
     sleep(secs(1)).await;
     for _ in 0..3000 {
         client.fast().await.unwrap();
         sleep(millis(1)).await;
     }
-    let kept = nodes[2].traces(&TraceFilter::default());
+    let retained = nodes[2].traces(&TraceFilter::default());
     // An initial burst of one second's traces, plus the traces of the three seconds or so that the calls
     // took.
-    assert!((38..=42).contains(&kept.len()), "{}", kept.len());
-    assert_eq!(nodes[1].traces(&TraceFilter::default()).len(), kept.len());
-    for call in &kept {
+    assert!((38..=42).contains(&retained.len()), "{}", retained.len());
+    assert_eq!(nodes[1].traces(&TraceFilter::default()).len(), retained.len());
+    for call in &retained {
         assert_eq!(tree(&spans(&nodes, &call.trace)).len(), 5);
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_retains_no_traces_still_propagates_them() {
     expect_panics();
     let mesh = TestMesh::new();
-    let nodes = three(&mesh, [50, 0, 50]).await;
+    let nodes = three_nodes(&mesh, [50, 0, 50]).await;
     let client = nodes[2].client::<FrontClient>();
     client.fast().await.unwrap();
     assert!(client.breaks().await.is_err());
@@ -213,19 +213,19 @@ async fn a_node_that_retains_no_traces_still_propagates_them() {
         "      node-0: internal handler panicked",
     ];
     assert_eq!(tree(&spans(&nodes, &call.trace)), expected);
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn sends_and_calls_with_streams_are_kept_and_so_are_calls_within_a_node() {
+async fn one_way_streaming_and_local_calls_are_retained() {
     let mesh = TestMesh::new();
-    let nodes = three(&mesh, [50; 3]).await;
+    let nodes = three_nodes(&mesh, [50; 3]).await;
     let client = nodes[2].client::<FrontClient>();
     client.tell().await.unwrap();
     client.tell().try_send().unwrap();
     client.download().await.unwrap().collect().await.unwrap();
-    let within = nodes[1].client::<FrontClient>();
-    within.fast().await.unwrap();
+    let local_client = nodes[1].client::<FrontClient>();
+    local_client.fast().await.unwrap();
     nodes[2].call_json("tests.Front", "fast", &serde_json::json!({}), secs(1)).await.unwrap();
     sleep(millis(10)).await;
     let summaries = |node: &Node| {
@@ -248,13 +248,13 @@ async fn sends_and_calls_with_streams_are_kept_and_so_are_calls_within_a_node() 
     let here = spans(&nodes, &here.trace);
     assert_eq!(tree(&here).len(), 5);
     assert!(here.iter().any(|span| span.attributes.get("qmesh.path") == Some(&"here".into())));
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failed_call_that_was_not_kept_leaves_one_span() {
+async fn a_failed_call_that_was_not_sampled_leaves_one_span() {
     let mesh = TestMesh::new();
-    let nodes = three(&mesh, [1, 1, 1]).await;
+    let nodes = three_nodes(&mesh, [1, 1, 1]).await;
     let client = nodes[2].client::<FrontClient>();
     client.fast().await.unwrap();
     let failure = client.slow().timeout(millis(60)).await.unwrap_err();
@@ -273,7 +273,7 @@ async fn a_failed_call_that_was_not_kept_leaves_one_span() {
         assert!(client.slow().timeout(Duration::ZERO).await.is_err());
     }
     assert_eq!(nodes[2].traces(&with_outcome("failed")).len(), 100);
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -284,10 +284,10 @@ async fn a_refused_call_is_retained_by_the_serving_node() {
         with_trace_rate(mesh.node("node-0"), 50).serve(front).start().await.unwrap(),
         with_trace_rate(mesh.node("caller"), 0).start().await.unwrap(),
     ];
-    watch::agree(&nodes, secs(10)).await;
+    watch::converged(&nodes, secs(10)).await;
     assert_eq!(nodes[1].client::<FrontClient>().fast().await.unwrap_err().reason(), Reason::Refused);
     let refused = nodes[0].traces(&with_outcome("refused"));
     assert_eq!(refused.len(), 1, "{refused:#?}");
     assert_eq!((&*refused[0].kind, refused[0].peer.as_deref()), ("server", Some("caller")));
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }

@@ -12,7 +12,7 @@ use qmesh_tests::{
 };
 use tokio::time::sleep;
 
-/// Node 1 has the service.
+/// A mesh in which the nodes `relays` each relay up to `sessions` sessions. Node 1 has the service.
 fn with_relays(relays: &'static [usize], sessions: usize) -> MeshBuilder {
     Mesh::builder().furnish(move |site, node| {
         let node = node.configure(|config| {
@@ -67,7 +67,7 @@ fn a_session_moves_to_a_relay_and_back_without_a_failed_call() {
 }
 
 #[test]
-fn a_second_relay_takes_over_and_other_nodes_do_not() {
+fn a_second_relay_takes_over_but_ordinary_nodes_never_relay() {
     each_seed(seeds(0..4, None), async |seed| {
         let mesh = with_relays(&[2, 3], 8).nodes(5).seed(seed).build().await;
         mesh.cut(0, 1);
@@ -111,8 +111,8 @@ fn in_a_large_mesh_every_node_finds_the_relay_and_unused_sessions_end() {
             assert_eq!(mesh.client::<WorkClient>(caller).whoami().await.unwrap(), "node-1");
         }
         sleep(secs(100)).await;
-        let kept = (2..19).filter(|caller| path(&mesh.node(*caller)).is_some()).count();
-        assert!(kept <= 4, "{kept} sessions stay, and a node has four neighbours");
+        let open_sessions = (2..19).filter(|caller| path(&mesh.node(*caller)).is_some()).count();
+        assert!(open_sessions <= 4, "{open_sessions} sessions stay, and a node has four neighbours");
         mesh.shutdown().await;
     });
 }

@@ -8,7 +8,7 @@ use std::sync::{
 use futures_util::future::join_all;
 use qmesh::{Config, Context, Node, Outcome, Reason, RestartPolicy};
 use qmesh_tests::{
-    Background, EXPECTED, TestMesh, expect_panics, millis, secs, spawn, watch,
+    Background, EXPECTED_PANIC, TestMesh, expect_panics, millis, secs, spawn, watch,
     work::{self, WorkClient},
 };
 use tokio::time::{Instant, timeout};
@@ -24,20 +24,20 @@ pub(crate) trait Risky {
 
 /// Panics at each call if `panics` is set.
 #[derive(Clone, Default)]
-struct Risk {
+struct RiskyService {
     panics: bool,
     runs: Arc<AtomicU64>,
 }
 
-impl Risk {
+impl RiskyService {
     fn run(&self, cx: &Context) -> String {
         self.runs.fetch_add(1, Relaxed);
-        assert!(!self.panics, "{EXPECTED}");
+        assert!(!self.panics, "{EXPECTED_PANIC}");
         cx.node().to_owned()
     }
 }
 
-impl Risky for Risk {
+impl Risky for RiskyService {
     async fn read(&self, cx: &Context) -> String {
         self.run(cx)
     }
@@ -48,7 +48,7 @@ impl Risky for Risk {
 }
 
 /// Restarts the service after every panic.
-fn forever() -> RestartPolicy {
+fn always_restart() -> RestartPolicy {
     RestartPolicy {
         intensity: u32::MAX,
         backoff_min: millis(1),
@@ -57,23 +57,27 @@ fn forever() -> RestartPolicy {
     }
 }
 
-async fn risky_node(mesh: &TestMesh, name: &str, risk: &Risk) -> Node {
+async fn risky_node(mesh: &TestMesh, name: &str, risky: &RiskyService) -> Node {
     expect_panics();
-    let risk = risk.clone();
-    mesh.node(name).serve(RiskyServer::new(move || risk.clone()).restart(forever())).start().await.unwrap()
+    let risky = risky.clone();
+    mesh.node(name)
+        .serve(RiskyServer::new(move || risky.clone()).restart(always_restart()))
+        .start()
+        .await
+        .unwrap()
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_call_of_unknown_outcome_is_retried_only_if_idempotent() {
     let mesh = TestMesh::new();
-    let (bad, good) = (Risk { panics: true, ..Risk::default() }, Risk::default());
+    let (bad, good) = (RiskyService { panics: true, ..RiskyService::default() }, RiskyService::default());
     let nodes = [
         risky_node(&mesh, "node-0", &bad).await,
         risky_node(&mesh, "good", &good).await,
         mesh.node("reader").start().await.unwrap(),
         mesh.node("writer").start().await.unwrap(),
     ];
-    watch::agree(&nodes, secs(10)).await;
+    watch::converged(&nodes, secs(10)).await;
     let runs = || bad.runs.load(Relaxed) + good.runs.load(Relaxed);
 
     let reader = nodes[2].client::<RiskyClient>();
@@ -97,7 +101,7 @@ async fn a_call_of_unknown_outcome_is_retried_only_if_idempotent() {
     }
     assert!(unknown > 0, "some writes went to the bad instance");
     assert_eq!(runs() - before, CALLS, "each write ran exactly once");
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -107,7 +111,7 @@ async fn a_call_that_was_not_executed_is_repeated_elsewhere_for_any_method() {
     let wide = mesh.node("wide").serve(work::server()).start().await.unwrap();
     let guest = mesh.node("guest").start().await.unwrap();
     let nodes = [narrow, wide, guest];
-    watch::agree(&nodes, secs(10)).await;
+    watch::converged(&nodes, secs(10)).await;
 
     // The queue of `narrow` has a single slot, and this call takes it.
     let busy = nodes[0].client::<WorkClient>();
@@ -122,13 +126,13 @@ async fn a_call_that_was_not_executed_is_repeated_elsewhere_for_any_method() {
     assert!(start.elapsed() < secs(3), "{:?}", start.elapsed());
     assert!(nodes[2].counts().retries > 0, "some calls were rejected by `narrow` first");
     assert_eq!(busy.await.unwrap().unwrap(), 1);
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_budget_bounds_the_retries() {
     let mesh = TestMesh::new();
-    let bad = Risk { panics: true, ..Risk::default() };
+    let bad = RiskyService { panics: true, ..RiskyService::default() };
     let mut config = Config::local();
     config.retry_share = 0.1;
     config.retries_per_second = 1;
@@ -137,9 +141,9 @@ async fn a_budget_bounds_the_retries() {
         risky_node(&mesh, "also-bad", &bad).await,
         mesh.node("guest").config(config).start().await.unwrap(),
     ];
-    watch::agree(&nodes, secs(10)).await;
-    // If both nodes dialled, one of their two sessions closes now. A call on that session would not
-    // be sent, and would count as a retry.
+    watch::converged(&nodes, secs(10)).await;
+    // Wait for a duplicate session to close, in case both nodes dialled. A call on that session would not be
+    // sent, and would count as a retry.
     tokio::time::sleep(secs(1)).await;
     let client = nodes[2].client::<RiskyClient>();
     for _ in 0..CALLS {
@@ -150,14 +154,14 @@ async fn a_budget_bounds_the_retries() {
     let (retries, bound) = (nodes[2].counts().retries, CALLS / 10 + 10 + 10);
     assert!((1..=bound).contains(&retries), "{retries} retries; the budget grants {bound}");
     assert_eq!(bad.runs.load(Relaxed), CALLS + retries, "each attempt ran once");
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_call_waits_for_an_endpoint_until_its_deadline() {
     let mesh = TestMesh::new();
-    let lobby = mesh.node("node-0").start().await.unwrap();
-    let client = lobby.client::<WorkClient>();
+    let seed_node = mesh.node("node-0").start().await.unwrap();
+    let client = seed_node.client::<WorkClient>();
     let start = Instant::now();
     let failure = client.whoami().timeout(secs(3)).await.unwrap_err();
     assert_eq!((failure.outcome(), failure.reason()), (Outcome::NotSent, Reason::NoEndpoint), "{failure}");
@@ -167,22 +171,22 @@ async fn a_call_waits_for_an_endpoint_until_its_deadline() {
     tokio::time::sleep(secs(5)).await;
     let late = mesh.node("late").serve(work::server()).start().await.unwrap();
     assert_eq!(waiting.await.unwrap().unwrap(), "late");
-    TestMesh::end([late, lobby]).await;
+    TestMesh::shut_down([late, seed_node]).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_drains_under_load_fails_no_call() {
     let mesh = TestMesh::new();
-    let lobby = mesh.node("node-0").start().await.unwrap();
+    let seed_node = mesh.node("node-0").start().await.unwrap();
     let serve = async |name: &str| mesh.node(name).serve(work::server()).start().await.unwrap();
     let stay = [serve("one").await, serve("two").await];
     let guest = mesh.node("guest").start().await.unwrap();
     let client = guest.client::<WorkClient>();
     // No call may fail, idempotent or not, `&self` or `&mut self`: a refused call was not executed, and an
     // accepted call is finished.
-    let turn = Arc::new(AtomicBool::new(false));
+    let alternator = Arc::new(AtomicBool::new(false));
     let load = Background::start(32, millis(1), move || {
-        let (client, idempotent) = (client.clone(), turn.fetch_xor(true, Relaxed));
+        let (client, idempotent) = (client.clone(), alternator.fetch_xor(true, Relaxed));
         async move {
             if idempotent { client.pause(20).await } else { client.add(1, 1).await.map(|_| String::new()) }
         }
@@ -190,27 +194,27 @@ async fn a_node_that_drains_under_load_fails_no_call() {
     for round in 0..5 {
         let name = format!("drains-{round}");
         let drains = serve(&name).await;
-        load.served_by(&name).await;
+        load.wait_until_served_by(&name).await;
         timeout(secs(5), drains.shutdown()).await.expect("a drain ends");
         watch::until(&guest, secs(1), "the node has left", |view| view.nodes().all(|node| node.name != name))
             .await;
-        load.answers(100).await;
+        load.wait_for_answers(100).await;
     }
     let tally = load.stop().await;
     println!("5 drains: {} calls", tally.answered());
     tally.assert_no_failure();
-    TestMesh::end(stay.into_iter().chain([guest, lobby])).await;
+    TestMesh::shut_down(stay.into_iter().chain([guest, seed_node])).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_unreachable_endpoint_fails_no_call() {
     let mesh = TestMesh::new();
-    let lobby = mesh.node("node-0").start().await.unwrap();
+    let seed_node = mesh.node("node-0").start().await.unwrap();
     // The guest knows both endpoints through gossip, but cannot reach `behind`.
     mesh.network.cut("guest", "behind");
     let serve = async |name: &str| mesh.node(name).serve(work::server()).start().await.unwrap();
     let nodes =
-        [lobby, serve("near").await, serve("behind").await, mesh.node("guest").start().await.unwrap()];
+        [seed_node, serve("near").await, serve("behind").await, mesh.node("guest").start().await.unwrap()];
     watch::endpoints(&nodes[3], "tests.Work", 2).await;
     let client = nodes[3].client::<WorkClient>();
     for _ in 0..50 {
@@ -219,5 +223,5 @@ async fn an_unreachable_endpoint_fails_no_call() {
         assert!(start.elapsed() < millis(1_500), "{:?}", start.elapsed());
         tokio::time::sleep(millis(50)).await;
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }

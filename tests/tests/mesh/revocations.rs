@@ -48,26 +48,26 @@ async fn until_known(nodes: &[&Node], wanted: &[&str], limit: Duration) {
 }
 
 /// Reads an endless stream until it is aborted.
-async fn until_cut(mut ticks: Receiver<u64>) {
+async fn until_aborted(mut ticks: Receiver<u64>) {
     let reading = async { while ticks.recv().await.is_ok_and(|tick| tick.is_some()) {} };
     timeout(EXCLUSION_MAX, reading).await.expect("the stream ends");
 }
 
 /// How often the node has reported a revocation.
-fn reports(node: &Node) -> usize {
+fn revocation_events(node: &Node) -> usize {
     let mut events = node.events();
     let reported = std::iter::from_fn(|| events.next().now_or_never().flatten());
     reported.filter(|reported| matches!(reported.event, MeshEvent::Revoked { .. })).count()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_revoked_node_is_out_within_seconds_and_a_new_certificate_lets_it_in_again() {
+async fn a_revoked_node_is_excluded_within_seconds_and_rejoins_with_a_new_certificate() {
     for protocol in [GossipProtocol::Chitchat, GossipProtocol::Pulse] {
-        out_and_in_again(protocol).await;
+        revoke_and_rejoin(protocol).await;
     }
 }
 
-async fn out_and_in_again(protocol: GossipProtocol) {
+async fn revoke_and_rejoin(protocol: GossipProtocol) {
     let mesh = TestMesh::new();
     let node = |name: &str| {
         let mut config = Config::local();
@@ -82,10 +82,10 @@ async fn out_and_in_again(protocol: GossipProtocol) {
 
     first.revoke(&mesh.authority.revoke("thief", Role::Node).unwrap()).unwrap();
     until_known(&[&first, &second], &["node-0", "node-1"], EXCLUSION_MAX).await;
-    until_cut(ticks).await;
+    until_aborted(ticks).await;
     sleep(REJOIN_WAIT).await;
     assert_eq!([names(&first), names(&second)], [["node-0", "node-1"], ["node-0", "node-1"]]);
-    assert_eq!([reports(&first), reports(&second)], [1, 1]);
+    assert_eq!([revocation_events(&first), revocation_events(&second)], [1, 1]);
     thief.shutdown().await;
 
     let issued = mesh.authority.issue("thief", Role::Node).unwrap();
@@ -93,17 +93,17 @@ async fn out_and_in_again(protocol: GossipProtocol) {
     let identity = Identity::pem(issued.certificate_pem(), &key, issued.authority_pem()).unwrap();
     let renewed = TestMesh::start_once_free(|| node("thief").identity(identity.clone())).await;
     until_known(&[&first, &second, &renewed], &["node-0", "node-1", "thief"], secs(10)).await;
-    TestMesh::end([first, second, renewed]).await;
+    TestMesh::shut_down([first, second, renewed]).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn streams_that_a_revoked_node_reads_end() {
+async fn streams_to_a_revoked_node_are_aborted() {
     let mesh = TestMesh::new();
     let [host, guest] = mesh.host_and_guest(|host| host.serve(server())).await;
     let ticks = guest.client::<TickerClient>().ticks().await.unwrap();
     host.revoke(&mesh.authority.revoke("guest", Role::Node).unwrap()).unwrap();
-    until_cut(ticks).await;
-    TestMesh::end([host, guest]).await;
+    until_aborted(ticks).await;
+    TestMesh::shut_down([host, guest]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -116,7 +116,7 @@ async fn a_node_learns_from_its_peers_what_was_revoked_before_its_start() {
     let late = mesh.node("late").seed(Address::memory("thief")).start().await.unwrap();
     sleep(REJOIN_WAIT).await;
     assert_eq!([names(&first), names(&late)], [["late", "node-0"], ["late", "node-0"]]);
-    TestMesh::end([first, late, thief]).await;
+    TestMesh::shut_down([first, late, thief]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -127,11 +127,11 @@ async fn a_restarted_node_still_refuses_what_was_revoked() {
     let thief = mesh.node("thief").start().await.unwrap();
     until_known(&[&first], &["node-0", "thief"], secs(10)).await;
     first.revoke(&mesh.authority.revoke("thief", Role::Node).unwrap()).unwrap();
-    TestMesh::end([first]).await;
+    TestMesh::shut_down([first]).await;
     let first = TestMesh::start_once_free(start).await;
     sleep(REJOIN_WAIT).await;
     assert_eq!(names(&first), ["node-0"], "the revoked node has rejoined");
-    TestMesh::end([first, thief]).await;
+    TestMesh::shut_down([first, thief]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -142,7 +142,7 @@ async fn a_list_of_another_authority_changes_nothing() {
     nodes[0].revoke(&stranger.revoke("guest", Role::Node).unwrap()).unwrap_err();
     sleep(EXCLUSION_MAX).await;
     assert_eq!(names(&nodes[0]), ["guest", "node-0"]);
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -156,11 +156,11 @@ async fn a_member_that_announces_lists_and_withholds_them_causes_no_delay() {
         control.writer.write_all(stranger::list_announcement(authority, u64::MAX)).await.unwrap();
         // The host requests that list, and gets no response.
         sleep(millis(300)).await;
-        let revoked = reports(&host);
+        let revoked = revocation_events(&host);
         guest.revoke(&mesh.authority.revoke("thief", Role::Node).unwrap()).unwrap();
-        watch::within(millis(500), "the host has the list", || reports(&host) > revoked).await;
+        watch::within(millis(500), "the host has the list", || revocation_events(&host) > revoked).await;
     }
-    TestMesh::end([host, guest]).await;
+    TestMesh::shut_down([host, guest]).await;
 }
 
 /// A CA, and a copy of its directory on another host.
@@ -175,7 +175,7 @@ fn two_copies(dir: &std::path::Path) -> [Authority; 2] {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_two_copies_of_the_authority_have_revoked_is_refused_by_the_whole_mesh() {
+async fn revocations_by_two_copies_of_the_ca_apply_to_the_whole_mesh() {
     let (mesh, dir) = (TestMesh::new(), tempfile::tempdir().unwrap());
     let [office, safe] = two_copies(dir.path());
     let identity = Identity::issued_by(&office);
@@ -193,12 +193,12 @@ async fn what_two_copies_of_the_authority_have_revoked_is_refused_by_the_whole_m
     until_known(&[&first, &second], &["node-0", "node-1"], EXCLUSION_MAX).await;
 
     // A node that holds the CA's key merges the two lists.
-    let keeper = mesh.node("keeper").identity(Identity::open(dir.path().join("office")).unwrap());
-    let keeper = keeper.start().await.unwrap();
-    let union = || office.revocations().unwrap().is_some_and(|list| list.revoked().len() == 2);
-    watch::within(EXCLUSION_MAX, "the lists are merged", union).await;
+    let ca_node = mesh.node("keeper").identity(Identity::open(dir.path().join("office")).unwrap());
+    let ca_node = ca_node.start().await.unwrap();
+    let is_merged = || office.revocations().unwrap().is_some_and(|list| list.revoked().len() == 2);
+    watch::within(EXCLUSION_MAX, "the lists are merged", is_merged).await;
     sleep(REJOIN_WAIT).await;
     assert_eq!([names(&first), names(&second)], [["keeper", "node-0", "node-1"]; 2]);
-    TestMesh::end([first, second, keeper]).await;
-    TestMesh::end(thieves).await;
+    TestMesh::shut_down([first, second, ca_node]).await;
+    TestMesh::shut_down(thieves).await;
 }

@@ -23,9 +23,9 @@ mod old {
     }
 
     #[derive(Default)]
-    pub(crate) struct Shed(u32);
+    pub(crate) struct OldDepot(u32);
 
-    impl Depot for Shed {
+    impl Depot for OldDepot {
         async fn weigh(&self, cx: &Context, _parcel: Parcel) -> String {
             tokio::time::sleep(std::time::Duration::from_millis(5)).await;
             cx.node().to_owned()
@@ -60,9 +60,9 @@ mod new {
     }
 
     #[derive(Default)]
-    pub(crate) struct Hall(u32, bool);
+    pub(crate) struct NewDepot(u32, bool);
 
-    impl Depot for Hall {
+    impl Depot for NewDepot {
         async fn count(&mut self, cx: &Context) -> String {
             cx.node().to_owned()
         }
@@ -90,13 +90,13 @@ enum Version {
 
 fn serve(builder: NodeBuilder, version: Version) -> NodeBuilder {
     match version {
-        Version::Old => builder.serve(old::DepotServer::new(old::Shed::default)),
-        Version::New => builder.serve(new::DepotServer::new(new::Hall::default)),
+        Version::Old => builder.serve(old::DepotServer::new(old::OldDepot::default)),
+        Version::New => builder.serve(new::DepotServer::new(new::NewDepot::default)),
     }
 }
 
 /// Callers with clients of the old and the new version.
-fn callers(guest: &Node, pace: Duration) -> [Background; 2] {
+fn callers(guest: &Node, interval: Duration) -> [Background; 2] {
     let (old, new) = (guest.client::<old::DepotClient>(), guest.client::<new::DepotClient>());
     let old = move || {
         let old = old.clone();
@@ -112,20 +112,24 @@ fn callers(guest: &Node, pace: Duration) -> [Background; 2] {
             new.store(new::Parcel { weight: 1, fragile: true }).await
         }
     };
-    [Background::start(8, pace, old), Background::start(8, pace, new)]
+    [Background::start(8, interval, old), Background::start(8, interval, new)]
 }
 
 /// Replaces three endpoints of the version `from` by endpoints of the version `to`, under load.
 /// Returns the number of answered calls.
-async fn roll(node: impl Fn(&str) -> NodeBuilder, [from, to]: [Version; 2], pace: Duration) -> u64 {
+async fn rolling_restart(
+    node: impl Fn(&str) -> NodeBuilder,
+    [from, to]: [Version; 2],
+    interval: Duration,
+) -> u64 {
     let mut endpoints = Vec::new();
     for name in ["one", "two", "three"] {
         endpoints.push((name, serve(node(name), from).start().await.unwrap()));
     }
     let guest = node("guest").start().await.unwrap();
     watch::endpoints(&guest, "tests.Depot", 3).await;
-    let load = callers(&guest, pace);
-    let counting = async |guest: &Node| -> Result<(), Failure> {
+    let load = callers(&guest, interval);
+    let call_new_methods = async |guest: &Node| -> Result<(), Failure> {
         let client = guest.client::<new::DepotClient>();
         for _ in 0..20 {
             client.count().await?;
@@ -133,24 +137,24 @@ async fn roll(node: impl Fn(&str) -> NodeBuilder, [from, to]: [Version; 2], pace
         }
         Ok(())
     };
-    let mut again = Vec::new();
+    let mut restarted = Vec::new();
     for (name, endpoint) in endpoints {
         for load in &load {
-            load.served_by(name).await;
+            load.wait_until_served_by(name).await;
         }
         if from == Version::New {
-            counting(&guest).await.expect("a remaining endpoint has the method");
+            call_new_methods(&guest).await.expect("a remaining endpoint has the method");
         }
         endpoint.shutdown().await;
         drop(endpoint);
         let endpoint = serve(node(name), to).start().await.unwrap();
         watch::endpoints(&guest, "tests.Depot", 3).await;
         for load in &load {
-            load.served_by(name).await;
+            load.wait_until_served_by(name).await;
         }
-        again.push(endpoint);
+        restarted.push(endpoint);
         if to == Version::New {
-            counting(&guest).await.expect("a new endpoint has the method");
+            call_new_methods(&guest).await.expect("a new endpoint has the method");
         }
     }
     let mut answered = 0;
@@ -159,7 +163,7 @@ async fn roll(node: impl Fn(&str) -> NodeBuilder, [from, to]: [Version; 2], pace
         tally.assert_no_failure();
         answered += tally.answered();
     }
-    TestMesh::end(again.into_iter().chain([guest])).await;
+    TestMesh::shut_down(restarted.into_iter().chain([guest])).await;
     answered
 }
 
@@ -169,10 +173,10 @@ const BOTH_WAYS: [[Version; 2]; 2] = [[Version::Old, Version::New], [Version::Ne
 async fn a_rolling_restart_fails_no_call_in_either_direction() {
     for versions in BOTH_WAYS {
         let mesh = TestMesh::new();
-        let lobby = mesh.node("node-0").start().await.unwrap();
-        let answered = roll(|name| mesh.node(name), versions, millis(1)).await;
+        let seed_node = mesh.node("node-0").start().await.unwrap();
+        let answered = rolling_restart(|name| mesh.node(name), versions, millis(1)).await;
         println!("three endpoints replaced: {answered} calls answered, none failed");
-        TestMesh::end([lobby]).await;
+        TestMesh::shut_down([seed_node]).await;
     }
 }
 
@@ -180,9 +184,10 @@ async fn a_rolling_restart_fails_no_call_in_either_direction() {
 async fn a_rolling_restart_over_quic_fails_no_call() {
     for versions in BOTH_WAYS {
         let mesh = TestMesh::new();
-        let lobby = mesh.quic_node("lobby", None).start().await.unwrap();
-        let answered = roll(|name| mesh.quic_node(name, Some(&lobby)), versions, millis(2)).await;
+        let seed_node = mesh.quic_node("lobby", None).start().await.unwrap();
+        let answered =
+            rolling_restart(|name| mesh.quic_node(name, Some(&seed_node)), versions, millis(2)).await;
         println!("three endpoints replaced: {answered} calls answered, none failed");
-        lobby.shutdown().await;
+        seed_node.shutdown().await;
     }
 }

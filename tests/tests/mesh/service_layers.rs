@@ -20,33 +20,35 @@ use tower::{
 };
 
 use crate::layers::{
-    Stop,
-    fixture::{Clerk, DeskClient, SHAPES, call_each_shape, facts, nodes, server},
+    Interceptor,
+    fixture::{DeskClient, DeskService, SHAPES, call_each_shape, nodes, outcome_and_reason, server},
 };
 
 #[tokio::test(start_paused = true)]
 async fn calls_of_every_shape_pass_the_layers_and_may_be_labelled() {
-    let (mesh, clerk) = (TestMesh::new(), Clerk::default());
+    let (mesh, service_state) = (TestMesh::new(), DeskService::default());
     let (seen, answers) = (Arc::new(Mutex::new(Vec::new())), Arc::new(Mutex::new(Vec::new())));
-    let (saw, answered) = (Arc::clone(&seen), Arc::clone(&answers));
+    let (seen_by_layer, answers_by_layer) = (Arc::clone(&seen), Arc::clone(&answers));
     let label = MapRequestLayer::new(move |mut request: Request| {
         let caller = request.caller().map(ToString::to_string).unwrap_or_default();
-        saw.lock().push(format!("{caller} {}", request.method()));
+        seen_by_layer.lock().push(format!("{caller} {}", request.method()));
         let label = format!("{}blue", request.metadata().get("label").unwrap_or_default());
         request.set_metadata("label", label);
         request
     });
     let record_result = MapResultLayer::new(move |answer: Result<Response, Failure>| {
-        answered.lock().push(answer.as_ref().map(Response::is_service_error).map_err(Failure::outcome));
+        answers_by_layer
+            .lock()
+            .push(answer.as_ref().map(Response::is_service_error).map_err(Failure::outcome));
         answer
     });
-    let nodes = nodes(&mesh, server(&clerk).layer(label).layer(record_result)).await;
+    let nodes = nodes(&mesh, server(&service_state).layer(label).layer(record_result)).await;
     for node in &nodes {
         let desk = node.client::<DeskClient>();
         assert_eq!(desk.label().metadata("label", "dark ").await.unwrap(), "dark blue");
         call_each_shape(&desk).await;
-        // This call comes after the last one-way send on the same channel, so the layers have seen
-        // that one too.
+        // The pinned call below follows the last one-way send on the same channel, so the layers have seen
+        // that send too.
         let label = node.call_json("tests.Desk", "label", &serde_json::json!({}), secs(1)).await.unwrap();
         assert_eq!(label, "blue");
         desk.pinned().label().await.unwrap();
@@ -57,18 +59,18 @@ async fn calls_of_every_shape_pass_the_layers_and_may_be_labelled() {
         assert_eq!(*std::mem::take(&mut *seen.lock()), methods);
         assert_eq!(*std::mem::take(&mut *answers.lock()), wanted);
     }
-    assert_eq!(*clerk.notes.lock(), [1, 2, 3, 1, 2, 3]);
-    TestMesh::end(nodes).await;
+    assert_eq!(*service_state.notes.lock(), [1, 2, 3, 1, 2, 3]);
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_call_that_is_not_forwarded_is_not_executed_and_frees_its_slot() {
     let broken = Failure::new(Outcome::Unknown, Reason::Unavailable, "a fault for a test");
     for (error, reason) in [(Some(broken), Reason::Unavailable), (None, Reason::DeadlineExceeded)] {
-        let (mesh, clerk) = (TestMesh::new(), Clerk::default());
-        let stop = layer_fn(move |next| Stop::new(next, error.clone()));
-        // The queue has fewer slots than the layer stops calls, so a leaked slot fails the test.
-        let nodes = nodes(&mesh, server(&clerk).layer(stop).queue(2)).await;
+        let (mesh, service_state) = (TestMesh::new(), DeskService::default());
+        let stop = layer_fn(move |next| Interceptor::new(next, error.clone()));
+        // The layer intercepts more calls than the queue has slots, so a leaked slot fails the test.
+        let nodes = nodes(&mesh, server(&service_state).layer(stop).queue(2)).await;
         for node in &nodes {
             let desk = node.client::<DeskClient>();
             for _ in 0..3 {
@@ -83,13 +85,14 @@ async fn a_call_that_is_not_forwarded_is_not_executed_and_frees_its_slot() {
                     let stopped = (Outcome::NotExecuted, reason);
                     // From another node, the caller may notice the deadline first, and then the
                     // outcome is unknown.
-                    let is_right = facts(&failure) == stopped
-                        || (reason == Reason::DeadlineExceeded && late.contains(&facts(&failure)));
+                    let is_right = outcome_and_reason(&failure) == stopped
+                        || (reason == Reason::DeadlineExceeded
+                            && late.contains(&outcome_and_reason(&failure)));
                     assert!(is_right, "{failure}");
                 }
                 if reason == Reason::Unavailable {
                     let failure = desk.take(items).await.unwrap_err();
-                    assert_eq!(facts(&failure), (Outcome::NotExecuted, reason), "{failure}");
+                    assert_eq!(outcome_and_reason(&failure), (Outcome::NotExecuted, reason), "{failure}");
                     // From another node, the send itself succeeds. The counts of the node show its
                     // result.
                     assert_eq!(desk.note(1).await.is_ok(), node.name() == "guest");
@@ -97,7 +100,7 @@ async fn a_call_that_is_not_forwarded_is_not_executed_and_frees_its_slot() {
             }
             assert_eq!(desk.label().await.unwrap(), "");
         }
-        assert_eq!((clerk.notes.lock().len(), clerk.waited.load(Relaxed)), (0, 0));
+        assert_eq!((service_state.notes.lock().len(), service_state.completed_waits.load(Relaxed)), (0, 0));
         let [host, guest] = nodes;
         guest.shutdown().await;
         let sends = guest.counts().one_way;
@@ -110,25 +113,25 @@ async fn a_call_that_is_not_forwarded_is_not_executed_and_frees_its_slot() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn order_is_kept() {
+async fn layers_preserve_the_order_of_sends() {
     const SENDS: u64 = 10_000;
     for sender in [0, 1] {
-        let (mesh, clerk) = (TestMesh::new(), Clerk::default());
-        let nodes = nodes(&mesh, server(&clerk).layer(Identity::new()).queue(100)).await;
+        let (mesh, service_state) = (TestMesh::new(), DeskService::default());
+        let nodes = nodes(&mesh, server(&service_state).layer(Identity::new()).queue(100)).await;
         let desk = nodes[sender].client::<DeskClient>().pinned();
         for number in 0..SENDS {
             desk.note(number).await.unwrap();
         }
         desk.label().await.unwrap();
-        assert!(clerk.notes.lock().iter().copied().eq(0..SENDS));
-        TestMesh::end(nodes).await;
+        assert!(service_state.notes.lock().iter().copied().eq(0..SENDS));
+        TestMesh::shut_down(nodes).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_limit_is_shared_by_all_callers() {
-    let (mesh, clerk) = (TestMesh::new(), Clerk::default());
-    let nodes = nodes(&mesh, server(&clerk).layer(ConcurrencyLimitLayer::new(1))).await;
+    let (mesh, service_state) = (TestMesh::new(), DeskService::default());
+    let nodes = nodes(&mesh, server(&service_state).layer(ConcurrencyLimitLayer::new(1))).await;
     let start = Instant::now();
     let calls = nodes.iter().flat_map(|node| {
         let desk = node.client::<DeskClient>();
@@ -145,58 +148,58 @@ async fn a_limit_is_shared_by_all_callers() {
     // while it runs frees its slot.
     for node in &nodes {
         let desk = node.client::<DeskClient>();
-        let runs = spawn({
+        let running_call = spawn({
             let desk = desk.clone();
             async move { desk.wait(10_000).await }
         });
         sleep(millis(10)).await;
         assert!(timeout(millis(10), desk.wait(10_000)).await.is_err());
-        runs.abort();
+        running_call.abort();
         sleep(millis(10)).await;
         desk.wait(0).timeout(millis(100)).await.unwrap();
     }
-    assert_eq!(clerk.waited.load(Relaxed), 6);
-    TestMesh::end(nodes).await;
+    assert_eq!(service_state.completed_waits.load(Relaxed), 6);
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn stock_layers_shed_pace_and_time_out() {
-    let (mesh, clerk) = (TestMesh::new(), Clerk::default());
+async fn standard_tower_layers_shed_rate_limit_and_time_out() {
+    let (mesh, service_state) = (TestMesh::new(), DeskService::default());
     let shed = ServiceBuilder::new().layer(LoadShedLayer::new()).layer(ConcurrencyLimitLayer::new(1));
-    let shedding = nodes(&mesh, server(&clerk).layer(shed.into_inner())).await;
+    let shedding = nodes(&mesh, server(&service_state).layer(shed.into_inner())).await;
     for node in &shedding {
         let desk = node.client::<DeskClient>();
         let (first, second) = tokio::join!(desk.wait(100).retries(0), desk.wait(100).retries(0));
         first.unwrap();
-        assert_eq!(facts(&second.unwrap_err()), (Outcome::NotExecuted, Reason::Overloaded));
+        assert_eq!(outcome_and_reason(&second.unwrap_err()), (Outcome::NotExecuted, Reason::Overloaded));
     }
-    TestMesh::end(shedding).await;
+    TestMesh::shut_down(shedding).await;
 
-    let (mesh, clerk) = (TestMesh::new(), Clerk::default());
-    let timing = nodes(&mesh, server(&clerk).layer(TimeoutLayer::new(millis(50)))).await;
+    let (mesh, service_state) = (TestMesh::new(), DeskService::default());
+    let timing = nodes(&mesh, server(&service_state).layer(TimeoutLayer::new(millis(50)))).await;
     for node in &timing {
         let failure = node.client::<DeskClient>().wait(100).await.unwrap_err();
-        assert_eq!(facts(&failure), (Outcome::Unknown, Reason::DeadlineExceeded), "{failure}");
+        assert_eq!(outcome_and_reason(&failure), (Outcome::Unknown, Reason::DeadlineExceeded), "{failure}");
     }
     sleep(secs(1)).await;
-    assert_eq!(clerk.waited.load(Relaxed), 0, "the timed-out call was cancelled");
-    TestMesh::end(timing).await;
+    assert_eq!(service_state.completed_waits.load(Relaxed), 0, "the timed-out call was cancelled");
+    TestMesh::shut_down(timing).await;
 
-    let (mesh, clerk) = (TestMesh::new(), Clerk::default());
-    let pacing = nodes(&mesh, server(&clerk).layer(RateLimitLayer::new(2, secs(1)))).await;
+    let (mesh, service_state) = (TestMesh::new(), DeskService::default());
+    let pacing = nodes(&mesh, server(&service_state).layer(RateLimitLayer::new(2, secs(1)))).await;
     let start = Instant::now();
     for number in 0..6 {
         pacing[1].client::<DeskClient>().note(number).await.unwrap();
     }
     pacing[1].client::<DeskClient>().label().await.unwrap();
     assert!((millis(2999)..millis(3100)).contains(&start.elapsed()), "{:?}", start.elapsed());
-    assert_eq!(*clerk.notes.lock(), [0, 1, 2, 3, 4, 5]);
-    TestMesh::end(pacing).await;
+    assert_eq!(*service_state.notes.lock(), [0, 1, 2, 3, 4, 5]);
+    TestMesh::shut_down(pacing).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_first_layer_is_the_outermost_and_all_outlive_a_restart() {
-    let (mesh, clerk) = (TestMesh::new(), Clerk::default());
+    let (mesh, service_state) = (TestMesh::new(), DeskService::default());
     let passed = Arc::new(AtomicU64::new(0));
     let label = |label: &'static str| {
         let passed = Arc::clone(&passed);
@@ -207,12 +210,13 @@ async fn the_first_layer_is_the_outermost_and_all_outlive_a_restart() {
             request
         })
     };
-    let nodes = nodes(&mesh, server(&clerk).layer(label("a")).layer(Identity::new()).layer(label("b"))).await;
+    let nodes =
+        nodes(&mesh, server(&service_state).layer(label("a")).layer(Identity::new()).layer(label("b"))).await;
     let desk = nodes[1].client::<DeskClient>();
     assert_eq!(desk.label().await.unwrap(), "ab");
     qmesh_tests::expect_panics();
     assert_eq!(desk.panic().await.unwrap_err().reason(), Reason::Panicked);
     assert_eq!(desk.label().await.unwrap(), "ab");
     assert_eq!(passed.load(Relaxed), 6);
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }

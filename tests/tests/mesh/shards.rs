@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use qmesh::{Context, Node, NodeBuilder, Receiver, ServiceClient};
-use qmesh_tests::{EXPECTED, TestMesh, expect_panics, millis, watch};
+use qmesh_tests::{EXPECTED_PANIC, TestMesh, expect_panics, millis, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-/// Returns the name of the thread that runs the handler.
+/// `shared`, `patient` (which sleeps first), `exclusive` and `spawned` (from a task) return the name of the
+/// thread that they run on.
 #[qmesh::service(name = "tests.Thread")]
 pub(crate) trait Thread {
     async fn shared(&self) -> String;
@@ -23,13 +24,13 @@ pub(crate) trait Thread {
 }
 
 #[derive(Default)]
-struct Here(Vec<u64>);
+struct ThreadService(Vec<u64>);
 
 fn thread() -> String {
     std::thread::current().name().unwrap_or_default().to_owned()
 }
 
-impl Thread for Here {
+impl Thread for ThreadService {
     async fn shared(&self) -> String {
         thread()
     }
@@ -70,7 +71,7 @@ impl Thread for Here {
     }
 
     async fn panic(&mut self) {
-        panic!("{EXPECTED}");
+        panic!("{EXPECTED_PANIC}");
     }
 }
 
@@ -82,7 +83,7 @@ fn sharded(builder: NodeBuilder, shards: usize) -> NodeBuilder {
 
 /// A node that serves on its shards, and a node that calls from its shards.
 async fn host_and_guest(mesh: &TestMesh, shards: usize) -> [Node; 2] {
-    let server = ThreadServer::new(Here::default).on_shard();
+    let server = ThreadServer::new(ThreadService::default).on_shard();
     let host = sharded(mesh.quic_node("host", None), shards).serve(server).start().await.unwrap();
     let guest = sharded(mesh.quic_node("guest", Some(&host)), shards).start().await.unwrap();
     watch::endpoints(&guest, "tests.Thread", 1).await;
@@ -90,45 +91,49 @@ async fn host_and_guest(mesh: &TestMesh, shards: usize) -> [Node; 2] {
 }
 
 #[tokio::test]
-async fn a_service_stays_on_its_shard_with_all_that_it_starts_and_through_restarts() {
+async fn a_service_and_its_tasks_stay_on_one_shard_across_restarts() {
     expect_panics();
     let mesh = TestMesh::new();
     let [host, guest] = host_and_guest(&mesh, 2).await;
     let client = guest.client::<ThreadClient>();
     let shard = client.shared().await.unwrap();
     assert!(shard.starts_with("qmesh-shard-"), "{shard}");
-    for life in ["first", "second"] {
+    for run in ["first", "second"] {
         for node in [&host, &guest] {
             let client = node.client::<ThreadClient>();
-            assert_eq!(client.shared().await.unwrap(), shard, "{life} life");
-            assert_eq!(client.patient().await.unwrap(), shard, "{life} life");
-            assert_eq!(client.exclusive().await.unwrap(), shard, "{life} life");
-            assert_eq!(client.spawned().await.unwrap(), shard, "{life} life");
+            assert_eq!(client.shared().await.unwrap(), shard, "{run} run");
+            assert_eq!(client.patient().await.unwrap(), shard, "{run} run");
+            assert_eq!(client.exclusive().await.unwrap(), shard, "{run} run");
+            assert_eq!(client.spawned().await.unwrap(), shard, "{run} run");
         }
         client.panic().await.unwrap_err();
     }
-    TestMesh::end([host, guest]).await;
+    TestMesh::shut_down([host, guest]).await;
 }
 
 #[tokio::test]
 async fn other_services_and_tasks_run_where_the_node_was_started() {
     let mesh = TestMesh::new();
-    let builder = sharded(mesh.quic_node("host", None), 1).serve(ThreadServer::new(Here::default));
+    let builder = sharded(mesh.quic_node("host", None), 1).serve(ThreadServer::new(ThreadService::default));
     let host = builder.start().await.unwrap();
     let client = host.client::<ThreadClient>();
     assert_eq!(client.shared().await.unwrap(), thread());
     assert_eq!(host.spawn(async { thread() }).await.unwrap(), "qmesh-shard-0");
-    TestMesh::end([host]).await;
+    TestMesh::shut_down([host]).await;
 
-    let plain = mesh.quic_node("plain", None).serve(ThreadServer::new(Here::default).on_shard());
+    let plain = mesh.quic_node("plain", None).serve(ThreadServer::new(ThreadService::default).on_shard());
     let plain = plain.start().await.unwrap();
-    assert_eq!(plain.client::<ThreadClient>().shared().await.unwrap(), thread(), "there is no shard");
+    assert_eq!(
+        plain.client::<ThreadClient>().shared().await.unwrap(),
+        thread(),
+        "a node without shards runs the service on the current thread"
+    );
     assert_eq!(plain.spawn(async { thread() }).await.unwrap(), thread());
-    TestMesh::end([plain]).await;
+    TestMesh::shut_down([plain]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_shape_goes_through_between_shards() {
+async fn calls_of_every_shape_work_between_shards() {
     let mesh = TestMesh::new();
     for shards in [1, 3] {
         let [host, guest] = host_and_guest(&mesh, shards).await;
@@ -149,13 +154,13 @@ async fn every_shape_goes_through_between_shards() {
         for number in 0..2000 {
             pinned.note(number).await.unwrap();
         }
-        assert!(pinned.noted().await.unwrap().into_iter().eq(0..2000), "in order");
-        TestMesh::end([host, guest]).await;
+        assert!(pinned.noted().await.unwrap().into_iter().eq(0..2000), "the sends arrive in order");
+        TestMesh::shut_down([host, guest]).await;
     }
 }
 
 #[tokio::test]
-async fn a_sharded_node_that_has_ended_frees_its_address_even_if_a_shard_ended_it() {
+async fn a_sharded_node_frees_its_address_even_if_shut_down_from_a_shard() {
     let mesh = TestMesh::new();
     let [host, guest] = host_and_guest(&mesh, 2).await;
     let (address, client) = (host.addresses().remove(0), guest.client::<ThreadClient>());
@@ -163,18 +168,18 @@ async fn a_sharded_node_that_has_ended_frees_its_address_even_if_a_shard_ended_i
         let host = host.clone();
         async move { host.shutdown().await }
     });
-    // The task stops with the shard that it runs on.
+    // Ignore the result, because the task is cancelled when its shard stops.
     drop(timeout(Duration::from_secs(10), ending).await.unwrap());
     host.shutdown().await;
     client.shared().timeout(millis(200)).await.unwrap_err();
     // The address is free once the last tasks of the old node are dropped.
     let again = TestMesh::start_once_free(|| {
-        let server = ThreadServer::new(Here::default).on_shard();
+        let server = ThreadServer::new(ThreadService::default).on_shard();
         sharded(mesh.quic_node("host", None), 1).listen(address.clone()).serve(server)
     });
     let again = again.await;
     client.shared().await.unwrap();
-    TestMesh::end([again, guest]).await;
+    TestMesh::shut_down([again, guest]).await;
 }
 
 #[tokio::test]
@@ -190,5 +195,5 @@ async fn a_sharded_node_that_is_dropped_closes_its_sessions() {
     watch::within(Duration::from_secs(5), "the session with the dropped node has ended", is_gone).await;
     // Gossip alone would notice only after 10 s.
     assert!(start.elapsed() < Duration::from_secs(5), "{:?}", start.elapsed());
-    TestMesh::end([guest]).await;
+    TestMesh::shut_down([guest]).await;
 }

@@ -7,7 +7,7 @@ use std::{
 
 use parking_lot::Mutex;
 use qmesh::testing::{CallKind, Fault, Link, LogEntry, Mesh, MeshBuilder, each_seed, seeds, simulate};
-use qmesh_tests::{EXPECTED, expect_panics, millis, secs, spawn, swarm, work};
+use qmesh_tests::{EXPECTED_PANIC, expect_panics, millis, secs, spawn, swarm, work};
 
 fn mesh(seed: u64) -> MeshBuilder {
     Mesh::builder().nodes(4).seed(seed).furnish(|_, node| node.serve(work::server()))
@@ -51,7 +51,7 @@ fn nodes_that_start_together_keep_the_same_sessions() {
             let link = if seed.is_multiple_of(2) { Link::default() } else { jittery };
             let mesh = mesh(*seed).nodes(6).link(link).build().await;
             let built = mesh.elapsed();
-            // Longer than a replaced session may last.
+            // Wait longer than a replaced session may stay open.
             tokio::time::sleep(secs(7)).await;
             mesh.shutdown().await;
             built
@@ -74,8 +74,8 @@ fn a_seed_replays_exactly() {
                 one,
                 other,
                 "event {at} of seed {seed}\n{}\n--\n{}",
-                tail(&first, at),
-                tail(&second, at)
+                events_around(&first, at),
+                events_around(&second, at)
             );
         }
         assert_eq!((first.len(), one.fingerprint), (second.len(), other.fingerprint));
@@ -84,7 +84,7 @@ fn a_seed_replays_exactly() {
 }
 
 /// Formats the events around index `at`.
-fn tail(entries: &[LogEntry], at: usize) -> String {
+fn events_around(entries: &[LogEntry], at: usize) -> String {
     let lines = entries[at.saturating_sub(8)..entries.len().min(at + 3)].iter();
     lines.map(|entry| format!("{entry}\n")).collect()
 }
@@ -96,12 +96,12 @@ fn different_seeds_give_different_runs() {
 }
 
 #[test]
-fn a_seed_that_fails_ends_the_test_and_others_are_not_run() {
+fn a_failing_seed_stops_the_remaining_seeds() {
     let ran = Mutex::new(Vec::new());
     let failed = catch_unwind(AssertUnwindSafe(|| {
         each_seed(seeds(5..9, None), async |seed| {
             ran.lock().push(seed);
-            assert!(seed != 6, "{EXPECTED}");
+            assert!(seed != 6, "{EXPECTED_PANIC}");
         });
     }));
     expect_panics();

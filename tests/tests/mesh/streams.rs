@@ -3,8 +3,8 @@
 use futures_util::{StreamExt, future::join_all};
 use qmesh::{CallError, Config, Failure, Node, Outcome, Reason, Receiver, Sender, stream};
 use qmesh_tests::{
-    EXPECTED, TestMesh, expect_panics, millis, secs, spawn,
-    stranger::{self, Stranger, frame, kind, opening, read_frame},
+    EXPECTED_PANIC, TestMesh, expect_panics, millis, secs, spawn,
+    stranger::{self, Stranger, frame, kind, open_request, read_frame},
     watch,
 };
 use serde::{Deserialize, Serialize};
@@ -22,19 +22,25 @@ pub(crate) enum Refusal {
 pub(crate) trait Streams {
     async fn sum(&self, from: u64, numbers: Receiver<u64>) -> Result<u64, Refusal>;
     async fn count(&self, until: u64) -> Result<Receiver<u64>, Refusal>;
+    /// Sends `after` numbers, then drops its sender without finishing.
     async fn cut_short(&self, after: u64) -> Receiver<u64>;
     async fn double(&mut self, numbers: Receiver<u64>, factor: u64) -> Receiver<u64>;
     async fn ignore(&self, numbers: Receiver<u64>) -> u64;
+    /// Panics after the first item.
     async fn broken(&self, numbers: Receiver<u64>) -> u64;
+    /// Never responds.
     async fn never(&self) -> Receiver<u64>;
     async fn blobs(&self, count: u64, bytes: u64) -> Receiver<Vec<u8>>;
     /// Sends blobs of these sizes.
     async fn sized(&self, bytes: Vec<usize>) -> Receiver<Vec<u8>>;
+    /// Sends `after` numbers, `pause` milliseconds apart, then leaves the stream open and idle.
     async fn stall(&self, after: u64, pause: u64) -> Receiver<u64>;
     /// Sends two numbers, the second one `pause` milliseconds after the first.
     async fn two(&self, pause: u64) -> Receiver<u64>;
+    /// Never reads the stream, and never responds.
     async fn hold(&self, numbers: Receiver<u64>) -> u64;
     async fn ping(&self) -> u64;
+    /// Returns the total length of the items.
     async fn weigh(&self, items: Receiver<String>) -> u64;
     async fn formless(&self) -> Receiver<Formless>;
 }
@@ -50,9 +56,9 @@ impl Serialize for Formless {
 }
 
 #[derive(Clone, Default)]
-struct Numbers;
+struct StreamsService;
 
-impl Streams for Numbers {
+impl Streams for StreamsService {
     async fn sum(&self, from: u64, mut numbers: Receiver<u64>) -> Result<u64, Refusal> {
         let mut sum = from;
         while let Some(number) = numbers.recv().await? {
@@ -94,7 +100,7 @@ impl Streams for Numbers {
 
     async fn broken(&self, mut numbers: Receiver<u64>) -> u64 {
         let _first = numbers.recv().await;
-        panic!("{EXPECTED}");
+        panic!("{EXPECTED_PANIC}");
     }
 
     async fn never(&self) -> Receiver<u64> {
@@ -153,11 +159,11 @@ async fn send_some(sender: &Sender<u64>, count: u64) {
 }
 
 async fn host_and_guest(mesh: &TestMesh) -> [Node; 2] {
-    mesh.host_and_guest(|host| host.serve(StreamsServer::new(Numbers::default))).await
+    mesh.host_and_guest(|host| host.serve(StreamsServer::new(StreamsService::default))).await
 }
 
 async fn host_and_guest_over_quic(mesh: &TestMesh) -> [Node; 2] {
-    let server = StreamsServer::new(Numbers::default);
+    let server = StreamsServer::new(StreamsService::default);
     let host = mesh.quic_node("host", None).serve(server).start().await.unwrap();
     let guest = mesh.quic_node("guest", Some(&host)).start().await.unwrap();
     watch::endpoints(&guest, "tests.Streams", 1).await;
@@ -165,18 +171,18 @@ async fn host_and_guest_over_quic(mesh: &TestMesh) -> [Node; 2] {
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_shape_goes_through() {
+async fn streams_of_every_shape_work_in_memory() {
     let mesh = TestMesh::new();
-    every_shape(host_and_guest(&mesh).await).await;
+    call_every_shape(host_and_guest(&mesh).await).await;
 }
 
 #[tokio::test]
-async fn every_shape_goes_through_over_quic() {
+async fn streams_of_every_shape_work_over_quic() {
     let mesh = TestMesh::new();
-    every_shape(host_and_guest_over_quic(&mesh).await).await;
+    call_every_shape(host_and_guest_over_quic(&mesh).await).await;
 }
 
-async fn every_shape(nodes: [Node; 2]) {
+async fn call_every_shape(nodes: [Node; 2]) {
     for node in &nodes {
         let client = node.client::<StreamsClient>();
         assert_eq!(client.sum(5, Receiver::of(1..=100)).await, Ok(5055));
@@ -193,11 +199,11 @@ async fn every_shape(nodes: [Node; 2]) {
         upload.finish();
         assert_eq!(download.recv().await, Ok(None));
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_that_was_cut_never_looks_complete() {
+async fn an_aborted_stream_never_looks_complete() {
     let mesh = TestMesh::new();
     let nodes = host_and_guest(&mesh).await;
     for node in &nodes {
@@ -222,11 +228,11 @@ async fn a_stream_that_was_cut_never_looks_complete() {
             other => panic!("{other:?}"),
         }
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_sender_learns_that_nobody_receives() {
+async fn a_sender_is_notified_when_the_receiver_is_dropped() {
     let mesh = TestMesh::new();
     let nodes = host_and_guest(&mesh).await;
     for node in &nodes {
@@ -244,7 +250,7 @@ async fn a_sender_learns_that_nobody_receives() {
         let until_closed = async { while upload.send(1).await.is_ok() {} };
         timeout(secs(5), until_closed).await.expect("the service's mapping has ended");
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -265,7 +271,7 @@ async fn a_slow_receiver_stops_its_sender() {
     assert!(sent > 100 && sent < 2_000_000, "{sent} items in flight");
     assert_eq!(client.ping().await, Ok(1), "other calls are not blocked");
     drop(download);
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -286,7 +292,7 @@ async fn a_call_that_panics_or_is_late_ends_its_streams() {
         assert_eq!(failure.reason(), Reason::DeadlineExceeded, "{failure}");
         assert!(start.elapsed() < millis(400), "{:?}", start.elapsed());
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 /// Checks that a call failed because its streams were idle for too long.
@@ -322,7 +328,7 @@ async fn streams_that_are_idle_for_too_long_fail_the_call() {
         timeout(secs(1), upload.closed()).await.expect("the sender is notified");
         assert_idle(&upload.send(1).await.unwrap_err());
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -365,7 +371,7 @@ async fn a_stream_with_progress_or_unread_items_is_not_idle() {
         let mut download = client.stall(1, 60_000).await.unwrap();
         assert_eq!(download.recv().await, Ok(Some(0)));
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -387,7 +393,7 @@ async fn large_items_pass_and_too_large_ones_cut_the_stream() {
         let failure = cut.recv().await.unwrap_err();
         assert_eq!(failure.reason(), Reason::TooLarge, "{failure}");
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -396,7 +402,7 @@ async fn a_stream_outlives_the_replacement_of_its_session() {
     let nodes = host_and_guest(&mesh).await;
     let stranger = Stranger::in_memory(&mesh.network, &mesh.identity, "node-0").unwrap();
     let (session, _control) = stranger.introduce("tests").await.unwrap();
-    let request = opening("tests.Streams", "json", &[("stall", "")]);
+    let request = open_request("tests.Streams", "json", &[("stall", "")]);
     let mut channel = stranger::open(&*session, frame(kind::OPEN, &request)).await.unwrap();
     let begin = [&[0, 0], br#"{"after":20,"pause":500}"#.as_slice()].concat();
     channel.writer.write_all(frame(kind::STREAM, &begin)).await.unwrap();
@@ -412,7 +418,7 @@ async fn a_stream_outlives_the_replacement_of_its_session() {
     drop(channel);
     timeout(secs(2), session.closed()).await.expect("the replaced session closes once it is idle");
     drop(newer);
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -420,7 +426,7 @@ async fn at_most_eight_replaced_sessions_stay_open() {
     let mesh = TestMesh::new();
     let nodes = host_and_guest(&mesh).await;
     let stranger = Stranger::in_memory(&mesh.network, &mesh.identity, "node-0").unwrap();
-    let request = opening("tests.Streams", "json", &[("stall", "")]);
+    let request = open_request("tests.Streams", "json", &[("stall", "")]);
     let begin = [&[0, 0], br#"{"after":1000,"pause":500}"#.as_slice()].concat();
     let mut sessions = Vec::new();
     // The session in use, eight replaced ones, and one replaced session too many.
@@ -452,7 +458,7 @@ async fn at_most_eight_replaced_sessions_stay_open() {
     sleep(secs(1)).await;
     assert_eq!(nodes[0].counts().cut_sessions, 1);
     drop(sessions);
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -486,32 +492,32 @@ async fn a_peer_that_dies_cuts_streams_in_both_directions() {
     }
     assert!(start.elapsed() < secs(2), "{:?}", start.elapsed());
     drop(host);
-    TestMesh::end([guest]).await;
+    TestMesh::shut_down([guest]).await;
 }
 
 /// Large frames that wait for memory fill the session's window. They must leave enough of it for the frames
 /// that already have memory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_large_uploads_at_once_come_through_over_quic() {
+async fn many_concurrent_large_uploads_complete_over_quic() {
     let mesh = TestMesh::new();
     let nodes = host_and_guest_over_quic(&mesh).await;
     let client = nodes[1].client::<StreamsClient>();
     client.ping().await.unwrap();
     // The host has capacity for 16 of the uploads, and 32 may wait.
     let uploads = (0..40).map(|_| client.weigh(Receiver::of((0..2).map(|_| "x".repeat(4_000_000)))));
-    for weight in timeout(secs(60), join_all(uploads)).await.expect("the uploads block each other") {
+    for weight in timeout(secs(60), join_all(uploads)).await.expect("the uploads do not deadlock") {
         assert_eq!(weight.unwrap(), 8_000_000);
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn large_uploads_that_find_no_room_wait_for_it() {
+async fn large_uploads_wait_for_memory() {
     let mesh = TestMesh::new();
     let mut config = Config::local();
     // The smallest limit: capacity for one maximum-size frame.
     config.limits.large_frames_bytes_max = 0;
-    let server = StreamsServer::new(Numbers::default);
+    let server = StreamsServer::new(StreamsService::default);
     let host = mesh.node("node-0").config(config).serve(server).start().await.unwrap();
     let guest = mesh.node("guest").start().await.unwrap();
     watch::endpoints(&guest, "tests.Streams", 1).await;
@@ -520,13 +526,13 @@ async fn large_uploads_that_find_no_room_wait_for_it() {
     for weight in join_all(uploads).await {
         assert_eq!(weight, Ok(4_000_000));
     }
-    TestMesh::end([guest, host]).await;
+    TestMesh::shut_down([guest, host]).await;
 }
 
 /// Each stream leaves the window of its channel full of unread items. All windows together are
 /// larger than the window of the session.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn large_items_that_nobody_receives_hold_up_no_calls_over_quic() {
+async fn unread_large_items_block_no_calls_over_quic() {
     let mesh = TestMesh::new();
     let nodes = host_and_guest_over_quic(&mesh).await;
     let client = nodes[1].client::<StreamsClient>();
@@ -539,7 +545,7 @@ async fn large_items_that_nobody_receives_hold_up_no_calls_over_quic() {
     client.ping().await.unwrap();
     let late = unread.pop().unwrap();
     assert_eq!(late.collect().await.unwrap().len(), 4, "no item is lost");
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 /// `Formless` represents all values that serde cannot encode, like a JSON map with non-string keys.
@@ -550,5 +556,5 @@ async fn an_item_that_cannot_be_encoded_cuts_a_stream_that_has_begun() {
     let mut download = nodes[1].client::<StreamsClient>().formless().await.unwrap();
     let failure = download.recv().await.unwrap_err();
     assert_eq!((failure.outcome(), failure.reason()), (Outcome::Unknown, Reason::BadReply), "{failure}");
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }

@@ -8,15 +8,18 @@ use qmesh::{
     Context, Outcome, ServiceClient,
     testing::{Fault, Link, Mesh},
 };
-use qmesh_tests::{EXPECTED, expect_panics, millis, secs, spawn};
+use qmesh_tests::{EXPECTED_PANIC, expect_panics, millis, secs, spawn};
 use tokio::time::sleep;
 
 #[qmesh::service(name = "tests.Counter")]
 trait Counter {
     async fn add(&mut self, cx: &Context) -> u64;
     async fn get(&self) -> u64;
+    /// Returns the node and the epoch of this activation.
     async fn life(&self, cx: &Context) -> (String, u64);
+    /// Blocks the entity for twenty seconds.
     async fn hold(&mut self);
+    /// Panics.
     #[idempotent]
     async fn fall(&self);
 }
@@ -47,7 +50,7 @@ impl Counter for Count {
     }
 
     async fn fall(&self) {
-        panic!("{EXPECTED}");
+        panic!("{EXPECTED_PANIC}");
     }
 }
 
@@ -66,7 +69,7 @@ impl Count {
     }
 }
 
-async fn counters() -> Mesh {
+async fn start_mesh() -> Mesh {
     let count = Count::default();
     let mesh = Mesh::builder().link(Link { delay: millis(5), ..Link::default() }).furnish(move |_, node| {
         let count = count.clone();
@@ -82,7 +85,7 @@ fn counter(mesh: &Mesh, node: usize, key: &str) -> CounterClient {
 }
 
 /// Keys whose entities live on node 0.
-async fn keys_of_first(mesh: &Mesh) -> Vec<String> {
+async fn keys_on_node_0(mesh: &Mesh) -> Vec<String> {
     let mut keys = Vec::new();
     for key in (0..20).map(|key| key.to_string()) {
         if counter(mesh, 1, &key).life().await.unwrap().0 == "node-0" {
@@ -93,10 +96,10 @@ async fn keys_of_first(mesh: &Mesh) -> Vec<String> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_the_entities_that_lived_elsewhere_are_reloaded() {
+async fn only_entities_that_were_activated_elsewhere_are_reloaded() {
     for fault in [Fault::Isolate(0), Fault::Isolate(1), Fault::Pause(0)] {
-        let mesh = counters().await;
-        let keys = keys_of_first(&mesh).await;
+        let mesh = start_mesh().await;
+        let keys = keys_on_node_0(&mesh).await;
         let untouched = counter(&mesh, 0, &keys[1]);
         let life = untouched.life().await.unwrap();
         mesh.inject(fault).await;
@@ -114,8 +117,8 @@ async fn only_the_entities_that_lived_elsewhere_are_reloaded() {
 
 #[tokio::test(start_paused = true)]
 async fn a_resumed_activation_does_not_supersede_a_later_one() {
-    let mesh = counters().await;
-    let key = keys_of_first(&mesh).await.swap_remove(0);
+    let mesh = start_mesh().await;
+    let key = keys_on_node_0(&mesh).await.swap_remove(0);
     mesh.stop(0).await;
     let (paused, caller) = match &*counter(&mesh, 1, &key).life().await.unwrap().0 {
         "node-1" => (1, 2),
@@ -135,8 +138,8 @@ async fn a_resumed_activation_does_not_supersede_a_later_one() {
 
 #[tokio::test(start_paused = true)]
 async fn a_call_that_waited_in_the_socket_does_not_run_on_the_old_state() {
-    let mesh = counters().await;
-    let counter = counter(&mesh, 1, &keys_of_first(&mesh).await[0]);
+    let mesh = start_mesh().await;
+    let counter = counter(&mesh, 1, &keys_on_node_0(&mesh).await[0]);
     mesh.pause(0);
     assert_eq!(counter.add().await.unwrap_err().outcome(), Outcome::Unknown);
     for value in 1..=5 {
@@ -151,24 +154,24 @@ async fn a_call_that_waited_in_the_socket_does_not_run_on_the_old_state() {
 
 #[tokio::test(start_paused = true)]
 async fn simultaneous_activations_on_three_nodes_have_three_epochs() {
-    let mesh = counters().await;
+    let mesh = start_mesh().await;
     mesh.inject(Fault::Isolate(0)).await;
     mesh.cut(1, 2);
     sleep(secs(5)).await;
-    // The epoch that earlier versions would store at this time.
+    // The epoch that an earlier qmesh release would store at this time.
     let stored = (1_700_000_000_000 + u64::try_from(mesh.elapsed().as_millis()).unwrap()) * 1000;
-    let lives = join_all((0..3).map(|node| counter(&mesh, node, "ada").life())).await;
-    let mut epochs: Vec<_> = lives.into_iter().map(|life| life.unwrap().1).collect();
+    let activations = join_all((0..3).map(|node| counter(&mesh, node, "ada").life())).await;
+    let mut epochs: Vec<_> = activations.into_iter().map(|life| life.unwrap().1).collect();
     epochs.sort_unstable();
     assert!(stored <= epochs[0] && epochs[0] < epochs[1] && epochs[1] < epochs[2], "{epochs:?}");
-    assert!(epochs[2] < stored + 10_000, "nodes of earlier versions can follow");
+    assert!(epochs[2] < stored + 10_000, "the epochs stay close to those of earlier releases");
     mesh.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_call_whose_key_is_not_released_is_not_executed_and_names_the_holder() {
-    let mesh = counters().await;
-    let counter = counter(&mesh, 1, &keys_of_first(&mesh).await[0]);
+    let mesh = start_mesh().await;
+    let counter = counter(&mesh, 1, &keys_on_node_0(&mesh).await[0]);
     mesh.stop(0).await;
     let (holder, _) = counter.life().await.unwrap();
     let holding = spawn(counter.hold().timeout(secs(30)));
@@ -185,16 +188,16 @@ async fn a_call_whose_key_is_not_released_is_not_executed_and_names_the_holder()
 
 #[tokio::test(start_paused = true)]
 async fn a_failed_load_shows_the_causes_of_its_error() {
-    let mesh = counters().await;
+    let mesh = start_mesh().await;
     let failure = counter(&mesh, 0, "broken").get().await.unwrap_err();
     assert!(failure.detail().contains("db error: no such table"), "{failure}");
     mesh.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_poison_call_locks_no_key() {
+async fn a_poison_call_does_not_block_its_key() {
     expect_panics();
-    let mesh = counters().await;
+    let mesh = start_mesh().await;
     let ada = counter(&mesh, 0, "ada");
     for value in 1..50 {
         ada.fall().await.unwrap_err();

@@ -71,7 +71,7 @@ async fn all_calls_of_a_request_belong_to_its_trace() {
         gateway.client::<super::unshared::UnsharedClient>().lines().fail_fast().await
     });
     assert_eq!(failure.await.unwrap_err().trace_id(), Some(TRACE));
-    TestMesh::end([host, gateway]).await;
+    TestMesh::shut_down([host, gateway]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -87,5 +87,5 @@ async fn a_bad_header_begins_a_new_trace() {
     }
     let outside = behind.trace().await.unwrap();
     assert!(outside.is_some_and(|trace| trace != TRACE));
-    TestMesh::end([host, gateway]).await;
+    TestMesh::shut_down([host, gateway]).await;
 }

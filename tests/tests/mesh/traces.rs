@@ -14,7 +14,7 @@ use opentelemetry::{
     },
 };
 use qmesh::{CallError, Context, Failure, Node, Reason, Receiver, Sampling};
-use qmesh_tests::{EXPECTED, TestMesh, expect_panics, millis, secs, spans::Spans, watch};
+use qmesh_tests::{EXPECTED_PANIC, TestMesh, expect_panics, millis, secs, spans::Spans, watch};
 use tokio::time::{sleep, timeout};
 
 #[qmesh::service(name = "tests.Traced")]
@@ -64,7 +64,7 @@ impl Traced for Service {
     }
 
     async fn panics_once(&self) -> u64 {
-        assert!(PANICKED.swap(true, Relaxed), "{EXPECTED}");
+        assert!(PANICKED.swap(true, Relaxed), "{EXPECTED_PANIC}");
         7
     }
 
@@ -92,7 +92,7 @@ impl Below for Service {
 
 /// The nodes `caller`, `far` with `tests.Traced`, and `below` with `tests.Below`. All of them
 /// record spans.
-async fn three(mesh: &TestMesh, sampling: Sampling) -> (Spans, [Node; 3]) {
+async fn three_nodes(mesh: &TestMesh, sampling: Sampling) -> (Spans, [Node; 3]) {
     let mut spans = Spans::default();
     let below = mesh.node("node-0").serve(BelowServer::new(Service::default));
     let far = mesh.node("far").serve(TracedServer::new(Service::default));
@@ -101,7 +101,7 @@ async fn three(mesh: &TestMesh, sampling: Sampling) -> (Spans, [Node; 3]) {
         spans.record("far", far, Sampling::Always).start().await.unwrap(),
         spans.record("caller", mesh.node("caller"), sampling).start().await.unwrap(),
     ];
-    watch::agree(&nodes, secs(10)).await;
+    watch::converged(&nodes, secs(10)).await;
     (spans, nodes)
 }
 
@@ -122,7 +122,7 @@ async fn tree(spans: &Spans, count: usize) -> Vec<String> {
 #[tokio::test(start_paused = true)]
 async fn a_call_of_every_shape_is_one_trace() {
     let mesh = TestMesh::new();
-    let (spans, nodes) = three(&mesh, Sampling::Always).await;
+    let (spans, nodes) = three_nodes(&mesh, Sampling::Always).await;
     let client = nodes[2].client::<TracedClient>();
 
     client.ask().await.unwrap();
@@ -175,13 +175,13 @@ async fn a_call_of_every_shape_is_one_trace() {
     let mut cancelled = unary("wait", "=cancelled !cancelled (error)", "=cancelled !cancelled (error)");
     cancelled[4] += " (error)";
     assert_eq!(tree(&spans, 5).await, cancelled);
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_call_within_a_node_is_a_trace_too() {
     let mesh = TestMesh::new();
-    let (spans, nodes) = three(&mesh, Sampling::Always).await;
+    let (spans, nodes) = three_nodes(&mesh, Sampling::Always).await;
     let client = nodes[1].client::<TracedClient>();
     client.ask().await.unwrap();
     let expected = |method: &str| {
@@ -198,13 +198,13 @@ async fn a_call_within_a_node_is_a_trace_too() {
     assert_eq!(tree(&spans, 5).await, expected("download"));
     nodes[1].call_json("tests.Traced", "ask", &serde_json::json!({}), secs(1)).await.unwrap();
     assert_eq!(tree(&spans, 5).await, expected("ask"));
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn nested_calls_are_child_spans_and_propagate_baggage_and_state() {
     let mesh = TestMesh::new();
-    let (spans, nodes) = three(&mesh, Sampling::Always).await;
+    let (spans, nodes) = three_nodes(&mesh, Sampling::Always).await;
     let client = nodes[2].client::<TracedClient>();
     let tracer = spans.provider("caller").tracer("a program");
     let root = OtelContext::new().with_span(tracer.start("the program's own"));
@@ -229,30 +229,30 @@ async fn nested_calls_are_child_spans_and_propagate_baggage_and_state() {
         ]);
     }
     assert_eq!(tree(&spans, expected.len()).await, expected);
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn baggage_of_the_size_that_w3c_requires_is_propagated() {
     let mesh = TestMesh::new();
-    let (_spans, nodes) = three(&mesh, Sampling::Always).await;
+    let (_spans, nodes) = three_nodes(&mesh, Sampling::Always).await;
     // 64 members with 8 KiB together. The handler reads the one whose name comes last.
     let members = (0..63).map(|at| KeyValue::new(format!("key-{at:02}"), "x".repeat(120)));
     let members = members.chain([KeyValue::new("tenant", "blue")]).collect::<Vec<_>>();
     let baggage = OtelContext::new().with_baggage(members);
     assert_eq!(nodes[2].client::<TracedClient>().nested().with_context(baggage).await.unwrap(), "blue  true");
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_repeated_call_has_a_span_for_each_attempt() {
     expect_panics();
     let mesh = TestMesh::new();
-    let (mut spans, [below, far, caller]) = three(&mesh, Sampling::Always).await;
+    let (mut spans, [below, far, caller]) = three_nodes(&mesh, Sampling::Always).await;
     // Start a second instance, because a panic is retried only on another instance.
     let other = mesh.node("other").serve(TracedServer::new(Service::default));
     let nodes = [below, far, caller, spans.record("other", other, Sampling::Always).start().await.unwrap()];
-    watch::agree(&nodes, secs(10)).await;
+    watch::converged(&nodes, secs(10)).await;
     assert_eq!(nodes[2].client::<TracedClient>().panics_once().await.unwrap(), 7);
     let tree = tree(&spans, 9).await;
     let (first, second) = if tree[1].contains("@far") { ("far", "other") } else { ("other", "far") };
@@ -268,13 +268,13 @@ async fn a_repeated_call_has_a_span_for_each_attempt() {
         format!("      {second}: handler"),
     ];
     assert_eq!(tree, expected);
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_unsampled_trace_is_recorded_nowhere() {
     let mesh = TestMesh::new();
-    let (spans, nodes) = three(&mesh, Sampling::Never).await;
+    let (spans, nodes) = three_nodes(&mesh, Sampling::Never).await;
     let client = nodes[2].client::<TracedClient>();
     for _ in 0..10 {
         client.ask().await.unwrap();
@@ -292,13 +292,13 @@ async fn an_unsampled_trace_is_recorded_nowhere() {
     // `far` samples all traces that start there.
     nodes[1].client::<TracedClient>().ask().await.unwrap();
     assert_eq!(tree(&spans, 5).await.len(), 5);
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_share_of_the_traces_is_recorded_and_each_of_them_whole() {
+async fn ratio_sampling_records_complete_traces() {
     let mesh = TestMesh::new();
-    let (spans, nodes) = three(&mesh, Sampling::Ratio(0.25)).await;
+    let (spans, nodes) = three_nodes(&mesh, Sampling::Ratio(0.25)).await;
     let client = nodes[2].client::<TracedClient>();
     let mut recorded = 0;
     for _ in 0..400 {
@@ -309,13 +309,13 @@ async fn a_share_of_the_traces_is_recorded_and_each_of_them_whole() {
             recorded += 1;
         }
     }
-    // A fair sample is outside of this range only once in ten million runs.
+    // An unbiased sampler falls outside this range only once in ten million runs.
     assert!((50..150).contains(&recorded), "{recorded} of 400");
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_without_telemetry_hands_a_trace_on() {
+async fn a_node_without_telemetry_propagates_traces() {
     let mesh = TestMesh::new();
     let mut spans = Spans::default();
     let nodes = [
@@ -327,7 +327,7 @@ async fn a_node_without_telemetry_hands_a_trace_on() {
         mesh.node("far").serve(TracedServer::new(Service::default)).start().await.unwrap(),
         spans.record("caller", mesh.node("caller"), Sampling::Always).start().await.unwrap(),
     ];
-    watch::agree(&nodes, secs(10)).await;
+    watch::converged(&nodes, secs(10)).await;
     let context = OtelContext::new().with_baggage([KeyValue::new("tenant", "blue")]);
     let state = TraceState::from_key_value([("vendor", "x")]).unwrap();
     let parent = SpanContext::new(7.into(), 8.into(), opentelemetry::trace::TraceFlags::SAMPLED, true, state);
@@ -352,11 +352,11 @@ async fn a_node_without_telemetry_hands_a_trace_on() {
     nodes[1].client::<BelowClient>().seen().await.unwrap();
     let expected = ["below: server tests.Below/seen @far =ok", "  below: queue", "  below: handler"];
     assert_eq!(tree(&spans, 3).await, expected);
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn refused_calls_are_on_record() {
+async fn refused_calls_have_spans() {
     let mesh = TestMesh::new();
     let mut spans = Spans::default();
     let server = TracedServer::new(Service::default).queue(1).authorize(|_, _, method| match method {
@@ -367,7 +367,7 @@ async fn refused_calls_are_on_record() {
         spans.record("far", mesh.node("node-0").serve(server), Sampling::Always).start().await.unwrap(),
         spans.record("caller", mesh.node("caller"), Sampling::Always).start().await.unwrap(),
     ];
-    watch::agree(&nodes, secs(10)).await;
+    watch::converged(&nodes, secs(10)).await;
     let client = nodes[1].client::<TracedClient>();
     assert_eq!(client.ask().await.unwrap_err().reason(), Reason::Refused);
     let refused = "=refused !refused ?not_executed (error)";
@@ -384,8 +384,8 @@ async fn refused_calls_are_on_record() {
     assert_eq!(client.tell().await.unwrap_err().reason(), Reason::Refused);
     let sent = tree(&spans, 2).await;
     assert_eq!(sent[1], format!("  far: consumer tests.Traced/tell @caller {refused}"));
-    // The second call finds no free slot. A retry could still be waiting for one at the deadline, and fail
-    // for that reason.
+    // The second call finds no free slot. Disable retries, because a retry could still be waiting for a slot
+    // at the deadline, and would fail as timed out.
     let (first, second) = tokio::join!(client.wait(3000).timeout(secs(5)), async {
         sleep(millis(20)).await;
         client.wait(1).retries(0).await
@@ -397,11 +397,11 @@ async fn refused_calls_are_on_record() {
         node == "far" && span.attributes.iter().any(|attribute| attribute.value.as_str() == "overloaded")
     });
     assert!(overloaded.count() > 0, "{all:#?}");
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn spans_of_the_handlers_own_are_below_its_span() {
+async fn spans_that_a_handler_creates_are_children_of_the_handler_span() {
     use tracing_subscriber::layer::SubscriberExt as _;
 
     #[qmesh::service(name = "tests.Spanning")]
@@ -426,7 +426,7 @@ async fn spans_of_the_handlers_own_are_below_its_span() {
         spans.record("below", below, Sampling::Always).start().await.unwrap(),
         spans.record("far", far, Sampling::Always).start().await.unwrap(),
     ];
-    watch::agree(&nodes, secs(10)).await;
+    watch::converged(&nodes, secs(10)).await;
     let layer = tracing_opentelemetry::layer().with_tracer(spans.provider("far").tracer("a program"));
     let filter = tracing_subscriber::filter::filter_fn(|metadata| metadata.name() == "of the handler");
     let layer = tracing_subscriber::Layer::with_filter(layer, filter);
@@ -446,5 +446,5 @@ async fn spans_of_the_handlers_own_are_below_its_span() {
         "                below: handler",
     ];
     assert_eq!(tree(&spans, expected.len()).await, expected);
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }

@@ -85,14 +85,14 @@ impl Front for Service {
 }
 
 /// The nodes `caller`, `front` with `tests.Front`, and `back` with `tests.Back`.
-async fn three(mesh: &TestMesh) -> [Node; 3] {
+async fn three_nodes(mesh: &TestMesh) -> [Node; 3] {
     let mut config = Config::local();
     config.tap_payloads = true;
     let back = mesh.node("node-0").serve(BackServer::new(|| Service)).start().await.unwrap();
     let front = mesh.node("front").serve(FrontServer::new(|| Service)).config(config).start().await.unwrap();
     let caller = mesh.node("caller").start().await.unwrap();
     let nodes = [caller, front, back];
-    watch::agree(&nodes, secs(10)).await;
+    watch::converged(&nodes, secs(10)).await;
     nodes
 }
 
@@ -112,7 +112,7 @@ fn failed(status: &str, count: u64) -> BTreeMap<String, u64> {
 #[tokio::test(start_paused = true)]
 async fn calls_of_every_shape_are_counted_on_both_sides() {
     let mesh = TestMesh::new();
-    let nodes = three(&mesh).await;
+    let nodes = three_nodes(&mesh).await;
     let [caller, _, back] = &nodes;
     let client = caller.client::<BackClient>();
     client.ask(1).await.unwrap();
@@ -157,7 +157,7 @@ async fn calls_of_every_shape_are_counted_on_both_sides() {
 #[tokio::test(start_paused = true)]
 async fn latencies_and_calls_in_flight_match_the_load() {
     let mesh = TestMesh::new();
-    let nodes = three(&mesh).await;
+    let nodes = three_nodes(&mesh).await;
     let [caller, _, back] = &nodes;
     let client = caller.client::<BackClient>();
     client.ask(1).await.unwrap();
@@ -165,31 +165,31 @@ async fn latencies_and_calls_in_flight_match_the_load() {
     let waits = (1..=100_u64).map(|wait| client.wait(wait));
     let running_calls = spawn(join_all(waits.map(|call| async move { call.await.unwrap() })));
     sleep(millis(50)).await;
-    let half = caller.traffic().flows[0].clone();
-    assert!((40..=60).contains(&half.in_flight) && half.calls + half.in_flight == 100, "{half:?}");
+    let midway = caller.traffic().flows[0].clone();
+    assert!((40..=60).contains(&midway.in_flight) && midway.calls + midway.in_flight == 100, "{midway:?}");
     running_calls.await.unwrap();
 
     let after = (caller.traffic(), back.traffic());
-    let rate = |one: &Traffic, other: &Traffic| {
+    let elapsed_us = |one: &Traffic, other: &Traffic| {
         assert_eq!(one.since_us, other.since_us);
         other.clock_us - one.clock_us
     };
-    assert!((100_000..150_000).contains(&rate(&before.0, &after.0)));
+    assert!((100_000..150_000).contains(&elapsed_us(&before.0, &after.0)));
     for flow in [&after.0.flows[0], &after.1.served[0]] {
         assert_eq!((flow.calls, flow.in_flight), (100, 0));
         let p50 = Latency::quantile_us(&flow.latency, 0.5).unwrap();
         let p99 = Latency::quantile_us(&flow.latency, 0.99).unwrap();
         assert!((50_000..60_000).contains(&p50) && (99_000..120_000).contains(&p99), "{p50} {p99}");
-        let since = flow.since(Some(&half));
-        assert_eq!(since.calls, 100 - half.calls);
+        let since = flow.since(Some(&midway));
+        assert_eq!(since.calls, 100 - midway.calls);
     }
     shut_down(&nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_edge_begins_at_the_service_whose_handler_calls() {
+async fn a_nested_call_is_attributed_to_the_calling_service() {
     let mesh = TestMesh::new();
-    let nodes = three(&mesh).await;
+    let nodes = three_nodes(&mesh).await;
     let [caller, front, back] = &nodes;
     for node in &nodes {
         drop(node.traffic());
@@ -218,7 +218,7 @@ async fn an_edge_begins_at_the_service_whose_handler_calls() {
 #[tokio::test(start_paused = true)]
 async fn traffic_is_measured_only_while_it_is_queried() {
     let mesh = TestMesh::new();
-    let nodes = three(&mesh).await;
+    let nodes = three_nodes(&mesh).await;
     let [caller, ..] = &nodes;
     let client = caller.client::<BackClient>();
     client.ask(1).await.unwrap();
@@ -239,7 +239,7 @@ async fn traffic_is_measured_only_while_it_is_queried() {
 #[tokio::test(start_paused = true)]
 async fn a_call_without_an_endpoint_has_no_node() {
     let mesh = TestMesh::new();
-    let nodes = three(&mesh).await;
+    let nodes = three_nodes(&mesh).await;
     let [_, _, back] = &nodes;
     back.shutdown().await;
     drop(nodes[0].traffic());
@@ -254,7 +254,7 @@ async fn a_call_without_an_endpoint_has_no_node() {
 #[tokio::test(start_paused = true)]
 async fn services_and_sessions_report_their_activity() {
     let mesh = TestMesh::new();
-    let nodes = three(&mesh).await;
+    let nodes = three_nodes(&mesh).await;
     let [caller, front, _] = &nodes;
     let client = caller.client::<FrontClient>();
     client.ask().await.unwrap();
@@ -292,7 +292,7 @@ async fn services_and_sessions_report_their_activity() {
 #[tokio::test(start_paused = true)]
 async fn two_services_that_wait_for_each_other_are_found() {
     let mesh = TestMesh::new();
-    let nodes = three(&mesh).await;
+    let nodes = three_nodes(&mesh).await;
     let [caller, front, back] = &nodes;
     let snapshots = || [caller.traffic(), front.traffic(), back.traffic()];
     assert_eq!(deadlocks(&snapshots()), []);
@@ -329,9 +329,9 @@ fn tap_request(after: u64, max: u32, payload: bool, wait: Duration) -> TapReques
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_are_seen_as_they_pass() {
+async fn a_tap_reports_finished_calls() {
     let mesh = TestMesh::new();
-    let nodes = three(&mesh).await;
+    let nodes = three_nodes(&mesh).await;
     let [caller, front, _] = &nodes;
     let refused = caller.tap_with(tap_request(0, 10, true, Duration::ZERO)).await.unwrap_err();
     assert_eq!((refused.reason(), refused.outcome()), (Reason::Refused, Outcome::NotExecuted));

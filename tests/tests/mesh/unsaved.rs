@@ -9,9 +9,9 @@ use qmesh_tests::{
 use tokio::time::sleep;
 
 #[tokio::test(start_paused = true)]
-async fn entities_that_cannot_be_saved_hold_up_no_others() {
+async fn entities_that_cannot_be_saved_block_no_others() {
     let store = Store::default();
-    store.refuse_keys(Some("bad"));
+    store.fail_writes_for_prefix(Some("bad"));
     let server = accounts::server(&store).idle_timeout(secs(10));
     let node = TestMesh::new().node("node-0").serve(server).start().await.unwrap();
     let mut events = node.events();
@@ -23,7 +23,7 @@ async fn entities_that_cannot_be_saved_hold_up_no_others() {
     account.by_key("good").pay(1).await.unwrap();
     sleep(secs(20)).await;
     assert_eq!(
-        (store.receipts("good").len(), store.alive()),
+        (store.receipts("good").len(), store.active()),
         (1, 400),
         "the unsaved entities keep their state"
     );
@@ -33,16 +33,20 @@ async fn entities_that_cannot_be_saved_hold_up_no_others() {
     let reported = reported.await;
     assert!(reported[0].to_string().contains("the disk is full (entity `bad-"), "{reported:?}");
 
-    store.refuse_keys(None);
+    store.fail_writes_for_prefix(None);
     sleep(secs(60)).await;
-    assert_eq!((store.receipts("bad-399").len(), store.alive()), (1, 0), "all entities are saved eventually");
+    assert_eq!(
+        (store.receipts("bad-399").len(), store.active()),
+        (1, 0),
+        "all entities are saved eventually"
+    );
     node.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_key_whose_entity_cannot_be_saved_moves_at_last() {
+async fn a_key_whose_entity_cannot_be_saved_eventually_moves() {
     let (mesh, store) = (TestMesh::new(), Store::default());
-    store.refuse_keys(Some("bad"));
+    store.fail_writes_for_prefix(Some("bad"));
     let old = mesh.node("node-0").serve(accounts::server(&store)).start().await.unwrap();
     let guest = mesh.node("guest").start().await.unwrap();
     watch::endpoints(&guest, "tests.Account", 1).await;
@@ -84,8 +88,8 @@ async fn a_key_whose_entity_cannot_be_saved_moves_at_last() {
         "{lost:?}"
     );
     assert_eq!(store.overlaps(), Vec::<String>::new());
-    store.refuse_keys(None);
-    TestMesh::end([old, new, guest]).await;
+    store.fail_writes_for_prefix(None);
+    TestMesh::shut_down([old, new, guest]).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,24 +4,25 @@
 use std::cell::{Cell, RefCell};
 
 use qmesh::{Context, Outcome, Server, ServiceClient as _};
-use qmesh_tests::{EXPECTED, TestMesh, expect_panics, millis, secs};
+use qmesh_tests::{EXPECTED_PANIC, TestMesh, expect_panics, millis, secs};
 use tokio::time::sleep;
 
 #[qmesh::service(name = "tests.Unshared")]
 pub(crate) trait Unshared {
     async fn add(&mut self, line: String) -> usize;
     async fn lines(&mut self) -> Vec<String>;
+    /// Panics.
     async fn fall(&mut self);
 }
 
 /// Neither field is `Sync`.
 #[derive(Default)]
-struct Pages {
+struct NotSyncState {
     lines: RefCell<Vec<String>>,
     reads: Cell<u32>,
 }
 
-impl Unshared for Pages {
+impl Unshared for NotSyncState {
     async fn add(&mut self, line: String) -> usize {
         self.lines.borrow_mut().push(line);
         sleep(millis(5)).await;
@@ -34,11 +35,11 @@ impl Unshared for Pages {
     }
 
     async fn fall(&mut self) {
-        panic!("{EXPECTED}");
+        panic!("{EXPECTED_PANIC}");
     }
 }
 
-impl Pages {
+impl NotSyncState {
     async fn tidy(&mut self, _cx: &Context) {
         sleep(millis(1)).await;
         self.lines.borrow_mut().retain(|line| !line.is_empty());
@@ -49,19 +50,19 @@ impl Pages {
 async fn a_state_that_is_not_sync_serves_calls_and_jobs_one_by_one() {
     expect_panics();
     let mesh = TestMesh::new();
-    let server = UnsharedServer::new(Pages::default).every(secs(60), Pages::tidy);
+    let server = UnsharedServer::new(NotSyncState::default).every(secs(60), NotSyncState::tidy);
     let nodes = mesh.host_and_guest(|host| host.serve(server)).await;
     let [here, there] = [&nodes[0], &nodes[1]].map(|node| node.client::<UnsharedClient>());
     let (one, other) = tokio::join!(here.add("one"), there.add(""));
-    assert_eq!([one.unwrap(), other.unwrap()].iter().sum::<usize>(), 3, "one call after the other");
+    assert_eq!([one.unwrap(), other.unwrap()].iter().sum::<usize>(), 3, "the calls run one after the other");
     sleep(secs(61)).await;
     assert_eq!(there.lines().await.unwrap(), ["one"]);
     assert_eq!(here.fall().await.unwrap_err().outcome(), Outcome::Unknown);
     assert!(there.lines().await.unwrap().is_empty(), "the factory has made a new state");
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 
-    let alone = UnsharedClient::local(UnsharedServer::new(Pages::default)).await.unwrap();
-    assert_eq!(alone.add("one").await.unwrap(), 1);
+    let local_client = UnsharedClient::local(UnsharedServer::new(NotSyncState::default)).await.unwrap();
+    assert_eq!(local_client.add("one").await.unwrap(), 1);
 }
 
 /// A program may have stricter bounds than the contract.
@@ -70,9 +71,9 @@ fn server_of<S: Unshared + Send + Sync + 'static>(make: fn() -> S) -> Server<Uns
 }
 
 #[derive(Default)]
-struct Shared(Vec<String>);
+struct SyncState(Vec<String>);
 
-impl Unshared for Shared {
+impl Unshared for SyncState {
     async fn add(&mut self, line: String) -> usize {
         self.0.push(line);
         self.0.len()
@@ -86,9 +87,9 @@ impl Unshared for Shared {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_bound_that_asks_for_sync_still_fits() {
-    let alone = UnsharedClient::local(server_of(|| Shared(Vec::new()))).await.unwrap();
-    assert_eq!(alone.add("one").await.unwrap(), 1);
+async fn generic_code_may_still_require_sync() {
+    let local_client = UnsharedClient::local(server_of(|| SyncState(Vec::new()))).await.unwrap();
+    assert_eq!(local_client.add("one").await.unwrap(), 1);
 }
 
 #[qmesh::service(name = "tests.Threaded")]
@@ -96,20 +97,20 @@ pub(crate) trait Threaded: Sync {
     async fn count(&mut self) -> usize;
 }
 
-impl Threaded for Shared {
+impl Threaded for SyncState {
     async fn count(&mut self) -> usize {
         self.0.len()
     }
 }
 
 /// Needs `S: Sync`, which only the contract's bound implies.
-fn look_from_another_thread<S: Threaded>(state: &S, look: fn(&S) -> usize) -> usize {
-    std::thread::scope(|scope| scope.spawn(|| look(state)).join().unwrap())
+fn read_from_another_thread<S: Threaded>(state: &S, read: fn(&S) -> usize) -> usize {
+    std::thread::scope(|scope| scope.spawn(|| read(state)).join().unwrap())
 }
 
 #[tokio::test(start_paused = true)]
 async fn generic_code_can_rely_on_the_sync_bound_of_a_contract() {
-    assert_eq!(look_from_another_thread(&Shared(vec!["one".to_owned()]), |shared| shared.0.len()), 1);
-    let alone = ThreadedClient::local(ThreadedServer::new(Shared::default)).await.unwrap();
-    assert_eq!(alone.count().await.unwrap(), 0);
+    assert_eq!(read_from_another_thread(&SyncState(vec!["one".to_owned()]), |shared| shared.0.len()), 1);
+    let local_client = ThreadedClient::local(ThreadedServer::new(SyncState::default)).await.unwrap();
+    assert_eq!(local_client.count().await.unwrap(), 0);
 }

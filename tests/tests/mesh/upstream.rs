@@ -32,9 +32,9 @@ pub(crate) enum OrderError {
     Upstream(#[from] Failure),
 }
 
-struct Desk;
+struct OrdersService;
 
-impl Orders for Desk {
+impl Orders for OrdersService {
     async fn place(&mut self, cx: &Context) -> Result<(), OrderError> {
         Ok(cx.client::<NotifierClient>().notify().await?)
     }
@@ -63,49 +63,49 @@ fn upstream(answer: Result<(), CallError<OrderError>>) -> Failure {
 #[tokio::test(start_paused = true)]
 async fn a_caller_learns_why_a_nested_call_failed() {
     let mesh = TestMesh::new();
-    let nodes = mesh.host_and_guest(|host| host.serve(OrdersServer::new(|| Desk))).await;
+    let nodes = mesh.host_and_guest(|host| host.serve(OrdersServer::new(|| OrdersService))).await;
     for node in &nodes {
         let orders = node.client::<OrdersClient>();
         for timeout in [millis(100), secs(1), secs(10)] {
-            let (placed, told) =
+            let (placed, sent) =
                 (orders.place().timeout(timeout).await, orders.tell().timeout(timeout).await);
-            for (failure, called) in [(upstream(placed), "place"), (upstream(told), "tell")] {
+            for (failure, called) in [(upstream(placed), "place"), (upstream(sent), "tell")] {
                 assert_eq!((failure.outcome(), failure.reason()), (Outcome::NotSent, Reason::NoEndpoint));
                 assert_eq!(failure.called_by(), Some(&*format!("tests.Orders/{called}")));
             }
         }
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_propagated_failure_does_not_mark_the_outer_call_as_not_sent() {
     let mesh = TestMesh::new();
-    let nodes = mesh.host_and_guest(|host| host.serve(OrdersServer::new(|| Desk))).await;
+    let nodes = mesh.host_and_guest(|host| host.serve(OrdersServer::new(|| OrdersService))).await;
     for node in &nodes {
         let error = node.client::<OrdersClient>().place().await.unwrap_err();
-        let said = "tests.Orders/place ran, but its call of tests.Notifier/notify was not sent: \
+        let expected = "tests.Orders/place ran, but its call of tests.Notifier/notify was not sent: \
                     no node serves tests.Notifier; known services: tests.Orders";
-        assert_eq!(error.to_string(), said);
+        assert_eq!(error.to_string(), expected);
     }
     let own = nodes[1].client::<NotifierClient>().notify().fail_fast().await.unwrap_err();
     assert!(own.to_string().starts_with("tests.Notifier/notify: not sent: "), "{own}");
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_deadline_of_milliseconds_suffices_for_nested_calls() {
     let mesh = TestMesh::new();
-    let nodes = mesh.host_and_guest(|host| host.serve(OrdersServer::new(|| Desk))).await;
+    let nodes = mesh.host_and_guest(|host| host.serve(OrdersServer::new(|| OrdersService))).await;
     for node in &nodes {
         let orders = node.client::<OrdersClient>();
         assert_eq!(orders.count(8).timeout(Duration::from_millis(5)).await.unwrap(), 8);
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[test]
-fn a_text_as_an_error_reaches_anyhow() {
+fn a_string_error_converts_to_anyhow() {
     let refused = Err::<(), _>(CallError::Service("sold out".to_owned()));
     let converted: anyhow::Result<()> = refused.map_err(anyhow::Error::msg);
     assert_eq!(converted.unwrap_err().to_string(), "sold out");

@@ -117,6 +117,7 @@ trait Mirror {
     async fn same(&self, value: Everything) -> Everything;
     async fn fail(&self, value: Everything) -> Result<(), Everything>;
     async fn each(&self, values: Receiver<Everything>) -> Receiver<Everything>;
+    /// Returns the value in `Debug` format, as the service received it.
     async fn told(&self, value: Everything) -> String;
     async fn number(&self, value: u128) -> u128;
     async fn float(&self, value: f64) -> f64;
@@ -137,9 +138,9 @@ struct Owner {
     id: u128,
 }
 
-struct Glass;
+struct MirrorService;
 
-impl Mirror for Glass {
+impl Mirror for MirrorService {
     async fn same(&self, value: Everything) -> Everything {
         value
     }
@@ -281,11 +282,11 @@ fn everything() -> impl Strategy<Value = Everything> {
 
 /// The node that serves, and another node.
 async fn two_nodes(mesh: &TestMesh) -> [Node; 2] {
-    mesh.host_and_guest(|host| host.serve(MirrorServer::new(|| Glass))).await
+    mesh.host_and_guest(|host| host.serve(MirrorServer::new(|| MirrorService))).await
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_sent_arrives_on_the_same_node_and_on_another() {
+async fn values_arrive_unchanged_locally_and_remotely() {
     let mesh = TestMesh::new();
     let nodes = two_nodes(&mesh).await;
     let rng = TestRng::from_seed(RngAlgorithm::ChaCha, &[3; 32]);
@@ -305,7 +306,7 @@ async fn what_is_sent_arrives_on_the_same_node_and_on_another() {
             assert_eq!(format!("{:?}", items.recv().await.unwrap().unwrap()), sent, "as an item");
         }
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -319,7 +320,7 @@ async fn an_undecodable_value_is_rejected_before_it_is_sent() {
     assert!(refused.detail().contains("Owned`"), "{refused}");
     let failed: Failure = mirror.owner().await.unwrap_err();
     assert!(failed.detail().contains("Owned`"), "the service rejects its own response: {failed}");
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -327,7 +328,7 @@ async fn a_byte_vector_of_three_mebibytes_fits_into_a_message() {
     let mesh = TestMesh::new();
     let nodes = two_nodes(&mesh).await;
     assert_eq!(nodes[1].client::<MirrorClient>().size(vec![200; 3 << 20]).await.unwrap(), 3 << 20);
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -351,5 +352,5 @@ async fn a_call_by_name_keeps_all_digits_and_takes_the_method_in_either_spelling
             node.call_json("tests.Mirror", "each", &json!({}), secs(5)).await.unwrap_err().to_string();
         assert!(refused.contains("`each` has streams"), "{refused}");
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }

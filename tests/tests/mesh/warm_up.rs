@@ -10,8 +10,8 @@ use std::{
 
 use qmesh::{ActorState, Node, NodeState, Receiver, RestartPolicy, Server, WarmUp};
 use qmesh_tests::{
-    EXPECTED, TestMesh, expect_panics, millis, secs, spawn,
-    stranger::{self, Stranger, frame, kind, opening, read_frame},
+    EXPECTED_PANIC, TestMesh, expect_panics, millis, secs, spawn,
+    stranger::{self, Stranger, frame, kind, open_request, read_frame},
     watch,
     work::{self, WorkClient},
 };
@@ -23,12 +23,13 @@ pub(crate) trait Cache {
     async fn list(&self) -> Receiver<u64>;
     #[oneway]
     async fn note(&self);
+    /// Panics.
     async fn fall(&mut self);
 }
 
-struct Full;
+struct CacheService;
 
-impl Cache for Full {
+impl Cache for CacheService {
     async fn node(&self, cx: &qmesh::Context) -> String {
         cx.node().to_owned()
     }
@@ -42,13 +43,13 @@ impl Cache for Full {
     async fn note(&self) {}
 
     async fn fall(&mut self) {
-        panic!("{EXPECTED}");
+        panic!("{EXPECTED_PANIC}");
     }
 }
 
 /// A cache that warms up for `time`.
-fn slow(time: Duration) -> Server<CacheContract, Full> {
-    CacheServer::new(|| Full).ready_when(move |_| async move {
+fn warming_server(time: Duration) -> Server<CacheContract, CacheService> {
+    CacheServer::new(|| CacheService).ready_when(move |_| async move {
         sleep(time).await;
         Ok::<_, String>(())
     })
@@ -71,7 +72,8 @@ fn announced(node: &Node) -> Vec<String> {
 async fn a_service_is_in_no_directory_until_it_is_warm() {
     let mesh = TestMesh::new();
     let start = Instant::now();
-    let host = mesh.node("node-0").serve(slow(secs(3))).serve(work::server()).start().await.unwrap();
+    let host =
+        mesh.node("node-0").serve(warming_server(secs(3))).serve(work::server()).start().await.unwrap();
     let guest = mesh.node("guest").start().await.unwrap();
     watch::endpoints(&guest, "tests.Work", 1).await;
     assert!(start.elapsed() < secs(3), "the node waits for no service");
@@ -83,7 +85,7 @@ async fn a_service_is_in_no_directory_until_it_is_warm() {
     // A peer that opens a channel to the service anyway is refused.
     let stranger = Stranger::in_memory(&mesh.network, &mesh.identity, "node-0").unwrap();
     let (session, _control) = stranger.introduce("tests").await.unwrap();
-    let request = opening("tests.Cache", "msgpack", &[("node", "node() -> String")]);
+    let request = open_request("tests.Cache", "msgpack", &[("node", "node() -> String")]);
     let mut channel = stranger::open(&*session, frame(kind::OPEN, &request)).await.unwrap();
     let (refused, why) = read_frame(&mut channel).await.unwrap().unwrap();
     assert_eq!(refused, kind::REFUSED);
@@ -108,17 +110,17 @@ async fn a_service_is_in_no_directory_until_it_is_warm() {
         assert!(start.elapsed() >= secs(3), "{:?}", start.elapsed());
     }
     assert_eq!((announced(&host).len(), state(&host)), (2, (ActorState::Running, 0)));
-    TestMesh::end([host, guest]).await;
+    TestMesh::shut_down([host, guest]).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn calls_go_elsewhere_while_a_service_warms_up() {
     let mesh = TestMesh::new();
-    let host = mesh.node("node-0").serve(CacheServer::new(|| Full)).start().await.unwrap();
-    let other = mesh.node("other").serve(slow(secs(100))).start().await.unwrap();
+    let host = mesh.node("node-0").serve(CacheServer::new(|| CacheService)).start().await.unwrap();
+    let other = mesh.node("other").serve(warming_server(secs(100))).start().await.unwrap();
     watch::endpoints(&other, "tests.Cache", 1).await;
     assert_eq!(other.client::<CacheClient>().node().await.unwrap(), "node-0");
-    TestMesh::end([host, other]).await;
+    TestMesh::shut_down([host, other]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -129,40 +131,41 @@ async fn a_warm_up_may_call_and_is_tried_again_when_it_fails() {
     let warm_up = move |with: WarmUp| {
         let number = counted.fetch_add(1, Relaxed);
         async move {
-            assert!(number != 0, "{EXPECTED}");
+            assert!(number != 0, "{EXPECTED_PANIC}");
             let served_by =
                 with.client::<WorkClient>().whoami().await.map_err(|failure| failure.to_string())?;
             if number == 1 { Err(format!("only {served_by} is there")) } else { Ok(()) }
         }
     };
-    let server = CacheServer::new(|| Full).ready_when(warm_up);
+    let server = CacheServer::new(|| CacheService).ready_when(warm_up);
     let host = mesh.node("node-0").serve(server).serve(work::server()).start().await.unwrap();
     assert_eq!(host.client::<CacheClient>().node().await.unwrap(), "node-0");
     assert_eq!((tries.load(Relaxed), state(&host)), (3, (ActorState::Running, 2)));
     let tree = host.tree();
     let service = tree.iter().find(|actor| actor.path == "node/service/tests.Cache").unwrap();
     assert_eq!(service.last_failure.as_deref(), Some("its warm-up failed: only node-0 is there"));
-    TestMesh::end([host]).await;
+    TestMesh::shut_down([host]).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_service_whose_warm_up_keeps_failing_fails_permanently() {
     let mesh = TestMesh::new();
     let policy = RestartPolicy { intensity: 2, ..RestartPolicy::default() };
-    let server = CacheServer::new(|| Full).ready_when(|_| async { Err("no database") }).restart(policy);
+    let server =
+        CacheServer::new(|| CacheService).ready_when(|_| async { Err("no database") }).restart(policy);
     let host = mesh.node("node-0").serve(server).start().await.unwrap();
     sleep(secs(1)).await;
     assert_eq!((announced(&host), state(&host)), (vec![], (ActorState::Failed, 2)));
     let failure = host.client::<CacheClient>().node().timeout(millis(100)).await.unwrap_err();
     assert_eq!(failure.outcome(), qmesh::Outcome::NotSent, "{failure}");
-    TestMesh::end([host]).await;
+    TestMesh::shut_down([host]).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_service_that_panics_warms_up_again() {
     expect_panics();
     let mesh = TestMesh::new();
-    let host = mesh.node("node-0").serve(slow(secs(3))).start().await.unwrap();
+    let host = mesh.node("node-0").serve(warming_server(secs(3))).start().await.unwrap();
     let guest = mesh.node("guest").start().await.unwrap();
     let cache = guest.client::<CacheClient>();
     cache.node().await.unwrap();
@@ -175,14 +178,14 @@ async fn a_service_that_panics_warms_up_again() {
     watch::endpoints(&guest, "tests.Cache", 0).await;
     assert_eq!(state(&host), (ActorState::Warming, 2));
     watch::endpoints(&guest, "tests.Cache", 1).await;
-    TestMesh::end([host, guest]).await;
+    TestMesh::shut_down([host, guest]).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_ends_drops_a_warm_up() {
+async fn shutdown_cancels_a_warm_up() {
     let (mesh, alive) = (TestMesh::new(), Arc::new(()));
     let held = Arc::clone(&alive);
-    let server = CacheServer::new(|| Full).ready_when(move |_| {
+    let server = CacheServer::new(|| CacheService).ready_when(move |_| {
         let held = Arc::clone(&held);
         async move {
             sleep(secs(1000)).await;
@@ -192,9 +195,9 @@ async fn a_node_that_ends_drops_a_warm_up() {
     });
     let host = mesh.node("node-0").serve(server).start().await.unwrap();
     sleep(secs(1)).await;
-    assert_eq!(Arc::strong_count(&alive), 3, "the test, the hook, the warm-up");
+    assert_eq!(Arc::strong_count(&alive), 3, "the test, the hook and the warm-up each hold a reference");
     let start = Instant::now();
-    TestMesh::end([host]).await;
+    TestMesh::shut_down([host]).await;
     assert!(start.elapsed() < secs(2), "{:?}", start.elapsed());
     sleep(millis(10)).await;
     assert_eq!(Arc::strong_count(&alive), 1);

@@ -15,9 +15,9 @@ use crate::BINARY;
 const EXIT_MAX: Duration = Duration::from_secs(10);
 
 /// The data directory of both processes.
-struct Folder(TempDir);
+struct DataDir(TempDir);
 
-impl Folder {
+impl DataDir {
     fn new() -> Self {
         Self(tempfile::tempdir().unwrap())
     }
@@ -53,23 +53,24 @@ async fn ask(session: &Arc<dyn Session>, word: &'static str) -> String {
 
 #[tokio::test]
 async fn a_child_may_print_freely_and_exits_with_its_parent() {
-    let folder = Folder::new();
-    let mut child = folder.command().spawn().unwrap();
+    let data_dir = DataDir::new();
+    let mut child = data_dir.command().spawn().unwrap();
     let (input, output) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
-    let endpoint = StdioEndpoint::of_streams(output, input, folder.parent(), StreamConfig::local()).unwrap();
+    let endpoint =
+        StdioEndpoint::of_streams(output, input, data_dir.parent(), StreamConfig::local()).unwrap();
     let session = dial(&endpoint).await.unwrap();
     assert_eq!(session.peer().name(), "child");
     assert_eq!(ask(&session, "hello").await, "hello from parent");
     drop(session);
-    let ended = timeout(EXIT_MAX, child.wait()).await.unwrap().unwrap();
-    assert!(ended.success(), "{ended}");
+    let status = timeout(EXIT_MAX, child.wait()).await.unwrap().unwrap();
+    assert!(status.success(), "{status}");
 }
 
 #[tokio::test]
 async fn the_end_of_a_child_is_the_end_of_the_session() {
-    let folder = Folder::new();
-    let child = folder.command().spawn().unwrap();
-    let endpoint = StdioEndpoint::of_child(child, folder.parent(), StreamConfig::wan()).unwrap();
+    let data_dir = DataDir::new();
+    let child = data_dir.command().spawn().unwrap();
+    let endpoint = StdioEndpoint::of_child(child, data_dir.parent(), StreamConfig::wan()).unwrap();
     let session = dial(&endpoint).await.unwrap();
     assert_eq!(ask(&session, "exit").await, "");
     assert_eq!(session.closed().await, SessionClosed::Cut);
@@ -79,9 +80,9 @@ async fn the_end_of_a_child_is_the_end_of_the_session() {
 
 #[tokio::test]
 async fn each_dial_of_a_command_starts_a_new_child() {
-    let folder = Folder::new();
+    let data_dir = DataDir::new();
     let endpoint =
-        StdioEndpoint::of_command(folder.command(), folder.parent(), StreamConfig::local()).unwrap();
+        StdioEndpoint::of_command(data_dir.command(), data_dir.parent(), StreamConfig::local()).unwrap();
     for word in ["one", "two"] {
         let session = dial(&endpoint).await.unwrap();
         assert_eq!(ask(&session, word).await, format!("{word} from parent"));
@@ -90,15 +91,15 @@ async fn each_dial_of_a_command_starts_a_new_child() {
 
 #[tokio::test]
 async fn the_error_for_a_child_that_is_not_a_node_quotes_its_output() {
-    let folder = Folder::new();
-    for (program, said) in [
+    let data_dir = DataDir::new();
+    for (program, expected) in [
         ("echo", "the child wrote `Usage: worker [OPTIONS]`"),
         ("/nowhere/worker", "`/nowhere/worker` failed to start"),
     ] {
         let mut command = Command::new(program);
         command.arg("Usage: worker [OPTIONS]");
-        let endpoint = StdioEndpoint::of_command(command, folder.parent(), StreamConfig::local()).unwrap();
+        let endpoint = StdioEndpoint::of_command(command, data_dir.parent(), StreamConfig::local()).unwrap();
         let error = dial(&endpoint).await.unwrap_err().to_string();
-        assert!(error.contains(said), "{error}");
+        assert!(error.contains(expected), "{error}");
     }
 }

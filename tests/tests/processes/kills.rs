@@ -16,9 +16,9 @@ use crate::BINARY;
 const OUTCOME_MAX: std::time::Duration = secs(2);
 
 /// The result of a call whose server was killed.
-type Ended = (Outcome, Reason);
+type OutcomeAndReason = (Outcome, Reason);
 
-const LOST: Ended = (Outcome::Unknown, Reason::ConnectionLost);
+const LOST: OutcomeAndReason = (Outcome::Unknown, Reason::ConnectionLost);
 
 /// A process that serves, and a client of it.
 struct Server {
@@ -36,7 +36,7 @@ impl Server {
         let client = Node::builder("client").identity(identity).config(Config::local());
         let client = client.listen(over.address(data_dir.path(), "client").parse()?).start().await?;
         watch::endpoints(&client, "tests.Shapes", 1).await;
-        watch::settled(&client, "server").await;
+        watch::session_settled(&client, "server").await;
         let session =
             client.nodes().into_iter().find(|node| node.name == "server").context("the server is known")?;
         assert_eq!(session.path, Some(format!("{over:?}").to_lowercase()));
@@ -50,13 +50,13 @@ impl Server {
         let (stalls, killed_at) = (Stalls::watch(), Instant::now());
         self.process.kill().await;
         let outcome = timeout(secs(20), outcome).await.with_context(|| format!("{what}: no outcome"))?;
-        let (took, lost) = (killed_at.elapsed(), stalls.lost());
+        let (took, paused) = (killed_at.elapsed(), stalls.total());
         assert!(
-            took < OUTCOME_MAX + lost,
-            "{what}: known after {took:?}, of which the machine paused for {lost:?}"
+            took < OUTCOME_MAX + paused,
+            "{what}: known after {took:?}, of which the machine paused for {paused:?}"
         );
 
-        // A new call is certainly not executed.
+        // After the kill, a new call must fail as not sent.
         let failure = self.shapes.ask().timeout(millis(300)).await.expect_err("no node serves");
         assert_eq!(failure.outcome(), Outcome::NotSent, "{what}: {failure}");
         self.client.shutdown().await;
@@ -64,7 +64,7 @@ impl Server {
     }
 }
 
-fn ended(failure: &Failure) -> Ended {
+fn outcome_and_reason(failure: &Failure) -> OutcomeAndReason {
     (failure.outcome(), failure.reason())
 }
 
@@ -72,25 +72,31 @@ fn ended(failure: &Failure) -> Ended {
 async fn a_killed_server_leaves_every_call_with_an_outcome() -> Result<()> {
     for over in Over::ALL {
         let calls = async {
-            tokio::try_join!(asked(over), told(over), uploaded(over), downloaded(over), both_ways(over))
+            tokio::try_join!(
+                kill_during_unary(over),
+                kill_during_one_way(over),
+                kill_during_upload(over),
+                kill_during_download(over),
+                kill_during_bidirectional(over)
+            )
         };
         Box::pin(calls).await.with_context(|| format!("over {over:?}"))?;
     }
     Ok(())
 }
 
-async fn asked(over: Over) -> Result<()> {
+async fn kill_during_unary(over: Over) -> Result<()> {
     let server = Server::start(over).await?;
     let call = server.shapes.ask();
     tokio::pin!(call);
     timeout(millis(300), &mut call).await.expect_err("the call never completes");
     let failure = server.kill("ask", call).await?.expect_err("its server was killed");
-    assert_eq!(ended(&failure), LOST, "{failure}");
+    assert_eq!(outcome_and_reason(&failure), LOST, "{failure}");
     Ok(())
 }
 
 /// Sends until the server's credit is exhausted. The send that then blocks must fail as not sent.
-async fn told(over: Over) -> Result<()> {
+async fn kill_during_one_way(over: Over) -> Result<()> {
     let server = Server::start(over).await?;
     let shapes = server.shapes.clone();
     let mut sent = 0_u64;
@@ -104,7 +110,7 @@ async fn told(over: Over) -> Result<()> {
     Ok(())
 }
 
-async fn uploaded(over: Over) -> Result<()> {
+async fn kill_during_upload(over: Over) -> Result<()> {
     let server = Server::start(over).await?;
     let (upload_sender, upload_items) = stream(4);
     let answer = server.shapes.upload(upload_items);
@@ -120,12 +126,12 @@ async fn uploaded(over: Over) -> Result<()> {
     tokio::pin!(both);
     timeout(millis(300), &mut both).await.expect_err("the upload continues");
     let (answer, sender) = server.kill("upload", both).await?;
-    assert_eq!(ended(&answer.expect_err("its server was killed")), LOST);
-    assert_eq!(ended(&sender), LOST, "{sender}");
+    assert_eq!(outcome_and_reason(&answer.expect_err("its server was killed")), LOST);
+    assert_eq!(outcome_and_reason(&sender), LOST, "{sender}");
     Ok(())
 }
 
-async fn downloaded(over: Over) -> Result<()> {
+async fn kill_during_download(over: Over) -> Result<()> {
     let server = Server::start(over).await?;
     let mut received_items = server.shapes.download().await?;
     for number in 0..20 {
@@ -140,11 +146,11 @@ async fn downloaded(over: Over) -> Result<()> {
         }
     };
     let failure = server.kill("download", rest).await?.expect_err("an aborted stream never looks complete");
-    assert_eq!(ended(&failure), LOST, "{failure}");
+    assert_eq!(outcome_and_reason(&failure), LOST, "{failure}");
     Ok(())
 }
 
-async fn both_ways(over: Over) -> Result<()> {
+async fn kill_during_bidirectional(over: Over) -> Result<()> {
     let server = Server::start(over).await?;
     let (upload_sender, upload_items) = stream(4);
     let mut received_items = server.shapes.both(upload_items).await?;
@@ -159,8 +165,8 @@ async fn both_ways(over: Over) -> Result<()> {
             (received, upload_sender.send(1).await)
         })
         .await?;
-    assert_eq!(ended(&received.expect_err("its server was killed")), LOST);
-    assert_eq!(ended(&sent.expect_err("its server was killed")), LOST);
+    assert_eq!(outcome_and_reason(&received.expect_err("its server was killed")), LOST);
+    assert_eq!(outcome_and_reason(&sent.expect_err("its server was killed")), LOST);
     Ok(())
 }
 
@@ -187,18 +193,18 @@ async fn kill_monitored(over: Over) -> Result<()> {
         assert_eq!((&ended.why, ended.certainty), (&EndReason::Silent, Certainty::Presumed), "{ended}");
     }
     let took = killed_at.elapsed();
-    assert!(took < DETECTION_MAX + stalls.lost(), "known after {took:?}");
+    assert!(took < DETECTION_MAX + stalls.total(), "known after {took:?}");
     server.client.shutdown().await;
     Ok(())
 }
 
-/// Starts a process that makes a call of this shape, kills it once the handlers have seen `middle`,
-/// and waits until they have seen `end`.
+/// Starts a process that makes a call of this shape, kills it once the handlers have seen `has_started`,
+/// and waits until they have seen `has_ended`.
 async fn kill_caller(
     over: Over,
     shape: &str,
-    middle: impl Fn(&[HandlerEvent]) -> bool,
-    end: impl Fn(&[HandlerEvent]) -> bool,
+    has_started: impl Fn(&[HandlerEvent]) -> bool,
+    has_ended: impl Fn(&[HandlerEvent]) -> bool,
 ) -> Result<Vec<HandlerEvent>> {
     let data_dir = tempfile::tempdir()?;
     let (identity, witness) = (Identity::dev(data_dir.path())?, Witness::default());
@@ -206,31 +212,31 @@ async fn kill_caller(
     let server = server.listen(over.address(data_dir.path(), "server").parse()?);
     let server = server.serve(shapes::server(witness.clone())).start().await?;
     let caller = Process::call(BINARY, data_dir.path(), "caller", shape, over).await?;
-    let begun = timeout(secs(20), witness.until(middle)).await;
-    begun.with_context(|| format!("{shape} does not begin: {:?}", witness.seen()))?;
+    let begun = timeout(secs(20), witness.until(has_started)).await;
+    begun.with_context(|| format!("{shape} does not begin: {:?}", witness.events()))?;
     tokio::time::sleep(millis(200)).await;
 
     let (stalls, killed_at) = (Stalls::watch(), Instant::now());
     caller.kill().await;
-    let known = timeout(secs(20), witness.until(end)).await;
-    known.with_context(|| format!("{shape}: {:?} is all that is known", tail(&witness)))?;
-    let (took, lost) = (killed_at.elapsed(), stalls.lost());
+    let known = timeout(secs(20), witness.until(has_ended)).await;
+    known.with_context(|| format!("{shape}: {:?} is all that is known", last_events(&witness)))?;
+    let (took, paused) = (killed_at.elapsed(), stalls.total());
     assert!(
-        took < OUTCOME_MAX + lost,
-        "{shape}: known after {took:?}, of which the machine paused for {lost:?}"
+        took < OUTCOME_MAX + paused,
+        "{shape}: known after {took:?}, of which the machine paused for {paused:?}"
     );
-    // By now, no further events can reach the handlers.
+    // Give any remaining events time to reach the handlers.
     tokio::time::sleep(millis(200)).await;
     // Drop the server without a drain, because one-way sends may remain in its queue.
     drop(server);
-    let seen = witness.seen();
-    assert!(!seen.contains(&HandlerEvent::Finished), "{shape}: a cut stream looks complete");
-    Ok(seen)
+    let events = witness.events();
+    assert!(!events.contains(&HandlerEvent::UploadFinished), "{shape}: a cut stream looks complete");
+    Ok(events)
 }
 
-fn tail(witness: &Witness) -> Vec<HandlerEvent> {
-    let seen = witness.seen();
-    seen[seen.len().saturating_sub(5)..].to_vec()
+fn last_events(witness: &Witness) -> Vec<HandlerEvent> {
+    let events = witness.events();
+    events[events.len().saturating_sub(5)..].to_vec()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -242,22 +248,26 @@ async fn every_handler_notices_a_killed_caller() -> Result<()> {
 }
 
 async fn kill_each_caller(over: Over) -> Result<()> {
-    const CUT: HandlerEvent = HandlerEvent::Cut(Reason::ConnectionLost);
-    const GONE: HandlerEvent = HandlerEvent::Gone(Reason::ConnectionLost);
-    let count = |seen: &[HandlerEvent], what| seen.iter().filter(|seen| **seen == what).count();
-    let has = |what: HandlerEvent| move |seen: &[HandlerEvent]| seen.contains(&what);
-    let items = move |seen: &[HandlerEvent]| count(seen, HandlerEvent::Item) > 100;
+    const UPLOAD_ABORTED: HandlerEvent = HandlerEvent::UploadAborted(Reason::ConnectionLost);
+    const DOWNLOAD_ABANDONED: HandlerEvent = HandlerEvent::DownloadAbandoned(Reason::ConnectionLost);
+    let count = |events: &[HandlerEvent], what| events.iter().filter(|events| **events == what).count();
+    let has = |what: HandlerEvent| move |events: &[HandlerEvent]| events.contains(&what);
+    let items = move |events: &[HandlerEvent]| count(events, HandlerEvent::Item) > 100;
 
-    let asked = kill_caller(over, "ask", has(HandlerEvent::Began), has(HandlerEvent::Dropped));
-    let altered = kill_caller(over, "alter", has(HandlerEvent::Began), has(HandlerEvent::Cancelled));
-    let told = kill_caller(over, "tell", |seen| seen.len() > 20, |_| true);
-    let uploaded = kill_caller(over, "upload", items, has(CUT));
-    let downloaded = kill_caller(over, "download", has(HandlerEvent::Began), has(GONE));
-    let both = kill_caller(over, "both", items, move |seen| seen.contains(&CUT) && seen.contains(&GONE));
-    let (_, altered, told, ..) = tokio::try_join!(asked, altered, told, uploaded, downloaded, both)?;
+    let unary = kill_caller(over, "ask", has(HandlerEvent::Started), has(HandlerEvent::Dropped));
+    let exclusive = kill_caller(over, "alter", has(HandlerEvent::Started), has(HandlerEvent::Cancelled));
+    let one_way = kill_caller(over, "tell", |events| events.len() > 20, |_| true);
+    let uploading = kill_caller(over, "upload", items, has(UPLOAD_ABORTED));
+    let downloading = kill_caller(over, "download", has(HandlerEvent::Started), has(DOWNLOAD_ABANDONED));
+    let both = kill_caller(over, "both", items, move |events| {
+        events.contains(&UPLOAD_ABORTED) && events.contains(&DOWNLOAD_ABANDONED)
+    });
+    let (_, exclusive, one_way, ..) =
+        tokio::try_join!(unary, exclusive, one_way, uploading, downloading, both)?;
 
-    assert_eq!(altered, [HandlerEvent::Began, HandlerEvent::Cancelled], "queued calls never started");
-    let in_order = (0..).map(HandlerEvent::OneWay).zip(&told).all(|(expected, seen)| expected == *seen);
-    assert!(in_order, "sends must arrive once and in order: {told:?}");
+    assert_eq!(exclusive, [HandlerEvent::Started, HandlerEvent::Cancelled], "queued calls never started");
+    let in_order =
+        (0..).map(HandlerEvent::OneWay).zip(&one_way).all(|(expected, events)| expected == *events);
+    assert!(in_order, "sends must arrive once and in order: {one_way:?}");
     Ok(())
 }

@@ -12,15 +12,15 @@ use crate::BINARY;
 /// How long a client may still pick an endpoint after its last session to it has closed.
 const PICK_DELAY_MAX: Duration = millis(100);
 
-/// How often to try a round, if the machine pauses in the middle of it.
-const ROUND_ATTEMPTS: usize = 3;
+/// Maximum number of attempts for one kill. An attempt is repeated if the machine pauses during it.
+const KILL_ATTEMPTS: usize = 3;
 
 /// How long a new node waits before it declares unresponsive peers dead: twice the failure detector's
 /// timeout.
 const STARTUP_GRACE: Duration = millis(3200);
 
 /// A client with callers in the background, and an endpoint that is never killed.
-struct Lane {
+struct Fixture {
     over: Over,
     client: Node,
     load: Background,
@@ -28,8 +28,8 @@ struct Lane {
     survivor: Process,
 }
 
-/// How a killed node disappeared.
-struct Gone {
+/// The measurements of how a killed node was removed.
+struct Removal {
     /// How long the node stayed in the directory.
     after: Duration,
     /// The number of retries until the node could no longer be picked. A dead node does not respond, so each
@@ -37,7 +37,7 @@ struct Gone {
     retries: u64,
 }
 
-impl Lane {
+impl Fixture {
     async fn start(over: Over) -> Result<Self> {
         let data_dir = tempfile::tempdir()?;
         let survivor = Process::start_over(BINARY, data_dir.path(), "stays", over).await?;
@@ -49,7 +49,7 @@ impl Lane {
             let work = work.clone();
             async move { work.pause(1).await }
         });
-        load.served_by("stays").await;
+        load.wait_until_served_by("stays").await;
         // Wait until the client may declare unresponsive peers dead.
         sleep(STARTUP_GRACE).await;
         Ok(Self { over, client, load, data_dir, survivor })
@@ -57,29 +57,29 @@ impl Lane {
 
     /// Starts an endpoint, calls it, kills it, and keeps calling. Returns how long the dead endpoint stayed
     /// in the directory.
-    async fn round(&mut self, name: &str) -> Result<Duration> {
-        for _ in 0..ROUND_ATTEMPTS {
+    async fn kill_one(&mut self, name: &str) -> Result<Duration> {
+        for _ in 0..KILL_ATTEMPTS {
             let victim = Process::start_over(BINARY, self.path(), name, self.over).await?;
-            self.load.served_by(name).await;
-            watch::settled(&self.client, name).await;
+            self.load.wait_until_served_by(name).await;
+            watch::session_settled(&self.client, name).await;
 
-            // Restarts the measurement.
+            // Reset the survivor's pause measurement.
             self.survivor.longest_pause().await?;
             let stalls = Stalls::watch();
             let killed_at = Instant::now();
             victim.kill().await;
-            let gone = timeout(secs(10), self.gone(name, &stalls)).await;
-            let Gone { after, retries } = gone.with_context(|| format!("{name} stays for ten seconds"))?;
-            let lost = stalls.lost();
+            let gone = timeout(secs(10), self.wait_for_removal(name, &stalls)).await;
+            let Removal { after, retries } = gone.with_context(|| format!("{name} stays for ten seconds"))?;
+            let paused = stalls.total();
             assert!(
-                after < secs(2) + lost,
-                "{name} stayed for {after:?}, of which the machine paused for {lost:?}"
+                after < secs(2) + paused,
+                "{name} stayed for {after:?}, of which the machine paused for {paused:?}"
             );
-            self.load.answers(50).await;
+            self.load.wait_for_answers(50).await;
             let retries_since = self.client.counts().retries - retries;
-            let stayed =
+            let session_survived =
                 watch::session_age(&self.client, "stays").is_some_and(|age| age > killed_at.elapsed());
-            if stayed {
+            if session_survived {
                 assert_eq!(retries_since, 0, "{name} was picked after {PICK_DELAY_MAX:?} without a session");
                 return Ok(after);
             }
@@ -94,7 +94,7 @@ impl Lane {
     }
 
     /// Waits until a killed node is neither in the directory nor has a session.
-    async fn gone(&self, name: &str, stalls: &Stalls) -> Gone {
+    async fn wait_for_removal(&self, name: &str, stalls: &Stalls) -> Removal {
         let killed_at = Instant::now();
         let mut known_at = killed_at;
         // The time of the first poll that found no session, and the machine's pauses until then.
@@ -107,16 +107,17 @@ impl Lane {
             if watch::session_age(&self.client, name).is_some() {
                 (ended, retries) = (None, None);
             } else {
-                let (ended_at, lost_before) = *ended.get_or_insert_with(|| (Instant::now(), stalls.lost()));
-                // The time must be up in two consecutive polls, because `stalls` may detect a pause later
-                // than this loop does.
+                let (ended_at, paused_before) =
+                    *ended.get_or_insert_with(|| (Instant::now(), stalls.total()));
+                // The delay must have passed in two consecutive polls, because `stalls` may detect a pause
+                // later than this loop does.
                 match retries {
-                    _ if ended_at.elapsed() < PICK_DELAY_MAX + (stalls.lost() - lost_before) => {
+                    _ if ended_at.elapsed() < PICK_DELAY_MAX + (stalls.total() - paused_before) => {
                         retries = None
                     }
                     None => retries = Some(self.client.counts().retries),
                     Some(_) if is_known => {}
-                    Some(retries) => return Gone { after: known_at - killed_at, retries },
+                    Some(retries) => return Removal { after: known_at - killed_at, retries },
                 }
             }
             sleep(millis(5)).await;
@@ -127,7 +128,7 @@ impl Lane {
         self.data_dir.path()
     }
 
-    async fn end(self) -> u64 {
+    async fn finish(self) -> u64 {
         let tally = self.load.stop().await;
         tally.assert_no_failure();
         self.client.shutdown().await;
@@ -139,31 +140,32 @@ impl Lane {
 // another worker thread, and a late retry would look like a late pick.
 #[tokio::test]
 async fn twenty_kills_fail_no_idempotent_call() -> Result<()> {
-    Box::pin(kill_again_and_again(Over::Quic, 10)).await
+    Box::pin(kill_repeatedly(Over::Quic, 10)).await
 }
 
 #[tokio::test]
 async fn kills_over_byte_streams_fail_no_idempotent_call() -> Result<()> {
-    Box::pin(kill_again_and_again(Over::Tcp, 3)).await?;
-    Box::pin(kill_again_and_again(Over::Unix, 3)).await
+    Box::pin(kill_repeatedly(Over::Tcp, 3)).await?;
+    Box::pin(kill_repeatedly(Over::Unix, 3)).await
 }
 
 #[expect(clippy::print_stdout, reason = "the figures of a test")]
-async fn kill_again_and_again(over: Over, rounds: u32) -> Result<()> {
+async fn kill_repeatedly(over: Over, kills: u32) -> Result<()> {
     // Two meshes at the same time. In one, the same node comes back each time; in the other, it is
     // always a new node.
-    let lane = async |names: fn(u32) -> String| -> Result<(u64, Duration)> {
-        let mut lane = Lane::start(over).await?;
+    let run_mesh = async |names: fn(u32) -> String| -> Result<(u64, Duration)> {
+        let mut fixture = Fixture::start(over).await?;
         let mut slowest = millis(0);
-        for round in 0..rounds {
-            slowest = slowest.max(lane.round(&names(round)).await?);
+        for number in 0..kills {
+            slowest = slowest.max(fixture.kill_one(&names(number)).await?);
         }
-        Ok((lane.end().await, slowest))
+        Ok((fixture.finish().await, slowest))
     };
-    let (again, anew) = tokio::join!(lane(|_| "victim".to_owned()), lane(|round| format!("victim-{round}")));
-    for (calls, slowest) in [again?, anew?] {
+    let (same_name, new_names) =
+        tokio::join!(run_mesh(|_| "victim".to_owned()), run_mesh(|number| format!("victim-{number}")));
+    for (calls, slowest) in [same_name?, new_names?] {
         println!(
-            "{rounds} kills over {over:?}: {calls} calls, none failed; the dead were gone from the directory after {slowest:?} at most"
+            "{kills} kills over {over:?}: {calls} calls, none failed; the dead were gone from the directory after {slowest:?} at most"
         );
     }
     Ok(())
@@ -177,7 +179,7 @@ async fn a_process_whose_input_closes_shuts_down_gracefully() -> Result<()> {
     let client = Node::builder("client").identity(identity).config(Config::local()).start().await?;
     let mut events = client.events();
     watch::endpoints(&client, "tests.Work", 1).await;
-    process.end().await?;
+    process.shut_down().await?;
     let kinds = ["left", "died"];
     let ended = watch::events_until(&mut events, &kinds, |event| kinds.contains(&event.kind()));
     let ended = timeout(secs(10), ended).await.context("the node neither left nor died")?;

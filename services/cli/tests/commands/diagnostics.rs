@@ -21,7 +21,7 @@ fn has(events: &[Value], wanted: &Value) -> bool {
 /// Waits until `qmesh events --follow -o json` prints an event with the `wanted` fields.
 async fn next(child: &mut crate::host::Subprocess, wanted: &Value) -> Value {
     loop {
-        let line = child.hear().await.expect("the command keeps running");
+        let line = child.read_line().await.expect("the command keeps running");
         let event: Value = serde_json::from_str(&line).unwrap();
         if has(std::slice::from_ref(&event), wanted) {
             return event;
@@ -79,7 +79,7 @@ async fn tapped(host: &Host, tap: &mut crate::host::Subprocess, node: &str) {
     tokio::pin!(calls);
     loop {
         let line = tokio::select! {
-            line = tap.hear() => line.expect("the tap keeps running"),
+            line = tap.read_line() => line.expect("the tap keeps running"),
             () = &mut calls => unreachable!("the loop is endless"),
         };
         let call: Value = serde_json::from_str(&line).unwrap();

@@ -38,21 +38,21 @@ async fn sigterm_lets_streams_finish() {
         let arguments = r#"{"every_ms":100,"count":30}"#;
         let mut child = host.spawn(&["call", "clock.Clock/ticks", arguments, "--node", node]);
         async move {
-            child.hear().await.expect("a first tick");
+            child.read_line().await.expect("a first tick");
             child
         }
     };
     let (near, far) = tokio::join!(ticks("dev"), ticks("between"));
     let mut endless = host.spawn(&["call", "clock.Clock/ticks", r#"{"every_ms":100}"#, "--node", "between"]);
-    endless.hear().await.expect("a first tick");
+    endless.read_line().await.expect("a first tick");
     between.signal("TERM");
     tokio::time::sleep(std::time::Duration::from_millis(300)).await;
     dev.signal("TERM");
     for child in [near, far] {
-        let ran = child.ended_by_itself().await;
+        let ran = child.wait_for_exit().await;
         assert_eq!((ran.code, ran.stdout.lines().count()), (0, 29), "{ran:?}");
     }
-    let ran = endless.ended_by_itself().await;
+    let ran = endless.wait_for_exit().await;
     assert_eq!((ran.code, ran.stderr.as_str()), (0, ""), "the clock finishes the stream");
     assert_eq!((dev.ended().await, between.ended().await), (0, 0));
 }

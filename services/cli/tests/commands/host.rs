@@ -96,8 +96,10 @@ impl Host {
 
     async fn start_node(mut command: Command) -> Running {
         let mut process = Subprocess::start(command.stdin(Stdio::null()));
-        let first =
-            process.hear().await.unwrap_or_else(|| panic!("{command:?} exited without printing anything"));
+        let first = process
+            .read_line()
+            .await
+            .unwrap_or_else(|| panic!("{command:?} exited without printing anything"));
         Running { process, about: serde_json::from_str(&first).unwrap() }
     }
 
@@ -190,7 +192,7 @@ impl Running {
 
     /// Reads the next JSON value that the node prints.
     pub(crate) async fn next(&mut self) -> Value {
-        serde_json::from_str(&self.process.hear().await.expect("the node prints another line")).unwrap()
+        serde_json::from_str(&self.process.read_line().await.expect("the node prints another line")).unwrap()
     }
 
     /// Waits until the node exits, and returns the exit code.

@@ -75,13 +75,13 @@ async fn a_worker_goes_on_when_its_node_restarts_during_its_first_command() {
     let command = "echo begun; while [ ! -e restarted ]; do sleep 0.1; done";
     let mut worker =
         host.spawn(&["mailbox", "receive", "bob", "--as", "bob", "--count", "1", "--exec", command]);
-    assert_eq!(worker.hear().await.unwrap(), "begun");
+    assert_eq!(worker.read_line().await.unwrap(), "begun");
     first.signal("TERM");
     assert_eq!(first.ended().await, 0);
     let _second = serve(&host, "post", &[]).await;
     std::fs::write(host.path().join("restarted"), "").unwrap();
-    assert_eq!(worker.hear().await.unwrap(), "begun");
-    assert_eq!(worker.ended_by_itself().await.code, 0);
+    assert_eq!(worker.read_line().await.unwrap(), "begun");
+    assert_eq!(worker.wait_for_exit().await.code, 0);
 }
 
 #[tokio::test]

@@ -20,7 +20,7 @@ impl Manager {
     }
 
     fn hear(&self) -> String {
-        service_manager::hear(&self.0).expect("a notification arrives").trim().to_owned()
+        service_manager::next_notification(&self.0).expect("a notification arrives").trim().to_owned()
     }
 
     /// Collects the notifications that come within `time`.
@@ -97,8 +97,8 @@ async fn a_probe_tells_a_ready_node_from_one_that_drains_or_is_gone() {
     assert_eq!((&report["node"], &report["state"]), (&"dev".into(), &"ready".into()));
     // The node drains until the stream ends.
     let mut stream = host.spawn(&["call", "echo.Echo/repeat", "--node", "dev"]);
-    stream.say("\"hello\"").await;
-    assert_eq!(stream.hear().await.as_deref(), Some("\"hello\""));
+    stream.write_line("\"hello\"").await;
+    assert_eq!(stream.read_line().await.as_deref(), Some("\"hello\""));
     dev.signal("TERM");
     host.eventually(&["nodes", "--node", "other"], |nodes| nodes.to_string().contains("draining")).await;
     let drains = host.run(&health).await;

@@ -120,7 +120,7 @@ async fn codec_dialect_several_values_and_streams() {
     }
     assert_eq!(call("svc.Double", &[], "1 oops").await.code, 2);
     let silent = host.spawn(&["call", &program.at("svc.Double"), "--codec", "cbor", "--idle", "100ms"]);
-    assert_eq!(silent.ended_by_itself().await.code, 7);
+    assert_eq!(silent.wait_for_exit().await.code, 7);
 }
 
 #[tokio::test]
@@ -173,7 +173,7 @@ async fn an_imported_child_is_started_again_after_it_was_killed() {
     let own = ["import", "--as", "child.Echo", "--method", "echo.Echo.Say", "--preset", "lan", "-o", "json"];
     let mut import =
         host.spawn(&[&own[..], &["--", "sh", "-c", child, env!("CARGO_BIN_EXE_qmesh")]].concat());
-    import.hear().await.unwrap();
+    import.read_line().await.unwrap();
     let say = ["call", "child.Echo/say", r#"{"args":["hi"]}"#, "--timeout", "60s"];
     assert_eq!(host.json(&say).await, json!("hi"));
 
@@ -185,7 +185,7 @@ async fn an_imported_child_is_started_again_after_it_was_killed() {
     assert_eq!(host.json(&say).await, json!("hi"));
     import.signal("INT");
     // The child shares the standard error, so this also waits for the child's end.
-    assert_eq!(import.ended_by_itself().await.code, 0);
+    assert_eq!(import.wait_for_exit().await.code, 0);
 }
 
 #[tokio::test]

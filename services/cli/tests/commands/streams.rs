@@ -111,10 +111,10 @@ async fn a_bidirectional_stream_is_interactive() {
     for node in ["dev", "b"] {
         let mut child = host.spawn(&["call", "echo.Echo/Repeat", "--node", node]);
         for text in [r#""one""#, r#""two""#, "", r#""three""#] {
-            child.say(text).await;
+            child.write_line(text).await;
             if !text.is_empty() {
                 assert_eq!(
-                    child.hear().await.as_deref(),
+                    child.read_line().await.as_deref(),
                     Some(text),
                     "{node}: each item is echoed immediately"
                 );
@@ -184,10 +184,10 @@ async fn an_interrupted_call_is_cancelled_and_its_stream_is_aborted() {
     // `timeout` and service managers send SIGTERM.
     for (number, signal, code) in [(7, "INT", 130), (8, "TERM", 143)] {
         let mut child = fixture.host.spawn(&["call", "tests.Flow/take", "--node", "dev"]);
-        child.say(&number.to_string()).await;
+        child.write_line(&number.to_string()).await;
         fixture.until(|observed| observed.taken.last() == Some(&number)).await;
         child.signal(signal);
-        assert_eq!(child.ended_by_itself().await.code, code);
+        assert_eq!(child.wait_for_exit().await.code, code);
         fixture
             .until(|observed| {
                 observed.end.as_ref().is_some_and(|end| end.is_err() && observed.ends == number - 6)
@@ -202,10 +202,10 @@ async fn closing_the_output_cancels_the_call_without_an_error() {
     let mut fixture = Fixture::new().await;
     let mut child = fixture.host.spawn(&["call", "tests.Flow/give", "--node", "dev"]);
     for number in 0..3 {
-        assert_eq!(child.hear().await, Some(number.to_string()));
+        assert_eq!(child.read_line().await, Some(number.to_string()));
     }
-    child.stop_listening();
-    let ran = child.ended_by_itself().await;
+    child.close_stdout();
+    let ran = child.wait_for_exit().await;
     assert_eq!((ran.code, ran.stderr.as_str()), (0, ""));
     fixture.until(|observed| observed.gone).await;
     fixture.node.shutdown().await;
@@ -220,11 +220,11 @@ async fn a_broken_stream_prints_its_items_and_the_error() {
     let mut child =
         host.spawn(&["-o", "json", "call", "clock.Clock/ticks", r#"{"every_ms":20}"#, "--node", "far"]);
     for _ in 0..3 {
-        let line: Value = serde_json::from_str(&child.hear().await.unwrap()).unwrap();
+        let line: Value = serde_json::from_str(&child.read_line().await.unwrap()).unwrap();
         assert_eq!(line["node"], "far", "a node prefers its local instance");
     }
     far.signal("KILL");
-    let ran = child.ended_by_itself().await;
+    let ran = child.wait_for_exit().await;
     assert_eq!(ran.code, 7, "{ran:?}");
     let report: Value = serde_json::from_str(&ran.stderr).unwrap();
     assert_eq!(report["error"]["failure"]["outcome"], "Unknown", "{report}");
@@ -239,7 +239,7 @@ async fn backpressure_works_in_both_directions() {
     let taken = write_until_blocked(&mut child, "12345678").await;
     assert!(taken < 16 << 20, "{taken} bytes were read without a consumer");
     child.signal("INT");
-    assert_eq!(child.ended_by_itself().await.code, 130);
+    assert_eq!(child.wait_for_exit().await.code, 130);
 
     // If the output is not read, the service waits.
     let child = fixture.host.spawn(&["call", "tests.Flow/give", "--node", "dev"]);
@@ -256,7 +256,7 @@ async fn backpressure_works_in_both_directions() {
     }
     // The command handles the signal although it cannot print.
     child.signal("INT");
-    assert_eq!(child.ended_by_itself().await.code, 130);
+    assert_eq!(child.wait_for_exit().await.code, 130);
     fixture.until(|observed| observed.gone).await;
     fixture.node.shutdown().await;
 }
@@ -278,10 +278,10 @@ async fn a_call_with_idle_streams_times_out() {
     // An upload is aborted, and the service is notified.
     let mut child = fixture.host.spawn(&["call", "tests.Flow/take", "--idle", "3", "--node", "dev"]);
     for number in 1..=10 {
-        child.say(&number.to_string()).await;
+        child.write_line(&number.to_string()).await;
         tokio::time::sleep(Duration::from_millis(400)).await;
     }
-    let ran = child.ended_by_itself().await;
+    let ran = child.wait_for_exit().await;
     assert!(ran.code == 7 && ran.stderr.contains("no item was sent or received for 3s"), "{ran:?}");
     fixture.until(|observed| observed.end.is_some()).await;
     let observed = fixture.observed.borrow().clone();

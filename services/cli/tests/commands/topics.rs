@@ -15,12 +15,12 @@ async fn a_subscriber_gets_the_last_value_and_what_another_node_publishes() {
 
     let mut subscriber =
         host.spawn(&["topic", "sub", "orders.>", "--count", "2", "--node", "bob", "-o", "json"]);
-    assert!(subscriber.hear().await.unwrap().contains("subscribed"));
-    let last = subscriber.hear().await.unwrap();
+    assert!(subscriber.read_line().await.unwrap().contains("subscribed"));
+    let last = subscriber.read_line().await.unwrap();
     assert!(last.contains("kept"), "{last}");
     let published = host.json(&["topic", "pub", "orders.us", "live", "--node", "ada"]).await;
     assert_eq!(published, json!({ "nodes": 1, "subscribers": 1 }));
-    let live: Value = serde_json::from_str(&subscriber.hear().await.unwrap()).unwrap();
+    let live: Value = serde_json::from_str(&subscriber.read_line().await.unwrap()).unwrap();
     assert!(["orders.us", "live", "ada"].iter().all(|text| live.to_string().contains(text)), "{live}");
     assert_eq!(subscriber.ended().await.code, 0);
 
@@ -42,7 +42,7 @@ async fn the_nats_port_warns_unless_rules_restrict_its_clients() {
         (&["--authorize", "rules.toml"], false),
     ] {
         let mut node = host.spawn(&[&serve[..], flags].concat());
-        while !node.hear().await.unwrap().contains(r#""protocol":"nats""#) {}
+        while !node.read_line().await.unwrap().contains(r#""protocol":"nats""#) {}
         node.signal("INT");
         let ran = node.ended().await;
         assert_eq!(ran.stderr.contains("--nats-allow"), warns, "{flags:?}: {ran:?}");

@@ -64,8 +64,9 @@ async fn calls_are_printed_as_they_pass() {
             sleep(Duration::from_millis(50)).await;
         }
     };
-    let heard =
-        async { (tap.hear().await.unwrap(), tap.hear().await.unwrap(), table_tap.hear().await.unwrap()) };
+    let heard = async {
+        (tap.read_line().await.unwrap(), tap.read_line().await.unwrap(), table_tap.read_line().await.unwrap())
+    };
     let (first, second, line) = tokio::select! {
         heard = heard => heard,
         () = load => unreachable!("the loop is endless"),

@@ -47,14 +47,14 @@ async fn each_sslmode_checks_what_it_says_of_a_postgres_that_demands_tls() {
     assert_fails(connect("db.test", "password=hunter3").await, "password authentication failed");
 
     server.configure("ssl_max_protocol_version = 'TLSv1.2'");
-    server.show("other");
+    server.restart_with_certificate("other");
     connect("localhost", "sslmode=verify-full&sslrootcert=@other.crt&channel_binding=require").await.unwrap();
     assert_fails(connect("db.test", "sslmode=verify-full&sslrootcert=@other.crt").await, "subjectAltName");
     assert_fails(connect("db.test", "sslmode=verify-ca&sslrootcert=@root.crt").await, "certificate");
     assert_fails(connect("db.test", "ssl_min_protocol_version=TLSv1.3").await, "ProtocolVersion");
 
     server.configure("ssl_max_protocol_version = ''");
-    server.show("ada");
+    server.restart_with_certificate("ada");
     connect("db.test", "sslmode=require&channel_binding=require").await.unwrap();
 }
 

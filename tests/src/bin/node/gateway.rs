@@ -12,7 +12,7 @@ use serde::Deserialize;
 struct GatewaySettings {
     greeting: String,
     ends: Ends,
-    /// How long the last call takes.
+    /// The duration of the call that the work makes during shutdown, with `Ends::Asked`.
     #[serde(default)]
     last_call: Duration,
     /// How long a drain may take.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use qmesh::{Finding, testing::Mesh};
 use tokio::time::{Instant, sleep};
 
-use super::{scenario::Episode, service, trouble::Trouble};
+use super::{gray_fault::GrayFault, scenario::Episode, service};
 
 /// A fault counts as persistent after this time.
 const PERSISTENT_AFTER: Duration = Duration::from_secs(10);
@@ -13,20 +13,20 @@ const PERSISTENT_AFTER: Duration = Duration::from_secs(10);
 /// one node, and a node may make as few as 3 per second.
 const REPORTED_WITHIN: Duration = Duration::from_secs(30);
 /// How long findings may outlast their cause.
-const QUIET_WITHIN: Duration = Duration::from_secs(90);
+const CLEARED_WITHIN: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Checks that a healthy mesh has no findings.
-pub(super) async fn check_quiet(mesh: &Mesh) -> Option<String> {
+pub(super) async fn check_no_findings(mesh: &Mesh) -> Option<String> {
     let findings = mesh.node(0).diagnose().await.findings;
     findings.first().map(|finding| format!("diagnosis: a healthy mesh has the finding `{}`", finding.what))
 }
 
 /// Checks that the findings clear after all faults are repaired.
-pub(super) async fn check_quiet_again(mesh: &Mesh) -> Option<String> {
-    let end = Instant::now() + QUIET_WITHIN;
+pub(super) async fn check_findings_clear(mesh: &Mesh) -> Option<String> {
+    let end = Instant::now() + CLEARED_WITHIN;
     loop {
-        let violation = check_quiet(mesh).await;
+        let violation = check_no_findings(mesh).await;
         if violation.is_none() || Instant::now() >= end {
             return violation;
         }
@@ -51,23 +51,26 @@ pub(super) async fn check_reported(mesh: &Mesh, episode: &Episode) -> Vec<String
 
 async fn unreported(mesh: &Mesh, episode: &Episode, observer: usize) -> Vec<String> {
     let findings = mesh.node(observer).diagnose().await.findings;
-    let unreported = episode.troubles.iter().filter(|trouble| !is_reported(mesh, **trouble, &findings));
+    let unreported =
+        episode.gray_faults.iter().filter(|gray_fault| !is_reported(mesh, **gray_fault, &findings));
     let reported: Vec<_> = findings.iter().map(|finding| &finding.what).collect();
     unreported
-        .map(|trouble| format!("diagnosis: node {observer} does not report {trouble:?}, but {reported:?}"))
+        .map(|gray_fault| {
+            format!("diagnosis: node {observer} does not report {gray_fault:?}, but {reported:?}")
+        })
         .collect()
 }
 
-fn is_reported(mesh: &Mesh, trouble: Trouble, findings: &[Finding]) -> bool {
+fn is_reported(mesh: &Mesh, gray_fault: GrayFault, findings: &[Finding]) -> bool {
     let name = |node: usize| mesh.site(node).name().to_owned();
-    let names = match trouble {
-        Trouble::Paused(node) | Trouble::Crashed(node) | Trouble::Isolated(node) => vec![name(node)],
-        Trouble::Cut(one, other) | Trouble::CutOneWay(one, other) => vec![name(one), name(other)],
-        Trouble::FailsFast(node) | Trouble::Hangs(node) => vec![service::NAME.to_owned(), name(node)],
-        Trouble::PoisonCalls(_) => vec![service::NAME.to_owned()],
-        Trouble::SeedLost { .. } => vec![name(0)],
+    let names = match gray_fault {
+        GrayFault::Paused(node) | GrayFault::Crashed(node) | GrayFault::Isolated(node) => vec![name(node)],
+        GrayFault::Cut(one, other) | GrayFault::CutOneWay(one, other) => vec![name(one), name(other)],
+        GrayFault::FailsFast(node) | GrayFault::Hangs(node) => vec![service::NAME.to_owned(), name(node)],
+        GrayFault::PoisonCalls(_) => vec![service::NAME.to_owned()],
+        GrayFault::SeedLost { .. } => vec![name(0)],
         // Backpressure is not a fault of the mesh, and must not cause any call to fail.
-        Trouble::Saturated { .. } | Trouble::StalledReaders { .. } => return true,
+        GrayFault::Saturated { .. } | GrayFault::StalledReaders { .. } => return true,
     };
     findings.iter().any(|finding| names.iter().all(|name| finding.what.contains(name)))
 }

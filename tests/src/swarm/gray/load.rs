@@ -28,6 +28,7 @@ const CALLS_PER_KEYED: u64 = 3;
 /// Number of accounts that the nodes pay into.
 pub(super) const ACCOUNTS: u64 = 12;
 
+/// The calls that all nodes make during one episode.
 pub(super) struct Load<'a> {
     mesh: &'a Mesh,
     scenario: &'a Scenario,
@@ -35,7 +36,8 @@ pub(super) struct Load<'a> {
     /// The sequence number of the last call. It doubles as the payment receipt, and is unique across
     /// episodes.
     number: Cell<u64>,
-    counts_from: Cell<Option<Instant>>,
+    /// Calls that start after this time count towards availability.
+    grace_ends_at: Cell<Option<Instant>>,
     is_writing: Cell<bool>,
     is_running: Cell<bool>,
     /// The calls that had to succeed, by service.
@@ -50,6 +52,7 @@ pub(super) struct Payment {
     pub(super) receipt: u64,
 }
 
+/// The calls of one service that had to succeed, and the failures among them.
 #[derive(Debug, Default)]
 struct Tally {
     calls: u64,
@@ -63,7 +66,7 @@ impl<'a> Load<'a> {
             scenario,
             episode: &scenario.episodes[episode],
             number: Cell::new((episode as u64) << 32),
-            counts_from: Cell::new(None),
+            grace_ends_at: Cell::new(None),
             is_writing: Cell::new(true),
             is_running: Cell::new(true),
             tallies: RefCell::default(),
@@ -83,8 +86,8 @@ impl<'a> Load<'a> {
         join_all((0..self.scenario.nodes).map(calls_of)).await;
     }
 
-    pub(super) fn note_fault(&self) {
-        self.counts_from.set(Some(Instant::now() + GRACE));
+    pub(super) fn record_fault_onset(&self) {
+        self.grace_ends_at.set(Some(Instant::now() + GRACE));
     }
 
     /// Stops the writes. A write after the repair would refresh a stale entity before the recovery check sees
@@ -100,7 +103,7 @@ impl<'a> Load<'a> {
     async fn call(&self, caller: usize) {
         let Some(node) = self.mesh.running(caller).filter(|_| !self.mesh.is_paused(caller)) else { return };
         let (Self { scenario, episode, .. }, began) = (self, self.mesh.elapsed());
-        let is_counted = self.counts_from.get().is_some_and(|from| from <= Instant::now());
+        let is_counted = self.grace_ends_at.get().is_some_and(|from| from <= Instant::now());
         self.number.set(self.number.get() + 1);
         // The hash spreads the kinds of calls and the keys over all nodes.
         let (number, hash) = (self.number.get(), self.number.get().wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32);

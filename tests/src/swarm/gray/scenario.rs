@@ -5,7 +5,7 @@ use std::time::Duration;
 use qmesh::{Config, testing::Link};
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::SliceRandom as _};
 
-use super::trouble::Trouble;
+use super::gray_fault::GrayFault;
 use crate::{millis, secs};
 
 #[derive(Clone, Debug)]
@@ -34,7 +34,7 @@ pub(super) enum Preset {
 /// Faults that start and end together.
 #[derive(Clone, Debug)]
 pub(super) struct Episode {
-    pub(super) troubles: Vec<Trouble>,
+    pub(super) gray_faults: Vec<GrayFault>,
     pub(super) length: Duration,
 }
 
@@ -61,7 +61,8 @@ impl Scenario {
 
     /// Whether this node is running and can reach a healthy instance.
     pub(super) fn reaches_an_instance(&self, episode: &Episode, caller: usize) -> bool {
-        let is_healthy = |node| episode.troubles.iter().all(|trouble| !trouble.makes_unhealthy(node));
+        let is_healthy =
+            |node| episode.gray_faults.iter().all(|gray_fault| !gray_fault.makes_unhealthy(node));
         self.instances.iter().any(|node| episode.connects(caller, *node) && is_healthy(*node))
     }
 
@@ -84,23 +85,24 @@ impl Preset {
 
 impl Episode {
     fn draw(rng: &mut StdRng, nodes: usize, instances: &[usize]) -> Self {
-        let mut troubles = vec![Trouble::draw(rng, nodes, instances)];
+        let mut gray_faults = vec![GrayFault::draw(rng, nodes, instances)];
         // Add a second fault only on other nodes: two faults on the same node would mask each other.
-        let second = Trouble::draw(rng, nodes, instances);
-        if rng.random_bool(0.5) && second.nodes().iter().all(|node| !troubles[0].nodes().contains(node)) {
-            troubles.push(second);
+        let second = GrayFault::draw(rng, nodes, instances);
+        if rng.random_bool(0.5) && second.nodes().iter().all(|node| !gray_faults[0].nodes().contains(node)) {
+            gray_faults.push(second);
         }
-        Self { troubles, length: millis(rng.random_range(500..20_000)) }
+        Self { gray_faults, length: millis(rng.random_range(500..20_000)) }
     }
 
     /// Whether this node's process is running.
     pub(super) fn runs(&self, node: usize) -> bool {
-        self.troubles.iter().all(|trouble| !trouble.stops(node))
+        self.gray_faults.iter().all(|gray_fault| !gray_fault.stops(node))
     }
 
     /// Whether both nodes are running and have a path to each other.
     pub(super) fn connects(&self, one: usize, other: usize) -> bool {
-        let is_cut = one != other && self.troubles.iter().any(|trouble| trouble.separates(one, other));
+        let is_cut =
+            one != other && self.gray_faults.iter().any(|gray_fault| gray_fault.separates(one, other));
         self.runs(one) && self.runs(other) && !is_cut
     }
 }

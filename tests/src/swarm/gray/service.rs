@@ -6,7 +6,7 @@ use bytes::Bytes;
 use qmesh::{Receiver, Server, Status, testing::Site};
 use tokio::time::sleep;
 
-use crate::EXPECTED;
+use crate::EXPECTED_PANIC;
 
 pub(super) const NAME: &str = "swarm.Stock";
 /// The item on which a handler panics.
@@ -43,7 +43,7 @@ pub(super) fn chunks() -> Receiver<Bytes> {
 
 impl Stock for StockService {
     async fn level(&self, item: u64) -> Result<u64, Status> {
-        assert!(item != POISON, "{EXPECTED}");
+        assert!(item != POISON, "{EXPECTED_PANIC}");
         self.site.dependency().await?;
         if !self.work.is_zero() {
             sleep(self.work).await;

@@ -33,7 +33,7 @@ impl Disk {
         Self { id, latency, content: Arc::default() }
     }
 
-    /// Drops what was not synced.
+    /// Reverts all changes since the last sync.
     pub(super) fn lose_power(&self) {
         let Content { rows, undo } = &mut *self.content.lock();
         for (key, before) in undo.drain(..).rev() {
@@ -55,7 +55,7 @@ impl Disk {
     }
 
     /// Whether the node has marked the mailbox as partly handed over.
-    pub(super) fn has_mark(&self, mailbox: &str) -> bool {
+    pub(super) fn is_partly_moved(&self, mailbox: &str) -> bool {
         self.rows("")
             .iter()
             .any(|row| row.entry.windows(mailbox.len()).any(|text| text == mailbox.as_bytes()))

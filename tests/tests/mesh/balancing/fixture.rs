@@ -30,16 +30,18 @@ pub(crate) trait Barn {
     async fn stream(&self) -> Result<Receiver<usize>, Status>;
 }
 
+/// The method of `Barn` to call.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Method {
     Read,
     Write,
-    Alone,
+    Exclusive,
     Stream,
     /// Calls `write` through a new client without a contract, as the CLI does.
     ByName,
 }
 
+/// How an instance behaves.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Condition {
     /// Takes 20 ms.
@@ -59,21 +61,22 @@ pub(super) enum Condition {
 struct Instance {
     number: usize,
     conditions: Arc<Mutex<[Condition; 3]>>,
-    runs: Arc<AtomicUsize>,
+    handler_runs: Arc<AtomicUsize>,
 }
 
-pub(super) struct Farm {
+pub(super) struct Cluster {
     pub(super) mesh: Mesh,
     shared: Instance,
 }
 
+/// The number of calls that each instance answered, and the number that failed.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
     pub(super) answers: [usize; 3],
     pub(super) failed: usize,
 }
 
-impl Farm {
+impl Cluster {
     pub(super) async fn of_three() -> Self {
         Self::start([1; 3], [""; 4]).await
     }
@@ -103,17 +106,17 @@ impl Farm {
     }
 
     /// The number of handlers that have started.
-    pub(super) fn runs(&self) -> usize {
-        self.shared.runs.load(Relaxed)
+    pub(super) fn handler_runs(&self) -> usize {
+        self.shared.handler_runs.load(Relaxed)
     }
 
-    pub(super) fn client(&self, home: usize) -> BarnClient {
-        self.mesh.client(home)
+    pub(super) fn client(&self, caller_node: usize) -> BarnClient {
+        self.mesh.client(caller_node)
     }
 
     /// Returns a function that lists the node's events about instances.
-    pub(super) fn follow(&self, home: usize) -> impl FnOnce() -> Vec<String> + use<> {
-        let mut events = self.mesh.node(home).events();
+    pub(super) fn instance_events(&self, caller_node: usize) -> impl FnOnce() -> Vec<String> + use<> {
+        let mut events = self.mesh.node(caller_node).events();
         move || {
             let events = std::iter::from_fn(|| events.next().now_or_never().flatten()).map(|one| one.event);
             let events = events.filter(|event| event.kind().starts_with("instance_"));
@@ -122,11 +125,18 @@ impl Farm {
     }
 
     /// Makes `calls` calls with a deadline of one second, `callers` at a time.
-    pub(super) async fn load(&self, home: usize, method: Method, callers: usize, calls: usize) -> Tally {
-        let (left, tally, client) = (Cell::new(calls), RefCell::new(Tally::default()), self.client(home));
+    pub(super) async fn load(
+        &self,
+        caller_node: usize,
+        method: Method,
+        callers: usize,
+        calls: usize,
+    ) -> Tally {
+        let (remaining, tally, client) =
+            (Cell::new(calls), RefCell::new(Tally::default()), self.client(caller_node));
         let caller = async |_| {
-            while left.replace(left.get().saturating_sub(1)) > 0 {
-                match self.call(&client, home, method).await {
+            while remaining.replace(remaining.get().saturating_sub(1)) > 0 {
+                match self.call(&client, caller_node, method).await {
                     Some(number) => tally.borrow_mut().answers[number] += 1,
                     None => tally.borrow_mut().failed += 1,
                 }
@@ -136,14 +146,14 @@ impl Farm {
         tally.take()
     }
 
-    async fn call(&self, client: &BarnClient, home: usize, method: Method) -> Option<usize> {
+    async fn call(&self, client: &BarnClient, caller_node: usize, method: Method) -> Option<usize> {
         match method {
             Method::Read => client.read().timeout(secs(1)).await.ok(),
             Method::Write => client.write().timeout(secs(1)).await.ok(),
-            Method::Alone => client.alone().timeout(secs(1)).await.ok(),
+            Method::Exclusive => client.alone().timeout(secs(1)).await.ok(),
             Method::Stream => client.stream().timeout(secs(1)).await.ok()?.recv().await.unwrap(),
             Method::ByName => {
-                let client = self.mesh.node(home).dynamic("tests.Barn");
+                let client = self.mesh.node(caller_node).dynamic("tests.Barn");
                 let answer = client.call("write", &json!({})).timeout(secs(1)).await.ok()?;
                 Some(answer.to_string().parse().unwrap())
             }
@@ -152,6 +162,7 @@ impl Farm {
 }
 
 impl Tally {
+    /// The fraction of all calls that this instance answered.
     pub(super) fn share(&self, number: usize) -> f64 {
         self.answers[number] as f64 / (self.answers.iter().sum::<usize>() + self.failed) as f64
     }
@@ -165,11 +176,11 @@ impl Instance {
 
 impl Barn for Instance {
     async fn read(&self) -> Result<usize, Status> {
-        let run = self.runs.fetch_add(1, Relaxed) as u64;
+        let run_number = self.handler_runs.fetch_add(1, Relaxed) as u64;
         let (time, code) = match self.condition() {
             Condition::Takes(time) => (time, None),
             Condition::Fails(code) => (millis(1), Some(code)),
-            Condition::Flaky if StdRng::seed_from_u64(run).random_bool(0.4) => {
+            Condition::Flaky if StdRng::seed_from_u64(run_number).random_bool(0.4) => {
                 (millis(1), Some(Code::Internal))
             }
             Condition::Hangs => (secs(3600), None),

@@ -58,8 +58,8 @@ fn with_cbor(node: NodeBuilder) -> NodeBuilder {
 #[tokio::test(start_paused = true)]
 async fn calls_of_all_shapes_use_the_codec() {
     let nodes = TestMesh::new().host_and_guest(with_cbor).await;
-    let usual = nodes[1].client::<TallyClient>();
-    let tally = usual.with_codec(CBOR).pinned();
+    let default_client = nodes[1].client::<TallyClient>();
+    let tally = default_client.with_codec(CBOR).pinned();
 
     assert_eq!(tally.add(1, 2).await, Ok(3));
     assert_eq!(tally.add(u64::MAX, 1).await, Err(CallError::Service("too much".to_owned())));
@@ -80,9 +80,9 @@ async fn calls_of_all_shapes_use_the_codec() {
     assert_eq!(tally.echo(Receiver::of(chunks.clone())).await.unwrap().collect().await.unwrap(), chunks);
     assert_eq!(DECODED.take(), 5);
 
-    assert_eq!(usual.total().await, Ok(40));
+    assert_eq!(default_client.total().await, Ok(40));
     assert_eq!(DECODED.take(), 0, "the other client of the node keeps its codec");
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -92,12 +92,12 @@ async fn a_service_refuses_a_codec_that_it_lacks() {
     // Another node of the process has the codec.
     let other = with_cbor(mesh.node("other")).start().await.unwrap();
     let nodes = [host, guest, other];
-    watch::agree(&nodes, secs(10)).await;
-    let usual = nodes[1].client::<TallyClient>();
-    assert_eq!(usual.at("other").with_codec(CBOR).total().await, Ok(0));
+    watch::converged(&nodes, secs(10)).await;
+    let default_client = nodes[1].client::<TallyClient>();
+    assert_eq!(default_client.at("other").with_codec(CBOR).total().await, Ok(0));
 
     for (codec, advice) in [(CBOR, "not `cbor`; `Server::codec` adds"), (Codec::Protobuf, "")] {
-        let tally = usual.at("node-0").with_codec(codec);
+        let tally = default_client.at("node-0").with_codec(codec);
         let failures =
             [tally.total().await.unwrap_err(), tally.echo(Receiver::of([Bytes::new()])).await.unwrap_err()];
         for failure in failures {
@@ -108,10 +108,10 @@ async fn a_service_refuses_a_codec_that_it_lacks() {
             assert!(detail.contains(advice) && detail.contains(codec.name()), "{detail}");
         }
     }
-    let failure = usual.at("node-0").with_codec(CBOR).reset(1).await.unwrap_err();
+    let failure = default_client.at("node-0").with_codec(CBOR).reset(1).await.unwrap_err();
     assert_eq!(failure.reason(), Reason::UnknownCodec, "{failure}");
-    assert_eq!(usual.at("node-0").total().await, Ok(0));
-    TestMesh::end(nodes).await;
+    assert_eq!(default_client.at("node-0").total().await, Ok(0));
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -144,5 +144,5 @@ async fn raw_arguments_are_decoded_by_the_codec_and_invalid_ones_run_no_handler(
         let answer = call(CBOR, "add", vec![0x82, 1, 2]).await.unwrap();
         assert!(matches!(&answer.body, RawBody::Value(value) if value[..] == [total]), "{answer:?}");
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }

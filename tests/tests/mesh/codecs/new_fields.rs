@@ -87,29 +87,29 @@ mod new {
 
 /// Sends a value in each shape of call, and checks what comes back.
 macro_rules! assert_store_returns {
-    ($store:expr, $sent:expr, $back:expr) => {
+    ($store:expr, $sent:expr, $expected:expr) => {
         for codec in SERDE_CODECS {
             let store = $store.with_codec(codec);
-            assert_eq!(store.echo($sent.clone(), false).await, Ok($back.clone()), "{codec:?}");
+            assert_eq!(store.echo($sent.clone(), false).await, Ok($expected.clone()), "{codec:?}");
             assert_eq!(
                 store.echo($sent.clone(), true).await,
-                Err(CallError::Service($back.clone())),
+                Err(CallError::Service($expected.clone())),
                 "{codec:?}"
             );
             let items = store.echo_all(Receiver::of([$sent.clone(), $sent.clone()])).await.unwrap();
-            assert_eq!(items.collect().await, Ok(vec![$back.clone(), $back.clone()]), "{codec:?}");
+            assert_eq!(items.collect().await, Ok(vec![$expected.clone(), $expected.clone()]), "{codec:?}");
         }
     };
 }
 
 /// As `assert_store_returns`, for the contract in Protobuf.
 macro_rules! assert_orders_return {
-    ($orders:expr, $sent:expr, $back:expr) => {
+    ($orders:expr, $sent:expr, $expected:expr) => {
         for codec in CODECS {
             let orders = $orders.with_codec(codec);
-            assert_eq!(orders.echo($sent.clone()).await, Ok($back.clone()), "{codec:?}");
+            assert_eq!(orders.echo($sent.clone()).await, Ok($expected.clone()), "{codec:?}");
             let items = orders.echo_all(Receiver::of([$sent.clone(), $sent.clone()])).await.unwrap();
-            assert_eq!(items.collect().await, Ok(vec![$back.clone(), $back.clone()]), "{codec:?}");
+            assert_eq!(items.collect().await, Ok(vec![$expected.clone(), $expected.clone()]), "{codec:?}");
         }
     };
 }
@@ -130,7 +130,7 @@ fn old_item() -> old::Item {
 /// its number.
 fn new_order() -> (new::Order, new::Order) {
     let line = |count| new::order::Line { item: "pear".into(), count };
-    let kept = new::Order {
+    let preserved = new::Order {
         id: u64::MAX,
         lines: vec![line(0)],
         state: new::order::State::Held.into(),
@@ -141,18 +141,18 @@ fn new_order() -> (new::Order, new::Order) {
         gifts: [("ada".into(), line(1))].into(),
         payment: Some(new::order::Payment::Voucher(line(2))),
         signature: vec![1, 2, 255].into(),
-        ..kept.clone()
+        ..preserved.clone()
     };
-    (full, kept)
+    (full, preserved)
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_new_caller_calls_an_old_service() {
     let nodes = old::host_and_guest().await;
-    let ((item, kept_item), (order, kept_order)) = (new_item(), new_order());
-    assert_store_returns!(nodes[1].client::<new::StoreClient>(), item, kept_item);
-    assert_orders_return!(nodes[1].client::<new::OrdersClient>(), order, kept_order);
-    TestMesh::end(nodes).await;
+    let ((item, preserved_item), (order, preserved_order)) = (new_item(), new_order());
+    assert_store_returns!(nodes[1].client::<new::StoreClient>(), item, preserved_item);
+    assert_orders_return!(nodes[1].client::<new::OrdersClient>(), order, preserved_order);
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -167,7 +167,7 @@ async fn an_old_caller_calls_a_new_service() {
         payment: Some(old::order::Payment::Card("1234".into())),
     };
     assert_orders_return!(nodes[1].client::<old::OrdersClient>(), order, order);
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 /// Decodes directly, because an echo from the new service has only defaults in its new fields, and Protobuf
@@ -198,5 +198,5 @@ async fn a_client_speaks_protobuf_by_default_so_a_field_may_be_renamed() {
     let (orders, label) = (nodes[1].client::<new::OrdersClient>(), new::Label { caption: "gift".into() });
     assert_eq!(orders.relabel(label.clone()).await, Ok(label.clone()));
     assert_eq!(orders.with_codec(qmesh::Codec::Exact).relabel(label).await, Ok(new::Label::default()));
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }

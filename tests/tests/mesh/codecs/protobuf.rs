@@ -30,9 +30,9 @@ mod generated {
 }
 
 #[derive(Default)]
-struct Shelves(Vec<Parcel>);
+struct DepotService(Vec<Parcel>);
 
-impl Depot for Shelves {
+impl Depot for DepotService {
     async fn store(&mut self, _: &Context, parcel: Parcel) -> Result<Parcel, Status> {
         if parcel.id == 0 {
             return Err(Status::new(Code::InvalidArgument, "no id"));
@@ -63,7 +63,9 @@ impl Depot for Shelves {
 }
 
 async fn host_and_guest() -> [Node; 2] {
-    TestMesh::new().host_and_guest(|host| host.serve(DepotServer::new(Shelves::default).codec(CBOR))).await
+    TestMesh::new()
+        .host_and_guest(|host| host.serve(DepotServer::new(DepotService::default).codec(CBOR)))
+        .await
 }
 
 /// A parcel with a field of each kind.
@@ -113,14 +115,14 @@ async fn all_shapes_and_fields_work_in_each_codec() {
         assert_eq!(depot.total(parcels()).await.unwrap().cents, -500, "{codec:?}");
         let moved = depot.r#move(parcels()).await.unwrap().map(|status| status.moved).collect().await;
         assert_eq!(moved, Ok(vec![u64::MAX, 0, u64::MAX]), "{codec:?}");
-        TestMesh::end(nodes).await;
+        TestMesh::shut_down(nodes).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn arguments_and_answers_are_the_messages_themselves() {
+async fn raw_arguments_and_responses_are_plain_protobuf_messages() {
     let (nodes, clients) =
-        super::raw::host_and_guest(|host| host.serve(DepotServer::new(Shelves::default))).await;
+        super::raw::host_and_guest(|host| host.serve(DepotServer::new(DepotService::default))).await;
     for clients in &clients {
         let raw = clients.of("tests.depot.Depot", Codec::Protobuf);
         let request = |method: &str, arguments: &'static [u8]| RawRequest {
@@ -143,8 +145,13 @@ async fn arguments_and_answers_are_the_messages_themselves() {
             "{answer:?}"
         );
 
-        let Err(RawError::Service(own)) = raw.call(request("store", b"")).await else { panic!("no error") };
-        assert_eq!((&own.value[..], own.code), (&b"\x08\x03\x12\x05no id"[..], Some(Code::InvalidArgument)));
+        let Err(RawError::Service(service_error)) = raw.call(request("store", b"")).await else {
+            panic!("no error")
+        };
+        assert_eq!(
+            (&service_error.value[..], service_error.code),
+            (&b"\x08\x03\x12\x05no id"[..], Some(Code::InvalidArgument))
+        );
 
         for wrong in [&b"\x08"[..], b"\x12\x05a", b"\x12\x01\xff", b"\x0a\x00"] {
             let Err(RawError::Failed(failure)) = raw.call(request("store", wrong)).await else {
@@ -153,11 +160,11 @@ async fn arguments_and_answers_are_the_messages_themselves() {
             assert_eq!((failure.outcome(), failure.reason()), (Outcome::NotExecuted, Reason::BadArguments));
         }
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn tools_call_in_json_and_leave_out_defaults() {
+async fn a_dynamic_call_in_json_may_omit_default_fields() {
     let nodes = host_and_guest().await;
     let depot = nodes[1].dynamic("tests.depot.Depot");
     let request = json!({"request": {"id": 7, "type": "box", "destination": {"locker_number": 3}}});
@@ -168,12 +175,12 @@ async fn tools_call_in_json_and_leave_out_defaults() {
     let wrong = json!({"request": {"id": 7, "destination": {"locker_number": "three"}}});
     let error = depot.call("Store", &wrong).await.unwrap_err();
     assert_eq!(error.failure().map(qmesh::Failure::reason), Some(Reason::BadArguments), "{error}");
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[test]
 fn options_and_the_build_script_decide_how_methods_run() {
-    let marks = |description: Description| -> Vec<_> {
+    let method_flags = |description: Description| -> Vec<_> {
         let methods = description.methods.iter();
         methods
             .map(|method| format!("{} {} {}", method.signature, method.exclusive, method.idempotent))
@@ -185,12 +192,12 @@ fn options_and_the_build_script_decide_how_methods_run() {
         "total(requests: Receiver<Parcel>) -> Result<Money,Status> false false",
         "move(requests: Receiver<Parcel>) -> Result<Receiver<Status>,Status> false false",
     ];
-    assert_eq!(marks(Description::of::<DepotContract>()), expected);
+    assert_eq!(method_flags(Description::of::<DepotContract>()), expected);
     let expected = [
         "look(request: Context) -> Result<Context,Status> false true",
         "ring(request: Context) -> Result<Context,Status> true false",
     ];
-    assert_eq!(marks(Description::of::<generated::TillContract>()), expected);
+    assert_eq!(method_flags(Description::of::<generated::TillContract>()), expected);
     assert_eq!(generated::Context::default().count(), 7);
 }
 

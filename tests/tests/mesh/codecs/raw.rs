@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use qmesh::{Caller, Codec, Context, Node, NodeBuilder, NodeRef, ServiceClient, raw::RawClient};
 use qmesh_tests::{TestMesh, secs, watch};
 
+/// `open` captures the node's `NodeRef`, from which raw clients are created.
 #[qmesh::service(name = "tests.Door")]
 trait Door {
     async fn open(&self, cx: &Context);
@@ -26,9 +27,9 @@ impl Door for RawClients {
     }
 }
 
-/// Starts a node configured by `furnish` and a second node, with clients on each.
+/// Starts a node configured by `configure` and a second node, with clients on each.
 pub(crate) async fn host_and_guest(
-    furnish: impl FnOnce(NodeBuilder) -> NodeBuilder,
+    configure: impl FnOnce(NodeBuilder) -> NodeBuilder,
 ) -> ([Node; 2], [RawClients; 2]) {
     let mesh = TestMesh::new();
     let start = async |builder: NodeBuilder| {
@@ -38,9 +39,9 @@ pub(crate) async fn host_and_guest(
         node.client::<DoorClient>().at(node.name()).open().await.unwrap();
         (node, clients)
     };
-    let (host, on_host) = start(furnish(mesh.node("node-0"))).await;
+    let (host, on_host) = start(configure(mesh.node("node-0"))).await;
     let (guest, on_guest) = start(mesh.node("guest")).await;
     let nodes = [host, guest];
-    watch::agree(&nodes, secs(10)).await;
+    watch::converged(&nodes, secs(10)).await;
     (nodes, [on_host, on_guest])
 }

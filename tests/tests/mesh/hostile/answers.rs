@@ -16,11 +16,11 @@ use qmesh_transport::{Channel, CloseCode, Listener, ResetCode, Session, WriteErr
 use tokio::time::timeout;
 
 use super::{
-    streams::{Basin, TapsClient, taps},
+    streams::{TapsClient, TapsService, taps},
     unread::{DepotClient, depot},
 };
 
-/// The response to an opening: three methods, a one-way window of 8, at most 16 calls and 1000 bytes.
+/// The payload of an `OPENED` frame: three methods, a one-way window of 8, at most 16 calls and 1000 bytes.
 const OPENED: [u8; 13] = [10, 0, 10, 0, 10, 0, 16, 8, 24, 16, 32, 0xe8, 7];
 
 /// The largest response that the caller accepts.
@@ -48,7 +48,7 @@ fn bad_answers() -> Vec<(&'static str, Bytes)> {
     ]
 }
 
-/// A stranger that replaces a node which was just killed, with its name, its key and its address.
+/// A hostile peer that takes over the name, key and address of a node that was just killed.
 struct Impostor {
     listener: Arc<dyn Listener>,
     /// Channels that the impostor does not read. If they were dropped, the caller would close the session.
@@ -86,7 +86,8 @@ async fn caller_and_impostor(mesh: &TestMesh) -> (Node, Impostor) {
     config.limits.message_bytes_max = RESPONSE_BYTES_MAX;
     // The smallest limit: capacity for one maximum-size frame.
     config.limits.large_frames_bytes_max = 0;
-    let caller = mesh.node("node-0").config(config).serve(taps(&Basin::default())).start().await.unwrap();
+    let caller =
+        mesh.node("node-0").config(config).serve(taps(&TapsService::default())).start().await.unwrap();
     let victim = mesh.node("victim").serve(work::server()).serve(depot()).start().await.unwrap();
     watch::endpoints(&caller, "tests.Work", 1).await;
     caller.client::<WorkClient>().whoami().await.unwrap();
@@ -102,7 +103,7 @@ async fn caller_and_impostor(mesh: &TestMesh) -> (Node, Impostor) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_names_no_newer_codec_is_called_in_plain_messagepack() {
+async fn a_node_that_announces_no_codecs_is_called_in_plain_messagepack() {
     let mesh = TestMesh::new();
     let (caller, impostor) = caller_and_impostor(&mesh).await;
     let client = caller.client::<WorkClient>();
@@ -139,7 +140,7 @@ async fn answers_that_break_the_protocol_end_their_channel_and_no_other() {
         let tap = tap.clone();
         async move { tap.sum(Receiver::of([1, 2])).await.map(|sum| sum.to_string()) }
     });
-    healthy.answers(10).await;
+    healthy.wait_for_answers(10).await;
     let client = caller.client::<WorkClient>();
     let attack = async {
         let (session, _control) = impostor.session().await;
@@ -168,7 +169,7 @@ async fn answers_that_break_the_protocol_end_their_channel_and_no_other() {
     };
     timeout(secs(60), attack).await.expect("each attack ends");
     healthy.stop().await.assert_no_failure();
-    TestMesh::end([bystander, caller]).await;
+    TestMesh::shut_down([bystander, caller]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -203,7 +204,7 @@ async fn a_peer_that_closes_every_session_is_redialled_with_backoff_and_not_susp
             closed_sessions += 1;
         }
     };
-    timeout(secs(1), closing).await.expect_err("the peer is redialled forever");
+    timeout(secs(1), closing).await.expect_err("the caller keeps redialling");
     // The delays are 50, 100, 200 and 400 ms, each reduced by up to half by jitter.
     assert!((3..=6).contains(&closed_sessions), "{closed_sessions} sessions in a second");
     let events = caller.events();
@@ -234,8 +235,8 @@ async fn incomplete_responses_stay_within_the_memory_limit() {
             let mut channel = impostor.call_channel(&*session).await;
             let (kind, _begin) = read_frame(&mut channel).await.unwrap().unwrap();
             assert_eq!(kind, kind::STREAM);
-            let claim = u32::try_from(RESPONSE_BYTES_MAX).unwrap();
-            channel.writer.write_all(header(kind::REPLY, claim, &[0; 5000])).await.unwrap();
+            let declared_length = u32::try_from(RESPONSE_BYTES_MAX).unwrap();
+            channel.writer.write_all(header(kind::REPLY, declared_length, &[0; 5000])).await.unwrap();
             held.push(channel);
         }
         let stopped = join_all(held.iter_mut().map(|channel| timeout(secs(1), channel.writer.stopped())));
@@ -247,7 +248,7 @@ async fn incomplete_responses_stay_within_the_memory_limit() {
     };
     let (failures, resets) = tokio::join!(calls, attack);
     assert_eq!(resets, CALLS - HELD, "the service receives the reset code");
-    let crowded = failures.iter().filter(|failure| failure.reason() == Reason::Overloaded).count();
-    assert_eq!(crowded, CALLS - HELD, "{failures:?}");
+    let overloaded = failures.iter().filter(|failure| failure.reason() == Reason::Overloaded).count();
+    assert_eq!(overloaded, CALLS - HELD, "{failures:?}");
     caller.shutdown().await;
 }

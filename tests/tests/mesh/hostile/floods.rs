@@ -9,14 +9,14 @@ use qmesh_tests::{
 use qmesh_transport::{ResetCode, WriteError};
 use tokio::time::timeout;
 
-use super::{WHOAMI, call, opened, scene::Scene, slow_call};
+use super::{WHOAMI, call, open_work_channel, scene::Scene, slow_call};
 
 const METHODS: [(&str, &str); 3] =
     [WHOAMI, ("vanish", "vanish()"), ("pause", "pause(millis: u64) -> String")];
 
 async fn a_flood_of_cancels_changes_nothing(scene: Scene) {
     let (session, _control) = scene.stranger.introduce("tests").await.unwrap();
-    let mut channel = opened(&*session, &METHODS).await;
+    let mut channel = open_work_channel(&*session, &METHODS).await;
     // Cancels a running call, a call that was never made, and an invalid call number.
     channel.writer.write_all(slow_call(1)).await.unwrap();
     let cancels = [
@@ -31,12 +31,12 @@ async fn a_flood_of_cancels_changes_nothing(scene: Scene) {
     channel.writer.write_all(call(3, 0)).await.unwrap();
     let (kind, answered) = read_frame(&mut channel).await.unwrap().unwrap();
     assert_eq!((kind, &answered[..2]), (kind::REPLY, &[3, 0][..]), "{answered:?}");
-    scene.end().await;
+    scene.finish().await;
 }
 
 async fn a_caller_that_never_reads_gets_backpressure(scene: Scene) {
     let (session, _control) = scene.stranger.introduce("tests").await.unwrap();
-    let mut channel = opened(&*session, &METHODS).await;
+    let mut channel = open_work_channel(&*session, &METHODS).await;
     let mut written = 0;
     // Call numbers are reused before their responses are read. The service cannot detect that.
     let calls: Bytes = (0..64).flat_map(|number| call(number, 0)).collect();
@@ -45,27 +45,27 @@ async fn a_caller_that_never_reads_gets_backpressure(scene: Scene) {
             Err(_) => break,
             // A number was reused before the service had responded. This closes the channel, which also
             // limits memory use.
-            Ok(Err(_)) => return scene.end().await,
+            Ok(Err(_)) => return scene.finish().await,
             Ok(Ok(())) => written += calls.len(),
         }
         assert!(written < 32 << 20, "{written} bytes of calls were taken, and their answers are not read");
         // Gives the service time to send the answers.
-        scene.healthy.answers(1).await;
+        scene.healthy_load.wait_for_answers(1).await;
     }
-    scene.end().await;
+    scene.finish().await;
 }
 
 async fn incomplete_frames_block_no_other_calls(scene: Scene) {
     let (session, _control) = scene.stranger.introduce("tests").await.unwrap();
     let mut held = join_all((0..100).map(async |_| {
-        let mut channel = opened(&*session, &METHODS).await;
+        let mut channel = open_work_channel(&*session, &METHODS).await;
         // The header announces a frame of the largest size, but the rest never arrives.
         channel.writer.write_all(header(kind::CALL, 4 << 20, &[1; 1000])).await.unwrap();
         channel
     }))
     .await;
-    scene.healthy.answers(100).await;
-    let mut proper = opened(&*session, &METHODS).await;
+    scene.healthy_load.wait_for_answers(100).await;
+    let mut proper = open_work_channel(&*session, &METHODS).await;
     proper.writer.write_all(call(1, 0)).await.unwrap();
     let (_, answered) = timeout(secs(5), read_frame(&mut proper)).await.unwrap().unwrap().unwrap();
     assert_eq!(answered[..2], [1, 0], "{answered:?}");
@@ -77,10 +77,10 @@ async fn incomplete_frames_block_no_other_calls(scene: Scene) {
         "channels beyond 16 with memory and 32 waiting are reset: {stopped:?}"
     );
     drop(held);
-    scene.end().await;
+    scene.finish().await;
 }
 
-async fn questions_are_answered_refused_or_not_understood(scene: Scene) {
+async fn unsupported_and_unread_queries_do_no_harm(scene: Scene) {
     let (session, _control) = scene.stranger.introduce("tests").await.unwrap();
     let ask = async |question: &[u8]| {
         let mut channel = session.open().await.unwrap();
@@ -95,16 +95,16 @@ async fn questions_are_answered_refused_or_not_understood(scene: Scene) {
     let (kind, tree) = answers(br#""tree""#).await;
     assert!(kind == kind::ANSWER && tree.starts_with(r#"{"tree":[{"#), "{tree}");
     let call = br#"{"call":{"service":"tests.Host","method":"whoami","arguments":{},"timeout_ms":1000}}"#;
-    let passed_on = br#"{"everywhere":{"query":"tree"}}"#;
-    for strange in [&call[..], passed_on, b"{", b"\xff", br#"{"nonsense":1}"#] {
-        let (kind, answer) = answers(strange).await;
+    let forwarded = br#"{"everywhere":{"query":"tree"}}"#;
+    for unsupported in [&call[..], forwarded, b"{", b"\xff", br#"{"nonsense":1}"#] {
+        let (kind, answer) = answers(unsupported).await;
         assert!(kind == kind::ANSWER && answer.starts_with(r#"{"unknown":"#), "{answer}");
     }
-    // These answers are not read.
+    // Send queries whose responses are never read.
     let held = join_all((0..50).map(async |_| ask(br#""tree""#).await)).await;
-    scene.healthy.answers(50).await;
+    scene.healthy_load.wait_for_answers(50).await;
     drop(held);
-    scene.end().await;
+    scene.finish().await;
 }
 
 async fn opening_a_channel_blocks_at_the_limit(scene: Scene) {
@@ -113,25 +113,25 @@ async fn opening_a_channel_blocks_at_the_limit(scene: Scene) {
     let mut held = Vec::new();
     // The control channel counts towards the limit.
     while held.len() < limit - 1 {
-        let open = timeout(secs(5), opened(&*session, &METHODS)).await;
+        let open = timeout(secs(5), open_work_channel(&*session, &METHODS)).await;
         held.push(open.unwrap_or_else(|_| panic!("only {} of {limit} channels could be opened", held.len())));
     }
     assert!(timeout(secs(1), session.open()).await.is_err(), "a channel beyond the limit was opened");
-    scene.healthy.answers(50).await;
+    scene.healthy_load.wait_for_answers(50).await;
     // After some channels are closed, others can be opened.
     held.truncate(limit / 2);
-    timeout(secs(10), opened(&*session, &METHODS)).await.expect("a channel can be opened again");
-    scene.end().await;
+    timeout(secs(10), open_work_channel(&*session, &METHODS)).await.expect("a channel can be opened again");
+    scene.finish().await;
 }
 
 on_both_transports!(
     a_flood_of_cancels_changes_nothing,
     a_caller_that_never_reads_gets_backpressure,
     incomplete_frames_block_no_other_calls,
-    questions_are_answered_refused_or_not_understood,
+    unsupported_and_unread_queries_do_no_harm,
 );
 
-mod over_quic_alone {
+mod over_quic_only {
     /// QUIC only: the in-memory network has its own limit, which its own tests cover.
     #[tokio::test]
     async fn opening_a_channel_blocks_at_the_limit() {

@@ -11,13 +11,13 @@ use qmesh_tests::{
 };
 
 use super::{
-    streams::{Basin, taps},
+    streams::{TapsService, taps},
     unread::{attic, depot},
 };
 
 /// The time limits of the tests.
 #[derive(Clone, Copy)]
-pub(crate) struct Pace {
+pub(crate) struct TimeLimits {
     /// How long a peer may take for its first frame.
     pub(crate) opening: Duration,
     /// How much longer any reaction may take.
@@ -25,34 +25,36 @@ pub(crate) struct Pace {
 }
 
 /// For virtual time, where the machine causes no delay.
-const VIRTUAL: Pace = Pace { opening: millis(500), slack: secs(2) };
+const VIRTUAL_TIME: TimeLimits = TimeLimits { opening: millis(500), slack: secs(2) };
 /// For real time, where the machine may pause for seconds.
-pub(crate) const REAL: Pace = Pace { opening: secs(2), slack: secs(15) };
+pub(crate) const REAL_TIME: TimeLimits = TimeLimits { opening: secs(2), slack: secs(15) };
 
 /// How many channels a peer may have open over QUIC.
 pub(crate) const CHANNELS_MAX: u32 = 300;
 
 /// How many one-way sends may be unacknowledged.
-pub(crate) const WINDOW: u64 = 16;
+pub(crate) const ONE_WAY_WINDOW: u64 = 16;
 
 /// A node under attack, and a healthy guest that keeps calling it.
 pub(crate) struct Scene {
     pub(crate) host: Node,
     guest: Node,
     /// The state of the host's service `tests.Taps`.
-    pub(crate) basin: Basin,
-    pub(crate) healthy: Background,
+    pub(crate) taps_service: TapsService,
+    /// The calls of the healthy guest.
+    pub(crate) healthy_load: Background,
+    /// The attacker.
     pub(crate) stranger: Stranger,
-    pub(crate) pace: Pace,
+    pub(crate) time_limits: TimeLimits,
 }
 
 impl Scene {
     pub(crate) async fn in_memory() -> Self {
-        let (mesh, basin) = (TestMesh::new(), Basin::default());
-        let host = mesh.node("node-0").config(config(VIRTUAL));
+        let (mesh, taps_service) = (TestMesh::new(), TapsService::default());
+        let host = mesh.node("node-0").config(config(VIRTUAL_TIME));
         let host = host
             .serve(work::server())
-            .serve(taps(&basin))
+            .serve(taps(&taps_service))
             .serve(depot())
             .serve(attic())
             .start()
@@ -60,16 +62,16 @@ impl Scene {
             .unwrap();
         let guest = mesh.node("guest").start().await.unwrap();
         let stranger = Stranger::in_memory(&mesh.network, &mesh.identity, "node-0").unwrap();
-        Self::of([host, guest], basin, stranger, VIRTUAL).await
+        Self::with_nodes([host, guest], taps_service, stranger, VIRTUAL_TIME).await
     }
 
     pub(crate) async fn over_quic() -> Self {
-        let (mesh, basin) = (TestMesh::new(), Basin::default());
+        let (mesh, taps_service) = (TestMesh::new(), TapsService::default());
         let host = mesh
             .quic_node("node-0", None)
-            .config(config(REAL))
+            .config(config(REAL_TIME))
             .serve(work::server())
-            .serve(taps(&basin))
+            .serve(taps(&taps_service))
             .serve(depot())
             .serve(attic())
             .start()
@@ -77,32 +79,37 @@ impl Scene {
             .unwrap();
         let guest = mesh.quic_node("guest", Some(&host)).start().await.unwrap();
         let stranger = Stranger::over_quic(&mesh.identity, host.addresses().remove(0)).unwrap();
-        Self::of([host, guest], basin, stranger, REAL).await
+        Self::with_nodes([host, guest], taps_service, stranger, REAL_TIME).await
     }
 
-    async fn of([host, guest]: [Node; 2], basin: Basin, stranger: Stranger, pace: Pace) -> Self {
+    async fn with_nodes(
+        [host, guest]: [Node; 2],
+        taps_service: TapsService,
+        stranger: Stranger,
+        time_limits: TimeLimits,
+    ) -> Self {
         watch::endpoints(&guest, "tests.Work", 1).await;
         let client = guest.client::<WorkClient>();
-        let healthy = Background::start(2, millis(2), move || {
+        let healthy_load = Background::start(2, millis(2), move || {
             let client = client.clone();
             async move { client.whoami().await }
         });
-        healthy.answers(1).await;
-        Self { host, guest, basin, healthy, stranger, pace }
+        healthy_load.wait_for_answers(1).await;
+        Self { host, guest, taps_service, healthy_load, stranger, time_limits }
     }
 
     /// Checks that the healthy guest still gets responses, and shuts the nodes down.
-    pub(crate) async fn end(self) {
-        self.healthy.answers(50).await;
-        self.healthy.stop().await.assert_no_failure();
-        TestMesh::end([self.guest, self.host]).await;
+    pub(crate) async fn finish(self) {
+        self.healthy_load.wait_for_answers(50).await;
+        self.healthy_load.stop().await.assert_no_failure();
+        TestMesh::shut_down([self.guest, self.host]).await;
     }
 }
 
-pub(crate) fn config(pace: Pace) -> Config {
+pub(crate) fn config(time_limits: TimeLimits) -> Config {
     let mut config = TestMesh::quic_config();
-    config.limits.opening_timeout = pace.opening;
-    config.limits.one_way_window = WINDOW;
+    config.limits.opening_timeout = time_limits.opening;
+    config.limits.one_way_window = ONE_WAY_WINDOW;
     // The smallest limit: capacity for two maximum-size responses.
     config.limits.unread_answers_bytes_max = 0;
     config.quic.channels_max = CHANNELS_MAX;

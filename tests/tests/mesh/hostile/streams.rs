@@ -15,7 +15,7 @@ use qmesh_tests::{
 use qmesh_transport::{Channel, ResetCode, Session, WriteError};
 use tokio::time::{sleep, timeout};
 
-use super::{opened_at, scene::Scene};
+use super::{open_channel, scene::Scene};
 
 /// A service whose streams the stranger misuses.
 #[qmesh::service(name = "tests.Taps")]
@@ -27,21 +27,21 @@ pub(crate) trait Taps {
     async fn flow(&self) -> Receiver<Vec<u8>>;
 }
 
-const BLOB: usize = 16 << 10;
+const BLOB_BYTES: usize = 16 << 10;
 
 #[derive(Clone, Default)]
-pub(crate) struct Basin {
+pub(crate) struct TapsService {
     /// The number of blobs that `flow` has produced. Each test has its own counter, because tests run
     /// concurrently: a minute of virtual time can pass before another test's download has stopped.
-    made: Arc<AtomicU64>,
+    produced: Arc<AtomicU64>,
 }
 
-pub(crate) fn taps(basin: &Basin) -> Server<TapsContract, Basin> {
-    let basin = basin.clone();
-    TapsServer::new(move || basin.clone())
+pub(crate) fn taps(taps_service: &TapsService) -> Server<TapsContract, TapsService> {
+    let taps_service = taps_service.clone();
+    TapsServer::new(move || taps_service.clone())
 }
 
-impl Taps for Basin {
+impl Taps for TapsService {
     async fn sum(&self, mut numbers: Receiver<u64>) -> u64 {
         let mut sum = 0_u64;
         while let Ok(Some(number)) = numbers.recv().await {
@@ -57,17 +57,17 @@ impl Taps for Basin {
     }
 
     async fn flow(&self) -> Receiver<Vec<u8>> {
-        let made = Arc::clone(&self.made);
+        let produced = Arc::clone(&self.produced);
         Receiver::of((0..u64::MAX).map(move |_| {
-            made.fetch_add(1, Relaxed);
-            vec![7; BLOB]
+            produced.fetch_add(1, Relaxed);
+            vec![7; BLOB_BYTES]
         }))
     }
 }
 
 /// Opens a channel and starts a call of this method.
-async fn begun(session: &dyn Session, method: (&str, &str)) -> Channel {
-    let mut channel = opened_at(session, "tests.Taps", &[method]).await;
+async fn start_call(session: &dyn Session, method: (&str, &str)) -> Channel {
+    let mut channel = open_channel(session, "tests.Taps", &[method]).await;
     channel.writer.write_all(frame(kind::STREAM, &[0, 0, 0x90])).await.unwrap();
     channel
 }
@@ -104,61 +104,61 @@ async fn streams_that_break_the_protocol_end_their_channel(scene: Scene) {
     // gets an error, and the channel is not counted as broken.
     let count = attacks.len() as u64 - 1;
     join_all(attacks.into_iter().map(async |(what, method, bytes)| {
-        let mut channel = begun(&*session, method).await;
+        let mut channel = start_call(&*session, method).await;
         channel.writer.write_all(bytes).await.unwrap();
-        let stopped = timeout(scene.pace.slack, channel.writer.stopped()).await;
+        let stopped = timeout(scene.time_limits.slack, channel.writer.stopped()).await;
         assert_eq!(stopped, Ok(WriteError::Stopped(ResetCode::PROTOCOL)), "{what}");
     }))
     .await;
     assert_eq!(scene.host.counts().broken_channels - broken, count, "each broken channel was counted");
-    scene.end().await;
+    scene.finish().await;
 }
 
 async fn a_well_formed_stream_is_accepted(scene: Scene) {
     let (session, _control) = scene.stranger.introduce("tests").await.unwrap();
-    let mut channel = begun(&*session, SUM).await;
+    let mut channel = start_call(&*session, SUM).await;
     let items = [frame(kind::ITEM, &[7]), frame(kind::ITEM, &[8]), frame(kind::END, b"")].concat();
     channel.writer.write_all(items.into()).await.unwrap();
     channel.writer.finish().unwrap();
     let (kind, reply) = read_frame(&mut channel).await.unwrap().unwrap();
     assert_eq!((kind, &reply[..]), (kind::REPLY, &[0, 0, 0, 15][..]));
     assert_eq!(read_frame(&mut channel).await.unwrap(), None, "the channel ends after the reply");
-    scene.end().await;
+    scene.finish().await;
 }
 
-async fn items_that_nobody_receives_stop_at_the_window(scene: Scene) {
+async fn an_unread_upload_stops_at_the_flow_control_window(scene: Scene) {
     let (session, _control) = scene.stranger.introduce("tests").await.unwrap();
-    let mut channel = begun(&*session, FULL).await;
-    let blob = [&[0xc5, 0x40, 0x00][..], &[7; BLOB]].concat();
+    let mut channel = start_call(&*session, FULL).await;
+    let blob = [&[0xc5, 0x40, 0x00][..], &[7; BLOB_BYTES]].concat();
     let item = frame(kind::ITEM, &blob);
     let mut written = 0;
     while let Ok(sent) = timeout(millis(500), channel.writer.write_all(item.clone())).await {
         sent.unwrap();
         written += item.len();
-        assert!(written < 8 << 20, "{written} bytes were taken, and nobody receives them");
+        assert!(written < 8 << 20, "{written} bytes were accepted although the handler reads nothing");
     }
-    scene.end().await;
+    scene.finish().await;
 }
 
-async fn downloads_that_nobody_reads_stop_at_the_window(scene: Scene) {
+async fn unread_downloads_stop_at_the_flow_control_window(scene: Scene) {
     let (session, _control) = scene.stranger.introduce("tests").await.unwrap();
-    let held = join_all((0..20).map(|_| begun(&*session, FLOW))).await;
-    scene.healthy.answers(100).await;
+    let held = join_all((0..20).map(|_| start_call(&*session, FLOW))).await;
+    scene.healthy_load.wait_for_answers(100).await;
     let stopped = timeout(secs(60), async {
-        let mut made = 0;
-        while made != scene.basin.made.load(Relaxed) {
-            made = scene.basin.made.load(Relaxed);
+        let mut produced = 0;
+        while produced != scene.taps_service.produced.load(Relaxed) {
+            produced = scene.taps_service.produced.load(Relaxed);
             sleep(millis(500)).await;
         }
     });
-    assert!(stopped.await.is_ok(), "the service makes blobs without end, though nobody reads them");
+    assert!(stopped.await.is_ok(), "the service keeps producing unread blobs");
     drop(held);
-    scene.end().await;
+    scene.finish().await;
 }
 
 on_both_transports!(
     streams_that_break_the_protocol_end_their_channel,
     a_well_formed_stream_is_accepted,
-    items_that_nobody_receives_stop_at_the_window,
-    downloads_that_nobody_reads_stop_at_the_window,
+    an_unread_upload_stops_at_the_flow_control_window,
+    unread_downloads_stop_at_the_flow_control_window,
 );

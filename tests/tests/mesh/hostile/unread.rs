@@ -13,8 +13,8 @@ use qmesh_transport::{Channel, ResetCode, WriteError};
 use tokio::time::{sleep, timeout};
 
 use super::{
-    opened_at,
-    scene::{Scene, WINDOW},
+    open_channel,
+    scene::{ONE_WAY_WINDOW, Scene},
 };
 
 /// A service whose answers have any size that the caller asks for.
@@ -37,17 +37,17 @@ pub(crate) trait Attic {
     async fn stow(&mut self, ballast: String, millis: u64);
 }
 
-pub(crate) struct Yard;
+pub(crate) struct StorageService;
 
-pub(crate) fn depot() -> Server<DepotContract, Yard> {
-    DepotServer::new(|| Yard)
+pub(crate) fn depot() -> Server<DepotContract, StorageService> {
+    DepotServer::new(|| StorageService)
 }
 
-pub(crate) fn attic() -> Server<AtticContract, Yard> {
-    AtticServer::new(|| Yard).queue(1)
+pub(crate) fn attic() -> Server<AtticContract, StorageService> {
+    AtticServer::new(|| StorageService).queue(1)
 }
 
-impl Attic for Yard {
+impl Attic for StorageService {
     async fn stow(&mut self, _ballast: String, millis: u64) {
         sleep(Duration::from_millis(millis)).await;
     }
@@ -57,7 +57,7 @@ fn text(bytes: u64) -> String {
     "x".repeat(usize::try_from(bytes).expect("the size is below 4 MiB"))
 }
 
-impl Depot for Yard {
+impl Depot for StorageService {
     async fn haul(&self, bytes: u64, millis: u64) -> String {
         if millis > 0 {
             sleep(Duration::from_millis(millis)).await;
@@ -82,11 +82,11 @@ const STOW: (&str, &str) = ("stow", "stow(ballast: String, millis: u64) one-way"
 const MIB: usize = 1 << 20;
 /// The scene's limit for unread responses: capacity for two maximum-size ones.
 const UNREAD_BYTES_MAX: usize = 8 * MIB;
-/// How much the windows of a channel can hold in addition, over either transport.
-const WINDOWS: usize = 4 * MIB;
+/// The additional bytes that a channel's flow-control windows can hold, over either transport.
+const WINDOW_BYTES: usize = 4 * MIB;
 
 /// Calls that each return 1 MiB after `millis` milliseconds.
-fn hauls(count: u8, millis: u8) -> Bytes {
+fn large_calls(count: u8, millis: u8) -> Bytes {
     (0..count)
         .flat_map(|call| frame(kind::CALL, &[call, 0, 0x90, 0x4e, 0x92, 0xce, 0, 0x10, 0, 0, millis]))
         .collect()
@@ -111,46 +111,46 @@ async fn replies(channel: &mut Channel, count: u8) -> (usize, Vec<String>) {
 async fn unread_responses_stay_within_the_limit(scene: Scene) {
     let (session, _control) = scene.stranger.introduce("tests").await.unwrap();
     // These calls run sequentially. Once the peer's limit is reached, the remaining calls do not start.
-    let mut channel = opened_at(&*session, "tests.Depot", &[HAUL]).await;
-    channel.writer.write_all(hauls(60, 0)).await.unwrap();
-    scene.healthy.answers(50).await;
+    let mut channel = open_channel(&*session, "tests.Depot", &[HAUL]).await;
+    channel.writer.write_all(large_calls(60, 0)).await.unwrap();
+    scene.healthy_load.wait_for_answers(50).await;
     sleep(secs(1)).await;
     let (bytes, failures) = replies(&mut channel, 60).await;
-    assert!(bytes < UNREAD_BYTES_MAX + WINDOWS, "{bytes} bytes of answers were kept");
+    assert!(bytes < UNREAD_BYTES_MAX + WINDOW_BYTES, "{bytes} bytes of answers were kept");
     assert!(failures.len() > 40, "only {} were refused", failures.len());
     for failure in &failures {
         assert!(failure.contains("the call did not begin: the caller has"), "{failure}");
     }
     // These calls run concurrently. Responses beyond the limit are dropped.
-    channel.writer.write_all(hauls(60, 100)).await.unwrap();
+    channel.writer.write_all(large_calls(60, 100)).await.unwrap();
     sleep(secs(1)).await;
-    scene.healthy.answers(100).await;
+    scene.healthy_load.wait_for_answers(100).await;
     let (bytes, failures) = replies(&mut channel, 60).await;
-    assert!(bytes < UNREAD_BYTES_MAX + WINDOWS, "{bytes} bytes of answers were kept");
+    assert!(bytes < UNREAD_BYTES_MAX + WINDOW_BYTES, "{bytes} bytes of answers were kept");
     assert!(
         failures.iter().any(|message| message.contains("bytes is not kept: the caller has")),
         "{failures:?}"
     );
     // After the answers were read, calls succeed again.
-    channel.writer.write_all(hauls(1, 0)).await.unwrap();
+    channel.writer.write_all(large_calls(1, 0)).await.unwrap();
     assert_eq!(replies(&mut channel, 1).await.1, Vec::<String>::new());
-    scene.end().await;
+    scene.finish().await;
 }
 
 async fn channels_share_the_limit_for_unread_responses(scene: Scene) {
     let (session, _control) = scene.stranger.introduce("tests").await.unwrap();
-    let mut full = opened_at(&*session, "tests.Depot", &[HAUL]).await;
-    full.writer.write_all(hauls(60, 0)).await.unwrap();
+    let mut full = open_channel(&*session, "tests.Depot", &[HAUL]).await;
+    full.writer.write_all(large_calls(60, 0)).await.unwrap();
     sleep(secs(1)).await;
-    scene.healthy.answers(100).await;
+    scene.healthy_load.wait_for_answers(100).await;
     // A call with a stream does not start. A call without a stream waits for capacity.
-    let mut streaming = opened_at(&*session, "tests.Depot", &[WEIGH]).await;
+    let mut streaming = open_channel(&*session, "tests.Depot", &[WEIGH]).await;
     let begin = frame(kind::STREAM, &[0, 0, 0x91, 0xce, 0, 0x10, 0, 0]);
     streaming.writer.write_all([begin, frame(kind::END, b"")].concat().into()).await.unwrap();
     let (_, reply) = read_frame(&mut streaming).await.unwrap().unwrap();
     let message = String::from_utf8_lossy(&reply);
     assert!(message.contains("the call did not begin: the caller has"), "{message}");
-    let mut other = opened_at(&*session, "tests.Depot", &[HAUL]).await;
+    let mut other = open_channel(&*session, "tests.Depot", &[HAUL]).await;
     for call in 0..2 {
         let small = frame(kind::CALL, &[call, 0, 0x90, 0x4e, 0x92, 1, 0]);
         other.writer.write_all(small).await.unwrap();
@@ -161,15 +161,15 @@ async fn channels_share_the_limit_for_unread_responses(scene: Scene) {
         assert_eq!(first, Vec::<String>::new());
     };
     let (_, ()) = tokio::join!(replies(&mut full, 60), both);
-    scene.end().await;
+    scene.finish().await;
 }
 
-async fn more_one_way_sends_than_were_granted_end_the_channel(scene: Scene) {
+async fn exceeding_the_one_way_window_closes_the_channel(scene: Scene) {
     let (session, _control) = scene.stranger.introduce("tests").await.unwrap();
     let broken = scene.host.counts().broken_channels;
-    let window = usize::try_from(WINDOW).unwrap();
+    let window = usize::try_from(ONE_WAY_WINDOW).unwrap();
     let leave = frame(kind::ONE_WAY, &[0, 0x91, 1]);
-    let mut channel = opened_at(&*session, "tests.Depot", &[LEAVE]).await;
+    let mut channel = open_channel(&*session, "tests.Depot", &[LEAVE]).await;
     for round in 1..=3 {
         channel.writer.write_all(leave.repeat(window).into()).await.unwrap();
         let mut handled = 0;
@@ -180,10 +180,10 @@ async fn more_one_way_sends_than_were_granted_end_the_channel(scene: Scene) {
         }
     }
     channel.writer.write_all(leave.repeat(window + 1).into()).await.unwrap();
-    let stopped = timeout(scene.pace.slack, channel.writer.stopped()).await;
+    let stopped = timeout(scene.time_limits.slack, channel.writer.stopped()).await;
     assert_eq!(stopped, Ok(WriteError::Stopped(ResetCode::PROTOCOL)));
     assert_eq!(scene.host.counts().broken_channels - broken, 1, "the broken channel was counted");
-    scene.end().await;
+    scene.finish().await;
 }
 
 async fn large_queued_sends_stay_within_the_memory_limit(scene: Scene) {
@@ -196,7 +196,7 @@ async fn large_queued_sends_stay_within_the_memory_limit(scene: Scene) {
         let ballast = vec![b'x'; bytes];
         frame(kind::ONE_WAY, &[&[0, 0x92, 0xdb][..], &length, &ballast, &millis].concat())
     };
-    let open = async || opened_at(&*session, "tests.Attic", &[STOW]).await;
+    let open = async || open_channel(&*session, "tests.Attic", &[STOW]).await;
     let mut first = open().await;
     // This send takes the only slot of the queue for twelve seconds.
     first.writer.write_all(stow(1, [0xcd, 0x2e, 0xe0])).await.unwrap();
@@ -207,19 +207,19 @@ async fn large_queued_sends_stay_within_the_memory_limit(scene: Scene) {
     // These sends are larger than the window of a channel, so a write only finishes if the node
     // reads it.
     let large = stow(4_000_000, [0xcd, 0, 0]);
-    let taken = join_all(channels.iter_mut().map(async |channel| {
+    let accepted = join_all(channels.iter_mut().map(async |channel| {
         let written = timeout(secs(8), channel.writer.write_all(large.clone())).await;
         matches!(written, Ok(Ok(())))
     }));
-    let taken = taken.await.into_iter().filter(|taken| *taken).count();
-    assert!((1..=HELD).contains(&taken), "{taken} of {CHANNELS} sends were read and are queued");
+    let accepted = accepted.await.into_iter().filter(|accepted| *accepted).count();
+    assert!((1..=HELD).contains(&accepted), "{accepted} of {CHANNELS} sends were read and are queued");
     drop(channels);
-    scene.end().await;
+    scene.finish().await;
 }
 
 on_both_transports!(
     large_queued_sends_stay_within_the_memory_limit,
     unread_responses_stay_within_the_limit,
     channels_share_the_limit_for_unread_responses,
-    more_one_way_sends_than_were_granted_end_the_channel,
+    exceeding_the_one_way_window_closes_the_channel,
 );

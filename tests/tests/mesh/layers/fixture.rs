@@ -7,30 +7,33 @@ use std::sync::{
 
 use parking_lot::Mutex;
 use qmesh::{Context, Failure, Node, Outcome, Reason, Receiver, Server, ServiceClient};
-use qmesh_tests::{EXPECTED, TestMesh};
+use qmesh_tests::{EXPECTED_PANIC, TestMesh};
 use tokio::time::sleep;
 
 #[qmesh::service(name = "tests.Desk")]
 pub(crate) trait Desk {
+    /// Returns the metadata `label` of the call.
     async fn label(&self, cx: &Context) -> String;
     async fn fail(&self) -> Result<(), String>;
+    /// Returns the sum of the items.
     async fn take(&self, items: Receiver<u64>) -> u64;
     async fn list(&self) -> Receiver<u64>;
     /// Answers after `millis` milliseconds.
     async fn wait(&self, millis: u64) -> u64;
     async fn panic(&self);
+    /// Records the number in `notes`.
     #[oneway]
     async fn note(&self, number: u64);
 }
 
 #[derive(Clone, Default)]
-pub(crate) struct Clerk {
+pub(crate) struct DeskService {
     pub(crate) notes: Arc<Mutex<Vec<u64>>>,
     /// The number of `wait` handlers that ran to completion.
-    pub(crate) waited: Arc<AtomicU64>,
+    pub(crate) completed_waits: Arc<AtomicU64>,
 }
 
-impl Desk for Clerk {
+impl Desk for DeskService {
     async fn label(&self, cx: &Context) -> String {
         cx.metadata().get("label").unwrap_or_default().to_owned()
     }
@@ -51,12 +54,12 @@ impl Desk for Clerk {
 
     async fn wait(&self, millis: u64) -> u64 {
         sleep(qmesh_tests::millis(millis)).await;
-        self.waited.fetch_add(1, Relaxed);
+        self.completed_waits.fetch_add(1, Relaxed);
         millis
     }
 
     async fn panic(&self) {
-        panic!("{EXPECTED}");
+        panic!("{EXPECTED_PANIC}");
     }
 
     async fn note(&self, number: u64) {
@@ -64,18 +67,18 @@ impl Desk for Clerk {
     }
 }
 
-/// A server whose handlers all write into `clerk`.
-pub(crate) fn server(clerk: &Clerk) -> Server<DeskContract, Clerk> {
-    let clerk = clerk.clone();
-    DeskServer::new(move || clerk.clone())
+/// A server whose handlers all write into `service_state`.
+pub(crate) fn server(service_state: &DeskService) -> Server<DeskContract, DeskService> {
+    let service_state = service_state.clone();
+    DeskServer::new(move || service_state.clone())
 }
 
 /// The node that serves, and one that calls.
-pub(crate) async fn nodes(mesh: &TestMesh, server: Server<DeskContract, Clerk>) -> [Node; 2] {
+pub(crate) async fn nodes(mesh: &TestMesh, server: Server<DeskContract, DeskService>) -> [Node; 2] {
     mesh.host_and_guest(|host| host.serve(server)).await
 }
 
-pub(crate) fn facts(failure: &Failure) -> (Outcome, Reason) {
+pub(crate) fn outcome_and_reason(failure: &Failure) -> (Outcome, Reason) {
     (failure.outcome(), failure.reason())
 }
 

@@ -22,7 +22,7 @@ async fn a_child_serves_its_parent_over_its_standard_streams() {
 }
 
 #[tokio::test]
-async fn a_child_that_does_not_start_is_named() {
+async fn the_error_names_a_child_that_fails_to_start() {
     let parent = TestMesh::new().quic_node("parent", None).start().await.unwrap();
     let failure = parent.start_child(Command::new("/nowhere/worker")).await.unwrap_err();
     assert_eq!(failure.outcome(), Outcome::NotSent);

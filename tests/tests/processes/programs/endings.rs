@@ -23,8 +23,8 @@ async fn sigterm_lets_a_running_call_finish() {
     let end = async {
         sleep(millis(500)).await;
         worker.signal("TERM");
-        worker.logs("SIGTERM: waiting for open calls").await;
-        worker.logs("waiting node=\"w\" what=\"1 call of tests.Work\"").await;
+        worker.wait_for_stderr("SIGTERM: waiting for open calls").await;
+        worker.wait_for_stderr("waiting node=\"w\" what=\"1 call of tests.Work\"").await;
         worker.ended().await
     };
     let (answer, ProcessOutput { code, stderr: log, .. }) = tokio::join!(call, end);
@@ -43,7 +43,7 @@ async fn a_second_signal_ends_a_program_at_once() {
     let end = async {
         sleep(millis(500)).await;
         worker.signal("INT");
-        worker.logs("SIGINT: waiting for open calls").await;
+        worker.wait_for_stderr("SIGINT: waiting for open calls").await;
         worker.signal("TERM");
         worker.ended().await
     };
@@ -53,7 +53,7 @@ async fn a_second_signal_ends_a_program_at_once() {
 }
 
 #[tokio::test]
-async fn a_program_needs_no_terminal_and_no_reader() {
+async fn a_program_runs_without_a_terminal_and_with_stderr_closed() {
     let host = Host::new("");
     let mut command = host.command("detached", &["--name", "w"], &[]);
     let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();

@@ -55,15 +55,15 @@ impl Host {
 
     /// The settings as `config show` prints them in JSON.
     pub(crate) async fn settings(&self, role: &str, args: &[&str], variables: &[(&str, &str)]) -> Value {
-        let ran = self.run(role, &[args, &["config", "show", "-o", "json"]].concat(), variables).await;
-        assert_eq!(ran.code, 0, "{ran:?}");
-        serde_json::from_str(&ran.stdout).unwrap()
+        let output = self.run(role, &[args, &["config", "show", "-o", "json"]].concat(), variables).await;
+        assert_eq!(output.code, 0, "{output:?}");
+        serde_json::from_str(&output.stdout).unwrap()
     }
 
     /// Starts a program, and waits until its node runs.
     pub(crate) async fn start(&self, role: &str, args: &[&str], variables: &[(&str, &str)]) -> Subprocess {
         let mut running = Subprocess::start(&mut self.command(role, args, variables));
-        running.logs("is running at").await;
+        running.wait_for_stderr("is running at").await;
         running
     }
 

@@ -14,12 +14,12 @@ fn settings(ends: &str) -> String {
 #[tokio::test]
 async fn a_program_ends_when_its_work_has_ended() {
     let host = Host::new(&settings("now"));
-    let ran = host.run(GATEWAY, &[], &[]).await;
-    assert!(ran.code == 0 && ran.stderr.contains("the node has shut down"), "{ran:?}");
+    let output = host.run(GATEWAY, &[], &[]).await;
+    assert!(output.code == 0 && output.stderr.contains("the node has shut down"), "{output:?}");
     host.write("qmesh.toml", settings("failing"));
-    let ran = host.run(GATEWAY, &[], &[]).await;
-    assert!(ran.code == 1 && ran.stderr.contains("error: the disk is full\n"), "{ran:?}");
-    assert!(ran.stderr.contains("the node has shut down"), "{ran:?}");
+    let output = host.run(GATEWAY, &[], &[]).await;
+    assert!(output.code == 1 && output.stderr.contains("error: the disk is full\n"), "{output:?}");
+    assert!(output.stderr.contains("the node has shut down"), "{output:?}");
 }
 
 #[tokio::test]
@@ -27,23 +27,23 @@ async fn work_that_watches_for_shutdown_may_finish_and_still_make_calls() {
     let host = Host::new(&settings("asked"));
     let _worker = host.start(WORKER, &["--name", "w"], &[]).await;
     let mut gateway = host.start(GATEWAY, &[], &[]).await;
-    gateway.says("hello").await;
+    gateway.wait_for_stdout("hello").await;
     gateway.signal("TERM");
-    gateway.logs("what=\"the program's own work\"").await;
-    gateway.says("w").await;
+    gateway.wait_for_stderr("what=\"the program's own work\"").await;
+    gateway.wait_for_stdout("w").await;
     let ProcessOutput { code, stderr: log, .. } = gateway.ended().await;
     assert_eq!(code, 0, "{log}");
 }
 
 #[tokio::test]
-async fn work_that_takes_too_long_is_cut() {
+async fn work_that_outlasts_the_drain_timeout_is_aborted() {
     let host = Host::new(&settings("asked"));
     let _worker = host.start(WORKER, &["--name", "w"], &[]).await;
     let variables = [("QMESH_GATEWAY_LAST_CALL", "1h"), ("QMESH_GATEWAY_DRAIN", "1s")];
     let mut gateway = host.start(GATEWAY, &[], &variables).await;
-    gateway.says("hello").await;
+    gateway.wait_for_stdout("hello").await;
     gateway.signal("TERM");
-    gateway.logs("the program's own work was aborted after the drain timeout").await;
+    gateway.wait_for_stderr("the program's own work was aborted after the drain timeout").await;
     assert_eq!(gateway.ended().await.code, 0);
 }
 
@@ -51,7 +51,7 @@ async fn work_that_takes_too_long_is_cut() {
 async fn work_that_ignores_shutdown_does_not_delay_it() {
     let host = Host::new(&settings("never"));
     let mut gateway = host.start(GATEWAY, &[], &[]).await;
-    gateway.says("hello").await;
+    gateway.wait_for_stdout("hello").await;
     let begun = Instant::now();
     gateway.signal("TERM");
     assert_eq!(gateway.ended().await.code, 0);

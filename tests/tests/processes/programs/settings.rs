@@ -33,13 +33,13 @@ async fn a_flag_overrides_a_variable_which_overrides_the_file() {
     // The node runs with the same values.
     let mut worker = host.start(WORKER, &["--name", "flag", "--listen="], &variables).await;
     worker.signal("TERM");
-    worker.logs("TERM").await;
+    worker.wait_for_stderr("TERM").await;
     assert_eq!(worker.ended().await.code, 0);
     assert!(host.path().join(".qmesh/nodes/flag").exists());
 }
 
 #[tokio::test]
-async fn another_file_can_be_named() {
+async fn a_flag_or_variable_selects_another_settings_file() {
     let host = Host::new("name = \"here\"\n");
     host.write("other.toml", "name = \"there\"\n");
     for (args, variables, name) in [
@@ -51,24 +51,30 @@ async fn another_file_can_be_named() {
         let settings = host.settings(WORKER, args, variables).await;
         assert_eq!(setting(&settings, "name").0, name, "{args:?} {variables:?}");
     }
-    let ran = host.run(WORKER, &["--config", "none.toml"], &[]).await;
-    assert!(ran.code == 2 && ran.stderr.contains("cannot read the settings in none.toml"), "{ran:?}");
+    let output = host.run(WORKER, &["--config", "none.toml"], &[]).await;
+    assert!(
+        output.code == 2 && output.stderr.contains("cannot read the settings in none.toml"),
+        "{output:?}"
+    );
     fs::remove_file(host.path().join("qmesh.toml")).unwrap();
     assert_eq!(host.settings(WORKER, &[], &[]).await["file"], Value::Null);
 }
 
 #[tokio::test]
-async fn programs_can_read_the_log() {
+async fn with_the_json_log_format_every_line_is_json() {
     let host = Host::new("log_format = \"json\"\n");
     let mut worker = host.start(WORKER, &[], &[]).await;
     worker.signal("TERM");
-    let line: Value = serde_json::from_str(&worker.logs("qmesh::event").await).unwrap();
+    let line: Value = serde_json::from_str(&worker.wait_for_stderr("qmesh::event").await).unwrap();
     assert_eq!((&line["target"], &line["level"]), (&json!("qmesh::event"), &json!("INFO")), "{line}");
     assert_eq!(worker.ended().await.code, 0);
     host.write("qmesh.toml", format!("log_format = \"json\"\n{GATEWAY_TABLE}"));
-    let ran = host.run(GATEWAY, &["--console"], &[]).await;
-    assert!(ran.stderr.contains("console: http://") && ran.stderr.contains("is running at"), "{ran:?}");
-    assert!(ran.stderr.lines().all(|line| serde_json::from_str::<Value>(line).is_ok()), "{ran:?}");
+    let output = host.run(GATEWAY, &["--console"], &[]).await;
+    assert!(
+        output.stderr.contains("console: http://") && output.stderr.contains("is running at"),
+        "{output:?}"
+    );
+    assert!(output.stderr.lines().all(|line| serde_json::from_str::<Value>(line).is_ok()), "{output:?}");
 }
 
 #[tokio::test]
@@ -93,30 +99,33 @@ async fn an_invalid_setting_is_reported_with_its_location() {
     ] {
         let host = Host::new(file);
         let args: Vec<_> = args.split_whitespace().collect();
-        let ran = host.run(WORKER, &args, variables.as_slice()).await;
-        assert!(ran.code == 2 && ran.stderr.contains(message), "{file} {variables:?} {args:?}: {ran:?}");
+        let output = host.run(WORKER, &args, variables.as_slice()).await;
+        assert!(
+            output.code == 2 && output.stderr.contains(message),
+            "{file} {variables:?} {args:?}: {output:?}"
+        );
     }
 }
 
 #[tokio::test]
 async fn an_unwritable_directory_is_reported_with_a_remedy() {
     let host = Host::new("data_dir = \"qmesh.toml\"\n");
-    let ran = host.run(WORKER, &[], &[]).await;
-    assert_eq!(ran.code, 1, "{ran:?}");
-    assert!(ran.stderr.starts_with("error: qmesh.toml/"), "{ran:?}");
+    let output = host.run(WORKER, &[], &[]).await;
+    assert_eq!(output.code, 1, "{output:?}");
+    assert!(output.stderr.starts_with("error: qmesh.toml/"), "{output:?}");
     assert!(
-        ran.stderr.contains("  choose a data directory in which you may write: --data-dir DIR"),
-        "{ran:?}"
+        output.stderr.contains("  choose a data directory in which you may write: --data-dir DIR"),
+        "{output:?}"
     );
 }
 
 #[tokio::test]
 async fn a_program_reads_its_own_table() {
     let host = Host::new(GATEWAY_TABLE);
-    let ran = host.run(GATEWAY, &[], &[]).await;
-    assert_eq!((ran.code, ran.stdout.as_str()), (0, "hello\n"), "{ran:?}");
-    let ran = host.run(GATEWAY, &[], &[("QMESH_GATEWAY_GREETING", "good day")]).await;
-    assert_eq!((ran.code, ran.stdout.as_str()), (0, "good day\n"), "{ran:?}");
+    let output = host.run(GATEWAY, &[], &[]).await;
+    assert_eq!((output.code, output.stdout.as_str()), (0, "hello\n"), "{output:?}");
+    let output = host.run(GATEWAY, &[], &[("QMESH_GATEWAY_GREETING", "good day")]).await;
+    assert_eq!((output.code, output.stdout.as_str()), (0, "good day\n"), "{output:?}");
     for (file, variables, message) in [
         (
             GATEWAY_TABLE.replace("greeting", "greting"),
@@ -137,16 +146,16 @@ async fn a_program_reads_its_own_table() {
         ),
     ] {
         host.write("qmesh.toml", &file);
-        let ran = host.run(GATEWAY, &[], variables.as_slice()).await;
-        assert!(ran.code == 2 && ran.stderr.contains(message), "{file}: {ran:?}");
+        let output = host.run(GATEWAY, &[], variables.as_slice()).await;
+        assert!(output.code == 2 && output.stderr.contains(message), "{file}: {output:?}");
     }
 }
 
 #[tokio::test]
 async fn a_mistyped_variable_is_reported() {
     let host = Host::new(GATEWAY_TABLE);
-    let ran = host.run(GATEWAY, &[], &[("QMESH_LISTN", "127.0.0.1:1")]).await;
-    assert!(ran.stderr.contains("QMESH_LISTN is not a setting; did you mean QMESH_LISTEN?"), "{ran:?}");
+    let output = host.run(GATEWAY, &[], &[("QMESH_LISTN", "127.0.0.1:1")]).await;
+    assert!(output.stderr.contains("QMESH_LISTN is not a setting; did you mean QMESH_LISTEN?"), "{output:?}");
 }
 
 #[tokio::test]
@@ -154,9 +163,10 @@ async fn secrets_are_not_shown() {
     let host = Host::new(
         "[shop]\ndb_password = \"hunter2\"\nstore = \"postgres://ada:hunter2@db/shop\"\nport = 80\n",
     );
-    let ran = host.run(WORKER, &["config", "show"], &[("QMESH_SHOP_PORT", "81")]).await;
-    assert!(ran.code == 0 && !ran.stdout.contains("hunter2"), "{ran:?}");
-    let lines: Vec<_> = ran.stdout.lines().map(|line| line.split_whitespace().collect::<Vec<_>>()).collect();
+    let output = host.run(WORKER, &["config", "show"], &[("QMESH_SHOP_PORT", "81")]).await;
+    assert!(output.code == 0 && !output.stdout.contains("hunter2"), "{output:?}");
+    let lines: Vec<_> =
+        output.stdout.lines().map(|line| line.split_whitespace().collect::<Vec<_>>()).collect();
     assert!(lines.contains(&vec!["shop.port", "81", "QMESH_SHOP_PORT"]), "{lines:?}");
     assert!(lines.contains(&vec!["data_dir", "./.qmesh", "default"]), "{lines:?}");
 }

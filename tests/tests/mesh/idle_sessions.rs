@@ -18,11 +18,11 @@ async fn mesh(config: Config) -> Vec<Node> {
         let builder = if number == 0 { builder } else { builder.serve(work::server()) };
         nodes.push(builder.start().await.unwrap());
     }
-    watch::agree(&nodes, secs(60)).await;
+    watch::converged(&nodes, secs(60)).await;
     nodes
 }
 
-fn with_pulses() -> Config {
+fn pulse_config() -> Config {
     let mut config = Config::local();
     config.gossip.protocol = GossipProtocol::Pulse;
     config
@@ -33,8 +33,8 @@ fn sessions(node: &Node) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_mesh_that_nobody_calls_keeps_few_sessions_and_everybody_stays_known() {
-    let nodes = mesh(with_pulses()).await;
+async fn an_idle_mesh_keeps_few_sessions_and_complete_directories() {
+    let nodes = mesh(pulse_config()).await;
     sleep(secs(90)).await;
     for node in &nodes {
         assert!((2..=6).contains(&sessions(node)), "{} has {} sessions", node.name(), sessions(node));
@@ -49,12 +49,12 @@ async fn a_mesh_that_nobody_calls_keeps_few_sessions_and_everybody_stays_known()
     }
     // Not all instances are required, because one whose first call was slow may not get another soon.
     assert!(served.len() > NODES * 3 / 4, "{served:?}");
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn no_call_fails_while_idle_sessions_close() {
-    let nodes = mesh(with_pulses()).await;
+    let nodes = mesh(pulse_config()).await;
     let client: work::WorkClient = nodes[0].client();
     // This call outlasts the idle timeout, on an otherwise unused session.
     let long = client.at(nodes[11].name()).pause(45_000).timeout(secs(60));
@@ -64,11 +64,11 @@ async fn no_call_fails_while_idle_sessions_close() {
         for node in &nodes[1..] {
             assert_eq!(client.at(node.name()).whoami().await.unwrap(), node.name());
         }
-        // All idle sessions close between two rounds.
+        // Wait long enough for all idle sessions to close before the next calls.
         sleep(secs(38)).await;
     }
     assert_eq!(long.await.unwrap().unwrap(), nodes[11].name());
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -80,22 +80,22 @@ async fn a_departure_promptly_reaches_nodes_without_a_session() {
     for node in nodes.iter().filter(|node| node.name() != "node-5") {
         watch::until(node, secs(1), "that the node has left", |seen| seen.nodes().len() == NODES - 1).await;
     }
-    TestMesh::end(nodes).await;
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_session_stays_if_the_peer_cannot_be_dialled() {
     let (mesh, mut nodes) = (TestMesh::new(), Vec::new());
     for number in 0..NODES {
-        nodes.push(mesh.node(&format!("node-{number}")).config(with_pulses()).start().await.unwrap());
+        nodes.push(mesh.node(&format!("node-{number}")).config(pulse_config()).start().await.unwrap());
     }
-    let hidden = mesh.node("hidden").config(with_pulses()).advertise(Address::memory("nowhere"));
+    let hidden = mesh.node("hidden").config(pulse_config()).advertise(Address::memory("nowhere"));
     let hidden = hidden.serve(work::server()).start().await.unwrap();
     sleep(secs(120)).await;
     let age = watch::session_age(&nodes[0], "hidden");
     assert!(age > Some(secs(100)), "the session with its seed is {age:?} old");
     assert_eq!(nodes[0].client::<work::WorkClient>().whoami().await.unwrap(), "hidden");
-    TestMesh::end(nodes.into_iter().chain([hidden])).await;
+    TestMesh::shut_down(nodes.into_iter().chain([hidden])).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -104,14 +104,14 @@ async fn a_node_with_many_seeds_dials_few_of_them() {
     // The seeds do not know each other, so the new node can discover one only by dialling it.
     for number in 0..NODES {
         let name = format!("seed-{number}");
-        nodes.push(mesh.node(&name).config(with_pulses()).start().await.unwrap());
+        nodes.push(mesh.node(&name).config(pulse_config()).start().await.unwrap());
     }
     let seeds = nodes.iter().map(|node| Address::memory(node.name())).collect();
-    let newcomer = mesh.node("newcomer").config(with_pulses()).seeds(SeedSource::Addresses(seeds));
-    let newcomer = newcomer.start().await.unwrap();
-    watch::within(secs(5), "the new node has sessions", || sessions(&newcomer) >= 2).await;
+    let joining_node = mesh.node("newcomer").config(pulse_config()).seeds(SeedSource::Addresses(seeds));
+    let joining_node = joining_node.start().await.unwrap();
+    watch::within(secs(5), "the new node has sessions", || sessions(&joining_node) >= 2).await;
     sleep(millis(250)).await;
-    assert_eq!(sessions(&newcomer), 2);
-    nodes.push(newcomer);
-    TestMesh::end(nodes).await;
+    assert_eq!(sessions(&joining_node), 2);
+    nodes.push(joining_node);
+    TestMesh::shut_down(nodes).await;
 }

@@ -8,8 +8,8 @@ use futures_util::{FutureExt, future::BoxFuture};
 use parking_lot::Mutex;
 use qmesh::{Failure, Next, Outcome, Reason, Request, Response, ServiceClient};
 use qmesh_tests::{
-    EXPECTED, TestMesh, expect_panics, millis, secs, spawn,
-    stranger::{self, Stranger, frame, kind, opening, read_frame},
+    EXPECTED_PANIC, TestMesh, expect_panics, millis, secs, spawn,
+    stranger::{self, Stranger, frame, kind, open_request, read_frame},
 };
 use tokio::time::{Instant, sleep, timeout};
 use tower::{
@@ -17,7 +17,7 @@ use tower::{
     layer::{layer_fn, util::Identity},
 };
 
-use crate::layers::fixture::{Clerk, DeskClient, facts, nodes, server};
+use crate::layers::fixture::{DeskClient, DeskService, nodes, outcome_and_reason, server};
 
 type ResponseFuture = BoxFuture<'static, Result<Response, Failure>>;
 type SharedNext = Arc<Mutex<Next>>;
@@ -63,12 +63,12 @@ fn slow(delay_ms: u64) -> impl tower::Layer<Next, Service = FnService> + Send + 
 
 #[tokio::test(start_paused = true)]
 async fn a_broken_stream_frees_its_slot() {
-    let (mesh, clerk) = (TestMesh::new(), Clerk::default());
-    let [host, guest] = nodes(&mesh, server(&clerk).layer(Identity::new()).queue(4)).await;
+    let (mesh, service_state) = (TestMesh::new(), DeskService::default());
+    let [host, guest] = nodes(&mesh, server(&service_state).layer(Identity::new()).queue(4)).await;
     let stranger = Stranger::in_memory(&mesh.network, &mesh.identity, "node-0").unwrap();
     let (session, _control) = stranger.introduce("tests").await.unwrap();
     for _ in 0..4 {
-        let request = opening("tests.Desk", "msgpack", &[("list", "list() -> Receiver<u64>")]);
+        let request = open_request("tests.Desk", "msgpack", &[("list", "list() -> Receiver<u64>")]);
         let mut channel = stranger::open(&*session, frame(kind::OPEN, &request)).await.unwrap();
         assert_eq!(read_frame(&mut channel).await.unwrap().unwrap().0, kind::OPENED);
         let bytes: Bytes = [frame(kind::STREAM, &[0, 0, 0x90]), frame(0xff, b"x")].concat().into();
@@ -78,14 +78,15 @@ async fn a_broken_stream_frees_its_slot() {
     for node in [&host, &guest] {
         node.client::<DeskClient>().label().retries(0).await.unwrap();
     }
-    TestMesh::end([host, guest]).await;
+    TestMesh::shut_down([host, guest]).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_nonblocking_send_succeeds_once_the_layer_forwards_it() {
     for at_the_client in [false, true] {
-        let (mesh, clerk) = (TestMesh::new(), Clerk::default());
-        let server = if at_the_client { server(&clerk) } else { server(&clerk).layer(slow(1)) };
+        let (mesh, service_state) = (TestMesh::new(), DeskService::default());
+        let server =
+            if at_the_client { server(&service_state) } else { server(&service_state).layer(slow(1)) };
         let nodes = nodes(&mesh, server).await;
         let plain = nodes[0].client::<DeskClient>();
         let desk = if at_the_client { plain.layer(slow(1)) } else { plain };
@@ -93,14 +94,14 @@ async fn a_nonblocking_send_succeeds_once_the_layer_forwards_it() {
         // The layers delay only answers, and a one-way send has none.
         desk.note(2).timeout(millis(0)).await.unwrap();
         sleep(secs(1)).await;
-        assert_eq!(*clerk.notes.lock(), [1, 2]);
-        TestMesh::end(nodes).await;
+        assert_eq!(*service_state.notes.lock(), [1, 2]);
+        TestMesh::shut_down(nodes).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_send_that_a_layer_holds_times_out() {
-    let (mesh, clerk) = (TestMesh::new(), Clerk::default());
+    let (mesh, service_state) = (TestMesh::new(), DeskService::default());
     let never = fn_layer(|_next, request| {
         async move {
             let _held = request;
@@ -108,21 +109,21 @@ async fn a_send_that_a_layer_holds_times_out() {
         }
         .boxed()
     });
-    let nodes = nodes(&mesh, server(&clerk).layer(never)).await;
+    let nodes = nodes(&mesh, server(&service_state).layer(never)).await;
     for desk in [nodes[0].client::<DeskClient>(), nodes[0].client::<DeskClient>().pinned()] {
         let start = Instant::now();
         let failure = desk.note(1).timeout(millis(100)).await.unwrap_err();
-        assert_eq!(facts(&failure), (Outcome::NotSent, Reason::DeadlineExceeded), "{failure}");
+        assert_eq!(outcome_and_reason(&failure), (Outcome::NotSent, Reason::DeadlineExceeded), "{failure}");
         assert_eq!(start.elapsed(), millis(100));
         assert_eq!(desk.note(1).try_send().unwrap_err().outcome(), Outcome::NotSent);
     }
-    assert!(clerk.notes.lock().is_empty());
-    TestMesh::end(nodes).await;
+    assert!(service_state.notes.lock().is_empty());
+    TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_abandoned_call_is_not_forwarded_later() {
-    let hands_over = || {
+    let forwards_late = || {
         fn_layer(|next, request| {
             let task = spawn(async move {
                 sleep(millis(20)).await;
@@ -139,37 +140,46 @@ async fn an_abandoned_call_is_not_forwarded_later() {
         })
     };
     for at_the_client in [false, true] {
-        let (mesh, clerk) = (TestMesh::new(), Clerk::default());
-        let server = if at_the_client { server(&clerk) } else { server(&clerk).layer(hands_over()) };
+        let (mesh, service_state) = (TestMesh::new(), DeskService::default());
+        let server = if at_the_client {
+            server(&service_state)
+        } else {
+            server(&service_state).layer(forwards_late())
+        };
         let nodes = nodes(&mesh, server).await;
         for node in &nodes {
             let plain = node.client::<DeskClient>();
-            let desk = if at_the_client { plain.layer(hands_over()) } else { plain };
+            let desk = if at_the_client { plain.layer(forwards_late()) } else { plain };
             let failure = desk.wait(0).retries(0).await.unwrap_err();
             let outcome = if at_the_client { Outcome::NotSent } else { Outcome::NotExecuted };
             assert_eq!(failure.outcome(), outcome, "{failure}");
         }
         sleep(secs(1)).await;
-        assert_eq!(clerk.waited.load(Relaxed), 0, "the abandoned call was not executed");
-        TestMesh::end(nodes).await;
+        assert_eq!(service_state.completed_waits.load(Relaxed), 0, "the abandoned call was not executed");
+        TestMesh::shut_down(nodes).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_deadline_holds_in_the_layers_too() {
+async fn the_deadline_also_covers_time_spent_in_layers() {
     for at_the_client in [false, true] {
-        let (mesh, clerk) = (TestMesh::new(), Clerk::default());
-        let server = if at_the_client { server(&clerk) } else { server(&clerk).layer(slow(60_000)) };
+        let (mesh, service_state) = (TestMesh::new(), DeskService::default());
+        let server =
+            if at_the_client { server(&service_state) } else { server(&service_state).layer(slow(60_000)) };
         let nodes = nodes(&mesh, server).await;
         for node in &nodes {
             let plain = node.client::<DeskClient>();
             let desk = if at_the_client { plain.layer(slow(60_000)) } else { plain };
             let start = Instant::now();
             let failure = desk.label().timeout(millis(100)).await.unwrap_err();
-            assert_eq!(facts(&failure), (Outcome::Unknown, Reason::DeadlineExceeded), "{failure}");
+            assert_eq!(
+                outcome_and_reason(&failure),
+                (Outcome::Unknown, Reason::DeadlineExceeded),
+                "{failure}"
+            );
             assert!((millis(100)..=millis(150)).contains(&start.elapsed()), "{:?}", start.elapsed());
         }
-        TestMesh::end(nodes).await;
+        TestMesh::shut_down(nodes).await;
     }
 }
 
@@ -177,7 +187,7 @@ async fn a_deadline_holds_in_the_layers_too() {
 async fn a_panic_in_a_layer_fails_only_its_call() {
     expect_panics();
     for before_waiting in [false, true] {
-        let (mesh, clerk) = (TestMesh::new(), Clerk::default());
+        let (mesh, service_state) = (TestMesh::new(), DeskService::default());
         let layer = fn_layer(move |next, request| {
             let panics = request.method() == "fail";
             let answering = next.lock().call(request);
@@ -186,13 +196,13 @@ async fn a_panic_in_a_layer_fails_only_its_call() {
                     if !before_waiting {
                         sleep(millis(1)).await;
                     }
-                    panic!("{EXPECTED}");
+                    panic!("{EXPECTED_PANIC}");
                 }
                 answering.await
             }
             .boxed()
         });
-        let nodes = nodes(&mesh, server(&clerk).layer(layer)).await;
+        let nodes = nodes(&mesh, server(&service_state).layer(layer)).await;
         for node in &nodes {
             let desk = node.client::<DeskClient>();
             let other = spawn({
@@ -203,22 +213,22 @@ async fn a_panic_in_a_layer_fails_only_its_call() {
             let start = Instant::now();
             let failure = desk.fail().timeout(secs(5)).await.unwrap_err();
             let failure = failure.failure().expect("the call failed");
-            assert_eq!(facts(failure), (Outcome::Unknown, Reason::Panicked), "{failure}");
+            assert_eq!(outcome_and_reason(failure), (Outcome::Unknown, Reason::Panicked), "{failure}");
             assert!(start.elapsed() < millis(100), "{:?}", start.elapsed());
             other.await.unwrap().unwrap();
         }
-        TestMesh::end(nodes).await;
+        TestMesh::shut_down(nodes).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_drain_waits_for_answers_in_the_layers() {
-    let (mesh, clerk) = (TestMesh::new(), Clerk::default());
-    let [host, guest] = nodes(&mesh, server(&clerk).layer(slow(3000))).await;
+    let (mesh, service_state) = (TestMesh::new(), DeskService::default());
+    let [host, guest] = nodes(&mesh, server(&service_state).layer(slow(3000))).await;
     let desk = guest.client::<DeskClient>();
     let call = spawn(async move { desk.wait(10).await });
     sleep(millis(100)).await;
     host.shutdown().await;
     assert_eq!(call.await.unwrap().unwrap(), 10);
-    TestMesh::end([guest]).await;
+    TestMesh::shut_down([guest]).await;
 }

@@ -19,8 +19,9 @@ const DOWNLOADS: usize = 4;
 /// window.
 const STALLED_STREAMS: usize = 64;
 
+/// A fault, with the indices of the nodes that it affects.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Trouble {
+pub(super) enum GrayFault {
     Paused(usize),
     Crashed(usize),
     Isolated(usize),
@@ -47,7 +48,7 @@ pub(super) enum Trouble {
     },
 }
 
-impl Trouble {
+impl GrayFault {
     pub(super) fn draw(rng: &mut StdRng, nodes: usize, instances: &[usize]) -> Self {
         let instance = instances[rng.random_range(0..instances.len())];
         let other = (instance + rng.random_range(1..nodes)) % nodes;
@@ -67,6 +68,7 @@ impl Trouble {
         }
     }
 
+    /// The faults of the test mesh that together cause this one.
     pub(super) fn faults(self) -> Vec<Fault> {
         vec![match self {
             Self::Paused(node) => Fault::Pause(node),
@@ -131,6 +133,7 @@ impl Trouble {
         }
     }
 
+    /// Whether the fault keeps this node's process from running.
     pub(super) const fn stops(self, node: usize) -> bool {
         match self {
             Self::Paused(stopped) | Self::Crashed(stopped) => node == stopped,
@@ -143,6 +146,7 @@ impl Trouble {
         matches!(self, Self::FailsFast(sick) | Self::Hangs(sick) if sick == node)
     }
 
+    /// Whether the fault partitions these two nodes.
     pub(super) fn separates(self, one: usize, other: usize) -> bool {
         match self {
             Self::Isolated(node) => node == one || node == other,
