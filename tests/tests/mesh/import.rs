@@ -74,11 +74,10 @@ async fn drain_notifications(changes: &mut Receiver<()>) {
 #[tokio::test]
 async fn a_generated_client_calls_all_shapes_of_an_imported_service() {
     let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let [grpc_identity, mesh_identity] =
-        folders.each_ref().map(|folder| Identity::dev(folder.path()).unwrap());
+    let [server_id, mesh_id] = folders.each_ref().map(|folder| Identity::dev(folder.path()).unwrap());
     let (progress, mut uploads) = mpsc::channel(8);
     let depot = DepotServer::new(move || DepotService(progress.clone()));
-    let server = Node::builder("server").identity(grpc_identity).serve(depot).start().await.unwrap();
+    let server = Node::builder("server").identity(server_id).serve(depot).start().await.unwrap();
     let gateway = Gateway::new(Callers::new()).trust_loopback();
     let port = gateway.listen(&server, "127.0.0.1:0".parse().unwrap()).await.unwrap();
     let import = Import::of(format!("grpc://{}/tests.depot.Depot", port.address()).parse().unwrap());
@@ -92,9 +91,8 @@ async fn a_generated_client_calls_all_shapes_of_an_imported_service() {
         }
     };
     let imported = timeout(secs(10), Box::pin(offered)).await.unwrap();
-    let importer =
-        Node::builder("importer").identity(mesh_identity.clone()).serve(imported).start().await.unwrap();
-    let caller = Node::builder("caller").identity(mesh_identity).start().await.unwrap();
+    let importer = Node::builder("importer").identity(mesh_id.clone()).serve(imported).start().await.unwrap();
+    let caller = Node::builder("caller").identity(mesh_id).start().await.unwrap();
 
     for node in [&importer, &caller] {
         let depot = node.client_named::<DepotClient>("legacy.Depot");
@@ -116,19 +114,11 @@ async fn a_generated_client_calls_all_shapes_of_an_imported_service() {
         drain_notifications(&mut changes).await;
         sender.send(parcel(3)).await.unwrap();
         assert_eq!(moved.recv().await, Ok(Some(depot::Status { moved: 3 })));
-        assert_eq!(
-            timeout(secs(5), changes.recv()).await,
-            Ok(Ok(Some(()))),
-            "a message triggers a change notification"
-        );
+        assert_eq!(timeout(secs(5), changes.recv()).await, Ok(Ok(Some(()))), "a message is a change");
         drain_notifications(&mut changes).await;
         sender.finish();
         assert_eq!(moved.recv().await, Ok(None));
-        assert_eq!(
-            timeout(secs(5), changes.recv()).await,
-            Ok(Ok(Some(()))),
-            "the end of the stream triggers a change notification"
-        );
+        assert_eq!(timeout(secs(5), changes.recv()).await, Ok(Ok(Some(()))), "the end is a change");
 
         assert_eq!(depot.total(Receiver::of([])).await.unwrap().cents, 5);
         assert_eq!(uploads.recv().await, Some("whole"));
