@@ -58,11 +58,11 @@ const NUMBERS_MAX: usize = 100;
 pub struct NodeBuilder {
     name: String,
     /// Whether to append a number to the name if another process on this host uses it.
-    is_numbered: bool,
+    may_number_name: bool,
     identity: Option<Identity>,
     listen: Vec<Address>,
     /// Whether to also listen on a Unix socket and on TCP when explicit addresses are given.
-    is_on_all_paths: bool,
+    adds_tcp_and_unix: bool,
     advertise: Vec<Address>,
     seeds: Vec<SeedSource>,
     #[cfg(feature = "mdns")]
@@ -142,10 +142,10 @@ impl NodeBuilder {
     pub(crate) fn new(name: String) -> Self {
         Self {
             name,
-            is_numbered: false,
+            may_number_name: false,
             identity: None,
             listen: Vec::new(),
-            is_on_all_paths: false,
+            adds_tcp_and_unix: false,
             advertise: Vec::new(),
             seeds: Vec::new(),
             #[cfg(feature = "mdns")]
@@ -165,10 +165,10 @@ impl NodeBuilder {
     }
 
     /// Appends a number to the name (`echo-2` for `echo`) if another process with the same data directory
-    /// uses it. A restarted node gets the same name, and so keeps its id.
+    /// uses that name. A restarted node gets the same name, and so keeps its id.
     #[cfg(feature = "run")]
     pub(crate) const fn numbered(mut self) -> Self {
-        self.is_numbered = true;
+        self.may_number_name = true;
         self
     }
 
@@ -317,7 +317,7 @@ impl NodeBuilder {
         #[cfg(feature = "mdns")]
         seeds.extend(self.local_network(&credentials, &first.announced, &bound)?);
         let gossip_carrier = Arc::new(GossipCarrier::default());
-        let announcement = self.first_announcement(first.announced.clone());
+        let announcement = self.startup_announcement(first.announced.clone());
         let config = self.config.clone();
         let gopher_map = self.gopher_map(&credentials, incarnation, announcement, &gossip_carrier).await?;
         let event_log = Arc::new(EventLog::new(&self.name, self.clock.clone(), incarnation));
@@ -362,7 +362,7 @@ impl NodeBuilder {
         inner.read_stored_lists();
         // If a later step fails, dropping this handle stops the node.
         let node = Node::new(Arc::clone(&inner));
-        self.start_components(&inner, listeners, events, seeds).await?;
+        self.start_services_and_loops(&inner, listeners, events, seeds).await?;
         start(&inner, "renewal", ActorKind::Renewal, move |node| {
             Box::pin(renewal::run(node, identity.clone()))
         })
@@ -385,20 +385,21 @@ impl NodeBuilder {
     }
 
     /// Builds the announcement that the node publishes during startup.
-    fn first_announcement(&mut self, mut addresses: Vec<Address>) -> Announcement {
+    fn startup_announcement(&mut self, mut addresses: Vec<Address>) -> Announcement {
         addresses.extend(self.config.relay.then(|| Address::Relay(self.name.clone())));
         let zone = self.zone.take();
         Announcement { state: NodeState::Starting, addresses, zone, services: Vec::new() }
     }
 
-    /// Opens the node's own directory, which locks its name.
+    /// Opens the node's own subdirectory of `root`, which locks the node's name. If the name is in use and
+    /// may be numbered, tries the next number.
     fn claim_name(&mut self, identity: &Identity, root: Option<&Path>) -> Result<ClaimedName, StartError> {
         let first = self.name.clone();
         let mut number = 1;
         loop {
             let credentials = identity.credentials(&self.name)?;
             match root.map(|root| DataDir::open(root, &self.name)).transpose() {
-                Err(DataDirError::InUse { .. }) if self.is_numbered && number < NUMBERS_MAX => {
+                Err(DataDirError::InUse { .. }) if self.may_number_name && number < NUMBERS_MAX => {
                     number += 1;
                     self.name = format!("{first}-{number}");
                 }
@@ -434,7 +435,7 @@ impl NodeBuilder {
         self
     }
 
-    async fn start_components(
+    async fn start_services_and_loops(
         self,
         node: &Arc<NodeInner>,
         listeners: Vec<Arc<dyn Listener>>,
@@ -503,16 +504,16 @@ fn issuer(root: &Path, credentials: &Credentials) -> Option<Issuer> {
     }
 }
 
-/// Starts a background loop that is essential to the node.
+/// Starts one of the node's background loops as a supervised actor that is always restarted.
 async fn start(
     node: &Arc<NodeInner>,
     name: &str,
     kind: ActorKind,
-    work: impl Fn(Arc<NodeInner>) -> Work + Send + Sync + 'static,
+    run_loop: impl Fn(Arc<NodeInner>) -> Work + Send + Sync + 'static,
 ) -> Result<(), StartError> {
     let weak = Arc::downgrade(node);
     let spawn = looper(Executor::Ambient, move || match weak.upgrade() {
-        Some(node) => work(node),
+        Some(node) => run_loop(node),
         None => Box::pin(std::future::ready(Ok(()))),
     });
     let restart = Some(RestartPolicy::forever());

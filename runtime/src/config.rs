@@ -93,9 +93,9 @@ pub struct Limits {
     /// is rejected before it is sent.
     pub metadata_bytes_max: usize,
     /// Maximum bytes buffered per peer for large frames (over 4 KiB) that are still arriving or whose calls
-    /// are waiting for a queue slot. The limit applies once to all channels that the peer opened, and
-    /// separately to the peer's replies. Default 64 MiB, and at least one frame. Up to 32 further frames
-    /// wait; beyond that the channel is closed.
+    /// are waiting for a queue slot. All channels that the peer opened share one such budget, and the peer's
+    /// replies have a second one. Default 64 MiB, and at least one frame. Up to 32 further frames wait;
+    /// beyond that the channel is closed.
     pub large_frames_bytes_max: usize,
     /// Maximum bytes of replies that one peer may leave unread, across all channels of its session. Default
     /// 64 MiB, and at least two maximum-size replies. When another maximum-size reply would not fit, the node
@@ -103,9 +103,9 @@ pub struct Limits {
     /// fit is dropped, and the outcome of its call is *unknown*.
     pub unread_answers_bytes_max: usize,
     /// Whether to pace streams in favour of frequent calls on the same session. Default `true`. While calls
-    /// arrive at least every 10 ms on a path of less than 2 ms, the node limits the bytes in flight of its
-    /// outgoing streams. Call latency is then about 1.5 times the latency without streams instead of 10
-    /// times, at the cost of stream throughput.
+    /// arrive at least every 10 ms on a path with a round-trip time below 2 ms, the node limits the bytes in
+    /// flight of its outgoing streams. Streams then slow calls by a factor of about 1.5 instead of 10, but
+    /// lose throughput.
     pub pace_streams: bool,
     /// Maximum concurrent handshakes. Default 64. Further handshakes wait.
     pub handshakes: usize,
@@ -160,7 +160,7 @@ impl Config {
             (!self.seed_interval.is_zero(), "seed_interval", "more than 0"),
             (!self.redial.0.is_zero() && self.redial.0 <= self.redial.1, "redial", "more than 0, and rising"),
         ];
-        let violated = checks.into_iter().find(|(fits, ..)| !fits);
+        let violated = checks.into_iter().find(|(is_valid, ..)| !is_valid);
         violated.map_or(Ok(()), |(_, setting, allowed)| Err(ConfigError { setting, allowed }))
     }
 

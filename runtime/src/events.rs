@@ -14,8 +14,8 @@ use crate::time::duration::HumanDuration;
 
 /// The `tracing` target of event logs.
 pub(crate) const TARGET: &str = "qmesh::event";
-/// Maximum length of a string in an event, in bytes, since some strings come from peers. Longer strings are
-/// truncated.
+/// Maximum length of a string in an event, in bytes. Longer strings are truncated, because some come from
+/// peers.
 const WHY_BYTES_MAX: usize = 512;
 /// The maximum number of addresses of a node in an event. The rest are omitted.
 const ADDRESSES_MAX: usize = 8;
@@ -72,8 +72,8 @@ pub enum Severity {
 }
 
 /// Converts an event field to a value that `tracing` accepts.
-trait Logged {
-    fn logged(&self) -> impl tracing::Value + '_;
+trait ToLogValue {
+    fn to_log_value(&self) -> impl tracing::Value + '_;
 }
 
 /// Defines the events. Each has a log level, a name for the log and JSON, fields, and a human-readable
@@ -82,7 +82,7 @@ macro_rules! mesh_events {
     ($(
         $(#[$about:meta])+
         $level:ident $name:literal
-        $variant:ident { $($(#[$about_field:meta])+ $field:ident: $type:ty,)* } => $sentence:literal $(, $word:expr)?;
+        $variant:ident { $($(#[$about_field:meta])+ $field:ident: $type:ty,)* } => $sentence:literal $(, $argument:expr)?;
     )+) => {
         /// An event in a mesh, as observed by one node. `Display` formats it as a human-readable sentence.
         ///
@@ -126,7 +126,7 @@ macro_rules! mesh_events {
             fn log(&self, node: &str, left_out: Option<u64>) {
                 match self {
                     $(Self::$variant { $($field),* } => tracing::event!(
-                        target: TARGET, tracing::Level::$level, node, left_out, $($field = $field.logged(),)* $name
+                        target: TARGET, tracing::Level::$level, node, left_out, $($field = $field.to_log_value(),)* $name
                     ),)+
                     Self::Unknown => {}
                 }
@@ -137,7 +137,7 @@ macro_rules! mesh_events {
             #[expect(unused_variables, reason = "not every field is in the sentence")]
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 match self {
-                    $(Self::$variant { $($field),* } => write!(f, $sentence $(, $word)?),)+
+                    $(Self::$variant { $($field),* } => write!(f, $sentence $(, $argument)?),)+
                     Self::Unknown => f.write_str("an event that this version of qmesh does not know"),
                 }
             }
@@ -264,7 +264,7 @@ mesh_events! {
         address: String,
         /// What went wrong.
         why: String,
-    } => "no session with the seed {}", at(address, why);
+    } => "no session with the seed {}", with_address(address, why);
 
     /// A seed is responding again.
     INFO "seed_answers" SeedAnswers {
@@ -272,8 +272,8 @@ mesh_events! {
         address: String,
     } => "the seed {address} answers again";
 
-    /// The node has no peers other than the nodes that share its data directory, although it should: its host
-    /// has joined a mesh, or it had such peers and they did not leave.
+    /// The node has no peers apart from nodes that share its data directory. It should have some, because its
+    /// host has joined a mesh, or because it had other peers that never left gracefully.
     WARN "alone" Alone {
         /// How long the node has been alone, in seconds.
         for_s: u64,
@@ -328,7 +328,7 @@ mesh_events! {
         address: String,
         /// The reason.
         why: String,
-    } => "no session with a peer: {}", at(address, why);
+    } => "no session with a peer: {}", with_address(address, why);
 
     /// The node closed a channel that a peer had opened, because the peer sent invalid data or did not send
     /// expected data.
@@ -588,7 +588,7 @@ pub(crate) fn why(reason: impl fmt::Display) -> String {
 }
 
 /// Combines a reason with its address, unless the reason already contains it.
-fn at(address: &str, why: &str) -> String {
+fn with_address(address: &str, why: &str) -> String {
     if why.contains(address) { why.to_owned() } else { format!("{address}: {why}") }
 }
 
@@ -597,34 +597,34 @@ pub(crate) fn addresses(addresses: &[qmesh_transport::Address]) -> Vec<String> {
     addresses.iter().take(ADDRESSES_MAX).map(ToString::to_string).collect()
 }
 
-// === impl Logged ===
+// === impl ToLogValue ===
 
-impl Logged for String {
-    fn logged(&self) -> impl tracing::Value + '_ {
+impl ToLogValue for String {
+    fn to_log_value(&self) -> impl tracing::Value + '_ {
         self.as_str()
     }
 }
 
-impl Logged for Option<String> {
-    fn logged(&self) -> impl tracing::Value + '_ {
+impl ToLogValue for Option<String> {
+    fn to_log_value(&self) -> impl tracing::Value + '_ {
         self.as_deref()
     }
 }
 
-impl Logged for Vec<String> {
-    fn logged(&self) -> impl tracing::Value + '_ {
+impl ToLogValue for Vec<String> {
+    fn to_log_value(&self) -> impl tracing::Value + '_ {
         tracing::field::debug(self)
     }
 }
 
-impl Logged for u64 {
-    fn logged(&self) -> impl tracing::Value + '_ {
+impl ToLogValue for u64 {
+    fn to_log_value(&self) -> impl tracing::Value + '_ {
         *self
     }
 }
 
-impl Logged for bool {
-    fn logged(&self) -> impl tracing::Value + '_ {
+impl ToLogValue for bool {
+    fn to_log_value(&self) -> impl tracing::Value + '_ {
         *self
     }
 }

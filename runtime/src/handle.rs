@@ -227,7 +227,8 @@ impl Node {
     /// this for a task that makes many calls and never blocks.
     ///
     /// The task is dropped when the node stops, and its handle then reports a cancellation. A task that holds
-    /// a clone of the node keeps the node alive, so only [`shutdown`](Self::shutdown) stops them.
+    /// a clone of the node keeps the node alive, so only [`shutdown`](Self::shutdown) stops the node and that
+    /// task.
     ///
     /// # Panics
     /// If called outside a tokio runtime on a node without shards.
@@ -287,8 +288,8 @@ impl Node {
     /// Cancel safe.
     pub async fn tap_with(&self, wanted: TapRequest) -> Result<Tap, Failure> {
         let TapRequest { service, after, max, payload, wait } = wanted;
-        let asked = TapQuery { service, after, max, wait_ms: millis(wait), payload, ..TapQuery::default() };
-        traffic::tap(self.inner(), &asked).await
+        let query = TapQuery { service, after, max, wait_ms: millis(wait), payload, ..TapQuery::default() };
+        traffic::tap(self.inner(), &query).await
     }
 
     /// Like [`tap_with`](Self::tap_with), but takes the fields of a [`TapRequest`] as arguments.

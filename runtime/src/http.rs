@@ -91,7 +91,7 @@ async fn serve_connection<F>(
         .header_read_timeout(HEAD_TIMEOUT)
         .keep_alive(false)
         .serve_connection(TokioIo::new(stream), service_fn(respond));
-    let unread = async {
+    let read_timed_out = async {
         answered.notified().await;
         sleep(response_timeout).await;
     };
@@ -100,7 +100,7 @@ async fn serve_connection<F>(
         ended = connection => if let Err(error) = ended {
             tracing::debug!(target: "qmesh::runtime", %error, "an HTTP connection failed");
         },
-        () = unread => tracing::debug!(target: "qmesh::runtime", "an HTTP client did not read its response"),
+        () = read_timed_out => tracing::debug!(target: "qmesh::runtime", "an HTTP client did not read its response"),
     }
 }
 
@@ -116,12 +116,12 @@ mod tests {
     use super::*;
 
     /// The response size, which is more than the buffers of both sockets can hold.
-    const BYTES: usize = 64 << 20;
+    const RESPONSE_BYTES: usize = 64 << 20;
     const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nhost: a\r\n\r\n";
     const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
     fn respond(_request: Request<Incoming>) -> Ready<Response<Full<Bytes>>> {
-        ready(Response::new(Full::new(Bytes::from(vec![b'.'; BYTES]))))
+        ready(Response::new(Full::new(Bytes::from(vec![b'.'; RESPONSE_BYTES]))))
     }
 
     /// Both ends of a connection.
@@ -136,11 +136,11 @@ mod tests {
         let (stream, mut peer) = connection().await;
         peer.write_all(&REQUEST.repeat(100)).await.unwrap();
         let read_timeout = Duration::from_millis(200);
-        let began = Instant::now();
+        let started = Instant::now();
         timeout(TEST_TIMEOUT, serve_connection(stream, &respond, read_timeout))
             .await
             .expect("the server closes the connection");
-        assert!(began.elapsed() >= read_timeout, "the client gets the full timeout");
+        assert!(started.elapsed() >= read_timeout, "the client gets the full timeout");
     }
 
     #[tokio::test]
@@ -152,7 +152,7 @@ mod tests {
             tokio::join!(serve_connection(stream, &respond, TEST_TIMEOUT), peer.read_to_end(&mut received))
         };
         timeout(TEST_TIMEOUT, both).await.expect("the connection closes after the response").1.unwrap();
-        let head = String::from_utf8_lossy(&received[..received.len() - BYTES]);
+        let head = String::from_utf8_lossy(&received[..received.len() - RESPONSE_BYTES]);
         assert!(head.starts_with("HTTP/1.1 200") && head.contains("connection: close\r\n"), "{head}");
     }
 }

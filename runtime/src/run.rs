@@ -53,7 +53,8 @@ pub use self::{
     program::Program,
 };
 
-/// The result of a program's work. `?` converts any error into it.
+/// The result of a program's *work*, the async closure passed to [`run_with`]. `?` converts any error into
+/// it.
 pub type ProgramResult = Result<(), Box<dyn Error + Send + Sync>>;
 
 /// Runs a node with the services that `serve` adds, until the process receives a signal:
@@ -84,7 +85,8 @@ pub fn run(serve: impl FnOnce(NodeBuilder) -> NodeBuilder) -> ExitCode {
     })
 }
 
-/// Like [`run`], for a program that does its own work alongside the node, such as serving HTTP:
+/// Like [`run`], for a program that runs its own async closure, its *work*, alongside the node, for example
+/// to serve HTTP:
 ///
 /// ```no_run
 /// # #[derive(serde::Deserialize)] struct Shop { port: u16 }
@@ -118,17 +120,17 @@ pub fn run_with_flags<F: clap::Args>(work: impl AsyncFnOnce(Program, F) -> Progr
 }
 
 fn launch(add_flags: fn(Command) -> Command, work: impl AsyncFnOnce(Program) -> ProgramResult) -> ExitCode {
-    let read = match start::read(add_flags) {
-        Ok(read) => read,
+    let parsed = match start::read(add_flags) {
+        Ok(parsed) => parsed,
         Err(code) => return code,
     };
-    let filter = read.args.log.as_deref().unwrap_or(logs::OF_A_NODE);
-    let logs = logs::install(filter, read.args.log_format, BoxMakeWriter::new(io::stderr));
+    let filter = parsed.args.log.as_deref().unwrap_or(logs::OF_A_NODE);
+    let logs = logs::install(filter, parsed.args.log_format, BoxMakeWriter::new(io::stderr));
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return problem::report(&error),
     };
-    let code = runtime.block_on(Box::pin(lifetime::run_to_exit(read, logs, work)));
+    let code = runtime.block_on(Box::pin(lifetime::run_to_exit(parsed, logs, work)));
     // Do not wait for blocked threads, such as one that reads standard input.
     runtime.shutdown_background();
     code

@@ -75,7 +75,7 @@ pub struct Telemetry {
     meter: Option<Arc<Meter>>,
     /// The metrics of calls whose methods are known only by name.
     others: Option<Arc<CallMetrics>>,
-    /// Measures the node's calls while a client is watching them.
+    /// Measures the node's calls while a control client is watching them, as `qmesh top` and `qmesh tap` do.
     watch: Option<Arc<Watch>>,
 }
 

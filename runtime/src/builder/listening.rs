@@ -20,7 +20,7 @@ impl NodeBuilder {
     /// are). An extra listener that cannot be bound is skipped.
     #[cfg(feature = "run")]
     pub(crate) const fn on_all_paths(mut self) -> Self {
-        self.is_on_all_paths = true;
+        self.adds_tcp_and_unix = true;
         self
     }
 
@@ -38,9 +38,10 @@ impl NodeBuilder {
             bound.listeners.push(endpoint.listener());
             bound.dialers.push(endpoint.dialer());
         }
-        // Standard input and output connect only to the parent, so the default listeners are still needed.
-        let is_default = network.is_none() && self.listen.iter().all(|address| *address == Address::Stdio);
-        if is_default {
+        // A `Stdio` address reaches only the parent process, so on its own it does not replace the default
+        // listeners.
+        let uses_defaults = network.is_none() && self.listen.iter().all(|address| *address == Address::Stdio);
+        if uses_defaults {
             self.listen.push(Address::Quic { host: "127.0.0.1".to_owned(), port: 0 });
         }
         let bind = |address: &Address| {
@@ -58,7 +59,7 @@ impl NodeBuilder {
             return Ok(bound);
         }
         self.config.streams().validate().map_err(BindError::Config)?;
-        if is_default || self.is_on_all_paths {
+        if uses_defaults || self.adds_tcp_and_unix {
             let any_port =
                 self.listen.iter().any(|address| address.host_and_port().is_some_and(|(_, port)| port == 0));
             bind_tcp(&mut bound, &bind, any_port);
@@ -109,8 +110,9 @@ fn bind_tcp(bound: &mut Sockets, bind: &impl Fn(&Address) -> Result<Socket, Bind
     }
     for address in listed {
         let Address::Quic { host, port } = address else { continue };
-        let same = bind(&Address::Tcp { host: host.clone(), port });
-        match same.or_else(|error| if any_port { bind(&Address::Tcp { host, port: 0 }) } else { Err(error) })
+        let on_same_port = bind(&Address::Tcp { host: host.clone(), port });
+        match on_same_port
+            .or_else(|error| if any_port { bind(&Address::Tcp { host, port: 0 }) } else { Err(error) })
         {
             Ok(socket) => bound.add(socket),
             Err(error) => tracing::info!(
@@ -155,10 +157,10 @@ fn announced(listening: &[Address], advertised: Vec<Address>) -> Result<Vec<Addr
         // A reverse proxy in front of the node terminates TLS for `wss`.
         listed.scheme() == own.scheme() || (listed.scheme(), own.scheme()) == ("wss", "ws")
     };
-    let others = listening.iter().filter(|own| !advertised.iter().any(|listed| replaces(listed, own)));
-    let further: Vec<_> = others.flat_map(|own| as_advertised(own, listening, &advertised)).collect();
+    let not_replaced = listening.iter().filter(|own| !advertised.iter().any(|listed| replaces(listed, own)));
+    let derived: Vec<_> = not_replaced.flat_map(|own| as_advertised(own, listening, &advertised)).collect();
     let mut announced = advertised;
-    for address in further {
+    for address in derived {
         if !announced.contains(&address) {
             announced.push(address);
         }
@@ -166,7 +168,8 @@ fn announced(listening: &[Address], advertised: Vec<Address>) -> Result<Vec<Addr
     Ok(announced)
 }
 
-/// Returns `own` with its host replaced by each host that is advertised for another scheme.
+/// Returns one copy of the listen address `own` for each advertised host. Returns `own` unchanged if there is
+/// no such host.
 fn as_advertised(own: &Address, listening: &[Address], advertised: &[Address]) -> Vec<Address> {
     let Some((_, own_port)) = own.host_and_port() else { return vec![own.clone()] };
     let hosts = advertised.iter().filter_map(|listed| {

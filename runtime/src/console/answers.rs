@@ -59,7 +59,7 @@ pub(super) async fn answer(node: &Arc<NodeInner>, query: Query) -> JsonAnswer {
     let Query::Call { service, method, arguments, timeout_ms, poll, .. } = query else {
         let answer = server::answer_to(node, &caller, query).await;
         return DisplayAnswer::of(&answer)
-            .map_or_else(|error| Err(error).into(), |shown| JsonAnswer::of(&shown));
+            .map_or_else(|error| Err(error).into(), |displayed| JsonAnswer::of(&displayed));
     };
     let timeout = query::timeout(timeout_ms).min(CALL_TIMEOUT_MAX);
     let key = poll.as_deref();
@@ -67,17 +67,17 @@ pub(super) async fn answer(node: &Arc<NodeInner>, query: Query) -> JsonAnswer {
     if poll.is_some() {
         return JsonAnswer::of(&server::call(node, &caller, call, Trace::Undecided).await);
     }
-    // The page shows the call's trace below the reply.
+    // Retain the call's trace, because the page shows it below the reply.
     let MarkedTrace { trace, id } = Trace::Undecided.into_kept(node.random());
     JsonAnswer { trace: Some(id), ..JsonAnswer::of(&server::call(node, &caller, call, trace).await) }
 }
 
-/// Returns the raw traffic measurements of all nodes, for programs. Pages show [`rates`] instead.
+/// Returns the raw traffic measurements of all nodes, for API clients. Pages show [`rates`] instead.
 pub(super) async fn traffic(node: &Arc<NodeInner>) -> JsonAnswer {
     JsonAnswer::of(&MeshTraffic::of(questions::everywhere(node, &Query::Traffic).await))
 }
 
-/// The supervision tree of a node.
+/// Returns the supervision tree of the node called `name`.
 pub(super) async fn tree(node: &Arc<NodeInner>, name: String) -> JsonAnswer {
     let query = Query::Of { node: name, query: Box::new(Query::Tree) };
     match server::answer_to(node, &Caller::console(node.id()), query).await {
@@ -103,8 +103,8 @@ pub(super) async fn waterfalls(node: &Arc<NodeInner>, id: String) -> JsonAnswer 
     JsonAnswer::with_texts(&traces.values().map(|spans| Waterfall::new(spans)).collect::<Vec<_>>())
 }
 
-/// Serializes an event with its message and severity. The message is also stored under `says`, the former
-/// name of `text`.
+/// Serializes an event with its message and severity. The message is stored under `text`, and again under the
+/// older key `says`.
 fn described(happened: &Happened) -> serde_json::Result<Value> {
     let mut event = serde_json::to_value(happened.described())?;
     event["says"] = event["text"].clone();
@@ -122,8 +122,8 @@ impl<'a> DisplayAnswer<'a> {
             }
             Answer::Nodes(_) | Answer::About(_) | Answer::Traces(_) => Self::WithTexts(with_texts(answer)?),
             Answer::Everywhere(answers) => {
-                let shown = answers.iter().map(|(node, answer)| Ok((&**node, Self::of(answer)?)));
-                Self::Everywhere(shown.collect::<serde_json::Result<_>>()?)
+                let displayed = answers.iter().map(|(node, answer)| Ok((&**node, Self::of(answer)?)));
+                Self::Everywhere(displayed.collect::<serde_json::Result<_>>()?)
             }
             other => Self::Unchanged(other),
         })
@@ -181,27 +181,27 @@ mod tests {
             ("b".to_owned(), Answer::Unknown("left out".to_owned())),
         ]);
         let answer = Answer::Everywhere(answers);
-        let shown = serde_json::to_value(DisplayAnswer::of(&answer).unwrap()).unwrap();
+        let displayed = serde_json::to_value(DisplayAnswer::of(&answer).unwrap()).unwrap();
         let event = json!({
             "seq": 1, "unix_ms": 2, "node": "a", "event": "died", "peer": "b", "text": "b died: it stopped responding",
             "says": "b died: it stopped responding", "severity": "warning",
         });
         let expected = json!({"everywhere": {"a": {"events": {"events": [event], "missed": 3}}, "b": {"unknown": "left out"}}});
-        assert_eq!(shown, expected);
+        assert_eq!(displayed, expected);
     }
 
     #[test]
     fn a_node_that_reports_no_traffic_is_listed_with_the_reason() {
-        let late = Failure::unknown(Reason::DeadlineExceeded, "the node did not answer in time");
+        let timed_out = Failure::unknown(Reason::DeadlineExceeded, "the node did not answer in time");
         let answers = BTreeMap::from([
             ("a".to_owned(), Answer::Traffic(Traffic::default())),
-            ("b".to_owned(), Answer::Failed(late)),
+            ("b".to_owned(), Answer::Failed(timed_out)),
             ("c".to_owned(), Answer::Unknown("left out".to_owned())),
             ("d".to_owned(), Answer::Nodes(Vec::new())),
         ]);
-        let whole = MeshTraffic::of(answers);
-        assert_eq!(whole.nodes.into_keys().collect::<Vec<_>>(), ["a"]);
-        let silent: Vec<_> = whole.silent.iter().map(|(name, why)| (&**name, &**why)).collect();
+        let mesh_traffic = MeshTraffic::of(answers);
+        assert_eq!(mesh_traffic.nodes.into_keys().collect::<Vec<_>>(), ["a"]);
+        let silent: Vec<_> = mesh_traffic.silent.iter().map(|(name, why)| (&**name, &**why)).collect();
         assert!(silent[0].0 == "b" && silent[0].1.contains("did not answer in time"), "{silent:?}");
         assert_eq!(silent[1..], [("c", "left out"), ("d", "it sent an unexpected response")]);
     }

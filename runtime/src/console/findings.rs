@@ -1,4 +1,4 @@
-//! A cache of the mesh's findings, shared by all pages of a console.
+//! A cache of the mesh's findings (diagnosed problems), shared by all pages of a console.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Authorizes console requests from their headers alone. Pure.
+//! Authorizes console requests from their headers alone. Sans-I/O.
 //!
 //! A console on a loopback address needs no token, but pages from other sites in the same browser can send
 //! requests to it. Three checks block them. `Host` must name this host, which defeats DNS rebinding. `Origin`
@@ -42,19 +42,19 @@ const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 const LOOPBACK: [&str; 3] = ["127.0.0.1", "localhost", "[::1]"];
 
 impl Guard {
-    /// Checks a request for a static file. These hold no secrets, so only API requests need the token.
-    pub(super) fn page(&self, headers: &HeaderMap) -> Result<(), Refused> {
-        let host = text(headers, &HOST).unwrap_or_default();
+    /// Checks a request for a static file. Static files hold no secrets, so they need no token.
+    pub(super) fn check_page_request(&self, headers: &HeaderMap) -> Result<(), Refused> {
+        let host = header_str(headers, &HOST).unwrap_or_default();
         // With a token, any host name is safe, because another site's page does not know the token.
-        let is_own = self.token.is_some() || self.is_own_host(host);
-        if is_own { Ok(()) } else { Err(Refused(StatusCode::FORBIDDEN, UNKNOWN_HOST)) }
+        let is_allowed = self.token.is_some() || self.is_own_host(host);
+        if is_allowed { Ok(()) } else { Err(Refused(StatusCode::FORBIDDEN, UNKNOWN_HOST)) }
     }
 
     /// Checks an API request.
     pub(super) fn check_api_request(&self, headers: &HeaderMap) -> Result<(), Refused> {
-        self.page(headers)?;
+        self.check_page_request(headers)?;
         let cross_origin = Refused(StatusCode::FORBIDDEN, CROSS_ORIGIN);
-        let host = text(headers, &HOST).unwrap_or_default();
+        let host = header_str(headers, &HOST).unwrap_or_default();
         if let Some(origin) = headers.get(ORIGIN) {
             let origin = origin.to_str().unwrap_or_default();
             let origin = origin.strip_prefix("http://").or_else(|| origin.strip_prefix("https://"));
@@ -65,7 +65,7 @@ impl Guard {
         if headers.get(FETCH_SITE).is_some_and(|site| site != "same-origin") {
             return Err(cross_origin);
         }
-        if !text(headers, &CONTENT_TYPE).is_some_and(is_json) {
+        if !header_str(headers, &CONTENT_TYPE).is_some_and(is_json) {
             return Err(Refused(
                 StatusCode::UNSUPPORTED_MEDIA_TYPE,
                 "the content type must be application/json",
@@ -76,7 +76,7 @@ impl Guard {
 
     fn check_token(&self, headers: &HeaderMap) -> Result<(), Refused> {
         let Some(Token(token)) = &self.token else { return Ok(()) };
-        let given = text(headers, &AUTHORIZATION).and_then(|given| given.split_once(' '));
+        let given = header_str(headers, &AUTHORIZATION).and_then(|given| given.split_once(' '));
         let given = given.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("Bearer"));
         let given = given.map(|(_, token)| token.trim_start_matches(' '));
         let given = given.ok_or(Refused(StatusCode::UNAUTHORIZED, "a token is required"))?;
@@ -98,22 +98,22 @@ impl Guard {
 
     /// Whether `host` is `name` with the console's port. Browsers omit port 80.
     fn matches_host(&self, host: &str, name: &str) -> bool {
-        let Some(rest) = host.get(..name.len()).filter(|start| start.eq_ignore_ascii_case(name)) else {
+        let Some(prefix) = host.get(..name.len()).filter(|start| start.eq_ignore_ascii_case(name)) else {
             return false;
         };
-        match &host[rest.len()..] {
+        match &host[prefix.len()..] {
             "" => self.address.port() == 80,
             port => port.strip_prefix(':').is_some_and(|port| port == self.address.port().to_string()),
         }
     }
 }
 
-fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
+fn header_str<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
     headers.get(name)?.to_str().ok()
 }
 
-fn is_json(kind: &str) -> bool {
-    let essence = kind.split(';').next().unwrap_or_default().trim();
+fn is_json(content_type: &str) -> bool {
+    let essence = content_type.split(';').next().unwrap_or_default().trim();
     essence.eq_ignore_ascii_case("application/json")
 }
 
@@ -156,10 +156,21 @@ mod tests {
             ("é:4242", 403),
             ("", 403),
         ] {
-            assert_eq!(status(guard(None).page(&header_map(&[("host", host)]))), expected, "{host}");
+            assert_eq!(
+                status(guard(None).check_page_request(&header_map(&[("host", host)]))),
+                expected,
+                "{host}"
+            );
         }
-        assert_eq!(status(guard(None).page(&header_map(&[]))), 403, "the Host header is missing");
-        assert_eq!(status(guard(Some(SECRET)).page(&header_map(&[("host", "mesh.example")]))), 200);
+        assert_eq!(
+            status(guard(None).check_page_request(&header_map(&[]))),
+            403,
+            "the Host header is missing"
+        );
+        assert_eq!(
+            status(guard(Some(SECRET)).check_page_request(&header_map(&[("host", "mesh.example")]))),
+            200
+        );
     }
 
     #[test]
@@ -173,7 +184,11 @@ mod tests {
             ("[::1]:4242", "[::1]:4242", 200),
         ] {
             let guard = Guard { address: address.parse().unwrap(), token: None };
-            assert_eq!(status(guard.page(&header_map(&[("host", host)]))), expected, "{host} on {address}");
+            assert_eq!(
+                status(guard.check_page_request(&header_map(&[("host", host)]))),
+                expected,
+                "{host} on {address}"
+            );
         }
     }
 
@@ -195,13 +210,13 @@ mod tests {
         for site in ["cross-site", "same-site", "none"] {
             assert_eq!(verdict(&[json, ("sec-fetch-site", site)]), 403, "{site}");
         }
-        for kind in ["text/plain", "application/x-www-form-urlencoded", "application/jsonx", ""] {
-            assert_eq!(verdict(&[("content-type", kind)]), 415, "{kind}");
+        for content_type in ["text/plain", "application/x-www-form-urlencoded", "application/jsonx", ""] {
+            assert_eq!(verdict(&[("content-type", content_type)]), 415, "{content_type}");
         }
         assert_eq!(verdict(&[]), 415, "the Content-Type header is missing");
     }
 
-    /// By default, nginx sends the name in `proxy_pass` as `Host`.
+    /// The proxy here is nginx, which by default replaces `Host` with the address in `proxy_pass`.
     #[test]
     fn a_rejection_behind_a_proxy_explains_the_host_header() {
         let request_headers = |host| {
@@ -217,7 +232,8 @@ mod tests {
             guard(Some(SECRET)).check_api_request(&request_headers("10.0.0.5:8080")).unwrap_err();
         assert!(status == 403 && why.contains("proxy_set_header Host $http_host;"), "{why}");
         assert_eq!(guard(Some(SECRET)).check_api_request(&request_headers("mesh.example")), Ok(()));
-        let Refused(status, why) = guard(None).page(&request_headers("mesh.example")).unwrap_err();
+        let Refused(status, why) =
+            guard(None).check_page_request(&request_headers("mesh.example")).unwrap_err();
         assert!(status == 403 && why.contains("--console-token-file"), "{why}");
     }
 

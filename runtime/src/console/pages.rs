@@ -4,7 +4,7 @@
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Page {
     pub(super) path: &'static str,
-    pub(super) kind: &'static str,
+    pub(super) content_type: &'static str,
     pub(super) text: &'static str,
 }
 
@@ -14,8 +14,8 @@ const MODULE: &str = "text/javascript; charset=utf-8";
 const SVG: &str = "image/svg+xml";
 
 macro_rules! pages {
-    ($($path:literal: $kind:ident = $file:literal,)*) => {
-        &[$(Page { path: $path, kind: $kind, text: include_str!(concat!("page/", $file)) }),*]
+    ($($path:literal: $content_type:ident = $file:literal,)*) => {
+        &[$(Page { path: $path, content_type: $content_type, text: include_str!(concat!("page/", $file)) }),*]
     };
 }
 
@@ -74,14 +74,14 @@ mod tests {
     use super::*;
 
     /// The file extension of type declarations, which only the type checker reads.
-    const TYPES: &str = ".d.ts";
+    const TYPE_DECLARATIONS_SUFFIX: &str = ".d.ts";
 
     /// Returns the names of the files in the page directory that browsers load.
     fn files() -> Vec<String> {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/console/page");
         let names =
             fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
-        names.filter(|name| !name.ends_with(TYPES)).collect()
+        names.filter(|name| !name.ends_with(TYPE_DECLARATIONS_SUFFIX)).collect()
     }
 
     #[test]
@@ -91,15 +91,15 @@ mod tests {
             let page = find(&path).unwrap_or_else(|| panic!("{file} is not served"));
             for import in page.text.lines().filter_map(|line| line.split_once(" from \"./")) {
                 let (name, _) = import.1.split_once('"').unwrap();
-                let exists = name.ends_with(TYPES) || find(&format!("/{name}")).is_some();
+                let exists = name.ends_with(TYPE_DECLARATIONS_SUFFIX) || find(&format!("/{name}")).is_some();
                 assert!(exists, "{file} imports {name}");
             }
         }
         assert_eq!(PAGES.len(), files().len());
     }
 
-    /// The content security policy would block inline code and external resources in the browser, where only
-    /// a user would notice.
+    /// A browser would block inline code and external resources under the content security policy, and only a
+    /// user would notice. This test finds them earlier.
     #[test]
     fn no_file_has_inline_code_or_external_resources() {
         for Page { path, text, .. } in PAGES {

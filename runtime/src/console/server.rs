@@ -78,7 +78,8 @@ impl Server {
         self.publish_url(None);
     }
 
-    /// Publishes the console's URL on the node's own ports, because users also open those in a browser.
+    /// Passes the console's URL to the node's own listeners, so that they can point a browser to the console.
+    /// `None` withdraws the URL.
     fn publish_url(&self, url: Option<&str>) {
         if let Some(node) = self.node.upgrade() {
             node.sockets().show_console(url);
@@ -111,12 +112,12 @@ impl Server {
     }
 
     fn page(&self, path: &str, request: &Request<Incoming>) -> Result<HttpResponse, Refused> {
-        self.guard.page(request.headers())?;
+        self.guard.check_page_request(request.headers())?;
         if !http::is_read(request.method()) {
             return Err(Refused(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are allowed"));
         }
         let page = pages::find(path).ok_or(Refused(StatusCode::NOT_FOUND, "there is no such page"))?;
-        Ok(response_with_type(page.kind, page.text))
+        Ok(response_with_type(page.content_type, page.text))
     }
 
     /// Handles an API request, and returns the JSON response.
@@ -130,10 +131,10 @@ impl Server {
             return Err(Refused(StatusCode::METHOD_NOT_ALLOWED, "only POST is allowed"));
         }
         self.guard.check_api_request(request.headers())?;
-        let gone = Refused(StatusCode::SERVICE_UNAVAILABLE, "the node has stopped");
-        let node = self.node.upgrade().filter(|node| !node.has_ended()).ok_or(gone)?;
-        let _permit = api_slots.acquire().await.map_err(|_closed| gone)?;
-        let body = read(request, question_bytes_max(&node.config().limits)).await?;
+        let node_stopped = Refused(StatusCode::SERVICE_UNAVAILABLE, "the node has stopped");
+        let node = self.node.upgrade().filter(|node| !node.has_ended()).ok_or(node_stopped)?;
+        let _permit = api_slots.acquire().await.map_err(|_closed| node_stopped)?;
+        let body = read_body(request, question_bytes_max(&node.config().limits)).await?;
         let answer = match path {
             "/api/ask" => {
                 let query = serde_json::from_slice(&body).map_err(|_invalid_query| INVALID_QUERY)?;
@@ -147,8 +148,8 @@ impl Server {
                 self.node_executor.within(Box::pin(answers::waterfalls(&node, id))).await
             }
             "/api/traces" => {
-                let wanted = serde_json::from_slice(&body).map_err(|_no_filter| INVALID_QUERY)?;
-                self.node_executor.within(Box::pin(answers::trace_list(&node, wanted))).await
+                let filter = serde_json::from_slice(&body).map_err(|_no_filter| INVALID_QUERY)?;
+                self.node_executor.within(Box::pin(answers::trace_list(&node, filter))).await
             }
             "/api/tree" => {
                 let name = serde_json::from_slice(&body).map_err(|_no_name| INVALID_QUERY)?;
@@ -156,8 +157,9 @@ impl Server {
             }
             _ => return Err(Refused(StatusCode::NOT_FOUND, "there is no such API route")),
         };
-        let no_json = Refused(StatusCode::INTERNAL_SERVER_ERROR, "the response cannot be serialized");
-        let mut response = response_with_type("application/json", answer.json.map_err(|_no_json| no_json)?);
+        let unserializable = Refused(StatusCode::INTERNAL_SERVER_ERROR, "the response cannot be serialized");
+        let mut response =
+            response_with_type("application/json", answer.json.map_err(|_no_json| unserializable)?);
         if let Some(trace) = answer.trace.and_then(|trace| HeaderValue::from_str(&trace).ok()) {
             response.headers_mut().insert(TRACE, trace);
         }
@@ -166,18 +168,18 @@ impl Server {
 }
 
 /// Reads a request body of at most `bytes_max` bytes.
-async fn read(request: Request<Incoming>, bytes_max: usize) -> Result<Bytes, Refused> {
+async fn read_body(request: Request<Incoming>, bytes_max: usize) -> Result<Bytes, Refused> {
     let too_large = Refused(StatusCode::PAYLOAD_TOO_LARGE, "the request is too large or truncated");
     if request.body().size_hint().lower() > bytes_max as u64 {
         return Err(too_large);
     }
     let body = timeout(BODY_TIMEOUT, Limited::new(request, bytes_max).collect()).await;
-    let late = Refused(StatusCode::REQUEST_TIMEOUT, "the request took too long to arrive");
-    Ok(body.map_err(|_late| late)?.map_err(|_too_large| too_large)?.to_bytes())
+    let timed_out = Refused(StatusCode::REQUEST_TIMEOUT, "the request took too long to arrive");
+    Ok(body.map_err(|_late| timed_out)?.map_err(|_too_large| too_large)?.to_bytes())
 }
 
-fn response_with_type(kind: &'static str, body: impl Into<Bytes>) -> HttpResponse {
+fn response_with_type(content_type: &'static str, body: impl Into<Bytes>) -> HttpResponse {
     let mut response = Response::new(Full::new(body.into()));
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }

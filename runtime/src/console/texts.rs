@@ -46,7 +46,7 @@ fn add_texts(json: &mut Value) {
     }
 }
 
-/// Returns the human-readable companion of a field, if it has one.
+/// Returns the formatted field to add next to a field, or `None` if the field's name implies no unit.
 fn text(name: &str, value: &Value) -> Option<TextField> {
     let duration = |unit: fn(u64) -> Duration| Some(HumanDuration(unit(value.as_u64()?)).to_string());
     let (stem, text) = match (name, name.rsplit_once('_')) {

@@ -75,8 +75,8 @@ pub enum Reason {
     /// restarted, left or been declared dead, its callback was dropped, or its key now belongs to another
     /// node. The call is not retried.
     #[serde(rename(serialize = "Unavailable"))]
-    // This variant is never serialized. It is omitted from the schema, where it would change the description
-    // of every contract that contains a failure.
+    // `Stale` is never serialized under its own name. It is omitted from the schema, where it would change
+    // the description of every contract that contains a failure.
     #[cfg_attr(feature = "node", schemars(skip))]
     Stale,
     /// A reason added in a later version of qmesh.
@@ -174,6 +174,7 @@ impl Failure {
         Self::unknown(Reason::Unavailable, "the service ended without an answer")
     }
 
+    /// Records the service and method that were called.
     pub(crate) fn of(mut self, service: &str, method: &str) -> Self {
         self.0.service = service.to_owned();
         self.0.method = method.to_owned();
@@ -186,11 +187,13 @@ impl Failure {
         self
     }
 
+    /// Records the call's trace id, if it has one.
     pub(crate) fn traced(mut self, trace: Option<String>) -> Self {
         self.0.trace = trace.or(self.0.trace);
         self
     }
 
+    /// Records the node that the call was sent to.
     pub(crate) fn at(mut self, endpoint: impl fmt::Display) -> Self {
         self.0.endpoint = Some(endpoint.to_string());
         self
@@ -386,10 +389,10 @@ mod tests {
     #[test]
     fn a_flattened_error_reports_that_the_outer_service_ran() {
         let nested = Failure::not_sent(Reason::NoEndpoint, "no node serves a.B").of("a.B", "c");
-        let flat = |error: CallError<CallError<u8>>| error.flatten();
-        assert_eq!(flat(CallError::Service(CallError::Service(7))), CallError::Service(7));
-        assert_eq!(flat(CallError::Failed(nested.clone())), CallError::Failed(nested.clone()));
-        let CallError::Failed(failure) = flat(CallError::Service(CallError::Failed(nested))) else {
+        let flatten = |error: CallError<CallError<u8>>| error.flatten();
+        assert_eq!(flatten(CallError::Service(CallError::Service(7))), CallError::Service(7));
+        assert_eq!(flatten(CallError::Failed(nested.clone())), CallError::Failed(nested.clone()));
+        let CallError::Failed(failure) = flatten(CallError::Service(CallError::Failed(nested))) else {
             panic!()
         };
         assert_eq!((failure.outcome(), failure.reason()), (Outcome::Unknown, Reason::NoEndpoint));

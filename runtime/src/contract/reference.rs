@@ -66,14 +66,15 @@ impl Reference {
         }
     }
 
-    /// Writes the string form. A callback's id is included only if `shows_id` is set.
-    pub(crate) fn write(&self, f: &mut fmt::Formatter<'_>, shows_id: bool) -> fmt::Result {
+    /// Writes the string form. If `is_exact` is false, the output is for logs: a callback's id is hidden, and
+    /// a key is escaped.
+    pub(crate) fn write(&self, f: &mut fmt::Formatter<'_>, is_exact: bool) -> fmt::Result {
         write!(f, "{}@{}.{}", self.service, self.node, self.incarnation)?;
         match &self.referent {
             Referent::Service => Ok(()),
-            Referent::Key(key) if shows_id => write!(f, "/{key}"),
+            Referent::Key(key) if is_exact => write!(f, "/{key}"),
             Referent::Key(key) => write!(f, "/{}", key.escape_debug()),
-            Referent::Callback(CallbackId(id)) if shows_id => write!(f, "#{id:032x}"),
+            Referent::Callback(CallbackId(id)) if is_exact => write!(f, "#{id:032x}"),
             Referent::Callback(_) => f.write_str("#…"),
         }
     }
@@ -121,7 +122,7 @@ fn is_node_id(text: &str) -> bool {
 }
 
 fn callback_id(text: &str) -> Option<CallbackId> {
-    let is_plain = text.len() == CALLBACK_CHARACTERS
+    let is_canonical = text.len() == CALLBACK_CHARACTERS
         && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
-    u128::from_str_radix(text, 16).ok().filter(|_| is_plain).map(CallbackId)
+    u128::from_str_radix(text, 16).ok().filter(|_| is_canonical).map(CallbackId)
 }

@@ -27,7 +27,7 @@ pub struct Status {
 /// The form of a status in codecs with named fields.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Status", rename = "Status")]
-struct Fields {
+struct StatusFields {
     code: Code,
     message: String,
 }
@@ -48,7 +48,7 @@ impl Serialize for Status {
             let status = RpcStatus { code: self.code.number(), message: self.message.clone() };
             return protobuf::write_encoded(&status, serializer);
         }
-        Fields::serialize(self, serializer)
+        StatusFields::serialize(self, serializer)
     }
 }
 
@@ -59,7 +59,7 @@ impl<'de> Deserialize<'de> for Status {
             let RpcStatus { code, message } = protobuf::read_encoded(deserializer)?;
             return Ok(Self { code: Code::from_number(code).unwrap_or(Code::Unknown), message });
         }
-        Fields::deserialize(deserializer)
+        StatusFields::deserialize(deserializer)
     }
 }
 

@@ -30,8 +30,8 @@ impl NodeInner {
         knows.sort_unstable();
         let mut unserved = self.diagnostics().unserved.list();
         unserved.retain(|service, _| snapshot.endpoints(service).is_empty());
-        // Omit rejections of addresses that now have a session. Handshakes that were queued during a pause
-        // can fail after a later handshake from the same address has succeeded.
+        // Omit rejections of addresses that now have a session. Handshakes that were queued while the process
+        // was paused can fail after a later handshake from the same address has succeeded.
         let mut refused = self.diagnostics().refused_peers.list();
         let connected: Vec<_> =
             self.links().iter().map(|link| link.session().remote_address().to_string()).collect();
@@ -100,6 +100,7 @@ impl NodeInner {
         peers.chain(seeds).collect()
     }
 
+    /// Returns, by service, the entities whose state could not be saved.
     fn unsaved(&self) -> BTreeMap<String, UnsavedEntities> {
         let unsaved = |endpoint: &Arc<dyn Endpoint>| {
             let Unsaved { entities, why } = endpoint.entities()?.unsaved();
@@ -118,6 +119,7 @@ impl NodeInner {
         self.tree().list().into_iter().filter_map(restart_loop).collect()
     }
 
+    /// Returns the services that their supervisor no longer restarts, each with its last failure.
     fn given_up(&self) -> BTreeMap<String, String> {
         let failed = self.service_actors().filter(|(_, actor)| actor.state == ActorState::Failed);
         failed.map(|(name, actor)| (name, events::why(actor.last_failure.unwrap_or_default()))).collect()

@@ -45,7 +45,7 @@ pub(crate) async fn admit(
     node: &Arc<NodeInner>,
     request: &CertificateRequest,
 ) -> Result<String, NoCertificate> {
-    let (query, own) = match request {
+    let (query, local) = match request {
         CertificateRequest::New(request) => {
             let query = Query::Admit { request: request.encode() };
             (query, answer_admission(node, request.encode()).await)
@@ -55,27 +55,28 @@ pub(crate) async fn admit(
             (query, answer_return(node, certificates).await)
         }
     };
-    let own = match extract_certificate(own) {
+    let local = match extract_certificate(local) {
         Err(refusal) if refusal.ask_others => refusal,
         answer => return answer.map_err(Refusal::into_reason),
     };
     let search = Search { query, concurrency: CONCURRENT_QUERIES, host: None };
     let check = |certificate: &str| check(node, certificate, request);
-    let others = search.ask(node, &|_any| Some(0), &check).await;
+    let others = search.run(node, &|_any| Some(0), &check).await;
     others.map_err(|others| {
         // If other nodes can issue certificates, their refusal is more useful than this node's lack of a CA.
-        let refusal = if own.may_change { others.unwrap_or(own) } else { own.or(others) };
+        let refusal = if local.may_change { others.unwrap_or(local) } else { local.or(others) };
         refusal.into_reason()
     })
 }
 
 /// Obtains a new certificate for this node. Returns `None` if no suitable issuer is available.
 pub(crate) async fn renew(node: &Arc<NodeInner>) -> Option<Result<String, String>> {
-    let own = node.current_credentials();
+    let local = node.current_credentials();
     let (peer, request, is_near_end) =
-        (own.peer_identity(), own.renewal_request(), own.is_near_end(node.date()));
-    // Prefer the issuer of the current certificate, and use others only if it appears to be gone. Revoking
-    // any host that has issued the certificate invalidates it.
+        (local.peer_identity(), local.renewal_request(), local.is_near_end(node.date()));
+    // Prefer the issuer of the current certificate, and use others only when the certificate is about to
+    // expire. Each further issuer is a risk, because revoking any of the issuing hosts invalidates the
+    // certificate.
     let rank = |issuing: &IssuerInfo| {
         let is_signer = issuing.signer.is_some() && issuing.signer == peer.signer()
             || peer.signing_host() == Some(&issuing.name);
@@ -83,8 +84,8 @@ pub(crate) async fn renew(node: &Arc<NodeInner>) -> Option<Result<String, String
     };
     let host = peer.signing_host().map(str::to_owned);
     let search = Search { query: Query::Renew, concurrency: 1, host };
-    let answered = search.ask(node, &rank, &|certificate| check(node, certificate, &request)).await;
-    match answered {
+    let result = search.run(node, &rank, &|certificate| check(node, certificate, &request)).await;
+    match result {
         Ok(certificate) => Some(Ok(certificate)),
         Err(refusal) => refusal.map(|refusal| Err(refusal.why)),
     }
@@ -97,7 +98,7 @@ pub(crate) async fn extend(node: &Arc<NodeInner>, certificate: String) -> Option
     let rank = |issuing: &IssuerInfo| issuing.signer.filter(|signer| roots.contains(signer)).map(|_root| 0);
     let search = Search { query: Query::Extend { certificate }, concurrency: 1, host: None };
     // Skip the check here, because the certificate is verified when it is stored.
-    match search.ask(node, &rank, &|_certificate| Ok(())).await {
+    match search.run(node, &rank, &|_certificate| Ok(())).await {
         Ok(certificate) => Some(Ok(certificate)),
         Err(refusal) => refusal.map(|refusal| Err(refusal.why)),
     }
@@ -162,17 +163,17 @@ pub(crate) async fn answer_extension(
 async fn issue(
     node: &Arc<NodeInner>,
     renewed: bool,
-    work: impl FnOnce(&Issuer) -> Result<Certified, Refusal> + Send + 'static,
+    sign: impl FnOnce(&Issuer) -> Result<Certified, Refusal> + Send + 'static,
 ) -> Answer {
     let Some(issuer) = node.issuer().cloned() else { return no_issuer().into() };
-    match task::offload(move || work(&issuer)).await.unwrap_or_else(|| Err(no_issuer())) {
-        Ok(certified) => Answer::Certificate(report(node, certified, renewed)),
+    match task::offload(move || sign(&issuer)).await.unwrap_or_else(|| Err(no_issuer())) {
+        Ok(certified) => Answer::Certificate(report_issued(node, certified, renewed)),
         Err(refusal) => refusal.into(),
     }
 }
 
 /// Emits the event for an issued certificate, and returns the certificate.
-fn report(node: &NodeInner, certified: Certified, renewed: bool) -> String {
+fn report_issued(node: &NodeInner, certified: Certified, renewed: bool) -> String {
     let Certified { name, role, certificate, .. } = certified;
     let event = || MeshEvent::CertificateIssued { owner: format!("{role}/{name}"), renewed };
     node.events().emit_limited(&node.events().certificates, event);
@@ -184,26 +185,26 @@ struct Search {
     query: Query,
     /// Number of nodes queried concurrently.
     concurrency: usize,
-    /// The most likely issuer, if known.
+    /// The host name of the most likely issuer, if known.
     host: Option<String>,
 }
 
 impl Search {
     /// Queries the ranked nodes, lowest rank first, until one returns a certificate that passes the check.
     /// The error is the most informative refusal, if any.
-    async fn ask(
+    async fn run(
         &self,
         node: &NodeInner,
         rank: &(dyn Fn(&IssuerInfo) -> Option<u8> + Sync),
         check: &(dyn Fn(&str) -> Result<(), String> + Sync),
     ) -> Result<String, Option<Refusal>> {
-        let is_wanted = |issuing: &IssuerInfo| rank(issuing).is_some();
+        let is_candidate = |issuing: &IssuerInfo| rank(issuing).is_some();
         let mut issuers = node.issuer_links();
-        if !issuers.iter().any(|issuer| is_wanted(&issuer.issuing)) {
-            node.connect_known_issuers(is_wanted).await;
+        if !issuers.iter().any(|issuer| is_candidate(&issuer.issuing)) {
+            node.connect_known_issuers(is_candidate).await;
             issuers = node.issuer_links();
         }
-        if !issuers.iter().any(|issuer| is_wanted(&issuer.issuing)) {
+        if !issuers.iter().any(|issuer| is_candidate(&issuer.issuing)) {
             node.search_for_issuers(self.host.as_deref(), self.concurrency).await;
             issuers = node.issuer_links();
         }

@@ -37,10 +37,11 @@ const FAILURE_BACKOFF: Duration = Duration::from_secs(1);
 struct Watch {
     node: Arc<NodeInner>,
     service: String,
-    items: Sender<()>,
+    notifications: Sender<()>,
 }
 
-/// Held for each initially known endpoint until its first query completes.
+/// Held for each initially known endpoint until its first query completes. [`watch`] returns once all guards
+/// are dropped.
 type StartupGuard = mpsc::Sender<()>;
 
 /// Returns a stream of a service's changes, once every currently known endpoint has been queried.
@@ -48,15 +49,15 @@ type StartupGuard = mpsc::Sender<()>;
 /// # Errors
 /// The node has stopped.
 pub(crate) async fn watch(node: &Arc<NodeInner>, service: &str) -> Result<Receiver<()>, Failure> {
-    let (items, receiver) = stream(1);
-    let (starting, mut started) = mpsc::channel(1);
-    let watch = Watch { node: Arc::clone(node), service: service.to_owned(), items };
+    let (notifications, receiver) = stream(1);
+    let (startup_guard, mut started) = mpsc::channel(1);
+    let watch = Watch { node: Arc::clone(node), service: service.to_owned(), notifications };
     // The task stops when the receiver is dropped or the node stops.
     drop(node.spawn(async move {
         tokio::select! {
             biased;
-            () = watch.items.closed() => {}
-            () = watch.run(starting) => {}
+            () = watch.notifications.closed() => {}
+            () = watch.run(startup_guard) => {}
         }
     }));
     started.recv().await;
@@ -69,11 +70,11 @@ pub(crate) async fn watch(node: &Arc<NodeInner>, service: &str) -> Result<Receiv
 
 impl Watch {
     /// Tracks the endpoints as they join and leave.
-    async fn run(&self, starting: StartupGuard) {
+    async fn run(&self, startup_guard: StartupGuard) {
         let mut directory = self.node.directory().watch();
         let mut polls = FuturesUnordered::new();
         let mut abort_handles = BTreeMap::<NodeId, AbortHandle>::new();
-        let mut starting = Some(starting);
+        let mut startup_guard = Some(startup_guard);
         // The first batch of changes lists all live nodes.
         let mut changes = directory.next().now_or_never().unwrap_or_default();
         loop {
@@ -84,15 +85,16 @@ impl Watch {
                         if offers(&record, &self.service) =>
                     {
                         let id = record.id;
-                        let (follow, abort) = abortable(self.follow(record, starting.clone()));
+                        let (poll_endpoint, abort) =
+                            abortable(self.poll_endpoint(record, startup_guard.clone()));
                         abort_handles.insert(id, abort);
-                        polls.push(follow);
+                        polls.push(poll_endpoint);
                     }
                     _ if had_endpoint => self.notify(),
                     _ => {}
                 }
             }
-            starting = None;
+            startup_guard = None;
             changes = tokio::select! {
                 biased;
                 changes = directory.next() => changes,
@@ -113,7 +115,7 @@ impl Watch {
 
     /// Reports the changes of one endpoint. If the endpoint reports no revision, for example because it runs
     /// an older version, every attempt counts as a possible change.
-    async fn follow(&self, record: Arc<NodeRecord>, mut starting: Option<StartupGuard>) {
+    async fn poll_endpoint(&self, record: Arc<NodeRecord>, mut startup_guard: Option<StartupGuard>) {
         let mut seen = None;
         loop {
             let (service, incarnation) = (self.service.clone(), record.incarnation);
@@ -123,7 +125,7 @@ impl Watch {
                     Ok(Answer::Revision(revision)) => Some(revision),
                     Ok(_) | Err(_) => None,
                 };
-            let is_first = starting.take().is_some();
+            let is_first = startup_guard.take().is_some();
             if revision.is_none() {
                 sleep(FAILURE_BACKOFF).await;
                 self.notify();
@@ -137,6 +139,6 @@ impl Watch {
 
     fn notify(&self) {
         // Ignore a full channel, because the pending item also covers this change.
-        let _merged = self.items.try_send(());
+        let _merged = self.notifications.try_send(());
     }
 }

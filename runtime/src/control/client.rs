@@ -272,7 +272,7 @@ impl ControlClient {
     pub async fn rates(&mut self, window: &mut Window) -> Result<MeshRates, ControlError> {
         let traffic = self.traffic_everywhere().await?;
         let nodes = self.nodes().await?;
-        Ok(window.add(Answers { asked: self.node.clone(), nodes, traffic }))
+        Ok(window.add(Answers { tap_query: self.node.clone(), nodes, traffic }))
     }
 
     /// Returns the trace id of the latest call, as 32 hexadecimal digits. Every node that the call reaches
@@ -386,9 +386,9 @@ impl ControlClient {
     /// Returns the calls to a service that each node has made, or that node's failure, by calling node. An
     /// empty service name selects all services.
     ///
-    /// `after_of` holds the `next` value from each node's last response, and the node returns up to 1000
-    /// later calls. A node without an entry returns all calls that it still has. If there is no call yet, a
-    /// node waits for one for up to `reply_timeout`, capped at one second.
+    /// `after_of` maps each node name to the `next` value from that node's last response, and the node
+    /// returns up to 1000 later calls. A node without an entry returns all calls that it still has. A node
+    /// that has no such call yet waits up to `reply_timeout`, but at most one second.
     ///
     /// # Errors
     /// [`ControlError::NoAnswer`].
@@ -400,8 +400,8 @@ impl ControlClient {
         reply_timeout: Duration,
     ) -> Result<BTreeMap<String, Result<Tap, Failure>>, ControlError> {
         let (service, wait_ms) = (service.to_owned(), millis(reply_timeout.min(TAP_WAIT_MAX)));
-        let asked = TapQuery { service, after_of, max: TAP_BATCH_MAX, wait_ms, payload, after: 0 };
-        self.everywhere(Query::Tap(asked), reply_timeout.saturating_add(REPLY_TIMEOUT), extract!(Tapped))
+        let tap_query = TapQuery { service, after_of, max: TAP_BATCH_MAX, wait_ms, payload, after: 0 };
+        self.everywhere(Query::Tap(tap_query), reply_timeout.saturating_add(REPLY_TIMEOUT), extract!(Tapped))
             .await
     }
 

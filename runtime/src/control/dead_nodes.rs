@@ -16,7 +16,8 @@ use crate::{
 /// Maximum peers to query at startup. One is not enough, because the first peers may also have just started.
 const SOURCES_MAX: usize = 3;
 
-/// Spawns a task that queries the first peers that this node connects to. The task stops with the node.
+/// Spawns a task that fetches the list from the first peers that this node connects to. The task stops with
+/// the node.
 pub(crate) fn fetch(node: &Arc<NodeInner>) {
     task::spawn_in(node.tasks(), ask_peers(Arc::downgrade(node), node.follow_changes()));
 }

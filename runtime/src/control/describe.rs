@@ -30,7 +30,8 @@ pub(crate) async fn describe(
 ) -> Result<Description, Failure> {
     let add_service_name = |failure: Failure| failure.of(service, "");
     if node.service(service).is_none() && !node.snapshot().nodes().any(|record| offers(record, service)) {
-        // Waits for an endpoint like a call, and fails with the same message.
+        // `methods` is called only to wait for an endpoint as a call would, and to fail with the same
+        // message.
         client::methods(node, service, wait_max).await.map_err(add_service_name)?;
     }
     if node.service(service).is_some() {
@@ -44,8 +45,11 @@ pub(crate) async fn describe(
         let query = Query::Describe { service: service.to_owned(), timeout_ms: 0 };
         match questions::ask_with_timeout(node, record, query).await.and_then(extract) {
             Ok(description) => return Ok(description),
-            // Prefer a possibly transient failure to the error of an older node, which is less informative.
-            Err(old) if old.reason() == Reason::Incompatible && failure.reason() != Reason::NoEndpoint => {}
+            // Keep an earlier node's failure, which may be transient, rather than the less informative error
+            // from an outdated node.
+            Err(incompatible)
+                if incompatible.reason() == Reason::Incompatible
+                    && failure.reason() != Reason::NoEndpoint => {}
             Err(other) => failure = other.at(&record.name),
         }
     }

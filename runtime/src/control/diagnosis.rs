@@ -1,4 +1,5 @@
-//! Collects the reports of all nodes, repeatedly, until their findings are confirmed. The querying side
+//! Diagnoses a mesh: collects the reports of all nodes, and derives findings (detected problems) from them.
+//! Collecting once is a *round*. Rounds are repeated until the findings are confirmed. The querying side
 //! evaluates the reports, so the CLI can also diagnose nodes of older versions.
 
 use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration};
@@ -38,15 +39,15 @@ pub(crate) trait Source {
     async fn ask_all(&mut self, query: Query) -> Result<BTreeMap<String, Answer>, Self::Error>;
 }
 
-/// A node in this process, and the caller on whose behalf it makes calls.
-struct Local {
+/// A [`Source`] that is a node in this process, with the caller on whose behalf it makes calls.
+struct LocalSource {
     node: Arc<NodeInner>,
     caller: Caller,
 }
 
 /// Diagnoses the mesh through a node of this process.
 pub(crate) async fn through(node: &Arc<NodeInner>, caller: Caller) -> Diagnosis {
-    let Ok(diagnosis) = diagnose(&mut Local { node: Arc::clone(node), caller }).await;
+    let Ok(diagnosis) = diagnose(&mut LocalSource { node: Arc::clone(node), caller }).await;
     diagnosis
 }
 
@@ -54,13 +55,13 @@ pub(crate) async fn through(node: &Arc<NodeInner>, caller: Caller) -> Diagnosis 
 pub(crate) async fn diagnose<S: Source>(source: &mut S) -> Result<Diagnosis, S::Error> {
     let mut mesh_reports = collect_reports(source).await?;
     let (mut suspected, mut findings) = (findings::find(&mesh_reports), Vec::new());
-    let first = MeshReports { by_node: mesh_reports.by_node.clone(), ..MeshReports::default() };
+    let first_round = MeshReports { by_node: mesh_reports.by_node.clone(), ..MeshReports::default() };
     for _ in 1..ROUNDS_MAX {
         if suspected.is_empty() || !findings.is_empty() {
             break;
         }
         sleep(ROUND_INTERVAL).await;
-        mesh_reports = collect_reports(source).await?.since(&first);
+        mesh_reports = collect_reports(source).await?.since(&first_round);
         let found = findings::find(&mesh_reports);
         findings = findings::confirmed(&suspected, found.clone());
         suspected = found;
@@ -131,9 +132,9 @@ fn error_message(answer: Answer) -> String {
     }
 }
 
-// === impl Local ===
+// === impl LocalSource ===
 
-impl Source for Local {
+impl Source for LocalSource {
     type Error = Infallible;
 
     async fn ask_node(&mut self, query: Query) -> Result<Answer, Infallible> {

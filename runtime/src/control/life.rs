@@ -13,7 +13,8 @@ use crate::{
     service::{ActivationStatus, Activations},
 };
 
-/// Returns the state of the run. While the run continues, waits until the timeout for it to end.
+/// Returns the state of the requested run. If that run is still active, first waits up to `wait_max` for it
+/// to end.
 pub(super) async fn answer(node: &Arc<NodeInner>, request: &LifeQuery, wait_max: Duration) -> RunState {
     let deadline = Instant::now() + wait_max;
     if let Some(key) = &request.key

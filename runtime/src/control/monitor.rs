@@ -35,22 +35,22 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(500);
 /// Waits until the monitored target stops.
 pub(super) async fn run(node: Arc<NodeInner>, watched: Watched) -> Ended {
     let target = watched.to_monitored();
-    let is_own = watched.instance.as_ref().is_some_and(|record| record.id == node.id());
+    let is_local_instance = watched.instance.as_ref().is_some_and(|record| record.id == node.id());
     let ended = async {
         match &watched.instance {
-            Some(record) => instance_end(&node, &watched, record, target.clone()).await,
-            None => service_end(&node, &watched, target.clone()).await,
+            Some(record) => wait_for_instance_end(&node, &watched, record, target.clone()).await,
+            None => wait_for_service_end(&node, &watched, target.clone()).await,
         }
     };
     let mut changes = node.follow_changes();
-    let own_end = async {
+    let local_node_stopped = async {
         while !node.has_ended() {
             changes.changed().await;
         }
     };
     tokio::select! {
         biased;
-        () = own_end => if is_own {
+        () = local_node_stopped => if is_local_instance {
             Ended::proven(target.clone(), EndReason::Left)
         } else {
             Ended::presumed(target.clone(), EndReason::Unwatched)
@@ -60,9 +60,10 @@ pub(super) async fn run(node: Arc<NodeInner>, watched: Watched) -> Ended {
 }
 
 /// Waits until no node offers the service.
-async fn service_end(node: &NodeInner, watched: &Watched, target: Monitored) -> Ended {
+async fn wait_for_service_end(node: &NodeInner, watched: &Watched, target: Monitored) -> Ended {
     let mut watch = node.directory().watch();
-    // The nodes that offer the service, and the nodes that offered it when they were declared dead.
+    // `serving` holds the nodes that offer the service. `declared_dead` holds the nodes that offered it when
+    // they were declared dead.
     let (mut serving, mut declared_dead) = (BTreeSet::new(), BTreeSet::new());
     let mut why = EndReason::NotThere;
     loop {
@@ -96,19 +97,20 @@ async fn service_end(node: &NodeInner, watched: &Watched, target: Monitored) -> 
 }
 
 /// Waits until the instance on one node stops.
-async fn instance_end(
+async fn wait_for_instance_end(
     node: &Arc<NodeInner>,
     watched: &Watched,
     record: &NodeRecord,
     target: Monitored,
 ) -> Ended {
-    // Set if the node cannot report the end of its service, so that the directory must be used instead.
+    // Set if the instance's node (its host) is too old to report that the service has stopped, so that the
+    // directory must be used instead.
     let host_lacks_support = AtomicBool::new(false);
-    let mut by_directory = pin!(end_in_directory(node, watched, record, &host_lacks_support));
+    let mut by_directory = pin!(wait_for_end_in_directory(node, watched, record, &host_lacks_support));
     let by_host = tokio::select! {
         biased;
-        ended = &mut by_directory => return ended.of(target),
-        ended = end_at_host(node, watched, record) => ended,
+        ended = &mut by_directory => return ended.into_ended(target),
+        ended = wait_for_end_from_host(node, watched, record) => ended,
     };
     if let Some(why) = by_host {
         return Ended::proven(target, why);
@@ -116,11 +118,11 @@ async fn instance_end(
     host_lacks_support.store(true, SeqCst);
     // Check the directory once now, because the service may have stopped before the flag was set.
     let snapshot = node.snapshot();
-    if snapshot.node(record.id).is_some_and(|now| !offers(now, &watched.service)) {
+    if snapshot.node(record.id).is_some_and(|current| !offers(current, &watched.service)) {
         return Ended::proven(target, EndReason::Withdrawn);
     }
     watched.established.cancel();
-    by_directory.await.of(target)
+    by_directory.await.into_ended(target)
 }
 
 /// The directory's evidence that the target has stopped.
@@ -130,7 +132,7 @@ enum DirectoryEvidence {
 }
 
 impl DirectoryEvidence {
-    fn of(self, target: Monitored) -> Ended {
+    fn into_ended(self, target: Monitored) -> Ended {
         match self {
             Self::Proven(why) => Ended::proven(target, why),
             Self::Presumed(why) => Ended::presumed(target, why),
@@ -139,7 +141,7 @@ impl DirectoryEvidence {
 }
 
 /// Waits until the node's incarnation ends or, with `watch_services`, until the node withdraws the service.
-async fn end_in_directory(
+async fn wait_for_end_in_directory(
     node: &NodeInner,
     watched: &Watched,
     record: &NodeRecord,
@@ -149,18 +151,18 @@ async fn end_in_directory(
     let mut is_known = false;
     loop {
         let changes = watch.next().await;
-        let now = match changes.into_iter().find(|change| change.record().id == record.id) {
+        let current = match changes.into_iter().find(|change| change.record().id == record.id) {
             // The first batch of changes lists all live nodes.
             None if !is_known => return DirectoryEvidence::Proven(EndReason::NotThere),
             None => continue,
             Some(Change::Left(_)) => return DirectoryEvidence::Proven(EndReason::Left),
             Some(Change::Died(_)) => return DirectoryEvidence::Presumed(EndReason::Silent),
-            Some(Change::Joined(now) | Change::Updated { after: now, .. }) => now,
+            Some(Change::Joined(current) | Change::Updated { after: current, .. }) => current,
         };
-        if now.incarnation != record.incarnation {
+        if current.incarnation != record.incarnation {
             return DirectoryEvidence::Proven(EndReason::Replaced);
         }
-        if watch_services.load(SeqCst) && !offers(&now, &watched.service) {
+        if watch_services.load(SeqCst) && !offers(&current, &watched.service) {
             return DirectoryEvidence::Proven(EndReason::Withdrawn);
         }
         is_known = true;
@@ -169,18 +171,22 @@ async fn end_in_directory(
 
 /// Waits until the node itself reports that the run of its service has ended. Returns `None` if the node's
 /// version does not support this.
-async fn end_at_host(node: &Arc<NodeInner>, watched: &Watched, record: &NodeRecord) -> Option<EndReason> {
-    let mut known = None;
+async fn wait_for_end_from_host(
+    node: &Arc<NodeInner>,
+    watched: &Watched,
+    record: &NodeRecord,
+) -> Option<EndReason> {
+    let mut known_run = None;
     loop {
-        match ask(node, watched, record, known).await {
+        match query_run_state(node, watched, record, known_run).await {
             Some(RunState::Runs { run }) => {
-                known = Some(run);
+                known_run = Some(run);
                 watched.established.cancel();
             }
             Some(RunState::Failed { why }) => return Some(EndReason::Failed(why)),
             Some(RunState::PutAway) => return Some(EndReason::PutAway),
             Some(RunState::Replaced) => return Some(EndReason::Replaced),
-            Some(RunState::NotServed) if known.is_some() => return Some(EndReason::Withdrawn),
+            Some(RunState::NotServed) if known_run.is_some() => return Some(EndReason::Withdrawn),
             Some(RunState::NotServed) => return Some(EndReason::NotThere),
             Some(RunState::Unknown) => return None,
             None => sleep(RETRY_BACKOFF).await,
@@ -189,7 +195,7 @@ async fn end_at_host(node: &Arc<NodeInner>, watched: &Watched, record: &NodeReco
 }
 
 /// Queries the node about a run of its service. Returns `None` if it does not respond.
-async fn ask(
+async fn query_run_state(
     node: &Arc<NodeInner>,
     watched: &Watched,
     record: &NodeRecord,

@@ -13,7 +13,8 @@ use crate::{
     wire::{control::send, messages::control::Kind},
 };
 
-/// Timeout for any data from a peer after a ping. After it, the pair is reported to have no path.
+/// Timeout for any data from a peer after a ping. After it, the two nodes are reported to have no path
+/// between them.
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval for polling the count of received bytes after a ping.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -42,7 +43,8 @@ async fn name_if_unresponsive(node: &NodeInner, record: &NodeRecord) -> Option<S
     }
     loop {
         match received() {
-            // A missing session is not a fault unless the node needs one. In a large mesh, most pairs do not.
+            // A missing session is a fault only if the node needs that session. In a large mesh, most pairs
+            // of nodes have none.
             None if !peer.is_persistent() && !peer.is_requested() => return None,
             Some(bytes) if Some(bytes) != before => return None,
             _ if Instant::now() >= deadline => return Some(record.name.clone()),

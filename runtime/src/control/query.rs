@@ -63,8 +63,8 @@ pub(crate) enum Query {
         /// The encoded head of the call, as it would be sent on a channel. It carries the trace.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         head: Vec<u8>,
-        /// Set by a console page that polls with this call. Calls with the same value go to the same
-        /// endpoint, and their traces are not retained.
+        /// Set by a console page that repeats this call periodically. The value is used as the call's key, so
+        /// all repetitions go to the same endpoint. Their traces are not forced to be retained.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         poll: Option<String>,
     },
@@ -134,23 +134,24 @@ impl Query {
         Duration::from_millis(wait_ms).min(WAIT_MAX)
     }
 
-    /// Specializes a query to all nodes for one recipient. Per-node values are looked up by the node's full
-    /// name, or by its plain name if that is unique.
+    /// Adapts a query that is addressed to all nodes to one recipient, by selecting that node's cursor from
+    /// `after_of`. The cursor is looked up by the node's full name (name and id), or by its plain name if
+    /// that is unique.
     pub(crate) fn for_node(&self, name: Option<&str>, full_name: &str) -> Self {
-        let read = |after: u64, after_of: &BTreeMap<String, u64>| {
-            let read = |name| after_of.get(name).copied();
-            read(full_name).max(name.and_then(read)).unwrap_or(after)
+        let cursor_for = |after: u64, after_of: &BTreeMap<String, u64>| {
+            let lookup = |name| after_of.get(name).copied();
+            lookup(full_name).max(name.and_then(lookup)).unwrap_or(after)
         };
         match self {
             Self::Events { after, after_of, max, wait_ms } => Self::Events {
-                after: read(*after, after_of),
+                after: cursor_for(*after, after_of),
                 after_of: BTreeMap::new(),
                 max: *max,
                 wait_ms: *wait_ms,
             },
             Self::Tap(params) => Self::Tap(TapQuery {
                 service: params.service.clone(),
-                after: read(params.after, &params.after_of),
+                after: cursor_for(params.after, &params.after_of),
                 after_of: BTreeMap::new(),
                 ..*params
             }),
@@ -210,7 +211,7 @@ pub(crate) enum RunState {
     Unknown,
 }
 
-/// Maximum duration of a long poll for events. After it, the reply is empty and the client polls again.
+/// Maximum duration of a long poll. After it, the node responds without new data, and the client polls again.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// The response to a control query.
@@ -252,7 +253,7 @@ pub(crate) enum Answer {
         #[serde(default)]
         may_change: bool,
     },
-    /// By node name. Nodes with the same name are listed by name and id.
+    /// The responses of all nodes, by node name. Nodes with the same name are listed by name and id.
     Everywhere(BTreeMap<String, Self>),
     /// The node did not understand the query.
     Unknown(String),

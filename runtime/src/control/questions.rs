@@ -55,7 +55,7 @@ pub(crate) async fn answer(node: &Arc<NodeInner>, query: Query) -> Answer {
         Query::Services => Answer::Services(node.service_infos()),
         Query::Tree => Answer::Tree(node.tree().list()),
         Query::Traffic => Answer::Traffic(traffic::traffic(node)),
-        Query::Tap(asked) => traffic::tap(node, &asked).await.map_or_else(Answer::Failed, Answer::Tapped),
+        Query::Tap(request) => traffic::tap(node, &request).await.map_or_else(Answer::Failed, Answer::Tapped),
         Query::About => Answer::About(Box::new(node.about())),
         Query::Probe => Answer::About(Box::new(probe::about(node).await)),
         Query::Dead => Answer::Dead(node.dead_nodes()),
@@ -64,8 +64,8 @@ pub(crate) async fn answer(node: &Arc<NodeInner>, query: Query) -> Answer {
             let page = node.events().after_or_wait(after, max as usize, wait_max).await;
             Answer::Events { events: page.events, missed: page.missed }
         }
-        Query::Life(asked) => Answer::Life(life::answer(node, &asked, wait_max).await),
-        Query::Revision(asked) => revision::answer(node, &asked, wait_max).await,
+        Query::Life(request) => Answer::Life(life::answer(node, &request, wait_max).await),
+        Query::Revision(request) => revision::answer(node, &request, wait_max).await,
         Query::Describe { service, .. } => description(node, &service),
         Query::Traces(filter) => {
             let recorder = node.telemetry().recorder();
@@ -125,7 +125,7 @@ pub(crate) fn encode(answer: &Answer, bytes_max: usize) -> Vec<u8> {
 }
 
 /// Queries another node, given by name or id.
-pub(crate) async fn of(node: &Arc<NodeInner>, name: &str, query: Query) -> Answer {
+pub(crate) async fn ask_named(node: &Arc<NodeInner>, name: &str, query: Query) -> Answer {
     let snapshot = node.snapshot();
     let record = snapshot.nodes().find(|record| record.name == name || record.id.to_string() == name);
     let Some(record) = record else {
@@ -163,11 +163,13 @@ pub(crate) async fn everywhere(node: &Arc<NodeInner>, query: &Query) -> BTreeMap
     let snapshot = node.snapshot();
     let snapshot = &*snapshot;
     let deadline = Instant::now() + QUERY_TIMEOUT + query.wait_max();
-    let querying: Vec<BoxFuture<'_, _>> =
-        snapshot.nodes().map(|record| ask_by_name(node, snapshot, record, query, deadline).boxed()).collect();
-    let mut asked = stream::iter(querying).buffer_unordered(CONCURRENT_QUERIES_MAX);
+    let querying: Vec<BoxFuture<'_, _>> = snapshot
+        .nodes()
+        .map(|record| ask_for_listing(node, snapshot, record, query, deadline).boxed())
+        .collect();
+    let mut responses = stream::iter(querying).buffer_unordered(CONCURRENT_QUERIES_MAX);
     let (mut answers, mut bytes_left) = (BTreeMap::new(), ANSWERS_BYTES_MAX);
-    while let Some(NamedAnswer { name, answer }) = asked.next().await {
+    while let Some(NamedAnswer { name, answer }) = responses.next().await {
         let answer = match answer {
             Err(failure) => Answer::Failed(failure),
             Ok(answer) if answer.len() > bytes_left => {
@@ -189,7 +191,7 @@ fn full_name(name: &str, id: NodeId) -> String {
 }
 
 /// Queries one node. Nodes that share a name are listed under their full names.
-async fn ask_by_name(
+async fn ask_for_listing(
     node: &Arc<NodeInner>,
     snapshot: &Snapshot,
     record: &NodeRecord,
@@ -243,8 +245,8 @@ pub(crate) async fn ask_on(link: &Link, query: &Query, deadline: Instant) -> Res
     let lost = |why: &dyn std::fmt::Display| Failure::unknown(Reason::ConnectionLost, why.to_string());
     let querying = async {
         let Channel { reader, mut writer, .. } = link.session().open().await.map_err(|error| lost(&error))?;
-        let question = serde_json::to_vec(query).map_err(|error| lost(&error))?;
-        writer.write_all(framed(kind::QUESTION, &question)).await.map_err(|error| lost(&error))?;
+        let encoded_query = serde_json::to_vec(query).map_err(|error| lost(&error))?;
+        writer.write_all(framed(kind::QUESTION, &encoded_query)).await.map_err(|error| lost(&error))?;
         match Frames::new(reader, ANSWER_BYTES_MAX).first().await.map_err(|error| lost(&error))? {
             Some(RawFrame { kind: kind::ANSWER, payload: answer }) => Ok(answer),
             Some(RawFrame { kind: kind::REFUSED, payload: refused }) => Err(framed::decode_refusal(refused)),
@@ -252,19 +254,21 @@ pub(crate) async fn ask_on(link: &Link, query: &Query, deadline: Instant) -> Res
             None => Err(lost(&"the peer closed the channel")),
         }
     };
-    let late = |_| Failure::unknown(Reason::DeadlineExceeded, "the node did not answer in time");
-    timeout_at(deadline, querying).await.map_err(late)?
+    let timed_out = |_| Failure::unknown(Reason::DeadlineExceeded, "the node did not answer in time");
+    timeout_at(deadline, querying).await.map_err(timed_out)?
 }
 
-/// Responds to a peer's query about this node, unless the peer has too many queries in flight.
-pub(crate) async fn asked(
+/// Handles a peer's query about this node. Returns the task that responds, or `None` after rejecting the
+/// query because the peer has too many in flight.
+pub(crate) async fn answer_peer(
     node: &Arc<NodeInner>,
     link: &Link,
-    question: Bytes,
+    encoded_query: Bytes,
     mut writer: ChannelWriter,
 ) -> Option<Work> {
-    let query = serde_json::from_slice(&question);
-    // A monitor polls for the whole lifetime of its target, so monitors have their own slots.
+    let query = serde_json::from_slice(&encoded_query);
+    // A monitor long-polls for the whole lifetime of its target, so monitors have separate slots and cannot
+    // starve other queries.
     let is_monitor = matches!(query, Ok(Query::Life(_) | Query::Revision(_)));
     let (slots, slots_max) =
         if is_monitor { (&link.monitors, MONITORS_MAX) } else { (&link.questions, QUESTIONS_MAX) };

@@ -53,7 +53,7 @@ async fn relay(node: &Arc<NodeInner>, link: &Arc<Link>, channel: Channel) {
     let mut frames = Frames::new(reader, FIRST_FRAME_MAX);
     let limits = &node.config().limits;
     match timeout(limits.opening_timeout, framed::read_request(&mut frames)).await {
-        Ok(Ok(Some(request))) if names_reference(&request) || is_only_here(node, &request.service) => {
+        Ok(Ok(Some(request))) if targets_reference(&request) || is_only_local(node, &request.service) => {
             serve_locally(node, link, request, frames, writer).await;
         }
         Ok(Ok(Some(request))) => route(node, link, request, frames, writer).await,
@@ -67,14 +67,14 @@ async fn relay(node: &Arc<NodeInner>, link: &Arc<Link>, channel: Channel) {
 }
 
 /// Whether the request targets an incarnation of this node or a callback, so that no other node can serve it.
-const fn names_reference(request: &Open) -> bool {
+const fn targets_reference(request: &Open) -> bool {
     request.incarnation.is_some() || !request.callback.is_empty()
 }
 
 /// Whether this node has the only instance of the service.
-fn is_only_here(node: &NodeInner, service: &str) -> bool {
+fn is_only_local(node: &NodeInner, service: &str) -> bool {
     node.service(service).is_some()
-        && node.snapshot().endpoints(service).iter().all(|one| one.id == node.id())
+        && node.snapshot().endpoints(service).iter().all(|record| record.id == node.id())
 }
 
 async fn serve_locally(
@@ -87,7 +87,7 @@ async fn serve_locally(
     if let Some(serving) =
         accept::negotiate_channel(node, link, Open { guest: None, ..request }, frames, writer).await
     {
-        // Ignore the result, because any error has already been counted against the control client.
+        // Ignore the result, because the task has already recorded any error in the node's counters.
         drop(serving.await);
     }
 }
@@ -139,7 +139,7 @@ async fn route(
     frames.set_limit(request_bytes_max(&node.config().limits));
     frames.set_shared_memory(link.large_frames(&node.config().limits));
     if writer.write_all(framed::encode(kind::OPENED, &opened)).await.is_ok() {
-        let joined = async {
+        let forwarding = async {
             let (up, down) = (Throttle::new(&remote_frames, None), Throttle::new(&frames, None));
             tokio::join!(
                 forward(&mut frames, &mut remote_writer, up, None),
@@ -148,7 +148,7 @@ async fn route(
         };
         let is_drain_expired = tokio::select! {
             biased;
-            () = joined => false,
+            () = forwarding => false,
             _why = drained.cut() => true,
         };
         if is_drain_expired {
@@ -159,8 +159,8 @@ async fn route(
     drop(streams);
 }
 
-/// Forwards frames until either side closes, then closes the other side in the same way. The first frame
-/// completes the `unanswered` attempt.
+/// Forwards frames until either side closes, then closes the other side in the same way. If `unanswered` is
+/// given, the first frame is the call's reply, and completes that attempt.
 async fn forward(
     from: &mut Frames,
     to: &mut ChannelWriter,
@@ -185,7 +185,7 @@ async fn forward_frames(
     if let (Some(attempts), Ok(Some(chunk))) = (unanswered, &next) {
         attempts.end_relayed(Chunk::of(chunk.bytes.clone()));
     }
-    let (mut is_upload, none) = (false, Chunk::default());
+    let (mut is_upload, empty_chunk) = (false, Chunk::default());
     // The first frame is the call or its reply, not part of the stream.
     if let Ok(Some(chunk)) = &mut next
         && let Some(first) = chunk.next()
@@ -194,7 +194,7 @@ async fn forward_frames(
         chunk.release();
         to.write_all(chunk.bytes.slice(..first.payload.end)).await?;
     }
-    let mut reader = StreamReader::new(from, if let Ok(Some(chunk)) = &next { chunk } else { &none });
+    let mut reader = StreamReader::new(from, if let Ok(Some(chunk)) = &next { chunk } else { &empty_chunk });
     while let Ok(Some(chunk)) = next {
         let mut bytes = chunk.bytes.slice_ref(chunk.rest());
         drop(chunk);

@@ -1,4 +1,4 @@
-//! Serves long polls for the revision of a local service.
+//! Serves long polls for the revision of a local service, a number that changes with the service's state.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::{
     node::NodeInner,
 };
 
-/// Returns the service's revision. While it equals the revision already seen, waits until the timeout for a
+/// Returns the service's revision. If the requester has already seen it, first waits up to `wait_max` for a
 /// change.
 pub(super) async fn answer(node: &NodeInner, request: &RevisionQuery, wait_max: Duration) -> Answer {
     let Some(endpoint) = node.service(&request.service).filter(|_| request.incarnation == node.incarnation())

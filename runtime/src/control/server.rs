@@ -39,10 +39,10 @@ impl ControlHandler for ControlServer {
     fn answer<'a>(
         &'a self,
         node: &'a Arc<NodeInner>,
-        guest: &'a Caller,
+        control_client: &'a Caller,
         request: Request,
     ) -> BoxFuture<'a, Response> {
-        Box::pin(answer(node, guest, request))
+        Box::pin(answer(node, control_client, request))
     }
 
     fn answer_peer<'a>(
@@ -52,7 +52,7 @@ impl ControlHandler for ControlServer {
         question: Bytes,
         writer: ChannelWriter,
     ) -> BoxFuture<'a, Option<Work>> {
-        Box::pin(questions::asked(node, link, question, writer))
+        Box::pin(questions::answer_peer(node, link, question, writer))
     }
 
     fn admit<'a>(
@@ -88,9 +88,9 @@ impl ControlHandler for ControlServer {
     }
 }
 
-async fn answer(node: &Arc<NodeInner>, guest: &Caller, request: Request) -> Response {
+async fn answer(node: &Arc<NodeInner>, control_client: &Caller, request: Request) -> Response {
     let answer = match serde_json::from_slice(&request.query) {
-        Ok(query) => answer_to(node, guest, query).await,
+        Ok(query) => answer_to(node, control_client, query).await,
         Err(error) => Answer::Unknown(error.to_string()),
     };
     let answer = questions::encode(&answer, question_bytes_max(&node.config().limits));
@@ -98,7 +98,7 @@ async fn answer(node: &Arc<NodeInner>, guest: &Caller, request: Request) -> Resp
 }
 
 /// Responds to a control client's query.
-pub(crate) async fn answer_to(node: &Arc<NodeInner>, guest: &Caller, query: Query) -> Answer {
+pub(crate) async fn answer_to(node: &Arc<NodeInner>, control_client: &Caller, query: Query) -> Answer {
     match query {
         Query::Methods { service, timeout_ms } => {
             match client::methods(node, &service, query::timeout(timeout_ms)).await {
@@ -118,7 +118,7 @@ pub(crate) async fn answer_to(node: &Arc<NodeInner>, guest: &Caller, query: Quer
             let mut head = CallHead::decode(&head[..]).unwrap_or_default();
             let (trace, key) = (Trace::take(&mut head), head.key.as_deref());
             let json = JsonCall { service: &service, method: &method, arguments: &arguments, timeout, key };
-            call(node, guest, json, trace).await
+            call(node, control_client, json, trace).await
         }
         Query::Revoke { list } => match node.adopt_list(&list) {
             Ok(()) => questions::answer(node, Query::Revocations).await,
@@ -127,15 +127,20 @@ pub(crate) async fn answer_to(node: &Arc<NodeInner>, guest: &Caller, query: Quer
         Query::Of { query, .. } | Query::Everywhere { query } if query.is_for_certificate() => {
             questions::answer(node, *query).await
         }
-        Query::Of { node: other, query } => questions::of(node, &other, *query).await,
+        Query::Of { node: other, query } => questions::ask_named(node, &other, *query).await,
         Query::Everywhere { query } => Answer::Everywhere(questions::everywhere(node, &query).await),
-        about => questions::answer(node, about).await,
+        local_query => questions::answer(node, local_query).await,
     }
 }
 
 /// Calls a method for a control client, in a new trace.
-pub(crate) async fn call(node: &Arc<NodeInner>, guest: &Caller, call: JsonCall<'_>, trace: Trace) -> Answer {
-    match client::call_json(node, Some(guest.clone()), call, trace).await {
+pub(crate) async fn call(
+    node: &Arc<NodeInner>,
+    control_client: &Caller,
+    call: JsonCall<'_>,
+    trace: Trace,
+) -> Answer {
+    match client::call_json(node, Some(control_client.clone()), call, trace).await {
         Ok(value) => Answer::Value(value),
         Err(CallError::Service(error)) => Answer::ServiceError(error.0),
         Err(CallError::Failed(failure)) => Answer::Failed(failure),

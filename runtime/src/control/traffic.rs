@@ -29,7 +29,7 @@ pub(crate) fn traffic(node: &NodeInner) -> Traffic {
     }
 }
 
-/// Returns the node's tapped calls.
+/// Returns the node's recent outgoing calls, for `qmesh tap`.
 ///
 /// # Errors
 /// The node does not allow the requested tap.
@@ -53,7 +53,7 @@ pub(crate) fn services(node: &NodeInner) -> Vec<ServiceLoad> {
     let actors: BTreeMap<_, _> = node.service_actors().collect();
     let load = |endpoint: Arc<dyn Endpoint>| {
         let (depth, oldest) = (endpoint.depth(), endpoint.oldest_wait(now));
-        let (runs, waits) = match endpoint.blocking_call() {
+        let (runs, queued_call) = match endpoint.blocking_call() {
             Some(blocking) if blocking.runs => (Some(blocking), None),
             blocking => (None, blocking),
         };
@@ -65,7 +65,7 @@ pub(crate) fn services(node: &NodeInner) -> Vec<ServiceLoad> {
             oldest_ms: millis(oldest),
             running: runs.map(|runs| runs.method.to_owned()),
             running_ms: runs.map_or(0, |runs| millis(now.saturating_duration_since(runs.since))),
-            held_up: waits.map(|waits| waits.method.to_owned()),
+            held_up: queued_call.map(|queued_call| queued_call.method.to_owned()),
             restarts: actors.get(endpoint.name()).map_or(0, |actor| actor.restarts),
         }
     };

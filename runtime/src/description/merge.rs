@@ -1,4 +1,4 @@
-//! Merges a type's deserialization schema with its serialization schema.
+//! Merges a type's deserialization schema (`read`) with its serialization schema (`written`).
 //!
 //! The two differ for fields with defaults, fields skipped in one direction, and every `Option`. Each type
 //! still gets one definition, which accepts both forms. A definition therefore does not change when a type

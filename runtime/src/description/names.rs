@@ -41,29 +41,29 @@ pub fn origin<T: JsonSchema + ?Sized>() -> [Cow<'static, str>; 2] {
 impl Names {
     /// Assigns names to the definitions of both generators. A type has the same name in both.
     pub(super) fn of(generators: [&Map<String, Value>; 2]) -> [Self; 2] {
-        let (mut origins, mut taken) = (BTreeSet::new(), BTreeSet::new());
+        let (mut origins, mut used_names) = (BTreeSet::new(), BTreeSet::new());
         for (name, schema) in generators.into_iter().flatten() {
             match Origin::of(name, schema) {
                 Some(origin) => origins.insert(origin),
-                None => taken.insert(name.clone()),
+                None => used_names.insert(name.clone()),
             };
         }
         let mut chosen = BTreeMap::new();
         for &origin in &origins {
             let is_own = |modules: usize, name: &String| {
-                let mut namesakes =
+                let mut same_name =
                     origins.iter().filter(|other| other.name == origin.name && **other != origin);
-                namesakes.all(|other| other.qualified_name(modules) != *name)
+                same_name.all(|other| other.qualified_name(modules) != *name)
             };
             let qualified = (0..=origin.id.matches("::").count()).filter_map(|modules| {
                 Some(origin.qualified_name(modules)).filter(|name| is_own(modules, name))
             });
             // Fall back to numbered names for ids that differ only in their punctuation.
-            let numbered = (1..=origins.len() + taken.len())
+            let numbered = (1..=origins.len() + used_names.len())
                 .map(|number| format!("{}{number}", origin.qualified_name(0)));
-            let name = qualified.chain(numbered).find(|name| !taken.contains(name));
+            let name = qualified.chain(numbered).find(|name| !used_names.contains(name));
             let name = name.expect("there are more numbers than names");
-            taken.insert(name.clone());
+            used_names.insert(name.clone());
             chosen.insert(origin, name);
         }
         generators.map(|definitions| {

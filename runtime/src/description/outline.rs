@@ -79,7 +79,13 @@ impl Outline {
         let methods = methods.iter().zip(&self.methods);
         let methods = methods.map(|(method, outline)| outline.describe(method, &mut generators)).collect();
         let definitions = generators.into_definitions();
-        Description { service: name.to_owned(), docs: text(self.docs), methods, definitions, protobuf: None }
+        Description {
+            service: name.to_owned(),
+            docs: doc_text(self.docs),
+            methods,
+            definitions,
+            protobuf: None,
+        }
     }
 }
 
@@ -97,7 +103,7 @@ impl MethodOutline {
         };
         MethodDescription {
             name: method.name.to_owned(),
-            docs: text(self.docs),
+            docs: doc_text(self.docs),
             signature: method.to_string(),
             parameters: self.parameters.iter().map(parameter).collect(),
             upload: self.upload.as_ref().map(|ty| generators.describe(ty)),
@@ -143,12 +149,13 @@ impl Generators {
 }
 
 /// Joins `doc` attributes, and removes their common indentation.
-fn text(docs: &[&str]) -> String {
+fn doc_text(docs: &[&str]) -> String {
     let joined = docs.join("\n");
     let indentation = |line: &str| line.bytes().take_while(|&byte| byte == b' ').count();
-    let shared = joined.lines().filter(|line| !line.trim().is_empty()).map(indentation).min().unwrap_or(0);
+    let common_indentation =
+        joined.lines().filter(|line| !line.trim().is_empty()).map(indentation).min().unwrap_or(0);
     let lines: Vec<_> =
-        joined.lines().map(|line| line.get(shared..).unwrap_or_default().trim_end()).collect();
+        joined.lines().map(|line| line.get(common_indentation..).unwrap_or_default().trim_end()).collect();
     lines.join("\n").trim_matches('\n').to_owned()
 }
 

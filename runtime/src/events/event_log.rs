@@ -13,17 +13,18 @@ use crate::{
 
 /// Maximum events retained. A new event evicts the oldest, and readers that missed it are notified.
 const EVENTS_MAX: usize = 1024;
-/// Sequence numbers reserved per millisecond of a node's incarnation number. No node emits this many events
-/// per millisecond, so sequence numbers increase across incarnations.
+/// Sequence numbers reserved for each unit of the incarnation number, which is the node's start time in
+/// milliseconds. No node emits this many events per millisecond, so sequence numbers increase across
+/// incarnations.
 const SEQS_PER_INCARNATION: u64 = 1000;
 
 /// Burst size for each kind of event that peers can cause at will: rejected peers, broken channels and
-/// rejected gossip. Excess events are dropped, and counted in the next event.
+/// rejected gossip. Excess events are dropped, and the next event reports their number in `left_out`.
 const FLOOD_BURST: u32 = 16;
 /// Refill interval for [`FLOOD_BURST`].
 const FLOOD_REFILL_INTERVAL: Duration = Duration::from_secs(1);
 /// Burst size for session and dial events, which are frequent while a large mesh starts. Excess events are
-/// dropped, and counted in the next event.
+/// dropped, and the next event reports their number in `left_out`.
 const SESSIONS_BURST: u32 = 512;
 /// Refill interval for [`SESSIONS_BURST`].
 const SESSIONS_REFILL_INTERVAL: Duration = Duration::from_millis(50);
@@ -67,17 +68,17 @@ pub(crate) struct EventPage {
 impl EventLog {
     pub(crate) fn new(node: &str, clock: WallClock, incarnation: u64) -> Self {
         let base = incarnation.saturating_mul(SEQS_PER_INCARNATION);
-        let flood = || RateLimit::new(FLOOD_BURST, FLOOD_REFILL_INTERVAL);
+        let flood_limit = || RateLimit::new(FLOOD_BURST, FLOOD_REFILL_INTERVAL);
         Self {
             node: node.to_owned(),
             clock,
             base,
             buffer: Mutex::new(EventRing { ring: VecDeque::new(), newest: base, has_ended: false }),
             changes: Arc::default(),
-            refused_peers: flood(),
-            broken_channels: flood(),
-            rejected_records: flood(),
-            certificates: flood(),
+            refused_peers: flood_limit(),
+            broken_channels: flood_limit(),
+            rejected_records: flood_limit(),
+            certificates: flood_limit(),
             sessions: RateLimit::new(SESSIONS_BURST, SESSIONS_REFILL_INTERVAL),
         }
     }
@@ -108,8 +109,8 @@ impl EventLog {
         self.changes.bump();
     }
 
-    /// Returns up to `max` events after `seq`, oldest first. 0 reads from the beginning. So does a sequence
-    /// number beyond the newest, which must come from an unknown earlier incarnation.
+    /// Returns up to `max` events after `seq`, oldest first. Reads from the oldest retained event if `seq` is
+    /// 0 or does not belong to this incarnation.
     pub(crate) fn after(&self, seq: u64, max: usize) -> EventPage {
         let buffer = self.buffer.lock();
         let oldest = buffer.newest - buffer.ring.len() as u64 + 1;

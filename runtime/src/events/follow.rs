@@ -30,14 +30,14 @@ const BATCH: usize = 64;
 impl Events {
     pub(crate) fn new(log: Arc<EventLog>) -> Self {
         let missed = Arc::<AtomicU64>::default();
-        let counted = Arc::clone(&missed);
+        let missed_counter = Arc::clone(&missed);
         let start = (log.follow(), 0);
         let batches = futures_util::stream::unfold(start, move |(mut changed, mut seq)| {
-            let (log, counted) = (Arc::clone(&log), Arc::clone(&counted));
+            let (log, missed_counter) = (Arc::clone(&log), Arc::clone(&missed_counter));
             async move {
                 loop {
                     let page = log.after(seq, BATCH);
-                    counted.fetch_add(page.missed, Relaxed);
+                    missed_counter.fetch_add(page.missed, Relaxed);
                     if let Some(last) = page.events.last() {
                         seq = last.seq;
                         return Some((futures_util::stream::iter(page.events), (changed, seq)));

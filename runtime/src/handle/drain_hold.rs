@@ -13,7 +13,8 @@ use crate::{
 #[must_use = "the node waits only while this is held"]
 pub struct DrainHold {
     drain: Arc<Drain>,
-    /// Provides a grace period for final responses after the drain timeout.
+    /// Tracks the hold like a call in flight, which gives the holder a grace period for final responses after
+    /// the drain timeout.
     call: DrainedCall,
     /// Identifies the hold in the report of a slow drain.
     _work: DrainedWork,

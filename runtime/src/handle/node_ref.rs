@@ -228,8 +228,8 @@ impl NodeRef {
     pub fn observe(&self, metric: &Metric, read: impl Fn() -> Vec<Reading> + Send + Sync + 'static) {
         let Some(meter) = self.0.telemetry().meter() else { return };
         let node = Arc::downgrade(&self.0);
-        let runs = move || node.upgrade().is_some_and(|node| !node.has_ended());
-        meter.observe(metric, move || if runs() { read() } else { Vec::new() });
+        let is_running = move || node.upgrade().is_some_and(|node| !node.has_ended());
+        meter.observe(metric, move || if is_running() { read() } else { Vec::new() });
     }
 }
 

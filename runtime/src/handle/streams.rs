@@ -9,7 +9,8 @@ use crate::{
 
 impl Node {
     /// Serves a custom protocol alongside qmesh on the node's byte-stream listeners (`tcp`, `unix`, `ws`,
-    /// `wss`). The protocol of a connection is detected from its TLS ALPN name or its first bytes.
+    /// `wss`), and returns its incoming connections. The protocol of a connection is detected from its TLS
+    /// ALPN name or its first bytes.
     ///
     /// ```
     /// use qmesh::{Node, net::{Protocol, ProtocolError}};
@@ -44,8 +45,8 @@ impl Node {
         let Some(record) = snapshot.nodes().find(|record| record.name == node) else {
             return Err(Failure::not_sent(Reason::NoEndpoint, format!("the mesh has no node `{node}`")));
         };
-        let visited = self.inner().sockets().visit(&record.addresses, protocol, record.id).await;
-        visited.map_err(|problem| {
+        let connected = self.inner().sockets().visit(&record.addresses, protocol, record.id).await;
+        connected.map_err(|problem| {
             let why = problem.map_or_else(
                 || format!("`{node}` listens on no byte stream, such as tcp or unix"),
                 |problem| problem.to_string(),

@@ -106,8 +106,9 @@ pub struct About {
 }
 
 impl About {
-    /// Returns the reason why the node is excluded from the mesh, if it has no session and a handshake with a
-    /// responding node was rejected by either side. A node that has not yet found any peer is not excluded.
+    /// Returns the reason why the node is excluded from the mesh. A node is excluded if it has no session,
+    /// and a handshake with a responding node was rejected by either side. A node that has merely not found
+    /// any peer yet is not excluded.
     #[must_use]
     pub fn reason_shut_out(&self) -> Option<&str> {
         let refusal = self.unreachable.iter().find(|other| other.refused == Some(true))?;
@@ -115,7 +116,7 @@ impl About {
     }
 }
 
-/// An incarnation of a node whose end is not a fault.
+/// An incarnation of a node that left gracefully, or was replaced or forgotten. Its absence is not a fault.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Departure {
     pub(crate) name: String,

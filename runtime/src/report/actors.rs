@@ -25,10 +25,10 @@ pub struct ActorRow {
     pub doing: String,
 }
 
-/// Sorts actors: services first, then by name, with `2` before `10` at the end of a name.
+/// The sort key of sibling actors: services first, then by name, with `2` before `10` at the end of a name.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct SiblingOrder {
-    is_no_service: bool,
+    is_not_service: bool,
     name: String,
     path_length: usize,
 }
@@ -60,7 +60,7 @@ impl ActorRow {
     ) -> Vec<Self> {
         let path = ancestor.map(|ancestor| ancestor.actor.path.clone());
         let mut children = actors.remove(&path).unwrap_or_default();
-        children.sort_by_cached_key(|actor| Reverse(order(actor)));
+        children.sort_by_cached_key(|actor| Reverse(sort_key(actor)));
         let prefix = path.map_or(0, |path| path.len() + 1);
         let row = |actor: ActorInfo| Self {
             name: actor.path.get(prefix..).unwrap_or_default().to_owned(),
@@ -78,9 +78,9 @@ impl ActorRow {
     }
 }
 
-fn order(actor: &ActorInfo) -> SiblingOrder {
+fn sort_key(actor: &ActorInfo) -> SiblingOrder {
     let name = actor.path.trim_end_matches(|c: char| c.is_ascii_digit()).to_owned();
-    SiblingOrder { is_no_service: actor.kind != "service", name, path_length: actor.path.len() }
+    SiblingOrder { is_not_service: actor.kind != "service", name, path_length: actor.path.len() }
 }
 
 /// Returns the path of the parent actor. A path segment may itself contain slashes, as in
@@ -133,7 +133,7 @@ mod tests {
             "lost/child",
         ];
         let rows = ActorRow::tree(actors.map(actor).into());
-        let seen: Vec<_> = rows.iter().map(|row| (row.depth, row.name.as_str())).collect();
+        let depths_and_names: Vec<_> = rows.iter().map(|row| (row.depth, row.name.as_str())).collect();
         let expected = [
             (0, "lost/child"),
             (0, "node"),
@@ -144,7 +144,7 @@ mod tests {
             (2, "session"),
             (1, "listener/quic://[::1]:4433"),
         ];
-        assert_eq!(seen, expected);
+        assert_eq!(depths_and_names, expected);
     }
 
     #[test]

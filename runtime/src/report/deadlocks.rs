@@ -20,8 +20,8 @@ pub struct Deadlock {
     pub for_ms: u64,
 }
 
-/// Minimum age of a wait in deadlock detection. Nodes report at different times, so shorter waits may never
-/// have overlapped.
+/// Minimum age of a wait (a handler waiting for its own outgoing call) in deadlock detection. Nodes report at
+/// different times, so shorter waits may never have overlapped.
 const WAITED_MS_MIN: u64 = 1000;
 /// Maximum waits per node in deadlock detection. The rest are ignored.
 const WAITS_PER_NODE_MAX: usize = 1024;
@@ -38,14 +38,14 @@ const WAITS_MAX: usize = 4096;
 /// are considered, up to 1024 per node and 4096 in total.
 #[must_use]
 pub fn deadlocks<'a>(nodes: impl IntoIterator<Item = &'a Traffic>) -> Vec<Deadlock> {
-    let mesh = WaitGraph::of(nodes);
-    let mut stuck: BTreeSet<usize> = (0..mesh.waits.len()).collect();
+    let graph = WaitGraph::of(nodes);
+    let mut stuck: BTreeSet<usize> = (0..graph.waits.len()).collect();
     loop {
-        let holders = mesh.holders(&stuck);
+        let blockers = graph.blockers(&stuck);
         let before = stuck.len();
-        stuck.retain(|wait| mesh.holder(*wait, &holders).is_some());
+        stuck.retain(|wait| graph.blocker(*wait, &blockers).is_some());
         if stuck.len() == before {
-            return mesh.cycles(&stuck, &holders);
+            return graph.cycles(&stuck, &blockers);
         }
     }
 }
@@ -59,7 +59,8 @@ struct ServiceId<'a> {
 
 /// The wait-for graph: all waits, and their target services.
 struct WaitGraph<'a> {
-    /// The node of the handler, and the call that it waits for.
+    /// For each wait, the node of the handler and the call that it waits for. Elsewhere, a wait is identified
+    /// by its index in this list.
     waits: Vec<(&'a str, &'a Waiting)>,
     /// Each service's capacity, and whether a `&mut self` call is waiting there for `&self` calls to finish.
     limits: HashMap<ServiceId<'a>, (u64, bool)>,
@@ -67,16 +68,16 @@ struct WaitGraph<'a> {
 
 /// The stuck handlers that block other calls.
 #[derive(Default)]
-struct Holders<'a> {
-    by_service: HashMap<ServiceId<'a>, Holder>,
+struct Blockers<'a> {
+    by_service: HashMap<ServiceId<'a>, ServiceBlockers>,
     /// The handler that is serving each call, by service, trace and method.
     serving: HashMap<(ServiceId<'a>, &'a str, &'a str), usize>,
 }
 
 /// The stuck handlers of one service.
 #[derive(Default)]
-struct Holder {
-    /// The first stuck handler of the service, and its first stuck `&mut self` handler.
+struct ServiceBlockers {
+    /// The first stuck wait of the service. `exclusive` is the first stuck wait of a `&mut self` handler.
     any: Option<usize>,
     exclusive: Option<usize>,
     handlers: HashSet<u64>,
@@ -84,56 +85,57 @@ struct Holder {
 
 impl<'a> WaitGraph<'a> {
     fn of(nodes: impl IntoIterator<Item = &'a Traffic>) -> Self {
-        let mut mesh = Self { waits: Vec::new(), limits: HashMap::new() };
+        let mut graph = Self { waits: Vec::new(), limits: HashMap::new() };
         for traffic in nodes {
             let node = traffic.node.as_str();
             for load in &traffic.services {
-                mesh.limits.insert(
+                graph.limits.insert(
                     ServiceId { service: &load.service, node },
                     (load.capacity, load.held_up.is_some()),
                 );
             }
-            let long = traffic.waiting.iter().filter(|waiting| waiting.for_ms >= WAITED_MS_MIN);
-            let capacity_left = WAITS_MAX.saturating_sub(mesh.waits.len()).min(WAITS_PER_NODE_MAX);
-            mesh.waits.extend(long.take(capacity_left).map(|waiting| (node, waiting)));
+            let long_waits = traffic.waiting.iter().filter(|waiting| waiting.for_ms >= WAITED_MS_MIN);
+            let capacity_left = WAITS_MAX.saturating_sub(graph.waits.len()).min(WAITS_PER_NODE_MAX);
+            graph.waits.extend(long_waits.take(capacity_left).map(|waiting| (node, waiting)));
         }
-        mesh
+        graph
     }
 
-    fn holders(&self, stuck: &BTreeSet<usize>) -> Holders<'a> {
-        let mut holders = Holders::default();
+    fn blockers(&self, stuck: &BTreeSet<usize>) -> Blockers<'a> {
+        let mut blockers = Blockers::default();
         for wait in stuck.iter().copied() {
             let (node, waiting) = self.waits[wait];
             let service_id = ServiceId { service: waiting.from.as_str(), node };
-            let holder = holders.by_service.entry(service_id).or_default();
-            holder.any.get_or_insert(wait);
+            let blocker = blockers.by_service.entry(service_id).or_default();
+            blocker.any.get_or_insert(wait);
             if waiting.exclusive {
-                holder.exclusive.get_or_insert(wait);
+                blocker.exclusive.get_or_insert(wait);
             }
-            holder.handlers.insert(waiting.handler_id);
+            blocker.handlers.insert(waiting.handler_id);
             if let Some(trace) = &waiting.trace {
-                holders.serving.entry((service_id, trace, &waiting.handler)).or_insert(wait);
+                blockers.serving.entry((service_id, trace, &waiting.handler)).or_insert(wait);
             }
         }
-        holders
+        blockers
     }
 
     /// Returns the wait that blocks a call, or `None` if the call can make progress.
-    fn holder(&self, wait: usize, holders: &Holders<'a>) -> Option<usize> {
+    fn blocker(&self, wait: usize, blockers: &Blockers<'a>) -> Option<usize> {
         let call = self.waits[wait].1;
         let service_id = ServiceId { service: call.service.as_str(), node: call.node.as_str() };
-        let holder = holders.by_service.get(&service_id)?;
+        let blocker = blockers.by_service.get(&service_id)?;
         let (capacity, is_exclusive_queued) =
             self.limits.get(&service_id).copied().unwrap_or((u64::MAX, false));
-        if is_exclusive_queued || holder.handlers.len() as u64 >= capacity {
-            return holder.any;
+        if is_exclusive_queued || blocker.handlers.len() as u64 >= capacity {
+            return blocker.any;
         }
-        let serves = |trace: &'a String| holders.serving.get(&(service_id, trace, &call.method)).copied();
-        holder.exclusive.or_else(|| call.trace.as_ref().and_then(serves))
+        let serving_handler =
+            |trace: &'a String| blockers.serving.get(&(service_id, trace, &call.method)).copied();
+        blocker.exclusive.or_else(|| call.trace.as_ref().and_then(serving_handler))
     }
 
     /// Returns each cycle once, with the number of other calls that it blocks.
-    fn cycles(&self, stuck: &BTreeSet<usize>, holders: &Holders<'a>) -> Vec<Deadlock> {
+    fn cycles(&self, stuck: &BTreeSet<usize>, blockers: &Blockers<'a>) -> Vec<Deadlock> {
         // The cycle that each stuck call leads to. Every stuck call leads to a cycle.
         let mut cycle_of: HashMap<usize, usize> = HashMap::new();
         let mut cycles: Vec<(Vec<usize>, u64)> = Vec::new();
@@ -151,7 +153,7 @@ impl<'a> WaitGraph<'a> {
                     break number;
                 }
                 path.push(at);
-                at = self.holder(at, holders).unwrap_or(at);
+                at = self.blocker(at, blockers).unwrap_or(at);
             };
             cycles[circle].1 += path.len() as u64;
             cycle_of.extend(path.into_iter().map(|wait| (wait, circle)));

@@ -1,4 +1,4 @@
-//! Derives findings from the reports of all nodes. Pure: no clock, no network.
+//! Derives findings (detected problems) from the reports of all nodes. Sans-I/O.
 
 mod calls;
 mod certificates;
@@ -46,7 +46,7 @@ impl MeshReports {
         self.by_node.values().flat_map(|about| &about.draining).any(|other| other == name)
     }
 
-    /// Counts only the records rejected since the `earlier` reports.
+    /// Reduces each node's counts of rejected gossip records to the increase since the `earlier` reports.
     pub(crate) fn since(mut self, earlier: &Self) -> Self {
         for (node, about) in &mut self.by_node {
             let Some(before) = earlier.by_node.get(node) else { continue };
@@ -111,18 +111,19 @@ pub(crate) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
     found
 }
 
-/// Keeps the findings of the second round that were also present in the first.
+/// Returns the findings of the second round of reports that were also present in the first.
 pub(crate) fn confirmed(first: &[Finding], second: Vec<Finding>) -> Vec<Finding> {
     // Treat these kinds as one finding, because a node that was just killed or partitioned passes through
     // each of them.
-    let is_away =
+    let is_unreachable =
         |finding: &Finding| matches!(finding.kind, "no_answer" | "no_path" | "unreachable" | "gone");
     let same = |one: &Finding, other: &Finding| {
-        one.about == other.about && (one.kind == other.kind || (is_away(one) && is_away(other)))
+        one.about == other.about && (one.kind == other.kind || (is_unreachable(one) && is_unreachable(other)))
     };
     // These kinds count past failures, so they need no confirmation.
-    let is_proven = |finding: &Finding| matches!(finding.kind, "failing_calls" | "restart_loop");
-    let is_confirmed = |later: &Finding| is_proven(later) || first.iter().any(|earlier| same(earlier, later));
+    let needs_no_confirmation = |finding: &Finding| matches!(finding.kind, "failing_calls" | "restart_loop");
+    let is_confirmed =
+        |later: &Finding| needs_no_confirmation(later) || first.iter().any(|earlier| same(earlier, later));
     second.into_iter().filter(is_confirmed).collect()
 }
 

@@ -25,7 +25,7 @@ pub struct FailingCalls {
     pub service: String,
     /// The name of the node that was tried last, if the failure names one.
     pub node: Option<String>,
-    /// The number of failed calls since the last 30 seconds without a failure.
+    /// The number of failed calls. The count restarts after 30 seconds without a failure.
     pub failed: u64,
     /// The last failure, in human-readable form.
     pub reason: String,

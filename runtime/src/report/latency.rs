@@ -13,14 +13,14 @@ pub struct Latency;
 /// The number of buckets. The last bucket ends at 71 minutes.
 pub(crate) const BUCKETS: u16 = 240;
 /// The base-2 logarithm of the number of buckets per doubling.
-const PER_DOUBLING: u32 = 3;
+const BUCKETS_PER_DOUBLING_LOG2: u32 = 3;
 
 impl Latency {
     /// Returns the bucket for a latency in microseconds.
     #[must_use]
     pub fn bucket(us: u64) -> u16 {
-        let power = us.max(1).ilog2().saturating_sub(PER_DOUBLING);
-        let bucket = (u64::from(power) << PER_DOUBLING) + (us >> power);
+        let power = us.max(1).ilog2().saturating_sub(BUCKETS_PER_DOUBLING_LOG2);
+        let bucket = (u64::from(power) << BUCKETS_PER_DOUBLING_LOG2) + (us >> power);
         u16::try_from(bucket).unwrap_or(BUCKETS).min(BUCKETS - 1)
     }
 
@@ -28,8 +28,13 @@ impl Latency {
     #[must_use]
     pub fn upper_us(bucket: u16) -> u64 {
         let bucket = u64::from(bucket.min(BUCKETS - 1));
-        let (doublings, within) = (bucket >> PER_DOUBLING, bucket & ((1 << PER_DOUBLING) - 1));
-        if doublings == 0 { bucket + 1 } else { (within + (1 << PER_DOUBLING) + 1) << (doublings - 1) }
+        let (doublings, within) =
+            (bucket >> BUCKETS_PER_DOUBLING_LOG2, bucket & ((1 << BUCKETS_PER_DOUBLING_LOG2) - 1));
+        if doublings == 0 {
+            bucket + 1
+        } else {
+            (within + (1 << BUCKETS_PER_DOUBLING_LOG2) + 1) << (doublings - 1)
+        }
     }
 
     /// Returns a quantile (`share` is 0 to 1) as the upper bound of the bucket that contains it. `None` if
@@ -37,11 +42,11 @@ impl Latency {
     #[must_use]
     pub fn quantile_us(counts: &[(u16, u64)], share: f64) -> Option<u64> {
         let all = counts.iter().fold(0_u64, |all, (_, count)| all.saturating_add(*count));
-        let wanted = (all as f64 * share.clamp(0.0, 1.0)).ceil().max(1.0);
+        let rank = (all as f64 * share.clamp(0.0, 1.0)).ceil().max(1.0);
         let mut sum = 0_u64;
         let reached = counts.iter().find(|(_, count)| {
             sum = sum.saturating_add(*count);
-            sum as f64 >= wanted
+            sum as f64 >= rank
         });
         reached.map(|(bucket, _)| Self::upper_us(*bucket))
     }
@@ -63,8 +68,8 @@ impl Latency {
             let at = earlier.binary_search_by_key(bucket, |(bucket, _)| *bucket);
             at.map_or(0, |at| earlier[at].1)
         };
-        let grown = counts.iter().map(|(bucket, count)| (*bucket, count.saturating_sub(before(bucket))));
-        grown.filter(|(_, count)| *count > 0).collect()
+        let increases = counts.iter().map(|(bucket, count)| (*bucket, count.saturating_sub(before(bucket))));
+        increases.filter(|(_, count)| *count > 0).collect()
     }
 }
 
@@ -74,8 +79,9 @@ mod tests {
 
     #[test]
     fn every_duration_is_within_the_limits_of_its_bucket() {
-        let near = (0..40).flat_map(|power| [(1_u64 << power) - 1, 1 << power, (1 << power) + 1, 3 << power]);
-        for us in (0..100_000).chain(near.filter(|us| *us < Latency::upper_us(BUCKETS - 1))) {
+        let near_powers_of_two =
+            (0..40).flat_map(|power| [(1_u64 << power) - 1, 1 << power, (1 << power) + 1, 3 << power]);
+        for us in (0..100_000).chain(near_powers_of_two.filter(|us| *us < Latency::upper_us(BUCKETS - 1))) {
             let bucket = Latency::bucket(us);
             assert!(us < Latency::upper_us(bucket), "{us} in {bucket}");
             assert!(bucket == 0 || us >= Latency::upper_us(bucket - 1), "{us} in {bucket}");

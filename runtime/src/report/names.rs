@@ -23,22 +23,22 @@ pub fn find<'a>(typed: &str, known: impl IntoIterator<Item = &'a str>) -> Match<
         return Match::Same(same);
     }
     let folded_input = fold(typed);
-    let mut alike = known.iter().filter(|name| fold(name) == folded_input);
-    match (alike.next(), alike.next()) {
+    let mut folded_matches = known.iter().filter(|name| fold(name) == folded_input);
+    match (folded_matches.next(), folded_matches.next()) {
         (Some(one), None) => return Match::Same(one),
         (Some(one), Some(_)) => return Match::Close(one),
         (None, _) => {}
     }
-    // Accept a unique suffix: `Echo` for `echo.Echo`.
+    // Suggest a name that ends with the input, if it is the only one: `echo.Echo` for `Echo`.
     let has_suffix =
         |name: &&&str| fold(name).strip_suffix(&folded_input).is_some_and(|before| before.ends_with('.'));
-    let mut longer = known.iter().filter(has_suffix);
-    if let (Some(name), None) = (longer.next(), longer.next()) {
+    let mut suffix_matches = known.iter().filter(has_suffix);
+    if let (Some(name), None) = (suffix_matches.next(), suffix_matches.next()) {
         return Match::Close(name);
     }
     let near = known.iter().map(|name| (strsim::osa_distance(&folded_input, &fold(name)), *name));
     let near = near.filter(|(distance, name)| {
-        *distance <= folded_input.len() / 6 + 1 && !are_different(&folded_input, &fold(name))
+        *distance <= folded_input.len() / 6 + 1 && !is_unlikely_typo(&folded_input, &fold(name))
     });
     near.min().map_or(Match::None, |(_, name)| Match::Close(name))
 }
@@ -58,15 +58,15 @@ fn fold(name: &str) -> String {
 
 /// Whether similar names probably mean different things: only their numbers differ, or they are
 /// very short.
-fn are_different(one: &str, other: &str) -> bool {
+fn is_unlikely_typo(one: &str, other: &str) -> bool {
     let letters =
         |name: &str| -> String { name.chars().filter(|c| !c.is_ascii_digit() && *c != '-').collect() };
     letters(one) == letters(other) || one.len().min(other.len()) < 4
 }
 
 /// Returns `; did you mean NAME?` if there is a similar name.
-pub fn did_you_mean(meant: Match<'_>) -> String {
-    match meant {
+pub fn did_you_mean(matched: Match<'_>) -> String {
+    match matched {
         Match::Same(name) | Match::Close(name) => format!("; did you mean {name}?"),
         Match::None => String::new(),
     }

@@ -136,7 +136,7 @@ impl TraceRow {
         rows
     }
 
-    /// The row of one trace.
+    /// Builds the row of one trace from its reports.
     fn of(mut reports: Vec<TraceInfo>) -> Option<Self> {
         // A program can make several calls in one trace. Prefer the caller's report, then a failed call, then
         // the slowest.

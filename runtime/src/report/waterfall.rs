@@ -6,9 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::report::SpanInfo;
 
-/// Maximum spans shown for a trace, since spans from other nodes are untrusted. The rest are counted.
+/// Maximum spans shown for a trace, since spans from other nodes are untrusted. Further spans are omitted,
+/// and counted in `left_out`.
 const SPANS_MAX: usize = 4096;
-/// Maximum nesting of spans shown for a trace. Deeper spans are counted.
+/// Maximum nesting of spans shown for a trace. Deeper spans are omitted, and counted in `left_out`.
 const DEPTH_MAX: usize = 64;
 
 /// The spans of one trace as rows, each below its parent.
@@ -44,7 +45,7 @@ pub struct WaterfallRow {
 
 /// A positioned span. Times are in microseconds, by the first node's clock.
 #[derive(Clone, Copy)]
-struct Placed<'a> {
+struct PositionedSpan<'a> {
     span: &'a SpanInfo,
     from: i64,
     depth: usize,
@@ -53,7 +54,7 @@ struct Placed<'a> {
 struct Tree<'a> {
     /// The spans by parent. The key is `None` if no node retained the parent.
     by_parent: BTreeMap<Option<&'a str>, Vec<&'a SpanInfo>>,
-    placed: Vec<Placed<'a>>,
+    positioned: Vec<PositionedSpan<'a>>,
     clocks_differ: bool,
 }
 
@@ -65,18 +66,18 @@ impl Waterfall {
         let mut known = HashSet::new();
         let shown: Vec<_> = spans.iter().filter(|span| known.insert(&*span.span)).take(SPANS_MAX).collect();
         let known: HashSet<_> = shown.iter().map(|span| &*span.span).collect();
-        let mut tree = Tree { by_parent: BTreeMap::new(), placed: Vec::new(), clocks_differ: false };
+        let mut tree = Tree { by_parent: BTreeMap::new(), positioned: Vec::new(), clocks_differ: false };
         for span in shown {
             let parent = span.parent.as_deref().filter(|parent| known.contains(parent));
             tree.by_parent.entry(parent).or_default().push(span);
         }
         for children in tree.by_parent.values_mut() {
-            // If spans were lost, there are several roots. The first call of the trace is the root without a
-            // parent.
+            // Sort by start time, but put a span without a parent first. If spans were lost, the trace has
+            // several roots, and that span is its first call.
             children.sort_by_key(|span| (span.parent.is_some(), span.unix_us));
         }
         for root in tree.children(None) {
-            tree.place(root, None, 0);
+            tree.position(root, None, 0);
         }
         tree.waterfall(spans.len())
     }
@@ -89,33 +90,33 @@ impl<'a> Tree<'a> {
 
     /// Positions a span and its descendants. `shift` is how far its node's clock is behind the first node's
     /// clock.
-    fn place(&mut self, span: &'a SpanInfo, ancestor: Option<Placed<'a>>, mut shift: i64) {
+    fn position(&mut self, span: &'a SpanInfo, ancestor: Option<PositionedSpan<'a>>, mut shift: i64) {
         let depth = ancestor.map_or(0, |ancestor| ancestor.depth + 1);
         if depth > DEPTH_MAX {
             return;
         }
         let mut from = signed(span.unix_us).saturating_add(shift);
         if let Some(ancestor) = ancestor.filter(|ancestor| ancestor.span.node != span.node) {
-            self.clocks_differ |= ancestor.excludes(from);
+            self.clocks_differ |= ancestor.is_impossible_child_start(from);
             let moved = ancestor.corrected_start(span, from);
             shift = shift.saturating_add(moved - from);
             from = moved;
         }
-        let placed = Placed { span, from, depth };
-        self.placed.push(placed);
+        let positioned = PositionedSpan { span, from, depth };
+        self.positioned.push(positioned);
         for child in self.children(Some(&span.span)) {
-            self.place(child, Some(placed), shift);
+            self.position(child, Some(positioned), shift);
         }
     }
 
     fn waterfall(self, spans: usize) -> Waterfall {
-        let began = self.placed.iter().map(|placed| placed.from).min().unwrap_or_default();
-        let row = |placed: &Placed<'_>| WaterfallRow {
-            span: placed.span.clone(),
-            depth: placed.depth,
-            from_us: placed.from.abs_diff(began),
+        let trace_start = self.positioned.iter().map(|positioned| positioned.from).min().unwrap_or_default();
+        let row = |positioned: &PositionedSpan<'_>| WaterfallRow {
+            span: positioned.span.clone(),
+            depth: positioned.depth,
+            from_us: positioned.from.abs_diff(trace_start),
         };
-        let rows: Vec<_> = self.placed.iter().map(row).collect();
+        let rows: Vec<_> = self.positioned.iter().map(row).collect();
         let longest = rows.iter().map(|row| row.span.duration_us).max();
         let took = match rows.first() {
             Some(first) if first.span.kind == "client" => Some(first.span.duration_us),
@@ -130,7 +131,7 @@ impl<'a> Tree<'a> {
     }
 }
 
-impl Placed<'_> {
+impl PositionedSpan<'_> {
     const fn end(&self) -> i64 {
         self.from.saturating_add(signed(self.span.duration_us))
     }
@@ -140,18 +141,18 @@ impl Placed<'_> {
         self.span.kind == "client" && matches!(&*self.span.status, "ok" | "service_error")
     }
 
-    /// Whether a child span cannot start at `from`. A call is served after it is made and before its reply
-    /// arrives.
-    fn excludes(&self, from: i64) -> bool {
+    /// Whether a child span cannot have started at `from`, which proves clock skew. A call is served after it
+    /// is made and before its reply arrives.
+    fn is_impossible_child_start(&self, from: i64) -> bool {
         from < self.from || (self.is_answered() && from > self.end())
     }
 
-    /// Returns the start of another node's span by this span's clock. If the clocks must be skewed, the span
-    /// is centred in this span. A span that appears to end after the reply arrived is shifted to end with
-    /// this span.
+    /// Returns the start of a child span from another node, corrected to this span's clock. If clock skew is
+    /// proven, the child is centred in this span. A child that appears to end after the reply arrived is
+    /// shifted to end with this span.
     fn corrected_start(&self, span: &SpanInfo, from: i64) -> i64 {
         let slack = signed(self.span.duration_us).saturating_sub(signed(span.duration_us)).max(0);
-        if self.excludes(from) {
+        if self.is_impossible_child_start(from) {
             self.from.saturating_add(slack / 2)
         } else if self.is_answered() {
             from.min(self.from.saturating_add(slack))
@@ -164,8 +165,8 @@ impl Placed<'_> {
 /// Converts a time to a signed number. Timestamps from other nodes are untrusted, so it is clamped to an
 /// eighth of the range, which keeps sums from overflowing.
 const fn signed(time: u64) -> i64 {
-    const MOST: u64 = u64::MAX >> 3;
-    (if time < MOST { time } else { MOST }).cast_signed()
+    const TIME_MAX: u64 = u64::MAX >> 3;
+    (if time < TIME_MAX { time } else { TIME_MAX }).cast_signed()
 }
 
 #[cfg(test)]
@@ -184,11 +185,11 @@ mod tests {
         serde_json::from_value::<SpanInfo>(info).unwrap()
     }
 
-    fn a_call(ahead: u64) -> Vec<SpanInfo> {
+    fn call_spans(skew_us: u64) -> Vec<SpanInfo> {
         vec![
-            span("4", Some("3"), "far", "internal", (1020 + ahead, 20)),
-            span("5", Some("3"), "far", "internal", (1040 + ahead, 40)),
-            span("3", Some("2"), "far", "server", (1020 + ahead, 60)),
+            span("4", Some("3"), "far", "internal", (1020 + skew_us, 20)),
+            span("5", Some("3"), "far", "internal", (1040 + skew_us, 40)),
+            span("3", Some("2"), "far", "server", (1020 + skew_us, 60)),
             span("1", Some("a client's"), "near", "client", (1000, 100)),
             span("2", Some("1"), "near", "client", (1010, 80)),
         ]
@@ -200,7 +201,7 @@ mod tests {
 
     #[test]
     fn spans_of_all_nodes_are_one_tree_in_the_order_of_time() {
-        let waterfall = Waterfall::new(&a_call(0));
+        let waterfall = Waterfall::new(&call_spans(0));
         let expected = [("1", 0, 0), ("2", 1, 10), ("3", 2, 20), ("4", 3, 20), ("5", 3, 40)];
         assert_eq!((positions(&waterfall), waterfall.took_us), (expected.to_vec(), 100));
         assert!(!waterfall.clocks_differ && waterfall.left_out == 0);
@@ -208,16 +209,16 @@ mod tests {
 
     #[test]
     fn clock_skew_is_corrected_and_reported() {
-        let straight = Waterfall::new(&a_call(0));
-        for ahead in [3_000_000, 100] {
-            let waterfall = Waterfall::new(&a_call(ahead));
-            assert_eq!(positions(&waterfall), positions(&straight), "{ahead}");
-            assert!(waterfall.clocks_differ, "{ahead}");
+        let unskewed = Waterfall::new(&call_spans(0));
+        for skew_us in [3_000_000, 100] {
+            let waterfall = Waterfall::new(&call_spans(skew_us));
+            assert_eq!(positions(&waterfall), positions(&unskewed), "{skew_us}");
+            assert!(waterfall.clocks_differ, "{skew_us}");
         }
         // A small clock skew is indistinguishable from network delay.
-        for (ahead, from) in [(5, 25), (17, 30)] {
-            let waterfall = Waterfall::new(&a_call(ahead));
-            assert_eq!((waterfall.rows[2].from_us, waterfall.clocks_differ), (from, false), "{ahead}");
+        for (skew_us, from) in [(5, 25), (17, 30)] {
+            let waterfall = Waterfall::new(&call_spans(skew_us));
+            assert_eq!((waterfall.rows[2].from_us, waterfall.clocks_differ), (from, false), "{skew_us}");
         }
     }
 
@@ -231,14 +232,14 @@ mod tests {
 
     #[test]
     fn a_waterfall_is_bounded_for_any_input() {
-        let circle = [
+        let cycle = [
             span("1", Some("2"), "a", "server", (u64::MAX, u64::MAX)),
             span("2", Some("1"), "b", "server", (0, u64::MAX)),
             span("3", None, "a", "client", (0, u64::MAX)),
             span("3", None, "a", "client", (0, 1)),
             span("4", Some("3"), "b", "server", (u64::MAX, 1)),
         ];
-        let waterfall = Waterfall::new(&circle);
+        let waterfall = Waterfall::new(&cycle);
         assert_eq!((waterfall.rows.len(), waterfall.left_out), (2, 3));
         let ids: Vec<_> = (0..100)
             .map(|id: u64| (id.to_string(), id.checked_sub(1).map(|ancestor| ancestor.to_string())))

@@ -32,7 +32,8 @@ pub struct ConsoleArgs {
     console_token_file: Option<PathBuf>,
 }
 
-/// Where the console is served. `console = false` overrides lower-priority sources.
+/// Where the console is served. `Disabled` is an explicit `false`, which overrides a value from a
+/// lower-priority settings source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ConsoleAddress {
     Disabled,
@@ -72,7 +73,7 @@ impl ConsoleArgs {
             })?;
             console = console.token(token.trim());
         }
-        console.serve(node).map(Some).map_err(problem)
+        console.serve(node).map(Some).map_err(to_program_error)
     }
 
     /// Enables the console on a free local port, unless the arguments already configure it.
@@ -83,7 +84,7 @@ impl ConsoleArgs {
     }
 }
 
-fn problem(error: ConsoleError) -> ProgramError {
+fn to_program_error(error: ConsoleError) -> ProgramError {
     match error {
         ConsoleError::NoToken(_) => ProgramError::usage(error.to_string()).hint("--console-token-file FILE"),
         ConsoleError::WeakToken(_) => ProgramError::usage(error.to_string()),

@@ -250,7 +250,7 @@ impl Hosting {
 /// The address of this host in its local network: the first private address, IPv4 before IPv6. A public
 /// address is never chosen automatically.
 fn network_address(interfaces: &[Interface]) -> Option<IpAddr> {
-    let is_shared = |interface: &&Interface| {
+    let is_on_local_network = |interface: &&Interface| {
         interface.is_oper_up()
             && !interface.is_p2p()
             && !interface.is_loopback()
@@ -260,7 +260,12 @@ fn network_address(interfaces: &[Interface]) -> Option<IpAddr> {
         IpAddr::V4(ip) => ip.is_private(),
         IpAddr::V6(ip) => ip.is_unique_local(),
     };
-    interfaces.iter().filter(is_shared).map(Interface::ip).filter(is_private).min_by_key(IpAddr::is_ipv6)
+    interfaces
+        .iter()
+        .filter(is_on_local_network)
+        .map(Interface::ip)
+        .filter(is_private)
+        .min_by_key(IpAddr::is_ipv6)
 }
 
 #[cfg(test)]
@@ -308,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn the_local_network_comes_from_the_first_shared_private_address() {
+    fn the_network_address_is_the_first_private_address_of_an_active_interface() {
         let interface = |ip: [u8; 4], is_up: bool| Interface {
             name: "eth".to_owned(),
             addr: IfAddr::V4(Ifv4Addr {

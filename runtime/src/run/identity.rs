@@ -80,8 +80,8 @@ impl IdentityArgs {
     /// Fails if a file is unreadable or invalid, or if the certificate is for a client.
     pub fn of_node(&self) -> Result<NodeIdentity, ProgramError> {
         let Some(certified) = self.certificate()? else {
-            // An empty variable counts as unset. Warn, because the script that left it empty probably meant
-            // another mesh.
+            // An empty `QMESH_CERT` counts as unset. Warn, because the script that left it empty probably
+            // meant to use a certificate of another mesh.
             if env::var_os(CERT).is_some() {
                 let authority = self.data_dir.authority();
                 tracing::warn!(
@@ -90,7 +90,7 @@ impl IdentityArgs {
                 );
             }
             let identity = self.data_dir.identity()?;
-            // A host that joined by invitation has one node identity, unless it was invited more than once.
+            // A host that joined by invitation has a fixed node name, unless it was invited more than once.
             let name = identity.owner().map(|(name, _role)| name.to_owned());
             return Ok(NodeIdentity { identity, name });
         };

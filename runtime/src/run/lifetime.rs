@@ -1,4 +1,5 @@
-//! Runs a program from startup to exit.
+//! Runs a program from startup to exit. The program's *work* is the async closure that it passed to
+//! `run_with`.
 
 use std::{
     future::pending,
@@ -23,11 +24,11 @@ use crate::{
 /// Runs the program and its node until the work finishes or a signal arrives, then shuts both down
 /// gracefully.
 pub(super) async fn run_to_exit(
-    read: ParsedArgs,
+    parsed: ParsedArgs,
     logs: Logs,
     work: impl AsyncFnOnce(Program) -> ProgramResult,
 ) -> ExitCode {
-    let ParsedArgs { mut args, settings } = read;
+    let ParsedArgs { mut args, settings } = parsed;
     settings.warn();
     let prepared = async {
         let signals = Signals::listen()?.with_reload()?;
@@ -42,7 +43,8 @@ pub(super) async fn run_to_exit(
     let program = Program::new(StartParams { args, settings, telemetry: exporting.telemetry(), logs });
     let code = Box::pin(supervise(&program, signals, work(program.clone()))).await;
     if code == ExitCode::from(INTERRUPTED) {
-        // Leak the export, because even dropping it would wait for the collector.
+        // After a second signal, exit immediately. Leak the telemetry export, because even dropping it would
+        // wait for the collector.
         std::mem::forget(exporting);
     } else {
         exporting.end().await;
@@ -56,33 +58,33 @@ async fn supervise(
     work: impl Future<Output = ProgramResult>,
 ) -> ExitCode {
     let mut work = pin!(work);
-    let ended = tokio::select! {
+    let work_result = tokio::select! {
         biased;
         () = wait_for_signal(program, &mut signals) => None,
-        ended = &mut work => Some(ended),
+        work_result = &mut work => Some(work_result),
     };
     let opted_in_to_drain = program.end();
-    let (remaining_work, mut code) = match ended {
+    let (remaining_work, mut code) = match work_result {
         None => (Some(work), ExitCode::SUCCESS),
-        Some(ended) => (None, report(ended)),
+        Some(work_result) => (None, report(work_result)),
     };
     let Some(node) = program.node() else { return code };
     if remaining_work.is_none() {
-        signals::announce_end("the program's own work has ended");
+        signals::announce_shutdown("the program's own work has ended");
     }
     let end = async {
         match remaining_work {
             None => node.shutdown().await,
-            Some(work) => code = report(finish(node, work, opted_in_to_drain).await),
+            Some(work) => code = report(drain_with_work(node, work, opted_in_to_drain).await),
         }
     };
-    let shutdown_code = signals::end_or_abort(node, end, &mut signals).await;
+    let shutdown_code = signals::await_shutdown_or_abort(node, end, &mut signals).await;
     if shutdown_code == ExitCode::SUCCESS { code } else { shutdown_code }
 }
 
 /// Drains the node while the work continues. Work that opted in to draining keeps the node in the mesh, up to
 /// the drain timeout.
-async fn finish(
+async fn drain_with_work(
     node: &Node,
     work: Pin<&mut impl Future<Output = ProgramResult>>,
     opted_in_to_drain: bool,
@@ -91,7 +93,7 @@ async fn finish(
     let work = pin!(async {
         let Some(drain_guard) = drain_guard else { return work.await };
         match select(work, pin!(drain_guard.cut())).await {
-            Either::Left((ended, _)) => ended,
+            Either::Left((work_result, _)) => work_result,
             Either::Right(((), _expired)) => {
                 tracing::warn!(target: "qmesh::run", "the program's own work was aborted after the drain timeout");
                 Ok(())
@@ -99,9 +101,9 @@ async fn finish(
         }
     });
     match select(work, pin!(node.shutdown())).await {
-        Either::Left((ended, shutdown)) => {
+        Either::Left((work_result, shutdown)) => {
             shutdown.await;
-            ended
+            work_result
         }
         Either::Right(((), _dropped)) => Ok(()),
     }
@@ -112,7 +114,7 @@ async fn wait_for_signal(program: &Program, signals: &mut Signals) {
     let mut is_reload_pending = false;
     let mut reloader = tokio::select! {
         biased;
-        signal = signals.next_or_reload(|| is_reload_pending = true) => return signals::announce_end(signal),
+        signal = signals.next_or_reload(|| is_reload_pending = true) => return signals::announce_shutdown(signal),
         reloader = program.reloader() => reloader,
     };
     if is_reload_pending {
@@ -122,6 +124,6 @@ async fn wait_for_signal(program: &Program, signals: &mut Signals) {
     signals::work_until_signal(&node, signals, || reloader.reload(), pending()).await;
 }
 
-fn report(ended: ProgramResult) -> ExitCode {
-    ended.map_or_else(|error| problem::report(&*error), |()| ExitCode::SUCCESS)
+fn report(work_result: ProgramResult) -> ExitCode {
+    work_result.map_or_else(|error| problem::report(&*error), |()| ExitCode::SUCCESS)
 }

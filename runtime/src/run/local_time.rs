@@ -71,7 +71,7 @@ mod tests {
     #[test]
     fn the_date_is_shown_unless_it_is_today() {
         let now = u64::try_from(Timestamp::now().as_millisecond()).unwrap();
-        // Near midnight, the day may change in between.
+        // The second condition tolerates a date change at midnight during the test.
         assert!(!second(now).contains(' ') || self::now().starts_with("00:00"), "{}", second(now));
         assert!(second(now - 48 * 3_600_000).contains(' '));
         assert!(second(u64::MAX).contains("19"));

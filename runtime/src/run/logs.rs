@@ -31,16 +31,15 @@ use crate::{
     },
 };
 
-/// The default log filter of a node: warnings and mesh events. mDNS is only one way to find nodes, so a
-/// network without multicast causes no warning.
+/// The default log filter of a node: warnings and mesh events. The mDNS library is silenced, because mDNS is
+/// only one way to find nodes, so a network without multicast deserves no warning.
 pub const OF_A_NODE: &str = "warn,qmesh=info,mdns_sd=off";
 
 /// The log levels, from least to most verbose.
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 
-/// The fields of ordinary events that a terminal does not show: they are long, or only help to
-/// debug qmesh.
-const DETAILS: [&str; 3] = ["addresses", "dialled", "incarnation"];
+/// The fields of info-level events that are hidden on a terminal: they are long, or only help to debug qmesh.
+const HIDDEN_FIELDS: [&str; 3] = ["addresses", "dialled", "incarnation"];
 
 /// The log of this process, whose filter can be replaced.
 #[derive(Clone)]
@@ -61,9 +60,9 @@ pub enum LogFormat {
 /// Prefixes each line with the time of day.
 struct TimeOfDay;
 
-/// Formats ordinary mesh events for a terminal, without their [`DETAILS`].
-struct Brief<E> {
-    /// Writes all other lines.
+/// Formats info-level mesh events for a terminal, without their [`HIDDEN_FIELDS`].
+struct BriefFormat<E> {
+    /// The formatter for all other lines.
     full: E,
     is_terminal: bool,
 }
@@ -86,13 +85,15 @@ pub fn install(filter: &str, format: LogFormat, writer: BoxMakeWriter) -> Logs {
     match format {
         LogFormat::Text => {
             let log = log.compact().with_ansi(terminal::has_colours(&io::stderr())).with_target(false);
-            install_lines(log.with_timer(TimeOfDay).map_event_format(|full| Brief { full, is_terminal }))
+            install_subscriber(
+                log.with_timer(TimeOfDay).map_event_format(|full| BriefFormat { full, is_terminal }),
+            )
         }
-        LogFormat::Json => install_lines(log.json().with_ansi(false)),
+        LogFormat::Json => install_subscriber(log.json().with_ansi(false)),
     }
 }
 
-fn install_lines<N, E>(log: SubscriberBuilder<N, E, EnvFilter, BoxMakeWriter>) -> Logs
+fn install_subscriber<N, E>(log: SubscriberBuilder<N, E, EnvFilter, BoxMakeWriter>) -> Logs
 where
     N: for<'a> FormatFields<'a> + Send + Sync + 'static,
     E: FormatEvent<Registry, N> + Send + Sync + 'static,
@@ -138,9 +139,9 @@ impl fmt::Debug for Logs {
     }
 }
 
-// === impl Brief ===
+// === impl BriefFormat ===
 
-impl<N, E> FormatEvent<Registry, N> for Brief<E>
+impl<N, E> FormatEvent<Registry, N> for BriefFormat<E>
 where
     N: for<'a> FormatFields<'a> + 'static,
     E: FormatEvent<Registry, N>,
@@ -163,7 +164,7 @@ where
         }
         let mut fields = DefaultVisitor::new(writer.by_ref(), true);
         event.record(&mut |field: &Field, value: &dyn fmt::Debug| {
-            if !DETAILS.contains(&field.name()) {
+            if !HIDDEN_FIELDS.contains(&field.name()) {
                 fields.record_debug(field, value);
             }
         });

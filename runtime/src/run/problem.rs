@@ -17,7 +17,7 @@ pub struct ProgramError {
 }
 
 /// The exit code for an invalid flag, variable or file.
-const USAGE: u8 = 2;
+const USAGE_EXIT_CODE: u8 = 2;
 
 impl ProgramError {
     /// Creates an error for a failed operation.
@@ -67,7 +67,7 @@ impl ProgramError {
         self.is_usage
     }
 
-    fn with_start(mut self, error: StartError) -> Self {
+    fn with_start_error(mut self, error: StartError) -> Self {
         self.start = Some(error);
         self
     }
@@ -75,10 +75,10 @@ impl ProgramError {
 
 /// Writes an error to standard error, and returns the exit code of the program.
 pub(super) fn report(error: &(dyn Error + 'static)) -> ExitCode {
-    let known = error.downcast_ref::<ProgramError>();
-    let text = known.map_or_else(|| with_causes(error), ToString::to_string);
+    let program_error = error.downcast_ref::<ProgramError>();
+    let text = program_error.map_or_else(|| with_causes(error), ToString::to_string);
     terminal::say(&format!("{} {}", terminal::alarm("error:"), text.replace('\n', "\n  ")));
-    ExitCode::from(if known.is_some_and(ProgramError::is_usage) { USAGE } else { 1 })
+    ExitCode::from(if program_error.is_some_and(ProgramError::is_usage) { USAGE_EXIT_CODE } else { 1 })
 }
 
 /// Formats an error and its causes, omitting any cause that the message already includes.
@@ -139,7 +139,7 @@ impl From<StartError> for ProgramError {
             ),
             _ => Self::failed(error.to_string()),
         };
-        problem.with_start(error)
+        problem.with_start_error(error)
     }
 }
 

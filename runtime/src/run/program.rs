@@ -44,7 +44,7 @@ struct Inner {
     started: SetOnce<RunningNode>,
     /// Cancelled when shutdown starts.
     end: Arc<Cancel>,
-    /// Whether the work has called `draining`.
+    /// Whether the program's work (the closure passed to `run_with`) has called `draining`.
     opted_in_to_drain: AtomicBool,
 }
 
@@ -112,7 +112,7 @@ impl Program {
         }
         let StartParams { args, telemetry, .. } = &self.0.start;
         let rules = args.authorize.as_deref().map(rules::read).transpose()?;
-        let NodeIdentity { identity, name: certified } = args.identity.of_node()?;
+        let NodeIdentity { identity, name: certificate_name } = args.identity.of_node()?;
         let mut hosting = args.hosting.clone();
         if args.mdns {
             hosting.listen_in_the_network();
@@ -120,10 +120,10 @@ impl Program {
         if let Some(changed) = args.name.as_ref().and_then(names::Name::notice) {
             tracing::warn!(target: "qmesh::run", "{changed}");
         }
-        let chosen = args.name.as_ref().map(|name| name.as_str().to_owned()).or(certified);
+        let chosen_name = args.name.as_ref().map(|name| name.as_str().to_owned()).or(certificate_name);
         let plan = Plan {
-            is_numbered: chosen.is_none(),
-            name: &chosen.unwrap_or_else(program_name),
+            is_numbered: chosen_name.is_none(),
+            name: &chosen_name.unwrap_or_else(program_name),
             identity: &identity,
             data_dir: &args.identity.data_dir.path,
             hosting: &hosting,
@@ -198,15 +198,15 @@ pub(super) fn program_name() -> String {
 
 /// Prints that the node is running, with its addresses.
 fn announce(node: &Node, mesh: &str, console: Option<&str>, args: &NodeArgs) {
-    // With JSON logs, log the text instead of printing it, because their consumer expects no other output in
-    // the stream.
+    // With JSON logs, log the text instead of printing it, because a log collector expects only JSON on
+    // standard error.
     let say = |text: &str| match args.log_format {
         LogFormat::Text => terminal::say(text),
         LogFormat::Json => tracing::info!(target: "qmesh::run", "{text}"),
     };
     let addresses: Vec<_> = node.addresses().iter().map(Address::to_string).collect();
-    let gap = if args.log_format == LogFormat::Text { ",\n  " } else { ", " };
-    say(&format!("node {} is running at {}, in mesh {mesh}", node.name(), addresses.join(gap)));
+    let separator = if args.log_format == LogFormat::Text { ",\n  " } else { ", " };
+    say(&format!("node {} is running at {}, in mesh {mesh}", node.name(), addresses.join(separator)));
     if let Some(console) = console {
         say(&format!("console: {console}"));
     }

@@ -55,7 +55,7 @@ impl Reloader {
         }
     }
 
-    /// Returns human-readable descriptions of the changes.
+    /// Rereads the settings and applies them. Returns human-readable descriptions of the changes.
     fn apply(&mut self) -> Result<Vec<String>, ProgramError> {
         let settings = self.settings.reread()?;
         let args = NodeArgs::from_arg_matches(&settings.matches)
@@ -80,8 +80,10 @@ impl Reloader {
                 _ => Some(format!("{key} is {value} in the settings; restart the program to apply it")),
             });
         }
-        let own = settings.changed_keys(&self.settings);
-        changes.extend(own.iter().map(|key| format!("{key} has changed; restart the program to apply it")));
+        let program_keys = settings.changed_keys(&self.settings);
+        changes.extend(
+            program_keys.iter().map(|key| format!("{key} has changed; restart the program to apply it")),
+        );
         changes.extend(self.renew());
         self.settings = settings;
         Ok(changes)

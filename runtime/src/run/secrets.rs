@@ -3,7 +3,7 @@
 /// The placeholder for a secret.
 const HIDDEN: &str = "(hidden)";
 /// A name that contains one of these words denotes a secret.
-const SECRETS: [&str; 12] = [
+const SECRET_KEYWORDS: [&str; 12] = [
     "password",
     "passwd",
     "passphrase",
@@ -24,7 +24,7 @@ const TOKEN_CHARS_MIN: usize = 20;
 
 /// Redacts the secrets in the value of the setting `key`.
 pub(super) fn hide(key: &str, value: &str) -> String {
-    if names_secret(key) { HIDDEN.to_owned() } else { hide_within(value) }
+    if is_secret_key(key) { HIDDEN.to_owned() } else { hide_within(value) }
 }
 
 /// Redacts passwords in URLs, and in pairs such as `password=x`.
@@ -32,9 +32,9 @@ pub(super) fn hide_within(value: &str) -> String {
     hide_in_pairs(&hide_in_urls(value))
 }
 
-fn names_secret(key: &str) -> bool {
+fn is_secret_key(key: &str) -> bool {
     let key = key.to_lowercase().replace('-', "_");
-    SECRETS.iter().any(|word| key.contains(word))
+    SECRET_KEYWORDS.iter().any(|word| key.contains(word))
 }
 
 fn hide_in_urls(value: &str) -> String {
@@ -46,7 +46,7 @@ fn hide_in_urls(value: &str) -> String {
         // harmless because a scheme contains no `@`.
         let end = part.find(char::is_whitespace).unwrap_or(part.len());
         let (address, rest) = part.split_at(end);
-        match address.rsplit_once('@').and_then(|(user, host)| Some((public_name(user)?, host))) {
+        match address.rsplit_once('@').and_then(|(user, host)| Some((visible_prefix(user)?, host))) {
             Some((name, host)) => redacted.extend([name, HIDDEN, "@", host]),
             None => redacted.push_str(address),
         }
@@ -56,7 +56,7 @@ fn hide_in_urls(value: &str) -> String {
 }
 
 /// The part of the user info (between `://` and `@`) that precedes the secret. `None` if there is no secret.
-fn public_name(user: &str) -> Option<&str> {
+fn visible_prefix(user: &str) -> Option<&str> {
     match user.find([':', '/', '?', '#']) {
         // Everything after the `:` is secret, because a password may also contain `/`, `?` or `#`, although
         // it should not.
@@ -74,7 +74,7 @@ fn hide_in_pairs(value: &str) -> String {
         let name = name.trim_end().rsplit(|c: char| !is_name_char(c)).next().unwrap_or_default();
         redacted.push_str(&rest[..=at]);
         rest = secret;
-        if names_secret(name) && !secret.is_empty() {
+        if is_secret_key(name) && !secret.is_empty() {
             redacted.push_str(HIDDEN);
             rest = &secret[secret_bytes(secret)..];
         }
@@ -84,12 +84,12 @@ fn hide_in_pairs(value: &str) -> String {
 
 /// The length of the secret at the start of a string, up to the next pair or URL.
 fn secret_bytes(text: &str) -> usize {
-    let begins_another = |(at, separator): &(usize, &str)| {
+    let starts_next_value = |(at, separator): &(usize, &str)| {
         let next = text[at + separator.len()..].trim_start();
         let next = next.split(SEPARATORS).next().unwrap_or_default();
         next.contains('=') || next.contains("://")
     };
-    text.match_indices(SEPARATORS).find(begins_another).map_or(text.len(), |(at, _)| at)
+    text.match_indices(SEPARATORS).find(starts_next_value).map_or(text.len(), |(at, _)| at)
 }
 
 #[cfg(test)]

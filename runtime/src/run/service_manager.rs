@@ -10,7 +10,7 @@ use crate::{handle::Node, run::health};
 /// How often to check whether the node is ready.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Notifications per watchdog timeout, chosen so that two may be lost.
-const NOTIFICATIONS: u32 = 3;
+const NOTIFICATIONS_PER_TIMEOUT: u32 = 3;
 
 /// A state to report to the service manager.
 #[derive(Clone, Copy, Debug)]
@@ -21,8 +21,9 @@ pub(super) enum State {
     Alive,
 }
 
-/// Notifies the service manager once the node is ready, and then regularly as long as the node is alive. It
-/// queries the node as an operator would, so that notifications stop if the node is unresponsive.
+/// Notifies the service manager once the node is ready, and then regularly as long as the node is alive. Each
+/// watchdog notification first checks the node's supervision tree, so notifications stop if the node is
+/// broken.
 ///
 /// # Cancel safety
 /// Cancel safe.
@@ -35,7 +36,7 @@ pub(super) async fn keep_notified(node: &Node) -> Infallible {
     }
     notify(State::Ready);
     let Some(watchdog) = watchdog_timeout() else { return pending().await };
-    let mut ticks = interval((watchdog / NOTIFICATIONS).max(Duration::from_millis(1)));
+    let mut ticks = interval((watchdog / NOTIFICATIONS_PER_TIMEOUT).max(Duration::from_millis(1)));
     loop {
         ticks.tick().await;
         if health::is_alive(&node.tree()) {
@@ -95,6 +96,6 @@ const fn watchdog_timeout() -> Option<Duration> {
     None
 }
 
-/// Does nothing.
+/// Does nothing, because this platform has no service manager.
 #[cfg(not(unix))]
 pub(super) const fn notify(_state: State) {}

@@ -23,8 +23,8 @@ use serde::de::DeserializeOwned;
 
 pub use self::setting::{Origin, SETTINGS, Setting};
 use self::{
-    file::{OwnValue, SettingsFile},
-    given::{ExternalValue, with},
+    file::{ProgramValue, SettingsFile},
+    given::{ExternalValue, with_external_values},
 };
 use crate::run::problem::ProgramError;
 
@@ -49,7 +49,7 @@ pub struct Settings {
     pub applied: Vec<Applied>,
     /// The flags of the command, with the values of all sources.
     pub matches: ArgMatches,
-    /// The tables that the program has read.
+    /// The names of the settings file's tables that the program has read with `Program::settings`.
     tables: Arc<Mutex<BTreeSet<String>>>,
 }
 
@@ -88,10 +88,11 @@ impl Settings {
         let Some(active) = ActiveCommand::find(&command, &matches) else {
             return Ok(CommandLine { matches, settings: None });
         };
-        let named = active.matches.get_one::<PathBuf>("config").filter(|path| !path.as_os_str().is_empty());
-        let file = SettingsFile::find(named.map(PathBuf::as_path))?;
+        let config_path =
+            active.matches.get_one::<PathBuf>("config").filter(|path| !path.as_os_str().is_empty());
+        let file = SettingsFile::find(config_path.map(PathBuf::as_path))?;
         let given = active.given(file.as_ref())?;
-        let matches = command.clone().try_get_matches_from(with(&argv, &given))?;
+        let matches = command.clone().try_get_matches_from(with_external_values(&argv, &given))?;
         let Some(active) = ActiveCommand::find(&command, &matches) else {
             return Ok(CommandLine { matches, settings: None });
         };
@@ -122,7 +123,7 @@ impl Settings {
     }
 
     /// The values in the program's tables, by key (`shop.http`), with overrides from the environment.
-    pub(super) fn table_values(&self) -> Vec<OwnValue> {
+    pub(super) fn table_values(&self) -> Vec<ProgramValue> {
         self.file.as_ref().map(SettingsFile::values).unwrap_or_default()
     }
 
@@ -154,7 +155,7 @@ impl Settings {
     /// The keys whose values differ from `before`, in the tables that the program has read.
     pub(super) fn changed_keys(&self, before: &Self) -> BTreeSet<String> {
         let tables = self.tables.lock();
-        let is_read = |own: &OwnValue| tables.iter().any(|table| own.is_in(table));
+        let is_read = |own: &ProgramValue| tables.iter().any(|table| own.is_in(table));
         let values = |settings: &Self| -> BTreeSet<_> {
             let own = settings.table_values().into_iter().filter(is_read);
             own.map(|own| (own.key, own.value)).collect()

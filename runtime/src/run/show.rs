@@ -44,7 +44,7 @@ pub fn print(settings: &Settings, in_json: bool) -> io::Result<()> {
 }
 
 fn rows(settings: &Settings) -> Vec<Row> {
-    let of_node = settings.applied.iter().map(|applied| Row {
+    let node_rows = settings.applied.iter().map(|applied| Row {
         key: applied.setting.key.to_owned(),
         value: applied.value.as_deref().map(secrets::hide_within),
         from: applied.origin.to_string(),
@@ -52,7 +52,7 @@ fn rows(settings: &Settings) -> Vec<Row> {
         variable: Some(applied.setting.variable()),
         restart: Some(!applied.setting.is_live),
     });
-    let of_program = settings.table_values().into_iter().map(|own| Row {
+    let program_rows = settings.table_values().into_iter().map(|own| Row {
         value: Some(secrets::hide(&own.key, &own.value)),
         variable: if let Origin::Variable(name) = &own.origin { Some(name.clone()) } else { None },
         from: own.origin.to_string(),
@@ -60,7 +60,7 @@ fn rows(settings: &Settings) -> Vec<Row> {
         flag: None,
         restart: None,
     });
-    of_node.chain(of_program).collect()
+    node_rows.chain(program_rows).collect()
 }
 
 fn table(rows: &[Row]) -> String {

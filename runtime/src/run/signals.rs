@@ -24,7 +24,7 @@ pub const INTERRUPTED: u8 = 130;
 
 /// A signal that arrives twice within this time counts once: programs such as `timeout` signal the process
 /// and then its whole group.
-const REPEATED_WITHIN: Duration = Duration::from_millis(500);
+const DUPLICATE_WINDOW: Duration = Duration::from_millis(500);
 
 /// Listens for SIGINT, SIGTERM and optionally SIGHUP. On Windows, listens for Ctrl-C, a closed console and
 /// system shutdown.
@@ -61,22 +61,22 @@ pub async fn work_until_signal(
         never = service_manager::keep_notified(node) => match never {},
         never = work => match never {},
     };
-    announce_end(signal);
+    announce_shutdown(signal);
 }
 
 /// Logs that the node is shutting down, and how to stop it immediately.
-pub(super) fn announce_end(signal: &str) {
+pub(super) fn announce_shutdown(signal: &str) {
     service_manager::notify(State::Stopping);
     tracing::info!(target: "qmesh::run", "{signal}: waiting for open calls; press Ctrl-C again to stop now");
 }
 
 /// Shuts a node down gracefully. Another signal stops it immediately.
 pub async fn shut_down(node: &Node, mut signals: Signals) -> ExitCode {
-    end_or_abort(node, node.shutdown(), &mut signals).await
+    await_shutdown_or_abort(node, node.shutdown(), &mut signals).await
 }
 
 /// Waits for a node to shut down. Another signal stops it immediately.
-pub(super) async fn end_or_abort(
+pub(super) async fn await_shutdown_or_abort(
     node: &Node,
     end: impl Future<Output = ()>,
     signals: &mut Signals,
@@ -110,8 +110,8 @@ struct ReceivedSignal {
 
 impl ReceivedSignal {
     /// Whether this is a duplicate of the previous signal.
-    fn repeats(self, last: Option<Self>) -> bool {
-        last.is_some_and(|last| last.signal == self.signal && self.at - last.at < REPEATED_WITHIN)
+    fn is_duplicate_of(self, last: Option<Self>) -> bool {
+        last.is_some_and(|last| last.signal == self.signal && self.at - last.at < DUPLICATE_WINDOW)
     }
 }
 
@@ -124,8 +124,8 @@ impl Signals {
     /// Cancel safe.
     pub async fn next(&mut self) -> &'static str {
         loop {
-            let received = ReceivedSignal { signal: self.any().await, at: Instant::now() };
-            if received.signal != HANGUP && !received.repeats(self.last) {
+            let received = ReceivedSignal { signal: self.next_raw().await, at: Instant::now() };
+            if received.signal != HANGUP && !received.is_duplicate_of(self.last) {
                 self.last = Some(received);
                 return received.signal;
             }
@@ -139,8 +139,8 @@ impl Signals {
     /// Cancel safe.
     pub async fn next_or_reload(&mut self, mut reload: impl FnMut()) -> &'static str {
         loop {
-            match self.any().await {
-                HANGUP if !self.can_hang_up || terminal::is_controlled() => reload(),
+            match self.next_raw().await {
+                HANGUP if !self.can_hang_up || terminal::has_controlling_terminal() => reload(),
                 signal => {
                     self.last = Some(ReceivedSignal { signal, at: Instant::now() });
                     return signal;
@@ -175,7 +175,7 @@ impl Signals {
         Ok(self)
     }
 
-    async fn any(&mut self) -> &'static str {
+    async fn next_raw(&mut self) -> &'static str {
         let hangup = async {
             match &mut self.hangup {
                 Some(hangup) => hangup.recv().await,
@@ -226,7 +226,7 @@ impl Signals {
         Ok(self)
     }
 
-    async fn any(&mut self) -> &'static str {
+    async fn next_raw(&mut self) -> &'static str {
         tokio::select! {
             biased;
             _ = self.interrupt.recv() => "Ctrl-C",
@@ -245,9 +245,9 @@ mod tests {
     fn an_immediately_repeated_signal_counts_once() {
         let first = ReceivedSignal { signal: TERMINATE, at: Instant::now() };
         let after = |signal, millis| ReceivedSignal { signal, at: first.at + Duration::from_millis(millis) };
-        assert!(!first.repeats(None));
-        assert!(after(TERMINATE, 499).repeats(Some(first)));
-        assert!(!after(TERMINATE, 500).repeats(Some(first)));
-        assert!(!after("SIGINT", 1).repeats(Some(first)));
+        assert!(!first.is_duplicate_of(None));
+        assert!(after(TERMINATE, 499).is_duplicate_of(Some(first)));
+        assert!(!after(TERMINATE, 500).is_duplicate_of(Some(first)));
+        assert!(!after("SIGINT", 1).is_duplicate_of(Some(first)));
     }
 }

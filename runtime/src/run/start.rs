@@ -23,9 +23,10 @@ pub(super) struct ParsedArgs {
 /// # Errors
 /// Returns the exit code after printing an error or the requested output.
 pub(super) fn read(add_flags: fn(Command) -> Command) -> Result<ParsedArgs, ExitCode> {
-    let words = env::args_os().map(paths::trimmed).collect();
-    let read = Settings::read(ProgramArgs::definition(add_flags), words).map_err(refuse)?;
-    let args = ProgramArgs::from_arg_matches(&read.matches).map_err(|error| refuse(error.into()))?;
+    let argv = env::args_os().map(paths::trimmed).collect();
+    let read = Settings::read(ProgramArgs::definition(add_flags), argv).map_err(report_parse_error)?;
+    let args =
+        ProgramArgs::from_arg_matches(&read.matches).map_err(|error| report_parse_error(error.into()))?;
     let settings = read.settings.expect("each program has settings");
     let Some(ProgramCommand::Config { action: ConfigAction::Show { output } }) = args.command else {
         return Ok(ParsedArgs { args: args.node, settings });
@@ -36,7 +37,7 @@ pub(super) fn read(add_flags: fn(Command) -> Command) -> Result<ParsedArgs, Exit
     })
 }
 
-fn refuse(refused: Refused) -> ExitCode {
+fn report_parse_error(refused: Refused) -> ExitCode {
     match refused {
         Refused::Settings(error) => problem::report(&error),
         Refused::Words(error) => {

@@ -36,18 +36,19 @@ pub fn is_drawn_on(stream: &impl IsTerminal) -> bool {
 /// ignored (as under `nohup`).
 #[cfg(unix)]
 pub(super) fn can_hang_up() -> bool {
-    is_controlled() && !ignores_hangups()
+    has_controlling_terminal() && !ignores_hangups()
 }
 
 /// Whether this process has a controlling terminal. It has none after the terminal was closed.
-pub(super) fn is_controlled() -> bool {
+pub(super) fn has_controlling_terminal() -> bool {
     fs::File::open("/dev/tty").is_ok()
 }
 
 /// Returns `true` if this process ignores SIGHUP, as it does under `nohup`.
 ///
-/// Reading the disposition needs `unsafe`, or `/proc`, which macOS lacks. A child inherits an ignored
-/// signal, so this checks whether a shell survives its own SIGHUP.
+/// Reading the signal's disposition would need `unsafe`, or `/proc`, which macOS lacks. Instead, this spawns
+/// a shell that sends itself SIGHUP. A child inherits an ignored signal, so the shell survives only if this
+/// process ignores SIGHUP.
 #[cfg(unix)]
 fn ignores_hangups() -> bool {
     let probe = std::process::Command::new("/bin/sh").args(["-c", "kill -HUP $$"]).env_clear().output();

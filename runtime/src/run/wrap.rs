@@ -8,7 +8,7 @@ use crate::run::terminal;
 
 const ESCAPE: char = '\u{1b}';
 
-/// A log whose lines fit the terminal that shows standard error.
+/// A log writer that wraps its lines to fit the terminal that shows standard error.
 pub(super) struct WrappedLog(pub(super) BoxMakeWriter);
 
 /// A writer that wraps lines at the terminal's width.
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_broken_between_fields_where_the_terminal_ends() {
+    fn a_log_line_wraps_between_fields_at_the_terminal_width() {
         let line = "INFO joined node=a peer=b\n";
         for (width, shown) in [(Some(24), "INFO joined node=a\n  peer=b\n"), (Some(25), line), (None, line)] {
             let mut log = Wrapped { terminal: Vec::<u8>::new(), width };
@@ -138,14 +138,14 @@ mod tests {
     }
 
     #[test]
-    fn an_indent_is_found_behind_a_colour() {
+    fn the_indent_is_measured_after_a_colour_code() {
         for (text, spaces) in [("one", 0), ("\n  one", 2), ("\u{1b}[2m    one\u{1b}[0m", 4), ("", 0)] {
             assert_eq!(indent(text), spaces, "{text:?}");
         }
     }
 
     #[test]
-    fn a_command_stays_whole_if_it_fits() {
+    fn a_command_in_backticks_is_not_split_if_it_fits() {
         assert_eq!(wrap("start one: `qmesh dev` here", 0, Some(20)), "start one:\n`qmesh dev` here");
         assert_eq!(wrap("see `qmesh events` or `ls`", 0, Some(10)), "see `qmesh\nevents` or\n`ls`");
         assert_eq!(wrap("a ` b c", 0, Some(5)), "a ` b\nc");

@@ -38,11 +38,11 @@ use crate::{
 pub(crate) struct RecordedCall {
     span: Option<Box<Span>>,
     measured: Option<(Instant, Arc<CallMetrics>, usize)>,
-    /// Set while a client is watching the call.
-    called: Option<Arc<WatchedCall>>,
+    /// Set while a control client is watching the node's calls.
+    watched_call: Option<Arc<WatchedCall>>,
 }
 
-/// An attempt that is recorded.
+/// The span of one attempt of a recorded call.
 pub(crate) struct Attempt(Span);
 
 /// Whether a call has a reply, which determines its span kind.
@@ -77,11 +77,11 @@ impl CallShape {
         if method.one_way { Self::Send } else { Self::Call }
     }
 
-    /// The span kind of the calling and of the serving side.
+    /// Returns the span kind for the serving side if `is_served`, and otherwise for the calling side.
     ///
-    /// A one-way send has no client span, because a client span implies waiting for a reply. The service's
-    /// span starts after the sender's span has ended, which tools would misread as clock skew, and the gap as
-    /// network time.
+    /// A one-way send uses producer and consumer spans, because a client span implies waiting for a reply.
+    /// The service's span starts after the sender's span has ended. Under a client span, tools would misread
+    /// that as clock skew, and the gap as network time.
     pub(crate) const fn kind(self, is_served: bool) -> SpanKind {
         match (self, is_served) {
             (Self::Call, false) => SpanKind::Client,
@@ -127,8 +127,8 @@ pub(crate) fn begin(
         metrics.totals().start();
         (Instant::now(), Arc::clone(metrics), number)
     });
-    let is_on = span.is_some() || measured.is_some();
-    CallTrace { trace, recorded: is_on.then(|| RecordedCall { span, measured, called: None }) }
+    let is_recorded = span.is_some() || measured.is_some();
+    CallTrace { trace, recorded: is_recorded.then(|| RecordedCall { span, measured, watched_call: None }) }
 }
 
 /// Like [`begin`], for a call that this node makes on behalf of another caller.
@@ -163,10 +163,10 @@ pub(crate) fn decide_sampling(
     let starts_sampled = is_undecided && tracer.samples();
     let is_sampled = || context.span().span_context().is_sampled();
     let is_exported = tracer.exports() && (starts_sampled || is_sampled());
-    let is_kept =
+    let is_retained =
         || kept.is_some() || keeping == KeepDecision::Begins || TracePosition::sampled(context).is_some();
     let below = |context| SpanParent { context, kept };
-    if is_exported || (tracer.recorder().is_some() && is_kept()) {
+    if is_exported || (tracer.recorder().is_some() && is_retained()) {
         let context = if starts_sampled {
             context.with_value(Decided)
         } else if is_undecided && tracer.exports() {
@@ -198,12 +198,13 @@ fn begin_span(
     if inherited::traced() == Traced::Unsampled && keeping != KeepDecision::Begins {
         return CallSpan { trace: Trace::Unsampled, span: None };
     }
-    let verdict = Context::map_current(|current| {
-        // A trace that is retained from here on reuses the id that it already has elsewhere.
-        let known = || TracePosition::of_span(current).filter(|_| keeping == KeepDecision::Begins);
-        decide_sampling(tracer, current, current.get().copied().or_else(known), keeping)
+    let decision = Context::map_current(|current| {
+        // If retention starts with this call, reuse the trace id of the current OpenTelemetry span, so that
+        // the trace has the same id everywhere.
+        let current_position = || TracePosition::of_span(current).filter(|_| keeping == KeepDecision::Begins);
+        decide_sampling(tracer, current, current.get().copied().or_else(current_position), keeping)
     });
-    match verdict {
+    match decision {
         TraceDecision::Inherited => CallSpan { trace: Trace::inherited(), span: None },
         TraceDecision::Unsampled => CallSpan { trace: Trace::Unsampled, span: None },
         TraceDecision::Unrecorded(below) => CallSpan { trace: Trace::of(below, None), span: None },
@@ -219,11 +220,11 @@ fn begin_span(
 }
 
 impl RecordedCall {
-    /// Adds live monitoring to a call, if a client is watching.
-    pub(crate) fn watched(recorded: Option<Self>, called: Option<Arc<WatchedCall>>) -> Option<Self> {
-        let Some(called) = called else { return recorded };
-        let mut recorded = recorded.unwrap_or(Self { span: None, measured: None, called: None });
-        recorded.called = Some(called);
+    /// Adds live monitoring to a call, if a control client is watching.
+    pub(crate) fn watched(recorded: Option<Self>, watched_call: Option<Arc<WatchedCall>>) -> Option<Self> {
+        let Some(watched_call) = watched_call else { return recorded };
+        let mut recorded = recorded.unwrap_or(Self { span: None, measured: None, watched_call: None });
+        recorded.watched_call = Some(watched_call);
         Some(recorded)
     }
 
@@ -251,8 +252,8 @@ impl RecordedCall {
             let recorded_status = status.unwrap_or_else(|failure| Status::Failed(failure.reason()));
             side.took(method, recorded_status, since.elapsed());
         }
-        if let Some(called) = self.called.take() {
-            called.end(status.unwrap_or_else(|failure| Status::Failed(failure.reason())), status.err());
+        if let Some(watched_call) = self.watched_call.take() {
+            watched_call.end(status.unwrap_or_else(|failure| Status::Failed(failure.reason())), status.err());
         }
         let Some(mut span) = self.span.take() else { return };
         match status {
@@ -303,7 +304,7 @@ impl Drop for RecordedCall {
 }
 
 impl Drop for Attempt {
-    /// This has no effect on a span that has already ended.
+    /// Records a cancellation, unless the span has already ended.
     fn drop(&mut self) {
         self.0.end(Status::Failed(Reason::Cancelled), Moment::now());
     }

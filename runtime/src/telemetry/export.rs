@@ -53,7 +53,7 @@ use variables::Variables;
 /// unsupported value is not an error: it is ignored and listed by [`ignored`](Self::ignored).
 ///
 /// All telemetry identifies its sender with `service.name`, `service.version`, and a random UUID as
-/// `service.instance.id`, which differs for each `Export`. `qmesh.node` distinguishes the nodes of one
+/// `service.instance_uuid.id`, which differs for each `Export`. `qmesh.node` distinguishes the nodes of one
 /// process. Logs are not exported; use `tracing`.
 #[derive(Clone)]
 #[must_use = "buffered telemetry is lost unless `shutdown` is called"]
@@ -143,22 +143,25 @@ impl Export {
 
     fn begin(program: ProgramInfo<'_>, mut variables: Variables) -> Result<Self, ExportError> {
         variables.check_propagators();
-        let is_on = !variables.is_disabled();
-        let traces = is_on.then(|| variables.target("TRACES")).flatten();
-        let pushed = is_on.then(|| variables.target("METRICS")).flatten();
+        let is_enabled = !variables.is_disabled();
+        let traces = is_enabled.then(|| variables.target("TRACES")).flatten();
+        let pushed = is_enabled.then(|| variables.target("METRICS")).flatten();
         let resource = program.resource(variables.service_name());
         let metrics = variables.are_scraped().then(Metrics::new);
-        let scraped = metrics.as_ref().map(Metrics::register_reader).transpose().map_err(exporter)?;
+        let scraped = metrics.as_ref().map(Metrics::register_reader).transpose().map_err(exporter_error)?;
         let mut export = Self { traces: None, meters: None, metrics, ignored: Vec::new() };
-        let sender =
-            (traces.is_some() || pushed.is_some()).then(ExportThread::start).transpose().map_err(exporter)?;
+        let sender = (traces.is_some() || pushed.is_some())
+            .then(ExportThread::start)
+            .transpose()
+            .map_err(exporter_error)?;
         if let Some((target, sender)) = traces.zip(sender.as_ref()) {
             let (sampling, batches) = (variables.sampling(), variables.batches());
             let batches = BatchConfigBuilder::default()
                 .with_max_queue_size(batches.queue)
                 .with_max_export_batch_size(batches.batch)
                 .with_scheduled_delay(batches.delay);
-            let spans = BatchSpanProcessor::new(sender.spans(target).map_err(exporter)?, batches.build());
+            let spans =
+                BatchSpanProcessor::new(sender.spans(target).map_err(exporter_error)?, batches.build());
             let provider = SdkTracerProvider::builder()
                 .with_resource(resource.clone())
                 .with_sampler(NodeSampler(Sampler::ParentBased(Box::new(sampler(sampling)))))
@@ -168,7 +171,7 @@ impl Export {
         if pushed.is_some() || scraped.is_some() {
             let mut provider = SdkMeterProvider::builder().with_resource(resource);
             if let Some((target, sender)) = pushed.zip(sender.as_ref()) {
-                let pushed = PeriodicReader::builder(sender.metrics(target).map_err(exporter)?);
+                let pushed = PeriodicReader::builder(sender.metrics(target).map_err(exporter_error)?);
                 provider = provider.with_reader(pushed.with_interval(variables.interval()).build());
             }
             if let Some(scraped) = scraped {
@@ -249,7 +252,7 @@ impl ProgramInfo<'_> {
             .with_attributes(self.version.map(|version| KeyValue::new("service.version", version.to_owned())))
             .with_attribute(KeyValue::new(
                 "service.instance.id",
-                instance([Random::default().next(), Random::default().next()]),
+                instance_uuid([Random::default().next(), Random::default().next()]),
             ))
             .with_attributes(from_env)
             .with_attributes(service_name.map(|name| KeyValue::new("service.name", name)))
@@ -257,8 +260,9 @@ impl ProgramInfo<'_> {
     }
 }
 
-/// A random UUID (version 4 of RFC 9562), which the conventions recommend for an instance id.
-fn instance([high, low]: [u64; 2]) -> String {
+/// Formats random bits as a UUID (version 4 of RFC 9562), which OpenTelemetry's conventions recommend for an
+/// instance id.
+fn instance_uuid([high, low]: [u64; 2]) -> String {
     let (high, low) = ((high & !0xF000) | 0x4000, (low & !(0b11 << 62)) | (0b10 << 62));
     let id = format!("{high:016x}{low:016x}");
     [&id[..8], &id[8..12], &id[12..16], &id[16..20], &id[20..]].join("-")
@@ -271,7 +275,7 @@ fn shutdown_result(ended: OTelSdkResult) -> Result<(), ExportError> {
     }
 }
 
-fn exporter(error: impl fmt::Display) -> ExportError {
+fn exporter_error(error: impl fmt::Display) -> ExportError {
     ExportError::Exporter(error.to_string())
 }
 

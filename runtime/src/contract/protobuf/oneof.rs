@@ -11,8 +11,8 @@ use serde::{
     },
 };
 
-/// Visits the option, and then the enum `T` in it.
-struct Oneof<T>(PhantomData<T>);
+/// A visitor for `Option<T>`, where `T` is the enum generated for a `oneof`.
+struct OneofVisitor<T>(PhantomData<T>);
 
 /// The identifier of a choice, as the codec encodes it.
 enum ChoiceName {
@@ -22,7 +22,8 @@ enum ChoiceName {
 
 struct ChoiceNameVisitor;
 
-/// A choice whose name has been read. Its value remains here if the enum has no such variant.
+/// A choice (a field of the `oneof`) whose name has been read. If the enum has no such variant, `value` is
+/// left in place so that it can be skipped.
 struct Choice<'a, V> {
     name: ChoiceName,
     value: &'a mut Option<V>,
@@ -35,12 +36,12 @@ struct Choice<'a, V> {
 pub fn read_oneof<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<T>, D::Error> {
-    deserializer.deserialize_option(Oneof(PhantomData))
+    deserializer.deserialize_option(OneofVisitor(PhantomData))
 }
 
-// === impl Oneof ===
+// === impl OneofVisitor ===
 
-impl<'de, T: Deserialize<'de>> Visitor<'de> for Oneof<T> {
+impl<'de, T: Deserialize<'de>> Visitor<'de> for OneofVisitor<T> {
     type Value = Option<T>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -41,7 +41,8 @@ impl ControlClient {
     /// had such an entry, or its failure.
     ///
     /// # Errors
-    /// [`ControlError::NoAnswer`], also from an older node that forgets dead nodes automatically.
+    /// [`ControlError::NoAnswer`], which is also returned if the node runs an older version that removes dead
+    /// nodes automatically.
     pub async fn forget(
         &mut self,
         name: &str,
@@ -59,7 +60,7 @@ impl ControlClient {
     /// [`ControlError::NoAnswer`].
     pub async fn about(&mut self) -> Result<About, ControlError> {
         let answer = self.ask(&Query::About, REPLY_TIMEOUT).await?;
-        self.extract(answer, about)?.map_err(|failure| self.failed(&failure))
+        self.extract(answer, about)?.map_err(|failure| self.no_answer_error(&failure))
     }
 
     /// Returns each node's status report or failure, by node name.
@@ -84,7 +85,7 @@ impl ControlClient {
         let after_of = BTreeMap::new();
         let query = Query::Events { after, after_of, max, wait_ms: millis(reply_timeout) };
         let answer = self.ask(&query, reply_timeout.saturating_add(REPLY_TIMEOUT)).await?;
-        self.extract(answer, events)?.map_err(|failure| self.failed(&failure))
+        self.extract(answer, events)?.map_err(|failure| self.no_answer_error(&failure))
     }
 
     /// Returns each node's events or failure, by node name. A node returns up to `max` events after its
@@ -106,22 +107,24 @@ impl ControlClient {
     /// [`Authority::read_revocations`](crate::Authority::read_revocations).
     ///
     /// # Errors
-    /// [`ControlError::NoAnswer`], also from an older node without support for revocation lists.
+    /// [`ControlError::NoAnswer`], which is also returned if the node's version does not support revocation
+    /// lists.
     pub async fn revocations(&mut self) -> Result<Vec<String>, ControlError> {
         let answer = self.ask(&Query::Revocations, REPLY_TIMEOUT).await?;
-        self.extract(answer, revocations)?.map_err(|failure| self.failed(&failure))
+        self.extract(answer, revocations)?.map_err(|failure| self.no_answer_error(&failure))
     }
 
     /// Sends the node a new certificate revocation list. The node verifies it and distributes it to the mesh.
     ///
     /// # Errors
-    /// [`ControlError::NoAnswer`], also from an older node without support for revocation lists.
+    /// [`ControlError::NoAnswer`], which is also returned if the node's version does not support revocation
+    /// lists.
     pub async fn revoke(&mut self, list: &RevocationList) -> Result<(), ControlError> {
         let answer = self.ask(&Query::Revoke { list: list.text().to_owned() }, REPLY_TIMEOUT).await?;
-        self.extract(answer, revocations)?.map(drop).map_err(|failure| self.failed(&failure))
+        self.extract(answer, revocations)?.map(drop).map_err(|failure| self.no_answer_error(&failure))
     }
 
-    fn failed(&self, failure: &Failure) -> ControlError {
+    fn no_answer_error(&self, failure: &Failure) -> ControlError {
         ControlError::NoAnswer(self.node().to_owned(), failure.to_string())
     }
 }
@@ -159,7 +162,7 @@ impl Source for ControlClient {
     async fn ask_all(&mut self, query: Query) -> Result<BTreeMap<String, Answer>, ControlError> {
         Ok(match self.ask_node(Query::Everywhere { query: Box::new(query) }).await? {
             Answer::Everywhere(answers) => answers,
-            own => BTreeMap::from([(self.node().to_owned(), own)]),
+            single_answer => BTreeMap::from([(self.node().to_owned(), single_answer)]),
         })
     }
 }

@@ -61,7 +61,7 @@ impl ControlClient {
         upload: Option<Receiver<Value>>,
         times: StreamTimes,
     ) -> Result<StreamAnswer, DynamicError> {
-        self.call_with_streams_of(method, arguments, upload, times).await
+        self.call_with_streams_generic(method, arguments, upload, times).await
     }
 
     /// Like [`call_with_streams`](Self::call_with_streams), but with JSON strings, so that numbers lose no
@@ -79,10 +79,10 @@ impl ControlClient {
         upload: Option<Receiver<Json>>,
         times: StreamTimes,
     ) -> Result<StreamAnswer<Json>, DynamicError<Json>> {
-        self.call_with_streams_of(method, arguments, upload, times).await
+        self.call_with_streams_generic(method, arguments, upload, times).await
     }
 
-    async fn call_with_streams_of<T: Serialize + DeserializeOwned + Send + 'static>(
+    async fn call_with_streams_generic<T: Serialize + DeserializeOwned + Send + 'static>(
         &self,
         method: &MethodInfo,
         arguments: &T,
@@ -92,11 +92,11 @@ impl ControlClient {
         let target = MethodName { service: &method.service, method: &method.name };
         let CallTrace { trace, recorded } = self.begin(target);
         let head = Head::USUAL.traced(trace);
-        let called = self.start(method, &head, arguments, upload, times).await;
+        let result_or_failure = self.start(method, &head, arguments, upload, times).await;
         if let Some(recorded) = recorded {
-            recorded.end(&called.as_ref().map(Result::as_ref).map_err(Failure::clone));
+            recorded.end(&result_or_failure.as_ref().map(Result::as_ref).map_err(Failure::clone));
         }
-        match called {
+        match result_or_failure {
             Ok(answer) => answer.map_err(CallError::Service),
             Err(failure) => Err(CallError::Failed(failure.of(&method.service, &method.name))),
         }
@@ -157,7 +157,8 @@ impl ControlClient {
     }
 }
 
-/// Awaits `awaited` while polling `running`, which produces its result.
+/// Awaits `awaited` while also polling `running`, the future that drives the call. Without that polling,
+/// `awaited` would never complete.
 async fn while_running<T>(running: &mut BoxFuture<'static, ()>, awaited: impl Future<Output = T>) -> T {
     tokio::pin!(awaited);
     tokio::select! {
@@ -165,28 +166,29 @@ async fn while_running<T>(running: &mut BoxFuture<'static, ()>, awaited: impl Fu
         done = &mut awaited => return done,
         () = &mut *running => {}
     }
-    // `running` has finished and delivered its result. Replace it, so that it is not polled again.
+    // `running` has finished, so `awaited` has its result. Replace `running`, because a finished future must
+    // not be polled again.
     *running = Box::pin(std::future::ready(()));
     awaited.await
 }
 
-/// Returns a stream of the received items that also drives the call when polled. It lasts until the call ends
-/// or the idle timeout expires.
+/// Returns a stream of the received items that also drives the call when polled. The stream ends when the
+/// call ends, and fails when the idle timeout expires.
 fn driving_stream<T: Send + 'static>(
     mut running: BoxFuture<'static, ()>,
     mut items: Receiver<T>,
     idle: Option<IdleClock>,
 ) -> Receiver<T> {
     let mut idle_timeout = idle.clone().map(|idle| async move { idle.expired().await }.boxed());
-    let (mut over, mut is_waiting) = (false, false);
+    let (mut is_call_finished, mut is_waiting) = (false, false);
     Receiver::from_stream(stream::poll_fn(move |cx| {
         if !std::mem::replace(&mut is_waiting, true) {
             idle.as_ref().inspect(|idle| idle.moved());
         }
-        over = over || running.as_mut().poll(cx).is_ready();
+        is_call_finished = is_call_finished || running.as_mut().poll(cx).is_ready();
         let next = items.poll_recv(cx);
         // No item is ready, or the download has ended while the upload continues.
-        if next.is_pending() || (matches!(next, Poll::Ready(Ok(None))) && !over) {
+        if next.is_pending() || (matches!(next, Poll::Ready(Ok(None))) && !is_call_finished) {
             let Some(idle_timeout) = &mut idle_timeout else { return Poll::Pending };
             let failure = ready!(idle_timeout.as_mut().poll(cx));
             running = Box::pin(std::future::ready(()));

@@ -29,7 +29,7 @@ fn load(service: &str, capacity: u64, held_up: bool) -> ServiceLoad {
 }
 
 /// Returns each cycle as `a@n > b@m`, with the number of calls that it blocks.
-fn found(nodes: &[Traffic]) -> Vec<(String, u64)> {
+fn cycles_in(nodes: &[Traffic]) -> Vec<(String, u64)> {
     let cycles = deadlocks(nodes).into_iter().map(|deadlock| {
         let members: Vec<_> =
             deadlock.circle.iter().map(|(node, waiting)| format!("{}@{node}", waiting.from)).collect();
@@ -40,14 +40,14 @@ fn found(nodes: &[Traffic]) -> Vec<(String, u64)> {
 
 #[test]
 fn a_service_that_calls_itself_from_an_exclusive_handler_waits_for_ever() {
-    assert_eq!(found(&[node("n", &["a! > a@n"])]), [("a@n".to_owned(), 0)]);
-    assert_eq!(found(&[node("n", &["a! > a@elsewhere"])]), [], "another endpoint is another actor");
+    assert_eq!(cycles_in(&[node("n", &["a! > a@n"])]), [("a@n".to_owned(), 0)]);
+    assert_eq!(cycles_in(&[node("n", &["a! > a@elsewhere"])]), [], "another endpoint is another actor");
 }
 
 #[test]
 fn two_services_of_two_nodes_wait_for_each_other() {
     let nodes = [node("n", &["a! > b@m"]), node("m", &["b! > a@n"])];
-    assert_eq!(found(&nodes), [("a@n > b@m".to_owned(), 0)]);
+    assert_eq!(cycles_in(&nodes), [("a@n > b@m".to_owned(), 0)]);
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn three_services_wait_in_a_cycle_and_block_others() {
         node("k", &["c! > a@n", "c > a@elsewhere"]),
     ];
     assert_eq!(
-        found(&nodes),
+        cycles_in(&nodes),
         [("a@n > b@m > c@k".to_owned(), 1)],
         "`e` is not blocked, because the handler of `d` is not exclusive"
     );
@@ -67,15 +67,15 @@ fn three_services_wait_in_a_cycle_and_block_others() {
 #[test]
 fn disjoint_cycles_are_reported_separately() {
     let nodes = [node("n", &["a! > b@n", "b! > a@n", "c! > c@n"])];
-    assert_eq!(found(&nodes), [("a@n > b@n".to_owned(), 0), ("c@n".to_owned(), 0)]);
+    assert_eq!(cycles_in(&nodes), [("a@n > b@n".to_owned(), 0), ("c@n".to_owned(), 0)]);
 }
 
 #[test]
 fn a_non_exclusive_handler_is_not_a_deadlock() {
     let nodes = [node("n", &["a! > b@m"]), node("m", &["b > a@n"])];
-    assert_eq!(found(&nodes), [], "`b` can serve the call from `a` concurrently");
+    assert_eq!(cycles_in(&nodes), [], "`b` can serve the call from `a` concurrently");
     let nodes = [node("n", &["a > b@m"]), node("m", &["b > a@n"])];
-    assert_eq!(found(&nodes), []);
+    assert_eq!(cycles_in(&nodes), []);
 }
 
 #[test]
@@ -84,33 +84,33 @@ fn the_handler_that_serves_the_awaited_call_need_not_be_exclusive() {
     for node in &mut nodes {
         node.waiting[0].trace = Some("7".to_owned());
     }
-    assert_eq!(found(&nodes), [("a@n > b@m".to_owned(), 0)]);
+    assert_eq!(cycles_in(&nodes), [("a@n > b@m".to_owned(), 0)]);
     nodes[1].waiting[0].handler = "other".to_owned();
-    assert_eq!(found(&nodes), [], "the waiting handler serves another method");
+    assert_eq!(cycles_in(&nodes), [], "the waiting handler serves another method");
 }
 
 #[test]
 fn a_full_service_blocks_calls_once_all_its_handlers_wait() {
     let mut nodes = [node("n", &["a! > b@m"]), node("m", &["b > a@n", "b > a@n"])];
     nodes[1].services = vec![load("b", 2, false)];
-    assert_eq!(found(&nodes), [("a@n > b@m".to_owned(), 1)]);
+    assert_eq!(cycles_in(&nodes), [("a@n > b@m".to_owned(), 1)]);
     nodes[1].services = vec![load("b", 3, false)];
-    assert_eq!(found(&nodes), [], "the third slot is free");
+    assert_eq!(cycles_in(&nodes), [], "the third slot is free");
     nodes[1].services = vec![load("b", 2, false)];
     nodes[1].waiting[1].handler_id = nodes[1].waiting[0].handler_id;
-    assert_eq!(found(&nodes), [], "one handler may make two calls at once");
+    assert_eq!(cycles_in(&nodes), [], "one handler may make two calls at once");
 }
 
 #[test]
 fn shared_handlers_block_all_calls_once_an_exclusive_call_is_queued() {
     let mut nodes = [node("n", &["a! > b@m"]), node("m", &["b > a@n"])];
     nodes[1].services = vec![load("b", 1024, true)];
-    assert_eq!(found(&nodes), [("a@n > b@m".to_owned(), 0)]);
+    assert_eq!(cycles_in(&nodes), [("a@n > b@m".to_owned(), 0)]);
 }
 
 #[test]
 fn recent_waits_are_ignored() {
     let mut nodes = [node("n", &["a! > b@m"]), node("m", &["b! > a@n"])];
     nodes[1].waiting[0].for_ms = WAITED_MS_MIN - 1;
-    assert_eq!(found(&nodes), []);
+    assert_eq!(cycles_in(&nodes), []);
 }

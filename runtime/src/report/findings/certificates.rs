@@ -9,8 +9,8 @@ pub(super) const DAY: u64 = 24 * 60 * 60;
 /// a new certificate for every node.
 const CERTIFICATE_DAYS: Thresholds = Thresholds { warning: 14, error: 3 };
 const AUTHORITY_DAYS: Thresholds = Thresholds { warning: 30, error: 7 };
-/// Days before expiry at which an intermediate CA is reported. It issues shorter-lived certificates in its
-/// last 90 days.
+/// Days before expiry at which an intermediate CA is reported. In its last 90 days, the certificates that it
+/// issues get shorter lifetimes, because they cannot outlive it.
 const ISSUER_DAYS: Thresholds = Thresholds { warning: 90, error: 14 };
 /// Days before expiry at which certificates are reported if no node can renew them. They should have been
 /// renewed by then.
@@ -44,7 +44,8 @@ pub(super) fn certificates(mesh_reports: &MeshReports) -> Vec<Finding> {
     found
 }
 
-/// The expiry of a node's or a CA's certificate, as Unix time in seconds.
+/// The expiry of a node's or a CA's certificate. `about` is the subject of the finding, and the times are
+/// Unix times in seconds.
 struct Expiry<'a> {
     about: &'a str,
     now: u64,

@@ -121,10 +121,15 @@ fn instance_findings(report: &MailboxReport) -> Vec<Finding> {
 
 fn store_mismatch(reports: &[MailboxReport]) -> Option<Finding> {
     let mut sharing = reports.iter().filter(|report| report.is_shared == Some(true));
-    let (node, what) = if let Some(own) = reports.iter().find(|report| report.is_shared == Some(false)) {
+    let (node, what) = if let Some(with_file) = reports.iter().find(|report| report.is_shared == Some(false))
+    {
         (
-            &own.node,
-            format!("{} keeps mailboxes in a file and {} in a database", own.node, sharing.next()?.node),
+            &with_file.node,
+            format!(
+                "{} keeps mailboxes in a file and {} in a database",
+                with_file.node,
+                sharing.next()?.node
+            ),
         )
     } else {
         let first = sharing.find(|report| report.store.is_some())?;

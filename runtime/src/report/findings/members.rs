@@ -21,12 +21,12 @@ pub(super) fn silent(mesh_reports: &MeshReports) -> Vec<Finding> {
     mesh_reports.silent.iter().filter(|(node, _)| !mesh_reports.is_draining(node)).map(finding).collect()
 }
 
-/// Finds dead nodes that no other node has seen since.
+/// Finds dead nodes that are not listed as live by any node.
 pub(super) fn gone(mesh_reports: &MeshReports) -> Vec<Finding> {
-    let living: BTreeSet<_> = mesh_reports.by_node.values().flat_map(|about| &about.knows).collect();
+    let live: BTreeSet<_> = mesh_reports.by_node.values().flat_map(|about| &about.knows).collect();
     let mut dead: BTreeMap<&str, &NodeInfo> = BTreeMap::new();
     for about in mesh_reports.by_node.values().filter(|about| about.reason_shut_out().is_none()) {
-        for node in about.gone.iter().filter(|node| !living.contains(&node.name)) {
+        for node in about.gone.iter().filter(|node| !live.contains(&node.name)) {
             let known = dead.entry(&node.name).or_insert(node);
             if (node.incarnation, node.gone_ms) > (known.incarnation, known.gone_ms) {
                 *known = node;
@@ -81,10 +81,10 @@ pub(super) fn shut_out(mesh_reports: &MeshReports) -> Vec<Finding> {
 
 /// Finds nodes that are rejected repeatedly, each with all nodes that reject it.
 pub(super) fn refused(mesh_reports: &MeshReports) -> Vec<Finding> {
-    let mut all: BTreeMap<&str, (BTreeSet<&str>, &RefusedInfo)> = BTreeMap::new();
+    let mut grouped: BTreeMap<&str, (BTreeSet<&str>, &RefusedInfo)> = BTreeMap::new();
     for (node, about) in &mesh_reports.by_node {
         for refused in &about.refused {
-            all.entry(&refused.address).or_insert_with(|| (BTreeSet::new(), refused)).0.insert(node);
+            grouped.entry(&refused.address).or_insert_with(|| (BTreeSet::new(), refused)).0.insert(node);
         }
     }
     let finding = |(address, (by, refused)): (&str, (BTreeSet<&str>, &RefusedInfo))| {
@@ -101,7 +101,7 @@ pub(super) fn refused(mesh_reports: &MeshReports) -> Vec<Finding> {
         let advice = "fix the reason on that node, for example its clock or its certificate; it keeps trying";
         warning("refused", address, what, advice)
     };
-    all.into_iter().map(finding).collect()
+    grouped.into_iter().map(finding).collect()
 }
 
 pub(super) fn clocks(mesh_reports: &MeshReports) -> Vec<Finding> {
@@ -114,8 +114,9 @@ pub(super) fn clocks(mesh_reports: &MeshReports) -> Vec<Finding> {
         if skew < SKEW_MS_MIN {
             continue;
         }
-        let which = if about.unix_ms > median { "ahead of" } else { "behind" };
-        let what = format!("the clock of {node} is {} {which} the clocks of most nodes", duration_ms(skew));
+        let direction = if about.unix_ms > median { "ahead of" } else { "behind" };
+        let what =
+            format!("the clock of {node} is {} {direction} the clocks of most nodes", duration_ms(skew));
         let advice = "set the clock, for example by NTP: certificates are checked against it, and events carry its time";
         let finding = warning("clock", node, what, advice);
         found.push(if skew >= SKEW_MS_ERROR { finding.error() } else { finding });
@@ -155,17 +156,17 @@ pub(super) fn duplicate_names(mesh_reports: &MeshReports) -> Vec<Finding> {
 }
 
 pub(super) fn versions(mesh_reports: &MeshReports) -> Vec<Finding> {
-    let mut all: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    let mut grouped: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for (node, about) in &mesh_reports.by_node {
         let version_label = format!("{} ({})", about.version, about.protocols.join(", "));
-        all.entry(version_label).or_default().push(node);
+        grouped.entry(version_label).or_default().push(node);
     }
-    if all.len() < 2 {
+    if grouped.len() < 2 {
         return Vec::new();
     }
-    let each: Vec<_> =
-        all.iter().map(|(version, nodes)| format!("{version}: {}", nodes.join(", "))).collect();
-    let what = format!("nodes have different versions: {}", each.join("; "));
+    let descriptions: Vec<_> =
+        grouped.iter().map(|(version, nodes)| format!("{version}: {}", nodes.join(", "))).collect();
+    let what = format!("nodes have different versions: {}", descriptions.join("; "));
     vec![warning(
         "versions",
         "versions",
@@ -180,7 +181,7 @@ pub(super) fn rejections(mesh_reports: &MeshReports) -> Vec<Finding> {
         let reasons = about.rejected.iter().map(|(reason, count)| format!("{count} times {reason}"));
         let reasons: Vec<_> = reasons.collect();
         let what = format!("{node} has rejected gossip of other nodes: {}", reasons.join(", "));
-        // A full directory is not the other nodes' fault.
+        // Do not blame the other nodes if this node's directory is full.
         let advice = if about.rejected.keys().all(|reason| reason == NO_ROOM) {
             "the mesh has as many nodes as gossip can hold (1,100): stop nodes that are not needed, or create a second mesh"
         } else {

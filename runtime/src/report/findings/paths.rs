@@ -8,22 +8,23 @@ use crate::report::UnreachableInfo;
 /// Maximum addresses listed in a finding.
 const DIALLED_MAX: usize = 4;
 /// The advice for two live nodes that cannot reach each other.
-const NO_PATH: &str = "nothing comes back: check that it runs, that UDP or TCP passes both ways, and what it \
+const NO_PATH_ADVICE: &str = "nothing comes back: check that it runs, that UDP or TCP passes both ways, and what it \
                        advertises; or start a node that both sides reach with --relay";
 
-/// Finds live nodes that do not respond to pings, before a failed dial provides a reason.
+/// Finds live nodes that do not respond to pings. Skips a node that a dial has also failed to reach, because
+/// [`unreachable()`] reports that with a reason.
 pub(super) fn unresponsive(mesh_reports: &MeshReports) -> Vec<Finding> {
     let mut targets: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (node, about) in mesh_reports.by_node.iter().filter(|(_, about)| about.reason_shut_out().is_none()) {
         for peer in &about.unresponsive {
-            if about.unreachable.iter().all(|one| one.peer.as_ref() != Some(peer)) {
+            if about.unreachable.iter().all(|dial_failure| dial_failure.peer.as_ref() != Some(peer)) {
                 targets.entry(peer).or_default().push(node);
             }
         }
     }
     let finding = |(peer, by): (&str, Vec<&str>)| {
         let what = format!("there is no working path between {peer} and {}", list(by));
-        warning("no_path", peer, what, NO_PATH)
+        warning("no_path", peer, what, NO_PATH_ADVICE)
     };
     targets.into_iter().map(finding).collect()
 }
@@ -47,11 +48,15 @@ pub(super) fn unreachable(mesh_reports: &MeshReports) -> Vec<Finding> {
         if about.reason_shut_out().is_some() {
             continue;
         }
-        let unreachable: Vec<_> =
-            about.unreachable.iter().filter(|one| !is_restarting(mesh_reports, one)).collect();
-        let all_silent = !unreachable.is_empty() && unreachable.iter().all(|one| one.silent);
+        let unreachable: Vec<_> = about
+            .unreachable
+            .iter()
+            .filter(|dial_failure| !is_restarting(mesh_reports, dial_failure))
+            .collect();
+        let all_silent =
+            !unreachable.is_empty() && unreachable.iter().all(|dial_failure| dial_failure.silent);
         if about.sessions.is_empty() && all_silent {
-            let dialled = unreachable.iter().flat_map(|one| &one.addresses);
+            let dialled = unreachable.iter().flat_map(|dial_failure| &dial_failure.addresses);
             let dialled: Vec<_> = dialled.take(DIALLED_MAX).map(String::as_str).collect();
             let what = format!(
                 "{node} has no session, and nothing answers at {}: no node runs there, or the network is blocked",
@@ -64,13 +69,16 @@ pub(super) fn unreachable(mesh_reports: &MeshReports) -> Vec<Finding> {
             found.push(warning("udp_blocked", node, what, advice).error());
             continue;
         }
-        for one in unreachable {
-            let target = one.peer.clone().unwrap_or_else(|| format!("the seed {}", one.addresses.join(", ")));
-            let by = targets.entry(target).or_insert_with(|| (BTreeSet::new(), one));
+        for dial_failure in unreachable {
+            let target = dial_failure
+                .peer
+                .clone()
+                .unwrap_or_else(|| format!("the seed {}", dial_failure.addresses.join(", ")));
+            let by = targets.entry(target).or_insert_with(|| (BTreeSet::new(), dial_failure));
             by.0.insert(node);
             // A refusal at one address is more informative than silence at another.
             if by.1.silent {
-                by.1 = one;
+                by.1 = dial_failure;
             }
         }
     }
@@ -78,7 +86,7 @@ pub(super) fn unreachable(mesh_reports: &MeshReports) -> Vec<Finding> {
         let by: Vec<_> = by.into_iter().collect();
         let what = format!("{target} cannot be reached from {}: {why}", by.join(", "));
         let advice = if *silent && peer.is_some() {
-            NO_PATH
+            NO_PATH_ADVICE
         } else if *silent {
             "nothing comes back: check that it runs, that UDP passes to that address, and what it advertises"
         } else if refused.unwrap_or(true) {
@@ -97,7 +105,7 @@ pub(super) fn one_way(mesh_reports: &MeshReports) -> Vec<Finding> {
     for (node, about) in &mesh_reports.by_node {
         for session in &about.sessions {
             let Some(peer) = mesh_reports.by_node.get(&session.peer) else { continue };
-            if peer.sessions.iter().all(|back| back.peer != *node) {
+            if peer.sessions.iter().all(|peer_session| peer_session.peer != *node) {
                 let (about, other) = (format!("{node} {}", session.peer), &session.peer);
                 let what = format!("{node} has a session with {other}, but {other} has none with {node}");
                 let advice = "packets pass only one way: check the firewalls and routes between the two";

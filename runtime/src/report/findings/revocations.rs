@@ -27,7 +27,8 @@ pub(super) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
             }
             continue;
         };
-        // A node needs no list from a CA that it does not trust.
+        // Compare only the lists that the node has, because it needs no list from a CA that it does not
+        // trust.
         let is_older = |(authority, number): (&String, &u64)| newest.get(&**authority) > Some(number);
         if lists.iter().any(is_older) || (lists.is_empty() && !newest.is_empty()) {
             let what = format!("{node} has an older list of revoked certificates than other nodes");

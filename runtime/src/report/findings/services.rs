@@ -34,8 +34,8 @@ pub(super) fn instances(mesh_reports: &MeshReports) -> Vec<Finding> {
         }
         for queue in &about.queues {
             let (service, depth, capacity) = (&queue.service, queue.depth, queue.capacity);
-            let is_old = depth > 0 && queue.oldest_ms >= OLDEST_MS;
-            if depth.saturating_mul(100) < capacity.saturating_mul(QUEUE_FULL) && !is_old {
+            let is_delayed = depth > 0 && queue.oldest_ms >= OLDEST_MS;
+            if depth.saturating_mul(100) < capacity.saturating_mul(QUEUE_FULL) && !is_delayed {
                 continue;
             }
             let what = format!(
@@ -93,8 +93,8 @@ pub(super) fn unserved(mesh_reports: &MeshReports) -> Vec<Finding> {
     let served: BTreeSet<_> = served.map(|queue| queue.service.as_str()).collect();
     let finding = |(service, callers): (&str, Vec<String>)| {
         let calls = if callers.len() == 1 { "calls" } else { "call" };
-        let meant = names::did_you_mean(names::find(service, served.iter().copied()));
-        let what = format!("{} {calls} {service}, which no node serves{meant}", callers.join(", "));
+        let suggestion = names::did_you_mean(names::find(service, served.iter().copied()));
+        let what = format!("{} {calls} {service}, which no node serves{suggestion}", callers.join(", "));
         let advice = format!(
             "start a node that serves {service}: until then, each call of {service} waits until its timeout"
         );

@@ -35,9 +35,9 @@ fn mesh_reports(change: impl FnOnce(&mut BTreeMap<&str, Value>)) -> MeshReports 
 #[track_caller]
 fn check(mesh_reports: &MeshReports, expected: &[(&str, bool, &str)]) -> Vec<Finding> {
     let found = find(mesh_reports);
-    let short: Vec<_> =
+    let summaries: Vec<_> =
         found.iter().map(|one| (one.kind, one.severity == Severity::Error, one.about.as_str())).collect();
-    assert_eq!(short, expected, "{found:#?}");
+    assert_eq!(summaries, expected, "{found:#?}");
     found
 }
 
@@ -233,17 +233,17 @@ fn directories_that_differ_are_reported() {
 
 #[test]
 fn expiring_certificates_are_reported_in_time() {
-    let expiring_in = |days: u64, of: &'static str| {
+    let expiring_in = |days: u64, field: &'static str| {
         mesh_reports(|all| {
             for about in all.values_mut() {
-                about[of] = json!(NOW_MS / 1000 + days * DAY);
+                about[field] = json!(NOW_MS / 1000 + days * DAY);
             }
         })
     };
-    let of_all = |is_error| ["attic", "cellar", "hall"].map(|node| ("certificate", is_error, node));
+    let for_every_node = |is_error| ["attic", "cellar", "hall"].map(|node| ("certificate", is_error, node));
     check(&expiring_in(14, "certificate_expires"), &[]);
-    check(&expiring_in(13, "certificate_expires"), &of_all(false));
-    let found = check(&expiring_in(0, "certificate_expires"), &of_all(true));
+    check(&expiring_in(13, "certificate_expires"), &for_every_node(false));
+    let found = check(&expiring_in(0, "certificate_expires"), &for_every_node(true));
     assert_eq!(found[0].what, "the certificate of attic has expired");
     check(&expiring_in(29, "authority_expires"), &[("authority", false, "home")]);
     check(&expiring_in(6, "authority_expires"), &[("authority", true, "home")]);
@@ -260,11 +260,11 @@ fn a_mesh_without_an_authority_is_reported_before_its_certificates_expire() {
             all.get_mut("cellar").unwrap()["issues_until"] = json!(until);
         })
     };
-    let far = NOW_MS / 1000 + 600 * DAY;
+    let far_future = NOW_MS / 1000 + 600 * DAY;
     check(&issuing(0, 31), &[]);
     let found = check(&issuing(0, 29), &[("no_issuer", false, "certificates")]);
     assert!(found[0].what.contains("the certificates of attic, cellar, hall expire"), "{}", found[0].what);
-    check(&issuing(far, 29), &[]);
+    check(&issuing(far_future, 29), &[]);
     let found = check(&issuing(NOW_MS / 1000 + 29 * DAY, 60), &[("issuer", false, "cellar")]);
     assert!(found[0].advice.ends_with("qmesh ca delegate cellar"), "{}", found[0].advice);
 }
@@ -325,8 +325,8 @@ fn transient_findings_are_dropped() {
     let (transient, persistent) =
         (warning("split", "attic", "", ""), warning("queue", "echo.Echo on hall", "1", ""));
     let later = Finding { what: "2".to_owned(), ..persistent.clone() };
-    let news = warning("clock", "hall", "", "");
-    assert_eq!(confirmed(&[transient, persistent], vec![later.clone(), news]), [later]);
+    let new_finding = warning("clock", "hall", "", "");
+    assert_eq!(confirmed(&[transient, persistent], vec![later.clone(), new_finding]), [later]);
 }
 
 #[test]

@@ -23,7 +23,7 @@ pub(super) struct NodeMeasurement<'a> {
     pub(super) served: Vec<FlowDelta<'a>>,
 }
 
-/// A flow, and its increase within the window.
+/// A flow (the calls to one method between two nodes), and the increase of its counts within the window.
 pub(super) struct FlowDelta<'a> {
     pub(super) flow: &'a Flow,
     pub(super) increase: Flow,
@@ -127,7 +127,7 @@ fn services(measured: &[NodeMeasurement<'_>]) -> Vec<ServiceRow> {
     rows.into_iter().map(|(service, row)| ServiceRow { service: service.to_owned(), ..row }).collect()
 }
 
-/// Builds a row for each node that is listed, has responded, or has failed to respond.
+/// Builds a row for each node that is in the directory, has responded, or has failed to respond.
 fn nodes(
     known: &[NodeInfo],
     measured: &[NodeMeasurement<'_>],

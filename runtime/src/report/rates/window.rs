@@ -70,7 +70,7 @@ impl Window {
                     self.nodes.entry(name.clone()).or_default().add(traffic);
                     answered.insert(name);
                 }
-                Err(_) if self.nodes.get_mut(&name).is_some_and(Samples::miss) => {}
+                Err(_) if self.nodes.get_mut(&name).is_some_and(Samples::record_miss) => {}
                 Err(why) => {
                     self.nodes.remove(&name);
                     silent.insert(name, why.detail().to_owned());
@@ -113,7 +113,7 @@ impl Samples {
     }
 
     /// Records a missed response. Returns whether the earlier responses are still usable.
-    const fn miss(&mut self) -> bool {
+    const fn record_miss(&mut self) -> bool {
         self.missed += 1;
         self.missed <= MISSED_MAX
     }
@@ -123,8 +123,8 @@ impl Samples {
         let first = self.answers.front().filter(|_| self.answers.len() > 1);
         let us = newest.clock_us.saturating_sub(first.map_or(newest.since_us, |first| first.clock_us));
         // A single response yields rates only if the node started measuring recently.
-        let is_enough = us >= MEASURED_US_MIN && (first.is_some() || us <= WINDOW_US);
-        let seconds = if is_enough { us as f64 / 1_000_000.0 } else { 0.0 };
+        let has_rates = us >= MEASURED_US_MIN && (first.is_some() || us <= WINDOW_US);
+        let seconds = if has_rates { us as f64 / 1_000_000.0 } else { 0.0 };
         Some(NodeMeasurement {
             node,
             newest,
@@ -137,10 +137,12 @@ impl Samples {
 }
 
 /// Returns each flow of a response with its increase since an earlier response.
-fn flow_deltas<'a>(then: Option<&'a [Flow]>, now: &'a [Flow]) -> Vec<FlowDelta<'a>> {
+fn flow_deltas<'a>(earlier: Option<&'a [Flow]>, now: &'a [Flow]) -> Vec<FlowDelta<'a>> {
     let key = |flow: &'a Flow| (&*flow.from, &*flow.node, &*flow.service, &*flow.method);
-    let then: HashMap<_, _> = then.unwrap_or_default().iter().map(|flow| (key(flow), flow)).collect();
-    now.iter().map(|flow| FlowDelta { flow, increase: flow.since(then.get(&key(flow)).copied()) }).collect()
+    let earlier: HashMap<_, _> = earlier.unwrap_or_default().iter().map(|flow| (key(flow), flow)).collect();
+    now.iter()
+        .map(|flow| FlowDelta { flow, increase: flow.since(earlier.get(&key(flow)).copied()) })
+        .collect()
 }
 
 #[cfg(test)]

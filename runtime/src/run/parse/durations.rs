@@ -54,18 +54,18 @@ fn parse(text: &str, units_per_sec: f64) -> Result<Duration, String> {
 /// Replaces decimal commas by decimal points.
 fn replace_commas(text: &str) -> Result<String, String> {
     let is_digit = |c: char| c.is_ascii_digit();
-    let mut plain = String::with_capacity(text.len());
+    let mut replaced = String::with_capacity(text.len());
     let mut rest = text;
     while let Some((before, after)) = rest.split_once(',') {
         let decimals = after.chars().take_while(|c| is_digit(*c)).count();
-        let whole = before.rsplit(|c| !is_digit(c)).next().unwrap_or_default();
-        if decimals == 3 && !whole.trim_start_matches('0').is_empty() {
+        let integer_part = before.rsplit(|c| !is_digit(c)).next().unwrap_or_default();
+        if decimals == 3 && !integer_part.trim_start_matches('0').is_empty() {
             return Err("a comma before three digits is ambiguous: write 1000ms or 1.5s".to_owned());
         }
-        plain.extend([before, if decimals == 0 { "," } else { "." }]);
+        replaced.extend([before, if decimals == 0 { "," } else { "." }]);
         rest = after;
     }
-    Ok(plain + rest)
+    Ok(replaced + rest)
 }
 
 #[cfg(test)]

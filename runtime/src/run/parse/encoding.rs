@@ -17,8 +17,8 @@ pub fn read_file(path: &Path) -> io::Result<String> {
     read(BufReader::new(File::open(path)?))
 }
 
-/// Reads a file with keys or certificates. These are ASCII, so characters that cannot be decoded
-/// are not part of them.
+/// Reads a file with keys or certificates. PEM data is ASCII, so undecodable bytes lie outside it, and are
+/// replaced instead of rejected.
 ///
 /// # Errors
 /// The file cannot be read.
@@ -54,16 +54,16 @@ mod tests {
     }
 
     #[test]
-    fn a_text_is_the_same_however_it_was_saved() {
+    fn all_supported_encodings_decode_to_the_same_text() {
         qmesh_test_support::seeded::run(&any::<String>(), |text| {
-            // A leading byte-order mark is stripped, and text never contains NUL.
+            // Remove byte-order marks, which the reader strips, and NUL, which real text never contains.
             let text = text.replace(['\u{feff}', '\0'], "");
-            let marked = format!("\u{feff}{text}");
+            let with_bom = format!("\u{feff}{text}");
             for saved in [
                 text.clone().into_bytes(),
-                marked.clone().into_bytes(),
-                utf16(&marked, u16::to_le_bytes),
-                utf16(&marked, u16::to_be_bytes),
+                with_bom.clone().into_bytes(),
+                utf16(&with_bom, u16::to_le_bytes),
+                utf16(&with_bom, u16::to_be_bytes),
             ] {
                 assert_eq!(read(&saved[..]).unwrap(), text, "{saved:?}");
             }

@@ -22,7 +22,7 @@ use crate::run::{
 };
 
 /// The default settings file.
-const DEFAULT: &str = "qmesh.toml";
+const DEFAULT_PATH: &str = "qmesh.toml";
 
 /// Typographic spaces and quotes from web pages and word processors, which are invalid in TOML.
 const TYPOGRAPHIC: [char; 8] =
@@ -38,9 +38,9 @@ pub(super) struct SettingsFile {
     pub(super) tables: BTreeMap<String, Entry>,
 }
 
-/// A value of the program's own settings.
+/// A value of the program's own settings, as opposed to the node's.
 #[derive(Clone, Debug)]
-pub(in crate::run) struct OwnValue {
+pub(in crate::run) struct ProgramValue {
     pub(in crate::run) key: String,
     pub(in crate::run) value: String,
     pub(in crate::run) origin: Origin,
@@ -66,9 +66,9 @@ pub(super) enum Value {
     Table(BTreeMap<String, Entry>),
 }
 
-// === impl OwnValue ===
+// === impl ProgramValue ===
 
-impl OwnValue {
+impl ProgramValue {
     /// Whether the value is in the given table.
     pub(in crate::run) fn is_in(&self, table: &str) -> bool {
         let (first, _) = self.key.split_once('.').unwrap_or((&self.key, ""));
@@ -84,7 +84,7 @@ impl SettingsFile {
     /// # Errors
     /// The file cannot be read, is not TOML, or has an unknown key.
     pub(super) fn find(named: Option<&Path>) -> Result<Option<Self>, ProgramError> {
-        let path = named.unwrap_or_else(|| Path::new(DEFAULT));
+        let path = named.unwrap_or_else(|| Path::new(DEFAULT_PATH));
         match encoding::read_file(path) {
             Ok(text) => Self::parse(path, &text).map(Some),
             Err(error) if named.is_none() && error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -99,16 +99,17 @@ impl SettingsFile {
         let root = DeTable::parse(text).map_err(|error| {
             let line = line(text, &error.span().unwrap_or_default());
             let what = format!("{}, line {line}: {}", path.display(), error.message());
-            let written = text.lines().nth(line - 1).unwrap_or_default().trim();
-            let paste_hint = written.chars().find(|c| TYPOGRAPHIC.contains(c)).map(|sign| {
-                format!("U+{:04X} probably came from copy and paste: retype this line", u32::from(sign))
+            let source_line = text.lines().nth(line - 1).unwrap_or_default().trim();
+            let paste_hint = source_line.chars().find(|c| TYPOGRAPHIC.contains(c)).map(|character| {
+                format!("U+{:04X} probably came from copy and paste: retype this line", u32::from(character))
             });
-            let form = || "write KEY = VALUE, with strings in straight quotes: name = \"lobby\"".to_owned();
+            let syntax_hint =
+                || "write KEY = VALUE, with strings in straight quotes: name = \"lobby\"".to_owned();
             // Quote only the key, because the value may be a password.
-            let key = written.split_once('=').map_or("", |(key, _value)| key).chars();
+            let key = source_line.split_once('=').map_or("", |(key, _value)| key).chars();
             let key: String = key.filter(|c| !c.is_control()).collect();
             let key = if key.is_empty() { key } else { format!("{key}= …\n") };
-            ProgramError::usage(what).hint(format!("{key}{}", paste_hint.unwrap_or_else(form)))
+            ProgramError::usage(what).hint(format!("{key}{}", paste_hint.unwrap_or_else(syntax_hint)))
         })?;
         let mut file = Self { path: path.to_owned(), settings: BTreeMap::new(), tables: BTreeMap::new() };
         let mut entries: Vec<_> = entries(text, root.into_inner()).into_iter().collect();
@@ -144,7 +145,7 @@ impl SettingsFile {
     }
 
     /// The values in the program's tables, with overrides from the environment.
-    pub(super) fn values(&self) -> Vec<OwnValue> {
+    pub(super) fn values(&self) -> Vec<ProgramValue> {
         let mut values = Vec::new();
         for (name, entry) in &self.tables {
             self.collect(name.clone(), entry, &mut values);
@@ -152,7 +153,7 @@ impl SettingsFile {
         values
     }
 
-    fn collect(&self, key: String, entry: &Entry, values: &mut Vec<OwnValue>) {
+    fn collect(&self, key: String, entry: &Entry, values: &mut Vec<ProgramValue>) {
         if let Value::Table(entries) = &entry.value {
             return entries
                 .iter()
@@ -166,7 +167,7 @@ impl SettingsFile {
                 (entry.value.to_string(), origin)
             }
         };
-        values.push(OwnValue { key, value, origin });
+        values.push(ProgramValue { key, value, origin });
     }
 
     /// The value of a setting. An empty string counts as unset, like an empty variable.
@@ -190,7 +191,8 @@ fn convert(text: &str, value: DeValue<'_>) -> Value {
         DeValue::String(value) => Value::Text(value.into_owned()),
         DeValue::Integer(number) => {
             let parsed = i128::from_str_radix(number.as_str(), number.radix());
-            // No setting accepts a larger number. Keep it as a string, so that the error can quote it.
+            // Keep an integer that overflows `i128` as a string, so that the error can quote it. No setting
+            // accepts such a number.
             parsed.map_or_else(|_| Value::Text(number.to_string()), Value::Integer)
         }
         DeValue::Float(number) => {
@@ -250,7 +252,7 @@ impl fmt::Display for Value {
 mod tests {
     use super::*;
 
-    fn refused(text: &str) -> String {
+    fn parse_error(text: &str) -> String {
         SettingsFile::parse(Path::new("qmesh.toml"), text).unwrap_err().to_string()
     }
 
@@ -267,14 +269,14 @@ mod tests {
             ("data_dir = \"a\"\ndata-dir = \"b\"\n", ["line 2", "is already set in line 1"]),
             ("[console]\nport = 1\n", ["line 1: `console` is a setting", "console = …"]),
         ] {
-            let error = refused(text);
+            let error = parse_error(text);
             assert!(parts.iter().all(|part| error.contains(part)), "{text}: {error}");
         }
     }
 
     #[test]
     fn a_value_that_may_be_a_password_is_not_shown() {
-        let error = refused("[shop]\npassword = hunter2\n");
+        let error = parse_error("[shop]\npassword = hunter2\n");
         assert!(error.contains("line 2"), "{error}");
         let shown = format!("{:?}", SettingsFile::parse(Path::new("x"), "password = hunter2\n"));
         assert!(shown.contains("password = …") && !shown.contains("hunter2"), "{shown}");

@@ -28,7 +28,7 @@ pub(super) struct ExternalValue {
 }
 
 /// Adds the given values to the arguments, before any `--` separator.
-pub(super) fn with(argv: &[OsString], given: &[ExternalValue]) -> Vec<OsString> {
+pub(super) fn with_external_values(argv: &[OsString], given: &[ExternalValue]) -> Vec<OsString> {
     let end = argv.iter().position(|argument| argument == "--").unwrap_or(argv.len());
     let (before, after) = argv.split_at(end);
     let flags = given.iter().flat_map(|given| {
@@ -47,8 +47,8 @@ impl Setting {
     /// # Errors
     /// Fails if the value is invalid.
     pub(super) fn read_variable(&'static self, arg: &Arg) -> Result<Option<ExternalValue>, ProgramError> {
-        let own = self.variable();
-        let Some(value) = read_variable(&own) else {
+        let variable_name = self.variable();
+        let Some(value) = read_variable(&variable_name) else {
             // Fall back to `RUST_LOG`. Other programs also read that variable, so an invalid value is
             // ignored.
             let value = (self.key == "log").then(|| read_variable(RUST_LOG)).flatten();
@@ -57,11 +57,13 @@ impl Setting {
             return Ok(value.map(|value| ExternalValue { setting: self, values: vec![value], origin }));
         };
         match check(arg, &value) {
-            Ok(()) => {
-                Ok(Some(ExternalValue { setting: self, values: vec![value], origin: Origin::Variable(own) }))
-            }
+            Ok(()) => Ok(Some(ExternalValue {
+                setting: self,
+                values: vec![value],
+                origin: Origin::Variable(variable_name),
+            })),
             Err(why) => {
-                let what = format!("{own}=`{}` is wrong: {why}", value.display());
+                let what = format!("{variable_name}=`{}` is wrong: {why}", value.display());
                 Err(ProgramError::usage(what))
             }
         }

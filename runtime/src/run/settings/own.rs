@@ -51,10 +51,12 @@ fn explain(
     let (key, origin) = at.map_or_else(|| (table.to_owned(), Origin::Default), |at| (at.key, at.origin));
     match what {
         ErrorKind::Missing(field) => {
-            let whole = format!("{key}.{field}");
+            let full_key = format!("{key}.{field}");
             let file = path.unwrap_or_else(|| Path::new("qmesh.toml")).display();
-            ProgramError::usage(format!("the setting {whole} is missing"))
-                .hint(format!("write it below [{key}] in {file}: {field} = …\nor set {}", variable(&whole)))
+            ProgramError::usage(format!("the setting {full_key} is missing")).hint(format!(
+                "write it below [{key}] in {file}: {field} = …\nor set {}",
+                variable(&full_key)
+            ))
         }
         ErrorKind::Wrong(why) if origin == Origin::Default => ProgramError::usage(format!("{key}: {why}")),
         ErrorKind::Wrong(why) => ProgramError::usage(format!("{origin}: {key}: {why}")),
@@ -117,7 +119,7 @@ mod tests {
             store = { path = "shop.db", sync = true }
             prices = { tea = 2, "green tea" = 2.5 }
         "#;
-        let wanted = Shop {
+        let expected = Shop {
             http: ([127, 0, 0, 1], 8080).into(),
             tidy_every: Duration::from_secs(90),
             sizes: vec![36, 38],
@@ -126,7 +128,7 @@ mod tests {
             store: Store { path: "shop.db".into(), sync: Some(true) },
             prices: BTreeMap::from([("tea".to_owned(), 2.0), ("green tea".to_owned(), 2.5)]),
         };
-        assert_eq!(shop(text), Ok(wanted));
+        assert_eq!(shop(text), Ok(expected));
     }
 
     #[test]

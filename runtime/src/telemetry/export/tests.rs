@@ -44,8 +44,8 @@ fn the_resource_has_the_programs_name_version_and_instance() {
 
 #[test]
 fn an_instance_id_is_a_random_uuid() {
-    assert_eq!(instance([0; 2]), "00000000-0000-4000-8000-000000000000");
-    assert_eq!(instance([u64::MAX; 2]), "ffffffff-ffff-4fff-bfff-ffffffffffff");
+    assert_eq!(instance_uuid([0; 2]), "00000000-0000-4000-8000-000000000000");
+    assert_eq!(instance_uuid([u64::MAX; 2]), "ffffffff-ffff-4fff-bfff-ffffffffffff");
 }
 
 #[test]

@@ -43,8 +43,8 @@ fn load(service: &str, depth: u64, oldest_ms: u64) -> Value {
     })
 }
 
-/// Returns the rates after two responses.
-fn between(before: &Answers, after: &Answers) -> MeshRates {
+/// Returns the rates that a window computes from two successive sets of responses.
+fn rates_between(before: &Answers, after: &Answers) -> MeshRates {
     let mut window = Window::new();
     window.add(before.clone());
     window.add(after.clone())
@@ -68,7 +68,7 @@ fn rates_are_computed_between_two_responses() {
     let caller = |clock, calls| traffic("a", clock, &[flow(("", "b"), "shop.Cart/add", (calls, 0), 48)], &[]);
     let before = answers(&[caller(5_000_000, 100), shop(9_000_000, 100, 10)]);
     let after = answers(&[caller(7_000_000, 300), shop(11_000_000, 200, 30)]);
-    let computed = between(&before, &after);
+    let computed = rates_between(&before, &after);
 
     let cart = &computed.services[0];
     assert_eq!((cart.service.as_str(), cart.served.rate, cart.served.errors), ("shop.Cart", 100.0, 0.0));
@@ -109,7 +109,7 @@ fn a_restarted_measurement_has_no_negative_rate() {
     let before = answers(&[traffic("a", 5_000_000, &[flow(("", "b"), "s/m", (100, 0), 1)], &[])]);
     let mut restarted = traffic("a", 3_000_000, &[flow(("", "b"), "s/m", (10, 0), 1)], &[]);
     restarted["since_us"] = json!(2_000_000);
-    let computed = between(&before, &answers(&[restarted]));
+    let computed = rates_between(&before, &answers(&[restarted]));
     assert_eq!(computed.edges[0].calls.rate, 10.0);
 }
 
@@ -118,7 +118,7 @@ fn an_unresponsive_node_is_listed_with_the_reason() {
     let mut after = answers(&[traffic("a", 5_000_000, &[], &[])]);
     let why = Failure::unknown(Reason::DeadlineExceeded, "no answer in time");
     after.traffic.insert("b".to_owned(), Err(why));
-    let computed = between(&Answers::default(), &after);
+    let computed = rates_between(&Answers::default(), &after);
     assert_eq!(computed.nodes.len(), 2);
     assert!(computed.nodes[1].silent.as_ref().unwrap().contains("no answer in time"));
 }
@@ -152,8 +152,8 @@ fn frequent_queries_change_no_rate_and_retain_few_responses() {
 #[test]
 fn a_first_response_has_rates_if_the_node_just_started_counting() {
     assert_eq!(Window::new().add(caller(3_000_000, 10)).calls.rate, 5.0);
-    let at_once = Window::new().add(caller(1_000_010, 10));
-    assert_eq!((at_once.calls.rate, at_once.seconds), (0.0, 0.0));
+    let just_started = Window::new().add(caller(1_000_010, 10));
+    assert_eq!((just_started.calls.rate, just_started.seconds), (0.0, 0.0));
 }
 
 #[test]
@@ -166,7 +166,7 @@ fn an_out_of_order_response_is_ignored() {
 
 #[test]
 fn an_unresponsive_node_keeps_its_rates_for_three_queries() {
-    let late = || {
+    let timed_out = || {
         let why = Failure::unknown(Reason::DeadlineExceeded, "no answer in time");
         Answers { traffic: BTreeMap::from([("a".to_owned(), Err(why))]), ..caller(0, 0) }
     };
@@ -174,10 +174,10 @@ fn an_unresponsive_node_keeps_its_rates_for_three_queries() {
     window.add(caller(5_000_000, 10));
     window.add(caller(7_000_000, 30));
     for _ in 0..3 {
-        let computed = window.add(late());
+        let computed = window.add(timed_out());
         assert_eq!((computed.calls.rate, &computed.nodes[0].silent), (10.0, &None));
     }
-    let computed = window.add(late());
+    let computed = window.add(timed_out());
     assert!(computed.calls.rate == 0.0 && computed.nodes[0].silent.is_some(), "{computed:?}");
     window.add(caller(8_000_000, 40));
     assert_eq!(window.add(Answers::default()).nodes, [], "the node has left the mesh");

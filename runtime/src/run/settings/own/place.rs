@@ -35,7 +35,7 @@ pub(super) enum RawValue<'a> {
     ListItem(String),
     /// A value of the file.
     Entry(&'a Value),
-    /// No value, although nested keys may have variables.
+    /// No value, although environment variables may set nested keys.
     Nothing,
 }
 
@@ -114,14 +114,14 @@ impl<'a> KeyValue<'a> {
         &self,
         fields: &'static [&'static str],
     ) -> Result<Vec<(&'static str, Self)>, DeserializeError> {
-        let mut written = BTreeMap::new();
+        let mut in_file = BTreeMap::new();
         for (key, entry) in self.entries().into_iter().flatten() {
             match names::find(key, fields.iter().copied()) {
-                Match::Same(field) => drop(written.insert(field, entry)),
+                Match::Same(field) => drop(in_file.insert(field, entry)),
                 matched => {
                     let known = names::join(fields.iter().copied());
-                    let near = names::did_you_mean(matched);
-                    let what = format!("there is no setting `{key}`{near} (known: {known})");
+                    let suggestion = names::did_you_mean(matched);
+                    let what = format!("there is no setting `{key}`{suggestion} (known: {known})");
                     let unknown = Self { line: entry.line, ..self.clone() };
                     return Err(DeserializeError {
                         what: ErrorKind::Wrong(what),
@@ -131,24 +131,25 @@ impl<'a> KeyValue<'a> {
             }
         }
         let set = self.set_by_variables(fields);
-        let is_present = |field: &&&str| written.contains_key(**field) || set.contains(**field);
+        let is_present = |field: &&&str| in_file.contains_key(**field) || set.contains(**field);
         let present = fields.iter().filter(is_present);
-        Ok(present.map(|field| (*field, self.child(field, written.get(field).copied()))).collect())
+        Ok(present.map(|field| (*field, self.child(field, in_file.get(field).copied()))).collect())
     }
 
     /// The fields that a variable sets, either directly or through a nested key.
     fn set_by_variables(&self, fields: &'static [&'static str]) -> BTreeSet<&'static str> {
         let variables: Vec<_> =
             fields.iter().map(|field| (variable(&format!("{}.{field}", self.key)), *field)).collect();
-        // QMESH_SHOP_HTTP_PORT means the field `http_port`, if there is one, and else `http.port`.
-        let owner = |name: String| {
-            let has_prefix = |own: &str| {
-                name.strip_prefix(own).is_some_and(|rest| rest.is_empty() || rest.starts_with('_'))
+        // Map a variable to the field with the longest matching name: `QMESH_SHOP_HTTP_PORT` sets `http_port`
+        // if that field exists, and `http.port` otherwise.
+        let field_of_variable = |name: String| {
+            let has_prefix = |prefix: &str| {
+                name.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('_'))
             };
-            let owners = variables.iter().filter(|(own, _)| has_prefix(own));
-            owners.max_by_key(|(own, _)| own.len()).map(|(_, field)| *field)
+            let candidates = variables.iter().filter(|(prefix, _)| has_prefix(prefix));
+            candidates.max_by_key(|(prefix, _)| prefix.len()).map(|(_, field)| *field)
         };
         let names = env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-        names.filter(|name| read_variable(name).is_some()).filter_map(owner).collect()
+        names.filter(|name| read_variable(name).is_some()).filter_map(field_of_variable).collect()
     }
 }

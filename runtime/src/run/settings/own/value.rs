@@ -33,23 +33,23 @@ fn visit_integer<'de, V: Visitor<'de>>(number: i128, visitor: V) -> Result<V::Va
 }
 
 /// Generates the methods that parse a string as a number.
-macro_rules! numbers {
+macro_rules! number_methods {
     ($($method:ident)*) => {
         $(fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DeserializeError> {
             let Some(text) = self.text() else { return self.deserialize_any(visitor) };
             let at = self.location();
-            let read = match (text.trim().parse::<i128>(), text.trim().parse::<f64>()) {
+            let result = match (text.trim().parse::<i128>(), text.trim().parse::<f64>()) {
                 (Ok(number), _) => visit_integer(number, visitor),
                 (_, Ok(number)) => visitor.visit_f64(number),
                 _ => visitor.visit_string(text),
             };
-            read.map_err(|error: DeserializeError| error.at(at))
+            result.map_err(|error: DeserializeError| error.at(at))
         })*
     };
 }
 
 /// Generates the methods that read any value as a string.
-macro_rules! texts {
+macro_rules! string_methods {
     ($($method:ident)*) => {
         $(fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DeserializeError> {
             let Some(text) = self.text() else { return self.deserialize_any(visitor) };
@@ -63,7 +63,7 @@ impl<'de> Deserializer<'de> for KeyValue<'_> {
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DeserializeError> {
         let at = self.location();
-        let read = match &self.value {
+        let result = match &self.value {
             RawValue::Variable(text) | RawValue::ListItem(text) => visitor.visit_str(text),
             RawValue::Entry(Value::Text(text) | Value::Datetime(text)) => visitor.visit_str(text),
             RawValue::Entry(Value::Integer(number)) => visit_integer(*number, visitor),
@@ -78,16 +78,16 @@ impl<'de> Deserializer<'de> for KeyValue<'_> {
             }
             RawValue::Nothing => visitor.visit_unit(),
         };
-        read.map_err(|error: DeserializeError| error.at(at))
+        result.map_err(|error: DeserializeError| error.at(at))
     }
 
-    numbers! {
+    number_methods! {
         deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64 deserialize_i128
         deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64 deserialize_u128
         deserialize_f32 deserialize_f64
     }
 
-    texts! { deserialize_char deserialize_str deserialize_string deserialize_identifier }
+    string_methods! { deserialize_char deserialize_str deserialize_string deserialize_identifier }
 
     fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DeserializeError> {
         let Some(text) = self.text() else { return self.deserialize_any(visitor) };
@@ -97,7 +97,7 @@ impl<'de> Deserializer<'de> for KeyValue<'_> {
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DeserializeError> {
-        // Within the table, only keys that have a value are visited.
+        // Only the top-level table can be `None` here, because keys without a value are never visited.
         if self.is_missing_table() { visitor.visit_none() } else { visitor.visit_some(self) }
     }
 
@@ -140,7 +140,7 @@ impl<'de> Deserializer<'de> for KeyValue<'_> {
         visitor: V,
     ) -> Result<V::Value, DeserializeError> {
         let at = self.location();
-        let read = match self.text() {
+        let result = match self.text() {
             // Parse a `std::time::Duration` from a string. serde would otherwise expect two numbers.
             Some(text) if name == "Duration" && fields == ["secs", "nanos"] => {
                 let time = durations::parse_seconds(&text)
@@ -151,7 +151,7 @@ impl<'de> Deserializer<'de> for KeyValue<'_> {
             Some(_) => return self.deserialize_any(visitor),
             None => visitor.visit_map(MapDeserializer::new(self.fields(fields)?.into_iter())),
         };
-        read.map_err(|error: DeserializeError| error.at(at))
+        result.map_err(|error: DeserializeError| error.at(at))
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -161,7 +161,7 @@ impl<'de> Deserializer<'de> for KeyValue<'_> {
         visitor: V,
     ) -> Result<V::Value, DeserializeError> {
         let at = self.location();
-        let read = match (self.text(), self.entries()) {
+        let result = match (self.text(), self.entries()) {
             (Some(text), _) => visitor.visit_enum(text.into_deserializer()),
             (None, Some(entries)) => {
                 let values = entries.iter().map(|(key, entry)| (key.as_str(), self.child(key, Some(entry))));
@@ -169,7 +169,7 @@ impl<'de> Deserializer<'de> for KeyValue<'_> {
             }
             (None, None) => return self.deserialize_any(visitor),
         };
-        read.map_err(|error: DeserializeError| error.at(at))
+        result.map_err(|error: DeserializeError| error.at(at))
     }
 
     forward_to_deserialize_any! { bytes byte_buf unit unit_struct map ignored_any }
