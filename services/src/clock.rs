@@ -42,12 +42,12 @@ pub struct Reading {
 
 /// Returns the service, for a node to serve.
 pub fn server() -> Server<ClockContract, impl Clock> {
-    ClockServer::new(|| ClockService { since: Instant::now() }).version(env!("CARGO_PKG_VERSION"))
+    ClockServer::new(|| ClockService { started_at: Instant::now() }).version(env!("CARGO_PKG_VERSION"))
 }
 
 struct ClockService {
     /// When the service started, or was last restarted.
-    since: Instant,
+    started_at: Instant,
 }
 
 // === impl ClockService ===
@@ -58,7 +58,7 @@ impl Clock for ClockService {
     }
 
     async fn uptime_ms(&self) -> u64 {
-        u64::try_from(self.since.elapsed().as_millis()).unwrap_or(u64::MAX)
+        u64::try_from(self.started_at.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
     async fn wait(&self, cx: &Context, millis: u64) -> Reading {

@@ -101,7 +101,7 @@ impl NatsListener {
             let why = "other hosts would reach it without TLS; give it a certificate, or listen on 127.0.0.1";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
         }
-        topics.started().await;
+        topics.wait_until_started().await;
         let (listener, node) = (TcpListener::bind(address).await?, node.into());
         let address = listener.local_addr()?;
         if self.rules.is_none() && !node.has_rules() {

@@ -13,8 +13,8 @@ pub(crate) fn any_matches(patterns: &[String], name: &str) -> bool {
 pub(crate) fn check_callers(pattern: &str) -> Result<(), String> {
     let name = pattern.strip_prefix("node/").or_else(|| pattern.strip_prefix("client/"));
     let is_name = |name: &str| {
-        let whole = name.strip_suffix('*').map_or_else(|| name.to_owned(), |begin| format!("{begin}a"));
-        qmesh::Caller::outside(&whole).is_some()
+        let example = name.strip_suffix('*').map_or_else(|| name.to_owned(), |prefix| format!("{prefix}a"));
+        qmesh::Caller::outside(&example).is_some()
     };
     if pattern == "*" || name.is_some_and(is_name) {
         return Ok(());

@@ -73,8 +73,8 @@ impl QightListener {
 }
 
 async fn serve(port: QuicPort, relay: Arc<Relay>) {
-    let arrivals =
-        stream::unfold(port, |port| async move { port.accept().await.map(|arrival| (arrival, port)) });
-    let clients = arrivals.map(move |arrival| Arc::clone(&relay).serve(arrival));
+    let incoming_connections =
+        stream::unfold(port, |port| async move { port.accept().await.map(|incoming| (incoming, port)) });
+    let clients = incoming_connections.map(move |incoming| Arc::clone(&relay).serve(incoming));
     accept::serve(clients, CLIENTS_MAX, pending()).await;
 }

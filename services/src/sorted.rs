@@ -58,18 +58,22 @@ impl<K: Copy + Ord, V> Sorted<K, V> {
     /// The pairs whose keys are greater than this one.
     pub(crate) fn after(&self, key: K) -> impl Iterator<Item = (K, &V)> {
         let (chunk, at) = self.find(key);
-        let later = self.chunks.range(chunk..).flatten().skip(at.map_or_else(|next| next, |own| own + 1));
+        let later = self
+            .chunks
+            .range(chunk..)
+            .flatten()
+            .skip(at.map_or_else(|next| next, |index_of_key| index_of_key + 1));
         later.map(|(key, value)| (*key, value))
     }
 
     /// Adds a pair, or replaces the value of its key.
     pub(crate) fn insert(&mut self, key: K, value: V) {
-        let (number, at) = match self.find(key) {
-            (number, Ok(at)) => return self.chunks[number][at].1 = value,
-            (number, Err(at)) => (number, at),
+        let (chunk_index, at) = match self.find(key) {
+            (chunk_index, Ok(at)) => return self.chunks[chunk_index][at].1 = value,
+            (chunk_index, Err(at)) => (chunk_index, at),
         };
         self.len += 1;
-        match self.chunks.get_mut(number) {
+        match self.chunks.get_mut(chunk_index) {
             None => self.chunks.push_back([(key, value)].into()),
             Some(chunk) if chunk.len() < CHUNK => chunk.insert(at, (key, value)),
             Some(chunk) => {
@@ -82,18 +86,18 @@ impl<K: Copy + Ord, V> Sorted<K, V> {
                     Some(at) => next.insert(at, (key, value)),
                     None => chunk.insert(at, (key, value)),
                 }
-                self.chunks.insert(number + 1, next);
+                self.chunks.insert(chunk_index + 1, next);
             }
         }
     }
 
     pub(crate) fn remove(&mut self, key: K) -> Option<V> {
-        let (number, at) = self.find(key);
-        let chunk = self.chunks.get_mut(number)?;
+        let (chunk_index, at) = self.find(key);
+        let chunk = self.chunks.get_mut(chunk_index)?;
         let (_, value) = chunk.remove(at.ok()?)?;
         self.len -= 1;
         if chunk.is_empty() {
-            self.chunks.remove(number);
+            self.chunks.remove(chunk_index);
         } else if chunk.len() * 8 <= chunk.capacity() {
             // A few long-lived keys must not pin the memory of whole chunks.
             chunk.shrink_to_fit();
@@ -109,12 +113,12 @@ impl<K: Copy + Ord, V> Sorted<K, V> {
             let at = if key == last_key(last) { Ok(last.len() - 1) } else { Err(last.len()) };
             return (self.chunks.len() - 1, at);
         }
-        let number = if key <= last_key(first) {
+        let chunk_index = if key <= last_key(first) {
             0
         } else {
             self.chunks.partition_point(|chunk| last_key(chunk) < key)
         };
-        (number, self.chunks[number].binary_search_by_key(&key, |(key, _)| *key))
+        (chunk_index, self.chunks[chunk_index].binary_search_by_key(&key, |(key, _)| *key))
     }
 }
 
@@ -147,12 +151,12 @@ mod tests {
         let mut rng = StdRng::seed_from_u64(1);
         let (mut sorted, mut model) = (Sorted::default(), BTreeMap::new());
         for step in 0..20_000_u32 {
-            let anywhere = rng.random_range(0..=step);
+            let random_key = rng.random_range(0..=step);
             // The map grows and drains in turn.
             let (key, is_added) = match (rng.random_range(0..8), step / 2500 % 2 == 0) {
                 (0..3, true) | (0, false) => (step, true),
-                (3..6, true) | (1, false) => (anywhere, true),
-                (6, _) => (anywhere, false),
+                (3..6, true) | (1, false) => (random_key, true),
+                (6, _) => (random_key, false),
                 _ => (model.keys().next().copied().unwrap_or(0), false),
             };
             if is_added {
@@ -161,7 +165,7 @@ mod tests {
             } else {
                 assert_eq!(sorted.remove(key), model.remove(&key));
             }
-            assert_eq!((sorted.len(), sorted.get(anywhere)), (model.len(), model.get(&anywhere)));
+            assert_eq!((sorted.len(), sorted.get(random_key)), (model.len(), model.get(&random_key)));
             if step % 100 == 0 {
                 assert!(sorted.iter().eq(model.iter().map(|(key, value)| (*key, value))));
                 assert!(sorted.after(key).eq(model.range(key + 1..).map(|(key, value)| (*key, value))));

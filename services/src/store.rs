@@ -21,7 +21,8 @@ pub use self::{
     postgres::Postgres,
 };
 
-/// How many bytes of a body a store may keep beside the entry. Each change of the entry writes these bytes again.
+/// Maximum bytes of a body that a store may keep inline with the entry. Each change of the entry rewrites
+/// these bytes.
 pub(crate) const SMALL_BODY_BYTES: usize = 1 << 10;
 
 /// The storage backend of one instance. One task uses it at a time. After an error, the service restarts and
@@ -111,7 +112,7 @@ pub enum Change {
     Delete,
 }
 
-/// Changes and reads.
+/// A set of changes to apply atomically, and rows to read afterwards.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
     /// The changes, by row.

@@ -47,8 +47,8 @@ pub use self::{
     ledger::{Connection, Connections, End},
 };
 
-/// Default limit of concurrent connections at each end of a tunnel. A full exposer is skipped for the next
-/// one, and a full forwarder leaves clients waiting.
+/// Default limit of concurrent connections at each end of a tunnel. An exposer (server side) at its limit is
+/// skipped for the next one. A forwarder (client side) at its limit leaves clients waiting.
 const CONNECTIONS_MAX: usize = 1024;
 
 /// How long open connections may take to finish when their node shuts down gracefully. [`Forwarder::close`]

@@ -24,6 +24,7 @@ pub struct Callers {
     /// Keyed by the token's digest, so that lookup timing reveals nothing about tokens.
     tokens: BTreeMap<Vec<u8>, Caller>,
     jwt: Option<Jwt>,
+    /// The name given to clients without credentials, if they are admitted.
     without_proof: Option<Caller>,
 }
 
@@ -96,30 +97,31 @@ impl Callers {
     /// # Errors
     /// A line is malformed, two names have the same token, or there is no token.
     pub fn tokens(mut self, text: &str) -> Result<Self, CallersError> {
-        let (text, known) = (text.trim_start_matches('\u{feff}').replace("\r\n", "\n"), self.tokens.len());
+        let (text, tokens_before) =
+            (text.trim_start_matches('\u{feff}').replace("\r\n", "\n"), self.tokens.len());
         let lines = text.split(['\n', '\r']).map(str::trim).zip(1..);
         for (line, number) in lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#')) {
-            let wrong = |why: &str| CallersError(format!("line {number}: {why}"));
+            let line_error = |why: &str| CallersError(format!("line {number}: {why}"));
             let [name, token] = line.split_whitespace().collect::<Vec<_>>()[..] else {
-                return Err(wrong("write a name, a space and a token"));
+                return Err(line_error("write a name, a space and a token"));
             };
             let caller =
                 authenticated_caller(name.strip_prefix("client/").unwrap_or(name)).ok_or_else(|| {
-                    wrong("a name has 1 to 63 of a-z, 0-9, `-`, `_` and `.`, and is not `anonymous`")
+                    line_error("a name has 1 to 63 of a-z, 0-9, `-`, `_` and `.`, and is not `anonymous`")
                 })?;
             if token.len() < TOKEN_BYTES_MIN {
-                return Err(wrong(
+                return Err(line_error(
                     "a token has at least 16 characters; generate one with `openssl rand -hex 16`",
                 ));
             }
             if token.starts_with(['"', '\'']) {
-                return Err(wrong("write the token without quotes"));
+                return Err(line_error("write the token without quotes"));
             }
             if self.tokens.insert(hash(token), caller).is_some() {
-                return Err(wrong("an earlier line has the same token"));
+                return Err(line_error("an earlier line has the same token"));
             }
         }
-        if self.tokens.len() == known {
+        if self.tokens.len() == tokens_before {
             return Err(CallersError(
                 "there is no token; write a name, a space and a token on each line".to_owned(),
             ));
@@ -149,11 +151,11 @@ impl Callers {
     /// # Errors
     /// The name is not a valid client name.
     pub fn without_proof(mut self, name: &str) -> Result<Self, CallersError> {
-        let wrong = || {
+        let invalid_name = || {
             CallersError(format!("{name:?} is not a valid name: write 1 to 63 of a-z, 0-9, `-`, `_` and `.`"))
         };
         self.without_proof =
-            Some(Caller::outside(name.strip_prefix("client/").unwrap_or(name)).ok_or_else(wrong)?);
+            Some(Caller::outside(name.strip_prefix("client/").unwrap_or(name)).ok_or_else(invalid_name)?);
         Ok(self)
     }
 

@@ -19,7 +19,7 @@ pub struct Share {
 
 #[derive(Debug, Default)]
 struct Usage {
-    all: usize,
+    total: usize,
     by_holder: BTreeMap<String, usize>,
 }
 
@@ -29,10 +29,10 @@ impl<const TOTAL: usize> Shares<TOTAL> {
     pub fn take(&self, holder: &str, units: usize) -> Option<Share> {
         let mut usage = self.0.lock();
         let held = usage.by_holder.get(holder).copied().unwrap_or(0) + units;
-        if held + usage.all + units > TOTAL {
+        if held + usage.total + units > TOTAL {
             return None;
         }
-        usage.all += units;
+        usage.total += units;
         usage.by_holder.insert(holder.to_owned(), held);
         Some(Share { usage: Arc::clone(&self.0), holder: holder.to_owned(), units })
     }
@@ -41,7 +41,7 @@ impl<const TOTAL: usize> Shares<TOTAL> {
 impl Drop for Share {
     fn drop(&mut self) {
         let mut usage = self.usage.lock();
-        usage.all -= self.units;
+        usage.total -= self.units;
         match usage.by_holder.get_mut(&self.holder) {
             Some(held) if *held > self.units => *held -= self.units,
             _ => drop(usage.by_holder.remove(&self.holder)),
@@ -56,8 +56,8 @@ mod tests {
     #[test]
     fn each_holder_gets_half_of_what_the_others_leave_and_frees_it() {
         let shares = Shares::<16>::default();
-        let all_of = |holder| std::iter::from_fn(|| shares.take(holder, 1)).collect::<Vec<_>>();
-        let held = ["ada", "bob", "eve"].map(all_of);
+        let take_all = |holder| std::iter::from_fn(|| shares.take(holder, 1)).collect::<Vec<_>>();
+        let held = ["ada", "bob", "eve"].map(take_all);
         assert_eq!(held.each_ref().map(Vec::len), [8, 4, 2]);
         drop(held);
         assert!(shares.0.lock().by_holder.is_empty());

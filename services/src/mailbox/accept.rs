@@ -11,15 +11,16 @@ use crate::mailbox::{
     instance::{Instance, unix_ms},
     instance_state::{Commit, InstanceState},
     limits::millis,
-    mailbox_state::Arrival,
+    mailbox_state::NewMessage,
 };
 use crate::store::encoding::append;
 
 /// Maximum difference between a signature's timestamp and the instance's clock. Beyond it, the message is
 /// rejected.
 const SKEW_MAX: Duration = Duration::from_secs(300);
-/// Approximate size of an entry, and of a body excluding the large parts of its message.
-const USUAL_BYTES: usize = 160;
+/// Estimated encoded size of an entry, and of a body without its payload, headers and signature. Used to
+/// preallocate buffers.
+const OVERHEAD_BYTES: usize = 160;
 
 /// An accepted message that is waiting for the store before its receipt can be returned.
 pub(super) struct Accepted {
@@ -52,16 +53,17 @@ impl Instance {
     ) -> Result<Accepted, MailboxError> {
         let mailbox = &message.recipient;
         let mut submission = self.encode(mailbox, slice::from_ref(&message), rights)?;
-        let admission = match self.enter(mailbox, |state| submission.store(state, self.now(), false)).await {
-            Err(MailboxError::Away(owner)) if message.allows_second_node => {
-                self.with(|state| match state.members.second_node(mailbox) {
-                    Some(second) if second == state.name => submission.store(state, self.now(), true),
-                    Some(second) => Err(MailboxError::Elsewhere(second.to_owned())),
-                    None => Err(MailboxError::Away(owner)),
-                })
-            }
-            admission => admission,
-        };
+        let admission =
+            match self.with_mailbox(mailbox, |state| submission.store(state, self.now(), false)).await {
+                Err(MailboxError::Away(owner)) if message.allows_second_node => {
+                    self.with(|state| match state.members.second_node(mailbox) {
+                        Some(second) if second == state.name => submission.store(state, self.now(), true),
+                        Some(second) => Err(MailboxError::Elsewhere(second.to_owned())),
+                        None => Err(MailboxError::Away(owner)),
+                    })
+                }
+                admission => admission,
+            };
         let Admission { mut results, commit, is_on_second_node } = admission?;
         let receipt = Receipt::of(message, self.node.name(), results.remove(0)?);
         Ok(Accepted { commit, receipt: Receipt { is_on_second_node, ..receipt } })
@@ -75,7 +77,8 @@ impl Instance {
         rights: &Rights,
     ) -> Result<Vec<Result<bool, MailboxError>>, MailboxError> {
         let mut submission = self.encode(mailbox, messages, rights)?;
-        let admission = self.enter(mailbox, |state| submission.store(state, self.now(), false)).await?;
+        let admission =
+            self.with_mailbox(mailbox, |state| submission.store(state, self.now(), false)).await?;
         admission.commit.wait().await.map(|_no_rows| admission.results)
     }
 
@@ -96,7 +99,7 @@ impl Instance {
                 self.node.name()
             )));
         }
-        let capacity = messages.iter().map(|message| message.bytes() + USUAL_BYTES).sum();
+        let capacity = messages.iter().map(|message| message.bytes() + OVERHEAD_BYTES).sum();
         Ok(Submission { mailbox, messages, bodies: encode_each(bodies, capacity, append), rights })
     }
 }
@@ -135,12 +138,13 @@ impl Submission<'_> {
             }
         };
         let entries = Vec::from_iter(messages.iter().zip(&self.bodies).map(entry));
-        let changes = encode_each(entries.iter(), entries.len() * USUAL_BYTES, append_sealed)
+        let changes = encode_each(entries.iter(), entries.len() * OVERHEAD_BYTES, append_sealed)
             .into_iter()
             .zip(std::mem::take(&mut self.bodies))
             .map(|(entry, body)| Change::Set { entry, body: Some(body) });
-        let arrivals = entries.into_iter().zip(changes).map(|(entry, change)| Arrival { entry, change });
-        let results = state.accept(mailbox, arrivals.collect(), now);
+        let new_messages =
+            entries.into_iter().zip(changes).map(|(entry, change)| NewMessage { entry, change });
+        let results = state.accept(mailbox, new_messages.collect(), now);
         let is_synced =
             messages.iter().zip(&results).any(|(message, result)| !message.is_buffered && result.is_ok());
         Ok(Admission { results, commit: state.commit(mailbox, [], is_synced), is_on_second_node })

@@ -102,7 +102,7 @@ impl Settings {
 
 impl Instances {
     /// Whether a node serves mailboxes and is allowed to.
-    pub(super) fn has(&self, record: &NodeRecord) -> bool {
+    pub(super) fn is_instance(&self, record: &NodeRecord) -> bool {
         record.services.iter().any(|service| service.name == SERVICE) && self.allow(&record.name)
     }
 
@@ -110,8 +110,12 @@ impl Instances {
         self.0.is_empty() || any_matches(&self.0, &format!("node/{node}"))
     }
 
-    fn has_caller(&self, cx: &Context) -> bool {
-        cx.node_ref().directory().snapshot().node(cx.caller().id()).is_some_and(|record| self.has(record))
+    fn is_caller_an_instance(&self, cx: &Context) -> bool {
+        cx.node_ref()
+            .directory()
+            .snapshot()
+            .node(cx.caller().id())
+            .is_some_and(|record| self.is_instance(record))
     }
 
     /// Returns the caller's name, if it is an instance calling on its own behalf.
@@ -121,18 +125,18 @@ impl Instances {
             return Err(MailboxError::Refused(format!("only the instances of {SERVICE} may call this")));
         }
         // The caller may not be in the directory yet, so return an error that it retries.
-        if self.has_caller(cx) { Ok(name) } else { Err(MailboxError::Moving) }
+        if self.is_caller_an_instance(cx) { Ok(name) } else { Err(MailboxError::Moving) }
     }
 }
 
 impl Gateways {
-    /// Returns the client on whose behalf an instance calls this mailbox method. That method's policies also
-    /// apply.
+    /// Authorizes a call of `method`, and returns the caller to act for: the calling node, or the client
+    /// behind a trusted gateway.
     pub(super) fn acting(&self, cx: &Context, method: &str) -> Result<Acting, MailboxError> {
         let (node, client) = (cx.caller().to_string(), cx.on_behalf_of());
         if let Some(client) = client
             && !any_matches(&self.trusted, &node)
-            && !self.instances.has_caller(cx)
+            && !self.instances.is_caller_an_instance(cx)
         {
             return Err(MailboxError::Refused(format!(
                 "{node} calls for {client}, and the mailboxes of {} do not trust it to name callers; start them \
@@ -150,8 +154,8 @@ impl Gateways {
 }
 
 /// The error for a node that acts for another caller but is not an instance. A real instance also gets this
-/// error if it is not yet in the callee's directory.
-pub(super) fn unverified(caller: &str, instance: &str) -> MailboxError {
+/// error while it is missing from the called node's directory.
+pub(super) fn unverified_caller_error(caller: &str, instance: &str) -> MailboxError {
     MailboxError::Refused(format!(
         "{caller} calls for another caller, whom a mailbox cannot verify; connect to {instance} itself"
     ))
@@ -186,9 +190,11 @@ impl Rights {
     ) -> Result<Self, MailboxError> {
         let (caller, may_receive) = match (acting, cx.on_behalf_of()) {
             (None, None) => (cx.caller().to_string(), false),
-            (Some(Acting { caller, may_receive }), None) if instances.has_caller(cx) => (caller, may_receive),
-            (None, Some(client)) if instances.has_caller(cx) => (client.to_string(), false),
-            _ => return Err(unverified(&cx.caller().to_string(), cx.node())),
+            (Some(Acting { caller, may_receive }), None) if instances.is_caller_an_instance(cx) => {
+                (caller, may_receive)
+            }
+            (None, Some(client)) if instances.is_caller_an_instance(cx) => (client.to_string(), false),
+            _ => return Err(unverified_caller_error(&cx.caller().to_string(), cx.node())),
         };
         let grants_ownership = |owners: &Owners| {
             any_matches(&owners.callers, &caller) && any_matches(&owners.mailboxes, name.mailbox)
@@ -219,10 +225,10 @@ impl Rights {
         self.check(false, "configure", mailbox)
     }
 
-    fn check(&self, is_allowed: bool, what: &str, mailbox: &str) -> Result<(), MailboxError> {
+    fn check(&self, is_allowed: bool, action: &str, mailbox: &str) -> Result<(), MailboxError> {
         if is_allowed || self.is_owner {
             return Ok(());
         }
-        Err(MailboxError::Refused(format!("{} may not {what} the mailbox {mailbox}", self.caller)))
+        Err(MailboxError::Refused(format!("{} may not {action} the mailbox {mailbox}", self.caller)))
     }
 }

@@ -14,11 +14,12 @@ use crate::mailbox::{
 };
 
 /// Maximum messages that a purge or retry changes in one step. Other calls run between steps.
-const SLICE: usize = 4096;
+const MESSAGES_PER_STEP: usize = 4096;
 
 impl Instance {
-    /// If `check` passes, calls `step` for the messages currently on one side. Returns the number changed.
-    /// Stops when `step` fails, but returns that error only if nothing was changed.
+    /// If `check` passes, calls `step` for each message currently in one queue (live or dead letters).
+    /// Returns the number changed. Stops when `step` fails, but returns that error only if nothing was
+    /// changed.
     pub(super) async fn change_all(
         self: &Arc<Self>,
         mailbox: &str,
@@ -26,21 +27,21 @@ impl Instance {
         check: impl Fn(&InstanceState) -> Result<(), MailboxError>,
         step: impl Fn(&mut MailboxState, Seq, &mut StepContext<'_>) -> Result<bool, MailboxError>,
     ) -> Result<u64, MailboxError> {
-        let (mut count, mut after, mut end, mut refusal) = (0, SETTINGS, None, None);
+        let (mut count, mut after, mut end, mut step_error) = (0, SETTINGS, None, None);
         loop {
-            let sliced = self.enter(mailbox, |state| {
+            let slice_result = self.with_mailbox(mailbox, |state| {
                 if end.is_none() {
                     check(state)?;
                 }
                 state.check_mailbox(mailbox)?;
                 let is_last = state.step(mailbox, self.now(), |queues, ctx| {
                     let end = *end.get_or_insert_with(|| queues.last(side).unwrap_or(SETTINGS));
-                    let slice = queues.first(side, after, SLICE, u64::MAX);
+                    let slice = queues.first(side, after, MESSAGES_PER_STEP, u64::MAX);
                     for seq in slice.iter().copied().take_while(|seq| *seq <= end) {
                         match step(queues, seq, ctx) {
                             Ok(is_changed) => (count, after) = (count + u64::from(is_changed), seq),
                             Err(why) => {
-                                refusal = Some(why);
+                                step_error = Some(why);
                                 return true;
                             }
                         }
@@ -49,13 +50,13 @@ impl Instance {
                 });
                 Ok((is_last, state.commit(mailbox, [], true)))
             });
-            let stored = match sliced.await {
+            let stored = match slice_result.await {
                 Ok((is_last, commit)) => commit.wait().await.map(|_no_rows| is_last),
                 Err(error) => Err(error),
             };
             match stored {
                 Ok(false) => {}
-                Ok(true) => return refusal.filter(|_| count == 0).map_or(Ok(count), Err),
+                Ok(true) => return step_error.filter(|_| count == 0).map_or(Ok(count), Err),
                 Err(error) if count == 0 => return Err(error),
                 Err(error) => {
                     let why = format!("interrupted after about {count} messages; repeat it ({error})");

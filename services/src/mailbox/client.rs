@@ -20,8 +20,8 @@ use self::{
 };
 use crate::mailbox::{
     Acting, Assembler, Ending, Envelope, Lease, MailboxClient, MailboxError, Message, NodeReport, Receipt,
-    Receive, SERVICE, Settings, Settlement, access::unverified, instance::unix_ms, limits::millis,
-    members::rank, names::Name, pieces, trace,
+    Receive, SERVICE, Settings, Settlement, access::unverified_caller_error, instance::unix_ms,
+    limits::millis, members::rank, names::Name, pieces, trace,
 };
 
 /// Time that a client tries to reach the instance that owns a mailbox before the call fails.
@@ -37,9 +37,9 @@ const CACHED_OWNERS_MAX: usize = 10_000;
 #[derive(Clone)]
 pub struct Mailboxes {
     node: NodeRef,
-    any: MailboxClient,
+    any_instance: MailboxClient,
     /// The last known owner of each mailbox.
-    known: Arc<Mutex<BTreeMap<String, Arc<Outbox>>>>,
+    cached_owners: Arc<Mutex<BTreeMap<String, Arc<Outbox>>>>,
     is_signing: bool,
     acting: Option<Acting>,
 }
@@ -55,7 +55,13 @@ impl Mailboxes {
     /// Creates a client on a node: `Mailboxes::new(&node)`, or in a handler `Mailboxes::new(cx.node_ref())`.
     pub fn new(node: impl Into<NodeRef>) -> Self {
         let node = node.into();
-        Self { any: node.client(), node, known: Arc::default(), is_signing: false, acting: None }
+        Self {
+            any_instance: node.client(),
+            node,
+            cached_owners: Arc::default(),
+            is_signing: false,
+            acting: None,
+        }
     }
 
     /// Returns a client that signs each message with its node's key. Receivers verify the signature, so they
@@ -93,13 +99,14 @@ impl Mailboxes {
             message = message.signed_by(&self.node.credentials(), unix_ms(&self.node));
         }
         message.check()?;
-        let outbox = self.known.lock().get(&message.recipient).filter(|_| self.acting.is_none()).cloned();
+        let outbox =
+            self.cached_owners.lock().get(&message.recipient).filter(|_| self.acting.is_none()).cloned();
         let dispatch = match outbox {
             Some(outbox) => outbox.offer(message, &self.node),
-            None => Dispatch::Alone(message, None),
+            None => Dispatch::Unbatched(message, None),
         };
         let (message, error) = match dispatch {
-            Dispatch::Alone(message, _own_call) => return Box::pin(self.send_alone(message)).await,
+            Dispatch::Unbatched(message, _own_call) => return Box::pin(self.send_unbatched(message)).await,
             Dispatch::Batched(call) => match call.wait().await {
                 BatchResult::Completed(result) => return result,
                 BatchResult::CallFailed(message, error) => (*message, error),
@@ -109,16 +116,16 @@ impl Mailboxes {
         if matches!(&error, MailboxError::Failed(failure) if failure.reason() == Reason::DeadlineExceeded) {
             Err(error)
         } else if error.outcome() != Outcome::Unknown {
-            Box::pin(self.send_alone(message)).await
+            Box::pin(self.send_unbatched(message)).await
         } else if self.may_try_again(&message.recipient, &error) {
-            // If an attempt may have run, report that instead of any later error.
-            Box::pin(self.send_alone(message)).await.map_err(|_later| error)
+            // The batched attempt may have stored the message, so report its error if the retry also fails.
+            Box::pin(self.send_unbatched(message)).await.map_err(|_later| error)
         } else {
             Err(error)
         }
     }
 
-    async fn send_alone(&self, message: Message) -> Result<Receipt, MailboxError> {
+    async fn send_unbatched(&self, message: Message) -> Result<Receipt, MailboxError> {
         let send = async |client: MailboxClient| {
             let (mut message, acting) = (message.clone(), self.acting.clone());
             if pieces(message.payload.clone()).nth(1).is_none() {
@@ -157,7 +164,8 @@ impl Mailboxes {
         Ok(batch)
     }
 
-    /// Like [`fetch`](Self::fetch), for messages that another program processes.
+    /// Like [`fetch`](Self::fetch), but starts no processing spans, because an external client processes the
+    /// messages.
     pub(super) async fn lease(
         &self,
         request: Receive,
@@ -170,15 +178,15 @@ impl Mailboxes {
         loop {
             let remaining_ms = millis(until.saturating_duration_since(Instant::now()));
             let mut stream = leases.open(&request, Some(remaining_ms)).await?;
-            let ended = loop {
+            let end_of_stream = loop {
                 match stream.next().await {
                     Ok(Some(delivery)) => batch.push(delivery),
-                    ended => break ended,
+                    end_of_stream => break end_of_stream,
                 }
             };
             // Retry an empty batch until the deadline, because a stream also ends when its mailbox moves.
             if !batch.is_empty() || Instant::now() + RETRY_DELAY >= until {
-                return if batch.is_empty() { ended.map(|_none| batch) } else { Ok(batch) };
+                return if batch.is_empty() { end_of_stream.map(|_none| batch) } else { Ok(batch) };
             }
             sleep(RETRY_DELAY).await;
         }
@@ -262,22 +270,22 @@ impl Mailboxes {
     /// # Errors
     /// No instance answers.
     pub async fn overview(&self) -> Result<Vec<NodeReport>, MailboxError> {
-        Ok(self.any.overview().await?)
+        Ok(self.any_instance.overview().await?)
     }
 
     /// Calls the instance that owns a mailbox.
     async fn at_owner<T, F>(
         &self,
         mailbox: &str,
-        repeat: RetryPolicy,
+        retry_policy: RetryPolicy,
         call: impl Fn(MailboxClient) -> F,
     ) -> Result<T, MailboxError>
     where
         F: Future<Output = Result<T, CallError<MailboxError>>>,
     {
         let (mailbox, until) = (Name::parse(mailbox)?.mailbox, Instant::now() + RETRY_DEADLINE);
-        let (mut unknown, mut attempts) = (None, 0);
-        let last = loop {
+        let (mut unknown_outcome, mut attempts) = (None, 0);
+        let last_error = loop {
             let client = match self.instance(mailbox, until).await {
                 Ok(client) => client,
                 Err(error) => break error,
@@ -287,10 +295,10 @@ impl Mailboxes {
                 Err(error) => MailboxError::from(error),
             };
             if error.outcome() == Outcome::Unknown {
-                unknown = Some(error.clone());
+                unknown_outcome = Some(error.clone());
             }
             if !self.may_try_again(mailbox, &error)
-                || (unknown.is_some() && repeat == RetryPolicy::IfNotExecuted)
+                || (unknown_outcome.is_some() && retry_policy == RetryPolicy::IfNotExecuted)
                 || Instant::now() >= until
             {
                 break error;
@@ -301,22 +309,22 @@ impl Mailboxes {
             }
         };
         // If an attempt may have run, report that instead of any later error.
-        Err(unknown.unwrap_or(last))
+        Err(unknown_outcome.unwrap_or(last_error))
     }
 
     /// Updates the cached owner from an error. Returns whether a retry may succeed.
     fn may_try_again(&self, mailbox: &str, error: &MailboxError) -> bool {
         match error {
             MailboxError::Elsewhere(node) => {
-                self.remember(mailbox, node);
+                self.cache_owner(mailbox, node);
                 true
             }
             MailboxError::Moving | MailboxError::Store(_) => true,
             // Retry if the rejection only means that this instance has just joined, and is not yet in the
             // owner's directory.
             MailboxError::Refused(_) if self.acting.is_some() => {
-                let (own, known) = (format!("node/{}", self.node.name()), self.known.lock());
-                known.get(mailbox).is_some_and(|asked| *error == unverified(&own, &asked.node))
+                let (own, known) = (format!("node/{}", self.node.name()), self.cached_owners.lock());
+                known.get(mailbox).is_some_and(|owner| *error == unverified_caller_error(&own, &owner.node))
             }
             MailboxError::Failed(failure) => {
                 let reasons = [
@@ -332,12 +340,12 @@ impl Mailboxes {
         }
     }
 
-    fn remember(&self, mailbox: &str, node: &str) -> MailboxClient {
-        let mut known = self.known.lock();
+    fn cache_owner(&self, mailbox: &str, node: &str) -> MailboxClient {
+        let mut known = self.cached_owners.lock();
         if known.len() >= CACHED_OWNERS_MAX {
             known.clear();
         }
-        let client = self.any.at(node);
+        let client = self.any_instance.at(node);
         known.insert(mailbox.to_owned(), Arc::new(Outbox::new(node, client.clone())));
         client
     }
@@ -347,7 +355,8 @@ impl Mailboxes {
         let mut changes = None;
         loop {
             let snapshot = self.node.directory().snapshot();
-            let (live, known) = (snapshot.endpoints(SERVICE), self.known.lock().get(mailbox).cloned());
+            let (live, known) =
+                (snapshot.endpoints(SERVICE), self.cached_owners.lock().get(mailbox).cloned());
             if let Some(known) =
                 known.as_ref().filter(|known| live.iter().any(|record| record.name == known.node))
             {
@@ -355,7 +364,7 @@ impl Mailboxes {
             }
             // Guess the highest-ranked instance, which is the owner if all members are alive.
             if let Some(record) = live.iter().max_by_key(|record| rank(mailbox, &record.name)) {
-                return Ok(self.remember(mailbox, &record.name));
+                return Ok(self.cache_owner(mailbox, &record.name));
             }
             if let Some(known) = known {
                 return Err(MailboxError::Away(known.node.clone()));

@@ -15,7 +15,7 @@ use crate::mailbox::{
 
 /// How often an idle instance checks for membership or handover work.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The minimum time between two such checks.
+/// The minimum time between two checks for membership or handover work.
 pub(super) const POLL_DELAY: Duration = Duration::from_millis(10);
 /// How often an instance lists its mailboxes in a shared store while the directory is unchanged.
 const LIST_EVERY: Duration = Duration::from_secs(10);
@@ -33,7 +33,7 @@ impl Instance {
                 if let qmesh::Change::Updated { before, after } = change
                     && before.incarnation != after.incarnation
                 {
-                    self.with(|state| state.members.restarted(&after.name));
+                    self.with(|state| state.members.on_peer_restart(&after.name));
                 }
             }
             self.refresh_peers();
@@ -42,8 +42,11 @@ impl Instance {
 
     fn refresh_peers(&self) {
         let snapshot = self.node.directory().snapshot();
-        let others =
-            || snapshot.nodes().filter(|record| self.instances.has(record) && record.id != self.node.id());
+        let others = || {
+            snapshot
+                .nodes()
+                .filter(|record| self.instances.is_instance(record) && record.id != self.node.id())
+        };
         let live =
             others().filter(|record| record.state == NodeState::Ready).map(|record| record.name.clone());
         let present = others().map(|record| record.name.clone()).collect();
@@ -62,10 +65,11 @@ impl Instance {
         let (is_shared, is_alone) = self.with(|state| (state.is_shared, state.members.is_alone()));
         let serving = async {
             if !is_alone {
+                // Wait until the directory has been filled.
                 self.node.knows_mesh().await;
             }
             self.refresh_peers();
-            if is_shared { self.share_store().await } else { self.serve().await }
+            if is_shared { self.serve_from_shared_store().await } else { self.serve_from_own_store().await }
         };
         tokio::select! {
             biased;
@@ -94,8 +98,9 @@ impl Instance {
         self.changed.notify_waiters();
     }
 
-    /// Keeps this instance's mailboxes from a shared store in memory. Returns only if the store fails.
-    async fn share_store(self: &Arc<Self>) -> StoreError {
+    /// Serves from a shared store: loads the mailboxes that this instance owns, and unloads the others.
+    /// Returns only if the store fails.
+    async fn serve_from_shared_store(self: &Arc<Self>) -> StoreError {
         if self.with(|state| state.has_lost_store()) {
             self.report_lost_store();
         }
@@ -121,13 +126,13 @@ impl Instance {
                     break;
                 }
             }
-            let _either_way = timeout(LIST_EVERY, changed).await;
+            let _changed_or_due = timeout(LIST_EVERY, changed).await;
         }
     }
 
     /// Serves as a member with a store of its own. Never returns.
-    async fn serve(&self) -> StoreError {
-        let meeting = async {
+    async fn serve_from_own_store(&self) -> StoreError {
+        let membership_loop = async {
             let mut was_lost = false;
             loop {
                 let changed = pin!(self.changed.notified());
@@ -141,13 +146,13 @@ impl Instance {
                     let standing = state.members.own_standing();
                     // An instance that was stopped while leaving rejoins at once, because it still has
                     // messages.
-                    let joins = standing == Some(Standing::Leaving)
+                    let should_join = standing == Some(Standing::Leaving)
                         || (standing != Some(Standing::Serving) && state.members.may_join());
-                    let joins = joins && !state.has_lost_store();
-                    if joins {
+                    let should_join = should_join && !state.has_lost_store();
+                    if should_join {
                         state.set_standing(Standing::Serving);
                     }
-                    joins
+                    should_join
                 });
                 if has_joined {
                     self.exchange_membership().await;
@@ -155,22 +160,22 @@ impl Instance {
                 if has_joined || self.with(|state| state.phase == InstancePhase::Starting) {
                     self.enter_phase(InstancePhase::Serving);
                 }
-                let _either_way = timeout(POLL_INTERVAL, changed).await;
+                let _changed_or_due = timeout(POLL_INTERVAL, changed).await;
                 sleep(POLL_DELAY).await;
             }
         };
-        let moving = async {
+        let handover_loop = async {
             loop {
                 let changed = pin!(self.changed.notified());
                 self.move_strays().await;
-                let _either_way = timeout(POLL_INTERVAL, changed).await;
+                let _changed_or_due = timeout(POLL_INTERVAL, changed).await;
                 sleep(POLL_DELAY).await;
             }
         };
         tokio::select! {
             biased;
-            never = meeting => never,
-            never = moving => never,
+            never = membership_loop => never,
+            never = handover_loop => never,
         }
     }
 
@@ -187,7 +192,7 @@ impl Instance {
                 (owner != state.name && state.members.is_live(owner))
                     .then(|| (mailbox.to_owned(), owner.to_owned()))
             };
-            state.held().filter_map(stray).collect()
+            state.held_mailboxes().filter_map(stray).collect()
         });
         let moves = stream::iter(strays).map(|(mailbox, owner)| async move {
             // The owner may have become unavailable during the earlier handovers.
@@ -206,11 +211,12 @@ impl Instance {
     }
 
     pub(super) async fn exchange_membership(&self) {
-        let peers = stream::iter(self.with(|state| state.members.peers_to_update(&state.kept())));
+        let peers =
+            stream::iter(self.with(|state| state.members.peers_to_update(&state.stand_in_mailboxes())));
         let meet = |peer: String| async move {
             match self.meet(&peer).await {
                 Ok(()) => {}
-                Err(MailboxError::Invalid(why)) => self.warned_of_stores.call_once(|| {
+                Err(MailboxError::Invalid(why)) => self.store_mismatch_warning.call_once(|| {
                     tracing::warn!(target: "qmesh::mailbox", peer, why, "the messages of a mailbox may end up in two stores");
                 }),
                 Err(error) => {
@@ -221,18 +227,20 @@ impl Instance {
         peers.for_each_concurrent(MOVES_MAX, meet).await;
     }
 
+    /// Exchanges membership state (a [`Meeting`]) with one peer.
     async fn meet(&self, peer: &str) -> Result<(), MailboxError> {
-        let own = self.report_for(peer).await?;
-        let theirs = self.client.at(peer).meet(own.clone()).timeout(EXCHANGE_TIMEOUT).fail_fast().await?;
-        self.with(|state| state.members.record_sent(peer, own));
-        self.apply_report(peer, &theirs)
+        let own_report = self.report_for(peer).await?;
+        let peer_report =
+            self.client.at(peer).meet(own_report.clone()).timeout(EXCHANGE_TIMEOUT).fail_fast().await?;
+        self.with(|state| state.members.record_sent(peer, own_report));
+        self.apply_report(peer, &peer_report)
     }
 
     /// Returns the membership state to send to a peer, once that state is on disk.
     pub(super) async fn report_for(&self, peer: &str) -> Result<Meeting, MailboxError> {
         let (meeting, commit) = self.with(|state| {
-            let mut meeting = state.members.meeting(peer, state.held());
-            meeting.kept = state.kept();
+            let mut meeting = state.members.build_report(peer, state.held_mailboxes());
+            meeting.kept = state.stand_in_mailboxes();
             (meeting, state.commit(MEMBERS, [], true))
         });
         commit.wait().await.map(|_no_rows| meeting)
@@ -241,12 +249,14 @@ impl Instance {
     /// Applies a peer's membership state.
     pub(super) fn apply_report(&self, peer: &str, meeting: &Meeting) -> Result<(), MailboxError> {
         let has_changed = self.with(|state| {
-            let before = (state.members.stored.clone(), state.members.is_lost(peer));
+            let before = (state.members.stored.clone(), state.members.has_lost_store(peer));
             state.merge_members(meeting)?;
             if state.change_members(|members| members.apply_report(peer, meeting)) {
                 state.finish_transfers_from(peer);
             }
-            Ok::<_, MailboxError>(state.members.stored != before.0 || state.members.is_lost(peer) != before.1)
+            Ok::<_, MailboxError>(
+                state.members.stored != before.0 || state.members.has_lost_store(peer) != before.1,
+            )
         });
         if has_changed? {
             self.changed.notify_waiters();

@@ -22,8 +22,8 @@ use crate::mailbox::{
 /// How long a fetch may wait for its first message. The client then polls again.
 const WAIT_MAX: Duration = Duration::from_secs(60 * 60);
 /// The number of stream items ([`Part`]) buffered between the store and a receiver.
-const PARTS: usize = 32;
-/// How many messages and bytes `peek` reads at a time.
+const BUFFERED_PARTS: usize = 32;
+/// Maximum messages and bytes that `peek` reads at a time.
 const PEEKED_MESSAGES: usize = 256;
 const PEEKED_BYTES: u64 = 4 << 20;
 
@@ -39,7 +39,7 @@ struct ReceiverGuard {
 enum NextStep {
     /// Deliver these messages, once their attempts are on disk.
     Leased(Vec<Lease>, Commit),
-    Nothing(OwnedNotified),
+    Wait(OwnedNotified),
     Closed,
 }
 
@@ -54,7 +54,7 @@ pub(super) async fn begin(
 ) -> Result<Receiver<Part>, MailboxError> {
     request.check()?;
     let Name { mailbox, side } = Name::parse(&request.mailbox)?;
-    let is_new = instance.enter(mailbox, |state| {
+    let is_new = instance.with_mailbox(mailbox, |state| {
         rights.check_receive(mailbox, state.settings(mailbox))?;
         state.check_mailbox(mailbox)?;
         Ok(state.step(mailbox, instance.now(), |queues, _| queues.open(receiver)))
@@ -65,19 +65,18 @@ pub(super) async fn begin(
         )));
     }
     let params = ReceiveParams { receiver, side, prefetch: request.prefetch, lease_ms: request.lease_ms };
-    let receiving =
-        ReceiverGuard { instance: Arc::clone(instance), mailbox: mailbox.to_owned(), rights, params };
-    let (out, parts) = qmesh::stream(PARTS);
+    let guard = ReceiverGuard { instance: Arc::clone(instance), mailbox: mailbox.to_owned(), rights, params };
+    let (out, parts) = qmesh::stream(BUFFERED_PARTS);
     let (draining, until) = (cx.draining(), wait.map(|wait| Instant::now() + wait.min(WAIT_MAX)));
     cx.spawn(async move {
-        let delivered = receiving.deliver(&out, until, draining).await;
-        end(out, delivered);
+        let delivered = guard.deliver(&out, until, draining).await;
+        end_stream(out, delivered);
     });
     Ok(parts)
 }
 
 /// Completes a stream, or aborts it if the store has failed.
-fn end(out: Sender<Part>, result: Result<(), MailboxError>) {
+fn end_stream(out: Sender<Part>, result: Result<(), MailboxError>) {
     match result {
         Ok(()) => out.finish(),
         Err(why) => out.fail(Failure::new(Outcome::Unknown, Reason::Unavailable, why.to_string())),
@@ -100,14 +99,14 @@ impl ReceiverGuard {
                     // Once a batch has a message, stop waiting and add only the messages that are ready.
                     until = until.map(|until| if count > 0 { Instant::now() } else { until });
                 }
-                Ok(NextStep::Nothing(changed)) => tokio::select! {
+                Ok(NextStep::Wait(changed)) => tokio::select! {
                     biased;
                     () = &mut draining => break,
                     () = out.closed() => break,
                     () = sleep_until(until.unwrap_or_else(Instant::now)), if until.is_some() => break,
                     () = changed => continue,
                 },
-                // The receiver's next call returns the new owner or the rejection.
+                // End the stream. The receiver's next call learns the new owner or the error.
                 Ok(NextStep::Closed) | Err(_) => break,
             }
             if out.is_closed() || (&mut draining).now_or_never().is_some() {
@@ -120,20 +119,20 @@ impl ReceiverGuard {
     async fn lease(&self, count: usize, is_batch: bool) -> Result<NextStep, MailboxError> {
         let mailbox = &self.mailbox;
         self.instance
-            .enter(mailbox, |state| {
+            .with_mailbox(mailbox, |state| {
                 let maybe_leases = state.step_quietly(mailbox, self.instance.now(), |queues, ctx| {
                     self.rights.check_receive(mailbox, &queues.settings)?;
-                    let most = if is_batch {
+                    let max_count = if is_batch {
                         (self.params.prefetch as usize).saturating_sub(count)
                     } else {
                         usize::MAX
                     };
-                    Ok::<_, MailboxError>(queues.lease(self.params, most, ctx))
+                    Ok::<_, MailboxError>(queues.lease(self.params, max_count, ctx))
                 })?;
                 Ok(match maybe_leases {
                     None => NextStep::Closed,
                     Some(leases) if leases.is_empty() => {
-                        NextStep::Nothing(Arc::clone(&state.mailboxes[&**mailbox].changed).notified_owned())
+                        NextStep::Wait(Arc::clone(&state.mailboxes[&**mailbox].changed).notified_owned())
                     }
                     Some(leases) => {
                         let commit = state.commit(mailbox, leases.iter().map(|lease| lease.seq), true);
@@ -151,6 +150,7 @@ impl ReceiverGuard {
         for (lease, row) in leases.iter().zip(rows) {
             let Some(row) = row else {
                 self.step(|queues, ctx| {
+                    // Renewing checks that the lease is still valid, so the row should exist.
                     if queues.settle(&Settlement { lease: *lease, ending: Ending::Renew }, ctx) {
                         queues.quarantine(lease.seq, &StoreError::new("its row is missing"), ctx);
                     }
@@ -210,7 +210,7 @@ pub(super) async fn peek(
     max: u32,
 ) -> Result<Receiver<Part>, MailboxError> {
     let mut rows = peek_after(instance, &rights, &name, SETTINGS, max as usize).await?;
-    let (instance, (out, parts)) = (Arc::clone(instance), qmesh::stream(PARTS));
+    let (instance, (out, parts)) = (Arc::clone(instance), qmesh::stream(BUFFERED_PARTS));
     cx.spawn(async move {
         let mut remaining = max as usize;
         let streamed = async {
@@ -227,7 +227,7 @@ pub(super) async fn peek(
             Ok(())
         };
         let streamed = streamed.await;
-        end(out, streamed);
+        end_stream(out, streamed);
     });
     Ok(parts)
 }
@@ -240,7 +240,7 @@ async fn peek_after(
     count: usize,
 ) -> Result<Vec<Option<Row>>, MailboxError> {
     let Name { mailbox, side } = Name::parse(name)?;
-    let commit = instance.enter(mailbox, |state| {
+    let commit = instance.with_mailbox(mailbox, |state| {
         rights.check_receive(mailbox, state.settings(mailbox))?;
         let queues = state.mailboxes.get(mailbox);
         let first = queues.map(|queues| queues.first(side, after, count.min(PEEKED_MESSAGES), PEEKED_BYTES));

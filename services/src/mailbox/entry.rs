@@ -19,7 +19,7 @@ use crate::{
     store::encoding::append,
 };
 
-/// The name of an entry's last field, and the type of its value: four bytes.
+/// The MessagePack bytes that precede an entry's checksum: the field name `check` and the marker for a `u32`.
 const CHECK_FIELD: &[u8] = b"\xa5check\xce";
 /// The content type of a dead letter whose payload is the raw bytes of a damaged message.
 const DAMAGED_TYPE: &str = "application/vnd.qmesh.damaged";
@@ -50,14 +50,14 @@ pub(super) struct Entry {
     /// Whether the message was accepted by a second (fallback) node, which could not authorize its sender.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) unchecked: bool,
-    /// The [`checksum`] of its body. 0 if an earlier version has written the entry.
+    /// The [`checksum`] of its body, or 0 in entries written by an earlier version.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) sum: u32,
     /// Whether it is a dead letter because its row was damaged. Such a message is never sent again.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) damaged: bool,
-    /// Whether its last attempt was never settled. The message may crash its receiver, so it is delivered
-    /// alone.
+    /// Whether the message must be delivered exclusively, to a receiver that holds no other message. Set when
+    /// an attempt was never settled, since the message may have crashed its receiver.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) alone: bool,
 }
@@ -110,7 +110,7 @@ pub(super) fn append_sealed(value: &impl Serialize, bytes: &mut Vec<u8>) {
     bytes.extend_from_slice(&check.to_be_bytes());
 }
 
-/// Decodes an entry, and checks its checksum unless an earlier version has written it.
+/// Decodes an entry and verifies its checksum. Entries written by an earlier version have none.
 pub(super) fn unseal<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, StoreError> {
     match bytes.split_last_chunk() {
         Some((checked, check))
@@ -153,8 +153,8 @@ pub(super) fn envelope(mailbox: &str, row: &Row) -> Result<Option<Envelope>, Sto
         MessageState::Done => return Ok(None),
     };
     let Body::<Message> { unix_ms, message } = if damaged {
-        let remains = row.body.slice(..row.body.len().min(PAYLOAD_BYTES_MAX));
-        Body { unix_ms: at, message: Message::to(mailbox, remains).id(id).content_type(DAMAGED_TYPE) }
+        let raw_body = row.body.slice(..row.body.len().min(PAYLOAD_BYTES_MAX));
+        Body { unix_ms: at, message: Message::to(mailbox, raw_body).id(id).content_type(DAMAGED_TYPE) }
     } else if sum == 0 || sum == checksum(&row.body) {
         decode(&row.body)?
     } else {
@@ -169,7 +169,7 @@ mod tests {
     use crate::mailbox::{DeadReason, Seq};
 
     #[test]
-    fn no_flipped_bit_changes_a_message_unnoticed() {
+    fn every_flipped_bit_is_detected_or_harmless() {
         let body = encode(&Body { unix_ms: 1, message: Message::to("bob", "100-EUR").id("a") });
         let dead = Box::new(Dead { reason: DeadReason::Rejected, detail: "no".to_owned() });
         let entry = Entry {
@@ -188,8 +188,12 @@ mod tests {
             damaged: false,
             alone: true,
         };
-        let fullest = Entry { damaged: true, ..entry.clone() };
-        assert_eq!(decode::<Entry>(&seal(&fullest)), Ok(fullest), "an older reader ignores the checksum");
+        let with_all_fields = Entry { damaged: true, ..entry.clone() };
+        assert_eq!(
+            decode::<Entry>(&seal(&with_all_fields)),
+            Ok(with_all_fields),
+            "an older reader ignores the checksum"
+        );
         let (sealed, seq) = (seal(&entry), Seq { at: 1, origin: 0 });
         let whole = [&sealed[..], &body].concat();
         for bit in 0..whole.len() * 8 {

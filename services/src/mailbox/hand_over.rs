@@ -24,66 +24,73 @@ const ROWS_BYTES_MAX: usize = 32 << 20;
 impl Instance {
     /// Hands all rows of a mailbox to its owner.
     pub(super) async fn hand_over(&self, mailbox: &str, owner: &str) -> Result<(), MailboxError> {
-        let moving = self.with(|state| state.mailboxes.get(mailbox).map(|queues| Arc::clone(&queues.moving)));
-        let _moving = match &moving {
-            Some(moving) => Some(moving.lock().await),
+        let handover_lock =
+            self.with(|state| state.mailboxes.get(mailbox).map(|queues| Arc::clone(&queues.handover_lock)));
+        let _handover_guard = match &handover_lock {
+            Some(handover_lock) => Some(handover_lock.lock().await),
             None => None,
         };
         loop {
-            let (list, moved, commit) = self.with(|state| {
+            let (membership, seqs_to_move, commit) = self.with(|state| {
                 state.check_store()?;
                 if state.members.owner(mailbox) != Some(owner) {
                     return Err(MailboxError::Moving);
                 }
-                let (mut list, mut moved) = (state.members.list(), Vec::new());
+                let (mut membership, mut seqs_to_move) = (state.members.list(), Vec::new());
                 if state.has_rows(mailbox) {
-                    list.is_whole = state.begin_transfer_out(mailbox, owner);
-                    moved = state.step(mailbox, self.now(), |queues, ctx| {
+                    membership.is_whole = state.begin_transfer_out(mailbox, owner);
+                    seqs_to_move = state.step(mailbox, self.now(), |queues, ctx| {
                         queues.release_all(ctx);
                         queues.next_to_move()
                     });
                 } else {
-                    list.is_whole = state.marks.is_split_with(mailbox, owner);
+                    membership.is_whole = state.marks.is_split_with(mailbox, owner);
                 }
                 let is_marked = state.marks.has(mailbox);
-                Ok((is_marked.then_some(list), moved.clone(), state.commit(mailbox, moved, true)))
+                Ok((
+                    is_marked.then_some(membership),
+                    seqs_to_move.clone(),
+                    state.commit(mailbox, seqs_to_move, true),
+                ))
             })?;
             let rows: Vec<_> = commit.wait().await?.into_iter().flatten().collect();
-            let Some(list) = list else { return Ok(()) };
-            if rows.is_empty() == moved.is_empty() {
+            let Some(membership) = membership else { return Ok(()) };
+            if rows.is_empty() == seqs_to_move.is_empty() {
                 let rows = Receiver::of(pieces(encode(&rows)));
-                let is_first = list.is_whole && !moved.is_empty();
-                if let Err(error) = self.client.at(owner).take(list, mailbox, rows).fail_fast().await {
+                let is_first_transfer = membership.is_whole && !seqs_to_move.is_empty();
+                if let Err(error) = self.client.at(owner).take(membership, mailbox, rows).fail_fast().await {
                     let error = MailboxError::from(error);
-                    if is_first && error.outcome() != Outcome::Unknown {
+                    if is_first_transfer && error.outcome() != Outcome::Unknown {
                         self.with(|state| state.cancel_transfer_out(mailbox, owner));
                     }
                     return Err(error);
                 }
             }
             self.with(|state| {
-                // If this instance owns the mailbox again, keep the rows. Rows that are sent back are then
+                // If ownership changed during the call, keep the rows. Any that the peer sends back are
                 // deduplicated.
                 if state.members.owner(mailbox) != Some(owner) {
                     return;
                 }
-                if !moved.is_empty() {
-                    state.step(mailbox, self.now(), |queues, ctx| queues.moved(&moved, ctx));
+                if !seqs_to_move.is_empty() {
+                    state.step(mailbox, self.now(), |queues, ctx| {
+                        queues.delete_moved_rows(&seqs_to_move, ctx)
+                    });
                 } else if !state.has_rows(mailbox) {
                     state.unmark(mailbox);
                 }
             });
-            if moved.is_empty() {
+            if seqs_to_move.is_empty() {
                 return Ok(());
             }
         }
     }
 
-    /// Stores rows from another instance.
+    /// Stores rows that `holder` hands over. An empty set of rows means that it has none left.
     pub(super) async fn take(
         &self,
         holder: &str,
-        list: &Meeting,
+        membership: &Meeting,
         mailbox: &str,
         rows: Receiver<Bytes>,
     ) -> Result<(), MailboxError> {
@@ -91,18 +98,18 @@ impl Instance {
         let rows = decode::<Vec<Row>>(&join(rows, ROWS_BYTES_MAX).await?);
         let rows = rows.map_err(|why| MailboxError::Invalid(why.to_string()))?;
         let commit = self.with(|state| {
-            state.merge_members(list)?;
+            state.merge_members(membership)?;
             state.check_store()?;
             if state.members.owner(mailbox) != Some(&state.name) {
                 return Err(MailboxError::Moving);
             }
-            state.members.note_rows(holder, list, mailbox, !rows.is_empty());
+            state.members.record_has_rows(holder, membership, mailbox, !rows.is_empty());
             if rows.is_empty() {
-                state.finish_transfer_in(mailbox, holder, list.is_whole);
+                state.finish_transfer_in(mailbox, holder, membership.is_whole);
             } else {
                 // Importing is idempotent, because the holder resends the rows if it crashes before it has
                 // deleted them.
-                state.begin_transfer_in(mailbox, holder, list.is_whole);
+                state.begin_transfer_in(mailbox, holder, membership.is_whole);
                 state.import(mailbox, rows, self.now())?;
             }
             Ok(state.commit(mailbox, [], true))
@@ -113,13 +120,14 @@ impl Instance {
 }
 
 impl InstanceState {
-    /// Checks that the instance has not lost its store, without which it cannot report what it holds.
+    /// Checks that the instance has not lost its store. Without the store, it cannot know which rows it
+    /// holds.
     fn check_store(&self) -> Result<(), MailboxError> {
         if self.has_lost_store() { Err(MailboxError::Away(self.name.clone())) } else { Ok(()) }
     }
 
     /// Merges another instance's member list.
-    pub(super) fn merge_members(&mut self, list: &Meeting) -> Result<(), MailboxError> {
+    pub(super) fn merge_members(&mut self, membership: &Meeting) -> Result<(), MailboxError> {
         if self.is_shared {
             return Err(MailboxError::Invalid(format!(
                 "{} has a shared store; all instances need the same kind",
@@ -129,7 +137,7 @@ impl InstanceState {
         if matches!(self.phase, InstancePhase::Ended(_)) {
             return Err(MailboxError::Moving);
         }
-        self.change_members(|members| members.merge(list));
+        self.change_members(|members| members.merge(membership));
         Ok(())
     }
 }

@@ -33,7 +33,8 @@ const ARRIVAL_MAX: Duration = Duration::from_secs(5);
 /// The delay before a request to another instance is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// A store that survives restarts of the service.
+/// A handle to the store, which survives restarts of the service. Unrelated to whether several instances
+/// share the store.
 pub(super) type SharedStore = Arc<tokio::sync::Mutex<Box<dyn Store>>>;
 
 /// One run of an instance.
@@ -48,11 +49,11 @@ pub(super) struct Instance {
     started_ms: u64,
     started: Instant,
     /// Wakes the write loop.
-    work: Notify,
+    work_pending: Notify,
     /// Notified when the phase, the members or the directory have changed, or a mailbox has arrived.
     pub(super) changed: Notify,
     /// Ensures that a peer with a different kind of store is logged only once.
-    pub(super) warned_of_stores: Once,
+    pub(super) store_mismatch_warning: Once,
 }
 
 impl Instance {
@@ -74,9 +75,9 @@ impl Instance {
             store_busy_since: Mutex::default(),
             started_ms: unix_ms(&node),
             started: Instant::now(),
-            work: Notify::new(),
+            work_pending: Notify::new(),
             changed: Notify::new(),
-            warned_of_stores: Once::new(),
+            store_mismatch_warning: Once::new(),
             node,
         };
         Box::pin(instance.recover(&mut **store, last_store)).await?;
@@ -94,7 +95,7 @@ impl Instance {
         let timer = state.next_timer();
         let result = work(&mut state);
         if state.has_work() || state.next_timer() != timer {
-            self.work.notify_one();
+            self.work_pending.notify_one();
         }
         result
     }
@@ -126,7 +127,7 @@ impl Instance {
             let wait = timer.map_or(RATE_PERIOD, |at| Duration::from_millis(at.saturating_sub(self.now())));
             tokio::select! {
                 biased;
-                () = self.work.notified() => yield_now().await,
+                () = self.work_pending.notified() => yield_now().await,
                 () = sleep_until(tick_at.min(Instant::now() + wait.min(RATE_PERIOD))) => {}
             }
         }
@@ -168,7 +169,7 @@ impl Instance {
     /// Stops the instance after a store failure.
     pub(super) fn fail(&self, why: &StoreError) {
         self.with(|state| state.fail(why));
-        self.work.notify_one();
+        self.work_pending.notify_one();
     }
 
     /// Awaits a store operation, tracking its duration for reports.
@@ -185,7 +186,7 @@ impl Instance {
     }
 
     /// Runs an operation on a mailbox, once this instance holds all of its rows.
-    pub(super) async fn enter<T>(
+    pub(super) async fn with_mailbox<T>(
         self: &Arc<Self>,
         mailbox: &str,
         work: impl FnOnce(&mut InstanceState) -> Result<T, MailboxError>,
@@ -204,7 +205,7 @@ impl Instance {
                 return result;
             }
             let until = *until.get_or_insert_with(|| Instant::now() + ARRIVAL_MAX);
-            let arrival = Box::pin(async {
+            let becomes_local = Box::pin(async {
                 match location {
                     Location::Elsewhere(node) => return Err(MailboxError::Elsewhere(node)),
                     Location::Away(node) => return Err(MailboxError::Away(node)),
@@ -214,7 +215,7 @@ impl Instance {
                 }
                 Ok(())
             });
-            timeout_at(until, arrival).await.map_err(|_late| MailboxError::Moving)??;
+            timeout_at(until, becomes_local).await.map_err(|_late| MailboxError::Moving)??;
         }
     }
 
@@ -229,7 +230,7 @@ impl Instance {
         };
         match claimed.await {
             Ok(list) => self.with(|state| {
-                state.members.note_rows(holder, &list, mailbox, false);
+                state.members.record_has_rows(holder, &list, mailbox, false);
                 state.finish_transfer_in(mailbox, holder, false);
             }),
             Err(error) => {

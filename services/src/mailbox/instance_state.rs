@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use crate::mailbox::{
     Applied, Batch, Change, Limits, MailboxError, Row, RowKey, Seq, Settings, Standing, StoreError,
     entry::seal,
-    mailbox_state::{Arrival, Counts, MailboxState, SETTINGS, StepContext},
+    mailbox_state::{Counts, MailboxState, NewMessage, SETTINGS, StepContext},
     members::{Location, Members, StoredMembers, rank},
     partial::Marks,
     store_record::StoreRecord,
@@ -21,7 +21,7 @@ use crate::mailbox::{
 /// The reserved mailbox that stores the member list and the [`Marks`] of partially held mailboxes. No message
 /// can have this recipient.
 pub(super) const MEMBERS: &str = "";
-/// Maximum bytes waiting to be written to the store. Further sends are *not executed: full*.
+/// Maximum bytes waiting to be written to the store. Further sends are rejected with [`MailboxError::Full`].
 const UNSTORED_BYTES_MAX: u64 = 256 << 20;
 /// When a batch has this many changes, timers wait for the next batch. This limits the disk space that a batch needs.
 const TIMED_CHANGES: usize = 16_384;
@@ -43,15 +43,17 @@ pub(super) struct InstanceState {
     pub(super) mailboxes: BTreeMap<Arc<str>, MailboxState>,
     /// Timer deadlines. Each mailbox with a timer has one entry, no later than its next timer.
     timers: BTreeSet<(u64, Arc<str>)>,
+    /// Each mailbox's deadline in `timers`.
     scheduled: BTreeMap<Arc<str>, u64>,
     /// The total number of rows in all mailboxes.
     rows: usize,
+    /// The highest [`Seq::at`] assigned or loaded so far.
     last_at: u64,
     pub(super) counts: Counts,
     pub(super) free_bytes: Option<u64>,
     /// The bytes of the bodies that the store has not confirmed.
     unstored_bytes: u64,
-    next: Work,
+    pending: Work,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -105,7 +107,7 @@ impl InstanceState {
             counts: Counts::default(),
             free_bytes: None,
             unstored_bytes: 0,
-            next: Work::default(),
+            pending: Work::default(),
         }
     }
 
@@ -130,7 +132,7 @@ impl InstanceState {
 
     /// Whether the instance runs without the store that has its mailboxes.
     pub(super) fn has_lost_store(&self) -> bool {
-        self.has_lost_database || self.members.is_lost(&self.name)
+        self.has_lost_database || self.members.has_lost_store(&self.name)
     }
 
     pub(super) fn settings(&self, mailbox: &str) -> &Settings {
@@ -174,25 +176,25 @@ impl InstanceState {
             self.mailboxes.insert(Arc::clone(&name), MailboxState::new(name));
         }
         let queues = self.mailboxes.get_mut(mailbox).expect("the mailbox was just inserted");
-        let (rows, changes) = (queues.rows(), self.next.batch.changes.len());
+        let (rows, changes) = (queues.rows(), self.pending.batch.changes.len());
         let mut ctx = StepContext {
             now,
             limits: &self.limits,
-            changes: &mut self.next.batch.changes,
+            changes: &mut self.pending.batch.changes,
             counts: &mut self.counts,
         };
         let result = step(queues, &mut ctx);
         self.rows = self.rows + queues.rows() - rows;
         if let Some(at) = queues.next_timer()
-            && self.scheduled.get(mailbox).is_none_or(|known| at < *known)
+            && self.scheduled.get(mailbox).is_none_or(|scheduled_at| at < *scheduled_at)
         {
             let name = Arc::clone(&queues.name);
-            if let Some(known) = self.scheduled.insert(Arc::clone(&name), at) {
-                self.timers.remove(&(known, Arc::clone(&name)));
+            if let Some(scheduled_at) = self.scheduled.insert(Arc::clone(&name), at) {
+                self.timers.remove(&(scheduled_at, Arc::clone(&name)));
             }
             self.timers.insert((at, name));
         }
-        if self.next.batch.changes.len() > changes {
+        if self.pending.batch.changes.len() > changes {
             queues.wake_if_ready();
         }
         result
@@ -202,10 +204,10 @@ impl InstanceState {
     pub(super) fn accept(
         &mut self,
         mailbox: &str,
-        arrivals: Vec<Arrival>,
+        messages: Vec<NewMessage>,
         now: u64,
     ) -> Vec<Result<bool, MailboxError>> {
-        let (count, bytes) = (arrivals.len(), arrivals.iter().map(|arrival| arrival.entry.bytes).sum());
+        let (count, bytes) = (messages.len(), messages.iter().map(|message| message.entry.bytes).sum());
         let first = (self.last_at + 1).max(now * 1000);
         self.last_at = first + count as u64 - 1;
         let [origin @ .., _, _, _, _] = rank("", &self.name).to_be_bytes();
@@ -216,21 +218,21 @@ impl InstanceState {
         let results = match &capacity {
             Err(full) if !self.mailboxes.contains_key(mailbox) => vec![Err(full.clone()); count],
             _ => self.step(mailbox, now, |queues, ctx| {
-                let accept = |(seq, arrival)| {
+                let accept = |(seq, message)| {
                     if let Some(full) = row_limit_error.as_ref().filter(|_| rows_left == 0) {
                         capacity = Err(full.clone());
                     }
-                    let result = queues.accept(seq, arrival, &capacity, ctx);
+                    let result = queues.accept(seq, message, &capacity, ctx);
                     rows_left -= usize::from(result == Ok(false));
                     result
                 };
-                seqs.zip(arrivals).map(accept).collect()
+                seqs.zip(messages).map(accept).collect()
             }),
         };
         self.counts.refused += results.iter().filter(|result| result.is_err()).count() as u64;
         if results.contains(&Ok(false)) {
             // Count the bytes of all bodies, even rejected ones, because they share one buffer.
-            self.add_bytes(bytes);
+            self.count_unstored_bytes(bytes);
         }
         results
     }
@@ -243,7 +245,7 @@ impl InstanceState {
     /// Whether the row limit is reached, mostly with rows kept only for deduplication.
     pub(super) fn is_full_of_ids(&self) -> bool {
         self.rows >= self.limits.rows
-            && self.mailboxes.values().map(|queues| queues.done).sum::<usize>() > self.rows / 2
+            && self.mailboxes.values().map(|queues| queues.tombstones).sum::<usize>() > self.rows / 2
     }
 
     fn row_limit_error(&self) -> MailboxError {
@@ -270,9 +272,9 @@ impl InstanceState {
         }
     }
 
-    const fn add_bytes(&mut self, bytes: u64) {
+    const fn count_unstored_bytes(&mut self, bytes: u64) {
         self.unstored_bytes += bytes;
-        self.next.bytes += bytes;
+        self.pending.bytes += bytes;
     }
 
     /// Loads a page of a mailbox from the store. The last page is empty.
@@ -290,7 +292,7 @@ impl InstanceState {
     pub(super) fn import(&mut self, mailbox: &str, rows: Vec<Row>, now: u64) -> Result<(), MailboxError> {
         let bytes = rows.iter().map(|row| row.body.len() as u64).sum();
         self.check_disk(bytes)?;
-        self.add_bytes(bytes);
+        self.count_unstored_bytes(bytes);
         self.order_after(&rows);
         self.step(mailbox, now, |queues, ctx| rows.into_iter().for_each(|row| queues.import(row, ctx)));
         Ok(())
@@ -305,8 +307,8 @@ impl InstanceState {
     /// Drops a mailbox from memory.
     pub(super) fn unload(&mut self, mailbox: &str) {
         self.rows -= self.mailboxes.remove(mailbox).map_or(0, |queues| queues.rows());
-        if let Some(is_held) = self.loading.get_mut(mailbox) {
-            *is_held = false;
+        if let Some(is_owned) = self.loading.get_mut(mailbox) {
+            *is_owned = false;
         }
     }
 
@@ -317,8 +319,8 @@ impl InstanceState {
         let result = change(&mut self.members);
         if self.members.stored != before {
             let change = Change::Set { entry: seal(&self.members.stored), body: None };
-            self.write_own(SETTINGS, change);
-            self.next.batch.is_synced = true;
+            self.write_instance_row(SETTINGS, change);
+            self.pending.batch.is_synced = true;
         }
         let had_left = before.members.get(&self.name).is_some_and(|own| own.standing == Standing::Left);
         if !had_left && self.members.own_standing() == Some(Standing::Left) {
@@ -330,9 +332,9 @@ impl InstanceState {
         result
     }
 
-    /// Changes a row that belongs to the instance, and to no mailbox.
-    pub(super) fn write_own(&mut self, seq: Seq, change: Change) {
-        self.next.batch.changes.push((RowKey { mailbox: MEMBERS.into(), seq }, change));
+    /// Writes an instance-level row (the member list or a mark) under [`MEMBERS`].
+    pub(super) fn write_instance_row(&mut self, seq: Seq, change: Change) {
+        self.pending.batch.changes.push((RowKey { mailbox: MEMBERS.into(), seq }, change));
     }
 
     pub(super) fn wake_receivers(&self) {
@@ -340,7 +342,7 @@ impl InstanceState {
     }
 
     /// The mailboxes that have rows or an unfinished handover.
-    pub(super) fn held(&self) -> impl Iterator<Item = &str> {
+    pub(super) fn held_mailboxes(&self) -> impl Iterator<Item = &str> {
         let with_rows =
             self.mailboxes.values().filter(|queues| queues.rows() > 0).map(|queues| &*queues.name);
         with_rows.chain(self.marks.mailboxes().filter(|mailbox| !self.has_rows(mailbox)))
@@ -353,7 +355,7 @@ impl InstanceState {
     /// Runs the timers of one mailbox that is due.
     pub(super) fn run_timer(&mut self, now: u64) {
         if self.next_timer().is_some_and(|at| at <= now)
-            && self.next.batch.changes.len() < TIMED_CHANGES
+            && self.pending.batch.changes.len() < TIMED_CHANGES
             && let Some((_, mailbox)) = self.timers.pop_first()
         {
             self.scheduled.remove(&mailbox);
@@ -386,7 +388,7 @@ impl InstanceState {
         }
         let mailbox =
             self.mailboxes.get(mailbox).map_or_else(|| mailbox.into(), |queues| Arc::clone(&queues.name));
-        let Work { batch, waiters, .. } = &mut self.next;
+        let Work { batch, waiters, .. } = &mut self.pending;
         let first = batch.reads.len();
         batch.reads.extend(reads.into_iter().map(|seq| RowKey { mailbox: Arc::clone(&mailbox), seq }));
         // A shared store must confirm that this instance still owns the mailbox, even if nothing changed.
@@ -404,11 +406,11 @@ impl InstanceState {
     }
 
     pub(super) fn has_work(&self) -> bool {
-        !self.next.waiters.is_empty() || !self.next.batch.changes.is_empty()
+        !self.pending.waiters.is_empty() || !self.pending.batch.changes.is_empty()
     }
 
     pub(super) fn take_work(&mut self) -> Work {
-        std::mem::take(&mut self.next)
+        std::mem::take(&mut self.pending)
     }
 
     /// Completes the callers waiting for a batch. An error stops the instance.
@@ -416,7 +418,7 @@ impl InstanceState {
         self.unstored_bytes -= work.bytes;
         let Applied { rows, lost, free_bytes } = match applied {
             Ok(applied) => applied,
-            Err(why) => return self.end(&MailboxError::Store(why.to_string()), work.waiters),
+            Err(why) => return self.stop(&MailboxError::Store(why.to_string()), work.waiters),
         };
         self.free_bytes = *free_bytes;
         lost.iter().for_each(|mailbox| self.unload(mailbox));
@@ -429,15 +431,15 @@ impl InstanceState {
 
     /// Stops the instance. No further changes are stored.
     pub(super) fn close(&mut self) {
-        self.end(&MailboxError::Moving, Vec::new());
+        self.stop(&MailboxError::Moving, Vec::new());
     }
 
     /// Stops the instance after a store failure.
     pub(super) fn fail(&mut self, why: &StoreError) {
-        self.end(&MailboxError::Store(why.to_string()), Vec::new());
+        self.stop(&MailboxError::Store(why.to_string()), Vec::new());
     }
 
-    fn end(&mut self, why: &MailboxError, waiters: Vec<Waiter>) {
+    fn stop(&mut self, why: &MailboxError, waiters: Vec<Waiter>) {
         self.phase = InstancePhase::Ended(why.clone());
         for waiter in waiters.into_iter().chain(self.take_work().waiters) {
             drop(waiter.done.send(Err(why.clone())));

@@ -39,7 +39,7 @@ pub struct Lease {
     pub(super) token: u64,
 }
 
-/// The way in which a lease is settled or renewed.
+/// An action on a lease. Every variant settles the lease, except `Renew`, which extends it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Ending {
@@ -75,11 +75,11 @@ fn lease_ms() -> u64 {
 
 impl Ending {
     pub(super) fn fail(why: &str) -> Self {
-        Self::Fail(short(why))
+        Self::Fail(truncate_reason(why))
     }
 
     pub(super) fn reject(why: &str) -> Self {
-        Self::Reject(short(why))
+        Self::Reject(truncate_reason(why))
     }
 
     /// The name of the operation in traces.
@@ -94,7 +94,7 @@ impl Ending {
     }
 }
 
-fn short(why: &str) -> String {
+fn truncate_reason(why: &str) -> String {
     why[..why.floor_char_boundary(WHY_BYTES_MAX)].to_owned()
 }
 

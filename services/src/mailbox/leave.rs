@@ -16,31 +16,36 @@ const TIME_TO_CLOSE: Duration = Duration::from_secs(1);
 
 /// Whether the instance is no longer a member, and holds no mailbox.
 fn has_left(state: &InstanceState) -> bool {
-    state.members.own_standing().is_none_or(|own| own == Standing::Left) && state.held().next().is_none()
+    state.members.own_standing().is_none_or(|own| own == Standing::Left)
+        && state.held_mailboxes().next().is_none()
 }
 
 impl Instance {
     /// Hands all mailboxes to the other members. If it cannot, the node's shutdown counts as unfinished.
     pub(super) async fn leave(&self) {
-        let (is_needed, away) = self.with(|state| {
+        let (must_hand_over, away) = self.with(|state| {
             let has_peers = state.members.holders().any(|name| *name != state.name);
-            (has_peers && !state.has_lost_store() && !has_left(state), state.members.away().next().cloned())
+            (
+                has_peers && !state.has_lost_store() && !has_left(state),
+                state.members.unavailable().next().cloned(),
+            )
         });
-        if !is_needed {
+        if !must_hand_over {
             return;
         }
         let why = if let Some(away) = away {
-            // Do not leave while a member is away. Changing this instance's entry would invalidate that
-            // member's confirmation, and make empty mailboxes unavailable after a restart.
+            // Do not leave while a member is unavailable. Changing this instance's entry would invalidate
+            // that member's last report of holding no rows, so empty mailboxes would be unavailable after a
+            // restart.
             format!("{away} is unavailable")
         } else {
-            let time = self.node.time_to_stop().saturating_sub(TIME_TO_CLOSE);
-            match timeout(time, self.hand_all_over()).await {
+            let time_left = self.node.time_to_stop().saturating_sub(TIME_TO_CLOSE);
+            match timeout(time_left, self.hand_all_over()).await {
                 Ok(()) => "no other instance takes them".to_owned(),
                 Err(_late) => "the drain timeout has passed".to_owned(),
             }
         };
-        let (is_finished, mailboxes) = self.with(|state| (has_left(state), state.held().count()));
+        let (is_finished, mailboxes) = self.with(|state| (has_left(state), state.held_mailboxes().count()));
         if !is_finished {
             self.node.note_unfinished(format!(
                 "the handover of mailboxes is unfinished, since {why}: {mailboxes} stay on this node, and its share \
@@ -65,13 +70,15 @@ impl Instance {
             if self.move_strays().await {
                 progress_at = Instant::now();
             }
-            let is_over = self.with(|state| {
-                if state.members.own_standing() == Some(Standing::Leaving) && state.held().next().is_none() {
+            let is_done = self.with(|state| {
+                if state.members.own_standing() == Some(Standing::Leaving)
+                    && state.held_mailboxes().next().is_none()
+                {
                     state.set_standing(Standing::Left);
                 }
                 !state.members.has_successor() || (has_left(state) && state.members.is_known_to_all())
             });
-            if is_over {
+            if is_done {
                 break;
             }
             sleep(POLL_DELAY).await;

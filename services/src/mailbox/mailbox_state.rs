@@ -49,6 +49,7 @@ const TIMERS_PER_STEP: usize = 4096;
 pub(super) struct MailboxState {
     pub(super) name: Arc<str>,
     pub(super) settings: Settings,
+    /// When and how the settings were set.
     origin: Origin,
     live: Queue,
     dead: Queue,
@@ -56,23 +57,23 @@ pub(super) struct MailboxState {
     stuck: BTreeSet<Seq>,
     senders: BTreeMap<Arc<str>, Usage>,
     recent: RecentIds,
-    /// The number of rows kept only for deduplication.
-    pub(super) done: usize,
+    /// The number of rows of deleted messages that are kept only for deduplication.
+    pub(super) tombstones: usize,
     /// How many dead letters are damaged messages.
     damaged: u64,
     /// Why the mailbox last rejected a message as full. Cleared when a message leaves.
-    refusal: Option<String>,
+    full_reason: Option<String>,
     receivers: BTreeMap<u64, ReceiverState>,
     sent: Rate,
     acked: Rate,
     /// Wakes the receivers.
     pub(super) changed: Arc<Notify>,
     /// Held while the mailbox is handed to another instance.
-    pub(super) moving: Arc<tokio::sync::Mutex<()>>,
+    pub(super) handover_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// A new message, and the change that stores it.
-pub(super) struct Arrival {
+pub(super) struct NewMessage {
     pub(super) entry: Entry,
     pub(super) change: Change,
 }
@@ -108,14 +109,14 @@ impl MailboxState {
             stuck: BTreeSet::new(),
             senders: BTreeMap::new(),
             recent: RecentIds::default(),
-            done: 0,
+            tombstones: 0,
             damaged: 0,
-            refusal: None,
+            full_reason: None,
             receivers: BTreeMap::new(),
             sent: Rate::default(),
             acked: Rate::default(),
             changed: Arc::default(),
-            moving: Arc::default(),
+            handover_lock: Arc::default(),
         }
     }
 
@@ -123,23 +124,23 @@ impl MailboxState {
     pub(super) fn rows(&self) -> usize {
         self.live.items.len()
             + self.dead.items.len()
-            + self.done
+            + self.tombstones
             + usize::from(self.settings != Settings::default())
     }
 
-    /// Wakes the receivers if one with credit would get a message.
+    /// Wakes the receivers if a message is ready for delivery.
     pub(super) fn wake_if_ready(&self) {
         if self.live.first_ready().or_else(|| self.dead.first_ready()).is_some() {
             self.changed.notify_waiters();
         }
     }
 
-    /// Stores a new message, unless it is a duplicate or the instance has no `capacity`. Returns whether it
-    /// was a duplicate.
+    /// Stores a new message, unless it is a duplicate or the instance's `capacity` check has failed. Returns
+    /// whether it was a duplicate.
     pub(super) fn accept(
         &mut self,
         seq: Seq,
-        Arrival { entry, change }: Arrival,
+        NewMessage { entry, change }: NewMessage,
         capacity: &Result<(), MailboxError>,
         ctx: &mut StepContext<'_>,
     ) -> Result<bool, MailboxError> {
@@ -151,7 +152,7 @@ impl MailboxState {
         if let Err(full) = self.check_capacity(&entry, ctx.limits) {
             // A single oversized message does not mean that the mailbox is full.
             if let (MailboxError::Full(why), false) = (&full, self.live.items.is_empty()) {
-                self.refusal = Some(why.clone());
+                self.full_reason = Some(why.clone());
             }
             return Err(full);
         }
@@ -171,9 +172,9 @@ impl MailboxState {
                 all.messages, all.bytes
             )));
         }
-        let own = self.senders.get(&entry.sender).copied().unwrap_or_default();
-        if !own.fits(entry.bytes, limits.sender_messages, limits.sender_bytes) {
-            let Usage { messages, bytes } = own;
+        let sender_usage = self.senders.get(&entry.sender).copied().unwrap_or_default();
+        if !sender_usage.fits(entry.bytes, limits.sender_messages, limits.sender_bytes) {
+            let Usage { messages, bytes } = sender_usage;
             let why =
                 format!("the mailbox {name} has {messages} messages of {bytes} bytes from {}", entry.sender);
             return Err(MailboxError::Full(why));
@@ -201,7 +202,7 @@ impl MailboxState {
 
     /// Deletes a message without a delivery.
     pub(super) fn purge(&mut self, side: Side, seq: Seq, ctx: &mut StepContext<'_>) {
-        self.finish(side, seq, ctx);
+        self.delete_message(side, seq, ctx);
         self.dead_letter_stuck(ctx);
     }
 
@@ -231,7 +232,7 @@ impl MailboxState {
         Ok(true)
     }
 
-    /// How many bytes of the dead letters a store may keep together with their entries.
+    /// An upper limit on the dead-letter bytes that a store keeps inline with their entries.
     pub(super) fn small_dead_bytes(&self) -> u64 {
         self.dead.usage.bytes.min(self.dead.usage.messages * SMALL_BODY_BYTES as u64)
     }
@@ -246,22 +247,22 @@ impl MailboxState {
         for side in [Side::Live, Side::Dead] {
             for _ in 0..TIMERS_PER_STEP {
                 let Some(seq) = self.queue(side).first_due(ctx.now) else { break };
-                self.end_phase(side, seq, ctx);
+                self.on_timer(side, seq, ctx);
             }
         }
         for _ in 0..TIMERS_PER_STEP {
             let Some(seq) = self.recent.first_due(ctx.now) else { break };
             self.recent.remove(seq);
             if self.side_of(seq).is_none() {
-                self.done -= 1;
+                self.tombstones -= 1;
                 self.write(seq, Change::Delete, ctx);
             }
         }
     }
 
-    fn end_phase(&mut self, side: Side, seq: Seq, ctx: &mut StepContext<'_>) {
+    fn on_timer(&mut self, side: Side, seq: Seq, ctx: &mut StepContext<'_>) {
         match self.queue(side).items[seq].phase {
-            Phase::Leased(holder) => self.lose_lease(side, seq, holder, ctx),
+            Phase::Leased(holder) => self.expire_lease(side, seq, holder, ctx),
             Phase::Parked | Phase::Waiting | Phase::BackingOff => self.schedule(side, seq, ctx),
         }
     }
@@ -301,10 +302,10 @@ impl MailboxState {
             return self.dead_letter(seq, DeadReason::Expired, "", ctx);
         }
         if due <= ctx.now {
-            return self.queue_mut(side).enter(seq, Phase::Waiting, ends);
+            return self.queue_mut(side).set_phase(seq, Phase::Waiting, ends);
         }
         let phase = if attempts > 0 { Phase::BackingOff } else { Phase::Parked };
-        self.queue_mut(side).enter(seq, phase, Some(ends.map_or(due, |ends| ends.min(due))));
+        self.queue_mut(side).set_phase(seq, phase, Some(ends.map_or(due, |ends| ends.min(due))));
     }
 
     /// Makes a live message a dead letter. If the dead-letter queue is full, the message stays but is not
@@ -312,7 +313,7 @@ impl MailboxState {
     fn dead_letter(&mut self, seq: Seq, reason: DeadReason, detail: &str, ctx: &mut StepContext<'_>) {
         self.unlease(Side::Live, seq);
         let dead = Dead { reason, detail: detail[..detail.floor_char_boundary(DETAIL_BYTES_MAX)].to_owned() };
-        self.live.enter(seq, Phase::Parked, None);
+        self.live.set_phase(seq, Phase::Parked, None);
         self.change(Side::Live, seq, ctx, |entry| entry.fate = MessageState::Stuck(Box::new(dead)));
         self.stuck.insert(seq);
         self.dead_letter_stuck(ctx);
@@ -330,18 +331,18 @@ impl MailboxState {
             }
             self.write(seq, Change::Set { entry: seal(&entry), body: None }, ctx);
             self.dead.insert(seq, entry);
-            self.dead.enter(seq, Phase::Waiting, None);
+            self.dead.set_phase(seq, Phase::Waiting, None);
             ctx.counts.dead += 1;
         }
     }
 
     /// Deletes a message. Its row is kept for the deduplication window.
-    fn finish(&mut self, side: Side, seq: Seq, ctx: &mut StepContext<'_>) {
+    fn delete_message(&mut self, side: Side, seq: Seq, ctx: &mut StepContext<'_>) {
         let Some(entry) = self.remove(side, seq) else { return };
         if !self.recent.has_row(seq) {
             return self.write(seq, Change::Delete, ctx);
         }
-        self.done += 1;
+        self.tombstones += 1;
         let entry = seal(&Entry { fate: MessageState::Done, key: None, ..entry });
         self.write(seq, Change::Set { entry, body: Some(Bytes::new()) }, ctx);
     }
@@ -355,7 +356,7 @@ impl MailboxState {
             && let Some(usage) = self.senders.get_mut(&entry.sender)
         {
             self.stuck.remove(&seq);
-            self.refusal = None;
+            self.full_reason = None;
             usage.remove(entry.bytes);
             if usage.messages == 0 {
                 self.senders.remove(&entry.sender);
@@ -398,10 +399,10 @@ impl MailboxState {
     pub(super) fn tick(&mut self) -> bool {
         self.sent.tick();
         self.acked.tick();
-        self.rows() > 0 || !self.receivers.is_empty() || Arc::strong_count(&self.moving) > 1
+        self.rows() > 0 || !self.receivers.is_empty() || Arc::strong_count(&self.handover_lock) > 1
     }
 
-    pub(super) fn row(&self, now: u64) -> MailboxRow {
+    pub(super) fn report_row(&self, now: u64) -> MailboxRow {
         let leased = self.receivers.values().filter_map(|receiving| receiving.leased.first().copied());
         let due = leased
             .chain(self.stuck.first().copied())
@@ -429,7 +430,7 @@ impl MailboxState {
             damaged: self.damaged,
             has_lost_settings: self.origin.is_lost,
             delayed: self.live.delayed,
-            full: self.refusal.clone(),
+            full: self.full_reason.clone(),
         }
     }
 }

@@ -5,9 +5,9 @@
 //! entry.
 //!
 //! An owner serves a mailbox once no other member can hold rows of it. A member confirms this in one of two
-//! ways: it reports that it is *clear* of all mailboxes for which the owner outranks it, or it finishes the
-//! handover of one mailbox. A clear report stays valid until either member's entry changes, since only then
-//! can the member own such a mailbox again.
+//! ways: it finishes the handover of that mailbox, or it reports that it is *clear*, meaning that it holds no
+//! rows of any mailbox for which the owner outranks it. A clear report stays valid until either member's
+//! entry changes, since only then can the member own such a mailbox again.
 //!
 //! An entry also identifies the member's store. A node that returns with a different store, or an older copy,
 //! counts as away (unavailable) until an operator forgets it.
@@ -61,8 +61,8 @@ pub struct Meeting {
     /// Hashes of the mailboxes that the sender serves while their owner is away.
     #[serde(default)]
     pub(super) kept: BTreeSet<u64>,
-    /// In a transfer with rows: whether the sender held the whole mailbox until now. Without rows: whether
-    /// the receiver now holds all of it.
+    /// In a transfer with rows: whether the sender held the whole mailbox until now. In a transfer without
+    /// rows: whether the receiver now holds all of it.
     #[serde(default)]
     pub(super) is_whole: bool,
 }
@@ -70,7 +70,7 @@ pub struct Meeting {
 /// One instance's view of the members.
 #[derive(Debug, Default)]
 pub(super) struct Members {
-    own: String,
+    own_name: String,
     store: Option<StoreId>,
     pub(super) stored: StoredMembers,
     /// The other instances that accept calls.
@@ -86,7 +86,8 @@ pub(super) struct StoredMembers {
     pub(super) members: BTreeMap<String, Member>,
     /// The entry versions at which each member last reported that it is clear.
     settled: BTreeMap<String, Versions>,
-    /// Whether every partial mailbox in the store is marked. Older versions marked none.
+    /// Whether every partially held mailbox in the store has a mark (see `partial`). Older versions wrote no
+    /// marks.
     #[serde(default)]
     pub(super) marks_parts: bool,
 }
@@ -97,7 +98,7 @@ struct Versions {
     theirs: u64,
 }
 
-/// The state that a peer has reported since it was last absent.
+/// The state that a peer has reported since it last appeared in the directory.
 #[derive(Debug, Default)]
 struct Peer {
     /// Whether the peer has reported that it is clear. A stored report is not enough, since the peer may have
@@ -105,7 +106,8 @@ struct Peer {
     is_clear: bool,
     handed_over: BTreeSet<String>,
     is_lost: bool,
-    kept: BTreeSet<u64>,
+    /// The peer's last [`Meeting::kept`].
+    stands_in_for: BTreeSet<u64>,
     /// The state last sent to the peer.
     last_sent: Option<Meeting>,
 }
@@ -135,8 +137,9 @@ pub(super) fn mailbox_hash(mailbox: &str) -> u64 {
 }
 
 impl Member {
-    /// Whether the member has changed its store since the earlier entry, or was forgotten while serving.
-    /// Leaving gracefully takes two versions.
+    /// Whether the member has changed its store since the earlier entry, or was forgotten while serving. A
+    /// graceful leave passes through `Leaving`, so going from `Serving` to `Left` in one version means
+    /// forgotten.
     pub(super) fn has_lost_rows_since(&self, earlier: &Self) -> bool {
         let is_next = self.version == earlier.version.saturating_add(1);
         are_different(self.store, earlier.store)
@@ -146,27 +149,27 @@ impl Member {
 
 impl Members {
     pub(super) fn new(own: &str, store: Option<StoreId>, stored: StoredMembers) -> Self {
-        Self { own: own.to_owned(), store, stored, ..Self::default() }
+        Self { own_name: own.to_owned(), store, stored, ..Self::default() }
     }
 
     /// Completes this instance's entry at startup. `earlier` is the store that the node last had at this
     /// location.
     pub(super) fn recognize_store(&mut self, earlier: Option<StoreId>) {
-        if let Some(own) = self.stored.members.get_mut(&self.own) {
+        if let Some(own) = self.stored.members.get_mut(&self.own_name) {
             own.store = own.store.or(self.store);
         } else if are_different(earlier, self.store) {
             self.replace(
-                &self.own.clone(),
+                &self.own_name.clone(),
                 Member { version: 1, standing: Standing::Serving, store: earlier },
             );
         }
     }
 
     /// Whether a member runs without the store that has its mailboxes.
-    pub(super) fn is_lost(&self, node: &str) -> bool {
+    pub(super) fn has_lost_store(&self, node: &str) -> bool {
         let member = self.stored.members.get(node).filter(|member| member.standing != Standing::Left);
         member.is_some_and(|member| {
-            if node == self.own {
+            if node == self.own_name {
                 are_different(member.store, self.store)
             } else {
                 self.peers.get(node).is_some_and(|peer| peer.is_lost)
@@ -184,7 +187,7 @@ impl Members {
     }
 
     /// Discards what an instance reported in its previous run.
-    pub(super) fn restarted(&mut self, node: &str) {
+    pub(super) fn on_peer_restart(&mut self, node: &str) {
         self.peers.remove(node);
     }
 
@@ -192,7 +195,7 @@ impl Members {
     pub(super) fn is_alone(&self) -> bool {
         self.stored.members.len() == 1
             && self.own_standing() == Some(Standing::Serving)
-            && !self.is_lost(&self.own)
+            && !self.has_lost_store(&self.own_name)
     }
 
     pub(super) fn standing(&self, node: &str) -> Option<Standing> {
@@ -200,11 +203,11 @@ impl Members {
     }
 
     pub(super) fn own_standing(&self) -> Option<Standing> {
-        self.standing(&self.own)
+        self.standing(&self.own_name)
     }
 
     pub(super) fn is_live(&self, node: &str) -> bool {
-        (node == self.own || self.live.contains(node)) && !self.is_lost(node)
+        (node == self.own_name || self.live.contains(node)) && !self.has_lost_store(node)
     }
 
     fn serving(&self) -> impl Iterator<Item = &str> {
@@ -216,14 +219,14 @@ impl Members {
         self.serving().max_by_key(|node| rank(mailbox, node))
     }
 
-    /// The member that keeps messages while the owner is away.
+    /// The fallback member that accepts a mailbox's messages while its owner is away.
     pub(super) fn second_node(&self, mailbox: &str) -> Option<&str> {
         self.serving().filter(|node| self.is_live(node)).max_by_key(|node| rank(mailbox, node))
     }
 
-    /// The owner where the store is shared: a live instance.
+    /// The owner of a mailbox when the store is shared: the highest-ranked live instance.
     pub(super) fn live_owner(&self, mailbox: &str, is_stopping: bool) -> Option<&str> {
-        let own = (!is_stopping).then_some(&self.own);
+        let own = (!is_stopping).then_some(&self.own_name);
         self.live.iter().chain(own).map(String::as_str).max_by_key(|node| rank(mailbox, node))
     }
 
@@ -237,23 +240,28 @@ impl Members {
     }
 
     /// The members that have messages, and are away or have lost their store.
-    pub(super) fn away(&self) -> impl Iterator<Item = &String> {
-        self.holders()
-            .filter(|name| (**name != self.own && !self.present.contains(*name)) || self.is_lost(name))
+    pub(super) fn unavailable(&self) -> impl Iterator<Item = &String> {
+        self.holders().filter(|name| {
+            (**name != self.own_name && !self.present.contains(*name)) || self.has_lost_store(name)
+        })
     }
 
     /// The live member that serves a mailbox while its owner is away.
     pub(super) fn stand_in(&self, mailbox: &str) -> Option<&String> {
         let name = mailbox_hash(mailbox);
-        self.live.iter().find(|node| self.peers.get(*node).is_some_and(|peer| peer.kept.contains(&name)))
+        self.live
+            .iter()
+            .find(|node| self.peers.get(*node).is_some_and(|peer| peer.stands_in_for.contains(&name)))
     }
 
     /// Locates a mailbox from the members' reports. `sharers` are the members that hold part of it, unless
     /// they have left.
     pub(super) fn locate(&self, mailbox: &str, sharers: &BTreeSet<String>) -> Location {
         match self.owner(mailbox) {
-            None => self.away().next().cloned().map_or(Location::Wait, Location::Away),
-            Some(owner) if owner != self.own || self.is_lost(owner) => self.reach(owner, Location::Elsewhere),
+            None => self.unavailable().next().cloned().map_or(Location::Wait, Location::Away),
+            Some(owner) if owner != self.own_name || self.has_lost_store(owner) => {
+                self.location_at(owner, Location::Elsewhere)
+            }
             Some(_) => {
                 let holders = self.stored.members.iter().filter(|(name, member)| {
                     let shares = member.standing != Standing::Left && sharers.contains(*name);
@@ -262,70 +270,73 @@ impl Members {
                 // Prefer a live holder: it may complete the mailbox, which makes the other members' reports
                 // unnecessary.
                 let holder = holders.map(|(name, _)| name).min_by_key(|name| !self.is_live(name));
-                holder.map_or(Location::Here, |holder| self.reach(holder, Location::Claim))
+                holder.map_or(Location::Here, |holder| self.location_at(holder, Location::Claim))
             }
         }
     }
 
-    fn reach(&self, node: &str, if_live: fn(String) -> Location) -> Location {
+    /// The location of a mailbox that `node` holds, depending on whether that node is available.
+    fn location_at(&self, node: &str, if_live: fn(String) -> Location) -> Location {
         match (self.live.contains(node), self.present.contains(node)) {
-            _ if self.is_lost(node) => Location::Away(node.to_owned()),
+            _ if self.has_lost_store(node) => Location::Away(node.to_owned()),
             (true, _) => if_live(node.to_owned()),
             (false, true) => Location::Wait,
             (false, false) => Location::Away(node.to_owned()),
         }
     }
 
+    /// Whether another member may still hold rows of a mailbox that this instance owns.
     fn may_hold(&self, name: &str, member: Member, mailbox: &str) -> bool {
         let peer = self.peers.get(name);
-        if name == self.own
+        if name == self.own_name
             || member.standing == Standing::Left
             || peer.is_some_and(|peer| peer.handed_over.contains(mailbox))
         {
             return false;
         }
-        let (Some(now), Some(then)) = (self.versions(name), self.stored.settled.get(name)) else {
+        let (Some(current), Some(reported)) = (self.versions(name), self.stored.settled.get(name)) else {
             return true;
         };
         // A member that starts to leave holds only the rows it had while serving.
-        let has_begun_to_leave = member.standing == Standing::Leaving && then.theirs + 1 == now.theirs;
-        let is_settled = then.own == now.own
-            && (then.theirs == now.theirs
-                || (has_begun_to_leave && rank(mailbox, &self.own) > rank(mailbox, name)));
+        let has_begun_to_leave =
+            member.standing == Standing::Leaving && reported.theirs + 1 == current.theirs;
+        let is_settled = reported.own == current.own
+            && (reported.theirs == current.theirs
+                || (has_begun_to_leave && rank(mailbox, &self.own_name) > rank(mailbox, name)));
         !is_settled || (self.is_live(name) && !peer.is_some_and(|peer| peer.is_clear))
     }
 
     fn versions(&self, peer: &str) -> Option<Versions> {
-        versions_in(&self.stored.members, &self.own, peer)
+        versions_in(&self.stored.members, &self.own_name, peer)
     }
 
     /// Sets the membership status of a member.
     pub(super) fn set(&mut self, node: &str, standing: Standing) {
         let known = self.stored.members.get(node);
         let version = known.map_or(1, |member| member.version.saturating_add(1));
-        let store = if node == self.own { self.store } else { known.and_then(|member| member.store) };
+        let store = if node == self.own_name { self.store } else { known.and_then(|member| member.store) };
         self.replace(node, Member { version, standing, store });
     }
 
     fn replace(&mut self, node: &str, member: Member) {
         self.stored.members.insert(node.to_owned(), member);
-        for (_, peer) in self.peers.iter_mut().filter(|(name, _)| *name == node || node == self.own) {
+        for (_, peer) in self.peers.iter_mut().filter(|(name, _)| *name == node || node == self.own_name) {
             peer.handed_over.clear();
         }
     }
 
     /// Builds the state to send to a peer. `held` lists the mailboxes of which this instance has rows.
-    pub(super) fn meeting<'a>(&self, peer: &str, mut held: impl Iterator<Item = &'a str>) -> Meeting {
+    pub(super) fn build_report<'a>(&self, peer: &str, mut held: impl Iterator<Item = &'a str>) -> Meeting {
         let serves = self.own_standing() == Some(Standing::Serving);
-        let is_clear = !held.any(|mailbox| !serves || rank(mailbox, peer) > rank(mailbox, &self.own));
-        Meeting { is_clear: is_clear && !self.is_lost(&self.own), ..self.list() }
+        let is_clear = !held.any(|mailbox| !serves || rank(mailbox, peer) > rank(mailbox, &self.own_name));
+        Meeting { is_clear: is_clear && !self.has_lost_store(&self.own_name), ..self.list() }
     }
 
     /// Returns only the member list, without a report on held rows.
     pub(super) fn list(&self) -> Meeting {
-        let (mut members, is_lost) = (self.stored.members.clone(), self.is_lost(&self.own));
+        let (mut members, is_lost) = (self.stored.members.clone(), self.has_lost_store(&self.own_name));
         // A node that has lost its store omits its own entry, because its peers have a more reliable copy.
-        members.retain(|name, _| !is_lost || *name != self.own);
+        members.retain(|name, _| !is_lost || *name != self.own_name);
         Meeting { members, is_lost, ..Meeting::default() }
     }
 
@@ -333,15 +344,15 @@ impl Members {
     pub(super) fn merge(&mut self, meeting: &Meeting) {
         for (name, member) in &meeting.members {
             let known = self.stored.members.get(name);
-            let is_own = *name == self.own;
+            let is_own = *name == self.own_name;
             let is_newer = match known {
-                // Two stores claim this name. The second wins only after the first was forgotten, two
-                // versions later.
+                // Two stores claim this node name. The new store wins only if its entry is at least two
+                // versions ahead, which means that the old one was forgotten.
                 Some(known)
                     if are_different(known.store, member.store)
                         && ![known.standing, member.standing].contains(&Standing::Left) =>
                 {
-                    if is_own && !self.is_lost(name) {
+                    if is_own && !self.has_lost_store(name) {
                         known.version < member.version.saturating_add(2)
                     } else {
                         member.version >= known.version.saturating_add(2)
@@ -352,8 +363,8 @@ impl Members {
             };
             if is_newer {
                 let mut member = *member;
-                // Mark the store as lost. Only the node itself creates such an entry, and it stores the entry
-                // first, so the local store must be new or an older copy.
+                // A peer has a newer entry for this node. Only the node itself creates such an entry, and it
+                // stores the entry first, so the local store must be new or an older copy. Mark it as lost.
                 if is_own && member.standing != Standing::Left && !are_different(member.store, self.store) {
                     member.store = self.store.map(StoreId::other);
                 }
@@ -365,9 +376,10 @@ impl Members {
     /// Returns the versions of both instances' entries, if the peer's list matches the local list.
     fn agreed_versions(&self, peer: &str, meeting: &Meeting) -> Option<Versions> {
         let store = |members: &BTreeMap<String, Member>| members.get(peer).and_then(|member| member.store);
-        let has_its_store = !are_different(store(&self.stored.members), store(&meeting.members));
-        self.versions(peer)
-            .filter(|now| has_its_store && versions_in(&meeting.members, &self.own, peer) == Some(*now))
+        let is_same_store = !are_different(store(&self.stored.members), store(&meeting.members));
+        self.versions(peer).filter(|current| {
+            is_same_store && versions_in(&meeting.members, &self.own_name, peer) == Some(*current)
+        })
     }
 
     /// Records a peer's report. Returns whether the peer holds no rows of mailboxes owned here.
@@ -377,7 +389,7 @@ impl Members {
         self.stored.settled.extend(settled.map(|versions| (peer.to_owned(), versions)));
         let peer = self.peers.entry(peer.to_owned()).or_default();
         (peer.is_clear, peer.is_lost) = (settled.is_some(), meeting.is_lost);
-        peer.kept.clone_from(&meeting.kept);
+        peer.stands_in_for.clone_from(&meeting.kept);
         peer.is_clear
     }
 
@@ -387,8 +399,8 @@ impl Members {
     }
 
     /// Records whether a peer still has rows of a mailbox, as of its member list.
-    pub(super) fn note_rows(&mut self, peer: &str, meeting: &Meeting, mailbox: &str, has_rows: bool) {
-        let agreed_versions = self.agreed_versions(peer, meeting).is_some();
+    pub(super) fn record_has_rows(&mut self, peer: &str, meeting: &Meeting, mailbox: &str, has_rows: bool) {
+        let lists_agree = self.agreed_versions(peer, meeting).is_some();
         let peer = self.peers.entry(peer.to_owned()).or_default();
         if peer.handed_over.len() >= HANDED_MAX {
             peer.handed_over.clear();
@@ -396,7 +408,7 @@ impl Members {
         if has_rows {
             peer.is_clear = false;
             peer.handed_over.remove(mailbox);
-        } else if agreed_versions {
+        } else if lists_agree {
             peer.handed_over.insert(mailbox.to_owned());
         }
     }
@@ -404,19 +416,19 @@ impl Members {
     /// Returns the live peers that need an exchange: they have no valid clear report, or have not received
     /// this instance's current state.
     pub(super) fn peers_to_update(&self, kept: &BTreeSet<u64>) -> Vec<String> {
-        let is_settled = |name: &String| {
+        let is_up_to_date = |name: &String| {
             let Some(Peer { is_clear, last_sent: Some(last_sent), .. }) = self.peers.get(name) else {
                 return false;
             };
             let has_clear_report = self
                 .versions(name)
-                .is_none_or(|now| *is_clear && self.stored.settled.get(name) == Some(&now));
+                .is_none_or(|current| *is_clear && self.stored.settled.get(name) == Some(&current));
             has_clear_report
                 && last_sent.is_clear
                 && last_sent.members == self.stored.members
                 && last_sent.kept == *kept
         };
-        self.live.iter().filter(|name| !is_settled(name)).cloned().collect()
+        self.live.iter().filter(|name| !is_up_to_date(name)).cloned().collect()
     }
 
     /// Whether every live instance has received the current list.
@@ -430,12 +442,12 @@ impl Members {
     /// Whether a non-serving instance may start serving. While a member is away, joining would move mailboxes
     /// from members that can serve them to an instance that cannot.
     pub(super) fn may_join(&self) -> bool {
-        self.is_known_to_all() && self.away().next().is_none()
+        self.is_known_to_all() && self.unavailable().next().is_none()
     }
 
     /// Whether another member can take over this instance's mailboxes.
     pub(super) fn has_successor(&self) -> bool {
-        self.serving().any(|name| name != self.own && self.is_live(name))
+        self.serving().any(|name| name != self.own_name && self.is_live(name))
     }
 }
 

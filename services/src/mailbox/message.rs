@@ -63,7 +63,7 @@ pub struct Message {
 pub struct Envelope {
     /// The sender, as verified by the mailbox: `node/NAME` or `client/NAME`.
     pub sender: String,
-    /// When the message was stored, or else signed, in milliseconds since 1970.
+    /// When the message was signed or, if it is unsigned, stored. In milliseconds since 1970.
     pub unix_ms: u64,
     /// The number of delivery attempts, including the current one.
     pub attempts: u32,
@@ -241,7 +241,7 @@ impl Message {
         }
     }
 
-    /// The size of the parts that can be large.
+    /// The total size of the payload, the headers and the signature.
     pub(super) fn bytes(&self) -> usize {
         self.payload.len() + self.header_bytes() + self.signature_bytes()
     }

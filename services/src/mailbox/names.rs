@@ -25,8 +25,8 @@ impl<'a> Name<'a> {
     pub(super) fn parse(text: &'a str) -> Result<Self, MailboxError> {
         let (mailbox, side) = text.strip_suffix(DEAD).map_or((text, Side::Live), |name| (name, Side::Dead));
         let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./@:".contains(&byte);
-        let begins_well = mailbox.starts_with(|first: char| first.is_ascii_alphanumeric());
-        if begins_well
+        let has_valid_start = mailbox.starts_with(|first: char| first.is_ascii_alphanumeric());
+        if has_valid_start
             && mailbox.len() <= NAME_BYTES_MAX
             && mailbox.bytes().all(is_legal)
             && !mailbox.ends_with(DEAD)

@@ -15,7 +15,7 @@ use crate::mailbox::{
     members::{Location, mailbox_hash},
 };
 
-/// The marks of an instance, by mailbox. Each is a row beside the list of members.
+/// The marks of an instance, by mailbox. Each mark is stored as a row next to the member list.
 #[derive(Debug, Default)]
 pub(super) struct Marks {
     by_mailbox: BTreeMap<String, Mark>,
@@ -24,7 +24,7 @@ pub(super) struct Marks {
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Mark {
-    /// The `origin` of its row.
+    /// The [`Seq::origin`] of the mark's row.
     #[serde(skip)]
     number: u32,
     mailbox: String,
@@ -41,7 +41,8 @@ enum Extent {
     Unknown,
     /// The mailbox was whole when it began to move between this instance and the sharers.
     Split,
-    /// The mailbox is complete here, and the sharers are adding messages that they stored as second nodes.
+    /// The mailbox is complete here, and the sharers are adding messages that they accepted as fallback
+    /// nodes.
     Growing,
 }
 
@@ -72,7 +73,7 @@ impl InstanceState {
     /// Locates a mailbox when each instance has its own store.
     pub(super) fn locate_among_members(&self, mailbox: &str) -> Location {
         match self.locate_by_reports(mailbox) {
-            Location::Away(_) | Location::Wait if self.has_whole(mailbox) => Location::Here,
+            Location::Away(_) | Location::Wait if self.holds_all_rows(mailbox) => Location::Here,
             away @ Location::Away(_) => {
                 self.members.stand_in(mailbox).cloned().map_or(away, Location::Elsewhere)
             }
@@ -89,18 +90,22 @@ impl InstanceState {
         self.mailboxes.get(mailbox).is_some_and(|queues| queues.rows() > 0)
     }
 
-    fn has_whole(&self, mailbox: &str) -> bool {
-        self.has_rows(mailbox) && !self.marks.has(mailbox) && !self.members.is_lost(&self.name)
+    fn holds_all_rows(&self, mailbox: &str) -> bool {
+        self.has_rows(mailbox) && !self.marks.has(mailbox) && !self.members.has_lost_store(&self.name)
     }
 
-    /// The mailboxes that this instance serves in place of an owner that is away.
-    pub(super) fn kept(&self) -> BTreeSet<u64> {
-        if self.members.away().next().is_none() {
+    /// Hashes of the mailboxes that this instance serves in place of an owner that is away.
+    pub(super) fn stand_in_mailboxes(&self) -> BTreeSet<u64> {
+        if self.members.unavailable().next().is_none() {
             return BTreeSet::new();
         }
-        let is_orphan =
+        let has_absent_owner =
             |mailbox: &&str| self.members.owner(mailbox).is_some_and(|owner| !self.members.is_live(owner));
-        self.held().filter(is_orphan).filter(|mailbox| self.has_whole(mailbox)).map(mailbox_hash).collect()
+        self.held_mailboxes()
+            .filter(has_absent_owner)
+            .filter(|mailbox| self.holds_all_rows(mailbox))
+            .map(mailbox_hash)
+            .collect()
     }
 
     /// Marks a mailbox that receives rows but is not served here, as on a second (fallback) node.
@@ -109,10 +114,11 @@ impl InstanceState {
     }
 
     /// Marks the mailboxes that an earlier version may have left half moved.
-    pub(super) fn mark_unmarked_parts(&mut self) {
+    pub(super) fn mark_legacy_partial_mailboxes(&mut self) {
         if !self.members.stored.marks_parts {
-            let doubtful = self.held().filter(|mailbox| self.locate_by_reports(mailbox) != Location::Here);
-            for mailbox in Vec::from_iter(doubtful.map(str::to_owned)) {
+            let maybe_partial =
+                self.held_mailboxes().filter(|mailbox| self.locate_by_reports(mailbox) != Location::Here);
+            for mailbox in Vec::from_iter(maybe_partial.map(str::to_owned)) {
                 self.mark_stray(&mailbox);
             }
             self.change_members(|members| members.stored.marks_parts = true);
@@ -121,7 +127,7 @@ impl InstanceState {
 
     /// Marks a mailbox whose rows are about to leave. Returns whether it was whole.
     pub(super) fn begin_transfer_out(&mut self, mailbox: &str, peer: &str) -> bool {
-        let is_whole = self.has_whole(mailbox);
+        let is_whole = self.holds_all_rows(mailbox);
         self.mark(
             mailbox,
             Some(peer),
@@ -139,7 +145,7 @@ impl InstanceState {
 
     /// Marks all mailboxes of a forgotten instance, since other members may have recreated them.
     pub(super) fn mark_all_as_stale(&mut self) {
-        for mailbox in Vec::from_iter(self.held().map(str::to_owned)) {
+        for mailbox in Vec::from_iter(self.held_mailboxes().map(str::to_owned)) {
             self.mark(&mailbox, None, |_| Extent::Unknown);
         }
     }
@@ -147,12 +153,12 @@ impl InstanceState {
     /// Marks a mailbox whose rows are about to arrive from a peer. `was_whole` is whether the peer held all
     /// of it.
     pub(super) fn begin_transfer_in(&mut self, mailbox: &str, peer: &str, was_whole: bool) {
-        let least = match (was_whole, self.has_whole(mailbox)) {
+        let min_extent = match (was_whole, self.holds_all_rows(mailbox)) {
             (true, _) => Extent::Split,
             (false, true) => Extent::Growing,
             (false, false) => Extent::Unknown,
         };
-        self.mark(mailbox, Some(peer), |extent| extent.max(least));
+        self.mark(mailbox, Some(peer), |extent| extent.max(min_extent));
     }
 
     fn mark(&mut self, mailbox: &str, sharer: Option<&str>, extent: impl FnOnce(Extent) -> Extent) {
@@ -172,12 +178,15 @@ impl InstanceState {
 
     fn store_mark(&mut self, mailbox: &str) {
         let mark = &self.marks.by_mailbox[mailbox];
-        self.write_own(Seq { at: 0, origin: mark.number }, Change::Set { entry: seal(mark), body: None });
+        self.write_instance_row(
+            Seq { at: 0, origin: mark.number },
+            Change::Set { entry: seal(mark), body: None },
+        );
     }
 
     pub(super) fn unmark(&mut self, mailbox: &str) {
         if let Some(mark) = self.marks.by_mailbox.remove(mailbox) {
-            self.write_own(Seq { at: 0, origin: mark.number }, Change::Delete);
+            self.write_instance_row(Seq { at: 0, origin: mark.number }, Change::Delete);
         }
     }
 
@@ -200,7 +209,7 @@ impl InstanceState {
         }
     }
 
-    /// Notes that a peer has no rows of the mailboxes that belong here.
+    /// Records that a peer has no rows left of any mailbox that this instance owns.
     pub(super) fn finish_transfers_from(&mut self, peer: &str) {
         let shared = self.marks.by_mailbox.values().filter(|mark| mark.sharers.contains(peer));
         let own = shared.filter(|mark| self.members.owner(&mark.mailbox) == Some(&self.name));

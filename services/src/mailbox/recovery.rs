@@ -30,7 +30,7 @@ impl Instance {
             None => (None, None),
         };
         let is_lost = if store.is_shared() {
-            self.is_lost_to_peers(id).await?.unwrap_or_else(|| earlier.is_some() && earlier != id)
+            self.peers_report_lost_store(id).await?.unwrap_or_else(|| earlier.is_some() && earlier != id)
         } else {
             self.restore_members(store, id, earlier).await?;
             for mailbox in store.mailboxes().await?.iter().filter(|mailbox| *mailbox != MEMBERS) {
@@ -39,23 +39,24 @@ impl Instance {
                     after = Some(last);
                 }
             }
-            self.with(InstanceState::mark_unmarked_parts);
+            self.with(InstanceState::mark_legacy_partial_mailboxes);
             false
         };
         self.flush(store, true).await?;
         self.with(|state| (state.store, state.has_lost_database) = (record.clone(), is_lost));
-        // Record the store unless it is the wrong database. For a file, this instance's member entry now
-        // shows whether it is the right store.
+        // Remember this store for the next start, unless it is the wrong database. A wrong file is remembered
+        // too, because this instance's member entry already records the mismatch.
         match record.filter(|_| !is_lost) {
             Some(record) => last_store.set(&self.node, record).await,
             None => Ok(()),
         }
     }
 
-    /// Whether all other instances on this shared store previously used a different store, or `None` if there
-    /// are no such instances. Fails if an instance is serving from a different store.
-    async fn is_lost_to_peers(&self, id: Option<StoreId>) -> Result<Option<bool>, StoreError> {
+    /// Whether every other instance on this shared store reports it as a replacement for a lost store. `None`
+    /// if there are no such instances. Fails if an instance is serving from a different store.
+    async fn peers_report_lost_store(&self, id: Option<StoreId>) -> Result<Option<bool>, StoreError> {
         let Some(id) = id.map(|id| id.to_string()) else { return Ok(None) };
+        // Wait until the directory has been filled.
         self.node.knows_mesh().await;
         let answers = self.client.each(|one| async move { one.report().timeout(REPORT_MAX).await }).await;
         let mut is_lost = None;
@@ -130,11 +131,11 @@ impl Instance {
     }
 
     async fn load_pages(&self, mailbox: &str) -> Result<(), StoreError> {
-        let begins = self.with(|state| {
+        let should_load = self.with(|state| {
             state.locate(mailbox) == Ok(Location::Load)
                 && state.loading.insert(mailbox.to_owned(), true).is_none()
         });
-        if !begins {
+        if !should_load {
             return Ok(());
         }
         let mut after = None;

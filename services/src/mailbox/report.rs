@@ -16,7 +16,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::mailbox::{Member, instance::Instance, limits::millis, mailbox_state::Counts};
 
-/// How many mailboxes a report lists: those in trouble, and then the fullest. The rest are counted.
+/// Maximum mailboxes that a report lists: first those with problems, then the fullest. The rest are only
+/// counted.
 const ROWS_MAX: usize = 1000;
 
 /// The mailboxes of one instance.
@@ -99,7 +100,7 @@ pub(super) type CurrentInstance = Arc<Mutex<Weak<Instance>>>;
 
 impl Instance {
     fn rows(&self) -> Vec<MailboxRow> {
-        self.with(|state| state.mailboxes.values().map(|queues| queues.row(self.now())).collect())
+        self.with(|state| state.mailboxes.values().map(|queues| queues.report_row(self.now())).collect())
     }
 
     pub(super) fn report(&self) -> NodeReport {
@@ -128,7 +129,7 @@ impl Instance {
             store_wait_ms: millis(self.store_wait()),
             is_shared: Some(state.is_shared),
             members: state.members.stored.members.clone(),
-            away: state.members.away().cloned().collect(),
+            away: state.members.unavailable().cloned().collect(),
         })
     }
 }
@@ -148,9 +149,9 @@ pub(super) fn observe(node: &NodeRef, observed: &CurrentInstance) {
         |instance| {
             let Counts { accepted, refused, delivered, acked, failed, dead } =
                 instance.with(|state| state.counts);
-            let ends = ["accepted", "full", "delivered", "acked", "failed", "dead"].into_iter();
-            let counts = ends.zip([accepted, refused, delivered, acked, failed, dead]);
-            counts.map(|(end, count)| Reading::labelled(count, "qmesh.end", end)).collect()
+            let labels = ["accepted", "full", "delivered", "acked", "failed", "dead"].into_iter();
+            let counts = labels.zip([accepted, refused, delivered, acked, failed, dead]);
+            counts.map(|(label, count)| Reading::labelled(count, "qmesh.end", label)).collect()
         },
     );
     observe(

@@ -38,18 +38,19 @@ use crate::{
     topics::{self, Topics},
 };
 
-/// How many calls may wait for the store.
+/// Maximum calls that may be queued while they wait for the store.
 const QUEUE: usize = 8192;
 /// Maximum messages in one `send_many` call. Larger calls are rejected.
 const SENT_TOGETHER_MAX: usize = 256;
 /// Maximum chunked payloads that an instance receives concurrently. Further uploads wait.
 const UPLOADS_MAX: usize = 64;
-/// Timeout for a chunked payload, including its wait for a slot. After it, the send is *not executed: full*.
+/// Timeout for a chunked payload, including its wait for a slot. After it, the send fails with
+/// [`MailboxError::Full`].
 const UPLOAD_MAX: Duration = Duration::from_secs(60);
 /// The shortest deduplication window. It covers the time in which a client repeats a send. With a shorter
 /// window, the node does not start.
 const DEDUPLICATION_MIN: Duration = Duration::from_secs(30);
-/// How often the subscriptions are compared with the mailboxes that are here.
+/// How often the running subscriptions are reconciled with the settings of this instance's mailboxes.
 const SUBSCRIBE_EVERY: Duration = Duration::from_millis(500);
 
 /// A mailbox instance. Pass its [`server`](Self::server) to a node.
@@ -68,17 +69,17 @@ pub struct MailboxService {
     keeps_on_stop: bool,
 }
 
-/// The state of the service.
+/// The state of one run of the service.
 struct Handler {
-    setup: Arc<Setup>,
+    persistent: Arc<Persistent>,
     running: Option<Running>,
 }
 
 /// The state that survives restarts of the service.
-struct Setup {
+struct Persistent {
     service: MailboxService,
-    observed: CurrentInstance,
-    is_observed: Once,
+    current_instance: CurrentInstance,
+    register_metrics: Once,
     uploads: Semaphore,
     last_store: LastStore,
 }
@@ -86,8 +87,8 @@ struct Setup {
 struct Running {
     instance: Arc<Instance>,
     subscriptions: Option<Arc<Subscriptions>>,
-    /// Resolves when the mailboxes are handed over.
-    has_left: oneshot::Receiver<()>,
+    /// Resolves when the instance has left the cluster, after any handover.
+    left_receiver: oneshot::Receiver<()>,
 }
 
 /// Stops the running instance when the service exits for any reason.
@@ -156,26 +157,36 @@ impl MailboxService {
     /// Returns the service for a node to [serve](qmesh::NodeBuilder::serve). It appears in the directory once
     /// its store is open. The node does not start if a setting is invalid.
     pub fn server(self) -> Server<MailboxContract, impl Mailbox> {
-        // Restart forever with a database, which may be down for a long time. A file is never reopened after
-        // a failure.
+        // With a database, restart forever, because it may be down for a long time. With a file, allow few
+        // restarts, because a file is not reopened after a failed write.
         let restart = if self.is_shared {
             RestartPolicy::forever()
         } else {
             RestartPolicy { intensity: 2, ..RestartPolicy::default() }
         };
         let gateways = Gateways { instances: self.instances.clone(), trusted: self.gateways.clone() };
-        let setup = Arc::new(Setup {
+        let persistent = Arc::new(Persistent {
             service: self,
-            observed: CurrentInstance::default(),
-            is_observed: Once::new(),
+            current_instance: CurrentInstance::default(),
+            register_metrics: Once::new(),
             uploads: Semaphore::new(UPLOADS_MAX),
             last_store: LastStore::default(),
         });
-        let backups = backup::server(&setup.observed, &setup.service.owners, setup.service.topics.is_some());
-        let make =
-            move || setup.service.check().map(|()| Handler { setup: Arc::clone(&setup), running: None });
-        let server =
-            MailboxServer::try_new(make).version(env!("CARGO_PKG_VERSION")).queue(QUEUE).restart(restart);
+        let backups = backup::server(
+            &persistent.current_instance,
+            &persistent.service.owners,
+            persistent.service.topics.is_some(),
+        );
+        let new_handler = move || {
+            persistent
+                .service
+                .check()
+                .map(|()| Handler { persistent: Arc::clone(&persistent), running: None })
+        };
+        let server = MailboxServer::try_new(new_handler)
+            .version(env!("CARGO_PKG_VERSION"))
+            .queue(QUEUE)
+            .restart(restart);
         server
             .started(Handler::open)
             .stopping(Handler::stop)
@@ -202,7 +213,7 @@ impl MailboxService {
 
 impl Handler {
     async fn open(&mut self, cx: &Context) -> Result<(), StoreError> {
-        let Setup { service, observed, is_observed, last_store, .. } = &*self.setup;
+        let Persistent { service, current_instance, register_metrics, last_store, .. } = &*self.persistent;
         let instance = Arc::new(
             Instance::open(
                 cx.node_ref(),
@@ -213,8 +224,8 @@ impl Handler {
             )
             .await?,
         );
-        *observed.lock() = Arc::downgrade(&instance);
-        is_observed.call_once(|| observe(&instance.node, observed));
+        *current_instance.lock() = Arc::downgrade(&instance);
+        register_metrics.call_once(|| observe(&instance.node, current_instance));
         let guard = StopGuard(Arc::clone(&instance));
         cx.spawn_vital(async move {
             tokio::select! {
@@ -223,14 +234,15 @@ impl Handler {
                 () = guard.0.watch_directory() => Ok(()),
             }
         });
-        let (member, draining, (left, has_left)) = (Arc::clone(&instance), cx.draining(), oneshot::channel());
+        let (member, draining, (left_sender, left_receiver)) =
+            (Arc::clone(&instance), cx.draining(), oneshot::channel());
         let hands_over = !service.is_shared && !service.keeps_on_stop;
         cx.spawn_vital(async move {
             member.participate(draining).await?;
             if hands_over {
                 member.leave().await;
             }
-            left.send(()).unwrap_or_default();
+            left_sender.send(()).unwrap_or_default();
             Ok::<_, StoreError>(())
         });
         let subscriptions = service.topics.clone().map(|topics| Arc::new(Subscriptions::new(topics)));
@@ -245,14 +257,14 @@ impl Handler {
                 }
             });
         }
-        self.running = Some(Running { instance, subscriptions, has_left });
+        self.running = Some(Running { instance, subscriptions, left_receiver });
         Ok(())
     }
 
     async fn stop(&mut self, _cx: &Context) -> Result<(), StoreError> {
-        let Some(Running { instance, has_left, .. }) = &mut self.running else { return Ok(()) };
-        // An error means that the loop has failed, so there is nothing to wait for.
-        let _has_ended = has_left.await;
+        let Some(Running { instance, left_receiver, .. }) = &mut self.running else { return Ok(()) };
+        // An error means that the cluster task has failed, so there is nothing to wait for.
+        let _result = left_receiver.await;
         instance.close().await
     }
 
@@ -265,7 +277,13 @@ impl Handler {
     }
 
     fn rights(&self, cx: &Context, mailbox: &str, acting: Option<Acting>) -> Result<Rights, MailboxError> {
-        Rights::of(cx, Name::parse(mailbox)?, acting, &self.setup.service.owners, &self.instance().instances)
+        Rights::of(
+            cx,
+            Name::parse(mailbox)?,
+            acting,
+            &self.persistent.service.owners,
+            &self.instance().instances,
+        )
     }
 
     /// Runs a state transition on a mailbox, and waits until its changes are stored.
@@ -275,7 +293,7 @@ impl Handler {
         step: impl FnOnce(&mut MailboxState, &mut StepContext<'_>) -> T,
     ) -> Result<T, MailboxError> {
         let instance = self.instance();
-        let changed = instance.enter(mailbox, |state| {
+        let changed = instance.with_mailbox(mailbox, |state| {
             state.check_mailbox(mailbox)?;
             Ok((state.step(mailbox, instance.now(), step), state.commit(mailbox, [], true)))
         });
@@ -323,11 +341,11 @@ impl Mailbox for Handler {
         message.check()?;
         check_may_send(cx)?;
         let upload = async {
-            let _permit = self.setup.uploads.acquire().await;
+            let _permit = self.persistent.uploads.acquire().await;
             join(payload, PAYLOAD_BYTES_MAX).await
         };
-        let late = |_late| MailboxError::Full("the payload has not arrived within a minute".to_owned());
-        let payload = timeout(UPLOAD_MAX, upload).await.map_err(late)??;
+        let timed_out = |_late| MailboxError::Full("the payload has not arrived within a minute".to_owned());
+        let payload = timeout(UPLOAD_MAX, upload).await.map_err(timed_out)??;
         self.send(cx, Message { payload, ..message }, acting).await
     }
 
@@ -364,7 +382,9 @@ impl Mailbox for Handler {
         };
         if settlements.iter().all(|settlement| settlement.ending == Ending::Renew) {
             // Leases are not stored, so their renewal does not wait for a slow disk.
-            return instance.enter(mailbox, |state| Ok(state.step(mailbox, instance.now(), settle))).await;
+            return instance
+                .with_mailbox(mailbox, |state| Ok(state.step(mailbox, instance.now(), settle)))
+                .await;
         }
         self.change(mailbox, settle).await
     }
@@ -372,7 +392,7 @@ impl Mailbox for Handler {
     async fn close(&self, mailbox: String, receiver: u64, kept: Vec<Lease>) -> Result<(), MailboxError> {
         let close = |queues: &mut MailboxState, ctx: &mut StepContext<'_>| {
             queues.close(receiver);
-            queues.release_others(receiver, &kept, ctx);
+            queues.release_all_except(receiver, &kept, ctx);
         };
         self.change(Name::parse(&mailbox)?.mailbox, close).await
     }
@@ -397,8 +417,8 @@ impl Mailbox for Handler {
             rights.check_receive(mailbox, state.settings(mailbox))?;
             // Check for disk space, because a store may rewrite a small message, or the end of a large one,
             // when its entry changes.
-            let all = state.mailboxes.get(mailbox).filter(|_| id.is_none());
-            all.map_or(Ok(()), |queues| state.check_disk(queues.small_dead_bytes()))
+            let retried_queues = state.mailboxes.get(mailbox).filter(|_| id.is_none());
+            retried_queues.map_or(Ok(()), |queues| state.check_disk(queues.small_dead_bytes()))
         };
         let retry =
             |queues: &mut MailboxState, seq, ctx: &mut StepContext<'_>| queues.retry(seq, id.as_deref(), ctx);
@@ -415,7 +435,7 @@ impl Mailbox for Handler {
         rights.check_owner(mailbox)?;
         let Running { instance, subscriptions, .. } = self.running();
         let Some(settings) = settings else {
-            return instance.enter(mailbox, |state| Ok(state.settings(mailbox).clone())).await;
+            return instance.with_mailbox(mailbox, |state| Ok(state.settings(mailbox).clone())).await;
         };
         settings.check()?;
         let configure = self.change(mailbox, |queues, ctx| queues.configure(settings.clone(), ctx));
@@ -447,11 +467,11 @@ impl Mailbox for Handler {
     }
 
     async fn forget(&self, cx: &Context, node: String) -> Result<(), MailboxError> {
-        check_operator(cx, &self.setup.service.owners)?;
+        check_operator(cx, &self.persistent.service.owners)?;
         let instance = self.instance();
         let replaced = instance.with(|state| state.store.clone().filter(|_| state.has_lost_database));
         if let Some(record) = replaced.filter(|_| node == cx.node()) {
-            let stored = self.setup.last_store.set(&instance.node, record).await;
+            let stored = self.persistent.last_store.set(&instance.node, record).await;
             stored.map_err(|why| MailboxError::Store(why.to_string()))?;
             instance.with(|state| state.has_lost_database = false);
             instance.changed.notify_waiters();
@@ -461,7 +481,7 @@ impl Mailbox for Handler {
             return Err(MailboxError::Elsewhere(node));
         }
         let commit = instance.with(|state| {
-            if state.members.away().any(|away| *away == node) {
+            if state.members.unavailable().any(|away| *away == node) {
                 state.change_members(|members| members.set(&node, Standing::Left));
             } else if state.members.standing(&node) != Some(Standing::Left) {
                 return Err(MailboxError::Invalid(format!("{node} is not an unavailable member")));

@@ -59,7 +59,7 @@ impl LastStore {
     pub(super) async fn earlier(
         &self,
         node: &NodeRef,
-        now: &StoreRecord,
+        current: &StoreRecord,
     ) -> Result<Option<StoreId>, StoreError> {
         let mut record = self.0.lock().clone();
         if record.is_none() {
@@ -67,10 +67,10 @@ impl LastStore {
         }
         let before = match &record {
             Some(StoreRecord { id, location, .. }) => {
-                (*location != now.location && *id != now.id).then_some(&**location)
+                (*location != current.location && *id != current.id).then_some(&**location)
             }
             // Earlier versions kept no record, so look for their store file instead.
-            None if now.location == DATABASE => {
+            None if current.location == DATABASE => {
                 let has_file =
                     with_record_file(node, |record| record.with_extension("db").try_exists()).await?;
                 (has_file == Some(true)).then_some("")
@@ -85,7 +85,7 @@ impl LastStore {
                  `qmesh mailbox export` and `import` move them"
             );
         }
-        Ok(record.filter(|record| record.location == now.location).map(|record| record.id))
+        Ok(record.filter(|record| record.location == current.location).map(|record| record.id))
     }
 
     pub(super) async fn set(&self, node: &NodeRef, record: StoreRecord) -> Result<(), StoreError> {
@@ -121,11 +121,11 @@ fn write(path: &Path, record: &StoreRecord) -> io::Result<()> {
     if read(path)?.as_ref() == Some(record) {
         return Ok(());
     }
-    let draft = path.with_extension("new");
-    let mut file = File::create(&draft)?;
+    let temp_path = path.with_extension("new");
+    let mut file = File::create(&temp_path)?;
     file.write_all(&serde_json::to_vec(record)?)?;
     file.sync_all()?;
-    fs::rename(draft, path)
+    fs::rename(temp_path, path)
 }
 
 // === impl StoreId ===

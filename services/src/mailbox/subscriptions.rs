@@ -40,11 +40,13 @@ struct StoreTask {
 
 /// The state shared by one mailbox's subscriptions, which take turns storing messages.
 struct Writer {
-    /// The mailbox name. It also marks the publications that the mailbox has already stored.
+    /// The mailbox name. It is also set as a mark on each stored publication, so that overlapping
+    /// subscriptions skip it.
     mailbox: Arc<str>,
     warned_at: Option<Instant>,
 }
 
+/// One topic filter of one mailbox.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Binding {
     mailbox: String,
@@ -63,8 +65,9 @@ impl Subscriptions {
         Self { topics, running: Mutex::default() }
     }
 
-    /// Changes a mailbox's settings through `configure`, then starts and stops subscriptions to match the
-    /// settings of all mailboxes. A subscription that starts for any other reason has missed messages.
+    /// Changes the settings of the mailbox `configured` through `configure`, then starts and stops
+    /// subscriptions to match the settings of all mailboxes. A subscription that this change did not add may
+    /// have missed messages, so it starts with a gap marker.
     pub(super) async fn update(
         &self,
         instance: &Arc<Instance>,
@@ -132,18 +135,18 @@ async fn store(
     mut subscription: Subscription,
     has_gap: bool,
 ) {
-    let mut batch = Vec::from_iter(has_gap.then(|| gap(&instance, &binding, "unknown")));
+    let mut batch = Vec::from_iter(has_gap.then(|| gap_marker(&instance, &binding, "unknown")));
     loop {
         while batch.len() < STORED_TOGETHER
             && let Some(Ok(item)) = subscription.next().now_or_never()
         {
-            batch.push(forwarded(&instance, &binding, item));
+            batch.push(to_forwarded(&instance, &binding, item));
         }
         if batch.is_empty() {
             let Ok(item) = subscription.next().await else { return };
-            batch.push(forwarded(&instance, &binding, item));
+            batch.push(to_forwarded(&instance, &binding, item));
         } else if let Err(error) = store_all(&instance, &writer, std::mem::take(&mut batch)).await {
-            // Exit. The next subscription starts with a gap marker.
+            // End this task. The next `update` subscribes again, starting with a gap marker.
             return tracing::debug!(target: "qmesh::mailbox", mailbox = binding.mailbox, %error, "a subscription has ended");
         }
     }
@@ -184,11 +187,11 @@ impl Writer {
     }
 }
 
-fn forwarded(instance: &Instance, binding: &Binding, item: Item) -> Forwarded {
+fn to_forwarded(instance: &Instance, binding: &Binding, item: Item) -> Forwarded {
     let published = match item {
         Item::Message(published) => published,
-        Item::Missed(count) => return gap(instance, binding, &count.to_string()),
-        Item::Interrupted(_) => return gap(instance, binding, "unknown"),
+        Item::Missed(count) => return gap_marker(instance, binding, &count.to_string()),
+        Item::Interrupted(_) => return gap_marker(instance, binding, "unknown"),
     };
     let message = Message::to(&binding.mailbox, Bytes::copy_from_slice(published.payload()));
     let headers = published.headers().filter(|(name, _)| *name != MISSED);
@@ -197,12 +200,12 @@ fn forwarded(instance: &Instance, binding: &Binding, item: Item) -> Forwarded {
         .header(TOPIC, published.topic());
     if message.check().is_err() {
         // Store a gap marker instead of a message whose headers are too large.
-        return Forwarded { published: Some(published), ..gap(instance, binding, "1") };
+        return Forwarded { published: Some(published), ..gap_marker(instance, binding, "1") };
     }
     Forwarded { publisher: published.publisher().to_owned(), message, published: Some(published) }
 }
 
-fn gap(instance: &Instance, binding: &Binding, count: &str) -> Forwarded {
+fn gap_marker(instance: &Instance, binding: &Binding, count: &str) -> Forwarded {
     let message = Message::to(&binding.mailbox, "").header(TOPIC, &binding.filter).header(MISSED, count);
     Forwarded { publisher: instance.node.name().to_owned(), message, published: None }
 }

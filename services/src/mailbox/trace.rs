@@ -15,7 +15,7 @@ pub(super) fn begin_send(node: &NodeRef, message: &mut Message) -> Option<Box<Me
     }
     let operation = MessageOperation::new(OperationType::Send, "send", &message.recipient);
     let span = node.message_span(operation.id(&message.id).created(message.trace_parent()))?;
-    if takes_context(message) {
+    if can_add_context(message) {
         message.add_headers_if_they_fit(span.as_parent().headers().collect());
     }
     Some(Box::new(span))
@@ -23,10 +23,10 @@ pub(super) fn begin_send(node: &NodeRef, message: &mut Message) -> Option<Box<Me
 
 /// Like [`begin_send`], but on an instance, for senders such as the CLI that add no trace context.
 pub(super) fn begin_send_for_caller(node: &NodeRef, message: &mut Message) -> Option<Box<MessageSpan>> {
-    if takes_context(message) { begin_send(node, message) } else { None }
+    if can_add_context(message) { begin_send(node, message) } else { None }
 }
 
-fn takes_context(message: &Message) -> bool {
+fn can_add_context(message: &Message) -> bool {
     message.signature.is_none()
         && !message.headers.keys().any(|name| name.eq_ignore_ascii_case("traceparent"))
 }

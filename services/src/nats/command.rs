@@ -8,7 +8,7 @@ const LINE_BYTES_MAX: usize = 16 << 10;
 /// One command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Command<'a> {
-    /// With the client's options as JSON.
+    /// `CONNECT`, with the client's options as JSON.
     Connect(&'a str),
     Publish(Parts<'a>),
     /// A publication whose subjects are not UTF-8.
@@ -62,8 +62,8 @@ pub(super) fn take<'a>(bytes: &mut &'a [u8]) -> Result<Option<Command<'a>>, Viol
     let Ok(line) = str::from_utf8(line) else { return take_unreadable(line, rest, bytes) };
     let line = line.trim_ascii();
     let (verb, arguments) = line.split_once([' ', '\t']).unwrap_or((line, ""));
-    let is = |name: &str| verb.eq_ignore_ascii_case(name);
-    let command = if is("CONNECT") {
+    let verb_is = |name: &str| verb.eq_ignore_ascii_case(name);
+    let command = if verb_is("CONNECT") {
         Command::Connect(arguments)
     } else {
         let (mut words, mut count) = ([""; 5], 0);
@@ -71,13 +71,15 @@ pub(super) fn take<'a>(bytes: &mut &'a [u8]) -> Result<Option<Command<'a>>, Viol
             (*slot, count) = (word, count + 1);
         }
         let published = match words[..count] {
-            [topic, bytes] if is("PUB") => publish(topic, "", "0", bytes, &mut rest),
-            [topic, reply_to, bytes] if is("PUB") => publish(topic, reply_to, "0", bytes, &mut rest),
-            [topic, headers, bytes] if is("HPUB") => publish(topic, "", headers, bytes, &mut rest),
-            [topic, reply_to, headers, bytes] if is("HPUB") => {
-                publish(topic, reply_to, headers, bytes, &mut rest)
+            [topic, bytes] if verb_is("PUB") => take_publish(topic, "", "0", bytes, &mut rest),
+            [topic, reply_to, bytes] if verb_is("PUB") => {
+                take_publish(topic, reply_to, "0", bytes, &mut rest)
             }
-            ref words => parse_other(is, words).map(Some),
+            [topic, headers, bytes] if verb_is("HPUB") => take_publish(topic, "", headers, bytes, &mut rest),
+            [topic, reply_to, headers, bytes] if verb_is("HPUB") => {
+                take_publish(topic, reply_to, headers, bytes, &mut rest)
+            }
+            ref words => parse_other(verb_is, words).map(Some),
         };
         let Some(command) = published? else { return Ok(None) };
         command
@@ -97,20 +99,20 @@ fn take_unreadable<'a>(
         |verb: &[u8]| verb.eq_ignore_ascii_case(b"PUB") || verb.eq_ignore_ascii_case(b"HPUB");
     let length = words.next().filter(|verb| is_publication(verb)).and_then(|_verb| words.next_back());
     let length = length.and_then(|length| str::from_utf8(length).ok()).ok_or(Violation::Malformed)?;
-    let Some(_skipped) = publish("", "", "0", length, &mut rest)? else { return Ok(None) };
+    let Some(_skipped) = take_publish("", "", "0", length, &mut rest)? else { return Ok(None) };
     *bytes = rest;
     Ok(Some(Command::Unreadable))
 }
 
-fn parse_other<'a>(is: impl Fn(&str) -> bool, words: &[&'a str]) -> Result<Command<'a>, Violation> {
+fn parse_other<'a>(verb_is: impl Fn(&str) -> bool, words: &[&'a str]) -> Result<Command<'a>, Violation> {
     Ok(match *words {
-        [filter, sid] if is("SUB") => Command::Subscribe { filter, group: None, sid },
-        [filter, group, sid] if is("SUB") => Command::Subscribe { filter, group: Some(group), sid },
-        [sid] if is("UNSUB") => Command::Unsubscribe { sid, after: None },
-        [sid, after] if is("UNSUB") => Command::Unsubscribe { sid, after: after.parse().ok() },
-        _ if is("PING") => Command::Ping,
-        _ if is("PONG") => Command::Pong,
-        _ if ["PUB", "HPUB", "SUB", "UNSUB"].into_iter().any(is) => {
+        [filter, sid] if verb_is("SUB") => Command::Subscribe { filter, group: None, sid },
+        [filter, group, sid] if verb_is("SUB") => Command::Subscribe { filter, group: Some(group), sid },
+        [sid] if verb_is("UNSUB") => Command::Unsubscribe { sid, after: None },
+        [sid, after] if verb_is("UNSUB") => Command::Unsubscribe { sid, after: after.parse().ok() },
+        _ if verb_is("PING") => Command::Ping,
+        _ if verb_is("PONG") => Command::Pong,
+        _ if ["PUB", "HPUB", "SUB", "UNSUB"].into_iter().any(verb_is) => {
             return Err(Violation::Malformed);
         }
         _ => return Err(Violation::Unknown),

@@ -72,13 +72,13 @@ struct Options {
 struct Client {
     shared: Arc<Shared>,
     output: Arc<Output>,
-    /// Its slot among the port's clients.
+    /// The client's slot in the port's connection limit.
     share: Option<Share>,
     /// Tags this client's messages. The upper 32 bits are a hash of the client's name.
     origin: u64,
     certificate: Option<PeerIdentity>,
     options: Options,
-    named: Option<Named>,
+    authenticated: Option<Named>,
     may_publish: bool,
     subscriptions: BTreeMap<String, ClientSubscription>,
     calls: JoinSet<Reply>,
@@ -87,8 +87,8 @@ struct Client {
     last_received_at: Instant,
     /// The id of the latest subscription, if the client has not yet waited for other nodes to confirm it.
     unconfirmed: Option<u64>,
-    /// Whether a node failed to confirm last time. The next wait is then shorter, since waiting a full second
-    /// each time would add up.
+    /// Whether a node failed to confirm the previous subscription. The next wait is then shorter, since
+    /// waiting a full second each time would add up.
     has_confirmation_failed: bool,
     is_pinged: bool,
 }
@@ -141,7 +141,7 @@ async fn run_session(
         output: Arc::clone(&output),
         certificate,
         options: Options::default(),
-        named: None,
+        authenticated: None,
         may_publish: false,
         subscriptions: BTreeMap::new(),
         calls: JoinSet::new(),
@@ -161,7 +161,7 @@ async fn run_session(
         read = client.read(reading) => read.err(),
     };
     if let Some(violation) = violation {
-        let caller = client.named.as_ref().map(|named| named.caller.to_string());
+        let caller = client.authenticated.as_ref().map(|authenticated| authenticated.caller.to_string());
         if matches!(violation, Violation::SlowConsumer | Violation::TooManyConnections) {
             tracing::info!(target: "qmesh::nats", caller, %violation, "a client is disconnected");
         } else {
@@ -212,7 +212,7 @@ impl Client {
     /// Rechecks everything that changes over time: tokens, certificates, revocations, rules and idleness.
     fn check(&mut self) -> Result<(), Violation> {
         self.checked_at = Instant::now();
-        if self.named.is_none()
+        if self.authenticated.is_none()
             && self.connected_at.elapsed() > GREETING_MAX
             && self.shared.settings.callers.asks_for_proof()
         {
@@ -231,6 +231,7 @@ impl Client {
         if self.last_received_at.elapsed() > 2 * IDLE_MAX { Err(Violation::Stale) } else { Ok(()) }
     }
 
+    /// Removes the subscriptions that have reached their `UNSUB` message limit.
     fn drop_exhausted(&mut self) {
         for sid in self.output.take_exhausted() {
             if self.subscriptions.get(&sid).is_some_and(|subscribed| subscribed.sink.is_exhausted()) {
@@ -241,30 +242,33 @@ impl Client {
 
     /// Whether the node's rules let the client call this method of the topics.
     fn is_allowed(&self, method: &str) -> bool {
-        let decide = |named: &Named| self.shared.node.decide(&named.caller, topics::SERVICE, method);
-        self.named.as_ref().map(decide) == Some(Decision::Allow)
+        let decide =
+            |authenticated: &Named| self.shared.node.decide(&authenticated.caller, topics::SERVICE, method);
+        self.authenticated.as_ref().map(decide) == Some(Decision::Allow)
     }
 
+    /// Checks that the client's credentials have not expired or been revoked.
     fn check_proof(&self) -> Result<(), Violation> {
         // A certificate authenticates the client from the handshake on, even if it never sends a command.
         let by_certificate =
             || self.shared.settings.callers.name(Some(self.certificate.as_ref()?), None).ok();
-        let Some(named) = self.named.clone().or_else(by_certificate) else { return Ok(()) };
-        check_proof(&self.shared.node, &named.caller, named.until).map_err(|why| match why {
+        let Some(authenticated) = self.authenticated.clone().or_else(by_certificate) else { return Ok(()) };
+        check_proof(&self.shared.node, &authenticated.caller, authenticated.until).map_err(|why| match why {
             Lapsed::TokenExpired | Lapsed::CertificateExpired => Violation::Expired,
             _ => Violation::Unauthorized,
         })
     }
 
     async fn handle(&mut self, command: Command<'_>) -> Result<(), Violation> {
-        if self.named.is_none() {
+        if self.authenticated.is_none() {
             self.authenticate(command)?;
         }
-        // Subscriptions are not confirmed one by one. Only commands that could depend on them wait.
+        // Wait for other nodes to confirm earlier subscriptions only before a command that could depend on
+        // them.
         if matches!(command, Command::Publish(_) | Command::Ping) {
-            self.confirm().await;
+            self.wait_for_confirmation().await;
         }
-        let done = match command {
+        let result = match command {
             Command::Connect(_) => Ok(()),
             Command::Publish(parts) => {
                 self.publish(parts).await.map_err(|why| (format!("Publish to \"{}\"", parts.topic), why))
@@ -283,9 +287,9 @@ impl Client {
             }
             Command::Pong => return Ok(()),
         };
-        match done {
+        match result {
             Ok(()) if self.options.verbose => {
-                self.confirm().await;
+                self.wait_for_confirmation().await;
                 self.output.line("+OK");
             }
             Ok(()) => {}
@@ -295,7 +299,7 @@ impl Client {
     }
 
     /// Waits until the other nodes have the subscriptions of this client.
-    async fn confirm(&mut self) {
+    async fn wait_for_confirmation(&mut self) {
         let Some(id) = self.unconfirmed.take() else { return };
         let limit = if self.has_confirmation_failed { CONFIRMATION_MAX / 50 } else { CONFIRMATION_MAX };
         self.has_confirmation_failed = !Box::pin(self.shared.topics.confirm(id, limit)).await.is_empty();
@@ -312,10 +316,14 @@ impl Client {
             .take()
             .or_else(|| self.options.pass.take())
             .filter(|token| !token.is_empty());
-        let named = self.shared.settings.callers.name(self.certificate.as_ref(), token.as_deref());
-        let named =
-            named.inspect_err(|why| tracing::info!(target: "qmesh::nats", %why, "a client is refused"));
-        let name = self.named.insert(named.map_err(|_unnamed| Violation::Unauthorized)?).caller.to_string();
+        let authenticated = self.shared.settings.callers.name(self.certificate.as_ref(), token.as_deref());
+        let authenticated = authenticated
+            .inspect_err(|why| tracing::info!(target: "qmesh::nats", %why, "a client is refused"));
+        let name = self
+            .authenticated
+            .insert(authenticated.map_err(|_unnamed| Violation::Unauthorized)?)
+            .caller
+            .to_string();
         self.share = None;
         self.share = Some(self.shared.clients.take(&name, 1).ok_or(Violation::TooManyConnections)?);
         self.origin |= xxh3_64(name.as_bytes()) << 32;
@@ -333,7 +341,7 @@ impl Client {
             return Err("headers begin with NATS/1.0, and end with an empty line".to_owned());
         }
         if let Some(request) = Request::of(parts, &self.shared.node)
-            && let Some(Named { caller, .. }) = &self.named
+            && let Some(Named { caller, .. }) = &self.authenticated
         {
             match self.shared.calls.take(&caller.to_string(), 1).filter(|_| self.calls.len() < CALLS_MAX) {
                 Some(share) => {
@@ -351,7 +359,7 @@ impl Client {
         let published = topics
             .publish_parts(parts, self.origin)
             .await
-            .map_err(|error| topics.explain(error).to_string())?;
+            .map_err(|error| topics.name_blocker(error).to_string())?;
         if published.subscribers == 0
             && !parts.reply_to.is_empty()
             && self.options.no_responders
@@ -371,7 +379,8 @@ impl Client {
 
     async fn subscribe(&mut self, filter: &str, group: Option<&str>, sid: &str) -> Result<(), String> {
         self.drop_exhausted();
-        let named = self.named.as_ref().filter(|_| self.is_allowed("subscribe")).ok_or(NOT_ALLOWED)?;
+        let authenticated =
+            self.authenticated.as_ref().filter(|_| self.is_allowed("subscribe")).ok_or(NOT_ALLOWED)?;
         if sid.len() > SID_BYTES_MAX {
             return Err(format!("the id of a subscription has at most {SID_BYTES_MAX} bytes"));
         }
@@ -381,15 +390,15 @@ impl Client {
         let sink = Arc::new(SubscriptionSink {
             output: Arc::clone(&self.output),
             sid: sid.to_owned(),
-            takes_headers: self.options.headers,
-            not_from: (!self.options.echo).then_some(self.origin),
+            supports_headers: self.options.headers,
+            excluded_origin: (!self.options.echo).then_some(self.origin),
             delivered: AtomicU64::new(0),
             max_messages: AtomicU64::new(u64::MAX),
         });
         let request = group.into_iter().fold(Subscribe::to(filter).live_only(), Subscribe::group);
         let subscribed = self.shared.topics.subscribe_for(
             request,
-            named.caller.to_string(),
+            authenticated.caller.to_string(),
             Some(Box::new(Arc::clone(&sink))),
         );
         let subscription = subscribed.await.map_err(|error| error.to_string())?;

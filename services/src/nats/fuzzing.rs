@@ -9,8 +9,11 @@ use crate::nats::command::take;
 pub fn services_nats(bytes: &[u8]) {
     let whole = take(&mut &*bytes);
     for length in 0..bytes.len().min(300) {
-        let sooner = take(&mut &bytes[..length]);
-        assert!(sooner == Ok(None) || sooner == whole, "{sooner:?} became {whole:?} after {length} bytes");
+        let from_prefix = take(&mut &bytes[..length]);
+        assert!(
+            from_prefix == Ok(None) || from_prefix == whole,
+            "{from_prefix:?} became {whole:?} after {length} bytes"
+        );
     }
     let (mut rest, mut before) = (bytes, bytes.len());
     while let Ok(Some(_)) = take(&mut rest) {

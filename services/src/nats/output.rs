@@ -19,15 +19,15 @@ use crate::topics::{Message, Parts, Sink};
 /// Maximum bytes buffered for a client. Beyond it, the client is disconnected as a slow consumer.
 const UNWRITTEN_BYTES_MAX: usize = 32 << 20;
 
-/// The bytes for one client.
+/// The output buffer of one client.
 #[derive(Default)]
 pub(super) struct Output {
     state: Mutex<State>,
-    filled: Notify,
+    has_data: Notify,
     has_overflowed: AtomicBool,
     /// Notified when the client has become a slow consumer.
     pub(super) overflowed: Notify,
-    /// Notified when a subscription has had its last message.
+    /// Notified when a subscription has reached its message limit.
     pub(super) exhausted: Notify,
 }
 
@@ -35,16 +35,16 @@ pub(super) struct Output {
 struct State {
     bytes: Vec<u8>,
     exhausted: Vec<String>,
-    is_last: bool,
+    is_closed: bool,
 }
 
 /// A subscription of a client.
 pub(super) struct SubscriptionSink {
     pub(super) output: Arc<Output>,
     pub(super) sid: String,
-    pub(super) takes_headers: bool,
+    pub(super) supports_headers: bool,
     /// The client's own origin, if it does not want to receive its own messages.
-    pub(super) not_from: Option<u64>,
+    pub(super) excluded_origin: Option<u64>,
     pub(super) delivered: AtomicU64,
     /// The subscription ends after this many messages.
     pub(super) max_messages: AtomicU64,
@@ -57,11 +57,11 @@ impl Output {
         if state.bytes.len() > UNWRITTEN_BYTES_MAX && !self.has_overflowed.swap(true, Relaxed) {
             self.overflowed.notify_one();
         }
-        if self.has_overflowed.load(Relaxed) || state.is_last {
+        if self.has_overflowed.load(Relaxed) || state.is_closed {
             return None;
         }
         if state.bytes.is_empty() {
-            self.filled.notify_one();
+            self.has_data.notify_one();
         }
         Some(state)
     }
@@ -79,7 +79,7 @@ impl Output {
         self.line(&format!("-ERR 'Permissions Violation for {text}'"));
     }
 
-    /// The ids of the subscriptions that have had their last message since the last call.
+    /// Returns the ids of the subscriptions that have reached their message limit since the previous call.
     pub(super) fn take_exhausted(&self) -> Vec<String> {
         std::mem::take(&mut self.state.lock().exhausted)
     }
@@ -92,20 +92,20 @@ impl Output {
             state.bytes = Vec::new();
         }
         reason.into_iter().for_each(|reason| put_line(&mut state.bytes, format_args!("-ERR '{reason}'")));
-        state.is_last = true;
-        self.filled.notify_one();
+        state.is_closed = true;
+        self.has_data.notify_one();
     }
 
-    /// Writes until the last bytes are written.
+    /// Writes buffered bytes to the stream until the output is closed.
     pub(super) async fn write_to(&self, mut stream: impl AsyncWrite + Unpin) -> io::Result<()> {
         loop {
-            self.filled.notified().await;
-            let (bytes, is_last) = {
+            self.has_data.notified().await;
+            let (bytes, is_closed) = {
                 let mut state = self.state.lock();
-                (std::mem::take(&mut state.bytes), state.is_last)
+                (std::mem::take(&mut state.bytes), state.is_closed)
             };
             stream.write_all(&bytes).await?;
-            if is_last {
+            if is_closed {
                 return stream.shutdown().await;
             }
             stream.flush().await?;
@@ -122,12 +122,13 @@ impl SubscriptionSink {
         self.delivered.load(Relaxed) >= self.max_messages.load(Relaxed)
     }
 
-    /// Writes a message, unless the subscription is used up. Returns whether it did.
+    /// Writes a message, unless the subscription has reached its message limit or the output is closed.
+    /// Returns whether it was written.
     pub(super) fn send(&self, Parts { topic, reply_to, headers, payload }: Parts<'_>) -> bool {
-        let headers = if self.takes_headers { headers } else { &[] };
+        let headers = if self.supports_headers { headers } else { &[] };
         let (sid, space, bytes) =
             (&self.sid, if reply_to.is_empty() { "" } else { " " }, headers.len() + payload.len());
-        // Counted under the lock, so that no message follows the `PONG` after an `UNSUB`.
+        // Count the message under the lock, so that no message follows the `PONG` after an `UNSUB`.
         let Some(mut state) = self.output.lock_if_writable().filter(|_| !self.is_exhausted()) else {
             return false;
         };
@@ -150,7 +151,7 @@ impl SubscriptionSink {
 
     /// Limits the subscription to this many messages in total. Returns whether the limit is already reached.
     pub(super) fn limit(&self, max_messages: u64) -> bool {
-        let _no_message_meanwhile = self.output.state.lock();
+        let _blocks_deliveries = self.output.state.lock();
         self.max_messages.store(max_messages, Relaxed);
         self.is_exhausted()
     }
@@ -160,7 +161,9 @@ impl SubscriptionSink {
 
 impl Sink for Arc<SubscriptionSink> {
     fn wants(&self, origin: u64) -> bool {
-        self.not_from != Some(origin) && !self.is_exhausted() && !self.output.has_overflowed.load(Relaxed)
+        self.excluded_origin != Some(origin)
+            && !self.is_exhausted()
+            && !self.output.has_overflowed.load(Relaxed)
     }
 
     fn take(&self, message: &Message) -> bool {

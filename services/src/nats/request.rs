@@ -85,8 +85,8 @@ impl Reply {
         };
         let (headers, payload) = match result {
             Ok(value) => (String::new(), value.to_string()),
-            Err(CallError::Service(ServiceError(own))) => {
-                (error(422, "the service answered with an error"), own.to_string())
+            Err(CallError::Service(ServiceError(service_error))) => {
+                (error(422, "the service answered with an error"), service_error.to_string())
             }
             Err(CallError::Failed(failure)) => (
                 error(code(&failure), &failure.to_string()),
@@ -94,8 +94,9 @@ impl Reply {
             ),
         };
         if headers.len() + payload.len() > PAYLOAD_BYTES_MAX {
-            let large = Failure::new(Outcome::Unknown, Reason::TooLarge, "the answer has more than 1 MiB");
-            return Self::of(reply_to, Err(large.into()));
+            let too_large =
+                Failure::new(Outcome::Unknown, Reason::TooLarge, "the answer has more than 1 MiB");
+            return Self::of(reply_to, Err(too_large.into()));
         }
         Self { reply_to, headers, payload }
     }

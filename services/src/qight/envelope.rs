@@ -29,15 +29,16 @@ pub(super) enum Command<'a> {
 /// A message in Qight's format.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Envelope<'a> {
-    names: Names<'a>,
+    addressing: Addressing<'a>,
     sender: &'a str,
     unix_secs: u64,
     ttl_secs: u32,
     payload: &'a [u8],
 }
 
+/// The id and recipient of an envelope: binary keys in the current format, strings in the older one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Names<'a> {
+enum Addressing<'a> {
     /// The current envelope format. Its signature covers only the payload.
     Keys { id: [u8; 32], sender_key: [u8; 32], recipient: [u8; 32], signature: [u8; 64] },
     /// The older envelope format.
@@ -66,25 +67,25 @@ impl<'a> Command<'a> {
 impl<'a> Envelope<'a> {
     /// Parses either format. The format is not tagged, so this picks the one whose lengths add up.
     fn parse(bytes: &'a [u8]) -> Option<Self> {
-        Self::with_keys(bytes).or_else(|| Self::with_texts(bytes))
+        Self::parse_with_keys(bytes).or_else(|| Self::parse_with_texts(bytes))
     }
 
-    fn with_keys(mut bytes: &'a [u8]) -> Option<Self> {
+    fn parse_with_keys(mut bytes: &'a [u8]) -> Option<Self> {
         let rest = &mut bytes;
         let (id, sender, sender_key, recipient) = (array(rest)?, text(rest)?, array(rest)?, array(rest)?);
         let (unix_secs, ttl_secs, payload) =
-            (rest.try_get_u64_le().ok()?, rest.try_get_u32_le().ok()?, sized(rest)?);
-        let names = Names::Keys { id, sender_key, recipient, signature: array(rest)? };
-        rest.is_empty().then_some(Self { names, sender, unix_secs, ttl_secs, payload })
+            (rest.try_get_u64_le().ok()?, rest.try_get_u32_le().ok()?, take_sized(rest)?);
+        let addressing = Addressing::Keys { id, sender_key, recipient, signature: array(rest)? };
+        rest.is_empty().then_some(Self { addressing, sender, unix_secs, ttl_secs, payload })
     }
 
-    fn with_texts(mut bytes: &'a [u8]) -> Option<Self> {
+    fn parse_with_texts(mut bytes: &'a [u8]) -> Option<Self> {
         let rest = &mut bytes;
         let (id, sender, recipient) = (text(rest)?, text(rest)?, text(rest)?);
         let (unix_secs, ttl_secs, payload) =
-            (rest.try_get_u64_le().ok()?, rest.try_get_u32_le().ok()?, sized(rest)?);
+            (rest.try_get_u64_le().ok()?, rest.try_get_u32_le().ok()?, take_sized(rest)?);
         rest.is_empty().then_some(Self {
-            names: Names::Texts { id, recipient },
+            addressing: Addressing::Texts { id, recipient },
             sender,
             unix_secs,
             ttl_secs,
@@ -100,20 +101,20 @@ impl<'a> Envelope<'a> {
         };
         let start = out.len();
         out.put_u32(0);
-        match &self.names {
-            Names::Keys { id, sender_key, recipient, .. } => {
+        match &self.addressing {
+            Addressing::Keys { id, sender_key, recipient, .. } => {
                 out.put_slice(id);
                 put_sized(out, self.sender.as_bytes());
                 out.put_slice([*sender_key, *recipient].as_flattened());
             }
-            Names::Texts { id, recipient } => {
+            Addressing::Texts { id, recipient } => {
                 [id, self.sender, recipient].iter().for_each(|text| put_sized(out, text.as_bytes()))
             }
         }
         out.put_u64_le(self.unix_secs);
         out.put_u32_le(self.ttl_secs);
         put_sized(out, self.payload);
-        if let Names::Keys { signature, .. } = &self.names {
+        if let Addressing::Keys { signature, .. } = &self.addressing {
             out.put_slice(signature);
         }
         let length = u32::try_from(out.len() - start - 4).unwrap_or(u32::MAX);
@@ -122,19 +123,19 @@ impl<'a> Envelope<'a> {
 
     /// Whether the signature is valid. The older envelope has no signature.
     pub(super) fn has_valid_signature(&self) -> bool {
-        let Names::Keys { sender_key, signature, .. } = &self.names else { return true };
+        let Addressing::Keys { sender_key, signature, .. } = &self.addressing else { return true };
         UnparsedPublicKey::new(&ED25519, sender_key).verify(self.payload, signature).is_ok()
     }
 
     /// Converts to a mailbox message. A recipient key maps to a mailbox name of 64 hexadecimal digits.
     pub(super) fn to_message(&self, now_secs: u64) -> Message {
         let payload = Bytes::copy_from_slice(self.payload);
-        let message = match &self.names {
-            Names::Keys { id, sender_key, recipient, signature } => {
+        let message = match &self.addressing {
+            Addressing::Keys { id, sender_key, recipient, signature } => {
                 let message = Message::to(HEX.encode(recipient), payload).id(HEX.encode(id));
                 message.header(SENDER_KEY, HEX.encode(sender_key)).header(SIGNATURE, HEX.encode(signature))
             }
-            Names::Texts { id, recipient } => Message::to(*recipient, payload).id(*id),
+            Addressing::Texts { id, recipient } => Message::to(*recipient, payload).id(*id),
         };
         // A sender's clock that runs ahead must not extend the time to live.
         let remaining_secs = u64::from(self.ttl_secs).saturating_sub(now_secs.saturating_sub(self.unix_secs));
@@ -146,21 +147,22 @@ impl<'a> Envelope<'a> {
     /// mesh has zeros for the sender's key and the signature.
     pub(super) fn of(stored: &'a mailbox::Envelope) -> Self {
         let header = |name| stored.headers.get(name).map(String::as_str);
-        let names = match hex(&stored.recipient) {
-            Some(recipient) => Names::Keys {
+        let addressing = match hex(&stored.recipient) {
+            Some(recipient) => Addressing::Keys {
                 id: hex(&stored.id).unwrap_or_else(|| digest(&stored.id)),
                 sender_key: header(SENDER_KEY).and_then(hex).unwrap_or_default(),
                 recipient,
                 signature: header(SIGNATURE).and_then(hex).unwrap_or([0; 64]),
             },
-            None => Names::Texts { id: &stored.id, recipient: &stored.recipient },
+            None => Addressing::Texts { id: &stored.id, recipient: &stored.recipient },
         };
-        let own_ttl = stored.ttl_ms.and_then(|ms| u32::try_from(ms.div_ceil(1000)).ok()).unwrap_or(u32::MAX);
+        let stored_ttl =
+            stored.ttl_ms.and_then(|ms| u32::try_from(ms.div_ceil(1000)).ok()).unwrap_or(u32::MAX);
         Self {
-            names,
+            addressing,
             sender: header(SENDER).unwrap_or(&stored.sender),
             unix_secs: header(TIME).and_then(|secs| secs.parse().ok()).unwrap_or(stored.unix_ms / 1000),
-            ttl_secs: header(TTL).and_then(|secs| secs.parse().ok()).unwrap_or(own_ttl),
+            ttl_secs: header(TTL).and_then(|secs| secs.parse().ok()).unwrap_or(stored_ttl),
             payload: &stored.payload,
         }
     }
@@ -186,13 +188,13 @@ fn array<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     bytes.split_off(..N)?.try_into().ok()
 }
 
-fn sized<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+fn take_sized<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     let length = usize::try_from(bytes.try_get_u64_le().ok()?).ok()?;
     bytes.split_off(..length)
 }
 
 fn text<'a>(bytes: &mut &'a [u8]) -> Option<&'a str> {
-    str::from_utf8(sized(bytes)?).ok()
+    str::from_utf8(take_sized(bytes)?).ok()
 }
 
 #[cfg(test)]

@@ -45,7 +45,7 @@ pub(super) struct Relay {
 
 /// A connection, and the token of its `HELLO`.
 struct Client {
-    visitor: QuicVisitor,
+    connection: QuicVisitor,
     token: Mutex<Option<String>>,
 }
 
@@ -55,21 +55,22 @@ impl Relay {
     }
 
     /// Serves a connection until it closes, and then finishes its pending commands.
-    pub(super) async fn serve(self: Arc<Self>, arrival: QuicArrival) {
-        let visitor = match timeout(HANDSHAKE_MAX, arrival.handshake(self.node.credentials())).await {
-            Ok(Ok(visitor)) => visitor,
+    pub(super) async fn serve(self: Arc<Self>, incoming: QuicArrival) {
+        let connection = match timeout(HANDSHAKE_MAX, incoming.handshake(self.node.credentials())).await {
+            Ok(Ok(connection)) => connection,
             failed => return tracing::debug!(target: "qmesh::qight", ?failed, "a handshake has failed"),
         };
-        let (client, mut commands) = (Client { visitor, token: Mutex::default() }, FuturesUnordered::new());
+        let (client, mut commands) =
+            (Client { connection, token: Mutex::default() }, FuturesUnordered::new());
         let mut auth_deadline = std::pin::pin!(tokio::time::sleep(HANDSHAKE_MAX));
         loop {
             tokio::select! {
                 biased;
-                Some(ended) = commands.next() => if let Ok(Err(error)) = ended {
+                Some(finished) = commands.next() => if let Ok(Err(error)) = finished {
                     tracing::debug!(target: "qmesh::qight", %error, "a command has failed");
                 },
                 () = &mut auth_deadline, if self.caller(&client).is_err() => return,
-                stream = client.visitor.accept(), if commands.len() < COMMANDS_MAX => match stream {
+                stream = client.connection.accept(), if commands.len() < COMMANDS_MAX => match stream {
                     Some(stream) => commands.push(timeout(COMMAND_MAX, Box::pin(self.answer(&client, stream)))),
                     None => break,
                 },
@@ -81,13 +82,13 @@ impl Relay {
     }
 
     fn caller(&self, client: &Client) -> Result<Caller, String> {
-        let named = self.settings.callers.name(client.visitor.peer(), client.token.lock().as_deref());
+        let named = self.settings.callers.name(client.connection.peer(), client.token.lock().as_deref());
         let named = named.map_err(|why| why.to_string())?;
         check_proof(&self.node, &named.caller, named.until).map_err(|why| why.to_string())?;
         Ok(named.caller)
     }
 
-    /// The mailboxes for a client, if the node's rules let it call this method.
+    /// Returns a mailbox client that acts for this Qight client, if the node's rules let it call this method.
     fn mailboxes(&self, client: &Client, method: &str, may_receive: bool) -> Result<Mailboxes, String> {
         let caller = self.caller(client)?;
         if self.node.decide(&caller, SERVICE, method) == Decision::Deny {

@@ -53,7 +53,7 @@ const IN_USE_MAX: Duration = Duration::from_secs(3);
 /// date, the store does not open; see [`verify`](Self::verify).
 pub struct Embedded {
     path: Option<PathBuf>,
-    /// The file that was opened last, and its identity.
+    /// The path and store identity of the most recently opened file.
     opened: Option<(PathBuf, u64)>,
     open: Arc<Mutex<Option<Rows>>>,
     failure: Option<StoreError>,
@@ -84,17 +84,17 @@ impl Embedded {
         })
     }
 
-    async fn with<T: Send + 'static>(
+    async fn with_rows<T: Send + 'static>(
         &mut self,
         work: impl FnOnce(&mut Rows) -> Result<T, redb::Error> + Send + 'static,
     ) -> Result<T, StoreError> {
-        let result = self.run(|open| open.as_mut().map(work).transpose()).await?;
+        let result = self.run_blocking(|open| open.as_mut().map(work).transpose()).await?;
         result.ok_or_else(|| StoreError::new("the store is closed"))
     }
 
-    /// Runs blocking work. Corruption closes the store, so that the next `open` can assess it. Any other
-    /// error closes it permanently.
-    async fn run<T: Send + 'static>(
+    /// Runs blocking work. Corruption closes the store, so that the next `open` can inspect the file. Any
+    /// other error closes it permanently.
+    async fn run_blocking<T: Send + 'static>(
         &mut self,
         work: impl FnOnce(&mut Option<Rows>) -> Result<T, redb::Error> + Send + 'static,
     ) -> Result<T, StoreError> {
@@ -187,7 +187,7 @@ impl Store for Embedded {
     }
 
     async fn mailboxes(&mut self) -> Result<Vec<String>, StoreError> {
-        self.with(|rows| rows.tables()?.reader()?.mailboxes()).await
+        self.with_rows(|rows| rows.tables()?.reader()?.mailboxes()).await
     }
 
     async fn load(&mut self, mailbox: &str) -> Result<Vec<Row>, StoreError> {
@@ -203,15 +203,15 @@ impl Store for Embedded {
 
     async fn load_page(&mut self, mailbox: &str, after: Option<Seq>) -> Result<Vec<Row>, StoreError> {
         let mailbox = mailbox.to_owned();
-        self.with(move |rows| rows.tables()?.reader()?.entries(&mailbox, after)).await
+        self.with_rows(move |rows| rows.tables()?.reader()?.entries(&mailbox, after)).await
     }
 
     async fn apply(&mut self, batch: Batch) -> Result<Applied, StoreError> {
-        self.with(move |rows| rows.apply(batch)).await
+        self.with_rows(move |rows| rows.apply(batch)).await
     }
 
     async fn close(&mut self) -> Result<(), StoreError> {
-        self.run(|open| open.take().map_or(Ok(()), Rows::close)).await
+        self.run_blocking(|open| open.take().map_or(Ok(()), Rows::close)).await
     }
 }
 

@@ -95,7 +95,8 @@ impl Store for Postgres {
             );
         }
         self.id = Some(session.id);
-        // The instance reloads its mailboxes, so this log line is the only sign of commits lost in an outage.
+        // Check that the previous session's commits survived. The instance reloads its mailboxes anyway, so
+        // this log line is the only sign of commits lost in an outage.
         if let Some(earlier) = self.session.replace(session)
             && let Err(why) = Box::pin(earlier.check_commits()).await
         {

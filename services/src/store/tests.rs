@@ -33,9 +33,9 @@ async fn apply(
     applied.rows.into_iter().map(|row| row.map(|row| (row.entry, row.body))).collect()
 }
 
-/// `make` returns stores that share the same, initially empty storage.
-async fn suite<S: Store>(make: impl Fn() -> S) {
-    let mut store = make();
+/// Runs the conformance suite. `new_store` returns stores that share the same, initially empty storage.
+async fn suite<S: Store>(new_store: impl Fn() -> S) {
+    let mut store = new_store();
     store.open(None).await.unwrap();
     for mailbox in ["a", "a/b", "sizes"] {
         assert_eq!(store.load(mailbox).await.unwrap(), []);
@@ -55,7 +55,7 @@ async fn suite<S: Store>(make: impl Fn() -> S) {
     assert_eq!(
         read,
         [row("anew", ""), None, row("changed", "1")],
-        "changes are made in order, and reads after them"
+        "changes must be applied in order, before the reads"
     );
     let changes = vec![
         (one.clone(), set("kept", None)),
@@ -77,13 +77,13 @@ async fn suite<S: Store>(make: impl Fn() -> S) {
     store.apply(unsynced).await.unwrap();
     store.close().await.unwrap();
 
-    let mut store = make();
+    let mut store = new_store();
     store.open(None).await.unwrap();
     assert_eq!(store.mailboxes().await.unwrap(), ["a"]);
     let loaded: Vec<_> = store.load("a").await.unwrap().into_iter().map(|row| (row.seq, row.entry)).collect();
     assert_eq!(loaded, [(one.seq, "kept".into()), (two.seq, "emptied".into())]);
     if store.is_shared() {
-        let mut next = make();
+        let mut next = new_store();
         next.open(None).await.unwrap();
         next.load("a").await.unwrap();
         let late = Batch { changes: vec![(one.clone(), Change::Delete)], reads: Vec::new(), is_synced: true };
@@ -139,7 +139,7 @@ async fn the_journal_and_the_tables_agree_with_a_map_also_after_a_power_cut() {
     let keys: Vec<_> = (0..8).map(|at| key("a", at)).collect();
     for _ in 0..6 {
         let mut store = disk.open().unwrap();
-        // The longer runs fill the journal.
+        // The longer runs fill the journal, which forces a table commit.
         for _ in 0..rng.random_range(1..150) {
             let key = keys[rng.random_range(0..keys.len())].clone();
             let entry = Bytes::from(vec![rng.random()]);
@@ -198,8 +198,8 @@ async fn a_power_cut_at_any_sync_of_an_upgrade_loses_nothing() {
     upgrade_with_power_cuts(include_bytes!("../../tests/messages/mailboxes-3.db.zst"), 9).await;
 }
 
-async fn upgrade_with_power_cuts(packed: &[u8], count: usize) {
-    let old = zstd::decode_all(packed).unwrap();
+async fn upgrade_with_power_cuts(compressed: &[u8], count: usize) {
+    let old = zstd::decode_all(compressed).unwrap();
     let disk = |fails_at| {
         Disk(Arc::new(Mutex::new(DiskState {
             cached: old.clone(),
@@ -217,10 +217,15 @@ async fn upgrade_with_power_cuts(packed: &[u8], count: usize) {
         apply(&mut store, Vec::new(), &keys).await
     };
     let (expected, mut rng) = (rows(disk(None)).await, StdRng::seed_from_u64(4));
-    let cut_off = (1..).map(|sync| disk(Some(sync))).take_while(|disk| disk.open().is_err());
-    let cut_off = Vec::from_iter(cut_off);
-    assert!(cut_off.len() > 1 && expected.len() == count, "{} cuts, {} rows", cut_off.len(), expected.len());
-    for disk in cut_off.iter().flat_map(|disk| [disk; 4]) {
+    let failed_disks = (1..).map(|sync| disk(Some(sync))).take_while(|disk| disk.open().is_err());
+    let failed_disks = Vec::from_iter(failed_disks);
+    assert!(
+        failed_disks.len() > 1 && expected.len() == count,
+        "{} cuts, {} rows",
+        failed_disks.len(),
+        expected.len()
+    );
+    for disk in failed_disks.iter().flat_map(|disk| [disk; 4]) {
         assert!(rows(disk.after_power_cut(&mut rng)).await == expected);
     }
 }
@@ -252,7 +257,7 @@ async fn a_foreign_file_is_left_unchanged() {
     assert_eq!(std::fs::read(&file).unwrap(), b"somebody's notes");
 }
 
-/// A disk whose sync fails after a while, and which then loses power.
+/// A simulated disk that can fail a chosen sync and lose power.
 #[derive(Clone, Debug, Default)]
 struct Disk(Arc<Mutex<DiskState>>);
 
@@ -280,9 +285,9 @@ impl Disk {
         if rng.random() {
             survived.resize(state.cached.len().max(survived.len()), 0);
         }
-        let share = [0.0, 0.5, 0.95][rng.random_range(0..3)];
+        let survival_rate = [0.0, 0.5, 0.95][rng.random_range(0..3)];
         for (old, new) in survived.chunks_exact_mut(512).zip(state.cached.chunks_exact(512)) {
-            if old != new && rng.random_bool(share) {
+            if old != new && rng.random_bool(survival_rate) {
                 old.copy_from_slice(new);
             }
         }
@@ -340,7 +345,7 @@ async fn node_on(disk: &Disk) -> Node {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failed_sync_ends_the_endpoint_and_a_power_cut_loses_nothing_that_was_confirmed() {
+async fn a_failed_sync_stops_the_service_and_a_power_cut_loses_no_confirmed_change() {
     let (mut rng, mut disk) = (StdRng::seed_from_u64(1), Disk::default());
     let (mut unacked, mut acked) = (BTreeSet::new(), BTreeSet::new());
     for _ in 0..25 {
@@ -385,5 +390,10 @@ async fn a_failed_sync_ends_the_endpoint_and_a_power_cut_loses_nothing_that_was_
         assert_eq!(disk.0.lock().syncs, fails_at, "a failed sync is never retried");
         disk = disk.after_power_cut(&mut rng);
     }
-    assert!(unacked.len() > 20 && acked.len() > 20, "{} owed, {} acknowledged", unacked.len(), acked.len());
+    assert!(
+        unacked.len() > 20 && acked.len() > 20,
+        "{} unacknowledged, {} acknowledged",
+        unacked.len(),
+        acked.len()
+    );
 }

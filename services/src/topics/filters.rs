@@ -8,8 +8,9 @@ use crate::topics::TopicError;
 const NAME_BYTES_MAX: usize = 4096;
 /// Maximum levels in a topic name or filter. Deeper ones are rejected.
 const LEVELS_MAX: usize = 128;
-/// Maximum length in bytes of a mailbox's filter, and of names for nodes of revision 1. Longer filters are
-/// rejected. Messages with longer names are dropped for those nodes, and counted.
+/// Maximum length in bytes of a *short* name: a mailbox's filter, or any name sent to a node of protocol
+/// revision 1. Longer mailbox filters are rejected. Messages with longer names are dropped for those nodes,
+/// and counted.
 pub(super) const SHORT_BYTES_MAX: usize = 256;
 /// Maximum levels wherever [`SHORT_BYTES_MAX`] applies.
 const SHORT_LEVELS_MAX: usize = 32;
@@ -43,7 +44,8 @@ pub(crate) fn check_filter(filter: &str) -> Result<(), TopicError> {
     Ok(())
 }
 
-/// Checks a filter that is stored, and may move to a node of revision 1.
+/// Checks a mailbox's filter. It must be short, because the mailbox may move to a node of protocol revision
+/// 1.
 pub(crate) fn check_short_filter(filter: &str) -> Result<(), TopicError> {
     if !is_short(filter) {
         let rule = format!("this filter has at most {SHORT_BYTES_MAX} bytes and {SHORT_LEVELS_MAX} levels");
@@ -52,7 +54,7 @@ pub(crate) fn check_short_filter(filter: &str) -> Result<(), TopicError> {
     check_filter(filter)
 }
 
-/// Whether revision 1 nodes accept a name. A filter that is not short matches no short topic.
+/// Whether nodes of protocol revision 1 accept a name. A filter that is not short matches no short topic.
 pub(super) fn is_short(name: &str) -> bool {
     name.len() <= SHORT_BYTES_MAX && name.split('.').count() <= SHORT_LEVELS_MAX
 }
@@ -136,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wildcards_stand_for_one_level_or_for_the_rest() {
+    fn wildcards_match_one_level_or_all_remaining_levels() {
         for (filter, topic, is_match) in [
             ("orders.*.created", "orders.eu.created", true),
             ("orders.*.created", "orders.eu.de.created", false),

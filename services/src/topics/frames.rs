@@ -1,5 +1,5 @@
-//! The frames that a node sends to its followers, specified in `docs/protocol/topics.md`. Each stream item
-//! holds whole frames.
+//! The frames that a publishing node sends to its followers (the nodes that subscribe to it), specified in
+//! `docs/protocol/topics.md`. Each stream item holds whole frames.
 
 use bytes::{Buf as _, BufMut as _};
 

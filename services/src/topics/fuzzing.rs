@@ -2,7 +2,7 @@
 
 use crate::topics::frames::Frame;
 
-/// An item of the stream from a node that publishes.
+/// Parses the bytes as one stream item from a publishing node.
 ///
 /// # Panics
 /// If a frame changes when it is written and read again.

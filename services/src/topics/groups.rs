@@ -40,9 +40,9 @@ impl DepartedMembers {
 impl Hub {
     /// Redirects a message for member `id` to another member. `hops` nodes have already redirected it.
     pub(super) fn redirect(&self, id: u64, message: &Message, hops: u8) {
-        let present = self.subscriber(id).and_then(|member| member.request.group.clone());
+        let current_group = self.subscriber(id).and_then(|member| member.request.group.clone());
         let mut subscribers = self.subscribers.lock();
-        let group = present.as_ref().or_else(|| subscribers.departed.groups.get(&id));
+        let group = current_group.as_ref().or_else(|| subscribers.departed.groups.get(&id));
         if !group.is_some_and(|group| self.publishing.lock().table.redirect(group, message, 0, hops)) {
             subscribers.dropped = subscribers.dropped.saturating_add(1);
         }
@@ -53,7 +53,7 @@ impl Hub {
     pub(super) fn abandon(&self, subscriber: &Subscriber) {
         subscriber.end();
         if subscriber.request.group.is_some() {
-            for message in subscriber.change(|queue| queue.take_all()) {
+            for message in subscriber.update_queue(|queue| queue.take_all()) {
                 self.redirect(subscriber.id, &message, 0);
             }
         }
@@ -69,8 +69,8 @@ impl Topics {
         if self.0.subscribers.lock().departed.groups.is_empty() {
             return;
         }
-        // A node confirms a subscription only after all messages that it sent earlier, so this acts as a
-        // barrier.
+        // Subscribe to a dummy topic as a barrier: a node confirms a subscription only after all messages
+        // that it sent earlier.
         if let Err(error) = self.subscribe("_LEAVING").await {
             tracing::warn!(target: "qmesh::topics", %error, "messages for queue groups may be lost");
         }

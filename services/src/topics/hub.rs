@@ -52,7 +52,7 @@ pub(super) struct Hub {
     pub(super) publishing: Mutex<Publishing>,
     /// Notified when the phase changes, a node confirms or announces a subscription, or capacity is freed.
     pub(super) changed: Notify,
-    /// How many subscriptions have ended.
+    /// The total number of subscriptions that have ended. Links use it to decide when to prune.
     pub(super) ended: AtomicU64,
     shares: Shares<SUBSCRIPTIONS_MAX>,
 }
@@ -81,7 +81,7 @@ pub(super) struct Subscribers {
     pub(super) departed: DepartedMembers,
     /// The nodes that this node follows.
     pub(super) links: BTreeMap<Arc<str>, Arc<Link>>,
-    /// Totals of the subscriptions that have ended.
+    /// The delivered and dropped counts of the subscriptions that have ended.
     pub(super) delivered: u64,
     pub(super) dropped: u64,
 }
@@ -142,8 +142,9 @@ impl Topics {
         self.subscribe_for(request.into(), "the program".to_owned(), None).await
     }
 
-    /// Publishes a message. `origin` is passed to the [`Sink`]s on this node. A publisher with an origin has
-    /// more commands queued, so it does not wait for a subscriber that has already timed out a publisher.
+    /// Publishes a message. `origin` identifies the client connection, and is passed to the [`Sink`]s on this
+    /// node. Such a client has more commands queued, so publishing does not wait for a subscriber that has
+    /// already caused a timeout.
     pub(crate) async fn publish_parts(&self, parts: Parts<'_>, origin: u64) -> Result<Published, TopicError> {
         self.0.publish(Offer { parts, retained_at: None, origin }).await
     }
@@ -180,18 +181,18 @@ impl Topics {
         let mut unconfirmed = Vec::new();
         // If the topics have stopped, there are no nodes to wait for.
         let Ok(node) = self.0.node().await else { return unconfirmed };
-        let all_confirm = || {
+        let all_confirmed = || {
             let links = &self.0.subscribers.lock().links;
             unconfirmed = peers(&node);
             unconfirmed.retain(|peer| links.get(&**peer).is_none_or(|link| !link.has_confirmed(id)));
             unconfirmed.is_empty().then_some(())
         };
-        self.0.wait_for(limit, all_confirm).await;
+        self.0.wait_for(limit, all_confirmed).await;
         unconfirmed
     }
 
     /// Waits while the node learns the subscriptions of the mesh, for 10 s at most.
-    pub(crate) async fn started(&self) {
+    pub(crate) async fn wait_until_started(&self) {
         let has_started = || (!matches!(self.0.publishing.lock().phase, Phase::Starting)).then_some(());
         self.0.wait_for(WAIT_MAX, has_started).await;
     }
@@ -207,8 +208,9 @@ impl Topics {
         table.blocked_by(Offer { parts, retained_at: None, origin: 0 }, name)
     }
 
-    /// Adds the subscriber to the error, for a publisher that cannot call [`blocked_by`](Self::blocked_by).
-    pub(crate) fn explain(&self, error: TopicError) -> TopicError {
+    /// Adds the blocking subscriber's name to the error, for a publisher that cannot call
+    /// [`blocked_by`](Self::blocked_by).
+    pub(crate) fn name_blocker(&self, error: TopicError) -> TopicError {
         if let TopicError::Blocked(topic) = &error
             && let Some(subscriber) = self.blocked_by(topic)
         {
@@ -245,7 +247,7 @@ impl Hub {
         }
     }
 
-    /// The node, once the topics run.
+    /// Waits until the topics service is running, and returns its node.
     pub(super) async fn node(&self) -> Result<NodeRef, TopicError> {
         let probe = || match &self.publishing.lock().phase {
             Phase::Starting => None,
@@ -278,8 +280,8 @@ impl Hub {
 
     fn record_timeout(&self, offer: Offer<'_>, node: &str) -> TopicError {
         let (topic, mut publishing) = (offer.parts.topic, self.publishing.lock());
-        let is_due = publishing.table.record_timeout(offer, Instant::now());
-        if let Some(subscriber) = is_due.then(|| publishing.table.blocked_by(offer, node)).flatten() {
+        let should_warn = publishing.table.record_timeout(offer, Instant::now());
+        if let Some(subscriber) = should_warn.then(|| publishing.table.blocked_by(offer, node)).flatten() {
             drop(publishing);
             tracing::warn!(target: "qmesh::topics", topic, subscriber, "publishing fails: a subscriber that makes publishers wait has a full queue");
         }
@@ -346,27 +348,32 @@ impl Hub {
         self.subscribers.lock().all.values().cloned().collect()
     }
 
-    /// Starts sending all subscriptions to a node. `knows` selects the subscriptions that have already
-    /// received that node's last values.
-    pub(super) fn open(&self, link: &Link, change_stream: ChangeStream, knows: impl Fn(u64) -> bool) {
+    /// Starts sending all subscriptions to a node. `has_last_values` selects the subscriptions that have
+    /// already received that node's last values.
+    pub(super) fn open(
+        &self,
+        link: &Link,
+        change_stream: ChangeStream,
+        has_last_values: impl Fn(u64) -> bool,
+    ) {
         let add = |(id, subscriber): (&u64, &Arc<Subscriber>)| {
             let request = subscriber.request.clone();
             // Request no last values for an established subscription: they could be older than what it has
             // already read.
-            let is_late = knows(*id) || subscriber.is_established.load(Relaxed);
-            Interest::Add { id: *id, request: if is_late { request.live_only() } else { request } }
+            let is_live_only = has_last_values(*id) || subscriber.is_established.load(Relaxed);
+            Interest::Add { id: *id, request: if is_live_only { request.live_only() } else { request } }
         };
         link.open(change_stream, self.subscribers.lock().all.iter().map(add));
     }
 
-    pub(super) fn enter(&self, phase: Phase) {
+    pub(super) fn set_phase(&self, phase: Phase) {
         self.publishing.lock().phase = phase;
         self.changed.notify_waiters();
     }
 
     /// Closes all subscriptions and rejects further messages.
     pub(super) fn stop(&self) {
-        self.enter(Phase::Stopped);
+        self.set_phase(Phase::Stopped);
         self.all_subscribers().iter().for_each(|subscriber| subscriber.end());
         std::mem::take(&mut self.subscribers.lock().links).values().for_each(|link| link.finish());
     }

@@ -72,11 +72,11 @@ pub enum Interest {
 #[derive(Default)]
 pub(super) struct Link {
     change_stream: Mutex<Option<ChangeStream>>,
-    /// The node has confirmed all subscriptions up to this id, on the present stream.
+    /// The followed node has confirmed all subscriptions up to this id on the current stream.
     confirmed: AtomicU64,
 }
 
-/// The stream of changes to a node.
+/// The stream that carries this node's subscription changes to a followed node.
 pub(super) struct ChangeStream {
     node: Arc<str>,
     sender: Sender<Vec<Interest>>,
@@ -92,7 +92,8 @@ struct Reader {
     hub: Arc<Hub>,
     link: Arc<Link>,
     node: Arc<str>,
-    /// The current change stream, held until the node's hello, by which time its revision is known.
+    /// The new change stream. It is not used until the followed node's hello, by which time that node's
+    /// revision is known.
     pending_stream: Option<ChangeStream>,
     epoch: Option<u64>,
     has_published: bool,
@@ -102,7 +103,7 @@ struct Reader {
     tree: FilterTree<Arc<Feed>>,
     routes: HashMap<Box<str>, Vec<Arc<Feed>>>,
     /// How many subscriptions had ended when `feeds` was last pruned.
-    ended: u64,
+    ended_at_last_prune: u64,
 }
 
 /// A subscription's state with respect to one publishing node.
@@ -118,7 +119,7 @@ impl Link {
     pub(super) fn announce(&self, interest: Interest) {
         let mut current = self.change_stream.lock();
         let Some(change_stream) = current.as_mut() else { return };
-        if change_stream.admits(&interest) && change_stream.sender.try_send(vec![interest]).is_err() {
+        if change_stream.should_send(&interest) && change_stream.sender.try_send(vec![interest]).is_err() {
             // The queue is full or closed. Dropping the sender aborts the stream, which then restarts.
             *current = None;
         }
@@ -139,15 +140,16 @@ impl Link {
                 .is_none_or(|change_stream| !change_stream.withheld.contains(&id))
     }
 
-    /// Notifies the node that this node has no subscriptions left.
+    /// Completes the change stream, which tells the followed node that this node has no subscriptions left.
     pub(super) fn finish(&self) {
         self.change_stream.lock().take().into_iter().for_each(|change_stream| change_stream.sender.finish());
     }
 }
 
 impl ChangeStream {
-    /// Whether the node supports a change. A revision 1 node would close the stream on some subscriptions.
-    fn admits(&mut self, interest: &Interest) -> bool {
+    /// Returns whether to send a change, and tracks it. Some subscriptions are withheld from a revision 1
+    /// node, because it would close the stream.
+    fn should_send(&mut self, interest: &Interest) -> bool {
         match interest {
             _ if self.has_revision_2 => {}
             Interest::Add { id, request } if !is_short(&request.filter) => {
@@ -171,8 +173,8 @@ impl ChangeStream {
 }
 
 /// Follows a node until it has been unreachable for too long. `run` identifies this run of the hub.
-pub(super) async fn follow(hub: Arc<Hub>, own: NodeRef, link: Arc<Link>, node: Arc<str>, run: u64) {
-    let client = own.client::<TopicExchangeClient>().at(&node);
+pub(super) async fn follow(hub: Arc<Hub>, own_node: NodeRef, link: Arc<Link>, node: Arc<str>, run: u64) {
+    let client = own_node.client::<TopicExchangeClient>().at(&node);
     let (feeds, tree, routes) = Default::default();
     let mut reader = Reader {
         hub,
@@ -184,16 +186,16 @@ pub(super) async fn follow(hub: Arc<Hub>, own: NodeRef, link: Arc<Link>, node: A
         feeds,
         tree,
         routes,
-        ended: 0,
+        ended_at_last_prune: 0,
     };
     let mut backoff = BACKOFF_RANGE[0];
-    while wait_for_node(&own, &reader.node).await {
+    while wait_for_node(&own_node, &reader.node).await {
         let interest = reader.begin_stream();
         if let Ok(Ok(items)) = timeout(RESPONSE_TIMEOUT, client.follow(run, interest).fail_fast()).await {
-            let begun = Instant::now();
+            let started_at = Instant::now();
             let is_complete = reader.read(items).await.is_some();
             reader.end_stream(is_complete);
-            backoff = if begun.elapsed() > BACKOFF_RANGE[1] { BACKOFF_RANGE[0] } else { backoff };
+            backoff = if started_at.elapsed() > BACKOFF_RANGE[1] { BACKOFF_RANGE[0] } else { backoff };
         }
         (*reader.link.change_stream.lock(), reader.pending_stream) = (None, None);
         sleep(backoff).await;
@@ -202,9 +204,9 @@ pub(super) async fn follow(hub: Arc<Hub>, own: NodeRef, link: Arc<Link>, node: A
 }
 
 /// Waits until the node serves topics. Returns `false` if that takes too long.
-async fn wait_for_node(own: &NodeRef, node: &str) -> bool {
-    let (mut changes, until) = (own.directory().watch(), Instant::now() + ABSENCE_MAX);
-    while !own.directory().snapshot().endpoints(SERVICE).iter().any(|record| record.name == node) {
+async fn wait_for_node(own_node: &NodeRef, node: &str) -> bool {
+    let (mut changes, until) = (own_node.directory().watch(), Instant::now() + ABSENCE_MAX);
+    while !own_node.directory().snapshot().endpoints(SERVICE).iter().any(|record| record.name == node) {
         if timeout_at(until, changes.next()).await.is_err() {
             return false;
         }
@@ -254,7 +256,7 @@ impl Reader {
             if item.len() > (parts.weight() + 1) * WEIGHT_BYTES {
                 return Message::copy_of(parts, node);
             }
-            Message::in_bytes(item.slice(end - parts.len()..end), parts, node)
+            Message::from_shared_bytes(item.slice(end - parts.len()..end), parts, node)
         };
         match frame {
             Frame::Hello { epoch, has_published } => {
@@ -276,7 +278,7 @@ impl Reader {
             Frame::Passed { id, hops, publisher, parts } => {
                 check_topic(parts.topic).ok()?;
                 qmesh::Caller::outside(publisher)?;
-                // Only group members accept messages from an unverified publisher.
+                // A redirected message has an unverified publisher, so deliver it only to group members.
                 if self.hub.subscriber(id).is_none_or(|subscriber| subscriber.request.group.is_some()) {
                     self.deliver_to_member(
                         id,
@@ -287,10 +289,11 @@ impl Reader {
             }
             Frame::Last { id, unix_ms, parts } => {
                 check_topic(parts.topic).ok()?;
-                let wanting =
+                let recipient =
                     self.hub.subscriber(id).filter(|subscriber| subscriber.request.wants_last_values());
-                if let Some(subscriber) = wanting {
-                    subscriber.change(|queue| queue.push_last_value(message(parts, &self.node), unix_ms));
+                if let Some(subscriber) = recipient {
+                    subscriber
+                        .update_queue(|queue| queue.push_last_value(message(parts, &self.node), unix_ms));
                 }
             }
         }
@@ -302,7 +305,7 @@ impl Reader {
         if let Some(feed) = self.feeds.get(&id).cloned().or_else(|| self.add_feed(id)) {
             let missed = offered.saturating_sub(feed.accounted.swap(offered, Relaxed));
             if missed > 0 {
-                feed.subscriber.change(|queue| queue.miss(missed));
+                feed.subscriber.update_queue(|queue| queue.record_missed(missed));
             }
             if is_new_on_stream && feed.subscriber.request.group.is_none() {
                 self.tree.insert(&feed.subscriber.request.filter, Arc::clone(&feed));
@@ -316,7 +319,7 @@ impl Reader {
     fn add_feed(&mut self, id: u64) -> Option<Arc<Feed>> {
         let subscriber = self.hub.subscriber(id)?;
         if self.has_published && subscriber.is_established.load(Relaxed) {
-            subscriber.change(|queue| queue.interrupt(&self.node));
+            subscriber.update_queue(|queue| queue.interrupt(&self.node));
         }
         let link = Arc::clone(&self.link);
         let credit = subscriber.credit(move |weight| link.announce(Interest::Read { id, weight }));
@@ -350,9 +353,9 @@ impl Reader {
     }
 
     fn deliver_to_member(&self, id: u64, message: &Message, hops: u8) {
-        let is_settled =
+        let is_handled =
             self.feeds.get(&id).is_some_and(|feed| feed.push(message) || feed.subscriber.wants(0));
-        if !is_settled {
+        if !is_handled {
             self.hub.redirect(id, message, hops);
         }
     }
@@ -360,10 +363,10 @@ impl Reader {
     /// Removes ended subscriptions, once there are enough to amortize the scan.
     fn prune(&mut self) {
         let ended = self.hub.ended.load(Relaxed);
-        if ended - self.ended <= self.feeds.len() as u64 / 64 {
+        if ended - self.ended_at_last_prune <= self.feeds.len() as u64 / 64 {
             return;
         }
-        self.ended = ended;
+        self.ended_at_last_prune = ended;
         for (_, feed) in self.feeds.extract_if(.., |_, feed| feed.subscriber.has_ended()) {
             self.tree.remove(&feed.subscriber.request.filter, &|other| other.subscriber.has_ended());
         }
@@ -372,7 +375,9 @@ impl Reader {
 
     fn end_stream(&mut self, is_complete: bool) {
         if !is_complete && self.link.confirmed.load(Relaxed) > 0 {
-            self.feeds.values().for_each(|feed| feed.subscriber.change(|queue| queue.interrupt(&self.node)));
+            self.feeds
+                .values()
+                .for_each(|feed| feed.subscriber.update_queue(|queue| queue.interrupt(&self.node)));
         }
         self.link.confirmed.store(0, Relaxed);
         self.tree = FilterTree::default();
@@ -386,12 +391,12 @@ impl Feed {
         let Self { subscriber, credit, accounted } = self;
         // A load and a store suffice, because only the task that reads the node changes the count.
         accounted.store(accounted.load(Relaxed).saturating_add(1), Relaxed);
-        let is_passed_on = subscriber.request.group.is_some() && !subscriber.wants(0);
-        let is_taken = !is_passed_on && subscriber.push(message, credit.as_ref());
-        if !is_taken && let Some(credit) = credit {
+        let will_be_redirected = subscriber.request.group.is_some() && !subscriber.wants(0);
+        let is_accepted = !will_be_redirected && subscriber.push(message, credit.as_ref());
+        if !is_accepted && let Some(credit) = credit {
             credit.give(message.weight());
         }
-        is_taken
+        is_accepted
     }
 }
 
@@ -400,7 +405,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_old_node_is_not_sent_messages_that_would_end_its_stream() {
+    fn a_revision_1_node_is_not_sent_subscriptions_that_it_would_reject() {
         let (sender, withheld) = (qmesh::stream(1).0, BTreeSet::new());
         let mut old = ChangeStream {
             node: "bob".into(),
@@ -411,9 +416,11 @@ mod tests {
             has_warned: false,
         };
         let add = |id, filter: &str| Interest::Add { id, request: Subscribe::to(filter) };
-        assert!(!old.admits(&add(1, &"a".repeat(257))) && !old.admits(&add(2, &["a"; 33].join("."))));
-        assert_eq!((3..11_000).filter(|id| old.admits(&add(*id, "a"))).count(), 10_000);
-        assert!(!old.admits(&Interest::Remove { id: 1 }) && !old.admits(&add(11_000, "a")));
-        assert!(old.admits(&Interest::Remove { id: 3 }) && old.admits(&add(11_001, "a")));
+        assert!(
+            !old.should_send(&add(1, &"a".repeat(257))) && !old.should_send(&add(2, &["a"; 33].join(".")))
+        );
+        assert_eq!((3..11_000).filter(|id| old.should_send(&add(*id, "a"))).count(), 10_000);
+        assert!(!old.should_send(&Interest::Remove { id: 1 }) && !old.should_send(&add(11_000, "a")));
+        assert!(old.should_send(&Interest::Remove { id: 3 }) && old.should_send(&add(11_001, "a")));
     }
 }

@@ -16,7 +16,7 @@ pub(crate) const PAYLOAD_BYTES_MAX: usize = 1 << 20;
 pub(super) const WEIGHT_BYTES: usize = 64 << 10;
 /// The first line of the headers. Headers use the NATS format, so they pass through the NATS listener
 /// unchanged.
-const HEADERS_BEGIN: &str = "NATS/1.0\r\n";
+const HEADERS_FIRST_LINE: &str = "NATS/1.0\r\n";
 
 /// A message with headers or other options, for [`Topics::publish_with`](super::Topics::publish_with).
 #[derive(Clone, Debug)]
@@ -25,7 +25,7 @@ pub struct Publication {
     topic: String,
     reply_to: String,
     headers: String,
-    wrong_header: Option<String>,
+    invalid_header: Option<String>,
     payload: Bytes,
     pub(super) is_retained: bool,
 }
@@ -61,7 +61,7 @@ impl Publication {
             topic,
             reply_to: String::new(),
             headers: String::new(),
-            wrong_header: None,
+            invalid_header: None,
             payload,
             is_retained: false,
         }
@@ -71,9 +71,9 @@ impl Publication {
     pub fn header(mut self, name: &str, value: &str) -> Self {
         let is_name = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic() && byte != b':');
         if !is_name || value.contains(['\r', '\n']) {
-            self.wrong_header = Some(name.to_owned());
+            self.invalid_header = Some(name.to_owned());
         }
-        let before = self.headers.strip_suffix("\r\n").unwrap_or(HEADERS_BEGIN);
+        let before = self.headers.strip_suffix("\r\n").unwrap_or(HEADERS_FIRST_LINE);
         self.headers = format!("{before}{name}: {value}\r\n\r\n");
         self
     }
@@ -92,7 +92,7 @@ impl Publication {
     }
 
     pub(crate) fn parts(&self) -> Result<Parts<'_>, TopicError> {
-        if let Some(name) = &self.wrong_header {
+        if let Some(name) = &self.invalid_header {
             let rule = "its name has no spaces and no `:`, and its value has no line break";
             return Err(TopicError::Invalid(format!("the header {name:?} is not valid: {rule}")));
         }
@@ -122,7 +122,7 @@ impl<'a> Parts<'a> {
         if self.reply_to.is_empty() { Ok(()) } else { check_topic(self.reply_to) }
     }
 
-    /// Whether revision 1 nodes accept its names.
+    /// Whether nodes of protocol revision 1 accept the topic and the reply topic.
     pub(super) fn is_short(&self) -> bool {
         is_short(self.topic) && is_short(self.reply_to)
     }
@@ -142,11 +142,11 @@ impl<'a> Parts<'a> {
 
 impl Message {
     pub(super) fn copy_of(parts: Parts<'_>, publisher: &Arc<str>) -> Self {
-        Self::in_bytes(parts.in_order().concat().into(), parts, publisher)
+        Self::from_shared_bytes(parts.in_order().concat().into(), parts, publisher)
     }
 
-    /// The message whose parts are `bytes`.
-    pub(super) fn in_bytes(bytes: Bytes, parts: Parts<'_>, publisher: &Arc<str>) -> Self {
+    /// Creates a message backed by `bytes`, which must be the concatenation of `parts`.
+    pub(super) fn from_shared_bytes(bytes: Bytes, parts: Parts<'_>, publisher: &Arc<str>) -> Self {
         let topic_end = parts.topic.len();
         let reply_end = topic_end + parts.reply_to.len();
         let headers_end = reply_end + parts.headers.len();

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::topics::{Item, Message, TopicError, WhenSlow};
 
-/// Maximum nodes for which a blocking subscriber has a separate capacity. Beyond it, messages are dropped and
-/// counted.
+/// A blocking subscriber's queue holds its full capacity for each of up to this many publishing nodes.
+/// Further messages are dropped and counted.
 const PUBLISHERS_MAX: usize = 64;
 
 /// The items of one subscriber. `C` is the credit returned to a publisher when its message leaves the queue.
@@ -19,9 +19,9 @@ pub(super) struct Queue<C> {
     /// Messages that were dropped before the first entry.
     missed: u64,
     /// Messages that were dropped after the last entry.
-    missed_last: u64,
+    missed_after_last: u64,
     interrupted: BTreeSet<String>,
-    /// When the last values that this subscriber got were published, by topic.
+    /// For each topic, the publication time of the last value that this subscriber got.
     last_values: BTreeMap<Vec<u8>, u64>,
     pub(super) end: Option<TopicError>,
     pub(super) delivered: u64,
@@ -51,7 +51,7 @@ impl<C> Queue<C> {
             entries: VecDeque::new(),
             weight: 0,
             missed: 0,
-            missed_last: 0,
+            missed_after_last: 0,
             interrupted: BTreeSet::new(),
             last_values: BTreeMap::new(),
             end: None,
@@ -63,11 +63,11 @@ impl<C> Queue<C> {
     /// Adds a message. Returns whether it is queued; otherwise it is counted as dropped.
     pub(super) fn push(&mut self, message: Message, credit: Option<C>) -> bool {
         if !self.apply_overflow_policy(&message) {
-            self.miss(1);
+            self.record_missed(1);
             return false;
         }
         self.weight += message.weight();
-        let missed = std::mem::take(&mut self.missed_last);
+        let missed = std::mem::take(&mut self.missed_after_last);
         self.entries.push_back(Entry { missed, message, credit, is_last_value: false });
         true
     }
@@ -99,8 +99,8 @@ impl<C> Queue<C> {
     }
 
     /// Counts messages that were dropped after the queued messages.
-    pub(super) const fn miss(&mut self, count: u64) {
-        self.missed_last = self.missed_last.saturating_add(count);
+    pub(super) const fn record_missed(&mut self, count: u64) {
+        self.missed_after_last = self.missed_after_last.saturating_add(count);
         self.dropped = self.dropped.saturating_add(count);
     }
 
@@ -111,7 +111,7 @@ impl<C> Queue<C> {
     }
 
     pub(super) fn pop(&mut self) -> Option<Popped<C>> {
-        let before = self.entries.front_mut().map_or(&mut self.missed_last, |first| &mut first.missed);
+        let before = self.entries.front_mut().map_or(&mut self.missed_after_last, |first| &mut first.missed);
         let missed = std::mem::take(&mut self.missed).saturating_add(std::mem::take(before));
         if let Some(node) = self.interrupted.pop_first() {
             self.missed = missed;
@@ -126,7 +126,7 @@ impl<C> Queue<C> {
         Some(Popped { item: Item::Message(message), credit })
     }
 
-    /// Takes the messages out. They count neither as delivered nor as dropped.
+    /// Removes and returns all messages. They count neither as delivered nor as dropped.
     pub(super) fn take_all(&mut self) -> Vec<Message> {
         self.weight = 0;
         self.entries.drain(..).map(|entry| entry.message).collect()
@@ -165,18 +165,18 @@ impl<C> Queue<C> {
     fn drop_at(&mut self, at: usize) {
         self.remove(at);
         self.dropped += 1;
-        self.note_gap(at, 1);
+        self.record_gap(at, 1);
     }
 
     fn remove(&mut self, at: usize) {
         let Some(entry) = self.entries.remove(at) else { return };
         self.weight -= entry.message.weight();
-        self.note_gap(at, entry.missed);
+        self.record_gap(at, entry.missed);
     }
 
     /// Records dropped messages before the entry at this index.
-    fn note_gap(&mut self, at: usize, count: u64) {
-        let gap = self.entries.get_mut(at).map_or(&mut self.missed_last, |next| &mut next.missed);
+    fn record_gap(&mut self, at: usize, count: u64) {
+        let gap = self.entries.get_mut(at).map_or(&mut self.missed_after_last, |next| &mut next.missed);
         *gap = gap.saturating_add(count);
     }
 }

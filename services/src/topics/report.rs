@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::topics::{WhenSlow, filters::SHORT_BYTES_MAX, hub::Hub};
 
-/// How many subscribers a report lists: those that dropped the most.
+/// Maximum subscribers that a report lists, starting with those that dropped the most messages.
 const ROWS_MAX: usize = 1000;
 
 /// The topics and subscribers of one node.
@@ -75,7 +75,7 @@ pub struct SubscriberRow {
 
 impl Hub {
     pub(super) fn report(&self, node: &str) -> NodeReport {
-        let mut report = self.sums();
+        let mut report = self.totals();
         report.subscribers.sort_by_key(|row| Reverse(row.dropped));
         report.subscribers.truncate(ROWS_MAX);
         report.topics = self.publishing.lock().table.rows();
@@ -88,7 +88,7 @@ impl Hub {
         NodeReport { node: node.to_owned(), ..report }
     }
 
-    fn sums(&self) -> NodeReport {
+    fn totals(&self) -> NodeReport {
         let published = self.publishing.lock().table.published;
         let all = self.subscribers.lock();
         let subscribers: Vec<_> = all.rows().collect();
@@ -106,17 +106,20 @@ impl Hub {
     pub(super) fn observe(self: &Arc<Self>, node: &NodeRef) {
         let observe = |metric: Metric, read: fn(NodeReport) -> Vec<Reading>| {
             let hub = Arc::downgrade(self);
-            node.observe(&metric, move || hub.upgrade().map_or_else(Vec::new, |hub| read(hub.sums())));
+            node.observe(&metric, move || hub.upgrade().map_or_else(Vec::new, |hub| read(hub.totals())));
         };
         let (name, description) = ("qmesh.topics.messages", "Topic messages, by outcome.");
-        observe(Metric { name, unit: "{message}", kind: MetricKind::Counter, description }, |sums| {
-            let ends =
-                [("published", sums.published), ("delivered", sums.delivered), ("dropped", sums.dropped)];
-            ends.map(|(end, count)| Reading::labelled(count, "qmesh.end", end)).into()
+        observe(Metric { name, unit: "{message}", kind: MetricKind::Counter, description }, |totals| {
+            let counts = [
+                ("published", totals.published),
+                ("delivered", totals.delivered),
+                ("dropped", totals.dropped),
+            ];
+            counts.map(|(label, count)| Reading::labelled(count, "qmesh.end", label)).into()
         });
         let (name, description) = ("qmesh.topics.subscriptions", "Subscriptions of this node.");
-        observe(Metric { name, unit: "{subscription}", kind: MetricKind::Gauge, description }, |sums| {
-            vec![Reading::alone(sums.subscriptions)]
+        observe(Metric { name, unit: "{subscription}", kind: MetricKind::Gauge, description }, |totals| {
+            vec![Reading::alone(totals.subscriptions)]
         });
     }
 }

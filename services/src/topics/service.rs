@@ -49,7 +49,7 @@ struct Exchange {
     topics: Topics,
     watches: Arc<Mutex<BTreeMap<WatchKey, Watch>>>,
     shares: Shares<WATCHES_MAX>,
-    observed: Arc<Once>,
+    register_metrics: Arc<Once>,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -65,9 +65,9 @@ struct Watch {
 }
 
 /// Stops the hub when the service exits for any reason.
-struct Running(Arc<Hub>);
+struct StopGuard(Arc<Hub>);
 
-/// Records an aborted stream when the stream to a follower is dropped.
+/// Detaches a follower's stream as aborted when dropped.
 struct FollowerGuard {
     hub: Arc<Hub>,
     stream: FollowerStream,
@@ -77,23 +77,23 @@ impl Topics {
     /// The service that runs these topics, for one node to [serve](qmesh::NodeBuilder::serve).
     #[must_use]
     pub fn server(&self) -> Server<TopicExchangeContract, impl TopicExchange + use<>> {
-        let (topics, observed) = (self.clone(), Arc::new(Once::new()));
-        let make = move || Exchange {
+        let (topics, register_metrics) = (self.clone(), Arc::new(Once::new()));
+        let new_handler = move || Exchange {
             topics: topics.clone(),
             watches: Arc::default(),
             shares: Shares::default(),
-            observed: Arc::clone(&observed),
+            register_metrics: Arc::clone(&register_metrics),
         };
-        TopicExchangeServer::new(make).version(env!("CARGO_PKG_VERSION")).started(Exchange::start)
+        TopicExchangeServer::new(new_handler).version(env!("CARGO_PKG_VERSION")).started(Exchange::start)
     }
 }
 
 impl Exchange {
     fn start(&mut self, cx: &Context) -> Ready<()> {
         let (hub, node, draining) = (Arc::clone(&self.topics.0), cx.node_ref(), cx.draining());
-        self.observed.call_once(|| hub.observe(&node));
-        hub.enter(Phase::Starting);
-        let (running, watches) = (Running(Arc::clone(&hub)), Arc::clone(&self.watches));
+        self.register_metrics.call_once(|| hub.observe(&node));
+        hub.set_phase(Phase::Starting);
+        let (stop_guard, watches) = (StopGuard(Arc::clone(&hub)), Arc::clone(&self.watches));
         let topics = self.topics.clone();
         cx.spawn_vital(async move {
             let mut links = JoinSet::new();
@@ -113,7 +113,7 @@ impl Exchange {
                 () = draining.then(|()| topics.leave_groups()) => Ok(()),
                 why = work => Err(why),
             };
-            drop(running);
+            drop(stop_guard);
             // Give the other nodes time to see the shutdown before the streams are dropped.
             tokio::time::sleep(Duration::from_millis(20)).await;
             ended
@@ -122,12 +122,15 @@ impl Exchange {
     }
 }
 
-/// Lets the program publish and subscribe once this node has the subscriptions of the other nodes.
+/// Waits until this node has the other nodes' subscriptions, then lets the application publish and subscribe.
 async fn become_ready(hub: &Hub, node: &NodeRef) {
+    // Wait until the directory has been filled.
     node.knows_mesh().await;
-    let knows_all = || peers(node).iter().all(|peer| hub.publishing.lock().table.knows(peer)).then_some(());
-    hub.wait_for(CONFIRMATION_MAX, knows_all).await;
-    hub.enter(Phase::Running { node: node.clone(), name: node.name().into() });
+    let has_all_subscriptions = || {
+        peers(node).iter().all(|peer| hub.publishing.lock().table.has_subscriptions_of(peer)).then_some(())
+    };
+    hub.wait_for(CONFIRMATION_MAX, has_all_subscriptions).await;
+    hub.set_phase(Phase::Running { node: node.clone(), name: node.name().into() });
 }
 
 /// Follows each node that serves topics. Returns only if that fails.
@@ -179,16 +182,16 @@ impl TopicExchange for Exchange {
         let add = |publication: Publication, Header { name, value }: &Header| publication.header(name, value);
         let publication = headers.iter().flatten().fold(Publication::new(topic, payload), add);
         let publication = if retain == Some(true) { publication.retain() } else { publication };
-        self.topics.publish_with(&publication).await.map_err(|error| self.topics.explain(error))
+        self.topics.publish_with(&publication).await.map_err(|error| self.topics.name_blocker(error))
     }
 
     async fn subscribe(&self, cx: &Context, request: Subscribe) -> Result<Receiver<Event>, TopicError> {
         // Recognize an external client by its id: a listener derives the id from the name, whereas a
         // certificate derives it from a key.
         let caller = cx.on_behalf_of().unwrap_or_else(|| cx.caller());
-        let is_outside =
+        let is_external =
             qmesh::Caller::outside(caller.name()).is_some_and(|outside| outside.id() == caller.id());
-        if is_outside && (request.when_slow == WhenSlow::Wait || request.capacity > OUTSIDE_CAPACITY_MAX) {
+        if is_external && (request.when_slow == WhenSlow::Wait || request.capacity > OUTSIDE_CAPACITY_MAX) {
             return Err(TopicError::Invalid(format!(
                 "an external client cannot make publishers wait, and its capacity is at most \
                  {OUTSIDE_CAPACITY_MAX}; to miss nothing, let a mailbox subscribe"
@@ -283,18 +286,18 @@ impl FollowerGuard {
             let has_stopped = || matches!(hub.publishing.lock().phase, Phase::Stopped).then_some(());
             hub.wait_for(2 * CONFIRMATION_MAX, has_stopped).await;
         };
-        let (mut draining, mut is_last) = (Box::pin(draining), false);
+        let (mut draining, mut is_closing) = (Box::pin(draining), false);
         Receiver::from_stream(stream::poll_fn(move |cx| {
             let Self { hub, stream } = &self;
-            if !is_last && draining.poll_unpin(cx).is_ready() {
+            if !is_closing && draining.poll_unpin(cx).is_ready() {
                 // Stop publishing, because no message may follow the end of the stream.
-                hub.enter(Phase::Stopped);
-                is_last = true;
+                hub.set_phase(Phase::Stopped);
+                is_closing = true;
             }
-            let next = std::task::ready!(hub.publishing.lock().table.poll_bytes(*stream, is_last, cx));
+            let next = std::task::ready!(hub.publishing.lock().table.poll_bytes(*stream, is_closing, cx));
             hub.changed.notify_waiters();
-            let cut = || Err(Failure::new(Outcome::Unknown, Reason::Cancelled, "the stream was aborted"));
-            Poll::Ready(next.map(Ok).or_else(|| (!is_last).then(cut)))
+            let aborted = || Err(Failure::new(Outcome::Unknown, Reason::Cancelled, "the stream was aborted"));
+            Poll::Ready(next.map(Ok).or_else(|| (!is_closing).then(aborted)))
         }))
     }
 }
@@ -313,10 +316,11 @@ fn event(item: Item, bytes_max: usize) -> Event {
             let headers = message.headers().filter(|_| message.parts().headers.len() <= bytes_max);
             let headers =
                 headers.map(|(name, value)| Header { name: name.into(), value: value.into() }).collect();
-            let whole = message.payload();
-            let cut = |text: &str| text.floor_char_boundary(bytes_max);
-            let length = str::from_utf8(whole).map_or_else(|_| whole.len().min(bytes_max), cut);
-            let payload = Content::of(&whole[..length]);
+            let full_payload = message.payload();
+            let truncated_length = |text: &str| text.floor_char_boundary(bytes_max);
+            let length = str::from_utf8(full_payload)
+                .map_or_else(|_| full_payload.len().min(bytes_max), truncated_length);
+            let payload = Content::of(&full_payload[..length]);
             Event::Message {
                 topic: message.topic().into(),
                 publisher: message.publisher().into(),
@@ -327,9 +331,9 @@ fn event(item: Item, bytes_max: usize) -> Event {
     }
 }
 
-// === impl Running, FollowerGuard ===
+// === impl StopGuard, FollowerGuard ===
 
-impl Drop for Running {
+impl Drop for StopGuard {
     fn drop(&mut self) {
         self.0.stop();
     }

@@ -25,7 +25,7 @@ pub(crate) trait Sink: Send + Sync {
 
 /// One subscription.
 pub(super) struct Subscriber {
-    /// Grows with each subscription of a node.
+    /// The subscription's id. Later subscriptions on a node have higher ids.
     pub(super) id: u64,
     pub(super) request: Subscribe,
     /// A human-readable name of the subscriber.
@@ -55,7 +55,7 @@ impl Subscriber {
         Self { id, request, owner, sink, state, is_established: false.into(), has_ended: false.into() }
     }
 
-    /// The credit for one publisher, if this subscriber makes publishers wait.
+    /// Creates the credit tracker for one publisher, if this subscriber makes publishers wait.
     pub(super) fn credit(&self, send_credit: impl Fn(usize) + Send + Sync + 'static) -> Option<Arc<Credit>> {
         let step = self.request.capacity.div_ceil(4);
         let credit =
@@ -74,16 +74,16 @@ impl Subscriber {
     /// Delivers a message. Returns whether the subscriber accepted it.
     pub(super) fn push(&self, message: &Message, credit: Option<&Arc<Credit>>) -> bool {
         let Some(sink) = &self.sink else {
-            return self.change(|queue| queue.push(message.clone(), credit.cloned()));
+            return self.update_queue(|queue| queue.push(message.clone(), credit.cloned()));
         };
-        let is_taken = !self.has_ended() && sink.take(message);
+        let is_accepted = !self.has_ended() && sink.take(message);
         let queue = &mut self.state.lock().queue;
-        *if is_taken { &mut queue.delivered } else { &mut queue.dropped } += 1;
-        is_taken
+        *if is_accepted { &mut queue.delivered } else { &mut queue.dropped } += 1;
+        is_accepted
     }
 
     /// Changes the queue, and wakes its reader.
-    pub(super) fn change<T>(&self, change: impl FnOnce(&mut Queue<Arc<Credit>>) -> T) -> T {
+    pub(super) fn update_queue<T>(&self, change: impl FnOnce(&mut Queue<Arc<Credit>>) -> T) -> T {
         let mut state = self.state.lock();
         let changed = change(&mut state.queue);
         if state.queue.end.is_some() {
@@ -96,7 +96,7 @@ impl Subscriber {
     }
 
     pub(super) fn end(&self) {
-        self.change(|queue| queue.end = queue.end.take().or(Some(TopicError::Stopped)));
+        self.update_queue(|queue| queue.end = queue.end.take().or(Some(TopicError::Stopped)));
     }
 
     pub(super) fn poll_next(&self, cx: &Context<'_>) -> Poll<Result<Item, TopicError>> {

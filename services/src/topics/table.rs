@@ -30,7 +30,8 @@ use crate::{
 /// Maximum subscriptions per node, shared fairly among callers. Further ones are rejected. A subscription
 /// counts once per 8 levels or 256 bytes of its filter.
 pub(super) const SUBSCRIPTIONS_MAX: usize = 100_000;
-/// Time for which missed messages are counted for an unreachable node. After it, the node's gap has no count.
+/// How long messages that an unreachable node misses are still counted. After that, its subscribers learn of
+/// the gap but not of its size.
 pub(super) const ABSENCE_MAX: Duration = Duration::from_secs(60);
 /// Maximum topics whose subscribers are cached.
 pub(super) const ROUTES_MAX: usize = 1024;
@@ -43,23 +44,23 @@ pub(super) struct Table {
     targets: Slab<Target>,
     tree: FilterTree<usize>,
     /// The targets on this node, by the ids of their subscriptions.
-    own: BTreeMap<u64, usize>,
+    local_targets: BTreeMap<u64, usize>,
     followers: Slab<Follower>,
     routes: HashMap<Box<str>, Route>,
-    counted: Slab<TopicCounter>,
+    counters: Slab<TopicCounter>,
     last_values: LastValues,
     /// The group members that the current message goes to.
     picked: Vec<usize>,
     /// The followers that the current message goes to.
     reached: Vec<usize>,
-    /// How many streams to followers have begun.
+    /// The number of streams to followers started so far.
     streams: u64,
     /// A logical clock that orders the picks in groups, for round robin.
     pick_clock: u64,
     pub(super) published: u64,
 }
 
-/// A subscription.
+/// A local or remote subscription to which messages are routed.
 struct Target {
     id: u64,
     request: Subscribe,
@@ -88,7 +89,7 @@ struct Route {
     groups: Vec<Vec<usize>>,
     /// The blocking targets among `ungrouped`.
     blocking_targets: Vec<usize>,
-    counted: Option<usize>,
+    counter: Option<usize>,
 }
 
 struct TopicCounter {
@@ -136,46 +137,46 @@ impl Table {
         }
         let mut message = None;
         if let Some(unix_ms) = retained_at {
-            self.last_values.keep(message.insert(Message::copy_of(parts, node)), unix_ms)?;
+            self.last_values.store(message.insert(Message::copy_of(parts, node)), unix_ms)?;
         }
         self.published += 1;
-        if let Some(counted) = route.counted {
-            self.counted[counted].messages.total += 1;
+        if let Some(counter) = route.counter {
+            self.counters[counter].messages.total += 1;
         }
         self.pick_clock += 1;
-        let (mut here, mut elsewhere, mut to_redirect) = (0, 0, Vec::new());
+        let (mut local_count, mut remote_count, mut to_redirect) = (0, 0, Vec::new());
         for key in route.ungrouped.iter().chain(&self.picked) {
             let target = &mut targets[*key];
             target.offered += 1;
-            let is_taken = match &target.location {
+            let is_accepted = match &target.location {
                 Location::Local { subscriber, credit } => {
                     let mut shared = || message.get_or_insert_with(|| Message::copy_of(parts, node)).clone();
-                    let is_taken = subscriber.wants(origin) && subscriber.push(&shared(), credit.as_ref());
-                    here += u32::from(is_taken);
-                    if !is_taken && !subscriber.wants(origin) {
+                    let is_accepted = subscriber.wants(origin) && subscriber.push(&shared(), credit.as_ref());
+                    local_count += u32::from(is_accepted);
+                    if !is_accepted && !subscriber.wants(origin) {
                         // If a group member has left since it was picked, redirect its message below.
                         to_redirect.extend(target.request.group.clone().map(|group| (group, shared())));
                     }
-                    is_taken
+                    is_accepted
                 }
                 Location::Remote(follower) => {
                     let picked = target.request.group.is_some().then_some(target.id);
-                    let is_taken = target.is_live
+                    let is_accepted = target.is_live
                         && followers[*follower].offer(offer, picked, || self.reached.push(*follower));
-                    elsewhere += u32::from(is_taken);
-                    is_taken
+                    remote_count += u32::from(is_accepted);
+                    is_accepted
                 }
             };
-            if is_taken {
+            if is_accepted {
                 target.record_accepted(parts, self.pick_clock);
             }
         }
         let nodes = self.reached.drain(..).map(|follower| followers[follower].put_message(offer)).count();
         for (group, message) in to_redirect {
-            here += u32::from(self.redirect(&group, &message, origin, 0));
+            local_count += u32::from(self.redirect(&group, &message, origin, 0));
         }
-        let nodes = u32::try_from(nodes).unwrap_or(u32::MAX) + u32::from(here > 0);
-        Ok(Some(Published { nodes, subscribers: here + elsewhere }))
+        let nodes = u32::try_from(nodes).unwrap_or(u32::MAX) + u32::from(local_count > 0);
+        Ok(Some(Published { nodes, subscribers: local_count + remote_count }))
     }
 
     fn add_route(&mut self, topic: &str) -> Result<(), TopicError> {
@@ -189,40 +190,40 @@ impl Table {
             ungrouped.iter().copied().filter(|key| self.targets[*key].is_blocking()).collect();
         let groups = groups.into_values().collect();
         // Do not count reply topics, which are used only once.
-        let counted = if topic.starts_with("_INBOX.") { None } else { self.count(topic) };
+        let counter = if topic.starts_with("_INBOX.") { None } else { self.counter_for(topic) };
         if self.routes.len() >= ROUTES_MAX {
             self.routes.clear();
         }
-        self.routes.insert(topic.into(), Route { ungrouped, groups, blocking_targets, counted });
+        self.routes.insert(topic.into(), Route { ungrouped, groups, blocking_targets, counter });
         Ok(())
     }
 
-    fn count(&mut self, topic: &str) -> Option<usize> {
-        let known = self.counted.iter().find(|(_, counted)| counted.topic == topic).map(|(key, _)| key);
-        let has_capacity = self.counted.len() < COUNTED_MAX;
-        let counted = || TopicCounter { topic: topic.to_owned(), messages: Rate::default() };
-        known.or_else(|| has_capacity.then(|| self.counted.insert(counted())))
+    fn counter_for(&mut self, topic: &str) -> Option<usize> {
+        let known = self.counters.iter().find(|(_, counter)| counter.topic == topic).map(|(key, _)| key);
+        let has_capacity = self.counters.len() < COUNTED_MAX;
+        let counter = || TopicCounter { topic: topic.to_owned(), messages: Rate::default() };
+        known.or_else(|| has_capacity.then(|| self.counters.insert(counter())))
     }
 
-    /// Adds a subscription of this node, and hands it the last values.
+    /// Adds a local subscription, and queues the matching last values for it.
     pub(super) fn add_local(&mut self, subscriber: &Arc<Subscriber>, credit: Option<Arc<Credit>>) {
         for last in self.last_values.of(&subscriber.request) {
-            subscriber.change(|queue| queue.push_last_value(last.message.clone(), last.unix_ms));
+            subscriber.update_queue(|queue| queue.push_last_value(last.message.clone(), last.unix_ms));
         }
         let location = Location::Local { subscriber: Arc::clone(subscriber), credit };
         let key = self.add(subscriber.id, subscriber.request.clone(), location);
-        self.own.insert(subscriber.id, key);
+        self.local_targets.insert(subscriber.id, key);
     }
 
     pub(super) fn remove_local(&mut self, id: u64) {
-        if let Some(key) = self.own.remove(&id) {
+        if let Some(key) = self.local_targets.remove(&id) {
             self.remove(key);
         }
     }
 
     /// Records capacity freed by a local subscriber.
     pub(super) fn credit_local(&mut self, id: u64, weight: usize) {
-        if let Some(key) = self.own.get(&id) {
+        if let Some(key) = self.local_targets.get(&id) {
             self.targets[*key].unread = self.targets[*key].unread.saturating_sub(weight);
         }
     }
@@ -256,7 +257,7 @@ impl Table {
         let follower = match known {
             Some(key) if self.followers[key].run == run => key,
             _ => {
-                known.into_iter().for_each(|key| self.forget(key));
+                known.into_iter().for_each(|key| self.remove_follower(key));
                 self.followers.insert(Follower::new(node, run, epoch))
             }
         };
@@ -272,10 +273,10 @@ impl Table {
         let Some(follower) = self.follower(stream) else { return };
         match aborted_at {
             Some(now) => {
-                follower.lose(now);
+                follower.mark_unreachable(now);
                 self.deactivate_targets(stream.follower);
             }
-            None => self.forget(stream.follower),
+            None => self.remove_follower(stream.follower),
         }
     }
 
@@ -286,7 +287,7 @@ impl Table {
         }
     }
 
-    fn forget(&mut self, follower: usize) {
+    fn remove_follower(&mut self, follower: usize) {
         let mut follower = self.followers.remove(follower);
         follower.wake();
         follower.targets.values().for_each(|key| self.remove(*key));
@@ -356,18 +357,18 @@ impl Table {
         Ok(())
     }
 
-    /// Returns the next bytes for a follower, or `None` if the stream is stale, or if `is_last` and nothing
-    /// is queued.
+    /// Returns the next bytes for a follower, or `None` if the stream is stale, or if `is_closing` and
+    /// nothing is queued.
     pub(super) fn poll_bytes(
         &mut self,
         stream: FollowerStream,
-        is_last: bool,
+        is_closing: bool,
         cx: &Context<'_>,
     ) -> Poll<Option<Bytes>> {
         let Some(follower) = self.follower(stream) else { return Poll::Ready(None) };
-        let take_counts_due = follower.take_counts_due();
+        let must_send_counts = follower.take_counts_due();
         let follower = &mut self.followers[stream.follower];
-        if take_counts_due {
+        if must_send_counts {
             let live =
                 follower.targets.values().map(|key| &self.targets[*key]).filter(|target| target.is_live);
             let counts: Vec<_> =
@@ -375,15 +376,15 @@ impl Table {
             counts.into_iter().for_each(|count| follower.put(count));
         }
         let bytes = follower.take();
-        if bytes.is_none() && !is_last {
+        if bytes.is_none() && !is_closing {
             follower.waker = Some(cx.waker().clone());
             return Poll::Pending;
         }
         Poll::Ready(bytes)
     }
 
-    /// Whether this node has all subscriptions of another one.
-    pub(super) fn knows(&self, node: &str) -> bool {
+    /// Whether this node has received all subscriptions of `node`.
+    pub(super) fn has_subscriptions_of(&self, node: &str) -> bool {
         self.followers.iter().any(|(_, follower)| follower.node == node && follower.is_complete)
     }
 
@@ -392,10 +393,10 @@ impl Table {
         let is_gone = |follower: &Follower| follower.lost_at.is_some_and(|since| now - since >= ABSENCE_MAX);
         let gone: Vec<_> =
             self.followers.iter().filter(|(_, one)| is_gone(one)).map(|(key, _)| key).collect();
-        gone.into_iter().for_each(|follower| self.forget(follower));
-        self.counted.iter_mut().for_each(|(_, counted)| counted.messages.tick());
-        if self.counted.len() >= COUNTED_MAX {
-            self.counted.retain(|_, counted| counted.messages.per_second > 0);
+        gone.into_iter().for_each(|follower| self.remove_follower(follower));
+        self.counters.iter_mut().for_each(|(_, counter)| counter.messages.tick());
+        if self.counters.len() >= COUNTED_MAX {
+            self.counters.retain(|_, counter| counter.messages.per_second > 0);
             self.routes.clear();
         }
     }
@@ -408,7 +409,7 @@ impl Table {
                 (messages.total, messages.per_second, self.last_values.has(topic));
             TopicRow { topic: topic.clone(), published, per_second, subscribers, is_retained }
         };
-        self.counted.iter().map(|(_, counted)| row(counted)).collect()
+        self.counters.iter().map(|(_, counter)| row(counter)).collect()
     }
 }
 

@@ -108,13 +108,14 @@ impl Exposure {
             connect_failed: Notify::new(),
             has_accepted: AtomicBool::new(false),
         });
-        let awaited = Arc::clone(&backend);
-        let make = move || socket::check(&backend.exposure.address).map(|()| Exposer(Arc::clone(&backend)));
-        TunnelServer::try_new(make)
+        let for_readiness = Arc::clone(&backend);
+        let new_handler =
+            move || socket::check(&backend.exposure.address).map(|()| Exposer(Arc::clone(&backend)));
+        TunnelServer::try_new(new_handler)
             .named(name)
             .version(env!("CARGO_PKG_VERSION"))
             .ready_when(move |_node| {
-                let backend = Arc::clone(&awaited);
+                let backend = Arc::clone(&for_readiness);
                 async move {
                     backend.wait_for_server().await;
                     Ok::<_, Infallible>(())
@@ -172,7 +173,7 @@ impl Tunnel for Exposer {
     }
 }
 
-/// The caller as its certificate names it.
+/// Returns the caller's SPIFFE id, or its plain name if it has no certificate.
 fn identity(caller: &Caller) -> String {
     let proven = caller.identity().map(|proven| format!("spiffe://{}/{caller}", proven.mesh()));
     proven.unwrap_or_else(|| caller.to_string())

@@ -1,4 +1,4 @@
-//! Finds the exposers of a tunnel and balances connections among them.
+//! Finds the exposers of a tunnel (the nodes that serve it) and balances connections among them.
 
 use std::{
     collections::BTreeMap,
@@ -33,7 +33,7 @@ type Exposer = qmesh::Candidate<TunnelClient>;
 pub(super) struct Exposers {
     node: Node,
     open: Arc<Mutex<OpenConnections>>,
-    /// The round-robin counter for equal exposers.
+    /// The round-robin counter, incremented for each pick.
     turn: AtomicUsize,
 }
 
@@ -48,7 +48,7 @@ pub(super) struct Connected {
     pub(super) guard: ConnectionGuard,
 }
 
-/// Counts a connection of an exposer until it is dropped.
+/// Keeps a connection in its exposer's count until dropped.
 #[derive(Debug)]
 pub(super) struct ConnectionGuard {
     open: Arc<Mutex<OpenConnections>>,
@@ -81,11 +81,11 @@ impl Exposers {
     ) -> Result<Connected, ConnectFailure> {
         let deadline = Instant::now() + EXPOSER_WAIT_MAX;
         let mut directory = self.node.directory().watch();
-        let (mut tried, mut last, mut attempts) = (Vec::new(), None, FuturesUnordered::new());
+        let (mut tried, mut last_error, mut attempts) = (Vec::new(), None, FuturesUnordered::new());
         loop {
             if let Some(exposer) = self.pick(tunnel, preferred, &tried) {
                 tried.push(exposer.node.id);
-                attempts.push(self.connect_by(exposer, tunnel, origin));
+                attempts.push(self.connect_via(exposer, tunnel, origin));
             } else if tried.is_empty() {
                 qmesh::NodeRef::from(&self.node).note_unserved(tunnel);
             }
@@ -94,16 +94,18 @@ impl Exposers {
             let hedge_delay = if preferred.is_some() { ATTEMPT_MAX } else { HEDGE_DELAY };
             match timeout(hedge_delay, attempts.next()).await {
                 Ok(Some(Ok(connected))) => return Ok(connected),
-                Ok(Some(Err(why))) => last = Some(why),
-                Err(_silent) => {}
-                Ok(None) if last.is_none() && timeout_at(deadline, directory.next()).await.is_ok() => {}
-                Ok(None) => return Err(last.unwrap_or_else(|| ConnectFailure::NoExposer(tunnel.to_owned()))),
+                Ok(Some(Err(why))) => last_error = Some(why),
+                Err(_hedge_due) => {}
+                Ok(None) if last_error.is_none() && timeout_at(deadline, directory.next()).await.is_ok() => {}
+                Ok(None) => {
+                    return Err(last_error.unwrap_or_else(|| ConnectFailure::NoExposer(tunnel.to_owned())));
+                }
             }
         }
     }
 
     /// Whether this node exposes the tunnel now.
-    pub(super) fn has(&self, tunnel: &str, exposer: NodeId) -> bool {
+    pub(super) fn is_exposed_by(&self, tunnel: &str, exposer: NodeId) -> bool {
         self.node.directory().snapshot().endpoints(tunnel).iter().any(|record| record.id == exposer)
     }
 
@@ -122,7 +124,7 @@ impl Exposers {
         Some(untried.swap_remove(pick(&candidates, self.turn.fetch_add(1, Relaxed))?))
     }
 
-    async fn connect_by(
+    async fn connect_via(
         &self,
         Exposer { node: exposer, client, .. }: Exposer,
         tunnel: &str,
@@ -152,11 +154,11 @@ struct Candidate {
     weight: u32,
 }
 
-/// Picks the requested exposer, or else one with the best rank. `turn` drives a weighted round robin. Among
-/// equal weights, the local exposer comes first, then the exposer with the fewest connections.
+/// Picks the preferred exposer, or else one with the best rank. The counter `turn` drives a weighted round
+/// robin. Among equal weights, the local exposer comes first, then the exposer with the fewest connections.
 fn pick(candidates: &[Candidate], turn: usize) -> Option<usize> {
-    if let Some(asked_for) = candidates.iter().position(|one| one.is_preferred) {
-        return Some(asked_for);
+    if let Some(preferred) = candidates.iter().position(|one| one.is_preferred) {
+        return Some(preferred);
     }
     let weighted = candidates.iter().enumerate().filter(|(_, one)| one.weight > 0);
     let rank = weighted.clone().map(|(_, one)| one.rank).min()?;
@@ -172,8 +174,8 @@ fn pick(candidates: &[Candidate], turn: usize) -> Option<usize> {
     picked.map(|(number, _)| number)
 }
 
-/// Visits each of `total` points once in `total` turns, each far from the previous point, so that large
-/// weights do not cause bursts.
+/// Maps the counter `turn` to a point in `0..total`. Any `total` consecutive turns visit each point once,
+/// each far from the previous point, so that large weights do not cause bursts.
 fn interleave(turn: usize, total: usize) -> usize {
     let is_coprime = |stride: &usize| {
         let (mut one, mut other) = (*stride, total);
@@ -212,12 +214,13 @@ impl Drop for ConnectionGuard {
 mod tests {
     use super::*;
 
-    const ONE: Candidate =
+    const DEFAULT: Candidate =
         Candidate { is_preferred: false, rank: 2, is_local: false, connections: 0, weight: 1 };
 
     #[test]
     fn connections_spread_by_weight() {
-        let mut exposers = [ONE, ONE, Candidate { weight: 2, ..ONE }, Candidate { weight: 0, ..ONE }];
+        let mut exposers =
+            [DEFAULT, DEFAULT, Candidate { weight: 2, ..DEFAULT }, Candidate { weight: 0, ..DEFAULT }];
         for turn in 0..400 {
             exposers[pick(&exposers, turn).unwrap()].connections += 1;
         }
@@ -226,7 +229,8 @@ mod tests {
 
     #[test]
     fn short_connections_spread_by_weight_among_the_best_rank() {
-        let exposers = [Candidate { weight: 19, ..ONE }, ONE, Candidate { rank: 8, is_local: true, ..ONE }];
+        let exposers =
+            [Candidate { weight: 19, ..DEFAULT }, DEFAULT, Candidate { rank: 8, is_local: true, ..DEFAULT }];
         let mut counts = [0; 3];
         (0..100).for_each(|turn| counts[pick(&exposers, turn).unwrap()] += 1);
         assert_eq!(counts, [95, 5, 0]);
@@ -234,23 +238,23 @@ mod tests {
 
     #[test]
     fn large_weights_split_even_a_few_connections_proportionally() {
-        let exposers = [Candidate { weight: 900, ..ONE }, Candidate { weight: 100, ..ONE }];
+        let exposers = [Candidate { weight: 900, ..DEFAULT }, Candidate { weight: 100, ..DEFAULT }];
         let second = (0..50).filter(|turn| pick(&exposers, *turn) == Some(1)).count();
         assert!((4..=6).contains(&second), "{second}");
     }
 
     #[test]
     fn equal_exposers_are_used_round_robin() {
-        let picked: Vec<_> = (0..6).filter_map(|turn| pick(&[ONE; 3], turn)).collect();
+        let picked: Vec<_> = (0..6).filter_map(|turn| pick(&[DEFAULT; 3], turn)).collect();
         assert_eq!(picked, [0, 2, 1, 0, 2, 1]);
     }
 
     #[test]
-    fn a_requested_exposer_comes_first_and_then_the_nearest() {
-        let near = Candidate { is_local: true, connections: 9, ..ONE };
-        let asked_for = Candidate { is_preferred: true, connections: 99, ..ONE };
-        assert_eq!(pick(&[ONE, near, asked_for], 0), Some(2));
-        assert_eq!(pick(&[ONE, near], 0), Some(1));
+    fn the_preferred_exposer_comes_first_and_then_the_local_one() {
+        let near = Candidate { is_local: true, connections: 9, ..DEFAULT };
+        let preferred = Candidate { is_preferred: true, connections: 99, ..DEFAULT };
+        assert_eq!(pick(&[DEFAULT, near, preferred], 0), Some(2));
+        assert_eq!(pick(&[DEFAULT, near], 0), Some(1));
         assert_eq!(pick(&[], 0), None);
     }
 }

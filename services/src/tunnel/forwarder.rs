@@ -147,7 +147,7 @@ impl Forwarder {
     /// Dropping it resets the connections.
     pub async fn close(mut self) {
         self.port.closing.notify_one();
-        // The task exits early only if the node stops.
+        // Ignore a timeout: dropping `self` resets the remaining connections.
         let _late = timeout(DRAIN_MAX, &mut self.listening).await;
     }
 }
@@ -176,7 +176,7 @@ impl Port {
             }
         };
         match connected {
-            Ok(connected) => self.join(socket, connected, origin).await,
+            Ok(connected) => self.relay_connection(socket, connected, origin).await,
             Err(ServeError::Tunnel(why)) => self.log_failure(&why),
             Err(ServeError::Client) => {}
         }
@@ -192,18 +192,18 @@ impl Port {
             Err(why) => {
                 self.log_failure(&why);
                 // Ignore a failed write: the client may have disconnected.
-                let _disconnected = socket.write_all(&why.answer().bytes()).await;
+                let _disconnected = socket.write_all(&why.socks_reply().bytes()).await;
                 return socket.finish();
             }
         };
         let has_replied = socket.write_all(&ReplyCode::Connected.bytes()).await.is_ok();
         if has_replied && (received.is_empty() || connected.streams.to.send(received.freeze()).await.is_ok())
         {
-            self.join(socket, connected, origin).await;
+            self.relay_connection(socket, connected, origin).await;
         }
     }
 
-    async fn join(&self, socket: Socket, connected: Connected, origin: Origin) {
+    async fn relay_connection(&self, socket: Socket, connected: Connected, origin: Origin) {
         let Connected { exposer, streams, guard } = connected;
         let client = origin.client.map(|client| client.to_string());
         let stats = self.ledger.begin(format!("node/{}", exposer.name), client);
@@ -212,7 +212,7 @@ impl Port {
         drop(guard);
     }
 
-    /// Logs why a connection failed, unless another one was just reported.
+    /// Logs why a connection failed, at most once per [`LOG_INTERVAL`].
     fn log_failure(&self, why: &dyn fmt::Display) {
         let mut logged_at = self.logged_at.lock();
         if logged_at.is_none_or(|logged_at| logged_at.elapsed() >= LOG_INTERVAL) {
@@ -250,7 +250,7 @@ async fn read<T>(socket: &Socket, received: &mut BytesMut, parse: fn(&[u8]) -> R
 
 impl ConnectFailure {
     /// The reply to a SOCKS client.
-    fn answer(&self) -> ReplyCode {
+    fn socks_reply(&self) -> ReplyCode {
         match self {
             Self::Failed { why: CallError::Service(ConnectError::Unreachable(_)), .. } => {
                 ReplyCode::ConnectionRefused

@@ -17,10 +17,13 @@ pub fn services_postgres(bytes: &[u8]) {
     };
     assert_eq!(in_pieces(usize::from(*piece)), in_pieces(bytes.len()), "in pieces of {piece}");
     for length in 0..bytes.len().min(300) {
-        let (sooner, later) = (first_message(&bytes[..length]), first_message(bytes));
+        let (from_prefix, from_all) = (first_message(&bytes[..length]), first_message(bytes));
         // A client that requests encryption and does not wait for the reply is treated as starting a session.
-        let may_change = matches!(sooner, FirstMessage::More | FirstMessage::EncryptionRequest);
-        assert!(may_change || sooner == later, "{sooner:?} became {later:?} after {length} bytes");
+        let may_change = matches!(from_prefix, FirstMessage::More | FirstMessage::EncryptionRequest);
+        assert!(
+            may_change || from_prefix == from_all,
+            "{from_prefix:?} became {from_all:?} after {length} bytes"
+        );
     }
 }
 
@@ -38,7 +41,10 @@ fn check_prefixes<T: PartialEq + std::fmt::Debug>(bytes: &[u8], parse: fn(&[u8])
         assert_eq!(parse(&bytes[..*length]), whole);
     }
     for length in 0..bytes.len().min(600) {
-        let sooner = parse(&bytes[..length]);
-        assert!(sooner == Read::More || sooner == whole, "{sooner:?} became {whole:?} after {length} bytes");
+        let from_prefix = parse(&bytes[..length]);
+        assert!(
+            from_prefix == Read::More || from_prefix == whole,
+            "{from_prefix:?} became {whole:?} after {length} bytes"
+        );
     }
 }

@@ -80,7 +80,7 @@ struct Entries {
     next_number: u64,
     ended: VecDeque<Connection>,
     ends: BTreeMap<End, u64>,
-    /// The total of the closed connections.
+    /// The byte totals of the closed connections.
     sent_bytes: u64,
     received_bytes: u64,
 }

@@ -10,7 +10,7 @@ pub(super) use sessions::Sessions;
 const CANCEL: u32 = 80_877_102;
 const TLS: u32 = 80_877_103;
 const GSS: u32 = 80_877_104;
-/// Length and code.
+/// The size of a first message's length and code.
 const HEAD_BYTES: usize = 8;
 /// The first byte of a client that starts with direct TLS.
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -19,9 +19,9 @@ const KEY_BYTES_MAX: usize = 4 + 256;
 /// Minimum length of a cancellation key: a process id and a secret of four bytes.
 const KEY_BYTES_MIN: usize = 4 + 4;
 
-/// The kind and the length of a server's message.
+/// The size of a server message's kind and length.
 const MESSAGE_HEAD_BYTES: usize = 5;
-/// The kinds that matter.
+/// The kinds of server messages that the key search needs.
 const KEY_MESSAGE: u8 = b'K';
 const READY: u8 = b'Z';
 const ERROR: u8 = b'E';
@@ -93,7 +93,7 @@ impl KeySearch {
         Self::Head(Vec::new())
     }
 
-    /// Reads what the server sends next. Returns the key when it comes.
+    /// Consumes the next bytes from the server. Returns the key once it is complete.
     pub(super) fn read(&mut self, mut bytes: &[u8]) -> Option<Vec<u8>> {
         while !bytes.is_empty() {
             match self {
@@ -102,14 +102,14 @@ impl KeySearch {
                     if let [kind, length @ ..] = &head[..]
                         && let Some(length) = number(length)
                     {
-                        *self = Self::within(*kind, length);
+                        *self = Self::for_body(*kind, length);
                     }
                 }
-                Self::Other(left) => {
-                    let skipped = bytes.len().min(*left);
-                    *left -= skipped;
+                Self::Other(remaining) => {
+                    let skipped = bytes.len().min(*remaining);
+                    *remaining -= skipped;
                     bytes = &bytes[skipped..];
-                    if *left == 0 {
+                    if *remaining == 0 {
                         *self = Self::new();
                     }
                 }
@@ -128,7 +128,7 @@ impl KeySearch {
     }
 
     /// The initial state for a message body. The length includes itself, but not the kind byte.
-    fn within(kind: u8, length: u32) -> Self {
+    fn for_body(kind: u8, length: u32) -> Self {
         let body = usize::try_from(length).ok().and_then(|length| length.checked_sub(4));
         match (kind, body) {
             (KEY_MESSAGE, Some(body)) if (KEY_BYTES_MIN..=KEY_BYTES_MAX).contains(&body) => {
@@ -141,7 +141,7 @@ impl KeySearch {
     }
 }
 
-/// Moves up to `wanted` bytes.
+/// Moves up to `wanted` bytes from the front of `from` to `to`.
 fn take(from: &mut &[u8], wanted: usize, to: &mut Vec<u8>) {
     let (taken, rest) = from.split_at(wanted.min(from.len()));
     to.extend_from_slice(taken);
@@ -158,16 +158,16 @@ mod tests {
     }
 
     #[test]
-    fn a_client_is_known_by_its_first_message() {
-        let cancels = *b"\0\0\0\x10\x04\xd2\x16\x2e\0\0\x01\x02abcd";
-        assert_eq!(first_message(&cancels), FirstMessage::CancelRequest(b"\0\0\x01\x02abcd".to_vec()));
-        for length in 0..cancels.len() {
-            assert_eq!(first_message(&cancels[..length]), FirstMessage::More);
+    fn first_messages_are_classified() {
+        let cancel_request = *b"\0\0\0\x10\x04\xd2\x16\x2e\0\0\x01\x02abcd";
+        assert_eq!(first_message(&cancel_request), FirstMessage::CancelRequest(b"\0\0\x01\x02abcd".to_vec()));
+        for length in 0..cancel_request.len() {
+            assert_eq!(first_message(&cancel_request[..length]), FirstMessage::More);
         }
-        let asks = *b"\0\0\0\x08\x04\xd2\x16\x2f";
-        assert_eq!(first_message(&asks), FirstMessage::EncryptionRequest);
+        let tls_request = *b"\0\0\0\x08\x04\xd2\x16\x2f";
+        assert_eq!(first_message(&tls_request), FirstMessage::EncryptionRequest);
         assert_eq!(
-            first_message(&[&asks[..], b"x"].concat()),
+            first_message(&[&tls_request[..], b"x"].concat()),
             FirstMessage::Session,
             "the client sent more without waiting"
         );
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn the_search_ends_where_no_key_can_come() {
+    fn the_key_search_stops_at_ready_an_error_or_an_invalid_message() {
         let key = message(b'K', b"\0\0\x01\x02abcd");
         for end in
             [message(b'Z', b"I"), message(b'E', b"no such user"), vec![b'R', 0, 0, 0, 1], vec![b'x'; 5]]

@@ -16,7 +16,7 @@ const TCP_OVER_IPV6: u8 = 0x21;
 /// The type of the field with the caller's identity. Istio's ztunnel uses the same.
 const IDENTITY: u8 = 0xD0;
 
-/// The header of a connection for a client of the mesh.
+/// The header of a connection that is forwarded for a client.
 pub(super) fn for_client(origin: Origin, identity: &str) -> Vec<u8> {
     let (kind, mut fields) = match (origin.client, origin.server) {
         (Some(SocketAddr::V4(client)), Some(SocketAddr::V4(server))) => {
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_without_an_address_still_has_a_name() {
+    fn a_header_without_addresses_still_has_the_identity() {
         assert_eq!(for_client(Origin::default(), "x")[12..], [0x21, 0, 0, 4, 0xD0, 0, 1, b'x']);
         assert_eq!(for_health_check()[12..], [0x20, 0, 0, 0]);
     }

@@ -51,45 +51,45 @@ enum Abort {
     HalfOpen,
 }
 
-/// Passes bytes on in both directions until both have ended, or the connection is broken at either end.
+/// Relays bytes in both directions until both have finished, or either end aborts the connection.
 pub(super) async fn join(socket: Socket, streams: Streams, side: Side, stats: &ConnectionStats) -> End {
-    let broken = {
+    let outcome = {
         let is_reset = AtomicBool::new(false);
         let reading = read(&socket, streams.to, side, stats, &is_reset);
         let writing = write(&socket, streams.from, side, stats);
         tokio::pin!(reading, writing);
         tokio::select! {
             biased;
-            ended = &mut writing => match ended {
+            result = &mut writing => match result {
                 Ok(()) => tokio::select! {
                     biased;
-                    ended = &mut reading => ended,
+                    result = &mut reading => result,
                     () = idle_timeout(stats) => Err(Abort::HalfOpen),
                 },
                 Err(Abort::Local) => {
                     is_reset.store(true, Relaxed);
-                    let _either_way = timeout(CLOSE_GRACE, reading).await;
+                    let _flushed_or_timed_out = timeout(CLOSE_GRACE, reading).await;
                     Err(Abort::Local)
                 }
-                broken => broken,
+                outcome => outcome,
             },
-            ended = &mut reading => match ended {
+            result = &mut reading => match result {
                 Ok(()) => tokio::select! {
                     biased;
-                    ended = &mut writing => ended,
+                    result = &mut writing => result,
                     // The read side is closed, so a read can no longer report a reset.
                     () = socket.was_reset() => Err(Abort::Local),
                     () = idle_timeout(stats) => Err(Abort::HalfOpen),
                 },
-                broken @ Err(Abort::Remote(_)) => {
-                    let _either_way = timeout(CLOSE_GRACE, writing).await;
-                    broken
+                outcome @ Err(Abort::Remote(_)) => {
+                    let _flushed_or_timed_out = timeout(CLOSE_GRACE, writing).await;
+                    outcome
                 }
-                broken => broken,
+                outcome => outcome,
             },
         }
     };
-    match (broken, side) {
+    match (outcome, side) {
         (Ok(()), _) => {
             socket.finish();
             End::Finished
@@ -106,7 +106,8 @@ pub(super) async fn join(socket: Socket, streams: Streams, side: Side, stats: &C
     }
 }
 
-/// Forwards data from the socket. Once a write has set `is_reset`, reads return EOF instead of an error.
+/// Forwards data from the socket to the other end. If a failed write has set `is_reset`, EOF is treated as a
+/// reset, since the write consumed the socket's error.
 async fn read(
     socket: &Socket,
     to: Sender<Bytes>,
@@ -132,7 +133,7 @@ async fn read(
     Ok(())
 }
 
-/// Writes what the other end sends.
+/// Forwards data from the other end to the socket.
 async fn write(
     socket: &Socket,
     mut from: Receiver<Bytes>,

@@ -96,7 +96,7 @@ fn tunnel(host: &str) -> Option<String> {
 // === impl ReplyCode ===
 
 impl ReplyCode {
-    /// Encodes the reply. It has no bound address, since the connection has no address here.
+    /// Encodes the reply. Its bound address is zero, since a tunnel has no such address.
     pub(super) const fn bytes(self) -> [u8; 10] {
         [VERSION, self as u8, 0, IPV4, 0, 0, 0, 0, 0, 0]
     }
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_of_the_mesh_is_a_tunnel_at_any_port() {
+    fn a_host_ending_in_mesh_names_a_tunnel_on_any_port() {
         for (host, tunnel) in [("db.mesh", "db"), ("eu.db.mesh.", "eu.db"), ("DB.Mesh", "DB")] {
             let request_bytes = request_for(host);
             assert_eq!(request(&request_bytes), Read::Done(tunnel.to_owned(), request_bytes.len()), "{host}");
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn only_connections_by_name_are_made() {
+    fn only_connect_requests_with_a_host_name_are_accepted() {
         let refused = |answer: ReplyCode| Read::Refused(answer.bytes().to_vec());
         assert_eq!(request(&[5, 2, 0, 3]), refused(ReplyCode::CommandNotSupported));
         assert_eq!(request(&[5, 1, 0, 1, 127, 0, 0, 1, 0, 80]), refused(ReplyCode::NotAllowed));

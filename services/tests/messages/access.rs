@@ -15,7 +15,7 @@ fn is_refused<T>(result: Result<T, MailboxError>) -> bool {
 async fn only_the_owner_and_allowed_callers_can_read_and_send() {
     let scene = Scene::new();
     let (_post, ada, eve) =
-        (scene.post("post", |_| {}).await, scene.user("ada").await, scene.user("eve").await);
+        (scene.instance("post", |_| {}).await, scene.user("ada").await, scene.user("eve").await);
     eve.mail.send(Message::to("ada/jobs", "one")).await.unwrap();
     assert!(
         is_refused(eve.mail.receive("ada/jobs").await) && is_refused(eve.mail.peek("ada/jobs.dead", 1).await)
@@ -35,13 +35,16 @@ async fn only_the_owner_and_allowed_callers_can_read_and_send() {
 
     ada.mail.configure("ada/jobs", Settings::default()).await.unwrap();
     ada.mail.send(Message::to("ada/jobs", "secret")).await.unwrap();
-    assert!(is_refused(deliveries.next().await), "a receiver loses its right while it waits");
+    assert!(
+        is_refused(deliveries.next().await),
+        "a waiting receiver must be rejected once it loses permission"
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_node_cannot_send_under_another_name_or_pose_as_an_instance() {
     let scene = Scene::new();
-    let (_post, eve) = (scene.post("post", |_| {}).await, scene.user("eve").await);
+    let (_post, eve) = (scene.instance("post", |_| {}).await, scene.user("eve").await);
     let client = eve.node.client::<MailboxClient>();
     let acting = serde_json::from_value(json!({"caller": "node/ada", "may_receive": true})).unwrap();
     assert!(is_refused(client.send(Message::to("bob", "forged"), Some(acting)).await.map_err(Into::into)));
@@ -64,7 +67,7 @@ async fn an_unlisted_instance_gets_no_mailboxes_and_cannot_forget_members() {
     for number in 0..10 {
         ada.mail.send(Message::to(format!("bob/{number}"), "secret")).await.unwrap();
     }
-    let eve = scene.post("eve", |_| {}).await;
+    let eve = scene.instance("eve", |_| {}).await;
     sleep(secs(10)).await;
     let client = eve.client::<MailboxClient>().at("post");
     assert_eq!(client.report().await.unwrap().mailboxes.len(), 10);
@@ -77,14 +80,14 @@ async fn an_unlisted_instance_gets_no_mailboxes_and_cannot_forget_members() {
 async fn a_signature_survives_storage_and_covers_the_whole_envelope() {
     let scene = Scene::new();
     let (post, ada, bob) =
-        (scene.post("post", |_| {}).await, scene.user("ada").await, scene.user("bob").await);
+        (scene.instance("post", |_| {}).await, scene.user("ada").await, scene.user("bob").await);
     let message =
         Message::to("bob", "pay 7").key("k").header("a", "b").content_type("text/plain").ttl(secs(999));
     ada.mail.clone().signing().send(message).await.unwrap();
     post.shutdown().await;
-    let _post = scene.post("post", |_| {}).await;
+    let _post = scene.instance("post", |_| {}).await;
     sleep(secs(3)).await;
-    let delivery = bob.ready().await.remove(0);
+    let delivery = bob.fetch_ready().await.remove(0);
     assert_eq!(delivery.signer().unwrap().id(), ada.node.id());
 
     let (genuine, credentials) = ((*delivery).clone(), scene.identity.credentials("bob").unwrap());
@@ -106,11 +109,11 @@ async fn a_signature_survives_storage_and_covers_the_whole_envelope() {
         assert!(changed.verify(&credentials).is_err(), "change {number}");
     }
     let stranger = Identity::issued_by(&Authority::ephemeral("test").unwrap()).credentials("bob").unwrap();
-    assert!(genuine.verify(&stranger).is_err(), "another authority");
+    assert!(genuine.verify(&stranger).is_err(), "a signature from another CA must be rejected");
 
     delivery.ack().await.unwrap();
     ada.mail.send(genuine.message.id("altered")).await.unwrap();
-    assert!(bob.ready().await.is_empty(), "the receiver gets no message with a wrong signature");
+    assert!(bob.fetch_ready().await.is_empty(), "an invalid signature must not be delivered");
     sleep(secs(1)).await;
     assert!(
         bob.peek("bob.dead").await[0].dead.as_ref().unwrap().detail.contains("do not match its signature")

@@ -18,7 +18,7 @@ async fn only_the_message_that_crashes_its_receiver_is_dead_lettered() {
     for attempts in [1, 5] {
         let scene = Scene::new();
         let (_post, bob) =
-            (scene.post("post", |limits| limits.attempts = attempts).await, scene.user("bob").await);
+            (scene.instance("post", |limits| limits.attempts = attempts).await, scene.user("bob").await);
         for number in 0..40 {
             bob.mail.send(Message::to("bob", number.to_string())).await.unwrap();
         }
@@ -43,29 +43,29 @@ async fn only_the_message_that_crashes_its_receiver_is_dead_lettered() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_purge_lets_other_calls_in_and_spares_later_messages() {
+async fn a_purge_does_not_block_other_calls_or_delete_later_messages() {
     let scene = Scene::new();
-    let (_post, bob) = (scene.post("post", |_| {}).await, scene.user("bob").await);
+    let (_post, bob) = (scene.instance("post", |_| {}).await, scene.user("bob").await);
     for _ in 0..40 {
         try_join_all((0..500).map(|_| bob.mail.send(Message::to("bob", "old")))).await.unwrap();
     }
     let concurrent = async {
-        let mut left = 20_000;
-        while left == 20_000 {
-            left = row(&bob).await.messages;
+        let mut remaining = 20_000;
+        while remaining == 20_000 {
+            remaining = row(&bob).await.messages;
         }
         bob.send(&["new"]).await;
-        left
+        remaining
     };
     let (purged, seen) = tokio::join!(bob.mail.purge("bob"), concurrent);
-    assert!(purged == Ok(20_000) && seen > 0, "{purged:?}, and the first change left {seen}");
+    assert!(purged == Ok(20_000) && seen > 0, "{purged:?}, a concurrent report saw {seen} messages");
     assert_eq!(Vec::from_iter(bob.peek("bob").await.iter().map(text)), ["new"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_delayed_message_does_not_count_as_lag_until_it_is_due() {
     let scene = Scene::new();
-    let (_post, bob) = (scene.post("post", |_| {}).await, scene.user("bob").await);
+    let (_post, bob) = (scene.instance("post", |_| {}).await, scene.user("bob").await);
     bob.mail.send(Message::to("bob", "later").delay(secs(100))).await.unwrap();
     sleep(secs(90)).await;
     let early = row(&bob).await;
@@ -76,11 +76,11 @@ async fn a_delayed_message_does_not_count_as_lag_until_it_is_due() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn reports_tell_a_full_mailbox_from_an_instance_that_is_full_of_ids() {
+async fn reports_distinguish_a_full_mailbox_from_an_instance_full_of_deduplication_ids() {
     let scene = Scene::new();
     let window = Duration::from_secs(30);
-    let post =
-        scene.post("post", |limits| (limits.messages, limits.rows, limits.deduplication) = (2, 4, window));
+    let post = scene
+        .instance("post", |limits| (limits.messages, limits.rows, limits.deduplication) = (2, 4, window));
     let (_post, bob) = (post.await, scene.user("bob").await);
     bob.send(&["1", "2"]).await;
     bob.mail.send(Message::to("bob", "3")).await.unwrap_err();

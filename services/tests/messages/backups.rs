@@ -22,13 +22,13 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::scene::{Scene, User, secs, text};
 
-const FOR_EVER: Duration = Duration::from_secs(1000 * 365 * 24 * 60 * 60);
+const FOREVER: Duration = Duration::from_secs(1000 * 365 * 24 * 60 * 60);
 
-/// A mesh with these instances, and its operator.
+/// Starts a mesh with these instances, and the operator `bob`.
 async fn mesh(names: &[&str]) -> (Scene, Vec<Node>, User) {
     let (scene, mut nodes) = (Scene::new(), Vec::new());
     for name in names {
-        nodes.push(scene.post(name, |_| {}).await);
+        nodes.push(scene.instance(name, |_| {}).await);
     }
     let bob = scene.user("bob").await;
     sleep(secs(3)).await;
@@ -89,19 +89,19 @@ fn old_backup(mailboxes: usize, messages: usize) -> Vec<u8> {
 
 /// Configures the mailbox `bob`, and sends it messages that use every field.
 async fn fill(bob: &User) {
-    let message = |id: &'static str| Message::to("bob", id).id(id).ttl(FOR_EVER);
+    let message = |id: &'static str| Message::to("bob", id).id(id).ttl(FOREVER);
     bob.mail.configure("bob", Settings::default().receiver("node/ada").sender("node/shop-*")).await.unwrap();
     for id in ["acked", "rejected", "failed"] {
         bob.mail.send(message(id)).await.unwrap();
     }
-    let mut batch = bob.ready().await;
+    let mut batch = bob.fetch_ready().await;
     batch.remove(0).ack().await.unwrap();
     batch.remove(0).reject("no").await.unwrap();
     batch.remove(0).fail("later").await.unwrap();
     let signed = message("signed").key("k").content_type("text/plain").header("ä", "\n").or_second_node();
     bob.mail.clone().signing().send(signed).await.unwrap();
-    bob.mail.send(message("delayed").delay(FOR_EVER).buffered()).await.unwrap();
-    bob.mail.send(Message::to("bob/bytes", vec![0, 255, 10]).id("bytes").ttl(FOR_EVER)).await.unwrap();
+    bob.mail.send(message("delayed").delay(FOREVER).buffered()).await.unwrap();
+    bob.mail.send(Message::to("bob/bytes", vec![0, 255, 10]).id("bytes").ttl(FOREVER)).await.unwrap();
 }
 
 /// Reads the messages that `fill` stored.
@@ -139,11 +139,11 @@ async fn a_backup_of_format_1_is_imported_completely() {
     let ada = scene.user("ada").await;
     assert!(ada.mail.send(Message::to("bob", "")).await.is_err(), "the sender rule was restored");
     assert_eq!(ada.peek("bob").await.len(), 3, "the receiver rule was restored");
-    assert!(bob.ready().await.iter().all(|delivery| delivery.id != "delayed"));
+    assert!(bob.fetch_ready().await.iter().all(|delivery| delivery.id != "delayed"));
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_field_and_the_largest_payloads_arrive_at_other_instances() {
+async fn a_backup_preserves_every_field_and_the_largest_payloads() {
     let (old, _nodes, bob) = mesh(&["post"]).await;
     fill(&bob).await;
     let large = [vec![0xff; PAYLOAD_BYTES_MAX], vec![1; 512 << 10]];
@@ -155,7 +155,7 @@ async fn every_field_and_the_largest_payloads_arrive_at_other_instances() {
     let mut new = Scene::new();
     new.identity = old.identity.clone();
     let (_nodes, bob) =
-        ([new.post("north", |_| {}).await, new.post("south", |_| {}).await], new.user("bob").await);
+        ([new.instance("north", |_| {}).await, new.instance("south", |_| {}).await], new.user("bob").await);
     sleep(secs(3)).await;
     assert_eq!(bob.import(&backup).await.unwrap().stored, 7);
     assert_eq!(contents(&bob).await, before);
@@ -166,7 +166,7 @@ async fn every_field_and_the_largest_payloads_arrive_at_other_instances() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn more_mailboxes_than_a_report_or_a_page_lists_are_exported() {
+async fn an_export_includes_more_mailboxes_than_fit_in_one_page() {
     let (_scene, _nodes, bob) = mesh(&["post"]).await;
     let backup = old_backup(8200, 1);
     assert_eq!(bob.import(&backup).await.unwrap().stored, 8200);
@@ -195,22 +195,22 @@ async fn an_export_is_complete_despite_load_rebalancing_and_requeued_dead_letter
     scene.network.set_default_link(Link { delay: Duration::from_millis(3), ..Link::default() });
     let names = || (0..4).map(|number| format!("box-{number}"));
     bob.import(&old_backup(4, 1500)).await.unwrap();
-    let (expected, is_over) = (&RefCell::new(BTreeSet::new()), &Cell::new(false));
+    let (expected, is_done) = (&RefCell::new(BTreeSet::new()), &Cell::new(false));
     expected
         .borrow_mut()
         .extend(names().flat_map(|name| (1..=1500).map(move |id| (name.clone(), id.to_string()))));
-    let (mail, has_begun) = (&bob.mail, &Cell::new(false));
+    let (mail, has_export_started) = (&bob.mail, &Cell::new(false));
     let load = names().map(|name| async move {
-        while !is_over.get() {
+        while !is_done.get() {
             if let Ok(receipt) = mail.send(Message::to(&name, "new")).await
-                && !has_begun.get()
+                && !has_export_started.get()
             {
                 expected.borrow_mut().insert((name.clone(), receipt.id));
             }
             let batch = mail.fetch(Receive::of(&name).prefetch(8), Duration::ZERO).await.unwrap_or_default();
             for (number, delivery) in batch.into_iter().enumerate() {
                 // Ignore errors, because a lease is lost when its mailbox moves.
-                let _either_way = if number == 0 {
+                let _result = if number == 0 {
                     expected.borrow_mut().remove(&(name.clone(), delivery.id.clone()));
                     delivery.ack().await
                 } else {
@@ -224,20 +224,20 @@ async fn an_export_is_complete_despite_load_rebalancing_and_requeued_dead_letter
     let export = async {
         sleep(secs(1)).await;
         // The export starts while mailboxes move.
-        nodes.push(scene.post("north", |_| {}).await);
+        nodes.push(scene.instance("north", |_| {}).await);
         sleep(Duration::from_millis(250)).await;
-        has_begun.set(true);
+        has_export_started.set(true);
         let backup = export_slowly(&bob, async |step| {
             steps = step;
             match step {
-                1 => nodes.push(scene.post("south", |_| {}).await),
+                1 => nodes.push(scene.instance("south", |_| {}).await),
                 3 | 5 => nodes.remove(0).shutdown().await,
                 _ => drop(join_all(names().map(|name| async move { mail.retry(&name, None).await })).await),
             }
             sleep(Duration::from_millis(260)).await;
         });
         let backup = Box::pin(backup).await.unwrap();
-        is_over.set(true);
+        is_done.set(true);
         backup
     };
     let (_, backup) = tokio::join!(join_all(load), Box::pin(export));
@@ -289,12 +289,12 @@ async fn an_export_names_an_unavailable_node_and_later_includes_fallback_message
     let send = |number| bob.mail.send(Message::to(format!("new-{number}"), "").or_second_node());
     let receipts = try_join_all((0..8).map(send)).await.unwrap();
     assert!(receipts.iter().any(|receipt| receipt.is_on_second_node));
-    let (backup, _north) = tokio::join!(bob.export(), Box::pin(scene.post("north", |_| {})));
+    let (backup, _north) = tokio::join!(bob.export(), Box::pin(scene.instance("north", |_| {})));
     assert_eq!(verify(&backup.unwrap()[..]).await.unwrap().messages, 8008);
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_export_fails_if_a_node_is_forgotten_or_gets_another_store_meanwhile() {
+async fn an_export_fails_if_a_node_is_forgotten_or_its_store_replaced_midway() {
     for is_forgotten in [true, false] {
         let (scene, mut nodes, bob) = mesh(if is_forgotten { &["north", "post"] } else { &["post"] }).await;
         bob.import(&old_backup(8, 300)).await.unwrap();
@@ -320,7 +320,7 @@ async fn an_export_fails_if_a_node_is_forgotten_or_gets_another_store_meanwhile(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_without_backups_is_named() {
+async fn an_export_names_a_node_that_does_not_support_backups() {
     #[qmesh::service(name = "mailbox.Mailbox")]
     trait Earlier {
         async fn report(&self);
@@ -341,15 +341,15 @@ async fn a_repeated_import_skips_present_and_acknowledged_messages() {
     let import =
         async |backup| bob.import(backup).await.map(|one| (one.stored, one.present, one.handled)).unwrap();
     assert!(matches!(bob.import(&backup[..backup.len() / 2]).await, Err(BackupError::Truncated { .. })));
-    let had = bob.ids("box-0").await.len() as u64;
+    let stored_before = bob.ids("box-0").await.len() as u64;
     let batch = bob.mail.fetch(Receive::of("box-0").prefetch(10), Duration::ZERO).await.unwrap();
     try_join_all(batch.into_iter().map(Delivery::ack)).await.unwrap();
-    assert_eq!(import(&backup).await, (100 - had, had - 10, 10));
+    assert_eq!(import(&backup).await, (100 - stored_before, stored_before - 10, 10));
     assert!(bob.ids("box-0").await.into_iter().eq((11..=100).map(|id| id.to_string())));
 
-    // A restart forgets only the acknowledged messages.
+    // A restart discards the import's checkpoints, so only the acknowledged messages are stored again.
     nodes.remove(0).shutdown().await;
-    let _post = scene.post("post", |_| {}).await;
+    let _post = scene.instance("post", |_| {}).await;
     assert_eq!(import(&backup).await, (10, 90, 0));
     bob.mail.purge("box-0").await.unwrap();
     assert_eq!(import(&backup).await, (0, 0, 100));
@@ -357,14 +357,14 @@ async fn a_repeated_import_skips_present_and_acknowledged_messages() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_import_goes_on_while_nodes_join_crash_and_leave() {
+async fn an_import_continues_while_nodes_join_crash_and_leave() {
     let (scene, mut nodes, bob) = mesh(&["post", "north"]).await;
     scene.network.set_default_link(Link { delay: Duration::from_millis(20), ..Link::default() });
     let (backup, changes) = (old_backup(10, 500), Cell::new(0));
     let change = async {
         sleep(Duration::from_millis(200)).await;
         scene.crash(nodes.remove(1)).await;
-        nodes.extend([scene.post("north", |_| {}).await, scene.post("south", |_| {}).await]);
+        nodes.extend([scene.instance("north", |_| {}).await, scene.instance("south", |_| {}).await]);
         changes.set(1);
         sleep(secs(1)).await;
         nodes.remove(0).shutdown().await;
@@ -378,20 +378,20 @@ async fn an_import_goes_on_while_nodes_join_crash_and_leave() {
 #[tokio::test(start_paused = true)]
 async fn an_import_stops_at_a_limit_and_keeps_existing_settings() {
     let backup = include_bytes!("backup-1.jsonl");
-    let bounds: [(fn(&mut Limits), _); 5] = [
+    let cases: [(fn(&mut Limits), _); 5] = [
         (|limits| limits.messages = 2, "the mailbox bob has 2 messages"),
         (|limits| limits.dead_messages = 0, "the mailbox bob has 0 dead letters"),
         (|limits| limits.mailboxes = 1, "post has 1 mailboxes"),
         (|limits| limits.rows = 2, "post has 2 messages and recent ids"),
         (|limits| limits.disk_reserve = u64::MAX, "the disk of post"),
     ];
-    for (bound, why) in bounds {
+    for (set_limit, why) in cases {
         let scene = Scene::new();
-        let (post, bob) = (scene.post("post", bound).await, scene.user("bob").await);
+        let (post, bob) = (scene.instance("post", set_limit).await, scene.user("bob").await);
         let error = bob.import(backup).await.unwrap_err().to_string();
         assert!(error.contains("full") && error.contains(why), "{error}");
         post.shutdown().await;
-        let _post = scene.post("post", |_| {}).await;
+        let _post = scene.instance("post", |_| {}).await;
         sleep(secs(1)).await;
         bob.mail.configure("bob", Settings::default().sender("node/eve")).await.unwrap();
         let imported = bob.import(backup).await.unwrap();
@@ -400,7 +400,7 @@ async fn an_import_stops_at_a_limit_and_keeps_existing_settings() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_operators_whom_the_rules_allow_export_and_import() {
+async fn export_and_import_need_an_operator_that_the_rules_allow() {
     let is_refused = |error: BackupError| match error {
         BackupError::Instance { error: MailboxError::Failed(failure), .. } => {
             failure.reason() == qmesh::Reason::Refused

@@ -8,7 +8,7 @@ use crate::scene::{Scene, secs, text, texts};
 #[tokio::test(start_paused = true)]
 async fn five_failures_with_backoff_create_a_dead_letter_that_can_be_retried() {
     let scene = Scene::new();
-    let (_post, bob) = (scene.post("post", |_| {}).await, scene.user("bob").await);
+    let (_post, bob) = (scene.instance("post", |_| {}).await, scene.user("bob").await);
     bob.send(&["poison"]).await;
     let (mut deliveries, mut times) = (bob.mail.receive("bob").await.unwrap(), Vec::new());
     for attempt in 1..=5 {
@@ -29,18 +29,19 @@ async fn five_failures_with_backoff_create_a_dead_letter_that_can_be_retried() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_stays_undelivered_while_the_dead_letters_are_full_also_over_a_restart() {
+async fn a_message_stays_stuck_across_a_restart_while_the_dead_letter_queue_is_full() {
     let scene = Scene::new();
-    let (post, bob) = (scene.post("post", |limits| limits.dead_messages = 1).await, scene.user("bob").await);
+    let (post, bob) =
+        (scene.instance("post", |limits| limits.dead_messages = 1).await, scene.user("bob").await);
     bob.send(&["rejected"]).await;
-    bob.ready().await.remove(0).reject("no").await.unwrap();
+    bob.fetch_ready().await.remove(0).reject("no").await.unwrap();
     bob.mail.send(Message::to("bob", "expired").ttl(secs(5))).await.unwrap();
     sleep(secs(6)).await;
     scene.crash(post).await;
-    let _post = scene.post("post", |limits| limits.dead_messages = 1).await;
+    let _post = scene.instance("post", |limits| limits.dead_messages = 1).await;
     sleep(secs(3)).await;
     let row = bob.mail.overview().await.unwrap().remove(0).mailboxes.remove(0);
-    assert_eq!((row.messages, row.stuck, row.dead, bob.ready().await.len()), (1, 1, 1, 0));
+    assert_eq!((row.messages, row.stuck, row.dead, bob.fetch_ready().await.len()), (1, 1, 1, 0));
 
     let mut dead = bob.mail.fetch("bob.dead", secs(0)).await.unwrap();
     assert_eq!(
@@ -54,27 +55,27 @@ async fn a_message_stays_undelivered_while_the_dead_letters_are_full_also_over_a
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_that_crashes_its_node_is_not_tried_for_ever() {
+async fn a_message_that_crashes_its_node_is_eventually_dead_lettered() {
     let scene = Scene::new();
-    let (mut post, bob) = (scene.post("post", |_| {}).await, scene.user("bob").await);
+    let (mut post, bob) = (scene.instance("post", |_| {}).await, scene.user("bob").await);
     bob.send(&["poison"]).await;
     for attempt in 1..=5 {
-        let delivery = bob.ready().await.remove(0);
+        let delivery = bob.fetch_ready().await.remove(0);
         assert_eq!(delivery.attempts, attempt, "the attempt was on disk before the delivery");
         scene.crash(post).await;
-        post = scene.post("post", |_| {}).await;
+        post = scene.instance("post", |_| {}).await;
         sleep(secs(3)).await;
     }
-    assert_eq!((bob.ready().await.len(), bob.peek("bob.dead").await.len()), (0, 1));
+    assert_eq!((bob.fetch_ready().await.len(), bob.peek("bob.dead").await.len()), (0, 1));
 }
 
 /// A busy loop would hang this test, because the paused clock advances only when all tasks are idle.
 #[tokio::test(start_paused = true)]
 async fn receivers_that_find_nothing_do_not_wake_each_other() {
     let scene = Scene::new();
-    let (_post, bob) = (scene.post("post", |_| {}).await, scene.user("bob").await);
+    let (_post, bob) = (scene.instance("post", |_| {}).await, scene.user("bob").await);
     bob.send(&["dead"]).await;
-    bob.ready().await.remove(0).reject("no").await.unwrap();
+    bob.fetch_ready().await.remove(0).reject("no").await.unwrap();
     let (mut first, _second) =
         (bob.mail.receive("bob").await.unwrap(), bob.mail.receive("bob").await.unwrap());
     assert!(tokio::time::timeout(secs(5), first.next()).await.is_err());

@@ -17,15 +17,15 @@ fn names() -> impl Iterator<Item = String> {
     (0..MAILBOXES).map(|number| format!("box-{number}"))
 }
 
-/// Sends numbers to all mailboxes while `changes` runs, and receives them more slowly. First deliveries must
-/// be in order, and no number may be redelivered after its ack. Returns the nodes that stored messages.
+/// Sends numbers to all mailboxes while `changes` runs, and receives them at a slower rate. First deliveries
+/// must be in order, and no number may be redelivered after its ack. Returns the nodes that stored messages.
 async fn under_load(ada: &User, bob: &User, changes: impl Future<Output = ()>) -> BTreeSet<String> {
-    let is_over = &Cell::new(false);
+    let is_done = &Cell::new(false);
     let flows = names().map(|name| async move {
         let (total, mut nodes) = (Cell::new(None), BTreeSet::new());
         let send = async {
             let mut number = 0_u32;
-            while !is_over.get() {
+            while !is_done.get() {
                 let message = Message::to(&name, number.to_string());
                 let receipt = loop {
                     match ada.mail.send(message.clone()).await {
@@ -48,41 +48,41 @@ async fn under_load(ada: &User, bob: &User, changes: impl Future<Output = ()>) -
                 let number: u32 = text(&delivery).parse().unwrap();
                 assert!(number <= next && !acked.contains(&number), "{name}: got {number}, expected {next}");
                 next = next.max(number + 1);
-                sleep(Duration::from_millis(if is_over.get() { 0 } else { 130 })).await;
+                sleep(Duration::from_millis(if is_done.get() { 0 } else { 130 })).await;
                 acked.extend(delivery.ack().await.ok().map(|()| number));
             }
             assert!(next > 20, "{name} got {next} messages");
         };
         Box::pin(timeout(secs(120), async { tokio::join!(send, receive) }))
             .await
-            .unwrap_or_else(|_| panic!("{name} lacks messages"));
+            .unwrap_or_else(|_| panic!("{name} did not receive all messages"));
         nodes
     });
     let changes = async {
         changes.await;
-        is_over.set(true);
+        is_done.set(true);
     };
     tokio::join!(join_all(flows), changes).0.into_iter().flatten().collect()
 }
 
 #[tokio::test(start_paused = true)]
-async fn messages_move_first_and_in_order_when_nodes_join_leave_and_crash_under_load() {
+async fn messages_stay_in_order_when_nodes_join_leave_and_crash_under_load() {
     for crash_after_ms in [0, 230, 260, 420] {
         let scene = Scene::new();
         scene.network.set_default_link(Link { delay: Duration::from_millis(3), ..Default::default() });
         let (first, ada, bob) =
-            (scene.post("post", |_| {}).await, scene.user("ada").await, scene.user("bob").await);
+            (scene.instance("post", |_| {}).await, scene.user("ada").await, scene.user("bob").await);
         let mut last = Vec::new();
         let changes = async {
             sleep(secs(3)).await;
-            let mut second = scene.post("north", |_| {}).await;
+            let mut second = scene.instance("north", |_| {}).await;
             if crash_after_ms > 0 {
                 sleep(Duration::from_millis(crash_after_ms)).await;
                 scene.crash(second).await;
-                second = scene.post("north", |_| {}).await;
+                second = scene.instance("north", |_| {}).await;
             }
             sleep(secs(2)).await;
-            last.push(scene.post("south", |_| {}).await);
+            last.push(scene.instance("south", |_| {}).await);
             sleep(secs(2)).await;
             first.shutdown().await;
             sleep(secs(1)).await;
@@ -96,7 +96,7 @@ async fn messages_move_first_and_in_order_when_nodes_join_leave_and_crash_under_
 
 /// Starts two instances, and returns them with one mailbox owned by each.
 async fn two_instances(scene: &Scene, ada: &User) -> ([Node; 2], [String; 2]) {
-    let nodes = [scene.post("post", |_| {}).await, scene.post("north", |_| {}).await];
+    let nodes = [scene.instance("post", |_| {}).await, scene.instance("north", |_| {}).await];
     sleep(secs(3)).await;
     let mut found = [String::new(), String::new()];
     for name in names() {
@@ -107,7 +107,7 @@ async fn two_instances(scene: &Scene, ada: &User) -> ([Node; 2], [String; 2]) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_first_receive_waits_ten_seconds_for_an_owner_that_starts() {
+async fn receive_waits_up_to_ten_seconds_for_an_unavailable_owner() {
     let scene = Scene::new();
     let (ada, bob) = (scene.user("ada").await, scene.user("bob").await);
     let ([_post, north], [_, on_north]) = two_instances(&scene, &ada).await;
@@ -117,7 +117,7 @@ async fn a_first_receive_waits_ten_seconds_for_an_owner_that_starts() {
     assert_eq!(never.unwrap_err(), MailboxError::Away("north".to_owned()));
     let start = async {
         sleep(secs(2)).await;
-        Box::pin(scene.post("north", |_| {})).await
+        Box::pin(scene.instance("north", |_| {})).await
     };
     let (deliveries, _north) = tokio::join!(bob.mail.receive(Receive::of(&on_north)), start);
     assert_eq!(text(&deliveries.unwrap().next().await.unwrap()), "1");
@@ -137,15 +137,15 @@ async fn sends_to_an_unavailable_owner_fail_fast_or_use_the_second_node() {
     ada.mail.send(Message::to(&on_post, "the other mailboxes work")).await.unwrap();
     assert_eq!(bob.mail.overview().await.unwrap()[0].away, ["north"]);
 
-    let kept = Message::to(&on_north, "2").or_second_node();
-    let receipt = ada.mail.send(kept.clone()).await.unwrap();
+    let fallback = Message::to(&on_north, "2").or_second_node();
+    let receipt = ada.mail.send(fallback.clone()).await.unwrap();
     assert_eq!((&*receipt.node, receipt.is_on_second_node), ("post", true));
     scene.user("eve").await.mail.send(Message::to(&on_north, "spam").or_second_node()).await.unwrap();
-    let _north = scene.post("north", |_| {}).await;
+    let _north = scene.instance("north", |_| {}).await;
     while ada.mail.send(Message::to(&on_north, "3")).await.is_err() {
         sleep(Duration::from_millis(5)).await;
     }
-    assert!(ada.mail.send(kept).await.unwrap().is_repeat);
+    assert!(ada.mail.send(fallback).await.unwrap().is_repeat);
     assert_eq!(bob.peek(&on_north).await.iter().map(text).collect::<Vec<_>>(), ["1", "2", "3"]);
     assert_eq!(
         bob.peek(&format!("{on_north}.dead")).await[0].dead.as_ref().unwrap().reason,
@@ -155,7 +155,7 @@ async fn sends_to_an_unavailable_owner_fail_fast_or_use_the_second_node() {
 
 #[tokio::test(start_paused = true)]
 async fn a_crash_while_a_second_node_hands_its_messages_back_loses_and_repeats_none() {
-    let mut crashes_in_between = 0;
+    let mut crashes_mid_transfer = 0;
     for crash_after_ms in [0, 10, 25, 40] {
         let scene = Scene::new();
         let (ada, bob) = (scene.user("ada").await, scene.user("bob").await);
@@ -168,7 +168,7 @@ async fn a_crash_while_a_second_node_hands_its_messages_back_loses_and_repeats_n
             assert!(ada.mail.send(message.or_second_node()).await.unwrap().is_on_second_node);
         }
         scene.network.set_link("post", "north", Link { delay: Duration::from_millis(5), ..Link::default() });
-        let north = scene.post("north", |_| {}).await;
+        let north = scene.instance("north", |_| {}).await;
         let held = async || {
             let report = north.client::<MailboxClient>().at("north").report().await.unwrap();
             report.mailboxes.iter().find(|row| row.name == on_north).unwrap().messages
@@ -177,19 +177,19 @@ async fn a_crash_while_a_second_node_hands_its_messages_back_loses_and_repeats_n
             sleep(Duration::from_millis(1)).await;
         }
         sleep(Duration::from_millis(crash_after_ms)).await;
-        crashes_in_between += u32::from(held().await < 20);
+        crashes_mid_transfer += u32::from(held().await < 20);
         scene.crash(post).await;
-        let _post = scene.post("post", |_| {}).await;
+        let _post = scene.instance("post", |_| {}).await;
         sleep(secs(5)).await;
         let ids =
             bob.peek(&on_north).await.into_iter().skip(1).map(|envelope| envelope.id.parse::<u8>().unwrap());
         assert_eq!(Vec::from_iter(ids), Vec::from_iter(2..=20), "{crash_after_ms}");
     }
-    assert!(crashes_in_between > 0);
+    assert!(crashes_mid_transfer > 0);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_was_forgotten_brings_its_messages_back() {
+async fn the_messages_of_a_forgotten_node_are_merged_when_it_returns() {
     let scene = Scene::new();
     let (ada, bob) = (scene.user("ada").await, scene.user("bob").await);
     let ([post, north], [on_post, on_north]) = two_instances(&scene, &ada).await;
@@ -197,13 +197,13 @@ async fn a_node_that_was_forgotten_brings_its_messages_back() {
     assert!(client.forget("north").await.is_err(), "an available node cannot be forgotten");
     drop((post, north));
     sleep(secs(3)).await;
-    let _post = scene.post("post", |_| {}).await;
+    let _post = scene.instance("post", |_| {}).await;
     sleep(secs(3)).await;
     assert_eq!(bob.peek(&on_post).await.len(), 1, "a node serves its own mailboxes without the others");
     assert_eq!(bob.mail.peek(&on_north, 1).await, Err(MailboxError::Away("north".to_owned())));
     client.forget("north").await.unwrap();
     ada.mail.send(Message::to(&on_north, "2")).await.unwrap();
-    let _north = scene.post("north", |_| {}).await;
+    let _north = scene.instance("north", |_| {}).await;
     sleep(secs(3)).await;
     assert_eq!(bob.peek(&on_north).await.iter().map(text).collect::<Vec<_>>(), ["1", "2"]);
 }

@@ -19,7 +19,7 @@ async fn call(gateway: &Node, caller: &str, method: &str, arguments: Value) -> R
     }
 }
 
-async fn post(scene: &Scene, name: &str) -> Node {
+async fn start_instance(scene: &Scene, name: &str) -> Node {
     scene.builder(name).serve(scene.service(name).gateways("node/ada").server()).start().await.unwrap()
 }
 
@@ -30,11 +30,11 @@ fn job(mailbox: &str) -> Value {
 #[tokio::test(start_paused = true)]
 async fn every_instance_answers_for_every_mailbox_while_instances_join_and_leave() {
     let scene = Scene::new();
-    let (_post, gateway) = (post(&scene, "post").await, scene.user("ada").await.node);
+    let (_post, gateway) = (start_instance(&scene, "post").await, scene.user("ada").await.node);
     let mut others = Vec::new();
     for round in 0..4 {
         match round {
-            1 | 2 => others.push(post(&scene, &format!("post-{round}")).await),
+            1 | 2 => others.push(start_instance(&scene, &format!("post-{round}")).await),
             3 => others.remove(0).shutdown().await,
             _ => {}
         }
@@ -56,7 +56,7 @@ async fn every_instance_answers_for_every_mailbox_while_instances_join_and_leave
 #[tokio::test(start_paused = true)]
 async fn a_lease_lasts_only_while_its_caller_extends_it() {
     let scene = Scene::new();
-    let (_post, gateway) = (post(&scene, "post").await, scene.user("ada").await.node);
+    let (_post, gateway) = (start_instance(&scene, "post").await, scene.user("ada").await.node);
     call(&gateway, "shop", "send", job("worker")).await.unwrap();
     let fetch = json!({ "mailbox": "worker", "lease_ms": 3000, "wait_ms": 2000 });
     let fetch = async || call(&gateway, "worker", "fetch", fetch.clone()).await.unwrap();
@@ -71,24 +71,25 @@ async fn a_lease_lasts_only_while_its_caller_extends_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_fetch_that_waits_answers_before_its_deadline_and_does_not_hold_up_a_shutdown() {
+async fn a_waiting_fetch_replies_before_its_deadline_and_does_not_delay_shutdown() {
     let scene = Scene::new();
-    let (post, gateway) = (post(&scene, "post").await, scene.user("ada").await.node);
+    let (post, gateway) = (start_instance(&scene, "post").await, scene.user("ada").await.node);
     let fetch = || call(&gateway, "worker", "fetch", json!({ "mailbox": "worker", "wait_ms": 3_600_000 }));
     assert_eq!(fetch().await, Ok(json!([])));
-    let began = Instant::now();
+    let started_at = Instant::now();
     let shut_down = async {
         sleep(secs(1)).await;
         post.shutdown().await;
     };
     assert_eq!(tokio::join!(fetch(), shut_down).0, Ok(json!([])));
-    assert!(began.elapsed() < secs(5), "{:?}", began.elapsed());
+    assert!(started_at.elapsed() < secs(5), "{:?}", started_at.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_trusted_gateway_acts_for_clients_and_they_do_not_get_its_rights() {
+async fn only_trusted_gateways_act_for_clients_and_clients_do_not_inherit_their_rights() {
     let scene = Scene::new();
-    let (post, ada, bob) = (post(&scene, "post").await, scene.user("ada").await, scene.user("bob").await);
+    let (post, ada, bob) =
+        (start_instance(&scene, "post").await, scene.user("ada").await, scene.user("bob").await);
     let error = call(&bob.node, "shop", "send", job("ada")).await.unwrap_err();
     assert!(error["message"].as_str().unwrap().contains("--trust-gateway node/bob"), "{error}");
     ada.mail.configure("ada", Settings::default().sender("client/shop")).await.unwrap();
@@ -116,7 +117,7 @@ async fn a_policy_of_the_mailbox_service_also_applies_to_the_messages_service() 
 #[tokio::test(start_paused = true)]
 async fn a_fetch_returns_the_messages_that_fit_and_fails_an_oversized_one() {
     let scene = Scene::new();
-    let (post, bob) = (post(&scene, "post").await, scene.user("bob").await);
+    let (post, bob) = (start_instance(&scene, "post").await, scene.user("bob").await);
     for kib in [4096, 400, 400, 400, 2048] {
         bob.mail.send(Message::to("bob", "x".repeat(kib << 10))).await.unwrap();
     }

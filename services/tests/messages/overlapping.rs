@@ -26,8 +26,8 @@ async fn numbers(bob: &User) -> Vec<u32> {
     bob.peek("bob").await.iter().map(|envelope| text(envelope).parse().unwrap()).collect()
 }
 
-/// An instance whose own policy denies ada one method.
-async fn denying(scene: &Scene, denied: &'static str) -> Node {
+/// Starts an instance whose policy denies `ada` one method.
+async fn instance_denying(scene: &Scene, denied: &'static str) -> Node {
     let server = scene.service("post").server().authorize(move |caller, _, method| {
         if caller.name() == "ada" && method == denied { Decision::Deny } else { Decision::Allow }
     });
@@ -35,7 +35,7 @@ async fn denying(scene: &Scene, denied: &'static str) -> Node {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_send_of_a_shared_call_gets_its_own_answer() {
+async fn each_send_in_a_batch_gets_its_own_result() {
     let scene = Scene::new();
     let calls = Arc::new(AtomicU32::new(0));
     let counted = Arc::clone(&calls);
@@ -72,16 +72,17 @@ async fn each_send_of_a_shared_call_gets_its_own_answer() {
 async fn sends_are_retried_unbatched_if_send_many_is_denied() {
     let scene = Scene::new();
     let (_post, ada, bob) =
-        (denying(&scene, "send_many").await, scene.user("ada").await, scene.user("bob").await);
+        (instance_denying(&scene, "send_many").await, scene.user("ada").await, scene.user("bob").await);
     send_all(&ada, [0]).await;
     assert!(send_all(&ada, 1..10).await.iter().all(Result::is_ok));
     assert_eq!(numbers(&bob).await, Vec::from_iter(0..10));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_rule_against_send_also_binds_the_other_methods_that_send() {
+async fn denying_send_also_denies_send_many_and_send_large() {
     let scene = Scene::new();
-    let (_post, ada, bob) = (denying(&scene, "send").await, scene.user("ada").await, scene.user("bob").await);
+    let (_post, ada, bob) =
+        (instance_denying(&scene, "send").await, scene.user("ada").await, scene.user("bob").await);
     let (client, message) = (ada.node.client::<MailboxClient>(), Message::to("bob", "1"));
     let many = client.send_many(Arc::new(vec![message.clone()])).await.map(drop);
     let large = client.send_large(message, None, Receiver::of([])).await.map(drop);
@@ -94,7 +95,7 @@ async fn a_rule_against_send_also_binds_the_other_methods_that_send() {
 #[tokio::test(start_paused = true)]
 async fn send_many_rejects_mixed_mailboxes_and_oversized_batches() {
     let scene = Scene::new();
-    let (_post, ada) = (scene.post("post", |_| {}).await, scene.user("ada").await);
+    let (_post, ada) = (scene.instance("post", |_| {}).await, scene.user("ada").await);
     for messages in [vec![Message::to("ada", ""), Message::to("bob", "")], vec![Message::to("ada", ""); 257]]
     {
         let result = ada.node.client::<MailboxClient>().send_many(Arc::new(messages)).await;
@@ -106,7 +107,7 @@ async fn send_many_rejects_mixed_mailboxes_and_oversized_batches() {
 async fn when_the_instance_crashes_before_its_answer_arrives_each_outcome_is_unknown() {
     let scene = Scene::new();
     let (post, ada, bob) =
-        (scene.post("post", |_| {}).await, scene.user("ada").await, scene.user("bob").await);
+        (scene.instance("post", |_| {}).await, scene.user("ada").await, scene.user("bob").await);
     send_all(&ada, [0]).await;
     scene.network.cut_one_way("post", "ada");
     let crash = async {
@@ -119,16 +120,16 @@ async fn when_the_instance_crashes_before_its_answer_arrives_each_outcome_is_unk
         results.iter().all(|result| result.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown))
     );
     scene.network.heal_all();
-    let _post = scene.post("post", |_| {}).await;
+    let _post = scene.instance("post", |_| {}).await;
     sleep(secs(5)).await;
     assert!(send_all(&ada, 1..100).await.into_iter().all(|result| result.unwrap().is_repeat));
     assert_eq!(numbers(&bob).await, Vec::from_iter(0..100));
 }
 
 #[tokio::test(start_paused = true)]
-async fn sends_end_when_their_own_node_has_ended() {
+async fn sends_fail_after_the_sending_node_has_shut_down() {
     let scene = Scene::new();
-    let (_post, ada) = (scene.post("post", |_| {}).await, scene.user("ada").await);
+    let (_post, ada) = (scene.instance("post", |_| {}).await, scene.user("ada").await);
     send_all(&ada, [0]).await;
     ada.node.shutdown().await;
     let results = timeout(secs(30), send_all(&ada, 1..10)).await.unwrap();
@@ -141,9 +142,9 @@ trait Notifier {
     async fn notify(&self) -> u32;
 }
 
-struct Sends(Mailboxes);
+struct MailNotifier(Mailboxes);
 
-impl Notifier for Sends {
+impl Notifier for MailNotifier {
     async fn notify(&self) -> u32 {
         let results = join_all((0..3).map(|_| self.0.send(Message::to("bob", "")))).await;
         results.iter().map(|result| u32::from(result.is_err())).sum()
@@ -153,10 +154,11 @@ impl Notifier for Sends {
 #[tokio::test(start_paused = true)]
 async fn concurrent_sends_of_a_handler_inherit_its_deadline() {
     let scene = Scene::new();
-    let (_post, ada) = (scene.post("post", |_| {}).await, scene.user("ada").await);
+    let (_post, ada) = (scene.instance("post", |_| {}).await, scene.user("ada").await);
     send_all(&ada, [0]).await;
     let mail = ada.mail.clone();
-    let notifier = NotifierClient::local(NotifierServer::new(move || Sends(mail.clone()))).await.unwrap();
+    let notifier =
+        NotifierClient::local(NotifierServer::new(move || MailNotifier(mail.clone()))).await.unwrap();
     scene.network.cut("post", "ada");
     assert_eq!(notifier.notify().timeout(Duration::from_millis(200)).await, Ok(3));
 }
@@ -164,16 +166,16 @@ async fn concurrent_sends_of_a_handler_inherit_its_deadline() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stalled_runtime_does_not_block_sends_from_another_runtime() {
     let scene = Scene::new();
-    let (_post, ada) = (scene.post("post", |_| {}).await, scene.user("ada").await);
+    let (_post, ada) = (scene.instance("post", |_| {}).await, scene.user("ada").await);
     send_all(&ada, [0]).await;
     let other = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let mut begun = Box::pin(send_all(&ada, 1..4));
+    let mut stalled_sends = Box::pin(send_all(&ada, 1..4));
     {
         let _entered = other.enter();
-        assert!((&mut begun).now_or_never().is_none());
+        assert!((&mut stalled_sends).now_or_never().is_none());
     }
     let results = timeout(secs(5), send_all(&ada, 4..8)).await;
-    drop(begun);
+    drop(stalled_sends);
     other.shutdown_background();
     assert!(results.unwrap().iter().all(Result::is_ok));
 }

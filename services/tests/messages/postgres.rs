@@ -51,7 +51,7 @@ fn assert_fails<T: std::fmt::Debug>(result: Result<T, StoreError>, expected: &st
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/run runs it"]
-async fn both_recipes_for_the_role_in_postgres_work() {
+async fn both_documented_postgres_role_setups_work() {
     let server = Server::start();
     let blocks = include_str!("../../../docs/operate/postgres.md").split("```sql\n").skip(1);
     let recipes = Vec::from_iter(blocks.map(|block| block.split_once("```").unwrap().0));
@@ -75,12 +75,16 @@ async fn the_identity_in_postgres_survives_a_dump_and_other_tables_are_refused()
     let server = Server::start();
     let url = server.url();
     let ids = join_all((0..4).map(|_| async { try_open(&url).await.unwrap().id().unwrap() })).await;
-    assert_eq!(ids, [ids[0]; 4], "stores that start together agree");
+    assert_eq!(ids, [ids[0]; 4], "concurrently opened stores must get one identity");
     let mut first = open(&url).await;
     write(&mut first, 1).await;
     server.sql("UPDATE qmesh_mailboxes SET since = since - interval '10 years'");
     assert_eq!(first.mailboxes().await.unwrap(), ["a"]);
-    assert_eq!(server.query("SELECT count(*) FROM qmesh_mailboxes"), "3", "the identity, a, and one counter");
+    assert_eq!(
+        server.query("SELECT count(*) FROM qmesh_mailboxes"),
+        "3",
+        "expected rows: the identity, mailbox a, one counter"
+    );
     let restore = server.dump();
     write(&mut first, 2).await;
 
@@ -104,7 +108,7 @@ async fn the_identity_in_postgres_survives_a_dump_and_other_tables_are_refused()
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/run runs it"]
-async fn pages_from_postgres_are_in_order_and_only_the_first_takes_the_mailbox() {
+async fn postgres_pages_are_in_order_and_only_the_first_takes_ownership() {
     let server = Server::start();
     let mut store = open(&server.url()).await;
     let seqs = (0..3000).flat_map(|at| [0, 1 << 31, u32::MAX].map(|origin| Seq { at, origin }));
@@ -123,7 +127,7 @@ async fn pages_from_postgres_are_in_order_and_only_the_first_takes_the_mailbox()
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/run runs it"]
-async fn synced_commits_in_postgres_are_never_less_synchronous_than_the_server_asks() {
+async fn synced_commits_never_weaken_the_synchronous_commit_setting_of_postgres() {
     let server = Server::start();
     open(&server.url()).await;
     server.sql("ALTER TABLE qmesh_rows ADD level text DEFAULT current_setting('synchronous_commit')");
@@ -140,7 +144,7 @@ async fn synced_commits_in_postgres_are_never_less_synchronous_than_the_server_a
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL and PgBouncer; .ci/run runs it"]
-async fn stores_share_the_connections_of_pgbouncer_and_leave_nothing_in_postgres() {
+async fn stores_work_through_pgbouncer_and_leak_no_postgres_session_state() {
     let server = Server::start();
     server.sql("ALTER DATABASE postgres SET synchronous_commit = local");
     let pooler = Pooler::start(&server, 3);
@@ -158,7 +162,7 @@ async fn stores_share_the_connections_of_pgbouncer_and_leave_nothing_in_postgres
     });
     let mut stores = join_all(stores).await;
     let connections = "SELECT count(*) - 1 FROM pg_stat_activity WHERE backend_type = 'client backend'";
-    assert_ne!(server.query(connections), "1", "the stores have moved between connections");
+    assert_ne!(server.query(connections), "1", "the stores must have used several connections");
     for _ in 0..3 {
         assert!(pooler.query(state) == before, "session state leaked to another client");
     }

@@ -40,15 +40,15 @@ async fn queued_and_in_flight_messages_go_to_another_member_on_any_node() {
                 }
             }
             drop(leaving);
-            let mut taken = numbers(&mut staying).await;
-            taken.sort_unstable();
-            assert_eq!((taken, numbers(&mut plain).await), ((0..20).collect(), (0..20).collect()));
+            let mut received = numbers(&mut staying).await;
+            received.sort_unstable();
+            assert_eq!((received, numbers(&mut plain).await), ((0..20).collect(), (0..20).collect()));
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_that_a_node_has_passed_on_names_both_nodes() {
+async fn the_publisher_of_a_redirected_message_names_both_nodes() {
     let scene = Scene::new();
     let ((_ada, here), (_bob, there)) = (scene.topics("ada").await, scene.topics("bob").await);
     let leaving = member(&there, WhenSlow::DropOldest).await;
@@ -73,7 +73,7 @@ async fn a_node_that_shuts_down_redirects_in_flight_messages() {
         }
     };
     tokio::join!(publish, sleep(Duration::from_millis(60)).then(|()| bob.shutdown()));
-    let mut taken = [numbers(&mut leaving).await, numbers(&mut staying).await].concat();
-    taken.sort_unstable();
-    assert_eq!(taken, (0..200).collect::<Vec<_>>());
+    let mut received = [numbers(&mut leaving).await, numbers(&mut staying).await].concat();
+    received.sort_unstable();
+    assert_eq!(received, (0..200).collect::<Vec<_>>());
 }

@@ -1,4 +1,4 @@
-//! An in-memory mesh, with a directory for its mailbox files.
+//! The test fixture: an in-memory mesh, with a directory for its mailbox files.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -37,12 +37,13 @@ impl Scene {
         self.folder.path().join(name)
     }
 
-    /// The service for a node, with the file of that name. `bob` owns all mailboxes.
+    /// Returns a mailbox service whose file is called `name`. `bob` owns all mailboxes.
     pub(crate) fn service(&self, name: &str) -> MailboxService {
         MailboxService::new(Embedded::file(self.file(name))).owners("node/bob", "*")
     }
 
-    pub(crate) async fn post(&self, name: &str, limits: impl FnOnce(&mut Limits)) -> Node {
+    /// Starts a node that serves mailboxes. `limits` adjusts the default limits.
+    pub(crate) async fn instance(&self, name: &str, limits: impl FnOnce(&mut Limits)) -> Node {
         self.builder(name).serve(self.service(name).limits(limits).server()).start().await.unwrap()
     }
 
@@ -72,8 +73,8 @@ impl User {
         }
     }
 
-    /// The messages of bob that are ready.
-    pub(crate) async fn ready(&self) -> Vec<Delivery> {
+    /// Fetches the messages that are ready in the mailbox `bob`.
+    pub(crate) async fn fetch_ready(&self) -> Vec<Delivery> {
         self.mail.fetch("bob", Duration::ZERO).await.unwrap()
     }
 

@@ -26,7 +26,7 @@ async fn execute(database: &Server, statements: &str) {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/run runs it"]
-async fn changed_and_deleted_rows_of_postgres_are_set_aside_and_weaken_no_rule() {
+async fn damaged_postgres_rows_are_quarantined_and_access_stays_restricted() {
     let (scene, database) = (Scene::new(), Server::start());
     let post = instance(&scene, "post", &database).await;
     let (ada, bob) = (scene.user("ada").await, scene.user("bob").await);
@@ -48,7 +48,7 @@ async fn changed_and_deleted_rows_of_postgres_are_set_aside_and_weaken_no_rule()
     let _post = instance(&scene, "post", &database).await;
     assert!(matches!(ada.mail.send(Message::to("bob", "")).await, Err(MailboxError::Refused(_))));
     execute(&database, "DELETE FROM qmesh_rows WHERE position('deleted' IN body) > 0").await;
-    assert_eq!(texts(&bob.ready().await), ["first", "last"]);
+    assert_eq!(texts(&bob.fetch_ready().await), ["first", "last"]);
     assert_eq!(bob.mail.retry("bob", None).await, Ok(0));
     assert_eq!(bob.peek("bob.dead").await.len(), 4);
     assert_eq!(bob.mail.overview().await.unwrap()[0].mailboxes[0].damaged, 4);
@@ -60,7 +60,7 @@ async fn changed_and_deleted_rows_of_postgres_are_set_aside_and_weaken_no_rule()
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/run runs it"]
-async fn a_different_postgres_database_is_rejected_by_peers_or_needs_a_forget() {
+async fn an_instance_on_a_different_postgres_database_serves_nothing_until_the_loss_is_accepted() {
     let (scene, first, second) = (Scene::new(), Server::start(), Server::start());
     let (post, bob) = (instance(&scene, "post", &first).await, scene.user("bob").await);
     bob.send(&["1"]).await;

@@ -118,16 +118,16 @@ async fn the_clock_ticks_until_its_node_drains() {
     let mesh = Mesh::new();
     let (lobby, guest) = mesh.lobby_and_guest().await;
     let clock = guest.client::<ClockClient>();
-    let without_end = clock.ticks(100_u64, None).await.unwrap();
+    let endless = clock.ticks(100_u64, None).await.unwrap();
     let counted = clock.ticks(100_u64, Some(30)).await.unwrap();
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let (without_end, counted, ()) = tokio::join!(without_end.collect(), counted.collect(), lobby.shutdown());
-    assert!((10..13).contains(&without_end.unwrap().len()), "the endless stream completes at the drain");
+    let (endless, counted, ()) = tokio::join!(endless.collect(), counted.collect(), lobby.shutdown());
+    assert!((10..13).contains(&endless.unwrap().len()), "the endless stream completes at the drain");
     assert_eq!(counted.unwrap().len(), 30, "the counted stream delivers all ticks");
 }
 
 #[tokio::test(start_paused = true)]
-async fn tools_reach_the_stock_by_name() {
+async fn built_in_services_can_be_called_by_name_with_json() {
     let mesh = Mesh::new();
     let (_lobby, guest) = mesh.lobby_and_guest().await;
     for (stock, method, arguments) in
@@ -149,7 +149,7 @@ fn an_unknown_service_name_lists_the_built_in_services() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_stock_service_has_a_call_to_try_it_with() {
+async fn every_built_in_service_has_a_test_call() {
     let mesh = Mesh::new();
     let (lobby, guest) = mesh.lobby_and_guest().await;
     for stock in Stock::ALL {

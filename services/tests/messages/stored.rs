@@ -10,10 +10,10 @@ use tokio::time::sleep;
 
 use crate::scene::{Scene, secs, text};
 
-const FOR_EVER: Duration = Duration::from_secs(1000 * 365 * 24 * 60 * 60);
+const FOREVER: Duration = Duration::from_secs(1000 * 365 * 24 * 60 * 60);
 
 /// A payload whose tail is stored in a block, since format 3.
-fn with_a_tail() -> Vec<u8> {
+fn payload_with_tail() -> Vec<u8> {
     (0..251).cycle().take(16 << 10).collect()
 }
 
@@ -23,63 +23,63 @@ fn with_a_tail() -> Vec<u8> {
 #[ignore = "makes a fixture, and checks nothing"]
 async fn write_a_file_of_the_present_format() {
     let scene = Scene::new();
-    let (post, bob) = (scene.post("post", |_| {}).await, scene.user("bob").await);
-    let message = |id: &'static str| Message::to("bob", id).id(id).ttl(FOR_EVER);
+    let (post, bob) = (scene.instance("post", |_| {}).await, scene.user("bob").await);
+    let message = |id: &'static str| Message::to("bob", id).id(id).ttl(FOREVER);
     bob.mail.configure("bob", Settings::default().receiver("node/ada").sender("node/shop-*")).await.unwrap();
     for id in ["acked", "rejected", "failed"] {
         bob.mail.send(message(id)).await.unwrap();
     }
-    let mut batch = bob.ready().await;
+    let mut batch = bob.fetch_ready().await;
     batch.remove(0).ack().await.unwrap();
     batch.remove(0).reject("no").await.unwrap();
     batch.remove(0).fail("later").await.unwrap();
-    bob.mail.send(Message::to("bob/large", vec![7; 20_000]).ttl(FOR_EVER)).await.unwrap();
-    bob.mail.send(Message::to("bob/tail", with_a_tail()).ttl(FOR_EVER)).await.unwrap();
-    // This moves the journal's contents into the tables.
+    bob.mail.send(Message::to("bob/large", vec![7; 20_000]).ttl(FOREVER)).await.unwrap();
+    bob.mail.send(Message::to("bob/tail", payload_with_tail()).ttl(FOREVER)).await.unwrap();
+    // A graceful shutdown moves the journal's contents into the tables.
     post.shutdown().await;
-    let post = scene.post("post", |_| {}).await;
+    let post = scene.instance("post", |_| {}).await;
     sleep(secs(3)).await;
     let whole = message("whole").key("k").content_type("text/plain").header("a", "b");
     bob.mail.clone().signing().send(whole).await.unwrap();
-    bob.mail.send(message("delayed").delay(FOR_EVER)).await.unwrap();
+    bob.mail.send(message("delayed").delay(FOREVER)).await.unwrap();
     // Copy the file as a crash would leave it, with messages in the journal.
     let crash_image = std::fs::read(scene.file("post")).unwrap();
     post.shutdown().await;
-    let packed = zstd::encode_all(&crash_image[..], 19).unwrap();
-    std::fs::write(std::env::var_os("QMESH_WRITE_MAILBOXES").unwrap(), packed).unwrap();
+    let compressed = zstd::encode_all(&crash_image[..], 19).unwrap();
+    std::fs::write(std::env::var_os("QMESH_WRITE_MAILBOXES").unwrap(), compressed).unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_file_of_format_1_opens_whole() {
+async fn a_format_1_file_opens_with_all_its_contents() {
     check_contents(include_bytes!("mailboxes-1.db.zst")).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_file_of_format_2_opens_whole() {
+async fn a_format_2_file_opens_with_all_its_contents() {
     check_contents(include_bytes!("mailboxes-2.db.zst")).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_file_of_format_3_opens_whole() {
+async fn a_format_3_file_opens_with_all_its_contents() {
     let tails = check_contents(include_bytes!("mailboxes-3.db.zst")).await;
-    assert!(tails == [with_a_tail()]);
+    assert!(tails == [payload_with_tail()]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_file_of_format_4_opens_whole() {
+async fn a_format_4_file_opens_with_all_its_contents() {
     let tails = check_contents(include_bytes!("mailboxes-4.db.zst")).await;
-    assert!(tails == [with_a_tail()]);
+    assert!(tails == [payload_with_tail()]);
 }
 
 /// Checks the contents that the files of all formats share. Returns the payloads of `bob/tail`.
-async fn check_contents(packed: &[u8]) -> Vec<Bytes> {
+async fn check_contents(compressed: &[u8]) -> Vec<Bytes> {
     let scene = Scene::new();
-    std::fs::write(scene.file("post"), zstd::decode_all(packed).unwrap()).unwrap();
+    std::fs::write(scene.file("post"), zstd::decode_all(compressed).unwrap()).unwrap();
     assert!(Embedded::verify(&scene.file("post")).unwrap().is_sound());
     // The first start migrates the file to the current format.
-    scene.post("post", |_| {}).await.shutdown().await;
+    scene.instance("post", |_| {}).await.shutdown().await;
     let (_post, ada, bob) =
-        (scene.post("post", |_| {}).await, scene.user("ada").await, scene.user("bob").await);
+        (scene.instance("post", |_| {}).await, scene.user("ada").await, scene.user("bob").await);
     let live = ada.peek("bob").await;
     assert_eq!(
         live.iter().map(|one| (text(one), one.attempts)).collect::<Vec<_>>(),
@@ -102,7 +102,7 @@ async fn check_contents(packed: &[u8]) -> Vec<Bytes> {
 async fn the_file_shrinks_when_its_messages_are_gone() {
     for (count, bytes) in [(300, 100_000), (25_000, 900)] {
         let scene = Scene::new();
-        let (_post, bob) = (scene.post("post", |_| {}).await, scene.user("bob").await);
+        let (_post, bob) = (scene.instance("post", |_| {}).await, scene.user("bob").await);
         let send = || bob.mail.send(Message::to("bob/many", vec![7; bytes]));
         for _ in 0..count / 100 {
             try_join_all((0..100).map(|_| send())).await.unwrap();

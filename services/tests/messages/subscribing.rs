@@ -9,17 +9,17 @@ use tokio::time::sleep;
 
 use crate::scene::{Scene, secs, text};
 
-async fn post(scene: &Scene) -> Node {
+async fn start_instance(scene: &Scene) -> Node {
     let topics = Topics::new();
     let service = scene.service("post").topics(&topics).limits(|limits| limits.messages = 100);
     scene.builder("post").serve(topics.server()).serve(service.server()).start().await.unwrap()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_mailbox_misses_nothing_and_reports_its_downtime() {
+async fn a_full_mailbox_misses_nothing_and_a_restart_leaves_a_gap_marker() {
     let scene = Scene::new();
     let (first, (_ada, topics), bob) =
-        (post(&scene).await, scene.topics("ada").await, scene.user("bob").await);
+        (start_instance(&scene).await, scene.topics("ada").await, scene.user("bob").await);
     sleep(secs(2)).await;
     bob.mail.configure("bob", Settings::default().topic("orders.>")).await.unwrap();
     let publish = async {
@@ -50,7 +50,7 @@ async fn a_full_mailbox_misses_nothing_and_reports_its_downtime() {
     tokio::join!(publish, receive);
 
     first.shutdown().await;
-    let _post = post(&scene).await;
+    let _post = start_instance(&scene).await;
     sleep(secs(5)).await;
     topics.publish("orders.us", b"after").await.unwrap();
     sleep(secs(1)).await;
@@ -62,7 +62,7 @@ async fn a_full_mailbox_misses_nothing_and_reports_its_downtime() {
 async fn overlapping_filters_store_a_publication_once_and_in_order() {
     let scene = Scene::new();
     let (_post, (_ada, topics), bob) =
-        (post(&scene).await, scene.topics("ada").await, scene.user("bob").await);
+        (start_instance(&scene).await, scene.topics("ada").await, scene.user("bob").await);
     sleep(secs(2)).await;
     for mailbox in ["bob", "bob/other"] {
         bob.mail.configure(mailbox, Settings::default().topic("orders.>").topic("*.eu.*")).await.unwrap();
@@ -83,10 +83,10 @@ async fn overlapping_filters_store_a_publication_once_and_in_order() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_mailbox_is_named_to_its_publishers() {
+async fn blocked_by_names_a_full_mailbox() {
     let scene = Scene::new();
     let (_post, (_ada, topics), bob) =
-        (post(&scene).await, scene.topics("ada").await, scene.user("bob").await);
+        (start_instance(&scene).await, scene.topics("ada").await, scene.user("bob").await);
     sleep(secs(2)).await;
     bob.mail.configure("bob", Settings::default().topic("orders")).await.unwrap();
     while topics.publish("orders", b"").await.is_ok() {}

@@ -22,7 +22,7 @@ struct Tally {
 }
 
 /// Reads until the subscription is idle, and checks the order of each publisher's messages.
-async fn read(mut subscription: Subscription, pause: Duration) -> Tally {
+async fn read(mut subscription: Subscription, read_delay: Duration) -> Tally {
     let (mut tally, mut next) = (Tally::default(), BTreeMap::new());
     while let Ok(item) = timeout(secs(30), subscription.next()).await {
         match item.unwrap() {
@@ -35,7 +35,7 @@ async fn read(mut subscription: Subscription, pause: Duration) -> Tally {
                     message.publisher()
                 );
                 tally.delivered += 1;
-                sleep(pause).await;
+                sleep(read_delay).await;
             }
             Item::Missed(count) => tally.missed += count,
             Item::Interrupted(_) => {}
@@ -52,31 +52,39 @@ fn every_message_is_delivered_or_counted_as_dropped() {
         let missed_by_fast = &missed_by_fast;
         async move {
             let hubs = Arc::<Mutex<BTreeMap<usize, Topics>>>::default();
-            let made = Arc::clone(&hubs);
+            let created = Arc::clone(&hubs);
             let mesh = Mesh::builder().nodes(STEADY + 1).seed(seed).furnish(move |site, node| {
                 let topics = Topics::new();
-                made.lock().insert(site.number(), topics.clone());
+                created.lock().insert(site.number(), topics.clone());
                 node.serve(topics.server())
             });
             let mesh = mesh.build().await;
             let steady: Vec<_> = hubs.lock().values().take(STEADY).cloned().collect();
             let mut readers = Vec::new();
             for topics in &steady {
-                for (policy, pause) in [
+                for (policy, read_delay) in [
                     (WhenSlow::DropOldest, 0),
                     (WhenSlow::DropOldest, 50),
                     (WhenSlow::Newest, 50),
                     (WhenSlow::Wait, 5),
                 ] {
-                    let request =
-                        Subscribe::to("n.*").when_slow(policy).capacity(if pause == 0 { 4096 } else { 16 });
-                    readers
-                        .push(read(topics.subscribe(request).await.unwrap(), Duration::from_millis(pause)));
+                    let request = Subscribe::to("n.*").when_slow(policy).capacity(if read_delay == 0 {
+                        4096
+                    } else {
+                        16
+                    });
+                    readers.push(read(
+                        topics.subscribe(request).await.unwrap(),
+                        Duration::from_millis(read_delay),
+                    ));
                 }
             }
             let mut plan = FaultPlan::draw(seed, STEADY + 1, 12, secs(10));
-            let ends = |fault: &Fault| matches!(fault, Fault::Crash(node) | Fault::Stop(node) | Fault::Restart(node) if *node < STEADY);
-            plan.steps.retain(|(_, fault)| !ends(fault));
+            let stops_a_steady_node = |fault: &Fault| match fault {
+                Fault::Crash(node) | Fault::Stop(node) | Fault::Restart(node) => *node < STEADY,
+                _ => false,
+            };
+            plan.steps.retain(|(_, fault)| !stops_a_steady_node(fault));
             let publish = async |topics: &Topics| {
                 for number in 0..MESSAGES {
                     while topics.publish(&format!("n.{}", number % 3), &number.to_be_bytes()).await.is_err() {
@@ -99,14 +107,17 @@ fn every_message_is_delivered_or_counted_as_dropped() {
             missed_by_fast.set(missed_by_fast.get() + tally[0].missed);
         }
     });
-    assert!(missed_by_fast.get() > 0 || replay.is_some(), "no fault has cost a message");
+    assert!(
+        missed_by_fast.get() > 0 || replay.is_some(),
+        "no fault caused a missed message, so the test proves nothing"
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_stalled_node_does_not_block_publishers_and_a_dead_publisher_is_reported() {
     let scene = Scene::new();
     let ((ada, here), (_bob, there)) = (scene.topics("ada").await, scene.topics("bob").await);
-    let mut far = there.subscribe("n").await.unwrap();
+    let mut remote = there.subscribe("n").await.unwrap();
     here.publish("other", b"").await.unwrap();
     scene.network.cut("ada", "bob");
     let (payload, mut taken) = (vec![0; 1 << 20], 0);
@@ -117,8 +128,8 @@ async fn a_stalled_node_does_not_block_publishers_and_a_dead_publisher_is_report
     scene.network.heal_all();
     let mut accounted = 0;
     while accounted < 30 {
-        accounted += if let Item::Missed(count) = far.next().await.unwrap() { count } else { 1 };
+        accounted += if let Item::Missed(count) = remote.next().await.unwrap() { count } else { 1 };
     }
     drop(ada);
-    assert!(matches!(far.next().await, Ok(Item::Interrupted(node)) if node == "ada"));
+    assert!(matches!(remote.next().await, Ok(Item::Interrupted(node)) if node == "ada"));
 }

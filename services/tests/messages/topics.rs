@@ -29,7 +29,7 @@ async fn items(subscription: &mut Subscription) -> Vec<String> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_reaches_those_that_match_with_its_headers_and_publishing_counts_them() {
+async fn a_message_reaches_matching_subscribers_with_its_headers_and_they_are_counted() {
     let scene = Scene::new();
     let ((_ada, here), (_bob, there)) = (scene.topics("ada").await, scene.topics("bob").await);
     let mut all = here.subscribe("orders.>").await.unwrap();
@@ -63,7 +63,7 @@ async fn a_node_gets_one_copy_and_only_if_it_subscribes() {
     let scene = Scene::new();
     let (_ada, topics) = scene.topics("ada").await;
     let mut followers = Vec::new();
-    // These nodes follow ada by hand, so that the test sees the raw bytes.
+    // These nodes call `follow` on ada directly, so that the test sees the raw bytes.
     for (name, filter) in [("bob", "films"), ("eve", "books")] {
         let node = scene.builder(name).start().await.unwrap();
         let (interest, changes) = qmesh::stream(1);
@@ -149,11 +149,11 @@ async fn each_overflow_policy_affects_only_its_own_subscriber() {
         };
         let mut all =
             [slow(WhenSlow::DropOldest).await, slow(WhenSlow::Newest).await, slow(WhenSlow::End).await];
-        let mut roomy = topics.subscribe("n.*").await.unwrap();
+        let mut unconstrained = topics.subscribe("n.*").await.unwrap();
         for (topic, value) in [("n.a", b"1"), ("n.b", b"2"), ("n.b", b"3"), ("n.b", b"4")] {
             here.publish(topic, value).await.unwrap();
         }
-        assert_eq!(items(&mut roomy).await.concat(), "1234");
+        assert_eq!(items(&mut unconstrained).await.concat(), "1234");
         assert_eq!(items(&mut all[0]).await, ["Ok(Missed(2))", "3", "4"]);
         assert_eq!(items(&mut all[1]).await, ["1", "Ok(Missed(2))", "4"]);
         assert_eq!(
@@ -186,10 +186,10 @@ async fn a_blocking_subscriber_applies_backpressure_and_misses_nothing() {
 async fn a_node_that_shuts_down_delivers_what_it_has_published() {
     let scene = Scene::new();
     let ((ada, here), (_bob, there)) = (scene.topics("ada").await, scene.topics("bob").await);
-    let (mut own, mut far) = (here.subscribe("x").await.unwrap(), there.subscribe("n").await.unwrap());
+    let (mut own, mut remote) = (here.subscribe("x").await.unwrap(), there.subscribe("n").await.unwrap());
     here.publish("n", b"last").await.unwrap();
     ada.shutdown().await;
-    assert_eq!(items(&mut far).await, ["last"]);
+    assert_eq!(items(&mut remote).await, ["last"]);
     assert_eq!(
         (items(&mut own).await, here.publish("n", b"").await),
         (vec!["Err(Stopped)".into()], Err(TopicError::Stopped))
@@ -197,7 +197,7 @@ async fn a_node_that_shuts_down_delivers_what_it_has_published() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_group_whose_members_are_cut_off_learns_how_many_it_has_missed() {
+async fn a_partitioned_queue_group_learns_how_many_messages_it_missed() {
     let scene = Scene::new();
     let ((_ada, here), (_bob, there)) = (scene.topics("ada").await, scene.topics("bob").await);
     let mut member = there.subscribe(Subscribe::to("jobs").group("workers")).await.unwrap();
@@ -226,10 +226,10 @@ async fn the_error_of_a_blocked_publisher_names_the_subscriber() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn long_names_cross_between_nodes_and_an_old_node_gets_a_count_in_their_place() {
+async fn long_topic_names_reach_current_nodes_and_count_as_missed_on_revision_1_nodes() {
     let scene = Scene::new();
     let ((_ada, here), (_bob, there)) = (scene.topics("ada").await, scene.topics("bob").await);
-    // This node follows ada by hand, and states no revision.
+    // This node calls `follow` on ada directly and announces no revision, so it counts as revision 1.
     let old = scene.builder("eve").start().await.unwrap();
     let (interest, changes) = qmesh::stream(1);
     let mut stream = old.client::<TopicExchangeClient>().at("ada").follow(1, changes).await.unwrap();
@@ -239,9 +239,9 @@ async fn long_names_cross_between_nodes_and_an_old_node_gets_a_count_in_their_pl
         .unwrap();
     while timeout(secs(1), stream.recv()).await.is_ok() {}
     for (name, count) in [("a".repeat(4096), 1_u64), (["a"; 128].join("."), 2)] {
-        let mut far = there.subscribe(&*name).await.unwrap();
+        let mut remote = there.subscribe(&*name).await.unwrap();
         assert_eq!(here.publish(&name, b"long").await.unwrap().subscribers, 1);
-        assert_eq!(items(&mut far).await, ["long"]);
+        assert_eq!(items(&mut remote).await, ["long"]);
         let frame = [&[2][..], &7_u64.to_be_bytes(), &count.to_be_bytes()].concat();
         assert_eq!(stream.recv().await.unwrap().unwrap(), frame);
         assert!(matches!(here.publish(&format!("{name}.a"), b"").await, Err(TopicError::Invalid(_))));
@@ -249,7 +249,7 @@ async fn long_names_cross_between_nodes_and_an_old_node_gets_a_count_in_their_pl
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_caller_leaves_subscriptions_and_watches_for_the_others() {
+async fn one_caller_cannot_exhaust_the_subscription_or_watch_limit() {
     let scene = Scene::new();
     let (ada, topics) = scene.topics("ada").await;
     let (long, mut held) = ("a".repeat(4096), Vec::new());

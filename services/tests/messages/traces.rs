@@ -17,21 +17,21 @@ const PARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 const OTHER: &str = "00-11111111111111111111111111111111-2222222222222222-01";
 
 #[tokio::test(start_paused = true)]
-async fn a_trace_passes_a_signed_message_and_the_messages_of_its_receiver() {
+async fn a_trace_propagates_through_a_signed_message_to_the_receivers_sends() {
     let scene = Scene::new();
     let (_post, ada, bob) =
-        (scene.post("post", |_| {}).await, scene.user("ada").await, scene.user("bob").await);
+        (scene.instance("post", |_| {}).await, scene.user("ada").await, scene.user("bob").await);
     let parent = TraceParent::from(PARENT).tracestate(["a=1"]);
     within(parent, ada.mail.clone().signing().send(Message::to("bob", "first"))).await.unwrap();
-    let first = bob.ready().await.remove(0);
+    let first = bob.fetch_ready().await.remove(0);
     assert_eq!((first.signer().unwrap().name(), &*first.headers["tracestate"]), ("ada", "a=1"));
     first.within(bob.send(&["second"])).await;
     first.ack().await.unwrap();
-    assert_eq!(bob.ready().await[0].trace_parent().trace_id().as_deref(), Some(TRACE));
+    assert_eq!(bob.fetch_ready().await[0].trace_parent().trace_id().as_deref(), Some(TRACE));
 }
 
 #[tokio::test]
-async fn a_delivery_is_a_consumer_span_above_its_settlement() {
+async fn a_delivery_has_a_consumer_span_that_is_the_parent_of_its_settlement() {
     let scene = Scene::new();
     let bob = Node::builder("bob")
         .identity(scene.identity.clone())
@@ -51,10 +51,10 @@ async fn a_delivery_is_a_consumer_span_above_its_settlement() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_stays_as_it_is_without_a_trace_with_a_context_a_signature_or_full_headers() {
+async fn no_trace_header_is_added_to_untraced_already_traced_signed_or_full_messages() {
     let scene = Scene::new();
     let (_post, ada, bob) =
-        (scene.post("post", |_| {}).await, scene.user("ada").await, scene.user("bob").await);
+        (scene.instance("post", |_| {}).await, scene.user("ada").await, scene.user("bob").await);
     ada.send(&["no trace"]).await;
     let untraced = bob.peek("bob").await;
     assert!(untraced[0].headers.is_empty());
@@ -66,12 +66,12 @@ async fn a_message_stays_as_it_is_without_a_trace_with_a_context_a_signature_or_
     for message in &messages {
         within(PARENT, ada.mail.send(message.clone())).await.unwrap();
     }
-    let delivered = Vec::from_iter(bob.ready().await.iter().map(|delivery| delivery.message.clone()));
+    let delivered = Vec::from_iter(bob.fetch_ready().await.iter().map(|delivery| delivery.message.clone()));
     assert_eq!(delivered[1..], messages);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_publication_gets_the_trace_unless_it_has_one_or_no_room() {
+async fn a_publication_gets_a_trace_header_unless_it_has_one_or_is_at_the_size_limit() {
     let scene = Scene::new();
     let ((_ada, publisher), (_bob, subscriber)) = (scene.topics("ada").await, scene.topics("bob").await);
     let mut news = subscriber.subscribe("news").await.unwrap();

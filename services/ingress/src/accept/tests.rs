@@ -29,11 +29,11 @@ async fn a_panic_frees_its_slot_and_the_loop_continues() {
 #[tokio::test(start_paused = true)]
 async fn stopping_closes_the_listener_and_waits_for_open_connections() {
     let (listener, start) = (Arc::new(()), Instant::now());
-    let is_open = Arc::downgrade(&listener);
+    let weak_listener = Arc::downgrade(&listener);
     let connections = stream::repeat(listener).map(|_listener| sleep(3 * SECOND));
     let mut serving = pin!(serve(connections, 1, sleep(SECOND)));
     assert!(timeout(2 * SECOND, &mut serving).await.is_err());
-    assert_eq!(is_open.strong_count(), 0);
+    assert_eq!(weak_listener.strong_count(), 0);
     serving.await;
     assert_eq!(start.elapsed(), 3 * SECOND);
 }

@@ -66,8 +66,8 @@ fn a_jwt_names_its_subject_if_key_issuer_audience_and_time_are_right() {
         let signed = parts.join(".");
         format!("{signed}.{}", BASE64URL_NOPAD.encode(key.sign(signed.as_bytes()).as_ref()))
     };
-    let same = || ("sub", json!("ada"));
-    assert_eq!(name(&callers, Some(&token(&key, "EdDSA", same()))).unwrap(), "client/ada");
+    let unchanged = || ("sub", json!("ada"));
+    assert_eq!(name(&callers, Some(&token(&key, "EdDSA", unchanged()))).unwrap(), "client/ada");
     let changes = [("iss", json!("x")), ("aud", json!("x")), ("exp", json!(1)), ("exp", Value::Null)];
     let changes = changes.into_iter().chain([
         ("nbf", json!(1_u64 << 32)),
@@ -77,9 +77,9 @@ fn a_jwt_names_its_subject_if_key_issuer_audience_and_time_are_right() {
     ]);
     let wrong = changes.map(|change| token(&key, "EdDSA", change));
     for token in wrong.chain([
-        token(&other, "EdDSA", same()),
-        token(&key, "none", same()),
-        token(&key, "HS256", same()),
+        token(&other, "EdDSA", unchanged()),
+        token(&key, "none", unchanged()),
+        token(&key, "HS256", unchanged()),
     ]) {
         assert_eq!(name(&callers, Some(&token)), Err(Unnamed::WrongToken), "{token}");
     }

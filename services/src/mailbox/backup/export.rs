@@ -45,8 +45,8 @@ impl<T: Transport> Backups<T> {
             }
         };
         let expected = Some(survey.messages);
-        retry_deadline.renew();
-        remaining.group(&survey.view);
+        retry_deadline.reset();
+        remaining.group_by_owner(&survey.view);
         while let Some((node, wanted)) = remaining.next(&survey.view) {
             match call(node, self.read(node, wanted, &survey.view)).await {
                 Ok(page) => {
@@ -55,11 +55,11 @@ impl<T: Transport> Backups<T> {
                     remaining.advance(page);
                     output.write_all(&writer.take()).await?;
                     (self.on_progress)(Progress { done: writer.contents().all_messages(), expected });
-                    retry_deadline.renew();
+                    retry_deadline.reset();
                 }
                 Err(error) => {
                     survey = self.resume(error, &survey, retry_deadline).await?;
-                    remaining.group(&survey.view);
+                    remaining.group_by_owner(&survey.view);
                 }
             }
         }
@@ -107,16 +107,17 @@ impl<T: Transport> Backups<T> {
 
 impl Remaining {
     /// Groups mailboxes by node so that they can share calls. A partly read mailbox stays first.
-    fn group(&mut self, view: &View) {
-        let begun = usize::from(self.cursor.is_some());
-        self.mailboxes.make_contiguous()[begun..].sort_by_cached_key(|mailbox| view.owner(mailbox));
+    fn group_by_owner(&mut self, view: &View) {
+        let partly_read = usize::from(self.cursor.is_some());
+        self.mailboxes.make_contiguous()[partly_read..].sort_by_cached_key(|mailbox| view.owner(mailbox));
     }
 
+    /// Returns the node to call next, and the request for its mailboxes at the front of the queue.
     fn next<'a>(&self, view: &'a View) -> Option<(&'a str, Wanted)> {
         let node = view.owner(self.mailboxes.front()?);
-        let together =
+        let same_owner =
             self.mailboxes.iter().take(PAGE_RECORDS_MAX).take_while(|next| view.owner(next) == node);
-        Some((node, Wanted { mailboxes: together.cloned().collect(), cursor: self.cursor }))
+        Some((node, Wanted { mailboxes: same_owner.cloned().collect(), cursor: self.cursor }))
     }
 
     fn advance(&mut self, Page { finished, cursor, .. }: Page) {

@@ -14,7 +14,7 @@ use crate::mailbox::{
     backup::{BackupError, record::Record},
 };
 
-/// The version of the format. Every later version of qmesh reads it.
+/// The format version that this build writes. Later versions of qmesh must still be able to read it.
 const FORMAT: u64 = 1;
 /// The prefix of a backup in any format version. The version number follows.
 const MAGIC: &str = r#"{"header":{"qmesh_mailbox_backup":"#;
@@ -50,16 +50,17 @@ enum Frame {
 
 /// Counts records, and checks their order.
 #[derive(Default)]
-struct Tally {
+struct RecordCounter {
     contents: Contents,
     mailboxes: BTreeSet<String>,
+    /// The mailbox and sequence number of the previous record.
     last: (String, Seq),
 }
 
 /// Encodes the lines of a backup. Pure.
 #[derive(Default)]
 pub(super) struct Writer {
-    tally: Tally,
+    counter: RecordCounter,
     checksum: u64,
     lines: Vec<u8>,
 }
@@ -67,7 +68,7 @@ pub(super) struct Writer {
 /// Reads the records of a backup, and checks each.
 pub(super) struct Reader<R> {
     input: BufReader<R>,
-    tally: Tally,
+    counter: RecordCounter,
     checksum: u64,
     line: Vec<u8>,
     /// How many lines have been read.
@@ -101,7 +102,7 @@ impl Contents {
     }
 }
 
-impl Tally {
+impl RecordCounter {
     fn add(&mut self, record: &Record) -> Result<(), String> {
         let (mailbox, seq) = record.position();
         if mailbox != self.last.0 && self.mailboxes.insert(mailbox.to_owned()) {
@@ -131,13 +132,13 @@ impl Writer {
     /// Adds a record, provided that a reader would accept it.
     pub(super) fn add(&mut self, record: &Record) -> Result<(), MailboxError> {
         record.check()?;
-        self.tally.add(record).map_err(MailboxError::Invalid)?;
+        self.counter.add(record).map_err(MailboxError::Invalid)?;
         self.line(record);
         Ok(())
     }
 
     pub(super) fn finish(&mut self) {
-        self.line(&Frame::Trailer(self.tally.contents));
+        self.line(&Frame::Trailer(self.counter.contents));
     }
 
     /// Takes the buffered lines.
@@ -146,7 +147,7 @@ impl Writer {
     }
 
     pub(super) const fn contents(&self) -> Contents {
-        self.tally.contents
+        self.counter.contents
     }
 
     /// Adds a JSON object, with the checksum as its last member.
@@ -162,8 +163,8 @@ impl Writer {
 impl<R: AsyncRead + Unpin> Reader<R> {
     /// Reads the header.
     pub(super) async fn open(input: R) -> Result<Self, BackupError> {
-        let (input, tally) = (BufReader::with_capacity(64 << 10, input), Tally::default());
-        let mut reader = Self { input, tally, checksum: 0, line: Vec::new(), lines: 0, bytes: 0, id: 0 };
+        let (input, counter) = (BufReader::with_capacity(64 << 10, input), RecordCounter::default());
+        let mut reader = Self { input, counter, checksum: 0, line: Vec::new(), lines: 0, bytes: 0, id: 0 };
         reader.read_line().await?;
         let rest = reader.line.strip_prefix(MAGIC.as_bytes()).ok_or(BackupError::NoBackup)?;
         let digits = rest.split(|byte| !byte.is_ascii_digit()).next().unwrap_or_default();
@@ -182,22 +183,22 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         self.read_line().await?;
         self.check_line()?;
         if self.line.starts_with(br#"{"trailer""#) {
-            return self.end().await.map(|()| None);
+            return self.check_trailer().await.map(|()| None);
         }
         let record: Record = self.parse()?;
         record.check().map_err(|error| match error {
             MailboxError::Invalid(why) => self.damaged(why),
             other => self.damaged(other.to_string()),
         })?;
-        self.tally.add(&record).map_err(|why| self.damaged(why))?;
+        self.counter.add(&record).map_err(|why| self.damaged(why))?;
         Ok(Some(record))
     }
 
     pub(super) const fn contents(&self) -> Contents {
-        self.tally.contents
+        self.counter.contents
     }
 
-    async fn end(&mut self) -> Result<(), BackupError> {
+    async fn check_trailer(&mut self) -> Result<(), BackupError> {
         if !matches!(self.parse()?, Frame::Trailer(contents) if contents == self.contents()) {
             return Err(self.damaged("the trailer's counts do not match the records"));
         }

@@ -21,7 +21,7 @@ pub fn services_backup(bytes: &[u8]) {
         }
     }
     for backup in [bytes, &writer.take()] {
-        let _whole_or_refused = read(backup).now_or_never().expect("reading a slice never blocks");
+        let _any_result = read(backup).now_or_never().expect("reading a slice never blocks");
     }
 }
 

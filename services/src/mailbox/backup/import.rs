@@ -22,7 +22,8 @@ pub struct Imported {
     pub stored: u64,
     /// The number of messages that were already in their mailbox.
     pub present: u64,
-    /// The number of messages skipped because their mailbox remembers having had them.
+    /// The number of messages skipped because their mailbox has already had them, and they were since
+    /// acknowledged or purged.
     pub handled: u64,
     /// The number of mailboxes whose settings now match the backup.
     pub settings: u64,
@@ -33,7 +34,7 @@ pub struct Imported {
 }
 
 /// An import in progress.
-struct Run {
+struct ImportRun {
     /// The name under which instances track this import's progress.
     name: String,
     survey: Survey,
@@ -45,15 +46,15 @@ impl<T: Transport> Backups<T> {
     /// Adds the messages, dead letters and settings of a backup to the mailboxes. Existing messages and
     /// settings are left unchanged.
     ///
-    /// Each instance tracks its progress through the latest backup until it stops. A repeated import
-    /// therefore skips messages that were acknowledged or purged since the first import.
+    /// Until it stops, each instance keeps checkpoints of the most recently imported backup. Importing that
+    /// backup again therefore skips messages that were acknowledged or purged since the first import.
     ///
     /// # Errors
     /// [`BackupError`]. The records before a damaged line are stored. Call [`verify`](super::verify) first to
     /// check the whole backup.
     ///
     /// # Cancel safety
-    /// Some of the records are stored. Repeat the import.
+    /// If the future is dropped, only some of the records are stored. Repeat the import.
     pub async fn import(&mut self, input: impl AsyncRead + Unpin) -> Result<Imported, BackupError> {
         let reader = Reader::open(input).await?;
         self.import_as(reader.id, reader).await
@@ -74,10 +75,10 @@ impl<T: Transport> Backups<T> {
     ) -> Result<Imported, BackupError> {
         let survey = self.survey(&mut RetryDeadline::default()).await?;
         let (retry_deadline, counts) = (RetryDeadline::default(), Imported::default());
-        let mut run = Run { name: format!("{run:016x}"), survey, retry_deadline, counts };
+        let mut run = ImportRun { name: format!("{run:016x}"), survey, retry_deadline, counts };
         loop {
             let mut page = Vec::new();
-            let has_more = fill(&mut page, &mut reader).await;
+            let has_more = read_page(&mut page, &mut reader).await;
             self.store(page, &mut run).await?;
             (self.on_progress)(Progress { done: reader.contents().all_messages(), expected: None });
             if !has_more? {
@@ -87,25 +88,25 @@ impl<T: Transport> Backups<T> {
     }
 
     /// Stores records, and keeps the order within each mailbox.
-    async fn store(&mut self, mut records: Vec<Record>, run: &mut Run) -> Result<(), BackupError> {
+    async fn store(&mut self, mut records: Vec<Record>, run: &mut ImportRun) -> Result<(), BackupError> {
         while let Some(first) = records.first() {
             let view = &run.survey.view;
             let node = view.owner(first.position().0);
-            let (mut own, others): (Vec<_>, Vec<_>) =
+            let (mut for_node, others): (Vec<_>, Vec<_>) =
                 records.into_iter().partition(|record| view.owner(record.position().0) == node);
-            let error = match call(node, self.transport.import(node, &run.name, split(&own))).await {
+            let error = match call(node, self.transport.import(node, &run.name, split(&for_node))).await {
                 Ok(Written { done, counts, error }) => {
                     if done > 0 {
-                        run.retry_deadline.renew();
+                        run.retry_deadline.reset();
                     }
-                    own.drain(..done.min(own.len()));
+                    for_node.drain(..done.min(for_node.len()));
                     run.counts += counts;
                     error.map(|error| BackupError::at(node, error))
                 }
                 Err(error) => Some(error),
             };
-            own.extend(others);
-            records = own;
+            for_node.extend(others);
+            records = for_node;
             if let Some(error) = error {
                 run.survey = self.recover(error, &mut run.retry_deadline).await?;
             }
@@ -115,7 +116,7 @@ impl<T: Transport> Backups<T> {
 }
 
 /// Reads a page of records. Returns whether more records follow.
-async fn fill(
+async fn read_page(
     page: &mut Vec<Record>,
     reader: &mut Reader<impl AsyncRead + Unpin>,
 ) -> Result<bool, BackupError> {

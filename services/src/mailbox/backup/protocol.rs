@@ -58,11 +58,11 @@ pub struct Status {
     pub(super) view: View,
     /// The number of stray rows: rows that this instance holds but another instance owns.
     pub(super) stray_rows: u64,
-    /// The number of messages and dead letters it has in memory.
+    /// The number of messages and dead letters that the instance has in memory.
     pub(super) messages: u64,
-    /// The next names in order. Empty after the last one.
+    /// The next page of mailbox names, sorted. Empty after the last page.
     pub(super) names: Vec<String>,
-    /// The current time on its clock.
+    /// The current time on the instance's clock.
     pub(super) unix_ms: u64,
 }
 
@@ -71,7 +71,7 @@ pub struct Status {
 pub(super) struct View {
     /// The identity of the store, if all instances share one.
     pub(super) shared_store: Option<String>,
-    /// Empty if the store is shared.
+    /// The member list. Empty if the store is shared.
     pub(super) members: BTreeMap<String, Member>,
     /// The nodes among which the mailboxes are divided.
     pub(super) owners: Vec<String>,

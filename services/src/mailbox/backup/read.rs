@@ -22,7 +22,7 @@ struct PageBudget {
     bytes: u64,
 }
 
-/// The part of one mailbox in a page, while the store reads its rows.
+/// The rows of one mailbox that were selected for a page, and the pending store read for them.
 struct Selection {
     settings: Option<Record>,
     seqs: Vec<Seq>,
@@ -32,21 +32,25 @@ struct Selection {
 }
 
 impl Instance {
-    /// Reads the first mailbox, and as many others as are local and fit. Their reads share one store batch.
+    /// Reads a page: the first requested mailbox, and as many others as are local and fit. Their reads share
+    /// one store batch.
     pub(super) async fn read_page(self: &Arc<Self>, wanted: Wanted) -> Result<Page, MailboxError> {
         let Wanted { mailboxes, mut cursor } = wanted;
-        let (mut budget, began) =
+        let (mut budget, started_at) =
             (PageBudget { records: PAGE_RECORDS_MAX, bytes: PAGE_BYTES_MAX as u64 }, Instant::now());
         let mut selections = Vec::new();
         for mailbox in mailboxes.iter().take(PAGE_RECORDS_MAX) {
             let mailbox = Name::parse(mailbox)?.mailbox;
-            match self.enter(mailbox, |state| Ok(select(state, mailbox, cursor.take(), &mut budget))).await {
+            match self
+                .with_mailbox(mailbox, |state| Ok(select(state, mailbox, cursor.take(), &mut budget)))
+                .await
+            {
                 Ok(selection) => selections.push((mailbox, selection)),
                 Err(error) if selections.is_empty() => return Err(error),
                 // The next call starts with this mailbox and returns the error.
                 Err(_) => break,
             }
-            if budget.is_exhausted() || began.elapsed() >= PAGE_TIME {
+            if budget.is_exhausted() || started_at.elapsed() >= PAGE_TIME {
                 break;
             }
         }
@@ -82,7 +86,7 @@ impl Instance {
             }
             Some(Record::Damaged { mailbox: mailbox.to_owned(), seq, sender, id })
         };
-        self.enter(mailbox, |state| Ok(quarantine(state))).await
+        self.with_mailbox(mailbox, |state| Ok(quarantine(state))).await
     }
 }
 

@@ -52,7 +52,7 @@ pub(super) struct MessageRecord {
     unix_ms: u64,
     accepted_ms: u64,
     expires_ms: u64,
-    /// The time to live that the mailbox gave it. A retry restarts it.
+    /// The time to live that the mailbox gave the message. Requeuing a dead letter restarts it.
     lifetime_ms: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     due_ms: Option<u64>,
@@ -88,10 +88,11 @@ struct SignatureRecord {
     bytes: String,
 }
 
-/// A valid record, as an instance stores it.
+/// A validated record, converted to the form that an instance stores.
 pub(super) enum Restored {
     Settings(Settings),
     Message(Entry, Row),
+    /// The record only reports a damaged message, so there is nothing to store.
     Nothing,
 }
 

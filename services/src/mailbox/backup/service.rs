@@ -53,9 +53,9 @@ pub(in crate::mailbox) fn server(
 }
 
 impl Handler {
-    /// Returns the instance if it is the call's target, the caller is an operator, and the node's rules allow
-    /// the caller the equivalent mailbox `methods`.
-    fn admit(&self, cx: &Context, node: &str, methods: &[&str]) -> Result<Arc<Instance>, MailboxError> {
+    /// Returns the instance if this node is the call's target, the caller is an operator, and the node's
+    /// rules let the caller use these `methods` of `mailbox.Mailbox`.
+    fn authorize(&self, cx: &Context, node: &str, methods: &[&str]) -> Result<Arc<Instance>, MailboxError> {
         if cx.node() != node {
             return Err(MailboxError::Moving);
         }
@@ -64,7 +64,7 @@ impl Handler {
         self.instance.lock().upgrade().ok_or(MailboxError::Moving)
     }
 
-    /// Checks the topics of settings as `configure` does.
+    /// Checks that the caller may subscribe to the topics in a settings record, as `configure` does.
     fn check_topics(&self, cx: &Context, record: &Record) -> Result<(), MailboxError> {
         match record {
             Record::Settings { topics, .. } if !topics.is_empty() && self.has_topics => {
@@ -111,17 +111,17 @@ impl Instance {
     }
 
     fn status(&self, state: &InstanceState, after: Option<&str>) -> Result<Status, MailboxError> {
-        let held = || state.mailboxes.values().filter(|queues| queues.rows() > 0);
+        let non_empty = || state.mailboxes.values().filter(|queues| queues.rows() > 0);
         let is_stray = |mailbox| !state.is_shared && state.members.owner(mailbox) != Some(&state.name);
         Ok(Status {
             view: self.view(state)?,
-            stray_rows: held()
+            stray_rows: non_empty()
                 .filter(|queues| is_stray(&queues.name))
                 .map(|queues| queues.rows() as u64)
                 .sum(),
-            messages: held().map(MailboxState::all_messages).sum(),
+            messages: non_empty().map(MailboxState::all_messages).sum(),
             names: after
-                .map(|after| next_names(held().map(|queues| &*queues.name), after))
+                .map(|after| next_names(non_empty().map(|queues| &*queues.name), after))
                 .unwrap_or_default(),
             unix_ms: unix_ms(&self.node),
         })
@@ -142,7 +142,7 @@ impl Backup for Handler {
         node: String,
         after: Option<String>,
     ) -> Result<Status, MailboxError> {
-        let instance = self.admit(cx, &node, &[])?;
+        let instance = self.authorize(cx, &node, &[])?;
         let mut status = instance.with(|state| instance.status(state, after.as_deref()))?;
         if let Some(after) = after.filter(|_| status.view.shared_store.is_some()) {
             // Run this in a task, because a store operation must not be cancelled halfway.
@@ -161,7 +161,7 @@ impl Backup for Handler {
         node: String,
         wanted: Wanted,
     ) -> Result<Receiver<String>, MailboxError> {
-        let instance = self.admit(cx, &node, &["peek"])?;
+        let instance = self.authorize(cx, &node, &["peek"])?;
         let _permit = self.pages.acquire().await;
         let page = Box::pin(instance.read_page(wanted)).await?;
         Ok(split(&(instance.with(|state| instance.view(state))?, page)))
@@ -174,10 +174,10 @@ impl Backup for Handler {
         run: String,
         records: Receiver<String>,
     ) -> Result<Written, MailboxError> {
-        let instance = self.admit(cx, &node, &["send", "configure"])?;
+        let instance = self.authorize(cx, &node, &["send", "configure"])?;
         let permit = Arc::clone(&self.pages).acquire_owned().await;
-        let late = |_late| MailboxError::Invalid("the page has not arrived within a minute".to_owned());
-        let records: Vec<Record> = timeout(CALL_MAX, join(records)).await.map_err(late)??;
+        let timed_out = |_late| MailboxError::Invalid("the page has not arrived within a minute".to_owned());
+        let records: Vec<Record> = timeout(CALL_MAX, join(records)).await.map_err(timed_out)??;
         records.iter().try_for_each(|record| self.check_topics(cx, record))?;
         let checkpoints = Arc::clone(&self.checkpoints);
         // Run this in a task, so that the checkpoints advance even if the call is cancelled.

@@ -37,9 +37,9 @@ pub(super) struct Survey {
 #[derive(Default)]
 pub(super) struct RetryDeadline {
     /// The time at which progress stopped.
-    stalled_at: Option<Instant>,
+    stalled_since: Option<Instant>,
     /// The time since which every attempt has found an instance without backup support.
-    unsupported_at: Option<Instant>,
+    unsupported_since: Option<Instant>,
     /// The fewest stray rows (rows that another instance owns) that each node has reported since the last
     /// reset.
     stray_rows: BTreeMap<String, u64>,
@@ -71,17 +71,17 @@ impl<T: Transport> Backups<T> {
         if let Some((node, _)) = instances.iter().find(|(_, has_backups)| !**has_backups) {
             return Err(BackupError::Unsupported(node.clone()));
         }
-        let (mut first, mut messages, mut obstacle) = (None::<(&String, Status)>, 0, None);
+        let (mut first, mut messages, mut error_to_retry) = (None::<(&String, Status)>, 0, None);
         for node in instances.keys() {
             let status = call(node, self.transport.status(node, None)).await?;
             messages += status.messages;
             if status.stray_rows > 0 {
                 retry_deadline.record_stray_rows(node, status.stray_rows);
-                obstacle = Some(BackupError::HandOver(node.clone()));
+                error_to_retry = Some(BackupError::HandOver(node.clone()));
             }
             match &first {
                 Some((other, known)) if known.view != status.view => {
-                    obstacle = Some(BackupError::Divided((*other).clone(), node.clone()));
+                    error_to_retry = Some(BackupError::Divided((*other).clone(), node.clone()));
                 }
                 Some(_) => {}
                 None => first = Some((node, status)),
@@ -99,7 +99,7 @@ impl<T: Transport> Backups<T> {
         if view.owners.is_empty() {
             return Err(BackupError::at(node, MailboxError::Moving));
         }
-        obstacle.map_or(Ok(Survey { view, messages, unix_ms }), Err)
+        error_to_retry.map_or(Ok(Survey { view, messages, unix_ms }), Err)
     }
 }
 
@@ -108,10 +108,10 @@ pub(super) fn call<T>(
     node: &str,
     call: impl Future<Output = Result<T, MailboxError>>,
 ) -> impl Future<Output = Result<T, BackupError>> {
-    let late =
+    let timed_out =
         |_late| Err(Failure::new(Outcome::Unknown, Reason::DeadlineExceeded, "no answer in time").into());
     let call = Box::pin(timeout(CALL_MAX, call));
-    async move { call.await.unwrap_or_else(late).map_err(|error| BackupError::at(node, error)) }
+    async move { call.await.unwrap_or_else(timed_out).map_err(|error| BackupError::at(node, error)) }
 }
 
 impl View {
@@ -125,9 +125,11 @@ impl View {
         if self.shared_store != earlier.shared_store {
             return self.owners.first();
         }
-        let mut holders = earlier.members.iter().filter(|(_, then)| then.standing != Standing::Left);
-        let lost = holders
-            .find(|(name, then)| self.members.get(*name).is_none_or(|now| now.has_lost_rows_since(then)));
+        let mut holders =
+            earlier.members.iter().filter(|(_, old_entry)| old_entry.standing != Standing::Left);
+        let lost = holders.find(|(name, old_entry)| {
+            self.members.get(*name).is_none_or(|new_entry| new_entry.has_lost_rows_since(old_entry))
+        });
         lost.map(|(name, _)| name)
     }
 
@@ -140,24 +142,24 @@ impl View {
 
 impl RetryDeadline {
     /// Records progress, which resets the deadline.
-    pub(super) fn renew(&mut self) {
+    pub(super) fn reset(&mut self) {
         *self = Self::default();
     }
 
     fn record_stray_rows(&mut self, node: &str, rows: u64) {
         let fewest = self.stray_rows.entry(node.to_owned()).or_insert(rows);
         if rows < *fewest {
-            (*fewest, self.stalled_at) = (rows, None);
+            (*fewest, self.stalled_since) = (rows, None);
         }
     }
 
     /// Backs off if the error is transient and time remains. Otherwise returns the error.
     async fn wait(&mut self, error: BackupError, limit: Duration) -> Result<(), BackupError> {
         let is_unsupported = matches!(error, BackupError::Unsupported(_));
-        self.unsupported_at = is_unsupported.then(|| self.unsupported_at.unwrap_or_else(Instant::now));
+        self.unsupported_since = is_unsupported.then(|| self.unsupported_since.unwrap_or_else(Instant::now));
         if !is_transient(&error)
-            || self.stalled_at.get_or_insert_with(Instant::now).elapsed() >= limit
-            || self.unsupported_at.is_some_and(|at| at.elapsed() >= LAG_MAX)
+            || self.stalled_since.get_or_insert_with(Instant::now).elapsed() >= limit
+            || self.unsupported_since.is_some_and(|at| at.elapsed() >= LAG_MAX)
         {
             return Err(error);
         }

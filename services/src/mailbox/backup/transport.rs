@@ -37,12 +37,12 @@ pub trait Transport {
 #[derive(Debug)]
 pub struct FromNode {
     node: NodeRef,
-    any: BackupClient,
+    any_instance: BackupClient,
 }
 
 impl FromNode {
     pub(super) fn new(node: NodeRef) -> Self {
-        Self { any: node.client(), node }
+        Self { any_instance: node.client(), node }
     }
 }
 
@@ -50,6 +50,7 @@ impl FromNode {
 
 impl Transport for FromNode {
     async fn instances(&mut self) -> Result<BTreeMap<String, bool>, MailboxError> {
+        // Wait until the directory has been filled.
         self.node.knows_mesh().await;
         let snapshot = self.node.directory().snapshot();
         let names = |service| {
@@ -64,11 +65,11 @@ impl Transport for FromNode {
     }
 
     async fn status(&mut self, node: &str, after: Option<String>) -> Result<Status, MailboxError> {
-        Ok(self.any.at(node).status(node, after).timeout(CALL_MAX).fail_fast().await?)
+        Ok(self.any_instance.at(node).status(node, after).timeout(CALL_MAX).fail_fast().await?)
     }
 
     async fn export(&mut self, node: &str, wanted: Wanted) -> Result<Receiver<String>, MailboxError> {
-        Ok(self.any.at(node).export(node, wanted).timeout(CALL_MAX).fail_fast().await?)
+        Ok(self.any_instance.at(node).export(node, wanted).timeout(CALL_MAX).fail_fast().await?)
     }
 
     async fn import(
@@ -77,6 +78,6 @@ impl Transport for FromNode {
         run: &str,
         records: Receiver<String>,
     ) -> Result<Written, MailboxError> {
-        Ok(self.any.at(node).import(node, run, records).timeout(CALL_MAX).fail_fast().await?)
+        Ok(self.any_instance.at(node).import(node, run, records).timeout(CALL_MAX).fail_fast().await?)
     }
 }

@@ -36,8 +36,8 @@ pub(super) struct Checkpoints {
     instance: Weak<Instance>,
     members: BTreeMap<String, Member>,
     run: String,
-    /// By mailbox: the last record that the store has confirmed.
-    reached: BTreeMap<String, Seq>,
+    /// For each mailbox, the last record that the store has confirmed.
+    last_stored: BTreeMap<String, Seq>,
 }
 
 /// Imports the records of one mailbox in a page.
@@ -60,12 +60,12 @@ impl Instance {
         let restored = records.iter().map(Record::restored).collect::<Result<Vec<_>, _>>()?;
         let members = self.with(|state| state.members.stored.members.clone());
         checkpoints.lock().begin(self, members, run);
-        let (mut restored, mut commits, began) = (restored.into_iter(), Vec::new(), Instant::now());
-        let mut all = Written::default();
+        let (mut restored, mut commits, started_at) = (restored.into_iter(), Vec::new(), Instant::now());
+        let mut total = Written::default();
         for records in records.chunk_by(|one, next| one.position().0 == next.position().0) {
             let mailbox = records[0].position().0;
-            let checkpoint = checkpoints.lock().reached(run, mailbox);
-            let stored = self.enter(mailbox, |state| {
+            let checkpoint = checkpoints.lock().last_stored(run, mailbox);
+            let stored = self.with_mailbox(mailbox, |state| {
                 let mut importer =
                     MailboxImport { mailbox, checkpoint, now: self.now(), written: Written::default() };
                 let stored =
@@ -75,12 +75,12 @@ impl Instance {
             match stored.await {
                 Ok((Written { done, counts, error }, commit)) => {
                     commits.push((commit, records[..done].last()));
-                    (all.done, all.error) = (all.done + done, error);
-                    all.counts += counts;
+                    (total.done, total.error) = (total.done + done, error);
+                    total.counts += counts;
                 }
-                Err(error) => all.error = Some(error),
+                Err(error) => total.error = Some(error),
             }
-            if all.error.is_some() || began.elapsed() >= PAGE_TIME {
+            if total.error.is_some() || started_at.elapsed() >= PAGE_TIME {
                 break;
             }
         }
@@ -90,7 +90,7 @@ impl Instance {
                 checkpoints.lock().advance(run, mailbox, seq);
             }
         }
-        Ok(all)
+        Ok(total)
     }
 }
 
@@ -134,7 +134,7 @@ impl MailboxImport<'_> {
             return Ok(Imported { present: 1, ..Imported::default() });
         }
         if checkpoint >= Some(row.seq)
-            || queues.is_some_and(|queues| queues.remembers(row.seq, entry, now, &state.limits))
+            || queues.is_some_and(|queues| queues.was_recently_accepted(row.seq, entry, now, &state.limits))
         {
             return Ok(Imported { handled: 1, ..Imported::default() });
         }
@@ -147,21 +147,24 @@ impl MailboxImport<'_> {
 }
 
 impl Checkpoints {
+    /// Discards the checkpoints unless the instance, the members and the import are all unchanged.
     fn begin(&mut self, instance: &Arc<Instance>, members: BTreeMap<String, Member>, run: &str) {
         let instance = Arc::downgrade(instance);
         if !self.instance.ptr_eq(&instance) || self.members != members || self.run != run {
-            *self = Self { instance, members, run: run.to_owned(), reached: BTreeMap::new() };
+            *self = Self { instance, members, run: run.to_owned(), last_stored: BTreeMap::new() };
         }
     }
 
-    fn reached(&self, run: &str, mailbox: &str) -> Option<Seq> {
-        self.reached.get(mailbox).copied().filter(|_| self.run == run)
+    fn last_stored(&self, run: &str, mailbox: &str) -> Option<Seq> {
+        self.last_stored.get(mailbox).copied().filter(|_| self.run == run)
     }
 
     fn advance(&mut self, run: &str, mailbox: &str, seq: Seq) {
-        if self.run == run && (self.reached.len() < CHECKPOINTS_MAX || self.reached.contains_key(mailbox)) {
-            let reached = self.reached.entry(mailbox.to_owned()).or_default();
-            *reached = seq.max(*reached);
+        if self.run == run
+            && (self.last_stored.len() < CHECKPOINTS_MAX || self.last_stored.contains_key(mailbox))
+        {
+            let last_stored = self.last_stored.entry(mailbox.to_owned()).or_default();
+            *last_stored = seq.max(*last_stored);
         }
     }
 }

@@ -40,11 +40,11 @@ pub struct Deliveries {
 #[derive(Default)]
 struct PrefetchBuffer {
     deliveries: VecDeque<Delivery>,
-    end: Option<MailboxError>,
+    final_error: Option<MailboxError>,
     waker: Option<Waker>,
 }
 
-/// Closes the deliveries when the reading task exits.
+/// The reading task's handle to the buffer. Dropping it ends the stream of deliveries with an error.
 struct Reader(Arc<Mutex<PrefetchBuffer>>);
 
 impl Deliveries {
@@ -88,7 +88,8 @@ impl Deliveries {
 
     fn poll(&self, cx: &Context<'_>) -> Poll<Result<Delivery, MailboxError>> {
         let mut buffer = self.buffer.lock();
-        if let Some(mut next) = buffer.deliveries.pop_front().map(Ok).or_else(|| buffer.end.clone().map(Err))
+        if let Some(mut next) =
+            buffer.deliveries.pop_front().map(Ok).or_else(|| buffer.final_error.clone().map(Err))
         {
             drop(buffer);
             next.iter_mut().for_each(Delivery::begin_processing);
@@ -103,9 +104,9 @@ impl Reader {
     async fn read(self, leases: Leases, request: Receive, mut stream: LeaseStream) {
         loop {
             while let Ok(Some(delivery)) = stream.next().await {
-                self.change(|buffer| {
-                    // Drop the oldest delivery: the mailbox exceeds the prefetch limit only after leases have
-                    // expired.
+                self.update_buffer(|buffer| {
+                    // The buffer is full only if some leases have expired, since the mailbox respects the
+                    // prefetch limit. Drop the oldest delivery.
                     if buffer.deliveries.len() >= request.prefetch as usize {
                         buffer.deliveries.pop_front();
                     }
@@ -115,14 +116,16 @@ impl Reader {
             drop(stream);
             // Drop the prefetched deliveries: their leases may have expired, and another receiver may have
             // the messages.
-            self.change(|buffer| buffer.deliveries.clear());
+            self.update_buffer(|buffer| buffer.deliveries.clear());
             leases.report_dropped().await;
             let mut backoff = BACKOFF_RANGE[0];
             stream = loop {
                 sleep(backoff).await;
                 match leases.open(&request, None).await {
                     Ok(stream) => break stream,
-                    Err(error) if is_final(&error) => return self.change(|buffer| buffer.end = Some(error)),
+                    Err(error) if is_permanent(&error) => {
+                        return self.update_buffer(|buffer| buffer.final_error = Some(error));
+                    }
                     Err(error) => {
                         tracing::debug!(target: "qmesh::mailbox", mailbox = request.mailbox, %error, "the receiver waits")
                     }
@@ -132,14 +135,14 @@ impl Reader {
         }
     }
 
-    fn change(&self, change: impl FnOnce(&mut PrefetchBuffer)) {
+    fn update_buffer(&self, update: impl FnOnce(&mut PrefetchBuffer)) {
         let mut buffer = self.0.lock();
-        change(&mut buffer);
+        update(&mut buffer);
         buffer.waker.take().into_iter().for_each(Waker::wake);
     }
 }
 
-fn is_final(error: &MailboxError) -> bool {
+fn is_permanent(error: &MailboxError) -> bool {
     match error {
         MailboxError::Failed(failure) => failure.reason() == Reason::Refused,
         other => matches!(other, MailboxError::Refused(_) | MailboxError::Invalid(_)),
@@ -170,6 +173,8 @@ impl fmt::Debug for Deliveries {
 impl Drop for Reader {
     fn drop(&mut self) {
         let stopped = || Failure::new(Outcome::NotSent, Reason::Unavailable, "this node has stopped").into();
-        self.change(|buffer| buffer.end = buffer.end.take().or_else(|| Some(stopped())));
+        self.update_buffer(|buffer| {
+            buffer.final_error = buffer.final_error.take().or_else(|| Some(stopped()))
+        });
     }
 }

@@ -47,6 +47,7 @@ pub struct Delivery {
 #[derive(Clone)]
 pub(super) struct Leases(Arc<Handle>);
 
+/// Wakes the renewal task when dropped, so that the task exits.
 struct Handle(Arc<Shared>);
 
 struct Shared {
@@ -83,7 +84,7 @@ impl Delivery {
     /// [`MailboxError::LeaseLost`] if the lease has expired, or another error if the mailbox is unreachable.
     /// The message may then be redelivered.
     pub async fn ack(self) -> Result<(), MailboxError> {
-        self.end(Ending::Ack).await
+        self.settle(Ending::Ack).await
     }
 
     /// Releases the message for immediate redelivery. This attempt does not count.
@@ -91,7 +92,7 @@ impl Delivery {
     /// # Errors
     /// Same as [`ack`](Self::ack).
     pub async fn release(self) -> Result<(), MailboxError> {
-        self.end(Ending::Release).await
+        self.settle(Ending::Release).await
     }
 
     /// Reports a failed attempt. The message is redelivered with exponential backoff, or becomes a dead
@@ -100,7 +101,7 @@ impl Delivery {
     /// # Errors
     /// Same as [`ack`](Self::ack).
     pub async fn fail(self, why: &str) -> Result<(), MailboxError> {
-        self.end(Ending::fail(why)).await
+        self.settle(Ending::fail(why)).await
     }
 
     /// Rejects a message that can never be handled. It becomes a dead letter immediately.
@@ -108,7 +109,7 @@ impl Delivery {
     /// # Errors
     /// Same as [`ack`](Self::ack).
     pub async fn reject(self, why: &str) -> Result<(), MailboxError> {
-        self.end(Ending::reject(why)).await
+        self.settle(Ending::reject(why)).await
     }
 
     /// Returns the signer, as verified by this node, or `None` if the message is unsigned. A message with an
@@ -136,12 +137,12 @@ impl Delivery {
         self.lease
     }
 
-    /// Passes the lease to another program. This node no longer renews or settles it.
+    /// Passes the lease to an external client. This node no longer renews or settles it.
     pub(in crate::mailbox) fn detach(mut self) {
         self.is_settled = true;
     }
 
-    async fn end(mut self, ending: Ending) -> Result<(), MailboxError> {
+    async fn settle(mut self, ending: Ending) -> Result<(), MailboxError> {
         // If this is cancelled, the lease expires.
         self.mark_settled(&ending);
         let Shared { mailboxes, mailbox, .. } = &*self.leases.0.0;
@@ -158,7 +159,7 @@ impl Delivery {
         }
     }
 
-    /// Settles the lease in the background task.
+    /// Queues a settlement, which the renewal task sends to the mailbox.
     pub(in crate::mailbox) fn settle_later(&mut self, ending: Ending) {
         self.mark_settled(&ending);
         let shared = &self.leases.0.0;
@@ -207,13 +208,14 @@ impl Leases {
 }
 
 impl Shared {
+    /// The renewal task: reports dropped deliveries, and renews the held leases every `period`.
     async fn run(self: Arc<Self>, handle: Weak<Handle>, period: Duration) {
         let mut renew_at = Instant::now() + period;
         loop {
-            let _either_way = timeout_at(renew_at, self.changed.notified()).await;
-            let is_last = handle.strong_count() == 0;
+            let _notified_or_due = timeout_at(renew_at, self.changed.notified()).await;
+            let is_unused = handle.strong_count() == 0;
             self.report_dropped().await;
-            if is_last {
+            if is_unused {
                 return;
             }
             if Instant::now() >= renew_at {
@@ -234,7 +236,7 @@ impl Shared {
             let kept: Vec<_> = if aborted.is_empty() { Vec::new() } else { kept.collect() };
             (dropped, aborted, kept)
         };
-        // Close these first, or the receiver would get the released messages again.
+        // Close the aborted receivers first, or the mailbox would redeliver the released messages to them.
         for receiver in aborted {
             let close =
                 |client: MailboxClient| client.close(&self.mailbox, receiver, kept.clone()).fail_fast();

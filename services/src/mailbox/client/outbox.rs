@@ -31,16 +31,17 @@ pub(super) struct Outbox {
     pub(super) node: String,
     pub(super) client: MailboxClient,
     state: Mutex<State>,
-    /// Wakes the task.
-    arrived: Notify,
+    /// Wakes the batching task when a send is queued.
+    queued: Notify,
 }
 
 #[derive(Default)]
 struct State {
-    has_own_call: bool,
-    /// The runtime that started the task. Sends from another runtime cannot rely on it to keep running.
-    task: Option<runtime::Id>,
-    /// The number of calls that the task has in flight.
+    has_unbatched_call: bool,
+    /// The runtime on which the batching task runs, if it is running. Sends from another runtime cannot rely
+    /// on that runtime to stay alive.
+    task_runtime: Option<runtime::Id>,
+    /// The number of calls that the batching task has in flight.
     calls: usize,
     waiting: VecDeque<QueuedSend>,
 }
@@ -52,13 +53,14 @@ struct QueuedSend {
 
 /// How a message is sent.
 pub(super) enum Dispatch {
-    /// In its own call. Further sends are batched until the guard is dropped.
-    Alone(Message, Option<OwnCall>),
+    /// The caller sends the message in a call of its own. Further sends are batched until the guard is
+    /// dropped.
+    Unbatched(Message, Option<UnbatchedGuard>),
     Batched(BatchedCall),
 }
 
-/// Marks that a send makes its own call.
-pub(super) struct OwnCall(Arc<Outbox>);
+/// A guard that exists while an unbatched send is in flight.
+pub(super) struct UnbatchedGuard(Arc<Outbox>);
 
 /// A message in a batched call.
 pub(super) struct BatchedCall(oneshot::Receiver<BatchResult>);
@@ -71,34 +73,34 @@ pub(super) enum BatchResult {
 }
 
 /// The batching task. If the node stops first, dropping this value notifies the waiting sends.
-struct Task(Option<Arc<Outbox>>);
+struct BatchingTask(Option<Arc<Outbox>>);
 
 impl Outbox {
     pub(super) fn new(node: &str, client: MailboxClient) -> Self {
-        Self { node: node.to_owned(), client, state: Mutex::default(), arrived: Notify::new() }
+        Self { node: node.to_owned(), client, state: Mutex::default(), queued: Notify::new() }
     }
 
     /// Queues a message for a batched call, or returns it to be sent alone.
-    pub(super) fn offer(self: Arc<Self>, message: Message, own: &NodeRef) -> Dispatch {
+    pub(super) fn offer(self: Arc<Self>, message: Message, own_node: &NodeRef) -> Dispatch {
         if message.bytes() > CALL_BYTES || Context::is_in_handler() {
-            return Dispatch::Alone(message, None);
+            return Dispatch::Unbatched(message, None);
         }
         let (runtime, mut state) = (Handle::current().id(), self.state.lock());
-        if state.task.is_some_and(|other| other != runtime || state.calls >= SHARED_CALLS_MAX) {
-            return Dispatch::Alone(message, None);
+        if state.task_runtime.is_some_and(|other| other != runtime || state.calls >= SHARED_CALLS_MAX) {
+            return Dispatch::Unbatched(message, None);
         }
-        if state.task.is_none() && !std::mem::replace(&mut state.has_own_call, true) {
+        if state.task_runtime.is_none() && !std::mem::replace(&mut state.has_unbatched_call, true) {
             drop(state);
-            return Dispatch::Alone(message, Some(OwnCall(self)));
+            return Dispatch::Unbatched(message, Some(UnbatchedGuard(self)));
         }
         let (done, outcome) = oneshot::channel();
         state.waiting.push_back(QueuedSend { message, done });
-        let (is_first, has_task) = (state.waiting.len() == 1, state.task.replace(runtime).is_some());
+        let (is_first, has_task) = (state.waiting.len() == 1, state.task_runtime.replace(runtime).is_some());
         drop(state);
         if !has_task {
-            drop(own.spawn(Task(Some(self)).run()));
+            drop(own_node.spawn(BatchingTask(Some(self)).run()));
         } else if is_first {
-            self.arrived.notify_one();
+            self.queued.notify_one();
         }
         Dispatch::Batched(BatchedCall(outcome))
     }
@@ -130,7 +132,7 @@ impl Outbox {
 }
 
 impl State {
-    /// The messages of the next call.
+    /// Removes and returns the queued sends that fit in the next call.
     fn take_batch(&mut self) -> Option<Vec<QueuedSend>> {
         let mut bytes = 0;
         let fits = |waiting: &&QueuedSend| {
@@ -142,7 +144,7 @@ impl State {
     }
 }
 
-impl Task {
+impl BatchingTask {
     async fn run(mut self) {
         let Some(outbox) = self.0.clone() else { return };
         let mut calls = FuturesUnordered::new();
@@ -153,14 +155,14 @@ impl Task {
                 calls.extend(std::iter::from_fn(|| state.take_batch()).map(|batch| outbox.call(batch)));
                 state.calls = calls.len();
                 if calls.is_empty() {
-                    (state.task, self.0) = (None, None);
+                    (state.task_runtime, self.0) = (None, None);
                     return;
                 }
             }
             tokio::select! {
                 biased;
                 _answered = calls.next() => {}
-                () = outbox.arrived.notified() => {}
+                () = outbox.queued.notified() => {}
             }
         }
     }
@@ -174,19 +176,19 @@ impl BatchedCall {
     }
 }
 
-// === impl OwnCall, Task ===
+// === impl UnbatchedGuard, BatchingTask ===
 
-impl Drop for OwnCall {
+impl Drop for UnbatchedGuard {
     fn drop(&mut self) {
-        self.0.state.lock().has_own_call = false;
+        self.0.state.lock().has_unbatched_call = false;
     }
 }
 
-impl Drop for Task {
+impl Drop for BatchingTask {
     fn drop(&mut self) {
         if let Some(outbox) = &self.0 {
             let mut state = outbox.state.lock();
-            (state.task, state.calls) = (None, 0);
+            (state.task_runtime, state.calls) = (None, 0);
             state.waiting.clear();
         }
     }

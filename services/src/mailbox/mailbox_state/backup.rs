@@ -28,8 +28,14 @@ impl MailboxState {
         self.side_of(seq).map(|side| &self.queue(side).items[seq].entry)
     }
 
-    /// Whether the mailbox remembers that it has accepted this message.
-    pub(in crate::mailbox) fn remembers(&self, seq: Seq, entry: &Entry, now: u64, limits: &Limits) -> bool {
+    /// Whether this message's row or id is still within the deduplication window.
+    pub(in crate::mailbox) fn was_recently_accepted(
+        &self,
+        seq: Seq,
+        entry: &Entry,
+        now: u64,
+        limits: &Limits,
+    ) -> bool {
         self.recent.has_row(seq) || self.recent.has_id(self.recent.id_of(entry, limits), now)
     }
 

@@ -32,12 +32,13 @@ impl MailboxState {
     }
 
     fn add_entry(&mut self, seq: Seq, mut entry: Entry, ctx: &mut StepContext<'_>) {
-        // If the node stopped during an attempt, deliver the message alone: it may have caused the crash.
+        // If the node stopped during an attempt, deliver the message exclusively: it may have caused the
+        // crash.
         entry.alone |= entry.attempts > 0 && entry.due == 0;
         let is_remembered =
             self.recent.insert(seq, self.recent.id_of(&entry, ctx.limits), ctx.now, ctx.limits);
         match entry.fate {
-            MessageState::Done if is_remembered => self.done += 1,
+            MessageState::Done if is_remembered => self.tombstones += 1,
             MessageState::Done => self.write(seq, Change::Delete, ctx),
             MessageState::Live | MessageState::Stuck(_) => self.add_live(seq, entry, ctx),
             MessageState::Dead(_) => self.add_dead(seq, entry, ctx),
@@ -68,7 +69,7 @@ impl MailboxState {
         };
         if let Some(side) = self.side_of(seq) {
             if entry.fate == MessageState::Done {
-                self.finish(side, seq, ctx);
+                self.delete_message(side, seq, ctx);
             }
             return;
         }
@@ -102,17 +103,18 @@ impl MailboxState {
         rows.extend(self.first(side, SETTINGS, MOVED_ROWS, MOVED_BYTES));
         // Add deduplication-only rows once few messages remain. With many messages, the scan would be slow.
         if self.live.items.len() + self.dead.items.len() <= MOVED_ROWS {
-            let done = self.recent.rows().filter(|seq| self.side_of(*seq).is_none());
-            rows.extend(done.take(MOVED_ROWS.saturating_sub(rows.len())));
+            let tombstones = self.recent.rows().filter(|seq| self.side_of(*seq).is_none());
+            rows.extend(tombstones.take(MOVED_ROWS.saturating_sub(rows.len())));
         }
         rows
     }
 
-    /// Deletes rows that another instance has stored. The settings guard the other rows, so they go last.
-    pub(in crate::mailbox) fn moved(&mut self, rows: &[Seq], ctx: &mut StepContext<'_>) {
-        let others = rows.strip_prefix(&[SETTINGS]);
-        self.delete_rows(others.unwrap_or(rows), ctx);
-        if others.is_some() && self.rows() == 1 && self.settings != Settings::default() {
+    /// Deletes rows that another instance has stored. The settings restrict access to the other rows, so they
+    /// are deleted last.
+    pub(in crate::mailbox) fn delete_moved_rows(&mut self, rows: &[Seq], ctx: &mut StepContext<'_>) {
+        let message_rows = rows.strip_prefix(&[SETTINGS]);
+        self.delete_rows(message_rows.unwrap_or(rows), ctx);
+        if message_rows.is_some() && self.rows() == 1 && self.settings != Settings::default() {
             (self.settings, self.origin) = Default::default();
             self.write(SETTINGS, Change::Delete, ctx);
         }
@@ -123,7 +125,7 @@ impl MailboxState {
         for seq in rows.iter().copied() {
             match self.side_of(seq) {
                 Some(side) => drop(self.remove(side, seq)),
-                None => self.done -= usize::from(self.recent.has_row(seq)),
+                None => self.tombstones -= usize::from(self.recent.has_row(seq)),
             }
             self.recent.remove(seq);
             self.write(seq, Change::Delete, ctx);

@@ -18,7 +18,7 @@ pub(super) struct Queue {
     /// The messages that may be delivered now, at most one per key.
     ready: Sorted<Seq>,
     keys: BTreeMap<Arc<str>, KeyQueue>,
-    /// When the phase of a message ends.
+    /// The time at which each message's current phase ends.
     timers: Sorted<(u64, Seq)>,
     backing_off: Sorted<Seq>,
     /// How many messages wait for the end of their delay.
@@ -62,26 +62,26 @@ pub(super) struct Usage {
 #[derive(Debug, Default)]
 struct KeyQueue {
     waiting: BTreeSet<Seq>,
-    /// How many are leased or backing off.
-    busy: usize,
+    /// The number of these messages that are leased or backing off.
+    in_progress: usize,
 }
 
 impl Queue {
-    /// Adds a message. It is parked until it [enters](Self::enter) another phase.
+    /// Adds a message. It is parked until [`set_phase`](Self::set_phase) is called.
     pub(super) fn insert(&mut self, seq: Seq, entry: Entry) {
         self.usage.add(entry.bytes);
         self.items.insert(seq, Item { entry, phase: Phase::Parked, timer: None });
     }
 
     pub(super) fn remove(&mut self, seq: Seq) -> Option<Entry> {
-        self.enter(seq, Phase::Parked, None);
+        self.set_phase(seq, Phase::Parked, None);
         let entry = self.items.remove(seq)?.entry;
         self.usage.remove(entry.bytes);
         Some(entry)
     }
 
     /// Puts a message into a phase, which ends at `timer`.
-    pub(super) fn enter(&mut self, seq: Seq, phase: Phase, timer: Option<u64>) {
+    pub(super) fn set_phase(&mut self, seq: Seq, phase: Phase, timer: Option<u64>) {
         let Some(item) = self.items.get_mut(seq) else { return };
         let is_delayed = |phase, timer: Option<u64>| u64::from(phase == Phase::Parked && timer.is_some());
         self.delayed = self.delayed + is_delayed(phase, timer) - is_delayed(item.phase, item.timer);
@@ -112,11 +112,12 @@ impl Queue {
         }
         key_queue.waiting.remove(&seq);
         key_queue.waiting.extend((phase == Phase::Waiting).then_some(seq));
-        key_queue.busy = key_queue.busy + usize::from(phase.is_busy()) - usize::from(before.is_busy());
+        key_queue.in_progress = key_queue.in_progress + usize::from(phase.is_in_progress())
+            - usize::from(before.is_in_progress());
         if let Some(next) = key_queue.next() {
             self.ready.insert(next, ());
         }
-        if key_queue.busy == 0 && key_queue.waiting.is_empty() {
+        if key_queue.in_progress == 0 && key_queue.waiting.is_empty() {
             self.keys.remove(key);
         }
     }
@@ -140,14 +141,14 @@ impl Queue {
 }
 
 impl Phase {
-    const fn is_busy(self) -> bool {
+    const fn is_in_progress(self) -> bool {
         matches!(self, Self::BackingOff | Self::Leased(_))
     }
 }
 
 impl KeyQueue {
     fn next(&self) -> Option<Seq> {
-        self.waiting.first().copied().filter(|_| self.busy == 0)
+        self.waiting.first().copied().filter(|_| self.in_progress == 0)
     }
 }
 

@@ -13,7 +13,7 @@ use crate::mailbox::{
 
 /// A receiver gets no further message while it holds this many bytes.
 const HELD_BYTES_MAX: u64 = 64 << 20;
-/// How many bytes a receiver gets from one read of the store.
+/// Maximum bytes that a receiver gets from one read of the store.
 const ROUND_BYTES: u64 = 8 << 20;
 
 /// A receiver: one call of `receive` or `fetch`.
@@ -23,9 +23,9 @@ pub(super) struct ReceiverState {
     /// Whether it accepts more messages.
     pub(super) is_open: bool,
     pub(super) leased: BTreeSet<Seq>,
-    /// Whether it has held several messages since it last held none.
-    has_several: bool,
-    /// Whether it holds a message that is delivered alone.
+    /// Whether the receiver has held more than one message at a time since it was last idle.
+    has_held_several: bool,
+    /// Whether the receiver holds a message that must be delivered exclusively. See `Entry::alone`.
     is_exclusive: bool,
 }
 
@@ -49,7 +49,7 @@ impl MailboxState {
                     usage: Usage::default(),
                     is_open: true,
                     leased: BTreeSet::new(),
-                    has_several: false,
+                    has_held_several: false,
                     is_exclusive: false,
                 },
             );
@@ -70,7 +70,7 @@ impl MailboxState {
     }
 
     /// Releases all leases of a receiver except those in `kept`.
-    pub(in crate::mailbox) fn release_others(
+    pub(in crate::mailbox) fn release_all_except(
         &mut self,
         receiver: u64,
         kept: &[Lease],
@@ -90,43 +90,45 @@ impl MailboxState {
     /// Closes all receivers, and releases their leases.
     pub(in crate::mailbox) fn release_all(&mut self, ctx: &mut StepContext<'_>) {
         for receiver in self.receivers.keys().copied().collect::<Vec<_>>() {
-            self.release_others(receiver, &[], ctx);
+            self.release_all_except(receiver, &[], ctx);
             self.close(receiver);
         }
     }
 
-    /// Leases up to `most` messages and counts an attempt for each. Returns `None` if the receiver is closed.
+    /// Leases up to `max_count` messages and counts an attempt for each. Returns `None` if the receiver is
+    /// closed.
     pub(in crate::mailbox) fn lease(
         &mut self,
         params: ReceiveParams,
-        most: usize,
+        max_count: usize,
         ctx: &mut StepContext<'_>,
     ) -> Option<Vec<Lease>> {
         let ReceiveParams { receiver, side, prefetch, lease_ms } = params;
         self.run_timers(ctx);
-        let (mut leases, mut round_bytes) = (Vec::new(), 0);
+        let (mut leases, mut read_bytes) = (Vec::new(), 0);
         loop {
             let next = self.queue(side).first_ready().map(|seq| {
                 (seq, self.queue(side).items[seq].entry.bytes, self.queue(side).items[seq].entry.alone)
             });
             let receiving = self.receivers.get_mut(&receiver).filter(|receiving| receiving.is_open)?;
-            let has_room = receiving.usage.fits(0, prefetch.into(), HELD_BYTES_MAX)
-                && round_bytes < ROUND_BYTES
-                && leases.len() < most;
+            let has_capacity = receiving.usage.fits(0, prefetch.into(), HELD_BYTES_MAX)
+                && read_bytes < ROUND_BYTES
+                && leases.len() < max_count;
             let is_idle = receiving.leased.is_empty();
-            let fits =
-                |(_, _, alone): &(_, _, bool)| has_room && (is_idle || !(*alone || receiving.is_exclusive));
-            let Some((seq, bytes, alone)) = next.filter(fits) else { return Some(leases) };
-            (receiving.has_several, receiving.is_exclusive) = (!is_idle, alone);
+            let fits = |(_, _, needs_exclusive): &(_, _, bool)| {
+                has_capacity && (is_idle || !(*needs_exclusive || receiving.is_exclusive))
+            };
+            let Some((seq, bytes, needs_exclusive)) = next.filter(fits) else { return Some(leases) };
+            (receiving.has_held_several, receiving.is_exclusive) = (!is_idle, needs_exclusive);
             receiving.usage.add(bytes);
             receiving.leased.insert(seq);
             let holder = Holder { receiver, token: rand::random(), lease_ms };
-            self.queue_mut(side).enter(seq, Phase::Leased(holder), Some(ctx.now + lease_ms));
+            self.queue_mut(side).set_phase(seq, Phase::Leased(holder), Some(ctx.now + lease_ms));
             self.change(side, seq, ctx, |entry| {
                 (entry.attempts, entry.due) = (entry.attempts.saturating_add(1), 0)
             });
             leases.push(Lease { seq, token: holder.token });
-            round_bytes += bytes;
+            read_bytes += bytes;
             ctx.counts.delivered += 1;
         }
     }
@@ -141,7 +143,7 @@ impl MailboxState {
         }
         match (&settlement.ending, side) {
             (Ending::Ack, _) => {
-                self.finish(side, seq, ctx);
+                self.delete_message(side, seq, ctx);
                 self.dead_letter_stuck(ctx);
                 self.acked.total += 1;
                 ctx.counts.acked += 1;
@@ -153,7 +155,7 @@ impl MailboxState {
             }
             (Ending::Reject(why), Side::Live) => self.dead_letter(seq, DeadReason::Rejected, why, ctx),
             (Ending::Renew, _) => {
-                self.queue_mut(side).enter(seq, Phase::Leased(holder), Some(ctx.now + holder.lease_ms))
+                self.queue_mut(side).set_phase(seq, Phase::Leased(holder), Some(ctx.now + holder.lease_ms))
             }
         }
         true
@@ -170,10 +172,11 @@ impl MailboxState {
     }
 
     /// Handles an expired lease. Any of the receiver's messages may have crashed it, so each is redelivered
-    /// alone. Only an attempt in which a message was alone can be its last.
-    pub(super) fn lose_lease(&mut self, side: Side, seq: Seq, holder: Holder, ctx: &mut StepContext<'_>) {
+    /// exclusively. A message is dead-lettered only after an attempt in which the receiver held no other
+    /// message.
+    pub(super) fn expire_lease(&mut self, side: Side, seq: Seq, holder: Holder, ctx: &mut StepContext<'_>) {
         let is_one_of_several =
-            self.receivers.get(&holder.receiver).is_some_and(|receiving| receiving.has_several);
+            self.receivers.get(&holder.receiver).is_some_and(|receiving| receiving.has_held_several);
         if is_one_of_several
             && side == Side::Live
             && self.live.items[seq].entry.attempts >= ctx.limits.attempts
@@ -199,8 +202,8 @@ impl MailboxState {
         self.schedule(side, seq, ctx);
     }
 
-    /// Returns the credit to the receiver that holds the message, if any. The caller moves the message to its
-    /// next phase.
+    /// Frees the message's prefetch slot at the receiver that holds it, if any. The caller moves the message
+    /// to its next phase.
     pub(super) fn unlease(&mut self, side: Side, seq: Seq) {
         let Some(item) = self.queue(side).items.get(seq) else { return };
         let (Phase::Leased(Holder { receiver, .. }), bytes) = (item.phase, item.entry.bytes) else { return };

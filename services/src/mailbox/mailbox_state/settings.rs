@@ -22,9 +22,9 @@ struct SettingsRow {
 /// Where the settings of a mailbox come from.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::mailbox) struct Origin {
-    /// When they were set. 0 if they come from a backup, or from an earlier version.
+    /// When the settings were set. 0 if they come from a backup, or from an earlier version.
     set_at: u64,
-    /// Whether they stand in for damaged ones.
+    /// Whether the settings are a placeholder for damaged settings.
     pub(in crate::mailbox) is_lost: bool,
 }
 
@@ -48,16 +48,16 @@ impl MailboxState {
     /// them.
     pub(super) fn merge_settings(&mut self, row: &Row, ctx: &mut StepContext<'_>) -> bool {
         let (settings, origin, _) = self.read_settings(row, ctx);
-        let has_own = self.settings != Settings::default();
-        if has_own && settings != self.settings {
+        let has_local = self.settings != Settings::default();
+        if has_local && settings != self.settings {
             let mailbox = &*self.name;
             tracing::warn!(target: "qmesh::mailbox", mailbox, "two instances have different settings; the newer settings apply");
         }
-        let is_taken = !has_own || origin.set_at > self.origin.set_at;
-        if is_taken {
+        let is_adopted = !has_local || origin.set_at > self.origin.set_at;
+        if is_adopted {
             self.store_settings(settings, origin, ctx);
         }
-        is_taken
+        is_adopted
     }
 
     /// Drops the placeholder for damaged settings, so that an import can restore them.

@@ -37,8 +37,8 @@ struct Handler {
 
 /// The `mailbox.Messages` service that runs alongside an instance.
 pub(in crate::mailbox) fn server(gateways: Gateways) -> Server<MessagesContract, impl Messages> {
-    let make = move || Handler { gateways: gateways.clone(), mailboxes: OnceLock::new() };
-    MessagesServer::new(make).version(env!("CARGO_PKG_VERSION")).queue(QUEUE)
+    let new_handler = move || Handler { gateways: gateways.clone(), mailboxes: OnceLock::new() };
+    MessagesServer::new(new_handler).version(env!("CARGO_PKG_VERSION")).queue(QUEUE)
 }
 
 impl Handler {
@@ -51,9 +51,9 @@ impl Handler {
 
     async fn settle(&self, cx: &Context, lease: &str, ending: Ending) -> Result<(), MessagesError> {
         let client = self.client(cx, "settle")?;
-        let wrong =
+        let invalid =
             || MailboxError::Invalid("invalid lease: pass the `lease` of a fetched message".to_owned());
-        let (mailbox, lease) = lease_text::read(lease).ok_or_else(wrong)?;
+        let (mailbox, lease) = lease_text::read(lease).ok_or_else(invalid)?;
         Ok(Box::pin(client.settle(&mailbox, lease, ending)).await?)
     }
 }
@@ -72,8 +72,8 @@ impl Messages for Handler {
         headers: Option<BTreeMap<String, String>>,
     ) -> Result<Sent, MessagesError> {
         let client = self.client(cx, "send")?;
-        let wrong = || MailboxError::Invalid("the payload is not base64 with padding".to_owned());
-        let message = Message::to(mailbox, payload.into_bytes().ok_or_else(wrong)?);
+        let invalid = || MailboxError::Invalid("the payload is not base64 with padding".to_owned());
+        let message = Message::to(mailbox, payload.into_bytes().ok_or_else(invalid)?);
         let (message, headers) = (id.into_iter().fold(message, Message::id), headers.unwrap_or_default());
         let message = Message { ttl_ms, delay_ms, key, content_type, headers, ..message };
         let receipt = Box::pin(client.send(message)).await?;
@@ -92,15 +92,16 @@ impl Messages for Handler {
         if !(1..=FETCHED_MAX).contains(&max) {
             return Err(MailboxError::Invalid(format!("`max` is 1 to {FETCHED_MAX} messages")).into());
         }
-        let time = |ms: u32| Duration::from_millis(ms.into());
+        let from_ms = |ms: u32| Duration::from_millis(ms.into());
         let request =
-            lease_ms.map(time).into_iter().fold(Receive::of(&mailbox).prefetch(max), Receive::lease);
+            lease_ms.map(from_ms).into_iter().fold(Receive::of(&mailbox).prefetch(max), Receive::lease);
         let remaining_time = cx.remaining().map_or(Duration::MAX, |remaining_time| {
             remaining_time.saturating_sub((remaining_time / 4).min(REPLY_MARGIN))
         });
+        let wait = from_ms(wait_ms.unwrap_or(0)).min(remaining_time);
         let batch = tokio::select! {
             biased;
-            batch = Box::pin(client.lease(request, time(wait_ms.unwrap_or(0)).min(remaining_time))) => batch?,
+            batch = Box::pin(client.lease(request, wait)) => batch?,
             () = cx.draining() => Vec::new(),
         };
         Ok(build_reply(cx, &mailbox, batch))
@@ -131,7 +132,7 @@ impl Messages for Handler {
 fn build_reply(cx: &Context, mailbox: &str, batch: Vec<Delivery>) -> Vec<Fetched> {
     let (node, mut reply, mut reply_bytes) = (cx.node_ref(), Vec::new(), 0);
     for mut delivery in batch {
-        let mut fetched = fetched(mailbox, &delivery);
+        let mut fetched = to_fetched(mailbox, &delivery);
         let bytes = serde_json::to_vec(&fetched).map_or(usize::MAX, |json| json.len());
         if bytes > FETCHED_BYTES_MAX {
             delivery.settle_later(Ending::fail(
@@ -156,7 +157,7 @@ fn traceparent(parent: &TraceParent) -> Option<String> {
     parent.headers().next().map(|(_, value)| value)
 }
 
-fn fetched(mailbox: &str, delivery: &Delivery) -> Fetched {
+fn to_fetched(mailbox: &str, delivery: &Delivery) -> Fetched {
     Fetched {
         lease: lease_text::write(mailbox, delivery.lease()),
         id: delivery.id.clone(),

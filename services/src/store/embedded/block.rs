@@ -17,16 +17,16 @@ pub(super) const COMMIT_BYTES: usize = 8;
 /// and body.
 pub(super) const HEAD_BYTES: usize = 28;
 /// The size of a row's head before format 4, which had no checksums.
-const EARLIER_HEAD_BYTES: usize = 20;
+const LEGACY_HEAD_BYTES: usize = 20;
 
 /// A row in a block.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct PackedRow<'a> {
     pub(super) seq: Seq,
     pub(super) entry: &'a [u8],
-    /// Whether the body begins with pieces in the table of bodies.
+    /// Whether the start of the body is stored as pieces in the `bodies` table.
     pub(super) has_pieces: bool,
-    /// The rest of the body.
+    /// The rest of the body, stored inline.
     pub(super) tail: &'a [u8],
     pub(super) entry_sum: u32,
     /// The checksum of the whole body.
@@ -73,8 +73,8 @@ pub(super) fn rows(block: &[u8]) -> io::Result<Vec<PackedRow<'_>>> {
 }
 
 /// The rows of a block of format 2 or 3. They have no checksums.
-pub(super) fn earlier_rows(block: &[u8]) -> io::Result<Vec<PackedRow<'_>>> {
-    unpack(block, EARLIER_HEAD_BYTES)
+pub(super) fn legacy_rows(block: &[u8]) -> io::Result<Vec<PackedRow<'_>>> {
+    unpack(block, LEGACY_HEAD_BYTES)
 }
 
 fn unpack(mut bytes: &[u8], head_bytes: usize) -> io::Result<Vec<PackedRow<'_>>> {
@@ -92,22 +92,22 @@ fn unpack(mut bytes: &[u8], head_bytes: usize) -> io::Result<Vec<PackedRow<'_>>>
 /// If writing and reading disagree.
 #[cfg(any(test, feature = "__fuzzing"))]
 pub fn services_block(bytes: &[u8]) {
-    let written = |rows: &[PackedRow<'_>]| {
+    let encode_block = |rows: &[PackedRow<'_>]| {
         let mut block = vec![0; COMMIT_BYTES];
         rows.iter().for_each(|row| row.put(&mut block));
         assert_eq!(block.len() - COMMIT_BYTES, rows.iter().map(PackedRow::bytes).sum::<usize>());
         block
     };
     if let Ok(rows) = rows(bytes) {
-        assert_eq!(&written(&rows)[COMMIT_BYTES..], bytes.get(COMMIT_BYTES..).unwrap_or_default());
+        assert_eq!(&encode_block(&rows)[COMMIT_BYTES..], bytes.get(COMMIT_BYTES..).unwrap_or_default());
     }
-    if let Ok(earlier) = earlier_rows(bytes) {
-        assert_eq!(rows(&written(&earlier)).ok(), Some(earlier));
+    if let Ok(earlier) = legacy_rows(bytes) {
+        assert_eq!(rows(&encode_block(&earlier)).ok(), Some(earlier));
     }
     let (seq, (entry, tail)) = (Seq { at: 1, origin: 2 }, bytes.split_at(bytes.len() / 3));
     let both =
         [true, false].map(|has_pieces| PackedRow { seq, entry, has_pieces, tail, entry_sum: 3, body_sum: 4 });
-    let block = written(&both);
+    let block = encode_block(&both);
     assert_eq!(rows(&block).ok(), Some(both.to_vec()));
     assert!(rows(&block[..block.len() - 1]).is_err());
 }

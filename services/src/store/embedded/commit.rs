@@ -5,7 +5,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 use redb::{ReadableTable as _, Table, TableHandle as _, WriteTransaction};
 
 use super::{
-    block::{PackedRow, earlier_rows, rows},
+    block::{PackedRow, legacy_rows, rows},
     checksum::Seed,
     file::PAGE_BYTES,
     memtable::LatestChange,
@@ -18,7 +18,7 @@ const PAGE_OVERHEAD: usize = 192;
 /// A block of this size fills a page.
 const BLOCK_BYTES: usize = (32 << 10) - PAGE_OVERHEAD;
 
-/// The numbers that each commit stores beside the rows.
+/// The metadata that each commit stores in the `meta` table.
 #[derive(Default)]
 pub(super) struct Totals {
     /// The number of the latest commit.
@@ -27,11 +27,11 @@ pub(super) struct Totals {
     pub(super) digest: u64,
     /// The bytes of all blocks and bodies.
     pub(super) bytes: u64,
-    /// The bytes of the blocks alone.
+    /// The bytes of the blocks, excluding body pieces.
     pub(super) block_bytes: u64,
 }
 
-/// The tables within a transaction.
+/// Writes rows to the tables within one transaction.
 pub(super) struct Writer<'t> {
     blocks: Table<'t, BlockKey, &'static [u8]>,
     bodies: Table<'t, PieceKey, &'static [u8]>,
@@ -115,7 +115,8 @@ impl<'t> Writer<'t> {
         Ok(())
     }
 
-    /// Removes the block that a row belongs to. It is empty if the row comes after all blocks.
+    /// Removes and returns the block that a row belongs to. Returns an empty block if the row comes after all
+    /// blocks.
     fn take_block(&mut self, seq: Seq) -> Result<Vec<u8>, redb::Error> {
         let found = self.blocks.range(blocks_from(&self.mailbox, seq))?.next().transpose()?;
         let found = found.map(|(key, block)| (key.value().1, key.value().2, block.value().to_vec()));
@@ -199,7 +200,7 @@ impl<'t> Writer<'t> {
             });
             let Some((mailbox, at, origin, block)) = next else { break };
             self.blocks.remove((&*mailbox, at, origin))?;
-            earlier_rows(&block)?.into_iter().try_for_each(|row| self.upgrade_row(&mailbox, row))?;
+            legacy_rows(&block)?.into_iter().try_for_each(|row| self.upgrade_row(&mailbox, row))?;
             taken = Some((mailbox, at, origin));
         }
         if transaction.list_tables()?.any(|table| table.name() == ENTRIES.name()) {

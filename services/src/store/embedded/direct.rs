@@ -28,13 +28,14 @@ const RUN_BYTES_MIN: usize = 32 << 10;
 /// Maximum buffers that the OS accepts in one vectored write.
 const PIECES_MAX: usize = 1024;
 
-/// The buffered pages.
+/// Buffers page writes, and writes them with direct I/O.
 #[derive(Debug)]
 pub(super) struct Direct {
     /// `None` once the file system has rejected a direct write.
     direct: Option<File>,
+    /// The same file, opened normally: writes go through the page cache.
     cached: File,
-    /// Never grows beyond its capacity, so its pages stay aligned.
+    /// The buffered pages. The vector never reallocates, so they stay aligned.
     buffer: Vec<u8>,
     /// Maps file offsets to ranges of the buffer.
     pieces: BTreeMap<u64, Range<usize>>,
@@ -51,13 +52,15 @@ impl Direct {
         Some(this)
     }
 
-    /// Where the first page of the buffer begins.
+    /// The index of the first page-aligned byte in the buffer.
     fn start(&self) -> usize {
         self.buffer.as_ptr().addr().wrapping_neg() % PAGE_BYTES
     }
 
     pub(super) fn write(&mut self, offset: u64, data: &[u8]) -> io::Result<()> {
-        if self.has_any(offset, data.len()) || self.buffer.len() + data.len() > self.buffer.capacity() {
+        if self.overlaps_buffered(offset, data.len())
+            || self.buffer.len() + data.len() > self.buffer.capacity()
+        {
             self.flush()?;
         }
         let is_aligned = offset.is_multiple_of(PAGE_BYTES as u64) && data.len().is_multiple_of(PAGE_BYTES);
@@ -70,7 +73,7 @@ impl Direct {
     }
 
     /// Whether any byte in this range of the file is still buffered.
-    pub(super) fn has_any(&self, offset: u64, length: usize) -> bool {
+    pub(super) fn overlaps_buffered(&self, offset: u64, length: usize) -> bool {
         let before_end = self.pieces.range(..offset + length as u64).next_back();
         before_end.is_some_and(|(start, piece)| start + piece.len() as u64 > offset)
     }

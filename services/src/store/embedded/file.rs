@@ -23,7 +23,7 @@ pub(super) const PAGE_BYTES: usize = 4096;
 /// The byte range of the journal. redb's pages follow it.
 pub(super) const JOURNAL: Range<u64> = PAGE_BYTES as u64..4 << 20;
 
-/// The bytes of the whole file.
+/// Byte-level access to the whole file.
 #[derive(Clone, Debug)]
 pub(in crate::store) struct Disk {
     bytes: Arc<dyn StorageBackend>,
@@ -60,7 +60,7 @@ impl Disk {
 
     pub(super) fn set_len(&self, length: u64) -> Result<(), BackendError> {
         self.flush(0, usize::MAX)?;
-        self.change(|| self.bytes.set_len(length))
+        self.run_write(|| self.bytes.set_len(length))
     }
 
     /// Reads a byte range of the file, padded with zeros past its end.
@@ -81,21 +81,23 @@ impl Disk {
     pub(super) fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         #[cfg(target_os = "linux")]
         if let Some(direct) = &self.direct {
-            return self.change(|| Ok(direct.lock().write(offset, data)?));
+            return self.run_write(|| Ok(direct.lock().write(offset, data)?));
         }
-        self.change(|| self.bytes.write(offset, data))
+        self.run_write(|| self.bytes.write(offset, data))
     }
 
     pub(super) fn sync_data(&self) -> Result<(), BackendError> {
         self.flush(0, usize::MAX)?;
-        self.change(|| self.bytes.sync_data())
+        self.run_write(|| self.bytes.sync_data())
     }
 
     /// Passes all buffered writes in this byte range to the OS.
     #[cfg(target_os = "linux")]
     pub(super) fn flush(&self, offset: u64, length: usize) -> Result<(), BackendError> {
         match self.direct.as_deref().map(Mutex::lock) {
-            Some(mut direct) if direct.has_any(offset, length) => self.change(|| Ok(direct.flush()?)),
+            Some(mut direct) if direct.overlaps_buffered(offset, length) => {
+                self.run_write(|| Ok(direct.flush()?))
+            }
             _ => Ok(()),
         }
     }
@@ -105,12 +107,13 @@ impl Disk {
         Ok(())
     }
 
-    /// Runs a write or sync. After a failure, no further ones are attempted, even when redb is dropped.
-    fn change(&self, change: impl FnOnce() -> Result<(), BackendError>) -> Result<(), BackendError> {
+    /// Runs a write or sync. After a failure, rejects all further writes and syncs, including those that redb
+    /// makes when it is dropped.
+    fn run_write(&self, write: impl FnOnce() -> Result<(), BackendError>) -> Result<(), BackendError> {
         if self.has_failed.load(Relaxed) {
             return Err(io::Error::other("an earlier write or sync has failed").into());
         }
-        change().inspect_err(|_| self.has_failed.store(true, Relaxed))
+        write().inspect_err(|_| self.has_failed.store(true, Relaxed))
     }
 }
 
@@ -121,13 +124,13 @@ pub(super) fn damage(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -
 
 /// Opens and locks a file. The lock lasts until all its handles are dropped.
 pub(super) fn open(path: &Path) -> Result<(Disk, File), redb::Error> {
-    writable(path, options().open(path)?)
+    lock_for_writing(path, options().open(path)?)
 }
 
 /// Opens a file for reading, with a lock that excludes writers.
 pub(super) fn open_to_read(path: &Path) -> Result<Disk, redb::Error> {
     let backend = FileBackend::new(File::open(path)?);
-    expect_lock(backend.try_lock_shared_range(Unbounded, Unbounded))?;
+    check_lock(backend.try_lock_shared_range(Unbounded, Unbounded))?;
     Ok(Disk::new(backend))
 }
 
@@ -143,9 +146,10 @@ pub(super) fn create<T>(
     if let Ok(target) = fs::read_link(path) {
         return create(&path.parent().unwrap_or(path).join(target), fill);
     }
-    let mut draft = path.as_os_str().to_owned();
-    draft.push(".qmesh-partial");
-    let (disk, file) = writable(draft.as_ref(), options().create(true).truncate(false).open(&draft)?)?;
+    let mut temp_path = path.as_os_str().to_owned();
+    temp_path.push(".qmesh-partial");
+    let (disk, file) =
+        lock_for_writing(temp_path.as_ref(), options().create(true).truncate(false).open(&temp_path)?)?;
     // Check again: another process may have created the file before this process acquired the lock.
     let filled = path.try_exists().map_err(redb::Error::from).and_then(|exists| {
         if exists {
@@ -155,11 +159,11 @@ pub(super) fn create<T>(
         fill(disk, file.try_clone()?).map(Some)
     });
     if matches!(filled, Ok(Some(_))) {
-        fs::rename(&draft, path)?;
+        fs::rename(&temp_path, path)?;
         #[cfg(unix)]
         File::open(fs::canonicalize(path)?.parent().unwrap_or(path))?.sync_all()?;
-    } else if Path::new(&draft).exists() {
-        fs::remove_file(&draft)?;
+    } else if Path::new(&temp_path).exists() {
+        fs::remove_file(&temp_path)?;
     }
     filled
 }
@@ -172,12 +176,12 @@ fn options() -> OpenOptions {
     options
 }
 
-fn writable(
+fn lock_for_writing(
     #[cfg_attr(not(target_os = "linux"), expect(unused_variables, reason = "for direct writes"))] path: &Path,
     file: File,
 ) -> Result<(Disk, File), redb::Error> {
     let backend = FileBackend::new(file.try_clone()?);
-    expect_lock(backend.try_lock_range(Unbounded, Unbounded))?;
+    check_lock(backend.try_lock_range(Unbounded, Unbounded))?;
     let disk = Disk::new(backend);
     #[cfg(target_os = "linux")]
     let disk = disk.with_direct_io(Direct::open(path, file.try_clone()?));
@@ -186,7 +190,7 @@ fn writable(
 
 /// Checks that the lock was acquired. On a file system without locks this succeeds, and the operator must
 /// ensure that only one process uses the file.
-fn expect_lock(locked: Result<bool, BackendError>) -> Result<(), redb::Error> {
+fn check_lock(locked: Result<bool, BackendError>) -> Result<(), redb::Error> {
     match locked.map_err(io::Error::from) {
         Ok(false) => Err(redb::Error::DatabaseAlreadyOpen),
         Err(why) if why.kind() != io::ErrorKind::Unsupported => Err(why.into()),

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::store::check_format;
 
-/// The version of the file. Every later version of qmesh reads it.
+/// The format version that this build writes. Later versions of qmesh must still be able to read it.
 pub(super) const FORMAT: u32 = 4;
 /// The first bytes of the head. The format follows.
 const MAGIC: &[u8; 16] = b"qmesh mailboxes\n";

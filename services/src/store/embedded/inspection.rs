@@ -20,8 +20,8 @@ pub(super) struct Inspection {
     pub(super) salt: Option<u64>,
     /// The latest commit, or what is left of it.
     pub(super) snapshot: Snapshot,
-    /// Whether the snapshot has all its rows. Their entries and bodies may be damaged.
-    pub(super) is_whole: bool,
+    /// Whether no rows are missing from the snapshot. Their entries and bodies may still be damaged.
+    pub(super) has_all_rows: bool,
     pub(super) sums: PageSums,
     pub(super) replay: Replay,
     pub(super) has_damaged_sectors: bool,
@@ -38,16 +38,17 @@ impl Inspection {
         let mut snapshot = latest_snapshot(disk, synced, &mut sums)?;
         let salt =
             head.filter(|head| head.commit > 0).map(|head| head.salt).or_else(|| snapshot.meta("salt"));
-        let tables = tables_problem(disk, &snapshot, salt)?;
+        let table_problem = tables_problem(disk, &snapshot, salt)?;
         let commit = snapshot.commit().unwrap_or(synced);
-        // If no record is found, damaged sectors may still hide lost records, unless the head rules that out.
-        let is_empty = sectors.latest_commit() < commit
+        // Skip the replay only if the head proves that the journal is empty. Otherwise damaged sectors could
+        // hide lost records.
+        let is_journal_empty = sectors.latest_commit() < commit
             && head.is_some_and(|head| {
                 head.state == State::Closed || (head.state == State::Opening && head.commit < commit)
             });
         let replay = match (salt, snapshot.meta("epoch")) {
-            (Some(salt), _) if !is_empty => sectors.replay(Epoch { salt, commit }),
-            (None, Some(epoch)) => sectors.replay_earlier(epoch)?,
+            (Some(salt), _) if !is_journal_empty => sectors.replay(Epoch { salt, commit }),
+            (None, Some(epoch)) => sectors.replay_legacy(epoch)?,
             _ => Replay::default(),
         };
         let mut problems = Vec::new();
@@ -60,10 +61,10 @@ impl Inspection {
             // Discard the snapshot, because the format of its blocks is unknown.
             snapshot = Snapshot::default();
         }
-        let (is_whole, has_damaged_sectors) = (tables.is_none(), sectors.has_damage());
-        problems.extend(tables);
+        let (has_all_rows, has_damaged_sectors) = (table_problem.is_none(), sectors.has_damage());
+        problems.extend(table_problem);
         problems.extend(replay.has_loss.then(|| "records of the journal are lost".to_owned()));
-        Ok(Self { parsed_head, salt, snapshot, is_whole, sums, replay, has_damaged_sectors, problems })
+        Ok(Self { parsed_head, salt, snapshot, has_all_rows, sums, replay, has_damaged_sectors, problems })
     }
 
     /// Whether every row's checksums must be verified to show that its entry and body are intact.
@@ -98,7 +99,7 @@ fn tables_problem(disk: &Disk, snapshot: &Snapshot, salt: Option<u64>) -> io::Re
         }
         (None, _) if snapshot.meta("salt") != salt => Some("the tables are those of another file".to_owned()),
         (None, _) => None,
-        (Some(_), Some(salt)) if snapshot.lost.is_empty() && has_right_digest(disk, snapshot, salt)? => None,
+        (Some(_), Some(salt)) if snapshot.lost.is_empty() && digest_matches(disk, snapshot, salt)? => None,
         (Some(offset), _) if offset >= disk.pages_end()? => {
             Some(format!("the file ends after {length} bytes, within its tables"))
         }
@@ -106,7 +107,7 @@ fn tables_problem(disk: &Disk, snapshot: &Snapshot, salt: Option<u64>) -> io::Re
     })
 }
 
-fn has_right_digest(disk: &Disk, snapshot: &Snapshot, salt: u64) -> io::Result<bool> {
+fn digest_matches(disk: &Disk, snapshot: &Snapshot, salt: u64) -> io::Result<bool> {
     let mut digest = 0_u64;
     for leaf in ["blocks", "bodies"].iter().flat_map(|table| snapshot.leaves(table)) {
         let Some(part) = digest_of(&disk.bytes(leaf.range.clone())?, salt) else { return Ok(false) };

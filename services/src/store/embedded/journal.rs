@@ -35,7 +35,7 @@ const BLANK: u8 = 0xa5;
 pub(super) struct Journal {
     disk: Disk,
     epoch: Epoch,
-    /// The total length of the records, and the length that is synced.
+    /// The total length of the records, and how much of that is synced.
     length: usize,
     synced: usize,
     /// The record bytes in the last page. Writes cover whole pages, so the next write starts with these
@@ -185,7 +185,7 @@ impl Sectors {
     /// included.
     pub(super) fn replay(&self, epoch: Epoch) -> Replay {
         let current = || self.trailers().filter(|trailer| trailer.commit == epoch.commit);
-        let written = self.written(epoch.commit);
+        let written = self.written_length(epoch.commit);
         let end = current().map(|trailer| trailer.end).fold(written, usize::max);
         let sectors = self.bytes.chunks(SECTOR_BYTES).take(end.div_ceil(DATA_BYTES));
         let records = Vec::from_iter(sectors.map(|sector| &sector[..DATA_BYTES])).concat();
@@ -206,12 +206,13 @@ impl Sectors {
     }
 
     /// Like [`replay`](Self::replay), for a format before 4.
-    pub(super) fn replay_earlier(&self, epoch: u64) -> io::Result<Replay> {
-        Replay::of_earlier_format(&self.bytes, epoch)
+    pub(super) fn replay_legacy(&self, epoch: u64) -> io::Result<Replay> {
+        Replay::of_legacy_format(&self.bytes, epoch)
     }
 
-    /// How far the records can reach: up to the first sector that is old, or not full.
-    fn written(&self, commit: u64) -> usize {
+    /// Returns the maximum length of this commit's records: they stop at the first sector that is outdated or
+    /// not full.
+    fn written_length(&self, commit: u64) -> usize {
         let mut written = 0;
         for state in &self.states {
             match state {

@@ -10,7 +10,7 @@ use crate::{
 };
 
 /// The buffer capacity that is retained from one commit to the next.
-const KEPT_BYTES: usize = 8 << 20;
+const RETAINED_CAPACITY: usize = 8 << 20;
 
 #[derive(Default)]
 pub(super) struct Memtable {
@@ -50,9 +50,10 @@ impl Memtable {
         self.mailboxes.is_empty()
     }
 
-    /// Records a batch. Large bodies are copied only if the batch is kept beyond the current write.
-    pub(super) fn note(&mut self, changes: &[(RowKey, Change)], is_kept: bool) {
-        let mut keep = |part: &[u8]| {
+    /// Records a batch. `outlives_write` is whether the batch stays in the memtable after the current write.
+    /// Only then are large bodies copied.
+    pub(super) fn record(&mut self, changes: &[(RowKey, Change)], outlives_write: bool) {
+        let mut copy_in = |part: &[u8]| {
             self.bytes.extend_from_slice(part);
             self.bytes.len() - part.len()..self.bytes.len()
         };
@@ -64,16 +65,16 @@ impl Memtable {
                     continue;
                 };
                 let body = match body {
-                    Some(body) if !is_kept && body.len() > SMALL_BODY_BYTES => {
+                    Some(body) if !outlives_write && body.len() > SMALL_BODY_BYTES => {
                         Some(BodyLocation::Shared(body.clone()))
                     }
-                    Some(body) => Some(BodyLocation::Copied(keep(body))),
-                    None => rows.get(*seq).and_then(|known| match known {
-                        Some(known) => known.body.clone(),
+                    Some(body) => Some(BodyLocation::Copied(copy_in(body))),
+                    None => rows.get(*seq).and_then(|previous| match previous {
+                        Some(previous) => previous.body.clone(),
                         None => Some(BodyLocation::Copied(0..0)),
                     }),
                 };
-                rows.insert(*seq, Some(RowLocation { entry: keep(entry), body }));
+                rows.insert(*seq, Some(RowLocation { entry: copy_in(entry), body }));
             }
         }
     }
@@ -92,7 +93,7 @@ impl Memtable {
     pub(super) fn clear(&mut self) {
         self.mailboxes.clear();
         self.bytes.clear();
-        self.bytes.shrink_to(KEPT_BYTES);
+        self.bytes.shrink_to(RETAINED_CAPACITY);
     }
 
     fn latest<'a>(&'a self, location: Option<&'a RowLocation>) -> LatestChange<'a> {

@@ -25,7 +25,7 @@ pub(super) struct Link {
     pub(super) checksum_at: usize,
 }
 
-/// The key of a block, of an entry of format 1, or of a piece.
+/// A table key. It identifies a block, an entry (format 1 only), or a piece of a body.
 pub(super) struct Key<'a> {
     pub(super) mailbox: &'a str,
     pub(super) seq: Seq,

@@ -19,7 +19,7 @@ pub(super) struct Pages {
     sums: Mutex<PageSums>,
 }
 
-/// A checksum for each 4 KiB that the store has inspected or written, and 0 for the others.
+/// A checksum for each 4 KiB page that the store has inspected or written, and 0 for the other pages.
 #[derive(Debug, Default)]
 pub(super) struct PageSums(Vec<u32>);
 
@@ -51,7 +51,7 @@ impl StorageBackend for Pages {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
-        self.sums.lock().note(offset, data);
+        self.sums.lock().record(offset, data);
         self.disk.write(JOURNAL.end + offset, data)
     }
 }
@@ -61,7 +61,7 @@ impl StorageBackend for Pages {
 impl PageSums {
     /// Records the checksums of these pages. `offset` must be page-aligned. Only redb's header is shorter
     /// than a page, and it has no checksum.
-    pub(super) fn note(&mut self, offset: u64, data: &[u8]) {
+    pub(super) fn record(&mut self, offset: u64, data: &[u8]) {
         let (first, pages) = (index(offset), data.chunks(PAGE_BYTES));
         self.0.resize(self.0.len().max(first + pages.len()), 0);
         for (known, page) in self.0[first..].iter_mut().zip(pages) {

@@ -53,7 +53,7 @@ pub(super) struct Replay {
 
 /// A change before format 4: mailbox, `at`, `origin`, entry and body. A row without an entry is deleted.
 #[derive(Deserialize)]
-struct EarlierChange(Arc<str>, u64, u32, Option<Bytes>, Option<Bytes>);
+struct LegacyChange(Arc<str>, u64, u32, Option<Bytes>, Option<Bytes>);
 
 impl Damage {
     pub(super) const fn is_any(self) -> bool {
@@ -92,7 +92,7 @@ impl Epoch {
         }
     }
 
-    /// Adds the record that `bytes` begin with to `replay`, and returns its length.
+    /// Parses the record at the start of `bytes`, adds its changes to `replay`, and returns its length.
     pub(super) fn take(self, bytes: &[u8], replay: &mut Replay) -> Option<usize> {
         let length = length_at(bytes, 0).filter(|length| *length > 0)?;
         let (mut heads, mut rest) = bytes.get(PREFIX_BYTES..)?.split_at_checked(length)?;
@@ -136,7 +136,7 @@ fn parts(change: &Change) -> (u8, &[u8], &[u8]) {
 
 impl Replay {
     /// Reads the journal of format 1, 2 or 3. A record is a checksum, a length and a batch in MessagePack.
-    pub(super) fn of_earlier_format(mut bytes: &[u8], epoch: u64) -> io::Result<Self> {
+    pub(super) fn of_legacy_format(mut bytes: &[u8], epoch: u64) -> io::Result<Self> {
         let (mut replay, mut has_skipped) = (Self::default(), false);
         while let Some((checksum, length)) = u64_at(bytes, 0).zip(length_at(bytes, 8))
             && let Some(record) = bytes.split_off(..length.saturating_add(12)).filter(|_| length > 0)
@@ -146,13 +146,11 @@ impl Replay {
                 continue;
             }
             replay.has_loss = has_skipped;
-            let batch: Vec<EarlierChange> = decode(&record[12..]).map_err(damage)?;
-            replay.changes.extend(batch.into_iter().map(
-                |EarlierChange(mailbox, at, origin, entry, body)| {
-                    let change = entry.map_or(Change::Delete, |entry| Change::Set { entry, body });
-                    (RowKey { mailbox, seq: Seq { at, origin } }, change)
-                },
-            ));
+            let batch: Vec<LegacyChange> = decode(&record[12..]).map_err(damage)?;
+            replay.changes.extend(batch.into_iter().map(|LegacyChange(mailbox, at, origin, entry, body)| {
+                let change = entry.map_or(Change::Delete, |entry| Change::Set { entry, body });
+                (RowKey { mailbox, seq: Seq { at, origin } }, change)
+            }));
         }
         replay.damage.resize(replay.changes.len(), Damage::default());
         Ok(replay)
@@ -178,6 +176,6 @@ pub fn services_journal(bytes: &[u8]) {
 
     let checked = [&length_bytes(bytes.len())[..], bytes].concat();
     let whole = [&xxh3_64_with_seed(&checked, 1).to_le_bytes()[..], &checked].concat();
-    let read = |journal: &[u8]| Replay::of_earlier_format(journal, 1).ok();
+    let read = |journal: &[u8]| Replay::of_legacy_format(journal, 1).ok();
     assert_eq!(read(&[&whole, bytes].concat()), read(&whole));
 }

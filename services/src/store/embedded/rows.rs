@@ -52,7 +52,7 @@ impl Rows {
         if !inspection.problems.is_empty() {
             return Err(damage(inspection.problems.join(", and ")).into());
         }
-        let damaged = damaged_rows(&disk, &inspection)?;
+        let damaged = rewrites_for_damaged_rows(&disk, &inspection)?;
         let Inspection { parsed_head, snapshot, sums, mut replay, has_damaged_sectors, .. } = inspection;
         replay.changes.extend(damaged);
         let mut head = parsed_head.head().unwrap_or_else(Head::new);
@@ -77,7 +77,7 @@ impl Rows {
         needs_erasing: bool,
     ) -> Result<Self, redb::Error> {
         let (mut tables, mut memtable) = (Tables::open(pages, head.salt)?, Memtable::default());
-        memtable.note(changes, false);
+        memtable.record(changes, false);
         // Commit even without changes: complete records may follow a torn record.
         let commit = tables.commit(&memtable)?;
         if needs_erasing {
@@ -109,9 +109,9 @@ impl Rows {
     ) -> Result<Applied, redb::Error> {
         let was_idle = std::mem::replace(&mut self.is_idle, changes.is_empty() && reads.is_empty());
         let is_in_journal = changes.is_empty() || self.journal.append(&changes)?;
-        self.memtable.note(&changes, is_in_journal);
+        self.memtable.record(&changes, is_in_journal);
         if !is_in_journal {
-            self.begin_epoch()?;
+            self.commit_memtable()?;
         } else if is_synced {
             self.journal.sync()?;
         }
@@ -143,7 +143,7 @@ impl Rows {
     /// Returns the tables, after committing all pending changes.
     pub(super) fn tables(&mut self) -> Result<&mut Tables, redb::Error> {
         if !self.memtable.is_empty() {
-            self.begin_epoch()?;
+            self.commit_memtable()?;
         }
         Ok(&mut self.tables)
     }
@@ -156,7 +156,7 @@ impl Rows {
     }
 
     /// Moves the recent changes into the tables, and so empties the journal.
-    fn begin_epoch(&mut self) -> Result<(), redb::Error> {
+    fn commit_memtable(&mut self) -> Result<(), redb::Error> {
         self.head.commit = self.tables.commit(&self.memtable)?;
         // The head reaches the OS before any receipt is sent. The next sync makes it durable.
         self.head.write(&self.disk)?;
@@ -190,9 +190,13 @@ impl Rows {
     }
 }
 
-/// Returns changes that rewrite each damaged row, so that its reader detects the damage from the row's own
-/// checksums. A row that would pass those checks, such as a row from before format 4, loses its entry.
-fn damaged_rows(disk: &Disk, inspection: &Inspection) -> Result<Vec<(RowKey, Change)>, redb::Error> {
+/// Returns changes that rewrite each damaged row, so that the mailbox detects the damage from the row's own
+/// checksums when it reads the row. If those checks would pass, as for a row from before format 4, the entry
+/// is emptied instead.
+fn rewrites_for_damaged_rows(
+    disk: &Disk,
+    inspection: &Inspection,
+) -> Result<Vec<(RowKey, Change)>, redb::Error> {
     let mut changes = Vec::new();
     if inspection.may_have_damaged_rows() {
         scan(disk, inspection, &mut |FoundRow { mailbox, row, damage, .. }| {

@@ -60,9 +60,9 @@ struct Gap {
     before: Option<RowKey>,
 }
 
-/// Visits each row once, with the changes that the journal has for it.
+/// Visits each row once, after applying the journal's changes to it.
 pub(super) fn scan(disk: &Disk, inspection: &Inspection, visit: &mut Visit<'_>) -> Result<(), redb::Error> {
-    let Inspection { salt, snapshot, is_whole, replay, .. } = inspection;
+    let Inspection { salt, snapshot, has_all_rows, replay, .. } = inspection;
     let mut changes = BTreeMap::<_, Vec<_>>::new();
     for ((key, change), damage) in replay.changes.iter().zip(&replay.damage) {
         changes.entry(key.clone()).or_default().push((change, *damage));
@@ -72,19 +72,19 @@ pub(super) fn scan(disk: &Disk, inspection: &Inspection, visit: &mut Visit<'_>) 
         apply_changes(&key, Some(found), changes.remove(&key).unwrap_or_default()).map_or(Ok(()), &mut *visit)
     };
     let mut scan = Scan { disk, salt: *salt, pieces: BTreeMap::new(), orphans: Vec::new(), gaps: Vec::new() };
-    if !is_whole && salt.is_some() {
+    if !has_all_rows && salt.is_some() {
         scan.search()?;
     }
     // Before format 4, a piece is protected only by its leaf's checksum.
     for leaf in snapshot.leaves("bodies").iter().filter(|leaf| leaf.is_sound || salt.is_some()) {
-        scan.note_leaf(leaf.range.start, &disk.bytes(leaf.range.clone())?, false);
+        scan.record_leaf(leaf.range.start, &disk.bytes(leaf.range.clone())?, false);
     }
     let leaves = match snapshot.leaves("blocks") {
-        [] if !is_whole && snapshot.commit().is_none() => &[Leaf::default()],
+        [] if !has_all_rows && snapshot.commit().is_none() => &[Leaf::default()],
         leaves => leaves,
     };
-    scan.table(leaves, *is_whole, false, &mut visit_changed)?;
-    scan.table(snapshot.leaves("entries"), *is_whole, true, &mut visit_changed)?;
+    scan.visit_table(leaves, *has_all_rows, false, &mut visit_changed)?;
+    scan.visit_table(snapshot.leaves("entries"), *has_all_rows, true, &mut visit_changed)?;
     scan.fill_gaps(replay, &mut visit_changed)?;
     changes.into_iter().filter_map(|(key, changes)| apply_changes(&key, None, changes)).try_for_each(visit)
 }
@@ -110,20 +110,20 @@ fn apply_changes(
 }
 
 impl Scan<'_> {
-    /// Records everything that looks like a leaf.
+    /// Searches the whole file, and records every page that looks like a leaf.
     fn search(&mut self) -> io::Result<()> {
         for start in (JOURNAL.end..self.disk.len()?).step_by(PAGE_BYTES) {
             let first = self.disk.bytes(start..start + PAGE_BYTES as u64)?;
             let length = page::used_bytes(&first, None).filter(|_| page::is_leaf(&first)).map(|it| it as u64);
             if let Some(length) = length.filter(|length| *length <= ORPHAN_PAGE_BYTES_MAX) {
-                self.note_leaf(start, &self.disk.bytes(start..start + length)?, true);
+                self.record_leaf(start, &self.disk.bytes(start..start + length)?, true);
             }
         }
         Ok(())
     }
 
     /// Records the locations of a leaf's body pieces. For an orphaned leaf, also records its blocks.
-    fn note_leaf(&mut self, start: u64, leaf: &[u8], is_orphan: bool) {
+    fn record_leaf(&mut self, start: u64, leaf: &[u8], is_orphan: bool) {
         for Pair { key, value, offset } in page::pairs(leaf, None).unwrap_or_default() {
             let Some(Key { mailbox, seq, piece }) = Key::of(key) else { continue };
             let range = start + offset as u64..start + (offset + value.len()) as u64;
@@ -135,17 +135,18 @@ impl Scan<'_> {
         }
     }
 
-    /// Visits the rows of the leaves that can be trusted, and notes the gaps between them.
-    fn table(
+    /// Visits the rows of the trusted leaves, and records the gaps between them. `is_entries_table` selects
+    /// the layout of format 1.
+    fn visit_table(
         &mut self,
         leaves: &[Leaf],
-        is_whole: bool,
-        has_entries: bool,
+        has_all_rows: bool,
+        is_entries_table: bool,
         visit: &mut Visit<'_>,
     ) -> Result<(), redb::Error> {
         let (mut last, mut is_in_gap) = (None, false);
         for leaf in leaves {
-            if !leaf.is_sound && !is_whole {
+            if !leaf.is_sound && !has_all_rows {
                 self.orphans.push(Orphan { commit: u64::MAX, mailbox: None, range: leaf.range.clone() });
                 is_in_gap = true;
                 continue;
@@ -155,10 +156,10 @@ impl Scan<'_> {
                 let Some(Key { mailbox, seq, .. }) = Key::of(key) else { continue };
                 let rows = match self.salt {
                     Some(_) => block::rows(value)?,
-                    None if has_entries => {
+                    None if is_entries_table => {
                         vec![PackedRow { seq, entry: value, has_pieces: true, ..PackedRow::default() }]
                     }
-                    None => block::earlier_rows(value)?,
+                    None => block::legacy_rows(value)?,
                 };
                 let mailbox = Arc::<str>::from(mailbox);
                 for row in rows {
@@ -167,7 +168,7 @@ impl Scan<'_> {
                         self.gaps.push(Gap { after: last, before: key.clone() });
                     }
                     last = key;
-                    visit(self.found(&mailbox, row)?)?;
+                    visit(self.assemble_row(&mailbox, row)?)?;
                 }
             }
         }
@@ -200,7 +201,7 @@ impl Scan<'_> {
                 at += HEAD_BYTES + row.entry.len();
                 let key = RowKey { mailbox: Arc::clone(mailbox), seq: row.seq };
                 if self.is_in_gap(&key) && !seen.contains(&key) {
-                    let found = self.found(mailbox, row)?;
+                    let found = self.assemble_row(mailbox, row)?;
                     if !found.damage.is_any() {
                         at += row.tail.len();
                         seen.insert(key);
@@ -217,7 +218,8 @@ impl Scan<'_> {
         self.gaps.get(next).is_some_and(|gap| gap.after.as_ref().is_none_or(|after| after < key))
     }
 
-    fn found(&self, mailbox: &Arc<str>, packed: PackedRow<'_>) -> io::Result<FoundRow> {
+    /// Joins a row with the pieces of its body, and verifies its checksums.
+    fn assemble_row(&self, mailbox: &Arc<str>, packed: PackedRow<'_>) -> io::Result<FoundRow> {
         let (seq, mut body) = (packed.seq, Vec::new());
         if packed.has_pieces {
             let piece = |number| (RowKey { mailbox: Arc::clone(mailbox), seq }, number);

@@ -34,7 +34,7 @@ const TRANSACTION_AT: usize = 104;
 /// The root of the catalog in a slot.
 const ROOT: Link = Link { number_at: 8, checksum_at: 16 };
 
-/// A commit in redb's header.
+/// One of the two commit slots in redb's header.
 #[derive(Clone, Default)]
 pub(super) struct Slot(Vec<u8>);
 
@@ -69,11 +69,12 @@ enum Tree<'a> {
     },
 }
 
+/// A traversal of one commit's B-trees, which builds its [`Snapshot`].
 struct Walk<'a> {
     disk: &'a Disk,
     end: u64,
     sums: &'a mut PageSums,
-    found: Snapshot,
+    snapshot: Snapshot,
 }
 
 // === impl Slot ===
@@ -113,14 +114,14 @@ impl Slot {
 // === impl Snapshot ===
 
 impl Snapshot {
-    /// Reads each page of a commit once, and notes its checksums in `sums`.
+    /// Reads each page of a commit once, and records its checksum in `sums`.
     pub(super) fn read(disk: &Disk, Slot(mut slot): Slot, sums: &mut PageSums) -> io::Result<Self> {
-        let mut walk = Walk { disk, end: disk.pages_end()?, sums, found: Self::default() };
+        let mut walk = Walk { disk, end: disk.pages_end()?, sums, snapshot: Self::default() };
         let has_root = slot[1] != 0;
         if has_root {
             walk.follow(&mut slot, ROOT, Tree::Catalog, true)?;
         }
-        Ok(Self { slot: Slot(slot), ..walk.found })
+        Ok(Self { slot: Slot(slot), ..walk.snapshot })
     }
 
     pub(super) fn is_sound(&self) -> bool {
@@ -158,7 +159,8 @@ impl Snapshot {
 // === impl Walk ===
 
 impl Walk<'_> {
-    /// Visits the page that `parent` points to. Returns whether that has changed the checksum in `parent`.
+    /// Visits the page that `parent` points to. If the page's checksum differs from the one in `parent`,
+    /// updates `parent` and returns `true`.
     fn follow(
         &mut self,
         parent: &mut [u8],
@@ -169,7 +171,7 @@ impl Walk<'_> {
         let pointer = u64_at(parent, link.number_at).zip(u128_at(parent, link.checksum_at));
         let (number, expected) = pointer.unwrap_or_default();
         let checksum =
-            self.visit(page_range(number), expected, tree, is_trusted)?.filter(|now| *now != expected);
+            self.visit(page_range(number), expected, tree, is_trusted)?.filter(|actual| *actual != expected);
         if let Some(checksum) = checksum {
             parent[link.checksum_at..][..16].copy_from_slice(&checksum.to_le_bytes());
         }
@@ -185,29 +187,29 @@ impl Walk<'_> {
         is_trusted: bool,
     ) -> io::Result<Option<u128>> {
         if range.start >= self.end || (!is_trusted && range.end - range.start > ORPHAN_PAGE_BYTES_MAX) {
-            self.found.lost.extend(is_trusted.then_some(range.start));
+            self.snapshot.lost.extend(is_trusted.then_some(range.start));
             self.add_leaf(tree, Leaf::default());
             return Ok(None);
         }
         let mut page = self.disk.bytes(range.clone())?;
-        self.sums.note(range.start - JOURNAL.end, &page);
+        self.sums.record(range.start - JOURNAL.end, &page);
         let width = if let Tree::Table { width, .. } = tree { width } else { None };
         let checksum = |page: &[u8]| page.get(..page::used_bytes(page, width)?).map(xxh3_128);
         let found = checksum(&page);
         let is_sound = found == Some(expected);
         let has_rows = page::is_leaf(&page) && matches!(tree, Tree::Table { name, .. } if name != "meta");
         if is_trusted && (range.end > self.end || found.is_none() || !(is_sound || has_rows)) {
-            self.found.lost.push(range.start);
+            self.snapshot.lost.push(range.start);
         }
         let is_resealed = match (page::children(&page), tree) {
             (Some(children), _) if is_sound || is_trusted => {
-                self.branch(&mut page, &children, tree, is_sound)?
+                self.visit_branch(&mut page, &children, tree, is_sound)?
             }
-            (_, Tree::Catalog) if is_sound => self.catalog(&mut page)?,
+            (_, Tree::Catalog) if is_sound => self.visit_catalog(&mut page)?,
             (_, Tree::Table { name: "meta", .. }) if is_sound => {
                 let pairs = page::pairs(&page, width).unwrap_or_default().into_iter();
                 let numbers = pairs.filter_map(|pair| Some((name(pair.key), u64_at(pair.value, 0)?)));
-                self.found.meta.extend(numbers);
+                self.snapshot.meta.extend(numbers);
                 false
             }
             _ => {
@@ -219,13 +221,13 @@ impl Walk<'_> {
             return Ok(found);
         }
         let found = checksum(&page);
-        self.found.resealed.push((range.start, page));
+        self.snapshot.resealed.push((range.start, page));
         Ok(found)
     }
 
     /// Visits the children of a branch. In a damaged branch, only children that match their recorded checksum
     /// are trusted, and children before and after them may be lost.
-    fn branch(
+    fn visit_branch(
         &mut self,
         page: &mut [u8],
         children: &[Link],
@@ -245,7 +247,7 @@ impl Walk<'_> {
         Ok(is_resealed)
     }
 
-    fn catalog(&mut self, page: &mut [u8]) -> io::Result<bool> {
+    fn visit_catalog(&mut self, page: &mut [u8]) -> io::Result<bool> {
         let tables = page::pairs(page, None).unwrap_or_default().into_iter();
         let tables = tables.filter(|table| table.value.get(9) == Some(&1)).map(|table| {
             let width = length_at(table.value, 48).filter(|_| table.value.get(47) == Some(&1));
@@ -260,7 +262,7 @@ impl Walk<'_> {
 
     fn add_leaf(&mut self, tree: Tree<'_>, leaf: Leaf) {
         let name = if let Tree::Table { name, .. } = tree { name } else { "blocks" };
-        self.found.tables.entry(name.to_owned()).or_default().push(leaf);
+        self.snapshot.tables.entry(name.to_owned()).or_default().push(leaf);
     }
 }
 

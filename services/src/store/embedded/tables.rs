@@ -19,19 +19,19 @@ use super::{
 };
 use crate::store::{Row, RowKey, Seq};
 
-/// How much of the file is kept in memory.
+/// The size of redb's page cache.
 const CACHE_BYTES: usize = 32 << 20;
-/// A file with more bytes of rows is not compacted, since that would block the mailboxes for too long.
+/// A file with more row bytes than this is not compacted, since that would block the mailboxes for too long.
 const COMPACT_BYTES_MAX: u64 = 64 << 20;
 /// Minimum rows in a page of [`Reader::entries`], except for the last page. A page ends at a block boundary.
 const PAGE_ROWS: usize = 4096;
 
 const META: TableDefinition<'_, &str, u64> = TableDefinition::new("meta");
-/// By mailbox and the `Seq` of the block's last row.
+/// Blocks of rows, keyed by mailbox and the `Seq` of the block's last row.
 pub(super) const BLOCKS: TableDefinition<'_, BlockKey, &[u8]> = TableDefinition::new("blocks");
-/// By mailbox, `Seq` and the number of the piece.
+/// Pieces of large bodies, keyed by mailbox, `Seq` and piece number.
 pub(super) const BODIES: TableDefinition<'_, PieceKey, &[u8]> = TableDefinition::new("bodies");
-/// By mailbox and `Seq`. Only format 1 has this table.
+/// Entries, keyed by mailbox and `Seq`. Only format 1 has this table.
 pub(super) const ENTRIES: TableDefinition<'_, BlockKey, &[u8]> = TableDefinition::new("entries");
 
 pub(super) type BlockKey = (&'static str, u64, u32);

@@ -16,7 +16,7 @@ use crate::{
     store::{Batch, Change, RowKey, StoreError},
 };
 
-/// How many damaged rows a [`Verification`] names. The rest are counted.
+/// Maximum damaged rows that a [`Verification`] lists. The rest are only counted.
 const LISTED_ROWS_MAX: usize = 100;
 /// Salvage writes its rows in batches of about this size.
 const BATCH_BYTES: usize = 4 << 20;
@@ -105,12 +105,14 @@ impl Verification {
 
     fn of(
         disk: &Disk,
-        mut keep: impl FnMut(FoundRow) -> Result<(), redb::Error>,
+        mut on_intact_row: impl FnMut(FoundRow) -> Result<(), redb::Error>,
     ) -> Result<Self, redb::Error> {
         let inspection = Inspection::of(disk)?;
         let (format, problems) = (inspection.parsed_head.format(), inspection.problems.clone());
         let mut verification = Self { format, problems, ..Self::default() };
-        scan(disk, &inspection, &mut |found| if verification.count(&found) { keep(found) } else { Ok(()) })?;
+        scan(disk, &inspection, &mut |found| {
+            if verification.count(&found) { on_intact_row(found) } else { Ok(()) }
+        })?;
         Ok(verification)
     }
 

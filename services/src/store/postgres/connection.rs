@@ -34,8 +34,9 @@ struct Dialer<'a> {
     reasons: Vec<String>,
 }
 
-/// Reads files on a blocking thread. Each connection rereads them, so they can be replaced.
-async fn read<T: Send + 'static>(
+/// Reads files on a blocking thread. Each connection rereads them, so operators can replace them without a
+/// restart.
+async fn read_files<T: Send + 'static>(
     settings: &Arc<Settings>,
     files: impl FnOnce(&Settings) -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
@@ -59,7 +60,7 @@ impl Connection {
     /// Tries each host once. The error includes the reason for every host.
     pub(super) async fn open(settings: &Arc<Settings>) -> Result<Self, Failure> {
         let (mut hosts, mut failures) = (Vec::from_iter(&settings.hosts), Vec::new());
-        if settings.shuffles {
+        if settings.shuffles_hosts {
             hosts.shuffle(&mut rand::rng());
         }
         for host in hosts {
@@ -93,12 +94,12 @@ impl Connection {
 
     fn new(
         client: Client,
-        driving: impl Future<Output = Result<(), tokio_postgres::Error>> + Send + 'static,
+        connection_future: impl Future<Output = Result<(), tokio_postgres::Error>> + Send + 'static,
     ) -> Self {
         let mut driver = JoinSet::new();
         driver.spawn(async move {
             // Log only at debug level, because the next statement reports the failure too.
-            if let Err(error) = driving.await {
+            if let Err(error) = connection_future.await {
                 tracing::debug!(why = describe(&error), "the connection to PostgreSQL has ended");
             }
         });
@@ -109,13 +110,14 @@ impl Connection {
 // === impl Dialer ===
 
 impl Dialer<'_> {
-    /// Tries each address of the host in each TLS mode. Returns an error if it cannot keep trying.
+    /// Tries each address of the host in each TLS mode. Returns `None` if all attempts failed, and an error
+    /// if name resolution or reading a file failed.
     async fn dial(&mut self) -> Result<Option<Connection>, String> {
         let (mut config, host) = (self.settings.config.clone(), self.host.clone());
         config.host(&host.name).port(host.port);
         if config.get_password().is_none()
             && let Some(password) =
-                read(self.settings, move |settings| Ok(passfile::password(settings, &host))).await?
+                read_files(self.settings, move |settings| Ok(passfile::password(settings, &host))).await?
         {
             config.password(password);
         }
@@ -144,7 +146,7 @@ impl Dialer<'_> {
             timeout(self.settings.connect_timeout, lookup_host((&*self.host.name, self.host.port))).await;
         let found = found.map_err(|_late| "the name was not resolved within connect_timeout")?;
         let mut found = Vec::from_iter(found.map_err(|why| why.to_string())?.map(|address| address.ip()));
-        if self.settings.shuffles {
+        if self.settings.shuffles_hosts {
             found.shuffle(&mut rand::rng());
         }
         Ok(found)
@@ -153,14 +155,18 @@ impl Dialer<'_> {
     async fn attempt(&mut self, config: &Config) -> Result<Option<Connection>, String> {
         let tls = match config.get_ssl_mode() {
             SslMode::Disable => None,
-            _ => Some(read(self.settings, |settings| settings.tls.connector()).await?),
+            _ => Some(read_files(self.settings, |settings| settings.tls.connector()).await?),
         };
         let connecting = Box::pin(async {
             match tls {
-                Some(tls) => {
-                    config.connect(tls).await.map(|(client, driving)| Connection::new(client, driving))
-                }
-                None => config.connect(NoTls).await.map(|(client, driving)| Connection::new(client, driving)),
+                Some(tls) => config
+                    .connect(tls)
+                    .await
+                    .map(|(client, connection_future)| Connection::new(client, connection_future)),
+                None => config
+                    .connect(NoTls)
+                    .await
+                    .map(|(client, connection_future)| Connection::new(client, connection_future)),
             }
         });
         self.reasons.push(match timeout(self.settings.connect_timeout, connecting).await {

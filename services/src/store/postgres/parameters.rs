@@ -81,11 +81,11 @@ pub(super) struct Parameters {
 /// The pairs of a URL, or of `name=value …`.
 pub(super) fn parse(text: &str) -> Result<Vec<Pair>, String> {
     let url = text.strip_prefix("postgres://").or_else(|| text.strip_prefix("postgresql://"));
-    url.map_or_else(|| parse_words(text), parse_url)
+    url.map_or_else(|| parse_keywords(text), parse_url)
 }
 
 /// Parses the keyword format: `name = value name='a \' b'`.
-fn parse_words(text: &str) -> Result<Vec<Pair>, String> {
+fn parse_keywords(text: &str) -> Result<Vec<Pair>, String> {
     let (mut pairs, mut rest) = (Vec::new(), text.trim_start());
     while !rest.is_empty() {
         let word = rest.split_once('=').filter(|(name, _)| !name.trim_end().contains(char::is_whitespace));

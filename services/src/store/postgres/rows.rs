@@ -16,8 +16,8 @@ use crate::store::{Applied, Batch, Change, Row, RowKey, Seq};
 /// Maximum rows loaded in one transaction. The next transaction continues from there.
 pub(super) const PAGE_ROWS_MAX: usize = 4096;
 
-/// Lists mailboxes with one index step each. Also deletes the holders of empty mailboxes, and the commit
-/// counters of idle holders.
+/// Lists mailboxes with one index step each. Also deletes the ownership rows of empty mailboxes, and the
+/// commit counters of idle sessions.
 const NAMES: &str = "
     WITH RECURSIVE names (name) AS (
         SELECT min(mailbox) FROM qmesh_rows
@@ -30,8 +30,8 @@ const NAMES: &str = "
         )
     )
     SELECT name FROM names WHERE name IS NOT NULL";
-const TAKE: &str = "INSERT INTO qmesh_mailboxes VALUES ($1, $2, now()) ON CONFLICT (name) DO UPDATE SET holder = $2, since = now()";
-const HELD: &str =
+const TAKE_OWNERSHIP: &str = "INSERT INTO qmesh_mailboxes VALUES ($1, $2, now()) ON CONFLICT (name) DO UPDATE SET holder = $2, since = now()";
+const LOCK_OWNED: &str =
     "SELECT name FROM qmesh_mailboxes WHERE name = ANY($1) AND holder = $2 ORDER BY name FOR UPDATE";
 const DELETE: &str =
     "DELETE FROM qmesh_rows WHERE (mailbox, at, origin) IN (SELECT * FROM unnest($1, $2, $3))";
@@ -78,7 +78,7 @@ pub(super) async fn page(
     after: Option<Seq>,
 ) -> Result<Vec<Row>, Error> {
     if after.is_none() {
-        client.query_typed(TAKE, &[(&mailbox, Type::TEXT), (&holder, Type::INT8)]).await?;
+        client.query_typed(TAKE_OWNERSHIP, &[(&mailbox, Type::TEXT), (&holder, Type::INT8)]).await?;
     }
     let (at, origin) = after.map_or((i64::MIN, -1), |seq| (seq.at.cast_signed(), i64::from(seq.origin)));
     let limit = (PAGE_ROWS_MAX as u64).cast_signed();
@@ -101,11 +101,11 @@ pub(super) async fn apply(client: &Client, holder: i64, batch: &Batch) -> Result
     let changed = batch.changes.iter().map(|(key, _)| key);
     let names: BTreeSet<_> = changed.chain(&batch.reads).map(|key| &key.mailbox).collect();
     let texts: Vec<&str> = names.iter().map(|name| &***name).collect();
-    let held = client.query_typed(HELD, &[(&texts, Type::TEXT_ARRAY), (&holder, Type::INT8)]).await?;
-    let held = held.iter().map(|row| row.try_get(0)).collect::<Result<BTreeSet<&str>, _>>()?;
+    let owned = client.query_typed(LOCK_OWNED, &[(&texts, Type::TEXT_ARRAY), (&holder, Type::INT8)]).await?;
+    let owned = owned.iter().map(|row| row.try_get(0)).collect::<Result<BTreeSet<&str>, _>>()?;
     let (mut deleted, mut set, mut set_entries) = <(Columns<'_>, Columns<'_>, Columns<'_>)>::default();
     let changes = last_changes(batch);
-    for (key, change) in changes.iter().filter(|(key, _)| held.contains(&*key.mailbox)) {
+    for (key, change) in changes.iter().filter(|(key, _)| owned.contains(&*key.mailbox)) {
         match change {
             Change::Delete => deleted.add(key, None, None),
             Change::Set { entry, body: None } => set_entries.add(key, Some(entry), None),
@@ -130,7 +130,7 @@ pub(super) async fn apply(client: &Client, holder: i64, batch: &Batch) -> Result
             body: body.into(),
         }));
     }
-    let lost = names.into_iter().filter(|name| !held.contains(&***name)).cloned().collect();
+    let lost = names.into_iter().filter(|name| !owned.contains(&***name)).cloned().collect();
     Ok(Applied { rows, lost, free_bytes: None })
 }
 

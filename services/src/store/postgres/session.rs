@@ -1,8 +1,8 @@
 //! Transactions that commit exactly once, even if connections break and servers fail over.
 //!
-//! A session is one holder of mailboxes, across any number of reconnections. Each transaction first
-//! increments the session's counter in a row of `qmesh_mailboxes`. The row lock orders it after any
-//! transaction left over from a broken connection, and the counter reveals the outcome of earlier
+//! A session owns mailboxes under one random *holder* id, across any number of reconnections. Each
+//! transaction first increments the session's counter in a row of `qmesh_mailboxes`. The row lock orders it
+//! after any transaction left over from a broken connection, and the counter reveals the outcome of earlier
 //! transactions:
 //!
 //! | the count | means |
@@ -47,7 +47,7 @@ const SYNCED: &str = "SELECT set_config('synchronous_commit', 'on', true) WHERE 
 /// Makes the commit asynchronous. If a crash loses the commit, the counter reveals it.
 const BUFFERED: &str = "SET LOCAL synchronous_commit = off";
 /// Returns the number of this transaction, and the identity of the store.
-const COUNT: &str = "
+const INCREMENT_COUNTER: &str = "
     INSERT INTO qmesh_mailboxes AS counter VALUES ($1, $2, now())
     ON CONFLICT (name) DO UPDATE SET holder = counter.holder + 1, since = now()
     RETURNING holder, (SELECT holder FROM qmesh_mailboxes WHERE name = $3)";
@@ -57,7 +57,7 @@ pub(super) struct Session {
     /// The identity of the store.
     pub(super) id: u64,
     settings: Arc<Settings>,
-    /// Names this session in `qmesh_mailboxes`.
+    /// The random id of this session in `qmesh_mailboxes`.
     holder: i64,
     /// The number of the last transaction whose commit was confirmed.
     confirmed: i64,
@@ -74,8 +74,9 @@ struct Unconfirmed<T> {
 }
 
 async fn with_timeout<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-    let late = |_late| Failure::Transient(format!("no answer within {} s", TRANSACTION_TIMEOUT.as_secs()));
-    timeout(TRANSACTION_TIMEOUT, work).await.map_err(late)?
+    let timed_out =
+        |_late| Failure::Transient(format!("no answer within {} s", TRANSACTION_TIMEOUT.as_secs()));
+    timeout(TRANSACTION_TIMEOUT, work).await.map_err(timed_out)?
 }
 
 // === impl Session ===
@@ -168,8 +169,8 @@ impl Session {
         };
         let number = with_timeout(async {
             let number = self.begin(&connection.client, is_synced).await?;
-            // If the earlier attempt committed, this attempt only waits for that commit to be as durable as
-            // any other.
+            // Run the work unless the earlier attempt committed. In that case, this attempt's commit only
+            // makes the earlier one durable.
             if unconfirmed.as_ref().is_none_or(|earlier| earlier.number >= number) {
                 *unconfirmed = None;
                 let result = work(Arc::clone(&connection.client), self.holder).await?;
@@ -190,7 +191,11 @@ impl Session {
         let parameters: [(&(dyn ToSql + Sync), Type); 3] =
             [(&counter, Type::TEXT), (&first, Type::INT8), (&tables::ID_ROW, Type::TEXT)];
         let begin = format!("{BEGIN}; {}", if is_synced { SYNCED } else { BUFFERED });
-        let ((), row) = tokio::try_join!(biased; client.batch_execute(&begin), client.query_typed_one(COUNT, &parameters))?;
+        let ((), row) = tokio::try_join!(
+            biased;
+            client.batch_execute(&begin),
+            client.query_typed_one(INCREMENT_COUNTER, &parameters)
+        )?;
         tables::check_id(row.try_get(1)?, Some(self.id))?;
         let number = row.try_get(0)?;
         if number < next {

@@ -27,11 +27,11 @@ const KEEPALIVE_IDLE: Duration = Duration::from_secs(4);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 const KEEPALIVE_COUNT: u32 = 3;
 
-/// How to connect. It has a password, and therefore no `Debug`.
+/// The connection settings. They include a password, so the type does not implement `Debug`.
 pub(super) struct Settings {
     pub(super) hosts: Vec<Host>,
     /// Whether hosts and their addresses are tried in random order.
-    pub(super) shuffles: bool,
+    pub(super) shuffles_hosts: bool,
     /// The timeout for each attempt, including the check that the server accepts writes.
     pub(super) connect_timeout: Duration,
     /// The settings common to all hosts.
@@ -82,7 +82,7 @@ fn hosts(parameters: &Parameters) -> Result<Vec<Host>, String> {
 }
 
 /// Parses a duration in the given unit. Zero or less gives `None`, which means the system default.
-fn time(
+fn parse_duration(
     parameters: &Parameters,
     name: &str,
     unit: Duration,
@@ -126,17 +126,17 @@ fn config(parameters: &Parameters) -> Result<Config, String> {
     parameters.choice("gssencmode", &[("disable", ()), ("prefer", ())])?;
     parameters.choice("target_session_attrs", &[("any", ()), ("read-write", ()), ("primary", ())])?;
     config.target_session_attrs(TargetSessionAttrs::ReadWrite);
-    keep_alive(&mut config, parameters)?;
+    configure_keepalive(&mut config, parameters)?;
     Ok(config)
 }
 
-fn keep_alive(config: &mut Config, parameters: &Parameters) -> Result<(), String> {
+fn configure_keepalive(config: &mut Config, parameters: &Parameters) -> Result<(), String> {
     let second = Duration::from_secs(1);
     config.keepalives(parameters.number::<i64>("keepalives")? != Some(0));
-    if let Some(idle) = time(parameters, "keepalives_idle", second, KEEPALIVE_IDLE)? {
+    if let Some(idle) = parse_duration(parameters, "keepalives_idle", second, KEEPALIVE_IDLE)? {
         config.keepalives_idle(idle);
     }
-    if let Some(interval) = time(parameters, "keepalives_interval", second, KEEPALIVE_INTERVAL)? {
+    if let Some(interval) = parse_duration(parameters, "keepalives_interval", second, KEEPALIVE_INTERVAL)? {
         config.keepalives_interval(interval);
     }
     let count = parameters.number("keepalives_count")?.or(parameters.number("keepalives_retries")?);
@@ -144,7 +144,7 @@ fn keep_alive(config: &mut Config, parameters: &Parameters) -> Result<(), String
         config.keepalives_retries(count.unwrap_or(KEEPALIVE_COUNT));
     }
     if let Some(user_timeout) =
-        time(parameters, "tcp_user_timeout", Duration::from_millis(1), TCP_USER_TIMEOUT)?
+        parse_duration(parameters, "tcp_user_timeout", Duration::from_millis(1), TCP_USER_TIMEOUT)?
     {
         config.tcp_user_timeout(user_timeout);
     }
@@ -165,11 +165,13 @@ impl Settings {
         if config.get_ssl_negotiation() == SslNegotiation::Direct && tls.mode < Mode::Require {
             return Err("sslnegotiation=direct needs sslmode=require, verify-ca or verify-full".to_owned());
         }
-        let connect_timeout = time(parameters, "connect_timeout", Duration::from_secs(1), CONNECT_TIMEOUT)?;
+        let connect_timeout =
+            parse_duration(parameters, "connect_timeout", Duration::from_secs(1), CONNECT_TIMEOUT)?;
         let passfile = parameters.text("passfile")?.map(PathBuf::from);
         Ok(Self {
             hosts,
-            shuffles: parameters.choice("load_balance_hosts", &[("disable", false), ("random", true)])?
+            shuffles_hosts: parameters
+                .choice("load_balance_hosts", &[("disable", false), ("random", true)])?
                 == Some(true),
             connect_timeout: connect_timeout
                 .map_or(TRANSACTION_TIMEOUT, |time| time.min(TRANSACTION_TIMEOUT)),
@@ -182,8 +184,8 @@ impl Settings {
 
     /// Whether a remote host would be used without authenticating it.
     pub(super) fn trusts_any_server(&self) -> bool {
-        let is_bound = self.config.get_channel_binding() == ChannelBinding::Require;
-        !is_bound && !self.tls.demands_authorities() && !self.hosts.iter().all(Host::is_local)
+        let requires_channel_binding = self.config.get_channel_binding() == ChannelBinding::Require;
+        !requires_channel_binding && !self.tls.requires_ca() && !self.hosts.iter().all(Host::is_local)
     }
 }
 

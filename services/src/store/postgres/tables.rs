@@ -5,7 +5,7 @@ use tokio_postgres::{Client, types::Type};
 use super::failure::Failure;
 use crate::store::check_format;
 
-/// The version of the tables. Every later version of qmesh reads it.
+/// The format version that this build writes. Later versions of qmesh must still be able to read it.
 const FORMAT: u32 = 1;
 /// The row of `qmesh_mailboxes` whose `holder` is the store's identity. Mailbox names cannot contain spaces,
 /// and no version deletes a row whose `since` is `infinity`.

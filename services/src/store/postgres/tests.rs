@@ -14,7 +14,7 @@ fn hosts(text: &str, variables: &[(&str, &str)]) -> String {
 }
 
 #[test]
-fn both_forms_name_lists_of_hosts() {
+fn urls_and_keyword_strings_both_accept_host_lists() {
     for (text, expected) in [
         ("postgres://a,b:1,[::1]:2,[::2]/mail", "a 5432, b 1, ::1 2, ::2 5432"),
         ("postgresql://%2Frun%2Fdb:7", "/run/db 7"),
@@ -78,7 +78,7 @@ fn tcp_keepalive_is_on_by_default_and_can_be_disabled() {
 }
 
 #[test]
-fn a_mistake_is_explained_without_the_password() {
+fn errors_explain_the_mistake_and_never_show_the_password() {
     for (text, expected) in [
         ("postgres://ada:hunter@db.example/mail?sslmode=disable", "qmesh forward"),
         ("host=localhost hostaddr=192.0.2.1 password=hunter sslmode=disable", "qmesh forward"),
@@ -133,7 +133,7 @@ fn only_an_unverified_remote_host_causes_a_warning() {
 }
 
 #[test]
-fn the_first_matching_line_of_a_password_file_counts() {
+fn the_first_matching_line_of_a_password_file_is_used() {
     let file = b"#db:*:*:*:comment\ndb:1:*:ada\ndb:1:mail:ada:a\\:b\\\\:more\r\n\\:\\:1:*:*:*:six\r\n\\*:*:*:*:star\n*:*:*:bob:any";
     let find = |host, user| {
         passfile::find(file, [host, "1", "mail", user]).map(|found| String::from_utf8(found).unwrap())

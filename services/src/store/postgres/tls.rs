@@ -47,7 +47,7 @@ pub(super) struct Tls {
     key: Option<PathBuf>,
     /// `~/.postgresql`, the default location of files that are not configured.
     folder: Option<PathBuf>,
-    sends_name: bool,
+    sends_sni: bool,
     allows_tls12: bool,
 }
 
@@ -133,13 +133,13 @@ impl Tls {
             certificate: path("sslcert")?,
             key: path("sslkey")?,
             folder: parameters.home.as_ref().map(|home| home.join(".postgresql")),
-            sends_name: parameters.choice("sslsni", &[("0", false), ("1", true)])?.unwrap_or(true),
+            sends_sni: parameters.choice("sslsni", &[("0", false), ("1", true)])?.unwrap_or(true),
             allows_tls12: parameters.choice("ssl_min_protocol_version", &versions)?.unwrap_or(true),
         })
     }
 
     /// Whether connecting requires a CA that verifies the server.
-    pub(super) fn demands_authorities(&self) -> bool {
+    pub(super) fn requires_ca(&self) -> bool {
         self.mode >= Mode::VerifyCa || self.authorities.is_some()
     }
 
@@ -160,7 +160,7 @@ impl Tls {
             Some(identity) => config.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))),
             None => config.with_no_client_auth(),
         };
-        config.enable_sni = self.sends_name;
+        config.enable_sni = self.sends_sni;
         config.alpn_protocols = vec![b"postgresql".to_vec()];
         Ok(MakeRustlsConnect::new(config))
     }
@@ -173,12 +173,12 @@ impl Tls {
         let Some(path) = self.authorities.clone().or_else(|| self.default_file("root.crt")) else {
             let why = "sslmode asks to verify the server, and there is no ~/.postgresql/root.crt; set \
                        sslrootcert=FILE, or sslrootcert=system for a public authority";
-            return if self.demands_authorities() { Err(why.to_owned()) } else { Ok(None) };
+            return if self.requires_ca() { Err(why.to_owned()) } else { Ok(None) };
         };
         if let Some(revocations) = self.default_file("root.crl") {
             return Err(file_error(&revocations, "revocation lists are not supported; remove the file"));
         }
-        let (certificates, unread) = if path == Path::new(SYSTEM) {
+        let (certificates, load_errors) = if path == Path::new(SYSTEM) {
             let found = rustls_native_certs::load_native_certs();
             (found.certs, found.errors)
         } else {
@@ -187,7 +187,7 @@ impl Tls {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(certificates.iter().cloned());
         if roots.is_empty() {
-            let why = unread.first().map(|why| format!(": {why}")).unwrap_or_default();
+            let why = load_errors.first().map(|why| format!(": {why}")).unwrap_or_default();
             return Err(file_error(&path, format!("it has no usable authority{why}")));
         }
         Ok(Some(Authorities { roots, certificates }))

@@ -9,19 +9,19 @@ use crate::{
 };
 
 const PAGE: usize = 4096;
-/// Where the journal ends, and redb's header is.
+/// The offset at which the journal ends and redb's header starts.
 const TABLES: usize = 4 << 20;
 const MAILBOXES: [&str; 3] = ["post", "post/a", "post/b"];
 
 type Rows = BTreeMap<RowKey, Row>;
 
-/// A file as a node has left it, and what it holds.
+/// The bytes of a store file, and the rows and messages that it should contain.
 struct Sample {
     bytes: Vec<u8>,
     rows: Rows,
     /// The payload of each message that has a receipt and is not acknowledged, by id.
     unacked: BTreeMap<String, Bytes>,
-    /// The pages of the head, of the journal's records, and of the tables unless they are empty.
+    /// The offsets of the pages in use: the head, the journal's records, and the non-empty table pages.
     used: Vec<usize>,
 }
 
@@ -29,7 +29,7 @@ struct Sample {
 enum Corruption {
     Flip(usize, u8),
     Zero(Range<usize>),
-    Cut(usize),
+    Truncate(usize),
 }
 
 fn disk_with(bytes: Vec<u8>) -> Disk {
@@ -105,7 +105,7 @@ impl Sample {
         sample
     }
 
-    fn corruption(&self, rng: &mut StdRng) -> Corruption {
+    fn random_corruption(&self, rng: &mut StdRng) -> Corruption {
         let page = self.used[rng.random_range(0..self.used.len())];
         let at = match rng.random_range(0..20) {
             0 => rng.random_range(0..self.bytes.len()),
@@ -116,19 +116,19 @@ impl Sample {
             _ => page + rng.random_range(0..PAGE),
         };
         match rng.random_range(0..10) {
-            0 => Corruption::Cut(at),
+            0 => Corruption::Truncate(at),
             1 => Corruption::Zero(at / 512 * 512..(at / 512 + 1) * 512),
             2 | 3 => Corruption::Zero(at / PAGE * PAGE..(at / PAGE + 1) * PAGE),
             _ => Corruption::Flip(at, 1 << rng.random_range(0..8)),
         }
     }
 
-    fn after(&self, corruption: &Corruption) -> Vec<u8> {
+    fn corrupted_by(&self, corruption: &Corruption) -> Vec<u8> {
         let mut bytes = self.bytes.clone();
         match corruption {
             Corruption::Flip(at, bit) => bytes[*at] ^= bit,
             Corruption::Zero(range) => bytes[range.clone()].fill(0),
-            Corruption::Cut(length) => bytes.truncate(*length),
+            Corruption::Truncate(length) => bytes.truncate(*length),
         }
         bytes
     }
@@ -163,8 +163,9 @@ async fn after_any_damage_each_message_is_unchanged_or_its_loss_is_reported() {
     let (mut refused, mut quarantined) = (0, 0);
     for number in 0..1000 {
         let sample = &samples[number % samples.len()];
-        let corruption = sample.corruption(&mut rng);
-        let (case, disk) = (format!("damage {number}: {corruption:?}"), disk_with(sample.after(&corruption)));
+        let corruption = sample.random_corruption(&mut rng);
+        let (case, disk) =
+            (format!("damage {number}: {corruption:?}"), disk_with(sample.corrupted_by(&corruption)));
         match rows_on(&disk).await {
             Ok(rows) => {
                 assert!(rows.keys().eq(sample.rows.keys()), "{case}");
@@ -172,43 +173,46 @@ async fn after_any_damage_each_message_is_unchanged_or_its_loss_is_reported() {
                 assert!(changed.iter().all(|(_, row)| !is_sound(row)), "{case}");
                 quarantined += usize::from(!changed.is_empty());
                 if !changed.is_empty() && quarantined % 25 == 0 {
-                    let found = salvaged(sample.after(&corruption)).await.0;
+                    let found = salvaged(sample.corrupted_by(&corruption)).await.0;
                     assert_eq!(
                         (found.problems.len(), found.damaged_rows),
                         (0, changed.len() as u64),
                         "{case}"
                     );
-                    sample.count_quarantined(&disk_with(sample.after(&corruption))).await;
+                    sample.count_quarantined(&disk_with(sample.corrupted_by(&corruption))).await;
                 }
             }
             Err(why) => {
                 assert!(why.to_string().contains("`qmesh mailbox verify mailboxes.db`"), "{case}: {why}");
-                assert!(disk.0.lock().cached == sample.after(&corruption), "{case}: the file has changed");
+                assert!(
+                    disk.0.lock().cached == sample.corrupted_by(&corruption),
+                    "{case}: the file has changed"
+                );
                 refused += 1;
                 if refused % 25 == 0 {
-                    let (found, rows) = salvaged(sample.after(&corruption)).await;
+                    let (found, rows) = salvaged(sample.corrupted_by(&corruption)).await;
                     assert!(!found.problems.is_empty() && found.sound_rows == rows.len() as u64, "{case}");
                 }
             }
         }
     }
-    assert!(refused > 150 && quarantined > 150, "{refused} refused, {quarantined} with rows set aside");
+    assert!(refused > 150 && quarantined > 150, "{refused} refused, {quarantined} with quarantined rows");
 }
 
 #[tokio::test(start_paused = true)]
-async fn salvage_loses_only_the_rows_of_a_zeroed_page_or_of_a_lost_end() {
+async fn salvage_loses_only_the_rows_in_a_zeroed_page_or_truncated_tail() {
     let sample = samples().await.remove(1);
     let payloads = Vec::from_iter(sample.unacked.values().map(|payload| {
-        let has_it = |row: &&Row| row.body.windows(20).take(100).any(|part| part == &payload[..20]);
-        sample.rows.values().find(has_it).unwrap()
+        let contains_payload = |row: &&Row| row.body.windows(20).take(100).any(|part| part == &payload[..20]);
+        sample.rows.values().find(contains_payload).unwrap()
     }));
     let pages = Vec::from_iter(sample.used.iter().copied().filter(|page| sample.bytes[*page] == 2));
     assert!(pages.iter().any(|page| *page > TABLES), "the tables have a branch");
     let pages = pages.into_iter().chain([TABLES]).chain(sample.used.iter().copied().step_by(4));
     let zeroed = pages.map(|page| (Corruption::Zero(page..page + PAGE), payloads.len() - 12));
     let last = sample.used[sample.used.len() - 2];
-    for (corruption, at_least) in zeroed.chain([(Corruption::Cut(last), payloads.len() / 2)]) {
-        let (found, rows) = salvaged(sample.after(&corruption)).await;
+    for (corruption, at_least) in zeroed.chain([(Corruption::Truncate(last), payloads.len() / 2)]) {
+        let (found, rows) = salvaged(sample.corrupted_by(&corruption)).await;
         let bodies = BTreeSet::from_iter(rows.values().map(|row| &row.body));
         let kept = payloads.iter().filter(|row| bodies.contains(&row.body)).count();
         assert!(kept >= at_least, "{corruption:?}: {kept} of {}", payloads.len());
@@ -220,7 +224,7 @@ async fn salvage_loses_only_the_rows_of_a_zeroed_page_or_of_a_lost_end() {
     }
 }
 
-/// A store whose journal has three synced batches, and its bytes before each.
+/// Returns a disk whose journal has three synced batches, and the disk's bytes before each batch.
 async fn three_batches() -> (Disk, Vec<Vec<u8>>) {
     let (disk, mut before) = (disk_with(Vec::new()), Vec::new());
     let mut store = Embedded::on(disk.clone(), true).unwrap();
@@ -234,19 +238,23 @@ async fn three_batches() -> (Disk, Vec<Vec<u8>>) {
 #[tokio::test]
 async fn a_stale_sector_counts_as_a_torn_write_only_in_the_last_batch() {
     let (disk, before) = three_batches().await;
-    let without = |sector: usize, batch: usize| {
+    let with_stale_sector = |sector: usize, batch: usize| {
         let (mut bytes, range) = (bytes_of(&disk), PAGE + sector * 512..PAGE + (sector + 1) * 512);
         bytes[range.clone()].copy_from_slice(&before[batch][range]);
         disk_with(bytes)
     };
-    assert_eq!(rows_on(&without(10, 2)).await.unwrap().len(), 2);
+    assert_eq!(rows_on(&with_stale_sector(10, 2)).await.unwrap().len(), 2);
     assert!(
-        rows_on(&without(6, 1)).await.unwrap_err().to_string().contains("records of the journal are lost")
+        rows_on(&with_stale_sector(6, 1))
+            .await
+            .unwrap_err()
+            .to_string()
+            .contains("records of the journal are lost")
     );
 }
 
 #[tokio::test]
-async fn an_earlier_commit_of_the_tables_is_no_substitute_for_the_latest() {
+async fn a_file_that_lost_its_latest_table_commit_is_rejected() {
     let disk = disk_with(Vec::new());
     let mut store = Embedded::on(disk.clone(), true).unwrap();
     let before = bytes_of(&disk);
@@ -257,10 +265,10 @@ async fn an_earlier_commit_of_the_tables_is_no_substitute_for_the_latest() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_power_cut_while_a_damaged_row_is_set_aside_never_hides_the_damage() {
+async fn a_power_cut_during_quarantine_never_hides_a_damaged_row() {
     let (sample, mut rng) = (samples().await.remove(0), StdRng::seed_from_u64(7));
     let payload = sample.unacked.values().find(|payload| payload.len() > 5000).unwrap();
-    let bytes = sample.after(&Corruption::Flip(find(&sample.bytes, &payload[..20]), 1));
+    let bytes = sample.corrupted_by(&Corruption::Flip(find(&sample.bytes, &payload[..20]), 1));
     let disk = |fails_at| {
         Disk(Arc::new(Mutex::new(DiskState {
             cached: bytes.clone(),

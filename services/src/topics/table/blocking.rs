@@ -31,11 +31,11 @@ impl Table {
         let Some(key) = self.blocker(offer) else { return false };
         let target = &mut self.targets[key];
         target.is_stuck = true;
-        let is_due = target.warned_at.is_none_or(|at| now - at >= WARNING_INTERVAL);
-        if is_due {
+        let should_warn = target.warned_at.is_none_or(|at| now - at >= WARNING_INTERVAL);
+        if should_warn {
             target.warned_at = Some(now);
         }
-        is_due
+        should_warn
     }
 
     fn blocker(&mut self, offer: Offer<'_>) -> Option<usize> {

@@ -14,7 +14,7 @@ use crate::topics::{
     table::{Offer, SUBSCRIPTIONS_MAX},
 };
 
-/// An item of the stream is complete at this size.
+/// Frames are packed into one stream item until it reaches this size.
 const ITEM_BYTES: usize = 64 << 10;
 /// When this many bytes are queued for a node, publishers wait for its blocking subscribers.
 const CONGESTED_BYTES: usize = 1 << 20;
@@ -32,17 +32,17 @@ pub(super) struct Follower {
     pub(super) node: String,
     pub(super) run: u64,
     epoch: u64,
-    /// The number of the present stream. `None` while the node is out of reach.
+    /// The number of the current stream. `None` while the node is unreachable.
     pub(super) stream: Option<u64>,
     pub(super) lost_at: Option<Instant>,
     /// Whether the node has sent all its subscriptions on the current stream.
     pub(super) is_complete: bool,
     /// Whether the node has announced revision 2 or later on the current stream.
     pub(super) has_revision_2: bool,
-    /// The keys of its targets, by its ids.
+    /// Maps the node's subscription ids to the keys of their targets.
     pub(super) targets: BTreeMap<u64, usize>,
-    complete: VecDeque<Bytes>,
-    complete_bytes: usize,
+    full_items: VecDeque<Bytes>,
+    full_item_bytes: usize,
     partial_item: Vec<u8>,
     /// Whether the queue was full, and has not been half empty since.
     has_overflowed: bool,
@@ -50,7 +50,7 @@ pub(super) struct Follower {
     added: BTreeMap<u64, usize>,
     /// Whether messages were dropped that have not yet been reported to the node.
     owes_counts: bool,
-    /// Whether the present message goes to this node, and to which members of groups.
+    /// Whether the message being published goes to this node. `picked` lists the group members that get it.
     is_reached: bool,
     picked: Vec<u8>,
     pub(super) waker: Option<Waker>,
@@ -66,8 +66,8 @@ impl Follower {
             lost_at: None,
             is_complete: false,
             targets: BTreeMap::new(),
-            complete: VecDeque::new(),
-            complete_bytes: 0,
+            full_items: VecDeque::new(),
+            full_item_bytes: 0,
             partial_item: Vec::new(),
             has_revision_2: false,
             has_overflowed: false,
@@ -91,7 +91,7 @@ impl Follower {
         self.put(Frame::Hello { epoch: self.epoch, has_published });
     }
 
-    pub(super) fn lose(&mut self, now: Instant) {
+    pub(super) fn mark_unreachable(&mut self, now: Instant) {
         self.reset();
         self.lost_at = Some(now);
     }
@@ -105,21 +105,21 @@ impl Follower {
     }
 
     pub(super) const fn is_congested(&self) -> bool {
-        self.complete_bytes >= CONGESTED_BYTES
+        self.full_item_bytes >= CONGESTED_BYTES
     }
 
     pub(super) const fn is_full(&self) -> bool {
-        self.complete_bytes >= WAITING_BYTES_MAX
+        self.full_item_bytes >= WAITING_BYTES_MAX
     }
 
     const fn is_half_empty(&self) -> bool {
-        self.complete_bytes < WAITING_BYTES_MAX / 2
+        self.full_item_bytes < WAITING_BYTES_MAX / 2
     }
 
     /// Checks that the node may add another subscription. After an aborted stream, its old subscriptions
     /// still count.
     pub(super) fn check_capacity(&self) -> Result<(), TopicError> {
-        if self.targets.len() >= 2 * SUBSCRIPTIONS_MAX || self.complete_bytes >= 2 * WAITING_BYTES_MAX {
+        if self.targets.len() >= 2 * SUBSCRIPTIONS_MAX || self.full_item_bytes >= 2 * WAITING_BYTES_MAX {
             return Err(TopicError::Full(format!(
                 "{} has too many subscriptions, or does not read",
                 self.node
@@ -135,26 +135,31 @@ impl Follower {
 
     fn has_reserve_for(&self, publisher: u64) -> bool {
         let added = self.added.get(&publisher);
-        self.complete_bytes < WAITING_BYTES_MAX + RESERVE_BYTES_MAX
+        self.full_item_bytes < WAITING_BYTES_MAX + RESERVE_BYTES_MAX
             && added.map_or(self.added.len() < RESERVE_USERS_MAX, |added| *added < RESERVE_SHARE_BYTES)
     }
 
-    /// Notes that a message for the node was dropped.
+    /// Records that a message for the node was dropped, so the node must later be sent new counts.
     pub(super) fn owe_counts(&mut self) {
         self.owes_counts = true;
         self.wake();
     }
 
-    /// Records that the current message matches a subscription of this follower. Returns whether there is
-    /// capacity. Calls `first` for the first match.
-    pub(super) fn offer(&mut self, offer: Offer<'_>, picked: Option<u64>, first: impl FnOnce()) -> bool {
+    /// Records that the message being published matches a subscription of this follower. Returns whether
+    /// there is capacity. Calls `on_first_match` for the first match.
+    pub(super) fn offer(
+        &mut self,
+        offer: Offer<'_>,
+        picked: Option<u64>,
+        on_first_match: impl FnOnce(),
+    ) -> bool {
         self.has_overflowed |= self.is_full();
         if !self.supports(offer.parts) || (self.has_overflowed && !self.has_reserve_for(offer.publisher())) {
             self.owe_counts();
             return false;
         }
         if !std::mem::replace(&mut self.is_reached, true) {
-            first();
+            on_first_match();
         }
         if let Some(id) = picked {
             self.picked.extend(id.to_be_bytes());
@@ -162,7 +167,7 @@ impl Follower {
         true
     }
 
-    /// Queues the present message.
+    /// Queues the message being published.
     pub(super) fn put_message(&mut self, offer: Offer<'_>) {
         let (parts, mut picked) = (offer.parts, std::mem::take(&mut self.picked));
         if !self.is_half_empty() && self.has_reserve_for(offer.publisher()) {
@@ -179,19 +184,19 @@ impl Follower {
             // Preallocate the next item, since more frames are likely to follow.
             let item =
                 std::mem::replace(&mut self.partial_item, Vec::with_capacity(ITEM_BYTES + ITEM_BYTES / 2));
-            self.complete_bytes += item.len();
-            self.complete.push_back(item.into());
+            self.full_item_bytes += item.len();
+            self.full_items.push_back(item.into());
         }
         self.wake();
     }
 
     /// Takes the next item of the stream.
     pub(super) fn take(&mut self) -> Option<Bytes> {
-        let Some(item) = self.complete.pop_front() else {
+        let Some(item) = self.full_items.pop_front() else {
             let item = std::mem::take(&mut self.partial_item);
             return (!item.is_empty()).then(|| item.into());
         };
-        self.complete_bytes -= item.len();
+        self.full_item_bytes -= item.len();
         if self.is_half_empty() {
             self.has_overflowed = false;
             self.added.clear();
@@ -201,9 +206,9 @@ impl Follower {
 
     /// Whether messages were dropped and capacity is available again. The node must then be sent all counts.
     pub(super) const fn take_counts_due(&mut self) -> bool {
-        let closes = self.owes_counts && self.is_half_empty();
-        self.owes_counts &= !closes;
-        closes
+        let is_due = self.owes_counts && self.is_half_empty();
+        self.owes_counts &= !is_due;
+        is_due
     }
 
     pub(super) fn wake(&mut self) {
@@ -221,7 +226,7 @@ mod tests {
     fn a_publisher_that_fills_the_queue_leaves_capacity_for_others() {
         let (mut follower, payload) = (Follower::new("bob", 1, 1), vec![0; 64 << 10]);
         let parts = Parts { topic: "a", reply_to: "", headers: &[], payload: &payload };
-        let mut taken = |origin| {
+        let mut publish_until_full = |origin| {
             let (offer, mut count) = (Offer { parts, retained_at: None, origin }, 0);
             while follower.offer(offer, None, || ()) {
                 follower.put_message(offer);
@@ -229,8 +234,12 @@ mod tests {
             }
             count
         };
-        // The second is another connection of the first caller.
-        assert_eq!([(1 << 32) + 1, (1 << 32) + 3, (2 << 32) + 1, 0].map(&mut taken), [256, 0, 16, 16]);
-        assert_eq!((3..100).map(|caller| taken(caller << 32)).sum::<usize>(), 128 - 32);
+        // The upper half of an origin is the caller, so the first two origins are connections of the same
+        // caller.
+        assert_eq!(
+            [(1 << 32) + 1, (1 << 32) + 3, (2 << 32) + 1, 0].map(&mut publish_until_full),
+            [256, 0, 16, 16]
+        );
+        assert_eq!((3..100).map(|caller| publish_until_full(caller << 32)).sum::<usize>(), 128 - 32);
     }
 }

@@ -27,7 +27,9 @@ impl Table {
         members.sort_by_cached_key(|key| {
             let member = &self.targets[*key];
             let (is_full, is_remote) = match &member.location {
-                Location::Local { subscriber, .. } => (subscriber.change(|queue| queue.is_full()), false),
+                Location::Local { subscriber, .. } => {
+                    (subscriber.update_queue(|queue| queue.is_full()), false)
+                }
                 Location::Remote(_) => (false, true),
             };
             (is_full, !member.has_capacity(&self.followers), is_remote, member.picked_at)
@@ -35,24 +37,25 @@ impl Table {
         self.pick_clock += 1;
         for key in &members {
             let member = &mut self.targets[*key];
-            let is_taken = member.wants(offer, &self.followers)
+            let is_accepted = member.wants(offer, &self.followers)
                 && match &member.location {
-                    // A redirected message must not close this member or evict its own messages.
+                    // Skip a full member: a redirected message must not close it or evict its queued
+                    // messages.
                     Location::Local { subscriber, credit } => {
-                        !subscriber.change(|queue| queue.is_full())
+                        !subscriber.update_queue(|queue| queue.is_full())
                             && subscriber.push(message, credit.as_ref())
                     }
                     Location::Remote(at) => {
                         let follower = &mut self.followers[*at];
-                        let takes = hops < HOPS_MAX && follower.has_revision_2 && !follower.is_full();
-                        if takes {
+                        let can_accept = hops < HOPS_MAX && follower.has_revision_2 && !follower.is_full();
+                        if can_accept {
                             let publisher = message.first_publisher();
                             follower.put(Frame::Passed { id: member.id, hops: hops + 1, publisher, parts });
                         }
-                        takes
+                        can_accept
                     }
                 };
-            if is_taken {
+            if is_accepted {
                 member.offered += 1;
                 member.record_accepted(parts, self.pick_clock);
                 return true;
@@ -61,7 +64,7 @@ impl Table {
         for key in members {
             match &self.targets[key].location {
                 Location::Local { subscriber, .. } if !subscriber.wants(origin) => continue,
-                Location::Local { subscriber, .. } => subscriber.change(|queue| queue.miss(1)),
+                Location::Local { subscriber, .. } => subscriber.update_queue(|queue| queue.record_missed(1)),
                 Location::Remote(at) => self.followers[*at].owe_counts(),
             }
             self.targets[key].offered += 1;

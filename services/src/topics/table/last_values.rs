@@ -24,23 +24,24 @@ pub(super) struct LastValue {
 
 impl LastValues {
     /// Replaces the value of the message's topic. An empty payload removes it.
-    pub(super) fn keep(&mut self, message: &Message, unix_ms: u64) -> Result<(), TopicError> {
+    pub(super) fn store(&mut self, message: &Message, unix_ms: u64) -> Result<(), TopicError> {
         let parts = message.parts();
-        let before = self.values.get(parts.topic).map(|last| last.message.parts().len());
-        let others = self.bytes - before.unwrap_or(0);
+        let old_bytes = self.values.get(parts.topic).map(|last| last.message.parts().len());
+        let other_bytes = self.bytes - old_bytes.unwrap_or(0);
         if parts.payload.is_empty() {
             self.values.remove(parts.topic);
-            self.bytes = others;
+            self.bytes = other_bytes;
             return Ok(());
         }
-        if others + parts.len() > LAST_BYTES_MAX || (before.is_none() && self.values.len() >= LAST_VALUES_MAX)
+        if other_bytes + parts.len() > LAST_BYTES_MAX
+            || (old_bytes.is_none() && self.values.len() >= LAST_VALUES_MAX)
         {
             let (count, bytes) = (self.values.len(), self.bytes);
             let why =
                 format!("this node keeps {count} last values of {bytes} bytes; an empty payload removes one");
             return Err(TopicError::Full(why));
         }
-        self.bytes = others + parts.len();
+        self.bytes = other_bytes + parts.len();
         self.values.insert(parts.topic.to_owned(), LastValue { message: message.clone(), unix_ms });
         Ok(())
     }

@@ -15,7 +15,7 @@ use crate::tunnel::{
     socket::{ReadBuffer, Socket},
 };
 
-/// The sessions that one port has begun.
+/// The PostgreSQL sessions that were opened through one port.
 #[derive(Debug, Default)]
 pub(in crate::tunnel) struct Sessions {
     /// The exposer behind each open session, by the session's key.
@@ -24,7 +24,7 @@ pub(in crate::tunnel) struct Sessions {
     encrypted_exposer: Mutex<Option<NodeId>>,
 }
 
-/// A session whose key is being searched for, or stays registered until this is dropped.
+/// Finds a session's cancel key in the server's bytes, and keeps the key registered until dropped.
 struct Session {
     sessions: Arc<Sessions>,
     exposer: NodeId,
@@ -56,11 +56,12 @@ impl Sessions {
                 Some(server) => server,
                 None => exposers.connect(tunnel, wanted, origin).await?,
             };
-            let lost = |why| lost(tunnel, &server.exposer.name, why);
-            server.streams.to.send(received.clone().freeze()).await.map_err(lost)?;
+            let connection_lost = |why| connection_lost(tunnel, &server.exposer.name, why);
+            server.streams.to.send(received.clone().freeze()).await.map_err(connection_lost)?;
             // If the exposer of the encrypted sessions is only full or slow, this one is a temporary stand-in
             // and must not take them over.
-            let is_stand_in = wanted.is_some_and(|id| id != server.exposer.id && exposers.has(tunnel, id));
+            let is_stand_in =
+                wanted.is_some_and(|id| id != server.exposer.id && exposers.is_exposed_by(tunnel, id));
             match first_message {
                 FirstMessage::More | FirstMessage::CancelRequest(_) => {}
                 FirstMessage::DirectTls if is_stand_in => {}
@@ -70,8 +71,13 @@ impl Sessions {
                     server.streams.from = server.streams.from.map(move |bytes| session.read(bytes));
                 }
                 FirstMessage::EncryptionRequest => {
-                    let answer =
-                        server.streams.from.recv().await.map_err(lost)?.ok_or_else(|| lost(ended()))?;
+                    let answer = server
+                        .streams
+                        .from
+                        .recv()
+                        .await
+                        .map_err(connection_lost)?
+                        .ok_or_else(|| connection_lost(closed_without_answer()))?;
                     let can_encrypt = matches!(answer[..], [byte] if is_encrypting(byte));
                     if can_encrypt && !is_stand_in && !self.pin_encrypted_to(server.exposer.id, wanted) {
                         continue;
@@ -93,7 +99,8 @@ impl Sessions {
     fn pin_encrypted_to(&self, exposer: NodeId, wanted: Option<NodeId>) -> bool {
         let mut pinned = self.encrypted_exposer.lock();
         if pinned.is_none() || *pinned == wanted {
-            // Replacing the wanted exposer is safe here: if this one differs, the wanted one is gone.
+            // Pin this exposer. If it is not the wanted one, the wanted one has left the directory, so
+            // replacing it is safe.
             *pinned = Some(exposer);
         }
         *pinned == Some(exposer)
@@ -112,7 +119,7 @@ impl Sessions {
     }
 }
 
-fn lost(tunnel: &str, exposer: &str, why: Failure) -> ConnectFailure {
+fn connection_lost(tunnel: &str, exposer: &str, why: Failure) -> ConnectFailure {
     ConnectFailure::Failed {
         tunnel: tunnel.to_owned(),
         exposer: exposer.to_owned(),
@@ -120,7 +127,7 @@ fn lost(tunnel: &str, exposer: &str, why: Failure) -> ConnectFailure {
     }
 }
 
-fn ended() -> Failure {
+fn closed_without_answer() -> Failure {
     Failure::new(
         qmesh::Outcome::Unknown,
         Reason::Cancelled,

@@ -40,19 +40,20 @@ impl Relay {
         Self { listener, url: format!("{} port=1", server.url()), target }
     }
 
-    /// Relays `whole` transactions of the next connection, and closes it during the following transaction.
-    async fn pass(&self, whole: usize, cut: Cut) {
+    /// Relays `complete_transactions` transactions of the next connection, and closes it during the following
+    /// transaction.
+    async fn relay_then_cut(&self, complete_transactions: usize, cut: Cut) {
         let (mut client, _) = self.listener.accept().await.unwrap();
         let mut server = UnixStream::connect(&self.target).await.unwrap();
         let (mut up, mut down, mut commits) = (Vec::new(), Vec::new(), 0);
-        while commits <= whole {
+        while commits <= complete_transactions {
             tokio::select! {
                 biased;
                 read = client.read_buf(&mut up) => assert_ne!(read.unwrap(), 0),
                 read = server.read_buf(&mut down) => assert_ne!(read.unwrap(), 0),
             }
             commits += usize::from(up.ends_with(b"COMMIT\0"));
-            if commits > whole && cut == Cut::BeforeCommit {
+            if commits > complete_transactions && cut == Cut::BeforeCommit {
                 return;
             }
             server.write_all(&std::mem::take(&mut up)).await.unwrap();
@@ -62,13 +63,13 @@ impl Relay {
     }
 }
 
-fn both(first: &Server, second: &Server) -> String {
+fn url_of_both(first: &Server, second: &Server) -> String {
     format!("host={},{} user=qmesh dbname=postgres", first.folder().display(), second.folder().display())
 }
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/run runs it"]
-async fn a_store_outlives_its_connections_to_postgres_and_stays_fenced() {
+async fn a_store_reconnects_to_postgres_and_stays_fenced() {
     let server = Server::start();
     server.sql("ALTER DATABASE postgres SET idle_session_timeout = '300ms'");
     let mut store = open(&format!("{} application_name=store", server.url())).await;
@@ -93,7 +94,7 @@ async fn a_store_outlives_its_connections_to_postgres_and_stays_fenced() {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/run runs it"]
-async fn a_commit_that_postgres_did_not_answer_has_a_known_outcome() {
+async fn the_outcome_of_an_unanswered_postgres_commit_is_resolved() {
     use Cut::{AfterCommit, BeforeCommit};
     let server = Server::start();
     let relay = Relay::to(&server);
@@ -109,19 +110,19 @@ async fn a_commit_that_postgres_did_not_answer_has_a_known_outcome() {
     for (at, (cuts, is_taken, is_written)) in (0..).zip(cases) {
         let relaying = async {
             // Opening and loading are a transaction each.
-            relay.pass(2, cuts[0]).await;
+            relay.relay_then_cut(2, cuts[0]).await;
             for cut in &cuts[1..] {
-                relay.pass(0, *cut).await;
+                relay.relay_then_cut(0, *cut).await;
             }
             if is_taken {
                 open(&server.url()).await;
             }
-            relay.pass(1, BeforeCommit).await;
+            relay.relay_then_cut(1, BeforeCommit).await;
         };
         let applied = tokio::select! {
             biased;
             applied = async { try_write(&mut open(&relay.url).await, at).await } => applied.unwrap(),
-            () = Box::pin(relaying) => panic!("case {at} has a transaction too many"),
+            () = Box::pin(relaying) => panic!("case {at} ran more transactions than expected"),
         };
         let rows = server.query(&format!("SELECT count(*) FROM qmesh_rows WHERE at = {at}"));
         assert_eq!((applied.lost.is_empty(), rows == "1"), (is_written, is_written), "case {at}");
@@ -130,7 +131,7 @@ async fn a_commit_that_postgres_did_not_answer_has_a_known_outcome() {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/run runs it"]
-async fn hosts_of_postgres_that_are_silent_or_read_only_are_passed_over_and_lost_commits_are_noticed() {
+async fn unresponsive_or_read_only_postgres_hosts_are_skipped_and_lost_commits_are_detected() {
     let primary = Server::start();
     let silent = Relay::to(&primary);
     assert_fails(try_open(&format!("{} connect_timeout=1", silent.url)).await, "connect_timeout");
@@ -142,7 +143,7 @@ async fn hosts_of_postgres_that_are_silent_or_read_only_are_passed_over_and_lost
 
     let standby = primary.standby();
     assert_fails(try_open(&standby.url()).await, "does not allow writes");
-    let mut store = open(&both(&standby, &primary)).await;
+    let mut store = open(&url_of_both(&standby, &primary)).await;
     write(&mut store, 2).await;
     eventually(secs(60), "the standby has both messages", async || written(&standby) == "1 2").await;
     standby.promote();
@@ -179,13 +180,13 @@ async fn no_send_fails_and_no_receipt_is_lost_when_postgres_restarts_and_its_sta
     primary.configure("synchronous_standby_names = '*'");
     primary.restart();
     let scene = Scene::new();
-    let service = MailboxService::new(Postgres::at(&both(&primary, &standby)).unwrap());
+    let service = MailboxService::new(Postgres::at(&url_of_both(&primary, &standby)).unwrap());
     let post = scene.builder("post").serve(service.server()).start().await.unwrap();
     let (bob, id) = (scene.user("bob").await, open(&primary.url()).await.id());
-    let (sent, is_over) = (&Cell::new(0), &Cell::new(false));
+    let (sent, is_done) = (&Cell::new(0), &Cell::new(false));
     let senders = (0..4).map(|_| async {
         let mut ids = Vec::new();
-        while !is_over.get() {
+        while !is_done.get() {
             ids.push(bob.mail.send(Message::to("bob", "hello")).await.unwrap().id);
             sent.set(sent.get() + 1);
         }
@@ -206,7 +207,7 @@ async fn no_send_fails_and_no_receipt_is_lost_when_postgres_restarts_and_its_sta
         apply_fault(&primary, Server::crash).await;
         apply_fault(&standby, Server::promote).await;
         wait_for_sends().await;
-        is_over.set(true);
+        is_done.set(true);
     };
     let (receipts, ()) = tokio::join!(join_all(senders), changes);
     assert!(post.tree().iter().all(|actor| actor.last_failure.is_none()), "{:?}", post.tree());

@@ -12,7 +12,7 @@ use super::{assert_fails, open, try_open, write};
 const TLS_ONLY: &str = "hostssl all all 127.0.0.1/32 scram-sha-256";
 const MODES: [&str; 6] = ["disable", "allow", "prefer", "require", "verify-ca", "verify-full"];
 
-/// `@` in the parameters stands for the server's directory.
+/// Builds a connection URL. `@` in the parameters stands for the server's directory.
 fn url(server: &Server, host: &str, parameters: &str) -> String {
     let parameters = parameters.replace('@', &format!("{}/", server.folder().display()));
     format!("postgres://ada:hunter2@{host}:{}/postgres?hostaddr=127.0.0.1&{parameters}", server.port())
@@ -20,7 +20,7 @@ fn url(server: &Server, host: &str, parameters: &str) -> String {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/run runs it"]
-async fn each_sslmode_checks_what_it_says_of_a_postgres_that_demands_tls() {
+async fn each_sslmode_verifies_a_tls_only_postgres_as_documented() {
     let server = Server::start_with_tls(TLS_ONLY);
     let connect = async |host: &str, parameters: &str| try_open(&url(&server, host, parameters)).await;
     for mode in &MODES[1..] {
@@ -79,7 +79,7 @@ async fn only_postgres_on_this_host_is_reached_in_plaintext() {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/run runs it"]
-async fn variables_and_the_home_directory_name_postgres_and_its_credentials() {
+async fn postgres_settings_and_credentials_come_from_variables_and_the_home_directory() {
     let server = Server::start_with_tls(&format!("hostssl template1 all 127.0.0.1/32 cert\n{TLS_ONLY}"));
     let (home, port) = (tempfile::tempdir().unwrap(), server.port().to_string());
     let connect = async |text: &str, more: &[(&str, &str)]| -> Result<(), StoreError> {
@@ -98,14 +98,14 @@ async fn variables_and_the_home_directory_name_postgres_and_its_credentials() {
         fs::write(home.path().join(name), content).unwrap();
         fs::set_permissions(home.path().join(name), fs::Permissions::from_mode(mode)).unwrap();
     };
-    let of_server = |name| fs::read(server.file(name)).unwrap();
+    let read_server_file = |name| fs::read(server.file(name)).unwrap();
     let (password, root) = (("PGPASSWORD", "hunter2"), server.file("root.crt"));
     connect("", &[password, ("PGSSLROOTCERT", root.to_str().unwrap())]).await.unwrap();
 
     fs::create_dir(home.path().join(".postgresql")).unwrap();
-    put(".postgresql/root.crt", of_server("other.crt"), 0o644);
+    put(".postgresql/root.crt", read_server_file("other.crt"), 0o644);
     assert_fails(connect("sslmode=require", &[password]).await, "name the authority");
-    put(".postgresql/root.crt", of_server("root.crt"), 0o644);
+    put(".postgresql/root.crt", read_server_file("root.crt"), 0o644);
     connect("postgres://", &[password]).await.unwrap();
 
     let passwords = format!("db.test:1:*:*:hunter3\ndb.test:{port}:postgres:ada:hunter2\n");
@@ -120,11 +120,11 @@ async fn variables_and_the_home_directory_name_postgres_and_its_credentials() {
     assert_fails(connect("dbname=template1", &[]).await, "client certificate");
     let [certificate, key] = ["ada.crt", "ada.key"].map(|name| server.file(name).display().to_string());
     connect("dbname=template1", &[("PGSSLCERT", &certificate), ("PGSSLKEY", &key)]).await.unwrap();
-    put(".postgresql/postgresql.crt", of_server("ada.crt"), 0o644);
+    put(".postgresql/postgresql.crt", read_server_file("ada.crt"), 0o644);
     assert_fails(connect("dbname=template1", &[]).await, "sslkey=FILE");
-    put(".postgresql/postgresql.key", of_server("ada.key"), 0o644);
+    put(".postgresql/postgresql.key", read_server_file("ada.key"), 0o644);
     assert_fails(connect("dbname=template1", &[]).await, "chmod 600");
-    put(".postgresql/postgresql.key", of_server("ada.key"), 0o600);
+    put(".postgresql/postgresql.key", read_server_file("ada.key"), 0o600);
     connect("dbname=template1", &[]).await.unwrap();
 
     put(".postgresql/root.crl", Vec::new(), 0o644);

@@ -6,7 +6,7 @@ use tokio::{
     net::TcpStream,
 };
 
-use super::scene::{Scene, accept, any_port, socket, soon};
+use super::scene::{Scene, accept, any_port, in_time, socket};
 
 fn request(host: &str) -> Vec<u8> {
     let length = u8::try_from(host.len()).unwrap();
@@ -14,23 +14,23 @@ fn request(host: &str) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn a_client_of_socks_reaches_the_tunnel_that_it_names() {
+async fn a_socks_client_reaches_the_tunnel_that_it_names() {
     let scene = Scene::new();
     let (server, _host, app, _port) = scene.tunnel().await;
     let port = Forwarding::socks().listen(&app, &any_port()).await.unwrap();
     let mut client = TcpStream::connect(socket(port.address())).await.unwrap();
     client.write_all(&[5, 1, 0]).await.unwrap();
-    let mut welcome = [0; 2];
-    soon(client.read_exact(&mut welcome)).await.unwrap();
-    assert_eq!(welcome, [5, 0]);
+    let mut greeting_reply = [0; 2];
+    in_time(client.read_exact(&mut greeting_reply)).await.unwrap();
+    assert_eq!(greeting_reply, [5, 0]);
     // A client may send data without waiting for the reply.
     client.write_all(&[&request("db.mesh")[..], b"hello"].concat()).await.unwrap();
     let mut answer = [0; 10];
-    soon(client.read_exact(&mut answer)).await.unwrap();
+    in_time(client.read_exact(&mut answer)).await.unwrap();
     assert_eq!(answer[..2], [5, 0]);
     let mut stream = accept(&server).await;
     let mut received = [0; 5];
-    soon(stream.read_exact(&mut received)).await.unwrap();
+    in_time(stream.read_exact(&mut received)).await.unwrap();
     assert_eq!(&received, b"hello");
 }
 
@@ -42,6 +42,6 @@ async fn hosts_outside_of_the_mesh_are_refused() {
     let mut client = TcpStream::connect(socket(port.address())).await.unwrap();
     client.write_all(&[&[5, 1, 0][..], &request("example.com")].concat()).await.unwrap();
     let mut answer = Vec::new();
-    soon(client.read_to_end(&mut answer)).await.unwrap();
+    in_time(client.read_to_end(&mut answer)).await.unwrap();
     assert_eq!(answer[..4], [5, 0, 5, 2]);
 }

@@ -10,7 +10,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::scene::{Scene, WAIT_MAX, accept, ask, socket, soon};
+use super::scene::{Scene, WAIT_MAX, accept, ask, in_time, socket};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_bytes_arrive_in_both_directions_at_once() {
@@ -35,7 +35,7 @@ async fn all_bytes_arrive_in_both_directions_at_once() {
         read.unwrap();
         back
     };
-    let ((), back) = soon(async { tokio::join!(echo, client) }).await;
+    let ((), back) = in_time(async { tokio::join!(echo, client) }).await;
     assert!(back == all, "{} of {} bytes came back", back.len(), all.len());
     until(WAIT_MAX, || port.connections().ends.contains_key(&End::Finished)).await;
     let counted = port.connections();
@@ -44,7 +44,7 @@ async fn all_bytes_arrive_in_both_directions_at_once() {
 }
 
 #[tokio::test]
-async fn the_server_may_answer_long_after_the_client_has_sent_all() {
+async fn the_server_can_reply_after_the_client_half_closes() {
     let scene = Scene::new();
     let (server, _host, _app, port) = scene.tunnel().await;
     let served = async {
@@ -61,18 +61,18 @@ async fn the_server_may_answer_long_after_the_client_has_sent_all() {
 }
 
 #[tokio::test]
-async fn the_client_may_go_on_after_the_server_has_sent_all() {
+async fn the_client_can_keep_sending_after_the_server_half_closes() {
     let scene = Scene::new();
     let (server, _host, _app, port) = scene.tunnel().await;
     let mut client = TcpStream::connect(socket(port.address())).await.unwrap();
     client.write_all(b"a").await.unwrap();
     let mut stream = accept(&server).await;
     stream.shutdown().await.unwrap();
-    assert_eq!(soon(client.read(&mut [0; 8])).await.unwrap(), 0);
+    assert_eq!(in_time(client.read(&mut [0; 8])).await.unwrap(), 0);
     client.write_all(b"bc").await.unwrap();
     client.shutdown().await.unwrap();
     let mut rest = Vec::new();
-    soon(stream.read_to_end(&mut rest)).await.unwrap();
+    in_time(stream.read_to_end(&mut rest)).await.unwrap();
     assert_eq!(rest, b"abc");
 }
 
@@ -83,52 +83,52 @@ async fn a_reset_by_the_client_resets_the_server() {
     let mut client = TcpStream::connect(socket(port.address())).await.unwrap();
     client.write_all(b"a").await.unwrap();
     let mut stream = accept(&server).await;
-    soon(stream.read_exact(&mut [0])).await.unwrap();
+    in_time(stream.read_exact(&mut [0])).await.unwrap();
     client.set_zero_linger().unwrap();
     drop(client);
-    assert_eq!(soon(stream.read(&mut [0])).await.unwrap_err().kind(), ErrorKind::ConnectionReset);
+    assert_eq!(in_time(stream.read(&mut [0])).await.unwrap_err().kind(), ErrorKind::ConnectionReset);
     until(WAIT_MAX, || port.connections().ends.contains_key(&End::ClientReset)).await;
 }
 
 #[tokio::test]
-async fn a_client_that_has_sent_all_may_still_reset_the_server() {
+async fn a_reset_after_a_half_close_still_reaches_the_server() {
     let scene = Scene::new();
     let (server, _host, _app, port) = scene.tunnel().await;
     let mut client = TcpStream::connect(socket(port.address())).await.unwrap();
     client.write_all(b"a").await.unwrap();
     client.shutdown().await.unwrap();
     let mut stream = accept(&server).await;
-    soon(stream.read_to_end(&mut Vec::new())).await.unwrap();
+    in_time(stream.read_to_end(&mut Vec::new())).await.unwrap();
     client.set_zero_linger().unwrap();
     drop(client);
     // The server sees the reset without having written anything.
-    soon(stream.ready(Interest::ERROR)).await.unwrap();
+    in_time(stream.ready(Interest::ERROR)).await.unwrap();
     until(WAIT_MAX, || port.connections().ends.contains_key(&End::ClientReset)).await;
 }
 
 #[tokio::test]
-async fn a_reset_by_the_server_resets_the_client_after_what_was_sent_before() {
+async fn a_reset_by_the_server_reaches_the_client_after_earlier_data() {
     let scene = Scene::new();
     let (server, _host, _app, port) = scene.tunnel().await;
     let mut client = TcpStream::connect(socket(port.address())).await.unwrap();
     client.write_all(b"a").await.unwrap();
     let mut stream = accept(&server).await;
     stream.write_all(b"b").await.unwrap();
-    soon(client.read_exact(&mut [0])).await.unwrap();
+    in_time(client.read_exact(&mut [0])).await.unwrap();
     stream.set_zero_linger().unwrap();
     drop(stream);
-    assert_eq!(soon(client.read(&mut [0])).await.unwrap_err().kind(), ErrorKind::ConnectionReset);
+    assert_eq!(in_time(client.read(&mut [0])).await.unwrap_err().kind(), ErrorKind::ConnectionReset);
     until(WAIT_MAX, || port.connections().ends.contains_key(&End::ServerReset)).await;
 }
 
 #[tokio::test]
-async fn a_client_that_reads_nothing_stops_the_server() {
+async fn a_client_that_does_not_read_applies_backpressure_to_the_server() {
     let scene = Scene::new();
     let (server, _host, _app, port) = scene.tunnel().await;
     let mut client = TcpStream::connect(socket(port.address())).await.unwrap();
     client.write_all(b"a").await.unwrap();
     let mut stream = accept(&server).await;
-    soon(stream.read_exact(&mut [0])).await.unwrap();
+    in_time(stream.read_exact(&mut [0])).await.unwrap();
     let (mut sent, chunk) = (0, vec![1; 64 * 1024]);
     while let Ok(written) = timeout(Duration::from_secs(1), stream.write(&chunk)).await {
         sent += written.unwrap();
@@ -136,7 +136,7 @@ async fn a_client_that_reads_nothing_stops_the_server() {
     }
     drop(stream);
     let mut rest = Vec::new();
-    soon(client.read_to_end(&mut rest)).await.unwrap();
+    in_time(client.read_to_end(&mut rest)).await.unwrap();
     assert_eq!(rest.len(), sent, "nothing is lost");
 }
 
@@ -155,6 +155,6 @@ async fn the_last_answer_of_a_server_reaches_a_client_that_still_sends() {
     // Closing with unread bytes sends a reset.
     drop(stream);
     let mut answer = Vec::new();
-    let ended = soon(client.read_to_end(&mut answer)).await;
+    let ended = in_time(client.read_to_end(&mut answer)).await;
     assert_eq!((&answer[..], ended.unwrap_err().kind()), (&b"too large"[..], ErrorKind::ConnectionReset));
 }

@@ -10,7 +10,7 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 
-use super::scene::{Scene, WAIT_MAX, accept, exposers_of_db, listener, socket, soon};
+use super::scene::{Scene, WAIT_MAX, accept, in_time, listener, socket, wait_for_exposers};
 
 /// An interval long enough that no health check runs.
 const NEVER: Duration = Duration::from_secs(3600);
@@ -20,13 +20,13 @@ async fn open(port: &qmesh_services::tunnel::Forwarder, servers: &[&TcpListener]
     let mut client = TcpStream::connect(socket(port.address())).await.unwrap();
     client.write_all(b"x").await.unwrap();
     let accepting = servers.iter().map(|server| Box::pin(accept(server)));
-    let (mut stream, _, _) = soon(futures_util::future::select_all(accepting)).await;
+    let (mut stream, _, _) = in_time(futures_util::future::select_all(accepting)).await;
     stream.read_exact(&mut [0]).await.unwrap();
     (client, stream)
 }
 
 #[tokio::test]
-async fn connections_go_to_the_exposer_with_the_fewest() {
+async fn new_connections_go_to_the_least_loaded_exposer() {
     let scene = Scene::new();
     let ((one, first), (other, second)) = (listener().await, listener().await);
     let hosts = [
@@ -60,9 +60,9 @@ async fn a_refusing_server_is_skipped_and_leaves_the_directory_until_it_recovers
     for _ in 0..4 {
         connections.push(open(&port, &[&server]).await);
     }
-    exposers_of_db(&app, 1).await;
+    wait_for_exposers(&app, 1).await;
     let _back = TcpListener::bind(socket(&gone_address)).await.unwrap();
-    exposers_of_db(&app, 2).await;
+    wait_for_exposers(&app, 2).await;
 }
 
 #[tokio::test]
@@ -76,9 +76,9 @@ async fn a_tunnel_is_in_the_directory_while_its_server_accepts() {
     until(WAIT_MAX, || app.nodes().len() == 2).await;
     assert!(app.directory().snapshot().endpoints("db").is_empty());
     let server = TcpListener::bind(socket(&address)).await.unwrap();
-    exposers_of_db(&app, 1).await;
+    wait_for_exposers(&app, 1).await;
     drop(server);
-    exposers_of_db(&app, 0).await;
+    wait_for_exposers(&app, 0).await;
 }
 
 #[tokio::test]
@@ -89,7 +89,7 @@ async fn a_client_is_reset_if_no_server_can_be_reached() {
     let (_app, port) = scene.port(1).await;
     drop(server);
     let mut client = TcpStream::connect(socket(port.address())).await.unwrap();
-    assert_eq!(soon(client.read(&mut [0])).await.unwrap_err().kind(), ErrorKind::ConnectionReset);
+    assert_eq!(in_time(client.read(&mut [0])).await.unwrap_err().kind(), ErrorKind::ConnectionReset);
 }
 
 #[tokio::test]
@@ -100,9 +100,9 @@ async fn the_connections_of_a_dead_exposer_are_reset_and_the_next_client_is_serv
     let (app, port) = scene.port(1).await;
     let (mut client, _stream) = open(&port, &[&one]).await;
     let _living = scene.exposer("host-2", Exposure::of(second)).await;
-    exposers_of_db(&app, 2).await;
+    wait_for_exposers(&app, 2).await;
     drop(dying);
-    assert_eq!(soon(client.read(&mut [0])).await.unwrap_err().kind(), ErrorKind::ConnectionReset);
+    assert_eq!(in_time(client.read(&mut [0])).await.unwrap_err().kind(), ErrorKind::ConnectionReset);
     open(&port, &[&other]).await;
 }
 
@@ -113,18 +113,18 @@ async fn a_connection_may_finish_while_its_exposer_drains() {
     let (mut client, mut stream) = open(&port, &[&server]).await;
     let draining = host.clone();
     let drained = tokio::task::JoinSet::from_iter([async move { draining.shutdown().await }]);
-    exposers_of_db(&app, 0).await;
+    wait_for_exposers(&app, 0).await;
     stream.write_all(b"late").await.unwrap();
     drop(stream);
     let mut answer = Vec::new();
-    soon(client.read_to_end(&mut answer)).await.unwrap();
+    in_time(client.read_to_end(&mut answer)).await.unwrap();
     assert_eq!(answer, b"late");
     drop(client);
-    soon(drained.join_all()).await;
+    in_time(drained.join_all()).await;
 }
 
 #[tokio::test]
-async fn a_full_exposer_takes_no_more() {
+async fn an_exposer_at_its_connection_limit_is_skipped() {
     let scene = Scene::new();
     let ((one, first), (other, second)) = (listener().await, listener().await);
     let _hosts = [
@@ -150,5 +150,5 @@ async fn rules_decide_who_may_connect() {
     let _host = host.start().await.unwrap();
     let (_app, port) = scene.port(1).await;
     let mut client = TcpStream::connect(socket(port.address())).await.unwrap();
-    assert_eq!(soon(client.read(&mut [0])).await.unwrap_err().kind(), ErrorKind::ConnectionReset);
+    assert_eq!(in_time(client.read(&mut [0])).await.unwrap_err().kind(), ErrorKind::ConnectionReset);
 }

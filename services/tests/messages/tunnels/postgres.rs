@@ -8,11 +8,12 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 
-use super::scene::{Scene, accept, any_port, exposers_of_db, listener, socket, soon};
+use super::scene::{Scene, accept, any_port, in_time, listener, socket, wait_for_exposers};
 
 const START: &[u8] = b"\0\0\0\x0a\0\x03\0\0x\0";
-const ASKS_FOR_TLS: &[u8] = b"\0\0\0\x08\x04\xd2\x16\x2f";
-/// The messages AuthenticationOk, BackendKeyData and ReadyForQuery.
+const TLS_REQUEST: &[u8] = b"\0\0\0\x08\x04\xd2\x16\x2f";
+/// The messages AuthenticationOk, BackendKeyData and ReadyForQuery. The `N` in the key is a placeholder for
+/// the server's index.
 const STARTED: &[u8] = b"R\0\0\0\x08\0\0\0\0K\0\0\0\x0c\0\0\0\x07keyNZ\0\0\0\x05I";
 
 struct Servers {
@@ -29,7 +30,7 @@ async fn servers(scene: &Scene) -> Servers {
         scene.exposer("host-2", Exposure::of(second)).await,
     ];
     let app = scene.node("app").start().await.unwrap();
-    exposers_of_db(&app, 2).await;
+    wait_for_exposers(&app, 2).await;
     let port = Forwarding::to("db").protocol(Protocol::Postgres).listen(&app, &any_port()).await.unwrap();
     Servers { all: [one, other], _hosts: hosts, _app: app, port }
 }
@@ -39,7 +40,7 @@ impl Servers {
     async fn connect(&self, first: &[u8]) -> (TcpStream, usize, TcpStream) {
         let mut client = TcpStream::connect(socket(self.port.address())).await.unwrap();
         client.write_all(first).await.unwrap();
-        let (number, mut stream) = soon(async {
+        let (number, mut stream) = in_time(async {
             tokio::select! {
                 stream = accept(&self.all[0]) => (0, stream),
                 stream = accept(&self.all[1]) => (1, stream),
@@ -53,7 +54,7 @@ impl Servers {
 
 async fn expect(stream: &mut TcpStream, bytes: &[u8]) {
     let mut read = vec![0; bytes.len()];
-    soon(stream.read_exact(&mut read)).await.unwrap();
+    in_time(stream.read_exact(&mut read)).await.unwrap();
     assert_eq!(read, bytes);
 }
 
@@ -75,8 +76,12 @@ async fn a_request_to_cancel_reaches_the_server_that_runs_the_query() {
         expect(&mut client, &started).await;
         sessions.push((client, number, server));
     }
-    let at: Vec<_> = sessions.iter().map(|(_, number, _)| *number).collect();
-    assert_eq!(at.iter().sum::<usize>(), 2, "sessions are spread over both servers: {at:?}");
+    let server_indices: Vec<_> = sessions.iter().map(|(_, number, _)| *number).collect();
+    assert_eq!(
+        server_indices.iter().sum::<usize>(),
+        2,
+        "sessions are spread over both servers: {server_indices:?}"
+    );
     for wanted in [0, 1, 1, 0, 0] {
         let (_client, number, _server) = servers.connect(&cancel(wanted)).await;
         assert_eq!(number, wanted);
@@ -89,30 +94,33 @@ async fn encrypted_sessions_stay_with_one_server() {
     let servers = servers(&scene).await;
     let mut sessions = Vec::new();
     for _ in 0..4 {
-        let (mut client, number, mut server) = servers.connect(ASKS_FOR_TLS).await;
+        let (mut client, number, mut server) = servers.connect(TLS_REQUEST).await;
         server.write_all(b"S").await.unwrap();
         expect(&mut client, b"S").await;
         client.write_all(b"secret").await.unwrap();
         expect(&mut server, b"secret").await;
         sessions.push((client, number, server));
     }
-    let (_client, of_cancel, _server) = servers.connect(&cancel(7)).await;
-    let at: Vec<_> = sessions.iter().map(|(_, number, _)| *number).collect();
-    assert_eq!(at, [of_cancel; 4], "an unknown key goes to the server of the encrypted sessions");
+    let (_client, cancel_server, _server) = servers.connect(&cancel(7)).await;
+    let server_indices: Vec<_> = sessions.iter().map(|(_, number, _)| *number).collect();
+    assert_eq!(
+        server_indices, [cancel_server; 4],
+        "an unknown key goes to the server of the encrypted sessions"
+    );
 }
 
 #[tokio::test]
 async fn a_server_without_encryption_gets_the_rest_in_plaintext() {
     let scene = Scene::new();
     let servers = servers(&scene).await;
-    let mut at = Vec::new();
+    let mut server_indices = Vec::new();
     for _ in 0..2 {
-        let (mut client, number, mut server) = servers.connect(ASKS_FOR_TLS).await;
+        let (mut client, number, mut server) = servers.connect(TLS_REQUEST).await;
         server.write_all(b"N").await.unwrap();
         expect(&mut client, b"N").await;
         client.write_all(START).await.unwrap();
         expect(&mut server, START).await;
-        at.push((number, client, server));
+        server_indices.push((number, client, server));
     }
-    assert_ne!(at[0].0, at[1].0, "sessions are spread over both servers");
+    assert_ne!(server_indices[0].0, server_indices[1].0, "sessions are spread over both servers");
 }

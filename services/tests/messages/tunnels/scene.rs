@@ -11,7 +11,7 @@ use tokio::{
     time::timeout,
 };
 
-/// Longer than anything here takes on a busy machine.
+/// The timeout for every step. It is long enough for a busy machine.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(30);
 
 pub(crate) struct Scene {
@@ -34,14 +34,14 @@ pub(crate) fn any_port() -> Address {
     "tcp://127.0.0.1:0".parse().unwrap()
 }
 
-/// Awaits a future that must complete.
-pub(crate) async fn soon<T>(what: impl Future<Output = T>) -> T {
+/// Awaits a future, and panics if it takes longer than [`WAIT_MAX`].
+pub(crate) async fn in_time<T>(what: impl Future<Output = T>) -> T {
     timeout(WAIT_MAX, what).await.expect("the operation completes within WAIT_MAX")
 }
 
 /// Sends `question`, closes the write half, and reads to the end.
 pub(crate) async fn ask(mut stream: TcpStream, question: &[u8]) -> std::io::Result<Vec<u8>> {
-    soon(async {
+    in_time(async {
         stream.write_all(question).await?;
         stream.shutdown().await?;
         let mut answer = Vec::new();
@@ -71,7 +71,7 @@ impl Scene {
     /// exposers.
     pub(crate) async fn port(&self, exposers: usize) -> (Node, Forwarder) {
         let app = self.node("app").start().await.unwrap();
-        exposers_of_db(&app, exposers).await;
+        wait_for_exposers(&app, exposers).await;
         let port = Forwarding::to("db").listen(&app, &any_port()).await.unwrap();
         (app, port)
     }
@@ -85,13 +85,13 @@ impl Scene {
     }
 }
 
-pub(crate) async fn exposers_of_db(node: &Node, count: usize) {
+pub(crate) async fn wait_for_exposers(node: &Node, count: usize) {
     until(WAIT_MAX, || node.directory().snapshot().endpoints("db").len() == count).await;
 }
 
 /// Accepts the next client connection. Skips health checks, which only connect and close.
 pub(crate) async fn accept(server: &TcpListener) -> TcpStream {
-    soon(async {
+    in_time(async {
         loop {
             let (stream, _client) = server.accept().await.unwrap();
             let mut first = [0];

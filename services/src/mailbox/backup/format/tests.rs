@@ -45,8 +45,8 @@ fn every_flipped_bit_and_every_truncation_is_rejected() {
         flipped[bit / 8] ^= 1 << (bit % 8);
         assert!(read(&flipped).is_err(), "{bit}");
     }
-    for cut in MAGIC.len()..backup.len() {
-        assert!(matches!(read(&backup[..cut]), Err(BackupError::Truncated { .. })), "{cut}");
+    for length in MAGIC.len()..backup.len() {
+        assert!(matches!(read(&backup[..length]), Err(BackupError::Truncated { .. })), "{length}");
     }
     assert!(matches!(read(b""), Err(BackupError::NoBackup)));
 }
@@ -67,7 +67,7 @@ fn a_missing_duplicated_or_moved_line_is_reported_with_its_number() {
 }
 
 #[test]
-fn a_later_format_is_refused_whatever_follows_its_number() {
+fn a_later_format_is_rejected_even_if_the_rest_of_its_header_is_unknown() {
     let error = read(br#"{"header":{"qmesh_mailbox_backup":12 and something new"#).unwrap_err();
     assert_eq!(
         error.to_string(),
@@ -76,7 +76,7 @@ fn a_later_format_is_refused_whatever_follows_its_number() {
 }
 
 #[test]
-fn a_record_is_checked_as_a_send_is() {
+fn records_are_validated_like_sent_messages() {
     let wrong = [
         ("mailbox", json!("a b"), "not a mailbox name"),
         ("mailbox", json!("a.dead"), "does not end with .dead"),

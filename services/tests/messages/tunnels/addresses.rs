@@ -9,17 +9,17 @@ use tokio::{
     net::{TcpStream, UnixListener, UnixStream},
 };
 
-use super::scene::{Scene, any_port, exposers_of_db, listener, socket, soon};
+use super::scene::{Scene, any_port, in_time, listener, socket, wait_for_exposers};
 
 #[tokio::test]
-async fn a_server_learns_who_calls_and_from_where() {
+async fn the_proxy_header_has_the_clients_address_and_identity() {
     let scene = Scene::new();
     let (server, address) = listener().await;
     let _host = scene.exposer("host", Exposure::of(address).proxy_header(true)).await;
     let (_app, port) = scene.port(1).await;
     let client = TcpStream::connect(socket(port.address())).await.unwrap();
     let mut header = [0; 16];
-    let mut stream = soon(async {
+    let mut stream = in_time(async {
         loop {
             let (mut stream, _) = server.accept().await.unwrap();
             stream.read_exact(&mut header).await.unwrap();
@@ -46,7 +46,7 @@ async fn both_ends_may_be_unix_sockets() {
     let server = UnixListener::bind(path("server")).unwrap();
     let _host = scene.exposer("host", Exposure::of(Address::unix(path("server")))).await;
     let app = scene.node("app").start().await.unwrap();
-    exposers_of_db(&app, 1).await;
+    wait_for_exposers(&app, 1).await;
     // A stale socket file of an exited process does not prevent listening.
     drop(UnixListener::bind(path("port")).unwrap());
     let port = Forwarding::to("db").listen(&app, &Address::unix(path("port"))).await.unwrap();
@@ -55,7 +55,7 @@ async fn both_ends_may_be_unix_sockets() {
     let mut client = UnixStream::connect(path("port")).await.unwrap();
     client.write_all(b"hello").await.unwrap();
     client.shutdown().await.unwrap();
-    let question = soon(async {
+    let question = in_time(async {
         loop {
             let (mut stream, _) = server.accept().await.unwrap();
             let mut question = String::new();
@@ -66,7 +66,7 @@ async fn both_ends_may_be_unix_sockets() {
         }
     });
     assert_eq!(question.await, "hello");
-    soon(port.close()).await;
+    in_time(port.close()).await;
     assert!(!dir.path().join("port").exists());
 }
 
