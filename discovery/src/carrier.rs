@@ -26,7 +26,7 @@ pub trait Carrier: Send + Sync + 'static {
     }
 
     /// Returns whether there is a session with the peer. The default implementation returns `true`. In a
-    /// partially connected mesh, a node forwards updates to the peers that it reaches.
+    /// partially connected mesh, gossip uses this to forward updates to the connected peers.
     fn reaches(&self, _peer: NodeId) -> bool {
         true
     }

@@ -14,7 +14,7 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = 65_510;
 /// Otherwise a peer could exhaust our CPU with signature checks.
 pub(crate) const FAILURES_PER_MESSAGE_MAX: usize = 16;
 
-/// Maximum nodes in a digest that still leaves space in the message for the largest record.
+/// Maximum nodes in a digest. With this many, a message still has space for the largest record.
 pub(crate) const NODES_MAX: usize = 1_100;
 
 // Check that a full digest and the largest record fit into one message. A record is base64 text (4/3 of its
@@ -30,19 +30,19 @@ const DEFAULT_PROTOCOL: Protocol = Protocol::Chitchat;
 #[cfg(not(feature = "chitchat"))]
 const DEFAULT_PROTOCOL: Protocol = Protocol::Pulse;
 
-/// The gossip protocol. All nodes of a mesh must use the same protocol, since the two do not
-/// understand each other.
+/// The gossip protocol. All nodes of a mesh must use the same one, since the protocols are incompatible.
 ///
 /// The default is chitchat, or pulses in a program without the `chitchat` feature. If only some programs of a
 /// mesh enable that feature, set the protocol explicitly in all of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Protocol {
-    /// chitchat: every message lists every node, with 53 bytes per node. Needs the feature `chitchat`.
+    /// The protocol of the chitchat crate: every message lists every node, with 53 bytes per node. Needs the
+    /// feature `chitchat`.
     #[cfg(feature = "chitchat")]
     Chitchat,
-    /// Pulses: a message has one byte per node, and details only where two nodes differ. This
-    /// protocol draws no random numbers.
+    /// qmesh's own protocol. Its periodic message, a *pulse*, has one byte per node, and details follow only
+    /// where two nodes' views differ. This protocol draws no random numbers.
     Pulse,
 }
 
@@ -93,9 +93,9 @@ pub struct Config {
     pub window: usize,
     /// Heartbeat intervals longer than this are excluded from the mean. Default 10 s.
     pub gap_max: Duration,
-    /// How long a dead node is tracked and occasionally sent gossip. During this time it counts towards
-    /// [`nodes_max`](Self::nodes_max), as does each earlier generation of a node, unless it is evicted for a
-    /// new node. Default 5 min.
+    /// How long a dead node is tracked and occasionally sent gossip. Default 5 min. Dead nodes and earlier
+    /// generations of a node count towards [`nodes_max`](Self::nodes_max) for this long, unless they are
+    /// evicted for a new node.
     pub dead_grace: Duration,
     /// Maximum nodes in the mesh. At the limit, dead nodes and earlier generations are evicted for a new
     /// node. If there are none, the new node is rejected and counted. The default and maximum is 1,100,
@@ -165,8 +165,8 @@ impl Config {
     /// # Errors
     /// [`ConfigError`] names the first invalid setting.
     pub fn validate(&self) -> Result<(), ConfigError> {
-        let check = |holds: bool, setting, problem| {
-            if holds { Ok(()) } else { Err(ConfigError { setting, problem }) }
+        let check = |is_valid: bool, setting, problem| {
+            if is_valid { Ok(()) } else { Err(ConfigError { setting, problem }) }
         };
         check(self.interval >= Duration::from_millis(10), "interval", "is under 10 ms")?;
         check(
@@ -196,7 +196,7 @@ impl Config {
     }
 
     /// How long other nodes may keep reporting heartbeats of a node that has stopped.
-    pub(crate) fn lateness_max(&self) -> Duration {
+    pub(crate) fn stale_report_window(&self) -> Duration {
         self.silence().max(self.silence_min) * 4
     }
 }

@@ -44,8 +44,8 @@ struct Shared {
     /// The version of `newest`, for readers that only check whether anything changed.
     version: AtomicU64,
     reducer: Mutex<Reducer>,
-    /// Wakes watches in FIFO order. tokio's `watch` uses a random order, which a seeded simulation could not
-    /// replay.
+    /// Wakes watches in FIFO order. This is not a tokio `watch` channel, because that wakes in random order,
+    /// which a seeded simulation could not replay.
     changed: Notify,
 }
 

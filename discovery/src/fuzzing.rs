@@ -16,12 +16,12 @@ pub use crate::{
     seeds::fuzzing::discovery_address_file,
 };
 
-/// The node that receives the fuzzed bytes.
+/// The credentials of the node that receives the fuzzed bytes.
 pub(crate) fn credentials() -> &'static Credentials {
     &nodes()[0]
 }
 
-/// Another node of the same mesh.
+/// The credentials of another node of the same mesh.
 pub(crate) fn peer() -> &'static Credentials {
     &nodes()[1]
 }

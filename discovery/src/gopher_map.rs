@@ -25,7 +25,8 @@ use crate::{
     record::{Order, Sealed},
 };
 
-/// Maximum known peers that a restarted gossip loop contacts directly. Gossip reaches the rest.
+/// Maximum known peers that a restarted gossip loop contacts directly. The other peers learn of the restart
+/// through gossip.
 const GREETED_PEERS_MAX: usize = 8;
 
 /// A node's handle to mesh membership. Cheap to clone; all clones refer to the same node. Dropping the last
@@ -91,7 +92,7 @@ struct Node {
     directory: Directory,
     membership: Arc<dyn Membership>,
     own: Mutex<OwnRecord>,
-    starting: tokio::sync::Mutex<()>,
+    restart_lock: tokio::sync::Mutex<()>,
     suspicions: AtomicU64,
 }
 
@@ -137,9 +138,10 @@ impl GopherMap {
     /// Starts gossip. At first no other node is known: call [`greet`](Self::greet) for every peer
     /// that you have a session with.
     ///
-    /// `incarnation` must increase with each start of the node: use `max(stored + 1, Unix time in ms)`.
-    /// If it did not increase (nothing was stored, and the clock went back), the mesh reports a newer
-    /// generation and [`stopped`](Self::stopped) returns that generation.
+    /// `incarnation` must increase with each start of the node: use `max(stored + 1, Unix time in ms)`. It is
+    /// also the first *generation*, the number that increases each time gossip starts. If it did not increase
+    /// (nothing was stored, and the clock went back), the mesh reports a newer generation and
+    /// [`stopped`](Self::stopped) returns that generation.
     ///
     /// # Errors
     /// [`StartError`]; nothing was started.
@@ -260,8 +262,8 @@ impl GopherMap {
 
     /// Waits until gossip stops, and returns the reason. Gossip by [pulses](Protocol::Pulse) runs only while
     /// this future is polled. Afterwards, call [`restart`](Self::restart): at once after
-    /// [`GossipStopped::Superseded`], with backoff after [`GossipStopped::Broken`], and never after
-    /// [`GossipStopped::InOrder`].
+    /// [`GossipStopped::Superseded`], with backoff after [`GossipStopped::Broken`], and never after a
+    /// graceful stop ([`GossipStopped::InOrder`]).
     ///
     /// # Cancel safety
     /// This method is cancel safe: the next call still reports a stop that was missed.
@@ -279,7 +281,7 @@ impl GopherMap {
     /// If cancelled, gossip may be stopped or running. Calling it again is safe.
     pub async fn restart(&self) -> Result<(), StartError> {
         let node = &*self.node;
-        let _one_at_a_time = node.starting.lock().await;
+        let _one_at_a_time = node.restart_lock.lock().await;
         let sealed = {
             let mut own = node.own.lock();
             own.check_not_left().map_err(|_left| StartError::Left)?;
@@ -306,8 +308,8 @@ impl GopherMap {
     /// # Cancel safety
     /// If cancelled, the announcement stays valid and gossip may still run. Calling it again stops gossip.
     pub async fn leave(&self) {
-        // Announcing cannot fail here except after an earlier `leave`: a record without services is
-        // never too large.
+        // Announcing fails here only after an earlier `leave`, because a record without services is never too
+        // large.
         let announced = self.announce(|own| {
             own.state = NodeState::Gone;
             own.addresses.clear();
@@ -352,7 +354,7 @@ impl Node {
             directory,
             membership,
             own: Mutex::new(own),
-            starting: tokio::sync::Mutex::default(),
+            restart_lock: tokio::sync::Mutex::default(),
             suspicions: AtomicU64::new(0),
         }
     }

@@ -1,4 +1,4 @@
-//! Implements [`Membership`] with chitchat. Nothing outside this module names that library.
+//! Implements [`Membership`] with the chitchat crate. No other module depends on that crate.
 //!
 //! ```text
 //!            received             announce, greet
@@ -40,7 +40,7 @@ use tokio::{
 };
 
 use self::{
-    driver::{Driver, SingleSocket, TRUSTED_SILENCE_DELAYS},
+    driver::{Driver, SingleSocketTransport, TRUSTED_SILENCE_DELAYS},
     filter::{Filter, FilterResult},
     member::{address_of, chitchat_id},
     news::{Relay, RelayQueue},
@@ -69,7 +69,7 @@ pub(crate) struct Gossip {
     run: Mutex<Option<Run>>,
 }
 
-/// State that survives gossip restarts, shared by the driver and the handle.
+/// State that survives gossip restarts, shared by [`Gossip`] and its [`Driver`].
 struct Shared {
     config: Config,
     own: NodeId,
@@ -81,10 +81,11 @@ struct Shared {
     announcement: Mutex<Option<Sealed>>,
     wake_driver: Notify,
     suspicions: Mutex<Suspicions>,
-    /// When data last arrived from each peer. An entry is kept only while it keeps the peer alive.
+    /// When data last arrived from each peer. An entry is removed once it is too old to prove that the peer
+    /// is alive.
     heard: Mutex<BTreeMap<NodeId, Instant>>,
     pace: Mutex<Pace>,
-    news: Mutex<RelayQueue>,
+    relay_queue: Mutex<RelayQueue>,
     /// Wakes the driver to check which nodes are alive.
     recheck_alive: Notify,
     tally: Tally,
@@ -94,11 +95,11 @@ struct Shared {
 struct Run {
     generation: u64,
     handle: ChitchatHandle,
-    inbox: mpsc::Sender<Received>,
+    inbox: mpsc::Sender<QueuedMessage>,
 }
 
 /// A filtered message that is queued for chitchat.
-struct Received {
+struct QueuedMessage {
     from: NodeId,
     message: ChitchatMessage,
 }
@@ -121,7 +122,7 @@ impl Gossip {
             suspicions: Mutex::default(),
             heard: Mutex::default(),
             pace: Mutex::new(Pace::new(config.interval, Instant::now())),
-            news: Mutex::default(),
+            relay_queue: Mutex::default(),
             recheck_alive: Notify::new(),
             tally: Tally::default(),
             config,
@@ -147,46 +148,48 @@ impl Membership for Gossip {
         self.shared.set_own_record(own);
         let (inbox, messages) = mpsc::channel(self.shared.config.inbox_messages_max);
         let (driver_sender, driver_receiver) = oneshot::channel();
-        let socket = SingleSocket::new(Arc::clone(&self.shared), driver_receiver);
+        let socket = SingleSocketTransport::new(Arc::clone(&self.shared), driver_receiver);
         let spawned = spawn_chitchat(chitchat_config(&self.shared, generation), Vec::new(), &socket).await;
         let handle = spawned.expect("chitchat starts because opening our socket cannot fail");
         let driver = Driver::new(Arc::clone(&self.shared), generation, messages, handle.chitchat()).await;
         // chitchat's task can only be gone if the tokio runtime has shut down. `stopped` reports that case.
         let _gone = driver_sender.send(driver);
-        let former = self.run.lock().replace(Run { generation, handle, inbox });
-        if let Some(former) = former {
-            shut_down(former).await;
+        let previous = self.run.lock().replace(Run { generation, handle, inbox });
+        if let Some(previous) = previous {
+            shut_down(previous).await;
         }
     }
 
     fn announce(&self, own: Sealed) {
-        let push = Bytes::from(push_message(&own));
+        let push = Bytes::from(encode_record_push(&own));
         self.shared.set_own_record(own);
-        for peer in self.shared.reached_peers().into_iter().take(PUSH_PEERS_MAX) {
+        for peer in self.shared.connected_peers().into_iter().take(PUSH_PEERS_MAX) {
             self.shared.send(peer, push.clone());
         }
     }
 
     async fn acknowledged(&self) {
-        let peers = self.shared.reached_peers();
-        // Let the caller time out instead of polling in two cases. If the record was not pushed to all peers,
-        // polling them costs more than waiting. If this node has known peers but none appears alive, it was
-        // probably paused itself.
-        if peers.len() > PUSH_PEERS_MAX || (peers.is_empty() && self.shared.knows_others()) {
+        let peers = self.shared.connected_peers();
+        // Never resolve in two cases, so that the caller's timeout ends the wait. If the record was not
+        // pushed to all peers, polling them is more expensive than waiting. If this node knows peers but none
+        // appears alive, it was probably paused itself.
+        if peers.len() > PUSH_PEERS_MAX || (peers.is_empty() && self.shared.knows_other_nodes()) {
             return std::future::pending().await;
         }
         let mut poll_at = Instant::now() + CHECK_INTERVAL;
         loop {
-            // Nodes that have since left or died do not need the record.
-            let behind = self.shared.peers_without_newest(&self.shared.known_peers() & &peers);
-            if behind.is_empty() {
+            // Check only the peers that are still known. Nodes that have since left or died do not need the
+            // record.
+            let outdated_peers = self.shared.peers_without_newest(&self.shared.known_peers() & &peers);
+            if outdated_peers.is_empty() {
                 return;
             }
             if poll_at <= Instant::now() {
                 poll_at += self.shared.config.interval;
-                behind.into_iter().for_each(|peer| self.start_exchange(peer));
+                outdated_peers.into_iter().for_each(|peer| self.start_exchange(peer));
             }
-            // Wait before polling, because a request would replace the pushed record if it is still queued.
+            // Sleep before the first exchange, because its request would replace the pushed record in the
+            // carrier's queue.
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
@@ -206,8 +209,8 @@ impl Membership for Gossip {
         }
         self.shared.suspicions.lock().heard(from);
         if !records.is_empty() {
-            self.shared.pace.lock().note_change(Instant::now());
-            self.shared.news.lock().heard(from, records.iter().map(|record| record.id));
+            self.shared.pace.lock().record_change(Instant::now());
+            self.shared.relay_queue.lock().enqueue(from, records.iter().map(|record| record.id));
             self.shared.directory.apply(Event::Records(records));
         }
         if self.shared.directory.snapshot().node(from).is_none() {
@@ -217,8 +220,9 @@ impl Membership for Gossip {
         match ChitchatMessage::deserialize(&mut &message.encode()[..]) {
             Ok(message) => {
                 let run = self.run.lock();
-                let is_full =
-                    run.as_ref().is_some_and(|run| run.inbox.try_send(Received { from, message }).is_err());
+                let is_full = run
+                    .as_ref()
+                    .is_some_and(|run| run.inbox.try_send(QueuedMessage { from, message }).is_err());
                 if is_full {
                     tally.inbox_full();
                 }
@@ -244,20 +248,20 @@ impl Membership for Gossip {
 
     fn suspect(&self, peer: NodeId) {
         if self.shared.directory.snapshot().node(peer).is_some() {
-            let (now, ttl) = (Instant::now(), self.shared.lateness_max());
+            let (now, ttl) = (Instant::now(), self.shared.stale_report_window());
             self.shared.suspicions.lock().suspect(peer, now, ttl);
-            self.shared.pace.lock().note_change(now);
+            self.shared.pace.lock().record_change(now);
             self.shared.recheck_alive.notify_one();
         }
     }
 
-    /// Does nothing: chitchat picks its peers without regard to sessions, and the carrier redirects messages
-    /// to a connected peer.
+    /// Does nothing when an idle session closes: chitchat picks its peers without regard to sessions, and the
+    /// carrier redirects messages to a connected peer.
     fn part(&self, _peer: NodeId) {}
 
     fn bury(&self, peer: NodeId) {
         if let Some(record) = self.shared.directory.snapshot().node(peer) {
-            let ttl = self.shared.lateness_max();
+            let ttl = self.shared.stale_report_window();
             self.shared.suspicions.lock().bury(peer, record.generation, Instant::now(), ttl);
             self.shared.recheck_alive.notify_one();
         }
@@ -318,8 +322,8 @@ async fn shut_down(run: Run) {
     let _outcome = run.handle.shutdown().await;
 }
 
-/// Encodes our record as an unsolicited response.
-fn push_message(own: &Sealed) -> Vec<u8> {
+/// Encodes our record as an `Ack` message, which chitchat accepts without a preceding request.
+fn encode_record_push(own: &Sealed) -> Vec<u8> {
     Message::Ack { delta: vec![news::delta_of(&own.record, &own.text)] }.encode()
 }
 
@@ -330,7 +334,8 @@ fn chitchat_config(shared: &Shared, generation: u64) -> ChitchatConfig {
         cluster_id: shared.mesh.clone(),
         gossip_interval: config.interval,
         listen_addr: address_of(shared.own),
-        // Pass no seeds. chitchat accepts them only at startup, but ours change, so we greet them instead.
+        // Pass no seeds. chitchat accepts seeds only at startup, but ours change, so `greet` contacts them
+        // instead.
         seed_nodes: Vec::new(),
         failure_detector_config: FailureDetectorConfig {
             phi_threshold: config.phi_threshold,
@@ -366,56 +371,57 @@ impl Shared {
         let snapshot = self.directory.snapshot();
         let living = snapshot.nodes().map(|record| record.id).filter(|id| *id != self.own);
         let heard_times = self.filter.lock().heard_directly_at();
-        let is_heard =
+        let is_recent =
             |(id, at): &(NodeId, Instant)| at.elapsed() < self.config.silence_min && !snapshot.has_left(*id);
-        living.chain(heard_times.into_iter().filter(is_heard).map(|(id, _)| id)).collect()
+        living.chain(heard_times.into_iter().filter(is_recent).map(|(id, _)| id)).collect()
     }
 
     /// The known peers with which there is a session.
-    fn reached_peers(&self) -> BTreeSet<NodeId> {
+    fn connected_peers(&self) -> BTreeSet<NodeId> {
         self.known_peers().into_iter().filter(|peer| self.carrier.reaches(*peer)).collect()
     }
 
-    /// Forwards new records when they are due, for partially connected meshes.
+    /// Forwards newly received records to the connected peers, once a batch is due. Does nothing if this node
+    /// is connected to all known peers.
     fn relay_new_records(&self) {
         let now = Instant::now();
-        let relay = self.news.lock().take(&self.filter.lock(), now);
+        let relay = self.relay_queue.lock().take(&self.filter.lock(), now);
         let Some(Relay { message, except }) = relay else { return };
         let (message, known) = (Bytes::from(message), self.known_peers());
-        let (reached, others): (Vec<_>, Vec<_>) =
+        let (connected, unconnected): (Vec<_>, Vec<_>) =
             known.into_iter().partition(|peer| self.carrier.reaches(*peer));
-        if others.is_empty() {
+        if unconnected.is_empty() {
             return;
         }
-        for peer in reached.into_iter().filter(|peer| Some(*peer) != except) {
+        for peer in connected.into_iter().filter(|peer| Some(*peer) != except) {
             self.send(peer, message.clone());
         }
     }
 
-    /// The minimum silence before a node is declared dead. A large mesh adds a delay between exchanges, so
-    /// the limit grows by `delays` times that delay.
+    /// The minimum silence before a node is declared dead. It grows by `delays` times the
+    /// [delay](Self::extra_delay) that a large mesh adds between exchanges.
     fn silence_min(&self, delays: u32) -> Duration {
-        self.config.silence_min + self.slowdown() * delays
+        self.config.silence_min + self.extra_delay() * delays
     }
 
     /// How long chitchat may consider a stopped node alive.
-    fn lateness_max(&self) -> Duration {
-        self.config.lateness_max() + self.slowdown() * TRUSTED_SILENCE_DELAYS
+    fn stale_report_window(&self) -> Duration {
+        self.config.stale_report_window() + self.extra_delay() * TRUSTED_SILENCE_DELAYS
     }
 
-    fn slowdown(&self) -> Duration {
+    fn extra_delay(&self) -> Duration {
         let nodes = self.filter.lock().digest_nodes();
-        self.pace.lock().slowdown(nodes)
+        self.pace.lock().extra_delay(nodes)
     }
 
     /// Whether the rate limit allows an exchange with a peer now.
-    fn may_start(&self, peer: NodeId) -> bool {
+    fn may_start_exchange(&self, peer: NodeId) -> bool {
         let nodes = self.filter.lock().digest_nodes();
-        self.pace.lock().may_start(peer, nodes, Instant::now())
+        self.pace.lock().may_start_exchange(peer, nodes, Instant::now())
     }
 
-    /// Whether any other node is known that has not left, alive or dead.
-    fn knows_others(&self) -> bool {
+    /// Whether this node knows another node, alive or dead, that has not left the mesh.
+    fn knows_other_nodes(&self) -> bool {
         let snapshot = self.directory.snapshot();
         self.filter.lock().ids().any(|id| !snapshot.has_left(id))
     }
@@ -424,7 +430,7 @@ impl Shared {
     fn peers_without_newest(&self, peers: BTreeSet<NodeId>) -> Vec<NodeId> {
         let newest = self.announcement.lock().as_ref().map_or(0, |own| own.record.version);
         let filter = self.filter.lock();
-        peers.into_iter().filter(|peer| filter.own_version_at(*peer) < newest).collect()
+        peers.into_iter().filter(|peer| filter.version_acked_by(*peer) < newest).collect()
     }
 
     fn reject(&self, from: NodeId, reason: Rejection) {

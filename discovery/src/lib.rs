@@ -27,7 +27,7 @@
 //! # Modules, in reading order
 //! - `record`: what a node announces, and its signed form
 //! - `directory`: snapshots, watches, and the pure reducer that builds them
-//! - `config`, `stats`, `tally`, `now`: the limits, the counters, and both clocks
+//! - `config`, `stats`, `tally`, `now`: the settings, the statistics, their counters, and clock readings
 //! - `carrier`: the interface to the sessions of the runtime
 //! - `membership`: the interface to a membership protocol
 //! - `neighbours`, `suspicions`: the peers that a node stays connected to in a large mesh, and the nodes that
@@ -35,7 +35,7 @@
 //! - `gossip`: chitchat behind that interface, its driver, its wire format and the filter in front
 //!   of it
 //! - `pulse`: our own protocol behind that interface, which is much cheaper for large meshes
-//! - `gopher_map`: the handle that connects all of this
+//! - `gopher_map`: the public handle, which ties the other modules together
 //! - `seeds`: the addresses to dial first
 //! - `fuzzing`: one function for each decoder, in tests and under fuzzers only
 

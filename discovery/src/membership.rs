@@ -1,6 +1,6 @@
 //! The interface that every membership protocol implements.
 //!
-//! `gossip` implements it with chitchat; nothing else names that library. `pulse` is our own
+//! `gossip` implements it with the chitchat crate, on which no other module depends. `pulse` is our own
 //! protocol. It draws no random numbers, so simulations can use it.
 
 use std::{collections::BTreeSet, sync::Arc};
@@ -96,6 +96,6 @@ pub(crate) trait Membership: Send + Sync + 'static {
     /// Stops gossip.
     async fn stop(&self);
 
-    /// The counters.
+    /// Returns the protocol's statistics.
     fn stats(&self) -> GossipStats;
 }

@@ -1,4 +1,4 @@
-//! The current time, by both clocks.
+//! The current time on the wall clock and on the monotonic clock.
 
 use rustls_pki_types::UnixTime;
 use tokio::time::Instant;

@@ -14,8 +14,9 @@
 //!
 //! Ages are sorted by node id, but the ids are not sent, so ages are only meaningful between nodes with the
 //! same membership view. Nodes are therefore grouped into buckets by id, and each bucket carries a hash of
-//! its members. When a node hears from a long-silent node, it notifies its neighbours immediately, since
-//! other nodes may be about to declare that node dead.
+//! its members. A receiver uses only the buckets whose hash matches its own. When a node hears from a
+//! long-silent node, it notifies its neighbours immediately, since other nodes may be about to declare that
+//! node dead.
 //!
 //! **Records** are forwarded from neighbour to neighbour as soon as they arrive. The hashes in a pulse reveal
 //! missed records, so the size of a pulse is independent of the size of the records.
@@ -24,8 +25,8 @@
 //! while it keeps lying. It cannot make a live node appear dead, since the most recent report wins. Every
 //! node has up to four neighbours, so it is still heard if one of them forwards nothing.
 //!
-//! The protocol has no task of its own and draws no random numbers. [`stopped`](Membership::stopped) runs the
-//! rounds and returns when the protocol has stopped; the node's supervisor awaits it.
+//! The protocol has no task of its own and draws no random numbers. Its timer loop runs inside
+//! [`stopped`](Membership::stopped), which the node's supervisor awaits.
 
 #[cfg(any(test, feature = "__fuzzing"))]
 pub(crate) mod fuzzing;
@@ -45,7 +46,7 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use self::machine::{Machine, Outcome};
+use self::machine::{Effects, Machine};
 use crate::{
     Carrier, Config, Directory, GossipStats, GossipStopped, Rejection, membership::Membership, now::Now,
     record::Sealed, tally::Tally,
@@ -56,7 +57,7 @@ pub(crate) struct Pulses {
     carrier: Arc<dyn Carrier>,
     directory: Directory,
     machine: Mutex<Machine>,
-    /// Wakes the loop: something may need its attention before the next pulse is due.
+    /// Wakes the timer loop in `stopped`, because its next deadline may have changed or gossip has stopped.
     wake_loop: Notify,
     tally: Tally,
 }
@@ -72,15 +73,15 @@ impl Pulses {
         Self { carrier, directory, machine, wake_loop: Notify::new(), tally: Tally::default() }
     }
 
-    /// Runs an action on the machine and applies the result. Returns the rejections.
-    fn act(&self, act: impl FnOnce(&mut Machine) -> Outcome) -> Vec<Rejection> {
+    /// Runs one step of the state machine, applies its events and sends its messages. Returns the rejections.
+    fn step(&self, step: impl FnOnce(&mut Machine) -> Effects) -> Vec<Rejection> {
         let mut machine = self.machine.lock();
-        let Outcome { messages, events, rejected } = act(&mut machine);
+        let Effects { messages, events, rejected } = step(&mut machine);
         // Apply events before releasing the lock, because another thread may have a later event.
         events.into_iter().for_each(|event| self.directory.apply(event));
-        let has_ended = machine.stop_reason().is_some();
+        let has_stopped = machine.stop_reason().is_some();
         drop(machine);
-        if has_ended {
+        if has_stopped {
             self.wake_loop.notify_one();
         }
         for (to, message) in messages {
@@ -91,10 +92,10 @@ impl Pulses {
         rejected
     }
 
-    /// Like [`act`](Self::act), for actions of this node, which cannot be rejected. Wakes the loop,
-    /// since its next wake-up may have changed.
-    fn act_locally(&self, act: impl FnOnce(&mut Machine) -> Outcome) {
-        let _no_rejections = self.act(act);
+    /// Like [`step`](Self::step), for local events, which cause no rejections. Also wakes the timer loop,
+    /// since its next deadline may have changed.
+    fn step_locally(&self, step: impl FnOnce(&mut Machine) -> Effects) {
+        let _no_rejections = self.step(step);
         self.wake_loop.notify_one();
     }
 }
@@ -104,11 +105,11 @@ impl Pulses {
 #[async_trait]
 impl Membership for Pulses {
     async fn start(&self, own: Sealed) {
-        self.act_locally(|machine| machine.start(own, Instant::now()));
+        self.step_locally(|machine| machine.start(own, Instant::now()));
     }
 
     fn announce(&self, own: Sealed) {
-        self.act_locally(|machine| machine.announce(own, Instant::now()));
+        self.step_locally(|machine| machine.announce(own, Instant::now()));
     }
 
     /// Never resolves. Pulses contain only hashes over many records, so we cannot tell which version of our
@@ -119,7 +120,7 @@ impl Membership for Pulses {
 
     fn received(&self, from: NodeId, message: Bytes) {
         self.tally.received(message.len());
-        let rejected = self.act(|machine| machine.received(from, message, Now::read()));
+        let rejected = self.step(|machine| machine.received(from, message, Now::read()));
         for rejection in rejected {
             self.tally.reject(rejection);
             self.carrier.rejected(from, rejection);
@@ -127,15 +128,15 @@ impl Membership for Pulses {
     }
 
     fn heard(&self, peer: NodeId, at: Instant) {
-        let _no_rejections = self.act(|machine| machine.heard(peer, at, Instant::now()));
+        let _no_rejections = self.step(|machine| machine.heard(peer, at, Instant::now()));
     }
 
     fn greet(&self, peer: NodeId) {
-        self.act_locally(|machine| machine.greet(peer, Instant::now()));
+        self.step_locally(|machine| machine.greet(peer, Instant::now()));
     }
 
     fn suspect(&self, peer: NodeId) {
-        self.act_locally(|machine| machine.suspect(peer, Instant::now()));
+        self.step_locally(|machine| machine.suspect(peer, Instant::now()));
     }
 
     fn part(&self, peer: NodeId) {
@@ -143,7 +144,7 @@ impl Membership for Pulses {
     }
 
     fn bury(&self, peer: NodeId) {
-        self.act_locally(|machine| machine.bury(peer, Instant::now()));
+        self.step_locally(|machine| machine.bury(peer, Instant::now()));
     }
 
     fn renew(&self, credentials: Credentials) {
@@ -151,7 +152,7 @@ impl Membership for Pulses {
     }
 
     fn recheck(&self) {
-        self.act_locally(|machine| machine.forget_revoked(Now::read().wall));
+        self.step_locally(|machine| machine.forget_revoked(Now::read().wall));
     }
 
     fn newest_generation(&self) -> u64 {
@@ -163,7 +164,7 @@ impl Membership for Pulses {
             let wakes_at = {
                 let machine = self.machine.lock();
                 match (machine.stop_reason(), machine.wakes_at()) {
-                    (Some(why), _) => return why,
+                    (Some(reason), _) => return reason,
                     (None, wakes_at) => wakes_at,
                 }
             };
@@ -171,7 +172,7 @@ impl Membership for Pulses {
             tokio::select! {
                 biased;
                 // Check the timer first, because notifications may arrive very often.
-                () = sleep_until(wakes_at) => drop(self.act(|machine| machine.tick(Instant::now()))),
+                () = sleep_until(wakes_at) => drop(self.step(|machine| machine.tick(Instant::now()))),
                 () = self.wake_loop.notified() => {}
             }
         }

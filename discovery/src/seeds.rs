@@ -1,4 +1,4 @@
-//! Sources of seeds: the addresses of nodes to dial before gossip knows any.
+//! Sources of seeds: the addresses to dial before gossip has discovered any node.
 //!
 //! A source returns addresses, not ids; the handshake reveals the id. Sources are polled for as long as the
 //! node runs, so that a partitioned mesh can heal.
@@ -95,8 +95,8 @@ impl SeedSource {
         Ok(addresses)
     }
 
-    /// Returns whether the source exists. This is false only for a host name that DNS reports as unknown, not
-    /// for a name without addresses. All other sources exist, and without the feature `dns` every name does.
+    /// Returns whether the source exists. This is false only for a host name that DNS reports as nonexistent
+    /// (NXDOMAIN); a name without addresses still exists. Without the feature `dns`, it is always true.
     ///
     /// # Cancel safety
     /// This method is cancel safe.

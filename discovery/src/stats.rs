@@ -21,8 +21,8 @@ pub struct GossipStats {
     pub inbox_full: u64,
     /// Rejections by reason. Reasons that never occurred are absent.
     pub rejected: BTreeMap<Rejection, u64>,
-    /// Nodes that others reported before any proof of their existence. This is common for a moment
-    /// when a node joins.
+    /// Nodes that others reported before their signed record arrived. This is common for a moment when a node
+    /// joins.
     pub unproven: u64,
     /// How often our own heartbeat had to be raised above a higher one that others reported for us.
     pub heartbeats_overtaken: u64,
@@ -31,7 +31,8 @@ pub struct GossipStats {
     /// The number of nodes that gossip tracks, including earlier generations. Limited by
     /// [`Config::nodes_max`](crate::Config::nodes_max).
     pub digest_nodes: usize,
-    /// The size of our digest, which every message except the last one of an exchange contains.
+    /// The size in bytes of our digest (the list of all nodes), which every message except the last one of an
+    /// exchange contains.
     pub digest_bytes: usize,
 }
 
@@ -63,7 +64,8 @@ pub enum Rejection {
     Tombstone,
     /// An entry has a limited lifetime. Entries of this mesh never expire.
     TimeToLive,
-    /// The message claims that deleted entries were cleaned up. There are never any.
+    /// The message claims that deleted entries were garbage-collected. Nodes of this mesh never delete
+    /// entries.
     Collected,
     /// An entry has a key that this mesh does not use.
     ForeignKey,

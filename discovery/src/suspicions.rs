@@ -66,7 +66,7 @@ mod tests {
     const TTL: Duration = Duration::from_secs(10);
 
     #[test]
-    fn late_heartbeats_do_not_clear_a_suspicion_but_a_restart_does() {
+    fn a_recorded_exit_ends_with_a_restart_a_direct_message_or_its_ttl() {
         let (now, mut suspicions) = (Instant::now(), Suspicions::default());
         suspicions.bury(NODE, 5, now, TTL);
         assert!(suspicions.is_buried(NODE, 5, now) && suspicions.is_buried(NODE, 4, now));

@@ -517,7 +517,8 @@ async fn start(
         None => Box::pin(std::future::ready(Ok(()))),
     });
     let restart = Some(RestartPolicy::forever());
-    let spec = ChildSpec { name: name.to_owned(), kind, restart, spawn, gave_up: None, probe: None };
+    let spec =
+        ChildSpec { name: name.to_owned(), kind, restart, spawn, on_permanent_stop: None, probe: None };
     node.supervisor().start(spec).await.map_err(StartError::Part)
 }
 

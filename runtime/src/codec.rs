@@ -65,8 +65,8 @@ pub(crate) enum Role {
     Value,
 }
 
-/// Larger items of streams are encoded and decoded on the blocking pool. Copying such an item takes about
-/// as long as a hundred calls.
+/// The size in bytes above which stream items are encoded and decoded on the blocking pool. Copying an item
+/// of this size takes about as long as a hundred calls.
 pub(crate) const OFFLOAD_BYTES: usize = 256 * 1024;
 /// Maximum size of the encoding buffer that each thread retains.
 const SCRATCH_BYTES_MAX: usize = 64 * 1024;
@@ -162,20 +162,21 @@ impl Codec {
         thread_local! {
             static SCRATCH: RefCell<Encoder> = RefCell::new(Encoder::with_capacity(0));
         }
-        // Unlike `with`, `try_with` is inlined.
-        let used = SCRATCH.try_with(|scratch| {
-            // The buffer is in use if the value's `Serialize` itself sends something.
+        // Use `try_with`, because `with` is not inlined.
+        let result = SCRATCH.try_with(|scratch| {
+            // Fall back to a new buffer if this one is in use, which happens if the value's `Serialize`
+            // itself sends a message.
             let Ok(mut encoder) = scratch.try_borrow_mut() else {
                 return self.encode_to_vec(value, role).map(|bytes| consume(&bytes));
             };
             encoder.bytes().clear();
-            let used = self.encode_into(value, role, &mut encoder).map(|()| consume(encoder.bytes()));
+            let result = self.encode_into(value, role, &mut encoder).map(|()| consume(encoder.bytes()));
             if encoder.bytes().capacity() > SCRATCH_BYTES_MAX {
                 *encoder.bytes() = Vec::new();
             }
-            used
+            result
         });
-        used.unwrap_or_else(|_ending| Err(EncodeError("the thread is exiting".into())))
+        result.unwrap_or_else(|_ending| Err(EncodeError("the thread is exiting".into())))
     }
 
     /// Encodes a value into a new buffer.
@@ -201,11 +202,11 @@ impl Codec {
         let start = encoder.bytes().len();
         match self.write(value, role, encoder)? {
             None => Ok(()),
-            Some(holder) => self.check_128_bit::<T>(&encoder.bytes()[start..], holder),
+            Some(enclosing_type) => self.check_128_bit::<T>(&encoder.bytes()[start..], enclosing_type),
         }
     }
 
-    /// Appends one value. Returns the type that contained a 128-bit integer, if any.
+    /// Appends one value. If it contains a 128-bit integer, returns the name of the enclosing type.
     #[inline]
     fn write<T: Serialize + ?Sized>(
         self,
@@ -215,13 +216,17 @@ impl Codec {
     ) -> Result<Option<&'static str>, EncodeError> {
         match self.form() {
             Some(form) => encoder.append(value, form, role == Role::Arguments),
-            None => self.write_other(value, encoder.bytes()).map(|()| None),
+            None => self.write_non_messagepack(value, encoder.bytes()).map(|()| None),
         }
     }
 
     /// Appends one value in a codec other than MessagePack.
     #[inline(never)]
-    fn write_other<T: Serialize + ?Sized>(self, value: &T, bytes: &mut Vec<u8>) -> Result<(), EncodeError> {
+    fn write_non_messagepack<T: Serialize + ?Sized>(
+        self,
+        value: &T,
+        bytes: &mut Vec<u8>,
+    ) -> Result<(), EncodeError> {
         match self {
             Self::Protobuf => value.serialize(protobuf::Writer(bytes)).map_err(ser::Error::custom),
             Self::Custom(codec) => codec.encode(value, bytes),
@@ -236,12 +241,12 @@ impl Codec {
     fn check_128_bit<T: DeserializeOwned>(
         self,
         bytes: &[u8],
-        holder: &'static str,
+        enclosing_type: &'static str,
     ) -> Result<(), EncodeError> {
         let Err(error) = self.decode::<T>(bytes) else { return Ok(()) };
-        let holder = if holder.is_empty() { type_name::<T>() } else { holder };
+        let enclosing_type = if enclosing_type.is_empty() { type_name::<T>() } else { enclosing_type };
         let detail = format!(
-            "`{holder}` could not be decoded ({error}): serde cannot read 128-bit integers below \
+            "`{enclosing_type}` could not be decoded ({error}): serde cannot read 128-bit integers below \
              `flatten`, `untagged` or `tag`; send the integer as a string, \
              for example with `DisplayFromStr` of serde_with"
         );
@@ -271,13 +276,13 @@ impl Codec {
     fn read<T: DeserializeOwned>(self, bytes: &[u8], role: Role) -> Result<T, BadArguments> {
         match self.form() {
             Some(form) => decoder::decode(bytes, form),
-            None => self.read_other(bytes, role),
+            None => self.read_non_messagepack(bytes, role),
         }
     }
 
     /// Decodes one value in a codec other than MessagePack.
     #[inline(never)]
-    fn read_other<T: DeserializeOwned>(self, bytes: &[u8], role: Role) -> Result<T, BadArguments> {
+    fn read_non_messagepack<T: DeserializeOwned>(self, bytes: &[u8], role: Role) -> Result<T, BadArguments> {
         match self {
             Self::Protobuf => T::deserialize(protobuf::Reader(bytes)).map_err(de::Error::custom),
             Self::Custom(codec) => codec.decode(bytes, role),
@@ -290,8 +295,8 @@ impl Codec {
         self == Self::Json || self.form().is_some()
     }
 
-    /// Reorders an array of `sent` arguments. `positions` has the old position of each argument, or `None` to
-    /// insert nil. JSON arguments are named, and are left unchanged.
+    /// Reorders an array of `sent` arguments. For each output argument, `positions` has its index in the
+    /// input, or `None` to insert nil. JSON arguments are named, and are left unchanged.
     ///
     /// # Errors
     /// The bytes are not an array of `sent` values.
@@ -339,7 +344,7 @@ fn decode_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, serde_json::Error
 }
 
 impl BadArguments {
-    /// The error for a plain call of a method that is one-way or has streams.
+    /// The error for a unary call to a method that is one-way or has streams.
     #[must_use]
     pub fn no_answer(method: usize) -> Self {
         Self(

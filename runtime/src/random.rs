@@ -19,7 +19,7 @@ impl Random {
         Self(AtomicU64::new(seed))
     }
 
-    /// Any 64-bit number.
+    /// Returns a uniformly distributed 64-bit number.
     #[inline]
     pub(crate) fn next(&self) -> u64 {
         let counted = self.0.fetch_add(STEP, Relaxed).wrapping_add(STEP);

@@ -70,7 +70,7 @@ pub(crate) use argument_order::{ArgumentOrder, ArgumentOrders};
 pub(crate) use batch::{BATCH, Batch, Envelope};
 pub(crate) use context::{CallScope, Conditions, ServiceCore};
 pub(crate) use described::Described;
-pub(crate) use drain::{Drain, DrainedCall, DrainedWork, ServedStream, counted};
+pub(crate) use drain::{Drain, DrainCallGuard, DrainWorkGuard, ServedStream, counted};
 pub(crate) use endpoint::{Endpoint, LocalEndpoint};
 pub(crate) use entities::{ActivationStatus, Activations, Unsaved};
 pub(crate) use entity_waits::EntityWaits;

@@ -30,8 +30,8 @@ pub(crate) use tree::{ActorKind, ActorProbe, ActorReport, Tree};
 pub(crate) type Spawn =
     Box<dyn Fn(ActorCell) -> BoxFuture<'static, Result<ActorCell, SpawnErr>> + Send + Sync + 'static>;
 
-/// Called when a child is stopped permanently.
-pub(crate) type GaveUp = Box<dyn Fn(&str) + Send + Sync + 'static>;
+/// A callback that runs when a child is stopped permanently. It receives the reason.
+pub(crate) type OnPermanentStop = Box<dyn Fn(&str) + Send + Sync + 'static>;
 
 /// The description of a child.
 pub(crate) struct ChildSpec {
@@ -42,12 +42,12 @@ pub(crate) struct ChildSpec {
     pub(crate) restart: Option<RestartPolicy>,
     pub(crate) spawn: Spawn,
     /// Called once, with the reason, when the child failed more often than its policy allows.
-    pub(crate) gave_up: Option<GaveUp>,
+    pub(crate) on_permanent_stop: Option<OnPermanentStop>,
     /// Reports the child's load for the supervision tree.
     pub(crate) probe: Option<ActorProbe>,
 }
 
-/// The failure of a child whose backoff ends early when `demand` resolves.
+/// An error with which a child requests an early restart: its backoff ends as soon as `demand` resolves.
 #[derive(Debug, thiserror::Error)]
 #[error("{reason}")]
 pub(crate) struct RestartOnDemand {
@@ -158,7 +158,8 @@ impl SupervisorRef {
     /// Like [`end_without_waiting`](Self::end_without_waiting), but waits until the supervisor has stopped.
     pub(crate) async fn end(&self) {
         self.end_without_waiting();
-        // The supervisor stops on its next poll. The five-second timeout is for a stalled machine.
+        // Wait for the killed supervisor, which stops on its next poll. The timeout matters only on a stalled
+        // machine.
         drop(self.actor.get_cell().wait(Some(std::time::Duration::from_secs(5))).await);
     }
 }
@@ -249,14 +250,14 @@ impl State {
                 child.cell = Some(cell);
                 self.tree.restarted(&path);
             }
-            Err(error) => self.retry(myself, name, &reason(error), None),
+            Err(error) => self.schedule_restart(myself, name, &reason(error), None),
         }
     }
 
     async fn stop(&mut self, name: &str) {
         let Some(child) = self.children.remove(name) else { return };
         if let Some(cell) = child.cell {
-            // A handler that does not finish in time is dropped.
+            // Kill the child if its handler does not finish in time.
             if cell.stop_and_wait(None, Some(std::time::Duration::from_secs(1))).await.is_err() {
                 cell.kill();
             }
@@ -284,7 +285,12 @@ impl State {
             child.cell = None;
         }
         let reason = error.to_string();
-        self.retry(myself, &name, &reason, error.downcast::<RestartOnDemand>().ok().map(|it| it.demand));
+        self.schedule_restart(
+            myself,
+            &name,
+            &reason,
+            error.downcast::<RestartOnDemand>().ok().map(|it| it.demand),
+        );
     }
 
     /// Removes a child that has no policy or exited without a failure.
@@ -295,7 +301,7 @@ impl State {
         }
     }
 
-    fn retry(
+    fn schedule_restart(
         &mut self,
         myself: &ActorRef<Message>,
         name: &str,
@@ -321,16 +327,16 @@ impl State {
                         Some(demand) => drop(timeout(delay, demand).await),
                         None => sleep(delay).await,
                     }
-                    // The supervisor may have stopped.
+                    // Ignore a send error, since the supervisor may have stopped.
                     drop(myself.cast(Message::Respawn { name, generation }));
                 }));
             }
             None => {
                 self.tree.failed(&path, reason);
                 if let Some(child) = self.children.remove(name)
-                    && let Some(gave_up) = child.spec.gave_up
+                    && let Some(on_permanent_stop) = child.spec.on_permanent_stop
                 {
-                    gave_up(reason);
+                    on_permanent_stop(reason);
                 }
             }
         }

@@ -23,7 +23,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use changes::{Changes, Following};
+pub(crate) use changes::{ChangeSubscription, Changes};
 pub(crate) use executor::{Executor, Shards};
 #[cfg(feature = "testing")]
 pub(crate) use process::Process;
@@ -31,7 +31,7 @@ pub(crate) use process::Process;
 pub(crate) use real_process::Process;
 pub(crate) use woken::{when_woken, when_woken_or};
 
-/// A task that is dropped with its owner.
+/// A handle that aborts its task when dropped.
 #[derive(Debug)]
 pub(crate) struct Owned(JoinHandle<()>);
 
@@ -54,7 +54,7 @@ pub(crate) struct Tasks {
     token: Mutex<CancellationToken>,
 }
 
-/// Tasks whose results the program awaits. They are also cancelled when the node stops.
+/// Tasks whose results the application awaits. They are aborted when the node stops.
 #[derive(Debug, Default)]
 pub(crate) struct AwaitedTasks(Mutex<TaskList>);
 
@@ -81,8 +81,8 @@ pub(crate) fn spawn_in(tasks: &Tasks, work: impl Future<Output = ()> + Send + 's
     spawn_boxed_in(tasks, Box::pin(work));
 }
 
-/// [`spawn_in`] for work that is already boxed. tokio's task code is large and is instantiated for each
-/// future type, so this gives it a single type.
+/// Like [`spawn_in`], for work that is already boxed. Boxing gives all tasks one future type, so tokio's
+/// large task code is instantiated only once.
 pub(crate) fn spawn_boxed_in(tasks: &Tasks, work: BoxFuture<'static, ()>) {
     let token = tasks.token.lock().clone();
     let work = Process::current().run(work);
@@ -90,7 +90,8 @@ pub(crate) fn spawn_boxed_in(tasks: &Tasks, work: BoxFuture<'static, ()>) {
         tokio::select! {
             biased;
             () = token.cancelled() => {}
-            // The panic hook reports a panic in user code. The panic stops only this task.
+            // Catch a panic in user code, so that it stops only this task. The panic hook has already
+            // reported it.
             _ = AssertUnwindSafe(work).catch_unwind() => {}
         }
     }));
@@ -163,7 +164,8 @@ impl Tasks {
         self.token.lock().cancel();
     }
 
-    /// Drops all tasks of the group. Tasks that are added later run.
+    /// Cancels the current tasks of the group. Unlike after [`end`](Self::end), tasks that are added later
+    /// still run.
     pub(crate) fn renew(&self) {
         std::mem::take(&mut *self.token.lock()).cancel();
     }

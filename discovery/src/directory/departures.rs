@@ -6,8 +6,8 @@ use qmesh_transport::NodeId;
 
 use crate::{NodeRecord, NodeState};
 
-/// Maximum departed nodes to track. Calls to a reference on a departed node use this to fail fast. The oldest
-/// departure is evicted, and such calls then wait until their deadline.
+/// Maximum departed nodes to track. A call to a reference on a tracked node fails fast. At the limit, the
+/// oldest departure is evicted, and calls to that node wait until their deadline.
 const DEPARTURES_MAX: usize = 1024;
 
 /// A node leaving the mesh or being declared dead. See

@@ -12,9 +12,9 @@ use crate::{NodeRecord, NodeState, membership::Event};
 
 /// The newest record of each node, and the set of live nodes.
 ///
-/// A node's records are ordered by generation, then version, so the directory never shows two generations of
-/// one node. A node is visible if any of its generations is alive, so a new generation becomes visible with
-/// its first record, before its heartbeats arrive.
+/// A node's records are ordered by generation (which increases each time its gossip starts), then by version,
+/// so the directory never shows two generations of one node. A node is visible if any of its generations is
+/// alive, so a new generation becomes visible with its first record, before its heartbeats arrive.
 pub(super) struct Reducer {
     own: NodeId,
     records: BTreeMap<NodeId, Arc<NodeRecord>>,
@@ -69,7 +69,7 @@ impl Reducer {
         for record in before.difference(&self.alive).filter_map(|id| self.records.get(id)) {
             self.departures.add(record);
         }
-        before.symmetric_difference(&self.alive).any(|id| self.is_announced(*id))
+        before.symmetric_difference(&self.alive).any(|id| self.is_peer_with_active_record(*id))
     }
 
     fn forget(&mut self, id: NodeId) -> bool {
@@ -77,7 +77,8 @@ impl Reducer {
         if id == self.own || self.alive.contains(&id) {
             return false;
         }
-        // The node was already invisible. Removing it only loses whether it left or died.
+        // The snapshot does not count as changed: the node was already invisible, and removing its record
+        // only loses whether it left or died.
         self.records.remove(&id);
         false
     }
@@ -93,7 +94,7 @@ impl Reducer {
         was_visible
     }
 
-    fn is_announced(&self, id: NodeId) -> bool {
+    fn is_peer_with_active_record(&self, id: NodeId) -> bool {
         id != self.own && self.records.get(&id).is_some_and(|record| record.state != NodeState::Gone)
     }
 

@@ -19,13 +19,13 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// Groups the live nodes by service. `gone` are the nodes known to have left.
+    /// Groups the live nodes by service. `gone` holds the nodes that are known to have left.
     pub(super) fn new(
         version: u64,
-        living: impl Iterator<Item = Arc<NodeRecord>>,
+        live_records: impl Iterator<Item = Arc<NodeRecord>>,
         gone: BTreeSet<NodeId>,
     ) -> Self {
-        let nodes: BTreeMap<_, _> = living.map(|record| (record.id, record)).collect();
+        let nodes: BTreeMap<_, _> = live_records.map(|record| (record.id, record)).collect();
         let mut services: BTreeMap<String, Vec<Arc<NodeRecord>>> = BTreeMap::new();
         for record in nodes.values().filter(|record| record.state == NodeState::Ready) {
             for service in &record.services {

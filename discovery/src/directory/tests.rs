@@ -41,7 +41,7 @@ fn a_departure_is_remembered_after_its_record_is_forgotten() {
 }
 
 #[test]
-fn the_earliest_departure_is_forgotten_after_1024_others() {
+fn the_oldest_departure_is_evicted_after_1024_others() {
     let directory = Directory::new(OWN);
     let id = |number: u128| NodeId::from_bytes(number.to_be_bytes());
     for number in 1..=1025 {
@@ -72,12 +72,12 @@ fn directory(steps: Vec<Step>) -> Directory {
     directory
 }
 
-/// Runs a script and checks the ids and orders of the visible nodes.
+/// Runs a script and checks the id and the `(generation, version)` of each visible node.
 #[track_caller]
-fn check(steps: Vec<Step>, wanted: &[(u8, (u64, u64))]) {
+fn check(steps: Vec<Step>, expected: &[(u8, (u64, u64))]) {
     let snapshot = directory(steps).snapshot();
-    let seen: Vec<_> = snapshot.nodes().map(|record| (record.id.as_bytes()[0], record.order())).collect();
-    assert_eq!(seen, wanted);
+    let visible: Vec<_> = snapshot.nodes().map(|record| (record.id.as_bytes()[0], record.order())).collect();
+    assert_eq!(visible, expected);
 }
 
 #[test]
@@ -133,7 +133,7 @@ fn a_live_node_is_not_forgotten() {
 }
 
 #[test]
-fn a_snapshot_is_ordered_and_names_ready_endpoints_only() {
+fn a_snapshot_is_sorted_and_lists_only_ready_nodes_as_endpoints() {
     let directory = directory(vec![
         Record(ready(3, (1, 1))),
         Record(record(2, (1, 1), NodeState::Draining)),

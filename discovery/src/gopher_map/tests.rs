@@ -1,4 +1,4 @@
-//! `GopherMap` over a fake protocol, which implements the same interface as the real ones.
+//! Tests of the membership handle, `GopherMap`, with a fake gossip protocol.
 
 use std::collections::BTreeSet;
 
@@ -100,7 +100,7 @@ async fn started_with(credentials: Credentials) -> (GopherMap, Arc<FakeProtocol>
         interval: Duration::from_millis(200),
         membership: Arc::<FakeProtocol>::clone(&protocol),
         own: Mutex::new(OwnRecord { credentials, announcement, generation: 0, version: 0 }),
-        starting: tokio::sync::Mutex::default(),
+        restart_lock: tokio::sync::Mutex::default(),
         suspicions: AtomicU64::new(0),
     };
     (GopherMap::start_prepared(node).await.unwrap(), protocol)
@@ -136,7 +136,7 @@ async fn an_oversized_record_does_not_consume_a_version() {
 }
 
 #[tokio::test]
-async fn a_restart_exceeds_all_seen_generations_and_greets_known_nodes() {
+async fn a_restart_picks_a_higher_generation_and_greets_known_nodes() {
     let (map, protocol) = started().await;
     let peer = NodeId::from_bytes([9; 16]);
     let mut record = (**map.directory().snapshot().nodes().next().unwrap()).clone();
@@ -179,7 +179,7 @@ async fn a_suspicion_is_counted_and_forwarded_but_declares_no_node_dead() {
 }
 
 #[tokio::test]
-async fn a_renewed_certificate_is_announced_but_a_foreign_one_is_rejected() {
+async fn a_renewed_certificate_is_announced_but_another_nodes_is_rejected() {
     let identity = Identity::issued_by(&Authority::ephemeral("test").unwrap());
     let (map, protocol) = started_with(identity.credentials("lobby").unwrap()).await;
     assert_eq!(map.renew(credentials()), Err(AnnounceError::OtherNode));

@@ -1,8 +1,8 @@
 //! The driver synchronizes our state with chitchat's. It runs in chitchat's own task, by acting as its
 //! socket.
 //!
-//! chitchat polls its socket whenever it is idle. The driver reads and writes chitchat's state
-//! there, so nothing else needs that lock, and no additional task is needed.
+//! chitchat polls its socket whenever it is idle. The driver reads and writes chitchat's state during that
+//! poll, so no other task locks that state, and no additional task is needed.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
@@ -25,7 +25,7 @@ use tokio::{
 };
 
 use super::{
-    Received, Shared, chitchat_config,
+    QueuedMessage, Shared, chitchat_config,
     filter::{Eviction, KEY, SilenceLimits},
     member::{address_of, node_of, run_of},
 };
@@ -37,24 +37,26 @@ const CLEANING_INTERVALS: u32 = 5;
 /// The extra silence allowed for a suspected node, as a multiple of the delay that a large mesh adds between
 /// exchanges. Almost every live node is heard from within this time.
 const SUSPECT_SILENCE_DELAYS: u32 = 5;
-/// The extra silence allowed for a node that is not suspected, as a multiple of the same delay. False
-/// positives must be rare across all pairs of a large mesh, even though heartbeats travel several hops.
+/// The extra silence allowed for a node that is not suspected, in the same unit as `SUSPECT_SILENCE_DELAYS`.
+/// It is large because heartbeats travel several hops, and false positives must be rare across all pairs of
+/// nodes in a large mesh.
 pub(super) const TRUSTED_SILENCE_DELAYS: u32 = 30;
 
-/// Performs our work between chitchat's steps.
+/// Updates chitchat and the directory while chitchat waits for its next message.
 pub(super) struct Driver {
     shared: Arc<Shared>,
     generation: u64,
-    inbox: mpsc::Receiver<Received>,
+    inbox: mpsc::Receiver<QueuedMessage>,
     chitchat: Arc<tokio::sync::Mutex<Chitchat>>,
     liveness: watch::Receiver<BTreeMap<ChitchatId, NodeState>>,
-    /// The version of our record that chitchat has.
+    /// The version of our record that was last given to chitchat.
     applied_version: u64,
     /// The live nodes that were last reported to the directory.
     alive: BTreeSet<NodeId>,
     /// The end of the startup grace period, during which no silent node is declared dead.
     grace_until: Instant,
-    /// When the driver last ran. chitchat polls it in every interval.
+    /// When the driver last ran. chitchat polls it in every interval, so a longer gap means that this node
+    /// was paused.
     ran_at: Instant,
     /// The latest time for the next check of which nodes are alive.
     check_at: Instant,
@@ -69,7 +71,7 @@ impl Driver {
     pub(super) async fn new(
         shared: Arc<Shared>,
         generation: u64,
-        inbox: mpsc::Receiver<Received>,
+        inbox: mpsc::Receiver<QueuedMessage>,
         chitchat: Arc<tokio::sync::Mutex<Chitchat>>,
     ) -> Self {
         let now = Instant::now();
@@ -93,8 +95,8 @@ impl Driver {
     /// Waits for the next message for chitchat, while doing all other work that must run in chitchat's task.
     ///
     /// # Cancel safety
-    /// chitchat cancels this at each of its ticks. The next call continues the work.
-    async fn next(&mut self) -> Result<Received, GossipStopped> {
+    /// chitchat drops this future at each of its ticks. The next call resumes the work.
+    async fn next(&mut self) -> Result<QueuedMessage, GossipStopped> {
         loop {
             self.compensate_for_pause();
             self.update_chitchat().await;
@@ -106,13 +108,13 @@ impl Driver {
                 self.check_alive().await;
             }
             self.shared.relay_new_records();
-            let news_at = self.shared.news.lock().due(Instant::now());
+            let relay_at = self.shared.relay_queue.lock().due_at(Instant::now());
             tokio::select! {
                 Some(received) = self.inbox.recv() => return Ok(received),
                 () = self.shared.wake_driver.notified() => {}
                 () = self.shared.recheck_alive.notified() => self.check_at = Instant::now(),
                 Ok(()) = self.liveness.changed() => self.check_at = Instant::now(),
-                () = sleep_until(news_at.map_or(self.check_at, |at| at.min(self.check_at))) => {}
+                () = sleep_until(relay_at.map_or(self.check_at, |at| at.min(self.check_at))) => {}
             }
         }
     }
@@ -125,9 +127,9 @@ impl Driver {
         let paused_for = (now - std::mem::replace(&mut self.ran_at, now)).saturating_sub(config.interval);
         if paused_for > config.interval {
             let grace = paused_for.min(config.silence() * 2)
-                + paused_for.min(self.shared.slowdown() * SUSPECT_SILENCE_DELAYS);
+                + paused_for.min(self.shared.extra_delay() * SUSPECT_SILENCE_DELAYS);
             self.grace_until = self.grace_until.max(now + grace);
-            self.shared.pace.lock().note_change(now);
+            self.shared.pace.lock().record_change(now);
         }
     }
 
@@ -158,19 +160,20 @@ impl Driver {
         }
     }
 
-    /// Evicts dead nodes to free capacity. chitchat cannot drop a node early, so it is replaced by a new
-    /// instance with only the nodes that the filter has kept. The filter tracks when each node was last heard
-    /// from, so the set of live nodes is unaffected.
+    /// Evicts dead nodes to free capacity. chitchat cannot drop a node early, so this replaces chitchat's
+    /// state with a new instance that has only the remaining nodes. The filter tracks when each node was last
+    /// heard from, so the set of live nodes is unaffected.
     async fn evict(&mut self) {
         let now = Instant::now();
         let config = &self.shared.config;
         self.evict_at = now + config.interval * CLEANING_INTERVALS;
         let silence = config.silence().max(config.silence_min) * 2;
         let limits = SilenceLimits { silence, retention: config.dead_grace / 2 };
-        // Take this lock first: this future may be dropped while it waits, and the filter and chitchat must
-        // drop the same nodes.
+        // Lock chitchat before evicting from the filter: this future may be dropped while it waits for the
+        // lock, and the filter and chitchat must drop the same nodes.
         let mut chitchat = self.chitchat.lock().await;
-        let Some(Eviction { kept_runs, evicted_nodes }) = self.shared.filter.lock().evict(limits, now) else {
+        let Some(Eviction { remaining_runs, evicted_nodes }) = self.shared.filter.lock().evict(limits, now)
+        else {
             return;
         };
         // Discard queued messages, because they may contain evicted nodes. Gossip tolerates the loss.
@@ -183,9 +186,9 @@ impl Driver {
         );
         next.self_node_state().try_set_heartbeat(chitchat.self_node_state().heartbeat());
         for (member, state) in chitchat.node_states() {
-            let is_kept = run_of(member).is_some_and(|run| kept_runs.contains(&run));
+            let is_remaining = run_of(member).is_some_and(|run| remaining_runs.contains(&run));
             // Skip nodes without a record, which have no state to copy.
-            if is_kept && state.max_version() > 0 {
+            if is_remaining && state.max_version() > 0 {
                 let entries = state.key_values_including_deleted();
                 let entries = entries.map(|(key, value)| (key.to_owned(), value.clone()));
                 next.reset_node_state_if_update(
@@ -212,7 +215,7 @@ impl Driver {
         if newest > self.generation { Err(GossipStopped::Superseded { generation: newest }) } else { Ok(()) }
     }
 
-    /// Reports the live nodes to the directory, and cleans up from time to time.
+    /// Reports the live nodes to the directory, and periodically removes the nodes that chitchat has dropped.
     async fn check_alive(&mut self) {
         let now = Instant::now();
         let chitchat = Arc::clone(&self.chitchat);
@@ -221,7 +224,7 @@ impl Driver {
         self.report_alive(now, &chitchat);
         if self.clean_at <= now {
             self.clean_at = now + self.shared.config.interval * CLEANING_INTERVALS;
-            self.clean(&chitchat);
+            self.remove_dropped_nodes(&chitchat);
         }
     }
 
@@ -250,8 +253,8 @@ impl Driver {
             let Some(dies_at) = dies_at(id).filter(|_| suspicions.is_suspected(*id, now)) else {
                 return true;
             };
-            let next_check = if dies_at > now { dies_at } else { now + self.shared.config.interval };
-            self.check_at = self.check_at.min(next_check);
+            let recheck_at = if dies_at > now { dies_at } else { now + self.shared.config.interval };
+            self.check_at = self.check_at.min(recheck_at);
             dies_at > now
         });
         // Keep nodes alive until the minimum silence has passed. In a small mesh, heartbeats are so frequent
@@ -280,41 +283,41 @@ impl Driver {
         let has_suspect = alive.iter().any(|id| suspicions.is_suspected(*id, now));
         drop((suspicions, filter));
         if has_suspect || self.alive != alive {
-            self.shared.pace.lock().note_change(now);
+            self.shared.pace.lock().record_change(now);
         }
         self.alive.clone_from(&alive);
         self.shared.directory.apply(Event::Alive(alive));
     }
 
-    fn clean(&self, chitchat: &Chitchat) {
+    fn remove_dropped_nodes(&self, chitchat: &Chitchat) {
         let dropped: BTreeSet<_> = chitchat.scheduled_for_deletion_nodes().collect();
-        let kept = chitchat.node_states().keys().filter(|member| !dropped.contains(member));
-        let kept = kept.filter_map(run_of);
-        let forgotten = self.shared.filter.lock().forget_all_but(&kept.collect());
+        let remaining = chitchat.node_states().keys().filter(|member| !dropped.contains(member));
+        let remaining = remaining.filter_map(run_of);
+        let forgotten = self.shared.filter.lock().forget_all_but(&remaining.collect());
         self.shared.directory.apply(Event::Forgotten(forgotten));
     }
 }
 
 /// Connects the driver to chitchat, which opens its socket before it creates the state that the
 /// driver works on.
-struct LateSocket {
+struct DriverSocket {
     shared: Arc<Shared>,
     pending_driver: oneshot::Receiver<Driver>,
     driver: Option<Driver>,
 }
 
 /// A transport that opens exactly one socket.
-pub(super) struct SingleSocket(Mutex<Option<LateSocket>>);
+pub(super) struct SingleSocketTransport(Mutex<Option<DriverSocket>>);
 
-impl SingleSocket {
+impl SingleSocketTransport {
     /// Creates the transport. Its socket receives the driver through `pending_driver`.
     pub(super) const fn new(shared: Arc<Shared>, pending_driver: oneshot::Receiver<Driver>) -> Self {
-        Self(Mutex::new(Some(LateSocket { shared, pending_driver, driver: None })))
+        Self(Mutex::new(Some(DriverSocket { shared, pending_driver, driver: None })))
     }
 }
 
 #[async_trait]
-impl Transport for SingleSocket {
+impl Transport for SingleSocketTransport {
     async fn open(&self, _synthetic: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
         let socket = self.0.lock().take().context("the socket is open already")?;
         Ok(Box::new(socket))
@@ -322,12 +325,12 @@ impl Transport for SingleSocket {
 }
 
 #[async_trait]
-impl Socket for LateSocket {
+impl Socket for DriverSocket {
     /// Never returns an error, because that would end chitchat's loop.
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
         let Some(to) = node_of(to) else { return Ok(()) };
         let starts_exchange = matches!(message, ChitchatMessage::Syn { .. });
-        if starts_exchange && !self.shared.may_start(to) {
+        if starts_exchange && !self.shared.may_start_exchange(to) {
             return Ok(());
         }
         let message = message.serialize_to_vec();
@@ -347,7 +350,7 @@ impl Socket for LateSocket {
                 none.insert((&mut self.pending_driver).await.context("gossip was abandoned during startup")?)
             }
         };
-        let Received { from, message } = driver.next().await?;
+        let QueuedMessage { from, message } = driver.next().await?;
         Ok((address_of(from), message))
     }
 }

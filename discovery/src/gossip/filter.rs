@@ -3,18 +3,20 @@
 //! chitchat trusts everything that a member reports about any node. A single malicious member could remove a
 //! healthy node's services, make it look dead in every view, or crash every gossip loop. The filter therefore
 //! checks each message first. It removes data about a node that the node did not sign, and data that no
-//! honest node would send. A *run* is one generation of a node.
+//! honest node would send. A *run* is one generation of a node. A message's *digest* lists runs with their
+//! heartbeats and versions, and its *delta* carries records.
 //!
 //! | part of a message | passes if |
 //! |---|---|
 //! | a record | its owner signed exactly this, in this generation and version; a record is the only key of a node and is never deleted |
 //! | a node in a digest | a record of that generation has been verified, or the node itself sent the message on its own session |
-//! | a heartbeat | a node of that age can have reached it |
-//! | an update about this node | never; but a record of ours with a newer generation makes us continue above that generation |
+//! | a heartbeat | it is plausible for the age of the run |
+//! | an update about this node | never; but our own record with a newer generation restarts gossip |
 //!
 //! **Heartbeats are not signed.** A malicious member can make a dead node look alive for as long as it lies.
-//! It cannot make a live node look dead: the owner sees a heartbeat that is too high in the next digests,
-//! and exceeds it. Only members can lie like this, and each has a certificate from the CA.
+//! It cannot make a live node look dead by reporting too high a heartbeat: the owner sees that value in the
+//! next digests, and raises its own heartbeat above it. Only members can lie like this, and each has a
+//! certificate from the CA.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -37,13 +39,13 @@ use crate::{
     record::{self, RecordError},
 };
 
-/// The only key of every node. Its value is the node's record.
+/// The only chitchat key of every node. Its value is the node's record.
 pub(super) const KEY: &str = "r";
 
 /// Maximum runs (generations) to track per node. Beyond it, earlier runs are [evicted](Filter::evict).
 const RUNS_PER_NODE_MAX: usize = 64;
 
-/// An eviction frees one in this many slots, if enough nodes are dead.
+/// An eviction frees `nodes_max / EVICTION_DIVISOR` slots, if enough nodes are dead.
 const EVICTION_DIVISOR: usize = 10;
 
 /// Maximum heartbeats per millisecond of a node's age. Higher values are dropped and counted. This is far
@@ -63,7 +65,7 @@ pub(super) struct FilterResult {
     pub(super) records: Vec<Arc<NodeRecord>>,
     /// Why parts were removed.
     pub(super) rejected: Vec<Rejection>,
-    /// How many nodes in the digest are not proven to exist.
+    /// The number of nodes in the digest for which no record has been verified.
     pub(super) unproven: u64,
     /// The highest heartbeat that the message reports for our current run.
     pub(super) own_heartbeat: Option<u64>,
@@ -95,7 +97,7 @@ struct EvictedNode {
 /// The result of an eviction.
 pub(super) struct Eviction {
     /// The runs that chitchat may still know.
-    pub(super) kept_runs: BTreeSet<RunId>,
+    pub(super) remaining_runs: BTreeSet<RunId>,
     /// The nodes that were evicted with all their runs.
     pub(super) evicted_nodes: Vec<NodeId>,
 }
@@ -112,14 +114,14 @@ pub(super) struct SilenceLimits {
 /// The filter's state for one node.
 #[derive(Default)]
 struct KnownNode {
-    newest: Option<Proven>,
+    newest: Option<VerifiedRecord>,
     /// The version of our record that this node has acknowledged.
-    own_version: u64,
+    acked_version: u64,
     runs: BTreeMap<u64, Run>,
 }
 
 /// The newest verified record of a node, and its text. The same text need not be verified again.
-pub(super) struct Proven {
+pub(super) struct VerifiedRecord {
     pub(super) text: String,
     pub(super) record: Arc<NodeRecord>,
 }
@@ -134,8 +136,8 @@ struct Run {
     /// When the node itself last reported a higher heartbeat.
     heard_directly_at: Option<Instant>,
     /// Whether a record of the run was verified.
-    is_proven: bool,
-    /// Whether chitchat did not know the run at the last check.
+    has_verified_record: bool,
+    /// Whether the run was absent from chitchat's state at the last call of `forget_all_but`.
     is_missing: bool,
 }
 
@@ -167,7 +169,8 @@ impl Filter {
     pub(super) fn forget_revoked(&mut self, now: UnixTime) -> Vec<NodeId> {
         let mut revoked = Vec::new();
         for (id, known) in &mut self.nodes {
-            let is_revoked = |newest: &mut Proven| record::is_revoked(&newest.text, &self.credentials, now);
+            let is_revoked =
+                |newest: &mut VerifiedRecord| record::is_revoked(&newest.text, &self.credentials, now);
             if known.newest.take_if(is_revoked).is_some() {
                 revoked.push(*id);
             }
@@ -175,7 +178,7 @@ impl Filter {
         revoked
     }
 
-    /// The newest generation for which the mesh has shown us a record of our own; 0 if none.
+    /// The newest generation among our own records that other nodes have sent us; 0 if none.
     pub(super) const fn newest_own_generation(&self) -> u64 {
         self.newest_own_generation
     }
@@ -191,13 +194,13 @@ impl Filter {
     }
 
     /// The newest verified record of a node, and its text.
-    pub(super) fn newest(&self, id: NodeId) -> Option<&Proven> {
+    pub(super) fn newest(&self, id: NodeId) -> Option<&VerifiedRecord> {
         self.nodes.get(&id)?.newest.as_ref()
     }
 
     /// The version of our record that a peer has acknowledged; 0 if none.
-    pub(super) fn own_version_at(&self, peer: NodeId) -> u64 {
-        self.nodes.get(&peer).map_or(0, |known| known.own_version)
+    pub(super) fn version_acked_by(&self, peer: NodeId) -> u64 {
+        self.nodes.get(&peer).map_or(0, |known| known.acked_version)
     }
 
     /// When the heartbeat of each node last increased.
@@ -243,8 +246,8 @@ impl Filter {
         filtered
     }
 
-    /// Forgets the runs that chitchat has forgotten: those absent from `kept` in this call and the
-    /// one before. Returns the nodes of which no run is left.
+    /// Forgets the runs that chitchat has forgotten: those absent from `kept` in this call and the one
+    /// before. Returns the nodes that have no run left.
     pub(super) fn forget_all_but(&mut self, kept: &BTreeSet<RunId>) -> Vec<NodeId> {
         for (id, known) in &mut self.nodes {
             // Remove a run only when it is missing twice, because the message that introduced it may still be
@@ -289,23 +292,24 @@ impl Filter {
             }
         }
         self.evicted.retain(|_, evicted| now.saturating_duration_since(evicted.at) < limits.retention * 2);
-        let kept_runs = self
+        let remaining_runs = self
             .nodes
             .iter()
             .flat_map(|(id, known)| known.runs.keys().map(|run| RunId { node: *id, generation: *run }));
-        (self.runs < before).then(|| Eviction { kept_runs: kept_runs.collect(), evicted_nodes })
+        (self.runs < before).then(|| Eviction { remaining_runs: remaining_runs.collect(), evicted_nodes })
     }
 
     /// Whether a run must wait until earlier runs are evicted. If so, requests an eviction.
-    fn must_wait(&mut self, id: NodeId, generation: u64) -> bool {
+    fn needs_eviction_first(&mut self, id: NodeId, generation: u64) -> bool {
         let known = self.nodes.get(&id);
         if known.is_some_and(|known| known.runs.contains_key(&generation)) {
             return false;
         }
-        let is_crowded = known.is_some_and(KnownNode::has_too_many_runs);
-        let must_wait = is_crowded || (self.digest_nodes() >= self.nodes_max && self.runs > self.nodes.len());
-        self.needs_eviction |= must_wait;
-        must_wait
+        let is_at_run_limit = known.is_some_and(KnownNode::has_too_many_runs);
+        let needs_eviction_first =
+            is_at_run_limit || (self.digest_nodes() >= self.nodes_max && self.runs > self.nodes.len());
+        self.needs_eviction |= needs_eviction_first;
+        needs_eviction_first
     }
 
     fn remove(&mut self, id: NodeId, now: Instant) {
@@ -328,14 +332,14 @@ impl Filter {
         now: Now,
         filtered: &mut FilterResult,
     ) -> Vec<DigestEntry> {
-        let mut own_version = 0;
+        let mut acked_version = 0;
         let kept = digest
             .into_iter()
-            .filter(|entry| match self.digest_entry(from, entry, now) {
+            .filter(|entry| match self.check_digest_entry(from, entry, now) {
                 Ok(DigestVerdict::Known) => true,
                 Ok(DigestVerdict::Ourselves) => {
                     filtered.own_heartbeat = filtered.own_heartbeat.max(Some(entry.heartbeat));
-                    own_version = entry.version;
+                    acked_version = entry.version;
                     true
                 }
                 Ok(DigestVerdict::Superseded) => false,
@@ -349,22 +353,23 @@ impl Filter {
                 }
             })
             .collect();
-        // Do this last: the sender's own entry, which makes it known, may come after ours.
+        // Record the acknowledged version only now: the sender may be unknown until its own entry is read,
+        // which can come after ours.
         if let Some(known) = self.nodes.get_mut(&from) {
-            known.own_version = known.own_version.max(own_version);
+            known.acked_version = known.acked_version.max(acked_version);
         }
         kept
     }
 
-    fn digest_entry(
+    fn check_digest_entry(
         &mut self,
         from: NodeId,
         entry: &DigestEntry,
         now: Now,
     ) -> Result<DigestVerdict, Rejection> {
-        let id = identify(&entry.member)?;
+        let id = node_id_of(&entry.member)?;
         let generation = entry.member.generation;
-        if entry.collected != 0 {
+        if entry.gc_version != 0 {
             return Err(Rejection::Collected);
         }
         let is_ours = id == self.credentials.id();
@@ -390,7 +395,7 @@ impl Filter {
         if self.evicted.get(&id).is_some_and(|evicted| id == from || entry.heartbeat > evicted.heartbeat) {
             self.evicted.remove(&id);
         }
-        if id != from || self.must_wait(id, generation) {
+        if id != from || self.needs_eviction_first(id, generation) {
             return Ok(DigestVerdict::Unproven);
         }
         self.admit(id, generation, now.instant)?.record_heartbeat(entry.heartbeat, true, now.instant);
@@ -406,7 +411,7 @@ impl Filter {
         let mut failures = 0;
         let mut kept = Vec::new();
         for node in delta {
-            match self.node_delta(node, now) {
+            match self.check_node_delta(node, now) {
                 Ok(Some(PassedDelta { node, new_record })) => {
                     filtered.records.extend(new_record);
                     kept.push(node);
@@ -426,12 +431,12 @@ impl Filter {
 
     /// Checks one node's part of a delta. Returns `Ok(None)` for a part that an honest peer may
     /// send but chitchat does not need.
-    fn node_delta(&mut self, node: NodeDelta, now: Now) -> Result<Option<PassedDelta>, Rejection> {
-        let id = identify(&node.member)?;
+    fn check_node_delta(&mut self, node: NodeDelta, now: Now) -> Result<Option<PassedDelta>, Rejection> {
+        let id = node_id_of(&node.member)?;
         let generation = node.member.generation;
         let is_ours = id == self.credentials.id();
         if is_ours && generation == self.own_generation {
-            return if self.is_echo(&node, now) { Ok(None) } else { Err(Rejection::AboutUs) };
+            return if self.is_echo_of_own_record(&node, now) { Ok(None) } else { Err(Rejection::AboutUs) };
         }
         let Some(entry) = only_entry(&node)? else { return Ok(None) };
         if self.evicted.get(&id).is_some_and(|evicted| evicted.generation >= generation) {
@@ -464,21 +469,21 @@ impl Filter {
         if self.nodes.get(&id).is_some_and(|known| known.is_outdated(&record)) {
             return Ok(None);
         }
-        if self.must_wait(id, generation) {
+        if self.needs_eviction_first(id, generation) {
             return Ok(None);
         }
-        self.admit(id, generation, now.instant)?.is_proven = true;
+        self.admit(id, generation, now.instant)?.has_verified_record = true;
         let (text, record) = (entry.value.clone(), Arc::new(record));
-        let proven = Proven { text, record: Arc::clone(&record) };
+        let proven = VerifiedRecord { text, record: Arc::clone(&record) };
         self.nodes.get_mut(&id).expect("the node was just admitted").newest = Some(proven);
-        // Reset `from` to 0: the single entry holds everything, so the delta applies regardless of chitchat's
-        // earlier state.
+        // Set `from` to 0: the single entry is the node's whole state, so the delta applies regardless of
+        // chitchat's earlier state.
         Ok(Some(PassedDelta { node: NodeDelta { from: 0, ..node }, new_record: Some(record) }))
     }
 
     /// Whether a delta about our current run contains only data that we signed. Honest peers send such deltas
     /// when they forward updates to all their peers, or respond to a digest that predates our newest record.
-    fn is_echo(&self, node: &NodeDelta, now: Now) -> bool {
+    fn is_echo_of_own_record(&self, node: &NodeDelta, now: Now) -> bool {
         let is_ours = |entry: &Entry| match record::open(&entry.value, &self.credentials, now.wall) {
             Ok(record) => {
                 record.id == self.credentials.id() && record.order() == (self.own_generation, entry.version)
@@ -512,7 +517,7 @@ struct PassedDelta {
     new_record: Option<Arc<NodeRecord>>,
 }
 
-/// What an entry of a digest refers to.
+/// The classification of a digest entry.
 enum DigestVerdict {
     /// A run that chitchat may know.
     Known,
@@ -525,13 +530,13 @@ enum DigestVerdict {
 }
 
 /// The node that a member id refers to.
-fn identify(member: &MemberId) -> Result<NodeId, Rejection> {
+fn node_id_of(member: &MemberId) -> Result<NodeId, Rejection> {
     node_of(member.address).filter(|_| member.name == NAME).ok_or(Rejection::Identity)
 }
 
 /// The single entry of an honest delta. It may be missing if the message was full.
 fn only_entry(node: &NodeDelta) -> Result<Option<&Entry>, Rejection> {
-    if node.collected != 0 {
+    if node.gc_version != 0 {
         return Err(Rejection::Collected);
     }
     // chitchat sets `newest` only for a node without entries, but nodes of this mesh always have one entry.
@@ -570,7 +575,7 @@ impl Run {
             heartbeat: 0,
             heard_at: None,
             heard_directly_at: None,
-            is_proven: false,
+            has_verified_record: false,
             is_missing: false,
         }
     }
@@ -602,7 +607,8 @@ impl KnownNode {
     /// Whether the node has reached its limit of runs, and more than one of them is proven. Invented runs are
     /// unproven, so they alone cannot make this true.
     fn has_too_many_runs(&self) -> bool {
-        self.runs.len() >= RUNS_PER_NODE_MAX && self.runs.values().filter(|run| run.is_proven).count() > 1
+        self.runs.len() >= RUNS_PER_NODE_MAX
+            && self.runs.values().filter(|run| run.has_verified_record).count() > 1
     }
 
     /// When the node was last known to be alive.

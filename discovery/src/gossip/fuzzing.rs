@@ -27,21 +27,21 @@ const NODES_MAX: usize = 3;
 /// Decodes a received message, and checks that it round-trips.
 pub fn discovery_gossip_message(bytes: &[u8]) {
     let Ok(message) = Message::decode(bytes) else { return };
-    let written = message.encode();
+    let encoded = message.encode();
     // Skip compressed messages that are too long when encoded without compression.
-    if written.len() <= MESSAGE_BYTES_MAX {
-        assert_eq!(Message::decode(&written), Ok(message));
+    if encoded.len() <= MESSAGE_BYTES_MAX {
+        assert_eq!(Message::decode(&encoded), Ok(message));
     }
 }
 
-/// A message that passes the filter must be readable by chitchat. In the input, an address of zeros
-/// stands for a peer, an address of `0x01` bytes for this node, and the value `R` for the record of
-/// the peer, since a fuzzer cannot forge a signature.
+/// Checks that chitchat can decode every message that passes the filter. A fuzzer cannot forge a signature,
+/// so the input has placeholders: an address of zeros for a peer, an address of `0x01` bytes for this node,
+/// and the value `R` for the peer's record.
 pub fn discovery_gossip_filter(bytes: &[u8]) {
     let Some(filtered) = filter_twice(bytes).and_then(|filtered| filtered.message) else { return };
-    let written = filtered.encode();
-    let theirs = ChitchatMessage::deserialize(&mut &written[..]);
-    assert!(theirs.is_ok(), "chitchat cannot read the filtered message: {filtered:?}");
+    let encoded = filtered.encode();
+    let decoded = ChitchatMessage::deserialize(&mut &encoded[..]);
+    assert!(decoded.is_ok(), "chitchat cannot read the filtered message: {filtered:?}");
 }
 
 /// Filters the same message twice. Returns the second result, with the records of the first.

@@ -7,13 +7,13 @@ use qmesh_transport::NodeId;
 use tokio::time::Instant;
 
 use super::{
-    filter::{Filter, KEY, Proven},
+    filter::{Filter, KEY, VerifiedRecord},
     wire::{Entry, MemberId, Message, NodeDelta, Status},
 };
 use crate::{NodeRecord, config::MESSAGE_BYTES_MAX};
 
-/// Maximum new records in one message that are forwarded immediately. A message with more is a reply to a
-/// node that just joined, so other peers already have them.
+/// Maximum new records in one message that are forwarded immediately. A message with more is the initial sync
+/// of a node that just joined, and the other peers already have those records.
 const FORWARDED_RECORDS_MAX: usize = 8;
 
 /// The minimum interval between two forwarding messages. Records that arrive in between are batched.
@@ -39,7 +39,7 @@ pub(super) struct Relay {
 
 impl RelayQueue {
     /// Queues new records that a peer has sent.
-    pub(super) fn heard(&mut self, from: NodeId, records: impl ExactSizeIterator<Item = NodeId>) {
+    pub(super) fn enqueue(&mut self, from: NodeId, records: impl ExactSizeIterator<Item = NodeId>) {
         if records.len() == 0 || records.len() > FORWARDED_RECORDS_MAX {
             return;
         }
@@ -49,20 +49,20 @@ impl RelayQueue {
     }
 
     /// When the next message is due; `None` if no records are pending.
-    pub(super) fn due(&self, now: Instant) -> Option<Instant> {
+    pub(super) fn due_at(&self, now: Instant) -> Option<Instant> {
         (!self.pending.is_empty()).then(|| self.next_at.unwrap_or(now))
     }
 
     /// The next message, if it is due.
     pub(super) fn take(&mut self, filter: &Filter, now: Instant) -> Option<Relay> {
-        self.due(now).filter(|due| *due <= now)?;
+        self.due_at(now).filter(|due_at| *due_at <= now)?;
         self.next_at = Some(now + BATCH_INTERVAL);
         let (mut delta, mut bytes) = (Vec::new(), 0);
         while bytes < BATCH_BYTES
             && let Some(id) = self.pending.pop_first()
         {
-            // The node may have been dropped since.
-            let Some(Proven { record, text }) = filter.newest(id) else { continue };
+            // Skip a node that the filter has dropped since its record was queued.
+            let Some(VerifiedRecord { record, text }) = filter.newest(id) else { continue };
             bytes += text.len();
             delta.push(delta_of(record, text));
         }
@@ -71,12 +71,12 @@ impl RelayQueue {
     }
 }
 
-/// Encodes a record as the delta of a response. chitchat accepts unsolicited responses.
+/// Wraps a record in a delta for an `Ack` message, which chitchat accepts without a preceding request.
 pub(super) fn delta_of(record: &NodeRecord, text: &str) -> NodeDelta {
     let entry =
         Entry { key: KEY.to_owned(), value: text.to_owned(), version: record.version, status: Status::Set };
     let member = MemberId::new(record.id, record.generation);
-    NodeDelta { member, collected: 0, from: 0, entries: vec![entry], newest: None }
+    NodeDelta { member, gc_version: 0, from: 0, entries: vec![entry], newest: None }
 }
 
 #[cfg(test)]
@@ -92,7 +92,7 @@ mod tests {
 
     const PEER: NodeId = NodeId::from_bytes([9; 16]);
 
-    /// A filter that knows these nodes.
+    /// A filter for the first of `nodes`, which has verified the records of the others.
     fn filter_with(nodes: &[Credentials]) -> Filter {
         let mut filter = Filter::new(nodes[0].clone(), 100);
         let announcement =
@@ -118,21 +118,21 @@ mod tests {
             other => panic!("{other:?}"),
         };
         let mut news = RelayQueue::default();
-        assert_eq!(news.due(Instant::now()), None);
-        news.heard(PEER, [id(1)].into_iter());
+        assert_eq!(news.due_at(Instant::now()), None);
+        news.enqueue(PEER, [id(1)].into_iter());
         let first = news.take(&filter, Instant::now()).expect("the first update is due at once");
         assert_eq!((first.except, records(first)), (Some(PEER), 1));
 
-        news.heard(PEER, [id(2)].into_iter());
-        news.heard(id(1), [id(3)].into_iter());
+        news.enqueue(PEER, [id(2)].into_iter());
+        news.enqueue(id(1), [id(3)].into_iter());
         assert!(news.take(&filter, Instant::now()).is_none(), "the next batch is not due yet");
         tokio::time::advance(BATCH_INTERVAL).await;
         let second = news.take(&filter, Instant::now()).unwrap();
         assert_eq!((second.except, records(second)), (None, 2));
-        assert_eq!(news.due(Instant::now()), None);
+        assert_eq!(news.due_at(Instant::now()), None);
 
         let many: Vec<_> = (0..=FORWARDED_RECORDS_MAX).map(|_| id(1)).collect();
-        news.heard(PEER, many.into_iter());
-        assert_eq!(news.due(Instant::now()), None, "records received on joining are not forwarded");
+        news.enqueue(PEER, many.into_iter());
+        assert_eq!(news.due_at(Instant::now()), None, "records received on joining are not forwarded");
     }
 }

@@ -41,7 +41,7 @@ impl Pace {
 
     /// Records a change, which ends idleness: a new record, a node that may have failed or has returned, or a
     /// pause of this node.
-    pub(super) fn note_change(&mut self, now: Instant) {
+    pub(super) fn record_change(&mut self, now: Instant) {
         self.idle_at = now + IDLE_AFTER;
     }
 
@@ -51,7 +51,7 @@ impl Pace {
     }
 
     /// Whether an exchange with `peer` may start in a mesh of this many nodes.
-    pub(super) fn may_start(&mut self, peer: NodeId, nodes: usize, now: Instant) -> bool {
+    pub(super) fn may_start_exchange(&mut self, peer: NodeId, nodes: usize, now: Instant) -> bool {
         if self.exempt.remove(&peer) {
             return true;
         }
@@ -59,20 +59,22 @@ impl Pace {
         if spacing == self.spacing {
             return true;
         }
-        let earned = now.saturating_duration_since(self.refilled_at).div_duration_f64(spacing);
-        (self.tokens, self.refilled_at) = ((self.tokens + earned).min(EXCHANGES_PER_INTERVAL), now);
-        let may_start = self.tokens >= 1.0;
-        self.tokens -= f64::from(u8::from(may_start));
-        may_start
+        let new_tokens = now.saturating_duration_since(self.refilled_at).div_duration_f64(spacing);
+        (self.tokens, self.refilled_at) = ((self.tokens + new_tokens).min(EXCHANGES_PER_INTERVAL), now);
+        let may_start_exchange = self.tokens >= 1.0;
+        self.tokens -= f64::from(u8::from(may_start_exchange));
+        may_start_exchange
     }
 
-    /// How much the mean time between exchanges in an idle mesh exceeds the time in a small mesh.
-    pub(super) fn slowdown(&self, nodes: usize) -> Duration {
+    /// How much longer the mean time between exchanges is in an idle mesh of this many nodes than in a small
+    /// mesh.
+    pub(super) fn extra_delay(&self, nodes: usize) -> Duration {
         self.spacing_for(nodes, IDLE_FACTOR).saturating_sub(self.spacing)
     }
 
-    /// The mean time between two exchanges in a mesh of this many nodes. Traffic per node falls as the mesh
-    /// grows, until the maximum delay is reached.
+    /// The mean time between two exchanges in a mesh of this many nodes. It grows with the square of the
+    /// size, up to `SPACING_MAX`, so traffic per node falls as the mesh grows. `factor` multiplies the part
+    /// that exceeds a small mesh's spacing.
     fn spacing_for(&self, nodes: usize, factor: u32) -> Duration {
         let size = (nodes as f64 / SMALL_MESH).max(1.0);
         (self.spacing + self.spacing.mul_f64(size.mul_add(size, -1.0)) * factor)
@@ -92,11 +94,11 @@ mod tests {
             // Imitate chitchat, which starts three exchanges every half second.
             for _ in 0..20 {
                 tokio::time::advance(Duration::from_millis(500)).await;
-                started += (0..3).filter(|_| pace.may_start(peer, nodes, Instant::now())).count();
+                started += (0..3).filter(|_| pace.may_start_exchange(peer, nodes, Instant::now())).count();
             }
             assert!(started.abs_diff(expected) <= 3, "{nodes} nodes: {started}, not {expected}");
             pace.exempt_once(peer);
-            assert!(pace.may_start(peer, nodes, Instant::now()), "a new peer need not wait");
+            assert!(pace.may_start_exchange(peer, nodes, Instant::now()), "a new peer need not wait");
         }
     }
 
@@ -104,13 +106,19 @@ mod tests {
     fn a_large_mesh_slows_down_when_idle_and_speeds_up_on_a_change() {
         let (peer, interval, start) =
             (NodeId::from_bytes([9; 16]), Duration::from_millis(500), Instant::now());
-        let in_ten_seconds = |pace: &mut Pace, nodes, from: Instant| {
-            (0..60).filter(|attempt| pace.may_start(peer, nodes, from + interval * (attempt / 3))).count()
+        let exchanges_in_ten_seconds = |pace: &mut Pace, nodes, from: Instant| {
+            (0..60)
+                .filter(|attempt| pace.may_start_exchange(peer, nodes, from + interval * (attempt / 3)))
+                .count()
         };
         let mut pace = Pace::new(interval, start);
-        assert_eq!(in_ten_seconds(&mut pace, 64, start + IDLE_AFTER), 60, "a small mesh keeps its pace");
-        assert_eq!(in_ten_seconds(&mut pace, 100, start + IDLE_AFTER * 2), 8);
-        pace.note_change(start + IDLE_AFTER * 3);
-        assert_eq!(in_ten_seconds(&mut pace, 100, start + IDLE_AFTER * 3), 26);
+        assert_eq!(
+            exchanges_in_ten_seconds(&mut pace, 64, start + IDLE_AFTER),
+            60,
+            "a small mesh keeps its pace"
+        );
+        assert_eq!(exchanges_in_ten_seconds(&mut pace, 100, start + IDLE_AFTER * 2), 8);
+        pace.record_change(start + IDLE_AFTER * 3);
+        assert_eq!(exchanges_in_ten_seconds(&mut pace, 100, start + IDLE_AFTER * 3), 26);
     }
 }

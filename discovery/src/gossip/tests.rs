@@ -1,4 +1,4 @@
-//! How runs of gossip start, end and replace each other.
+//! Tests of starting, stopping and restarting gossip.
 
 use std::time::Duration;
 
@@ -72,8 +72,8 @@ async fn the_chitchat_version_equals_the_record_version() {
 async fn a_newer_incarnation_of_this_node_stops_gossip() {
     let fixture = fixture();
     fixture.gossip.start(fixture.seal(10, 1)).await;
-    let former = push_message(&fixture.seal(500, 1));
-    fixture.gossip.received(NodeId::from_bytes([9; 16]), former.into());
+    let higher_generation = encode_record_push(&fixture.seal(500, 1));
+    fixture.gossip.received(NodeId::from_bytes([9; 16]), higher_generation.into());
     assert_eq!(fixture.gossip.stopped().await, GossipStopped::Superseded { generation: 500 });
     assert_eq!(fixture.gossip.newest_generation(), 500);
 }
@@ -88,7 +88,7 @@ async fn a_stop_is_graceful_and_wakes_waiters() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn replacing_a_live_run_wakes_no_waiter() {
+async fn restarting_running_gossip_is_not_reported_as_a_stop() {
     let fixture = fixture();
     fixture.gossip.start(fixture.seal(1, 1)).await;
     let restart = async {
@@ -97,9 +97,9 @@ async fn replacing_a_live_run_wakes_no_waiter() {
         tokio::time::sleep(Duration::from_secs(1)).await;
         fixture.gossip.stop().await;
     };
-    let began = Instant::now();
+    let started_at = Instant::now();
     let (stopped, ()) = tokio::join!(fixture.gossip.stopped(), restart);
-    assert_eq!((stopped, began.elapsed()), (GossipStopped::InOrder, Duration::from_secs(2)));
+    assert_eq!((stopped, started_at.elapsed()), (GossipStopped::InOrder, Duration::from_secs(2)));
 }
 
 #[tokio::test(start_paused = true)]

@@ -31,9 +31,9 @@ const PROTOCOL_VERSION: u8 = 0;
 /// messages are dropped and counted.
 pub(super) const INFLATED_BYTES_MAX: usize = 1 << 20;
 
-/// Maximum number of operations in one message. An honest message has at most two for each node. Operations
-/// without content compress so well that a short message could otherwise fill megabytes. Messages with more
-/// are dropped and counted.
+/// Maximum operations (node headers, entries and version updates) in one message's delta. An honest message
+/// has at most two for each node. Empty operations compress so well that a short message could otherwise fill
+/// megabytes. Messages with more are dropped and counted.
 const OPERATIONS_MAX: usize = 4096;
 
 /// Maximum size of one block after decompression. Further data goes into the next block.
@@ -60,7 +60,7 @@ pub(super) struct DigestEntry {
     pub(super) member: MemberId,
     pub(super) heartbeat: u64,
     /// The version up to which deleted entries were garbage-collected.
-    pub(super) collected: u64,
+    pub(super) gc_version: u64,
     pub(super) version: u64,
 }
 
@@ -68,7 +68,7 @@ pub(super) struct DigestEntry {
 pub(super) struct NodeDelta {
     pub(super) member: MemberId,
     /// The version up to which deleted entries were garbage-collected.
-    pub(super) collected: u64,
+    pub(super) gc_version: u64,
     /// The delta contains the entries after this version.
     pub(super) from: u64,
     pub(super) entries: Vec<Entry>,
@@ -195,7 +195,7 @@ impl<'a> Reader<'a> {
                 Ok(DigestEntry {
                     member,
                     heartbeat: self.u64()?,
-                    collected: self.u64()?,
+                    gc_version: self.u64()?,
                     version: self.u64()?,
                 })
             })
@@ -203,8 +203,8 @@ impl<'a> Reader<'a> {
     }
 
     fn delta(&mut self) -> Result<Vec<NodeDelta>, Rejection> {
-        let plain = self.inflate()?;
-        let mut reader = Reader(&plain);
+        let uncompressed = self.inflate()?;
+        let mut reader = Reader(&uncompressed);
         let mut delta: Vec<NodeDelta> = Vec::new();
         let mut operations = 0;
         while !reader.0.is_empty() {
@@ -223,23 +223,23 @@ impl<'a> Reader<'a> {
     }
 
     fn inflate(&mut self) -> Result<Vec<u8>, Rejection> {
-        let mut plain = Vec::new();
+        let mut uncompressed = Vec::new();
         loop {
             let kind = self.u8()?;
             if kind == 0 {
-                return Ok(plain);
+                return Ok(uncompressed);
             }
             let length = self.u16()?;
             let block = self.take(length.into())?;
             match kind {
                 1 => {
                     let block = zstd::bulk::decompress(block, BLOCK_BYTES_MAX);
-                    plain.extend(block.map_err(|_broken_or_larger| Rejection::Malformed)?);
+                    uncompressed.extend(block.map_err(|_broken_or_larger| Rejection::Malformed)?);
                 }
-                2 => plain.extend_from_slice(block),
+                2 => uncompressed.extend_from_slice(block),
                 _ => return Err(Rejection::Malformed),
             }
-            if plain.len() > INFLATED_BYTES_MAX {
+            if uncompressed.len() > INFLATED_BYTES_MAX {
                 return Err(Rejection::Bomb);
             }
         }
@@ -247,7 +247,13 @@ impl<'a> Reader<'a> {
 
     fn node_delta(&mut self) -> Result<NodeDelta, Rejection> {
         let member = self.member()?;
-        Ok(NodeDelta { member, collected: self.u64()?, from: self.u64()?, entries: Vec::new(), newest: None })
+        Ok(NodeDelta {
+            member,
+            gc_version: self.u64()?,
+            from: self.u64()?,
+            entries: Vec::new(),
+            newest: None,
+        })
     }
 
     fn entry(&mut self) -> Result<Entry, Rejection> {
@@ -288,31 +294,31 @@ fn put_digest(out: &mut Vec<u8>, digest: &[DigestEntry]) {
     for entry in digest {
         put_member(out, &entry.member);
         out.put_u64_le(entry.heartbeat);
-        out.put_u64_le(entry.collected);
+        out.put_u64_le(entry.gc_version);
         out.put_u64_le(entry.version);
     }
 }
 
 fn put_delta(out: &mut Vec<u8>, delta: &[NodeDelta]) {
-    let mut plain = Vec::new();
+    let mut uncompressed = Vec::new();
     for node in delta {
-        plain.put_u8(0);
-        put_member(&mut plain, &node.member);
-        plain.put_u64_le(node.collected);
-        plain.put_u64_le(node.from);
+        uncompressed.put_u8(0);
+        put_member(&mut uncompressed, &node.member);
+        uncompressed.put_u64_le(node.gc_version);
+        uncompressed.put_u64_le(node.from);
         for entry in &node.entries {
-            plain.put_u8(1);
-            put_string(&mut plain, &entry.key);
-            put_string(&mut plain, &entry.value);
-            plain.put_u64_le(entry.version);
-            plain.put_u8(entry.status as u8);
+            uncompressed.put_u8(1);
+            put_string(&mut uncompressed, &entry.key);
+            put_string(&mut uncompressed, &entry.value);
+            uncompressed.put_u64_le(entry.version);
+            uncompressed.put_u8(entry.status as u8);
         }
         if let Some(newest) = node.newest {
-            plain.put_u8(2);
-            plain.put_u64_le(newest);
+            uncompressed.put_u8(2);
+            uncompressed.put_u64_le(newest);
         }
     }
-    for block in plain.chunks(BLOCK_BYTES_MAX) {
+    for block in uncompressed.chunks(BLOCK_BYTES_MAX) {
         out.put_u8(2);
         out.put_u16_le(u16::try_from(block.len()).expect("a block is under 64 KiB"));
         out.put_slice(block);

@@ -9,7 +9,7 @@ use qmesh_transport::NodeId;
 use tokio::time::Instant;
 
 use super::{
-    machine::{Machine, Outcome},
+    machine::{Effects, Machine},
     wire::{Entry, Message, SentRecord},
 };
 use crate::{
@@ -51,11 +51,11 @@ pub fn discovery_pulse_machine(bytes: &[u8]) {
     if encoded.len() > MESSAGE_BYTES_MAX {
         return;
     }
-    let (mut machine, began) = machine();
+    let (mut machine, started_at) = machine();
     for step in 1..3 {
-        let now = Now { wall: now(), instant: began + Duration::from_millis(100) * step };
-        check(&machine.received(NodeId::from_bytes([2; 16]), encoded.clone(), now));
-        check(&machine.tick(now.instant));
+        let now = Now { wall: now(), instant: started_at + Duration::from_millis(100) * step };
+        check_messages_round_trip(&machine.received(NodeId::from_bytes([2; 16]), encoded.clone(), now));
+        check_messages_round_trip(&machine.tick(now.instant));
         assert!(machine.nodes() <= NODES_MAX, "more nodes than allowed");
     }
     assert!(machine.is_alive(peer().id()), "a message made a live peer appear dead");
@@ -65,15 +65,15 @@ pub fn discovery_pulse_machine(bytes: &[u8]) {
 fn machine() -> (Machine, Instant) {
     let mut config = Config::local();
     config.nodes_max = NODES_MAX;
-    let (mut machine, began) = (Machine::new(&config, credentials().clone()), Instant::now());
-    check(&machine.start(sealed(credentials(), 7, 1), began));
-    check(&machine.add_live_node(peer_record(2), began));
-    (machine, began)
+    let (mut machine, started_at) = (Machine::new(&config, credentials().clone()), Instant::now());
+    check_messages_round_trip(&machine.start(sealed(credentials(), 7, 1), started_at));
+    check_messages_round_trip(&machine.add_live_node(peer_record(2), started_at));
+    (machine, started_at)
 }
 
 /// Checks that every message of the node can be decoded.
-fn check(outcome: &Outcome) {
-    for (_, message) in &outcome.messages {
+fn check_messages_round_trip(effects: &Effects) {
+    for (_, message) in &effects.messages {
         assert_eq!(Message::decode(message.encode()).as_ref(), Ok(message));
     }
 }
@@ -109,15 +109,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_machine_target_gets_past_the_signature_check() {
+    fn the_state_machine_fuzz_target_gets_past_the_signature_check() {
         let corpus = concat!(env!("CARGO_MANIFEST_DIR"), "/../fuzz/corpus/discovery_pulse_machine");
         let bytes = std::fs::read(format!("{corpus}/news_of_the_peer")).unwrap();
         let Ok(Message::Records(mut records)) = Message::decode(bytes.into()) else { panic!("records") };
         replace_placeholder(&mut records.records[0].entry);
         records.records[0].text = peer_record(3).text;
-        let (mut machine, began) = machine();
-        let now = Now { wall: now(), instant: began };
-        let outcome = machine.received(peer().id(), Message::Records(records).encode(), now);
-        assert!(outcome.rejected.is_empty() && !outcome.events.is_empty(), "{:?}", outcome.rejected);
+        let (mut machine, started_at) = machine();
+        let now = Now { wall: now(), instant: started_at };
+        let effects = machine.received(peer().id(), Message::Records(records).encode(), now);
+        assert!(effects.rejected.is_empty() && !effects.events.is_empty(), "{:?}", effects.rejected);
     }
 }

@@ -9,9 +9,9 @@ use rustls_pki_types::UnixTime;
 use tokio::time::Instant;
 
 use super::{
-    members::{AliveCheck, Limits, Member, Members},
+    members::{AliveCheck, Member, Members, Timeouts},
     response_limit::{ResponseKind, ResponseLimit},
-    wire::{Bucket, Detail, FittingRecords, Message, Pulse, Purpose, Records, SentRecord, Unit},
+    wire::{AgeUnit, Bucket, Detail, Message, Pulse, Purpose, RecordBatch, Records, SentRecord},
 };
 use crate::{
     Config, GossipStopped, NodeRecord, NodeState, Rejection,
@@ -35,18 +35,18 @@ const GRACE_INTERVALS: u32 = 5;
 /// partition that has healed.
 const ROUNDS_PER_DEAD_PROBE: usize = 4;
 
-/// One node's side of the protocol.
+/// The protocol state of one node.
 pub(super) struct Machine {
     credentials: Credentials,
     own: NodeId,
     interval: Duration,
     nodes_max: usize,
-    limits: Limits,
-    unit: Unit,
+    timeouts: Timeouts,
+    unit: AgeUnit,
     members: Members,
     neighbours: Vec<NodeId>,
     /// The peers with which we have a session, as far as the runtime has reported.
-    links: BTreeSet<NodeId>,
+    connected: BTreeSet<NodeId>,
     rotation: PeerRotation,
     response_limit: ResponseLimit,
     /// Nodes whose records are deferred to the next pulse, because they were forwarded very recently.
@@ -81,20 +81,21 @@ struct PeerRotation {
     pulses: usize,
     /// The number of completed rounds. A round sends a pulse to each neighbour and to one other peer.
     rounds: usize,
-    last_linked: NodeId,
+    last_connected: NodeId,
     dead: NodeId,
 }
 
 /// The messages, events and rejections that a step produces.
 #[derive(Default)]
-pub(super) struct Outcome {
+pub(super) struct Effects {
     pub(super) messages: Vec<(NodeId, Message)>,
     pub(super) events: Vec<Event>,
     pub(super) rejected: Vec<Rejection>,
 }
 
-impl Outcome {
-    /// Adds a message unless the peer already gets one: a carrier keeps only one message per peer.
+impl Effects {
+    /// Adds a message unless one is already queued for the peer, because a carrier holds only one message per
+    /// peer.
     fn push_if_first(&mut self, peer: NodeId, message: &Message) {
         if self.messages.iter().all(|(to, _)| *to != peer) {
             self.messages.push((peer, message.clone()));
@@ -105,24 +106,24 @@ impl Outcome {
 impl Machine {
     pub(super) fn new(config: &Config, credentials: Credentials) -> Self {
         let (own, interval) = (credentials.id(), config.interval);
-        let limits = Limits {
+        let timeouts = Timeouts {
             silence: config.silence().max(config.silence_min + interval * TRAVEL_INTERVALS),
             suspect_silence: config.silence_min + interval / 2,
             urgent: config.silence_min,
             retention: config.dead_grace,
-            lateness: config.lateness_max(),
+            stale_report_window: config.stale_report_window(),
         };
         Self {
             credentials,
             own,
             interval,
             nodes_max: config.nodes_max,
-            limits,
-            unit: Unit::new(interval, limits.silence),
-            members: Members::new(own, limits),
+            timeouts,
+            unit: AgeUnit::new(interval, timeouts.silence),
+            members: Members::new(own, timeouts),
             neighbours: Vec::new(),
-            links: BTreeSet::new(),
-            rotation: PeerRotation { pulses: 0, rounds: 0, last_linked: own, dead: own },
+            connected: BTreeSet::new(),
+            rotation: PeerRotation { pulses: 0, rounds: 0, last_connected: own, dead: own },
             response_limit: ResponseLimit::new(interval / 4),
             relay_pending: BTreeSet::new(),
             broadcast_at: None,
@@ -133,10 +134,10 @@ impl Machine {
     }
 
     /// Starts a run, and stops the previous one.
-    pub(super) fn start(&mut self, own: Sealed, now: Instant) -> Outcome {
+    pub(super) fn start(&mut self, own: Sealed, now: Instant) -> Effects {
         let grace = GracePeriod { since: now, until: now + self.interval * GRACE_INTERVALS };
         // Stagger the first pulses of nodes that start together.
-        let phase = self.pulse_gap() * u32::from(self.own.as_bytes()[15]) / 256;
+        let phase = self.pulse_interval() * u32::from(self.own.as_bytes()[15]) / 256;
         self.run = Some(Run {
             generation: own.record.generation,
             next_pulse: now + phase,
@@ -148,23 +149,23 @@ impl Machine {
     }
 
     /// Replaces our own record.
-    pub(super) fn announce(&mut self, own: Sealed, now: Instant) -> Outcome {
-        let mut outcome = Outcome::default();
-        let Some(run) = &self.run else { return outcome };
+    pub(super) fn announce(&mut self, own: Sealed, now: Instant) -> Effects {
+        let mut effects = Effects::default();
+        let Some(run) = &self.run else { return effects };
         let newest = self.members.get(self.own).map(|member| member.record.order());
         // Ignore the record if it belongs to another run, or if a newer one is already stored.
         if own.record.generation != run.generation || newest >= Some(own.record.order()) {
-            return outcome;
+            return effects;
         }
         self.members.store_record(own, now);
-        self.check_alive(now, &mut outcome);
-        self.relay([self.own], None, now, &mut outcome);
-        outcome
+        self.check_alive(now, &mut effects);
+        self.relay([self.own], None, now, &mut effects);
+        effects
     }
 
     pub(super) fn stop(&mut self) {
         self.run = None;
-        self.members.withdraw();
+        self.members.remove_own();
     }
 
     /// Why the run stopped; `None` while it is running.
@@ -193,16 +194,16 @@ impl Machine {
     }
 
     /// Forgets the nodes whose certificates were revoked.
-    pub(super) fn forget_revoked(&mut self, now: UnixTime) -> Outcome {
+    pub(super) fn forget_revoked(&mut self, now: UnixTime) -> Effects {
         let credentials = &self.credentials;
         let is_revoked = |member: &Member| record::is_revoked(&member.text, credentials, now);
         let revoked = self.members.remove(is_revoked);
-        let mut outcome = Outcome::default();
+        let mut effects = Effects::default();
         if !revoked.is_empty() {
             self.neighbours = self.members.neighbours();
-            outcome.events.push(Event::Revoked(revoked));
+            effects.events.push(Event::Revoked(revoked));
         }
-        outcome
+        effects
     }
 
     pub(super) fn nodes(&self) -> usize {
@@ -215,14 +216,14 @@ impl Machine {
         self.members.is_alive(id)
     }
 
-    /// Adds a node that has just been heard, as a starting point for tests.
+    /// Adds a live node, as a starting point for tests.
     #[cfg(any(test, feature = "__fuzzing"))]
-    pub(super) fn add_live_node(&mut self, sealed: Sealed, now: Instant) -> Outcome {
-        let (id, mut outcome) = (sealed.record.id, Outcome::default());
+    pub(super) fn add_live_node(&mut self, sealed: Sealed, now: Instant) -> Effects {
+        let (id, mut effects) = (sealed.record.id, Effects::default());
         self.members.store_record(sealed, now);
-        self.members.note_heard(id, Duration::ZERO, now);
-        self.check_alive(now, &mut outcome);
-        outcome
+        self.members.record_liveness(id, Duration::ZERO, now);
+        self.check_alive(now, &mut effects);
+        effects
     }
 
     /// The size of a pulse, in bytes.
@@ -231,100 +232,100 @@ impl Machine {
     }
 
     /// Handles evidence of liveness other than a gossip message.
-    pub(super) fn heard(&mut self, peer: NodeId, at: Instant, now: Instant) -> Outcome {
-        let mut outcome = Outcome::default();
-        if self.note_heard(peer, now.saturating_duration_since(at), now) {
-            self.check_alive(now, &mut outcome);
+    pub(super) fn heard(&mut self, peer: NodeId, at: Instant, now: Instant) -> Effects {
+        let mut effects = Effects::default();
+        if self.record_liveness(peer, now.saturating_duration_since(at), now) {
+            self.check_alive(now, &mut effects);
         }
-        outcome
+        effects
     }
 
     /// Handles a new session with a peer.
-    pub(super) fn greet(&mut self, peer: NodeId, now: Instant) -> Outcome {
-        let mut outcome = Outcome::default();
+    pub(super) fn greet(&mut self, peer: NodeId, now: Instant) -> Effects {
+        let mut effects = Effects::default();
         self.members.clear_suspicion(peer);
-        self.links.insert(peer);
+        self.connected.insert(peer);
         if self.run.is_some() {
-            self.check_alive(now, &mut outcome);
-            outcome.messages.push((peer, self.pulse(false, now)));
+            self.check_alive(now, &mut effects);
+            effects.messages.push((peer, self.pulse(false, now)));
         }
-        outcome
+        effects
     }
 
     /// Handles the loss of a session with a peer.
-    pub(super) fn suspect(&mut self, peer: NodeId, now: Instant) -> Outcome {
-        let mut outcome = Outcome::default();
-        self.links.remove(&peer);
+    pub(super) fn suspect(&mut self, peer: NodeId, now: Instant) -> Effects {
+        let mut effects = Effects::default();
+        self.connected.remove(&peer);
         self.members.suspect(peer, now);
-        self.check_alive(now, &mut outcome);
-        outcome
+        self.check_alive(now, &mut effects);
+        effects
     }
 
     /// Handles the closing of an idle session.
     pub(super) fn part(&mut self, peer: NodeId) {
-        self.links.remove(&peer);
+        self.connected.remove(&peer);
     }
 
     /// Handles the confirmed exit of a peer.
-    pub(super) fn bury(&mut self, peer: NodeId, now: Instant) -> Outcome {
-        let mut outcome = Outcome::default();
-        self.links.remove(&peer);
+    pub(super) fn bury(&mut self, peer: NodeId, now: Instant) -> Effects {
+        let mut effects = Effects::default();
+        self.connected.remove(&peer);
         self.members.bury(peer, now);
-        self.check_alive(now, &mut outcome);
-        outcome
+        self.check_alive(now, &mut effects);
+        effects
     }
 
     /// Performs the work that is due.
-    pub(super) fn tick(&mut self, now: Instant) -> Outcome {
-        let mut outcome = Outcome::default();
-        self.check_alive(now, &mut outcome);
-        let gap = self.pulse_gap();
-        let Some(run) = &mut self.run else { return outcome };
+    pub(super) fn tick(&mut self, now: Instant) -> Effects {
+        let mut effects = Effects::default();
+        self.check_alive(now, &mut effects);
+        let gap = self.pulse_interval();
+        let Some(run) = &mut self.run else { return effects };
         if now >= run.next_pulse {
             run.next_pulse = (run.next_pulse + gap).max(now);
             self.response_limit.clean(now);
-            self.send_pulse(now, &mut outcome);
+            self.send_pulse(now, &mut effects);
         }
-        outcome
+        effects
     }
 
     /// Handles a message from an authenticated peer.
-    pub(super) fn received(&mut self, from: NodeId, message: Bytes, now: Now) -> Outcome {
-        let mut outcome = Outcome::default();
+    pub(super) fn received(&mut self, from: NodeId, message: Bytes, now: Now) -> Effects {
+        let mut effects = Effects::default();
         if self.run.is_none() || from == self.own {
-            return outcome;
+            return effects;
         }
         let message = match Message::decode(message) {
             Ok(message) => message,
             Err(rejection) => {
-                outcome.rejected.push(rejection);
-                return outcome;
+                effects.rejected.push(rejection);
+                return effects;
             }
         };
         self.members.clear_suspicion(from);
-        let mut needs_alive_check = self.note_heard(from, Duration::ZERO, now.instant);
+        let mut needs_alive_check = self.record_liveness(from, Duration::ZERO, now.instant);
         match message {
-            Message::Pulse(pulse) => self.read_pulse(from, &pulse, now.instant, &mut outcome),
+            Message::Pulse(pulse) => self.handle_pulse(from, &pulse, now.instant, &mut effects),
             Message::Detail(detail) => {
-                needs_alive_check |= self.read_detail(from, &detail, now.instant, &mut outcome)
+                needs_alive_check |= self.handle_detail(from, &detail, now.instant, &mut effects)
             }
-            Message::Records(records) => self.read_records(from, records, now, &mut outcome),
+            Message::Records(records) => self.handle_records(from, records, now, &mut effects),
         }
         if needs_alive_check {
-            self.check_alive(now.instant, &mut outcome);
+            self.check_alive(now.instant, &mut effects);
         }
         self.broadcast_pending |= self.members.take_urgent();
-        self.broadcast_pulse(Some(from), now.instant, &mut outcome);
-        outcome
+        self.broadcast_pulse(Some(from), now.instant, &mut effects);
+        effects
     }
 
     /// Merges the ages in buckets where both sides have the same members. Responds with details about the
     /// other buckets.
-    fn read_pulse(&mut self, from: NodeId, pulse: &Pulse, now: Instant, outcome: &mut Outcome) {
-        let split = u8::try_from(pulse.buckets.len().ilog2()).expect("there are 256 buckets at most");
-        let ours = self.members.buckets(split, self.unit, now);
+    fn handle_pulse(&mut self, from: NodeId, pulse: &Pulse, now: Instant, effects: &mut Effects) {
+        let prefix_bits = u8::try_from(pulse.buckets.len().ilog2()).expect("there are 256 buckets at most");
+        let ours = self.members.buckets(prefix_bits, self.unit, now);
         let same_members = |theirs: &Bucket, ours: &Bucket| {
-            theirs.presence == ours.presence && theirs.ages.len() == ours.ages.len()
+            theirs.members_hash == ours.members_hash && theirs.ages.len() == ours.ages.len()
         };
         let age_of = |bucket: usize, position: usize| {
             let theirs = &pulse.buckets[bucket];
@@ -332,58 +333,59 @@ impl Machine {
                 .then(|| pulse.unit.decode_age(theirs.ages[position]))
                 .flatten()
         };
-        self.members.merge_ages(split, age_of, now);
-        let differ =
-            |(theirs, ours): &(&Bucket, &Bucket)| !same_members(theirs, ours) || theirs.state != ours.state;
+        self.members.merge_ages(prefix_bits, age_of, now);
+        let differ = |(theirs, ours): &(&Bucket, &Bucket)| {
+            !same_members(theirs, ours) || theirs.records_hash != ours.records_hash
+        };
         let pairs = (0..=u8::MAX).zip(pulse.buckets.iter().zip(&ours));
         let differing: Vec<_> = pairs.filter(|(_, pair)| differ(pair)).map(|(at, _)| at).collect();
         if !differing.is_empty() && self.response_limit.allows(from, ResponseKind::Detail, now) {
-            let entries = self.members.entries(&differing, split, self.unit, now);
-            let detail = Detail { unit: self.unit, split, buckets: differing, entries };
-            outcome.messages.push((from, Message::Detail(detail)));
+            let entries = self.members.entries(&differing, prefix_bits, self.unit, now);
+            let detail = Detail { unit: self.unit, prefix_bits, buckets: differing, entries };
+            effects.messages.push((from, Message::Detail(detail)));
         } else if pulse.wants_response && self.response_limit.allows(from, ResponseKind::Pulse, now) {
-            outcome.messages.push((from, self.pulse(false, now)));
+            effects.messages.push((from, self.pulse(false, now)));
         }
     }
 
     /// Requests the records that we lack, and sends those that the peer lacks. Returns whether the set of
     /// live nodes may have changed.
-    fn read_detail(&mut self, from: NodeId, detail: &Detail, now: Instant, outcome: &mut Outcome) -> bool {
+    fn handle_detail(&mut self, from: NodeId, detail: &Detail, now: Instant, effects: &mut Effects) -> bool {
         let (mut needs_alive_check, mut wanted, mut peer_lacks) = (false, Vec::new(), BTreeSet::new());
         for entry in &detail.entries {
             let age = detail.unit.decode_age(entry.age);
             let ours = self.members.get(entry.id).map(|member| member.record.order());
             match ours {
-                None if age.is_some_and(|age| age < self.limits.silence) => wanted.push(entry.id),
+                None if age.is_some_and(|age| age < self.timeouts.silence) => wanted.push(entry.id),
                 None => {}
                 Some(ours) if ours < entry.order() => wanted.push(entry.id),
                 Some(ours) if ours > entry.order() => peer_lacks.extend([entry.id]),
                 Some(_) => {}
             }
             if let (Some(age), true) = (age, ours.is_some_and(|ours| ours.0 == entry.generation)) {
-                needs_alive_check |= self.note_heard(entry.id, age, now);
+                needs_alive_check |= self.record_liveness(entry.id, age, now);
             }
         }
         let theirs: BTreeSet<_> = detail.entries.iter().map(|entry| entry.id).collect();
-        let ours = self.members.in_buckets(&detail.buckets, detail.split).map(|(id, _)| *id);
+        let ours = self.members.in_buckets(&detail.buckets, detail.prefix_bits).map(|(id, _)| *id);
         peer_lacks.extend(ours.filter(|id| !theirs.contains(id) && self.members.is_alive(*id)));
         if !(wanted.is_empty() && peer_lacks.is_empty())
             && self.response_limit.allows(from, ResponseKind::Records, now)
         {
-            outcome.messages.push((from, self.records(wanted, peer_lacks, now)));
+            effects.messages.push((from, self.records(wanted, peer_lacks, now)));
         }
         needs_alive_check
     }
 
-    fn read_records(&mut self, from: NodeId, message: Records, now: Now, outcome: &mut Outcome) {
+    fn handle_records(&mut self, from: NodeId, message: Records, now: Now, effects: &mut Effects) {
         let Records { unit, purpose, wanted, records } = message;
-        let (mut news, mut failures) = (Vec::new(), 0);
+        let (mut new_records, mut failures) = (Vec::new(), 0);
         for record in records {
-            match self.take_record(record, unit, now, outcome) {
-                Ok(Some(record)) => news.push(record),
+            match self.accept_record(record, unit, now, effects) {
+                Ok(Some(record)) => new_records.push(record),
                 Ok(None) => {}
                 Err(rejection) => {
-                    outcome.rejected.push(rejection);
+                    effects.rejected.push(rejection);
                     failures += usize::from(rejection == Rejection::Unverified);
                 }
             }
@@ -391,44 +393,44 @@ impl Machine {
                 break;
             }
         }
-        let relay_pending: Vec<_> = news
+        let relay_pending: Vec<_> = new_records
             .iter()
             .map(|record| record.id)
             .filter(|id| purpose == Purpose::News || *id == from)
             .collect();
-        if !news.is_empty() {
-            outcome.events.push(Event::Records(news));
+        if !new_records.is_empty() {
+            effects.events.push(Event::Records(new_records));
         }
-        self.check_alive(now.instant, outcome);
-        self.relay(relay_pending, Some(from), now.instant, outcome);
+        self.check_alive(now.instant, effects);
+        self.relay(relay_pending, Some(from), now.instant, effects);
         if !wanted.is_empty() && self.response_limit.allows(from, ResponseKind::Records, now.instant) {
-            outcome.messages.push((from, self.records(Vec::new(), wanted, now.instant)));
+            effects.messages.push((from, self.records(Vec::new(), wanted, now.instant)));
         } else if purpose == Purpose::TruncatedResponse
             && self.response_limit.allows(from, ResponseKind::Pulse, now.instant)
         {
             // The response was truncated. Send a pulse, so that the peer sees which records we still lack.
-            outcome.messages.push((from, self.pulse(false, now.instant)));
+            effects.messages.push((from, self.pulse(false, now.instant)));
         }
     }
 
     /// Stores a record if it is new.
-    fn take_record(
+    fn accept_record(
         &mut self,
         SentRecord { entry, text }: SentRecord,
-        unit: Unit,
+        unit: AgeUnit,
         now: Now,
-        outcome: &mut Outcome,
+        effects: &mut Effects,
     ) -> Result<Option<Arc<NodeRecord>>, Rejection> {
         let age = unit.decode_age(entry.age);
         let known = self.members.get(entry.id).map(|member| member.record.order());
         if known >= Some(entry.order()) {
             if let (Some(age), true) = (age, known.is_some_and(|known| known.0 == entry.generation)) {
-                self.note_heard(entry.id, age, now.instant);
+                self.record_liveness(entry.id, age, now.instant);
             }
             return Ok(None);
         }
-        // The node is unknown and already dead: do not store it.
-        if known.is_none() && age.is_none_or(|age| age >= self.limits.silence) {
+        // Do not store a node that is unknown and already dead.
+        if known.is_none() && age.is_none_or(|age| age >= self.timeouts.silence) {
             return Ok(None);
         }
         let opened = match record::open(&text, &self.credentials, now.wall) {
@@ -456,35 +458,35 @@ impl Machine {
         }
         if known.is_none() && self.members.len() >= self.nodes_max {
             let forgotten = self.members.evict(now.instant).ok_or(Rejection::Full)?;
-            outcome.events.push(Event::Forgotten(vec![forgotten]));
+            effects.events.push(Event::Forgotten(vec![forgotten]));
         }
         let record = Arc::new(opened);
         self.members.store_record(Sealed { text, record: Arc::clone(&record) }, now.instant);
         if let Some(age) = age {
-            self.members.note_heard(entry.id, age, now.instant);
+            self.members.record_liveness(entry.id, age, now.instant);
         }
         Ok(Some(record))
     }
 
     /// Records a liveness report. Returns whether it may change the set of live nodes.
-    fn note_heard(&mut self, id: NodeId, age: Duration, now: Instant) -> bool {
-        self.members.note_heard(id, age, now);
+    fn record_liveness(&mut self, id: NodeId, age: Duration, now: Instant) -> bool {
+        self.members.record_liveness(id, age, now);
         !self.members.is_alive(id)
     }
 
     /// Sends a pulse, or pending records, to the next peer.
-    fn send_pulse(&mut self, now: Instant, outcome: &mut Outcome) {
+    fn send_pulse(&mut self, now: Instant, effects: &mut Effects) {
         let relay_pending = std::mem::take(&mut self.relay_pending);
-        self.relay(relay_pending, None, now, outcome);
-        self.broadcast_pulse(None, now, outcome);
+        self.relay(relay_pending, None, now, effects);
+        self.broadcast_pulse(None, now, effects);
         let Some(peer) = self.next_peer() else { return };
         // Request a response only from non-neighbours. Neighbours send their pulses anyway.
         let wants_response = !self.neighbours.contains(&peer);
-        outcome.push_if_first(peer, &self.pulse(wants_response, now));
+        effects.push_if_first(peer, &self.pulse(wants_response, now));
     }
 
-    /// Goes through all neighbours, then picks one other peer: a peer that we have a session with,
-    /// or a dead node.
+    /// Picks the next pulse's recipient: each neighbour in turn, and then one other peer, which is either
+    /// connected or dead.
     fn next_peer(&mut self) -> Option<NodeId> {
         let rotation = &mut self.rotation;
         let at = rotation.pulses % (self.neighbours.len() + 1);
@@ -499,21 +501,22 @@ impl Machine {
             rotation.dead = dead;
             return Some(dead);
         }
-        let after = (Bound::Excluded(rotation.last_linked), Bound::Unbounded);
-        let mut candidates = self.links.range(after).chain(self.links.range(..=rotation.last_linked));
+        let after = (Bound::Excluded(rotation.last_connected), Bound::Unbounded);
+        let mut candidates =
+            self.connected.range(after).chain(self.connected.range(..=rotation.last_connected));
         let next = candidates.find(|id| self.members.is_alive(**id) && !self.neighbours.contains(id));
-        rotation.last_linked = *next?;
-        Some(rotation.last_linked)
+        rotation.last_connected = *next?;
+        Some(rotation.last_connected)
     }
 
     fn pulse(&self, wants_response: bool, now: Instant) -> Message {
-        let buckets = self.members.buckets(self.members.split(), self.unit, now);
+        let buckets = self.members.buckets(self.members.prefix_bits(), self.unit, now);
         Message::Pulse(Pulse { unit: self.unit, wants_response, buckets })
     }
 
     fn records(&self, wanted: Vec<NodeId>, ids: impl IntoIterator<Item = NodeId>, now: Instant) -> Message {
         let sent = ids.into_iter().filter_map(|id| self.members.sent_record(id, self.unit, now));
-        let FittingRecords { records, is_complete } = Records::fit(wanted.len(), sent);
+        let RecordBatch { records, is_complete } = Records::fit(wanted.len(), sent);
         let purpose = if is_complete { Purpose::Response } else { Purpose::TruncatedResponse };
         Message::Records(Records { unit: self.unit, purpose, wanted, records })
     }
@@ -524,9 +527,9 @@ impl Machine {
         ids: impl IntoIterator<Item = NodeId>,
         except: Option<NodeId>,
         now: Instant,
-        outcome: &mut Outcome,
+        effects: &mut Effects,
     ) {
-        let gap = self.pulse_gap();
+        let gap = self.pulse_interval();
         let mut sent = Vec::new();
         for id in ids {
             let Some(member) = self.members.get_mut(id) else { continue };
@@ -537,35 +540,36 @@ impl Machine {
             member.relayed_at = Some(now);
             sent.extend(self.members.sent_record(id, self.unit, now));
         }
-        // Records that do not fit are found later through the pulses.
+        // Omit the records that do not fit. Peers detect the gap from the hashes in later pulses.
         let records = Records::fit(0, sent.into_iter()).records;
         if records.is_empty() {
             return;
         }
-        let news = Records { unit: self.unit, purpose: Purpose::News, wanted: Vec::new(), records };
+        let new_records = Records { unit: self.unit, purpose: Purpose::News, wanted: Vec::new(), records };
         let peers = self.neighbours.iter().filter(|peer| Some(**peer) != except);
-        outcome.messages.extend(peers.map(|peer| (*peer, Message::Records(news.clone()))));
+        effects.messages.extend(peers.map(|peer| (*peer, Message::Records(new_records.clone()))));
     }
 
-    /// Sends a pulse to all neighbours at once if that is urgent, but at most once between two
-    /// regular pulses.
-    fn broadcast_pulse(&mut self, except: Option<NodeId>, now: Instant, outcome: &mut Outcome) {
-        let is_due = self.broadcast_at.is_none_or(|at| now.saturating_duration_since(at) >= self.pulse_gap());
+    /// Sends a pulse to all neighbours if a broadcast is pending, but at most once between two regular
+    /// pulses.
+    fn broadcast_pulse(&mut self, except: Option<NodeId>, now: Instant, effects: &mut Effects) {
+        let is_due =
+            self.broadcast_at.is_none_or(|at| now.saturating_duration_since(at) >= self.pulse_interval());
         if !(self.broadcast_pending && is_due) {
             return;
         }
         (self.broadcast_pending, self.broadcast_at) = (false, Some(now));
         let pulse = self.pulse(false, now);
         for peer in self.neighbours.iter().filter(|peer| Some(**peer) != except) {
-            outcome.push_if_first(*peer, &pulse);
+            effects.push_if_first(*peer, &pulse);
         }
     }
 
     /// Updates which nodes are alive.
-    fn check_alive(&mut self, now: Instant, outcome: &mut Outcome) {
+    fn check_alive(&mut self, now: Instant, effects: &mut Effects) {
         let Some(run) = &mut self.run else { return };
         if now.saturating_duration_since(run.next_pulse) > self.interval {
-            // This machine was paused, and may have missed liveness reports from other nodes.
+            // This node was paused and may have missed liveness reports, so start a grace period.
             run.grace = GracePeriod { since: run.next_pulse, until: now + self.interval * GRACE_INTERVALS };
             // Send a pulse to all neighbours, because they have not heard from this node during the pause.
             self.broadcast_pending = true;
@@ -576,15 +580,15 @@ impl Machine {
             next_death.map(|at| if now < run.grace.until { at.max(run.grace.until) } else { at });
         if let Some(alive) = alive {
             self.neighbours = self.members.neighbours();
-            outcome.events.push(Event::Alive(alive));
+            effects.events.push(Event::Alive(alive));
         }
         if !forgotten.is_empty() {
-            outcome.events.push(Event::Forgotten(forgotten));
+            effects.events.push(Event::Forgotten(forgotten));
         }
     }
 
     /// The time between two pulses.
-    fn pulse_gap(&self) -> Duration {
+    fn pulse_interval(&self) -> Duration {
         self.interval / PULSES_PER_INTERVAL
     }
 }

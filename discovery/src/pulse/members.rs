@@ -1,4 +1,4 @@
-//! The membership table: each node's newest record, and when it was last heard from. Pure.
+//! The membership table: each node's newest record, and when it was last heard from. Sans-I/O.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,17 +11,17 @@ use qmesh_transport::NodeId;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::wire::{Age, BUCKETS_MAX, Bucket, Entry, SentRecord, Unit};
+use super::wire::{Age, AgeUnit, BUCKETS_MAX, Bucket, Entry, SentRecord};
 use crate::{NodeRecord, NodeState, neighbours, record::Sealed, suspicions::Suspicions};
 
 /// The approximate number of nodes in a bucket, a group of nodes whose ids share a prefix. If two peers
 /// disagree about a bucket's members, neither can use the ages in that bucket.
 const BUCKET_NODES: usize = 64;
 
-/// All known nodes, including this one while it gossips.
+/// All known nodes. This node is included while its gossip runs.
 pub(super) struct Members {
     own: NodeId,
-    limits: Limits,
+    timeouts: Timeouts,
     known: BTreeMap<NodeId, Member>,
     /// The number of live members.
     living: usize,
@@ -32,7 +32,7 @@ pub(super) struct Members {
 
 /// The failure detector's timeouts, measured from when a node was last heard from.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Limits {
+pub(super) struct Timeouts {
     /// After this time, the node is dead.
     pub(super) silence: Duration,
     /// After this time, the node is dead if its session was also lost.
@@ -42,7 +42,7 @@ pub(super) struct Limits {
     /// After this time, the node is forgotten.
     pub(super) retention: Duration,
     /// How long other nodes may keep reporting a stopped node as alive.
-    pub(super) lateness: Duration,
+    pub(super) stale_report_window: Duration,
 }
 
 /// The state of one member.
@@ -57,9 +57,9 @@ pub(super) struct Member {
     /// When its record was last forwarded.
     pub(super) relayed_at: Option<Instant>,
     /// A hash of the id and the generation.
-    presence: u64,
+    members_hash: u64,
     /// A hash of the id, the generation and the version.
-    state: u64,
+    records_hash: u64,
 }
 
 /// The result of checking which members are alive.
@@ -72,10 +72,10 @@ pub(super) struct AliveCheck {
 }
 
 impl Members {
-    pub(super) fn new(own: NodeId, limits: Limits) -> Self {
+    pub(super) fn new(own: NodeId, timeouts: Timeouts) -> Self {
         Self {
             own,
-            limits,
+            timeouts,
             known: BTreeMap::new(),
             living: 0,
             suspicions: Suspicions::default(),
@@ -103,17 +103,17 @@ impl Members {
     pub(super) fn store_record(&mut self, sealed: Sealed, now: Instant) {
         let Sealed { record, text } = sealed;
         let run = [&record.id.as_bytes()[..], &record.generation.to_be_bytes()].concat();
-        let presence = xxh3_64_with_seed(&run, 0);
-        let state = xxh3_64_with_seed(&record.version.to_be_bytes(), presence);
-        let former = self.known.get(&record.id);
+        let members_hash = xxh3_64_with_seed(&run, 0);
+        let records_hash = xxh3_64_with_seed(&record.version.to_be_bytes(), members_hash);
+        let previous = self.known.get(&record.id);
         let member = Member {
-            heard_at: former.and_then(|former| former.heard_at),
-            first_seen: former.map_or(now, |former| former.first_seen),
-            is_alive: former.is_some_and(|former| former.is_alive),
-            relayed_at: former.and_then(|former| former.relayed_at),
+            heard_at: previous.and_then(|previous| previous.heard_at),
+            first_seen: previous.map_or(now, |previous| previous.first_seen),
+            is_alive: previous.is_some_and(|previous| previous.is_alive),
+            relayed_at: previous.and_then(|previous| previous.relayed_at),
             text,
-            presence,
-            state,
+            members_hash,
+            records_hash,
             record,
         };
         self.known.insert(member.record.id, member);
@@ -124,7 +124,7 @@ impl Members {
         let last_seen_at = |member: &Member| member.heard_at.unwrap_or(member.first_seen);
         let is_dead = |id: &NodeId, member: &Member| {
             let silence = now.saturating_duration_since(last_seen_at(member));
-            !member.is_alive && *id != self.own && silence >= self.limits.silence
+            !member.is_alive && *id != self.own && silence >= self.timeouts.silence
         };
         let dead = self.known.iter().filter(|(id, member)| is_dead(id, member));
         let (id, _) = dead.min_by_key(|(_, member)| last_seen_at(member))?;
@@ -134,26 +134,26 @@ impl Members {
         Some(id)
     }
 
-    /// Removes the other nodes to which `is_removed` applies. Returns their ids.
-    pub(super) fn remove(&mut self, is_removed: impl Fn(&Member) -> bool) -> Vec<NodeId> {
+    /// Removes the other nodes to which `should_remove` applies. Returns their ids.
+    pub(super) fn remove(&mut self, should_remove: impl Fn(&Member) -> bool) -> Vec<NodeId> {
         let own = self.own;
-        let removed = self.known.extract_if(.., |id, member| *id != own && is_removed(member));
+        let removed = self.known.extract_if(.., |id, member| *id != own && should_remove(member));
         let removed: Vec<_> = removed.map(|(id, _)| id).collect();
         self.living = self.living().count();
         removed
     }
 
     /// Removes this node from the members.
-    pub(super) fn withdraw(&mut self) {
+    pub(super) fn remove_own(&mut self) {
         if self.known.remove(&self.own).is_some_and(|own| own.is_alive) {
             self.living -= 1;
         }
     }
 
     /// Records that a node was heard from `age` ago, unless a more recent report is known.
-    pub(super) fn note_heard(&mut self, id: NodeId, age: Duration, now: Instant) {
+    pub(super) fn record_liveness(&mut self, id: NodeId, age: Duration, now: Instant) {
         if let Some(member) = self.known.get_mut(&id) {
-            self.is_urgent |= member.note_heard(age, now, self.limits.urgent);
+            self.is_urgent |= member.record_liveness(age, now, self.timeouts.urgent);
         }
     }
 
@@ -164,14 +164,14 @@ impl Members {
 
     pub(super) fn suspect(&mut self, id: NodeId, now: Instant) {
         if self.known.contains_key(&id) {
-            self.suspicions.suspect(id, now, self.limits.lateness);
+            self.suspicions.suspect(id, now, self.timeouts.stale_report_window);
         }
     }
 
     /// Counts a node as dead until its suspicion is cleared.
     pub(super) fn bury(&mut self, id: NodeId, now: Instant) {
         if let Some(member) = self.known.get(&id) {
-            self.suspicions.bury(id, member.record.generation, now, self.limits.lateness);
+            self.suspicions.bury(id, member.record.generation, now, self.timeouts.stale_report_window);
         }
     }
 
@@ -179,19 +179,19 @@ impl Members {
         self.suspicions.clear(id);
     }
 
-    /// Merges the ages of all live nodes. The callback `age` receives a node's bucket and its position in
-    /// that bucket, in id order.
+    /// Merges a pulse's ages (times since each node was last heard from) into the live members. The callback
+    /// `age` receives a node's bucket and its position in that bucket, in id order.
     pub(super) fn merge_ages(
         &mut self,
-        split: u8,
+        prefix_bits: u8,
         age: impl Fn(usize, usize) -> Option<Duration>,
         now: Instant,
     ) {
-        let mut positions = vec![0; 1 << split];
+        let mut positions = vec![0; 1 << prefix_bits];
         for (id, member) in self.known.iter_mut().filter(|(_, member)| member.is_alive) {
-            let bucket = bucket_of(*id, split);
+            let bucket = bucket_of(*id, prefix_bits);
             if let Some(age) = age(bucket, positions[bucket]) {
-                self.is_urgent |= member.note_heard(age, now, self.limits.urgent);
+                self.is_urgent |= member.record_liveness(age, now, self.timeouts.urgent);
             }
             positions[bucket] += 1;
         }
@@ -199,12 +199,12 @@ impl Members {
 
     /// Determines which nodes are alive at `as_of`, and drops nodes that are long dead at `now`.
     pub(super) fn check_alive(&mut self, now: Instant, as_of: Instant) -> AliveCheck {
-        let (own, limits, suspicions) = (self.own, self.limits, &self.suspicions);
+        let (own, timeouts, suspicions) = (self.own, self.timeouts, &self.suspicions);
         let (mut has_changed, mut next_death) = (false, None);
         self.living = 0;
         for (id, member) in &mut self.known {
             let silence =
-                if suspicions.is_suspected(*id, now) { limits.suspect_silence } else { limits.silence };
+                if suspicions.is_suspected(*id, now) { timeouts.suspect_silence } else { timeouts.silence };
             let dies_at = member.heard_at.filter(|_| *id != own).map(|at| at + silence);
             let is_recent = *id == own || dies_at.is_some_and(|at| at > as_of);
             let is_alive = is_recent
@@ -219,7 +219,7 @@ impl Members {
         }
         let is_forgotten = |id: &NodeId, member: &mut Member| {
             let seen = member.heard_at.unwrap_or(member.first_seen);
-            *id != own && !member.is_alive && now.saturating_duration_since(seen) > limits.retention
+            *id != own && !member.is_alive && now.saturating_duration_since(seen) > timeouts.retention
         };
         let forgotten: Vec<_> = self.known.extract_if(.., is_forgotten).map(|(id, _)| id).collect();
         let alive = has_changed.then(|| self.living().map(|(id, _)| *id).collect());
@@ -232,14 +232,15 @@ impl Members {
 
     /// The nodes to which this one sends most of its pulses.
     pub(super) fn neighbours(&self) -> Vec<NodeId> {
-        // Check `known`, not liveness: a node that has left still needs neighbours to announce its departure.
+        // Check that this node is known, not that it is alive: after leaving, it still needs neighbours to
+        // announce its departure.
         if !self.known.contains_key(&self.own) {
             return Vec::new();
         }
         neighbours(self.own, self.living().map(|(id, _)| *id))
     }
 
-    /// The next node after `last` that is dead but remembered, and has not left.
+    /// The next dead node after `last` in id order, wrapping around. Nodes that left gracefully are skipped.
     pub(super) fn next_dead(&self, last: NodeId) -> Option<NodeId> {
         let after = (Bound::Excluded(last), Bound::Unbounded);
         let candidates = self.known.range(after).chain(self.known.range(..=last));
@@ -250,47 +251,51 @@ impl Members {
     }
 
     /// How many leading bits of an id determine its bucket.
-    pub(super) fn split(&self) -> u8 {
+    pub(super) fn prefix_bits(&self) -> u8 {
         let buckets = self.living.div_ceil(BUCKET_NODES).next_power_of_two().min(BUCKETS_MAX);
         u8::try_from(buckets.ilog2()).expect("there are 256 buckets at most")
     }
 
     /// The live nodes by bucket, with the information that a pulse contains about each.
-    pub(super) fn buckets(&self, split: u8, unit: Unit, now: Instant) -> Vec<Bucket> {
-        let empty = Bucket { presence: 0, state: 0, ages: Vec::new() };
-        let mut buckets = vec![empty; 1 << split];
+    pub(super) fn buckets(&self, prefix_bits: u8, unit: AgeUnit, now: Instant) -> Vec<Bucket> {
+        let empty = Bucket { members_hash: 0, records_hash: 0, ages: Vec::new() };
+        let mut buckets = vec![empty; 1 << prefix_bits];
         for (id, member) in self.living() {
-            let bucket = &mut buckets[bucket_of(*id, split)];
-            bucket.presence = bucket.presence.wrapping_add(low(member.presence));
-            bucket.state = bucket.state.wrapping_add(low(member.state));
+            let bucket = &mut buckets[bucket_of(*id, prefix_bits)];
+            bucket.members_hash = bucket.members_hash.wrapping_add(low(member.members_hash));
+            bucket.records_hash = bucket.records_hash.wrapping_add(low(member.records_hash));
             bucket.ages.push(self.age(*id, member, unit, now));
         }
         buckets
     }
 
     /// All known nodes in these buckets, including dead ones.
-    pub(super) fn entries(&self, buckets: &[u8], split: u8, unit: Unit, now: Instant) -> Vec<Entry> {
-        self.in_buckets(buckets, split).map(|(id, member)| self.entry(*id, member, unit, now)).collect()
+    pub(super) fn entries(&self, buckets: &[u8], prefix_bits: u8, unit: AgeUnit, now: Instant) -> Vec<Entry> {
+        self.in_buckets(buckets, prefix_bits).map(|(id, member)| self.entry(*id, member, unit, now)).collect()
     }
 
-    pub(super) fn in_buckets(&self, buckets: &[u8], split: u8) -> impl Iterator<Item = (&NodeId, &Member)> {
-        let mut is_within = [false; BUCKETS_MAX];
-        buckets.iter().for_each(|bucket| is_within[usize::from(*bucket)] = true);
-        self.known.iter().filter(move |(id, _)| is_within[bucket_of(**id, split)])
+    pub(super) fn in_buckets(
+        &self,
+        buckets: &[u8],
+        prefix_bits: u8,
+    ) -> impl Iterator<Item = (&NodeId, &Member)> {
+        let mut is_selected = [false; BUCKETS_MAX];
+        buckets.iter().for_each(|bucket| is_selected[usize::from(*bucket)] = true);
+        self.known.iter().filter(move |(id, _)| is_selected[bucket_of(**id, prefix_bits)])
     }
 
     /// A record in the form in which it is sent.
-    pub(super) fn sent_record(&self, id: NodeId, unit: Unit, now: Instant) -> Option<SentRecord> {
+    pub(super) fn sent_record(&self, id: NodeId, unit: AgeUnit, now: Instant) -> Option<SentRecord> {
         let member = self.known.get(&id)?;
         Some(SentRecord { entry: self.entry(id, member, unit, now), text: Arc::clone(&member.text) })
     }
 
-    fn entry(&self, id: NodeId, member: &Member, unit: Unit, now: Instant) -> Entry {
+    fn entry(&self, id: NodeId, member: &Member, unit: AgeUnit, now: Instant) -> Entry {
         let (generation, version) = member.record.order();
         Entry { id, generation, version, age: self.age(id, member, unit, now) }
     }
 
-    fn age(&self, id: NodeId, member: &Member, unit: Unit, now: Instant) -> Age {
+    fn age(&self, id: NodeId, member: &Member, unit: AgeUnit, now: Instant) -> Age {
         if id == self.own {
             return Age::NOW;
         }
@@ -303,17 +308,17 @@ impl Members {
 
 impl Member {
     /// Records a liveness report. Returns whether it ends a silence of at least `threshold`.
-    fn note_heard(&mut self, age: Duration, now: Instant, threshold: Duration) -> bool {
-        let (former, heard) = (self.heard_at, now.checked_sub(age));
-        self.heard_at = former.max(heard);
+    fn record_liveness(&mut self, age: Duration, now: Instant, threshold: Duration) -> bool {
+        let (previous, heard) = (self.heard_at, now.checked_sub(age));
+        self.heard_at = previous.max(heard);
         let was_silent = |at: Instant| now.saturating_duration_since(at) >= threshold;
-        former.is_some_and(was_silent) && heard.is_some_and(|at| !was_silent(at))
+        previous.is_some_and(was_silent) && heard.is_some_and(|at| !was_silent(at))
     }
 }
 
 /// The bucket of an id.
-fn bucket_of(id: NodeId, split: u8) -> usize {
-    usize::from(id.as_bytes()[0]) >> (8 - split)
+fn bucket_of(id: NodeId, prefix_bits: u8) -> usize {
+    usize::from(id.as_bytes()[0]) >> (8 - prefix_bits)
 }
 
 fn low(hash: u64) -> u32 {

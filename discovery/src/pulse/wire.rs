@@ -24,10 +24,10 @@ const RECORDS_HEADER_BYTES: usize = 1 + 4 + 1 + 2 + 2;
 /// A message from one node to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Message {
-    /// Which nodes are alive, and when each was last heard, for a receiver that knows the same
-    /// nodes.
+    /// The live nodes, and when each was last heard from. Only a receiver that knows the same nodes can use
+    /// it.
     Pulse(Pulse),
-    /// Per-node details of the buckets in which the receiver's pulse differed.
+    /// The response to a pulse: one entry per node for the buckets whose hashes differed.
     Detail(Detail),
     /// Records, and the ids of nodes whose records are wanted.
     Records(Records),
@@ -37,7 +37,7 @@ pub(super) enum Message {
 /// id determine its bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Pulse {
-    pub(super) unit: Unit,
+    pub(super) unit: AgeUnit,
     /// Whether the receiver should respond with its own pulse, because it would not otherwise send one soon.
     pub(super) wants_response: bool,
     pub(super) buckets: Vec<Bucket>,
@@ -48,30 +48,30 @@ pub(super) struct Pulse {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Bucket {
     /// A hash of the ids and generations, which identifies the bucket's members.
-    pub(super) presence: u32,
+    pub(super) members_hash: u32,
     /// A hash that also covers the versions, which identifies their records.
-    pub(super) state: u32,
+    pub(super) records_hash: u32,
     pub(super) ages: Vec<Age>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Detail {
-    pub(super) unit: Unit,
+    pub(super) unit: AgeUnit,
     /// How many leading bits of an id determine its bucket.
-    pub(super) split: u8,
+    pub(super) prefix_bits: u8,
     pub(super) buckets: Vec<u8>,
     pub(super) entries: Vec<Entry>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Records {
-    pub(super) unit: Unit,
+    pub(super) unit: AgeUnit,
     pub(super) purpose: Purpose,
     pub(super) wanted: Vec<NodeId>,
     pub(super) records: Vec<SentRecord>,
 }
 
-/// A record as it is sent, and how long ago its node was heard.
+/// A record as it is sent, and how long ago its node was last heard from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct SentRecord {
     pub(super) entry: Entry,
@@ -79,7 +79,7 @@ pub(super) struct SentRecord {
 }
 
 /// The records that fit into one message.
-pub(super) struct FittingRecords {
+pub(super) struct RecordBatch {
     pub(super) records: Vec<SentRecord>,
     /// Whether no record was left out.
     pub(super) is_complete: bool,
@@ -96,7 +96,7 @@ pub(super) enum Purpose {
     News,
 }
 
-/// One run of a node, and how long ago it was heard.
+/// The id and record version of a node, and how long ago it was last heard from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Entry {
     pub(super) id: NodeId,
@@ -107,10 +107,10 @@ pub(super) struct Entry {
 
 /// The unit of the ages in a message, in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Unit(u32);
+pub(super) struct AgeUnit(u32);
 
-/// How long ago a node was heard, in units. Each hop adds the time that the message may have taken, so that
-/// circulating reports cannot keep a dead node alive.
+/// How long ago a node was last heard from, in multiples of an [`AgeUnit`]. Each hop adds the time that the
+/// message may have taken, so that circulating reports cannot keep a dead node alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Age(pub(super) u8);
 
@@ -124,8 +124,8 @@ impl Message {
                 out.put_u8(pulse.wants_response.into());
                 out.put_u8(u8::try_from(pulse.buckets.len().ilog2()).expect("there are 256 buckets at most"));
                 for bucket in &pulse.buckets {
-                    out.put_u32(bucket.presence);
-                    out.put_u32(bucket.state);
+                    out.put_u32(bucket.members_hash);
+                    out.put_u32(bucket.records_hash);
                     put_count(&mut out, bucket.ages.len());
                     out.extend(bucket.ages.iter().map(|age| age.0));
                 }
@@ -133,7 +133,7 @@ impl Message {
             Self::Detail(detail) => {
                 out.put_u8(2);
                 out.put_u32(detail.unit.0);
-                out.put_u8(detail.split);
+                out.put_u8(detail.prefix_bits);
                 put_count(&mut out, detail.buckets.len());
                 out.put_slice(&detail.buckets);
                 put_count(&mut out, detail.entries.len());
@@ -171,7 +171,7 @@ impl Message {
 
 fn decode(bytes: &mut Bytes) -> Option<Message> {
     let kind = bytes.try_get_u8().ok()?;
-    let unit = Unit(bytes.try_get_u32().ok()?);
+    let unit = AgeUnit(bytes.try_get_u32().ok()?);
     Some(match kind {
         1 => {
             let wants_response = match bytes.try_get_u8().ok()? {
@@ -179,15 +179,15 @@ fn decode(bytes: &mut Bytes) -> Option<Message> {
                 1 => true,
                 _ => return None,
             };
-            let split = u32::from(bytes.try_get_u8().ok()?);
-            let count = 1_usize.checked_shl(split).filter(|count| *count <= BUCKETS_MAX)?;
+            let prefix_bits = u32::from(bytes.try_get_u8().ok()?);
+            let count = 1_usize.checked_shl(prefix_bits).filter(|count| *count <= BUCKETS_MAX)?;
             let buckets = (0..count).map(|_| bucket(bytes)).collect::<Option<_>>()?;
             Message::Pulse(Pulse { unit, wants_response, buckets })
         }
         2 => {
-            let split = bytes.try_get_u8().ok().filter(|split| *split <= SPLIT_MAX)?;
+            let prefix_bits = bytes.try_get_u8().ok().filter(|prefix_bits| *prefix_bits <= SPLIT_MAX)?;
             let buckets = get_counted(bytes, 1)?.to_vec();
-            let within = |bucket: &u8| usize::from(*bucket) < 1 << split;
+            let within = |bucket: &u8| usize::from(*bucket) < 1 << prefix_bits;
             // Require each bucket once and in order, so that every content has exactly one
             // encoding.
             if !buckets.iter().all(within) || !buckets.is_sorted_by(|a, b| a < b) {
@@ -196,7 +196,7 @@ fn decode(bytes: &mut Bytes) -> Option<Message> {
             let mut entries = get_counted(bytes, ENTRY_BYTES)?;
             let count = entries.len() / ENTRY_BYTES;
             let entries = (0..count).map(|_| Entry::get(&mut entries)).collect::<Option<_>>()?;
-            Message::Detail(Detail { unit, split, buckets, entries })
+            Message::Detail(Detail { unit, prefix_bits, buckets, entries })
         }
         3 => {
             let purpose = match bytes.try_get_u8().ok()? {
@@ -217,9 +217,9 @@ fn decode(bytes: &mut Bytes) -> Option<Message> {
 }
 
 fn bucket(bytes: &mut Bytes) -> Option<Bucket> {
-    let (presence, state) = (bytes.try_get_u32().ok()?, bytes.try_get_u32().ok()?);
+    let (members_hash, records_hash) = (bytes.try_get_u32().ok()?, bytes.try_get_u32().ok()?);
     let ages = get_counted(bytes, 1)?.iter().map(|age| Age(*age)).collect();
-    Some(Bucket { presence, state, ages })
+    Some(Bucket { members_hash, records_hash, ages })
 }
 
 fn record(bytes: &mut Bytes) -> Option<SentRecord> {
@@ -270,24 +270,24 @@ impl Entry {
 
 impl Records {
     /// Collects the records that fit into one message, after reserving space for `wanted` ids.
-    pub(super) fn fit(wanted: usize, records: impl Iterator<Item = SentRecord>) -> FittingRecords {
+    pub(super) fn fit(wanted: usize, records: impl Iterator<Item = SentRecord>) -> RecordBatch {
         let mut free_bytes = MESSAGE_BYTES_MAX - RECORDS_HEADER_BYTES - wanted * 16;
-        let mut fitting = FittingRecords { records: Vec::new(), is_complete: true };
+        let mut batch = RecordBatch { records: Vec::new(), is_complete: true };
         for record in records {
             let record_bytes = ENTRY_BYTES + 2 + record.text.len();
-            fitting.is_complete &= record_bytes <= free_bytes;
-            if fitting.is_complete {
+            batch.is_complete &= record_bytes <= free_bytes;
+            if batch.is_complete {
                 free_bytes -= record_bytes;
-                fitting.records.push(record);
+                batch.records.push(record);
             }
         }
-        fitting
+        batch
     }
 }
 
-// === impl Unit ===
+// === impl AgeUnit ===
 
-impl Unit {
+impl AgeUnit {
     /// Chooses the unit for ages up to `limit`. The unit is small compared to the gossip interval, but should
     /// be at least the usual latency of a message.
     pub(super) fn new(interval: Duration, limit: Duration) -> Self {

@@ -17,7 +17,8 @@ use super::{
     Announcement, NodeRecord, NodeState, RECORD_BYTES_MAX, ServiceRecord, socket_id::socket_id_of, wire,
 };
 
-/// Precedes the signed bytes, so that no other signature of the node can be used for a record.
+/// The prefix of the signed bytes, so that a signature that the node made for another purpose is not valid
+/// for a record.
 const SIGNATURE_CONTEXT: &[u8] = b"qmesh record 1\0";
 
 /// Maximum Unix sockets to try for one node. The rest are not dialled.
@@ -164,8 +165,8 @@ pub(super) fn node_record(peer: &PeerIdentity, record: wire::Record) -> Result<N
         wire::State::Gone => NodeState::Gone,
     };
     // Skip Unix sockets that are on another host or invisible to this process.
-    let is_here = |socket: &wire::Socket| socket_id_of(&socket.path) == Some(socket.place);
-    let sockets = record.sockets.into_iter().take(SOCKETS_MAX).filter(is_here);
+    let is_local = |socket: &wire::Socket| socket_id_of(&socket.path) == Some(socket.place);
+    let sockets = record.sockets.into_iter().take(SOCKETS_MAX).filter(is_local);
     // Skip addresses with unknown schemes, which a newer node may announce.
     let others = record.addresses.iter().filter_map(|text| text.parse().ok());
     Ok(NodeRecord {

@@ -10,8 +10,8 @@ use std::{
 #[cfg(unix)]
 use xxhash_rust::xxh3::xxh3_64;
 
-/// A random id that Linux generates at each boot. Other systems have none, and rely on the other hashed
-/// values.
+/// The file with a random id that Linux generates at each boot. On other systems, the socket id is based on
+/// the file's metadata alone.
 #[cfg(unix)]
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
@@ -41,8 +41,8 @@ mod tests {
 
     #[test]
     fn each_socket_has_a_unique_id_regardless_of_its_path() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
         let _one = UnixListener::bind(path("one")).unwrap();
         let _other = UnixListener::bind(path("other")).unwrap();
         let one = socket_id_of(&path("one")).unwrap();
@@ -53,8 +53,8 @@ mod tests {
 
     #[test]
     fn a_regular_file_has_no_socket_id() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("file");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
         fs::write(&path, "").unwrap();
         assert_eq!(socket_id_of(path.to_str().unwrap()), None);
     }

@@ -94,8 +94,8 @@ fn the_golden_record_is_read() {
 #[test]
 fn a_unix_socket_is_announced_to_its_own_host() {
     let credentials = credentials();
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("socket").to_str().unwrap().to_owned();
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("socket").to_str().unwrap().to_owned();
     let socket = std::os::unix::net::UnixListener::bind(&path).unwrap();
     let tcp: Address = "tcp://10.0.0.5:4433".parse().unwrap();
     let addresses = vec![tcp.clone(), Address::unix(&path)];
@@ -111,7 +111,7 @@ fn a_unix_socket_is_announced_to_its_own_host() {
 }
 
 #[test]
-fn no_change_of_a_single_character_yields_another_record() {
+fn a_record_with_one_changed_character_is_rejected_or_unchanged() {
     let credentials = credentials();
     let sealed = Sealed::seal(&credentials, ORDER, &announcement()).unwrap();
     for position in 0..sealed.text.len() {
@@ -123,7 +123,7 @@ fn no_change_of_a_single_character_yields_another_record() {
 }
 
 #[test]
-fn records_of_strangers_and_of_clients_are_refused() {
+fn records_from_another_ca_or_from_a_client_are_rejected() {
     let ours = credentials();
     let stranger = Sealed::seal(&credentials(), ORDER, &announcement()).unwrap();
     assert_eq!(open(&stranger.text, &ours, UnixTime::now()), Err(RecordError::Certificate));
@@ -172,18 +172,18 @@ fn invalid_records_are_rejected() {
 fn the_size_limit_covers_the_whole_sealed_record() {
     let credentials = credentials();
     let mut announcement = announcement();
-    let fits = |announcement: &Announcement| Sealed::seal(&credentials, ORDER, announcement);
+    let seal_result = |announcement: &Announcement| Sealed::seal(&credentials, ORDER, announcement);
     // Find the largest zone that fits, then add one character.
     let largest = (0..RECORD_BYTES_MAX).rev().find(|length| {
         announcement.zone = Some("z".repeat(*length));
-        fits(&announcement).is_ok()
+        seal_result(&announcement).is_ok()
     });
     let largest = largest.unwrap();
     announcement.zone = Some("z".repeat(largest));
-    let sealed = fits(&announcement).unwrap();
+    let sealed = seal_result(&announcement).unwrap();
     assert!(open(&sealed.text, &credentials, UnixTime::now()).is_ok());
     announcement.zone = Some("z".repeat(largest + 1));
-    let refused = fits(&announcement).unwrap_err();
+    let refused = seal_result(&announcement).unwrap_err();
     assert_eq!((refused.bytes, refused.limit), (RECORD_BYTES_MAX + 1, RECORD_BYTES_MAX));
 }
 

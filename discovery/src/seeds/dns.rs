@@ -25,9 +25,9 @@ pub(super) async fn resolve(
     found.map_err(|source| SeedError::Dns { host: host.to_owned(), source: source.into() })
 }
 
-/// Whether the name exists, with or without addresses. It does not exist only if DNS denies all
-/// forms of the name, including those completed with the system's search domains. If no server
-/// answers, the name counts as existing.
+/// Whether the name exists, with or without addresses. Returns false only if DNS answers NXDOMAIN for all
+/// forms of the name, including those completed with the system's search domains. If no server answers, the
+/// name counts as existing.
 pub(super) async fn exists(host: &str, server: Option<SocketAddr>) -> bool {
     let config =
         server.map_or_else(|| read_system_conf().map(|(config, _)| config), |server| Ok(config_for(server)));
@@ -49,7 +49,7 @@ pub(super) async fn exists(host: &str, server: Option<SocketAddr>) -> bool {
 }
 
 async fn lookup(host: &str, port: u16, server: Option<SocketAddr>) -> Result<Vec<Address>, NetError> {
-    if server.is_none() && needs_an_interface(&read_system_conf()?.0) {
+    if server.is_none() && has_link_local_server(&read_system_conf()?.0) {
         return Ok(tokio::net::lookup_host((host, port)).await?.map(Address::quic).collect());
     }
     match resolver(server)?.lookup_ip(host).await {
@@ -75,7 +75,7 @@ fn resolver(server: Option<SocketAddr>) -> Result<TokioResolver, NetError> {
 
 /// Whether a name server has a link-local address, such as `fe80::1%eth0`. hickory drops the
 /// interface from such addresses, so the system's own resolver has to be used.
-fn needs_an_interface(config: &ResolverConfig) -> bool {
+fn has_link_local_server(config: &ResolverConfig) -> bool {
     let is_link_local = |ip: IpAddr| matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
     config.name_servers().iter().any(|server| is_link_local(server.ip))
 }
@@ -92,7 +92,7 @@ mod tests {
 
     #[test]
     fn a_link_local_name_server_is_left_to_the_system_resolver() {
-        let needs = |server: &str| needs_an_interface(&config_for(server.parse().unwrap()));
+        let needs = |server: &str| has_link_local_server(&config_for(server.parse().unwrap()));
         assert!(needs("[fe80::1]:53"));
         assert!(!needs("[2001:db8::1]:53") && !needs("127.0.0.53:53"));
     }

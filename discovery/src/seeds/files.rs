@@ -24,26 +24,26 @@ pub(super) async fn read(data: PathBuf) -> Result<Vec<Address>, SeedError> {
 
 fn read_all(data: &Path) -> io::Result<Vec<Address>> {
     let seeds = data.join("seeds");
-    let mut addresses = if seeds.exists() { read_one(&seeds) } else { Vec::new() };
+    let mut addresses = if seeds.exists() { read_address_file(&seeds) } else { Vec::new() };
     let entries = match fs::read_dir(data.join("nodes")) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(addresses),
         entries => entries?,
     };
     let owner = owner_of(&fs::metadata(data)?);
     for entry in entries {
-        addresses.extend(addresses_to_dial(read_one(&entry?.path().join("address")), owner));
+        addresses.extend(addresses_to_dial(read_address_file(&entry?.path().join("address")), owner));
     }
     Ok(addresses)
 }
 
-/// Selects the addresses to dial for a node. Prefers its local Unix socket, if the `owner` of the data
-/// directory can open it. Otherwise returns all addresses except TCP addresses that share a port with another
-/// address, since dialling that address also tries TCP.
+/// Selects the addresses to dial for a node. Returns only its local Unix socket, if the `owner` of the data
+/// directory can open it. Otherwise returns its network addresses, except a TCP address with the same port as
+/// a QUIC address, since dialling QUIC also tries TCP.
 fn addresses_to_dial(addresses: Vec<Address>, owner: Option<u32>) -> Vec<Address> {
     let can_open =
         |path: &str| owner.is_some() && fs::metadata(path).is_ok_and(|socket| owner_of(&socket) == owner);
-    let is_here = |address: &&Address| matches!(address, Address::Unix(path) if can_open(path));
-    if let Some(socket) = addresses.iter().find(is_here) {
+    let is_local_socket = |address: &&Address| matches!(address, Address::Unix(path) if can_open(path));
+    if let Some(socket) = addresses.iter().find(is_local_socket) {
         return vec![socket.clone()];
     }
     let has_quic_on_same_port = |address: &Address| {
@@ -73,7 +73,7 @@ fn owner_of(_file: &fs::Metadata) -> Option<u32> {
 
 /// Reads the addresses in one file. If a node is just starting or stopping, its file may be missing
 /// or half written; then the readable part is used.
-fn read_one(path: &Path) -> Vec<Address> {
+fn read_address_file(path: &Path) -> Vec<Address> {
     let mut text = String::new();
     let read = fs::File::open(path)
         .and_then(|file| io::Read::read_to_string(&mut io::Read::take(file, FILE_BYTES_MAX), &mut text));

@@ -68,7 +68,7 @@ impl Mdns {
     /// [`SeedError::Mdns`]: the daemon is busy or has stopped. The previous announcement stays
     /// valid.
     pub fn announce(&self, addresses: &[Address]) -> Result<(), SeedError> {
-        // A peer that finds the node also tries the same port over TCP.
+        // Announce only the QUIC addresses. A peer that finds the node also tries the same port over TCP.
         let quic = addresses.iter().filter(|address| matches!(address, Address::Quic { .. }));
         let sockets: Vec<_> = quic.filter_map(Address::socket).collect();
         let Some(port) = sockets.first().map(SocketAddr::port) else { return Ok(()) };
@@ -93,7 +93,7 @@ impl Mdns {
             self.inner.handle(&mut found.nodes, event);
         }
         if found.events.is_disconnected() {
-            // The daemon drops listeners that are too slow. Listen again.
+            // Subscribe again, because the daemon drops subscribers that are too slow.
             found.events = self.inner.daemon.browse(SERVICE).map_err(seed_error)?;
         }
         Ok(found.nodes.values().flatten().cloned().collect())
@@ -127,14 +127,14 @@ impl Inner {
 fn addresses(service: &ResolvedService) -> Vec<Address> {
     let is_dialable = |ip: &IpAddr| match ip {
         IpAddr::V4(_) => true,
-        // A link-local address needs its interface, which an announced address does not contain.
+        // Skip link-local addresses. They need an interface, which the announcement does not contain.
         IpAddr::V6(ip) => !ip.is_unicast_link_local(),
     };
     let ips = service.addresses.iter().map(mdns_sd::ScopedIp::to_ip_addr).filter(is_dialable);
     ips.map(|ip| Address::quic(SocketAddr::new(ip, service.port))).collect()
 }
 
-/// Hashes the name of the mesh, so that the network can distinguish meshes but not learn their
+/// Hashes a realm (the mesh's name and CA), so that observers can distinguish meshes but not learn their
 /// names.
 fn hash(realm: &str) -> String {
     format!("{:016x}", xxhash_rust::xxh3::xxh3_64(realm.as_bytes()))

@@ -36,8 +36,8 @@ async fn all_address_files_are_read_and_invalid_entries_are_skipped() {
         fs::write(data.path().join("nodes").join(name).join("address"), text).unwrap();
     }
     fs::create_dir_all(data.path().join("nodes").join("without-address")).unwrap();
-    let wanted = addresses(&["quic://127.0.0.1:1", "quic://127.0.0.1:2", "quic://[::1]:1"]);
-    assert_eq!(source.resolve().await.unwrap(), wanted);
+    let expected = addresses(&["quic://127.0.0.1:1", "quic://127.0.0.1:2", "quic://[::1]:1"]);
+    assert_eq!(source.resolve().await.unwrap(), expected);
 }
 
 #[tokio::test]
@@ -89,8 +89,8 @@ async fn dns_gives_the_addresses_of_both_families() {
     let mut tasks = JoinSet::new();
     let server = Some(dns_server(&mut tasks).await);
     let source = SeedSource::Dns { host: "mesh.test.".into(), port: 4433, server };
-    let wanted = addresses(&["quic://10.0.0.1:4433", "quic://10.0.0.2:4433", "quic://[::1]:4433"]);
-    assert_eq!(source.resolve().await.unwrap(), wanted);
+    let expected = addresses(&["quic://10.0.0.1:4433", "quic://10.0.0.2:4433", "quic://[::1]:4433"]);
+    assert_eq!(source.resolve().await.unwrap(), expected);
 }
 
 #[tokio::test]

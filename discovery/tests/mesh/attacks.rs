@@ -1,6 +1,6 @@
-//! A member sends false reports to nodes that use chitchat. Each attack works against plain
-//! chitchat and must fail here: it is counted under its name, no node is reported dead because of
-//! it, and every node can still announce changes.
+//! A member sends false reports to nodes that use chitchat. Each attack works against plain chitchat and must
+//! fail here: it is counted under its rejection reason, no node is reported dead because of it, and every
+//! node can still announce changes.
 //!
 //! Attacks that need a genuine signature (records with another version, from non-members, or replayed) are
 //! covered by the filter's tests.
@@ -31,21 +31,24 @@ async fn check(rejection: Rejection, lie: impl Fn(NodeId) -> Vec<u8>) {
         mesh.map(target).received(liar, lie(victim).into());
     }
     assert!(mesh.map(viewer).stats().rejections(rejection) > 0, "{:?}", mesh.map(viewer).stats());
-    stays_healthy(mesh, &ids).await;
+    assert_stays_healthy(mesh, &ids).await;
 }
 
 /// Checks that the mesh still works after the first node got a false report about the third.
-async fn stays_healthy(mut mesh: Mesh, ids: &[NodeId]) {
+async fn assert_stays_healthy(mut mesh: Mesh, ids: &[NodeId]) {
     let [viewer, _, victim, _] = ids[..] else { panic!("four nodes") };
-    mesh.throughout("all nodes see each other", Duration::from_secs(3), |mesh| mesh.agree(ids)).await;
+    mesh.throughout("all nodes see each other", Duration::from_secs(3), |mesh| mesh.all_see_exactly(ids))
+        .await;
     mesh.map(victim).announce(|own| own.services.push(service("still.Here"))).unwrap();
     sleep(Duration::from_secs(1)).await;
 
     // If the report had corrupted the viewer's gossip state, a new node would inherit the corruption.
-    let newcomer = mesh.start_behind(viewer, "newcomer").await;
-    let all: Vec<_> = ids.iter().copied().chain([newcomer]).collect();
-    mesh.until("the new node sees all nodes", Duration::from_secs(2), |mesh| mesh.agree(&all)).await;
-    mesh.throughout("all nodes see each other", Duration::from_secs(3), |mesh| mesh.agree(&all)).await;
+    let new_node = mesh.start_behind(viewer, "newcomer").await;
+    let all: Vec<_> = ids.iter().copied().chain([new_node]).collect();
+    mesh.until("the new node sees all nodes", Duration::from_secs(2), |mesh| mesh.all_see_exactly(&all))
+        .await;
+    mesh.throughout("all nodes see each other", Duration::from_secs(3), |mesh| mesh.all_see_exactly(&all))
+        .await;
     for id in all {
         let snapshot = mesh.map(id).directory().snapshot();
         assert_eq!(snapshot.endpoints("chat.Chat").len(), ids.len() + 1);
@@ -112,7 +115,7 @@ async fn a_node_rejects_reports_about_itself() {
     let lie = Delta::about(ids[2], GENERATION, 0).newest(u64::MAX).ack();
     mesh.map(ids[2]).received(ids[1], lie.into());
     assert_eq!(mesh.map(ids[2]).stats().rejections(Rejection::AboutUs), 1);
-    stays_healthy(mesh, &ids).await;
+    assert_stays_healthy(mesh, &ids).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -128,7 +131,7 @@ async fn a_plausible_forged_heartbeat_is_overtaken_by_its_owner() {
         mesh.map(viewer).received(ids[1], lie.clone().into());
     }
     let victim = mesh.map(ids[2]).clone();
-    stays_healthy(mesh, &ids).await;
+    assert_stays_healthy(mesh, &ids).await;
     assert_eq!(victim.stats().heartbeats_overtaken, 1);
 }
 
@@ -143,7 +146,7 @@ async fn nonexistent_nodes_take_no_slots() {
     let after = mesh.map(ids[0]).stats();
     assert_eq!(after.digest_nodes, before.digest_nodes);
     assert_eq!(after.unproven, before.unproven + 200);
-    stays_healthy(mesh, &ids).await;
+    assert_stays_healthy(mesh, &ids).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -155,7 +158,7 @@ async fn unlimited_incarnations_of_one_node_take_few_slots() {
     let stats = mesh.map(ids[0]).stats();
     assert!(stats.rejections(Rejection::Full) > 400, "{stats:?}");
     assert!(stats.digest_nodes < 70, "{stats:?}");
-    stays_healthy(mesh, &ids).await;
+    assert_stays_healthy(mesh, &ids).await;
 }
 
 #[tokio::test(start_paused = true)]

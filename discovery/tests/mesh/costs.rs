@@ -1,4 +1,4 @@
-//! Checks the documented costs of the protocols.
+//! Checks the documented bandwidth use of the protocols.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use crate::network::Mesh;
 
 /// How many bytes each of fifty nodes sends per second, and the size of a digest.
-async fn cost(protocol: Protocol) -> (u64, usize) {
+async fn measure_traffic(protocol: Protocol) -> (u64, usize) {
     let (mesh, ids) = Mesh::of(protocol, 50).await;
     let sent = |mesh: &Mesh| ids.iter().map(|id| mesh.map(*id).stats().bytes_out).sum::<u64>();
     let before = sent(&mesh);
@@ -18,7 +18,7 @@ async fn cost(protocol: Protocol) -> (u64, usize) {
 
 #[tokio::test(start_paused = true)]
 async fn chitchat_sends_six_digests_an_interval() {
-    let (bytes_per_second, digest) = cost(Protocol::Chitchat).await;
+    let (bytes_per_second, digest) = measure_traffic(Protocol::Chitchat).await;
     let documented = 6 * 50 * 53 * 5;
     assert!(bytes_per_second.abs_diff(documented) < documented / 20, "{bytes_per_second} B/s");
     assert_eq!(digest, 2 + 50 * 53);
@@ -26,7 +26,7 @@ async fn chitchat_sends_six_digests_an_interval() {
 
 #[tokio::test(start_paused = true)]
 async fn about_three_pulses_of_one_byte_per_node_are_sent_per_interval() {
-    let (bytes_per_second, digest) = cost(Protocol::Pulse).await;
+    let (bytes_per_second, digest) = measure_traffic(Protocol::Pulse).await;
     assert_eq!(digest, 7 + 10 + 50);
     let (least, most) = (15 * 4 / 5 * digest as u64, 18 * digest as u64);
     assert!((least..=most).contains(&bytes_per_second), "{bytes_per_second} B/s, not {least} to {most}");

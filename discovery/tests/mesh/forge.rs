@@ -10,10 +10,10 @@ pub(crate) const DELETED: u8 = 1;
 pub(crate) const EXPIRING: u8 = 2;
 
 impl Delta {
-    pub(crate) fn about(id: NodeId, generation: u64, collected: u64) -> Self {
+    pub(crate) fn about(id: NodeId, generation: u64, gc_version: u64) -> Self {
         let mut plain = vec![0];
         member(&mut plain, "", id, generation);
-        number(&mut plain, collected);
+        number(&mut plain, gc_version);
         number(&mut plain, 0);
         Self(plain)
     }
@@ -49,9 +49,9 @@ pub(crate) fn syn(
     mesh: &str,
     id: NodeId,
     generation: u64,
-    [heartbeat, collected, version]: [u64; 3],
+    [heartbeat, gc_version, version]: [u64; 3],
 ) -> Vec<u8> {
-    named_syn(mesh, "", id, generation, [heartbeat, collected, version])
+    named_syn(mesh, "", id, generation, [heartbeat, gc_version, version])
 }
 
 /// Like [`syn`], but with a name for the node. The nodes of a mesh have an empty name.

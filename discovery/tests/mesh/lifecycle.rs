@@ -1,4 +1,4 @@
-//! Nodes join, change, leave, die and restart.
+//! Tests in which nodes join, change, leave, die and restart.
 
 use std::time::Duration;
 
@@ -16,24 +16,24 @@ pub(crate) async fn fifty_nodes_detect_a_killed_node_within_two_seconds(protocol
     assert_eq!(snapshot.endpoints("chat.Chat").len(), 50);
     assert_eq!(snapshot.service_names().collect::<Vec<_>>(), ["chat.Chat"]);
 
-    mesh.throughout("all live", 3 * SECOND, |mesh| mesh.agree(&ids)).await;
+    mesh.throughout("all nodes stay alive", 3 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
     for _ in 0..5 {
         let dead = ids.swap_remove(ids.len() / 2);
         mesh.kill(dead);
-        mesh.until("the dead are gone", 2 * SECOND, |mesh| mesh.agree(&ids)).await;
-        mesh.throughout("the others live", SECOND, |mesh| mesh.agree(&ids)).await;
+        mesh.until("the dead node is removed", 2 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
+        mesh.throughout("the other nodes stay alive", SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
     }
 }
 
 pub(crate) async fn two_nodes_see_each_other_as_soon_as_they_connect(protocol: Protocol) {
     let (mut mesh, ids) = Mesh::of(protocol, 3).await;
-    let newcomer = mesh.start("newcomer", 1).await;
-    mesh.greet(newcomer, ids[0]);
-    let acquainted =
-        |mesh: &Mesh| mesh.view(newcomer, ids[0]).is_some() && mesh.view(ids[0], newcomer).is_some();
-    let took = mesh.until("both nodes see each other", SECOND, acquainted).await;
+    let new_node = mesh.start("newcomer", 1).await;
+    mesh.greet(new_node, ids[0]);
+    let see_each_other =
+        |mesh: &Mesh| mesh.view(new_node, ids[0]).is_some() && mesh.view(ids[0], new_node).is_some();
+    let took = mesh.until("both nodes see each other", SECOND, see_each_other).await;
     assert!(took < mesh.config.interval / 4, "{took:?}");
-    mesh.throughout("both nodes stay in each other's view", 5 * SECOND, acquainted).await;
+    mesh.throughout("both nodes stay in each other's view", 5 * SECOND, see_each_other).await;
 }
 
 /// Settings that make the failure detector slow. chitchat is equally slow for a node whose first heartbeats
@@ -48,35 +48,35 @@ fn slow_detector(protocol: Protocol) -> Config {
 pub(crate) async fn a_silent_node_is_declared_dead_soon_after_its_session_is_lost(protocol: Protocol) {
     let (mut mesh, mut ids) = Mesh::with_config_and_nodes(slow_detector(protocol), 5).await;
     // Wait out the startup grace period, during which no peer is declared dead.
-    mesh.throughout("all live", 15 * SECOND, |mesh| mesh.agree(&ids)).await;
+    mesh.throughout("all nodes stay alive", 15 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
     let dead = ids.swap_remove(2);
     mesh.kill(dead);
     ids.iter().for_each(|id| mesh.map(*id).suspect(dead));
     // Allow two more intervals, because the node's last message may still be in flight.
-    let latest = mesh.config.silence_min + mesh.config.interval * 2;
-    mesh.until("the dead node is removed", latest, |mesh| mesh.agree(&ids)).await;
+    let detection_time_max = mesh.config.silence_min + mesh.config.interval * 2;
+    mesh.until("the dead node is removed", detection_time_max, |mesh| mesh.all_see_exactly(&ids)).await;
 }
 
 pub(crate) async fn a_paused_node_declares_no_peer_dead(protocol: Protocol) {
     let (mesh, ids) = Mesh::of(protocol, 5).await;
     // Delay messages, so that a false suspicion could arise before the first heartbeat arrives.
     mesh.add_latency_ms(30);
-    mesh.throughout("all live", 10 * SECOND, |mesh| mesh.agree(&ids)).await;
-    // No task runs during this jump of the clock.
+    mesh.throughout("all nodes stay alive", 10 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
+    // Simulate a pause: no task runs while the clock jumps.
     tokio::time::advance(10 * SECOND).await;
-    mesh.throughout("all nodes stay alive", 10 * SECOND, |mesh| mesh.agree(&ids)).await;
+    mesh.throughout("all nodes stay alive", 10 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
 }
 
-pub(crate) async fn a_buried_node_stays_unlisted_although_peers_still_report_it(protocol: Protocol) {
+pub(crate) async fn a_node_declared_dead_stays_unlisted_although_peers_still_report_it(protocol: Protocol) {
     let (mut mesh, mut ids) = Mesh::with_config_and_nodes(slow_detector(protocol), 5).await;
-    mesh.throughout("all live", 15 * SECOND, |mesh| mesh.agree(&ids)).await;
+    mesh.throughout("all nodes stay alive", 15 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
     let dead = ids.swap_remove(2);
     mesh.kill(dead);
     tokio::time::sleep(Duration::from_millis(10)).await;
     mesh.map(ids[0]).bury(dead);
     let is_gone = |mesh: &Mesh| mesh.view(ids[0], dead).is_none();
     mesh.until("the buried node is removed", mesh.config.interval, is_gone).await;
-    assert!(mesh.view(ids[1], dead).is_some(), "the others do not know yet");
+    assert!(mesh.view(ids[1], dead).is_some(), "the other nodes still list the buried node");
     mesh.throughout("the buried node stays removed", 60 * SECOND, is_gone).await;
 }
 
@@ -84,10 +84,10 @@ pub(crate) async fn a_suspected_node_stays_alive_while_any_peer_hears_from_it(pr
     let (mut mesh, mut ids) = Mesh::with_config_and_nodes(slow_detector(protocol), 4).await;
     let remote = mesh.start_behind(ids[0], "remote").await;
     ids.push(remote);
-    mesh.until("all nodes see the remote node", 2 * SECOND, |mesh| mesh.agree(&ids)).await;
-    mesh.throughout("all live", 15 * SECOND, |mesh| mesh.agree(&ids)).await;
+    mesh.until("all nodes see the remote node", 2 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
+    mesh.throughout("all nodes stay alive", 15 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
     ids[1..4].iter().for_each(|id| mesh.map(*id).suspect(remote));
-    mesh.throughout("the remote node stays alive", 15 * SECOND, |mesh| mesh.agree(&ids)).await;
+    mesh.throughout("the remote node stays alive", 15 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
 }
 
 pub(crate) async fn a_change_reaches_all_peers_at_once(protocol: Protocol) {
@@ -129,27 +129,27 @@ pub(crate) async fn a_leaving_node_is_removed_within_an_interval_and_cannot_anno
     assert_eq!(map.restart().await, Err(StartError::Left));
     map.leave().await;
     mesh.kill(leaver);
-    mesh.throughout("the departed node stays removed", 5 * SECOND, |mesh| mesh.agree(&ids)).await;
+    mesh.throughout("the departed node stays removed", 5 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
 }
 
 pub(crate) async fn leave_waits_up_to_two_intervals_for_acknowledgements(protocol: Protocol) {
     let (mut mesh, ids) = Mesh::of(protocol, 5).await;
-    let whole = mesh.config.interval * 2;
-    let until_known = match protocol {
+    let full_wait = mesh.config.interval * 2;
+    let acknowledgement_time_max = match protocol {
         Protocol::Chitchat => mesh.config.interval / 4,
-        _ => whole,
+        _ => full_wait,
     };
-    assert!(leave(&mesh, ids[1]).await <= until_known);
+    assert!(leave(&mesh, ids[1]).await <= acknowledgement_time_max);
     assert!(ids.iter().all(|id| mesh.view(*id, ids[1]).is_none()));
 
     mesh.isolate(&[ids[2]]);
-    assert_eq!(leave(&mesh, ids[3]).await, whole, "the partitioned node cannot acknowledge");
+    assert_eq!(leave(&mesh, ids[3]).await, full_wait, "the partitioned node cannot acknowledge");
     assert!([0, 4].into_iter().all(|other| mesh.view(ids[other], ids[3]).is_none()));
 
     mesh.kill(ids[2]);
     leave(&mesh, ids[4]).await;
-    mesh.until("the killed one is gone", 5 * SECOND, |mesh| mesh.view(ids[0], ids[2]).is_none()).await;
-    assert_eq!(leave(&mesh, ids[0]).await, whole, "no peer is alive, but one never announced leaving");
+    mesh.until("the killed node is removed", 5 * SECOND, |mesh| mesh.view(ids[0], ids[2]).is_none()).await;
+    assert_eq!(leave(&mesh, ids[0]).await, full_wait, "no peer is alive, but one never announced leaving");
 }
 
 pub(crate) async fn the_last_node_leaves_without_waiting(protocol: Protocol) {
@@ -161,9 +161,9 @@ pub(crate) async fn the_last_node_leaves_without_waiting(protocol: Protocol) {
 
 /// Makes a node leave, and returns how long that took.
 async fn leave(mesh: &Mesh, id: NodeId) -> Duration {
-    let began = Instant::now();
+    let started_at = Instant::now();
     mesh.map(id).leave().await;
-    began.elapsed()
+    started_at.elapsed()
 }
 
 pub(crate) async fn a_watch_reports_joins_updates_and_deaths_and_is_cancel_safe(protocol: Protocol) {
@@ -199,7 +199,7 @@ pub(crate) async fn a_node_whose_clock_went_back_replaces_its_previous_incarnati
     let mut mesh = Mesh::new(protocol);
     let (first, other) = (mesh.start("first", 1_000).await, mesh.start("other", 1).await);
     mesh.greet(first, other);
-    mesh.until("both nodes see each other", 5 * SECOND, |mesh| mesh.agree(&[first, other])).await;
+    mesh.until("both nodes see each other", 5 * SECOND, |mesh| mesh.all_see_exactly(&[first, other])).await;
     mesh.kill(first);
 
     mesh.start("first", 10).await;
@@ -215,7 +215,7 @@ pub(crate) async fn restarting_gossip_keeps_all_nodes_listed(protocol: Protocol)
     let (mesh, ids) = Mesh::of(protocol, 10).await;
     let before = mesh.view(ids[0], ids[4]).unwrap();
     mesh.map(ids[4]).restart().await.unwrap();
-    mesh.throughout("all nodes see each other", 6 * SECOND, |mesh| mesh.agree(&ids)).await;
+    mesh.throughout("all nodes see each other", 6 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
     let after = mesh.view(ids[0], ids[4]).unwrap();
     assert!(after.generation > before.generation && after.version > before.version);
     assert_eq!(after.incarnation, before.incarnation);
@@ -244,7 +244,7 @@ pub(crate) async fn forty_services_fit_into_a_record(protocol: Protocol) {
     mesh.until("the record arrives", SECOND, is_known).await;
 }
 
-pub(crate) async fn a_full_mesh_refuses_one_more_and_counts_it(protocol: Protocol) {
+pub(crate) async fn a_full_mesh_rejects_another_node_and_counts_the_rejection(protocol: Protocol) {
     let mut mesh = Mesh::new(protocol);
     mesh.config.nodes_max = 3;
     let mut ids = Vec::new();
@@ -252,7 +252,7 @@ pub(crate) async fn a_full_mesh_refuses_one_more_and_counts_it(protocol: Protoco
         ids.push(mesh.start(&format!("node-{number}"), 1).await);
         mesh.greet(ids[number], ids[0]);
     }
-    mesh.until("all three nodes see each other", 5 * SECOND, |mesh| mesh.agree(&ids)).await;
+    mesh.until("all three nodes see each other", 5 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
     let late = mesh.start("late", 1).await;
     mesh.greet(late, ids[0]);
     mesh.throughout("the extra node stays unlisted", 3 * SECOND, |mesh| {
@@ -272,10 +272,12 @@ pub(crate) async fn a_node_is_still_discovered_after_two_hundred_restarts(protoc
         let is_new = |mesh: &Mesh| {
             others.iter().all(|id| mesh.view(*id, ids[3]).is_some_and(|node| node.incarnation == start))
         };
-        mesh.until("all nodes see the new incarnation", 3 * SECOND, |mesh| is_new(mesh) && mesh.agree(&ids))
-            .await;
+        mesh.until("all nodes see the new incarnation", 3 * SECOND, |mesh| {
+            is_new(mesh) && mesh.all_see_exactly(&ids)
+        })
+        .await;
     }
-    mesh.throughout("all nodes stay listed", 5 * SECOND, |mesh| mesh.agree(&ids)).await;
+    mesh.throughout("all nodes stay listed", 5 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
 }
 
 pub(crate) async fn dead_nodes_are_evicted_for_new_nodes_when_the_mesh_is_full(protocol: Protocol) {
@@ -285,44 +287,49 @@ pub(crate) async fn dead_nodes_are_evicted_for_new_nodes_when_the_mesh_is_full(p
     let second = mesh.start("second", 1).await;
     mesh.greet(first, second);
     for number in 0..40 {
-        let job = mesh.start(&format!("job-{number}"), 1).await;
-        mesh.greet(job, first);
-        mesh.until("all know the job", 10 * SECOND, |mesh| mesh.agree(&[first, second, job])).await;
-        mesh.kill(job);
-        mesh.until("the dead job is removed", 5 * SECOND, |mesh| mesh.agree(&[first, second])).await;
+        let short_lived = mesh.start(&format!("job-{number}"), 1).await;
+        mesh.greet(short_lived, first);
+        mesh.until("all nodes see the short-lived node", 10 * SECOND, |mesh| {
+            mesh.all_see_exactly(&[first, second, short_lived])
+        })
+        .await;
+        mesh.kill(short_lived);
+        mesh.until("the dead node is removed", 5 * SECOND, |mesh| mesh.all_see_exactly(&[first, second]))
+            .await;
     }
-    mesh.throughout("no dead node reappears", 10 * SECOND, |mesh| mesh.agree(&[first, second])).await;
+    mesh.throughout("no dead node reappears", 10 * SECOND, |mesh| mesh.all_see_exactly(&[first, second]))
+        .await;
 }
 
-pub(crate) async fn records_that_fill_many_messages_reach_a_newcomer(protocol: Protocol) {
+pub(crate) async fn records_that_fill_many_messages_reach_a_new_node(protocol: Protocol) {
     let (mut mesh, mut ids) = Mesh::of(protocol, 20).await;
     for id in &ids {
         let many = (0..45).map(|number| service(&format!("of.{}.Service{number}", id.short())));
         mesh.map(*id).announce(|own| own.services.extend(many)).unwrap();
     }
-    let newcomer = mesh.start_behind(ids[0], "newcomer").await;
-    ids.push(newcomer);
-    let names = |mesh: &Mesh| mesh.map(newcomer).directory().snapshot().service_names().len();
-    let sees_all = |mesh: &Mesh| mesh.agree(&ids) && names(mesh) == 20 * 45 + 1;
+    let new_node = mesh.start_behind(ids[0], "newcomer").await;
+    ids.push(new_node);
+    let names = |mesh: &Mesh| mesh.map(new_node).directory().snapshot().service_names().len();
+    let sees_all = |mesh: &Mesh| mesh.all_see_exactly(&ids) && names(mesh) == 20 * 45 + 1;
     mesh.until("the new node has all records", 5 * SECOND, sees_all).await;
 }
 
 pub(crate) async fn failure_detection_tolerates_five_percent_loss(protocol: Protocol) {
     let (mut mesh, mut ids) = Mesh::of(protocol, 50).await;
     mesh.drop_one_in(20);
-    mesh.throughout("all live", 30 * SECOND, |mesh| mesh.agree(&ids)).await;
+    mesh.throughout("all nodes stay alive", 30 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
     let dead = ids.swap_remove(20);
     mesh.kill(dead);
-    let took = mesh.until("the dead node is removed", 2 * SECOND, |mesh| mesh.agree(&ids)).await;
+    let took = mesh.until("the dead node is removed", 2 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
     println!("with losses a killed node is gone everywhere after {took:?}");
 }
 
 pub(crate) async fn failure_detection_tolerates_high_latency(protocol: Protocol) {
     let (mut mesh, mut ids) = Mesh::of(protocol, 50).await;
     mesh.add_latency_ms(100);
-    mesh.throughout("all live", 10 * SECOND, |mesh| mesh.agree(&ids)).await;
+    mesh.throughout("all nodes stay alive", 10 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
     let dead = ids.swap_remove(20);
     mesh.kill(dead);
-    let took = mesh.until("the dead node is removed", 4 * SECOND, |mesh| mesh.agree(&ids)).await;
+    let took = mesh.until("the dead node is removed", 4 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
     println!("in a slow network a killed node is gone everywhere after {took:?}");
 }

@@ -30,7 +30,7 @@ const DELAY: Duration = Duration::from_millis(1);
 /// How often a condition is checked. This is the resolution of all measured times.
 const STEP: Duration = Duration::from_millis(10);
 
-/// Some nodes, and the network between them.
+/// A simulated mesh: its nodes, and the network between them.
 pub(crate) struct Mesh {
     pub(crate) config: Config,
     identity: Identity,
@@ -49,7 +49,7 @@ struct Node {
 struct Links {
     queue: Mutex<VecDeque<(Instant, NodeId, NodeId, Bytes)>>,
     queued: Notify,
-    up: Mutex<BTreeMap<NodeId, GopherMap>>,
+    running: Mutex<BTreeMap<NodeId, GopherMap>>,
     isolated: Mutex<BTreeSet<NodeId>>,
     /// Nodes that have a session with only one other node.
     gateways: Mutex<BTreeMap<NodeId, NodeId>>,
@@ -67,7 +67,7 @@ struct NodeCarrier {
 
 impl Carrier for NodeCarrier {
     fn send(&self, to: NodeId, message: Bytes) {
-        if self.links.loses() {
+        if self.links.drops_next_message() {
             return;
         }
         let delay = DELAY + Duration::from_millis(self.links.extra_latency_ms.load(Relaxed));
@@ -77,11 +77,11 @@ impl Carrier for NodeCarrier {
 }
 
 impl Links {
-    /// Whether the next message is lost. Losses follow no visible pattern.
-    fn loses(&self) -> bool {
+    /// Whether the next message is lost. Losses are pseudo-random.
+    fn drops_next_message(&self) -> bool {
         let number = self.sent.fetch_add(1, Relaxed);
-        let (loss_one_in, drawn) = (self.loss_one_in.load(Relaxed), xxh3_64(&number.to_be_bytes()));
-        loss_one_in > 0 && drawn.is_multiple_of(loss_one_in)
+        let (loss_one_in, hash) = (self.loss_one_in.load(Relaxed), xxh3_64(&number.to_be_bytes()));
+        loss_one_in > 0 && hash.is_multiple_of(loss_one_in)
     }
 
     async fn deliver(self: Arc<Self>) {
@@ -92,10 +92,12 @@ impl Links {
                 continue;
             };
             sleep_until(at).await;
-            let up = self.up.lock();
+            let running = self.running.lock();
             // Drop the message if its sender was killed or is unreachable, since no session exists to deliver
             // it.
-            if let Some(map) = up.get(&to).filter(|_| up.contains_key(&from) && self.is_linked(from, to)) {
+            if let Some(map) =
+                running.get(&to).filter(|_| running.contains_key(&from) && self.is_linked(from, to))
+            {
                 map.received(from, message);
             }
         }
@@ -103,7 +105,7 @@ impl Links {
 
     fn is_linked(&self, from: NodeId, to: NodeId) -> bool {
         let (isolated, gateways) = (self.isolated.lock(), self.gateways.lock());
-        let reaches = |one, other| gateways.get(one).is_none_or(|gate| gate == other);
+        let reaches = |one, other| gateways.get(one).is_none_or(|gateway| gateway == other);
         isolated.contains(&from) == isolated.contains(&to) && reaches(&from, &to) && reaches(&to, &from)
     }
 }
@@ -125,14 +127,14 @@ impl Mesh {
 
     /// A mesh of `count` nodes that have joined through the first one and know each other.
     pub(crate) async fn of(protocol: Protocol, count: usize) -> (Self, Vec<NodeId>) {
-        Self::new(protocol).filled(count).await
+        Self::new(protocol).start_nodes(count).await
     }
 
     pub(crate) async fn with_config_and_nodes(config: Config, count: usize) -> (Self, Vec<NodeId>) {
-        Self::with(config).filled(count).await
+        Self::with(config).start_nodes(count).await
     }
 
-    async fn filled(self, count: usize) -> (Self, Vec<NodeId>) {
+    async fn start_nodes(self, count: usize) -> (Self, Vec<NodeId>) {
         let mut mesh = self;
         let mut ids = Vec::new();
         for number in 0..count {
@@ -141,31 +143,32 @@ impl Mesh {
             ids.push(mesh.start(&format!("node-{number}"), 1).await);
             mesh.greet(ids[number], ids[0]);
         }
-        mesh.until("all nodes see each other", Duration::from_secs(10), |mesh| mesh.agree(&ids)).await;
+        mesh.until("all nodes see each other", Duration::from_secs(10), |mesh| mesh.all_see_exactly(&ids))
+            .await;
         (mesh, ids)
     }
 
     pub(crate) async fn start(&mut self, name: &str, incarnation: u64) -> NodeId {
         let credentials = self.identity.credentials(name).unwrap();
         let id = credentials.id();
-        let port = Arc::new(NodeCarrier { from: id, links: Arc::clone(&self.links) });
+        let carrier = Arc::new(NodeCarrier { from: id, links: Arc::clone(&self.links) });
         let announcement = announcement(name);
-        let map = GopherMap::start(self.config.clone(), credentials, incarnation, announcement, port)
+        let map = GopherMap::start(self.config.clone(), credentials, incarnation, announcement, carrier)
             .await
             .unwrap();
-        self.links.up.lock().insert(id, map.clone());
+        self.links.running.lock().insert(id, map.clone());
         let supervisor = self.tasks.spawn(supervise(map.clone()));
         self.nodes.insert(id, Node { map, supervisor });
         id
     }
 
-    /// Starts a node that has a session with `gate` only, so that it learns about all others from
+    /// Starts a node that has a session with `gateway` only, so that it learns about all others from
     /// it.
-    pub(crate) async fn start_behind(&mut self, gate: NodeId, name: &str) -> NodeId {
+    pub(crate) async fn start_behind(&mut self, gateway: NodeId, name: &str) -> NodeId {
         let id = self.identity.credentials(name).unwrap().id();
-        self.links.gateways.lock().insert(id, gate);
+        self.links.gateways.lock().insert(id, gateway);
         self.start(name, 1).await;
-        self.greet(id, gate);
+        self.greet(id, gateway);
         id
     }
 
@@ -181,7 +184,7 @@ impl Mesh {
     pub(crate) fn kill(&mut self, id: NodeId) {
         let node = self.nodes.remove(&id).unwrap();
         node.supervisor.abort();
-        self.links.up.lock().remove(&id);
+        self.links.running.lock().remove(&id);
     }
 
     /// Partitions these nodes from all others, replacing any previous partition.
@@ -213,33 +216,38 @@ impl Mesh {
     }
 
     /// Whether every running node sees exactly `ids`.
-    pub(crate) fn agree(&self, ids: &[NodeId]) -> bool {
-        let wanted: BTreeSet<_> = ids.iter().copied().collect();
-        self.ids().into_iter().all(|viewer| self.sees(viewer, &wanted))
+    pub(crate) fn all_see_exactly(&self, ids: &[NodeId]) -> bool {
+        let expected: BTreeSet<_> = ids.iter().copied().collect();
+        self.ids().into_iter().all(|viewer| self.sees(viewer, &expected))
     }
 
-    pub(crate) fn sees(&self, viewer: NodeId, wanted: &BTreeSet<NodeId>) -> bool {
-        self.map(viewer).directory().snapshot().nodes().map(|record| record.id).eq(wanted.iter().copied())
+    pub(crate) fn sees(&self, viewer: NodeId, expected: &BTreeSet<NodeId>) -> bool {
+        self.map(viewer).directory().snapshot().nodes().map(|record| record.id).eq(expected.iter().copied())
     }
 
     /// Advances time until a condition is true, and returns how long it took.
-    pub(crate) async fn until(&self, what: &str, limit: Duration, holds: impl Fn(&Self) -> bool) -> Duration {
-        let began = Instant::now();
-        wait::poll(limit, STEP, what, || ready(holds(self))).await;
-        began.elapsed()
+    pub(crate) async fn until(
+        &self,
+        what: &str,
+        limit: Duration,
+        condition: impl Fn(&Self) -> bool,
+    ) -> Duration {
+        let started_at = Instant::now();
+        wait::poll(limit, STEP, what, || ready(condition(self))).await;
+        started_at.elapsed()
     }
 
     /// Advances time, and asserts that a condition stays true.
-    pub(crate) async fn throughout(&self, what: &str, time: Duration, holds: impl Fn(&Self) -> bool) {
-        let began = Instant::now();
-        while began.elapsed() < time {
-            assert!(holds(self), "{what}: became false after {:?}", began.elapsed());
+    pub(crate) async fn throughout(&self, what: &str, time: Duration, condition: impl Fn(&Self) -> bool) {
+        let started_at = Instant::now();
+        while started_at.elapsed() < time {
+            assert!(condition(self), "{what}: became false after {:?}", started_at.elapsed());
             sleep(STEP).await;
         }
     }
 }
 
-/// Restarts gossip when it exits, as the runtime's supervisor does.
+/// Restarts gossip unless it stopped gracefully, as the runtime's supervisor does.
 async fn supervise(map: GopherMap) {
     while map.stopped().await != GossipStopped::InOrder {
         map.restart().await.unwrap();

@@ -22,10 +22,12 @@ async fn partition_and_heal(mesh: &Mesh, ids: &[NodeId], count: usize, time: Dur
     sleep(time).await;
     mesh.isolate(&[]);
     mesh.greet(isolated[0], rest[0]);
-    let took =
-        mesh.until("all nodes see each other again", Duration::from_secs(2), |mesh| mesh.agree(ids)).await;
+    let took = mesh
+        .until("all nodes see each other again", Duration::from_secs(2), |mesh| mesh.all_see_exactly(ids))
+        .await;
     println!("healed after {took:?}");
-    mesh.throughout("the partition stays healed", Duration::from_secs(5), |mesh| mesh.agree(ids)).await;
+    mesh.throughout("the partition stays healed", Duration::from_secs(5), |mesh| mesh.all_see_exactly(ids))
+        .await;
 }
 
 pub(crate) async fn a_short_partition_heals(protocol: Protocol) {

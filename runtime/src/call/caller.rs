@@ -27,9 +27,9 @@ impl Caller {
         Self(Arc::new(CallerInner { id, role, name, proven: Some(identity) }))
     }
 
-    /// A client connected to another node. Only that node vouches for the name. Returns `None` if the name is
-    /// invalid.
-    pub(crate) fn guest_elsewhere(id: NodeId, name: String) -> Option<Self> {
+    /// Creates a caller for a client that is connected to another node, which alone vouches for the name.
+    /// Returns `None` if the name is invalid.
+    pub(crate) fn client_of_other_node(id: NodeId, name: String) -> Option<Self> {
         let is_name = (1..=NAME_CHARS_MAX).contains(&name.len());
         is_name.then(|| Self(Arc::new(CallerInner { id, role: Role::Client, name, proven: None })))
     }
@@ -45,7 +45,7 @@ impl Caller {
     #[must_use]
     pub fn outside(name: &str) -> Option<Self> {
         let id = NodeId::of_public_key(format!("outside/{name}").as_bytes());
-        Self::guest_elsewhere(id, name.to_owned()).filter(|_| is_name(name))
+        Self::client_of_other_node(id, name.to_owned()).filter(|_| is_name(name))
     }
 
     /// The caller's id, derived from its public key.

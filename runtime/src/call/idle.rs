@@ -34,8 +34,8 @@ pub(crate) struct IdleClock {
 #[derive(Debug, Default)]
 struct ClockState {
     /// When the last item was transferred. `None` until the call first waits for an item.
-    moved: Option<Instant>,
-    /// Whether the clock is paused because the caller, not the service, is holding up an item.
+    last_activity: Option<Instant>,
+    /// Whether the clock is paused because the caller has not yet received a buffered item.
     is_paused: bool,
 }
 
@@ -53,8 +53,8 @@ impl IdleClock {
     }
 
     /// Restarts the clock when an item is transferred, or when the call starts waiting for one.
-    pub(crate) fn moved(&self) {
-        self.state.lock().moved = Some(Instant::now());
+    pub(crate) fn record_activity(&self) {
+        self.state.lock().last_activity = Some(Instant::now());
     }
 
     fn set_paused(&self, is_paused: bool) {
@@ -66,7 +66,9 @@ impl IdleClock {
         loop {
             let now = Instant::now();
             let until = match *self.state.lock() {
-                ClockState { moved: Some(moved), is_paused: false } => deadline_after(moved, self.limit),
+                ClockState { last_activity: Some(last_activity), is_paused: false } => {
+                    deadline_after(last_activity, self.limit)
+                }
                 _ => deadline_after(now, self.limit),
             };
             if until <= now {
@@ -127,7 +129,7 @@ impl IdleClock {
                 () = to.closed() => return from.give_up(to.gone()),
                 failure = &mut expired => break failure,
             };
-            self.moved();
+            self.record_activity();
             if consumer == WaitingFor::Caller {
                 self.set_paused(true);
             }
@@ -137,11 +139,11 @@ impl IdleClock {
                 failure = &mut expired => break failure,
             };
             if consumer == WaitingFor::Caller {
-                // The item is buffered. The clock is paused until the caller receives it.
+                // Keep the clock paused until the caller has received the buffered item.
                 to.emptied().await;
                 self.set_paused(false);
             }
-            self.moved();
+            self.record_activity();
             if let Err(failure) = sent {
                 return from.give_up(failure);
             }

@@ -20,7 +20,7 @@ use crate::{
     config::{Config, HOPS, RETRIES, deadline_after},
 };
 
-/// The limits that travel with a call.
+/// The nesting limit and retry budget that are sent with a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Allowance {
     /// How many further levels of nested calls are allowed below this one.
@@ -30,7 +30,7 @@ pub(crate) struct Allowance {
 }
 
 impl Allowance {
-    /// The default for a first attempt. It is omitted on the wire.
+    /// The default allowance of a first attempt. It is omitted on the wire.
     pub(crate) const USUAL: Self = Self { hops: HOPS, retries: RETRIES / 2 };
 
     /// The allowance of a one-way send. No reply would report unused retries, so the sender grants
@@ -50,24 +50,24 @@ impl Allowance {
     }
 }
 
-/// The handler that makes a call.
+/// Identifies the running handler, which is the origin of any nested calls.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Handler {
     /// Returns the name of the contract.
     pub(crate) contract: fn() -> &'static str,
     pub(crate) method: &'static Method,
-    /// The address of the service. It distinguishes services when several nodes in one process serve the same
-    /// contract.
+    /// The memory address of the service, used as an id. It distinguishes services when several nodes in one
+    /// process serve the same contract.
     pub(crate) service: usize,
-    /// The address of the service state or entity state that the handler runs on.
+    /// The id of the state that the handler runs on: equal to `service`, or the entity's address.
     pub(crate) at: usize,
     /// Identifies the handler among the waiting handlers of a node. 0 until a number is needed.
     pub(crate) number: u64,
 }
 
-/// State shared by all calls that one handler makes.
+/// The state of the handler that is being polled, shared by all calls that it makes.
 #[derive(Clone, Copy, Debug)]
-struct Current {
+struct HandlerState {
     handler: Option<Handler>,
     deadline: Option<Instant>,
     hops: u32,
@@ -104,16 +104,16 @@ pub(crate) enum HandlerEnd {
     Done,
 }
 
-/// Nested calls time out early, so that the handler has `1 / REPLY_TIME_DIVISOR` of its remaining time to
+/// Nested calls time out early, so that the handler keeps `1 / REPLY_TIME_DIVISOR` of its remaining time to
 /// reply.
 const REPLY_TIME_DIVISOR: u32 = 16;
 /// Upper limit of the time that [`REPLY_TIME_DIVISOR`] reserves. It covers a round trip around the world.
 const REPLY_TIME_MAX: Duration = Duration::from_millis(200);
 
 thread_local! {
-    static CURRENT: Cell<Option<Current>> = const { Cell::new(None) };
+    static CURRENT: Cell<Option<HandlerState>> = const { Cell::new(None) };
     /// When the current handler produced its response. Set only if telemetry needs it.
-    static ANSWERED: Cell<Option<Instant>> = const { Cell::new(None) };
+    static RESPONDED_AT: Cell<Option<Instant>> = const { Cell::new(None) };
     /// Whether calls join the current OpenTelemetry context, regardless of the handler's trace.
     static ADOPTS_TRACE: Cell<bool> = const { Cell::new(false) };
 }
@@ -132,7 +132,7 @@ pub(crate) trait Observer: fmt::Debug + Send + Sync {
 /// The limits and trace state that a handler inherits from the call it serves.
 #[derive(Debug)]
 pub(crate) struct Inherited {
-    current: Current,
+    current: HandlerState,
     observer: Option<Box<dyn Observer>>,
 }
 
@@ -153,7 +153,7 @@ pub(crate) struct Terms {
     granted: u32,
 }
 
-impl Current {
+impl HandlerState {
     #[inline]
     const fn new(deadline: Option<Instant>, Allowance { hops, retries }: Allowance) -> Self {
         let (traced, ended) = (Traced::Undecided, HandlerEnd::Dropped);
@@ -163,7 +163,7 @@ impl Current {
 
 impl Inherited {
     pub(crate) const fn new(deadline: Option<Instant>, allowance: Allowance) -> Self {
-        Self { current: Current::new(deadline, allowance), observer: None }
+        Self { current: HandlerState::new(deadline, allowance), observer: None }
     }
 
     /// Resets all fields for the handler of the next call.
@@ -175,7 +175,7 @@ impl Inherited {
         allowance: Allowance,
     ) {
         self.end();
-        self.current = Current { handler, ..Current::new(deadline, allowance) };
+        self.current = HandlerState { handler, ..HandlerState::new(deadline, allowance) };
     }
 
     /// Sets the tracing decision and the observer, if any.
@@ -202,7 +202,7 @@ impl Inherited {
     pub(crate) fn poll<E>(&mut self, poll: impl FnOnce() -> Poll<Result<(), E>>) -> Poll<Result<(), E>> {
         let polled = self.enter(poll);
         if let Some(observer) = &mut self.observer {
-            if let Some(answered) = ANSWERED.take() {
+            if let Some(answered) = RESPONDED_AT.take() {
                 observer.answered(answered);
             }
             self.current.ended = match (&polled, self.current.ended) {
@@ -217,8 +217,8 @@ impl Inherited {
     /// Runs one poll of the handler.
     #[inline]
     pub(crate) fn enter<T>(&mut self, poll: impl FnOnce() -> T) -> T {
-        /// Restores the thread-local also if the poll panics.
-        struct RestoreGuard<'a>(&'a mut Current, Option<Current>);
+        /// Restores the thread-local, even if the poll panics.
+        struct RestoreGuard<'a>(&'a mut HandlerState, Option<HandlerState>);
 
         impl Drop for RestoreGuard<'_> {
             #[inline]
@@ -269,7 +269,7 @@ pub(crate) fn handler() -> Option<Handler> {
     read(|current| current.handler).flatten()
 }
 
-/// Returns the current handler, and assigns it a number from `new` if it has none.
+/// Returns `handler`, the current handler, after assigning it a number from `new` if it has none.
 pub(crate) fn numbered(handler: Handler, new: impl FnOnce() -> u64) -> Handler {
     if handler.number != 0 {
         return handler;
@@ -291,7 +291,7 @@ pub(crate) fn traced() -> Traced {
 
 /// Runs `work` so that its calls join the trace of the current OpenTelemetry context.
 pub(crate) fn adopt_trace<T>(work: impl FnOnce() -> T) -> T {
-    /// Restores the flag also if `work` panics.
+    /// Restores the flag, even if `work` panics.
     struct RestoreGuard(bool);
 
     impl Drop for RestoreGuard {
@@ -326,7 +326,7 @@ pub(crate) fn failed(reason: Reason) {
 fn ended(ended: HandlerEnd) {
     if read(|current| current.is_observed) == Some(true) {
         with_current(|current| current.ended = ended);
-        ANSWERED.set(Some(Instant::now()));
+        RESPONDED_AT.set(Some(Instant::now()));
     }
 }
 
@@ -375,7 +375,8 @@ impl Terms {
         Allowance { hops: self.hops, retries: self.granted }
     }
 
-    /// Settles the attempt in flight. `spent` is the number of retries that its reply reports as used.
+    /// Returns the unused retries of the attempt in flight to the budget. `spent` is the number that its
+    /// reply reports as used, or `None` without a reply.
     #[inline]
     pub(crate) fn settle(&mut self, spent: Option<u32>) {
         let granted = std::mem::take(&mut self.granted);
@@ -452,12 +453,12 @@ fn use_hop(hops: u32) -> Result<u32, Failure> {
 /// Reads a field of the current handler's state. Unlike `CURRENT.get()`, this is inlined and copies only that
 /// field.
 #[inline]
-fn read<T>(field: impl FnOnce(&Current) -> T) -> Option<T> {
+fn read<T>(field: impl FnOnce(&HandlerState) -> T) -> Option<T> {
     CURRENT.try_with(|current| current.get().as_ref().map(field)).ok().flatten()
 }
 
 #[inline(never)]
-fn with_current(change: impl FnOnce(&mut Current)) {
+fn with_current(change: impl FnOnce(&mut HandlerState)) {
     if let Some(mut current) = CURRENT.get() {
         change(&mut current);
         CURRENT.set(Some(current));

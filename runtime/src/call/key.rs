@@ -68,14 +68,14 @@ impl CallKey {
         &self.0.text
     }
 
-    /// Returns the key with `hold` attached, which allows the call to run.
-    pub(crate) fn held_by(&self, hold: KeyHold) -> Self {
+    /// Returns the key with the guard `hold` attached. A keyed call may run only with this guard.
+    pub(crate) fn with_hold(&self, hold: KeyHold) -> Self {
         Self(Arc::new(Inner { text: Arc::clone(&self.0.text), hold: Some(hold) }))
     }
 
-    /// Whether the call may run at this instance.
+    /// Whether the key has its [`KeyHold`] guard, so that the call may run at this instance.
     #[inline]
-    pub(crate) fn is_held(&self) -> bool {
+    pub(crate) fn has_hold(&self) -> bool {
         self.0.hold.is_some()
     }
 
@@ -99,14 +99,14 @@ impl Owners {
         Self { candidates: candidates.into_iter().collect(), own }
     }
 
-    /// The instance that owns the key. If all nodes are draining and no other instance accepts calls, a node
-    /// still serves its own calls.
+    /// The instance that owns the key. Falls back to this node if no instance accepts calls, as when all
+    /// nodes are draining.
     pub(crate) fn of(&self, key: &str) -> Option<NodeId> {
         owner(key, self.candidates.iter().copied()).or(self.own)
     }
 
     /// The instance that would own the key if its owner left.
-    pub(crate) fn second_of(&self, key: &str) -> Option<NodeId> {
+    pub(crate) fn fallback_owner(&self, key: &str) -> Option<NodeId> {
         let first = self.of(key)?;
         owner(key, self.candidates.iter().copied().filter(|candidate| candidate.node != first))
     }
@@ -221,8 +221,11 @@ mod tests {
     #[test]
     fn each_instance_owns_its_share_of_the_keys() {
         let all = candidates(&[1, 1, 1, 1]);
-        let shares_of_equals = shares(&owners(&all));
-        assert!(shares_of_equals.values().all(|share| (2300..2700).contains(share)), "{shares_of_equals:?}");
+        let shares_with_equal_weights = shares(&owners(&all));
+        assert!(
+            shares_with_equal_weights.values().all(|share| (2300..2700).contains(share)),
+            "{shares_with_equal_weights:?}"
+        );
         let all = candidates(&[1, 2, 5, 0]);
         let shares = shares(&owners(&all));
         let share = |number: usize| shares.get(&all[number].node).copied().unwrap_or_default();

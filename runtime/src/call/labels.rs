@@ -21,7 +21,7 @@ struct LabelsInner {
     key: Option<CallKey>,
     /// The buffer for response metadata, if the caller requested it.
     response_metadata: Option<Arc<ResponseMetadataBuffer>>,
-    /// The entity that makes this call for a key.
+    /// The entity that makes this call. Set only for calls with a key.
     waiter: Option<Waiter>,
 }
 
@@ -53,9 +53,10 @@ impl Labels {
         self.0.as_ref()?.key.as_ref()
     }
 
-    /// The labels for a call made by the current code. A keyed call also identifies the calling entity.
+    /// Copies the labels for a new call. If the call has a key and an entity makes it, the copy also
+    /// identifies that entity.
     #[inline]
-    pub(crate) fn of_new_call(&self) -> Self {
+    pub(crate) fn for_new_call(&self) -> Self {
         if self.is_empty() { Self::NONE } else { self.with_current_waiter() }
     }
 
@@ -104,12 +105,13 @@ impl Labels {
     /// Attaches the guard that keeps the key at this instance, if the call has a key.
     pub(crate) fn hold_key(&mut self, hold: KeyHold) {
         if let Some(key) = self.key() {
-            let key = key.held_by(hold);
+            let key = key.with_hold(hold);
             Arc::make_mut(self.0.get_or_insert_default()).key = Some(key);
         }
     }
 
-    /// The size in bytes. The key counts as metadata, because older peers allow no extra space for it.
+    /// The size of the metadata and the key in bytes. The key counts towards the metadata limit, because
+    /// older peers allow no extra space for it.
     #[inline]
     pub(crate) fn bytes(&self) -> usize {
         if self.is_empty() {

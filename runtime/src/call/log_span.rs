@@ -33,7 +33,7 @@ impl LogSpan {
         })
     }
 
-    /// The span of a job that a service runs by itself.
+    /// The span of a lifecycle hook or periodic job.
     pub(crate) fn of_job(service: &str, job: &str) -> Self {
         if !Self::is_wanted() {
             return Self(Span::none());
@@ -84,7 +84,7 @@ fn is_ractor_span(span: &Span) -> bool {
 
 /// Runs `work` outside of ractor's span, if that is the current one.
 fn outside_ractor_span<T>(work: impl FnOnce() -> T) -> T {
-    /// Enters the span again, also if `work` panics.
+    /// Enters the span again on drop, even if `work` panics.
     struct ReenterGuard(Span);
 
     impl Drop for ReenterGuard {

@@ -56,13 +56,13 @@ impl Metadata {
             );
             return Err(Failure::not_sent(Reason::BadArguments, detail));
         }
-        let too_much = |count, what, limit| {
+        let too_large = |count, what, limit| {
             let detail = format!("the metadata has {count} {what}; the limit is {limit}");
             Err(Failure::not_sent(Reason::TooLarge, detail))
         };
         match (self.0.len(), self.bytes()) {
-            (entries, _) if entries > ENTRIES_MAX => too_much(entries, "entries", ENTRIES_MAX),
-            (_, bytes) if bytes > limit => too_much(bytes, "bytes of keys and values", limit),
+            (entries, _) if entries > ENTRIES_MAX => too_large(entries, "entries", ENTRIES_MAX),
+            (_, bytes) if bytes > limit => too_large(bytes, "bytes of keys and values", limit),
             _ => Ok(()),
         }
     }
@@ -78,8 +78,8 @@ impl Metadata {
 }
 
 pub(super) fn is_key(key: &str) -> bool {
-    let fits = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_.".contains(&byte);
-    (1..=KEY_BYTES_MAX).contains(&key.len()) && key.bytes().all(fits)
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_.".contains(&byte);
+    (1..=KEY_BYTES_MAX).contains(&key.len()) && key.bytes().all(is_allowed)
 }
 
 // === impl Metadata ===

@@ -1,7 +1,8 @@
 //! Response metadata for untyped callers: headers, trailers, and the message and code of the service's own
 //! error. The wire protocol calls it "notes".
 //!
-//! It is only collected if the caller requests it. Typed callers do not, so they have no overhead.
+//! The metadata is only collected if the caller requests it. Typed callers never do, so they have no
+//! overhead.
 
 use parking_lot::Mutex;
 
@@ -10,8 +11,8 @@ use crate::{
     contract::Code,
 };
 
-/// Maximum size of all keys and values in a response's headers and trailers, in at most 64 entries. Beyond
-/// it, `add_header` fails.
+/// Maximum total size in bytes of the keys and values in a response's headers and trailers. Beyond it, or
+/// beyond 64 entries, `add_header` fails.
 const ANSWER_METADATA_BYTES_MAX: usize = 8 * 1024;
 /// Maximum length of a service's error message for external clients. Longer messages are truncated.
 const ERROR_TEXT_BYTES_MAX: usize = 2 * 1024;

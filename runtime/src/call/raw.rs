@@ -36,7 +36,7 @@ pub enum RawError {
     Failed(#[from] Failure),
 }
 
-/// A service's own error.
+/// An error that the service's method returned, as opposed to a failure of the call itself.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct OwnError {

@@ -32,29 +32,31 @@ pub fn stream<T: Send + 'static>(capacity: usize) -> (Sender<T>, Receiver<T>) {
     new_pair(capacity, StreamEnd::default())
 }
 
-/// Like [`stream`], but setting the flag `over` completes the stream after the items already sent. Later
-/// actions of the senders have no effect.
+/// Like [`stream`], but setting the flag `force_complete` completes the stream after the items already sent.
+/// Later actions of the senders have no effect.
 pub(crate) fn stream_until<T: Send + 'static>(
     capacity: usize,
-    over: Arc<Cancel>,
+    force_complete: Arc<Cancel>,
 ) -> (Sender<T>, Receiver<T>) {
-    let (sender, receiver) =
-        new_pair(capacity, StreamEnd { over: Some(Arc::clone(&over)), ..StreamEnd::default() });
-    (sender, receiver.until(over))
+    let (sender, receiver) = new_pair(
+        capacity,
+        StreamEnd { force_complete: Some(Arc::clone(&force_complete)), ..StreamEnd::default() },
+    );
+    (sender, receiver.until(force_complete))
 }
 
 fn new_pair<T: Send + 'static>(capacity: usize, end: StreamEnd) -> (Sender<T>, Receiver<T>) {
     let (sender, receiver) = mpsc::channel(capacity);
     let end = Arc::new(end);
     let sender = Sender { items: PollSender::new(sender), end: Arc::clone(&end), finished: false };
-    (sender, Receiver { source: Source::Queue(receiver, end), over: None, on_end: OnEnd::default() })
+    (sender, Receiver { source: Source::Queue(receiver, end), end_result: None, on_end: OnEnd::default() })
 }
 
 /// The sending end of a stream. Send items, then call [`finish`](Self::finish).
 ///
 /// Clones send into the same stream. The stream is complete when all of them have finished, and aborted if
-/// any is dropped without finishing. The receiver sees either result once no clone is left. The sender is
-/// also a [`Sink`], whose `close` finishes the stream.
+/// any is dropped without finishing. The receiver learns of either result only after the last clone is gone.
+/// The sender is also a [`Sink`], whose `close` finishes the stream.
 pub struct Sender<T> {
     items: PollSender<T>,
     end: Arc<StreamEnd>,
@@ -67,7 +69,7 @@ pub struct Sender<T> {
 pub struct Receiver<T> {
     source: Source<T>,
     /// The final result once the stream has ended. All later receives return it.
-    over: Option<Result<(), Failure>>,
+    end_result: Option<Result<(), Failure>>,
     /// Notified when the stream has ended, or the receiver is dropped.
     on_end: OnEnd,
 }
@@ -90,11 +92,11 @@ pub enum TrySendError<T> {
 #[derive(Debug, Default)]
 struct StreamEnd {
     /// The reason that the stream was aborted: a sender failed, or was dropped before it finished.
-    cut: OnceLock<Failure>,
+    abort_reason: OnceLock<Failure>,
     /// The reason that the receiver gave when it was dropped, if any.
-    gone: OnceLock<Failure>,
+    drop_reason: OnceLock<Failure>,
     /// A flag that completes the stream when set, regardless of its senders.
-    over: Option<Arc<Cancel>>,
+    force_complete: Option<Arc<Cancel>>,
 }
 
 enum Source<T> {
@@ -109,7 +111,7 @@ impl<T: Send + 'static> Sender<T> {
     /// The receiver is gone. The item is lost.
     ///
     /// # Cancel safety
-    /// Dropping it before it resolves sends nothing.
+    /// If the future is dropped before it resolves, nothing is sent.
     pub async fn send(&self, item: T) -> Result<(), Failure> {
         let items = self.items.get_ref().ok_or_else(|| self.gone())?;
         items.send(item).await.map_err(|_item| self.gone())
@@ -160,9 +162,9 @@ impl<T: Send + 'static> Sender<T> {
         }
     }
 
-    /// The failure of sends after the receiver is gone.
+    /// The failure that sends return after the receiver is gone.
     pub(crate) fn gone(&self) -> Failure {
-        let reason = self.end.gone.get().cloned();
+        let reason = self.end.drop_reason.get().cloned();
         reason.unwrap_or_else(|| Failure::unknown(Reason::Cancelled, "the receiver of this stream is gone"))
     }
 }
@@ -181,7 +183,7 @@ impl<T: Send + 'static> Receiver<T> {
     }
 
     pub(crate) fn of_source(items: BoxStream<'static, Result<T, Failure>>) -> Self {
-        Self { source: Source::Stream(items), over: None, on_end: OnEnd::default() }
+        Self { source: Source::Stream(items), end_result: None, on_end: OnEnd::default() }
     }
 
     /// Creates a stream that yields the given items and then completes.
@@ -211,13 +213,13 @@ impl<T: Send + 'static> Receiver<T> {
     /// As [`recv`](Self::recv).
     #[inline]
     pub fn poll_recv(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<T>, Failure>> {
-        if let Some(over) = &self.over {
-            return Poll::Ready(over.clone().map(|()| None));
+        if let Some(end_result) = &self.end_result {
+            return Poll::Ready(end_result.clone().map(|()| None));
         }
-        let over = match &mut self.source {
+        let end_result = match &mut self.source {
             Source::Queue(items, end) => match ready!(items.poll_recv(cx)) {
                 Some(item) => return Poll::Ready(Ok(Some(item))),
-                None => end.cut.get().cloned().map_or(Ok(()), Err),
+                None => end.abort_reason.get().cloned().map_or(Ok(()), Err),
             },
             Source::Stream(items) => match ready!(items.as_mut().poll_next(cx)) {
                 Some(Ok(item)) => return Poll::Ready(Ok(Some(item))),
@@ -225,9 +227,9 @@ impl<T: Send + 'static> Receiver<T> {
                 None => Ok(()),
             },
         };
-        self.over = Some(over.clone());
+        self.end_result = Some(end_result.clone());
         self.on_end.notify();
-        Poll::Ready(over.map(|()| None))
+        Poll::Ready(end_result.map(|()| None))
     }
 
     /// Receives all items.
@@ -266,19 +268,22 @@ impl<T: Send + 'static> Receiver<T> {
         Ok(count)
     }
 
-    /// Wraps the stream so that it completes once the flag `over` is set.
-    fn until(self, over: Arc<Cancel>) -> Self {
-        let over = Some(Box::pin(async move { over.cancelled().await }));
-        Self::from_stream(futures_util::stream::unfold((self, over), |(mut items, mut over)| async move {
-            let next = poll_fn(|cx| {
-                if over.as_mut().is_some_and(|over| over.as_mut().poll(cx).is_ready()) {
-                    over = None;
-                    items.close();
-                }
-                items.poll_recv(cx)
-            });
-            next.await.transpose().map(|next| (next, (items, over)))
-        }))
+    /// Wraps the stream so that it completes once the flag `force_complete` is set.
+    fn until(self, force_complete: Arc<Cancel>) -> Self {
+        let force_complete = Some(Box::pin(async move { force_complete.cancelled().await }));
+        Self::from_stream(futures_util::stream::unfold(
+            (self, force_complete),
+            |(mut items, mut force_complete)| async move {
+                let next = poll_fn(|cx| {
+                    if force_complete.as_mut().is_some_and(|flag| flag.as_mut().poll(cx).is_ready()) {
+                        force_complete = None;
+                        items.close();
+                    }
+                    items.poll_recv(cx)
+                });
+                next.await.transpose().map(|next| (next, (items, force_complete)))
+            },
+        ))
     }
 
     /// Closes the stream for senders. Items that were already sent can still be received.
@@ -296,7 +301,7 @@ impl<T: Send + 'static> Receiver<T> {
     /// Drops the receiver and gives the senders a reason.
     pub(crate) fn give_up(self, why: Failure) {
         if let Source::Queue(_, end) = &self.source {
-            drop(end.gone.set(why));
+            drop(end.drop_reason.set(why));
         }
     }
 }
@@ -313,7 +318,7 @@ impl<T> Sender<T> {
     /// receiver gets it when the last sender is dropped.
     pub(crate) fn cut(&self, failure: Failure) {
         if !self.finished {
-            drop(self.end.cut.set(failure));
+            drop(self.end.abort_reason.set(failure));
         }
     }
 }
@@ -326,12 +331,12 @@ impl<T> Clone for Sender<T> {
 
 impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
-        let is_over = self.end.over.as_ref().is_some_and(|over| over.is_cancelled());
-        if !self.finished && !is_over {
+        let is_complete = self.end.force_complete.as_ref().is_some_and(|flag| flag.is_cancelled());
+        if !self.finished && !is_complete {
             let cut = || {
                 Failure::unknown(Reason::Cancelled, "the sender was dropped before it finished the stream")
             };
-            self.end.cut.get_or_init(cut);
+            self.end.abort_reason.get_or_init(cut);
         }
     }
 }
@@ -372,7 +377,7 @@ impl<T: Send + 'static> Stream for Receiver<T> {
 
     /// A failure is the last item.
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        if self.over.is_some() {
+        if self.end_result.is_some() {
             return Poll::Ready(None);
         }
         Poll::Ready(ready!(self.poll_recv(cx)).transpose())
@@ -395,7 +400,7 @@ impl Drop for OnEnd {
 
 impl<T> fmt::Debug for Receiver<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Receiver").field("over", &self.over).finish_non_exhaustive()
+        f.debug_struct("Receiver").field("over", &self.end_result).finish_non_exhaustive()
     }
 }
 

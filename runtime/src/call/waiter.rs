@@ -13,7 +13,7 @@ use crate::call::inherited;
 /// The entity that makes a call.
 #[derive(Clone, Debug)]
 pub(crate) struct Waiter {
-    /// The address of the entity on the calling node.
+    /// The entity's id on the calling node (see `ServiceCore::address`).
     pub(crate) entity: u64,
     pub(crate) work: EntityWork,
     /// The `stopping` hook on whose behalf the call is made, if any. It is not sent to other nodes.
@@ -35,8 +35,8 @@ pub(crate) enum EntityWork {
 pub(crate) struct StoppingHook {
     /// Whether the entity's key is moving to another node.
     pub(crate) is_moving: bool,
-    /// The length of the chain of `stopping` hooks that activated one another's entities since shutdown
-    /// started.
+    /// The length of the chain of `stopping` hooks that led to this one during shutdown. In a chain, each
+    /// hook activates the entity of the next by calling it.
     pub(crate) depth: u32,
     /// Whether one of the hook's calls was rejected for a permanent reason.
     pub(crate) is_refused: AtomicBool,
@@ -63,7 +63,7 @@ impl Waiter {
         })
     }
 
-    /// Runs a job, attributing its calls to this waiter.
+    /// Runs a job, and marks the calls that it makes as coming from this entity.
     pub(crate) async fn run<T>(self, job: impl Future<Output = T>) -> T {
         let mut job = pin!(job);
         poll_fn(|cx| {

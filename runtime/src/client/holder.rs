@@ -40,7 +40,7 @@ impl CallAttempts {
         {
             return snapshot.node(node.id()).cloned();
         }
-        let second = node.key_owners(&snapshot, service).second_of(key)?;
+        let second = node.key_owners(&snapshot, service).fallback_owner(key)?;
         let is_usable = second != node.id() && node.known_peer(second).is_none_or(|peer| peer.is_usable());
         snapshot.node(second).filter(|_| is_usable).cloned()
     }

@@ -101,7 +101,7 @@ impl CallOptions {
         self.labels.check(config.limits.metadata_bytes_max)?;
         let mut limits = Terms::begin(config, self.timeout, self.retries, now)?;
         limits.fails_fast = self.fails_fast;
-        let (labels, watched) = (self.labels.of_new_call(), self.watched.clone());
+        let (labels, watched) = (self.labels.for_new_call(), self.watched.clone());
         Ok(CallTerms {
             method,
             limits,
@@ -120,7 +120,7 @@ impl CallOptions {
     pub(crate) fn one_way_head(&self, config: &Config) -> Result<Head, Failure> {
         self.labels.check(config.limits.metadata_bytes_max)?;
         let allowance = Allowance::one_way(inherited::hops(config)?);
-        Ok(Head::new(allowance, self.labels.of_new_call()).traced(self.trace()))
+        Ok(Head::new(allowance, self.labels.for_new_call()).traced(self.trace()))
     }
 
     /// Whether a one-way send has the default head, and is neither traced nor watched.

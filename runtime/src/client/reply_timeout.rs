@@ -84,6 +84,6 @@ async fn sleep_until_some(deadline: Option<Instant>) {
 /// Waits for the idle timeout of the caller's stream, which starts now.
 async fn wait_until_idle(idle: Option<IdleClock>) -> Failure {
     let Some(idle) = idle else { return std::future::pending().await };
-    idle.moved();
+    idle.record_activity();
     idle.expired().await
 }

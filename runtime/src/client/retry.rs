@@ -15,7 +15,7 @@ use crate::{
     },
     node::offers,
     service::{Endpoint, untyped},
-    task::Following,
+    task::ChangeSubscription,
 };
 
 /// Maximum instances that may deny a call by their rules before it fails as *not executed: refused*.
@@ -163,7 +163,7 @@ impl CallAttempts {
     ///
     /// # Errors
     /// Fails if the deadline has passed.
-    pub(super) async fn wait_to_retry(&mut self, changes: &mut Following) -> Result<(), Failure> {
+    pub(super) async fn wait_to_retry(&mut self, changes: &mut ChangeSubscription) -> Result<(), Failure> {
         if !self.failed_nodes.is_empty() && self.backoff_end.is_none() {
             let backoff = Duration::from_millis(10 << self.backoffs.min(5));
             self.backoffs += 1;

@@ -139,7 +139,7 @@ where
             let answer = call_any_endpoint(&client, attempts, request, reply_timeout).await?;
             Ok(answer.map(|value| match idle {
                 Some(idle) => {
-                    idle.clock().moved();
+                    idle.clock().record_activity();
                     R::watched(value, &idle)
                 }
                 None => value,
@@ -202,7 +202,7 @@ async fn call_local<C: Contract, A, U: Upload, R: Answers>(
         head: attempts.terms.begin_attempt(Choice::local(&attempts.node)),
     };
     let envelope = Envelope::new(call, attempts.terms.method, conditions);
-    let answer = withdrawal.cut_answer(local.run_own(envelope, answer, Instant::now())?);
+    let answer = withdrawal.answer_unless_revoked(local.run_own(envelope, answer, Instant::now())?);
     let (answer, retries_spent) = match reply_timeout.wait_for(answer).await {
         Ok(Settled { result, retries_spent }) => (result, Some(retries_spent)),
         Err(unanswered) => (Err(unanswered), None),

@@ -77,14 +77,15 @@ pub struct AddedCodec(&'static Functions);
 struct Functions {
     name: &'static str,
     encode: fn(&dyn erased_serde::Serialize, &mut Vec<u8>) -> Result<(), CodecError>,
-    decode: fn(&[u8], Read<'_>) -> Result<(), CodecError>,
+    decode: fn(&[u8], ReadCallback<'_>) -> Result<(), CodecError>,
 }
 
 /// A callback that reads a value from a deserializer and stores it.
-type Read<'a> = &'a mut dyn FnMut(&mut dyn erased_serde::Deserializer<'_>) -> erased_serde::Result<()>;
+type ReadCallback<'a> =
+    &'a mut dyn FnMut(&mut dyn erased_serde::Deserializer<'_>) -> erased_serde::Result<()>;
 
-/// The seed passed to a codec.
-struct Seed<'a>(Read<'a>);
+/// The `DeserializeSeed` passed to a codec. It runs the callback with the codec's deserializer.
+struct Seed<'a>(ReadCallback<'a>);
 
 /// Holds the functions of a codec as a constant.
 struct FunctionsOf<C>(PhantomData<C>);
@@ -94,7 +95,7 @@ struct Positional<D>(D);
 
 impl<C: CustomCodec> FunctionsOf<C> {
     const ALL: &'static Functions = &Functions {
-        name: checked(C::NAME),
+        name: validate_name(C::NAME),
         encode: |value, bytes| C::encode(&value, bytes),
         decode: |bytes, read| C::decode(bytes, Seed(read)),
     };
@@ -138,7 +139,7 @@ impl AddedCodec {
 }
 
 /// Validates a codec's name at compile time, and returns it.
-const fn checked(name: &'static str) -> &'static str {
+const fn validate_name(name: &'static str) -> &'static str {
     const GRAMMAR: &str = "the name of a codec has 1 to 32 lower-case letters, digits and `-`";
     assert!(!name.is_empty() && name.len() <= CODEC_NAME_BYTES_MAX, "{}", GRAMMAR);
     let mut rest = name.as_bytes();
@@ -185,8 +186,8 @@ impl<'de> DeserializeSeed<'de> for Seed<'_> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
-        let growing = serde_stacker::Deserializer::new(deserializer);
-        (self.0)(&mut <dyn erased_serde::Deserializer<'de>>::erase(growing)).map_err(de::Error::custom)
+        let stack_growing = serde_stacker::Deserializer::new(deserializer);
+        (self.0)(&mut <dyn erased_serde::Deserializer<'de>>::erase(stack_growing)).map_err(de::Error::custom)
     }
 }
 

@@ -14,9 +14,9 @@ use crate::codec::{
     BadArguments, MessagePackForm,
     depth::{self, BUFFERED_MAX, Depth, Level, TOO_DEEP, WRAPPERS_MAX},
     extension::{I128, OCTETS, SOMES, U128},
-    nothing::Nothing,
+    nothing::EmptySomes,
     octets::visit_octets,
-    unreadable::{DecodeFailed, Read},
+    unreadable::{DecodeFailed, DecodeResult},
 };
 
 /// The markers of arrays of 0 and of 15 elements.
@@ -29,9 +29,9 @@ struct Decoder<'de> {
     rest: &'de [u8],
     form: MessagePackForm,
     depth: Depth,
-    /// How many more nested `Some`s without a value may be decoded. They are limited because a few bytes can
-    /// encode many of them, and serde's buffers allocate for each. The limit is [`WRAPPERS_MAX`] plus one per
-    /// byte of the message.
+    /// How many more `Some` levels around an empty value, as in `Some(None)`, may be decoded. They are
+    /// limited because a few bytes can encode many levels, and serde's buffers allocate for each. The limit
+    /// is [`WRAPPERS_MAX`] plus one per byte of the message.
     somes_left: usize,
     stack: Stack,
 }
@@ -55,13 +55,14 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8], form: MessagePackForm) -
     }
 }
 
-/// Continues after the `first` decoder failed, left trailing bytes, or ran short of stack.
+/// Handles the cases in which the `first` decoder failed, left trailing bytes, or ran short of stack. In the
+/// last case, decodes again on a large stack.
 #[cold]
 #[inline(never)]
 fn decode_slow_path<T: DeserializeOwned>(
     bytes: &[u8],
     first: &Decoder<'_>,
-    read: Read<()>,
+    read: DecodeResult<()>,
 ) -> Result<T, BadArguments> {
     let value = match (first.stack, read) {
         (Stack::TooSmall, _) => {
@@ -84,7 +85,7 @@ pub(super) fn elements(
         if !matches!(decoder.token()?, Token::Array(length) if length == count) {
             return Err(DecodeFailed::custom(format!("expected an array of {count} values")));
         }
-        let elements = (0..count).map(|_| decoder.skip()).collect::<Read<Vec<_>>>()?;
+        let elements = (0..count).map(|_| decoder.skip()).collect::<DecodeResult<Vec<_>>>()?;
         match decoder.rest.len() {
             0 => Ok(elements),
             left => Err(trailing_bytes(left)),
@@ -124,7 +125,7 @@ impl<'de> Decoder<'de> {
     }
 
     /// Reads the value and checks that nothing follows.
-    fn read_to_end<T: Deserialize<'de>>(&mut self) -> Read<T> {
+    fn read_to_end<T: Deserialize<'de>>(&mut self) -> DecodeResult<T> {
         let value = T::deserialize(&mut *self)?;
         match self.rest.len() {
             0 => Ok(value),
@@ -133,7 +134,7 @@ impl<'de> Decoder<'de> {
     }
 
     /// Skips one value, and returns its bytes.
-    fn skip(&mut self) -> Read<&'de [u8]> {
+    fn skip(&mut self) -> DecodeResult<&'de [u8]> {
         let (start, mut values_left) = (self.rest, 1_usize);
         while values_left > 0 {
             let inner = match self.token()? {
@@ -147,36 +148,36 @@ impl<'de> Decoder<'de> {
     }
 
     #[inline]
-    fn array<const N: usize>(&mut self) -> Read<[u8; N]> {
+    fn array<const N: usize>(&mut self) -> DecodeResult<[u8; N]> {
         let (array, rest) = self.rest.split_first_chunk().ok_or_else(truncated)?;
         self.rest = rest;
         Ok(*array)
     }
 
     #[inline]
-    fn bytes(&mut self, length: usize) -> Read<&'de [u8]> {
+    fn bytes(&mut self, length: usize) -> DecodeResult<&'de [u8]> {
         let (bytes, rest) = self.rest.split_at_checked(length).ok_or_else(truncated)?;
         self.rest = rest;
         Ok(bytes)
     }
 
     #[inline]
-    fn length_8(&mut self) -> Read<usize> {
+    fn length_8(&mut self) -> DecodeResult<usize> {
         Ok(self.array::<1>()?[0].into())
     }
 
     #[inline]
-    fn length_16(&mut self) -> Read<usize> {
+    fn length_16(&mut self) -> DecodeResult<usize> {
         Ok(u16::from_be_bytes(self.array()?).into())
     }
 
     #[inline]
-    fn length_32(&mut self) -> Read<usize> {
+    fn length_32(&mut self) -> DecodeResult<usize> {
         usize::try_from(u32::from_be_bytes(self.array()?)).map_err(|_too_long| truncated())
     }
 
     #[inline]
-    fn text(&mut self, length: usize) -> Read<Token<'de>> {
+    fn text(&mut self, length: usize) -> DecodeResult<Token<'de>> {
         let text = std::str::from_utf8(self.bytes(length)?);
         text.map(Token::Text).map_err(|error| DecodeFailed::custom(format!("a string is not UTF-8: {error}")))
     }
@@ -184,12 +185,12 @@ impl<'de> Decoder<'de> {
     /// Checks that enough bytes remain for `elements` of at least `bytes_min` bytes each, so that a forged
     /// length cannot cause a large allocation.
     #[inline]
-    fn checked_count(&self, elements: usize, bytes_min: usize) -> Read<usize> {
+    fn checked_count(&self, elements: usize, bytes_min: usize) -> DecodeResult<usize> {
         if elements > self.rest.len() / bytes_min { Err(truncated()) } else { Ok(elements) }
     }
 
     #[inline]
-    fn token(&mut self) -> Read<Token<'de>> {
+    fn token(&mut self) -> DecodeResult<Token<'de>> {
         let [first] = self.array()?;
         Ok(match Marker::from_u8(first) {
             Marker::Null => Token::Nil,
@@ -215,7 +216,7 @@ impl<'de> Decoder<'de> {
     }
 
     /// Reads a token whose length follows its marker or is implied by it.
-    fn sized_token(&mut self, marker: Marker) -> Read<Token<'de>> {
+    fn sized_token(&mut self, marker: Marker) -> DecodeResult<Token<'de>> {
         let length = match marker {
             Marker::FixExt1 => 1,
             Marker::FixExt2 => 2,
@@ -240,23 +241,23 @@ impl<'de> Decoder<'de> {
         })
     }
 
-    fn extension(&mut self, length: usize) -> Read<Token<'de>> {
+    fn extension(&mut self, length: usize) -> DecodeResult<Token<'de>> {
         let kind = i8::from_be_bytes(self.array()?);
         let bytes = self.bytes(length)?;
         if self.form == MessagePackForm::Plain {
-            return Err(unknown(kind, length));
+            return Err(unknown_extension(kind, length));
         }
-        let wide = || <[u8; 16]>::try_from(bytes).map_err(|_length| unknown(kind, length));
+        let wide = || <[u8; 16]>::try_from(bytes).map_err(|_length| unknown_extension(kind, length));
         Ok(match (kind, bytes) {
             (SOMES, &[high, low]) => self.somes(u16::from_be_bytes([high, low]))?,
             (OCTETS, octets) => Token::Octets(octets),
             (U128, _) => Token::WideUnsigned(u128::from_be_bytes(wide()?)),
             (I128, _) => Token::WideSigned(i128::from_be_bytes(wide()?)),
-            _ => return Err(unknown(kind, length)),
+            _ => return Err(unknown_extension(kind, length)),
         })
     }
 
-    fn somes(&mut self, somes: u16) -> Read<Token<'de>> {
+    fn somes(&mut self, somes: u16) -> DecodeResult<Token<'de>> {
         let left = self.somes_left.checked_sub(somes.into());
         let (Some(left), 1..=WRAPPERS_MAX) = (left, somes) else {
             return Err(DecodeFailed::custom(TOO_DEEP));
@@ -269,7 +270,7 @@ impl<'de> Decoder<'de> {
     }
 
     /// Succeeds only on a large stack. On a normal stack, the value has to be decoded again.
-    fn require_large_stack(&mut self) -> Read<()> {
+    fn require_large_stack(&mut self) -> DecodeResult<()> {
         if self.stack == Stack::Large {
             return Ok(());
         }
@@ -279,11 +280,15 @@ impl<'de> Decoder<'de> {
 
     /// Reads a value one nesting level deeper.
     #[inline]
-    fn nested<T>(&mut self, level: Level, read: impl FnOnce(&mut Self) -> Read<T>) -> Read<T> {
+    fn nested<T>(
+        &mut self,
+        level: Level,
+        read: impl FnOnce(&mut Self) -> DecodeResult<T>,
+    ) -> DecodeResult<T> {
         if !self.depth.enter(level) {
             return Err(DecodeFailed::custom(TOO_DEEP));
         }
-        // The guard exits the level on drop, so that the value can be built directly in the return slot.
+        // Leave the level through a drop guard, so that the value can be built directly in the return slot.
         let nested = DepthGuard { decoder: self, level };
         if nested.decoder.depth.is_stack_check_due() {
             depth::with_enough_stack(|| read(nested.decoder))
@@ -297,20 +302,21 @@ impl<'de> Decoder<'de> {
     fn elements<T>(
         &mut self,
         count: usize,
-        read: impl FnOnce(&mut RemainingElements<'_, 'de>) -> Read<T>,
-    ) -> Read<T> {
+        read: impl FnOnce(&mut RemainingElements<'_, 'de>) -> DecodeResult<T>,
+    ) -> DecodeResult<T> {
         self.nested(Level::Container, |decoder| {
             let mut elements = RemainingElements { decoder, left: count };
             let mut value = read(&mut elements);
             if elements.left != 0 && value.is_ok() {
-                value = Err(too_many(count, elements.left));
+                value = Err(too_many_elements(count, elements.left));
             }
             value
         })
     }
 
-    /// Reads a value of any type, including into serde's buffers, from which a value is built later.
-    fn any<V: Visitor<'de>>(&mut self, token: Token<'de>, visitor: V) -> Read<V::Value> {
+    /// Implements `deserialize_any`. The visitor may be one of serde's buffers, which are later read without
+    /// stack checks, so deep values require the large stack.
+    fn any<V: Visitor<'de>>(&mut self, token: Token<'de>, visitor: V) -> DecodeResult<V::Value> {
         if self.depth.is_deep() {
             self.require_large_stack()?;
         }
@@ -318,7 +324,7 @@ impl<'de> Decoder<'de> {
             Token::Array(count) => self.elements(count, |elements| visitor.visit_seq(elements)),
             Token::Map(count) => self.elements(count, |elements| visitor.visit_map(elements)),
             Token::Octets(octets) => visit_octets(octets, visitor),
-            Token::Somes(somes) => Nothing { somes }.deserialize_any(visitor),
+            Token::Somes(somes) => EmptySomes { somes }.deserialize_any(visitor),
             token => scalar(token, visitor),
         }
     }
@@ -337,7 +343,7 @@ impl<'de> Decoder<'de> {
     }
 
     #[inline(never)]
-    fn any_bytes<V: Visitor<'de>>(&mut self, visitor: V) -> Read<V::Value> {
+    fn any_bytes<V: Visitor<'de>>(&mut self, visitor: V) -> DecodeResult<V::Value> {
         match self.token()? {
             Token::Octets(octets) => visitor.visit_borrowed_bytes(octets),
             token => self.any(token, visitor),
@@ -353,7 +359,7 @@ impl<'de> Decoder<'de> {
     }
 
     #[inline(never)]
-    fn any_struct<V: Visitor<'de>>(&mut self, visitor: V) -> Read<V::Value> {
+    fn any_struct<V: Visitor<'de>>(&mut self, visitor: V) -> DecodeResult<V::Value> {
         match self.token()? {
             Token::Map(count) => self.elements(count, |elements| visitor.visit_map(elements)),
             Token::Array(count) => self.elements(count, |elements| visitor.visit_seq(elements)),
@@ -361,7 +367,7 @@ impl<'de> Decoder<'de> {
         }
     }
 
-    fn sequence<V: Visitor<'de>>(&mut self, visitor: V) -> Read<V::Value> {
+    fn sequence<V: Visitor<'de>>(&mut self, visitor: V) -> DecodeResult<V::Value> {
         match self.token()? {
             Token::Array(count) => self.elements(count, |elements| visitor.visit_seq(elements)),
             Token::Octets(octets) | Token::Bytes(octets) => visit_octets(octets, visitor),
@@ -405,12 +411,12 @@ fn trailing_bytes(bytes: usize) -> DecodeFailed {
 }
 
 #[cold]
-fn too_many(count: usize, left: usize) -> DecodeFailed {
+fn too_many_elements(count: usize, left: usize) -> DecodeFailed {
     DecodeFailed::invalid_length(count, &format!("{} elements", count - left).as_str())
 }
 
 #[cold]
-fn unknown(kind: i8, length: usize) -> DecodeFailed {
+fn unknown_extension(kind: i8, length: usize) -> DecodeFailed {
     DecodeFailed::custom(format!("there is no extension type {kind} of {length} bytes"))
 }
 
@@ -442,7 +448,7 @@ fn unexpected(token: Token<'_>, visitor: &dyn de::Expected) -> DecodeFailed {
 }
 
 /// Passes a scalar token to the visitor. Fails for any other token.
-fn scalar<'de, V: Visitor<'de>>(token: Token<'de>, visitor: V) -> Read<V::Value> {
+fn scalar<'de, V: Visitor<'de>>(token: Token<'de>, visitor: V) -> DecodeResult<V::Value> {
     match token {
         Token::Nil => visitor.visit_unit(),
         Token::Bool(value) => visitor.visit_bool(value),
@@ -462,7 +468,7 @@ macro_rules! scalars {
     ($($method:ident)*) => {
         $(
             #[inline]
-            fn $method<V: Visitor<'de>>(self, visitor: V) -> Read<V::Value> {
+            fn $method<V: Visitor<'de>>(self, visitor: V) -> DecodeResult<V::Value> {
                 scalar(self.token()?, visitor)
             }
         )*
@@ -485,12 +491,12 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         deserialize_string deserialize_unit deserialize_identifier
     }
 
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Read<V::Value> {
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> DecodeResult<V::Value> {
         let token = self.token()?;
         self.any(token, visitor)
     }
 
-    fn deserialize_i128<V: Visitor<'de>>(self, visitor: V) -> Read<V::Value> {
+    fn deserialize_i128<V: Visitor<'de>>(self, visitor: V) -> DecodeResult<V::Value> {
         match self.token()? {
             Token::Bytes(bytes) if self.form == MessagePackForm::Plain && bytes.len() == 16 => {
                 visitor.visit_i128(i128::from_be_bytes(bytes.try_into().map_err(|_length| truncated())?))
@@ -499,7 +505,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         }
     }
 
-    fn deserialize_u128<V: Visitor<'de>>(self, visitor: V) -> Read<V::Value> {
+    fn deserialize_u128<V: Visitor<'de>>(self, visitor: V) -> DecodeResult<V::Value> {
         match self.token()? {
             Token::Bytes(bytes) if self.form == MessagePackForm::Plain && bytes.len() == 16 => {
                 visitor.visit_u128(u128::from_be_bytes(bytes.try_into().map_err(|_length| truncated())?))
@@ -509,7 +515,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     }
 
     #[inline]
-    fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Read<V::Value> {
+    fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> DecodeResult<V::Value> {
         match self.short_bytes() {
             Some(bytes) => visitor.visit_borrowed_bytes(bytes),
             None => self.any_bytes(visitor),
@@ -517,12 +523,12 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     }
 
     #[inline]
-    fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> Read<V::Value> {
+    fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> DecodeResult<V::Value> {
         self.deserialize_bytes(visitor)
     }
 
     #[inline]
-    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Read<V::Value> {
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> DecodeResult<V::Value> {
         let before = self.rest;
         match Marker::from_u8(*before.first().ok_or_else(truncated)?) {
             Marker::Null => {
@@ -531,7 +537,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
             }
             Marker::FixExt2 => {
                 if let Token::Somes(somes) = self.token()? {
-                    return Nothing { somes }.deserialize_option(visitor);
+                    return EmptySomes { somes }.deserialize_option(visitor);
                 }
                 self.rest = before;
             }
@@ -540,7 +546,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         self.nested(Level::Wrapper, |decoder| visitor.visit_some(decoder))
     }
 
-    fn deserialize_unit_struct<V: Visitor<'de>>(self, _: &'static str, visitor: V) -> Read<V::Value> {
+    fn deserialize_unit_struct<V: Visitor<'de>>(self, _: &'static str, visitor: V) -> DecodeResult<V::Value> {
         match self.token()? {
             Token::Array(0) => visitor.visit_unit(),
             token => scalar(token, visitor),
@@ -548,15 +554,19 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     }
 
     #[inline]
-    fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &'static str, visitor: V) -> Read<V::Value> {
+    fn deserialize_newtype_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        visitor: V,
+    ) -> DecodeResult<V::Value> {
         self.nested(Level::Wrapper, |decoder| visitor.visit_newtype_struct(decoder))
     }
 
-    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Read<V::Value> {
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> DecodeResult<V::Value> {
         self.sequence(visitor)
     }
 
-    fn deserialize_tuple<V: Visitor<'de>>(self, _: usize, visitor: V) -> Read<V::Value> {
+    fn deserialize_tuple<V: Visitor<'de>>(self, _: usize, visitor: V) -> DecodeResult<V::Value> {
         self.sequence(visitor)
     }
 
@@ -565,11 +575,11 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         _: &'static str,
         _: usize,
         visitor: V,
-    ) -> Read<V::Value> {
+    ) -> DecodeResult<V::Value> {
         self.sequence(visitor)
     }
 
-    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Read<V::Value> {
+    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> DecodeResult<V::Value> {
         match self.token()? {
             Token::Map(count) => self.elements(count, |elements| visitor.visit_map(elements)),
             token => Err(unexpected(token, &visitor)),
@@ -584,20 +594,21 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         _: &'static str,
         _: &'static [&'static str],
         visitor: V,
-    ) -> Read<V::Value> {
+    ) -> DecodeResult<V::Value> {
         match self.short_array() {
             Some(count) => self.elements(count, |elements| visitor.visit_seq(elements)),
             None => self.any_struct(visitor),
         }
     }
 
-    /// Also accepts a variant that a manual `Serialize` wrote as a number, because derived code does.
+    /// Also accepts a variant that a manual `Serialize` wrote as a number, as derived `Deserialize`
+    /// implementations do.
     fn deserialize_enum<V: Visitor<'de>>(
         self,
         _: &'static str,
         _: &'static [&'static str],
         visitor: V,
-    ) -> Read<V::Value> {
+    ) -> DecodeResult<V::Value> {
         match self.token()? {
             Token::Text(variant) => visitor.visit_enum(BorrowedStrDeserializer::new(variant)),
             Token::Unsigned(variant) => match u32::try_from(variant) {
@@ -609,7 +620,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         }
     }
 
-    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Read<V::Value> {
+    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> DecodeResult<V::Value> {
         self.deserialize_any(visitor)
     }
 }
@@ -620,7 +631,7 @@ impl<'de> SeqAccess<'de> for RemainingElements<'_, 'de> {
     type Error = DecodeFailed;
 
     #[inline]
-    fn next_element_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Read<Option<T::Value>> {
+    fn next_element_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> DecodeResult<Option<T::Value>> {
         let Some(left) = self.left.checked_sub(1) else { return Ok(None) };
         self.left = left;
         seed.deserialize(&mut *self.decoder).map(Some)
@@ -636,12 +647,12 @@ impl<'de> MapAccess<'de> for RemainingElements<'_, 'de> {
     type Error = DecodeFailed;
 
     #[inline]
-    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Read<Option<K::Value>> {
+    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> DecodeResult<Option<K::Value>> {
         self.next_element_seed(seed)
     }
 
     #[inline]
-    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Read<V::Value> {
+    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> DecodeResult<V::Value> {
         seed.deserialize(&mut *self.decoder)
     }
 
@@ -657,7 +668,7 @@ impl<'de> EnumAccess<'de> for Variant<'_, 'de> {
     type Error = DecodeFailed;
     type Variant = Self;
 
-    fn variant_seed<V: DeserializeSeed<'de>>(self, seed: V) -> Read<(V::Value, Self)> {
+    fn variant_seed<V: DeserializeSeed<'de>>(self, seed: V) -> DecodeResult<(V::Value, Self)> {
         Ok((seed.deserialize(&mut *self.0)?, self))
     }
 }
@@ -665,20 +676,24 @@ impl<'de> EnumAccess<'de> for Variant<'_, 'de> {
 impl<'de> VariantAccess<'de> for Variant<'_, 'de> {
     type Error = DecodeFailed;
 
-    /// A type that knows a newer variant only as `#[serde(other)]` ignores the variant's content.
-    fn unit_variant(self) -> Read<()> {
+    /// Ignores the variant's content, so that a newer variant with content decodes as `#[serde(other)]`.
+    fn unit_variant(self) -> DecodeResult<()> {
         IgnoredAny::deserialize(self.0).map(drop)
     }
 
-    fn newtype_variant_seed<T: DeserializeSeed<'de>>(self, seed: T) -> Read<T::Value> {
+    fn newtype_variant_seed<T: DeserializeSeed<'de>>(self, seed: T) -> DecodeResult<T::Value> {
         seed.deserialize(self.0)
     }
 
-    fn tuple_variant<V: Visitor<'de>>(self, _: usize, visitor: V) -> Read<V::Value> {
+    fn tuple_variant<V: Visitor<'de>>(self, _: usize, visitor: V) -> DecodeResult<V::Value> {
         self.0.sequence(visitor)
     }
 
-    fn struct_variant<V: Visitor<'de>>(self, fields: &'static [&'static str], visitor: V) -> Read<V::Value> {
+    fn struct_variant<V: Visitor<'de>>(
+        self,
+        fields: &'static [&'static str],
+        visitor: V,
+    ) -> DecodeResult<V::Value> {
         self.0.deserialize_struct("", fields, visitor)
     }
 }

@@ -17,9 +17,10 @@ const STACK_LEFT_MIN: usize = 256 * 1024;
 /// The size of an additional stack in bytes.
 const STACK: usize = 2 * 1024 * 1024;
 
-/// Maximum depth of a value that may end up in serde's buffers, on a normal stack. It applies to containers
-/// and to valueless `Some`s. `flatten`, `untagged` and `tag` create such buffers, and serde reads them
-/// without stack checks. Deeper values are decoded on a stack of [`LARGE_STACK`] bytes.
+/// Maximum depth that is decoded on a normal stack if the value may end up in serde's buffers. serde uses
+/// these buffers for `flatten`, `untagged` and `tag`, and reads them without stack checks. The limit applies
+/// to containers and to nested `Some`s around an empty value. Deeper values are decoded on a stack of
+/// [`LARGE_STACK`] bytes.
 pub(super) const BUFFERED_MAX: u16 = 32;
 /// Size in bytes of the stack on which [`BUFFERED_MAX`] does not apply. Unused stack takes no memory.
 const LARGE_STACK: usize = 64 * 1024 * 1024;
@@ -85,13 +86,13 @@ impl Depth {
 /// Runs `work` with enough stack.
 #[inline(never)]
 pub(super) fn with_enough_stack<T>(work: impl FnOnce() -> T) -> T {
-    erased(work, grow_if_needed)
+    run_type_erased(work, grow_if_needed)
 }
 
 /// Runs `work` that may need much more stack than usual.
 #[cold]
 pub(super) fn with_large_stack<T>(work: impl FnOnce() -> T) -> T {
-    erased(work, grow_large)
+    run_type_erased(work, grow_large)
 }
 
 #[inline(never)]
@@ -106,7 +107,7 @@ fn grow_large(work: &mut dyn FnMut()) {
 
 /// Passes `work` to `run` as a trait object, so that `stacker` is not compiled again for every type that is
 /// encoded.
-fn erased<T>(work: impl FnOnce() -> T, run: fn(&mut dyn FnMut())) -> T {
+fn run_type_erased<T>(work: impl FnOnce() -> T, run: fn(&mut dyn FnMut())) -> T {
     let (mut work, mut result) = (Some(work), None);
     run(&mut || {
         if let Some(work) = work.take() {

@@ -21,7 +21,7 @@ use crate::codec::{
     octet::OnlyOctet,
 };
 
-type Written = Result<(), EncodeError>;
+type WriteResult = Result<(), EncodeError>;
 
 /// The marker of `nil`.
 const NIL: u8 = 0xc0;
@@ -57,7 +57,7 @@ impl Encoder {
         self.out.into_vec()
     }
 
-    /// Appends one value. Returns the type that contained a 128-bit integer, if any.
+    /// Appends one value. If it contains a 128-bit integer, returns the name of the enclosing type.
     #[inline]
     pub(super) fn append<T: Serialize + ?Sized>(
         &mut self,
@@ -70,13 +70,13 @@ impl Encoder {
     }
 
     #[inline]
-    fn enter(&mut self, level: Level) -> Written {
+    fn enter(&mut self, level: Level) -> WriteResult {
         if self.depth.enter(level) { Ok(()) } else { Err(EncodeError(TOO_DEEP.into())) }
     }
 
     /// Writes the content of a container.
     #[inline]
-    fn inner<T: Serialize + ?Sized>(&mut self, value: &T) -> Written {
+    fn write_element<T: Serialize + ?Sized>(&mut self, value: &T) -> WriteResult {
         if self.depth.is_stack_check_due() {
             return depth::with_enough_stack(|| value.serialize(self));
         }
@@ -85,15 +85,15 @@ impl Encoder {
 
     /// Writes the content of an option, a newtype or a variant.
     #[inline]
-    fn wrapped<T: Serialize + ?Sized>(&mut self, value: &T) -> Written {
+    fn write_wrapped<T: Serialize + ?Sized>(&mut self, value: &T) -> WriteResult {
         self.enter(Level::Wrapper)?;
-        self.inner(value)?;
+        self.write_element(value)?;
         self.depth.leave(Level::Wrapper);
         Ok(())
     }
 
     #[inline]
-    fn text(&mut self, text: &str) -> Written {
+    fn text(&mut self, text: &str) -> WriteResult {
         let length = length(text.len())?;
         let Ok(_) = encode::write_str_len(&mut self.out, length);
         self.out.as_mut_vec().extend_from_slice(text.as_bytes());
@@ -101,7 +101,7 @@ impl Encoder {
     }
 
     #[inline]
-    fn array(&mut self, elements: usize) -> Written {
+    fn array(&mut self, elements: usize) -> WriteResult {
         if let Ok(few @ ..16) = u8::try_from(elements) {
             self.out.as_mut_vec().push(Marker::FixArray(few).to_u8());
             return Ok(());
@@ -112,33 +112,33 @@ impl Encoder {
     }
 
     #[inline]
-    fn map(&mut self, entries: usize) -> Written {
+    fn map(&mut self, entries: usize) -> WriteResult {
         let entries = length(entries)?;
         let Ok(_) = encode::write_map_len(&mut self.out, entries);
         Ok(())
     }
 
     /// Writes the header of a byte string of 256 bytes or more.
-    fn long_bytes_header(&mut self, bytes: usize) -> Written {
+    fn long_bytes_header(&mut self, bytes: usize) -> WriteResult {
         let Ok(_) = encode::write_bin_len(&mut self.out, length(bytes)?);
         Ok(())
     }
 
     /// Writes the start of `{variant: …}`.
     #[inline]
-    fn variant(&mut self, variant: &str) -> Written {
+    fn variant(&mut self, variant: &str) -> WriteResult {
         self.map(1)?;
         self.text(variant)
     }
 
     #[inline]
-    fn extension(&mut self, kind: i8, bytes: usize) -> Written {
+    fn extension(&mut self, kind: i8, bytes: usize) -> WriteResult {
         let bytes = length(bytes)?;
         let Ok(_) = encode::write_ext_meta(&mut self.out, bytes, kind);
         Ok(())
     }
 
-    fn wide(&mut self, kind: i8, bytes: [u8; 16]) -> Written {
+    fn wide(&mut self, kind: i8, bytes: [u8; 16]) -> WriteResult {
         match self.form {
             MessagePackForm::Exact => self.extension(kind, bytes.len())?,
             MessagePackForm::Plain => {
@@ -149,8 +149,8 @@ impl Encoder {
         Ok(())
     }
 
-    /// Marks what was written from `start` on as the content of a `Some`. A plain `nil` would be
-    /// read as `None`.
+    /// Marks the bytes written since `start` as the content of a `Some`, if they encode an empty value. A
+    /// plain `nil` would be read as `None`.
     #[inline]
     fn wrap_in_some(&mut self, start: usize) {
         let written = &mut self.out.as_mut_vec()[start..];
@@ -167,7 +167,7 @@ impl Encoder {
     }
 
     /// Inserts the output of `write` at position `start`.
-    fn put_before(&mut self, start: usize, write: impl FnOnce(&mut Self) -> Written) -> Written {
+    fn insert_at(&mut self, start: usize, write: impl FnOnce(&mut Self) -> WriteResult) -> WriteResult {
         let end = self.out.as_slice().len();
         write(self)?;
         let bytes = self.out.as_mut_vec();
@@ -242,11 +242,11 @@ impl<'a> Sequence<'a> {
     }
 
     #[inline]
-    fn put<T: Serialize + ?Sized>(&mut self, value: &T) -> Written {
+    fn put<T: Serialize + ?Sized>(&mut self, value: &T) -> WriteResult {
         match self.elements {
             ElementKind::Any(count) => {
                 self.elements = ElementKind::Any(count + 1);
-                return self.to.inner(value);
+                return self.to.write_element(value);
             }
             ElementKind::Octets(first) => {
                 if let Ok(octet) = value.serialize(OnlyOctet) {
@@ -268,12 +268,12 @@ impl<'a> Sequence<'a> {
                 self.elements = ElementKind::Any(1);
             }
         }
-        self.to.inner(value)
+        self.to.write_element(value)
     }
 
     /// Rewrites the earlier elements in the general form, after an element that is not a `u8`.
     #[cold]
-    fn rewrite_as_array(&mut self, first: usize) -> Written {
+    fn rewrite_as_array(&mut self, first: usize) -> WriteResult {
         let octets = self.to.out.as_mut_vec().split_off(first);
         self.to.out.as_mut_vec().truncate(self.start);
         self.to.array(self.length.unwrap_or_default())?;
@@ -281,7 +281,7 @@ impl<'a> Sequence<'a> {
         octets.iter().try_for_each(|octet| octet.serialize(&mut *self.to))
     }
 
-    fn finish(self) -> Written {
+    fn finish(self) -> WriteResult {
         let Self { to, start, length, elements } = self;
         to.depth.leave(Level::Container);
         let count = match elements {
@@ -290,7 +290,7 @@ impl<'a> Sequence<'a> {
             ElementKind::Any(count) => count,
         };
         match length {
-            None => to.put_before(start, |to| to.array(count)),
+            None => to.insert_at(start, |to| to.array(count)),
             Some(length) if length != count => Err(wrong_length(length, count)),
             Some(_) if elements == ElementKind::Unknown => to.array(0),
             Some(_) => Ok(()),
@@ -307,14 +307,15 @@ impl<'a> Fields<'a> {
     }
 
     #[inline]
-    fn put<T: Serialize + ?Sized>(&mut self, value: &T) -> Written {
+    fn put<T: Serialize + ?Sized>(&mut self, value: &T) -> WriteResult {
         if !self.is_arguments {
-            return self.to.inner(value);
+            return self.to.write_element(value);
         }
         let before = self.to.wide.take();
-        self.to.inner(value)?;
+        self.to.write_element(value)?;
         self.to.wide = match (before, self.to.wide) {
-            // A bare integer, outside any other type, can always be decoded, so the earlier type is kept.
+            // Track the name of the argument type that contains a 128-bit integer. An argument that is itself
+            // such an integer always decodes, so it does not replace an earlier name.
             (Some(before), Some(_)) if ["i128", "u128"].contains(&type_name::<T>()) => Some(before),
             (_, Some(_)) => Some(type_name::<T>()),
             (before, None) => before,
@@ -323,13 +324,13 @@ impl<'a> Fields<'a> {
     }
 
     #[inline]
-    fn put_named<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Written {
+    fn put_named<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> WriteResult {
         self.to.text(name)?;
-        self.to.inner(value)
+        self.to.write_element(value)
     }
 
     #[inline]
-    fn finish(self) -> Written {
+    fn finish(self) -> WriteResult {
         self.to.depth.leave(Level::Container);
         Ok(())
     }
@@ -348,41 +349,41 @@ impl<'a> Serializer for &'a mut Encoder {
     type SerializeStruct = Fields<'a>;
     type SerializeStructVariant = Fields<'a>;
 
-    /// serde's buffers for `untagged`, `tag` and `flatten` always claim to be human-readable, so the encoder
-    /// must match.
+    /// Returns `true` for the exact form, because serde's buffers for `untagged`, `tag` and `flatten` always
+    /// claim to be human-readable when decoding.
     #[inline]
     fn is_human_readable(&self) -> bool {
         self.form == MessagePackForm::Exact && !self.is_arguments
     }
 
     #[inline]
-    fn serialize_bool(self, value: bool) -> Written {
+    fn serialize_bool(self, value: bool) -> WriteResult {
         let Ok(()) = encode::write_bool(&mut self.out, value);
         Ok(())
     }
 
     #[inline]
-    fn serialize_i8(self, value: i8) -> Written {
+    fn serialize_i8(self, value: i8) -> WriteResult {
         self.serialize_i64(value.into())
     }
 
     #[inline]
-    fn serialize_i16(self, value: i16) -> Written {
+    fn serialize_i16(self, value: i16) -> WriteResult {
         self.serialize_i64(value.into())
     }
 
     #[inline]
-    fn serialize_i32(self, value: i32) -> Written {
+    fn serialize_i32(self, value: i32) -> WriteResult {
         self.serialize_i64(value.into())
     }
 
     #[inline]
-    fn serialize_i64(self, value: i64) -> Written {
+    fn serialize_i64(self, value: i64) -> WriteResult {
         let Ok(_) = encode::write_sint(&mut self.out, value);
         Ok(())
     }
 
-    fn serialize_i128(self, value: i128) -> Written {
+    fn serialize_i128(self, value: i128) -> WriteResult {
         self.wide = Some("");
         match (self.form, i64::try_from(value), u64::try_from(value)) {
             (MessagePackForm::Exact, Ok(value), _) => self.serialize_i64(value),
@@ -392,27 +393,27 @@ impl<'a> Serializer for &'a mut Encoder {
     }
 
     #[inline]
-    fn serialize_u8(self, value: u8) -> Written {
+    fn serialize_u8(self, value: u8) -> WriteResult {
         self.serialize_u64(value.into())
     }
 
     #[inline]
-    fn serialize_u16(self, value: u16) -> Written {
+    fn serialize_u16(self, value: u16) -> WriteResult {
         self.serialize_u64(value.into())
     }
 
     #[inline]
-    fn serialize_u32(self, value: u32) -> Written {
+    fn serialize_u32(self, value: u32) -> WriteResult {
         self.serialize_u64(value.into())
     }
 
     #[inline]
-    fn serialize_u64(self, value: u64) -> Written {
+    fn serialize_u64(self, value: u64) -> WriteResult {
         let Ok(_) = encode::write_uint(&mut self.out, value);
         Ok(())
     }
 
-    fn serialize_u128(self, value: u128) -> Written {
+    fn serialize_u128(self, value: u128) -> WriteResult {
         self.wide = Some("");
         match (self.form, u64::try_from(value)) {
             (MessagePackForm::Exact, Ok(value)) => self.serialize_u64(value),
@@ -421,28 +422,28 @@ impl<'a> Serializer for &'a mut Encoder {
     }
 
     #[inline]
-    fn serialize_f32(self, value: f32) -> Written {
+    fn serialize_f32(self, value: f32) -> WriteResult {
         let Ok(()) = encode::write_f32(&mut self.out, value);
         Ok(())
     }
 
     #[inline]
-    fn serialize_f64(self, value: f64) -> Written {
+    fn serialize_f64(self, value: f64) -> WriteResult {
         let Ok(()) = encode::write_f64(&mut self.out, value);
         Ok(())
     }
 
-    fn serialize_char(self, value: char) -> Written {
+    fn serialize_char(self, value: char) -> WriteResult {
         self.text(value.encode_utf8(&mut [0; 4]))
     }
 
     #[inline]
-    fn serialize_str(self, value: &str) -> Written {
+    fn serialize_str(self, value: &str) -> WriteResult {
         self.text(value)
     }
 
     #[inline]
-    fn serialize_bytes(self, value: &[u8]) -> Written {
+    fn serialize_bytes(self, value: &[u8]) -> WriteResult {
         if let Ok(short) = u8::try_from(value.len()) {
             self.out.as_mut_vec().extend_from_slice(&[Marker::Bin8.to_u8(), short]);
         } else {
@@ -453,14 +454,14 @@ impl<'a> Serializer for &'a mut Encoder {
     }
 
     #[inline]
-    fn serialize_none(self) -> Written {
+    fn serialize_none(self) -> WriteResult {
         self.serialize_unit()
     }
 
     #[inline]
-    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Written {
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> WriteResult {
         let start = self.out.as_slice().len();
-        self.wrapped(value)?;
+        self.write_wrapped(value)?;
         if self.form == MessagePackForm::Exact {
             self.wrap_in_some(start);
         }
@@ -468,12 +469,12 @@ impl<'a> Serializer for &'a mut Encoder {
     }
 
     #[inline]
-    fn serialize_unit(self) -> Written {
+    fn serialize_unit(self) -> WriteResult {
         let Ok(()) = encode::write_nil(&mut self.out);
         Ok(())
     }
 
-    fn serialize_unit_struct(self, _: &'static str) -> Written {
+    fn serialize_unit_struct(self, _: &'static str) -> WriteResult {
         match self.form {
             MessagePackForm::Exact => self.serialize_unit(),
             MessagePackForm::Plain => self.array(0),
@@ -481,13 +482,13 @@ impl<'a> Serializer for &'a mut Encoder {
     }
 
     #[inline]
-    fn serialize_unit_variant(self, _: &'static str, _: u32, variant: &'static str) -> Written {
+    fn serialize_unit_variant(self, _: &'static str, _: u32, variant: &'static str) -> WriteResult {
         self.text(variant)
     }
 
     #[inline]
-    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: &'static str, value: &T) -> Written {
-        self.wrapped(value)
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: &'static str, value: &T) -> WriteResult {
+        self.write_wrapped(value)
     }
 
     #[inline]
@@ -497,9 +498,9 @@ impl<'a> Serializer for &'a mut Encoder {
         _: u32,
         variant: &'static str,
         value: &T,
-    ) -> Written {
+    ) -> WriteResult {
         self.variant(variant)?;
-        self.wrapped(value)
+        self.write_wrapped(value)
     }
 
     #[inline]
@@ -568,12 +569,12 @@ impl SerializeSeq for Sequence<'_> {
     type Error = EncodeError;
 
     #[inline]
-    fn serialize_element<T: Serialize + ?Sized>(&mut self, value: &T) -> Written {
+    fn serialize_element<T: Serialize + ?Sized>(&mut self, value: &T) -> WriteResult {
         self.put(value)
     }
 
     #[inline]
-    fn end(self) -> Written {
+    fn end(self) -> WriteResult {
         self.finish()
     }
 }
@@ -583,12 +584,12 @@ impl SerializeTuple for Sequence<'_> {
     type Error = EncodeError;
 
     #[inline]
-    fn serialize_element<T: Serialize + ?Sized>(&mut self, value: &T) -> Written {
+    fn serialize_element<T: Serialize + ?Sized>(&mut self, value: &T) -> WriteResult {
         self.put(value)
     }
 
     #[inline]
-    fn end(self) -> Written {
+    fn end(self) -> WriteResult {
         self.finish()
     }
 }
@@ -600,21 +601,21 @@ impl SerializeMap for Entries<'_> {
     type Error = EncodeError;
 
     #[inline]
-    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Written {
+    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> WriteResult {
         self.count += 1;
-        self.to.inner(key)
+        self.to.write_element(key)
     }
 
     #[inline]
-    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Written {
-        self.to.inner(value)
+    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> WriteResult {
+        self.to.write_element(value)
     }
 
     #[inline]
-    fn end(self) -> Written {
+    fn end(self) -> WriteResult {
         self.to.depth.leave(Level::Container);
         match self.length {
-            None => self.to.put_before(self.start, |to| to.map(self.count)),
+            None => self.to.insert_at(self.start, |to| to.map(self.count)),
             Some(length) if length != self.count => Err(wrong_length(length, self.count)),
             Some(_) => Ok(()),
         }
@@ -628,12 +629,12 @@ impl SerializeTupleStruct for Fields<'_> {
     type Error = EncodeError;
 
     #[inline]
-    fn serialize_field<T: Serialize + ?Sized>(&mut self, value: &T) -> Written {
+    fn serialize_field<T: Serialize + ?Sized>(&mut self, value: &T) -> WriteResult {
         self.put(value)
     }
 
     #[inline]
-    fn end(self) -> Written {
+    fn end(self) -> WriteResult {
         self.finish()
     }
 }
@@ -643,12 +644,12 @@ impl SerializeTupleVariant for Fields<'_> {
     type Error = EncodeError;
 
     #[inline]
-    fn serialize_field<T: Serialize + ?Sized>(&mut self, value: &T) -> Written {
+    fn serialize_field<T: Serialize + ?Sized>(&mut self, value: &T) -> WriteResult {
         self.put(value)
     }
 
     #[inline]
-    fn end(self) -> Written {
+    fn end(self) -> WriteResult {
         self.finish()
     }
 }
@@ -658,12 +659,12 @@ impl SerializeStruct for Fields<'_> {
     type Error = EncodeError;
 
     #[inline]
-    fn serialize_field<T: Serialize + ?Sized>(&mut self, name: &'static str, value: &T) -> Written {
+    fn serialize_field<T: Serialize + ?Sized>(&mut self, name: &'static str, value: &T) -> WriteResult {
         self.put_named(name, value)
     }
 
     #[inline]
-    fn end(self) -> Written {
+    fn end(self) -> WriteResult {
         self.finish()
     }
 }
@@ -673,12 +674,12 @@ impl SerializeStructVariant for Fields<'_> {
     type Error = EncodeError;
 
     #[inline]
-    fn serialize_field<T: Serialize + ?Sized>(&mut self, name: &'static str, value: &T) -> Written {
+    fn serialize_field<T: Serialize + ?Sized>(&mut self, name: &'static str, value: &T) -> WriteResult {
         self.put_named(name, value)
     }
 
     #[inline]
-    fn end(self) -> Written {
+    fn end(self) -> WriteResult {
         self.finish()
     }
 }

@@ -1,7 +1,8 @@
 //! Extension types for values that plain MessagePack cannot represent. `docs/protocol/nodes.md` describes
 //! them.
 
-/// Nested `Some`s without a value. The two bytes hold the count: 1 for `Some(None)`, 2 for `Some(Some(()))`.
+/// Nested `Some`s around an empty value (`None` or `()`). The two bytes hold the count: 1 for `Some(None)`, 2
+/// for `Some(Some(()))`.
 pub(super) const SOMES: i8 = 1;
 /// A sequence of `u8`, one byte per element.
 pub(super) const OCTETS: i8 = 2;

@@ -1,4 +1,4 @@
-//! Reads nested `Some`s without a value, such as `Some(None)`.
+//! Reads nested `Some`s around an empty value, such as `Some(None)`.
 
 use serde::{Deserializer, de::Visitor, forward_to_deserialize_any};
 
@@ -7,15 +7,15 @@ use crate::codec::{
     unreadable::DecodeFailed,
 };
 
-/// `None` or `()` within this number of `Some`s.
+/// A deserializer for `None` or `()` wrapped in `somes` levels of `Some`.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Nothing {
+pub(super) struct EmptySomes {
     pub(super) somes: u16,
 }
 
-impl Nothing {
-    /// Reads the content of the outermost `Some`. Returns the visitor if there is no `Some`.
-    fn open<'de, V: Visitor<'de>>(self, visitor: V) -> Result<Result<V::Value, DecodeFailed>, V> {
+impl EmptySomes {
+    /// Visits the content of the outermost `Some`. Returns the unused visitor as `Err` if there is no `Some`.
+    fn unwrap_some<'de, V: Visitor<'de>>(self, visitor: V) -> Result<Result<V::Value, DecodeFailed>, V> {
         let Some(somes) = self.somes.checked_sub(1) else { return Err(visitor) };
         let read = || visitor.visit_some(Self { somes });
         Ok(if somes % STACK_CHECK_EVERY == STACK_CHECK_EVERY - 1 {
@@ -28,16 +28,16 @@ impl Nothing {
 
 // === impl Deserializer ===
 
-impl<'de> Deserializer<'de> for Nothing {
+impl<'de> Deserializer<'de> for EmptySomes {
     type Error = DecodeFailed;
 
     /// Preserves the `Some`s, because serde's buffers for `untagged`, `tag` and `flatten` can represent them.
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeFailed> {
-        self.open(visitor).unwrap_or_else(V::visit_unit)
+        self.unwrap_some(visitor).unwrap_or_else(V::visit_unit)
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeFailed> {
-        self.open(visitor).unwrap_or_else(V::visit_none)
+        self.unwrap_some(visitor).unwrap_or_else(V::visit_none)
     }
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(

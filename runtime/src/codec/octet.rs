@@ -7,7 +7,7 @@ use serde::{
     ser::{self, Impossible},
 };
 
-/// Accepts a `u8` and refuses everything else without reading its content.
+/// A serializer that accepts a `u8`, and rejects any other value without reading its content.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct OnlyOctet;
 

@@ -11,7 +11,7 @@ use serde::{
 
 use crate::codec::{
     depth::TOO_DEEP,
-    unreadable::{DecodeFailed, Read},
+    unreadable::{DecodeFailed, DecodeResult},
 };
 
 /// Maximum options and newtypes around a `u8`, which stops infinitely recursive types. Beyond it, decoding
@@ -26,7 +26,7 @@ struct Octet {
     wrappers_left: u8,
 }
 
-pub(super) fn visit_octets<'de, V: Visitor<'de>>(octets: &'de [u8], visitor: V) -> Read<V::Value> {
+pub(super) fn visit_octets<'de, V: Visitor<'de>>(octets: &'de [u8], visitor: V) -> DecodeResult<V::Value> {
     let octet = |&value: &u8| Octet { value, wrappers_left: WRAPPERS_MAX };
     let mut octets = SeqDeserializer::<_, DecodeFailed>::new(octets.iter().map(octet));
     let value = visitor.visit_seq(&mut octets)?;
@@ -35,7 +35,7 @@ pub(super) fn visit_octets<'de, V: Visitor<'de>>(octets: &'de [u8], visitor: V) 
 }
 
 impl Octet {
-    fn inside(self) -> Read<Self> {
+    fn unwrap_level(self) -> DecodeResult<Self> {
         let wrappers_left = self.wrappers_left.checked_sub(1);
         let wrappers_left = wrappers_left.ok_or_else(|| DecodeFailed::custom(TOO_DEEP))?;
         Ok(Self { wrappers_left, ..self })
@@ -57,16 +57,20 @@ impl<'de> Deserializer<'de> for Octet {
     type Error = DecodeFailed;
 
     #[inline]
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Read<V::Value> {
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> DecodeResult<V::Value> {
         visitor.visit_u8(self.value)
     }
 
-    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Read<V::Value> {
-        visitor.visit_some(self.inside()?)
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> DecodeResult<V::Value> {
+        visitor.visit_some(self.unwrap_level()?)
     }
 
-    fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &'static str, visitor: V) -> Read<V::Value> {
-        visitor.visit_newtype_struct(self.inside()?)
+    fn deserialize_newtype_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        visitor: V,
+    ) -> DecodeResult<V::Value> {
+        visitor.visit_newtype_struct(self.unwrap_level()?)
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -74,7 +78,7 @@ impl<'de> Deserializer<'de> for Octet {
         _: &'static str,
         _: &'static [&'static str],
         visitor: V,
-    ) -> Read<V::Value> {
+    ) -> DecodeResult<V::Value> {
         visitor.visit_enum(U32Deserializer::new(self.value.into()))
     }
 

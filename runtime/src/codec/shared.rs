@@ -10,16 +10,17 @@ use rmp::Marker;
 
 use crate::codec::Codec;
 
-/// Minimum size of a shared value. Smaller values are copied: they are not read into a buffer of their own,
-/// so sharing one would keep its channel's whole buffer alive for as long as the program keeps the value.
+/// Minimum size in bytes of a value that is shared rather than copied. A smaller value is not read into its
+/// own buffer, so sharing it would keep the channel's whole buffer alive for as long as the program holds the
+/// value.
 const SHARED_BYTES_MIN: usize = 64 * 1024;
 
 /// The MessagePack header of a large byte string: a marker and the length.
 type Head = [u8; 5];
 
 impl Codec {
-    /// Returns the value's memory, if it encodes as [`head_of_shared`](Self::head_of_shared) followed by that
-    /// memory.
+    /// Returns the value as `Bytes` if it can be sent without a copy. Its encoding is then
+    /// [`head_of_shared`](Self::head_of_shared) followed by those bytes.
     #[inline]
     pub(crate) fn shareable<T: 'static>(self, value: &T) -> Option<&Bytes> {
         let bytes = (value as &dyn Any).downcast_ref::<Bytes>()?;
@@ -32,8 +33,8 @@ impl Codec {
         [Marker::Bin32.to_u8(), a, b, c, d]
     }
 
-    /// Returns the value in `encoded` as a slice of `memory`, which contains `encoded`. Returns `None` if the
-    /// value has to be decoded.
+    /// Decodes a large `Bytes` value without a copy, as a slice of `memory`, which must contain `encoded`.
+    /// Returns `None` for any other value, which has to be decoded normally.
     #[inline]
     pub(crate) fn share<T: 'static>(self, memory: &Bytes, encoded: &[u8]) -> Option<T> {
         let mut value = None::<T>;

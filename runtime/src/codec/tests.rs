@@ -15,12 +15,12 @@ use serde::Deserialize;
 use super::*;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-struct Before {
+struct OldVersion {
     room: String,
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-struct After {
+struct NewVersion {
     room: String,
     #[serde(default)]
     limit: u32,
@@ -29,10 +29,10 @@ struct After {
 #[test]
 fn a_field_can_be_added_on_either_side() {
     for codec in Codec::ALL {
-        let old = codec.encode(&Before { room: "general".into() }).unwrap();
-        let new = codec.encode(&After { room: "general".into(), limit: 3 }).unwrap();
-        assert_eq!(codec.decode::<After>(&old).unwrap().limit, 0, "{codec:?}");
-        assert_eq!(codec.decode::<Before>(&new).unwrap().room, "general", "{codec:?}");
+        let old = codec.encode(&OldVersion { room: "general".into() }).unwrap();
+        let new = codec.encode(&NewVersion { room: "general".into(), limit: 3 }).unwrap();
+        assert_eq!(codec.decode::<NewVersion>(&old).unwrap().limit, 0, "{codec:?}");
+        assert_eq!(codec.decode::<OldVersion>(&new).unwrap().room, "general", "{codec:?}");
     }
 }
 
@@ -41,7 +41,7 @@ fn a_failed_append_leaves_the_buffer_unchanged() {
     for codec in Codec::ALL {
         let mut buffer = b"before".to_vec();
         codec.append(&("room", 3), &mut buffer).unwrap();
-        // The borrowed cell fails to serialize after the first element is written.
+        // Make serialization fail after the first element: a mutably borrowed `RefCell` cannot be serialized.
         let cell = RefCell::new(0);
         let _borrowed = cell.borrow_mut();
         codec.append(&("room", &cell), &mut buffer).unwrap_err();
@@ -50,7 +50,7 @@ fn a_failed_append_leaves_the_buffer_unchanged() {
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-enum Known {
+enum OldChoice {
     One(u8),
     #[serde(other)]
     Other,
@@ -61,7 +61,10 @@ fn an_unknown_variant_decodes_as_serde_other() {
     for codec in [Codec::Exact, Codec::MessagePack] {
         for newer in [Choice::Unit, Choice::Two(1, "x".into()), Choice::Named { bytes: vec![1] }] {
             let bytes = codec.encode(&[newer, Choice::One(3)]).unwrap();
-            assert_eq!(codec.decode::<[Known; 2]>(&bytes).unwrap(), [Known::Other, Known::One(3)]);
+            assert_eq!(
+                codec.decode::<[OldChoice; 2]>(&bytes).unwrap(),
+                [OldChoice::Other, OldChoice::One(3)]
+            );
         }
     }
 }
@@ -88,7 +91,7 @@ proptest! {
 
     /// Older nodes encode and decode with rmp-serde.
     #[test]
-    fn plain_messagepack_is_what_older_nodes_write_and_read(
+    fn plain_messagepack_is_compatible_with_rmp_serde(
         (numbers, floats) in (collection::vec(num::i64::ANY, 0..20), (num::f32::ANY, num::f64::ANY)),
         (unsigned, small) in (num::u64::ANY, num::i8::ANY),
         wide in num::u128::ANY,
@@ -123,8 +126,8 @@ enum Choice {
 #[test]
 fn garbage_is_rejected_with_a_reason() {
     for codec in Codec::ALL {
-        assert!(codec.decode::<Before>(b"\xc1garbage").is_err());
-        assert!(codec.decode::<Before>(b"").is_err());
+        assert!(codec.decode::<OldVersion>(b"\xc1garbage").is_err());
+        assert!(codec.decode::<OldVersion>(b"").is_err());
         assert_eq!(Codec::from_name(codec.name()), Some(codec));
     }
     assert_eq!(Codec::from_name("xml"), None);
@@ -171,7 +174,7 @@ enum Untagged {
 #[serde(tag = "kind")]
 enum Tagged {
     Joined { ip: IpAddr, nested: Option<Option<Option<u8>>>, for_ms: Duration },
-    Left(Before),
+    Left(OldVersion),
     Done,
 }
 
@@ -200,7 +203,7 @@ struct Flat {
 }
 
 #[test]
-fn values_that_serde_buffers_round_trip() {
+fn untagged_tagged_and_flattened_values_round_trip() {
     let ip = IpAddr::from([0, 0, 0, 0, 0, 0, 0, 1]);
     assert_round_trip(Untagged::Ip(ip));
     assert_round_trip(Untagged::Socket((ip, 80).into()));
@@ -210,7 +213,7 @@ fn values_that_serde_buffers_round_trip() {
     let for_ms = Duration::new(1, 2);
     let joined = [None, Some(None), Some(Some(None))].map(|nested| Tagged::Joined { ip, nested, for_ms });
     assert_round_trip(joined.clone());
-    assert_round_trip(Tagged::Left(Before { room: "r".into() }));
+    assert_round_trip(Tagged::Left(OldVersion { room: "r".into() }));
     assert_round_trip(Tagged::Done);
     assert_round_trip([
         Adjacent::Number(u128::MAX),
@@ -243,25 +246,25 @@ fn all_numbers_and_keys_round_trip() {
     assert_round_trip((1_u8, 2_u8, "not a number".to_owned()));
 }
 
-/// A serde byte string, which few types serialize as.
+/// A wrapper that serializes as a serde byte string. `Vec<u8>` itself serializes as a sequence.
 #[derive(Debug, PartialEq)]
-struct Raw(Vec<u8>);
+struct ByteString(Vec<u8>);
 
-impl Serialize for Raw {
+impl Serialize for ByteString {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_bytes(&self.0)
     }
 }
 
-impl<'de> Deserialize<'de> for Raw {
+impl<'de> Deserialize<'de> for ByteString {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_byte_buf(ReadRaw).map(Self)
+        deserializer.deserialize_byte_buf(ByteStringVisitor).map(Self)
     }
 }
 
-struct ReadRaw;
+struct ByteStringVisitor;
 
-impl de::Visitor<'_> for ReadRaw {
+impl de::Visitor<'_> for ByteStringVisitor {
     type Value = Vec<u8>;
 
     fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -279,8 +282,8 @@ fn a_byte_sequence_uses_one_byte_per_element_and_decodes_as_bytes() {
     let encoded = Codec::Exact.encode(&bytes).unwrap();
     assert!(encoded.len() < bytes.len() + 10, "{} bytes", encoded.len());
     assert_eq!(Codec::Exact.decode::<Vec<u8>>(&encoded).unwrap(), bytes);
-    assert_eq!(Codec::Exact.decode::<Raw>(&encoded).unwrap().0, bytes);
-    let raw = Codec::Exact.encode(&Raw(bytes.clone())).unwrap();
+    assert_eq!(Codec::Exact.decode::<ByteString>(&encoded).unwrap().0, bytes);
+    let raw = Codec::Exact.encode(&ByteString(bytes.clone())).unwrap();
     assert_eq!(Codec::Exact.decode::<Vec<u8>>(&raw).unwrap(), bytes);
     assert!(Codec::Exact.encode(&vec![[200_u8; 32]; 100]).unwrap().len() < 3600);
     assert_eq!(Codec::Exact.encode(&[1_u16, 2]).unwrap(), [0x92, 1, 2]);
@@ -355,13 +358,13 @@ fn check_on_normal_stack<T>(make: impl FnOnce() -> T + Send, should_succeed: boo
 where
     T: Serialize + DeserializeOwned + Sync,
 {
-    let large = |work: Box<dyn FnOnce() + Send + '_>| {
+    let run_on_large_stack = |work: Box<dyn FnOnce() + Send + '_>| {
         thread::scope(|scope| {
             let thread = thread::Builder::new().stack_size(1 << 30);
             thread.spawn_scoped(scope, work).unwrap().join().unwrap();
         });
     };
-    large(Box::new(move || {
+    run_on_large_stack(Box::new(move || {
         let value = make();
         for codec in [Codec::Exact, Codec::MessagePack] {
             let value = &value;
@@ -400,7 +403,7 @@ fn deep_values_round_trip_or_fail_without_aborting() {
     };
     check_on_normal_stack(groups(300), true);
     check_on_normal_stack(groups(50_000), false);
-    // Endlessly nested arrays from a peer.
+    // Decode endlessly nested arrays, as a malicious peer could send them.
     for codec in [Codec::Exact, Codec::MessagePack] {
         assert!(codec.decode::<serde_json::Value>(&[0x91; 100_000]).is_err());
         assert!(codec.decode::<de::IgnoredAny>(&[0x91; 100_000]).is_err());
@@ -409,7 +412,7 @@ fn deep_values_round_trip_or_fail_without_aborting() {
 }
 
 #[derive(Debug, Deserialize)]
-struct Open {
+struct ExtraFields {
     #[serde(flatten)]
     extra: BTreeMap<String, serde_json::Value>,
 }
@@ -425,16 +428,17 @@ const MANY_SOMES: [u8; 4] = [0xd5, 1, 0x10, 0];
 
 #[test]
 fn small_inputs_cannot_exhaust_memory_or_abort() {
-    // A normal thread may have only this much stack left when it decodes a message.
-    let used = thread::Builder::new().stack_size(512 << 10).spawn(|| {
-        let open: Open = Codec::Exact.decode(&[&[0x81, 0xa1, b'x'][..], &MANY_SOMES].concat()).unwrap();
+    // Use a small stack, because a normal thread may have only this much left when it decodes a message.
+    let decoding_thread = thread::Builder::new().stack_size(512 << 10).spawn(|| {
+        let open: ExtraFields =
+            Codec::Exact.decode(&[&[0x81, 0xa1, b'x'][..], &MANY_SOMES].concat()).unwrap();
         assert!(open.extra["x"].is_null());
         let Some(UntaggedJson::Json(json)) = Codec::Exact.decode(&MANY_SOMES).unwrap() else {
             panic!("the value must decode as `Some`")
         };
         assert!(json.is_null());
     });
-    used.unwrap().join().unwrap();
+    decoding_thread.unwrap().join().unwrap();
     let many = [&[0xdc, 0, 200][..], &MANY_SOMES.repeat(200)].concat();
     assert!(Codec::Exact.decode::<serde_json::Value>(&many).is_err());
     assert!(Codec::Exact.decode::<de::IgnoredAny>(&many).is_err());

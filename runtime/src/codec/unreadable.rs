@@ -12,18 +12,18 @@ use serde::de;
 use crate::codec::BadArguments;
 
 /// A decoded value, or the error.
-pub(super) type Read<T> = Result<T, DecodeFailed>;
+pub(super) type DecodeResult<T> = Result<T, DecodeFailed>;
 
 thread_local! {
     /// The message of the most recent error, which is the one that serde returns.
-    static LATEST: RefCell<String> = const { RefCell::new(String::new()) };
+    static LATEST_MESSAGE: RefCell<String> = const { RefCell::new(String::new()) };
 }
 
 /// Maximum length of a decoding error's message, which may quote a value of any size. Longer messages are
 /// truncated.
 const TEXT_BYTES_MAX: usize = 4096;
 
-/// A decoding error. Its message is in [`LATEST`].
+/// A decoding error. Its message is in [`LATEST_MESSAGE`].
 #[derive(Debug)]
 pub(super) struct DecodeFailed(());
 
@@ -50,15 +50,15 @@ impl de::Error for DecodeFailed {
             );
             text.shrink_to_fit();
         }
-        // Fails during thread exit, in which case the error has no message.
-        let _ending = LATEST.try_with(|latest| latest.replace(text));
+        // `try_with` fails only during thread exit. The error then has no message.
+        let _ending = LATEST_MESSAGE.try_with(|latest| latest.replace(text));
         Self(())
     }
 }
 
 impl fmt::Display for DecodeFailed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&LATEST.try_with(|latest| latest.borrow().clone()).unwrap_or_default())
+        f.write_str(&LATEST_MESSAGE.try_with(|latest| latest.borrow().clone()).unwrap_or_default())
     }
 }
 

@@ -10,7 +10,7 @@ use crate::{
         questions::{QUERY_TIMEOUT, ask_on},
     },
     node::NodeInner,
-    task::{self, Following},
+    task::{self, ChangeSubscription},
 };
 
 /// Maximum peers to query at startup. One is not enough, because the first peers may also have just started.
@@ -22,7 +22,7 @@ pub(crate) fn fetch(node: &Arc<NodeInner>) {
     task::spawn_in(node.tasks(), ask_peers(Arc::downgrade(node), node.follow_changes()));
 }
 
-async fn ask_peers(node: Weak<NodeInner>, mut changes: Following) {
+async fn ask_peers(node: Weak<NodeInner>, mut changes: ChangeSubscription) {
     let mut queried = Vec::new();
     while queried.len() < SOURCES_MAX {
         let Some(links) = node.upgrade().map(|node| node.links()) else { return };

@@ -49,7 +49,7 @@ async fn entity_run_state(
             }
             ActivationStatus::Ended(Ok(())) => return RunState::PutAway,
             ActivationStatus::Ended(Err(why)) => return RunState::Failed { why: events::why(why) },
-            ActivationStatus::NotThere => return RunState::NotServed,
+            ActivationStatus::NotActive => return RunState::NotServed,
         }
     }
 }
@@ -67,7 +67,7 @@ fn state(node: &NodeInner, LifeQuery { service, incarnation, callback, run, .. }
     };
     match (run, runs.last_failure) {
         (Some(run), Some(why)) if *run != runs.run => RunState::Failed { why: events::why(why) },
-        (None, _) if runs.is_given_up => RunState::NotServed,
+        (None, _) if runs.is_stopped_permanently => RunState::NotServed,
         _ => RunState::Runs { run: runs.run },
     }
 }

@@ -149,7 +149,7 @@ async fn route(
         let is_drain_expired = tokio::select! {
             biased;
             () = forwarding => false,
-            _why = drained.cut() => true,
+            _why = drained.aborted() => true,
         };
         if is_drain_expired {
             frames.stop(ResetCode::DRAINED);

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use crate::{
     events::{Events, Happened, MeshEvent},
-    task::{Changes, Following},
+    task::{ChangeSubscription, Changes},
     time::{WallClock, rate_limit::RateLimit},
 };
 
@@ -138,7 +138,7 @@ impl EventLog {
         }
     }
 
-    pub(crate) fn follow(&self) -> Following {
+    pub(crate) fn follow(&self) -> ChangeSubscription {
         self.changes.follow()
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::{
     call::Failure,
-    service::{Drain, DrainedCall, DrainedWork},
+    service::{Drain, DrainCallGuard, DrainWorkGuard},
 };
 
 /// A guard that keeps a draining node in the mesh until it is dropped or the [drain
@@ -15,9 +15,9 @@ pub struct DrainHold {
     drain: Arc<Drain>,
     /// Tracks the hold like a call in flight, which gives the holder a grace period for final responses after
     /// the drain timeout.
-    call: DrainedCall,
+    call: DrainCallGuard,
     /// Identifies the hold in the report of a slow drain.
-    _work: DrainedWork,
+    _work: DrainWorkGuard,
 }
 
 impl DrainHold {
@@ -39,6 +39,6 @@ impl DrainHold {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn cut(&self) -> Failure {
-        self.call.cut().await
+        self.call.aborted().await
     }
 }

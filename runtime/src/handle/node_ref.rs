@@ -118,7 +118,7 @@ impl NodeRef {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn knows_mesh(&self) {
-        Arc::clone(&self.0).knows_mesh().await;
+        Arc::clone(&self.0).wait_for_discovery().await;
     }
 
     /// Evaluates the node-wide authorization policies for a call.

@@ -46,8 +46,8 @@ fn build_stack(wrappers: &[Wrapper]) -> Next {
     wrappers.iter().rev().fold(Next(None), |next, wrap| wrap(next))
 }
 
-/// Time for a reply to pass through the layers after the caller stopped waiting. After it, the outcome is
-/// *unknown*.
+/// How long a forwarded call's response may still take to pass through the layers after the deadline or
+/// cancellation. After that, the outcome is *unknown*.
 const GRACE: Duration = Duration::from_millis(50);
 
 /// Whether the layers wrap a client or a service.
@@ -92,7 +92,7 @@ pub(crate) trait LayeredAnswer: Send + 'static {
 }
 
 impl Layers {
-    /// Adds a layer below the existing ones, which stay as they are.
+    /// Returns a new stack that has `layer` below the `existing` layers.
     pub(crate) fn with(existing: Option<&Self>, side: LayerSide, layer: impl CallLayer) -> Self {
         let mut wrappers = existing.map_or_else(Vec::new, |existing| existing.wrappers.clone());
         wrappers.push(Arc::new(move |next| layer.put_before(next)));
@@ -119,7 +119,7 @@ impl Layers {
         F: Future<Output = Result<T, Failure>> + Send + 'static,
     {
         let forward = forward_once(Arc::clone(&facts.forward_state), forward);
-        let response = self.answer_in_time(Request { facts, forward }).await?;
+        let response = self.run_until_abandoned(Request { facts, forward }).await?;
         let wrong_type =
             |_| Failure::unknown(Reason::BadReply, "a layer returned the answer of another call");
         response.answer.downcast().map(|answer| *answer).map_err(wrong_type)
@@ -127,21 +127,21 @@ impl Layers {
 
     /// Runs the layers until they respond or the call is abandoned. This is the non-generic part of
     /// [`call`](Self::call).
-    async fn answer_in_time(&self, request: Request) -> Result<Response, Failure> {
+    async fn run_until_abandoned(&self, request: Request) -> Result<Response, Failure> {
         let forward_state = Arc::clone(&request.facts.forward_state);
         let _abandon = AbandonGuard(&forward_state);
         let (deadline, cancel) = (request.facts.deadline, request.facts.cancel.clone());
-        let mut answering = pin!(self.answer_catching_panics(request));
+        let mut responding = pin!(self.answer_catching_panics(request));
         let answer = tokio::select! {
             biased;
-            answer = &mut answering => answer,
+            answer = &mut responding => answer,
             why = wait_until_abandoned(deadline, cancel) => {
                 if forward_state.give_up() {
                     Err(self.not_forwarded_failure(why))
                 } else {
-                    // The forwarded call observes the deadline and cancellation itself, so it finishes on its
-                    // own. Its response only needs a moment to pass through the layers.
-                    timeout(GRACE, answering).await.unwrap_or_else(|_late| Err(why.late_response_failure()))
+                    // Wait briefly for the response. The forwarded call observes the deadline and
+                    // cancellation itself, so its response only has to pass back through the layers.
+                    timeout(GRACE, responding).await.unwrap_or_else(|_late| Err(why.late_response_failure()))
                 }
             }
         };
@@ -168,17 +168,18 @@ impl Layers {
     async fn answer(&self, request: Request) -> Result<Response, Failure> {
         let mut stack = self.stack.lock().await;
         if let Err(failure) = poll_fn(|cx| stack.poll_ready(cx)).await {
-            // `tower` does not allow further calls of a service whose `poll_ready` has failed.
+            // Rebuild the stack, because `tower` does not allow further calls to a service whose `poll_ready`
+            // has failed.
             *stack = build_stack(&self.wrappers);
             return Err(failure);
         }
-        let mut answering = stack.call(request);
-        // Polled before the lock is released, so that calls start in order.
-        let first = task::poll_once(answering.as_mut()).await;
+        let mut responding = stack.call(request);
+        // Poll once before releasing the lock, so that calls start in order.
+        let first = task::poll_once(responding.as_mut()).await;
         drop(stack);
         match first {
             Poll::Ready(answer) => answer,
-            Poll::Pending => answering.await,
+            Poll::Pending => responding.await,
         }
     }
 
@@ -207,9 +208,9 @@ where
             let why = "the caller gave up before the layers forwarded the call";
             return Box::pin(ready(Err(Failure::not_executed(Reason::Cancelled, why))));
         }
-        let calling = forward(metadata);
+        let call_future = forward(metadata);
         Box::pin(async move {
-            let answer = calling.await?;
+            let answer = call_future.await?;
             let is_service_error = answer.is_service_error();
             Ok(Response { answer: Box::new(answer), is_service_error })
         })

@@ -86,13 +86,13 @@ impl NodeInner {
     ) -> Result<CallbackGuard, CallbackError> {
         server.check().map_err(|error| CallbackError::Start(error.to_string()))?;
         let (id, restart) = (CallbackId(random::secret()), server.restart());
-        server.unlist(id);
+        server.make_callback(id);
         let SpawnableService { endpoint, spawn } = server.start(Arc::<Self>::clone(self));
         let callback =
             self.add_callback(id, &endpoint).inspect_err(|_| endpoint.revoke(self.callback_gone()))?;
         let guard = CallbackGuard { id, node: Arc::clone(self), callback: Arc::clone(&callback) };
         let (failed, node_name) = (Arc::clone(&callback), self.name().to_owned());
-        let gave_up = move |_reason: &str| {
+        let on_permanent_stop = move |_reason: &str| {
             let detail = format!("the callback failed too often on {node_name} and is no longer restarted");
             failed.end(Failure::not_executed(Reason::Stale, detail));
         };
@@ -101,7 +101,7 @@ impl NodeInner {
             kind: ActorKind::Callback,
             restart: Some(restart),
             spawn,
-            gave_up: Some(Box::new(gave_up)),
+            on_permanent_stop: Some(Box::new(on_permanent_stop)),
             probe: Some(probe(endpoint)),
         };
         let (node, (to_starter, started)) = (Arc::clone(self), oneshot::channel());

@@ -15,7 +15,7 @@ use crate::{
     call::key::{Candidate, Owners},
     node::NodeInner,
     service::{Answered, EntityWaits, Instance, Instances, KeyHost, Member},
-    task::{self, Following},
+    task::{self, ChangeSubscription},
     wire::{key_messages::KeyQuestionBody, link::SessionId},
 };
 
@@ -41,7 +41,7 @@ impl NodeInner {
         let node = Arc::clone(self);
         task::spawn_in(self.tasks(), async move {
             sleep(node.config().gossip.silence_min).await;
-            Arc::clone(&node).knows_mesh().await;
+            Arc::clone(&node).wait_for_discovery().await;
             node.notify_change();
         });
     }
@@ -127,11 +127,11 @@ impl KeyHost for NodeInner {
         self.known_peer(node).is_none_or(|peer| !peer.is_persistent())
     }
 
-    fn follow_changes(&self) -> Following {
+    fn follow_changes(&self) -> ChangeSubscription {
         Self::follow_changes(self)
     }
 
-    fn knows_mesh(self: Arc<Self>) -> BoxFuture<'static, ()> {
+    fn wait_for_discovery(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             loop {
                 let mut changes = Self::follow_changes(&self);

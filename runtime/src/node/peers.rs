@@ -253,7 +253,7 @@ fn connection_spec(node: &Arc<NodeInner>, peer: &Arc<Peer>, name: String) -> Chi
                     Some(node) => Box::pin(connection::run(node, Arc::clone(&peer))),
                     None => Box::pin(std::future::ready(Ok(()))),
                 }),
-                gave_up: None,
+                on_permanent_stop: None,
                 probe: Some(Arc::new(move |now| shown_peer.report(now))),
             };
             supervisor.start(session).await.map_err(|why| ractor::SpawnErr::StartupFailed(why.into()))?;
@@ -267,7 +267,7 @@ fn connection_spec(node: &Arc<NodeInner>, peer: &Arc<Peer>, name: String) -> Chi
         kind: ActorKind::Connection,
         restart,
         spawn: Box::new(spawn),
-        gave_up: None,
+        on_permanent_stop: None,
         probe: None,
     }
 }

@@ -100,7 +100,7 @@ impl NodeInner {
         if service.ready.swap(ready, AcqRel) == ready || service.callback.is_some() {
             return Ok(());
         }
-        service.forget_clear_instances();
+        service.forget_key_reports();
         self.services_changed();
         self.announce_services().inspect_err(|_| {
             service.ready.store(false, Release);
@@ -152,7 +152,7 @@ impl NodeInner {
         let main = server.main();
         let SpawnableService { endpoint, spawn } = server.start(Arc::<Self>::clone(self));
         let (node, failed) = (Arc::downgrade(self), Arc::clone(&name));
-        let gave_up = move |reason: &str| {
+        let on_permanent_stop = move |reason: &str| {
             if let Some(node) = node.upgrade() {
                 node.remove_failed_service(&failed, reason);
             }
@@ -162,7 +162,7 @@ impl NodeInner {
             kind: ActorKind::Service,
             restart: Some(restart),
             spawn,
-            gave_up: Some(Box::new(gave_up)),
+            on_permanent_stop: Some(Box::new(on_permanent_stop)),
             probe: Some(probe(Arc::clone(&endpoint))),
         };
         let is_ready = endpoint.is_ready();

@@ -171,9 +171,9 @@ impl NodeInner {
             }
             sleep(IDLE_CHECK).await;
         }
-        self.drain().cut();
+        self.drain().abort_streams();
         let streams_end = Instant::now() + CLOSE_GRACE;
-        while self.drain().serves_streams() && Instant::now() < streams_end {
+        while self.drain().has_incoming_calls() && Instant::now() < streams_end {
             sleep(IDLE_CHECK).await;
         }
         // Services save their state now: after the last call, and before the node leaves.

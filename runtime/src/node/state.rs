@@ -39,7 +39,7 @@ use crate::{
         authorize::{NodeRules, Policy},
     },
     supervisor::{SupervisorRef, Tree},
-    task::{AwaitedTasks, Changes, Following, Process, Shards, Tasks},
+    task::{AwaitedTasks, ChangeSubscription, Changes, Process, Shards, Tasks},
     telemetry::{Telemetry, counters::Counters},
     time::WallClock,
     wire::rank::LostDials,
@@ -290,7 +290,7 @@ impl NodeInner {
     }
 
     /// Follows the changes that a call may wait for: of sessions, services and the directory.
-    pub(crate) fn follow_changes(&self) -> Following {
+    pub(crate) fn follow_changes(&self) -> ChangeSubscription {
         self.changes.follow()
     }
 

@@ -92,7 +92,7 @@ async fn drain_with_work(
     let drain_guard = opted_in_to_drain.then(|| node.inner().drain().track_work());
     let work = pin!(async {
         let Some(drain_guard) = drain_guard else { return work.await };
-        match select(work, pin!(drain_guard.cut())).await {
+        match select(work, pin!(drain_guard.aborted())).await {
             Either::Left((work_result, _)) => work_result,
             Either::Right(((), _expired)) => {
                 tracing::warn!(target: "qmesh::run", "the program's own work was aborted after the drain timeout");

@@ -30,8 +30,9 @@ pub(crate) struct Acknowledgement {
     /// The value of `ended` in the last acknowledgement.
     acknowledged: AtomicU64,
     /// When the last step finished. A step is [`ACKNOWLEDGE_EVERY`] sends.
-    stepped_at: Mutex<Option<Instant>>,
-    /// The number of sends per acknowledgement at high rates. A multiple of [`ACKNOWLEDGE_EVERY`].
+    step_finished_at: Mutex<Option<Instant>>,
+    /// The number of sends per acknowledgement while steps are faster than [`QUICK_STEP`]. A multiple of
+    /// [`ACKNOWLEDGE_EVERY`].
     quick_every: u64,
 }
 
@@ -46,7 +47,7 @@ const QUICK_STEP: Duration = Duration::from_millis(1);
 impl Acknowledgement {
     /// Creates the counters for a channel that allows `window` unacknowledged sends.
     pub(crate) fn new(window: u64) -> Self {
-        // Finished sends may occupy at most a quarter of the window. Otherwise a slow handler would stall the
+        // Acknowledge at least once per quarter of the window. Otherwise a slow handler would stall the
         // sender.
         let steps = (window / 4).min(ACKNOWLEDGE_QUICK_EVERY) / ACKNOWLEDGE_EVERY;
         Self {
@@ -55,7 +56,7 @@ impl Acknowledgement {
             unknown: AtomicU64::new(0),
             ended: AtomicU64::new(0),
             acknowledged: AtomicU64::new(0),
-            stepped_at: Mutex::new(None),
+            step_finished_at: Mutex::new(None),
             quick_every: steps.max(1) * ACKNOWLEDGE_EVERY,
         }
     }
@@ -79,20 +80,20 @@ impl Acknowledgement {
         }
         let before = self.ended.fetch_add(count, AcqRel);
         let ended = before + count;
-        let has_passed = |step: u64| before / step != ended / step;
-        let is_step_due =
-            has_passed(ACKNOWLEDGE_EVERY) && (!self.was_step_quick() || has_passed(self.quick_every));
+        let crosses_multiple_of = |step: u64| before / step != ended / step;
+        let is_step_due = crosses_multiple_of(ACKNOWLEDGE_EVERY)
+            && (!self.was_step_quick() || crosses_multiple_of(self.quick_every));
         is_step_due || ended == self.received.load(Acquire)
     }
 
     /// Records the end of a step. Returns whether it took less than [`QUICK_STEP`].
     fn was_step_quick(&self) -> bool {
         let now = Instant::now();
-        self.stepped_at.lock().replace(now).is_some_and(|before| now < before + QUICK_STEP)
+        self.step_finished_at.lock().replace(now).is_some_and(|before| now < before + QUICK_STEP)
     }
 
-    /// The content of the next acknowledgement. The caller holds the lock of the channel's outbox,
-    /// so that acknowledgements never go backwards.
+    /// Returns the counts for the next acknowledgement. The caller must hold the lock of the channel's
+    /// outbox, so that the acknowledged counts never decrease.
     pub(crate) fn take(&self) -> OneWays {
         let ended = self.ended.load(Acquire);
         let (refused, unknown) = (self.refused.load(Acquire), self.unknown.load(Acquire));
@@ -114,7 +115,7 @@ mod tests {
 
     /// Finishes 4096 of 8192 sends, 64 per `interval`, and returns the counts at which an acknowledgement was
     /// due.
-    async fn due_after(interval: Duration, window: u64) -> Vec<u64> {
+    async fn counts_when_due(interval: Duration, window: u64) -> Vec<u64> {
         let (acknowledgement, mut due) = (Acknowledgement::new(window), Vec::new());
         acknowledgement.enter(8192);
         for ended in (64..=4096).step_by(64) {
@@ -128,12 +129,16 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn quick_sends_are_acknowledged_less_often_than_slow_ones() {
-        assert_eq!(due_after(Duration::from_micros(10), 8192).await, [256, 2048, 4096]);
-        assert!(due_after(Duration::from_millis(1), 8192).await.into_iter().eq((256..=4096).step_by(256)));
+        assert_eq!(counts_when_due(Duration::from_micros(10), 8192).await, [256, 2048, 4096]);
+        assert!(
+            counts_when_due(Duration::from_millis(1), 8192).await.into_iter().eq((256..=4096).step_by(256))
+        );
     }
 
     #[tokio::test(start_paused = true)]
     async fn finished_sends_never_fill_a_small_window() {
-        assert!(due_after(Duration::from_micros(10), 1024).await.into_iter().eq((256..=4096).step_by(256)));
+        assert!(
+            counts_when_due(Duration::from_micros(10), 1024).await.into_iter().eq((256..=4096).step_by(256))
+        );
     }
 }

@@ -31,7 +31,7 @@ use crate::{
         Contract, Inbox, Serve, ServiceCore,
         actor::runner::CallRunner,
         lifecycle::{Factory, Lifecycle, NamedJob},
-        warm_up::{Hook, WarmUp},
+        warm_up::{WarmUp, WarmUpHook},
     },
     supervisor::RestartOnDemand,
     task::{self, Process},
@@ -43,8 +43,8 @@ pub(super) use panic::panicked;
 pub(crate) use mailbox::{Mailbox, Recipient};
 pub(crate) use message::ServiceMessage;
 
-/// Time that a restarting service without a restart policy stays in the directory while its warm-up or
-/// `started` hook runs. After it, the service is withdrawn until it is ready.
+/// How long a restarting service without a restart policy stays in the directory while its warm-up or
+/// `started` hook runs. After this time, the service is withdrawn until it is ready.
 const LISTED_START_MAX: Duration = Duration::from_millis(250);
 /// How long a call stays queued while the service fails to restart. Long enough to ride out transient faults.
 const RESTART_WAIT: Duration = Duration::from_millis(500);
@@ -55,7 +55,7 @@ pub(crate) struct ServiceArguments<C: Contract, S> {
     pub(crate) inbox: Arc<Inbox<C>>,
     pub(crate) core: Arc<ServiceCore>,
     pub(crate) factory: Factory<S>,
-    pub(crate) warm_up: Option<Hook>,
+    pub(crate) warm_up: Option<WarmUpHook>,
     pub(crate) lifecycle: Lifecycle<S>,
     /// Whether a queued call cuts short the restart backoff after a handler panics.
     pub(crate) restarts_on_demand: bool,
@@ -64,7 +64,7 @@ pub(crate) struct ServiceArguments<C: Contract, S> {
 pub(crate) struct ServiceState<C: Serve<S>, S> {
     runner: CallRunner<C, S>,
     /// `None` once the warm-up has started.
-    warm_up: Option<Hook>,
+    warm_up: Option<WarmUpHook>,
     lifecycle: Lifecycle<S>,
     /// Whether the `stopping` hook has run. The state is then saved, so no further call may change it.
     has_stopped: bool,
@@ -94,7 +94,7 @@ impl<C: Serve<S>, S: Send + 'static> Actor for ServiceActor<C, S> {
             // Leave the directory and reject calls. The supervisor retries forever, so callers would
             // otherwise wait for as long as the factory fails.
             leave_directory(&core);
-            refuse_waiting(&inbox, &core);
+            reject_queued_calls(&inbox, &core);
         }
         let service = created.unwrap_or_else(|panic| resume_unwind(panic))?;
         let state = ServiceState::new(service, inbox, core, lifecycle, Mailbox::Actor(actor));
@@ -140,7 +140,7 @@ impl<C: Serve<S>, S: Send + 'static> ServiceState<C, S> {
         }
         let is_unlisted = self.restarts_on_demand && !core.ready.load(Acquire);
         match self.warm_up.take() {
-            Some(warm_up) => warm_up_in_a_task(core, warm_up, actor),
+            Some(warm_up) => spawn_warm_up(core, warm_up, actor),
             None if is_unlisted || self.lifecycle.started.is_some() => actor.cast(ServiceMessage::Start)?,
             None => self.accept_calls(Mailbox::Actor(actor)),
         }
@@ -159,8 +159,9 @@ impl<C: Serve<S>, S: Send + 'static> ServiceState<C, S> {
         match message {
             ServiceMessage::Work if self.has_stopped => Ok(()),
             ServiceMessage::Work => self.run_calls(actor).await.map_err(|why| self.handler_failed(why)),
-            // Boxed: ractor moves this future for each message, and jobs would make it larger.
-            rare => Box::pin(self.handle_rare(rare, actor)).await,
+            // Box the future for all other messages: ractor moves the handler's future for each message, and
+            // inlining the jobs would make it larger.
+            control => Box::pin(self.handle_control_message(control, actor)).await,
         }
     }
 
@@ -171,7 +172,7 @@ impl<C: Serve<S>, S: Send + 'static> ServiceState<C, S> {
     async fn run_calls(&mut self, actor: Mailbox) -> Result<(), ActorProcessingErr> {
         let (runner, now) = (&mut self.runner, Instant::now());
         let Some(batch) = runner.inbox.take(now) else { return Ok(()) };
-        let buffer = runner.run(batch.adopted_by(&runner.core), now).await?;
+        let buffer = runner.run(batch.in_scope_of(&runner.core), now).await?;
         if runner.inbox.finish(buffer, Instant::now()) {
             // Continue in a new message, so that other messages are handled before the next batch.
             let _is_delivered = actor.cast(ServiceMessage::Work);
@@ -187,7 +188,7 @@ impl<C: Serve<S>, S: Send + 'static> ServiceState<C, S> {
         Box::new(RestartOnDemand { reason: why.to_string(), demand: self.runner.inbox.detach() })
     }
 
-    async fn handle_rare(
+    async fn handle_control_message(
         &mut self,
         message: ServiceMessage,
         actor: Mailbox,
@@ -201,33 +202,33 @@ impl<C: Serve<S>, S: Send + 'static> ServiceState<C, S> {
                 self.runner.end_wait_for_key(&key, claimed);
                 Ok(())
             }
-            ServiceMessage::Warmed(warmed) => {
+            ServiceMessage::WarmUpFinished(warmed) => {
                 if warmed.is_err() && self.restarts_on_demand {
-                    refuse_waiting(&self.runner.inbox, &self.runner.core);
+                    reject_queued_calls(&self.runner.inbox, &self.runner.core);
                 }
                 warmed.map_err(|why| format!("its warm-up failed: {why}"))?;
-                self.start_in_time(actor).await
+                self.start_or_unlist(actor).await
             }
-            ServiceMessage::Start => self.start_in_time(actor).await,
-            ServiceMessage::Due(number) => self.run_interval(number, &actor).await,
+            ServiceMessage::Start => self.start_or_unlist(actor).await,
+            ServiceMessage::Due(index) => self.run_periodic_job(index, &actor).await,
             ServiceMessage::Stop(stopped) => {
-                // The state is about to be saved, so no further call may change it.
+                // Stop running calls: the hook is about to save the state, so no further call may change it.
                 self.has_stopped = true;
                 let _reported = self.run_stopping_hook(Duration::MAX).await?;
-                // The node may have stopped waiting.
+                // Ignore a send error, since the node may have stopped waiting.
                 let _gone = stopped.send(());
                 Ok(())
             }
         }
     }
 
-    async fn start_in_time(&mut self, actor: Mailbox) -> Result<(), ActorProcessingErr> {
+    async fn start_or_unlist(&mut self, actor: Mailbox) -> Result<(), ActorProcessingErr> {
         if !self.restarts_on_demand {
             return self.start(actor).await;
         }
         let core = Arc::clone(&self.runner.core);
         let started = unlist_if_slow(&core, pin!(self.start(actor))).await;
-        started.inspect_err(|_| refuse_waiting(&self.runner.inbox, &core))
+        started.inspect_err(|_| reject_queued_calls(&self.runner.inbox, &core))
     }
 
     /// Runs the `started` hook, and then accepts calls.
@@ -245,18 +246,18 @@ impl<C: Serve<S>, S: Send + 'static> ServiceState<C, S> {
     }
 
     fn accept_calls(&self, actor: Mailbox) {
-        for (number, (period, _)) in self.lifecycle.intervals.iter().enumerate() {
-            self.schedule(number, *period, &actor);
+        for (index, (period, _)) in self.lifecycle.intervals.iter().enumerate() {
+            self.schedule(index, *period, &actor);
         }
         self.runner.inbox.attach(actor);
     }
 
-    fn schedule(&self, number: usize, period: Duration, actor: &Mailbox) {
+    fn schedule(&self, index: usize, period: Duration, actor: &Mailbox) {
         let actor = actor.clone();
         task::spawn_in(&self.runner.core.tasks, async move {
             sleep(period).await;
-            // The actor may have been stopped.
-            let _is_delivered = actor.cast(ServiceMessage::Due(number));
+            // Ignore a send error, since the actor may have been stopped.
+            let _is_delivered = actor.cast(ServiceMessage::Due(index));
         });
     }
 
@@ -265,16 +266,16 @@ impl<C: Serve<S>, S: Send + 'static> ServiceState<C, S> {
     ///
     /// # Errors
     /// The job panicked.
-    async fn run_interval(&mut self, number: usize, actor: &Mailbox) -> Result<(), ActorProcessingErr> {
+    async fn run_periodic_job(&mut self, index: usize, actor: &Mailbox) -> Result<(), ActorProcessingErr> {
         let Some((period, NamedJob { name, job })) =
-            self.lifecycle.intervals.get(number).filter(|_| !self.has_stopped).cloned()
+            self.lifecycle.intervals.get(index).filter(|_| !self.has_stopped).cloned()
         else {
             return Ok(());
         };
         if let Err(why) = self.runner.run_job(name, &*job).await? {
             self.report_failed_job(name, why);
         }
-        self.schedule(number, period, actor);
+        self.schedule(index, period, actor);
         Ok(())
     }
 
@@ -322,7 +323,7 @@ fn leave_directory(core: &ServiceCore) {
 
 /// Rejects the queued calls of a service that could not start, so that their callers can try another
 /// instance. One-way sends have no waiting caller and stay queued.
-fn refuse_waiting<C: Contract>(inbox: &Inbox<C>, core: &ServiceCore) {
+fn reject_queued_calls<C: Contract>(inbox: &Inbox<C>, core: &ServiceCore) {
     let failure = Failure::not_executed(Reason::Unavailable, format!("{} could not restart", core.name));
     inbox.refuse_where(|call, queued_at| {
         (!call.is_one_way() && queued_at.elapsed() >= RESTART_WAIT).then(|| failure.clone())
@@ -345,14 +346,14 @@ async fn unlist_if_slow<E>(
 }
 
 /// Runs the warm-up in a task, so that the actor still handles messages and can be stopped.
-fn warm_up_in_a_task(core: &Arc<ServiceCore>, warm_up: Hook, actor: ActorRef<ServiceMessage>) {
+fn spawn_warm_up(core: &Arc<ServiceCore>, warm_up: WarmUpHook, actor: ActorRef<ServiceMessage>) {
     let service = Arc::clone(core);
     let context = WarmUp { host: Arc::clone(&core.host) };
     let log_span = LogSpan::of_job(&core.name, "ready_when");
     task::spawn_in(&core.tasks, async move {
         let warmed = unlist_if_slow(&service, pin!(log_span.around(warm_up.run(context)))).await;
-        // The actor may have been stopped.
-        drop(actor.cast(ServiceMessage::Warmed(warmed)));
+        // Ignore a send error, since the actor may have been stopped.
+        drop(actor.cast(ServiceMessage::WarmUpFinished(warmed)));
     });
 }
 

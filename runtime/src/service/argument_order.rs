@@ -1,7 +1,7 @@
 //! Lets a service accept calls whose parameters are in a different order, or that omit an `Option` parameter.
 //!
-//! A parameter that only the caller has is never ignored: the caller may depend on it, and another instance
-//! may support it.
+//! A call is not accepted if the caller has a parameter that the service lacks: the caller may depend on that
+//! parameter, and another instance may support it.
 
 use std::collections::BTreeMap;
 
@@ -32,25 +32,30 @@ impl ArgumentOrder {
             true => list.strip_suffix(") one-way")?,
             false => list.strip_suffix(method.output)?.strip_suffix(") -> ")?,
         };
-        let mut theirs: Vec<&Parameter> = Vec::new();
+        let mut caller_parameters: Vec<&Parameter> = Vec::new();
         // Splitting is safe: types are spelled without white space, so no type contains these separators.
         for parameter in list.split(", ").filter(|_| !list.is_empty()) {
             let (name, ty) = parameter.split_once(": ")?;
             let ours = method.parameters.iter().find(|ours| ours.name == name && ours.ty == ty)?;
-            if theirs.contains(&ours) {
+            if caller_parameters.contains(&ours) {
                 return None;
             }
-            theirs.push(ours);
+            caller_parameters.push(ours);
         }
-        if !method.parameters.iter().all(|ours| theirs.contains(&ours) || ours.ty.starts_with("Option<")) {
+        if !method
+            .parameters
+            .iter()
+            .all(|ours| caller_parameters.contains(&ours) || ours.ty.starts_with("Option<"))
+        {
             return None;
         }
-        let is_value = |parameter: &&Parameter| !(method.upload && parameter.ty.starts_with("Receiver<"));
-        theirs.retain(is_value);
-        let position_of = |ours: &Parameter| theirs.iter().position(|their| *their == ours);
+        let is_not_stream =
+            |parameter: &&Parameter| !(method.upload && parameter.ty.starts_with("Receiver<"));
+        caller_parameters.retain(is_not_stream);
+        let position_of = |ours: &Parameter| caller_parameters.iter().position(|their| *their == ours);
         Some(Self {
-            sent: theirs.len(),
-            positions: method.parameters.iter().filter(is_value).map(position_of).collect(),
+            sent: caller_parameters.len(),
+            positions: method.parameters.iter().filter(is_not_stream).map(position_of).collect(),
         })
     }
 
@@ -83,11 +88,11 @@ mod tests {
         download: false,
         exclusive: false,
     };
-    const MOVED: &str = "put(items: Receiver<u8>, b: (u8,u8), a: u8) -> u8";
+    const REORDERED_SIGNATURE: &str = "put(items: Receiver<u8>, b: (u8,u8), a: u8) -> u8";
 
     #[test]
     fn other_signature_differences_yield_no_reordering() {
-        assert!(ArgumentOrder::of(MOVED, &METHOD).is_some());
+        assert!(ArgumentOrder::of(REORDERED_SIGNATURE, &METHOD).is_some());
         for (from, to) in [
             ("-> u8", "-> u16"),
             ("-> u8", "one-way"),
@@ -99,13 +104,17 @@ mod tests {
             ("items: Receiver<u8>, ", ""),
             ("put(", "puts("),
         ] {
-            assert_eq!(ArgumentOrder::of(&MOVED.replace(from, to), &METHOD), None, "{from} as {to}");
+            assert_eq!(
+                ArgumentOrder::of(&REORDERED_SIGNATURE.replace(from, to), &METHOD),
+                None,
+                "{from} as {to}"
+            );
         }
     }
 
     #[test]
-    fn arguments_are_moved_whole_and_malformed_ones_are_refused() {
-        let order = ArgumentOrder::of(MOVED, &METHOD).unwrap();
+    fn nested_arguments_are_reordered_intact_and_malformed_ones_are_rejected() {
+        let order = ArgumentOrder::of(REORDERED_SIGNATURE, &METHOD).unwrap();
         let sent = [0x92, 0x92, 1, 2, 3];
         assert_eq!(order.arrange(Codec::Exact, &sent).unwrap(), [0x93, 3, 0xc0, 0x92, 1, 2]);
         assert_eq!(order.arrange(Codec::MessagePack, &sent).unwrap(), [0x93, 3, 0xc0, 0x92, 1, 2]);

@@ -81,18 +81,18 @@ impl NodeRules {
     }
 
     /// Replaces the rules of one source.
-    pub(crate) fn replace(&self, of: RuleSource, rules: &[Rules]) {
+    pub(crate) fn replace(&self, source: RuleSource, rules: &[Rules]) {
         self.0.rcu(|sets| {
             let mut sets = RuleSets::clone(sets);
-            sets.insert(of, rules.to_vec());
+            sets.insert(source, rules.to_vec());
             sets
         });
     }
 
     /// The current rules of one source.
     #[cfg(feature = "run")]
-    pub(crate) fn list_of(&self, of: RuleSource) -> Vec<Rules> {
-        self.0.load().get(&of).cloned().unwrap_or_default()
+    pub(crate) fn list_of(&self, source: RuleSource) -> Vec<Rules> {
+        self.0.load().get(&source).cloned().unwrap_or_default()
     }
 
     pub(crate) fn is_empty(&self) -> bool {

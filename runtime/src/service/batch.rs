@@ -16,11 +16,11 @@ use crate::{
     telemetry::{HandlerObserver, HandlerTrace, QueuedCall},
 };
 
-/// Maximum number of calls in a batch, which an actor processes per message. A run of encoded sends may be
-/// longer.
+/// Maximum calls in a batch. An actor processes one batch per message. A run of undecoded one-way sends may
+/// be longer.
 pub(crate) const BATCH: usize = 64;
 
-/// A call, its method and its conditions.
+/// A call, its method index, and its deadline, cancellation flag and other properties.
 pub(crate) struct Envelope<C: Contract> {
     pub(crate) call: C::Call,
     method: u16,
@@ -53,7 +53,7 @@ impl<C: Contract> Envelope<C> {
     /// Whether the call has a key that it does not hold yet.
     #[inline]
     pub(super) fn waits_for_key(&self) -> bool {
-        self.conditions.head.labels.key().is_some_and(|key| !key.is_held())
+        self.conditions.head.labels.key().is_some_and(|key| !key.has_hold())
     }
 
     #[inline]
@@ -157,8 +157,8 @@ impl<C: Contract> Batch<C> {
         C::refuse(envelope.call, failure);
     }
 
-    /// Describes the call for telemetry. Returns `None` if the call is neither traced nor watched, and
-    /// telemetry does not request all calls.
+    /// Describes the call for telemetry. Returns `None` if the call is not traced, no live watcher sampled
+    /// it, and `observes_all` is false.
     #[inline]
     fn observed<'a>(&'a self, envelope: &'a Envelope<C>, observes_all: bool) -> Option<QueuedCall<'a>> {
         let (trace, scope) = (&envelope.conditions.head.trace, &*self.scope);
@@ -173,7 +173,7 @@ impl<C: Contract> Batch<C> {
     /// Moves the batch into the scope of the entity activation that runs it. Has no effect for other
     /// services.
     #[inline]
-    pub(super) fn adopted_by(self, core: &Arc<ServiceCore>) -> Self {
+    pub(super) fn in_scope_of(self, core: &Arc<ServiceCore>) -> Self {
         if core.activation.is_none() { self } else { self.move_to(core) }
     }
 

@@ -22,7 +22,7 @@ struct CallSlot {
     is_taken: bool,
 }
 
-/// Slots beyond this count are dropped, with their flags, once no call is in flight.
+/// Once no call is in flight, a table with more slots than this is freed.
 const SLOTS_KEPT: usize = 256;
 
 impl CallTable {
@@ -72,7 +72,7 @@ impl CallTable {
     }
 }
 
-/// Whether the flag is unset, and the previous call's handler has dropped it.
+/// Whether the flag is unset, and the previous call's handler has dropped its reference to the flag.
 #[inline]
 fn is_reusable(cancel: &Arc<Cancel>) -> bool {
     let is_unshared = Arc::strong_count(cancel) == 1;

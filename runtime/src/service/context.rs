@@ -66,10 +66,10 @@ pub(crate) struct Conditions {
 #[derive(Debug)]
 pub(crate) struct CallScope {
     pub(crate) caller: Caller,
-    /// The client on whose behalf the caller is calling.
+    /// The CLI client on whose behalf the calling node calls, if any.
     pub(crate) guest: Option<Caller>,
     pub(crate) core: Arc<ServiceCore>,
-    /// `None` for calls that did not arrive on a channel.
+    /// The channel's outgoing responses. `None` for calls that did not arrive on a channel.
     pub(crate) replies: Option<Arc<Replies>>,
 }
 
@@ -90,7 +90,7 @@ pub(crate) struct ServiceCore {
     pub(crate) ready: AtomicBool,
     /// The `&mut self` call that is blocking all other calls.
     pub(crate) blocking_call: Mutex<Option<BlockingCall>>,
-    /// `&self` handlers that did not finish at their first poll.
+    /// The tasks of `&self` handlers that did not finish at their first poll.
     pub(crate) calls: Tasks,
     /// Tasks spawned by handlers. They are dropped when the service stops or restarts.
     pub(crate) tasks: Tasks,
@@ -114,9 +114,9 @@ pub(super) struct EntityActivation {
     pub(super) key: Arc<str>,
     /// Increases with each activation.
     pub(super) epoch: u64,
-    /// As [`ServiceCore::address_of`].
+    /// The entity's id, from [`ServiceCore::address_of`].
     address: usize,
-    /// As [`ServiceCore::service_address`].
+    /// The id of the entity's service, from [`ServiceCore::service_address`].
     service: usize,
     is_discarded: AtomicBool,
     /// Whether the entity has read its epoch.
@@ -167,8 +167,8 @@ impl Context {
     }
 
     /// Returns whether the current code runs in a handler, so that its calls inherit a deadline, retries and
-    /// a trace. A client should check this before it hands calls to a task, because the task inherits
-    /// nothing.
+    /// a trace. A client library should check this before it moves calls to another task, because that task
+    /// inherits nothing.
     #[must_use]
     pub fn is_in_handler() -> bool {
         inherited::is_in_handler()
@@ -266,7 +266,7 @@ impl Context {
     /// If `capacity` is 0.
     #[must_use]
     pub fn stream<T: Send + 'static>(&self, capacity: usize) -> (Sender<T>, Receiver<T>) {
-        stream_until(capacity, self.scope.core.host.drain().beginning())
+        stream_until(capacity, self.scope.core.host.drain().begun_flag())
     }
 
     /// Returns the id of the call's trace as 32 hexadecimal digits, or `None` if the call is not traced.
@@ -299,8 +299,8 @@ impl Context {
     }
 
     /// Reports an [epoch](Self::epoch) found in the store, so that later activations get higher epochs. Call
-    /// it before failing a load because the stored epoch is higher. Otherwise a clock that once ran ahead
-    /// would lock the key.
+    /// it before failing a load because the stored epoch is higher. Otherwise an epoch written while a clock
+    /// ran ahead would block all activations of the key.
     pub fn observe_epoch(&self, stored: u64) {
         self.scope.core.host.observe_epoch(stored);
     }
@@ -482,7 +482,8 @@ impl CallScope {
 }
 
 impl ServiceCore {
-    /// A number that identifies the service or entity within this process while it exists.
+    /// A number that identifies the service or entity within this process while it exists. For a service, it
+    /// is the memory address of this struct.
     #[inline]
     pub(crate) fn address(&self) -> usize {
         self.activation

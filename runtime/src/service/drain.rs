@@ -17,8 +17,8 @@ use tokio::time::{Duration, Instant};
 
 use crate::call::{Caller, Cancel, Failure, Reason};
 
-/// If a stream opened by the node's own program transfers no item for this long, the drain stops waiting for
-/// it. The program is busy with something else, and may itself be waiting for the drain.
+/// How long the drain waits for an outgoing stream that transfers no item. The program that opened the stream
+/// is then busy with something else, and may itself be waiting for the drain.
 const STREAM_IDLE_MAX: Duration = Duration::from_millis(500);
 
 /// The drain of a node, from its announcement until the remaining streams are aborted.
@@ -27,8 +27,8 @@ pub(crate) struct Drain {
     node: String,
     begun: Arc<Cancel>,
     streams_aborted: Cancel,
-    /// The number of calls that the drain waits for: streaming calls and calls inside a service's layers,
-    /// which this node serves or relays for CLI clients.
+    /// The number of incoming calls that the drain waits for: streaming calls, and calls inside a service's
+    /// layers. Calls that this node relays for CLI clients count too.
     served: AtomicUsize,
     /// The streaming calls among `served`, for human-readable reports.
     streams: Mutex<Slab<ServedStream>>,
@@ -50,7 +50,7 @@ pub(crate) struct ServedStream {
 
 /// A call that the drain waits for until this value is dropped.
 #[derive(Debug)]
-pub(crate) struct DrainedCall {
+pub(crate) struct DrainCallGuard {
     drain: Arc<Drain>,
     /// The index in [`Drain::streams`], if the call has streams.
     stream: Option<usize>,
@@ -58,7 +58,7 @@ pub(crate) struct DrainedCall {
 
 /// Application work that the drain waits for until this value is dropped.
 #[derive(Debug)]
-pub(crate) struct DrainedWork(Arc<Drain>);
+pub(crate) struct DrainWorkGuard(Arc<Drain>);
 
 /// Counts an outgoing streaming call.
 struct OutgoingStreamGuard<'a>(&'a Drain);
@@ -88,7 +88,7 @@ impl Drain {
     }
 
     /// A flag that is set when the drain begins.
-    pub(crate) fn beginning(&self) -> Arc<Cancel> {
+    pub(crate) fn begun_flag(&self) -> Arc<Cancel> {
         Arc::clone(&self.begun)
     }
 
@@ -98,10 +98,10 @@ impl Drain {
     }
 
     /// Makes the drain wait for a call until the returned value is dropped.
-    pub(crate) fn track(self: &Arc<Self>, stream: Option<ServedStream>) -> DrainedCall {
+    pub(crate) fn track(self: &Arc<Self>, stream: Option<ServedStream>) -> DrainCallGuard {
         self.served.fetch_add(1, Relaxed);
         let stream = stream.map(|stream| self.streams.lock().insert(stream));
-        DrainedCall { drain: Arc::clone(self), stream }
+        DrainCallGuard { drain: Arc::clone(self), stream }
     }
 
     /// The open streams by method and caller, in human-readable form: `1 stream of shop.Orders/sales of
@@ -131,9 +131,9 @@ impl Drain {
     }
 
     /// Makes the drain wait for application work until the returned value is dropped.
-    pub(crate) fn track_work(self: &Arc<Self>) -> DrainedWork {
+    pub(crate) fn track_work(self: &Arc<Self>) -> DrainWorkGuard {
         self.work.fetch_add(1, Relaxed);
-        DrainedWork(Arc::clone(self))
+        DrainWorkGuard(Arc::clone(self))
     }
 
     /// Whether the drain has to wait for application work.
@@ -145,17 +145,17 @@ impl Drain {
     pub(crate) fn is_busy(&self, now: Instant) -> bool {
         let is_recent = |progress_at: Instant| now.saturating_duration_since(progress_at) < STREAM_IDLE_MAX;
         self.waits_for_work()
-            || self.serves_streams()
+            || self.has_incoming_calls()
             || (self.outgoing.load(Relaxed) > 0 && self.outgoing_progress_at.lock().is_some_and(is_recent))
     }
 
     /// Whether the drain has to wait for calls that this node serves or relays.
-    pub(crate) fn serves_streams(&self) -> bool {
+    pub(crate) fn has_incoming_calls(&self) -> bool {
         self.served.load(Relaxed) > 0
     }
 
     /// Aborts the streams that this node still serves or relays.
-    pub(crate) fn cut(&self) {
+    pub(crate) fn abort_streams(&self) {
         self.streams_aborted.cancel();
     }
 }
@@ -165,9 +165,9 @@ pub(crate) fn counted(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-impl DrainedCall {
+impl DrainCallGuard {
     /// Resolves when the streams are aborted, with the failure for their other ends. Cancel safe.
-    pub(crate) async fn cut(&self) -> Failure {
+    pub(crate) async fn aborted(&self) -> Failure {
         self.drain.streams_aborted.cancelled().await;
         let detail =
             format!("{} is draining, and its time limit for open streams has passed", self.drain.node);
@@ -175,9 +175,9 @@ impl DrainedCall {
     }
 }
 
-// === impl DrainedCall, DrainedWork, OutgoingStreamGuard ===
+// === impl DrainCallGuard, DrainWorkGuard, OutgoingStreamGuard ===
 
-impl Drop for DrainedCall {
+impl Drop for DrainCallGuard {
     fn drop(&mut self) {
         if let Some(stream) = self.stream {
             drop(self.drain.streams.lock().try_remove(stream));
@@ -187,14 +187,14 @@ impl Drop for DrainedCall {
 }
 
 #[cfg(feature = "run")]
-impl DrainedWork {
+impl DrainWorkGuard {
     /// Resolves when the drain stops waiting. Cancel safe.
-    pub(crate) async fn cut(&self) {
+    pub(crate) async fn aborted(&self) {
         self.0.streams_aborted.cancelled().await;
     }
 }
 
-impl Drop for DrainedWork {
+impl Drop for DrainWorkGuard {
     fn drop(&mut self) {
         self.0.work.fetch_sub(1, Relaxed);
     }

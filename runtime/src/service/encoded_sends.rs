@@ -20,8 +20,8 @@ use crate::{
 
 /// Minimum length of a run. The channel decodes shorter runs itself, which needs no allocation.
 const RUN_MIN: usize = 8;
-/// Maximum small one-way sends in a run, which an actor takes as one message if the service is quick and has
-/// capacity. The rest follow in the next message.
+/// Maximum small one-way sends in a run. The actor takes a whole run as one message, so only a fast service
+/// with free capacity gets runs this long. Further sends go into the next run.
 const RUN_MAX: usize = 256;
 /// After this time the actor requeues the rest of a long run, so that slow handlers delay neither the actor's
 /// other messages nor the release of slots. The time is checked at least every 64 sends.
@@ -44,11 +44,11 @@ pub(super) struct SendRun {
 /// The sends of a run that have not started.
 #[derive(Debug)]
 pub(crate) struct EncodedSends {
-    /// A copy, so that a few sends do not keep a whole read buffer alive.
+    /// The frames of the sends. They are copied, so that a few sends do not keep a whole read buffer alive.
     frames: Box<[u8]>,
-    /// Where the next frame begins.
-    at: usize,
-    left: usize,
+    /// The offset of the next frame in `frames`.
+    offset: usize,
+    remaining: usize,
     /// The method index in the service's contract.
     pub(super) method: usize,
     codec: Codec,
@@ -63,9 +63,9 @@ impl SendRun {
     /// works. It must also finish quickly, because the wait estimate ignores the run that the actor is
     /// processing.
     pub(super) fn long_count_max(capacity: usize, free_slots: usize, nanos_per_call: u64) -> usize {
-        let in_time = RUN_TIME_MAX.as_nanos() / u128::from(nanos_per_call.max(1));
-        let in_time = usize::try_from(in_time).unwrap_or(usize::MAX);
-        free_slots.min(capacity / 4).min(in_time).min(RUN_MAX)
+        let count_within_time_limit = RUN_TIME_MAX.as_nanos() / u128::from(nanos_per_call.max(1));
+        let count_within_time_limit = usize::try_from(count_within_time_limit).unwrap_or(usize::MAX);
+        free_slots.min(capacity / 4).min(count_within_time_limit).min(RUN_MAX)
     }
 
     /// Returns the run at the start of these complete frames, with at most `count_max` sends.
@@ -100,8 +100,8 @@ impl EncodedSends {
     ) -> Self {
         Self {
             frames: frames[..run.bytes].into(),
-            at: 0,
-            left: run.count,
+            offset: 0,
+            remaining: run.count,
             method,
             codec,
             allowance,
@@ -111,18 +111,18 @@ impl EncodedSends {
 
     #[inline]
     pub(super) const fn len(&self) -> usize {
-        self.left
+        self.remaining
     }
 
     /// Takes the next send, which must exist. If its arguments cannot be decoded, rejects it and returns
     /// `None`.
     #[inline(always)]
     pub(super) fn take<C: Contract>(&mut self, scope: &CallScope) -> Option<C::Call> {
-        let (start, length) = (self.at, usize::from(self.frames[self.at + HEADER_BYTES - 1]));
-        self.at += HEADER_BYTES + length;
-        self.left -= 1;
+        let (start, length) = (self.offset, usize::from(self.frames[self.offset + HEADER_BYTES - 1]));
+        self.offset += HEADER_BYTES + length;
+        self.remaining -= 1;
         let (method, codec, arguments) =
-            (self.method, self.codec, &self.frames[start + PREFIX_BYTES..self.at]);
+            (self.method, self.codec, &self.frames[start + PREFIX_BYTES..self.offset]);
         match scope.core.decode_one_way::<C>(method, codec, arguments) {
             Ok(call) => Some(call),
             Err(error) => {
@@ -139,7 +139,7 @@ impl EncodedSends {
 
     /// Counts all remaining sends as rejected.
     pub(super) fn refuse<C: Contract>(&self, scope: &CallScope, failure: &Failure) {
-        self.count_refused::<C>(self.left, scope, failure);
+        self.count_refused::<C>(self.remaining, scope, failure);
     }
 
     #[cold]

@@ -95,8 +95,9 @@ pub(crate) trait Endpoint: fmt::Debug + Send + Sync + 'static {
     ) -> BoxFuture<'a, Result<LocalStreams, Failure>>;
     /// The entities; none if the service has one state for all calls.
     fn entities(&self) -> Option<&Arc<Activations>>;
-    /// Releases a key to another instance after the last call for it. Resolves to whether this instance holds
-    /// no keys that other instances own.
+    /// Releases a key to the instance `to` after the key's last call has finished. `view` is that instance's
+    /// fingerprint of the set of instances. Resolves to `true` if this instance then holds no keys that other
+    /// instances own.
     fn yield_key(self: Arc<Self>, to: NodeId, key: Arc<str>, view: u64) -> BoxFuture<'static, bool>;
     /// Lists the keys owned by the instance `requester` whose entities were activated here. `was_absent`
     /// means that `requester` may also have activated entities for this instance's keys.
@@ -291,12 +292,18 @@ impl<C: Contract> LocalEndpoint<C> {
         if handler.at != called {
             return Ok(());
         }
-        let runs_alone = self.core.methods::<C>().get(method).is_some_and(|method| method.exclusive);
-        if self.has_layers() || !(runs_alone || handler.method.exclusive) {
+        let is_called_method_exclusive =
+            self.core.methods::<C>().get(method).is_some_and(|method| method.exclusive);
+        if self.has_layers() || !(is_called_method_exclusive || handler.method.exclusive) {
             return Ok(());
         }
         let (caller, called) = (handler.method.name, self.core.method_name::<C>(method));
-        Err(would_deadlock(&self.core.name, caller, called, if runs_alone { called } else { caller }))
+        Err(would_deadlock(
+            &self.core.name,
+            caller,
+            called,
+            if is_called_method_exclusive { called } else { caller },
+        ))
     }
 
     /// The failure of a call that was not answered in time. It names the `&mut self` method that
@@ -324,7 +331,7 @@ impl<C: Contract> LocalEndpoint<C> {
     ///
     /// # Errors
     /// A policy denies the call, or the calling handler would deadlock.
-    pub(super) fn scope_of_single(
+    pub(super) fn scope_without_channel(
         &self,
         guest: Option<&Caller>,
         method: usize,
@@ -356,7 +363,7 @@ fn would_deadlock(service: &str, caller: &str, called: &str, exclusive: &str) ->
     Failure::not_sent(Reason::TooManyHops, detail)
 }
 
-/// Whether the policies let `caller` call the method of that number.
+/// Whether the policies let `caller` call the method with this index.
 fn admits<C: Contract>(core: &ServiceCore, caller: &Caller, method: usize) -> bool {
     core.methods::<C>()
         .get(method)
@@ -428,7 +435,7 @@ impl<C: Contract> Endpoint for LocalEndpoint<C> {
     }
 
     fn yield_key(self: Arc<Self>, to: NodeId, key: Arc<str>, view: u64) -> BoxFuture<'static, bool> {
-        if self.entities.as_ref().is_some_and(|activations| activations.note_claim(&key)) {
+        if self.entities.as_ref().is_some_and(|activations| activations.record_claim(&key)) {
             self.inbox.send_to_actor(ServiceMessage::Work);
         }
         Box::pin(async move { self.core.keys().yield_to(to, &key, view).await })
@@ -436,14 +443,15 @@ impl<C: Contract> Endpoint for LocalEndpoint<C> {
 
     fn takeovers(self: Arc<Self>, requester: NodeId, was_absent: bool) -> BoxFuture<'static, Takeovers> {
         Box::pin(async move {
-            let Some(activations) = self.entities.as_ref().filter(|activations| activations.has_any_begun())
+            let Some(activations) =
+                self.entities.as_ref().filter(|activations| activations.has_ever_activated())
             else {
                 return Takeovers::default();
             };
             let (keys, host) = (self.core.keys(), &self.core.host);
             let owners = keys.owners_with(requester).await;
             if was_absent {
-                activations.add_notice(requester);
+                activations.record_absence_report(requester);
                 self.inbox.send_to_actor(ServiceMessage::Work);
             }
             activations.takeovers(requester, keys.foreign_keys(), host.next_epoch(0), |key| {
@@ -453,14 +461,14 @@ impl<C: Contract> Endpoint for LocalEndpoint<C> {
     }
 
     fn finish(&self) -> BoxFuture<'static, ()> {
-        let (stopped, is_stopped) = oneshot::channel();
+        let (stopped, stopped_receiver) = oneshot::channel();
         if self.core.has_stopping_hook && !self.inbox.send_to_actor(ServiceMessage::Stop(stopped)) {
-            // The service has not started yet. Close it, because changes made by later calls would never be
-            // saved.
+            // The service has not started yet, so its hook cannot run. Close the service, because changes
+            // made by later calls would never be saved.
             self.close(&format!("{} has stopped", self.core.host.name()));
         }
-        // Resolves at once if there is no hook to run, because the sender is then dropped.
-        Box::pin(async move { drop(is_stopped.await) })
+        // This future resolves at once if there is no hook to run, because the sender is then dropped.
+        Box::pin(async move { drop(stopped_receiver.await) })
     }
 
     fn close(&self, why: &str) {
@@ -506,13 +514,13 @@ impl<C: Contract> Endpoint for LocalEndpoint<C> {
     ) -> BoxFuture<'a, Result<Settled<RawReply>, Failure>> {
         Box::pin(async move {
             negotiate::codec_named(codec.name(), &*self)?;
-            let scope = self.scope_of_single(guest, method, conditions.head.labels.key())?;
+            let scope = self.scope_without_channel(guest, method, conditions.head.labels.key())?;
             let since = Instant::now();
             let deadline = conditions.deadline.unwrap_or(since);
             let unreadable = |error: BadArguments| self.core.unreadable::<C>(method, &error);
             if is_one_way::<C>(&self.core, method) {
                 let call = self.core.decode_one_way::<C>(method, codec, arguments).map_err(unreadable)?;
-                // Like every one-way send, it may wait for a slot until its deadline.
+                // Wait for a slot until the deadline. One-way sends are not subject to load shedding.
                 let admitted = timeout_at(deadline, self.inbox.admit_without_deadline()).await;
                 admitted.map_err(|_late| one_way_timed_out())??;
                 let envelope = Envelope::new(call, method, Conditions::one_way(conditions.head));

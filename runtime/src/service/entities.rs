@@ -48,7 +48,7 @@ use crate::{
         actor::ServiceMessage,
         keys::HeldKey,
         lifecycle::{Factory, Lifecycle},
-        warm_up::Hook,
+        warm_up::WarmUpHook,
     },
     supervisor::{RestartPolicy, Work},
     wire::key_messages::Takeovers,
@@ -80,7 +80,7 @@ pub(crate) struct ManagerParts<C: Contract, S> {
     pub(crate) inbox: Arc<Inbox<C>>,
     pub(crate) definition: Arc<EntityDefinition<S>>,
     pub(crate) settings: EntitySettings,
-    pub(crate) warm_up: Option<Hook>,
+    pub(crate) warm_up: Option<WarmUpHook>,
     /// The shared view of the entities.
     pub(crate) activations: Arc<Activations>,
 }
@@ -92,7 +92,7 @@ enum Event {
     Claimed(Arc<str>, Result<HeldKey, Failure>),
     /// The entity is ready for calls.
     Started(Arc<str>),
-    /// Another instance replied to the query with this number.
+    /// Another instance replied to the takeover query with this sequence number.
     Answered { node: NodeId, number: u64, takeovers: Option<Takeovers> },
     /// The activation stopped, gracefully or with an error.
     Ended(Arc<str>, Result<(), String>),
@@ -109,7 +109,7 @@ enum Event {
 struct ManagerSignals {
     called: Notify,
     gate: Gate,
-    /// Entities waiting to stop whose last calls have finished.
+    /// The keys of entities that are waiting to stop and whose last calls have finished.
     unused: Mutex<Vec<Arc<str>>>,
     /// Notified when the last entity has stopped during shutdown.
     stop: Mutex<Option<oneshot::Sender<()>>>,
@@ -131,7 +131,7 @@ pub(crate) fn manage<C: Serve<S>, S: Send + 'static>(parts: Arc<ManagerParts<C, 
             let warmed = warm_up.run(WarmUp { host: Arc::clone(&core.host) }).await;
             warmed.map_err(|why| format!("its warm-up failed: {why}"))?;
         }
-        // Wait before accepting calls. Until the mesh is discovered, other instances keep the keys that this
+        // Wait for mesh discovery before accepting calls. Until then, other instances keep the keys that this
         // instance will own.
         core.keys().wait_for_mesh().await;
         let signals = Arc::<ManagerSignals>::default();

@@ -69,7 +69,8 @@ impl EntityWaits {
         WaitGuard { waits: Arc::clone(self), id }
     }
 
-    /// The calls at the entity with this address.
+    /// The name of the entity with this address, and the calls from other entities that are queued or running
+    /// there.
     pub(crate) fn of(&self, called: u64) -> Waiters {
         let waits = self.at(called);
         Waiters {
@@ -116,7 +117,7 @@ impl Wait {
 impl Drop for WaitGuard {
     fn drop(&mut self) {
         let wait = self.waits.calls.lock().remove(&self.id);
-        // Dropped outside the lock, because this may release a key.
+        // Drop the call outside the lock, because this may release a key.
         drop(wait);
     }
 }

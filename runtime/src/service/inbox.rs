@@ -4,10 +4,10 @@
 //! message, for which it takes one [`Batch`] of calls. A call enters the queue only after it has acquired one
 //! of the inbox's slots. The queue survives restarts, so a restart loses no call that has not started.
 //!
-//! **Load shedding.** If a full queue held only calls that expire before their turn, the service would do
-//! work without delivering any response. The inbox therefore estimates a new call's wait as the number of
-//! calls ahead of it times the recent time per call. It rejects the call immediately if the wait would use
-//! most of its remaining time.
+//! **Load shedding.** If every call in a full queue expired while waiting, the service would do work without
+//! delivering any response. The inbox therefore estimates a new call's wait as the number of calls ahead of
+//! it times the recent time per call. It rejects the call immediately if the wait would use most of its
+//! remaining time.
 
 mod abandoned;
 
@@ -56,7 +56,7 @@ const OVERLOAD_REPORT_EVERY: Duration = Duration::from_secs(1);
 pub(crate) struct Inbox<C: Contract> {
     /// The name of the service.
     name: Arc<str>,
-    /// All entities of a service share the slots of the service.
+    /// The free slots. All entities of a service share the slots of the service.
     slots: Arc<Semaphore>,
     capacity: usize,
     queue: Mutex<Queue<C>>,
@@ -81,7 +81,7 @@ struct Throughput {
 #[derive(Clone, Copy, Debug, Default)]
 struct RecentWork {
     nanos: u64,
-    /// In thousandths of a call.
+    /// The number of calls, in thousandths.
     millicalls: u64,
 }
 
@@ -95,7 +95,7 @@ struct CurrentBatch {
 struct Queue<C: Contract> {
     waiting: VecDeque<Batch<C>>,
     /// `None` while the actor is idle.
-    taken: Option<CurrentBatch>,
+    current_batch: Option<CurrentBatch>,
     recent: RecentWork,
     /// Buffers of finished batches, for reuse. Dropped when the service is idle.
     spare_buffers: Vec<VecDeque<Envelope<C>>>,
@@ -104,7 +104,7 @@ struct Queue<C: Contract> {
     actor: Option<Mailbox>,
     /// Whether the actor has been notified of work, and has not found the queue empty since.
     is_actor_notified: bool,
-    /// Set between a panic and the restart: the next call ends the backoff.
+    /// Set between a panic and the restart. The next queued call fires it to end the restart backoff early.
     demand: Option<oneshot::Sender<()>>,
     closed: Option<Failure>,
 }
@@ -124,7 +124,7 @@ impl<C: Contract> Inbox<C> {
     fn with_slots(name: Arc<str>, slots: Arc<Semaphore>, capacity: usize, events: Arc<EventLog>) -> Self {
         let queue = Queue {
             waiting: VecDeque::new(),
-            taken: None,
+            current_batch: None,
             recent: RecentWork::default(),
             spare_buffers: Vec::new(),
             current_queued_at: None,
@@ -285,9 +285,9 @@ impl<C: Contract> Inbox<C> {
         let mut queue = self.queue.lock();
         queue.actor = Some(actor);
         queue.is_actor_notified = false;
-        // The calls that the previous actor was processing have finished or are back in the queue.
+        // Clear the current batch: its calls have finished or are back in the queue.
         queue.current_queued_at = None;
-        queue.taken = None;
+        queue.current_batch = None;
         if !queue.waiting.is_empty() {
             queue.notify_actor();
         }
@@ -295,12 +295,12 @@ impl<C: Contract> Inbox<C> {
 
     /// Detaches the queue from a failed actor. The returned receiver resolves when a call is queued.
     pub(super) fn detach(&self) -> oneshot::Receiver<()> {
-        let ((demand, demanded), mut queue) = (oneshot::channel(), self.queue.lock());
+        let ((demand, demand_receiver), mut queue) = (oneshot::channel(), self.queue.lock());
         (queue.actor, queue.is_actor_notified, queue.demand) = (None, false, Some(demand));
         if !queue.waiting.is_empty() {
             queue.notify_actor();
         }
-        demanded
+        demand_receiver
     }
 
     /// Sends a message to the actor. Returns `false` if the service is starting or has stopped.
@@ -316,7 +316,7 @@ impl<C: Contract> Inbox<C> {
             return None;
         };
         self.throughput.calls_waiting.fetch_sub(batch.len(), Relaxed);
-        queue.taken = Some(CurrentBatch { at: now, calls: batch.len() });
+        queue.current_batch = Some(CurrentBatch { at: now, calls: batch.len() });
         queue.current_queued_at = Some(batch.queued_at);
         drop(queue);
         let waited = now.saturating_duration_since(batch.queued_at).as_micros();
@@ -328,8 +328,8 @@ impl<C: Contract> Inbox<C> {
     /// queued. If not, the next call notifies the actor again.
     pub(crate) fn finish(&self, buffer: VecDeque<Envelope<C>>, now: Instant) -> bool {
         let mut queue = self.queue.lock();
-        if let Some(taken) = queue.taken.take() {
-            queue.recent.add(now.saturating_duration_since(taken.at), taken.calls);
+        if let Some(current_batch) = queue.current_batch.take() {
+            queue.recent.add(now.saturating_duration_since(current_batch.at), current_batch.calls);
             self.throughput.nanos_per_call.store(queue.recent.nanos_per_call(), Relaxed);
         }
         if queue.waiting.is_empty() {
@@ -356,8 +356,8 @@ impl<C: Contract> Inbox<C> {
         let Some(failure) = queue.closed.clone() else {
             queue.current_queued_at = None;
             self.throughput.calls_waiting.fetch_add(batch.len(), Relaxed);
-            if let Some(taken) = &mut queue.taken {
-                taken.calls = taken.calls.saturating_sub(batch.len());
+            if let Some(current_batch) = &mut queue.current_batch {
+                current_batch.calls = current_batch.calls.saturating_sub(batch.len());
             }
             queue.waiting.push_front(batch);
             queue.notify_actor();

@@ -31,7 +31,7 @@ use crate::{
 /// An open channel on which a peer calls a service of this node.
 #[derive(Debug)]
 pub(crate) struct ServedChannel {
-    /// The session, which counts the channel as long as this guard lives.
+    /// The channel's session. It counts the channel as open for as long as this guard lives.
     pub(crate) link: ServingGuard,
     pub(crate) frames: Frames,
     pub(crate) writer: ChannelWriter,
@@ -52,7 +52,7 @@ pub(crate) struct Agreed {
     /// Whether the caller accepts updates of its permissions for one-way methods.
     pub(crate) takes_news: bool,
     pub(crate) limits: Limits,
-    /// The highest allowance that a call may have.
+    /// The maximum nesting depth and retry budget that a call may have.
     pub(crate) allowance: Allowance,
 }
 
@@ -62,7 +62,7 @@ struct CallReceiver<C: Contract> {
     replies: Arc<Replies>,
     scope: Arc<CallScope>,
     agreed: Agreed,
-    /// Receives the calls in place of `batch` if the service has layers.
+    /// Collects the calls instead of `batch` if the service has layers.
     layered: Option<LayeredCalls<C>>,
     /// Whether sends may be queued undecoded. This requires a typed service without layers, entities or
     /// argument reordering.
@@ -75,10 +75,10 @@ struct CallReceiver<C: Contract> {
     one_way: u64,
     /// The number of calls rejected here since the last batch.
     refused: usize,
-    /// How many more one-way sends the caller may make before the acknowledgements are counted
-    /// again.
+    /// How many more one-way sends the caller may make before the unacknowledged sends have to be recounted.
     credit: u64,
-    /// Whether the last read contained a call. This is reported to the pacing of the session's streams.
+    /// Whether the last read contained a call. If so, `pace` is notified, so that the session's streams leave
+    /// bandwidth for calls.
     has_call: bool,
     pace: Option<Arc<StreamPace>>,
 }
@@ -142,7 +142,7 @@ pub(crate) async fn run<C: Contract>(
     };
     let writing = async {
         if replies.write_to(&mut writer).await.is_ok() {
-            // Fails only if the session has closed, which also closes the channel.
+            // Ignore the error, which occurs only if the session has closed, and the channel with it.
             drop(writer.finish());
         }
     };
@@ -215,7 +215,7 @@ impl<C: Contract> CallReceiver<C> {
                 if chunk.kind() == Some(kind::ONE_WAY) {
                     self.queue_runs(&mut chunk, now).await;
                 }
-                if !self.gather(&mut chunk, now)? {
+                if !self.fill_batch(&mut chunk, now)? {
                     break;
                 }
                 self.dispatch(now).await;
@@ -241,8 +241,8 @@ impl<C: Contract> CallReceiver<C> {
         while let Some((run, method)) = self.next_run(chunk) {
             let inbox = &self.endpoint.inbox;
             if !inbox.admit_now(run.count) {
-                // Only a run of at least a full batch waits here. A shorter run may be followed by a `CANCEL`
-                // that frees a slot.
+                // Wait for slots only if the run fills a batch. A shorter run may be followed by a `CANCEL`
+                // frame that frees a slot.
                 if run.count < self.batch_max || !inbox.admit_after_wait(run.count).await {
                     return;
                 }
@@ -265,7 +265,7 @@ impl<C: Contract> CallReceiver<C> {
         }
         let count_max = self.endpoint.inbox.long_run_count_max().max(self.batch_max);
         if self.credit < count_max as u64 {
-            self.count_credit();
+            self.recompute_credit();
         }
         let credit = usize::try_from(self.credit).unwrap_or(usize::MAX);
         let run = SendRun::at_front_of(chunk.rest(), credit.min(count_max))?;
@@ -275,8 +275,8 @@ impl<C: Contract> CallReceiver<C> {
     }
 
     /// Receives frames until the batch is full or the chunk is empty. Returns whether the batch is full.
-    fn gather(&mut self, chunk: &mut Chunk, now: Instant) -> Result<bool, FrameError> {
-        while self.gathered() < self.batch_max {
+    fn fill_batch(&mut self, chunk: &mut Chunk, now: Instant) -> Result<bool, FrameError> {
+        while self.batch_len() < self.batch_max {
             let Some(RawFrame { kind, payload }) = chunk.next() else { return Ok(false) };
             self.receive(kind, &chunk.bytes[payload], now)?;
         }
@@ -329,7 +329,7 @@ impl<C: Contract> CallReceiver<C> {
             }
             kind::CANCEL => {
                 let call = frame::take_varint(&mut payload, kind)?;
-                // The call may have been answered already: then there is nothing to cancel.
+                // This has no effect if the call has already been answered.
                 if let Ok(call) = u32::try_from(call) {
                     self.replies.cancel(call);
                 }
@@ -341,7 +341,7 @@ impl<C: Contract> CallReceiver<C> {
 
     /// The number of calls received since the last batch, including rejected calls.
     #[inline]
-    fn gathered(&self) -> usize {
+    fn batch_len(&self) -> usize {
         self.batch.len() + self.layered.as_ref().map_or(0, LayeredCalls::len) + self.refused
     }
 
@@ -405,7 +405,7 @@ impl<C: Contract> CallReceiver<C> {
     #[inline]
     fn spend_credit(&mut self) -> Result<(), FrameError> {
         if self.credit == 0 {
-            self.count_credit();
+            self.recompute_credit();
         }
         let Some(left) = self.credit.checked_sub(1) else {
             return Err(FrameError::OneWayWindowExceeded(self.agreed.limits.one_way_window));
@@ -414,7 +414,7 @@ impl<C: Contract> CallReceiver<C> {
         Ok(())
     }
 
-    fn count_credit(&mut self) {
+    fn recompute_credit(&mut self) {
         let unacknowledged = self.replies.one_way.unacknowledged() + self.one_way;
         self.credit = self.agreed.limits.one_way_window.saturating_sub(unacknowledged);
     }

@@ -62,7 +62,7 @@ async fn serve<C: Contract>(
     let stream = ServedStream { service, method: name.into(), caller: caller.clone() };
     let drained = endpoint.core.host.drain().track(Some(stream));
     let unread = link.unread(&agreed.limits);
-    // Cancels the call no matter how the channel closes.
+    // This guard cancels the call no matter how the channel closes.
     let _cancelled = CancelOnDrop(conditions.cancel.clone());
     let (to, answer) = oneshot::channel();
     let codec = agreed.codec;
@@ -93,7 +93,7 @@ async fn serve<C: Contract>(
     let answer = match admitted {
         Ok(envelope) => {
             let answer = endpoint.run(&scope, envelope, answer, Instant::now());
-            Either::Left(withdrawal.cut_answer(answer))
+            Either::Left(withdrawal.answer_unless_revoked(answer))
         }
         Err(failure) => {
             scope.observe_refusal(method.number, endpoint.core.methods::<C>(), &trace, &failure);
@@ -107,7 +107,9 @@ async fn serve<C: Contract>(
     let throttle = Throttle::new(frames, pace.as_deref());
     let receiving = async {
         match incoming {
-            Some(items) => items::receive(chunk, frames, items, withdrawal.cut(&drained)).await,
+            Some(items) => {
+                items::receive(chunk, frames, items, withdrawal.revoked_or_drained(&drained)).await
+            }
             // Discard the stream, which the caller may send before it learns that the call was rejected.
             None if is_refused => {
                 frames.stop(ResetCode::DROPPED);
@@ -116,19 +118,23 @@ async fn serve<C: Contract>(
             None => items::expect_end(chunk, frames).await,
         }
     };
-    let streams = both(receiving, send_answer(answer, &unread, writer, throttle, withdrawal.cut(&drained)));
+    let streams = run_both_directions(
+        receiving,
+        send_answer(answer, &unread, writer, throttle, withdrawal.revoked_or_drained(&drained)),
+    );
     tokio::select! {
         // Poll the streams first: if they detect the closed session themselves, they report it to their other
         // ends.
         biased;
         ended = streams => ended,
-        // A stream that is waiting for the service does not detect the closed session.
+        // Watch the session too, because a stream that is waiting for the service does not detect that the
+        // session closed.
         _ = link.session().closed() => Ok(()),
     }
 }
 
 /// Runs both directions of a call until they have ended.
-async fn both(
+async fn run_both_directions(
     receiving: impl Future<Output = Result<(), FrameError>>,
     answering: impl Future<Output = bool>,
 ) -> Result<(), FrameError> {
@@ -142,7 +148,8 @@ async fn both(
         }
         is_answered = &mut answering => is_answered,
     };
-    // The handler may still read the rest of the caller's stream, unless the caller abandoned the call.
+    // Keep receiving, because the handler may still read the rest of the caller's stream, unless the caller
+    // abandoned the call.
     if is_answered { receiving.await } else { Ok(()) }
 }
 
@@ -187,7 +194,7 @@ async fn send_answer(
     unread: &Unread,
     writer: &mut ChannelWriter,
     throttle: Throttle<'_>,
-    cut: impl Future<Output = Failure>,
+    abort: impl Future<Output = Failure>,
 ) -> bool {
     let mut answer = tokio::select! {
         biased;
@@ -207,18 +214,19 @@ async fn send_answer(
     drop(unread_reply);
     let is_complete = match answer.result {
         Ok(RawStreamReply { items: Some(items), .. }) => {
-            items::send(items, writer, throttle, cut).await.is_ok()
+            items::send(items, writer, throttle, abort).await.is_ok()
         }
         _ => true,
     };
     if is_complete {
-        // Fails only if the session has closed. Otherwise the session must stay open until the peer has the
-        // whole stream.
+        // Wait until the peer has the whole stream, so that the session stays open until then. `finish` fails
+        // only if the session has closed.
         if writer.finish().is_ok() {
             writer.delivered().await;
         }
     } else {
-        // Without the reset, the stream would look complete while the caller's own stream goes on.
+        // Reset the channel. Otherwise the aborted stream would look complete while the caller's own stream
+        // continues.
         writer.reset(ResetCode::DROPPED);
     }
     true

@@ -28,7 +28,7 @@ pub(crate) use self::table::{Instance, Instances};
 use crate::{
     call::{Failure, Reason, key::Owners},
     service::EntityWaits,
-    task::Following,
+    task::ChangeSubscription,
     wire::{
         key_messages::{KeyAnswer, KeyQuestionBody},
         link::SessionId,
@@ -36,8 +36,8 @@ use crate::{
     },
 };
 
-/// Time that a call waits for the previous owners to release its key. It is then *not executed: moving*, and
-/// is retried until its deadline. At an entity, a call whose deadline expires first is *not executed:
+/// How long a call waits for the previous owners to release its key. The call is then *not executed: moving*,
+/// and is retried until its deadline. At an entity, a call whose deadline expires first is *not executed:
 /// deadline exceeded*.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum keys that an instance claims concurrently. Calls for further keys are *not executed: moving*, and
@@ -65,9 +65,9 @@ pub(crate) trait KeyHost: Send + Sync {
     /// Whether the session with this node is closed when idle.
     fn closes_when_idle(&self, node: NodeId) -> bool;
     /// Subscribes to changes of the directory and the sessions.
-    fn follow_changes(&self) -> Following;
+    fn follow_changes(&self) -> ChangeSubscription;
     /// Resolves when the node has discovered the other nodes, or has found none for long enough. Cancel safe.
-    fn knows_mesh(self: Arc<Self>) -> BoxFuture<'static, ()>;
+    fn wait_for_discovery(self: Arc<Self>) -> BoxFuture<'static, ()>;
     /// Sends a request to another node. Never resolves if no node can reach it. Cancel safe.
     fn ask(self: Arc<Self>, node: NodeId, body: KeyQuestionBody) -> BoxFuture<'static, Answered>;
     /// Returns an epoch above `after`, and above all epochs that this node has seen from other nodes.
@@ -101,7 +101,7 @@ pub(crate) struct Keys {
     table: Mutex<VersionedTable>,
     claims: AtomicUsize,
     /// Whether the node has discovered the other nodes. Until then, any of them may hold any key.
-    knows_mesh: AtomicBool,
+    is_mesh_discovered: AtomicBool,
 }
 
 struct VersionedTable {
@@ -129,14 +129,14 @@ impl Keys {
             host,
             table: Mutex::new(VersionedTable { table_version, table }),
             claims: AtomicUsize::new(0),
-            knows_mesh: AtomicBool::new(false),
+            is_mesh_discovered: AtomicBool::new(false),
         }
     }
 
     /// Waits until the node has discovered the other nodes. Cancel safe.
     pub(crate) async fn wait_for_mesh(&self) {
-        Arc::clone(&self.host).knows_mesh().await;
-        self.knows_mesh.store(true, Ordering::Release);
+        Arc::clone(&self.host).wait_for_discovery().await;
+        self.is_mesh_discovered.store(true, Ordering::Release);
     }
 
     /// Acquires the key if that needs no request to another instance. Otherwise returns `None`.
@@ -144,13 +144,13 @@ impl Keys {
     /// # Errors
     /// The key belongs to another instance: *not executed*.
     pub(crate) fn enter_now(self: &Arc<Self>, key: &Arc<str>) -> Result<Option<HeldKey>, Failure> {
-        if !self.knows_mesh.load(Acquire) {
+        if !self.is_mesh_discovered.load(Acquire) {
             return Ok(None);
         }
         let entry = self.table().table.enter(key, &|node| self.host.session_with(node));
         match entry {
             Entry::Held => Ok(Some(self.held(key))),
-            Entry::Elsewhere(owner) => Err(self.elsewhere(key, owner)),
+            Entry::Elsewhere(owner) => Err(self.wrong_owner_failure(key, owner)),
             Entry::Pending(_) => {
                 // Undo the count that `enter` added, because a waiting caller enters again.
                 drop(self.held(key));
@@ -170,12 +170,12 @@ impl Keys {
         let _permit = ClaimPermit::acquire(&self.claims)?;
         let until = Instant::now() + HANDOVER_TIMEOUT;
         if timeout_at(until, self.wait_for_mesh()).await.is_err() {
-            return Err(self.still_held(&key));
+            return Err(self.handover_timeout_failure(&key));
         }
         let entry = self.table().table.enter(&key, &|node| self.host.session_with(node));
         let claim_lock = match entry {
             Entry::Held => return Ok(self.held(&key)),
-            Entry::Elsewhere(owner) => return Err(self.elsewhere(&key, owner)),
+            Entry::Elsewhere(owner) => return Err(self.wrong_owner_failure(&key, owner)),
             Entry::Pending(claim_lock) => claim_lock,
         };
         let held = self.held(&key);
@@ -185,7 +185,7 @@ impl Keys {
         });
         match claimed.await {
             Ok(claimed) => claimed.map(|()| held),
-            Err(_late) => Err(self.still_held(&key)),
+            Err(_late) => Err(self.handover_timeout_failure(&key)),
         }
     }
 
@@ -197,7 +197,7 @@ impl Keys {
             let claim = self.table().table.claim(key, &|node| self.host.session_with(node));
             match claim {
                 Claim::Held => return Ok(()),
-                Claim::Elsewhere(owner) => return Err(self.elsewhere(key, owner)),
+                Claim::Elsewhere(owner) => return Err(self.wrong_owner_failure(key, owner)),
                 Claim::Pending(others, view) => {
                     for other in others {
                         let node = other.candidate.node;
@@ -242,8 +242,8 @@ impl Keys {
         }
     }
 
-    /// Waits until the directory contains `node`, and returns the owners. From then on, no key is taken from
-    /// that node without a request. Cancel safe.
+    /// Waits until the directory contains `node`, and returns the key placement. From then on, this instance
+    /// takes no key from that node without asking it. Cancel safe.
     pub(super) async fn owners_with(&self, node: NodeId) -> Owners {
         let mut changes = self.host.follow_changes();
         while !self.host.members(&self.service).contains_key(&node) {
@@ -258,9 +258,9 @@ impl Keys {
     }
 
     /// The failure of a call for a key that belongs to another instance.
-    pub(super) fn moved(&self, key: &str) -> Failure {
+    pub(super) fn moved_failure(&self, key: &str) -> Failure {
         let owner = self.table().table.owner(key);
-        self.elsewhere(key, owner)
+        self.wrong_owner_failure(key, owner)
     }
 
     /// The keys that are held here and belong to other instances now.
@@ -269,11 +269,12 @@ impl Keys {
     }
 
     /// Subscribes to changes of the directory and the sessions.
-    pub(super) fn follow_changes(&self) -> Following {
+    pub(super) fn follow_changes(&self) -> ChangeSubscription {
         self.host.follow_changes()
     }
 
-    /// Discards what the other instances have reported, because this instance temporarily accepts no calls.
+    /// Discards the other instances' reports that they hold none of this instance's keys. They go stale while
+    /// this instance accepts no calls.
     pub(crate) fn forget(&self) {
         self.table().table.forget();
     }
@@ -297,7 +298,7 @@ impl Keys {
 
     /// The failure of a call for another instance's key. The caller retries with a newer directory.
     #[cold]
-    fn elsewhere(&self, key: &str, owner: Option<NodeId>) -> Failure {
+    fn wrong_owner_failure(&self, key: &str, owner: Option<NodeId>) -> Failure {
         let owner = owner.map_or_else(|| "no instance".to_owned(), |owner| self.host.name_of(owner));
         Failure::not_executed(
             Reason::Moving,
@@ -307,8 +308,8 @@ impl Keys {
 
     /// The failure of a call that has waited for its key for too long.
     #[cold]
-    pub(super) fn still_held(&self, key: &Arc<str>) -> Failure {
-        if !self.knows_mesh.load(Acquire) {
+    pub(super) fn handover_timeout_failure(&self, key: &Arc<str>) -> Failure {
+        if !self.is_mesh_discovered.load(Acquire) {
             let detail = format!(
                 "this node has just started, and does not know yet which instance holds the key `{key}`"
             );

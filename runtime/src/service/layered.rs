@@ -109,7 +109,7 @@ impl LayeredSend {
     /// have forwarded it.
     pub(crate) async fn finish_by(self, deadline: Instant) -> Result<(), Failure> {
         let sent = timeout_at(deadline, self.sent).await;
-        sent.unwrap_or_else(|_late| Self::result_so_far(&self.forward_state, Reason::DeadlineExceeded))
+        sent.unwrap_or_else(|_late| Self::succeed_if_forwarded(&self.forward_state, Reason::DeadlineExceeded))
     }
 
     /// Waits until the layers respond, without a time limit.
@@ -120,11 +120,11 @@ impl LayeredSend {
     /// Succeeds if the layers forward the send immediately. Otherwise the send is abandoned.
     pub(crate) fn finish_now(self) -> Result<(), Failure> {
         let sent = self.sent.now_or_never();
-        sent.unwrap_or_else(|| Self::result_so_far(&self.forward_state, Reason::Overloaded))
+        sent.unwrap_or_else(|| Self::succeed_if_forwarded(&self.forward_state, Reason::Overloaded))
     }
 
     /// Succeeds if the layers have forwarded the send. Otherwise abandons it, so that they never will.
-    fn result_so_far(forward_state: &ForwardState, reason: Reason) -> Result<(), Failure> {
+    fn succeed_if_forwarded(forward_state: &ForwardState, reason: Reason) -> Result<(), Failure> {
         if forward_state.give_up() { Err(not_forwarded(reason)) } else { Ok(()) }
     }
 }

@@ -16,7 +16,7 @@ use crate::{
     task,
 };
 
-/// Calls that arrived together, and wait to be passed to the layers.
+/// Calls that arrived together and are waiting to be passed to the layers.
 pub(super) struct LayeredCalls<C: Contract> {
     endpoint: Arc<LocalEndpoint<C>>,
     replies: Arc<Replies>,
@@ -44,7 +44,7 @@ struct AnswerGuard {
 }
 
 impl<C: Contract> LayeredCalls<C> {
-    /// None if the service has no layers.
+    /// Returns `None` if the service has no layers.
     pub(super) fn new(
         endpoint: &Arc<LocalEndpoint<C>>,
         replies: &Arc<Replies>,
@@ -95,7 +95,7 @@ impl<C: Contract> LayeredCalls<C> {
                 continue;
             }
             let Some(mut call) = self.begin(envelope, answer) else { continue };
-            // This first poll delivers the call to the layers, ahead of the next call.
+            // Poll once here, so that the call reaches the layers before the next call does.
             let first = task::poll_once(call.as_mut()).await;
             if first.is_pending() {
                 task::spawn_boxed_in(&self.endpoint.core.calls, call);

@@ -25,7 +25,7 @@ struct MethodVerdict {
     answer: OpenedMethod,
 }
 
-/// A method, and its number in the service's contract.
+/// A method, and its index in the service's contract.
 pub(crate) struct NumberedMethod {
     pub(crate) number: usize,
     pub(crate) method: &'static Method,
@@ -122,11 +122,13 @@ fn forbidden(endpoint: &dyn Endpoint, rights: &Rights) -> impl Iterator<Item = S
     })
 }
 
-/// The methods whose signatures differ only in ways that the service can fix by rearranging the arguments.
+/// Computes the argument order of each method whose signature differs from the caller's only in ways that
+/// rearranging the arguments can fix.
 fn orders(requested: &[OpenMethod], endpoint: &dyn Endpoint) -> ArgumentOrders {
     let order = |(number, method): (usize, &Method)| {
         let mut same_name = requested.iter().filter(|requested| requested.name == method.name);
-        // A method has one order on a channel, so a caller that lists it twice has to match exactly.
+        // Do not rearrange a method that the caller lists twice, because a channel has only one argument
+        // order per method.
         let (Some(requested), None) = (same_name.next(), same_name.next()) else { return None };
         if requested.signature.is_empty() || requested.signature == method.to_string() {
             return None;

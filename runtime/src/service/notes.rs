@@ -56,7 +56,8 @@ impl Context {
             Some(response_metadata) => {
                 response_metadata.write(|notes| notes.metadata.add(section, key, value))
             }
-            // Validate anyway, so that a test with a typed client catches an invalid entry.
+            // The caller did not request metadata. Validate the entry anyway, so that a test with a typed
+            // client catches an invalid one.
             None => AnswerMetadata::default().add(section, key, value),
         }
     }

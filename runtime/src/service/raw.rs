@@ -114,8 +114,8 @@ impl RawServer {
 
 // === impl RawContract ===
 
-/// The constant method table is empty, and the `decode` functions always fail. The methods come from
-/// [`Described`].
+/// This contract is a placeholder: its method table is empty, and its `decode` functions always fail. The
+/// real methods come from [`Described`].
 impl Contract for RawContract {
     const NAME: &'static str = "qmesh.Raw";
     const METHODS: &'static [Method] = &[];

@@ -133,8 +133,8 @@ impl Replies {
         let pushed = queued.push(|buffer| {
             let before = buffer.len();
             frame::put(buffer, kind, write);
-            // Counted under the outbox lock, so that it happens before the frame can be written and never
-            // after the channel has closed.
+            // Count the bytes under the outbox lock, so that they are counted before the frame can be
+            // written, and never after the channel has closed.
             let length = buffer.len() - before;
             outstanding.unread_bytes += length;
             self.unread.add(length);
@@ -161,7 +161,7 @@ impl Replies {
     fn send(&self, call: u32, status: u8, body: &[u8], retries_spent: u32) {
         let queue_age = queue_age_byte(self.queue_age.load(Relaxed));
         let pushed = self.outbox.with(|queued, outstanding| {
-            // The caller may reuse the call id as soon as it reads the reply.
+            // Free the call id first, because the caller may reuse it as soon as it reads the reply.
             outstanding.calls.leave(call);
             if outstanding.is_awaited && outstanding.calls.is_empty() {
                 self.all_answered.notify_one();

@@ -146,13 +146,12 @@ impl<T: 'static, E: 'static> Reply<T, E> {
         inherited::answered(answer.is_ok());
         let Some(ReplyTarget::Wire(_, codec)) = self.target else {
             if let Some(ReplyTarget::Local(caller)) = self.target.take() {
-                // The caller may be gone.
+                // Ignore a send error, since the caller may be gone.
                 drop(caller.send(Settled { result: Ok(answer), retries_spent: inherited::spent() }));
             }
             return;
         };
-        // The target is taken only after encoding, so that `Drop` still reports a failure if `Serialize`
-        // panics.
+        // Take the target only after encoding, so that `Drop` still reports a failure if `Serialize` panics.
         let mut send = |status, body: &[u8]| {
             if let Some(ReplyTarget::Wire(responder, _)) = self.target.take() {
                 responder.send(status, body);
@@ -262,7 +261,7 @@ impl Responder {
         let retries_spent = inherited::spent();
         match self.0 {
             ResponderTarget::Channel(replies, call) => replies.send_answer(call, status, body, retries_spent),
-            // The caller may be gone.
+            // Ignore a send error, since the caller may be gone.
             ResponderTarget::Single(caller) => {
                 let reply = RawReply { status, body: Bytes::copy_from_slice(body) };
                 drop(caller.send(Settled { result: Ok(reply), retries_spent }));

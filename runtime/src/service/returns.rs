@@ -19,7 +19,7 @@ pub trait Returns: 'static {
     fn output(answer: CallResult<Self>) -> Self::Output;
 }
 
-/// The encodings of the value and the error.
+/// The encode and decode functions ([`Form`]s) of a method's value and error.
 pub type Forms<R> = (Form<<R as Returns>::Value>, Form<<R as Returns>::Error>);
 
 /// The service's response, which may be its own error, or the failure of the call.

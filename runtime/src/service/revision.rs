@@ -28,10 +28,10 @@ pub struct ChangeSignal(pub(super) Arc<StateChanges>);
 /// The revision of a service on this node. The entities of a service share one revision.
 #[derive(Debug, Default)]
 pub(crate) struct Revision {
-    /// The number and [`SEEN`] share one atomic word, so that no change can happen between accesses to the
-    /// two.
+    /// The revision number, with [`SEEN`] as its lowest bit. They share one atomic word, so that both are
+    /// read and written together.
     number: AtomicU64,
-    renewed: Notify,
+    advanced: Notify,
 }
 
 /// Tracks the changes of a service, or of one entity activation.
@@ -42,7 +42,7 @@ pub(crate) struct StateChanges {
     is_fresh_entity: AtomicBool,
 }
 
-/// Reports the loss of a state when it is dropped.
+/// A guard that signals a change when it is dropped along with a service's state.
 #[derive(Debug)]
 pub(super) struct StateLoss(pub(super) Arc<StateChanges>);
 
@@ -65,21 +65,21 @@ impl Revision {
     /// Waits until the revision is not `seen`. Cancel safe.
     pub(crate) async fn differs_from(&self, seen: u64) {
         loop {
-            let mut renewed = pin!(self.renewed.notified());
-            renewed.as_mut().enable();
+            let mut advanced = pin!(self.advanced.notified());
+            advanced.as_mut().enable();
             if self.number.load(SeqCst) != seen {
                 return;
             }
-            renewed.await;
+            advanced.await;
         }
     }
 
     #[cold]
     #[inline(never)]
-    fn renew(&self) {
+    fn advance(&self) {
         let next = |number: u64| (number & SEEN != 0).then(|| number.wrapping_add(1));
         if self.number.fetch_update(SeqCst, SeqCst, next).is_ok() {
-            self.renewed.notify_waiters();
+            self.advanced.notify_waiters();
         }
     }
 }
@@ -94,22 +94,24 @@ impl StateChanges {
         &self.revision
     }
 
-    /// Reports a change that the actor has made. A relaxed load suffices: a read that missed the change went
-    /// through the queue before the change, so the queue orders the watcher's mark before this load.
+    /// Reports a change that the actor has made. A relaxed load suffices: if a watcher's read ran before the
+    /// change, the service's queue already orders the watcher's [`SEEN`] mark before this load.
     #[inline]
     pub(super) fn made(&self) {
         self.is_fresh_entity.store(false, Relaxed);
         if self.revision.number.load(Relaxed) & SEEN != 0 {
-            self.revision.renew();
+            self.revision.advance();
         }
     }
 
-    /// Records a change that will be reported together with the loss of the state.
+    /// Marks the state as changed without notifying watchers yet. [`StateLoss`] notifies them when the state
+    /// is dropped.
     pub(super) fn record_before_loss(&self) {
         self.is_fresh_entity.store(false, Relaxed);
     }
 
-    /// Reports a change made outside the actor, where no queue orders it with reads.
+    /// Reports a change made outside the actor. It needs a fence, because no queue orders it with the
+    /// watchers' reads.
     pub(super) fn report_from_outside(&self) {
         fence(SeqCst);
         self.made();
@@ -120,8 +122,8 @@ impl StateChanges {
 
 impl Drop for StateLoss {
     fn drop(&mut self) {
-        // An unchanged entity has the same state when it is reactivated. Reporting its passivation would make
-        // watchers read again, which would reactivate it every time.
+        // Do not report an unchanged entity, which has the same state when it is reactivated. A report would
+        // make watchers read again, and so reactivate the entity after every passivation.
         if !self.0.is_fresh_entity.load(Relaxed) {
             self.0.report_from_outside();
         }

@@ -117,7 +117,7 @@ impl OpenChannels {
                     && guest.as_ref().is_none_or(|guest| admits(guest, method.number));
                 method.is_allowed.store(is_allowed, Relaxed);
             }
-            // Repeat if a later round started, because this one may have overwritten its results.
+            // Repeat if another re-evaluation has started, because this one may have overwritten its results.
             if self.rounds.load(SeqCst) == round {
                 return round;
             }
@@ -128,14 +128,14 @@ impl OpenChannels {
 impl Rights {
     /// The service's method for a method number of the caller.
     #[inline]
-    pub(crate) fn method(&self, theirs: usize) -> Option<AgreedMethod> {
-        let MethodRight { number, is_allowed } = self.methods.get(theirs)?.as_ref()?;
+    pub(crate) fn method(&self, caller_method: usize) -> Option<AgreedMethod> {
+        let MethodRight { number, is_allowed } = self.methods.get(caller_method)?.as_ref()?;
         Some(AgreedMethod { number: *number, is_allowed: is_allowed.load(Relaxed) })
     }
 
     /// The service's methods, by the method numbers of the caller.
     pub(crate) fn methods(&self) -> impl Iterator<Item = Option<AgreedMethod>> {
-        (0..self.methods.len()).map(|theirs| self.method(theirs))
+        (0..self.methods.len()).map(|caller_method| self.method(caller_method))
     }
 
     /// The destination of permission updates for one-way methods, if the caller accepts them.
@@ -169,7 +169,7 @@ impl ChannelRights {
         }
     }
 
-    /// Whether the policies allow the service's method of that number now.
+    /// Whether the policies currently allow the service's method with this index.
     pub(crate) fn allows(&self, number: usize) -> bool {
         self.methods().flatten().any(|method| method.number == number && method.is_allowed)
     }

@@ -26,7 +26,7 @@ use crate::{
         host::Host,
         inbox::Inbox,
         lifecycle::{Factory, Job, Lifecycle, NamedJob},
-        warm_up::{Hook, WarmUp},
+        warm_up::{WarmUp, WarmUpHook},
     },
     supervisor::{RestartPolicy, looper},
     task::{Executor, Tasks},
@@ -53,7 +53,7 @@ const JOB_EVENTS: u32 = 16;
 pub struct Server<C, S> {
     pub(crate) name: Arc<str>,
     factory: Factory<S>,
-    /// Unused if the service has one state for all calls.
+    /// The limits for entities. Unused if the service has one state for all calls.
     entities: EntityLimits,
     /// Creates the actor or the entity manager. A function pointer lets the compiler omit the code of the
     /// unused variant.
@@ -63,7 +63,7 @@ pub struct Server<C, S> {
     version: String,
     weight: u32,
     policies: Vec<Policy>,
-    warm_up: Option<Hook>,
+    warm_up: Option<WarmUpHook>,
     lifecycle: Lifecycle<S>,
     layers: Option<Layers>,
     on_shard: bool,
@@ -93,7 +93,7 @@ pub(crate) enum ServiceStartError {
     NameTaken(Arc<str>),
     /// The service name is invalid.
     #[error("{0}")]
-    WrongName(String),
+    InvalidName(String),
     /// A periodic job has a period of zero.
     #[error("its job `{0}` would run continuously: give `every` a period above zero")]
     NoPeriod(&'static str),
@@ -114,13 +114,13 @@ pub(crate) trait AnyServer: Send + Sync + 'static {
     fn contract(&self) -> &'static str;
     fn record(&self) -> ServiceRecord;
     fn restart(&self) -> RestartPolicy;
-    /// Turns the service into a callback.
-    fn unlist(&mut self, id: CallbackId);
+    /// Turns the service into a callback, which is not listed in the directory.
+    fn make_callback(&mut self, id: CallbackId);
     /// Takes the companions, after linking them to this service and giving them its policies.
     fn take_companions(&mut self) -> Vec<Box<dyn AnyServer>>;
     /// Turns the service into a companion of `main`.
-    fn accompany(&mut self, main: &Arc<str>, policies: &[Policy]);
-    /// The service that this one accompanies.
+    fn make_companion_of(&mut self, main: &Arc<str>, policies: &[Policy]);
+    /// The name of the main service, if this one is a companion.
     fn main(&self) -> Option<Arc<str>>;
     fn start(self: Box<Self>, host: Arc<dyn Host>) -> SpawnableService;
 }
@@ -347,7 +347,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: fmt::Display,
     {
-        self.warm_up = Some(Hook::new(warm_up));
+        self.warm_up = Some(WarmUpHook::new(warm_up));
         self
     }
 
@@ -518,7 +518,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
 impl<C: Serve<S>, S: Send + 'static> AnyServer for Server<C, S> {
     fn check(&self) -> Result<(), ServiceStartError> {
         if let Some(wrong) = wrong_name(&self.name) {
-            return Err(ServiceStartError::WrongName(wrong));
+            return Err(ServiceStartError::InvalidName(wrong));
         }
         let zero_period = self.lifecycle.intervals.iter().find(|(period, _)| period.is_zero());
         zero_period.map_or(Ok(()), |(_, job)| Err(ServiceStartError::NoPeriod(job.name)))
@@ -545,19 +545,19 @@ impl<C: Serve<S>, S: Send + 'static> AnyServer for Server<C, S> {
         self.restart.unwrap_or(RestartPolicy::UNLIMITED)
     }
 
-    fn unlist(&mut self, id: CallbackId) {
+    fn make_callback(&mut self, id: CallbackId) {
         self.callback = Some(id);
     }
 
     fn take_companions(&mut self) -> Vec<Box<dyn AnyServer>> {
         let mut companions = std::mem::take(&mut self.companions);
         for companion in &mut companions {
-            companion.accompany(&self.name, &self.policies);
+            companion.make_companion_of(&self.name, &self.policies);
         }
         companions
     }
 
-    fn accompany(&mut self, main: &Arc<str>, policies: &[Policy]) {
+    fn make_companion_of(&mut self, main: &Arc<str>, policies: &[Policy]) {
         self.main = Some(Arc::clone(main));
         self.policies.extend_from_slice(policies);
     }
@@ -572,7 +572,7 @@ impl<C: Serve<S>, S: Send + 'static> AnyServer for Server<C, S> {
 }
 
 /// The per-node resources of a service, with or without entities.
-struct Installed<C: Contract> {
+struct ServiceResources<C: Contract> {
     inbox: Arc<Inbox<C>>,
     core: Arc<ServiceCore>,
     endpoint: LocalEndpoint<C>,
@@ -580,7 +580,7 @@ struct Installed<C: Contract> {
 }
 
 impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
-    fn install(&mut self, host: Arc<dyn Host>, has_entities: bool) -> Installed<C> {
+    fn create_resources(&mut self, host: Arc<dyn Host>, has_entities: bool) -> ServiceResources<C> {
         let name = Arc::clone(&self.name);
         let slots = if has_entities { entities::CALLS_MAX } else { self.queue };
         let inbox = Arc::new(Inbox::<C>::new(Arc::clone(&name), slots, Arc::clone(host.events())));
@@ -617,11 +617,11 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
         }
         let (layers, codecs) = (self.layers.take(), self.codecs.clone());
         let endpoint = LocalEndpoint::new(Arc::clone(&inbox), Arc::clone(&core), layers, caller, codecs);
-        Installed { inbox, core, endpoint, executor }
+        ServiceResources { inbox, core, endpoint, executor }
     }
 
     fn into_entity_manager(mut self, host: Arc<dyn Host>) -> SpawnableService {
-        let Installed { inbox, core, endpoint, executor } = self.install(host, true);
+        let ServiceResources { inbox, core, endpoint, executor } = self.create_resources(host, true);
         let Self { factory, warm_up, lifecycle, queue, restart, .. } = self;
         let EntityLimits { idle_timeout, entities_max } = self.entities;
         let settings = EntitySettings { queue, restart, idle_timeout, entities_max };
@@ -634,7 +634,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     }
 
     fn into_actor(mut self, host: Arc<dyn Host>) -> SpawnableService {
-        let Installed { inbox, core, endpoint, executor } = self.install(host, false);
+        let ServiceResources { inbox, core, endpoint, executor } = self.create_resources(host, false);
         let Self { factory, warm_up, lifecycle, restart, .. } = self;
         let spawn = move |supervisor: ActorCell| {
             let arguments = ServiceArguments {

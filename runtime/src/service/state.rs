@@ -21,7 +21,7 @@ pub struct Unshared<S>(SyncWrapper<S>);
 
 // === impl Holder, Unshared ===
 
-/// A state that is `Sync` needs no holder.
+/// A `Sync` state needs no wrapper, so it is its own holder.
 impl<S: Send + Sync + 'static> Holder<S> for S {
     fn hold(state: S) -> Self {
         state

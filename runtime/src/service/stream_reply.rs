@@ -101,7 +101,7 @@ impl<A: Answers> StreamReply<A> {
     pub fn answer(mut self, answer: Result<A::Value, A::Error>, forms: (A::Form, Form<A::Error>)) {
         inherited::answered(answer.is_ok());
         match self.target.take() {
-            // The caller may be gone.
+            // Ignore a send error, since the caller may be gone.
             Some(StreamReplyTarget::Local(caller)) => {
                 drop(caller.send(Settled { result: Ok(answer), retries_spent: inherited::spent() }));
             }

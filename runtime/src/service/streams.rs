@@ -21,7 +21,7 @@ pub trait Answers: Sized + 'static {
     type Output;
     /// The state that the client keeps until the response arrives: the stream's receiver, if any.
     type Coming: Send + 'static;
-    /// How the value is encoded.
+    /// The functions that encode and decode the value.
     type Form: Copy + Send + Unpin + 'static;
 
     /// Converts the response into the client method's return type.
@@ -81,12 +81,11 @@ pub struct IncomingItems(pub(crate) Incoming);
 
 /// The data that the caller sends after the arguments: nothing, or a stream.
 pub trait Upload: Send + 'static {
-    /// How the items are encoded.
+    /// The functions that encode and decode the items.
     type Form: Copy + Send + Unpin + 'static;
 
-    /// Registers `told` to be notified when the stream has ended. Returns `false` if there is no
-    /// stream.
-    fn tell_end(&mut self, told: &Arc<Notify>) -> bool;
+    /// Registers `on_end` to be notified when the stream has ended. Returns `false` if there is no stream.
+    fn tell_end(&mut self, on_end: &Arc<Notify>) -> bool;
 
     /// Applies the call's idle limit to the stream.
     #[must_use]
@@ -131,8 +130,8 @@ impl Upload for () {
 impl<T: Send + 'static> Upload for Receiver<T> {
     type Form = StreamForm<T>;
 
-    fn tell_end(&mut self, told: &Arc<Notify>) -> bool {
-        Self::tell_end(self, Arc::clone(told));
+    fn tell_end(&mut self, on_end: &Arc<Notify>) -> bool {
+        Self::tell_end(self, Arc::clone(on_end));
         true
     }
 
@@ -141,7 +140,7 @@ impl<T: Send + 'static> Upload for Receiver<T> {
     }
 
     fn cut_by(self, withdrawal: &Withdrawal) -> Self {
-        withdrawal.cut_stream(self)
+        withdrawal.abort_stream_if_revoked(self)
     }
 
     fn outgoing(self, form: StreamForm<T>, codec: Codec, item_bytes_max: usize) -> Option<OutgoingItems> {
@@ -209,7 +208,7 @@ impl<T: Send + 'static> Answers for Streaming<T> {
     }
 
     fn expect(form: StreamForm<T>, codec: Codec) -> (Option<IncomingItems>, Receiver<T>) {
-        coming_stream(form, codec)
+        prepare_incoming_stream(form, codec)
     }
 
     fn watched(value: Receiver<T>, idle: &Idle) -> Receiver<T> {
@@ -217,7 +216,7 @@ impl<T: Send + 'static> Answers for Streaming<T> {
     }
 
     fn cut_by(value: Receiver<T>, withdrawal: &Withdrawal) -> Receiver<T> {
-        withdrawal.cut_stream(value)
+        withdrawal.abort_stream_if_revoked(value)
     }
 
     fn arrived(
@@ -255,7 +254,7 @@ where
     }
 
     fn expect(form: StreamForm<T>, codec: Codec) -> (Option<IncomingItems>, Receiver<T>) {
-        coming_stream(form, codec)
+        prepare_incoming_stream(form, codec)
     }
 
     fn watched(value: Receiver<T>, idle: &Idle) -> Receiver<T> {
@@ -263,7 +262,7 @@ where
     }
 
     fn cut_by(value: Receiver<T>, withdrawal: &Withdrawal) -> Receiver<T> {
-        withdrawal.cut_stream(value)
+        withdrawal.abort_stream_if_revoked(value)
     }
 
     fn arrived(
@@ -277,7 +276,7 @@ where
 }
 
 /// Prepares the client for the stream that the service will send.
-fn coming_stream<T: Send + 'static>(
+fn prepare_incoming_stream<T: Send + 'static>(
     form: StreamForm<T>,
     codec: Codec,
 ) -> (Option<IncomingItems>, Receiver<T>) {

@@ -47,7 +47,7 @@ pub(super) async fn call<C: Contract>(
     StreamsByName { guest, method, codec, arguments, item_bytes_max }: StreamsByName<'_>,
     conditions: Conditions,
 ) -> Result<LocalStreams, Failure> {
-    let scope = endpoint.scope_of_single(guest, method, conditions.head.labels.key())?;
+    let scope = endpoint.scope_without_channel(guest, method, conditions.head.labels.key())?;
     let (to, answer) = oneshot::channel();
     let mut ports = Ports::new(codec, item_bytes_max, to).with_response_metadata(&conditions.head.labels);
     let decoded = endpoint.core.decode_stream::<C>(method, codec, arguments, &mut ports);
@@ -63,6 +63,6 @@ pub(super) async fn call<C: Contract>(
     };
     let answer = endpoint.run(&scope, envelope, answer, Instant::now());
     let answer_withdrawal = withdrawal.clone();
-    let answer = Box::pin(async move { answer_withdrawal.cut_answer(answer).await });
+    let answer = Box::pin(async move { answer_withdrawal.answer_unless_revoked(answer).await });
     Ok(LocalStreams { incoming, answer, withdrawal })
 }

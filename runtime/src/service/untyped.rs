@@ -7,7 +7,8 @@ const ANY_ARGUMENTS: &str = "..";
 /// The prefix of a stream type.
 const STREAM: &str = "Receiver<";
 
-/// Whether the method leaves its types to its callers. No Rust contract can have these outputs.
+/// Whether the method is untyped, which its output `_` or `Receiver<_>` indicates. No Rust contract can have
+/// these outputs.
 pub(crate) fn is_untyped(method: &Method) -> bool {
     matches!(method.output, "_" | "Receiver<_>")
 }
@@ -46,7 +47,7 @@ mod tests {
     const ANY: Method = Method { parameters: &[Parameter { name: "args", ty: ANY_ARGUMENTS }], ..NAMED };
 
     #[test]
-    fn an_untyped_method_takes_any_types_but_no_other_names_or_streams() {
+    fn an_untyped_method_accepts_any_types_but_requires_matching_names_and_streams() {
         assert!(takes(&NAMED, "put(a: u8, b: (u8,String)) -> Result<u8,String>"));
         assert!(takes(&ANY, "put() -> ()") && takes(&ANY, "put(x: u8, y: u8, z: u8) -> u8"));
         assert!(takes(&Method { upload: true, ..NAMED }, "put(a: u8, lines: Receiver<u8>, b: u8) -> u8"));

@@ -27,7 +27,7 @@ impl Context {
             let ended = AssertUnwindSafe(work).catch_unwind().await;
             let ended = ended.map_or_else(|_panic| Err("a task panicked".to_owned()), JobResult::into_result);
             if let (Err(why), Some(actor)) = (ended, actor) {
-                // The actor may have stopped already.
+                // Ignore a send error, since the actor may have stopped.
                 let _is_delivered = actor.cast(ServiceMessage::Failed(why));
             }
         });

@@ -14,7 +14,7 @@ pub struct WarmUp {
 
 /// The function that warms a service up. It runs after each start and restart.
 #[derive(Clone)]
-pub(crate) struct Hook(Arc<dyn Fn(WarmUp) -> BoxFuture<'static, Result<(), String>> + Send + Sync>);
+pub(crate) struct WarmUpHook(Arc<dyn Fn(WarmUp) -> BoxFuture<'static, Result<(), String>> + Send + Sync>);
 
 impl WarmUp {
     /// The name of the node that runs the service.
@@ -24,7 +24,7 @@ impl WarmUp {
     }
 }
 
-impl Hook {
+impl WarmUpHook {
     pub(crate) fn new<F, E>(warm_up: impl Fn(WarmUp) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Result<(), E>> + Send + 'static,
@@ -47,9 +47,9 @@ impl Hook {
     }
 }
 
-// === impl Hook ===
+// === impl WarmUpHook ===
 
-impl fmt::Debug for Hook {
+impl fmt::Debug for WarmUpHook {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Hook")
     }

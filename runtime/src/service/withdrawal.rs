@@ -7,7 +7,7 @@ use std::{
 
 use crate::{
     call::{Failure, Outcome, stream::Receiver},
-    service::{CallScope, DrainedCall, Settled, rights::ChannelRights},
+    service::{CallScope, DrainCallGuard, Settled, rights::ChannelRights},
 };
 
 /// Aborts one streaming call when the policies revoke its permission. Clones refer to the same call.
@@ -20,8 +20,8 @@ struct Inner {
     /// The number and the name of the service's method.
     method: usize,
     name: &'static str,
-    /// The cached failure. It ensures that the denial is counted once, although it aborts both streams and
-    /// the response.
+    /// The cached failure. One denial aborts both streams and the response, and the cache ensures that it is
+    /// counted only once.
     why: OnceLock<Failure>,
 }
 
@@ -37,7 +37,7 @@ impl Withdrawal {
     }
 
     /// Resolves when the policies forbid the call, with the failure for the streams' other ends. Cancel safe.
-    pub(crate) async fn begun(&self) -> Failure {
+    pub(crate) async fn revoked(&self) -> Failure {
         let Inner { scope, rights, method, name, why } = &*self.0;
         rights.withdrawn(*method).await;
         why.get_or_init(|| scope.refuse(name).with_outcome(Outcome::Unknown)).clone()
@@ -45,28 +45,31 @@ impl Withdrawal {
 
     /// Resolves when the policies or a drain abort the streams, with the failure for their other ends. Cancel
     /// safe.
-    pub(super) async fn cut(&self, drained: &DrainedCall) -> Failure {
+    pub(super) async fn revoked_or_drained(&self, drained: &DrainCallGuard) -> Failure {
         tokio::select! {
             biased;
-            why = drained.cut() => why,
-            why = self.begun() => why,
+            why = drained.aborted() => why,
+            why = self.revoked() => why,
         }
     }
 
     /// Waits for the handler's response. Drops the handler if the policies forbid the call.
-    pub(crate) async fn cut_answer<T>(&self, answer: impl Future<Output = Settled<T>>) -> Settled<T> {
+    pub(crate) async fn answer_unless_revoked<T>(
+        &self,
+        answer: impl Future<Output = Settled<T>>,
+    ) -> Settled<T> {
         tokio::select! {
             biased;
             answer = answer => answer,
-            why = self.begun() => Settled::without_retries(Err(why)),
+            why = self.revoked() => Settled::without_retries(Err(why)),
         }
     }
 
     /// Wraps a local stream so that it is aborted when the policies forbid the call.
-    pub(super) fn cut_stream<T: Send + 'static>(&self, items: Receiver<T>) -> Receiver<T> {
+    pub(super) fn abort_stream_if_revoked<T: Send + 'static>(&self, items: Receiver<T>) -> Receiver<T> {
         let (for_check, for_wait) = (self.clone(), self.clone());
         let is_aborted = move || !for_check.0.rights.allows(for_check.0.method);
-        items.abort_when(is_aborted, async move { for_wait.begun().await })
+        items.abort_when(is_aborted, async move { for_wait.revoked().await })
     }
 }
 

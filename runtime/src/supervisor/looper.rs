@@ -1,4 +1,5 @@
-//! An actor that runs a loop: a listener, a session, a channel, gossip, or the seeds.
+//! An actor that runs a long-lived future (a *loop*), such as a listener, a session, a channel, gossip, or
+//! the seed dialler.
 //!
 //! The actor fails when the loop fails, exits when the loop exits, and drops the loop when it is stopped.
 //! Bytes flow through the loop, never through the actor's queue.
@@ -41,7 +42,7 @@ impl Actor for Looper {
         Ok(task::spawn_at(&executor, async move {
             let ended = AssertUnwindSafe(work).catch_unwind().await;
             let ended = ended.unwrap_or_else(|_panic| Err("it panicked".to_owned()));
-            // The actor may have been stopped.
+            // Ignore a send error, since the actor may have been stopped.
             drop(myself.cast(LoopEnded(ended)));
         }))
     }

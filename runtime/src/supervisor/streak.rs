@@ -27,8 +27,8 @@ impl FailureStreak {
         self.failures = if self.interval < STREAK_GAP { self.failures + 1 } else { 1 };
     }
 
-    /// The number of failures, if they are a restart loop.
-    pub(super) fn as_loop(&self, now: Instant, is_in_backoff: bool) -> Option<u64> {
+    /// The number of consecutive failures, if the actor is in a restart loop.
+    pub(super) fn restart_loop_failures(&self, now: Instant, is_in_backoff: bool) -> Option<u64> {
         let is_ongoing = is_in_backoff || now - self.last? < STABLE_AFTER.max(self.interval * 2);
         (is_ongoing && self.failures >= LOOP_FAILURES_MIN).then_some(self.failures)
     }

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use crate::{
     events::{self, EventLog, MeshEvent},
     supervisor::streak::FailureStreak,
-    task::{Changes, Following},
+    task::{ChangeSubscription, Changes},
     time::{duration::millis, rate_limit::RateLimit},
 };
 
@@ -54,7 +54,7 @@ pub(crate) enum ActorKind {
 /// Maximum burst of restart events per actor. After it, one event per second is emitted.
 const RESTART_EVENTS: u32 = 16;
 
-/// All actors of a node by path. Failures and restarts are reported as events here.
+/// All actors of a node by path. The tree also emits the events for their failures and restarts.
 #[derive(Debug, Default)]
 pub(crate) struct Tree {
     actors: Mutex<BTreeMap<String, TreeEntry>>,
@@ -63,14 +63,14 @@ pub(crate) struct Tree {
     failures: Arc<Changes>,
 }
 
-/// The run count and failure state of an actor. Each failure ends a run.
+/// The run count and failure state of an actor. A *run* lasts from a start to the next failure.
 #[derive(Debug)]
 pub(crate) struct Runs {
     /// The number of the current run, which equals the number of failures so far.
     pub(crate) run: u64,
     pub(crate) last_failure: Option<String>,
     /// Whether the actor has stopped permanently.
-    pub(crate) is_given_up: bool,
+    pub(crate) is_stopped_permanently: bool,
 }
 
 struct TreeEntry {
@@ -133,7 +133,7 @@ pub enum ActorState {
     Restarting,
     /// The actor failed more often than its policy allows, and was stopped.
     Failed,
-    /// A state of a later version of qmesh, which this version does not know.
+    /// A state that only a later version of qmesh knows.
     #[serde(other)]
     Unknown,
 }
@@ -204,7 +204,7 @@ impl Tree {
     }
 
     /// Subscribes to the failures of all actors.
-    pub(crate) fn follow_failures(&self) -> Following {
+    pub(crate) fn follow_failures(&self) -> ChangeSubscription {
         self.failures.follow()
     }
 
@@ -217,8 +217,8 @@ impl Tree {
     pub(crate) fn runs(&self, path: &str) -> Option<Runs> {
         let actors = self.actors.lock();
         let TreeEntry { failures, last_failure, state, .. } = actors.get(path)?;
-        let is_given_up = *state == ActorState::Failed;
-        Some(Runs { run: *failures, last_failure: last_failure.clone(), is_given_up })
+        let is_stopped_permanently = *state == ActorState::Failed;
+        Some(Runs { run: *failures, last_failure: last_failure.clone(), is_stopped_permanently })
     }
 
     fn change<T>(&self, path: &str, change: impl FnOnce(&mut TreeEntry) -> T) -> Option<T> {
@@ -234,21 +234,21 @@ impl Tree {
 
     /// Whether the actor at `path` has a descendant of this kind.
     pub(crate) fn has_below(&self, path: &str, kind: ActorKind) -> bool {
-        let below = format!("{path}/");
-        self.actors.lock().iter().any(|(known, entry)| entry.kind == kind && known.starts_with(&below))
+        let prefix = format!("{path}/");
+        self.actors.lock().iter().any(|(known, entry)| entry.kind == kind && known.starts_with(&prefix))
     }
 
     /// Removes an actor and all its descendants.
     pub(crate) fn remove_subtree(&self, path: &str) {
-        let below = format!("{path}/");
-        self.actors.lock().retain(|known, _| known != path && !known.starts_with(&below));
+        let prefix = format!("{path}/");
+        self.actors.lock().retain(|known, _| known != path && !known.starts_with(&prefix));
     }
 
     /// How often the actor at this path has failed in a row, if it is in a restart loop.
     pub(crate) fn restart_loop(&self, path: &str) -> Option<u64> {
         let actors = self.actors.lock();
         let entry = actors.get(path).filter(|entry| entry.state != ActorState::Failed)?;
-        entry.streak.as_loop(Instant::now(), entry.state == ActorState::Restarting)
+        entry.streak.restart_loop_failures(Instant::now(), entry.state == ActorState::Restarting)
     }
 
     /// All actors, by path.

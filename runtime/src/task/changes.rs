@@ -1,4 +1,4 @@
-//! A change notifier that wakes waiting calls.
+//! A change notifier that wakes waiting tasks.
 //!
 //! Tasks are woken in the order in which they started waiting. Tokio's `watch` wakes them in random order,
 //! which a seeded simulation could not replay.
@@ -22,7 +22,7 @@ pub(crate) struct Changes {
 
 /// A subscription to changes.
 #[derive(Debug)]
-pub(crate) struct Following {
+pub(crate) struct ChangeSubscription {
     changes: Arc<Changes>,
     seen: u64,
 }
@@ -40,12 +40,12 @@ impl Changes {
     }
 
     /// Subscribes to future changes.
-    pub(crate) fn follow(self: &Arc<Self>) -> Following {
-        Following { changes: Arc::clone(self), seen: self.count.load(SeqCst) }
+    pub(crate) fn follow(self: &Arc<Self>) -> ChangeSubscription {
+        ChangeSubscription { changes: Arc::clone(self), seen: self.count.load(SeqCst) }
     }
 }
 
-impl Following {
+impl ChangeSubscription {
     /// Waits for a change since the last call, or since the subscription was created.
     pub(crate) async fn changed(&mut self) {
         loop {

@@ -43,7 +43,7 @@ pub(crate) struct Shards {
     next: AtomicU64,
     /// Set when the node was dropped.
     dropped: CancellationToken,
-    /// Set when the node has shut down.
+    /// Set when the node has shut down, to stop the shards' threads.
     end: CancellationToken,
     /// One token per thread, cancelled when the thread has exited.
     ended: Vec<CancellationToken>,
@@ -55,16 +55,17 @@ struct ShardRuntime(Option<Runtime>);
 
 thread_local! {
     /// The shard that this thread belongs to.
-    static HERE: OnceCell<Executor> = const { OnceCell::new() };
+    static CURRENT_SHARD: OnceCell<Executor> = const { OnceCell::new() };
 }
 
 impl Executor {
     /// The executor of the current thread.
     pub(crate) fn here() -> Self {
-        HERE.with(|here| here.get().cloned().unwrap_or_default())
+        CURRENT_SHARD.with(|here| here.get().cloned().unwrap_or_default())
     }
 
-    /// The current runtime, even for futures that are later polled in another runtime.
+    /// An executor that always spawns on the runtime that is current now, even when it is later used from
+    /// another runtime.
     ///
     /// # Panics
     /// If there is no current runtime.
@@ -138,7 +139,7 @@ impl Shards {
             let exit_guard = ended.clone().drop_guard();
             let here = executor.clone();
             thread::Builder::new().name(format!("{name}-{number}")).spawn(move || {
-                HERE.with(|cell| drop(cell.set(here)));
+                CURRENT_SHARD.with(|cell| drop(cell.set(here)));
                 if let Some(runtime) = &runtime.0 {
                     runtime.block_on(run_shard(&dropped, &end));
                 }
@@ -239,7 +240,7 @@ mod tests {
         shards.end().await;
     }
 
-    /// This happens, for example, when the system cannot create the shard's thread.
+    /// A shard's runtime is dropped like this when the system cannot create its thread.
     #[tokio::test]
     async fn a_runtime_that_has_no_thread_is_dropped_without_a_panic() {
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();

@@ -38,8 +38,8 @@ pin_project! {
     }
 }
 
-/// Holds the outer process while another is current, and restores it when dropped.
-struct Entered<'a>(&'a mut Process);
+/// A guard that restores the previous current process when dropped.
+struct ProcessGuard<'a>(&'a mut Process);
 
 thread_local! {
     static CURRENT: RefCell<Process> = const { RefCell::new(Process(None)) };
@@ -52,7 +52,7 @@ impl Process {
 
     /// The process of the running code.
     pub(crate) fn current() -> Self {
-        // Fails in destructors during thread exit.
+        // Fall back to the real process during thread exit, when the thread-local is gone.
         CURRENT.try_with(|current| current.borrow().clone()).unwrap_or_default()
     }
 
@@ -84,7 +84,7 @@ impl Process {
         self.0.as_ref().is_some_and(|pause| pause.is_active.load(Relaxed))
     }
 
-    /// Wakes the task when the pause ends. Returns `false` if it has already ended.
+    /// Schedules the task to be woken when the pause ends. Returns `false` if the pause has already ended.
     #[cold]
     fn defer(&self, task: &Waker) -> bool {
         let Some(pause) = &self.0 else { return false };
@@ -98,7 +98,7 @@ impl Process {
     }
 }
 
-// === impl InProcess, Entered ===
+// === impl InProcess, ProcessGuard ===
 
 impl<F: Future> Future for InProcess<F> {
     type Output = F::Output;
@@ -111,13 +111,13 @@ impl<F: Future> Future for InProcess<F> {
         }
         let _entered = this.process.0.is_some().then(|| {
             this.process.swap_with_current();
-            Entered(this.process)
+            ProcessGuard(this.process)
         });
         this.work.poll(cx)
     }
 }
 
-impl Drop for Entered<'_> {
+impl Drop for ProcessGuard<'_> {
     #[inline]
     fn drop(&mut self) {
         self.0.swap_with_current();

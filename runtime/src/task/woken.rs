@@ -32,10 +32,10 @@ pub(crate) fn when_woken_or<F: Future>(
     mut branch: Pin<&mut F>,
     is_due: impl Fn() -> bool,
 ) -> impl Future<Output = F::Output> {
-    let mut own: Option<(Arc<BranchWaker>, Waker)> = None;
+    let mut branch_waker: Option<(Arc<BranchWaker>, Waker)> = None;
     poll_fn(move |cx| {
-        own.take_if(|(state, _)| !state.task.will_wake(cx.waker()));
-        let (state, waker) = own.get_or_insert_with(|| {
+        branch_waker.take_if(|(state, _)| !state.task.will_wake(cx.waker()));
+        let (state, waker) = branch_waker.get_or_insert_with(|| {
             let state = Arc::new(BranchWaker { is_woken: AtomicBool::new(true), task: cx.waker().clone() });
             (Arc::clone(&state), Waker::from(state))
         });

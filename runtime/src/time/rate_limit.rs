@@ -16,9 +16,9 @@ use tokio::time::Instant;
 pub(crate) struct RateLimit {
     created_at: Instant,
     every: u64,
-    slack: u64,
+    burst_nanos: u64,
     /// The time at which all events so far would have passed at the regular rate, in nanoseconds since
-    /// `created_at`.
+    /// `created_at`. An event may pass up to `burst_nanos` before this time.
     due: AtomicU64,
     suppressed: AtomicU64,
 }
@@ -29,7 +29,7 @@ impl RateLimit {
         Self {
             created_at: Instant::now(),
             every,
-            slack: every.saturating_mul(u64::from(burst.max(1)) - 1),
+            burst_nanos: every.saturating_mul(u64::from(burst.max(1)) - 1),
             due: AtomicU64::new(0),
             suppressed: AtomicU64::new(0),
         }
@@ -39,7 +39,7 @@ impl RateLimit {
     pub(crate) fn pass(&self, now: Instant) -> Option<u64> {
         let now = nanos(now.saturating_duration_since(self.created_at));
         let taken = self.due.fetch_update(AcqRel, Relaxed, |due| {
-            (due <= now.saturating_add(self.slack)).then(|| due.max(now) + self.every)
+            (due <= now.saturating_add(self.burst_nanos)).then(|| due.max(now) + self.every)
         });
         if taken.is_err() {
             self.suppressed.fetch_add(1, Relaxed);

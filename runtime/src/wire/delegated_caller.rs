@@ -10,7 +10,7 @@ pub(crate) fn to_wire(guest: &Caller) -> DelegatedCaller {
 
 /// `None` if the id or the name is invalid.
 pub(crate) fn from_wire(DelegatedCaller { id, name }: DelegatedCaller) -> Option<Caller> {
-    Caller::guest_elsewhere(NodeId::from_bytes(id.try_into().ok()?), name)
+    Caller::client_of_other_node(NodeId::from_bytes(id.try_into().ok()?), name)
 }
 
 #[cfg(test)]

@@ -39,7 +39,7 @@ fn delta_for(sealed: &Sealed) -> NodeDelta {
     let entry = Entry { key: KEY.into(), value: sealed.text.to_string(), version, status: Status::Set };
     NodeDelta {
         member: MemberId::new(sealed.record.id, generation),
-        collected: 0,
+        gc_version: 0,
         from: 7,
         entries: vec![entry],
         newest: None,
@@ -47,7 +47,7 @@ fn delta_for(sealed: &Sealed) -> NodeDelta {
 }
 
 fn entry(id: NodeId, generation: u64, heartbeat: u64) -> DigestEntry {
-    DigestEntry { member: MemberId::new(id, generation), heartbeat, collected: 0, version: 1 }
+    DigestEntry { member: MemberId::new(id, generation), heartbeat, gc_version: 0, version: 1 }
 }
 
 fn syn(entries: Vec<DigestEntry>) -> Message {
@@ -86,7 +86,7 @@ fn check_rejected(filtered: &FilterResult, rejection: Rejection) {
 }
 
 #[test]
-fn a_valid_record_passes_and_applies_to_any_known_state() {
+fn a_valid_record_passes_as_a_delta_from_version_zero() {
     let mut fixture = fixture();
     let sealed = seal(&fixture.credentials("peer"), 5, 3);
     let filtered = fixture.ack(delta_for(&sealed));
@@ -123,7 +123,7 @@ fn a_genuine_record_under_another_version_or_generation_is_rejected() {
 }
 
 #[test]
-fn a_known_text_under_another_version_is_rejected_too() {
+fn an_already_verified_record_under_another_version_is_rejected() {
     let mut fixture = fixture();
     let sealed = seal(&fixture.credentials("peer"), 5, 3);
     fixture.ack(delta_for(&sealed));
@@ -167,7 +167,7 @@ fn the_same_record_is_verified_once() {
     let mut fixture = fixture();
     let delta = delta_for(&seal(&fixture.credentials("peer"), 5, 3));
     fixture.ack(delta.clone());
-    // The certificate has expired by then, so verifying the record again would fail.
+    // A century later the certificate has expired, so a second verification of the record would fail.
     let century = Duration::from_hours(24 * 365 * 100);
     let later = Now { wall: UnixTime::since_unix_epoch(century), ..now() };
     let from = fixture.credentials("messenger").id();
@@ -206,7 +206,7 @@ fn a_digest_keeps_only_verified_nodes_and_its_sender() {
 }
 
 #[test]
-fn a_record_proves_the_node_in_the_same_message() {
+fn a_record_validates_its_digest_entry_in_the_same_message() {
     let mut fixture = fixture();
     let sealed = seal(&fixture.credentials("peer"), 5, 3);
     let digest = vec![entry(sealed.record.id, 5, 9)];
@@ -226,7 +226,7 @@ fn an_earlier_incarnation_is_not_accepted_again() {
 }
 
 #[test]
-fn an_incarnation_of_this_node_requires_its_signature() {
+fn a_newer_generation_of_this_node_counts_only_if_this_node_signed_it() {
     let mut fixture = fixture();
     let me = fixture.credentials("me");
     let filtered = fixture.check_message(syn(vec![entry(me.id(), 900, 9)]));
@@ -257,13 +257,13 @@ fn a_heartbeat_is_checked_against_the_age_of_its_incarnation() {
     let wall = UnixTime::since_unix_epoch(Duration::from_hours(24 * 365 * 50));
     let now = wall.as_secs() * 1_000;
     let day = 24 * 3_600 * 1_000;
-    // One heartbeat per millisecond is more than any real node sends, but allowed; a hundred are
-    // not.
+    // The limit allows one heartbeat per millisecond, which is more than any real node sends, but not a
+    // hundred.
     for age in [0, day, 365 * day] {
         assert!(heartbeat_max(now - age, CLOCK_ERROR_MAX, wall) > age);
         assert!(heartbeat_max(now - age, CLOCK_ERROR_MAX, wall) < (age + 31 * day) * 100);
     }
-    // A run with a generation in the future, because a clock went back, is treated as a young one.
+    // A generation can be in the future if a clock went back. That run is treated as newly started.
     assert!(heartbeat_max(now + 365 * day, CLOCK_ERROR_MAX, wall) > day);
 }
 
@@ -302,7 +302,7 @@ fn a_digest_acknowledges_our_record_version() {
     let ours = |generation, version| DigestEntry { version, ..entry(me, generation, 1) };
     let mut acknowledged_version = |entries| {
         fixture.filter.check_message(peer, syn(entries), now());
-        fixture.filter.own_version_at(peer)
+        fixture.filter.version_acked_by(peer)
     };
     assert_eq!(acknowledged_version(vec![ours(OWN_GENERATION, 4)]), 0, "the peer is still unknown");
     assert_eq!(

@@ -15,15 +15,15 @@ fn member(name: &str) -> MemberId {
 }
 
 fn digest() -> Vec<DigestEntry> {
-    vec![DigestEntry { member: member("a"), heartbeat: 3, collected: 0, version: 4 }]
+    vec![DigestEntry { member: member("a"), heartbeat: 3, gc_version: 0, version: 4 }]
 }
 
 fn delta() -> Vec<NodeDelta> {
     let entry = Entry { key: "r".into(), value: "v".repeat(70_000 / 2), version: 4, status: Status::Set };
     vec![
-        NodeDelta { member: member("a"), collected: 0, from: 0, entries: vec![entry.clone()], newest: None },
-        NodeDelta { member: member("b"), collected: 0, from: 0, entries: vec![], newest: Some(9) },
-        NodeDelta { member: member("c"), collected: 0, from: 0, entries: vec![entry], newest: None },
+        NodeDelta { member: member("a"), gc_version: 0, from: 0, entries: vec![entry.clone()], newest: None },
+        NodeDelta { member: member("b"), gc_version: 0, from: 0, entries: vec![], newest: Some(9) },
+        NodeDelta { member: member("c"), gc_version: 0, from: 0, entries: vec![entry], newest: None },
     ]
 }
 
@@ -40,9 +40,9 @@ fn messages() -> Vec<Message> {
 fn golden_messages() -> [(&'static str, Message); 5] {
     let id = NodeId::from_bytes(golden::vector("transport", "node_id").try_into().unwrap());
     let member = MemberId::new(id, 2);
-    let digest = vec![DigestEntry { member: member.clone(), heartbeat: 3, collected: 0, version: 4 }];
+    let digest = vec![DigestEntry { member: member.clone(), heartbeat: 3, gc_version: 0, version: 4 }];
     let entry = Entry { key: "r".into(), value: "Cg".into(), version: 4, status: Status::Set };
-    let node = NodeDelta { member, collected: 0, from: 0, entries: vec![entry], newest: None };
+    let node = NodeDelta { member, gc_version: 0, from: 0, entries: vec![entry], newest: None };
     // Also cover fields that only a malicious node would set.
     let mut odd = node.clone();
     odd.newest = Some(7);
@@ -74,15 +74,15 @@ fn encoded_messages_decode_the_same_here_and_in_chitchat() {
             Message::decode(&bytes).as_ref().ok(),
             Some(&message).filter(|_| bytes.len() <= MESSAGE_BYTES_MAX)
         );
-        let theirs = ChitchatMessage::deserialize(&mut &bytes[..]).unwrap();
-        let debug_output = format!("{theirs:?}");
+        let chitchat_message = ChitchatMessage::deserialize(&mut &bytes[..]).unwrap();
+        let debug_output = format!("{chitchat_message:?}");
         let names = ["a", "b", "c"].map(|name| debug_output.contains(&format!("{name}:2:[::1]:1")));
         match message {
             Message::Syn { .. } => {
-                assert_eq!(theirs.serialize_to_vec(), bytes);
+                assert_eq!(chitchat_message.serialize_to_vec(), bytes);
                 assert_eq!(names, [true, false, false]);
             }
-            Message::BadCluster => assert_eq!(theirs.serialize_to_vec(), bytes),
+            Message::BadCluster => assert_eq!(chitchat_message.serialize_to_vec(), bytes),
             Message::SynAck { .. } | Message::Ack { .. } => assert_eq!(names, [true, true, true]),
         }
     }
@@ -117,7 +117,7 @@ fn decompression_stops_at_the_limit() {
 
 #[test]
 fn too_many_operations_are_rejected() {
-    let node = NodeDelta { member: member("a"), collected: 0, from: 0, entries: vec![], newest: None };
+    let node = NodeDelta { member: member("a"), gc_version: 0, from: 0, entries: vec![], newest: None };
     let mut plain = Vec::new();
     put_delta(&mut plain, std::slice::from_ref(&node));
     // A header precedes each block, and an end mark follows the last one.
@@ -178,10 +178,10 @@ fn any_member() -> impl Strategy<Value = MemberId> {
 
 fn any_digest() -> impl Strategy<Value = Vec<DigestEntry>> {
     let entry = (any_member(), any::<[u64; 3]>());
-    let entry = entry.prop_map(|(member, [heartbeat, collected, version])| DigestEntry {
+    let entry = entry.prop_map(|(member, [heartbeat, gc_version, version])| DigestEntry {
         member,
         heartbeat,
-        collected,
+        gc_version,
         version,
     });
     prop::collection::vec(entry, 0..5)
@@ -193,9 +193,9 @@ fn any_delta() -> impl Strategy<Value = Vec<NodeDelta>> {
     let entry = entry.prop_map(|(key, value, version, status)| Entry { key, value, version, status });
     let entries = prop::collection::vec(entry, 0..4);
     let node = (any_member(), any::<[u64; 2]>(), entries, any::<Option<u64>>());
-    let node = node.prop_map(|(member, [collected, from], entries, newest)| NodeDelta {
+    let node = node.prop_map(|(member, [gc_version, from], entries, newest)| NodeDelta {
         member,
-        collected,
+        gc_version,
         from,
         entries,
         newest,

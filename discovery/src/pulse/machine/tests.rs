@@ -27,9 +27,9 @@ struct World {
     /// A remote node and its gateway. The remote node exchanges messages only with the gateway.
     remote: Option<(NodeId, NodeId)>,
     /// Nodes that receive no message.
-    deaf: BTreeSet<NodeId>,
+    cannot_receive: BTreeSet<NodeId>,
     /// Nodes whose messages are all lost.
-    mute: BTreeSet<NodeId>,
+    cannot_send: BTreeSet<NodeId>,
     /// How long a message takes.
     delay: Duration,
     /// The percentage of messages that are lost.
@@ -37,8 +37,8 @@ struct World {
     /// How many messages were sent so far.
     sent: u64,
     bytes: usize,
-    /// Nodes that do nothing by themselves: a test sends messages for them.
-    puppets: BTreeSet<NodeId>,
+    /// Nodes whose own messages are suppressed, so that a test can send messages in their name.
+    scripted_nodes: BTreeSet<NodeId>,
     rejected: Vec<Rejection>,
 }
 
@@ -58,13 +58,13 @@ impl World {
             queue: VecDeque::new(),
             partitioned: BTreeSet::new(),
             remote: None,
-            deaf: BTreeSet::new(),
-            mute: BTreeSet::new(),
+            cannot_receive: BTreeSet::new(),
+            cannot_send: BTreeSet::new(),
             delay: MILLIS,
             loss: 0,
             sent: 0,
             bytes: 0,
-            puppets: BTreeSet::new(),
+            scripted_nodes: BTreeSet::new(),
             rejected: Vec::new(),
         }
     }
@@ -91,9 +91,9 @@ impl World {
         // Add the node's own record to its directory, as `GopherMap` does.
         self.nodes[&id].directory.apply(Event::Records(vec![Arc::clone(&own.record)]));
         self.act(id, |machine, now| machine.start(own, now));
-        if let Some(gate) = self.ids.get(self.ids.len() / 2).copied().filter(|gate| *gate != id) {
-            self.act(id, |machine, now| machine.greet(gate, now));
-            self.act(gate, |machine, now| machine.greet(id, now));
+        if let Some(gateway) = self.ids.get(self.ids.len() / 2).copied().filter(|gateway| *gateway != id) {
+            self.act(id, |machine, now| machine.greet(gateway, now));
+            self.act(gateway, |machine, now| machine.greet(id, now));
         }
         self.ids.retain(|known| *known != id);
         self.ids.push(id);
@@ -111,12 +111,12 @@ impl World {
         self.ids.retain(|known| *known != id);
     }
 
-    fn act(&mut self, id: NodeId, act: impl FnOnce(&mut Machine, Instant) -> Outcome) {
+    fn act(&mut self, id: NodeId, act: impl FnOnce(&mut Machine, Instant) -> Effects) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
-        let Outcome { messages, events, rejected } = act(&mut node.machine, self.now);
+        let Effects { messages, events, rejected } = act(&mut node.machine, self.now);
         events.into_iter().for_each(|event| node.directory.apply(event));
         self.rejected.extend(rejected);
-        if self.puppets.contains(&id) {
+        if self.scripted_nodes.contains(&id) {
             return;
         }
         for (to, message) in messages {
@@ -126,10 +126,11 @@ impl World {
 
     fn send(&mut self, from: NodeId, to: NodeId, message: Bytes) {
         self.bytes += message.len();
-        let is_reachable = self.remote.is_none_or(|(remote, gate)| {
-            [from, to].iter().all(|id| *id != remote) || [from, to].contains(&gate)
+        let is_reachable = self.remote.is_none_or(|(remote, gateway)| {
+            [from, to].iter().all(|id| *id != remote) || [from, to].contains(&gateway)
         });
-        let is_reachable = is_reachable && !self.mute.contains(&from) && !self.deaf.contains(&to);
+        let is_reachable =
+            is_reachable && !self.cannot_send.contains(&from) && !self.cannot_receive.contains(&to);
         self.sent += 1;
         let is_lost = xxh3_64(&self.sent.to_be_bytes()) % 100 < self.loss;
         if is_reachable && !is_lost && self.partitioned.contains(&from) == self.partitioned.contains(&to) {
@@ -137,7 +138,7 @@ impl World {
         }
     }
 
-    /// Lets time pass.
+    /// Advances simulated time, delivering messages and firing timers.
     fn run(&mut self, time: Duration) {
         let end = self.now + time;
         loop {
@@ -162,14 +163,19 @@ impl World {
     }
 
     /// Runs until all `viewers` see exactly the `expected` nodes. Returns how long that took.
-    fn until(&mut self, limit: Duration, viewers: &[NodeId], expected: &[NodeId]) -> Duration {
-        let began = self.now;
+    fn run_until_views_match(
+        &mut self,
+        limit: Duration,
+        viewers: &[NodeId],
+        expected: &[NodeId],
+    ) -> Duration {
+        let started_at = self.now;
         let expected: BTreeSet<_> = expected.iter().copied().collect();
         while !viewers.iter().all(|viewer| self.view(*viewer) == expected) {
-            assert!(self.now - began < limit, "not within {limit:?}");
+            assert!(self.now - started_at < limit, "the views did not converge within {limit:?}");
             self.run(MILLIS * 5);
         }
-        self.now - began
+        self.now - started_at
     }
 
     fn view(&self, viewer: NodeId) -> BTreeSet<NodeId> {
@@ -178,13 +184,13 @@ impl World {
 
     fn assert_all_see(&self, count: usize) {
         for id in self.nodes.keys() {
-            assert_eq!(self.view(*id).len(), count, "seen by {id}");
+            assert_eq!(self.view(*id).len(), count, "the number of nodes seen by {id}");
         }
     }
 
     /// Stops a node from sending anything except what the test gives it.
-    fn puppet(&mut self, id: NodeId) {
-        self.puppets.insert(id);
+    fn make_scripted(&mut self, id: NodeId) {
+        self.scripted_nodes.insert(id);
     }
 }
 
@@ -193,7 +199,7 @@ fn a_joining_node_is_known_everywhere_within_a_few_messages() {
     let mut world = World::of(60);
     world.join("late", 1);
     let ids = world.ids.clone();
-    let took = world.until(MILLIS * 100, &ids, &ids);
+    let took = world.run_until_views_match(MILLIS * 100, &ids, &ids);
     assert!(took <= MILLIS * 20, "{took:?}");
 }
 
@@ -203,33 +209,33 @@ fn dead_nodes_leave_all_directories_within_two_seconds_at_about_the_same_time() 
     world.kill(world.ids[7]);
     let ids = world.ids.clone();
     let first = |world: &World| ids.iter().any(|id| world.view(*id).len() < 60);
-    let began = world.now;
+    let started_at = world.now;
     while !first(&world) {
         world.run(MILLIS * 5);
     }
-    let first = world.now - began;
-    let last = first + world.until(MILLIS * 500, &ids, &ids);
+    let first = world.now - started_at;
+    let last = first + world.run_until_views_match(MILLIS * 500, &ids, &ids);
     assert!(first >= world.config.silence_min && last < MILLIS * 2_000, "{first:?} to {last:?}");
     assert!(last - first < MILLIS * 400, "{first:?} to {last:?}");
 }
 
 #[test]
-fn half_of_the_nodes_may_die_at_once() {
+fn survivors_converge_when_half_of_the_nodes_die_at_once() {
     let mut world = World::of(60);
     for _ in 0..30 {
         world.kill(world.ids[0]);
     }
     let ids = world.ids.clone();
-    world.until(MILLIS * 6_000, &ids, &ids);
+    world.run_until_views_match(MILLIS * 6_000, &ids, &ids);
 }
 
 #[test]
 fn a_pause_below_the_minimum_timeout_is_tolerated() {
     let mut world = World::of(100);
     let paused = world.ids[11];
-    world.puppet(paused);
+    world.make_scripted(paused);
     world.run(world.config.silence_min);
-    world.puppets.clear();
+    world.scripted_nodes.clear();
     let ids = world.ids.clone();
     for _ in 0..40 {
         world.run(MILLIS * 50);
@@ -241,7 +247,7 @@ fn a_pause_below_the_minimum_timeout_is_tolerated() {
 fn a_resumed_node_does_not_declare_its_peers_dead() {
     let mut world = World::of(10);
     let ids = world.ids.clone();
-    // Pause all nodes at once, like a halted machine: no message is in flight, and no tick comes.
+    // Pause all nodes at once, as when their host is suspended: no message is in flight, and no timer fires.
     world.queue.clear();
     world.now += Duration::from_mins(1);
     for _ in 0..40 {
@@ -250,7 +256,7 @@ fn a_resumed_node_does_not_declare_its_peers_dead() {
     }
     world.kill(ids[3]);
     let rest = world.ids.clone();
-    world.until(MILLIS * 2_000, &rest, &rest);
+    world.run_until_views_match(MILLIS * 2_000, &rest, &rest);
 }
 
 #[test]
@@ -262,16 +268,16 @@ fn a_change_is_sent_immediately_and_a_burst_is_batched() {
         let own = world.seal("node-5", 1, version, NodeState::Ready);
         world.act(author, |machine, now| machine.announce(own, now));
     }
-    let knows = |world: &World, version| {
-        let knows =
+    let all_have_version = |world: &World, version| {
+        let all_have_version =
             |id: &NodeId| world.nodes[id].directory.snapshot().node(author).unwrap().version >= version;
         // Skip the author, whose directory is updated by `GopherMap` and not by the machine.
-        world.ids.iter().filter(|id| **id != author).all(knows)
+        world.ids.iter().filter(|id| **id != author).all(all_have_version)
     };
     world.run(MILLIS * 20);
-    assert!(knows(&world, 2), "the first version is forwarded at once");
+    assert!(all_have_version(&world, 2), "the first version is forwarded at once");
     world.run(world.config.interval * 4);
-    assert!(knows(&world, 99), "the last version follows with the next pulses");
+    assert!(all_have_version(&world, 99), "the last version follows with the next pulses");
     let per_node = (world.bytes - before) / 40;
     assert!(per_node < 20_000, "{per_node} bytes for 98 versions");
 }
@@ -285,7 +291,7 @@ fn a_departed_node_is_not_a_neighbour_and_is_eventually_forgotten() {
     let rest: Vec<_> = world.ids.iter().copied().filter(|id| *id != leaver).collect();
     // Allow for two or three hops of a millisecond each.
     world.run(MILLIS * 4);
-    world.until(MILLIS, &rest, &rest);
+    world.run_until_views_match(MILLIS, &rest, &rest);
     world.kill(leaver);
     world.run(world.config.dead_grace + MILLIS * 5_000);
     assert!(rest.iter().all(|id| world.nodes[id].machine.nodes() == 9));

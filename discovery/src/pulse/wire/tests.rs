@@ -9,16 +9,23 @@ fn id() -> NodeId {
 }
 
 fn golden_messages() -> [(&'static str, Message); 5] {
-    let unit = Unit(50);
+    let unit = AgeUnit(50);
     let entry = Entry { id: id(), generation: 2, version: 4, age: Age(3) };
-    let full = Bucket { presence: 0x0102_0304, state: 0x0506_0708, ages: vec![Age::NOW, Age(7), Age::NEVER] };
-    let empty = Bucket { presence: 0, state: 0, ages: Vec::new() };
+    let full = Bucket {
+        members_hash: 0x0102_0304,
+        records_hash: 0x0506_0708,
+        ages: vec![Age::NOW, Age(7), Age::NEVER],
+    };
+    let empty = Bucket { members_hash: 0, records_hash: 0, ages: Vec::new() };
     let (wanted, records) = (vec![id()], vec![SentRecord { entry, text: "Cg".into() }]);
     let news = Records { unit, purpose: Purpose::News, wanted: Vec::new(), records: records.clone() };
     [
         ("pulse", Message::Pulse(Pulse { unit, wants_response: false, buckets: vec![full, empty.clone()] })),
         ("pulse_question", Message::Pulse(Pulse { unit, wants_response: true, buckets: vec![empty] })),
-        ("pulse_detail", Message::Detail(Detail { unit, split: 1, buckets: vec![1], entries: vec![entry] })),
+        (
+            "pulse_detail",
+            Message::Detail(Detail { unit, prefix_bits: 1, buckets: vec![1], entries: vec![entry] }),
+        ),
         (
             "pulse_records",
             Message::Records(Records { unit, purpose: Purpose::TruncatedResponse, wanted, records }),
@@ -50,21 +57,26 @@ fn truncated_messages_and_trailing_bytes_are_malformed() {
 }
 
 #[test]
-fn buckets_that_do_not_exist_or_come_twice_are_malformed() {
-    let detail = |split, buckets: &[u8]| {
-        let detail = Detail { unit: Unit(1), split, buckets: buckets.to_vec(), entries: Vec::new() };
+fn out_of_range_or_duplicate_buckets_are_malformed() {
+    let is_valid_detail = |prefix_bits, buckets: &[u8]| {
+        let detail = Detail { unit: AgeUnit(1), prefix_bits, buckets: buckets.to_vec(), entries: Vec::new() };
         Message::decode(Message::Detail(detail).encode()).is_ok()
     };
-    assert!(detail(1, &[0, 1]) && detail(8, &[255]) && detail(0, &[]));
-    assert!(!detail(9, &[]), "ids are split by their first byte");
-    assert!(!detail(1, &[2]) && !detail(9, &[0]) && !detail(1, &[1, 0]) && !detail(1, &[1, 1]));
-    // A pulse with 512 buckets.
+    assert!(is_valid_detail(1, &[0, 1]) && is_valid_detail(8, &[255]) && is_valid_detail(0, &[]));
+    assert!(!is_valid_detail(9, &[]), "a bucket prefix has at most 8 bits");
+    assert!(
+        !is_valid_detail(1, &[2])
+            && !is_valid_detail(9, &[0])
+            && !is_valid_detail(1, &[1, 0])
+            && !is_valid_detail(1, &[1, 1])
+    );
+    // Decode a pulse with 512 buckets, which exceeds the limit.
     assert_eq!(Message::decode(vec![1, 0, 0, 0, 1, 0, 9].into()), Err(Rejection::Malformed));
 }
 
 #[test]
 fn forwarding_never_reduces_an_age() {
-    let unit = Unit::new(Duration::from_millis(200), Duration::from_millis(1_800));
+    let unit = AgeUnit::new(Duration::from_millis(200), Duration::from_millis(1_800));
     let mut age = Duration::ZERO;
     for hop in 1..300 {
         let Some(decoded) = unit.decode_age(unit.encode_age(age)) else {
@@ -81,7 +93,7 @@ fn forwarding_never_reduces_an_age() {
 fn the_unit_can_represent_ages_up_to_the_limit() {
     for (interval, limit) in [(200, 1_800), (1_000, 12_000), (200, 60_000), (1, 1)] {
         let limit = Duration::from_millis(limit);
-        let unit = Unit::new(Duration::from_millis(interval), limit);
+        let unit = AgeUnit::new(Duration::from_millis(interval), limit);
         let decoded = unit.decode_age(unit.encode_age(limit)).unwrap();
         assert!(
             decoded >= limit && decoded <= limit + Duration::from_millis(2 * u64::from(unit.0)),
@@ -91,14 +103,14 @@ fn the_unit_can_represent_ages_up_to_the_limit() {
 }
 
 #[test]
-fn overflow_is_omitted_and_the_message_is_marked_as_truncated() {
+fn records_that_do_not_fit_are_omitted_and_the_batch_is_incomplete() {
     let entry = Entry { id: id(), generation: 1, version: 1, age: Age::NOW };
     let text: Arc<str> = "x".repeat(5_000).into();
     let record = SentRecord { entry, text };
-    let FittingRecords { records, is_complete } = Records::fit(100, std::iter::repeat_n(record.clone(), 20));
+    let RecordBatch { records, is_complete } = Records::fit(100, std::iter::repeat_n(record.clone(), 20));
     assert!(!is_complete && records.len() == 12, "{}", records.len());
     let message =
-        Records { unit: Unit(1), purpose: Purpose::TruncatedResponse, wanted: vec![id(); 100], records };
+        Records { unit: AgeUnit(1), purpose: Purpose::TruncatedResponse, wanted: vec![id(); 100], records };
     assert!(Message::decode(Message::Records(message).encode()).is_ok());
     assert!(Records::fit(0, std::iter::repeat_n(record, 12)).is_complete);
 }

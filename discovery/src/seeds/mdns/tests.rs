@@ -1,4 +1,4 @@
-//! Several daemons on the loopback interface of this host, on their own port, so that nothing
+//! Tests with multicast DNS daemons. They use the loopback interface and a private port, so that nothing
 //! reaches the network.
 
 use std::time::Duration;
@@ -37,7 +37,7 @@ async fn nodes_discover_only_their_own_mesh_and_notice_departures() {
 }
 
 #[test]
-fn the_network_learns_a_hash_of_the_mesh() {
+fn the_announced_hash_of_a_mesh_is_stable() {
     assert_eq!(hash("test"), "9ec9f7918d7dfc40");
 }
 

@@ -14,7 +14,7 @@ fn handler(retries: u32) -> Inherited {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_first_attempt_gets_the_usual_allowance_by_default() {
+async fn a_first_attempt_gets_the_default_allowance() {
     let mut terms = begin(None, None).unwrap();
     assert_eq!(terms.grant(), Allowance::USUAL);
 }
@@ -52,9 +52,12 @@ async fn calls_of_a_handler_share_its_inherited_budget() {
         calls.0.settle(Some(0));
         assert!(calls.1.withdraw());
         assert_eq!(spent(), 3, "two retries are still granted, and one was used");
-        let mut few = begin(None, Some(1)).unwrap();
-        assert!(few.withdraw());
-        assert!(!few.withdraw(), "the call's own limit applies, although the handler has more retries");
+        let mut limited_call = begin(None, Some(1)).unwrap();
+        assert!(limited_call.withdraw());
+        assert!(
+            !limited_call.withdraw(),
+            "the call's own limit applies, although the handler has more retries"
+        );
     });
 }
 
@@ -107,10 +110,10 @@ async fn retries_are_not_multiplied() {
         let mut terms = handler.enter(|| begin(None, None).unwrap());
         loop {
             let allowance = handler.enter(|| terms.grant());
-            let mut below = Inherited::new(handler.current.deadline, Allowance { hops: 9, ..allowance });
+            let mut callee = Inherited::new(handler.current.deadline, Allowance { hops: 9, ..allowance });
             match depth {
                 1 => *executions += 1,
-                _ => call(depth - 1, &mut below, executions),
+                _ => call(depth - 1, &mut callee, executions),
             }
             if !handler.enter(|| terms.withdraw()) {
                 return;

@@ -8,14 +8,14 @@ use super::Receiver;
 use crate::call::Failure;
 
 impl<T: Send + 'static> Receiver<T> {
-    /// Wraps the stream so that it can be aborted. `is_aborted` is checked before each item. `cut` must
+    /// Wraps the stream so that it can be aborted. `is_aborted` is checked before each item. `abort` must
     /// resolve with the failure once `is_aborted` returns `true`. Both ends of the stream get that failure.
     pub(crate) fn abort_when(
         self,
         is_aborted: impl Fn() -> bool + Send + 'static,
-        cut: impl Future<Output = Failure> + Send + 'static,
+        abort: impl Future<Output = Failure> + Send + 'static,
     ) -> Self {
-        let (mut items, mut cut) = (Some(self), Box::pin(cut));
+        let (mut items, mut abort) = (Some(self), Box::pin(abort));
         Self::of_source(
             stream::poll_fn(move |cx| {
                 let Some(from) = &mut items else { return Ready(None) };
@@ -25,7 +25,7 @@ impl<T: Send + 'static> Receiver<T> {
                     return Ready(next);
                 }
                 // No item is ready, so register for a wake-up in case the stream is aborted.
-                let Ready(why) = cut.as_mut().poll(cx) else { return Pending };
+                let Ready(why) = abort.as_mut().poll(cx) else { return Pending };
                 if let Some(from) = items.take() {
                     from.give_up(why.clone());
                 }
@@ -51,8 +51,8 @@ mod tests {
     #[tokio::test]
     async fn an_abort_reaches_both_ends_even_while_items_are_ready() {
         let (sender, receiver) = stream(8);
-        let (is_aborted, cut) = (Arc::new(AtomicBool::new(false)), Arc::new(Cancel::default()));
-        let (abort_flag, abort_signal) = (Arc::clone(&is_aborted), Arc::clone(&cut));
+        let (is_aborted, abort) = (Arc::new(AtomicBool::new(false)), Arc::new(Cancel::default()));
+        let (abort_flag, abort_signal) = (Arc::clone(&is_aborted), Arc::clone(&abort));
         let mut receiver = receiver.abort_when(move || abort_flag.load(Relaxed), async move {
             abort_signal.cancelled().await;
             Failure::unknown(Reason::Refused, "no longer")
@@ -62,7 +62,7 @@ mod tests {
         }
         assert_eq!(receiver.recv().await, Ok(Some(0)));
         is_aborted.store(true, Relaxed);
-        cut.cancel();
+        abort.cancel();
         for _ in 0..2 {
             assert_eq!(receiver.recv().await.unwrap_err().detail(), "no longer");
         }

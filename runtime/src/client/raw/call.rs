@@ -106,7 +106,7 @@ async fn call_any_endpoint<T: Send + 'static>(
     let answer = answer.inspect_err(|failure| attempts.terms.record_attempt_end(None, Err(failure)))?;
     let items = match (answer.items, idle) {
         (Some(items), Some(idle)) => {
-            idle.clock().moved();
+            idle.clock().record_activity();
             Some(idle.download(items))
         }
         (items, _) => items,

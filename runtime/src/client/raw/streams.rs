@@ -141,7 +141,7 @@ pub(crate) async fn run_local(
 
     let sending = async {
         if let (Some(from), Some(upload)) = (outgoing, upload) {
-            pipe::pass(from, upload, withdrawal.begun()).await;
+            pipe::pass(from, upload, withdrawal.revoked()).await;
         }
     };
     // Returns whether the call continues, in which case its upload must be completed.
@@ -159,7 +159,7 @@ pub(crate) async fn run_local(
         let is_answer = result.is_ok();
         let is_wanted = to.send(AttemptResult { result, retries_spent: Some(retries_spent) }).is_ok();
         if let (Some(from), Some(incoming), true) = (items, incoming, is_wanted) {
-            pipe::pass(from, incoming, withdrawal.begun()).await;
+            pipe::pass(from, incoming, withdrawal.revoked()).await;
         }
         is_answer && is_wanted
     };

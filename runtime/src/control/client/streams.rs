@@ -118,7 +118,7 @@ impl ControlClient {
             let upload = upload.unwrap_or_else(|| Receiver::of([]));
             match idle.clone() {
                 Some(idle) => upload.map(move |item| {
-                    idle.moved();
+                    idle.record_activity();
                     item
                 }),
                 None => upload,
@@ -183,7 +183,7 @@ fn driving_stream<T: Send + 'static>(
     let (mut is_call_finished, mut is_waiting) = (false, false);
     Receiver::from_stream(stream::poll_fn(move |cx| {
         if !std::mem::replace(&mut is_waiting, true) {
-            idle.as_ref().inspect(|idle| idle.moved());
+            idle.as_ref().inspect(|idle| idle.record_activity());
         }
         is_call_finished = is_call_finished || running.as_mut().poll(cx).is_ready();
         let next = items.poll_recv(cx);

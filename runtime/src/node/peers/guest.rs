@@ -34,8 +34,14 @@ impl NodeInner {
             })
         });
         let name = format!("client/{number}");
-        let spec =
-            ChildSpec { name, kind: ActorKind::Session, restart: None, spawn, gave_up: None, probe: None };
+        let spec = ChildSpec {
+            name,
+            kind: ActorKind::Session,
+            restart: None,
+            spawn,
+            on_permanent_stop: None,
+            probe: None,
+        };
         if let Err(why) = self.parts.supervisor.start(spec).await {
             tracing::warn!(target: "qmesh::runtime", why, "cannot serve a control client");
         }

@@ -399,7 +399,7 @@ impl Peer {
             kind: ActorKind::Channel,
             restart: None,
             spawn,
-            gave_up: None,
+            on_permanent_stop: None,
             probe: None,
         };
         supervisor.start(spec).await

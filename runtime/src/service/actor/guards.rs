@@ -1,5 +1,5 @@
-//! Guards that a running handler releases however it exits: access to the service state, and the count of
-//! one-way sends.
+//! Drop guards of a running handler: one releases the service state, and one reports the outcomes of one-way
+//! sends.
 
 use std::sync::{Arc, atomic::AtomicBool};
 
@@ -14,13 +14,13 @@ pub(super) struct RunState<C: Contract> {
     pub(super) handler_ended: Notify,
     pub(super) has_panicked: AtomicBool,
     pub(super) actor: Mailbox,
-    /// The rest of the batch, which a [turn](super::shared_turn) of `&self` handlers hands back to the actor
-    /// during its first poll.
-    pub(super) returned: Mutex<Option<TakenBatch<C>>>,
+    /// The rest of the batch. The future that runs `&self` handlers (a [turn](super::shared_turn)) stores it
+    /// here for the actor during its first poll.
+    pub(super) remaining_batch: Mutex<Option<TakenBatch<C>>>,
 }
 
 /// A running `&self` handler's reference to the service state.
-pub(super) struct HandlerHold<C: Contract, H> {
+pub(super) struct SharedStateGuard<C: Contract, H> {
     /// `None` only during `drop`.
     pub(super) service: Option<Arc<H>>,
     pub(super) run_state: Arc<RunState<C>>,
@@ -29,11 +29,11 @@ pub(super) struct HandlerHold<C: Contract, H> {
 /// One-way sends whose handlers have started. Any still unhandled on drop are reported as *unknown*.
 pub(super) struct StartedOneWays<'a> {
     scope: &'a CallScope,
-    pub(super) begun: u64,
+    pub(super) started: u64,
     pub(super) handled: u64,
 }
 
-impl<C: Contract, H> Drop for HandlerHold<C, H> {
+impl<C: Contract, H> Drop for SharedStateGuard<C, H> {
     fn drop(&mut self) {
         // Release the state before notifying, because the waiter needs exclusive access.
         self.service = None;
@@ -43,20 +43,20 @@ impl<C: Contract, H> Drop for HandlerHold<C, H> {
 
 impl<'a> StartedOneWays<'a> {
     pub(super) const fn new(scope: &'a CallScope) -> Self {
-        Self { scope, begun: 0, handled: 0 }
+        Self { scope, started: 0, handled: 0 }
     }
 
     /// Reports the handled one-way sends to their sender.
     pub(super) fn report_handled(&mut self) {
         let handled = std::mem::take(&mut self.handled);
-        self.begun -= handled;
+        self.started -= handled;
         self.scope.finish_one_way(OneWays { handled, ..OneWays::default() });
     }
 }
 
 impl Drop for StartedOneWays<'_> {
     fn drop(&mut self) {
-        let unknown = self.begun - self.handled;
+        let unknown = self.started - self.handled;
         self.scope.finish_one_way(OneWays { handled: self.handled, refused: 0, unknown });
     }
 }

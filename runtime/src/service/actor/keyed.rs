@@ -25,7 +25,8 @@ use crate::{
 /// before its deadline, so that its caller gets the reason.
 const CHECK_EVERY: Duration = Duration::from_millis(50);
 
-/// The calls waiting for keys, with their slots. Dropping this returns them to the service's queue.
+/// The calls that wait for their keys. They keep their inbox slots. Dropping this returns them to the
+/// service's queue.
 pub(super) struct KeyedCalls<C: Contract> {
     inbox: Arc<Inbox<C>>,
     waiting: Arc<WaitingCalls<C>>,
@@ -42,9 +43,9 @@ impl ServiceCore {
             .get_or_init(|| Arc::new(Keys::new(Arc::clone(&self.name), Arc::<dyn Host>::clone(&self.host))))
     }
 
-    /// Discards what other instances have reported about their keys, because they take over this instance's
-    /// keys while it accepts no calls.
-    pub(crate) fn forget_clear_instances(&self) {
+    /// Discards the cached reports of which keys other instances hold. The reports go stale while this
+    /// instance accepts no calls, because the others then take over its keys.
+    pub(crate) fn forget_key_reports(&self) {
         if let Some(keys) = self.keys.get() {
             keys.forget();
         }
@@ -58,9 +59,9 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
     pub(super) fn take_key(&mut self, taken: &mut TakenBatch<C>) {
         let Some(mut envelope) = taken.batch.calls.pop_front() else { return };
         let Some(key) = envelope.conditions.head.labels.key().cloned() else { return };
-        let is_awaited =
+        let has_waiting_calls =
             self.keyed.as_ref().is_some_and(|keyed| keyed.waiting.0.lock().contains_key(key.text()));
-        let claimed = if is_awaited { Ok(None) } else { self.core.keys().enter_now(key.text()) };
+        let claimed = if has_waiting_calls { Ok(None) } else { self.core.keys().enter_now(key.text()) };
         if let Ok(Some(held)) = claimed {
             envelope.conditions.head.labels.hold_key(Box::new(held));
             return taken.batch.calls.push_front(envelope);
@@ -72,7 +73,7 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
         }
         let keyed = self.keyed.get_or_insert_with(|| KeyedCalls::new(&self.inbox));
         keyed.waiting.0.lock().entry(Arc::clone(key.text())).or_default().push_back(call);
-        if !is_awaited {
+        if !has_waiting_calls {
             self.claim(Arc::clone(key.text()));
         }
     }
@@ -92,7 +93,8 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
                     break None;
                 }
             };
-            // If the actor has stopped, the calls are back in the queue, and the next one claims the key.
+            // Ignore a send error: if the actor has stopped, the calls are back in the queue, and the next
+            // one claims the key.
             let _is_delivered = actor.cast(ServiceMessage::Claimed(key, claimed));
         });
     }
@@ -134,7 +136,7 @@ impl<C: Contract> WaitingCalls<C> {
     /// Rejects the cancelled and expired calls for a key. Returns whether any calls are still waiting.
     fn refuse_abandoned(&self, key: &Arc<str>, keys: &Keys, inbox: &Inbox<C>) -> bool {
         let soon = Instant::now() + CHECK_EVERY;
-        let (mut abandoned, mut still_wait) = (Vec::new(), false);
+        let (mut abandoned, mut has_waiting_calls) = (Vec::new(), false);
         if let Some(calls) = self.0.lock().get_mut(key) {
             for call in std::mem::take(calls) {
                 match reason_to_refuse(&call, soon) {
@@ -142,7 +144,7 @@ impl<C: Contract> WaitingCalls<C> {
                     None => calls.push_back(call),
                 }
             }
-            still_wait = !calls.is_empty();
+            has_waiting_calls = !calls.is_empty();
         }
         for (call, reason) in abandoned {
             inbox.release(1);
@@ -150,10 +152,10 @@ impl<C: Contract> WaitingCalls<C> {
                 Reason::Cancelled => {
                     Failure::not_executed(reason, "the caller cancelled the call while it waited for its key")
                 }
-                _ => keys.still_held(key),
+                _ => keys.handover_timeout_failure(key),
             });
         }
-        still_wait
+        has_waiting_calls
     }
 }
 

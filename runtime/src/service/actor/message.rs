@@ -12,10 +12,10 @@ pub(crate) enum ServiceMessage {
     Work,
     /// A `&self` handler running in its own task panicked.
     Panicked,
-    /// A vital task has failed.
+    /// A task that the service depends on (a *vital* task) has failed.
     Failed(String),
     /// The warm-up has finished.
-    Warmed(Result<(), String>),
+    WarmUpFinished(Result<(), String>),
     /// The result of claiming a key. `None` if no call is waiting for it any longer.
     Claimed(Arc<str>, Option<Result<HeldKey, Failure>>),
     /// The `started` hook may run.

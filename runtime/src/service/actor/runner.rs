@@ -1,8 +1,8 @@
 //! Runs the calls of a service in the order in which they were admitted.
 //!
-//! A `&mut self` handler runs alone. `&self` handlers run concurrently: a handler that does not finish on its
-//! first poll continues in its own task, and the next `&mut self` handler waits for all of these tasks. A
-//! *turn* is one future that runs consecutive calls of the same kind.
+//! A `&mut self` handler runs exclusively. `&self` handlers run concurrently: a handler that does not finish
+//! on its first poll continues in its own task, and the next `&mut self` handler waits for all of these
+//! tasks. A *turn* is one future that runs consecutive calls of the same kind.
 
 use std::{
     collections::VecDeque,
@@ -30,7 +30,7 @@ use crate::{
         ServiceCore,
         actor::{
             ServiceMessage,
-            guards::{HandlerHold, RunState, StartedOneWays},
+            guards::{RunState, SharedStateGuard, StartedOneWays},
             keyed::KeyedCalls,
             panic::{panicked, poll_caught},
             shared_turn,
@@ -46,7 +46,7 @@ use crate::{
 
 /// A service's state, and the resources needed to run calls on it.
 pub(crate) struct CallRunner<C: Serve<S>, S> {
-    /// Shared only with running `&self` handlers: this is the only reference when none runs.
+    /// The service's state. Only running `&self` handlers clone this `Arc`, so it is unique when none runs.
     service: Arc<C::State>,
     pub(super) run_state: Arc<RunState<C>>,
     pub(super) inbox: Arc<Inbox<C>>,
@@ -69,9 +69,10 @@ struct ExclusiveTurn<'a, 'scope, C: Contract> {
 }
 
 impl<C: Contract> ExclusiveTurn<'_, '_, C> {
-    /// Ensures that the handler delays only the calls behind it, and records that it is blocking them.
+    /// Called when the handler returns `Pending`. Returns the later calls to the queue, releases the slots of
+    /// earlier ones, and records that the handler is blocking the service.
     #[inline(never)]
-    fn wait(&mut self) {
+    fn on_pending(&mut self) {
         self.taken.hand_back_all_but_current();
         self.one_way.report_handled();
         self.blocking.get_or_insert_with(|| self.core.block(self.method.name, true));
@@ -85,7 +86,7 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
             handler_ended: Notify::new(),
             has_panicked: AtomicBool::new(false),
             actor,
-            returned: Mutex::new(None),
+            remaining_batch: Mutex::new(None),
         };
         let service = Arc::new(<C::State as Holder<S>>::hold(service));
         let loss = StateLoss(Arc::clone(&core.changes));
@@ -122,7 +123,7 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
             }
         }
         if self.core.is_discarded() {
-            // The remaining calls run after the restart.
+            // Return the remaining calls to the queue, to run on the next state.
             taken.hand_back();
         }
         Ok(std::mem::take(&mut taken.batch.calls))
@@ -134,9 +135,11 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
     /// # Errors
     /// A handler panicked.
     fn run_shared(&mut self, taken: TakenBatch<C>) -> Result<TakenBatch<C>, ActorProcessingErr> {
-        let held =
-            HandlerHold { service: Some(Arc::clone(&self.service)), run_state: Arc::clone(&self.run_state) };
-        // Boxed to keep it out of the actor's future, which ractor moves for each message.
+        let held = SharedStateGuard {
+            service: Some(Arc::clone(&self.service)),
+            run_state: Arc::clone(&self.run_state),
+        };
+        // Box the turn to keep it out of the actor's future, which ractor moves for each message.
         let turn = shared_turn::run::<C, S>(held, taken);
         let mut turn = match self.spare_future.take() {
             Some(mut spare) => {
@@ -145,10 +148,14 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
             }
             None => ReusableBoxFuture::new(turn),
         };
-        // If the turn is pending, its task polls it again with a real waker.
+        // Poll with a no-op waker. If the turn is pending, its task polls it again with a real one.
         let polled = turn.poll(&mut TaskContext::from_waker(Waker::noop()));
-        let rest =
-            self.run_state.returned.lock().take().expect("a turn must return its batch on its first poll");
+        let rest = self
+            .run_state
+            .remaining_batch
+            .lock()
+            .take()
+            .expect("a turn must return its batch on its first poll");
         match polled {
             Poll::Ready(true) => self.spare_future = Some(turn),
             Poll::Ready(false) => return Err(panicked()),
@@ -156,7 +163,7 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
                 let actor = self.run_state.actor.clone();
                 task::spawn_in(&self.core.calls, async move {
                     if !turn.await {
-                        // The actor may have stopped already.
+                        // Ignore a send error, since the actor may have stopped.
                         let _is_delivered = actor.cast(ServiceMessage::Panicked);
                     }
                 });
@@ -183,7 +190,7 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
         if self.run_state.has_panicked.load(Ordering::Acquire) {
             return Err(panicked());
         }
-        let service = sole_state::<C, S>(&mut self.service);
+        let service = exclusive_state::<C, S>(&mut self.service);
         let scope = Arc::clone(&taken.batch.scope);
         let mut context = Context::new(Arc::clone(&scope), Conditions::one_way(Head::USUAL));
         let mut one_way = StartedOneWays::new(&scope);
@@ -203,31 +210,32 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
                         Some(call) => C::exclusive(service, context, call),
                         None => return,
                     });
-                    turn.one_way.begun += u64::from(is_one_way);
+                    turn.one_way.started += u64::from(is_one_way);
                     poll_fn(|cx| {
                         let polled = handler.as_mut().poll(cx);
                         if polled.is_pending() {
-                            turn.wait();
+                            turn.on_pending();
                         }
                         polled
                     })
                     .await;
-                    turn.one_way.handled = turn.one_way.begun;
-                    if !(can_share_context && turn.taken.enter_if_alike(number, context)) {
+                    turn.one_way.handled = turn.one_way.started;
+                    if !(can_share_context && turn.taken.enter_if_same_context(number, context)) {
                         return;
                     }
                     inherited::reset_budget(context.head().allowance);
                 }
             });
             let ended = poll_fn(|cx| inherited.poll(|| poll_caught(run.as_mut(), cx))).await;
-            // Changes made before the panic may have been saved.
+            // After a panic, still signal a change to watchers, because the handler may have saved changes
+            // first.
             ended.inspect_err(|_panic| self.core.changes.record_before_loss())?;
             inherited.end();
             if context.is_cancelled() {
                 scope.core.host.counters().ran_cancelled();
             }
         }
-        // One change covers all of these calls, because no read could run between them.
+        // Signal one change for all of these calls, because no read could run between them.
         self.core.changes.made();
         Ok(())
     }
@@ -252,9 +260,9 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
         let scope = CallScope { caller, guest: None, core, replies: None };
         let context = Context::new(Arc::new(scope), Conditions::one_way(Head::USUAL));
         let _blocking = self.core.block(name, true);
-        let service = sole_state::<C, S>(&mut self.service);
-        // A job may be a closure that does work before it returns its future. A panic there counts as a panic
-        // of the job.
+        let service = exclusive_state::<C, S>(&mut self.service);
+        // Call the job inside the future, so that a panic is also caught if a closure does work before it
+        // returns its future.
         let mut running = pin!(async { job.run(service, &context).await });
         let log_span = LogSpan::of_job(&self.core.name, name);
         poll_fn(|cx| log_span.run(|| poll_caught(running.as_mut(), cx))).await
@@ -267,7 +275,7 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
 }
 
 /// Exclusive access to the state. No `&self` call may be running.
-fn sole_state<C: Serve<S>, S>(held: &mut Arc<C::State>) -> &mut S {
+fn exclusive_state<C: Serve<S>, S>(held: &mut Arc<C::State>) -> &mut S {
     let held = Arc::get_mut(held).expect("no `&self` call may be running");
     <C::State as Holder<S>>::state(held)
 }

@@ -18,7 +18,7 @@ use crate::{
     service::{
         Conditions, Context, Serve,
         actor::{
-            guards::{HandlerHold, StartedOneWays},
+            guards::{SharedStateGuard, StartedOneWays},
             panic::poll_caught,
             taken_batch::TakenBatch,
         },
@@ -30,43 +30,46 @@ use crate::{
 /// delay lets them report the timeout themselves before the service reports the dropped handler.
 const GRACE: Duration = Duration::from_millis(50);
 
-/// Runs the turn. The first poll stores the rest of the batch in [`returned`]. If that poll is pending, no
-/// wake-up is registered, so the caller must poll again. Resolves to `false` if a handler panicked.
+/// Runs the turn. The first poll stores the rest of the batch in [`remaining_batch`]. If that poll is
+/// pending, no wake-up is registered, so the caller must poll again. Resolves to `false` if a handler
+/// panicked.
 ///
-/// [`returned`]: super::guards::ServiceLife::returned
+/// [`remaining_batch`]: super::guards::RunState::remaining_batch
 #[expect(
     clippy::manual_async_fn,
     reason = "an `async fn` would keep its arguments twice, and be slower to move"
 )]
 pub(super) fn run<C: Serve<S>, S>(
-    held: HandlerHold<C, C::State>,
+    held: SharedStateGuard<C, C::State>,
     mut taken: TakenBatch<C>,
 ) -> impl Future<Output = bool> + Send + use<C, S> {
     async move {
-        // Makes the future capture the whole guard, not just the fields that it uses.
-        let HandlerHold { service, run_state } = &held;
+        // Borrow `held` as a whole, so that the future captures the guard and not just the fields that it
+        // uses.
+        let SharedStateGuard { service, run_state } = &held;
         let service = service.as_deref().expect("the guard must hold the state until it is dropped");
         let scope = Arc::clone(&taken.batch.scope);
-        // Declared here so that the slot is released last, after the handler is dropped.
+        // Declare the slot here so that it is released last, after the handler is dropped.
         let _slot;
         let mut context = Context::new(Arc::clone(&scope), Conditions::one_way(Head::USUAL));
         let mut one_way = StartedOneWays::new(&scope);
-        let end = |is_intact: bool, context: &Context, one_way: &mut StartedOneWays<'_>| {
-            if is_intact {
-                one_way.handled = one_way.begun;
+        let finish_call = |is_state_intact: bool, context: &Context, one_way: &mut StartedOneWays<'_>| {
+            if is_state_intact {
+                one_way.handled = one_way.started;
                 if context.is_cancelled() {
                     scope.core.host.counters().ran_cancelled();
                 }
             } else {
-                // Set before `held` releases the state, so that no further handler runs on it.
+                // Set the flag before `held` releases the state, so that no further handler runs on that
+                // state.
                 run_state.has_panicked.store(true, Ordering::Release);
             }
-            is_intact
+            is_state_intact
         };
-        let mut is_intact = true;
+        let mut is_state_intact = true;
         let mut inherited = Inherited::new(None, Allowance::USUAL);
-        while is_intact && let Some(method) = taken.next_method(false) {
-            one_way.begun += u64::from(method.one_way);
+        while is_state_intact && let Some(method) = taken.next_method(false) {
+            one_way.started += u64::from(method.one_way);
             taken.enter_next(&mut context, &mut inherited);
             let mut handler = pin!(C::shared(service, &context, taken.take_entered()));
             let mut poll = |cx: &mut TaskContext<'_>| {
@@ -75,22 +78,22 @@ pub(super) fn run<C: Serve<S>, S>(
             let first = poll(&mut TaskContext::from_waker(Waker::noop()));
             if let Poll::Ready(has_returned) = first {
                 inherited.end();
-                is_intact = end(has_returned, &context, &mut one_way);
+                is_state_intact = finish_call(has_returned, &context, &mut one_way);
                 continue;
             }
             one_way.report_handled();
             _slot = taken.take_current_slot();
-            *run_state.returned.lock() = Some(taken);
+            *run_state.remaining_batch.lock() = Some(taken);
             pending_once().await;
             return tokio::select! {
                 biased;
-                has_returned = poll_fn(poll) => end(has_returned, &context, &mut one_way),
+                has_returned = poll_fn(poll) => finish_call(has_returned, &context, &mut one_way),
                 // The caller abandoned the call, so the handler is dropped.
                 () = wait_until_abandoned(&context) => true,
             };
         }
-        *run_state.returned.lock() = Some(taken);
-        is_intact
+        *run_state.remaining_batch.lock() = Some(taken);
+        is_state_intact
     }
 }
 

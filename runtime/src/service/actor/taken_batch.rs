@@ -19,15 +19,15 @@ pub(super) struct TakenBatch<C: Contract> {
     pub(super) slots_to_release: usize,
     taken_at: Instant,
     /// Whether no call has started yet.
-    is_fresh: bool,
+    is_unstarted: bool,
 }
 
-/// The slot of a call whose handler runs in a task of its own.
+/// The inbox slot of a call whose handler runs in its own task. Dropping it releases the slot.
 pub(super) struct OccupiedSlot<C: Contract>(Arc<Inbox<C>>);
 
 impl<C: Contract> TakenBatch<C> {
     pub(super) const fn new(inbox: Arc<Inbox<C>>, batch: Batch<C>, now: Instant) -> Self {
-        Self { inbox, batch, slots_to_release: 0, taken_at: now, is_fresh: true }
+        Self { inbox, batch, slots_to_release: 0, taken_at: now, is_unstarted: true }
     }
 
     /// Returns the next call, decoding it if necessary. Rejects any earlier sends that fail to decode.
@@ -39,8 +39,8 @@ impl<C: Contract> TakenBatch<C> {
         self.batch.calls.front()
     }
 
-    /// Whether another encoded send may start before the batch returns to the queue. Reads the clock at least
-    /// every [`BATCH`] sends.
+    /// Whether another undecoded one-way send may start before the batch returns to the queue. The time limit
+    /// is checked once per [`BATCH`] sends.
     #[inline]
     fn has_encoded_send(&self) -> bool {
         let left = self.batch.encoded_len();
@@ -49,7 +49,7 @@ impl<C: Contract> TakenBatch<C> {
 
     #[inline(never)]
     fn has_time_left(&self) -> bool {
-        self.is_fresh || self.taken_at.elapsed() < RUN_TIME_MAX
+        self.is_unstarted || self.taken_at.elapsed() < RUN_TIME_MAX
     }
 
     #[inline(never)]
@@ -65,8 +65,8 @@ impl<C: Contract> TakenBatch<C> {
     }
 
     /// Returns the method of the next runnable call, if its receiver (`&mut self` or `&self`) matches
-    /// `is_exclusive` and the call holds its key. Rejects earlier calls that are cancelled or expired, or for
-    /// whose responses there is no capacity.
+    /// `is_exclusive` and the call holds its key. On the way, rejects calls that are cancelled or expired, or
+    /// whose caller has too many unread responses.
     #[inline]
     pub(super) fn next_method(&mut self, is_exclusive: bool) -> Option<&'static Method> {
         loop {
@@ -81,7 +81,7 @@ impl<C: Contract> TakenBatch<C> {
             }
             self.slots_to_release += 1;
             // The first call starts when the batch is dequeued, so it needs no clock read.
-            let known_time = std::mem::take(&mut self.is_fresh).then_some(self.taken_at);
+            let known_time = std::mem::take(&mut self.is_unstarted).then_some(self.taken_at);
             let skip = if method.one_way { None } else { self.reason_to_skip(next, known_time) };
             match skip {
                 None => return Some(method),
@@ -103,13 +103,14 @@ impl<C: Contract> TakenBatch<C> {
     /// Enters the next call if it is a one-way send of this method that can run in the `context` of the
     /// send before it.
     #[inline]
-    pub(super) fn enter_if_alike(&mut self, method: usize, context: &Context) -> bool {
-        let is_alike = |next: &Envelope<C>| {
+    pub(super) fn enter_if_same_context(&mut self, method: usize, context: &Context) -> bool {
+        let has_same_context = |next: &Envelope<C>| {
             next.method_number() == method && next.conditions.head.is_interchangeable_with(context.head())
         };
-        // An encoded send always matches the previous send.
+        // An encoded send needs no comparison, because it always has the method and context of the previous
+        // send.
         let is_entered = match self.batch.calls.front() {
-            Some(next) => is_alike(next) && !self.batch.scope.core.is_discarded(),
+            Some(next) => has_same_context(next) && !self.batch.scope.core.is_discarded(),
             None => self.has_encoded_send(),
         };
         self.slots_to_release += usize::from(is_entered);
@@ -117,8 +118,8 @@ impl<C: Contract> TakenBatch<C> {
     }
 
     /// Like [`take_entered`](Self::take_entered), but also valid after
-    /// [`enter_if_alike`](Self::enter_if_alike). Returns `None` if the call is an encoded send that fails to
-    /// decode.
+    /// [`enter_if_same_context`](Self::enter_if_same_context). Returns `None` if the call is an encoded send
+    /// that fails to decode.
     #[inline(always)]
     pub(super) fn take_entered_or_encoded(&mut self) -> Option<C::Call> {
         match &mut self.batch {
@@ -163,7 +164,7 @@ impl<C: Contract> TakenBatch<C> {
 
     /// Releases the slots of finished calls, and returns the calls that have not started to the queue.
     pub(super) fn hand_back(&mut self) {
-        self.is_fresh = false;
+        self.is_unstarted = false;
         self.inbox.release(std::mem::take(&mut self.slots_to_release));
         if self.batch.len() > 0 {
             self.inbox.put_back(self.batch.split_off());
@@ -171,7 +172,7 @@ impl<C: Contract> TakenBatch<C> {
     }
 
     /// Like [`hand_back`](Self::hand_back), but the running call keeps its slot. Used when a handler has to
-    /// wait, so that it holds up neither the slots of earlier calls nor the later calls.
+    /// wait, so that the slots of finished calls are freed and the later calls are back in the queue.
     pub(super) fn hand_back_all_but_current(&mut self) {
         self.slots_to_release -= 1;
         self.hand_back();

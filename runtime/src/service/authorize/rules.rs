@@ -117,7 +117,7 @@ impl Rules {
         Self { allow: Vec::new(), deny: Vec::new() }
     }
 
-    /// Adds a rule that allows these calls to these callers, unless another rule denies them.
+    /// Adds a rule that allows these callers to make these calls, unless another rule denies them.
     ///
     /// # Errors
     /// [`RuleError`]: a pattern is invalid, or a list is empty.
@@ -130,7 +130,7 @@ impl Rules {
         Ok(self)
     }
 
-    /// Adds a rule that denies these calls to these callers, even if other rules allow them.
+    /// Adds a rule that forbids these callers to make these calls, even if other rules allow them.
     ///
     /// # Errors
     /// [`RuleError`]: a pattern is invalid, or a list is empty.
@@ -159,14 +159,14 @@ impl Rules {
     /// Decides whether a caller may call a method.
     #[must_use]
     pub fn decide(&self, caller: &Caller, service: &str, method: &str) -> Decision {
-        self.judge(|callers| callers.matches(caller), service, method).decision()
+        self.find_matching_rules(|callers| callers.matches(caller), service, method).decision()
     }
 
     /// Returns the rules that would match a caller with this role and name, for testing rules. The caller's
     /// id is unknown, so rules for an id never match.
     #[must_use]
     pub fn explain_call(&self, role: Role, name: &str, service: &str, method: &str) -> Verdict {
-        self.judge(|callers| callers.are_named(role, name), service, method)
+        self.find_matching_rules(|callers| callers.matches_name(role, name), service, method)
     }
 
     /// As [`explain_call`](Self::explain_call).
@@ -183,7 +183,7 @@ impl Rules {
         let Some((first, rest)) = pattern.split_once('*') else { return pattern == text };
         let Some(mut text) = text.strip_prefix(first) else { return false };
         let (middle, last) = rest.rsplit_once('*').unwrap_or(("", rest));
-        // Between two stars, the first match is the best one: it leaves the most text for the next
+        // Take the earliest match of each part between two stars, which leaves the most text for the later
         // parts.
         for part in middle.split('*') {
             let Some(at) = text.find(part) else { return false };
@@ -192,7 +192,12 @@ impl Rules {
         text.ends_with(last)
     }
 
-    fn judge(&self, matches_caller: impl Fn(&CallerPattern) -> bool, service: &str, method: &str) -> Verdict {
+    fn find_matching_rules(
+        &self,
+        matches_caller: impl Fn(&CallerPattern) -> bool,
+        service: &str,
+        method: &str,
+    ) -> Verdict {
         let first =
             |rules: &[Rule]| rules.iter().position(|rule| rule.matches(&matches_caller, service, method));
         Verdict { allowed_by: first(&self.allow), denied_by: first(&self.deny) }
@@ -247,11 +252,11 @@ impl CallerPattern {
     fn matches(&self, caller: &Caller) -> bool {
         match self {
             Self::Id(id) => *id == caller.id(),
-            Self::All | Self::Named(..) => self.are_named(caller.role(), caller.name()),
+            Self::All | Self::Named(..) => self.matches_name(caller.role(), caller.name()),
         }
     }
 
-    fn are_named(&self, role: Role, name: &str) -> bool {
+    fn matches_name(&self, role: Role, name: &str) -> bool {
         match self {
             Self::All => true,
             Self::Named(known, pattern) => *known == role && pattern.matches(name),
@@ -264,21 +269,21 @@ impl FromStr for CallerPattern {
     type Err = RuleError;
 
     fn from_str(text: &str) -> Result<Self, RuleError> {
-        let wrong = || RuleError::Callers(text.to_owned());
+        let invalid = || RuleError::Callers(text.to_owned());
         if text == "*" {
             return Ok(Self::All);
         }
-        let (kind, name) = text.split_once('/').ok_or_else(wrong)?;
+        let (kind, name) = text.split_once('/').ok_or_else(invalid)?;
         let is_name =
             |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_.*".contains(&byte);
         if name.is_empty() || !name.bytes().all(is_name) {
-            return Err(wrong());
+            return Err(invalid());
         }
         match kind {
             "node" => Ok(Self::Named(Role::Node, Glob(name.to_owned()))),
             "client" => Ok(Self::Named(Role::Client, Glob(name.to_owned()))),
-            "id" => name.parse().map(Self::Id).map_err(|_no_id| wrong()),
-            _ => Err(wrong()),
+            "id" => name.parse().map(Self::Id).map_err(|_no_id| invalid()),
+            _ => Err(invalid()),
         }
     }
 }
@@ -287,11 +292,12 @@ impl FromStr for CallPattern {
     type Err = RuleError;
 
     fn from_str(text: &str) -> Result<Self, RuleError> {
-        let wrong = || RuleError::Calls(text.to_owned());
+        let invalid = || RuleError::Calls(text.to_owned());
         let (service, method) =
-            if text == "*" { ("*", "*") } else { text.split_once('/').ok_or_else(wrong)? };
+            if text == "*" { ("*", "*") } else { text.split_once('/').ok_or_else(invalid)? };
         let is_service = |byte: u8| byte.is_ascii_alphanumeric() || b"_.*".contains(&byte);
-        // Method names are lowercase. A pattern with capitals would never match, and so would deny nothing.
+        // Reject capitals. Method names are lowercase, so such a pattern would never match, and would deny
+        // nothing.
         let is_method =
             |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"_*".contains(&byte);
         if service.is_empty()
@@ -299,7 +305,7 @@ impl FromStr for CallPattern {
             || !service.bytes().all(is_service)
             || !method.bytes().all(is_method)
         {
-            return Err(wrong());
+            return Err(invalid());
         }
         Ok(Self { service: Glob(service.to_owned()), method: Glob(method.to_owned()) })
     }

@@ -11,21 +11,22 @@ use crate::{service::keys::KeyHost, wire::link::SessionId};
 /// Maximum unresponsive nodes that an instance tracks. The oldest is evicted.
 const UNRESPONSIVE_MAX: usize = 1024;
 
-/// The likelihood that another activation of an entity has changed the stored state.
+/// The likelihood that an entity's in-memory state is stale, because an activation on another instance has
+/// changed the stored state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Staleness {
     #[default]
     None,
-    /// The situation looks like an ordinary crash of another instance. Only entities that use fencing reload,
-    /// because other entities may have state that is not stored anywhere.
+    /// Another instance seems to have crashed. Only entities that use fencing reload, because other entities
+    /// may have state that is not stored anywhere.
     Possible,
-    /// This instance was absent, and cannot find out which keys were taken over.
+    /// This instance may have been declared dead, and cannot find out which keys were taken over.
     Likely,
     /// The entity was active on another instance.
     Certain,
 }
 
-/// The other nodes as of the last review.
+/// The state of the other nodes as of the last review.
 #[derive(Debug, Default)]
 pub(super) struct Absences(BTreeMap<NodeId, KnownNode>);
 
@@ -62,19 +63,19 @@ impl Absences {
         self.0.get(&node).is_some_and(|known| known.unresponsive_since.is_none())
     }
 
-    /// Reviews after this process was paused long enough that other nodes may have declared it dead.
+    /// Runs a review after this process was paused for so long that other nodes may have declared it dead.
     pub(super) fn after_pause(&self) -> Review {
         let instances =
             self.0.iter().filter(|(_, known)| known.is_instance && known.unresponsive_since.is_none());
-        let ask = |(node, _): (&NodeId, _)| Query {
+        let to_query = |(node, _): (&NodeId, _)| Query {
             node: *node,
             has_arrived: false,
             staleness_without_reply: Staleness::Likely,
         };
-        // Even without replies the state may be stale, because an unknown instance may have started during
-        // the pause.
+        // Mark entities as possibly stale regardless of the replies, because an unknown instance may have
+        // started during the pause.
         let staleness = if self.0.is_empty() { Staleness::None } else { Staleness::Possible };
-        Review { queries: instances.map(ask).collect(), staleness }
+        Review { queries: instances.map(to_query).collect(), staleness }
     }
 
     /// Compares the directory and sessions with their state at the last review. A node that has been
@@ -92,7 +93,8 @@ impl Absences {
             let is_replaced = member.is_some_and(|member| member.incarnation != known.incarnation);
             let has_left = (member.is_none() || is_replaced) && host.has_left(*node, known.incarnation);
             let (was_unresponsive, is_gone) = (known.unresponsive_since.is_some(), is_replaced || has_left);
-            // The node cannot be queried, and any activations that it took over stopped with it.
+            // Mark entities as possibly stale: this node may have taken over keys, and can no longer be
+            // queried about them.
             if is_gone && known.is_instance && (was_unresponsive || !has_left) {
                 review.staleness = Staleness::Possible;
             }
@@ -108,7 +110,7 @@ impl Absences {
             };
             self.0.entry(*node).or_insert(new);
         }
-        let was_partitioned = self.has_lost_session(host);
+        let was_partitioned = self.has_replaced_lost_session(host);
         for (node, known) in &mut self.0 {
             let (before, member) = (*known, members.get(node));
             known.session = host.session_with(*node).or(before.session);
@@ -137,9 +139,9 @@ impl Absences {
         review
     }
 
-    /// Whether a lost session was just replaced. After a partition, a caller may reconnect before the
-    /// instances do.
-    fn has_lost_session(&self, host: &dyn KeyHost) -> bool {
+    /// Whether a lost session with any node was just replaced, which indicates a healed partition. All nodes
+    /// are checked, because a caller may reconnect before the instances do.
+    fn has_replaced_lost_session(&self, host: &dyn KeyHost) -> bool {
         self.0.iter().any(|(node, known)| {
             let sessions = known.session.zip(host.session_with(*node));
             sessions.is_some_and(|(old, new)| old != new && old.incarnation == new.incarnation)
@@ -147,8 +149,8 @@ impl Absences {
         })
     }
 
-    /// Handles the return of an unresponsive node. It may have seen writes at instances that are still
-    /// unreachable.
+    /// Handles the return of an unresponsive node. That node may have seen writes at instances that are still
+    /// unreachable, so entities become possibly stale if any such instance remains.
     fn end_partition(&mut self, review: &mut Review, retention: Duration, now: Instant) {
         self.0.retain(|node, known| {
             let Some(since) = known.unresponsive_since else { return true };

@@ -64,7 +64,7 @@ struct TaskState<C: Serve<S>, S> {
     state: Option<ServiceState<C, S>>,
     is_running: bool,
     has_ended: bool,
-    /// Whether the `started` hook has read the epoch.
+    /// Whether the `started` hook has read the epoch, which means that the entity fences its writes.
     is_fenced: bool,
     staleness: Staleness,
     reload_failed_at: Option<Instant>,
@@ -168,10 +168,10 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
             }
         };
         self.task_state.lock().has_ended = true;
-        // Drop the state before the key is released. A panic here is harmless.
+        // Drop the state before the key is released. A panic in its destructor is ignored.
         drop(catch_unwind(AssertUnwindSafe(move || drop(state))));
         self.core.tasks.end();
-        // Fails if the service has stopped.
+        // Ignore a send error, which means that the service has stopped.
         drop(self.events.send(Event::Ended(Arc::clone(&self.key), ended)).await);
     }
 
@@ -198,18 +198,20 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
         if self.core.is_discarded() {
             return Ok(true);
         }
-        let Some(running) = state else {
+        let Some(service_state) = state else {
             Box::pin(self.start(state.insert(self.create_state()?))).await?;
             return Ok(false);
         };
         let is_stop = matches!(message, ServiceMessage::Stop(_));
-        if self.task_state.lock().is_reload_due(is_stop) && Box::pin(self.end_stale(running)).await? {
+        if self.task_state.lock().is_reload_due(is_stop)
+            && Box::pin(self.stop_if_stale(service_state)).await?
+        {
             return Ok(true);
         }
         match message {
-            ServiceMessage::Work => running.handle(message, self.mailbox()).await?,
-            ServiceMessage::Stop(_) => return Box::pin(self.stop(running)).await,
-            _ => self.waiter(None).run(Box::pin(running.handle(message, self.mailbox()))).await?,
+            ServiceMessage::Work => service_state.handle(message, self.mailbox()).await?,
+            ServiceMessage::Stop(_) => return Box::pin(self.stop(service_state)).await,
+            _ => self.waiter(None).run(Box::pin(service_state.handle(message, self.mailbox()))).await?,
         }
         Ok(false)
     }
@@ -225,19 +227,23 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
         })??;
         self.task_state.lock().is_fenced =
             self.core.activation.as_ref().is_some_and(|activation| activation.uses_epoch.load(Acquire));
-        // Fails if the service has stopped.
+        // Ignore a send error, which means that the service has stopped.
         drop(self.events.send(Event::Started(Arc::clone(&self.key))).await);
         Ok(())
     }
 
     /// Stops an activation whose state may be stale. Returns `false` if it stays active because it may have
     /// unsaved state.
-    async fn end_stale(&self, running: &mut ServiceState<C, S>) -> Result<bool, ActorProcessingErr> {
+    async fn stop_if_stale(
+        &self,
+        service_state: &mut ServiceState<C, S>,
+    ) -> Result<bool, ActorProcessingErr> {
         let TaskState { staleness, is_fenced, .. } = *self.task_state.lock();
         let is_certain = staleness == Staleness::Certain;
-        // Without fencing, the `stopping` hook would overwrite what the other activation saved.
+        // Skip the `stopping` hook if the state is certainly stale and not fenced, because the hook would
+        // overwrite what the other activation saved.
         if is_fenced || !is_certain {
-            let saved = self.waiter(None).run(running.run_stopping_hook(STOPPING_HOOK_TIMEOUT)).await?;
+            let saved = self.waiter(None).run(service_state.run_stopping_hook(STOPPING_HOOK_TIMEOUT)).await?;
             if saved.is_err() && !is_certain && !self.core.is_discarded() {
                 self.task_state.lock().reload_failed_at = Some(Instant::now());
                 return Ok(false);
@@ -247,7 +253,7 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
         Ok(true)
     }
 
-    /// Identifies this entity as the caller of a job's calls.
+    /// Creates the [`Waiter`] that marks a job's calls as coming from this entity.
     fn waiter(&self, stopping_hook: Option<Arc<StoppingHook>>) -> Waiter {
         let work = if stopping_hook.is_some() { EntityWork::StoppingHook } else { EntityWork::Exclusive };
         Waiter { entity: self.core.address() as u64, work, stopping_hook }
@@ -255,19 +261,19 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
 
     /// Runs the `stopping` hook, unless calls are using the state. Returns whether the activation has
     /// stopped.
-    async fn stop(&self, running: &mut ServiceState<C, S>) -> Result<bool, ActorProcessingErr> {
+    async fn stop(&self, service_state: &mut ServiceState<C, S>) -> Result<bool, ActorProcessingErr> {
         let waiter = self.waiter(self.task_state.lock().stopping_hook.clone());
-        let failed = if self.inbox.waiting() > 0 || running.is_used() {
+        let failed = if self.inbox.waiting() > 0 || service_state.is_used() {
             None
         } else {
-            match waiter.run(running.run_stopping_hook(STOPPING_HOOK_TIMEOUT)).await? {
+            match waiter.run(service_state.run_stopping_hook(STOPPING_HOOK_TIMEOUT)).await? {
                 Ok(()) => return Ok(true),
                 Err(_why) if self.core.is_discarded() => return Ok(true),
                 // Stay active, so that the unsaved state is kept.
                 Err(why) => Some(why),
             }
         };
-        // Fails if the service has stopped.
+        // Ignore a send error, which means that the service has stopped.
         drop(self.events.send(Event::StopDeferred(Arc::clone(&self.key), failed)).await);
         Ok(false)
     }
@@ -286,8 +292,8 @@ impl<C: Serve<S>, S> TaskState<C, S> {
         self.staleness >= if self.is_fenced { Staleness::Possible } else { Staleness::Likely }
     }
 
-    /// Whether to reload before handling a message. For a stop message, only a certainly stale activation
-    /// reloads; any other stops normally.
+    /// Whether to reload before handling a message. Before a stop message, an activation reloads only if it
+    /// is certainly stale.
     fn is_reload_due(&self, is_stop: bool) -> bool {
         self.staleness == Staleness::Certain
             || (!is_stop

@@ -28,13 +28,15 @@ pub(crate) struct Activations {
     entities: AtomicUsize,
     unsaved: AtomicUsize,
     /// The most recent error of a `stopping` hook.
-    why_unsaved: Mutex<String>,
+    last_save_error: Mutex<String>,
     list: Mutex<ActivationList>,
     history: Mutex<History>,
-    /// The keys of active entities that other instances have claimed, pending for the entity manager.
+    /// The keys of active entities that other instances have claimed. The entity manager has not handled them
+    /// yet.
     claims: Mutex<BTreeSet<Arc<str>>>,
-    /// The instances that ran entities while unaware of this instance, pending for the entity manager.
-    notices: Mutex<BTreeSet<NodeId>>,
+    /// The instances that reported having run entities while unaware of this instance. The entity manager has
+    /// not queried them yet.
+    absence_reports: Mutex<BTreeSet<NodeId>>,
 }
 
 /// The entities whose `stopping` hook has failed and will be retried.
@@ -48,12 +50,12 @@ pub(crate) struct Unsaved {
 #[derive(Debug, Default)]
 struct ActivationList {
     /// The number of activations so far, used to assign sequence numbers.
-    begun: u64,
+    started_count: u64,
     active: BTreeMap<Arc<str>, ActiveEntry>,
     /// The most recent monitored activations that failed, with their errors. All others stopped gracefully.
     failed: VecDeque<FailedActivation>,
     /// The highest sequence number evicted from `failed`.
-    forgotten: u64,
+    highest_evicted: u64,
 }
 
 #[derive(Debug)]
@@ -78,7 +80,7 @@ pub(crate) enum ActivationStatus {
     /// The activation stopped, either gracefully after its `stopping` hook or with an error.
     Ended(Result<(), String>),
     /// The key has no active entity.
-    NotThere,
+    NotActive,
 }
 
 impl Activations {
@@ -95,11 +97,11 @@ impl Activations {
 
     /// The entities that could not be saved.
     pub(crate) fn unsaved(&self) -> Unsaved {
-        Unsaved { entities: self.unsaved.load(Relaxed), why: self.why_unsaved.lock().clone() }
+        Unsaved { entities: self.unsaved.load(Relaxed), why: self.last_save_error.lock().clone() }
     }
 
     pub(super) fn record_save_failure(&self, why: &str) {
-        why.clone_into(&mut self.why_unsaved.lock());
+        why.clone_into(&mut self.last_save_error.lock());
     }
 
     /// Whether the key has an active entity.
@@ -107,8 +109,8 @@ impl Activations {
         self.list.lock().active.contains_key(key)
     }
 
-    pub(crate) fn has_any_begun(&self) -> bool {
-        self.list.lock().begun > 0
+    pub(crate) fn has_ever_activated(&self) -> bool {
+        self.list.lock().started_count > 0
     }
 
     pub(super) fn history(&self) -> MutexGuard<'_, History> {
@@ -136,7 +138,7 @@ impl Activations {
 
     /// Records that another instance is waiting for a key. Returns whether the claim is new to the entity
     /// manager.
-    pub(crate) fn note_claim(&self, key: &Arc<str>) -> bool {
+    pub(crate) fn record_claim(&self, key: &Arc<str>) -> bool {
         self.has(key) && self.claims.lock().insert(Arc::clone(key))
     }
 
@@ -144,32 +146,32 @@ impl Activations {
         std::mem::take(&mut self.claims.lock())
     }
 
-    pub(crate) fn add_notice(&self, from: NodeId) {
-        self.notices.lock().insert(from);
+    pub(crate) fn record_absence_report(&self, from: NodeId) {
+        self.absence_reports.lock().insert(from);
     }
 
-    pub(super) fn take_notices(&self) -> BTreeSet<NodeId> {
-        std::mem::take(&mut self.notices.lock())
+    pub(super) fn take_absence_reports(&self) -> BTreeSet<NodeId> {
+        std::mem::take(&mut self.absence_reports.lock())
     }
 
     pub(super) fn begin(&self, key: &Arc<str>, activity: Activity) {
         let mut list = self.list.lock();
-        list.begun += 1;
-        let activation = ActiveEntry { number: list.begun, activity, end: None };
+        list.started_count += 1;
+        let activation = ActiveEntry { number: list.started_count, activity, end: None };
         list.active.insert(Arc::clone(key), activation);
     }
 
-    pub(super) fn end(&self, key: &str, how: Result<(), String>, now: u64) {
+    pub(super) fn end(&self, key: &str, result: Result<(), String>, now: u64) {
         if let Some(last) = self.last_epoch(key, now) {
             self.history().add(key.into(), last);
         }
         let mut list = self.list.lock();
         let Some(ActiveEntry { number, end: Some(end), .. }) = list.active.remove(key) else { return };
-        if let Err(why) = how {
+        if let Err(why) = result {
             if list.failed.len() >= FAILURES_MAX
                 && let Some(oldest) = list.failed.pop_front()
             {
-                list.forgotten = list.forgotten.max(oldest.number);
+                list.highest_evicted = list.highest_evicted.max(oldest.number);
             }
             list.failed.push_back(FailedActivation { number, why });
         }
@@ -195,11 +197,11 @@ impl Activations {
                 end: Arc::clone(activation.end.get_or_insert_default()),
             };
         }
-        let Some(number) = number else { return ActivationStatus::NotThere };
+        let Some(number) = number else { return ActivationStatus::NotActive };
         let failed = list.failed.iter().find(|failed| failed.number == number);
         ActivationStatus::Ended(match failed {
             Some(failed) => Err(failed.why.clone()),
-            None if number > list.forgotten => Ok(()),
+            None if number > list.highest_evicted => Ok(()),
             None => Err("it stopped too long ago for its node to have the reason".to_owned()),
         })
     }
@@ -212,7 +214,7 @@ mod tests {
     #[test]
     fn each_activation_has_its_own_stop_reason() {
         let (activations, key) = (Activations::default(), Arc::<str>::from("ada"));
-        assert!(matches!(activations.state("ada", None), ActivationStatus::NotThere));
+        assert!(matches!(activations.state("ada", None), ActivationStatus::NotActive));
         activations.begin(&key, Activity::default());
         let ActivationStatus::Active { number, end } = activations.state("ada", None) else { panic!() };
         activations.end("ada", Err("it panicked".to_owned()), 1);
@@ -223,14 +225,14 @@ mod tests {
         );
         assert!(matches!(activations.state("ada", None), ActivationStatus::Active { .. }));
         activations.end_all(1);
-        assert!(matches!(activations.state("ada", None), ActivationStatus::NotThere));
+        assert!(matches!(activations.state("ada", None), ActivationStatus::NotActive));
     }
 
     /// Starts, monitors and stops an activation. Returns its number.
-    fn run_activation(activations: &Activations, how: Result<(), String>) -> u64 {
+    fn run_activation(activations: &Activations, result: Result<(), String>) -> u64 {
         activations.begin(&"ada".into(), Activity::default());
         let ActivationStatus::Active { number, .. } = activations.state("ada", None) else { panic!() };
-        activations.end("ada", how, 1);
+        activations.end("ada", result, 1);
         number
     }
 

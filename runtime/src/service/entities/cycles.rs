@@ -24,7 +24,7 @@ const SEARCH_AFTER: Duration = Duration::from_millis(100);
 const VISITS_MAX: usize = 1024;
 /// Timeout of one search for a cycle. An undetected cycle lasts until a deadline expires.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum further entities of a cycle that are listed in its error.
+/// Maximum entities of a cycle that its error lists, in addition to the called entity.
 const NAMED_MAX: usize = 8;
 
 /// A call that transitively waits for the call that started the search.
@@ -43,8 +43,8 @@ pub(super) async fn watch<C: Contract>(host: Arc<dyn Host>, inbox: Arc<Inbox<C>>
     }
     // If no cycle is found, the call waits until its deadline.
     let Ok(Some(names)) = timeout(SEARCH_TIMEOUT, search(&host, called, wait.call())).await else { return };
-    // A cycle of several `stopping` hooks resolves when one of them is retried later. Other cycles recur
-    // every time.
+    // Decide whether a retry would deadlock again. A cycle of several `stopping` hooks resolves when one of
+    // them is retried later, but other cycles always recur.
     let will_recur = names.is_empty() || wait.waiter.work != EntityWork::StoppingHook;
     if let Some(job) = wait.waiter.stopping_hook.as_ref().filter(|_| will_recur) {
         job.is_refused.store(true, Relaxed);

@@ -25,16 +25,16 @@ use crate::{
     time::duration::HumanDuration,
 };
 
-/// Queue length of an entity at which one-way sends are *not executed: overloaded*, unless `Server::queue` is
-/// larger. It keeps one slow entity from taking all slots.
+/// Maximum queued one-way sends per entity, unless `Server::queue` is larger. Further sends are *not
+/// executed: overloaded*. This keeps one slow entity from taking all slots.
 const ONE_WAYS_MAX: usize = 8192;
 /// Initial backoff after a failed `stopping` hook. It doubles with each failure. While the key moves or the
 /// node shuts down, it stays between 0.5 s and 1 s instead.
 const SAVE_BACKOFF_MIN: Duration = Duration::from_secs(1);
 /// Maximum backoff after a failed `stopping` hook.
 const SAVE_BACKOFF_MAX: Duration = Duration::from_secs(30);
-/// Time for which a `stopping` hook may keep failing while the key moves or there are too many entities.
-/// After it, the state is lost, and the node emits `entity_failed`.
+/// How long a `stopping` hook may keep failing while the key moves or there are too many entities. After this
+/// time, the state is lost, and the node emits `entity_failed`.
 const UNSAVED_MAX: Duration = Duration::from_mins(5);
 /// Maximum runs of a `stopping` hook during shutdown, if each run has a permanently rejected call. After
 /// that, the state is lost, and the node emits `entity_failed`.
@@ -58,17 +58,18 @@ pub(super) struct Entity<C: Serve<S>, S> {
     pub(super) must_claim: bool,
     /// When the manager next checks the deadlines of the entity's calls.
     pub(super) check_at: Option<Instant>,
-    /// As [`StoppingHook::depth`].
+    /// The length of the chain of `stopping` hooks that activated this entity. See [`StoppingHook::depth`].
     pub(super) depth: u32,
     refused_runs: u32,
-    /// `None` from a successful activation until the next attempt.
+    /// The ongoing attempts to activate the entity. `None` from a successful activation until the next
+    /// attempt.
     attempts: Option<Box<StartAttempts>>,
     activation: Option<Arc<Activation<C, S>>>,
     usage: Arc<Usage>,
     failures: RestartHistory,
     unsaved: Option<SaveRetries>,
     /// The reason for discarding unsaved state, once that is decided.
-    lost: Option<String>,
+    loss_reason: Option<String>,
     /// Set after too many failures: until when the entity rejects calls, and why.
     lockout: Option<Lockout>,
 }
@@ -103,17 +104,17 @@ pub(super) enum Phase {
 struct Usage {
     key: Arc<str>,
     signals: Arc<ManagerSignals>,
-    calls: Mutex<UsingCalls>,
+    calls: Mutex<CallCount>,
     /// The hold on the key. It is released when the entity is gone and its last call has finished.
     held: OnceLock<HeldKey>,
 }
 
 #[derive(Debug)]
-struct UsingCalls {
+struct CallCount {
     count: usize,
     idle_since: Instant,
     /// Whether the manager is waiting for the last call to finish.
-    is_end_awaited: bool,
+    notify_when_idle: bool,
 }
 
 /// When an activation started, and when calls last used it.
@@ -143,7 +144,7 @@ struct Lockout {
 impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
     /// Creates the entry for a key that is not claimed yet. Its calls use the slots of `inbox`.
     pub(super) fn new(key: &Arc<str>, inbox: &Inbox<C>, signals: &Arc<ManagerSignals>) -> Self {
-        let calls = UsingCalls { count: 0, idle_since: Instant::now(), is_end_awaited: false };
+        let calls = CallCount { count: 0, idle_since: Instant::now(), notify_when_idle: false };
         let (calls, held) = (Mutex::new(calls), OnceLock::new());
         let usage = Usage { key: Arc::clone(key), signals: Arc::clone(signals), calls, held };
         Self {
@@ -160,7 +161,7 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
             usage: Arc::new(usage),
             failures: RestartHistory::default(),
             unsaved: None,
-            lost: None,
+            loss_reason: None,
             lockout: None,
         }
     }
@@ -172,7 +173,7 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
         parts: &ManagerParts<C, S>,
         events: &mpsc::Sender<Event>,
     ) {
-        // An entity that reclaims its key already has the hold.
+        // Ignore the error if a hold is already stored, as it is for an entity that reclaims its key.
         let _is_first = self.usage.held.set(held);
         self.activate(parts, events);
     }
@@ -257,12 +258,12 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
     }
 
     /// Records that the `stopping` hook failed, and returns the backoff before the next attempt.
-    pub(super) fn record_save_failure(&mut self, now: Instant, is_awaited: bool) -> Duration {
+    pub(super) fn record_save_failure(&mut self, now: Instant, is_urgent: bool) -> Duration {
         let first = SaveRetries { since: now, backoff: SAVE_BACKOFF_MIN };
         let unsaved = self.unsaved.get_or_insert(first);
-        // Jitter, so that hooks that deadlocked on each other do not collide again.
+        // Add jitter, so that hooks that deadlocked on each other do not collide again.
         let jitter = Duration::from_millis(xxh3_64(self.key.as_bytes()) % 500);
-        let backoff = if is_awaited { SAVE_BACKOFF_MIN - jitter } else { unsaved.backoff };
+        let backoff = if is_urgent { SAVE_BACKOFF_MIN - jitter } else { unsaved.backoff };
         unsaved.backoff = (unsaved.backoff * 2).min(SAVE_BACKOFF_MAX);
         backoff
     }
@@ -283,7 +284,7 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
             self.unsaved.map_or(UNSAVED_MAX, |unsaved| unsaved.since.elapsed().min(UNSAVED_MAX)),
         );
         let loss = format!("its state is lost, since it could not be saved for {time}: {why}");
-        (self.phase, self.lost) = (Phase::Stopping, Some(loss));
+        (self.phase, self.loss_reason) = (Phase::Stopping, Some(loss));
         if let Some(activation) = &self.activation {
             activation.discard();
         }
@@ -291,7 +292,7 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
 
     /// Takes the reason for the loss of the state, if it was discarded.
     pub(super) fn take_loss(&mut self) -> Option<String> {
-        self.lost.take()
+        self.loss_reason.take()
     }
 
     /// Records a failed activation. Returns the backoff before the next one, or `None` after too many
@@ -352,19 +353,19 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
     }
 
     /// Returns whether calls are using the entity. If so, the manager is notified when the last one finishes.
-    pub(super) fn await_last_call(&self) -> bool {
+    pub(super) fn notify_after_last_call(&self) -> bool {
         let mut calls = self.usage.calls.lock();
-        calls.is_end_awaited = calls.count > 0;
-        calls.is_end_awaited
+        calls.notify_when_idle = calls.count > 0;
+        calls.notify_when_idle
     }
 }
 
 // === impl Activity, Usage, UseGuard ===
 
 impl Activity {
-    /// The epoch that corresponds to the last call, or else the epoch of the activation. `now` is the current
-    /// epoch. Idle time does not count, so an activation that merely outlasts a process pause does not
-    /// supersede a later one.
+    /// The time of the last call as an epoch, but at least the epoch of the activation. `now` is the current
+    /// epoch, and epochs count microseconds. Idle time is excluded, so that an activation that was merely
+    /// idle during a process pause does not supersede a later one.
     pub(super) fn last_epoch(&self, now: u64) -> u64 {
         let idle =
             self.usage.upgrade().map_or(Duration::ZERO, |usage| usage.calls.lock().idle_since.elapsed());
@@ -385,12 +386,12 @@ impl CalledEntity for Usage {
 impl Drop for UseGuard {
     fn drop(&mut self) {
         let Usage { key, signals, calls, .. } = &*self.0;
-        let is_end_awaited = {
+        let notify_when_idle = {
             let mut calls = calls.lock();
             (calls.count, calls.idle_since) = (calls.count - 1, Instant::now());
-            calls.count == 0 && std::mem::take(&mut calls.is_end_awaited)
+            calls.count == 0 && std::mem::take(&mut calls.notify_when_idle)
         };
-        if is_end_awaited {
+        if notify_when_idle {
             signals.unused.lock().push(Arc::clone(key));
             signals.called.notify_one();
         }

@@ -1,8 +1,8 @@
 //! Blocks entities while their state may be stale.
 //!
-//! The entity manager opens the gate with a lease, which is valid only for one version of the mesh, and only
-//! briefly. The gate is therefore closed after a process pause or a new session, regardless of which task
-//! runs first.
+//! The entity manager opens the gate with a short lease, which is valid only for one version of the directory
+//! and sessions. After a process pause or a new session, the lease is therefore invalid, and an entity is
+//! blocked even if it runs before the manager has noticed the change.
 
 use std::sync::Arc;
 

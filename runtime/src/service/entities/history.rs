@@ -15,7 +15,7 @@ const HISTORY_MAX: usize = 4096;
 pub(super) struct History {
     recent: BTreeMap<Arc<str>, u64>,
     older: BTreeMap<Arc<str>, u64>,
-    /// The latest final epoch that was evicted from both lists.
+    /// The highest epoch among the entries that were evicted from both maps.
     forgotten: u64,
     /// The epoch at which each instance last entered the directory, if entities had been active here by then.
     pub(super) arrivals: BTreeMap<NodeId, u64>,
@@ -44,12 +44,12 @@ impl History {
         is_requesters_key: impl Fn(&str) -> bool,
     ) -> Takeovers {
         let all = self.older.iter().chain(&self.recent).chain(active);
-        let mut taken = all.filter(|(key, _)| is_requesters_key(key));
+        let mut taken_over = all.filter(|(key, _)| is_requesters_key(key));
         let mut keys = BTreeMap::new();
-        keys.extend(taken.by_ref().take(HISTORY_MAX).map(|(key, until)| (key.to_string(), *until)));
-        let forgotten = if taken.next().is_some() { now } else { self.forgotten };
-        // Evicted activations matter only up to the requester's arrival. Since then, every key has been
-        // claimed from the requester.
+        keys.extend(taken_over.by_ref().take(HISTORY_MAX).map(|(key, until)| (key.to_string(), *until)));
+        let forgotten = if taken_over.next().is_some() { now } else { self.forgotten };
+        // Cap the epoch of evicted activations at the time when the requester entered the directory. Since
+        // then, this instance has claimed every key from the requester before activating it.
         Takeovers { keys, forgotten: forgotten.min(self.arrivals.get(&requester).copied().unwrap_or(0)) }
     }
 }
@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unlisted_keys_count_as_forgotten_until_the_requester_joined() {
+    fn the_epoch_of_evicted_keys_is_capped_at_the_requesters_arrival() {
         let (mut history, requester) = (History::default(), NodeId::from_bytes([1; 16]));
         (1..=10_000_u64).for_each(|epoch| history.add(epoch.to_string().into(), epoch));
         assert_eq!(history.takeovers(requester, &BTreeMap::new(), 20_000, |_| true).forgotten, 0);

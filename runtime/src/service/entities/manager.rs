@@ -71,7 +71,7 @@ pub(super) struct EntityManager<C: Serve<S>, S> {
     reloads: Reloads,
     /// The scheduled deadline checks, by time and entity.
     checks: BTreeSet<(Instant, Arc<str>)>,
-    /// Since when `stopping` hooks have needed keys that other draining instances may hold.
+    /// Since when `stopping` hooks have been waiting for keys that other draining instances may hold.
     blocked_since: Option<Instant>,
     /// Whether the node is stopping. If so, only calls from `stopping` hooks are served.
     is_stopping: bool,
@@ -138,21 +138,21 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
                         self.sweep();
                     }
                 }
-                () = signals.called.notified() => self.deliver(),
+                () = signals.called.notified() => self.dispatch_queued_calls(),
             }
             self.start_passivations();
             self.parts.activations.count(self.entities.len(), self.passivations.unsaved());
             if self.entities.is_empty()
                 && let Some(stopped) = self.stopped.take()
             {
-                // The node may have stopped waiting.
+                // Ignore a send error, since the node may have stopped waiting.
                 let _gone = stopped.send(());
             }
         }
     }
 
     /// Dispatches calls from the service's queue to their entities.
-    fn deliver(&mut self) {
+    fn dispatch_queued_calls(&mut self) {
         self.review();
         let stop = self.signals.stop.lock().take();
         if let Some(stopped) = stop {
@@ -212,13 +212,13 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         }
         if !self.entities.contains_key(key) {
             if is_from_stopping_hook && self.parts.core.host.drain().has_begun() {
-                self.open_while_draining(key, waiter)?;
+                self.add_entity_while_draining(key, waiter)?;
             } else {
-                self.open(key)?;
+                self.add_entity(key)?;
             }
         }
         let entity = self.entities.get(key).filter(|entity| !entity.is_leaving || is_from_stopping_hook);
-        let entity = entity.ok_or_else(|| self.parts.core.keys().moved(key))?;
+        let entity = entity.ok_or_else(|| self.parts.core.keys().moved_failure(key))?;
         if let Some(failure) = entity.refusal(self.parts.settings.queue, is_one_way, Instant::now()) {
             return Err(failure);
         }
@@ -229,7 +229,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
     }
 
     /// Adds an entity, which is activated as soon as this instance holds its key.
-    fn open(&mut self, key: &Arc<str>) -> Result<(), Failure> {
+    fn add_entity(&mut self, key: &Arc<str>) -> Result<(), Failure> {
         self.evict_if_full()?;
         let mut entity = Entity::new(key, &self.parts.inbox, &self.signals);
         match self.parts.core.keys().enter_now(key)? {
@@ -244,7 +244,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         let (keys, sender, key) = (Arc::clone(self.parts.core.keys()), self.sender.clone(), Arc::clone(key));
         task::spawn_in(&self.parts.core.calls, async move {
             let claimed = keys.enter(Arc::clone(&key)).await;
-            // Fails if the service has stopped.
+            // Ignore a send error, which means that the service has stopped.
             drop(sender.send(Event::Claimed(key, claimed)).await);
         });
     }
@@ -290,11 +290,11 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
 
     /// The entities that are unused and not yet stopping, with the time at which each became idle.
     fn idle(&self) -> impl Iterator<Item = IdleEntity<'_>> {
-        let others = self
+        let candidates = self
             .entities
             .iter()
             .filter(|(key, entity)| entity.phase != Phase::Stopping && !self.passivations.has(key));
-        others.filter_map(|(key, entity)| Some(IdleEntity { since: entity.idle_since()?, key }))
+        candidates.filter_map(|(key, entity)| Some(IdleEntity { since: entity.idle_since()?, key }))
     }
 
     fn handle(&mut self, event: Event) {
@@ -302,7 +302,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
             Event::Claimed(key, claimed) => self.claimed(&key, claimed),
             Event::Started(key) => {
                 self.entities.get_mut(&key).into_iter().for_each(Entity::started);
-                self.plan_check(&key, None);
+                self.reschedule_check(&key, None);
             }
             Event::Answered { node, number, takeovers } => self.answered(node, number, takeovers),
             Event::Ended(key, ended) => self.ended(&key, ended),
@@ -319,7 +319,8 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
     }
 
     fn claimed(&mut self, key: &Arc<str>, claimed: Result<HeldKey, Failure>) {
-        // The entity may have been removed during the claim, and may even be active again.
+        // Check the phase, because the entity may have been removed during the claim, and may even be active
+        // again.
         let entity = self.entities.get_mut(key).filter(|entity| entity.phase == Phase::Claiming);
         match (entity, claimed) {
             (Some(entity), Ok(held)) => entity.claimed(held, &self.parts, &self.sender),
@@ -335,11 +336,11 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         self.parts.activations.end(key, ended.clone(), self.parts.core.host.next_epoch(0));
         let Some(entity) = self.entities.get_mut(key) else { return };
         let reloads = entity.take_activation();
-        let is_called = !entity.is_leaving && entity.inbox.waiting() > 0 && entity.depth < DEPTH_MAX;
+        let has_queued_calls = !entity.is_leaving && entity.inbox.waiting() > 0 && entity.depth < DEPTH_MAX;
         match ended {
             // Reactivate the entity: other `stopping` hooks called it while its own hook ran, and their
             // one-way sends would not be retried.
-            Ok(()) if self.is_stopping && is_called && !entity.must_claim => {
+            Ok(()) if self.is_stopping && has_queued_calls && !entity.must_claim => {
                 entity.depth += 1;
                 self.reactivate(key);
                 self.passivations.add(Arc::clone(key));
@@ -348,7 +349,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
                 if let Err(why) = ended {
                     self.report_failure(key, &why);
                 }
-                self.remove(key, &self.parts.core.keys().moved(key));
+                self.remove(key, &self.parts.core.keys().moved_failure(key));
             }
             Ok(()) if reloads || entity.inbox.waiting() > 0 => self.reactivate(key),
             Ok(()) => self.forget(key),
@@ -398,20 +399,21 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         let now = Instant::now();
         if let Some(backoff) = entity.fail(self.parts.settings.restart.as_ref(), why, now) {
             if let Some(failure) = entity.start_refusal() {
-                self.refuse_waiting(key, &failure);
+                self.reject_queued_calls(key, &failure);
             }
             let (sender, key) = (self.sender.clone(), Arc::clone(key));
             task::spawn_in(&core.calls, async move {
                 sleep(backoff).await;
-                // Fails if the service has stopped.
+                // Ignore a send error, which means that the service has stopped.
                 drop(sender.send(Event::BackoffElapsed(key)).await);
             });
         } else if let Some(failure) = entity.refusal(0, false, now) {
-            self.refuse_waiting(key, &failure);
+            self.reject_queued_calls(key, &failure);
         }
     }
 
-    /// Stops the entities whose keys other instances now own. Keeps any whose keys have returned.
+    /// Stops the entities whose keys other instances now own. An entity whose key this instance owns again
+    /// stays active.
     fn stop_foreign_entities(&mut self) {
         let foreign_keys: BTreeSet<_> = self.parts.core.keys().foreign_keys().into_iter().collect();
         for key in std::mem::take(&mut self.leaving).difference(&foreign_keys) {
@@ -456,10 +458,10 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
             let Some(entity) = self.entities.get_mut(&passivation.key) else { continue };
             let must_stop = entity.is_leaving || self.is_stopping;
             match entity.phase {
-                // A call has arrived since the passivation was queued.
+                // Skip the passivation, because a call has arrived since it was queued.
                 _ if !must_stop && entity.idle_since().is_none() => entity.cancel_save_retries(),
-                // The entity stops after its last call.
-                Phase::Active if entity.await_last_call() => {}
+                // Calls are still running. The passivation is queued again after the last one.
+                Phase::Active if entity.notify_after_last_call() => {}
                 Phase::Active => {
                     entity.passivate();
                     self.passivations.begin(passivation);
@@ -467,7 +469,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
                 // No action is needed: the claim fails if the key belongs to another instance.
                 Phase::Claiming if !self.is_stopping => {}
                 Phase::Claiming | Phase::Backoff | Phase::Inactive => {
-                    self.remove(&passivation.key, &self.parts.core.keys().moved(&passivation.key));
+                    self.remove(&passivation.key, &self.parts.core.keys().moved_failure(&passivation.key));
                 }
                 Phase::Stopping => {}
             }
@@ -476,17 +478,17 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
 
     /// Removes an inactive entity. Its queued calls do not run.
     fn remove(&mut self, key: &Arc<str>, failure: &Failure) {
-        self.refuse_waiting(key, failure);
+        self.reject_queued_calls(key, failure);
         self.forget(key);
     }
 
     fn forget(&mut self, key: &Arc<str>) {
-        self.plan_check(key, None);
+        self.reschedule_check(key, None);
         self.leaving.remove(key);
         drop(self.entities.remove(key));
     }
 
-    fn refuse_waiting(&self, key: &Arc<str>, failure: &Failure) {
+    fn reject_queued_calls(&self, key: &Arc<str>, failure: &Failure) {
         let Some(entity) = self.entities.get(key) else { return };
         while let Some(batch) = entity.inbox.take(Instant::now()) {
             entity.inbox.release(batch.calls.len());

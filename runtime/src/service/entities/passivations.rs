@@ -11,8 +11,8 @@ use tokio::time::Instant;
 
 /// Maximum `stopping` hooks that run concurrently. The rest wait.
 pub(super) const PASSIVATIONS_MAX: usize = 256;
-/// Maximum additional concurrent hooks for entities whose keys other instances are waiting for. The regular
-/// hooks may depend on these.
+/// Maximum additional concurrent hooks for entities whose keys other instances are waiting for. They have
+/// their own slots, because the hooks in the regular slots may be waiting for them.
 const URGENT_MAX: usize = 256;
 /// Maximum concurrent retries of failed hooks. They do not count against the other limits.
 const RETRIES_MAX: usize = 64;
@@ -80,8 +80,8 @@ impl Passivations {
         if self.next.is_empty() && self.urgent.is_empty() && self.retries.is_empty() {
             return None;
         }
-        // An entity that is stuck on something other than its hook loses its slot, so that it cannot block
-        // the rest.
+        // Free the slots of passivations that have exceeded the hook timeout, so that a stuck entity cannot
+        // block the rest.
         self.running.retain(|passivation| now < passivation.since + STOPPING_HOOK_TIMEOUT);
         let passivation = |key, is_retry| Some(Passivation { key, since: now, is_retry });
         while self.running(false) < PASSIVATIONS_MAX + URGENT_MAX
@@ -170,12 +170,12 @@ mod tests {
 
     /// Starts every passivation that may start now.
     fn begin(passivations: &mut Passivations, now: Instant) -> Vec<Arc<str>> {
-        let mut begun = Vec::new();
+        let mut started_keys = Vec::new();
         while let Some(passivation) = passivations.next(now) {
-            begun.push(Arc::clone(&passivation.key));
+            started_keys.push(Arc::clone(&passivation.key));
             passivations.begin(passivation);
         }
-        begun
+        started_keys
     }
 
     #[test]

@@ -75,7 +75,7 @@ struct Held {
     /// The number of calls that hold or wait for the key.
     count: usize,
     /// Whether all other instances have released the key.
-    is_free: bool,
+    is_released_by_all: bool,
     /// The instances that have released the key so far.
     yielded: BTreeSet<NodeId>,
     /// Whether the key now belongs to another instance.
@@ -124,7 +124,7 @@ impl Instances {
         self.owners.of(key) == Some(self.own)
     }
 
-    fn knows(&self, node: NodeId) -> bool {
+    fn contains_node(&self, node: NodeId) -> bool {
         self.all.iter().any(|instance| instance.candidate.node == node)
     }
 }
@@ -141,7 +141,7 @@ impl KeyTable {
         // Keep instances that vanished while their node runs. A restarting service is not in the directory,
         // but calls from its previous run may still be running.
         let has_vanished =
-            |known: &&Instance| !instances.knows(known.candidate.node) && is_node_running(known);
+            |known: &&Instance| !instances.contains_node(known.candidate.node) && is_node_running(known);
         let vanished: Vec<_> = self.instances.all.iter().filter(has_vanished).copied().collect();
         instances.all.extend(vanished);
         let before = std::mem::replace(&mut self.instances, instances);
@@ -163,8 +163,8 @@ impl KeyTable {
         self.instances.owners.of(key)
     }
 
-    /// Discards what the other instances have reported. They may take this instance's keys while it accepts
-    /// no calls.
+    /// Discards the other instances' reports that they are clear. They may take over this instance's keys
+    /// while it accepts no calls.
     pub(super) fn forget(&mut self) {
         self.view.changes += 1;
         self.clear.clear();
@@ -173,7 +173,7 @@ impl KeyTable {
     /// Marks a held key as unclaimed, because another instance may have taken it without a request.
     pub(super) fn reclaim(&mut self, key: &str) {
         if let Some(held) = self.held.get_mut(key) {
-            (held.is_free, held.yielded) = (false, BTreeSet::new());
+            (held.is_released_by_all, held.yielded) = (false, BTreeSet::new());
         }
     }
 
@@ -185,7 +185,7 @@ impl KeyTable {
                 return Entry::Elsewhere(self.instances.owners.of(key));
             }
             held.count += 1;
-            return if held.is_free { Entry::Held } else { Entry::Pending(held.claim_lock()) };
+            return if held.is_released_by_all { Entry::Held } else { Entry::Pending(held.claim_lock()) };
         }
         if !self.instances.owns(key) {
             return Entry::Elsewhere(self.owner(key));
@@ -198,7 +198,8 @@ impl KeyTable {
         }
     }
 
-    /// Returns the progress of the claim for a key that calls are waiting for.
+    /// Returns the progress of the claim for a key that calls are waiting for, and completes the claim if all
+    /// other instances have released the key.
     pub(super) fn claim(&mut self, key: &Arc<str>, session: &SessionWith<'_>) -> Claim {
         let Some(held) = self.held.get_mut(key).filter(|held| !held.is_foreign) else {
             return Claim::Elsewhere(self.instances.owners.of(key));
@@ -210,10 +211,10 @@ impl KeyTable {
             node != own && !held.yielded.contains(&node) && !is_clear(node)
         };
         let others: Vec<_> = self.instances.all.iter().filter(may_hold_key).copied().collect();
-        if !others.is_empty() && !held.is_free {
+        if !others.is_empty() && !held.is_released_by_all {
             return Claim::Pending(others, self.view);
         }
-        held.is_free = true;
+        held.is_released_by_all = true;
         held.yielded = BTreeSet::new();
         Claim::Held
     }
@@ -250,7 +251,7 @@ impl KeyTable {
 
     /// Decides whether to release the key to a node that claims it with the given `view`.
     pub(super) fn release(&mut self, key: &str, to: NodeId, view: u64) -> Release {
-        if !self.instances.knows(to) || self.instances.owns(key) {
+        if !self.instances.contains_node(to) || self.instances.owns(key) {
             return Release::NotYet;
         }
         match self.held.get_mut(key) {

@@ -14,8 +14,8 @@ use crate::{
     service::negotiate::METHODS_MAX,
 };
 
-/// Maximum size of the signatures of all distinct raw services that a process has served. Beyond it,
-/// `RawServer::new` fails.
+/// Maximum total size in bytes of the signatures of all distinct raw services that a process has served.
+/// Beyond it, `RawServer::new` fails.
 const TABLES_BYTES_MAX: usize = 4 << 20;
 
 /// The tables that this process has created, by their signatures and flags. Tables are immutable, so sharing
@@ -55,9 +55,9 @@ fn check(methods: &[MethodDescription]) -> Result<(), RawServerError> {
     }
     let mut names = BTreeSet::new();
     for method in methods {
-        let is_named =
+        let name_matches =
             parse(&method.signature, method.one_way).is_some_and(|parsed| parsed.name == method.name);
-        if !is_named || (method.one_way && (method.upload.is_some() || method.download)) {
+        if !name_matches || (method.one_way && (method.upload.is_some() || method.download)) {
             return Err(RawServerError::Signature(method.name.clone()));
         }
         if !names.insert(&method.name) {

@@ -1,11 +1,11 @@
-//! Members that send false reports.
+//! Tests with malicious members (liars), which send false reports.
 
 use super::{
     super::super::wire::{Age, Entry},
     *,
 };
 
-fn pulse(unit: Unit, buckets: Vec<Bucket>) -> Bytes {
+fn pulse(unit: AgeUnit, buckets: Vec<Bucket>) -> Bytes {
     Message::Pulse(Pulse { unit, wants_response: true, buckets }).encode()
 }
 
@@ -17,13 +17,13 @@ fn a_liar_keeps_dead_nodes_listed_only_while_it_lies() {
     let rest = world.ids.clone();
     for _ in 0..100 {
         world.run(MILLIS * 50);
-        let unit = Unit::new(MILLIS * 200, MILLIS * 1_800);
+        let unit = AgeUnit::new(MILLIS * 200, MILLIS * 1_800);
         let entry = Entry { id: dead, generation: 1, version: 1, age: Age(1) };
-        let lie = Detail { unit, split: 0, buckets: vec![0], entries: vec![entry] };
+        let lie = Detail { unit, prefix_bits: 0, buckets: vec![0], entries: vec![entry] };
         world.send(liar, viewer, Message::Detail(lie).encode());
         assert!(world.view(viewer).contains(&dead));
     }
-    world.until(MILLIS * 2_500, &rest, &rest);
+    world.run_until_views_match(MILLIS * 2_500, &rest, &rest);
 }
 
 #[test]
@@ -31,7 +31,7 @@ fn false_ages_cannot_declare_a_node_dead() {
     let mut world = World::of(8);
     let ids = world.ids.clone();
     let liar = ids[2];
-    let unit = Unit::new(MILLIS * 200, MILLIS * 1_800);
+    let unit = AgeUnit::new(MILLIS * 200, MILLIS * 1_800);
     let honest: Vec<_> = ids.iter().copied().filter(|id| *id != liar).collect();
     for age in [Age(254), Age::NEVER] {
         for _ in 0..100 {
@@ -39,7 +39,7 @@ fn false_ages_cannot_declare_a_node_dead() {
             for to in &honest {
                 let entry = |id: &NodeId| Entry { id: *id, generation: 1, version: 1, age };
                 let entries = ids.iter().map(entry).collect();
-                let detail = Detail { unit, split: 0, buckets: vec![0], entries };
+                let detail = Detail { unit, prefix_bits: 0, buckets: vec![0], entries };
                 world.send(liar, *to, Message::Detail(detail).encode());
                 let mut buckets = world.nodes[to].machine.members.buckets(0, unit, world.now);
                 buckets[0].ages.iter_mut().for_each(|sent| *sent = age);
@@ -55,27 +55,27 @@ fn a_member_that_forwards_nothing_isolates_no_node() {
     let mut world = World::of(12);
     let ids = world.ids.clone();
     for silent in ids.iter().copied() {
-        // The liar only reports that it is alive.
-        world.puppets = BTreeSet::from([silent]);
+        // The silent member forwards nothing, and only reports that it is alive.
+        world.scripted_nodes = BTreeSet::from([silent]);
         for _ in 0..60 {
             world.run(MILLIS * 50);
             for to in &ids {
-                world.send(silent, *to, pulse(Unit::new(MILLIS, MILLIS), Vec::from([empty_bucket()])));
+                world.send(silent, *to, pulse(AgeUnit::new(MILLIS, MILLIS), Vec::from([empty_bucket()])));
             }
             for viewer in ids.iter().filter(|id| **id != silent) {
                 assert_eq!(world.view(*viewer).len(), 12, "seen by {viewer}");
             }
         }
-        world.puppets.clear();
+        world.scripted_nodes.clear();
         world.run(MILLIS * 2_000);
     }
 }
 
 fn empty_bucket() -> Bucket {
-    Bucket { presence: 0, state: 0, ages: Vec::new() }
+    Bucket { members_hash: 0, records_hash: 0, ages: Vec::new() }
 }
 
-/// Lets `liar` send a record to `viewer`, and returns what the viewer rejected.
+/// Sends a record from `liar` to `viewer`, and returns the viewer's rejections.
 fn send_record(
     world: &mut World,
     liar: NodeId,
@@ -83,7 +83,7 @@ fn send_record(
     entry: Entry,
     text: &Arc<str>,
 ) -> Vec<Rejection> {
-    let unit = Unit::new(MILLIS * 200, MILLIS * 1_800);
+    let unit = AgeUnit::new(MILLIS * 200, MILLIS * 1_800);
     let records = vec![SentRecord { entry, text: Arc::clone(text) }];
     let message = Records { unit, purpose: Purpose::News, wanted: Vec::new(), records };
     world.rejected.clear();
@@ -142,10 +142,10 @@ fn a_full_mesh_rejects_further_nodes_and_reports_it() {
 }
 
 #[test]
-fn verification_stops_after_seventeen_bad_records() {
+fn verification_stops_after_too_many_bad_records() {
     let mut world = World::of(2);
     let (viewer, liar) = (world.ids[0], world.ids[1]);
-    let unit = Unit::new(MILLIS * 200, MILLIS * 1_800);
+    let unit = AgeUnit::new(MILLIS * 200, MILLIS * 1_800);
     let entry = |version| Entry { id: liar, generation: 1, version, age: Age(1) };
     let forged = |version| SentRecord { entry: entry(version), text: "AAAA".into() };
     let records = (2..500).map(forged).collect();
@@ -159,21 +159,22 @@ fn verification_stops_after_seventeen_bad_records() {
 fn responses_to_a_flood_of_requests_are_rate_limited() {
     let mut world = World::of(30);
     let (viewer, liar) = (world.ids[0], world.ids[1]);
-    world.puppet(liar);
-    let (before, began) = (world.bytes, world.now);
+    world.make_scripted(liar);
+    let (before, started_at) = (world.bytes, world.now);
     let wanted = world.ids.clone();
     let mut request_bytes = 0;
     for _ in 0..1_000 {
-        let unit = Unit::new(MILLIS * 200, MILLIS * 1_800);
-        let question = pulse(unit, vec![empty_bucket()]);
-        let want = Records { unit, purpose: Purpose::Response, wanted: wanted.clone(), records: Vec::new() };
-        let want = Message::Records(want).encode();
-        request_bytes += question.len() + want.len();
-        world.send(liar, viewer, question);
-        world.send(liar, viewer, want);
+        let unit = AgeUnit::new(MILLIS * 200, MILLIS * 1_800);
+        let pulse_request = pulse(unit, vec![empty_bucket()]);
+        let record_request =
+            Records { unit, purpose: Purpose::Response, wanted: wanted.clone(), records: Vec::new() };
+        let record_request = Message::Records(record_request).encode();
+        request_bytes += pulse_request.len() + record_request.len();
+        world.send(liar, viewer, pulse_request);
+        world.send(liar, viewer, record_request);
         world.run(MILLIS);
     }
-    assert_eq!(world.now - began, MILLIS * 1_000);
+    assert_eq!(world.now - started_at, MILLIS * 1_000);
     let response_bytes = world.bytes - before - request_bytes;
     // One second allows twenty responses of each kind, of about 1 KB and 25 KB.
     assert!(response_bytes < 25 * 30 * 1_000, "{response_bytes} bytes");
@@ -195,18 +196,18 @@ fn invalid_messages_are_counted_and_ignored() {
 fn responses_marked_as_truncated_are_followed_up_at_a_limited_rate() {
     let mut world = World::of(30);
     let (viewer, liar) = (world.ids[0], world.ids[1]);
-    world.puppet(liar);
-    let mut answers = 0;
+    world.make_scripted(liar);
+    let mut responses = 0;
     for _ in 0..1_000 {
-        let unit = Unit::new(MILLIS * 200, MILLIS * 1_800);
-        let cut =
+        let unit = AgeUnit::new(MILLIS * 200, MILLIS * 1_800);
+        let truncated =
             Records { unit, purpose: Purpose::TruncatedResponse, wanted: Vec::new(), records: Vec::new() };
-        world.send(liar, viewer, Message::Records(cut).encode());
+        world.send(liar, viewer, Message::Records(truncated).encode());
         world.run(MILLIS);
-        answers += world.queue.iter().filter(|(_, from, to, _)| (*from, *to) == (viewer, liar)).count();
+        responses += world.queue.iter().filter(|(_, from, to, _)| (*from, *to) == (viewer, liar)).count();
     }
     // Expect twenty responses per second, plus the viewer's regular pulses.
-    assert!((20..40).contains(&answers), "{answers} answers");
+    assert!((20..40).contains(&responses), "{responses} answers");
 }
 
 #[test]
@@ -239,11 +240,11 @@ fn repeatedly_reviving_dead_nodes_adds_little_traffic() {
     let viewers = world.ids.clone();
     let (before, mut lies) = (world.bytes, 0);
     for _ in 0..100 {
-        let unit = Unit::new(MILLIS * 200, MILLIS * 1_800);
+        let unit = AgeUnit::new(MILLIS * 200, MILLIS * 1_800);
         // Report the oldest possible age, so that the next report is soon urgent again.
         let reported = |id: &NodeId| if *id == dead { Age(23) } else { Age::NEVER };
         let entry = |id: &NodeId| Entry { id: *id, generation: 1, version: 1, age: reported(id) };
-        let lie = Detail { unit, split: 0, buckets: vec![0], entries: all.iter().map(entry).collect() };
+        let lie = Detail { unit, prefix_bits: 0, buckets: vec![0], entries: all.iter().map(entry).collect() };
         for viewer in viewers.iter().filter(|id| **id != liar) {
             let lie = Message::Detail(lie.clone()).encode();
             lies += lie.len();

@@ -39,10 +39,10 @@ impl Rules {
             })
         };
         let find_service = |pattern: &'a CallPattern| {
-            let near = served
+            let distances = served
                 .iter()
                 .map(|ServedMethods { service, methods }| (pattern.distance(service), service, methods));
-            let (edits, service, methods) = near.min_by_key(|(edits, _, _)| *edits)?;
+            let (edits, service, methods) = distances.min_by_key(|(edits, _, _)| *edits)?;
             (edits <= EDIT_DISTANCE_MAX).then_some(UnmatchedDenial { pattern, service, methods })
         };
         patterns.filter(is_unmatched).filter_map(find_service).collect()
@@ -66,10 +66,10 @@ impl CallPattern {
 impl fmt::Display for UnmatchedDenial<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { pattern, service, methods } = self;
-        let (typed, method) = (&pattern.service.0, &pattern.method.0);
+        let (service_pattern, method) = (&pattern.service.0, &pattern.method.0);
         write!(
             f,
-            "the deny rule for {typed}/{method} matches nothing here: {service} has {}",
+            "the deny rule for {service_pattern}/{method} matches nothing here: {service} has {}",
             methods.join(", ")
         )
     }

@@ -10,7 +10,7 @@ fn caller(name: &str) -> Caller {
 }
 
 fn client(name: &str) -> Caller {
-    Caller::guest_elsewhere(caller(name).id(), name.to_owned()).unwrap()
+    Caller::client_of_other_node(caller(name).id(), name.to_owned()).unwrap()
 }
 
 fn allows(rules: &Rules, caller: &Caller, service: &str, method: &str) -> bool {
@@ -64,7 +64,7 @@ fn an_id_pattern_matches_only_that_key() {
 
 #[test]
 fn a_star_stands_for_any_characters() {
-    for (pattern, text, fits) in [
+    for (pattern, text, should_match) in [
         ("a", "a", true),
         ("a", "ab", false),
         ("a*", "a", true),
@@ -79,7 +79,7 @@ fn a_star_stands_for_any_characters() {
         ("*b*b", "abab", true),
         ("**", "", true),
     ] {
-        assert_eq!(Glob(pattern.to_owned()).matches(text), fits, "{pattern} {text}");
+        assert_eq!(Glob(pattern.to_owned()).matches(text), should_match, "{pattern} {text}");
     }
 }
 
@@ -136,7 +136,7 @@ fn a_deny_rule_with_a_typo_is_reported() {
         ServedMethods { service: "echo.Echo", methods: vec!["say", "fail"] },
         ServedMethods { service: "clock.Clock", methods: vec!["now"] },
     ];
-    for (pattern, meant) in [
+    for (pattern, intended_service) in [
         ("echo.Echo/say", None),
         ("*", None),
         ("*/say", None),
@@ -147,13 +147,12 @@ fn a_deny_rule_with_a_typo_is_reported() {
         ("clock.*/later", Some("clock.Clock")),
     ] {
         let rules = Rules::new().deny(["*"], [pattern]).unwrap();
-        let idle = rules.unmatched_denials(&served);
-        assert_eq!(idle.len(), usize::from(meant.is_some()), "{pattern}");
-        for (idle, meant) in idle.iter().zip(meant) {
-            assert!(
-                idle.to_string()
-                    .contains(&format!("the deny rule for {pattern} matches nothing here: {meant} has "))
-            );
+        let unmatched = rules.unmatched_denials(&served);
+        assert_eq!(unmatched.len(), usize::from(intended_service.is_some()), "{pattern}");
+        for (unmatched, intended_service) in unmatched.iter().zip(intended_service) {
+            assert!(unmatched.to_string().contains(&format!(
+                "the deny rule for {pattern} matches nothing here: {intended_service} has "
+            )));
         }
     }
 }

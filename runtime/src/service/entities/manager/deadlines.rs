@@ -15,11 +15,11 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
     /// Schedules a deadline check of this entity's calls for `at` or earlier.
     pub(super) fn watch_deadline(&mut self, key: &Arc<str>, at: Instant) {
         if self.entities.get(key).is_some_and(|entity| entity.check_at.is_none_or(|planned| at < planned)) {
-            self.plan_check(key, Some(at));
+            self.reschedule_check(key, Some(at));
         }
     }
 
-    pub(super) fn plan_check(&mut self, key: &Arc<str>, at: Option<Instant>) {
+    pub(super) fn reschedule_check(&mut self, key: &Arc<str>, at: Option<Instant>) {
         let Some(entity) = self.entities.get_mut(key) else { return };
         if let Some(planned) = std::mem::replace(&mut entity.check_at, at) {
             self.checks.remove(&(planned, Arc::clone(key)));
@@ -32,7 +32,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
             && let Some((_, key)) = self.checks.pop_first()
         {
             let mut next = None;
-            if let (Some(why), Some(entity)) = (self.obstacle(&key), self.entities.get(&key)) {
+            if let (Some(why), Some(entity)) = (self.reason_not_ready(&key), self.entities.get(&key)) {
                 // Use a reason that callers do not retry, because an attempt with no time left would have an
                 // unknown outcome.
                 let failure = Failure::not_executed(Reason::DeadlineExceeded, why);
@@ -42,15 +42,15 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
                     (at <= now).then(|| failure.clone())
                 });
             }
-            self.plan_check(&key, next);
+            self.reschedule_check(&key, next);
         }
     }
 
     /// The reason that the entity cannot run calls, if any.
-    fn obstacle(&self, key: &Arc<str>) -> Option<String> {
+    fn reason_not_ready(&self, key: &Arc<str>) -> Option<String> {
         let (entity, core) = (self.entities.get(key)?, &self.parts.core);
         if entity.phase == Phase::Claiming {
-            return Some(core.keys().still_held(key).detail().to_owned());
+            return Some(core.keys().handover_timeout_failure(key).detail().to_owned());
         }
         if let Some(node) = self.reloads.awaited() {
             return Some(format!(

@@ -59,19 +59,19 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         Box::new((search, core.host.entity_waits().add(address, wait), entity.begin_use()))
     }
 
-    /// Adds an entity for a `stopping` hook even though the node is draining. The entity stops after its
-    /// calls. It does not claim its key: if this node owns a key, all instances are draining, and each
-    /// considers itself the owner.
-    pub(super) fn open_while_draining(
+    /// Adds an entity for a call from a `stopping` hook, even though the node is draining. The entity stops
+    /// after its calls. It does not claim its key, because a draining node owns a key only if all instances
+    /// are draining, and then each considers itself the owner.
+    pub(super) fn add_entity_while_draining(
         &mut self,
         key: &Arc<str>,
         waiter: Option<&Waiter>,
     ) -> Result<(), Failure> {
         let held = self.parts.core.keys().enter_now(key)?;
-        let job =
+        let hook =
             waiter.and_then(|waiter| waiter.stopping_hook.as_ref()).ok_or_else(|| self.shutdown_failure())?;
         let reject_permanently = |reason, why: String| {
-            job.is_refused.store(true, Relaxed);
+            hook.is_refused.store(true, Relaxed);
             Err(Failure::not_executed(reason, why))
         };
         let Some(held) = held else {
@@ -81,7 +81,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
             }
             return reject_permanently(Reason::DeadlineExceeded, why);
         };
-        if job.depth >= DEPTH_MAX {
+        if hook.depth >= DEPTH_MAX {
             let why = format!(
                 "the node is stopping, and `stopping` hooks keep activating further entities: `{key}`"
             );
@@ -89,7 +89,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         }
         self.evict_if_full()?;
         let mut entity = Entity::new(key, &self.parts.inbox, &self.signals);
-        entity.depth = job.depth + 1;
+        entity.depth = hook.depth + 1;
         entity.claimed(held, &self.parts, &self.sender);
         self.entities.insert(Arc::clone(key), entity);
         self.passivations.add(Arc::clone(key));

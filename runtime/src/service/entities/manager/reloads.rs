@@ -1,6 +1,7 @@
 //! Finds and reloads the entities that were active elsewhere while this instance was declared dead.
 //!
-//! `absences.rs` decides which instances to query. The gate stays closed until they have replied.
+//! `absences.rs` decides which instances to query. Entities run no calls until those instances have replied
+//! (see `gate.rs`).
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -86,11 +87,11 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
                 .retain(|node, _| self.reloads.absences.is_present(*node));
             self.apply_review(review);
         }
-        for node in self.parts.activations.take_notices() {
+        for node in self.parts.activations.take_absence_reports() {
             if self.reloads.pending.contains_key(&node) {
-                // Defer until the reply arrives. Two instances that replaced their queries would notify each
-                // other forever.
-                self.parts.activations.add_notice(node);
+                // Defer the report until the pending query's reply arrives. If a report replaced the query,
+                // two instances could keep triggering each other's queries forever.
+                self.parts.activations.record_absence_report(node);
             } else {
                 self.ask(Query { node, has_arrived: false, staleness_without_reply: Staleness::Possible });
             }
@@ -117,7 +118,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
     fn ask(&mut self, mut query: Query) {
         let (core, node) = (&self.parts.core, query.node);
         core.keys().forget();
-        if self.entities.is_empty() && !self.parts.activations.has_any_begun() {
+        if self.entities.is_empty() && !self.parts.activations.has_ever_activated() {
             return;
         }
         if query.has_arrived {
@@ -141,14 +142,15 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
             (Arc::clone(&core.host).ask(node, body), self.sender.clone(), self.reloads.count);
         let task = task::spawn_at(&Executor::Ambient, async move {
             let takeovers = request.await.answer.takeovers;
-            // Fails if the service has stopped.
+            // Ignore a send error, which means that the service has stopped.
             drop(sender.send(Event::Answered { node, number, takeovers }).await);
         });
         let awaited_until = (!self.entities.is_empty()).then_some(until);
         self.reloads.pending.insert(node, PendingQuery { query, number, awaited_until, _task: task });
     }
 
-    /// Handles an instance's list of takeovers. Older versions send no list.
+    /// Handles the reply to a takeover query. `takeovers` is `None` if the instance runs an older version of
+    /// qmesh.
     pub(super) fn answered(&mut self, node: NodeId, number: u64, takeovers: Option<Takeovers>) {
         let Some(pending) = self.reloads.pending.get(&node).filter(|pending| pending.number == number) else {
             return;

@@ -1,5 +1,5 @@
-//! Tests that a key is never on two instances, using three instances whose directories change at different
-//! times.
+//! Tests that a key is never held by two instances. The simulated mesh has three instances whose directories
+//! change at different times.
 
 use proptest::{collection::vec, prelude::*};
 
@@ -68,7 +68,8 @@ impl Mesh {
         Self { directories, tables, running, waiting, requests, updates, calls: 0 }
     }
 
-    /// Runs one event. `event_kind` selects the kind of event, and `target` selects its target.
+    /// Runs one event. `event_kind` selects the kind of event, `at` the node, and `target` the key, call or
+    /// message that it affects.
     fn step(&mut self, event_kind: u8, at: usize, target: usize) {
         match event_kind % 8 {
             0 | 1 => self.call(at, KEYS[target % KEYS.len()]),
@@ -78,7 +79,8 @@ impl Mesh {
             }
             3 => self.change(at, target),
             4 if !self.updates.is_empty() => {
-                // A node's announcements arrive in order.
+                // Deliver the oldest pending update from that node, because a node's announcements arrive in
+                // order.
                 let Update { to, listing } = &self.updates[target % self.updates.len()];
                 let (to, node) = (*to, listing.instance.candidate.node);
                 let is_next =
