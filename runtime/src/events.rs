@@ -72,8 +72,8 @@ pub enum Severity {
 }
 
 /// Converts an event field to a value that `tracing` accepts.
-trait ToLogValue {
-    fn to_log_value(&self) -> impl tracing::Value + '_;
+trait AsLog {
+    fn as_log(&self) -> impl tracing::Value + '_;
 }
 
 /// Defines the events. Each has a log level, a name for the log and JSON, fields, and a human-readable
@@ -82,7 +82,7 @@ macro_rules! mesh_events {
     ($(
         $(#[$about:meta])+
         $level:ident $name:literal
-        $variant:ident { $($(#[$about_field:meta])+ $field:ident: $type:ty,)* } => $sentence:literal $(, $argument:expr)?;
+        $variant:ident { $($(#[$about_field:meta])+ $field:ident: $type:ty,)* } => $sentence:literal $(, $arg:expr)?;
     )+) => {
         /// An event in a mesh, as observed by one node. `Display` formats it as a human-readable sentence.
         ///
@@ -126,7 +126,7 @@ macro_rules! mesh_events {
             fn log(&self, node: &str, left_out: Option<u64>) {
                 match self {
                     $(Self::$variant { $($field),* } => tracing::event!(
-                        target: TARGET, tracing::Level::$level, node, left_out, $($field = $field.to_log_value(),)* $name
+                        target: TARGET, tracing::Level::$level, node, left_out, $($field = $field.as_log(),)* $name
                     ),)+
                     Self::Unknown => {}
                 }
@@ -137,7 +137,7 @@ macro_rules! mesh_events {
             #[expect(unused_variables, reason = "not every field is in the sentence")]
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 match self {
-                    $(Self::$variant { $($field),* } => write!(f, $sentence $(, $argument)?),)+
+                    $(Self::$variant { $($field),* } => write!(f, $sentence $(, $arg)?),)+
                     Self::Unknown => f.write_str("an event that this version of qmesh does not know"),
                 }
             }
@@ -597,34 +597,34 @@ pub(crate) fn addresses(addresses: &[qmesh_transport::Address]) -> Vec<String> {
     addresses.iter().take(ADDRESSES_MAX).map(ToString::to_string).collect()
 }
 
-// === impl ToLogValue ===
+// === impl AsLog ===
 
-impl ToLogValue for String {
-    fn to_log_value(&self) -> impl tracing::Value + '_ {
+impl AsLog for String {
+    fn as_log(&self) -> impl tracing::Value + '_ {
         self.as_str()
     }
 }
 
-impl ToLogValue for Option<String> {
-    fn to_log_value(&self) -> impl tracing::Value + '_ {
+impl AsLog for Option<String> {
+    fn as_log(&self) -> impl tracing::Value + '_ {
         self.as_deref()
     }
 }
 
-impl ToLogValue for Vec<String> {
-    fn to_log_value(&self) -> impl tracing::Value + '_ {
+impl AsLog for Vec<String> {
+    fn as_log(&self) -> impl tracing::Value + '_ {
         tracing::field::debug(self)
     }
 }
 
-impl ToLogValue for u64 {
-    fn to_log_value(&self) -> impl tracing::Value + '_ {
+impl AsLog for u64 {
+    fn as_log(&self) -> impl tracing::Value + '_ {
         *self
     }
 }
 
-impl ToLogValue for bool {
-    fn to_log_value(&self) -> impl tracing::Value + '_ {
+impl AsLog for bool {
+    fn as_log(&self) -> impl tracing::Value + '_ {
         *self
     }
 }

@@ -91,7 +91,7 @@ async fn serve_connection<F>(
         .header_read_timeout(HEAD_TIMEOUT)
         .keep_alive(false)
         .serve_connection(TokioIo::new(stream), service_fn(respond));
-    let read_timed_out = async {
+    let unread = async {
         answered.notified().await;
         sleep(response_timeout).await;
     };
@@ -100,7 +100,7 @@ async fn serve_connection<F>(
         ended = connection => if let Err(error) = ended {
             tracing::debug!(target: "qmesh::runtime", %error, "an HTTP connection failed");
         },
-        () = read_timed_out => tracing::debug!(target: "qmesh::runtime", "an HTTP client did not read its response"),
+        () = unread => tracing::debug!(target: "qmesh::runtime", "an HTTP client did not read its response"),
     }
 }
 

@@ -51,7 +51,7 @@ pub(crate) use names::{MethodName, Status};
 use open_telemetry::StringValue;
 pub(crate) use parent::adopt;
 pub use parent::{TraceParent, Within, within};
-pub(crate) use recorder::{KeepDecision, Recorder, UnkeptFailure};
+pub(crate) use recorder::{Recorder, RetentionDecision, UnretainedFailure};
 #[cfg(feature = "telemetry")]
 pub use scrape::{Metrics, Unreadable};
 pub(crate) use server::{HandlerObserver, HandlerTrace, QueuedCall, ServiceTelemetry};
@@ -61,7 +61,7 @@ use stand_in::{exported, meter};
 pub(crate) use trace::{Baggage, MarkedTrace, Trace, TraceHeader};
 pub use tracer::Sampling;
 pub(crate) use tracer::Tracer;
-pub(crate) use watch::{CalledMethod, Watch, WatchedCall, shown};
+pub(crate) use watch::{CalledMethod, Watch, WatchedCall, tap_payload};
 
 use crate::call::{Method, inherited};
 
@@ -73,8 +73,8 @@ pub struct Telemetry {
     /// The program's meter, before it is bound to a node.
     instruments: Option<Instruments>,
     meter: Option<Arc<Meter>>,
-    /// The metrics of calls whose methods are known only by name.
-    others: Option<Arc<CallMetrics>>,
+    /// The metrics of calls whose methods are known only by name, which share the label `_OTHER`.
+    by_name_metrics: Option<Arc<CallMetrics>>,
     /// Measures the node's calls while a control client is watching them, as `qmesh top` and `qmesh tap` do.
     watch: Option<Arc<Watch>>,
 }
@@ -82,7 +82,7 @@ pub struct Telemetry {
 impl Telemetry {
     /// Creates a configuration that exports nothing.
     pub const fn none() -> Self {
-        Self { tracer: None, instruments: None, meter: None, others: None, watch: None }
+        Self { tracer: None, instruments: None, meter: None, by_name_metrics: None, watch: None }
     }
 
     /// Records spans with a tracer from `provider`, for outgoing calls (with a span per attempt) and incoming
@@ -119,9 +119,9 @@ impl Telemetry {
         let recorder = recorder.map(Arc::new);
         let tracer = Tracer::of_node(self.tracer.as_deref(), node.clone(), recorder).map(Arc::new);
         let meter = self.instruments.map(|instruments| Arc::new(Meter::new(instruments, node)));
-        let others = meter.as_ref().map(|meter| meter.side("", [names::OTHER], true));
+        let by_name_metrics = meter.as_ref().map(|meter| meter.call_metrics("", [names::OTHER], true));
         let watch = Some(Arc::new(Watch::new(name)));
-        Self { tracer, instruments: None, meter, others, watch }
+        Self { tracer, instruments: None, meter, by_name_metrics, watch }
     }
 
     /// A copy with tracing disabled.
@@ -130,14 +130,14 @@ impl Telemetry {
     }
 
     /// Returns the metrics for the client side or the server side of a service, if calls are measured.
-    pub(crate) fn side(
+    pub(crate) fn call_metrics(
         &self,
         service: &str,
         methods: &[Method],
         is_client: bool,
     ) -> Option<Arc<CallMetrics>> {
         let meter = self.meter.as_ref()?;
-        Some(meter.side(service, methods.iter().map(|method| method.name), is_client))
+        Some(meter.call_metrics(service, methods.iter().map(|method| method.name), is_client))
     }
 
     #[cfg(feature = "opentelemetry")]
@@ -165,18 +165,18 @@ impl Telemetry {
 
     /// Decides whether to retain the trace of a call that starts now.
     #[inline]
-    pub(crate) fn keeping(&self) -> KeepDecision {
-        self.recorder().map_or(KeepDecision::No, Recorder::keeping)
+    pub(crate) fn retention(&self) -> RetentionDecision {
+        self.recorder().map_or(RetentionDecision::No, Recorder::retention)
     }
 
     /// Reports the failure of a call whose trace was not retained.
-    pub(crate) fn failed(&self, call: UnkeptFailure<'_>) {
+    pub(crate) fn failed(&self, call: UnretainedFailure<'_>) {
         if let Some(recorder) = self.recorder() {
             recorder.failed(call);
         }
     }
 
-    /// The node's live call monitor, if a client is watching.
+    /// The node's live call measurement, if a control client is watching.
     #[inline]
     pub(crate) fn watched(&self) -> Option<&Arc<Watch>> {
         self.watch.as_ref().filter(|watch| watch.is_open())
@@ -203,7 +203,7 @@ impl Telemetry {
         self.tracer.as_ref()
     }
 
-    pub(crate) const fn others(&self) -> Option<&Arc<CallMetrics>> {
-        self.others.as_ref()
+    pub(crate) const fn by_name_metrics(&self) -> Option<&Arc<CallMetrics>> {
+        self.by_name_metrics.as_ref()
     }
 }

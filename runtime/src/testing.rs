@@ -57,12 +57,12 @@
 //!
 //! # A seed replays exactly
 //!
-//! Keys, links, endpoint selection and backoff delays all derive from the seed, and the gossip protocol is
-//! [pulses](crate::GossipProtocol::Pulse), which use no random numbers. A failing seed therefore fails again
-//! at the same moment. [`each_seed`] prints the seed with the last events and the command that runs only this
-//! seed. [`Log`] has all events with their virtual times, and a fingerprint to compare. Your own code must
-//! not use other random numbers either: see [`simulate`]. [`MeshBuilder::chitchat`] runs the same test with
-//! the default gossip protocol, which cannot be replayed.
+//! Keys, links, endpoint selection and backoff delays all derive from the seed, and gossip uses the [pulse
+//! protocol](crate::GossipProtocol::Pulse), which needs no random numbers. A failing seed therefore fails
+//! again at the same moment. [`each_seed`] prints the seed with the last events and the command that runs
+//! only this seed. [`Log`] has all events with their virtual times, and a fingerprint to compare. Your own
+//! code must not use other random numbers either: see [`simulate`]. [`MeshBuilder::chitchat`] runs the same
+//! test with the default gossip protocol, which cannot be replayed.
 //!
 //! # Fault injection
 //!

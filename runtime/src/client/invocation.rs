@@ -13,8 +13,8 @@ use crate::{
     layer::{CallFacts, LayeredAnswer},
     service::Contract,
     telemetry::{
-        self, CallShape, CallTrace, CalledMethod, KeepDecision, MeasuredMethod, MethodName, RecordedCall,
-        Trace, UnkeptFailure,
+        self, CallShape, CallTrace, CalledMethod, MeasuredMethod, MethodName, RecordedCall,
+        RetentionDecision, Trace, UnretainedFailure,
     },
 };
 
@@ -60,33 +60,33 @@ impl<C: Contract> Invocation<C> {
     #[cold]
     fn record_in_explicit_trace<A: Serialize>(&mut self, arguments: &A) {
         let Trace::Of(given) = self.options.trace.clone() else { return };
-        telemetry::adopt(&given.below.context, || self.record_in_current_trace(arguments));
+        telemetry::adopt(&given.span_parent.context, || self.record_in_current_trace(arguments));
     }
 
     #[inline]
     fn record_in_current_trace<A: Serialize>(&mut self, arguments: &A) {
         let telemetry = self.client.node().telemetry();
-        let keeping = telemetry.keeping();
-        let has_telemetry = keeping != KeepDecision::No || telemetry.is_on();
+        let retention = telemetry.retention();
+        let has_telemetry = retention != RetentionDecision::No || telemetry.is_on();
         if has_telemetry || telemetry.watched().is_some() {
-            self.record_now(arguments, has_telemetry.then_some(keeping));
+            self.record_now(arguments, has_telemetry.then_some(retention));
         }
     }
 
     #[cold]
-    fn record_now<A: Serialize>(&mut self, arguments: &A, keeping: Option<KeepDecision>) {
+    fn record_now<A: Serialize>(&mut self, arguments: &A, retention: Option<RetentionDecision>) {
         let Some(method) = C::METHODS.get(self.method) else { return };
-        let recorded = keeping.and_then(|keeping| self.begin_record(method, keeping));
+        let recorded = retention.and_then(|retention| self.begin_record(method, retention));
         let watched = self.client.node().telemetry().watched().and_then(|watch| {
             let service = self.client.service_name();
             let called = CalledMethod { service, method: method.name, guest: None };
-            watch.call(called, || self.options.trace(), || telemetry::shown(arguments))
+            watch.call(called, || self.options.trace(), || telemetry::tap_payload(arguments))
         });
         self.options.watched.clone_from(&watched);
         self.recorded = RecordedCall::watched(recorded, watched).map(Box::new);
     }
 
-    fn begin_record(&mut self, method: &Method, keeping: KeepDecision) -> Option<RecordedCall> {
+    fn begin_record(&mut self, method: &Method, retention: RetentionDecision) -> Option<RecordedCall> {
         let node = self.client.node();
         let target = MethodName { service: self.client.service_name(), method: method.name };
         let metrics = self
@@ -95,7 +95,7 @@ impl<C: Contract> Invocation<C> {
             .metrics(node, C::NAME, C::METHODS)
             .map(|metrics| MeasuredMethod { metrics, number: self.method });
         let CallTrace { trace, recorded } =
-            telemetry::begin(node.telemetry(), target, CallShape::of(method), metrics, keeping);
+            telemetry::begin(node.telemetry(), target, CallShape::of(method), metrics, retention);
         self.options.trace = trace;
         recorded
     }
@@ -150,7 +150,8 @@ impl<C: Contract> Invocation<C> {
         let shape = CallShape::of(method);
         let method = MethodName { service: self.client.service_name(), method: method.name };
         let peer = failure.endpoint();
-        let unkept = UnkeptFailure { method, shape, is_served: false, since: self.started_at, peer, failure };
+        let unkept =
+            UnretainedFailure { method, shape, is_served: false, since: self.started_at, peer, failure };
         self.client.node().telemetry().failed(unkept);
     }
 

@@ -68,7 +68,7 @@ pub(super) async fn answer(node: &Arc<NodeInner>, query: Query) -> JsonAnswer {
         return JsonAnswer::of(&server::call(node, &caller, call, Trace::Undecided).await);
     }
     // Retain the call's trace, because the page shows it below the reply.
-    let MarkedTrace { trace, id } = Trace::Undecided.into_kept(node.random());
+    let MarkedTrace { trace, id } = Trace::Undecided.into_retained(node.random());
     JsonAnswer { trace: Some(id), ..JsonAnswer::of(&server::call(node, &caller, call, trace).await) }
 }
 

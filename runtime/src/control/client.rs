@@ -41,7 +41,7 @@ use crate::{
         rates::{Answers, MeshRates, Window},
     },
     supervisor::ActorInfo,
-    telemetry::{self, CallShape, CallTrace, KeepDecision, MarkedTrace, MethodName, Telemetry},
+    telemetry::{self, CallShape, CallTrace, MarkedTrace, MethodName, RetentionDecision, Telemetry},
     time::duration::millis,
     wire::{
         frame::{Frames, RawFrame, kind},
@@ -408,8 +408,8 @@ impl ControlClient {
     /// Starts the trace of a new call.
     fn begin(&self, target: MethodName<'_>) -> CallTrace {
         let CallTrace { trace, recorded } =
-            telemetry::begin(&self.telemetry, target, CallShape::Call, None, KeepDecision::No);
-        let MarkedTrace { trace, id } = trace.into_kept(&self.random);
+            telemetry::begin(&self.telemetry, target, CallShape::Call, None, RetentionDecision::No);
+        let MarkedTrace { trace, id } = trace.into_retained(&self.random);
         *self.trace.lock() = Some(id);
         CallTrace { trace, recorded }
     }

@@ -111,13 +111,13 @@ async fn drain_with_work(
 
 /// Waits for a shutdown signal, and reloads the settings on each SIGHUP.
 async fn wait_for_signal(program: &Program, signals: &mut Signals) {
-    let mut is_reload_pending = false;
+    let mut needs_reload = false;
     let mut reloader = tokio::select! {
         biased;
-        signal = signals.next_or_reload(|| is_reload_pending = true) => return signals::announce_shutdown(signal),
+        signal = signals.next_or_reload(|| needs_reload = true) => return signals::announce_shutdown(signal),
         reloader = program.reloader() => reloader,
     };
-    if is_reload_pending {
+    if needs_reload {
         reloader.reload();
     }
     let node = reloader.node.clone();

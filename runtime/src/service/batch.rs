@@ -162,7 +162,7 @@ impl<C: Contract> Batch<C> {
     #[inline]
     fn observed<'a>(&'a self, envelope: &'a Envelope<C>, observes_all: bool) -> Option<QueuedCall<'a>> {
         let (trace, scope) = (&envelope.conditions.head.trace, &*self.scope);
-        let weight = scope.core.telemetry.sink.watched().and_then(|watch| watch.weigh());
+        let weight = scope.core.telemetry.sink.watched().and_then(|watch| watch.sample_weight());
         if trace.is_undecided() && !observes_all && weight.is_none() {
             return None;
         }

@@ -445,7 +445,7 @@ impl CallScope {
         trace: &Trace,
         failure: &Failure,
     ) {
-        let weight = self.core.telemetry.sink.watched().and_then(|watch| watch.weigh());
+        let weight = self.core.telemetry.sink.watched().and_then(|watch| watch.sample_weight());
         if let Some(method) = methods.get(number)
             && (self.core.telemetry.sink.records_failures() || !trace.is_undecided() || weight.is_some())
         {

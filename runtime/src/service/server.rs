@@ -589,7 +589,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
         let executor = shard.unwrap_or_default();
         let is_ready = !has_entities && self.warm_up.is_none() && self.lifecycle.started.is_none();
         let sink = host.telemetry().clone();
-        let metrics = sink.side(&name, self.methods(), false);
+        let metrics = sink.call_metrics(&name, self.methods(), false);
         let (service, node) = (Arc::clone(&name), host.name().to_owned());
         let core = Arc::new(ServiceCore {
             name,

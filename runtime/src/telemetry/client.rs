@@ -25,7 +25,7 @@ use crate::{
             baggage::BaggageExt as _,
             trace::{SpanKind, TraceContextExt as _},
         },
-        recorder::{KeepDecision, TracePosition},
+        recorder::{RetentionDecision, TracePosition},
         span::{Span, SpanParent},
         trace::{Attempts, Trace, TraceContext, Unsampled, is_decided},
         tracer::{Decided, Tracer},
@@ -116,14 +116,14 @@ pub(crate) fn begin(
     telemetry: &Telemetry,
     target: MethodName<'_>,
     shape: CallShape,
-    side: Option<MeasuredMethod<'_>>,
-    keeping: KeepDecision,
+    metered: Option<MeasuredMethod<'_>>,
+    retention: RetentionDecision,
 ) -> CallTrace {
     let CallSpan { trace, span } = match telemetry.tracer() {
-        Some(tracer) => begin_span(tracer, target.service, target.method, shape, keeping),
+        Some(tracer) => begin_span(tracer, target.service, target.method, shape, retention),
         None => CallSpan { trace: Trace::inherited(), span: None },
     };
-    let measured = side.map(|MeasuredMethod { metrics, number }| {
+    let measured = metered.map(|MeasuredMethod { metrics, number }| {
         metrics.totals().start();
         (Instant::now(), Arc::clone(metrics), number)
     });
@@ -136,17 +136,17 @@ pub(crate) fn begin_on_behalf(
     telemetry: &Telemetry,
     incoming: Trace,
     target: MethodName<'_>,
-    side: Option<MeasuredMethod<'_>>,
+    metered: Option<MeasuredMethod<'_>>,
 ) -> CallTrace {
     match &incoming {
-        Trace::Undecided => begin(telemetry, target, CallShape::Call, side, telemetry.keeping()),
+        Trace::Undecided => begin(telemetry, target, CallShape::Call, metered, telemetry.retention()),
         Trace::Of(trace) if telemetry.tracer().is_some() => {
-            let _attached = trace.below.clone().into_context().attach();
-            begin(telemetry, target, CallShape::Call, side, KeepDecision::Inherits)
+            let _attached = trace.span_parent.clone().into_context().attach();
+            begin(telemetry, target, CallShape::Call, metered, RetentionDecision::Inherits)
         }
         Trace::Unsampled | Trace::Of(_) => {
             let CallTrace { recorded, .. } =
-                begin(&telemetry.untraced(), target, CallShape::Call, side, KeepDecision::No);
+                begin(&telemetry.untraced(), target, CallShape::Call, metered, RetentionDecision::No);
             CallTrace { trace: incoming, recorded }
         }
     }
@@ -156,16 +156,19 @@ pub(crate) fn begin_on_behalf(
 pub(crate) fn decide_sampling(
     tracer: &Tracer,
     context: &Context,
-    kept: Option<TracePosition>,
-    keeping: KeepDecision,
+    retained: Option<TracePosition>,
+    retention: RetentionDecision,
 ) -> TraceDecision {
     let is_undecided = !is_decided(context);
     let starts_sampled = is_undecided && tracer.samples();
     let is_sampled = || context.span().span_context().is_sampled();
     let is_exported = tracer.exports() && (starts_sampled || is_sampled());
-    let is_retained =
-        || kept.is_some() || keeping == KeepDecision::Begins || TracePosition::sampled(context).is_some();
-    let below = |context| SpanParent { context, kept };
+    let is_retained = || {
+        retained.is_some()
+            || retention == RetentionDecision::StartsTrace
+            || TracePosition::sampled(context).is_some()
+    };
+    let span_parent = |context| SpanParent { context, retained };
     if is_exported || (tracer.recorder().is_some() && is_retained()) {
         let context = if starts_sampled {
             context.with_value(Decided)
@@ -174,16 +177,16 @@ pub(crate) fn decide_sampling(
         } else {
             context.clone()
         };
-        return TraceDecision::Recorded(below(context), is_exported);
+        return TraceDecision::Recorded(span_parent(context), is_exported);
     }
     if !tracer.exports() {
         return TraceDecision::Inherited;
     }
     if !is_undecided {
-        return TraceDecision::Unrecorded(below(context.clone()));
+        return TraceDecision::Unrecorded(span_parent(context.clone()));
     }
-    if kept.is_some() || !context.baggage().is_empty() {
-        return TraceDecision::Unrecorded(below(context.with_value(Unsampled)));
+    if retained.is_some() || !context.baggage().is_empty() {
+        return TraceDecision::Unrecorded(span_parent(context.with_value(Unsampled)));
     }
     TraceDecision::Unsampled
 }
@@ -193,28 +196,34 @@ fn begin_span(
     service: &str,
     method: &str,
     shape: CallShape,
-    keeping: KeepDecision,
+    retention: RetentionDecision,
 ) -> CallSpan {
-    if inherited::traced() == Traced::Unsampled && keeping != KeepDecision::Begins {
+    if inherited::traced() == Traced::Unsampled && retention != RetentionDecision::StartsTrace {
         return CallSpan { trace: Trace::Unsampled, span: None };
     }
     let decision = Context::map_current(|current| {
         // If retention starts with this call, reuse the trace id of the current OpenTelemetry span, so that
         // the trace has the same id everywhere.
-        let current_position = || TracePosition::of_span(current).filter(|_| keeping == KeepDecision::Begins);
-        decide_sampling(tracer, current, current.get().copied().or_else(current_position), keeping)
+        let current_position =
+            || TracePosition::of_span(current).filter(|_| retention == RetentionDecision::StartsTrace);
+        decide_sampling(tracer, current, current.get().copied().or_else(current_position), retention)
     });
     match decision {
         TraceDecision::Inherited => CallSpan { trace: Trace::inherited(), span: None },
         TraceDecision::Unsampled => CallSpan { trace: Trace::Unsampled, span: None },
-        TraceDecision::Unrecorded(below) => CallSpan { trace: Trace::of(below, None), span: None },
+        TraceDecision::Unrecorded(span_parent) => {
+            CallSpan { trace: Trace::of(span_parent, None), span: None }
+        }
         TraceDecision::Recorded(span_parent, is_exported) => {
             let kind = shape.kind(false);
             let method = names::method(service, method);
             let span = tracer.start_call(method.clone(), kind, Moment::now(), &span_parent, is_exported);
             let tracer = Arc::clone(tracer);
             let attempts = Attempts { tracer, is_exported, method, count: AtomicU32::new(0) };
-            CallSpan { trace: Trace::of(span.below().clone(), Some(attempts)), span: Some(Box::new(span)) }
+            CallSpan {
+                trace: Trace::of(span.as_parent().clone(), Some(attempts)),
+                span: Some(Box::new(span)),
+            }
         }
     }
 }
@@ -247,10 +256,10 @@ impl RecordedCall {
     }
 
     fn finish(&mut self, status: Result<Status, &Failure>) {
-        if let Some((since, side, method)) = self.measured.take() {
-            side.totals().end(names::end_of(status));
+        if let Some((since, metered, method)) = self.measured.take() {
+            metered.totals().end(names::end_of(status));
             let recorded_status = status.unwrap_or_else(|failure| Status::Failed(failure.reason()));
-            side.took(method, recorded_status, since.elapsed());
+            metered.record_duration(method, recorded_status, since.elapsed());
         }
         if let Some(watched_call) = self.watched_call.take() {
             watched_call.end(status.unwrap_or_else(|failure| Status::Failed(failure.reason())), status.err());
@@ -278,12 +287,17 @@ impl Attempt {
         describe: impl FnOnce(&mut Span),
     ) -> Option<TracedAttempt> {
         let Attempts { tracer, is_exported, method, count } = trace.attempts.as_ref()?;
-        let mut span =
-            tracer.start_call(method.clone(), SpanKind::Client, Moment::now(), &trace.below, *is_exported);
+        let mut span = tracer.start_call(
+            method.clone(),
+            SpanKind::Client,
+            Moment::now(),
+            &trace.span_parent,
+            *is_exported,
+        );
         span.set(names::ATTEMPT, i64::from(count.fetch_add(1, Relaxed) + 1));
         span.set(names::RETRIES_LEFT, i64::from(retries_left));
         describe(&mut span);
-        Some(TracedAttempt { trace: Trace::of(span.below().clone(), None), attempt: Self(span) })
+        Some(TracedAttempt { trace: Trace::of(span.as_parent().clone(), None), attempt: Self(span) })
     }
 
     /// Records that the attempt has completed.

@@ -15,12 +15,12 @@ use crate::telemetry::{
 /// The program's tracer, and its sampling.
 #[derive(Clone)]
 pub(crate) struct Exported {
-    spans: Arc<dyn Spans>,
+    spans: Arc<dyn DynTracer>,
     sampling: Sampling,
 }
 
 /// A tracer with its span type erased.
-trait Spans: Send + Sync {
+trait DynTracer: Send + Sync {
     fn start(&self, span: SpanBuilder, parent: &Context) -> Context;
 }
 
@@ -51,9 +51,9 @@ impl Exported {
     }
 }
 
-// === impl Spans ===
+// === impl DynTracer ===
 
-impl<T> Spans for T
+impl<T> DynTracer for T
 where
     T: opentelemetry::trace::Tracer + Send + Sync,
     T::Span: Send + Sync + 'static,

@@ -42,9 +42,9 @@ impl LoggedHandler {
             let trace = is_traced.then(|| SpanParent::of(current.clone()).trace_id()).flatten();
             // A program may export its `tracing` spans. They belong to the call's trace, and are omitted if
             // that trace is not sampled.
-            let is_left_out = traced == Traced::Unsampled || current.get::<Unsampled>().is_some();
+            let is_unsampled = traced == Traced::Unsampled || current.get::<Unsampled>().is_some();
             let _unsampled =
-                is_left_out.then(|| current.with_remote_span_context(SpanContext::NONE).attach());
+                is_unsampled.then(|| current.with_remote_span_context(SpanContext::NONE).attach());
             let (service, method) = (&*call.service.service, call.method.1.name);
             log_span = Some(LogSpan::of_call(service, method, call.caller, trace));
         };

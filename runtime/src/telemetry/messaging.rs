@@ -14,7 +14,7 @@ use crate::{
             trace::{SpanKind, TraceContextExt as _},
         },
         parent::{TraceParent, Within},
-        recorder::KeepDecision,
+        recorder::RetentionDecision,
         span::{Span, SpanParent},
         tracer::NewSpan,
     },
@@ -74,7 +74,7 @@ impl<'a> MessageOperation<'a> {
     /// Starts the span, if there is a trace to continue.
     pub(crate) fn begin(self, telemetry: &Telemetry, node: &str) -> Option<MessageSpan> {
         let (current, created) = (TraceParent::current().into_span(), self.created.clone().into_span());
-        let (above, links) = match self.kind {
+        let (span_parent, links) = match self.kind {
             OperationType::Send | OperationType::Settle => {
                 (current.map(|_| SpanParent::of(Context::current()))?, [created, None])
             }
@@ -84,13 +84,18 @@ impl<'a> MessageOperation<'a> {
             }
         };
         let recorded = telemetry.tracer().and_then(|tracer| {
-            match decide_sampling(tracer, &above.context, above.kept, KeepDecision::Inherits) {
-                TraceDecision::Recorded(above, is_exported) => Some((tracer, above, is_exported)),
+            match decide_sampling(
+                tracer,
+                &span_parent.context,
+                span_parent.retained,
+                RetentionDecision::Inherits,
+            ) {
+                TraceDecision::Recorded(span_parent, is_exported) => Some((tracer, span_parent, is_exported)),
                 TraceDecision::Inherited | TraceDecision::Unsampled | TraceDecision::Unrecorded(_) => None,
             }
         });
-        let Some((tracer, above, is_exported)) = recorded else {
-            return Some(MessageSpan { span: Span::new(above, false, None), failed: None });
+        let Some((tracer, span_parent, is_exported)) = recorded else {
+            return Some(MessageSpan { span: Span::new(span_parent, false, None), failed: None });
         };
         let (operation_type, kind) = match self.kind {
             OperationType::Send if links[0].is_none() => ("send", SpanKind::Producer),
@@ -106,7 +111,7 @@ impl<'a> MessageOperation<'a> {
             links: links.into_iter().flatten().collect(),
             since: Moment::now(),
         };
-        let mut span = tracer.start(new, &above, is_exported);
+        let mut span = tracer.start(new, &span_parent, is_exported);
         span.set(names::MESSAGING_SYSTEM, names::SYSTEM);
         span.set(names::OPERATION_NAME, self.name);
         span.set(names::OPERATION_TYPE, operation_type);
@@ -122,12 +127,12 @@ impl MessageSpan {
     /// Returns this span as a trace parent, for message headers or another process.
     #[must_use]
     pub fn as_parent(&self) -> TraceParent {
-        TraceParent::of(&self.span.below().context)
+        TraceParent::of(&self.span.as_parent().context)
     }
 
     /// Runs `work` so that its calls and messages are children of this span.
     pub fn within<F: Future>(&self, work: F) -> Within<F> {
-        Within::new(Some(self.span.below().clone().into_context()), work)
+        Within::new(Some(self.span.as_parent().clone().into_context()), work)
     }
 
     /// Marks the operation as failed, with a call's failure, or with a service error if `failure` is `None`.

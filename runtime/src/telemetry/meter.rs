@@ -39,7 +39,7 @@ pub(crate) struct CallTotals {
     ended: [AtomicU64; names::ENDS.len()],
 }
 
-/// The metrics of one side of a service.
+/// The metrics of a service's client side or server side.
 pub(crate) struct CallMetrics {
     meter: Arc<Meter>,
     service: String,
@@ -60,7 +60,7 @@ pub(crate) struct TotalsReading {
 }
 
 impl Meter {
-    /// The program's meter, before it is bound to a node.
+    /// Creates qmesh's meter from the program's provider. It is not yet bound to a node.
     pub(crate) fn of(provider: &dyn MeterProvider) -> Instruments {
         let scope = InstrumentationScope::builder(names::SCOPE)
             .with_version(env!("CARGO_PKG_VERSION"))
@@ -83,8 +83,8 @@ impl Meter {
         Self { meter, node, client, server, totals: CallTotals::default() }
     }
 
-    /// The metrics of a side of a service with these methods.
-    pub(crate) fn side(
+    /// Creates the metrics for the client side or the server side of a service with these methods.
+    pub(crate) fn call_metrics(
         self: &Arc<Self>,
         service: &str,
         methods: impl IntoIterator<Item = &'static str>,
@@ -102,7 +102,7 @@ impl CallMetrics {
     }
 
     /// Records how long a call took.
-    pub(crate) fn took(&self, method: usize, status: Status, time: Duration) {
+    pub(crate) fn record_duration(&self, method: usize, status: Status, time: Duration) {
         let Some(measured) = self.methods.get(method) else { return };
         let bound = measured.durations[status.index()].get_or_init(|| self.bind(measured.name, status));
         bound.record(time.as_secs_f64());

@@ -18,7 +18,7 @@ impl Moment {
         Self { wall: time::now(), at: Instant::now() }
     }
 
-    /// A point in time in the past.
+    /// Converts a past monotonic instant, deriving its wall-clock time.
     pub(crate) fn of(past: Instant) -> Self {
         let now = Self::now();
         let wall = now.wall.checked_sub(now.at.saturating_duration_since(past)).unwrap_or(now.wall);

@@ -50,7 +50,7 @@ pub(crate) const ROUND_TRIP: &str = "qmesh.round_trip_us";
 pub(crate) const BLOCKED: &str = "qmesh.path.blocked";
 /// Whether the client is pinned to one endpoint.
 pub(crate) const PINNED: &str = "qmesh.pinned";
-/// Marks a failed call whose trace was not retained. This is the only known span of that trace.
+/// Marks the span of a failed call whose trace was not retained. It is the only known span of that trace.
 pub(crate) const ALONE: &str = "qmesh.alone";
 
 pub(crate) const CLIENT_DURATION: &str = "rpc.client.call.duration";
@@ -67,7 +67,7 @@ pub(crate) const END: &str = "qmesh.end";
 /// The values of [`END`].
 pub(crate) const ENDS: [&str; 6] =
     ["answered", "service_error", "not_sent", "not_executed", "unknown", "given_up"];
-/// The index of the last value, for abandoned calls.
+/// The index of `given_up` in [`ENDS`], for abandoned calls.
 pub(crate) const GIVEN_UP: usize = 5;
 /// The transport of a session.
 pub(crate) const PATH: &str = "qmesh.path";

@@ -1,5 +1,5 @@
-//! Observable metrics, which are read through a callback when the program's reader collects them. No value is
-//! counted twice.
+//! Observable metrics, which are read through a callback when the program's reader collects them. The values
+//! come from existing state, so they need no separate counters.
 
 use std::sync::Arc;
 
@@ -63,7 +63,7 @@ impl Meter {
             }
         };
         let Metric { name, unit, kind, description } = *metric;
-        // From here on, the program's reader can collect the values.
+        // Building an instrument registers its callback, so the returned handle is not needed.
         match kind {
             MetricKind::Counter => {
                 let counter = self.meter.u64_observable_counter(name).with_unit(unit);

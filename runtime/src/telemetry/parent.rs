@@ -42,9 +42,9 @@ pub struct Within<F> {
 }
 
 /// The length of a `traceparent` of version 00. Later versions may add to it.
-const LENGTH: usize = 55;
+const TRACEPARENT_LENGTH: usize = 55;
 /// The known flags: sampled, and random trace id.
-const FLAGS: u8 = 0b11;
+const KNOWN_FLAGS: u8 = 0b11;
 
 /// Runs `work` so that all its calls, through any client, belong to the trace of `parent`.
 ///
@@ -145,17 +145,18 @@ impl TraceParent {
 
     fn read(header: &[u8]) -> Option<Self> {
         let header = text(header)?;
-        let (known, rest) = header.split_at_checked(LENGTH)?;
+        let (known, rest) = header.split_at_checked(TRACEPARENT_LENGTH)?;
         let fields: Vec<_> = known.split('-').collect();
         let [version, trace, span, flags] = fields[..] else { return None };
         let version = hex(version, 2)?;
-        let is_known = if version == 0 { rest.is_empty() } else { rest.is_empty() || rest.starts_with('-') };
-        if version == 0xff || !is_known {
+        let has_valid_ending =
+            if version == 0 { rest.is_empty() } else { rest.is_empty() || rest.starts_with('-') };
+        if version == 0xff || !has_valid_ending {
             return None;
         }
         let trace = TraceId::from(hex(trace, 32)?);
         let span = SpanId::from(u64::try_from(hex(span, 16)?).ok()?);
-        let flags = TraceFlags::new(u8::try_from(hex(flags, 2)?).ok()? & FLAGS);
+        let flags = TraceFlags::new(u8::try_from(hex(flags, 2)?).ok()? & KNOWN_FLAGS);
         let span = SpanContext::new(trace, span, flags, true, TraceState::NONE);
         span.is_valid().then_some(Self(Some(span)))
     }
@@ -166,7 +167,7 @@ impl TraceParent {
 
     /// The trace of a call with this parent.
     pub(crate) fn into_trace(self) -> Trace {
-        let of = |context| Trace::of(SpanParent { context, kept: None }, None);
+        let of = |context| Trace::of(SpanParent { context, retained: None }, None);
         self.context().map_or(Trace::Undecided, of)
     }
 }
@@ -232,8 +233,13 @@ mod tests {
     #[test]
     fn headers_are_parsed_according_to_the_w3c_specification() {
         let valid = format!("00-{TRACE}-b7ad6b7169203331-01");
-        let later = |rest: &str| format!("cc-{TRACE}-b7ad6b7169203331-09{rest}");
-        for header in [valid.clone(), format!(" {valid}\t"), later(""), later("-what-the-future-adds")] {
+        let future_version = |rest: &str| format!("cc-{TRACE}-b7ad6b7169203331-09{rest}");
+        for header in [
+            valid.clone(),
+            format!(" {valid}\t"),
+            future_version(""),
+            future_version("-what-the-future-adds"),
+        ] {
             let parent = TraceParent::from(&header);
             assert_eq!(parent.trace_id().as_deref(), Some(TRACE), "{header}");
             let flags = parent.0.unwrap().trace_flags();
@@ -251,14 +257,14 @@ mod tests {
             valid.replace('-', "_"),
             format!("{valid}-00"),
             format!("{valid}."),
-            later("."),
+            future_version("."),
             format!("00-{TRACE}b-7ad6b7169203331-01"),
             "ä".repeat(28),
         ];
         for header in wrong {
             assert_eq!(TraceParent::from(&header).trace_id(), None, "{header}");
         }
-        assert_eq!(TraceParent::from(&[0xff; LENGTH][..]).trace_id(), None);
+        assert_eq!(TraceParent::from(&[0xff; TRACEPARENT_LENGTH][..]).trace_id(), None);
         assert_eq!(TraceParent::from(None::<&str>).trace_id(), None);
     }
 

@@ -15,8 +15,8 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use bucket::Bucket;
-pub(crate) use kept::KeptSpan;
-use store::{KeptTrace, TraceStore};
+pub(crate) use kept::RetainedSpan;
+use store::{RetainedTrace, TraceStore};
 
 use crate::{
     call::{
@@ -66,10 +66,10 @@ pub(crate) struct TracePosition {
 
 /// The decision whether to retain the trace of a new call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum KeepDecision {
+pub(crate) enum RetentionDecision {
     No,
     /// The call starts a new, retained trace.
-    Begins,
+    StartsTrace,
     /// The call is retained if its handler's trace is.
     Inherits,
 }
@@ -78,12 +78,12 @@ pub(crate) enum KeepDecision {
 #[derive(Debug)]
 pub(crate) struct OpenSpan {
     pub(crate) position: TracePosition,
-    pub(crate) span: KeptSpan,
+    pub(crate) span: RetainedSpan,
 }
 
 /// A failed call whose trace was not retained.
 #[derive(Clone, Debug)]
-pub(crate) struct UnkeptFailure<'a> {
+pub(crate) struct UnretainedFailure<'a> {
     pub(crate) method: MethodName<'a>,
     pub(crate) shape: CallShape,
     /// Whether this node was the serving side.
@@ -131,27 +131,28 @@ impl Recorder {
 
     /// Decides whether to retain the trace of a new call.
     #[inline]
-    pub(crate) fn keeping(&self) -> KeepDecision {
+    pub(crate) fn retention(&self) -> RetentionDecision {
         if !inherited::is_in_handler() && self.new_traces.take() {
-            return KeepDecision::Begins;
+            return RetentionDecision::StartsTrace;
         }
         match inherited::traced() {
-            Traced::Context => KeepDecision::Inherits,
-            Traced::Undecided | Traced::Unsampled => KeepDecision::No,
+            Traced::Context => RetentionDecision::Inherits,
+            Traced::Undecided | Traced::Unsampled => RetentionDecision::No,
         }
     }
 
-    /// The position of a new child span of `above`.
-    pub(crate) fn child_position(&self, above: Option<TracePosition>) -> TracePosition {
-        let trace = above.map_or_else(|| new_trace(&self.ids), |above| above.trace);
+    /// Returns the position of a new child span of `parent_position`, or of the root of a new trace.
+    pub(crate) fn child_position(&self, parent_position: Option<TracePosition>) -> TracePosition {
+        let trace =
+            parent_position.map_or_else(|| new_trace(&self.ids), |parent_position| parent_position.trace);
         TracePosition { trace, span: self.new_span(), is_local: true }
     }
 
     /// Stores a finished span.
-    pub(crate) fn keep(&self, open: OpenSpan) {
+    pub(crate) fn store_span(&self, open: OpenSpan) {
         let OpenSpan { position, span } = open;
-        // Calls from a control client are notable regardless of their result, because the CLI prints the
-        // trace id for later lookup.
+        // A trace is *notable*, and retained for longer, if it failed or was slow. A control client's calls
+        // are always notable, because the CLI prints the trace id for later lookup.
         let is_notable = span.is_root
             && (span.has_failed() || span.took >= self.slow || span.text(names::GUEST).is_some());
         self.store.lock().add(position.trace, span.bounded(), is_notable);
@@ -159,7 +160,7 @@ impl Recorder {
 
     /// Stores one span for a failed call whose trace was not retained, subject to a rate limit.
     #[cold]
-    pub(crate) fn failed(&self, call: UnkeptFailure<'_>) {
+    pub(crate) fn failed(&self, call: UnretainedFailure<'_>) {
         if !self.failures.take() {
             return;
         }
@@ -171,7 +172,7 @@ impl Recorder {
             KeyValue::new(names::ALONE, true),
         ];
         attributes.extend(call.peer.map(|peer| KeyValue::new(names::PEER, peer.to_owned())));
-        let span = KeptSpan {
+        let span = RetainedSpan {
             id: self.new_span(),
             parent: SpanId::INVALID,
             name: names::method(service, method).into(),
@@ -189,13 +190,13 @@ impl Recorder {
     /// The root calls on this node that match the filter, newest first.
     pub(crate) fn traces(&self, filter: &TraceFilter) -> Vec<TraceInfo> {
         let store = self.store.lock();
-        let roots = store.traces().flat_map(|(trace, kept)| {
-            kept.spans.iter().rev().filter(|span| span.is_root).map(move |span| (trace, kept, span))
+        let roots = store.traces().flat_map(|(trace, stored)| {
+            stored.spans.iter().rev().filter(|span| span.is_root).map(move |span| (trace, stored, span))
         });
         let matching = roots.filter(|(.., span)| matches_filter(filter, span));
         let max = usize::try_from(filter.max).unwrap_or(usize::MAX).min(ANSWER_TRACES_MAX);
-        let infos = matching.take(max).map(|(trace, kept, span)| {
-            let peer = span.text(names::PEER).or_else(|| last_peer(kept, span));
+        let infos = matching.take(max).map(|(trace, stored, span)| {
+            let peer = span.text(names::PEER).or_else(|| last_peer(stored, span));
             TraceInfo { peer, ..span.summary(trace, &self.node) }
         });
         infos.collect()
@@ -205,7 +206,7 @@ impl Recorder {
     pub(crate) fn spans(&self, prefix: &str) -> Vec<SpanInfo> {
         let store = self.store.lock();
         let traces = store.traces().filter(|(trace, _)| trace.to_string().starts_with(prefix));
-        let spans = traces.flat_map(|(trace, kept)| kept.spans.iter().map(move |span| (trace, span)));
+        let spans = traces.flat_map(|(trace, stored)| stored.spans.iter().map(move |span| (trace, span)));
         spans.take(ANSWER_SPANS_MAX).map(|(trace, span)| span.info(trace, &self.node)).collect()
     }
 
@@ -214,21 +215,21 @@ impl Recorder {
     }
 }
 
-fn matches_filter(filter: &TraceFilter, span: &KeptSpan) -> bool {
-    let ended = match filter.outcome.as_deref() {
+fn matches_filter(filter: &TraceFilter, span: &RetainedSpan) -> bool {
+    let matches_outcome = match filter.outcome.as_deref() {
         None => true,
         Some("failed") => span.has_failed(),
         Some(code) => span.status.is_some_and(|status| status.code() == code),
     };
     let service = filter.service.as_deref();
-    ended
+    matches_outcome
         && service.is_none_or(|service| span.method().service == service)
         && span.took >= Duration::from_millis(filter.min_ms)
 }
 
 /// The node of a call's last attempt, which is the one that replied.
-fn last_peer(kept: &KeptTrace, call: &KeptSpan) -> Option<String> {
-    kept.spans.iter().rev().find(|span| span.parent == call.id)?.text(names::PEER)
+fn last_peer(stored: &RetainedTrace, call: &RetainedSpan) -> Option<String> {
+    stored.spans.iter().rev().find(|span| span.parent == call.id)?.text(names::PEER)
 }
 
 /// A new trace id.

@@ -22,7 +22,7 @@ use crate::{
         moment::Moment,
         names::{self, MethodName, Status},
         open_telemetry::{Context, trace::SpanKind},
-        recorder::{KeepDecision, UnkeptFailure},
+        recorder::{RetentionDecision, UnretainedFailure},
         span::{Span, SpanParent},
         trace::Trace,
         tracer::{NewSpan, Tracer},
@@ -38,7 +38,7 @@ pub(crate) struct HandlerObserver {
     spans: Option<(Span, Span)>,
     one_way: bool,
     measured: Option<(Instant, Arc<CallMetrics>, usize)>,
-    /// Set if a client has been watching since the call arrived.
+    /// Set if a control client has been watching the node's traffic since the call arrived.
     served: Option<ServedFlow>,
     /// When the handler produced its reply.
     answered: Option<Instant>,
@@ -65,7 +65,8 @@ pub(crate) struct QueuedCall<'a> {
     pub(crate) method: (usize, &'a Method),
     pub(crate) trace: &'a Trace,
     pub(crate) queued_at: Instant,
-    /// The call's sampling weight, if a client is watching.
+    /// The number of calls that this sampled call stands for, if a control client is watching the node's
+    /// traffic.
     pub(crate) weight: Option<u64>,
 }
 
@@ -105,23 +106,23 @@ impl HandlerObserver {
     #[cold]
     fn begin_observed(call: QueuedCall<'_>) -> HandlerTrace {
         let (number, method) = call.method;
-        let side = call.service.metrics.as_ref();
-        let measured = side.map(|side| (call.queued_at, Arc::clone(side), number));
+        let metrics = call.service.metrics.as_ref();
+        let measured = metrics.map(|metrics| (call.queued_at, Arc::clone(metrics), number));
         let served = call.served();
         let is_measured = measured.is_some() || served.is_some();
-        let handling = |context, spans| -> Box<dyn Observer> {
+        let observer_with = |context, spans| -> Box<dyn Observer> {
             Box::new(Self { context, spans, one_way: method.one_way, measured, served, answered: None })
         };
         let ServerSpan { tracer, span: server } = match call.server_span() {
             Ok(recorded) => recorded,
-            Err(Some(below)) => {
+            Err(Some(span_parent)) => {
                 return HandlerTrace {
                     traced: Traced::Context,
-                    observer: Some(handling(Some(below.into_context()), None)),
+                    observer: Some(observer_with(Some(span_parent.into_context()), None)),
                 };
             }
             Err(None) if is_measured => {
-                return HandlerTrace { traced: call.undecided(), observer: Some(handling(None, None)) };
+                return HandlerTrace { traced: call.undecided(), observer: Some(observer_with(None, None)) };
             }
             Err(None) => return HandlerTrace { traced: call.undecided(), observer: None },
         };
@@ -134,20 +135,20 @@ impl HandlerObserver {
                 links: Vec::new(),
                 since,
             };
-            tracer.start(span, server.below(), server.is_exported)
+            tracer.start(span, server.as_parent(), server.is_exported)
         };
         start_child(names::QUEUE_SPAN, queued).end_internal(None, now);
         let handler = start_child(names::HANDLER_SPAN, now);
-        let context = handler.below().clone().into_context();
+        let context = handler.as_parent().clone().into_context();
         HandlerTrace {
             traced: Traced::Context,
-            observer: Some(handling(Some(context), Some((server, handler)))),
+            observer: Some(observer_with(Some(context), Some((server, handler)))),
         }
     }
 }
 
 impl Observer for HandlerObserver {
-    /// The trace is the current one while the handler is polled.
+    /// Makes the call's trace context the current one while the handler is polled.
     fn poll_within(&self, poll: &mut dyn FnMut()) {
         let _attached = self.context.clone().map(Context::attach);
         poll();
@@ -163,12 +164,12 @@ impl Observer for HandlerObserver {
             HandlerEnd::ServiceError => Status::ServiceError,
             HandlerEnd::Failed(reason) => Status::Failed(reason),
             HandlerEnd::Done if self.one_way => Status::Ok,
-            // The reply handle was dropped unused, which was recorded at that time.
+            // The handler never replied, so the call counts as cancelled.
             HandlerEnd::Done | HandlerEnd::Dropped => Status::Failed(Reason::Cancelled),
         };
         let ended_at = self.answered.unwrap_or_else(Instant::now);
-        if let Some((since, side, method)) = &self.measured {
-            side.took(*method, status, ended_at.saturating_duration_since(*since));
+        if let Some((since, metrics, method)) = &self.measured {
+            metrics.record_duration(*method, status, ended_at.saturating_duration_since(*since));
         }
         if let Some(ServedFlow { since, flow }) = self.served {
             flow.end(status, ended_at.saturating_duration_since(since));
@@ -184,8 +185,12 @@ impl QueuedCall<'_> {
     /// Records that the call will not run.
     #[cold]
     pub(crate) fn refused(self, failure: &Failure) {
-        if let Some(side) = &self.service.metrics {
-            side.took(self.method.0, Status::Failed(failure.reason()), self.queued_at.elapsed());
+        if let Some(metrics) = &self.service.metrics {
+            metrics.record_duration(
+                self.method.0,
+                Status::Failed(failure.reason()),
+                self.queued_at.elapsed(),
+            );
         }
         if let Some(ServedFlow { since, flow }) = self.served() {
             flow.end(Status::Failed(failure.reason()), since.elapsed());
@@ -196,7 +201,7 @@ impl QueuedCall<'_> {
         }
     }
 
-    /// The call's flow, if a client is watching.
+    /// Starts counting the call in its traffic flow, if a control client is watching.
     fn served(&self) -> Option<ServedFlow> {
         let (weight, service) = (self.weight?, self.service);
         let watch = service.sink.watched()?;
@@ -215,7 +220,7 @@ impl QueuedCall<'_> {
     /// Records the failure of a call that is not recorded otherwise.
     fn record_unretained_failure(&self, failure: &Failure) {
         let (_, method) = self.method;
-        self.service.sink.failed(UnkeptFailure {
+        self.service.sink.failed(UnretainedFailure {
             method: MethodName { service: &self.service.service, method: method.name },
             shape: CallShape::of(method),
             is_served: true,
@@ -225,26 +230,29 @@ impl QueuedCall<'_> {
         });
     }
 
-    /// The span of the call and its tracer, or the state of its trace if the call is not recorded
-    /// here.
+    /// Starts the call's server span. If the call is not recorded here, returns `Err` with the trace context
+    /// to propagate, if any.
     fn server_span(&self) -> Result<ServerSpan<'_>, Option<SpanParent>> {
         let Some(tracer) = self.tracer() else {
             return Err(match self.trace {
-                Trace::Of(trace) => Some(trace.below.clone()),
+                Trace::Of(trace) => Some(trace.span_parent.clone()),
                 Trace::Undecided | Trace::Unsampled => None,
             });
         };
-        let verdict = match self.trace {
+        let decision = match self.trace {
             Trace::Unsampled => return Err(None),
-            Trace::Undecided => decide_sampling(tracer, &Context::new(), None, KeepDecision::No),
-            Trace::Of(trace) => {
-                decide_sampling(tracer, &trace.below.context, trace.below.kept, KeepDecision::Inherits)
-            }
+            Trace::Undecided => decide_sampling(tracer, &Context::new(), None, RetentionDecision::No),
+            Trace::Of(trace) => decide_sampling(
+                tracer,
+                &trace.span_parent.context,
+                trace.span_parent.retained,
+                RetentionDecision::Inherits,
+            ),
         };
-        let (span_parent, is_exported) = match (verdict, self.trace) {
+        let (span_parent, is_exported) = match (decision, self.trace) {
             (TraceDecision::Recorded(span_parent, is_exported), _) => (span_parent, is_exported),
-            (TraceDecision::Unrecorded(below), _) => return Err(Some(below)),
-            (_, Trace::Of(trace)) => return Err(Some(trace.below.clone())),
+            (TraceDecision::Unrecorded(span_parent), _) => return Err(Some(span_parent)),
+            (_, Trace::Of(trace)) => return Err(Some(trace.span_parent.clone())),
             (_, Trace::Undecided | Trace::Unsampled) => return Err(None),
         };
         let queued = Moment::of(self.queued_at);
@@ -263,7 +271,7 @@ impl QueuedCall<'_> {
         Ok(ServerSpan { tracer, span: server })
     }
 
-    /// The state of a trace in which this call is not recorded.
+    /// The trace state for the handler of a call that is not recorded here.
     fn undecided(&self) -> Traced {
         if self.trace.is_undecided() && self.tracer().is_none_or(|tracer| !tracer.exports()) {
             Traced::Undecided

@@ -1,4 +1,5 @@
-//! An open span, which goes to the program's tracer, the node's recorder, or both.
+//! An open span, which goes to the program's tracer (it is *exported*), to the node's recorder (it is
+//! *retained*), or to both.
 
 use std::sync::Arc;
 
@@ -21,17 +22,17 @@ pub(crate) struct SpanParent {
     /// The OpenTelemetry context.
     pub(crate) context: Context,
     /// The position in the recorder's trace, if it differs from the context's.
-    pub(crate) kept: Option<TracePosition>,
+    pub(crate) retained: Option<TracePosition>,
 }
 
 /// An open span. It is lost if it is dropped before its end.
 #[derive(Debug)]
 pub(crate) struct Span {
     /// This span as the parent of further spans.
-    below: SpanParent,
+    as_parent: SpanParent,
     /// Whether this span is exported, and is therefore the context's span.
     pub(crate) is_exported: bool,
-    kept: Option<RecorderSpan>,
+    retained: Option<RecorderSpan>,
 }
 
 /// An open span, and the recorder that stores it when it ends.
@@ -42,27 +43,31 @@ pub(crate) struct RecorderSpan {
 }
 
 impl SpanParent {
-    /// The parent for spans below a context of this process.
+    /// Creates the parent for the children of an OpenTelemetry context in this process.
     pub(crate) fn of(context: Context) -> Self {
-        Self { kept: context.get().copied(), context }
+        Self { retained: context.get().copied(), context }
     }
 
     /// The id of the trace as a string, if there is one.
     pub(crate) fn trace_id(&self) -> Option<String> {
         let span = self.context.span().span_context().clone();
-        let own = span.is_valid() && (span.is_sampled() || self.kept.is_none());
-        let id = if own { Some(span.trace_id()) } else { self.kept.map(|position| position.trace) };
+        let uses_context_id = span.is_valid() && (span.is_sampled() || self.retained.is_none());
+        let id = if uses_context_id {
+            Some(span.trace_id())
+        } else {
+            self.retained.map(|position| position.trace)
+        };
         id.map(|id| id.to_string())
     }
 
     /// The position in the retained trace, if there is one.
     pub(crate) fn position(&self) -> Option<TracePosition> {
-        self.kept.or_else(|| TracePosition::sampled(&self.context))
+        self.retained.or_else(|| TracePosition::sampled(&self.context))
     }
 
     /// The parent as an OpenTelemetry context, to make it current.
     pub(crate) fn into_context(self) -> Context {
-        match self.kept {
+        match self.retained {
             Some(position) => self.context.with_value(position),
             None => self.context,
         }
@@ -70,21 +75,25 @@ impl SpanParent {
 }
 
 impl Span {
-    pub(crate) const fn new(below: SpanParent, is_exported: bool, kept: Option<RecorderSpan>) -> Self {
-        Self { below, is_exported, kept }
+    pub(crate) const fn new(
+        as_parent: SpanParent,
+        is_exported: bool,
+        retained: Option<RecorderSpan>,
+    ) -> Self {
+        Self { as_parent, is_exported, retained }
     }
 
-    pub(crate) const fn below(&self) -> &SpanParent {
-        &self.below
+    pub(crate) const fn as_parent(&self) -> &SpanParent {
+        &self.as_parent
     }
 
     pub(crate) fn set(&mut self, key: &'static str, value: impl Into<Value>) {
         let attribute = KeyValue::new(key, value);
-        if let Some(RecorderSpan { open, .. }) = &mut self.kept {
+        if let Some(RecorderSpan { open, .. }) = &mut self.retained {
             open.span.attributes.push(attribute.clone());
         }
         if self.is_exported {
-            self.below.context.span().set_attribute(attribute);
+            self.as_parent.context.span().set_attribute(attribute);
         }
     }
 
@@ -95,7 +104,7 @@ impl Span {
     /// Ends the span with the call's result at the given time. Ending it again has no effect.
     pub(crate) fn end(&mut self, status: Status, at: Moment) {
         if self.is_exported {
-            let span = self.below.context.span();
+            let span = self.as_parent.context.span();
             span.set_attribute(KeyValue::new(names::RPC_STATUS, status.code()));
             // As in the metrics, every status but `Ok` is an error, including the service's own error.
             if status != Status::Ok {
@@ -104,7 +113,7 @@ impl Span {
             }
             span.end_with_timestamp(at.wall);
         }
-        self.keep(Some(status), at);
+        self.store_in_recorder(Some(status), at);
     }
 
     /// Records the failure of the call.
@@ -112,37 +121,37 @@ impl Span {
         let status = Status::Failed(failure.reason());
         let outcome = names::outcome_code(failure.outcome());
         if self.is_exported {
-            let span = self.below.context.span();
+            let span = self.as_parent.context.span();
             span.set_attribute(KeyValue::new(names::RPC_STATUS, status.code()));
             span.set_attribute(KeyValue::new(names::ERROR_TYPE, status.code()));
             span.set_attribute(KeyValue::new(names::OUTCOME, outcome));
             span.set_status(SpanStatus::error(failure.detail().to_owned()));
             span.end();
         }
-        if let Some(RecorderSpan { open, .. }) = &mut self.kept {
+        if let Some(RecorderSpan { open, .. }) = &mut self.retained {
             open.span.attributes.push(KeyValue::new(names::OUTCOME, outcome));
             failure.detail().clone_into(&mut open.span.detail);
         }
-        self.keep(Some(status), Moment::now());
+        self.store_in_recorder(Some(status), Moment::now());
     }
 
     /// Ends a span that is not itself a call, such as the queue or handler span, at the given time.
     pub(crate) fn end_internal(&mut self, failed: Option<Status>, at: Moment) {
         if self.is_exported {
-            let span = self.below.context.span();
+            let span = self.as_parent.context.span();
             if let Some(status) = failed {
                 span.set_status(SpanStatus::error(status.code()));
             }
             span.end_with_timestamp(at.wall);
         }
-        self.keep(failed, at);
+        self.store_in_recorder(failed, at);
     }
 
-    fn keep(&mut self, status: Option<Status>, at: Moment) {
-        if let Some(RecorderSpan { recorder, mut open }) = self.kept.take() {
+    fn store_in_recorder(&mut self, status: Option<Status>, at: Moment) {
+        if let Some(RecorderSpan { recorder, mut open }) = self.retained.take() {
             open.span.status = status;
             open.span.took = at.since(open.span.since);
-            recorder.keep(open);
+            recorder.store_span(open);
         }
     }
 }

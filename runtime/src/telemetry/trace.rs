@@ -41,10 +41,10 @@ pub(crate) enum Trace {
 #[derive(Debug)]
 pub(crate) struct TraceContext {
     /// The parent for the spans of the call.
-    pub(crate) below: SpanParent,
+    pub(crate) span_parent: SpanParent,
     /// When the context arrived at this node.
     pub(crate) since: Moment,
-    /// Set if the call belongs to this node and is recorded.
+    /// Set if this node makes the call and records it.
     pub(crate) attempts: Option<Attempts>,
 }
 
@@ -58,7 +58,7 @@ pub(crate) struct TraceHeader {
     pub(crate) state: String,
     pub(crate) baggage: Vec<Baggage>,
     /// The ids of the retained trace, if they differ from `ids`.
-    pub(crate) kept: Option<Vec<u8>>,
+    pub(crate) retained: Option<Vec<u8>>,
 }
 
 /// An entry of W3C's baggage.
@@ -105,8 +105,8 @@ pub(crate) struct MarkedTrace {
 }
 
 impl Trace {
-    pub(crate) fn of(below: SpanParent, attempts: Option<Attempts>) -> Self {
-        Self::Of(Arc::new(TraceContext { below, since: Moment::now(), attempts }))
+    pub(crate) fn of(span_parent: SpanParent, attempts: Option<Attempts>) -> Self {
+        Self::Of(Arc::new(TraceContext { span_parent, since: Moment::now(), attempts }))
     }
 
     /// The trace of the handler that is being polled.
@@ -128,10 +128,10 @@ impl Trace {
     /// retained by nodes is marked as not sampled.
     pub(crate) fn w3c_headers(&self) -> (Option<String>, Option<String>) {
         let Self::Of(trace) = self else { return (None, None) };
-        let span = TraceParent::of(&trace.below.context);
+        let span = TraceParent::of(&trace.span_parent.context);
         if span.is_none() {
-            let kept = trace.below.kept.filter(|kept| kept.span != SpanId::INVALID);
-            return (kept.map(|kept| format!("00-{}-{}-00", kept.trace, kept.span)), None);
+            let retained = trace.span_parent.retained.filter(|retained| retained.span != SpanId::INVALID);
+            return (retained.map(|retained| format!("00-{}-{}-00", retained.trace, retained.span)), None);
         }
         let mut values = span.headers().map(|(_, value)| value);
         (values.next(), values.next())
@@ -140,7 +140,7 @@ impl Trace {
     /// The trace id as a string, if there is one.
     pub(crate) fn id(&self) -> Option<String> {
         let Self::Of(trace) = self else { return None };
-        trace.below.trace_id()
+        trace.span_parent.trace_id()
     }
 
     #[inline]
@@ -163,7 +163,7 @@ impl Trace {
     }
 
     /// Marks the trace so that every node on its path retains it, and returns it with its id.
-    pub(crate) fn into_kept(self, ids: &Random) -> MarkedTrace {
+    pub(crate) fn into_retained(self, ids: &Random) -> MarkedTrace {
         let position = |context: &Context| {
             let new = || TracePosition { trace: new_trace(ids), span: SpanId::INVALID, is_local: false };
             TracePosition::of(context).unwrap_or_else(new)
@@ -171,54 +171,57 @@ impl Trace {
         let context = match &self {
             Self::Undecided => Context::new(),
             Self::Unsampled => Context::new().with_value(Unsampled),
-            Self::Of(trace) => trace.below.context.clone(),
+            Self::Of(trace) => trace.span_parent.context.clone(),
         };
         let position = position(&context);
         MarkedTrace {
-            trace: Self::of(SpanParent { context, kept: Some(position) }, None),
+            trace: Self::of(SpanParent { context, retained: Some(position) }, None),
             id: position.trace.to_string(),
         }
     }
 
     /// The trace of an incoming call. Unreadable parts are ignored.
     pub(crate) fn read(header: TraceHeader) -> Self {
-        let TraceHeader { ids, state, baggage, kept } = header;
-        let kept = kept.and_then(|ids| parse_position(&ids));
+        let TraceHeader { ids, state, baggage, retained } = header;
+        let retained = retained.and_then(|ids| parse_position(&ids));
         let context = match ids {
-            None => return kept.map_or(Self::Undecided, Self::retained_only),
-            Some(ids) if ids.is_empty() && baggage.is_empty() && kept.is_none() => return Self::Unsampled,
+            None => return retained.map_or(Self::Undecided, Self::retained_only),
+            Some(ids) if ids.is_empty() && baggage.is_empty() && retained.is_none() => {
+                return Self::Unsampled;
+            }
             Some(ids) if ids.is_empty() => Context::new().with_value(Unsampled),
             Some(ids) => match parse_span(&ids, &state) {
-                None => return kept.map_or(Self::Undecided, Self::retained_only),
+                None => return retained.map_or(Self::Undecided, Self::retained_only),
                 Some(span) => Context::new().with_remote_span_context(span),
             },
         };
         if baggage.is_empty() {
-            return Self::of(SpanParent { context, kept }, None);
+            return Self::of(SpanParent { context, retained }, None);
         }
         let entries = baggage.into_iter();
         let entries = entries.map(|entry| (entry.key.into(), (entry.value.into(), entry.properties.into())));
         let context = context.with_baggage(entries.collect::<open_telemetry::baggage::Baggage>());
-        Self::of(SpanParent { context, kept }, None)
+        Self::of(SpanParent { context, retained }, None)
     }
 
     /// A retained trace without a sampling decision.
     fn retained_only(position: TracePosition) -> Self {
-        Self::of(SpanParent { context: Context::new(), kept: Some(position) }, None)
+        Self::of(SpanParent { context: Context::new(), retained: Some(position) }, None)
     }
 }
 
 impl TraceContext {
     fn header(&self, budget: usize) -> TraceHeader {
-        let context = &self.below.context;
+        let context = &self.span_parent.context;
         let mut header =
             if is_decided(context) { build_header(context, budget) } else { TraceHeader::default() };
-        // A sampled trace is retained under the same ids, unless the header has separate ones.
+        // Send the retained trace's ids only if they differ from the sampled trace's. Otherwise, the receiver
+        // retains the trace under the sampled ids.
         let sampled_ids = TracePosition::sampled(context).map(|position| (position.trace, position.span));
         if let Some(position) =
-            self.below.kept.filter(|position| sampled_ids != Some((position.trace, position.span)))
+            self.span_parent.retained.filter(|position| sampled_ids != Some((position.trace, position.span)))
         {
-            header.kept = Some([&position.trace.to_bytes()[..], &position.span.to_bytes()].concat());
+            header.retained = Some([&position.trace.to_bytes()[..], &position.span.to_bytes()].concat());
         }
         header
     }

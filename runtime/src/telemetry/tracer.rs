@@ -13,7 +13,7 @@ use crate::{
             KeyValue, StringValue,
             trace::{SpanContext, SpanId, SpanKind},
         },
-        recorder::{KeptSpan, OpenSpan, Recorder, TracePosition},
+        recorder::{OpenSpan, Recorder, RetainedSpan, TracePosition},
         span::{RecorderSpan, Span, SpanParent},
     },
 };
@@ -48,7 +48,7 @@ pub(crate) struct Tracer {
 #[derive(Debug)]
 pub(crate) struct Decided;
 
-/// A span that is about to begin.
+/// The parameters of a span to start.
 #[derive(Debug)]
 pub(crate) struct NewSpan {
     pub(crate) name: Cow<'static, str>,
@@ -113,7 +113,7 @@ impl Tracer {
         let NewSpan { name, kind, since, .. } = new;
         let is_exported = exported.is_some();
         let Some(recorder) = &self.recorder else {
-            return Span::new(SpanParent { context, kept: span_parent.kept }, is_exported, None);
+            return Span::new(SpanParent { context, retained: span_parent.retained }, is_exported, None);
         };
         let parent_position = span_parent.position();
         // An exported trace has the same ids in the tracer and the recorder, unless it started elsewhere as a
@@ -125,7 +125,7 @@ impl Tracer {
             || recorder.child_position(parent_position),
             |own| TracePosition { is_local: true, ..own },
         );
-        let span = KeptSpan {
+        let span = RetainedSpan {
             id: position.span,
             parent: parent_position.map_or(SpanId::INVALID, |parent_position| parent_position.span),
             name,
@@ -137,8 +137,9 @@ impl Tracer {
             detail: String::new(),
             attributes: Vec::new(),
         };
-        let kept = Some(RecorderSpan { recorder: Arc::clone(recorder), open: OpenSpan { position, span } });
-        Span::new(SpanParent { context, kept: Some(position) }, is_exported, kept)
+        let retained =
+            Some(RecorderSpan { recorder: Arc::clone(recorder), open: OpenSpan { position, span } });
+        Span::new(SpanParent { context, retained: Some(position) }, is_exported, retained)
     }
 
     /// Starts the span of a call on either side, or of an attempt.

@@ -1,4 +1,5 @@
-//! Live traffic measurement, which is active only while a client is watching.
+//! Live traffic measurement, which is active only while a control client is *watching*: polling the node for
+//! its traffic or for tapped calls.
 //!
 //! Each traffic query extends the measurement by [`LEASE`]. While it is inactive, a call checks only one
 //! flag. While it is active, up to about [`UNSAMPLED_RATE_MAX`] calls per second are measured individually.
@@ -28,7 +29,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
-pub(crate) use called::{CalledMethod, WatchedCall, shown};
+pub(crate) use called::{CalledMethod, WatchedCall, tap_payload};
 pub(crate) use flows::FlowGuard;
 use flows::{Direction, FlowKey, Flows};
 use names::ServiceNames;
@@ -56,15 +57,15 @@ const WINDOW: Duration = Duration::from_millis(100);
 /// After this time without a sample, the rate estimate is reset.
 const RESET_AFTER: Duration = Duration::from_millis(500);
 
-/// Flags in [`Watch::open`].
-const MEASURES: u8 = 1;
-const TAPS: u8 = 2;
+/// The bits of [`Watch::active`]: whether traffic is measured, and whether calls are tapped.
+const MEASURING: u8 = 1;
+const TAPPING: u8 = 2;
 
 /// Measures the calls of one node.
 pub(crate) struct Watch {
     node: String,
     /// The active kinds of watching, as flags.
-    open: AtomicU8,
+    active: AtomicU8,
     lease: Mutex<Lease>,
     /// The origin of the timestamps in traffic reports.
     epoch: Instant,
@@ -80,7 +81,7 @@ pub(crate) struct Watch {
 struct Lease {
     /// When the measurement started.
     since: Instant,
-    /// The expiry time for each of the flags [`MEASURES`] and [`TAPS`].
+    /// The expiry time for each of the flags [`MEASURING`] and [`TAPPING`].
     until: [(u8, Instant); 2],
 }
 
@@ -106,8 +107,8 @@ impl Watch {
         let now = Instant::now();
         Self {
             node: node.to_owned(),
-            open: AtomicU8::new(0),
-            lease: Mutex::new(Lease { since: now, until: [(MEASURES, now), (TAPS, now)] }),
+            active: AtomicU8::new(0),
+            lease: Mutex::new(Lease { since: now, until: [(MEASURING, now), (TAPPING, now)] }),
             epoch: now,
             sample_rate: SampleRate {
                 weight: AtomicU64::new(1),
@@ -122,7 +123,8 @@ impl Watch {
         }
     }
 
-    /// Registers a service name that differs from its contract's name.
+    /// Registers a service name that differs from its contract's name. `address` is the memory address that
+    /// identifies the service.
     pub(crate) fn name_service(&self, address: usize, name: Arc<str>) {
         self.names.set(address, name);
     }
@@ -140,54 +142,54 @@ impl Watch {
     /// Whether a client is watching.
     #[inline]
     pub(crate) fn is_open(&self) -> bool {
-        self.open.load(Relaxed) != 0
+        self.active.load(Relaxed) != 0
     }
 
     /// The weight of a call that starts or finishes now. `None` if the call is not measured.
     #[cold]
-    pub(crate) fn weigh(&self) -> Option<u64> {
-        if self.open.load(Relaxed) & MEASURES == 0 {
+    pub(crate) fn sample_weight(&self) -> Option<u64> {
+        if self.active.load(Relaxed) & MEASURING == 0 {
             return None;
         }
         let weight = self.sample_rate.weight.load(Relaxed);
         if weight > 1 {
             let (skips, drawn_for) = SKIPS_LEFT.get();
-            // The number was drawn for another weight and has no meaning now. Draw again.
-            let skips = if drawn_for == weight { skips } else { self.random.below(gap(weight)) };
+            // If the skip count was drawn for another weight, draw it again.
+            let skips = if drawn_for == weight { skips } else { self.random.below(mean_interval(weight)) };
             if let Some(skips) = skips.checked_sub(1) {
                 SKIPS_LEFT.set((skips, weight));
                 return None;
             }
-            // On average one in `weight` calls is measured.
-            SKIPS_LEFT.set((self.random.below(2 * gap(weight) - 1), weight));
+            // Draw the next skip count, so that on average one in `weight` calls is measured.
+            SKIPS_LEFT.set((self.random.below(2 * mean_interval(weight) - 1), weight));
         }
-        self.sample_rate.counted(weight, self.clock_us(Instant::now()));
+        self.sample_rate.add_sample(weight, self.clock_us(Instant::now()));
         Some(weight)
     }
 
     /// Starts or extends the measurement. `tasks` are the node's tasks.
     pub(crate) fn extend_measurement(self: &Arc<Self>, tasks: &Tasks) {
-        self.extend_lease(MEASURES, tasks);
+        self.extend_lease(MEASURING, tasks);
     }
 
     /// Starts or extends one kind of watching.
-    fn extend_lease(self: &Arc<Self>, what: u8, tasks: &Tasks) {
+    fn extend_lease(self: &Arc<Self>, flag: u8, tasks: &Tasks) {
         let now = Instant::now();
         let mut lease = self.lease.lock();
-        for (_, until) in lease.until.iter_mut().filter(|(kind, _)| *kind == what) {
+        for (_, until) in lease.until.iter_mut().filter(|(kind, _)| *kind == flag) {
             *until = now + LEASE;
         }
-        let before = self.open.load(Acquire);
-        if before & what != 0 {
+        let before = self.active.load(Acquire);
+        if before & flag != 0 {
             self.sample_rate.reset_if_stale(self.clock_us(now));
             return;
         }
-        if what == MEASURES {
+        if flag == MEASURING {
             lease.since = now;
             self.flows.clear();
             self.sample_rate.restart(self.clock_us(now));
         }
-        self.open.fetch_or(what, AcqRel);
+        self.active.fetch_or(flag, AcqRel);
         drop(lease);
         if before == 0 {
             let watch = Arc::clone(self);
@@ -207,15 +209,15 @@ impl Watch {
         let lease = self.lease.lock();
         let mut next = None;
         for (kind, until) in lease.until {
-            if self.open.load(Acquire) & kind == 0 {
+            if self.active.load(Acquire) & kind == 0 {
                 continue;
             }
             if until > now {
                 next = Some(next.map_or(until, |next: Instant| next.min(until)));
                 continue;
             }
-            self.open.fetch_and(!kind, AcqRel);
-            if kind == MEASURES { self.flows.clear() } else { self.taps.clear() }
+            self.active.fetch_and(!kind, AcqRel);
+            if kind == MEASURING { self.flows.clear() } else { self.taps.clear() }
         }
         next
     }
@@ -245,11 +247,11 @@ impl Watch {
     /// # Errors
     /// Fails if too many different services are being tapped.
     pub(crate) async fn tap(self: &Arc<Self>, query: &TapQuery, tasks: &Tasks) -> Result<Tap, Failure> {
-        self.extend_lease(TAPS, tasks);
+        self.extend_lease(TAPPING, tasks);
         self.taps.wait(query).await
     }
 
-    /// Records a call that arrives at a service of this node from `from` on the named node, with its weight.
+    /// Starts counting a call that a local service receives from the caller `from` on the node `node`.
     pub(crate) fn serve(
         &self,
         from: String,
@@ -278,7 +280,7 @@ impl SampleRate {
     }
 
     /// Counts a measured call with its weight.
-    fn counted(&self, weight: u64, now_us: u64) {
+    fn add_sample(&self, weight: u64, now_us: u64) {
         let window = micros(WINDOW);
         let calls = self.calls.fetch_add(weight, Relaxed) + weight;
         let allowed = UNSAMPLED_RATE_MAX * window / 1_000_000;
@@ -286,17 +288,17 @@ impl SampleRate {
             self.weight.store(INITIAL_WEIGHT, Relaxed);
         }
         let since = self.since.load(Relaxed);
-        let passed = now_us.saturating_sub(since);
+        let elapsed_us = now_us.saturating_sub(since);
         // If several threads notice the end of the window, only one starts the next window.
-        if passed >= window && self.since.compare_exchange(since, now_us, Relaxed, Relaxed).is_ok() {
+        if elapsed_us >= window && self.since.compare_exchange(since, now_us, Relaxed, Relaxed).is_ok() {
             self.calls.store(0, Relaxed);
-            self.weight.store(weight_of(calls * window / passed, allowed), Relaxed);
+            self.weight.store(weight_of(calls * window / elapsed_us, allowed), Relaxed);
         }
     }
 }
 
-/// The weight, a power of two, at which about `allowed` to `2 * allowed` of `calls` are sampled. At the
-/// smallest weight, only half as many may be sampled.
+/// Returns the sampling weight, a power of two, at which between `allowed` and `2 * allowed` of `calls` are
+/// sampled. At the smallest weight, only half as many may be sampled.
 fn weight_of(calls: u64, allowed: u64) -> u64 {
     match calls / allowed {
         0 => 1,
@@ -304,7 +306,7 @@ fn weight_of(calls: u64, allowed: u64) -> u64 {
     }
 }
 
-fn gap(weight: u64) -> usize {
+fn mean_interval(weight: u64) -> usize {
     usize::try_from(weight).unwrap_or(usize::MAX)
 }
 
@@ -312,7 +314,7 @@ fn gap(weight: u64) -> usize {
 
 impl fmt::Debug for Watch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Watch").field("open", &self.open).finish_non_exhaustive()
+        f.debug_struct("Watch").field("open", &self.active).finish_non_exhaustive()
     }
 }
 

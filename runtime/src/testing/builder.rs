@@ -95,8 +95,8 @@ impl MeshBuilder {
         self
     }
 
-    /// Uses chitchat for gossip instead of [pulses](GossipProtocol::Pulse). chitchat uses its own random
-    /// numbers, so each run is different. Needs the feature `chitchat`.
+    /// Uses chitchat for gossip instead of the [pulse protocol](GossipProtocol::Pulse). chitchat uses its own
+    /// random numbers, so each run is different. Needs the feature `chitchat`.
     #[cfg(feature = "chitchat")]
     pub const fn chitchat(mut self) -> Self {
         self.gossip = GossipProtocol::Chitchat;

@@ -65,17 +65,17 @@ impl Mesh {
     #[doc(alias = "converge")]
     pub async fn agree(&self, limit: Duration) -> Duration {
         let start = Instant::now();
-        if timeout(limit, self.agreement()).await.is_err() {
+        if timeout(limit, self.wait_for_convergence()).await.is_err() {
             panic!("the nodes do not agree within {limit:?}: {}", self.views());
         }
         start.elapsed()
     }
 
-    async fn agreement(&self) {
+    async fn wait_for_convergence(&self) {
         loop {
             let nodes = self.nodes();
-            let wanted: BTreeMap<_, _> = nodes.iter().flat_map(own_view).collect();
-            if nodes.iter().all(|node| view(&node.directory().snapshot()) == wanted) {
+            let expected: BTreeMap<_, _> = nodes.iter().flat_map(own_view).collect();
+            if nodes.iter().all(|node| view(&node.directory().snapshot()) == expected) {
                 return;
             }
             drop(nodes);
@@ -136,14 +136,14 @@ impl Mesh {
     /// acknowledged. Returns the work still in flight after `limit`.
     pub async fn settle(&self, limit: Duration) -> Vec<String> {
         let busy = || self.nodes().iter().flat_map(|node| node.inner().busy()).collect::<Vec<_>>();
-        let _late = wait_until(limit, || busy().is_empty()).await;
+        let _is_idle = wait_until(limit, || busy().is_empty()).await;
         busy()
     }
 }
 
-async fn wait_until(limit: Duration, holds: impl Fn() -> bool) -> bool {
+async fn wait_until(limit: Duration, condition: impl Fn() -> bool) -> bool {
     let end = Instant::now() + limit;
-    while !holds() {
+    while !condition() {
         if Instant::now() >= end {
             return false;
         }

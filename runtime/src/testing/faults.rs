@@ -64,14 +64,14 @@ impl FaultPlan {
     #[must_use]
     pub fn draw(seed: u64, nodes: usize, faults: usize, duration: Duration) -> Self {
         let mut rng = StdRng::seed_from_u64(seed ^ 0xFA17);
-        let mut kinds: Vec<u32> = (0..KINDS).filter(|_| rng.random_bool(0.5)).collect();
+        let mut kinds: Vec<u32> = (0..FAULT_KINDS).filter(|_| rng.random_bool(0.5)).collect();
         if kinds.is_empty() {
-            kinds.push(rng.random_range(0..KINDS));
+            kinds.push(rng.random_range(0..FAULT_KINDS));
         }
         let mut steps = Vec::new();
         while nodes > 1 && steps.len() < faults {
             let at = duration.mul_f64(rng.random());
-            // From milliseconds to many seconds, with the same probability for each order of
+            // The fault lasts from microseconds to seconds, with the same probability for each order of
             // magnitude.
             let fault_duration = Duration::from_micros(1 << rng.random_range(4..24_u32));
             let (action, repair) = fault_and_repair(&mut rng, nodes, kinds[steps.len() % kinds.len()]);
@@ -84,13 +84,13 @@ impl FaultPlan {
     }
 }
 
-const KINDS: u32 = 8;
+const FAULT_KINDS: u32 = 8;
 
-/// A fault of that kind, and its repair.
+/// Draws a fault of the given kind, and its repair.
 fn fault_and_repair(rng: &mut StdRng, nodes: usize, kind: u32) -> (Fault, Option<Fault>) {
     let one = rng.random_range(0..nodes);
     let other = (one + rng.random_range(1..nodes)) % nodes;
-    let millis = |rng: &mut StdRng, most| Duration::from_millis(rng.random_range(0..most));
+    let millis = |rng: &mut StdRng, max_ms| Duration::from_millis(rng.random_range(0..max_ms));
     match kind {
         0 => (Fault::Crash(one), Some(Fault::Restart(one))),
         1 => (Fault::Stop(one), Some(Fault::Restart(one))),
@@ -225,8 +225,8 @@ mod tests {
         for (at, _) in (0..100).flat_map(|seed| draw(seed).steps) {
             assert!(at <= Duration::from_secs(30));
         }
-        let has = |holds: fn(&Fault) -> bool| {
-            (0..100).any(|seed| draw(seed).steps.iter().any(|(_, fault)| holds(fault)))
+        let has = |predicate: fn(&Fault) -> bool| {
+            (0..100).any(|seed| draw(seed).steps.iter().any(|(_, fault)| predicate(fault)))
         };
         assert!(
             has(|fault| matches!(fault, Fault::Crash(_))) && has(|fault| matches!(fault, Fault::Stop(_)))

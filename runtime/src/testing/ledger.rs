@@ -183,14 +183,14 @@ impl Ledger {
     #[must_use]
     pub fn violations(&self) -> Vec<String> {
         let state = self.0.lock();
-        let broken = state.entries.iter().filter_map(|(id, entry)| {
+        let violated = state.entries.iter().filter_map(|(id, entry)| {
             let rule = entry.violated_rule()?;
             Some(format!(
                 "call {id} ({:?}, {:?}, began {} times): {rule}",
                 entry.kind, entry.end, entry.began
             ))
         });
-        state.violations.iter().cloned().chain(broken).take(VIOLATIONS_MAX).collect()
+        state.violations.iter().cloned().chain(violated).take(VIOLATIONS_MAX).collect()
     }
 
     fn end(&self, id: u64, end: CallEnd) {
@@ -219,13 +219,13 @@ impl LedgerState {
 
 impl LedgerEntry {
     fn violated_rule(&self) -> Option<&'static str> {
-        let never_began = [Outcome::NotSent, Outcome::NotExecuted].map(CallEnd::Failed);
+        let not_handled_ends = [Outcome::NotSent, Outcome::NotExecuted].map(CallEnd::Failed);
         match self.end {
             None => Some("it never finished"),
             Some(CallEnd::Answered) if self.began == 0 && self.kind != CallKind::OneWay => {
                 Some("it was answered and not handled")
             }
-            Some(end) if self.began > 0 && never_began.contains(&end) => {
+            Some(end) if self.began > 0 && not_handled_ends.contains(&end) => {
                 Some("it was handled, but its caller saw it as not executed")
             }
             Some(_) if self.began > 1 && self.kind != CallKind::Idempotent => Some("it was handled twice"),

@@ -46,7 +46,7 @@ pub struct Mesh {
     pub(super) ledger: Ledger,
     pub(super) slots: Arc<Mutex<Vec<NodeSlot>>>,
     pub(super) start: Instant,
-    /// The tasks of the runtime that do not belong to the mesh.
+    /// The number of tasks that were running before the mesh started, for the leak check.
     pub(super) tasks_before: usize,
     pub(super) watcher: Option<task::Owned>,
     pub(super) identity: Identity,
@@ -185,7 +185,7 @@ impl Mesh {
         };
         self.log.note(format!("crash {name}"));
         self.network.crash(&name);
-        // Any remaining handles now refer to a dead node.
+        // Stop the node explicitly, because the test may still hold handles that keep it running.
         node.inner().stop_now();
         node.inner().close_sockets();
     }
@@ -233,9 +233,10 @@ impl Mesh {
         self.log.note(format!("stop {}", node.name()));
         node.shutdown().await;
         let mut slots = self.slots.lock();
-        // The node may have been killed and replaced during the shutdown.
-        let is_this = |stopping: &mut Node| Arc::ptr_eq(stopping.inner(), node.inner());
-        drop(slots[number].stopping.take_if(is_this));
+        // Clear the slot only if it still holds this node, which may have been killed and replaced during the
+        // shutdown.
+        let is_same_node = |stopping: &mut Node| Arc::ptr_eq(stopping.inner(), node.inner());
+        drop(slots[number].stopping.take_if(is_same_node));
     }
 
     /// Starts a new incarnation of a node. If the node is running, it is killed first.

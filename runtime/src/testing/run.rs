@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use crate::testing::Log;
 
 /// The number of log lines that are printed for a failed seed.
-const TAIL: usize = 40;
+const TAIL_LINES: usize = 40;
 
 /// Runs `work` in virtual time, on a new current-thread runtime. The clock stands still while any task can
 /// run, and jumps to the next timer when none can. Returns the output of `work` and the nodes' log.
@@ -57,7 +57,7 @@ pub fn each_seed<F: Future<Output = ()>>(seeds: impl IntoIterator<Item = u64>, t
         let log = Log::new();
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| run_with_log(&log, test(seed)))) {
             let entries = log.entries();
-            for entry in &entries[entries.len().saturating_sub(TAIL)..] {
+            for entry in &entries[entries.len().saturating_sub(TAIL_LINES)..] {
                 eprintln!("{entry}");
             }
             let thread = std::thread::current();

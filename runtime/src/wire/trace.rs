@@ -9,10 +9,10 @@ impl Trace {
     /// Writes the trace into a head, for a peer that accepts `metadata_bytes_max` bytes of
     /// metadata.
     pub(crate) fn put(&self, head: &mut CallHead, metadata_bytes_max: u64) {
-        let TraceHeader { ids, state, baggage, kept } = self.header(&head.metadata, metadata_bytes_max);
+        let TraceHeader { ids, state, baggage, retained } = self.header(&head.metadata, metadata_bytes_max);
         let entry = |Baggage { key, value, properties }| BaggageEntry { key, value, properties };
         let baggage = baggage.into_iter().map(entry).collect();
-        (head.trace, head.tracestate, head.baggage, head.kept) = (ids, state, baggage, kept);
+        (head.trace, head.tracestate, head.baggage, head.kept) = (ids, state, baggage, retained);
     }
 
     /// Takes the trace out of a head. Invalid data is ignored.
@@ -22,7 +22,7 @@ impl Trace {
             ids: head.trace.take(),
             state: std::mem::take(&mut head.tracestate),
             baggage: std::mem::take(&mut head.baggage).into_iter().map(entry).collect(),
-            kept: head.kept.take(),
+            retained: head.kept.take(),
         })
     }
 

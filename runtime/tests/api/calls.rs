@@ -96,7 +96,7 @@ async fn a_service_is_called_by_name_from_another_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_on_the_same_node_moves_the_value() {
+async fn a_service_is_called_from_its_own_node() {
     let mesh = chat_mesh().await;
     let chat = mesh.client::<ChatClient>(0);
     assert_eq!(chat.say("hello").await.unwrap(), 1);
@@ -115,16 +115,16 @@ async fn a_call_waits_for_an_endpoint_until_its_deadline() {
         failure.to_string(),
         "chat.Chat/say: not sent: no node serves chat.Chat; known services: none; this node has found no other node"
     );
-    let late = async {
+    let delayed_restart = async {
         tokio::time::sleep(secs(1)).await;
         mesh.restart(0).await;
     };
-    let (said, ()) = tokio::join!(chat.say("x").timeout(secs(20)), late);
+    let (said, ()) = tokio::join!(chat.say("x").timeout(secs(20)), delayed_restart);
     assert_eq!(said.unwrap(), 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn shared_calls_overlap() {
+async fn calls_to_shared_methods_run_concurrently() {
     let mesh = chat_mesh().await;
     let chat = mesh.client::<ChatClient>(1);
     chat.slow(0).await.unwrap();
@@ -162,7 +162,7 @@ async fn a_panic_fails_its_own_call_and_resets_the_state() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_tool_calls_by_name_with_json() {
+async fn call_json_calls_a_method_by_name_and_explains_errors() {
     let mesh = chat_mesh().await;
     for node in [mesh.node(1), mesh.node(0)] {
         let said = serde_json::json!({"text": "hello"});
@@ -197,7 +197,7 @@ mod capitals {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_tool_calls_a_method_by_its_own_name_or_in_camel_case() {
+async fn call_json_accepts_the_declared_method_name_or_camel_case() {
     let mesh = Mesh::builder().nodes(1);
     let mesh = mesh.furnish(|_, node| node.serve(capitals::UsersServer::new(|| capitals::Two))).build().await;
     let node = mesh.node(0);
@@ -208,7 +208,7 @@ async fn a_tool_calls_a_method_by_its_own_name_or_in_camel_case() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_deadline_ends_a_call_and_cancels_it() {
+async fn an_expired_deadline_fails_the_call_and_cancels_its_handler() {
     let mesh = chat_mesh().await;
     let chat = Arc::new(mesh.client::<ChatClient>(1));
     chat.slow(0).await.unwrap();

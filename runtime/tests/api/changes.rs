@@ -82,7 +82,7 @@ const fn secs(secs: u64) -> Duration {
     Duration::from_secs(secs)
 }
 
-fn plain() -> Server<CounterContract, Count> {
+fn counter_server() -> Server<CounterContract, Count> {
     CounterServer::new(Count::default)
 }
 
@@ -107,8 +107,8 @@ async fn items(changes: &mut Receiver<()>) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_change_is_one_item_and_a_read_is_none() {
-    let mesh = mesh_of(1, plain).await;
+async fn each_change_yields_one_item_and_a_read_yields_none() {
+    let mesh = mesh_of(1, counter_server).await;
     for node in mesh.nodes() {
         let (counter, mut changes) = (node.client::<CounterClient>(), node.changes(NAME).await.unwrap());
         counter.read().await.unwrap();
@@ -127,8 +127,8 @@ async fn each_change_is_one_item_and_a_read_is_none() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn changes_are_merged_while_an_item_waits_and_each_watcher_has_its_own() {
-    let mesh = mesh_of(1, plain).await;
+async fn unread_changes_are_merged_into_one_item_per_watcher() {
+    let mesh = mesh_of(1, counter_server).await;
     let (node, counter) = (mesh.node(0), mesh.client::<CounterClient>(0));
     let (mut first, mut second) = (node.changes(NAME).await.unwrap(), node.changes(NAME).await.unwrap());
     for _ in 0..50 {
@@ -145,13 +145,13 @@ async fn a_job_is_a_change_only_if_it_calls_changed() {
             cx.changed();
         }
     }
-    let mesh = mesh_of(1, || plain().every(secs(20), tick)).await;
+    let mesh = mesh_of(1, || counter_server().every(secs(20), tick)).await;
     assert_eq!(items(&mut mesh.node(0).changes(NAME).await.unwrap()).await, 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_restart_is_a_change_and_the_watch_goes_on() {
-    let mesh = mesh_of(1, plain).await;
+async fn a_restart_is_a_change_and_the_watch_continues() {
+    let mesh = mesh_of(1, counter_server).await;
     let (counter, mut changes) = (mesh.client::<CounterClient>(0), mesh.node(0).changes(NAME).await.unwrap());
     counter.explode().await.unwrap_err();
     assert_eq!(items(&mut changes).await, 1);
@@ -161,7 +161,7 @@ async fn a_restart_is_a_change_and_the_watch_goes_on() {
 
 #[tokio::test(start_paused = true)]
 async fn all_instances_are_watched_as_they_come_and_go() {
-    let mesh = mesh_of(2, plain).await;
+    let mesh = mesh_of(2, counter_server).await;
     let (counter, mut changes) = (mesh.client::<CounterClient>(0), mesh.node(0).changes(NAME).await.unwrap());
     for host in ["node-1", "node-2"] {
         counter.at(host).add().await.unwrap();
@@ -180,7 +180,7 @@ async fn all_instances_are_watched_as_they_come_and_go() {
 #[tokio::test(start_paused = true)]
 async fn entities_are_watched_and_reading_them_is_no_change() {
     let mesh = mesh_of(2, || CounterServer::per_key(|_| Count::default()).idle_timeout(secs(10))).await;
-    // A service with entities enters the directory after its node.
+    // Wait for the service, because a service with entities enters the directory later than its node.
     sleep(secs(30)).await;
     let (counter, mut changes) = (mesh.client::<CounterClient>(0), mesh.node(0).changes(NAME).await.unwrap());
     for key in ["a", "b", "c", "d"] {
@@ -195,7 +195,7 @@ async fn entities_are_watched_and_reading_them_is_no_change() {
 
 #[tokio::test(start_paused = true)]
 async fn a_change_is_reported_while_the_streams_of_its_call_are_open() {
-    let mesh = mesh_of(1, plain).await;
+    let mesh = mesh_of(1, counter_server).await;
     let (counter, mut changes) = (mesh.client::<CounterClient>(0), mesh.node(0).changes(NAME).await.unwrap());
     let (_sender, sent) = qmesh::stream(1);
     let _echoed = counter.add_and_echo(sent).await.unwrap();
@@ -213,7 +213,7 @@ async fn a_panic_in_the_first_change_of_an_entity_is_a_change() {
 
 #[tokio::test(start_paused = true)]
 async fn a_watch_ends_with_its_node() {
-    let mesh = mesh_of(1, plain).await;
+    let mesh = mesh_of(1, counter_server).await;
     let node = mesh.node(0);
     let mut changes = node.changes(NAME).await.unwrap();
     node.shutdown().await;
@@ -225,7 +225,7 @@ async fn a_watch_ends_with_its_node() {
 
 #[tokio::test(start_paused = true)]
 async fn dropped_watches_free_their_slots() {
-    let mesh = mesh_of(1, plain).await;
+    let mesh = mesh_of(1, counter_server).await;
     let node = mesh.node(0);
     // Open more watches in total than a peer may hold at a time.
     for _ in 0..1100 {
@@ -238,7 +238,7 @@ async fn dropped_watches_free_their_slots() {
 
 #[tokio::test(start_paused = true)]
 async fn a_change_during_a_partition_is_reported_after_it_heals() {
-    let mesh = mesh_of(1, plain).await;
+    let mesh = mesh_of(1, counter_server).await;
     let mut changes = mesh.node(0).changes(NAME).await.unwrap();
     for outage in [1, 5, 60] {
         mesh.cut(0, 1);
@@ -250,10 +250,10 @@ async fn a_change_during_a_partition_is_reported_after_it_heals() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_reader_on_another_thread_always_gets_to_the_last_change() {
+async fn a_reader_on_another_thread_never_misses_the_last_change() {
     let identity = Identity::issued_by(&qmesh::Authority::ephemeral("home").unwrap());
     let node = Node::builder("alone").identity(identity).memory(&qmesh::MemoryNetwork::new(1));
-    let node = node.serve(plain()).start().await.unwrap();
+    let node = node.serve(counter_server()).start().await.unwrap();
     let (counter, mut changes) = (node.client::<CounterClient>(), node.changes(NAME).await.unwrap());
     for round in 1..=100 {
         let writer = counter.clone();

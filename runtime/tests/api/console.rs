@@ -103,10 +103,10 @@ async fn requests_that_the_page_would_not_make_are_rejected() {
     let foreign = exchange(&console, "GET / HTTP/1.1\r\nhost: evil.example\r\nconnection: close\r\n\r\n");
     assert_eq!(foreign.0, 403, "a foreign host name may be DNS rebinding");
     let host = console.address();
-    let typed = format!(
+    let plain_text = format!(
         "POST /api/ask HTTP/1.1\r\nhost: {host}\r\ncontent-type: text/plain\r\ncontent-length: 7\r\nconnection: close\r\n\r\n{NODES}"
     );
-    assert_eq!(exchange(&console, &typed).0, 415, "a cross-site form could send text/plain");
+    assert_eq!(exchange(&console, &plain_text).0, 415, "a cross-site form could send text/plain");
     let large = format!(
         "POST /api/ask HTTP/1.1\r\nhost: {host}\r\ncontent-type: application/json\r\ncontent-length: {}\r\nconnection: close\r\n\r\n",
         64 << 20
@@ -120,16 +120,17 @@ async fn head_is_served_and_other_methods_get_an_allow_header() {
     let node = node(None).await;
     let console = Console::at(loopback()).serve(&node).unwrap();
     let host = console.address();
-    let by = |method| {
+    let request_with = |method| {
         exchange(&console, &format!("{method} / HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n"))
     };
     let length =
         |head: &str| head.lines().find(|line| line.starts_with("content-length: ")).map(str::to_owned);
-    let (HttpResponse(status, head, body), HttpResponse(_, whole, _)) = (by("HEAD"), by("GET"));
+    let (HttpResponse(status, head, body), HttpResponse(_, get_head, _)) =
+        (request_with("HEAD"), request_with("GET"));
     assert_eq!((status, &*body), (200, ""));
-    assert!(length(&head).is_some() && length(&head) == length(&whole), "{head}\n{whole}");
+    assert!(length(&head).is_some() && length(&head) == length(&get_head), "{head}\n{get_head}");
     for method in ["PUT", "DELETE", "OPTIONS"] {
-        let HttpResponse(status, head, _) = by(method);
+        let HttpResponse(status, head, _) = request_with(method);
         assert!(status == 405 && head.contains("allow: get, head"), "{method}: {head}");
     }
     node.shutdown().await;
@@ -168,16 +169,16 @@ async fn an_address_that_is_taken_is_an_error() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_console_calls_as_a_client_that_rules_can_deny() {
     let call = r#"{"call":{"service":"hall.Hall","method":"who","arguments":{},"timeout_ms":5000}}"#;
-    let open = node(None).await;
-    let console = Console::at(loopback()).serve(&open).unwrap();
+    let unrestricted = node(None).await;
+    let console = Console::at(loopback()).serve(&unrestricted).unwrap();
     assert_eq!(ask(&console, call, "").2, r#"{"value":"client/console"}"#);
-    open.shutdown().await;
+    unrestricted.shutdown().await;
 
-    let closed = node(Some(Rules::new().allow(["node/*"], ["*"]).unwrap())).await;
-    let console = Console::at(loopback()).serve(&closed).unwrap();
+    let restricted = node(Some(Rules::new().allow(["node/*"], ["*"]).unwrap())).await;
+    let console = Console::at(loopback()).serve(&restricted).unwrap();
     let refused = ask(&console, call, "").2;
     assert!(refused.contains("NotExecuted") && refused.contains("client/console"), "{refused}");
-    closed.shutdown().await;
+    restricted.shutdown().await;
 }
 
 #[tokio::test]

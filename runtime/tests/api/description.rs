@@ -131,7 +131,7 @@ fn a_type_without_the_derive_has_no_schema_and_neither_have_its_containers() {
 }
 
 #[test]
-fn one_definition_admits_what_serde_reads_and_what_it_writes() {
+fn one_definition_accepts_both_the_serialized_and_the_deserialized_form() {
     let item = &cart().definitions["Item"];
     assert_eq!(item["description"], "One line of a cart.");
     assert_eq!(item["required"], json!(["count", "parts", "picture"]));
@@ -160,7 +160,7 @@ fn the_variants_of_an_enum_are_merged_by_name() {
 }
 
 #[test]
-fn a_type_that_is_read_and_written_in_different_shapes_admits_both() {
+fn a_type_with_different_read_and_write_shapes_accepts_both() {
     #[derive(Clone, Serialize, Deserialize, Describe)]
     #[serde(from = "u8", into = "String")]
     struct Level(u8);
@@ -199,7 +199,7 @@ mod new {
 }
 
 #[test]
-fn types_with_one_name_keep_their_definitions_when_the_contract_evolves() {
+fn same_named_types_keep_their_definitions_when_the_contract_evolves() {
     #[qmesh::service(name = "a.Ids")]
     trait Before {
         async fn map(&self, from: old::Id, to: new::Id);
@@ -236,7 +236,7 @@ fn a_generic_type_is_named_after_its_arguments() {
 }
 
 #[test]
-fn types_with_one_name_stay_apart_if_one_is_only_written() {
+fn same_named_types_stay_distinct_if_one_is_only_serialized() {
     #[derive(Serialize, Deserialize, Describe)]
     struct Both {
         #[serde(skip_deserializing)]
@@ -323,7 +323,7 @@ async fn serving() -> Mesh {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_node_gets_the_description_under_the_name_that_is_served() {
+async fn a_description_has_the_name_under_which_the_service_is_served() {
     let mesh = serving().await;
     let compiled = Description::of::<CounterContract>();
     for node in mesh.nodes() {
@@ -374,19 +374,19 @@ async fn a_draining_node_is_queried_last() {
             _ => node,
         });
         let mesh = mesh.build().await;
-        let (asking, leaving) = (mesh.node(0), mesh.node(leaving));
-        let slow = asking.client::<FirstClient>().at(leaving.name());
+        let (querying_node, leaving) = (mesh.node(0), mesh.node(leaving));
+        let slow = querying_node.client::<FirstClient>().at(leaving.name());
         let draining = async {
             sleep(Duration::from_millis(500)).await;
             leaving.shutdown().await;
         };
         let describing = async {
             sleep(Duration::from_secs(3)).await;
-            let snapshot = asking.directory().snapshot();
+            let snapshot = querying_node.directory().snapshot();
             assert!(
                 snapshot.nodes().any(|node| node.state == NodeState::Draining && !node.services.is_empty())
             );
-            asking.describe("a.Slow").await.unwrap()
+            querying_node.describe("a.Slow").await.unwrap()
         };
         let (waited, (), described) = tokio::join!(slow.wait(), draining, describing);
         assert_eq!((waited, &*described.docs), (Ok(()), staying));
@@ -394,15 +394,15 @@ async fn a_draining_node_is_queried_last() {
 }
 
 #[tokio::test]
-async fn a_command_line_gets_a_description_through_a_node_that_waits_for_the_service() {
+async fn a_control_clients_describe_waits_for_the_service_to_appear() {
     let identity = Identity::issued_by(&Authority::ephemeral("home").unwrap());
     let node = |name| {
         Node::builder(name)
             .identity(identity.clone())
             .listen("quic://127.0.0.1:0".parse::<Address>().unwrap())
     };
-    let door = node("door").start().await.unwrap();
-    let address = door.addresses().remove(0);
+    let seed_node = node("door").start().await.unwrap();
+    let address = seed_node.addresses().remove(0);
     let mut client = ControlClient::connect(&address, &identity, "tool").await.unwrap();
     let missing = client.describe("a.Counter", Duration::from_millis(10)).await.unwrap().unwrap_err();
     assert_eq!(missing.reason(), Reason::NoEndpoint, "{missing}");

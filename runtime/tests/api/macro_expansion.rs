@@ -95,7 +95,7 @@ fn signatures<C: Contract>() -> Vec<String> {
 }
 
 #[test]
-fn names_of_generated_code_are_free_for_the_user() {
+fn user_names_do_not_clash_with_generated_names() {
     assert_eq!(hostile::SContract::NAME, "hostile.S");
     let parameters = hostile::SContract::METHODS[0].parameters;
     assert_eq!(parameters.len(), 9, "the context is not a wire parameter");
@@ -103,7 +103,7 @@ fn names_of_generated_code_are_free_for_the_user() {
 }
 
 #[test]
-fn names_of_type_parameters_are_free_for_types_of_the_user() {
+fn user_types_do_not_clash_with_generated_type_parameters() {
     assert_eq!(signatures::<letters::LettersContract>()[0], "swap(s: S, d: Option<D>) -> (D,S)");
 }
 
@@ -131,7 +131,7 @@ fn contracts_may_be_private_and_made_by_macros() {
 }
 
 #[test]
-fn a_contract_may_live_in_a_function() {
+fn a_contract_may_be_declared_in_a_function() {
     #[qmesh::service(name = "inner.Inner")]
     trait Inner {
         async fn add(&self, left: u32, right: u32) -> u32;

@@ -89,7 +89,7 @@ async fn serving(after: bool) -> Mesh {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_older_caller_reaches_moved_parameters_and_leaves_a_new_option_empty() {
+async fn an_older_caller_works_with_reordered_parameters_and_a_new_option_is_none() {
     let mesh = serving(true).await;
     let bank = mesh.client::<BeforeClient>(0);
     let paid = bank.pay("ada", "bob", tags()).await;
@@ -103,7 +103,7 @@ async fn an_older_caller_reaches_moved_parameters_and_leaves_a_new_option_empty(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_newer_caller_reaches_moved_parameters_but_its_option_is_never_dropped() {
+async fn a_newer_caller_works_with_reordered_parameters_but_its_extra_option_is_rejected() {
     let mesh = serving(false).await;
     let bank = mesh.client::<AfterClient>(0);
     let paid = bank.pay(tags(), "bob", "ada").await;

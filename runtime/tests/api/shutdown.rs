@@ -75,9 +75,9 @@ fn calls_fail_immediately_once_the_runtime_of_their_node_is_gone() {
         };
         let (surviving, dropped) = (runtime(), runtime());
         let far = surviving.block_on(node("far").serve(EchoServer::new(|| Parrot)).start()).unwrap();
-        let guest = dropped.block_on(node("guest").start()).unwrap();
+        let caller_node = dropped.block_on(node("guest").start()).unwrap();
         let near = dropped.block_on(node("near").serve(EchoServer::new(|| Parrot)).start()).unwrap();
-        let clients = [guest.client::<EchoClient>(), near.client()];
+        let clients = [caller_node.client::<EchoClient>(), near.client()];
         let (pinned, waiting) = (clients[0].pinned(), clients[1].clone());
         surviving.block_on(async {
             for client in clients.iter().chain([&pinned]) {
@@ -91,7 +91,7 @@ fn calls_fail_immediately_once_the_runtime_of_their_node_is_gone() {
         surviving.block_on(async {
             pending_call.await.unwrap().unwrap_err();
             let arguments = serde_json::json!({"text": "x"});
-            for (client, node) in clients.iter().chain([&pinned]).zip([&guest, &near, &guest]) {
+            for (client, node) in clients.iter().chain([&pinned]).zip([&caller_node, &near, &caller_node]) {
                 let json = node.call_json("tests.Echo", "say", &arguments, Duration::from_secs(10));
                 let failures = [
                     client.say("x").await.unwrap_err(),
@@ -108,7 +108,7 @@ fn calls_fail_immediately_once_the_runtime_of_their_node_is_gone() {
                     assert!(failure.detail().contains("runtime"), "{failure}");
                 }
             }
-            tokio::join!(guest.shutdown(), near.shutdown());
+            tokio::join!(caller_node.shutdown(), near.shutdown());
             assert!(start.elapsed() < Duration::from_secs(4), "{:?}", start.elapsed());
             far.shutdown().await;
         });

@@ -10,7 +10,7 @@ use crate::{
     node::NodeInner,
     service::RawReply,
     telemetry::{
-        self, CallShape, CallTrace, CalledMethod, MeasuredMethod, MethodName, RecordedCall, UnkeptFailure,
+        self, CallShape, CallTrace, CalledMethod, MeasuredMethod, MethodName, RecordedCall, UnretainedFailure,
     },
 };
 
@@ -44,7 +44,7 @@ fn render_arguments(codec: Codec, arguments: &[u8]) -> Result<Value, String> {
     }
     let json: &RawValue =
         serde_json::from_slice(arguments).map_err(|error| format!("they are not JSON: {error}"))?;
-    telemetry::shown(&json)
+    telemetry::tap_payload(&json)
 }
 
 impl<'a> CallRecord<'a> {
@@ -57,7 +57,7 @@ impl<'a> CallRecord<'a> {
         options: CallOptions,
     ) -> StartedRecord<'a> {
         let (telemetry, guest, name) = (node.telemetry(), &route.spec.guest, names(route));
-        let metrics = telemetry.others().map(|others| MeasuredMethod { metrics: others, number: 0 });
+        let metrics = telemetry.by_name_metrics().map(|metrics| MeasuredMethod { metrics, number: 0 });
         let CallTrace { trace, recorded } =
             telemetry::begin_on_behalf(telemetry, options.trace.clone(), name, metrics);
         let watched = telemetry.watched().and_then(|watch| {
@@ -89,7 +89,7 @@ impl<'a> CallRecord<'a> {
         if let Err(failure) = &answer
             && !self.recorded.as_ref().is_some_and(RecordedCall::has_span)
         {
-            self.node.telemetry().failed(UnkeptFailure {
+            self.node.telemetry().failed(UnretainedFailure {
                 method: name,
                 shape: CallShape::Call,
                 is_served: false,

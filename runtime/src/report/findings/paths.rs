@@ -8,7 +8,7 @@ use crate::report::UnreachableInfo;
 /// Maximum addresses listed in a finding.
 const DIALLED_MAX: usize = 4;
 /// The advice for two live nodes that cannot reach each other.
-const NO_PATH_ADVICE: &str = "nothing comes back: check that it runs, that UDP or TCP passes both ways, and what it \
+const NO_PATH: &str = "nothing comes back: check that it runs, that UDP or TCP passes both ways, and what it \
                        advertises; or start a node that both sides reach with --relay";
 
 /// Finds live nodes that do not respond to pings. Skips a node that a dial has also failed to reach, because
@@ -24,7 +24,7 @@ pub(super) fn unresponsive(mesh_reports: &MeshReports) -> Vec<Finding> {
     }
     let finding = |(peer, by): (&str, Vec<&str>)| {
         let what = format!("there is no working path between {peer} and {}", list(by));
-        warning("no_path", peer, what, NO_PATH_ADVICE)
+        warning("no_path", peer, what, NO_PATH)
     };
     targets.into_iter().map(finding).collect()
 }
@@ -86,7 +86,7 @@ pub(super) fn unreachable(mesh_reports: &MeshReports) -> Vec<Finding> {
         let by: Vec<_> = by.into_iter().collect();
         let what = format!("{target} cannot be reached from {}: {why}", by.join(", "));
         let advice = if *silent && peer.is_some() {
-            NO_PATH_ADVICE
+            NO_PATH
         } else if *silent {
             "nothing comes back: check that it runs, that UDP passes to that address, and what it advertises"
         } else if refused.unwrap_or(true) {

@@ -17,7 +17,7 @@ fn broken_collector() -> [(String, String); 1] {
 }
 
 #[test]
-fn requested_traces_are_recorded_regardless_of_the_sampler() {
+fn traces_that_the_node_sampled_are_recorded_regardless_of_the_sampler() {
     let sampler = NodeSampler(Sampler::ParentBased(Box::new(Sampler::AlwaysOff)));
     let sample = |parent: Context| {
         sampler.should_sample(Some(&parent), 7.into(), "", &SpanKind::Client, &[], &[]).decision
@@ -51,7 +51,7 @@ fn an_instance_id_is_a_random_uuid() {
 #[test]
 fn telemetry_shuts_down_on_a_single_threaded_runtime_even_if_it_is_blocked() {
     let runtime = Builder::new_current_thread().enable_all().build().unwrap();
-    let began = Instant::now();
+    let started = Instant::now();
     let ended = runtime.block_on(async {
         let [one, other] = [broken_collector(), broken_collector()]
             .map(|variables| Export::new(variables, "shop", false).unwrap());
@@ -62,6 +62,6 @@ fn telemetry_shuts_down_on_a_single_threaded_runtime_even_if_it_is_blocked() {
         [one.end().await, other.shutdown()]
     });
     assert!(ended.iter().all(|ended| matches!(ended, Err(ExportError::Lost(_)))), "{ended:?}");
-    // If the exporters could not run concurrently, each would time out after five seconds.
-    assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
+    // If a blocked runtime kept the exporters from running, each would time out after five seconds.
+    assert!(started.elapsed() < Duration::from_secs(5), "{:?}", started.elapsed());
 }

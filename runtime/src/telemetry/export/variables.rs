@@ -18,7 +18,7 @@ pub(super) struct Variables {
     ignored: Vec<ExportError>,
 }
 
-/// The destination of a signal.
+/// The destination of a signal, which is OpenTelemetry's term for traces or metrics.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct ExportTarget {
     pub(super) endpoint: String,
@@ -33,8 +33,8 @@ pub(super) struct Batches {
     pub(super) delay: Duration,
 }
 
-/// The specification's exporters other than `otlp`. A variable that names one requests that exporter for the
-/// signal.
+/// The specification's exporters other than `otlp`. If a variable names only these, the signal is not sent
+/// over OTLP.
 const OTHER_EXPORTERS: [&str; 6] = ["console", "logging", "prometheus", "zipkin", "jaeger", "otlp/stdout"];
 const OTHER_PROTOCOLS: [&str; 2] = ["http/protobuf", "http/json"];
 /// Maximum queue and batch size in `OTEL_*` variables, since the queue is allocated at startup. For larger
@@ -64,7 +64,7 @@ impl Variables {
     /// Whether nothing should be sent.
     pub(super) fn is_disabled(&mut self) -> bool {
         let name = "OTEL_SDK_DISABLED";
-        match self.choice(name).as_deref() {
+        match self.keyword(name).as_deref() {
             Some("true") => true,
             None | Some("false") => false,
             Some(_) => {
@@ -83,7 +83,7 @@ impl Variables {
     pub(super) fn check_propagators(&mut self) {
         let name = "OTEL_PROPAGATORS";
         let is_known = |requested: &str| ["tracecontext", "baggage", ""].contains(&requested.trim());
-        if self.choice(name).is_some_and(|requested| !requested.split(',').all(is_known)) {
+        if self.keyword(name).is_some_and(|requested| !requested.split(',').all(is_known)) {
             self.ignore(name, "nodes always pass on tracecontext and baggage");
         }
     }
@@ -99,8 +99,8 @@ impl Variables {
             None => "http://localhost:4317".to_owned(),
         };
         self.check_compression(signal);
-        let times = self.values_for_signal(signal, "TIMEOUT").into_iter().map(|(name, _)| name);
-        let time = times.into_iter().find_map(|name| self.number(&name, 0..=MILLIS_MAX));
+        let timeout_variables = self.values_for_signal(signal, "TIMEOUT").into_iter().map(|(name, _)| name);
+        let time = timeout_variables.into_iter().find_map(|name| self.number(&name, 0..=MILLIS_MAX));
         // In the specification 0 means no limit.
         let timeout =
             Duration::from_millis(time.map_or(10_000, |time| if time == 0 { MILLIS_MAX } else { time }));
@@ -110,7 +110,7 @@ impl Variables {
     /// The sampling of traces that start here.
     pub(super) fn sampling(&mut self) -> Sampling {
         let (name, share) = ("OTEL_TRACES_SAMPLER", "OTEL_TRACES_SAMPLER_ARG");
-        let sampler = self.choice(name).unwrap_or_else(|| "always_on".to_owned());
+        let sampler = self.keyword(name).unwrap_or_else(|| "always_on".to_owned());
         match sampler.strip_prefix("parentbased_").unwrap_or(&sampler) {
             "always_on" => Sampling::Always,
             "always_off" => Sampling::Never,
@@ -150,11 +150,12 @@ impl Variables {
     }
 
     /// Reads a keyword, ignoring case.
-    fn choice(&self, name: &str) -> Option<String> {
+    fn keyword(&self, name: &str) -> Option<String> {
         self.get(name).map(|value| value.to_ascii_lowercase())
     }
 
-    /// The value for a signal, or else the value for all signals.
+    /// Returns the variables that are set for the option `what`, as name and value: the signal's own variable
+    /// first, then the general one.
     fn values_for_signal(&self, signal: &str, what: &str) -> Vec<(String, String)> {
         let names = [format!("OTEL_EXPORTER_OTLP_{signal}_{what}"), format!("OTEL_EXPORTER_OTLP_{what}")];
         names.into_iter().filter_map(|name| self.get(&name).map(|value| (name, value))).collect()
@@ -170,7 +171,7 @@ impl Variables {
 
     fn is_enabled(&mut self, signal: &str, has_endpoint: bool) -> bool {
         let name = format!("OTEL_{signal}_EXPORTER");
-        let requested = self.choice(&name).unwrap_or_default();
+        let requested = self.keyword(&name).unwrap_or_default();
         let requested: Vec<_> =
             requested.split(',').map(str::trim).filter(|requested| !requested.is_empty()).collect();
         let is_supported = |requested: &str| {
@@ -179,14 +180,14 @@ impl Variables {
         if !requested.iter().all(|requested| is_supported(requested)) {
             self.ignore(&name, "use otlp or none");
         }
-        let is_elsewhere =
+        let excludes_otlp =
             requested.iter().any(|requested| *requested == "none" || OTHER_EXPORTERS.contains(requested));
-        requested.contains(&"otlp") || (has_endpoint && !is_elsewhere)
+        requested.contains(&"otlp") || (has_endpoint && !excludes_otlp)
     }
 
     fn uses_grpc(&mut self, signal: &str) -> bool {
         for (name, _) in self.values_for_signal(signal, "PROTOCOL") {
-            let protocol = self.choice(&name).unwrap_or_default();
+            let protocol = self.keyword(&name).unwrap_or_default();
             if protocol == "grpc" {
                 return true;
             }
@@ -202,7 +203,7 @@ impl Variables {
     /// returned.
     fn check_compression(&mut self, signal: &str) {
         for (name, _) in self.values_for_signal(signal, "COMPRESSION") {
-            if matches!(self.choice(&name).as_deref(), Some("gzip" | "none")) {
+            if matches!(self.keyword(&name).as_deref(), Some("gzip" | "none")) {
                 return;
             }
             self.ignore(&name, "use gzip or none");
@@ -217,18 +218,18 @@ impl Variables {
         }
         let has_scheme =
             endpoint.split_once("://").is_some_and(|(scheme, _)| !scheme.contains(['/', '?', '#']));
-        let whole = if has_scheme { endpoint.to_owned() } else { format!("http://{endpoint}") };
-        let address = whole.parse::<Uri>().ok().filter(|address| address.host().is_some());
-        let is_plain = address.as_ref().is_some_and(|address| {
+        let url = if has_scheme { endpoint.to_owned() } else { format!("http://{endpoint}") };
+        let address = url.parse::<Uri>().ok().filter(|address| address.host().is_some());
+        let is_plaintext = address.as_ref().is_some_and(|address| {
             address.scheme_str() == Some("http")
                 && (has_scheme || is_local(address) || self.is_insecure(signal))
         });
-        if is_plain {
-            return Some(whole);
+        if is_plaintext {
+            return Some(url);
         }
         // Report only the scheme, host and port, because some services put an API key in the path or the user
         // info.
-        let shown = address.map_or_else(String::new, |address| {
+        let redacted = address.map_or_else(String::new, |address| {
             let scheme = if has_scheme {
                 format!("{}://", address.scheme_str().unwrap_or_default())
             } else {
@@ -237,7 +238,7 @@ impl Variables {
             let port = address.port().map(|port| format!(":{port}")).unwrap_or_default();
             format!("{scheme}{}{port}", address.host().unwrap_or_default())
         });
-        self.ignore_as(name, shown, "only http:// is supported, as in http://collector:4317");
+        self.ignore_as(name, redacted, "only http:// is supported, as in http://collector:4317");
         None
     }
 

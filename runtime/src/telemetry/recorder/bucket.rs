@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_infrequent_caller_gets_a_due_token_within_sixteen_requests() {
+    async fn a_refilled_token_is_noticed_within_sixteen_requests() {
         let bucket = Bucket::new(1);
         assert!(bucket.take() && !bucket.take());
         advance(Duration::from_secs(60)).await;

@@ -29,7 +29,7 @@ const ATTRIBUTE_BYTES_MAX: usize = 1024;
 
 /// A retained span.
 #[derive(Clone, Debug)]
-pub(crate) struct KeptSpan {
+pub(crate) struct RetainedSpan {
     pub(crate) id: SpanId,
     /// The parent span. Invalid if there is none.
     pub(crate) parent: SpanId,
@@ -45,7 +45,7 @@ pub(crate) struct KeptSpan {
     pub(crate) attributes: Vec<KeyValue>,
 }
 
-impl KeptSpan {
+impl RetainedSpan {
     /// Truncates the span to the size limits.
     pub(crate) fn bounded(mut self) -> Self {
         if self.name.len() > TEXT_BYTES_MAX {
@@ -105,7 +105,7 @@ impl KeptSpan {
         }
     }
 
-    /// The service and its method.
+    /// Splits the span's name into the service and the method.
     pub(crate) fn method(&self) -> MethodName<'_> {
         let (service, method) = self.name.rsplit_once('/').unwrap_or((&self.name, ""));
         MethodName { service, method }
@@ -166,7 +166,7 @@ mod tests {
     #[test]
     fn a_span_is_truncated_to_its_size_limit() {
         let attributes = (0..100).map(|at| KeyValue::new(format!("key-{at:02}"), "ä".repeat(50)));
-        let span = KeptSpan {
+        let span = RetainedSpan {
             id: SpanId::from(1),
             parent: SpanId::INVALID,
             name: "x".repeat(1000).into(),

@@ -1,8 +1,9 @@
-//! Stores a node's recent traces, and retains slow or failed ones for longer. Sans-I/O, with no clock.
+//! Stores a node's recent traces, and retains *notable* (slow or failed) ones for longer. Sans-I/O, with no
+//! clock.
 
 use std::collections::{BTreeMap, HashMap};
 
-use crate::telemetry::{open_telemetry::trace::TraceId, recorder::kept::KeptSpan};
+use crate::telemetry::{open_telemetry::trace::TraceId, recorder::kept::RetainedSpan};
 
 /// Maximum spans of recent traces, and separately of slow or failed traces. Beyond it, the least recently
 /// updated trace is evicted.
@@ -14,7 +15,7 @@ const SPANS_PER_TRACE_MAX: usize = 256;
 /// The retained traces.
 #[derive(Debug, Default)]
 pub(crate) struct TraceStore {
-    traces: HashMap<TraceId, KeptTrace>,
+    traces: HashMap<TraceId, RetainedTrace>,
     recent: TraceOrder,
     notable: TraceOrder,
     /// How many spans have arrived.
@@ -23,8 +24,8 @@ pub(crate) struct TraceStore {
 
 /// This node's part of a trace.
 #[derive(Debug)]
-pub(crate) struct KeptTrace {
-    pub(crate) spans: Vec<KeptSpan>,
+pub(crate) struct RetainedTrace {
+    pub(crate) spans: Vec<RetainedSpan>,
     pub(crate) left_out: usize,
     is_notable: bool,
     /// The trace's position in the eviction order.
@@ -40,37 +41,37 @@ struct TraceOrder {
 
 impl TraceStore {
     /// Stores a span. If the span is notable, its whole trace is retained for longer.
-    pub(crate) fn add(&mut self, trace: TraceId, span: KeptSpan, is_notable: bool) {
+    pub(crate) fn add(&mut self, trace: TraceId, span: RetainedSpan, is_notable: bool) {
         self.arrivals += 1;
         let at = self.arrivals;
-        let kept = self.traces.entry(trace).or_insert_with(|| KeptTrace {
+        let stored = self.traces.entry(trace).or_insert_with(|| RetainedTrace {
             spans: Vec::new(),
             left_out: 0,
             is_notable: false,
             at,
         });
-        let queue = if kept.is_notable { &mut self.notable } else { &mut self.recent };
-        queue.order.remove(&kept.at);
-        queue.spans -= kept.spans.len();
-        if kept.spans.len() < SPANS_PER_TRACE_MAX || span.is_root {
-            kept.spans.push(span);
+        let queue = if stored.is_notable { &mut self.notable } else { &mut self.recent };
+        queue.order.remove(&stored.at);
+        queue.spans -= stored.spans.len();
+        if stored.spans.len() < SPANS_PER_TRACE_MAX || span.is_root {
+            stored.spans.push(span);
         } else {
-            kept.left_out += 1;
+            stored.left_out += 1;
         }
-        kept.is_notable |= is_notable;
-        kept.at = at;
-        let queue = if kept.is_notable { &mut self.notable } else { &mut self.recent };
+        stored.is_notable |= is_notable;
+        stored.at = at;
+        let queue = if stored.is_notable { &mut self.notable } else { &mut self.recent };
         queue.order.insert(at, trace);
-        queue.spans += kept.spans.len();
+        queue.spans += stored.spans.len();
         while queue.spans > SPANS_MAX
             && let Some((_, oldest)) = queue.order.pop_first()
         {
-            queue.spans -= self.traces.remove(&oldest).map_or(0, |gone| gone.spans.len());
+            queue.spans -= self.traces.remove(&oldest).map_or(0, |evicted| evicted.spans.len());
         }
     }
 
     /// All retained traces, newest first.
-    pub(crate) fn traces(&self) -> impl Iterator<Item = (TraceId, &KeptTrace)> {
+    pub(crate) fn traces(&self) -> impl Iterator<Item = (TraceId, &RetainedTrace)> {
         let mut order: Vec<_> = self.recent.order.iter().chain(&self.notable.order).collect();
         order.sort_unstable_by(|(one, _), (other, _)| other.cmp(one));
         order.into_iter().filter_map(|(_, trace)| Some((*trace, self.traces.get(trace)?)))
@@ -87,8 +88,8 @@ mod tests {
         open_telemetry::trace::{SpanId, SpanKind},
     };
 
-    fn span(is_root: bool) -> KeptSpan {
-        KeptSpan {
+    fn span(is_root: bool) -> RetainedSpan {
+        RetainedSpan {
             id: SpanId::from(1),
             parent: SpanId::INVALID,
             name: "a.B/c".into(),
@@ -116,12 +117,12 @@ mod tests {
             store.add(fast.into(), span(false), false);
             store.add(fast.into(), span(true), false);
         }
-        let kept = ids(&store);
-        assert_eq!(kept.len(), SPANS_MAX / 2 + 2);
-        assert_eq!((kept[0], &kept[kept.len() - 2..]), (19_999, &[1, 2][..]));
-        assert_eq!(store.traces.len(), kept.len());
+        let stored = ids(&store);
+        assert_eq!(stored.len(), SPANS_MAX / 2 + 2);
+        assert_eq!((stored[0], &stored[stored.len() - 2..]), (19_999, &[1, 2][..]));
+        assert_eq!(store.traces.len(), stored.len());
         assert_eq!(store.traces[&1.into()].spans.len(), 2);
-        // The further spans of the trace are kept with it.
+        // A later span is added to the notable trace, which makes it the newest.
         store.add(1.into(), span(false), false);
         assert_eq!(ids(&store)[0], 1);
     }
@@ -133,9 +134,12 @@ mod tests {
             store.add(slow.into(), span(true), true);
             store.add(7.into(), span(false), false);
         }
-        let kept = ids(&store);
+        let stored = ids(&store);
         assert_eq!((store.notable.spans, store.recent.spans), (SPANS_MAX, 0));
-        assert!(kept.contains(&7) && !kept.contains(&8), "a trace that keeps receiving spans is not evicted");
+        assert!(
+            stored.contains(&7) && !stored.contains(&8),
+            "a trace that keeps receiving spans is not evicted"
+        );
         assert_eq!(store.traces[&7.into()].spans.len(), SPANS_PER_TRACE_MAX);
         assert_eq!(store.traces[&7.into()].left_out, 10_001 - SPANS_PER_TRACE_MAX);
     }

@@ -11,7 +11,7 @@ fn recorder() -> Recorder {
 /// A successful call with zero duration.
 fn call(recorder: &Recorder, parent_position: Option<TracePosition>, attributes: Vec<KeyValue>) -> OpenSpan {
     let position = recorder.child_position(parent_position);
-    let span = KeptSpan {
+    let span = RetainedSpan {
         id: position.span,
         parent: parent_position.map_or(SpanId::INVALID, |parent_position| parent_position.span),
         name: "a.B/c".into(),
@@ -27,29 +27,33 @@ fn call(recorder: &Recorder, parent_position: Option<TracePosition>, attributes:
 }
 
 #[test]
-fn a_trace_of_a_manual_call_is_retained_despite_later_traces() {
+fn a_control_clients_trace_is_retained_despite_later_traces() {
     let recorder = recorder();
-    let by_hand = call(&recorder, None, vec![KeyValue::new(names::GUEST, "client/cli")]);
+    let by_control_client = call(&recorder, None, vec![KeyValue::new(names::GUEST, "client/cli")]);
     let by_program = call(&recorder, None, Vec::new());
-    let ids = [&by_hand, &by_program].map(|call| call.position.trace.to_string());
-    recorder.keep(by_hand);
-    recorder.keep(by_program);
-    let kept = || ids.each_ref().map(|id| recorder.spans(id).len());
-    assert_eq!(kept(), [1, 1]);
+    let ids = [&by_control_client, &by_program].map(|call| call.position.trace.to_string());
+    recorder.store_span(by_control_client);
+    recorder.store_span(by_program);
+    let span_counts = || ids.each_ref().map(|id| recorder.spans(id).len());
+    assert_eq!(span_counts(), [1, 1]);
     for _ in 0..10_000 {
-        recorder.keep(call(&recorder, None, Vec::new()));
+        recorder.store_span(call(&recorder, None, Vec::new()));
     }
-    assert_eq!(kept(), [1, 0]);
+    assert_eq!(span_counts(), [1, 0]);
 }
 
 #[test]
 fn a_successful_call_names_the_node_that_responded() {
     let recorder = recorder();
-    let whole = call(&recorder, None, Vec::new());
+    let root_call = call(&recorder, None, Vec::new());
     for peer in ["lost", "far"] {
-        recorder.keep(call(&recorder, Some(whole.position), vec![KeyValue::new(names::PEER, peer)]));
+        recorder.store_span(call(
+            &recorder,
+            Some(root_call.position),
+            vec![KeyValue::new(names::PEER, peer)],
+        ));
     }
-    recorder.keep(whole);
+    recorder.store_span(root_call);
     let listed = recorder.traces(&TraceFilter::default());
     assert_eq!(listed.len(), 1);
     assert_eq!(listed[0].peer.as_deref(), Some("far"));

@@ -20,7 +20,7 @@ impl Meter {
         match instruments {}
     }
 
-    pub(crate) fn side(
+    pub(crate) fn call_metrics(
         &self,
         _service: &str,
         _methods: impl IntoIterator<Item = &'static str>,
@@ -43,7 +43,7 @@ impl CallMetrics {
         match *self {}
     }
 
-    pub(crate) const fn took(&self, _method: usize, _status: Status, _time: Duration) {
+    pub(crate) const fn record_duration(&self, _method: usize, _status: Status, _time: Duration) {
         match *self {}
     }
 }

@@ -1,4 +1,4 @@
-//! Measures an outgoing call while a client is watching.
+//! Measures an outgoing call while a control client is watching the node's traffic.
 
 use std::{fmt, io, sync::Arc, time::UNIX_EPOCH};
 
@@ -18,7 +18,7 @@ use crate::{
         names::Status,
         trace::Trace,
         watch::{
-            Direction, FlowGuard, FlowKey, MEASURES, Relaxed, TAPS, Watch, taps::ServiceTap, waits::Wait,
+            Direction, FlowGuard, FlowKey, MEASURING, Relaxed, TAPPING, Watch, taps::ServiceTap, waits::Wait,
         },
     },
     time::duration::{micros, millis},
@@ -35,7 +35,7 @@ pub(crate) struct WatchedCall {
     method: String,
     since: Instant,
     trace: Option<String>,
-    /// The weight of the call, if it is measured.
+    /// The number of calls that this call stands for, if it is sampled for measurement.
     weight: Option<u64>,
     taps: Vec<Arc<ServiceTap>>,
     payload: Option<Payload>,
@@ -77,11 +77,12 @@ impl Watch {
         trace: impl FnOnce() -> Trace,
         payload: impl FnOnce() -> Payload,
     ) -> Option<Arc<WatchedCall>> {
-        let open = self.open.load(Relaxed);
-        let weight = self.weigh();
-        let taps = if open & TAPS == 0 { Vec::new() } else { self.taps.of(target.service, Instant::now()) };
+        let active = self.active.load(Relaxed);
+        let weight = self.sample_weight();
+        let taps =
+            if active & TAPPING == 0 { Vec::new() } else { self.taps.of(target.service, Instant::now()) };
         let handler = inherited::handler();
-        let waits = handler.filter(|_| open & MEASURES != 0 && target.guest.is_none());
+        let waits = handler.filter(|_| active & MEASURING != 0 && target.guest.is_none());
         if weight.is_none() && taps.is_empty() && waits.is_none() {
             return None;
         }
@@ -178,8 +179,8 @@ impl WatchedCall {
     }
 }
 
-/// The arguments as a tap shows them.
-pub(crate) fn shown(arguments: &impl Serialize) -> Payload {
+/// Serializes a call's arguments as JSON for a tap, up to the size limit.
+pub(crate) fn tap_payload(arguments: &impl Serialize) -> Payload {
     let mut bytes = LimitedWriter(Vec::new());
     let mut json = serde_json::Serializer::new(&mut bytes);
     match arguments.serialize(serde_stacker::Serializer::new(&mut json)) {

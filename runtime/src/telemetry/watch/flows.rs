@@ -1,4 +1,5 @@
-//! Call rates and latencies per caller and method, in a limited table of flows for each direction.
+//! Call rates and latencies per *flow*: the calls from one caller to one method, between this node and
+//! another. Each direction has a limited table of flows.
 
 use std::{
     collections::{BTreeMap, HashMap},

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 
 use crate::call::inherited::Handler;
 
-/// The names, keyed by each service's address on this node.
+/// The names, keyed by the memory address that identifies each local service.
 #[derive(Debug, Default)]
 pub(super) struct ServiceNames(Mutex<BTreeMap<usize, Arc<str>>>);
 

@@ -1,4 +1,4 @@
-//! Taps, which show individual calls to a watching client.
+//! Taps, which capture individual calls for a control client, as `qmesh tap` shows them.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -61,7 +61,7 @@ impl Taps {
         passed.cloned().collect()
     }
 
-    /// Opens a tap on a service, or keeps it open.
+    /// Opens a tap on a service or extends its lease, and returns its new calls. Waits if there is none yet.
     pub(super) async fn wait(&self, query: &TapQuery) -> Result<Tap, Failure> {
         let now = Instant::now();
         let service_tap = self.open(query, now)?;
@@ -161,7 +161,8 @@ impl ServiceTap {
         let TapQuery { after, payload, .. } = *query;
         let max = if payload { query.max.min(WITH_PAYLOADS_MAX) } else { query.max };
         let buffer = self.buffer.lock();
-        // A sequence number that this tap has not reached yet belongs to an earlier tap.
+        // Restart from the beginning if `after` is beyond this tap's sequence numbers, because it then comes
+        // from an earlier tap.
         let after = if after > buffer.last { 0 } else { after };
         let newer = buffer.calls.iter().filter(|call| call.seq > after);
         let newer = newer.take(usize::try_from(max).unwrap_or(usize::MAX)).cloned();

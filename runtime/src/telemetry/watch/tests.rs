@@ -15,7 +15,7 @@ fn watch() -> (Arc<Watch>, Tasks) {
 async fn call_for_one_second(watch: &Arc<Watch>, calls: u32) {
     for _ in 0..calls {
         let target = CalledMethod { service: "s", method: "m", guest: None };
-        let called = watch.call(target, || Trace::Undecided, || shown(&1));
+        let called = watch.call(target, || Trace::Undecided, || tap_payload(&1));
         if let Some(called) = called {
             called.set_target("there");
             called.end(Status::Ok, None);
@@ -44,7 +44,8 @@ async fn higher_call_rates_are_sampled() {
     let calls = watch.read().flows[0].calls;
     // One in 32 of 200,000 calls is sampled, so 5% is six standard deviations.
     assert!((190_000..=210_000).contains(&calls), "{calls}");
-    // One of the first few calls may still be sampled with a high weight, which keeps the old rate estimate.
+    // Run two quiet seconds, because a call in the first may still be sampled with a high weight, which keeps
+    // the old rate estimate.
     for _ in 0..2 {
         call_for_one_second(&watch, 5).await;
         watch.extend_measurement(&tasks);
@@ -61,7 +62,7 @@ async fn sampling_covers_every_part_of_a_periodic_load() {
     for call in 0..256_000_u32 {
         let service = if call % 16 == 0 { "rare" } else { "usual" };
         let target = CalledMethod { service, method: "m", guest: None };
-        if let Some(called) = watch.call(target, || Trace::Undecided, || shown(&1)) {
+        if let Some(called) = watch.call(target, || Trace::Undecided, || tap_payload(&1)) {
             called.end(Status::Ok, None);
         }
         advance(Duration::from_micros(20)).await;
@@ -91,13 +92,13 @@ async fn flows_beyond_the_limit_are_merged_into_one() {
     watch.extend_measurement(&tasks);
     for method in 0..1030 {
         let target = CalledMethod { service: "s", method: &method.to_string(), guest: None };
-        let called = watch.call(target, || Trace::Undecided, || shown(&1)).unwrap();
+        let called = watch.call(target, || Trace::Undecided, || tap_payload(&1)).unwrap();
         called.end(Status::Failed(crate::Reason::Refused), None);
         advance(Duration::from_millis(2)).await;
     }
     let flows = watch.read().flows;
-    let rest = flows.iter().find(|flow| flow.service.is_empty()).unwrap();
-    assert_eq!((flows.len(), rest.calls, rest.failed["refused"]), (1025, 6, 6));
+    let overflow = flows.iter().find(|flow| flow.service.is_empty()).unwrap();
+    assert_eq!((flows.len(), overflow.calls, overflow.failed["refused"]), (1025, 6, 6));
 }
 
 #[test]
@@ -106,14 +107,14 @@ fn arguments_are_shown_up_to_a_size() {
     struct Arguments<'a> {
         text: &'a str,
     }
-    assert_eq!(shown(&Arguments { text: "hello" }).unwrap(), serde_json::json!({"text": "hello"}));
-    let large = shown(&Arguments { text: &"x".repeat(4096) });
+    assert_eq!(tap_payload(&Arguments { text: "hello" }).unwrap(), serde_json::json!({"text": "hello"}));
+    let large = tap_payload(&Arguments { text: &"x".repeat(4096) });
     assert_eq!(large.unwrap_err(), "they are more than 2048 bytes of JSON");
-    let odd = shown(&std::collections::BTreeMap::from([((1, 2), 3)]));
-    assert!(odd.unwrap_err().starts_with("they cannot be serialized as JSON"));
+    let unserializable = tap_payload(&std::collections::BTreeMap::from([((1, 2), 3)]));
+    assert!(unserializable.unwrap_err().starts_with("they cannot be serialized as JSON"));
 }
 
-async fn ask(watch: &Arc<Watch>, tasks: &Tasks, after: u64) -> Tap {
+async fn query_tap(watch: &Arc<Watch>, tasks: &Tasks, after: u64) -> Tap {
     let query = TapQuery { service: "s".to_owned(), after, max: 500, wait_ms: 100, ..TapQuery::default() };
     watch.tap(&query, tasks).await.unwrap()
 }
@@ -122,22 +123,22 @@ async fn ask(watch: &Arc<Watch>, tasks: &Tasks, after: u64) -> Tap {
 async fn a_tap_reports_missed_calls() {
     let (watch, tasks) = watch();
     let began = Instant::now();
-    assert_eq!(ask(&watch, &tasks, 0).await, Tap::default());
+    assert_eq!(query_tap(&watch, &tasks, 0).await, Tap::default());
     assert_eq!(began.elapsed(), Duration::from_millis(100), "the query waits for its full timeout");
     call_for_one_second(&watch, 20).await;
-    let first = ask(&watch, &tasks, 0).await;
+    let first = query_tap(&watch, &tasks, 0).await;
     assert_eq!((first.calls.len(), first.missed, first.next), (20, 0, 20));
     assert_eq!(first.calls[19].node, "there");
     call_for_one_second(&watch, 500).await;
-    let second = ask(&watch, &tasks, first.next).await;
+    let second = query_tap(&watch, &tasks, first.next).await;
     assert_eq!((second.calls.len() as u64 + second.missed, second.next), (500, 520));
     // The calls fall into one of the tap's one-second windows, or span two.
     assert!((200..=400).contains(&second.calls.len()), "{}", second.calls.len());
     assert!(watch.read().flows.is_empty(), "a tap does not measure");
     tokio::time::sleep(LEASE + Duration::from_millis(1)).await;
-    ask(&watch, &tasks, second.next).await;
+    query_tap(&watch, &tasks, second.next).await;
     call_for_one_second(&watch, 5).await;
-    let restarted = ask(&watch, &tasks, second.next).await;
+    let restarted = query_tap(&watch, &tasks, second.next).await;
     assert_eq!(
         (restarted.calls.len(), restarted.missed, restarted.next),
         (5, 0, 5),

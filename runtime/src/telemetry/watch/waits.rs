@@ -1,4 +1,4 @@
-//! The calls that handlers wait for.
+//! Tracks the outgoing calls that handlers are waiting for, for deadlock detection.
 
 use parking_lot::Mutex;
 use slab::Slab;
@@ -16,7 +16,7 @@ pub(super) struct Waits(Mutex<WaitTable>);
 struct WaitTable {
     calls: Slab<Wait>,
     left_out: u64,
-    handlers: u64,
+    last_handler_id: u64,
 }
 
 /// A call that a handler waits for.
@@ -42,8 +42,8 @@ impl Waits {
     /// Allocates an id for a handler.
     pub(super) fn number(&self) -> u64 {
         let mut table = self.0.lock();
-        table.handlers += 1;
-        table.handlers
+        table.last_handler_id += 1;
+        table.last_handler_id
     }
 
     /// Records that a handler waits. If the list is full, the wait is only counted.

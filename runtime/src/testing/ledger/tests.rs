@@ -19,7 +19,7 @@ async fn outcomes_and_handlers_must_agree() {
     let not_sent = Failure::not_sent(Reason::Unreachable, "");
     let not_executed = Failure::not_executed(Reason::Overloaded, "");
     let unknown = Failure::unknown(Reason::ConnectionLost, "");
-    for (kind, began, answer, holds) in [
+    for (kind, began, answer, is_valid) in [
         (CallKind::Once, 1, Ok(()), true),
         (CallKind::Once, 0, Ok(()), false),
         (CallKind::Once, 2, Ok(()), false),
@@ -35,7 +35,7 @@ async fn outcomes_and_handlers_must_agree() {
         (CallKind::Idempotent, 1, Err(&not_executed), false),
     ] {
         let violations = violations_of(kind, began, answer);
-        assert_eq!(violations.is_empty(), holds, "{kind:?} {began} {answer:?}: {violations:?}");
+        assert_eq!(violations.is_empty(), is_valid, "{kind:?} {began} {answer:?}: {violations:?}");
     }
 }
 

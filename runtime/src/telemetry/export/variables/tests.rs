@@ -9,10 +9,11 @@ fn variables(given: &[(&str, &str)]) -> Variables {
 }
 
 /// The destinations of traces and metrics, and the variables that were ignored.
-fn sent(given: &[(&str, &str)]) -> ([Option<String>; 2], Vec<String>) {
+fn endpoints_for(given: &[(&str, &str)]) -> ([Option<String>; 2], Vec<String>) {
     let mut variables = variables(given);
-    let sent = ["TRACES", "METRICS"].map(|signal| variables.target(signal).map(|target| target.endpoint));
-    (sent, names(variables))
+    let endpoints =
+        ["TRACES", "METRICS"].map(|signal| variables.target(signal).map(|target| target.endpoint));
+    (endpoints, names(variables))
 }
 
 fn names(variables: Variables) -> Vec<String> {
@@ -25,9 +26,9 @@ fn names(variables: Variables) -> Vec<String> {
 
 /// Whether traces and metrics are exported, given that no variable was ignored.
 fn exported(given: &[(&str, &str)]) -> [bool; 2] {
-    let (sent, ignored) = sent(given);
+    let (endpoints, ignored) = endpoints_for(given);
     assert_eq!(ignored, Vec::<String>::new(), "{given:?}");
-    sent.map(|to| to.is_some())
+    endpoints.map(|to| to.is_some())
 }
 
 #[test]
@@ -46,9 +47,9 @@ fn a_signal_is_exported_if_it_has_an_endpoint_or_is_enabled() {
 #[test]
 fn unsupported_exporters_are_ignored() {
     let traces = |exporter| {
-        let (sent, ignored) = sent(&[ENDPOINT, ("OTEL_TRACES_EXPORTER", exporter)]);
+        let (endpoints, ignored) = endpoints_for(&[ENDPOINT, ("OTEL_TRACES_EXPORTER", exporter)]);
         assert_eq!(ignored, ["OTEL_TRACES_EXPORTER"], "{exporter}");
-        sent[0].is_some()
+        endpoints[0].is_some()
     };
     assert!(!traces("console") && !traces("Zipkin") && !traces("none,console"));
     assert!(traces("console,otlp"));
@@ -62,12 +63,12 @@ fn unsupported_exporters_are_ignored() {
 #[test]
 fn a_per_signal_protocol_overrides_the_general_one() {
     let general = ("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf");
-    let (to, ignored) = sent(&[ENDPOINT, general]);
+    let (to, ignored) = endpoints_for(&[ENDPOINT, general]);
     assert_eq!((to, ignored), ([None, None], vec![general.0.to_owned()]), "the variable is reported once");
-    let own =
+    let per_signal =
         [("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "gRPC"), ("OTEL_EXPORTER_OTLP_METRICS_PROTOCOL", "grpc")];
-    assert_eq!(exported(&[ENDPOINT, general, own[0], own[1]]), [true, true]);
-    let (to, _) = sent(&[ENDPOINT, own[0], general]);
+    assert_eq!(exported(&[ENDPOINT, general, per_signal[0], per_signal[1]]), [true, true]);
+    let (to, _) = endpoints_for(&[ENDPOINT, per_signal[0], general]);
     assert_eq!(to.map(|to| to.is_some()), [true, false]);
 }
 
@@ -75,7 +76,7 @@ fn a_per_signal_protocol_overrides_the_general_one() {
 fn an_endpoint_without_a_scheme_must_be_local_or_marked_insecure() {
     let traces = |endpoint, insecure| {
         let insecure = ("OTEL_EXPORTER_OTLP_INSECURE", insecure);
-        let (to, ignored) = sent(&[("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", endpoint), insecure]);
+        let (to, ignored) = endpoints_for(&[("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", endpoint), insecure]);
         assert_eq!(to[0].is_none(), !ignored.is_empty(), "{endpoint}");
         to[0].clone()
     };
@@ -104,7 +105,7 @@ fn an_ignored_endpoint_is_reported_without_its_secrets() {
 }
 
 #[test]
-fn samplers_are_understood() {
+fn sampler_variables_select_the_sampling() {
     let sampling = |sampler, share| {
         let mut variables =
             variables(&[("OTEL_TRACES_SAMPLER", sampler), ("OTEL_TRACES_SAMPLER_ARG", share)]);
@@ -127,9 +128,9 @@ fn numbers_that_the_sdk_cannot_handle_are_ignored() {
         let mut variables = variables(&names.map(|name| (name, value)));
         (variables.batches(), names.len() - variables.into_ignored().len())
     };
-    let usual = batches("").0;
+    let defaults = batches("").0;
     for bad in ["0", "-1", "5s", "1.5", "99999999999999999999", "9999999999999"] {
-        assert_eq!(batches(bad), (usual, 0), "{bad}");
+        assert_eq!(batches(bad), (defaults, 0), "{bad}");
     }
     assert_eq!(batches("100"), (Batches { queue: 100, batch: 100, delay: Duration::from_millis(100) }, 3));
     let interval = |value| variables(&[("OTEL_METRIC_EXPORT_INTERVAL", value)]).interval().as_secs();
@@ -147,8 +148,8 @@ fn unsupported_propagators_and_switches_are_reported_and_ignored() {
         variables.check_propagators();
         (variables.is_disabled(), names(variables).len())
     };
-    for ours in ["tracecontext, Baggage", "baggage", ""] {
-        assert_eq!(report("OTEL_PROPAGATORS", ours), (false, 0), "{ours}");
+    for supported in ["tracecontext, Baggage", "baggage", ""] {
+        assert_eq!(report("OTEL_PROPAGATORS", supported), (false, 0), "{supported}");
     }
     for invalid in ["tracecontext,baggage,b3", "none", "xray"] {
         assert_eq!(report("OTEL_PROPAGATORS", invalid), (false, 1), "{invalid}");

@@ -53,9 +53,9 @@ async fn a_callback_is_reachable_from_any_node_but_only_by_its_reference() {
     assert_eq!(counter.by_key("ada").add(0).await.unwrap_err().reason(), Reason::BadArguments);
 
     let text = first.remote().to_string();
-    let (place, id) = text.split_once('#').unwrap();
+    let (prefix, id) = text.split_once('#').unwrap();
     assert!(!format!("{first:?} {counter:?} {:?}", mesh.node(0).tree()).contains(id));
-    for wrong in [format!("{place}#{}", "0".repeat(32)), text.replace("remote.Counter", "remote.Other")] {
+    for wrong in [format!("{prefix}#{}", "0".repeat(32)), text.replace("remote.Counter", "remote.Other")] {
         assert_stale(&wrong.parse::<Remote<CounterClient>>().unwrap().client(&mesh.node(1))).await;
     }
     drop((first, second));
@@ -66,27 +66,27 @@ async fn a_callback_is_reachable_from_any_node_but_only_by_its_reference() {
 async fn a_dropped_callback_finishes_its_running_calls_and_leaves_nothing_behind() {
     let mesh = Mesh::builder().build().await;
     let channels = || [0, 1].map(|number| actors(&mesh.node(number), "channel").len());
-    let (before, held) = (channels(), Arc::new(()));
-    let in_factory = Arc::clone(&held);
+    let (before, factory_token) = (channels(), Arc::new(()));
+    let in_factory = Arc::clone(&factory_token);
     let server = CounterServer::new(move || Count(Arc::strong_count(&in_factory) as u64));
     let callback = mesh.node(0).callback(server).await.unwrap();
-    let [here, there] = [0, 1].map(|number| callback.remote().client(&mesh.node(number)));
-    let mut monitor = there.monitor();
+    let [local_client, remote_client] = [0, 1].map(|number| callback.remote().client(&mesh.node(number)));
+    let mut monitor = remote_client.monitor();
     monitor.ready().await;
-    here.add(0).await.unwrap();
-    let running = tokio::spawn(there.slow(1000));
+    local_client.add(0).await.unwrap();
+    let running = tokio::spawn(remote_client.slow(1000));
     sleep(Duration::from_millis(100)).await;
 
     drop(callback);
     let dropped_at = Instant::now();
     assert_eq!(monitor.await.why, EndReason::Withdrawn);
     assert!(dropped_at.elapsed() < Duration::from_millis(50));
-    for counter in [&here, &there] {
+    for counter in [&local_client, &remote_client] {
         assert_eq!(assert_stale(counter).await, "the callback on node-0 has ended");
     }
-    assert_eq!(here.bump().try_send().unwrap_err().reason(), Reason::Stale);
+    assert_eq!(local_client.bump().try_send().unwrap_err().reason(), Reason::Stale);
     assert_eq!(running.await.unwrap(), Ok(1000));
-    until(TIMEOUT, || Arc::strong_count(&held) == 1 && channels() == before).await;
+    until(TIMEOUT, || Arc::strong_count(&factory_token) == 1 && channels() == before).await;
     assert!(actors(&mesh.node(0), "callback").is_empty());
     mesh.shutdown().await;
 }

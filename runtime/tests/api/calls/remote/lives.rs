@@ -61,8 +61,8 @@ async fn a_reference_does_not_reach_the_next_incarnation_of_its_node() {
 
     mesh.restart(0).await;
     mesh.agree(TIMEOUT).await;
-    let next = counter_of(&mesh, 0);
-    assert!(next.node() == remote.node() && next.incarnation() > remote.incarnation());
+    let new_reference = counter_of(&mesh, 0);
+    assert!(new_reference.node() == remote.node() && new_reference.incarnation() > remote.incarnation());
     // An ordinary client has an open channel to the new incarnation. The reference must not use it.
     assert_eq!(mesh.client::<CounterClient>(1).at("node-0").add(0).await.unwrap(), 0);
     for counter in [counter, remote.client(&mesh.node(2)), remote.client(&mesh.node(0))] {
@@ -71,7 +71,7 @@ async fn a_reference_does_not_reach_the_next_incarnation_of_its_node() {
         assert_eq!(counter.monitor().await.why, EndReason::Replaced);
     }
     assert_eq!(monitor.await.why, EndReason::Replaced);
-    assert_eq!(next.client(&mesh.node(1)).add(0).await.unwrap(), 0, "no stale call has run");
+    assert_eq!(new_reference.client(&mesh.node(1)).add(0).await.unwrap(), 0, "no stale call has run");
     mesh.shutdown().await;
 }
 
@@ -220,7 +220,7 @@ async fn a_reference_to_an_entity_has_its_key_and_is_stale_once_the_key_has_move
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reference_gives_no_rights() {
+async fn a_reference_does_not_bypass_authorization() {
     let mesh = counters().await;
     let node = mesh.node(0);
     let callback = node.callback(CounterServer::new(Count::default)).await.unwrap();

@@ -38,8 +38,8 @@ fn a_reference_is_the_same_text_in_every_codec() {
             assert_eq!(codec.decode::<Untagged>(&written).unwrap(), Untagged::Counter(remote.clone()));
         }
     }
-    let twice: HashSet<_> = texts.iter().chain(&texts).map(|text| parse(text).unwrap()).collect();
-    assert_eq!(twice.len(), texts.len());
+    let deduplicated: HashSet<_> = texts.iter().chain(&texts).map(|text| parse(text).unwrap()).collect();
+    assert_eq!(deduplicated.len(), texts.len());
     assert_eq!(format!("{:?}", parse(&texts[3]).unwrap()), format!("Remote(a.B@{NODE}.7#…)"));
 }
 
@@ -69,7 +69,7 @@ fn a_malformed_reference_is_refused_with_the_part_that_is_wrong() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_service_takes_a_reference_in_json_and_does_not_run_with_a_malformed_one() {
+async fn a_json_reference_is_accepted_and_a_malformed_one_is_not_executed() {
     let mesh = counters().await;
     let (node, remote) = (mesh.node(1), mesh.node(0).remote::<CounterClient>().unwrap());
     let add_at = async |other| {
@@ -100,9 +100,9 @@ fn a_description_includes_referenced_contracts_even_recursively() {
         (&json!("string"), &json!("qmesh-remote:remote.Counter"))
     );
 
-    let within = description.remote_contract("remote.Counter").unwrap();
-    assert_eq!((&within.service, &within.methods), (&description.service, &description.methods));
-    assert_eq!(within.remote_contract("remote.Counter"), None);
+    let embedded = description.remote_contract("remote.Counter").unwrap();
+    assert_eq!((&embedded.service, &embedded.methods), (&description.service, &description.methods));
+    assert_eq!(embedded.remote_contract("remote.Counter"), None);
     assert_eq!(description.remote_contract("remote.Other"), None);
 }
 
