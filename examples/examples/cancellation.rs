@@ -22,47 +22,47 @@ pub trait Works {
 
 /// Logs how each handler stops, so that the example can print it.
 #[derive(Clone, Debug)]
-pub struct Factory(watch::Sender<Vec<String>>);
+pub struct Worker(watch::Sender<Vec<String>>);
 
-impl Factory {
-    fn note(&self, line: impl Into<String>) {
+impl Worker {
+    fn record(&self, line: impl Into<String>) {
         self.0.send_modify(|lines| lines.push(line.into()));
     }
 }
 
 /// A guard that logs when it is dropped.
-struct DropGuard(Factory);
+struct DropGuard(Worker);
 
 impl Drop for DropGuard {
     fn drop(&mut self) {
-        self.0.note("think: dropped in the middle");
+        self.0.record("think: dropped in the middle");
     }
 }
 
-impl Works for Factory {
+impl Works for Worker {
     async fn think(&self) -> String {
         let _guard = DropGuard(self.clone());
-        self.note("think: began");
+        self.record("think: began");
         std::future::pending().await
     }
 
     async fn change(&mut self, cx: &Context) {
-        self.note("change: began");
+        self.record("change: began");
         // Stopping halfway could corrupt the state, so the handler is notified and picks a safe point.
         cx.cancelled().await;
-        self.note("change: notified, and stopped on its own");
+        self.record("change: notified, and stopped on its own");
     }
 
     async fn count(&self, cx: &Context) -> Receiver<u64> {
         let (sender, numbers) = stream(4);
-        let factory = self.clone();
+        let worker = self.clone();
         cx.spawn(async move {
             for next in 0.. {
                 if sender.send(next).await.is_err() {
                     break;
                 }
             }
-            factory.note("count: the receiver was dropped");
+            worker.record("count: the receiver was dropped");
         });
         numbers
     }
@@ -73,7 +73,7 @@ impl Works for Factory {
             let Some(number) = next else { return sum };
             sum += number;
         }
-        self.note(format!("sum: aborted, so {sum} is only a partial sum"));
+        self.record(format!("sum: aborted, so {sum} is only a partial sum"));
         sum
     }
 }
@@ -82,14 +82,14 @@ impl Works for Factory {
 async fn main() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let identity = Identity::dev(directory.path())?;
-    let (log, mut read) = watch::channel(Vec::new());
-    let server = WorksServer::new(move || Factory(log.clone()));
+    let (log, mut log_reader) = watch::channel(Vec::new());
+    let server = WorksServer::new(move || Worker(log.clone()));
     let far = Node::builder("far").identity(identity.clone()).serve(server).start().await?;
     let here = Node::builder("here").identity(identity).start().await?;
     let works = here.client::<WorksClient>();
     let mut wait_for_log = async |what: &str| -> Result<()> {
-        read.wait_for(|lines| lines.iter().any(|note| note.starts_with(what))).await?;
-        println!("far: {}", read.borrow().last().map_or("", String::as_str));
+        log_reader.wait_for(|lines| lines.iter().any(|record| record.starts_with(what))).await?;
+        println!("far: {}", log_reader.borrow().last().map_or("", String::as_str));
         Ok(())
     };
 

@@ -18,9 +18,9 @@ pub trait Where {
 
 /// A stateless implementation.
 #[derive(Debug)]
-pub struct Place;
+pub struct NodeName;
 
-impl Where for Place {
+impl Where for NodeName {
     async fn here(&self, cx: &Context) -> String {
         tokio::time::sleep(Duration::from_millis(1)).await;
         cx.node().to_owned()
@@ -29,12 +29,12 @@ impl Where for Place {
 
 /// Calls the service repeatedly for `time`, and returns the nodes that responded. Stops at the first failure.
 async fn responders(client: &WhereClient, time: Duration) -> Result<BTreeSet<String>> {
-    let (start, mut who) = (tokio::time::Instant::now(), BTreeSet::new());
+    let (start, mut names) = (tokio::time::Instant::now(), BTreeSet::new());
     while start.elapsed() < time {
         let calls = (0..8).map(|_| client.here());
-        who.extend(futures_util::future::try_join_all(calls).await?);
+        names.extend(futures_util::future::try_join_all(calls).await?);
     }
-    Ok(who)
+    Ok(names)
 }
 
 #[tokio::main]
@@ -43,7 +43,7 @@ async fn main() -> Result<()> {
     let identity = Identity::dev(directory.path())?;
     // With the single-host preset, an unresponsive peer is declared dead after a second.
     let builder = |name: &str| Node::builder(name).identity(identity.clone()).config(Config::local());
-    let serve = async |name: &str| builder(name).serve(WhereServer::new(|| Place)).start().await;
+    let serve = async |name: &str| builder(name).serve(WhereServer::new(|| NodeName)).start().await;
 
     let [red, green, blue] = [serve("red").await?, serve("green").await?, serve("blue").await?];
     let caller = builder("caller").start().await?;
@@ -52,28 +52,28 @@ async fn main() -> Result<()> {
         watch.next().await;
     }
     let client = caller.client::<WhereClient>();
-    let (start, mut who) = (tokio::time::Instant::now(), BTreeSet::new());
-    while who.len() < 3 && start.elapsed() < Duration::from_secs(10) {
-        who.extend(responders(&client, Duration::from_millis(300)).await?);
+    let (start, mut names) = (tokio::time::Instant::now(), BTreeSet::new());
+    while names.len() < 3 && start.elapsed() < Duration::from_secs(10) {
+        names.extend(responders(&client, Duration::from_millis(300)).await?);
     }
-    println!("calls are answered by {who:?}");
-    ensure!(who.len() == 3, "all three share the calls: {who:?}");
+    println!("calls are answered by {names:?}");
+    ensure!(names.len() == 3, "all three share the calls: {names:?}");
 
     // A shutdown drains the node: it finishes the calls in flight and rejects new ones, which are retried on
     // other nodes.
-    let (who, ()) = tokio::join!(responders(&client, Duration::from_secs(1)), red.shutdown());
-    who?;
-    let who = responders(&client, Duration::from_millis(300)).await?;
-    println!("red was drained; no call failed, and they are answered by {who:?}");
-    ensure!(!who.contains("red"), "a drained node gets no calls: {who:?}");
+    let (names, ()) = tokio::join!(responders(&client, Duration::from_secs(1)), red.shutdown());
+    names?;
+    let names = responders(&client, Duration::from_millis(300)).await?;
+    println!("red was drained; no call failed, and they are answered by {names:?}");
+    ensure!(!names.contains("red"), "a drained node gets no calls: {names:?}");
 
     // Dropping a node stops it immediately, as if its process were killed. Its calls are retried on other
     // nodes.
-    let (who, ()) = tokio::join!(responders(&client, Duration::from_secs(1)), async { drop(green) });
-    who?;
-    let who = responders(&client, Duration::from_millis(300)).await?;
-    println!("green was killed; no call failed, and they are answered by {who:?}");
-    ensure!(who == BTreeSet::from(["blue".to_owned()]), "only blue should respond: {who:?}");
+    let (names, ()) = tokio::join!(responders(&client, Duration::from_secs(1)), async { drop(green) });
+    names?;
+    let names = responders(&client, Duration::from_millis(300)).await?;
+    println!("green was killed; no call failed, and they are answered by {names:?}");
+    ensure!(names == BTreeSet::from(["blue".to_owned()]), "only blue should respond: {names:?}");
 
     caller.shutdown().await;
     blue.shutdown().await;

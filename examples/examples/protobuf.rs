@@ -27,7 +27,7 @@ impl Catalog for Shelf {
     async fn add_books(&mut self, _cx: &Context, mut books: Receiver<Book>) -> Result<Receipt, Status> {
         let mut receipt = Receipt::default();
         while let Some(book) =
-            books.recv().await.map_err(|cut| Status::new(Code::Aborted, cut.to_string()))?
+            books.recv().await.map_err(|error| Status::new(Code::Aborted, error.to_string()))?
         {
             self.0.push(Book { added: Some(SystemTime::now().into()), ..book });
             receipt.books += 1;

@@ -16,9 +16,9 @@ trait Printer {
 }
 
 #[derive(Default)]
-struct Printed(u32);
+struct PageCounter(u32);
 
-impl Printer for Printed {
+impl Printer for PageCounter {
     async fn print(&mut self, _page: u32) -> u32 {
         self.0 += 1;
         self.0
@@ -29,7 +29,8 @@ impl Printer for Printed {
 async fn main() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let identity = Identity::dev(directory.path())?;
-    let desk = Node::builder("desk").identity(identity.clone()).serve(PrinterServer::new(Printed::default));
+    let desk =
+        Node::builder("desk").identity(identity.clone()).serve(PrinterServer::new(PageCounter::default));
     let desk = desk.start().await?;
     let door = Node::builder("door").identity(identity).start().await?;
 

@@ -9,7 +9,7 @@ use crate::store::{Content, Store};
 /// Maximum number of items in the list.
 const ITEMS_MAX: usize = 200;
 /// Maximum length of an item, in characters.
-const CHARACTERS: usize = 200;
+const CHARACTERS_MAX: usize = 200;
 /// Maximum number of removed ids to track.
 const REMOVED_MAX: usize = 1000;
 
@@ -61,7 +61,7 @@ pub enum ListError {
     #[error("The list is full. Remove an item first.")]
     Full,
     /// The text is empty or too long.
-    #[error("An item has 1 to {CHARACTERS} characters.")]
+    #[error("An item has 1 to {CHARACTERS_MAX} characters.")]
     Length,
     /// The file cannot be written.
     #[error("The list cannot be saved: {0}")]
@@ -70,12 +70,12 @@ pub enum ListError {
 
 /// The implementation of the list.
 #[derive(Debug)]
-pub struct Stored(pub(crate) Arc<Store>);
+pub struct StoredList(pub(crate) Arc<Store>);
 
-impl List for Stored {
+impl List for StoredList {
     async fn add(&mut self, id: u64, text: String) -> Result<(), ListError> {
         let text = text.trim().to_owned();
-        if !(1..=CHARACTERS).contains(&text.chars().count()) {
+        if !(1..=CHARACTERS_MAX).contains(&text.chars().count()) {
             return Err(ListError::Length);
         }
         self.0

@@ -45,8 +45,8 @@ async fn supervise(address: &str, directory: &str) -> Result<()> {
     let address = address.with_context(|| format!("cannot listen on this address\n{USAGE}"))?;
     ensure!(address.ip().is_loopback(), "this example has no TLS and no tokens: use a loopback address");
     Identity::dev(Path::new(directory))?;
-    let keep = |name| keep_running(name, address.to_string(), directory.to_owned());
-    tokio::try_join!(keep("gateway"), keep("list-a"), keep("list-b"))?;
+    let supervise_node = |name| keep_running(name, address.to_string(), directory.to_owned());
+    tokio::try_join!(supervise_node("gateway"), supervise_node("list-a"), supervise_node("list-b"))?;
     Ok(())
 }
 
@@ -57,8 +57,8 @@ async fn keep_running(name: &'static str, address: String, directory: String) ->
     let run = move || loop {
         let mut command = process::Command::new(env::current_exe()?);
         let mut child = command.args(["--node", name, &address, &directory]).stdin(Stdio::piped()).spawn()?;
-        // Take the pipe, because `wait` would close it.
-        let _lifeline = child.stdin.take();
+        // Hold the pipe open: the child exits when it closes, and `wait` would close it.
+        let _stdin_pipe = child.stdin.take();
         let status = child.wait()?;
         ensure!(status.code() != Some(1), "{name} has failed");
         println!("{name} has died ({status}), and starts again in a second");
@@ -81,8 +81,9 @@ async fn run_node(name: &str, address: &str, directory: &Path) -> Result<()> {
         println!("gateway is process {}. Open http://{address} in two windows", process::id());
         future::pending().await
     } else {
-        let store = tokio::task::block_in_place(|| store::Store::take_over(directory))?;
-        let _node = builder.serve(list::ListServer::new(move || list::Stored(store.clone()))).start().await?;
+        let store = tokio::task::block_in_place(|| store::Store::lock_and_load(directory))?;
+        let _node =
+            builder.serve(list::ListServer::new(move || list::StoredList(store.clone()))).start().await?;
         println!("{name} serves the list. Try: kill -9 {}", process::id());
         future::pending().await
     }

@@ -35,7 +35,7 @@ pub(crate) struct Store {
 
 impl Store {
     /// Blocks until it acquires the file lock, then reads the list.
-    pub(crate) fn take_over(directory: &Path) -> Result<Arc<Self>> {
+    pub(crate) fn lock_and_load(directory: &Path) -> Result<Arc<Self>> {
         let lock = File::create(directory.join("list.lock"))?;
         lock.lock()?;
         let path = directory.join("list.json");

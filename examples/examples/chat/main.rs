@@ -54,19 +54,19 @@ async fn run_demo() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let mut room = process::Command::new(env::current_exe()?);
     let mut room = room.arg("serve").arg(directory.path()).stdin(process::Stdio::piped()).spawn()?;
-    let talked = talk(directory.path()).await;
+    let result = run_members(directory.path()).await;
     drop(room.stdin.take());
     ensure!(room.wait()?.success(), "the room exits successfully");
-    talked
+    result
 }
 
 /// Three members join. One of them does not read.
-async fn talk(directory: &Path) -> Result<()> {
+async fn run_members(directory: &Path) -> Result<()> {
     let node = Node::builder("members").identity(Identity::dev(directory)?).start().await?;
     let room = node.client::<RoomClient>();
     let join = async |name: &str| -> Result<_> {
-        let (say, said) = stream(1);
-        Ok((say, room.join(name, said).await?))
+        let (outgoing, said) = stream(1);
+        Ok((outgoing, room.join(name, said).await?))
     };
     let ((ada, mut to_ada), (grace, mut to_grace), (mute, mut to_mute)) =
         tokio::try_join!(join("ada"), join("grace"), join("mute"))?;

@@ -11,21 +11,21 @@ use crate::room::{Heard, RoomClient};
 /// Joins the room and chats until standard input ends or the room closes.
 pub(crate) async fn join(name: &str, directory: &str) -> Result<()> {
     let node = Node::builder(name).identity(Identity::dev(directory)?).start().await?;
-    let (say, said) = stream(1);
+    let (outgoing, said) = stream(1);
     let joined = node.client::<RoomClient>().join(name, said).await;
     let mut heard = joined.context("no room is open: `serve` opens one")?;
     println!("{name} is in the room; Ctrl-D leaves it");
-    let talk = async {
-        let mut typed = BufReader::new(tokio::io::stdin()).lines();
-        while let Some(text) = typed.next_line().await? {
-            if say.send(text).await.is_err() {
+    let send_input = async {
+        let mut input = BufReader::new(tokio::io::stdin()).lines();
+        while let Some(text) = input.next_line().await? {
+            if outgoing.send(text).await.is_err() {
                 break;
             }
         }
-        say.finish();
+        outgoing.finish();
         anyhow::Ok(())
     };
-    let listen = async {
+    let print_incoming = async {
         while let Some(heard) = heard.recv().await? {
             match heard {
                 Heard::Said { who, text } => println!("{who}: {text}"),
@@ -34,15 +34,15 @@ pub(crate) async fn join(name: &str, directory: &str) -> Result<()> {
         }
         anyhow::Ok(())
     };
-    tokio::pin!(listen);
+    tokio::pin!(print_incoming);
     // The room finishes this stream when the member leaves or the room closes.
     tokio::select! {
-        talked = talk => {
-            talked?;
-            listen.await?;
+        sent = send_input => {
+            sent?;
+            print_incoming.await?;
         }
-        listened = &mut listen => {
-            listened?;
+        printed = &mut print_incoming => {
+            printed?;
             println!("the room is closed");
         }
     }

@@ -22,17 +22,17 @@ const FILE_BYTES: usize = 64 * 1024 * 1024;
 
 /// Sends the first `limit` bytes of a file. If that is the whole file, sends the checksum too.
 async fn send(path: &Path, limit: usize, to: Sender<Piece>) -> Result<()> {
-    let (mut file, mut sum, mut sent) = (File::open(path).await?, Xxh3Default::new(), 0);
+    let (mut file, mut hasher, mut sent) = (File::open(path).await?, Xxh3Default::new(), 0);
     while sent < limit {
         let mut piece = vec![0; PIECE_BYTES];
         let read = file.read(&mut piece).await?;
         if read == 0 {
-            to.send(Piece::Checksum(sum.digest())).await?;
+            to.send(Piece::Checksum(hasher.digest())).await?;
             to.finish();
             return Ok(());
         }
         piece.truncate(read);
-        sum.update(&piece);
+        hasher.update(&piece);
         sent += read;
         to.send(Piece::Bytes(piece.into())).await?;
     }
@@ -44,7 +44,7 @@ async fn send(path: &Path, limit: usize, to: Sender<Piece>) -> Result<()> {
 async fn copy(store: &StoreClient, path: &Path, name: &str, limit: usize) -> Result<()> {
     let (to, pieces) = stream(1);
     let mut progress = store.put(name, pieces).await?;
-    let listen = async {
+    let print_progress = async {
         let mut reported = 0;
         while let Some(stored) = progress.recv().await? {
             if stored >= reported + FILE_BYTES as u64 / 4 {
@@ -55,7 +55,7 @@ async fn copy(store: &StoreClient, path: &Path, name: &str, limit: usize) -> Res
         // This stream finishes without an error only if the checksum matched and the file is stored.
         anyhow::Ok(())
     };
-    tokio::try_join!(send(path, limit, to), listen).map(drop)
+    tokio::try_join!(send(path, limit, to), print_progress).map(drop)
 }
 
 /// Returns the peak memory use of this process in bytes, if the operating system reports it.
@@ -106,11 +106,12 @@ async fn main() -> Result<()> {
 }
 
 async fn checksum(path: &Path) -> Result<u64> {
-    let (mut file, mut sum, mut piece) = (File::open(path).await?, Xxh3Default::new(), vec![0; PIECE_BYTES]);
+    let (mut file, mut hasher, mut piece) =
+        (File::open(path).await?, Xxh3Default::new(), vec![0; PIECE_BYTES]);
     loop {
         match file.read(&mut piece).await? {
-            0 => return Ok(sum.digest()),
-            read => sum.update(&piece[..read]),
+            0 => return Ok(hasher.digest()),
+            read => hasher.update(&piece[..read]),
         }
     }
 }

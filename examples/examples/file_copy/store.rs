@@ -57,7 +57,7 @@ impl Store for Folder {
 
 /// Writes the pieces to a file. The file is complete if this returns `Ok`.
 async fn write(partial: &Path, mut pieces: Receiver<Piece>, progress: &Sender<u64>) -> io::Result<()> {
-    let (mut file, mut sum, mut written) = (File::create(partial).await?, Xxh3Default::new(), 0);
+    let (mut file, mut hasher, mut written) = (File::create(partial).await?, Xxh3Default::new(), 0);
     // An aborted stream yields an error, so it cannot be mistaken for the end of the file.
     while let Some(piece) =
         pieces.recv().await.map_err(|error| io::Error::other(error.detail().to_owned()))?
@@ -65,12 +65,12 @@ async fn write(partial: &Path, mut pieces: Receiver<Piece>, progress: &Sender<u6
         match piece {
             Piece::Bytes(bytes) => {
                 file.write_all(&bytes).await?;
-                sum.update(&bytes);
+                hasher.update(&bytes);
                 written += bytes.len() as u64;
                 // Keep copying even if the client has stopped reading the progress.
                 drop(progress.try_send(written));
             }
-            Piece::Checksum(expected) if expected == sum.digest() => return file.sync_all().await,
+            Piece::Checksum(expected) if expected == hasher.digest() => return file.sync_all().await,
             Piece::Checksum(_) => break,
         }
     }

@@ -24,14 +24,14 @@ use crate::{basket::Basket, contract::CartServer};
 fn main() -> Result<ExitCode> {
     let arguments: Vec<_> = std::env::args().skip(1).collect();
     match &arguments[..] {
-        [] => show(None),
-        [flag, address] if flag == "--serve" => show(Some(address.parse()?)),
+        [] => run_standalone(None),
+        [flag, address] if flag == "--serve" => run_standalone(Some(address.parse()?)),
         _ => Ok(qmesh_gateway::run(|node| node.serve(CartServer::new(Basket::default)))),
     }
 }
 
 #[tokio::main]
-async fn show(serve: Option<SocketAddr>) -> Result<ExitCode> {
+async fn run_standalone(serve: Option<SocketAddr>) -> Result<ExitCode> {
     let directory = tempfile::tempdir()?;
     let node = Node::builder("shop").identity(Identity::dev(directory.path())?);
     let node = node.serve(CartServer::new(Basket::default)).start().await?;

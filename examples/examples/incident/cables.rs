@@ -16,7 +16,7 @@ const DATAGRAM_MAX: usize = 65_536;
 /// All cables of a mesh.
 #[derive(Debug, Default)]
 pub(crate) struct Cables {
-    pulled: Arc<Mutex<HashSet<SocketAddr>>>,
+    unplugged: Arc<Mutex<HashSet<SocketAddr>>>,
     proxies: JoinSet<()>,
 }
 
@@ -29,31 +29,35 @@ pub(crate) struct Cable {
 
 impl Cables {
     /// Creates a cable for a new node.
-    pub(crate) async fn lay(&mut self) -> Result<Cable> {
-        // A port that was free a moment ago.
+    pub(crate) async fn add(&mut self) -> Result<Cable> {
+        // Pick a free port for the node. The socket is dropped at once, so that the node can bind the port.
         let node = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await?.local_addr()?;
         let outside = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let cable = Cable { node, advertised: outside.local_addr()? };
-        self.proxies.spawn(forward_to_node(Arc::new(outside), node, Arc::clone(&self.pulled)));
+        self.proxies.spawn(forward_to_node(Arc::new(outside), node, Arc::clone(&self.unplugged)));
         Ok(cable)
     }
 
     /// Unplugs a node's cable, partitioning it from the mesh.
-    pub(crate) fn pull(&self, cable: Cable) {
-        self.pulled.lock().unwrap_or_else(PoisonError::into_inner).insert(cable.node);
+    pub(crate) fn unplug(&self, cable: Cable) {
+        self.unplugged.lock().unwrap_or_else(PoisonError::into_inner).insert(cable.node);
     }
 
     /// Plugs the cable in again.
     pub(crate) fn plug_in(&self, cable: Cable) {
-        self.pulled.lock().unwrap_or_else(PoisonError::into_inner).remove(&cable.node);
+        self.unplugged.lock().unwrap_or_else(PoisonError::into_inner).remove(&cable.node);
     }
 }
 
 /// Forwards datagrams to the node, and its replies back to the sender.
-async fn forward_to_node(outside: Arc<UdpSocket>, node: SocketAddr, pulled: Arc<Mutex<HashSet<SocketAddr>>>) {
+async fn forward_to_node(
+    outside: Arc<UdpSocket>,
+    node: SocketAddr,
+    unplugged: Arc<Mutex<HashSet<SocketAddr>>>,
+) {
     let is_unplugged = |peer| {
-        let pulled = pulled.lock().unwrap_or_else(PoisonError::into_inner);
-        pulled.contains(&peer) || pulled.contains(&node)
+        let unplugged = unplugged.lock().unwrap_or_else(PoisonError::into_inner);
+        unplugged.contains(&peer) || unplugged.contains(&node)
     };
     let mut peers: HashMap<SocketAddr, Arc<UdpSocket>> = HashMap::new();
     let (mut return_paths, mut datagram) = (JoinSet::new(), vec![0; DATAGRAM_MAX]);

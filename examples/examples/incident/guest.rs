@@ -8,7 +8,7 @@ use qmesh::diagnostics::{
 };
 use tokio::time::{Instant, sleep};
 
-/// Timeout for each search.
+/// How long to poll for each fault.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A control client connected to the node `front`, through which it inspects the whole mesh.
@@ -16,7 +16,7 @@ pub(crate) struct Guest(pub(crate) ControlClient);
 
 impl Guest {
     /// Polls `probe` until it returns `Some`.
-    pub(crate) async fn until<T>(
+    pub(crate) async fn poll_until<T>(
         &mut self,
         what: &str,
         probe: impl AsyncFn(&mut ControlClient) -> Result<Option<T>>,
@@ -33,7 +33,7 @@ impl Guest {
 
     /// Finds a slow order, with all its spans.
     pub(crate) async fn slow_order(&mut self) -> Result<(TraceInfo, Vec<SpanInfo>)> {
-        self.until("an order was slow", async |guest| {
+        self.poll_until("an order was slow", async |guest| {
             let mut filter = TraceFilter::default();
             filter.service = Some("shop.Orders".to_owned());
             filter.min_ms = 200;
@@ -44,7 +44,7 @@ impl Guest {
             };
             let spans = guest.trace(&order.trace).await?;
             let spans: Vec<_> = spans.into_values().filter_map(Result::ok).flatten().collect();
-            // The last span finishes a moment later.
+            // The span from `cellar` may be recorded a moment after the others, so poll until it is there.
             let is_complete = spans.iter().any(|span| span.node == "cellar");
             Ok(is_complete.then_some((order, spans)))
         })
@@ -52,7 +52,7 @@ impl Guest {
     }
 
     pub(crate) async fn deadlock(&mut self) -> Result<Deadlock> {
-        self.until("two services wait for each other", async |guest| {
+        self.poll_until("two services wait for each other", async |guest| {
             let traffic = guest.traffic_everywhere().await?;
             let traffic: Vec<_> = traffic.into_values().filter_map(Result::ok).collect();
             Ok(deadlocks(&traffic).pop())

@@ -22,7 +22,7 @@ use qmesh::{
 use crate::{guest::Guest, nodes::Shop, shop::OrdersClient};
 
 async fn find_slow_stock(shop: &mut Shop, guest: &mut Guest) -> Result<()> {
-    shop.orders();
+    shop.start_ordering();
     let (order, spans) = guest.slow_order().await?;
     println!("an order took {} ms, in trace {}:", order.duration_us / 1000, order.trace);
     let slowest = spans.iter().filter(|span| span.name == "handler").max_by_key(|span| span.unix_us);
@@ -49,7 +49,7 @@ async fn find_partition(shop: &Shop, guest: &mut Guest) -> Result<()> {
     let mut after = BTreeMap::new();
     let is_cellar = |peer: &str| peer == "cellar";
     guest.skip_past_events(&mut after).await?;
-    shop.cables.pull(shop.cellar);
+    shop.cables.unplug(shop.cellar);
     let died = guest
         .event(
             "the cellar is declared dead",
@@ -74,9 +74,9 @@ async fn find_partition(shop: &Shop, guest: &mut Guest) -> Result<()> {
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let stays = env::args().nth(1).as_deref() == Some("--stay");
+    let keep_running = env::args().nth(1).as_deref() == Some("--stay");
     let directory = tempfile::tempdir()?;
-    let home = if stays { ".qmesh".into() } else { directory.path().to_owned() };
+    let home = if keep_running { ".qmesh".into() } else { directory.path().to_owned() };
     let identity = Identity::dev(home)?;
     let mut shop = Shop::open(&identity).await?;
     let front = shop.nodes[0].addresses();
@@ -86,7 +86,7 @@ async fn main() -> Result<()> {
     find_slow_stock(&mut shop, &mut guest).await?;
     find_deadlock(&mut shop, &mut guest).await?;
     find_partition(&shop, &mut guest).await?;
-    if stays {
+    if keep_running {
         let console = Console::at(([127, 0, 0, 1], 0).into()).serve(&shop.nodes[0])?;
         println!(
             "running until Ctrl-C: see {}, or try `qmesh top`, `qmesh trace`, `qmesh events`",

@@ -32,7 +32,7 @@ impl Shop {
         let mut builders = Vec::new();
         let mut cellar = None;
         for name in ["front", "storeroom", "cellar", "office"] {
-            let cable = cables.lay().await?;
+            let cable = cables.add().await?;
             let builder = Node::builder(name)
                 .identity(identity.clone())
                 .config(Config::local())
@@ -43,9 +43,9 @@ impl Shop {
             cellar = Some(cable).filter(|_| name == "cellar").or(cellar);
             builders.push(match name {
                 "front" => builder.serve(OrdersServer::new(|| Counter)),
-                "storeroom" => builder.serve(StockServer::new(|| Shelves { search: Duration::ZERO })),
+                "storeroom" => builder.serve(StockServer::new(|| Shelves { search_time: Duration::ZERO })),
                 "cellar" => {
-                    let slow = StockServer::new(|| Shelves { search: SLOW });
+                    let slow = StockServer::new(|| Shelves { search_time: SLOW });
                     builder.serve(slow).serve(LedgerServer::new(|| Book))
                 }
                 _ => builder.serve(BillingServer::new(|| Till)),
@@ -60,7 +60,7 @@ impl Shop {
     }
 
     /// Places orders in a loop through the node `front`.
-    pub(crate) fn orders(&mut self) {
+    pub(crate) fn start_ordering(&mut self) {
         let orders = self.nodes[0].client::<OrdersClient>();
         self.customers.push(self.nodes[0].spawn(async move {
             for item in 0.. {

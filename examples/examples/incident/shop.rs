@@ -64,12 +64,12 @@ impl Orders for Counter {
 #[derive(Debug)]
 pub(crate) struct Shelves {
     /// The time it takes to find an item.
-    pub(crate) search: Duration,
+    pub(crate) search_time: Duration,
 }
 
 impl Stock for Shelves {
     async fn reserve(&self, cx: &Context, _item: u64) -> String {
-        sleep(self.search).await;
+        sleep(self.search_time).await;
         cx.node().to_owned()
     }
 }

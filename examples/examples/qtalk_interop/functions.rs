@@ -24,14 +24,15 @@ pub(crate) fn handlers(dialect: Option<Dialect>) -> Handlers {
         })
         .raw("Unary", move |call| async move {
             // Keep the reader alive, so that the value counts against the session's memory limit.
-            let Reply { value, reader: _counting, .. } = call_back(&call, unary).await?;
+            let Reply { value, reader: _reader, .. } = call_back(&call, unary).await?;
             Ok(call.answer_frames(&[value]).await?)
         })
         .raw("Stream", move |call| relay(call, frames, Stream::Frames))
         .raw("Bytes", move |call| relay(call, bytes, Stream::Bytes))
 }
 
-/// Calls a function on the caller with this call's arguments. Passes its error message on unchanged.
+/// Calls a function of the caller with this call's arguments. An error from that function is returned
+/// unchanged.
 async fn call_back(call: &Call, selector: &str) -> Result<Reply, HandlerError> {
     call.codec().check(call.arguments())?;
     tokio::select! {
@@ -47,12 +48,12 @@ async fn relay(call: Call, selector: &str, stream: Stream) -> Result<(), Handler
     let Reply { value, reader: from_callback, writer: to_callback, .. } = call_back(&call, selector).await?;
     let (from_caller, to_caller) = call.proceed(value).await?;
     let (up, down) =
-        tokio::join!(pass(from_caller, to_callback, stream), pass(from_callback, to_caller, stream));
+        tokio::join!(forward(from_caller, to_callback, stream), forward(from_callback, to_caller, stream));
     Ok(up.and(down)?)
 }
 
 /// Forwards one direction until it ends or the receiver is gone. Dropping `to` propagates the half-close.
-async fn pass(mut from: FrameReader, mut to: FrameWriter, stream: Stream) -> Result<(), FrameError> {
+async fn forward(mut from: FrameReader, mut to: FrameWriter, stream: Stream) -> Result<(), FrameError> {
     let closed = to.closed();
     let copy = async {
         loop {

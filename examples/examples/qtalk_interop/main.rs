@@ -28,8 +28,8 @@ async fn main() -> anyhow::Result<()> {
     }
     eprintln!("listening on {}", listener.address());
     let mut sessions = JoinSet::new();
-    while let Some(arrival) = listener.accept().await {
-        let session = serve(arrival, config.clone(), handlers.clone());
+    while let Some(incoming) = listener.accept().await {
+        let session = serve(incoming, config.clone(), handlers.clone());
         sessions.spawn(async { session.await.unwrap_or_else(|why| eprintln!("a session failed: {why:#}")) });
         while sessions.try_join_next().transpose()?.is_some() {}
     }
@@ -39,7 +39,7 @@ async fn main() -> anyhow::Result<()> {
 fn parse(mut words: impl Iterator<Item = String>) -> anyhow::Result<(Address, PeerConfig)> {
     let (mut address, mut config) = (None, PeerConfig::default());
     config.dialect = Some(Dialect::Selector);
-    // The Go implementation has no limits. These allow a 16 MiB value, and a call on every channel.
+    // The Go implementation has no limits, so raise ours to allow a 16 MiB value and a call on every channel.
     (config.frame_bytes_max, config.held_bytes_max, config.calls_max) = (32 << 20, 128 << 20, 4096);
     while let Some(word) = words.next() {
         let mut value = || words.next().with_context(|| format!("`{word}` needs a value"));
@@ -57,8 +57,8 @@ fn parse(mut words: impl Iterator<Item = String>) -> anyhow::Result<(Address, Pe
     Ok((address.unwrap_or(Address::Stdio), config))
 }
 
-async fn serve(arrival: Arrival, config: PeerConfig, handlers: Handlers) -> anyhow::Result<()> {
-    let session = arrival.handshake(None).await?.session;
+async fn serve(incoming: Arrival, config: PeerConfig, handlers: Handlers) -> anyhow::Result<()> {
+    let session = incoming.handshake(None).await?.session;
     match Peer::new(session, config, handlers).closed().await {
         SessionError::PeerClosed => Ok(()),
         why => Err(why.into()),

@@ -166,7 +166,8 @@ impl Command {
         }
     }
 
-    /// Whether the command exports telemetry, and if so, the address for its metrics.
+    /// Returns `None` if the command exports no telemetry. Otherwise returns its metrics address, if it has
+    /// one.
     pub(crate) const fn exports_telemetry(&self) -> Option<Option<HttpAddress>> {
         match self {
             Self::Dev(dev) => Some(dev.hosting.metrics),
@@ -209,7 +210,7 @@ mod tests {
 
     /// Help must not be wrapped by hand: the terminal wraps it too, which would make the lines ragged.
     #[test]
-    fn help_is_wrapped_by_the_terminal_alone() {
+    fn help_text_has_no_manual_line_breaks() {
         let mut args = Args::command();
         args.build();
         for command in args.get_subcommands().chain([&args]) {
@@ -225,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn the_commands_do_not_contradict_each_other() {
+    fn the_clap_definitions_are_consistent() {
         Args::command().debug_assert();
     }
 }

@@ -51,24 +51,24 @@ pub(crate) fn parse() -> Result<Parsed, ExitCode> {
 /// Strips pasted whitespace and commas from each word, and lowercases the subcommand. Also keeps a service
 /// name after `--console` from being parsed as its address.
 fn normalize(words: Vec<OsString>) -> Vec<OsString> {
-    let mut plain: Vec<_> = words.into_iter().map(paths::trimmed).collect();
+    let mut cleaned: Vec<_> = words.into_iter().map(paths::trimmed).collect();
     let is_command =
         |word: &OsString| word.to_str().is_some_and(|word| word.chars().all(char::is_alphabetic));
-    if let Some(command) = plain.get_mut(1).filter(|word| is_command(word)) {
+    if let Some(command) = cleaned.get_mut(1).filter(|word| is_command(word)) {
         command.make_ascii_lowercase();
     }
-    let next = plain.iter().skip(1).map(Some).chain(iter::once(None));
+    let next = cleaned.iter().skip(1).map(Some).chain(iter::once(None));
     let are_services = |word: &str| word.split(',').all(|name| stock::parse(name).is_ok());
     let lacks_value = |(word, next): (&OsString, Option<&OsString>)| {
         word == "--console" && next.and_then(|next| next.to_str()).is_some_and(are_services)
     };
-    let lacking: Vec<_> = plain.iter().zip(next).map(lacks_value).collect();
-    for (word, lacks_value) in plain.iter_mut().zip(lacking) {
+    let lacking: Vec<_> = cleaned.iter().zip(next).map(lacks_value).collect();
+    for (word, lacks_value) in cleaned.iter_mut().zip(lacking) {
         if lacks_value {
             word.push("=0");
         }
     }
-    plain
+    cleaned
 }
 
 /// Prints a usage error in the requested output format.
@@ -125,8 +125,8 @@ fn usage(mut command: Command, words: &[&str]) -> StyledStr {
         // A unique prefix is enough to name a subcommand.
         let names = command.get_subcommands().map(|subcommand| subcommand.get_name().to_owned());
         let matching: Vec<_> = names.filter(|name| !word.is_empty() && name.starts_with(word)).collect();
-        let is_meant = |name: &&String| matching.len() == 1 || name.as_str() == *word;
-        if let Some(name) = matching.iter().find(is_meant) {
+        let is_match = |name: &&String| matching.len() == 1 || name.as_str() == *word;
+        if let Some(name) = matching.iter().find(is_match) {
             command = command.find_subcommand_mut(name).expect("the name came from this command");
         }
     }
@@ -139,23 +139,26 @@ mod tests {
 
     #[test]
     fn pasted_whitespace_around_an_argument_is_trimmed() {
-        let typed = |words: &[&str]| {
-            let plain = normalize(words.iter().map(OsString::from).collect());
-            plain.into_iter().map(|word| word.into_string().unwrap()).collect::<Vec<_>>()
+        let normalized = |words: &[&str]| {
+            let cleaned = normalize(words.iter().map(OsString::from).collect());
+            cleaned.into_iter().map(|word| word.into_string().unwrap()).collect::<Vec<_>>()
         };
         assert_eq!(
-            typed(&["qmesh", " echo.Echo/Say\u{a0}", "\u{feff}{ }\r\n"]),
+            normalized(&["qmesh", " echo.Echo/Say\u{a0}", "\u{feff}{ }\r\n"]),
             ["qmesh", "echo.Echo/Say", "{ }"]
         );
-        assert_eq!(typed(&["serve", "clock.Clock,", "echo.Echo"]), ["serve", "clock.Clock", "echo.Echo"]);
-        assert_eq!(typed(&["serve", "--console", "echo.Echo"]), ["serve", "--console=0", "echo.Echo"]);
-        assert_eq!(typed(&["serve", "--console", "8090"]), ["serve", "--console", "8090"]);
-        assert_eq!(typed(&["qmesh", "Nodes", "Alpha"]), ["qmesh", "nodes", "Alpha"]);
-        assert_eq!(typed(&["serve", "--console"]), ["serve", "--console"]);
+        assert_eq!(
+            normalized(&["serve", "clock.Clock,", "echo.Echo"]),
+            ["serve", "clock.Clock", "echo.Echo"]
+        );
+        assert_eq!(normalized(&["serve", "--console", "echo.Echo"]), ["serve", "--console=0", "echo.Echo"]);
+        assert_eq!(normalized(&["serve", "--console", "8090"]), ["serve", "--console", "8090"]);
+        assert_eq!(normalized(&["qmesh", "Nodes", "Alpha"]), ["qmesh", "nodes", "Alpha"]);
+        assert_eq!(normalized(&["serve", "--console"]), ["serve", "--console"]);
     }
 
     #[test]
-    fn hints_for_an_invalid_argument_are_accurate() {
+    fn an_invalid_argument_shows_the_usage_of_its_subcommand() {
         for (words, expected) in [
             (&["ca", "issue", "--nope"] as &[&str], "Usage: qmesh ca issue [OPTIONS] <NAME>"),
             (&["-o", "json", "trac", "--nope"], "Usage: qmesh trace [OPTIONS] [ID]"),

@@ -15,7 +15,7 @@ use tokio::time::sleep;
 
 use self::{
     identity::{DataDir, IdentityArgs, NamedIdentity},
-    race::{Candidate, Tried},
+    race::{Candidate, FailedAttempt},
 };
 use crate::{
     exit::{Exit, Problem},
@@ -37,13 +37,13 @@ pub(crate) struct Target {
 }
 
 /// Connection timeout for an explicitly named node.
-const NAMED_MAX: Duration = Duration::from_secs(5);
+const NAMED_NODE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Connection timeout for a node on this host or in the local network.
-const NEARBY_MAX: Duration = Duration::from_millis(1500);
+const NEARBY_NODE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Head start for nodes on this host. If one responds within it, the local network is not searched.
-const THIS_HOST_FIRST: Duration = Duration::from_millis(300);
+const LOCAL_HEAD_START: Duration = Duration::from_millis(300);
 /// Timeout for searching the local network, where the first response takes about a second.
-const NETWORK_MAX: Duration = Duration::from_millis(2500);
+const MDNS_SEARCH_TIMEOUT: Duration = Duration::from_millis(2500);
 
 /// Minimum length of a node id prefix.
 const ID_CHARS_MIN: usize = 4;
@@ -51,7 +51,7 @@ const ID_CHARS_MIN: usize = 4;
 // === impl Target ===
 
 impl Target {
-    /// The node that is named, or else any node of the data directory or the local network.
+    /// Targets `node` if it is given, or else any node in the data directory or the local network.
     pub(crate) const fn by_data_dir(node: Option<String>, data_dir: DataDir) -> Self {
         Self { node, identity: IdentityArgs::of_data_dir(data_dir) }
     }
@@ -61,7 +61,7 @@ impl Target {
     /// # Errors
     /// A [`Problem`] that lists what was tried.
     pub(crate) async fn connect(&self) -> anyhow::Result<ControlClient> {
-        self.connect_as(&identity::of_client(&self.identity)?).await
+        self.connect_as(&identity::client_identity(&self.identity)?).await
     }
 
     /// Connects to the node with this identity.
@@ -71,18 +71,18 @@ impl Target {
     pub(crate) async fn connect_as(&self, caller: &NamedIdentity) -> anyhow::Result<ControlClient> {
         match self.node.as_deref().map(str::trim).filter(|node| !node.is_empty()) {
             None => self.connect_to_any(caller).await,
-            // Names have no colons.
+            // Only an address can contain a colon.
             Some(text) if text.contains(':') => connect_to_address(caller, text).await,
             Some(name) => match self.connect_to_name(caller, name).await {
-                // No node has this name, and it is an IP address without a port.
+                // No node has this name, so try it as an IP address without a port.
                 Err(_) if name.parse::<IpAddr>().is_ok() => connect_to_address(caller, name).await,
                 found => found,
             },
         }
     }
 
-    /// Connects directly to a node that the connected node does not know. Returns `None` if the user chose
-    /// the connected node, whose view is then authoritative.
+    /// Connects directly to a node that the connected node does not know. Returns `None` if `--node` was
+    /// given, since the user then asked for that node's view of the mesh.
     ///
     /// # Errors
     /// As [`connect`](Self::connect), including what is known about the node.
@@ -90,7 +90,7 @@ impl Target {
         if self.node.is_some() {
             return None;
         }
-        let caller = match identity::of_client(&self.identity) {
+        let caller = match identity::client_identity(&self.identity) {
             Ok(caller) => caller,
             Err(error) => return Some(Err(error)),
         };
@@ -117,14 +117,14 @@ impl Target {
 
     async fn connect_to_any(&self, caller: &NamedIdentity) -> anyhow::Result<ControlClient> {
         let local = address_files::read(&self.identity.data_dir.path, None);
-        let head_start = if local.is_empty() { Duration::ZERO } else { THIS_HOST_FIRST };
+        let head_start = if local.is_empty() { Duration::ZERO } else { LOCAL_HEAD_START };
         let mut attempts = race::Attempts::new();
-        attempts.spawn(race::connect(caller.clone(), local, NEARBY_MAX));
+        attempts.spawn(race::connect(caller.clone(), local, NEARBY_NODE_TIMEOUT));
         attempts.spawn(connect_in_local_network(caller.clone(), head_start));
         race::first_success(attempts).await.map_err(|tried| {
             let what = format!("no node of mesh `{}` answers", caller.identity.mesh());
             let next = "start one with `qmesh dev`, or name one: --node HOST:PORT";
-            with_tried(Problem::new(Exit::NoNode, what), &tried).more(next).into()
+            with_attempt_hints(Problem::new(Exit::NoNode, what), &tried).add_hint(next).into()
         })
     }
 
@@ -133,14 +133,14 @@ impl Target {
     async fn connect_to_name(&self, caller: &NamedIdentity, name: &str) -> anyhow::Result<ControlClient> {
         let local = address_files::read(&self.identity.data_dir.path, Some(&name.to_lowercase()));
         let last_address = local.first().map(|candidate| candidate.address.clone());
-        let refusal = match race::connect(caller.clone(), local, NEARBY_MAX).await {
+        let refusal = match race::connect(caller.clone(), local, NEARBY_NODE_TIMEOUT).await {
             Ok(client) if client.node() == name.to_lowercase() => return Ok(client),
             // The node was killed, and another one listens at its address now.
             Ok(_other) => None,
             Err(tried) => refusal(&tried, "runs here, at"),
         };
-        // Other nodes may know another address for it. If not, the refusal is a more useful error than
-        // "unknown node".
+        // Other nodes may know another address for this node. If that fails too, report the refusal, which is
+        // more useful than "unknown node".
         match (self.connect_through_directory(caller, name, last_address).await, refusal) {
             (Err(_), Some(refusal)) => Err(refusal.into()),
             (found, _) => found,
@@ -161,29 +161,29 @@ impl Target {
             let about = any.about().await.ok();
             let gone = about.as_ref().map(|about| &about.gone[..]).unwrap_or_default();
             let problem = match (find_node(gone, name), last_address) {
-                (Some(gone), _) => silent_node(gone),
-                (None, Some(address)) => killed_node(name, &address),
-                (None, None) => unknown_node(name, any.node(), &nodes),
+                (Some(gone), _) => unresponsive_node_error(gone),
+                (None, Some(address)) => killed_node_error(name, &address),
+                (None, None) => unknown_node_error(name, any.node(), &nodes),
             };
             let is_refusing = about.is_some_and(|about| health::count_refused([&about]) > 0);
-            let others = "a running node is refused by its peers: qmesh doctor says why";
-            return Err(if is_refusing { problem.more(others) } else { problem }.into());
+            let refusal_hint = "a running node is refused by its peers: qmesh doctor says why";
+            return Err(if is_refusing { problem.add_hint(refusal_hint) } else { problem }.into());
         };
         connect_to_known(caller, node, name).await
     }
 }
 
-/// Connects to a node that a connected node knows by this name.
+/// Looks up the node `name` through `client`, and opens a new connection to it.
 ///
 /// # Errors
 /// The node is unknown, or does not answer.
-pub(crate) async fn through(
+pub(crate) async fn to_node_known_by(
     client: &mut ControlClient,
     caller: &NamedIdentity,
     name: &str,
 ) -> anyhow::Result<ControlClient> {
     let nodes = client.nodes().await?;
-    let node = find_node(&nodes, name).ok_or_else(|| unknown_node(name, client.node(), &nodes))?;
+    let node = find_node(&nodes, name).ok_or_else(|| unknown_node_error(name, client.node(), &nodes))?;
     connect_to_known(caller, node, name).await
 }
 
@@ -195,11 +195,13 @@ async fn connect_to_known(
 ) -> anyhow::Result<ControlClient> {
     let addresses = node.addresses.iter().filter_map(|address| address.parse().ok());
     let candidates = addresses.map(|address| Candidate { name: Some(node.name.clone()), address }).collect();
-    let silent = || Problem::new(Exit::NoNode, format!("node `{name}` does not answer"));
-    match race::connect(caller.clone(), candidates, NAMED_MAX).await {
+    let no_response = || Problem::new(Exit::NoNode, format!("node `{name}` does not answer"));
+    match race::connect(caller.clone(), candidates, NAMED_NODE_TIMEOUT).await {
         Ok(client) if client.node() == node.name => Ok(client),
-        Ok(other) => Err(silent().hint(format!("{} answers at its address", other.node())).into()),
-        Err(tried) => Err(refusal(&tried, "runs at").unwrap_or_else(|| with_tried(silent(), &tried)).into()),
+        Ok(other) => Err(no_response().hint(format!("{} answers at its address", other.node())).into()),
+        Err(tried) => Err(refusal(&tried, "runs at")
+            .unwrap_or_else(|| with_attempt_hints(no_response(), &tried))
+            .into()),
     }
 }
 
@@ -209,7 +211,7 @@ pub(crate) fn local_addresses(data_dir: &Path) -> Vec<Address> {
 }
 
 /// Returns the error for a running node that refused this command, if `tried` includes one.
-fn refusal(tried: &[Tried], runs_at: &str) -> Option<Problem> {
+fn refusal(tried: &[FailedAttempt], runs_at: &str) -> Option<Problem> {
     let (Candidate { name, address }, reason) =
         tried.iter().find_map(|tried| Some((&tried.candidate, tried.refusal()?)))?;
     let name = name.as_deref().unwrap_or("a node");
@@ -221,33 +223,33 @@ fn refusal(tried: &[Tried], runs_at: &str) -> Option<Problem> {
 }
 
 /// Hint for a node that was killed.
-const RESTART: &str = "check whether its process still runs, and restart it if not";
+const RESTART_HINT: &str = "check whether its process still runs, and restart it if not";
 
 /// The error for a node that was recently alive.
-fn silent_node(gone: &NodeInfo) -> Problem {
+fn unresponsive_node_error(gone: &NodeInfo) -> Problem {
     let since = text::duration_ms(gone.gone_ms.unwrap_or_default());
-    Problem::new(Exit::NoNode, format!("{} stopped responding {since} ago", gone.name)).hint(RESTART)
+    Problem::new(Exit::NoNode, format!("{} stopped responding {since} ago", gone.name)).hint(RESTART_HINT)
 }
 
 /// The error for a node that ran on this host and exited without shutting down.
-fn killed_node(name: &str, address: &Address) -> Problem {
+fn killed_node_error(name: &str, address: &Address) -> Problem {
     let what = format!("{name} ran here, at {address}, and no longer answers");
-    Problem::new(Exit::NoNode, what).hint(RESTART)
+    Problem::new(Exit::NoNode, what).hint(RESTART_HINT)
 }
 
 /// The error for an unknown node name.
-fn unknown_node(name: &str, asked: &str, nodes: &[NodeInfo]) -> Problem {
+fn unknown_node_error(name: &str, queried_node: &str, nodes: &[NodeInfo]) -> Problem {
     let known = || nodes.iter().map(|node| node.name.as_str());
-    let near = names::did_you_mean(names::find(name, known()));
-    let what = format!("{asked} knows no node `{name}`{near}");
+    let suggestion = names::did_you_mean(names::find(name, known()));
+    let what = format!("{queried_node} knows no node `{name}`{suggestion}");
     let problem = Problem::new(Exit::NoNode, what).hint(format!("it knows {}", names::join(known())));
     let is_host = name == "localhost" || name.contains('.');
-    if is_host { problem.more(format!("an address needs a port: --node {name}:4433")) } else { problem }
+    if is_host { problem.add_hint(format!("an address needs a port: --node {name}:4433")) } else { problem }
 }
 
 /// Adds a line for each node that was tried.
-fn with_tried(problem: Problem, tried: &[Tried]) -> Problem {
-    tried.iter().fold(problem, |problem, tried| problem.more(tried.to_string()))
+fn with_attempt_hints(problem: Problem, tried: &[FailedAttempt]) -> Problem {
+    tried.iter().fold(problem, |problem, tried| problem.add_hint(tried.to_string()))
 }
 
 /// Finds a node by case-insensitive name or by id prefix. There is no fuzzy matching: the name may belong to
@@ -255,30 +257,30 @@ fn with_tried(problem: Problem, tried: &[Tried]) -> Problem {
 pub(crate) fn find_node<'a>(nodes: &'a [NodeInfo], typed: &str) -> Option<&'a NodeInfo> {
     let typed = typed.trim().to_lowercase();
     let mut by_id = nodes.iter().filter(|node| typed.len() >= ID_CHARS_MIN && node.id.starts_with(&typed));
-    let only_one = by_id.next().filter(|_| by_id.next().is_none());
-    nodes.iter().find(|node| node.name == typed).or(only_one)
+    let unique_id_match = by_id.next().filter(|_| by_id.next().is_none());
+    nodes.iter().find(|node| node.name == typed).or(unique_id_match)
 }
 
 /// Connects to any node that multicast DNS finds. Without multicast DNS, it finds none.
 async fn connect_in_local_network(
     caller: NamedIdentity,
     head_start: Duration,
-) -> Result<ControlClient, Vec<Tried>> {
+) -> Result<ControlClient, Vec<FailedAttempt>> {
     sleep(head_start).await;
-    let found = local_network::search(&caller, NETWORK_MAX).await.unwrap_or_else(|error| {
+    let found = local_network::search(&caller, MDNS_SEARCH_TIMEOUT).await.unwrap_or_else(|error| {
         tracing::debug!(target: "qmesh::cli", error, "no multicast DNS");
         Vec::new()
     });
-    race::connect(caller, found, NEARBY_MAX).await
+    race::connect(caller, found, NEARBY_NODE_TIMEOUT).await
 }
 
 async fn connect_to_address(caller: &NamedIdentity, text: &str) -> anyhow::Result<ControlClient> {
     let address = text.parse::<Address>().map_err(|error| Problem::usage(error.to_string()))?;
     let candidate = Candidate { name: None, address: address.clone() };
-    race::connect(caller.clone(), vec![candidate], NAMED_MAX).await.map_err(|tried| {
+    race::connect(caller.clone(), vec![candidate], NAMED_NODE_TIMEOUT).await.map_err(|tried| {
         let what = format!("no node of mesh `{}` answers at {address}", caller.identity.mesh());
-        with_tried(Problem::new(Exit::NoNode, what), &tried)
-            .more("list the running nodes: qmesh nodes")
+        with_attempt_hints(Problem::new(Exit::NoNode, what), &tried)
+            .add_hint("list the running nodes: qmesh nodes")
             .into()
     })
 }

@@ -41,7 +41,7 @@ use crate::{
         processes::Processes,
         progress::{Progress, Tone, number, with_noun},
         report::Report,
-        run::{Outcome, Run, Setup},
+        run::{Run, RunOutcome, Setup},
         words::Counts,
     },
     next_steps::{self, NextStep},
@@ -61,7 +61,7 @@ const WORKERS: [&str; 3] = ["words-1", "words-2", "words-3"];
 const REPLACEMENT: &str = "words-4";
 
 /// Commands to suggest while the mesh is running.
-const NEXT: [NextStep; 2] = [
+const NEXT_STEPS: [NextStep; 2] = [
     NextStep { command: "top", shows: "calls per second, live" },
     NextStep { command: "trace", shows: "slow and failed calls" },
 ];
@@ -93,13 +93,13 @@ struct FinishedRun {
     console: Option<OpenConsole>,
     /// Batches for the calls after the run.
     sample: Vec<Vec<String>>,
-    outcome: Outcome,
+    outcome: RunOutcome,
 }
 
 /// Maximum `--pace`, in milliseconds.
 const PACE_MAX: u64 = 4000;
 
-/// A run of the mesh, and the counts that it should have reached.
+/// A finished run, and the expected counts to verify it against.
 struct CountedRun {
     finished: FinishedRun,
     expected: Counts,
@@ -134,25 +134,25 @@ pub(crate) async fn run(args: Args, telemetry: Telemetry, output: OutputFormat) 
     if let Some(console) = &finished.console {
         output::error_line(format!("\n{}", describe_mesh(console, data.path())));
         tokio::select! {
-            never = background_load::keep_calling(&finished.setup.node, &finished.sample) => match never {},
+            never = background_load::call_forever(&finished.setup.node, &finished.sample) => match never {},
             _signal = signals.next() => {}
         }
     } else if output == OutputFormat::Table {
-        let again = format!("\nto look at this mesh in a browser: {} demo --stay", text::program());
-        output::line(output::faint(&again))?;
+        let stay_hint = format!("\nto look at this mesh in a browser: {} demo --stay", text::program());
+        output::line(output::faint(&stay_hint))?;
     }
     tokio::select! {
-        ended = finished.end() => ended?,
+        stopped = finished.shut_down() => stopped?,
         _signal = signals.next() => {}
     }
     Ok(if report.is_success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Starts the mesh, and runs it until the last answer. Also counts the text in this process.
+/// Starts the mesh, and runs it until the last response. Also counts the words locally, to verify the result.
 async fn run_mesh(args: &Args, data: &Path, telemetry: Telemetry) -> anyhow::Result<CountedRun> {
     let input = Input::read(args.file.as_deref(), args.batch.map(|lines| lines as usize))?;
     let (expected, calls) = (input.count(), input.batches.len());
-    let sample = input.batches.iter().take(background_load::SAMPLE).cloned().collect();
+    let sample = input.batches.iter().take(background_load::SAMPLE_BATCHES).cloned().collect();
     let mut progress = Progress::new(calls, args.bars.clone());
     let lines = number(expected.lines);
     progress.event(Tone::Plain, "text", "read", &format!("{lines} lines of {}", input.title));
@@ -178,9 +178,9 @@ fn worker_names() -> Vec<String> {
 
 /// Returns instructions for exploring the running mesh.
 fn describe_mesh(console: &OpenConsole, data: &Path) -> String {
-    let available = usize::from(output::error_width().unwrap_or(80));
+    let width = usize::from(output::error_width().unwrap_or(80));
     let data_dir = DataDir { path: data.to_owned() };
-    let commands = next_steps::format(&data_dir, available, &NEXT, output::has_colours(&io::stderr()));
+    let commands = next_steps::format(&data_dir, width, &NEXT_STEPS, output::has_colours(&io::stderr()));
     format!(
         "The mesh keeps running until Ctrl-C. Explore it in a browser:\n\n  {}\n\nor in another terminal:\n\n{commands}\n",
         console.url()
@@ -189,10 +189,10 @@ fn describe_mesh(console: &OpenConsole, data: &Path) -> String {
 
 impl FinishedRun {
     /// Shuts the mesh down.
-    async fn end(self) -> anyhow::Result<()> {
+    async fn shut_down(self) -> anyhow::Result<()> {
         drop(self.console);
-        let ((), ended) = tokio::join!(self.setup.node.shutdown(), self.setup.processes.end());
-        ended
+        let ((), stopped) = tokio::join!(self.setup.node.shutdown(), self.setup.processes.shut_down());
+        stopped
     }
 }
 
@@ -204,7 +204,7 @@ async fn start_nodes(data: &Path, args: &Args, input: Input, telemetry: Telemetr
     for name in others {
         processes.start(name)?;
     }
-    // Use this data directory, so that the commands in `NEXT` find the node.
+    // Use this data directory, so that the commands in `NEXT_STEPS` find the node.
     let node = worker::node("caller", data)?.data_dir(data).telemetry(telemetry).seed(seed).start().await?;
     Ok(Setup {
         node,

@@ -87,7 +87,7 @@ pub(crate) fn report(error: &anyhow::Error, output: OutputFormat) -> ExitCode {
             let width = error_width();
             let message = format!("{} {}", alarm("error:"), sanitize(&message));
             output::error_line(wrap(&message, "error: ".len(), width));
-            for line in text::as_typed(&sanitize(hint.unwrap_or_default())).lines() {
+            for line in text::with_program_name(&sanitize(hint.unwrap_or_default())).lines() {
                 output::error_line(wrap(&format!("  {line}"), 4, width));
             }
         }
@@ -124,19 +124,19 @@ impl Problem {
     }
 
     /// Adds a line to the hint.
-    pub(crate) fn more(mut self, hint: impl Into<String>) -> Self {
+    pub(crate) fn add_hint(mut self, hint: impl Into<String>) -> Self {
         let hint = hint.into();
         self.hint = Some(self.hint.map_or_else(|| hint.clone(), |before| format!("{before}\n{hint}")));
         self
     }
 
-    /// Adds fields to the error as JSON.
+    /// Sets extra fields for the error's JSON output.
     pub(crate) fn facts(mut self, facts: Value) -> Self {
         self.facts = facts;
         self
     }
 
-    /// Adds the service's own error.
+    /// Attaches the application error that the service returned.
     pub(crate) fn service_error(mut self, error: Json) -> Self {
         self.service_error = Some(error);
         self
@@ -155,22 +155,22 @@ impl Problem {
     }
 
     /// Makes the "no node" hint suggest `command`, for services that `qmesh dev` does not serve.
-    pub(crate) fn started_by(mut self, command: &str) -> Self {
+    pub(crate) fn suggest_command(mut self, command: &str) -> Self {
         self.hint = self.hint.map(|hint| hint.replace("qmesh dev", command));
         self
     }
 
     /// Replaces the message.
-    pub(crate) fn reworded(mut self, what: String) -> Self {
+    pub(crate) fn with_message(mut self, what: String) -> Self {
         self.what = what;
         self
     }
 
-    /// Adds an explanation if the service rejected the arguments.
-    pub(crate) fn explain_arguments(mut self, wrong: Option<String>) -> Self {
+    /// Replaces the message with `explanation` if the service rejected the arguments.
+    pub(crate) fn explain_arguments(mut self, explanation: Option<String>) -> Self {
         let is_refused = self.facts["failure"]["reason"] == "BadArguments";
-        if let Some(wrong) = wrong.filter(|_| is_refused) {
-            self.what = wrong;
+        if let Some(explanation) = explanation.filter(|_| is_refused) {
+            self.what = explanation;
         }
         self
     }
@@ -183,7 +183,7 @@ impl Problem {
         } else {
             self.facts = json!({ "trace": trace });
         }
-        self.more(explain)
+        self.add_hint(explain)
     }
 }
 
@@ -205,11 +205,11 @@ impl From<Failure> for Problem {
                 .facts(facts);
         }
         // `Incompatible` is not a usage error, since another node may accept the call.
-        let wrong =
+        let is_invalid =
             matches!(failure.reason(), Reason::BadArguments | Reason::UnknownMethod | Reason::TooLarge);
         let exit = match failure.outcome() {
             // A retry would fail in the same way.
-            Outcome::NotSent | Outcome::NotExecuted if wrong => Exit::Usage,
+            Outcome::NotSent | Outcome::NotExecuted if is_invalid => Exit::Usage,
             Outcome::NotSent => Exit::NotSent,
             Outcome::NotExecuted => Exit::NotExecuted,
             Outcome::Unknown => Exit::Unknown,
@@ -219,7 +219,7 @@ impl From<Failure> for Problem {
                 "nothing was executed: the serving node's rules decide who may call"
             }
             Outcome::Unknown => "it may have run: retry only if running it twice does no harm",
-            _ if wrong => "nothing was executed: correct the call, then retry",
+            _ if is_invalid => "nothing was executed: correct the call, then retry",
             Outcome::NotSent => "it never left the node: a retry is safe",
             Outcome::NotExecuted => "the service did not run it: a retry is safe",
         };

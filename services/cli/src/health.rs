@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 pub(crate) use qmesh::__cli::health::reasons_not_ready;
 use qmesh::About;
 
-/// Counts the nodes that these nodes report as refused.
+/// Counts the distinct nodes that are refused by their peers, according to the given node reports.
 pub(crate) fn count_refused<'a>(abouts: impl IntoIterator<Item = &'a About>) -> usize {
     let mut refused = BTreeSet::new();
     for about in abouts {

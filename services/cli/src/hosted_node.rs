@@ -9,10 +9,10 @@ use qmesh::{
 use qmesh_gateway::{__cli::GatewayArgs, Ports};
 
 use crate::{
+    buffered_log::BufferedLog,
     connect::identity::NodeIdentity,
     exit::Problem,
-    held_log::HeldLog,
-    hosting::{self, Plan, Started},
+    hosting::{self, Plan, StartupSummary},
     output::OutputFormat,
     parse::names,
     process::Process,
@@ -21,7 +21,7 @@ use crate::{
 
 /// The default name and the services of a command's node.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Offer<'a> {
+pub(crate) struct NodeSpec<'a> {
     /// The default node name. A number is appended if another local node has the same name.
     pub(crate) name: &'a str,
     /// The names of its services.
@@ -33,14 +33,14 @@ pub(crate) struct Offer<'a> {
 #[derive(Debug)]
 pub(crate) struct HostedNode {
     pub(crate) node: Node,
-    started: Started,
+    summary: StartupSummary,
     signals: Signals,
     reloader: Reloader,
     /// Open as long as the node runs.
     _console: Option<OpenConsole>,
     /// The node drains the gateway when it shuts down.
     gateway: Option<Ports>,
-    log: HeldLog,
+    log: BufferedLog,
     output: OutputFormat,
 }
 
@@ -52,7 +52,7 @@ impl HostedNode {
     pub(crate) async fn start(
         mut args: NodeArgs,
         process: Process,
-        offer: Offer<'_>,
+        spec: NodeSpec<'_>,
         output: OutputFormat,
         serve: impl FnOnce(NodeBuilder) -> NodeBuilder,
     ) -> anyhow::Result<Self> {
@@ -64,11 +64,11 @@ impl HostedNode {
         if args.mdns {
             args.hosting.listen_in_the_network();
         }
-        let NodeIdentity { identity, name: certified } = args.identity.of_node()?;
-        let chosen = args.name.as_ref().map(|name| names::get(name, output)).or(certified);
+        let NodeIdentity { identity, name: certificate_name } = args.identity.of_node()?;
+        let chosen = args.name.as_ref().map(|name| names::get_with_notice(name, output)).or(certificate_name);
         let plan = Plan {
             is_numbered: chosen.is_none(),
-            name: chosen.as_deref().unwrap_or(offer.name),
+            name: chosen.as_deref().unwrap_or(spec.name),
             identity: &identity,
             data_dir: &args.identity.data_dir.path,
             hosting: &args.hosting,
@@ -78,11 +78,11 @@ impl HostedNode {
         };
         let node = plan.start(serve).await.map_err(|error| problem(error, &plan))?;
         let console = args.console.open(&node)?;
-        let gateway = offer.gateway.open(&node, false).await?;
-        let started = Started::new(&plan, offer.services, &node, console.as_ref(), gateway.as_ref());
+        let gateway = spec.gateway.open(&node, false).await?;
+        let summary = StartupSummary::new(&plan, spec.services, &node, console.as_ref(), gateway.as_ref());
         let reloader =
             Reloader { settings, node: node.clone(), identity: identity.clone(), logs: log.filter };
-        Ok(Self { node, started, signals, reloader, _console: console, gateway, log: log.held, output })
+        Ok(Self { node, summary, signals, reloader, _console: console, gateway, log: log.buffer, output })
     }
 
     /// Prints that the node runs, and where.
@@ -90,7 +90,7 @@ impl HostedNode {
     /// # Errors
     /// As [`run`](Self::run).
     pub(crate) fn announce(&self) -> anyhow::Result<()> {
-        self.started.announce(self.output)
+        self.summary.announce(self.output)
     }
 
     /// Announces the node, runs it until a signal arrives, and then shuts it down. A second signal exits
@@ -120,7 +120,7 @@ impl HostedNode {
     }
 
     /// Awaits `work`, then shuts the node down. A second signal aborts both.
-    pub(crate) async fn end_after(mut self, work: impl Future<Output = ()>) -> ExitCode {
+    pub(crate) async fn shut_down_after(mut self, work: impl Future<Output = ()>) -> ExitCode {
         tokio::select! {
             () = work => signals::shut_down(&self.node, self.signals).await,
             _ = self.signals.next() => ExitCode::from(INTERRUPTED),

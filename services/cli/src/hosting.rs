@@ -9,14 +9,14 @@ use qmesh_services::Stock;
 use serde::Serialize;
 
 use crate::{
-    held_log::HeldLog,
+    buffered_log::BufferedLog,
     output::{self, OutputFormat, Shade, Table, TableCell, bold},
     text,
 };
 
 /// The startup summary of a node.
 #[derive(Debug, Serialize)]
-pub(crate) struct Started {
+pub(crate) struct StartupSummary {
     node: String,
     id: String,
     mesh: String,
@@ -57,7 +57,7 @@ pub(crate) fn serve(services: &[Stock], node: NodeBuilder) -> NodeBuilder {
 ///
 /// # Errors
 /// Standard output cannot be written to.
-pub(crate) fn finish_announcement(log: &HeldLog, output: OutputFormat) -> io::Result<()> {
+pub(crate) fn finish_announcement(log: &BufferedLog, output: OutputFormat) -> io::Result<()> {
     if output == OutputFormat::Table {
         output::line("\nCtrl-C shuts the node down. Its log follows.\n")?;
     }
@@ -65,9 +65,9 @@ pub(crate) fn finish_announcement(log: &HeldLog, output: OutputFormat) -> io::Re
     Ok(())
 }
 
-// === impl Started ===
+// === impl StartupSummary ===
 
-impl Started {
+impl StartupSummary {
     pub(crate) fn new(
         plan: &Plan<'_>,
         services: &[&str],

@@ -46,12 +46,12 @@ pub(crate) struct OpenPort {
     pub(crate) port: Port,
 }
 
-fn wrong_file(path: &Path, why: impl std::fmt::Display) -> Problem {
+fn file_error(path: &Path, why: impl std::fmt::Display) -> Problem {
     Problem::usage(format!("{}: {why}", path.display()))
 }
 
 fn read(path: &Path) -> Result<String, Problem> {
-    encoding::read_file(path).map_err(|error| wrong_file(path, error))
+    encoding::read_file(path).map_err(|error| file_error(path, error))
 }
 
 impl ListenerArgs {
@@ -90,7 +90,7 @@ impl ListenerArgs {
         }
         if let (Some(chain), Some(key)) = (&self.nats_cert, &self.nats_key) {
             let certificate = PortCertificate::from_pem(&read(chain)?, &read(key)?);
-            listener = listener.tls(certificate.map_err(|why| wrong_file(chain, why))?);
+            listener = listener.tls(certificate.map_err(|why| file_error(chain, why))?);
         }
         let port = listener.listen(node, topics, address).await;
         let port =
@@ -125,5 +125,5 @@ pub(crate) async fn run(
         }
     }
     node.wait_for_signal().await?;
-    Ok(node.end_after(async { drop(ports) }).await)
+    Ok(node.shut_down_after(async { drop(ports) }).await)
 }

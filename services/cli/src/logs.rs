@@ -6,7 +6,7 @@ use indicatif::MultiProgress;
 use qmesh::__cli::logs::{self, OF_A_NODE};
 use tracing_subscriber::{EnvFilter, fmt::writer::BoxMakeWriter};
 
-use crate::{args::Command, held_log::HeldLog, process::Log};
+use crate::{args::Command, buffered_log::BufferedLog, process::Log};
 
 /// Writes to standard error above the progress bars that are drawn there.
 struct AboveBars(MultiProgress);
@@ -14,7 +14,7 @@ struct AboveBars(MultiProgress);
 /// Installs the logger. The filter comes from `RUST_LOG` or the settings of `qmesh serve`. The default is
 /// warnings, plus mesh events for commands that run a node.
 pub(crate) fn install(command: &Command) -> Log {
-    let held = HeldLog::of(command.runs_a_node());
+    let buffer = BufferedLog::of(command.runs_a_node());
     let bars = command.bars();
     let default = if command.runs_a_node() {
         OF_A_NODE
@@ -25,18 +25,18 @@ pub(crate) fn install(command: &Command) -> Log {
         "warn,mdns_sd=off"
     };
     // An empty variable counts as none.
-    let wanted = env::var(EnvFilter::DEFAULT_ENV).ok().filter(|wanted| !wanted.trim().is_empty());
-    let wanted = wanted.filter(|wanted| EnvFilter::try_new(wanted).is_ok());
-    let filter = command.log_filter().map(str::to_owned).or(wanted);
+    let from_env = env::var(EnvFilter::DEFAULT_ENV).ok().filter(|from_env| !from_env.trim().is_empty());
+    let from_env = from_env.filter(|from_env| EnvFilter::try_new(from_env).is_ok());
+    let filter = command.log_filter().map(str::to_owned).or(from_env);
     let writer = bars.map_or_else(
         || {
-            let held = held.clone();
-            BoxMakeWriter::new(move || held.clone())
+            let buffer = buffer.clone();
+            BoxMakeWriter::new(move || buffer.clone())
         },
         |bars| BoxMakeWriter::new(move || AboveBars(bars.clone())),
     );
     let filter = logs::install(filter.as_deref().unwrap_or(default), command.log_format(), writer);
-    Log { filter, held }
+    Log { filter, buffer }
 }
 
 // === impl AboveBars ===

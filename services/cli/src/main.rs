@@ -11,18 +11,18 @@
 //! - Commands that run a node: `process`, `hosting`, `hosted_node`, `listeners`, `rules`, `signals`, `health`. Most of their work is done by
 //!   `runtime/src/run`, which any program can use
 //! - Output: `output`, `text`, `pretty`, `branches`, `next_steps`, `logs`,
-//!   `held_log`, `exit`, and `top` for the screen of `qmesh top`
+//!   `buffered_log`, `exit`, and `top` for the screen of `qmesh top`
 //! - `demo`: `qmesh demo`
 
 mod args;
 mod branches;
+mod buffered_log;
 mod command_line;
 mod commands;
 mod connect;
 mod demo;
 mod exit;
 mod health;
-mod held_log;
 mod hosted_node;
 mod hosting;
 mod listeners;
@@ -59,10 +59,10 @@ fn main() -> ExitCode {
     };
     let output = args.output;
     let log = logs::install(&args.command);
-    let held = log.held.clone();
+    let buffer = log.buffer.clone();
     let outcome = run(args, settings, log);
     // Flush the log first, so that an error is printed last.
-    held.release();
+    buffer.release();
     outcome.unwrap_or_else(|error| exit::report(&error, output))
 }
 
@@ -75,9 +75,9 @@ fn run(mut args: Args, settings: Option<Settings>, log: Log) -> anyhow::Result<E
         None => Exporting::none(),
     };
     args.command.set_metrics_address(exporting.address());
-    let held = log.held.clone();
+    let buffer = log.buffer.clone();
     let process = Process { settings, log, telemetry: exporting.telemetry() };
-    let outcome = runtime.block_on(held.release_in_time(dispatch(args, process)));
+    let outcome = runtime.block_on(buffer.run_then_release(dispatch(args, process)));
     runtime.block_on(exporting.end());
     // Do not wait for blocked threads, such as one that reads standard input.
     runtime.shutdown_background();

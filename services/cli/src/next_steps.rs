@@ -21,8 +21,8 @@ pub(crate) fn format(data_dir: &DataDir, available: usize, steps: &[NextStep], c
         let commands = steps.iter().map(|step| step.command.chars().count()).max().unwrap_or_default();
         "  ".len() + program.chars().count() + 1 + commands + flag.chars().count()
     };
-    let remarks = steps.iter().map(|step| "  # ".len() + step.shows.len()).max().unwrap_or_default();
-    if !flag.is_empty() && longest(flag) + remarks > available {
+    let comment_width = steps.iter().map(|step| "  # ".len() + step.shows.len()).max().unwrap_or_default();
+    if !flag.is_empty() && longest(flag) + comment_width > available {
         lines.push(format!("  {}", coloured(&export_data_dir(data_dir), Shade::Name, colours)));
         flag = "";
     }
@@ -30,7 +30,7 @@ pub(crate) fn format(data_dir: &DataDir, available: usize, steps: &[NextStep], c
     for NextStep { command, shows } in steps {
         let command = format!("{program} {command}{flag}");
         let mut line = format!("  {}", coloured(&command, Shade::Name, colours));
-        if longest + remarks <= available {
+        if longest + comment_width <= available {
             let gap = longest - "  ".len() - command.chars().count();
             line.push_str(&format!(
                 "{:gap$}  {}",
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_stays_on_one_line_wherever_the_data_is() {
+    fn a_command_stays_on_one_line_with_any_data_directory() {
         let steps = [
             NextStep { command: "top", shows: "the mesh at work" },
             NextStep { command: "call echo.Echo/Say", shows: "a call" },

@@ -38,13 +38,13 @@ pub(crate) enum Shade {
     Plain,
     /// The subject of a line.
     Name,
-    /// Fine.
+    /// A healthy state or a success.
     Good,
-    /// Unusual.
-    Odd,
-    /// Broken.
+    /// An unusual state that may need attention.
+    Warning,
+    /// A failure.
     Bad,
-    /// A detail that most people skip.
+    /// A minor detail.
     Faint,
 }
 
@@ -167,15 +167,15 @@ pub(crate) fn coloured(text: &str, shade: Shade, colours: bool) -> String {
         Shade::Plain => return text.to_owned(),
         Shade::Name => "1",
         Shade::Good => "32",
-        Shade::Odd => "33",
+        Shade::Warning => "33",
         Shade::Bad => "31",
         Shade::Faint => "2",
     };
     styled(text, code, colours)
 }
 
-fn styled(text: &str, code: &str, wanted: bool) -> String {
-    if wanted { format!("\u{1b}[{code}m{text}\u{1b}[0m") } else { text.to_owned() }
+fn styled(text: &str, code: &str, is_enabled: bool) -> String {
+    if is_enabled { format!("\u{1b}[{code}m{text}\u{1b}[0m") } else { text.to_owned() }
 }
 
 // === impl Printer ===

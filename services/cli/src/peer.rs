@@ -23,7 +23,7 @@ impl PeerFormat {
         self.codec.is_some() || self.dialect.is_some()
     }
 
-    /// The peer at the other end of a session. The command has no functions that the peer could call.
+    /// Creates a `Peer` on this session, with no handlers for incoming calls.
     pub(crate) fn peer(self, session: Session) -> Peer {
         let mut config = PeerConfig::new(self.codec.unwrap_or_default());
         config.dialect = self.dialect;

@@ -4,35 +4,35 @@ use qmesh::Json;
 
 /// Writes each value on a line of its own, indented.
 pub(crate) fn pretty(json: &Json) -> String {
-    let (mut shown, mut depth) = (String::new(), 0);
+    let (mut formatted, mut depth) = (String::new(), 0);
     let mut rest = json.as_str().trim_start();
     while let Some(first) = rest.chars().next() {
-        let (token, behind) = rest.split_at(token_length(rest, first));
-        let next = behind.trim_start();
+        let (token, remainder) = rest.split_at(token_length(rest, first));
+        let next = remainder.trim_start();
         match first {
-            '{' | '[' if next.starts_with(['}', ']']) => shown.push(first),
+            '{' | '[' if next.starts_with(['}', ']']) => formatted.push(first),
             '{' | '[' => {
                 depth += 1;
-                shown.push(first);
-                new_line(&mut shown, depth);
+                formatted.push(first);
+                new_line(&mut formatted, depth);
             }
             '}' | ']' => {
-                if !shown.ends_with(['{', '[']) {
+                if !formatted.ends_with(['{', '[']) {
                     depth -= 1;
-                    new_line(&mut shown, depth);
+                    new_line(&mut formatted, depth);
                 }
-                shown.push(first);
+                formatted.push(first);
             }
             ',' => {
-                shown.push(first);
-                new_line(&mut shown, depth);
+                formatted.push(first);
+                new_line(&mut formatted, depth);
             }
-            ':' => shown.push_str(": "),
-            _ => shown.push_str(token),
+            ':' => formatted.push_str(": "),
+            _ => formatted.push_str(token),
         }
         rest = next;
     }
-    shown
+    formatted
 }
 
 /// The length in bytes of the token that begins with `first`: a string, a bracket or separator, or
@@ -53,9 +53,9 @@ fn token_length(json: &str, first: char) -> usize {
     }
 }
 
-fn new_line(shown: &mut String, depth: usize) {
-    shown.push('\n');
-    shown.extend(std::iter::repeat_n("  ", depth));
+fn new_line(formatted: &mut String, depth: usize) {
+    formatted.push('\n');
+    formatted.extend(std::iter::repeat_n("  ", depth));
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use qmesh::{
     Telemetry,
 };
 
-use crate::held_log::HeldLog;
+use crate::buffered_log::BufferedLog;
 
 /// The settings, log and telemetry of this process.
 #[derive(Debug)]
@@ -21,5 +21,5 @@ pub(crate) struct Process {
 pub(crate) struct Log {
     /// The log filter, which can be reloaded.
     pub(crate) filter: Logs,
-    pub(crate) held: HeldLog,
+    pub(crate) buffer: BufferedLog,
 }

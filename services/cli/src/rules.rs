@@ -49,18 +49,19 @@ pub(crate) fn check(
     };
     let mut method: Method =
         call.parse().map_err(|how| Problem::usage(format!("`{call}` is not a method: {how}")))?;
-    // The node serves built-in services only.
+    // Resolve the name among the built-in services, since `qmesh serve` serves no others.
     stock::parse(&method.service).map_err(Problem::usage)?.name().clone_into(&mut method.service);
     if rules.name_ids() {
         notice("--check ignores the rules for id/ID in this file, since it matches only names", output);
     }
     let verdict = rules.explain_call(role, name, &method.service, &method.name);
-    let may = verdict.decision() == Decision::Allow;
+    let is_allowed = verdict.decision() == Decision::Allow;
     // Rules are numbered from 1 in the output.
     let (allowed, denied) = (verdict.allowed_by.map(|at| at + 1), verdict.denied_by.map(|at| at + 1));
     if output == OutputFormat::Json {
         output::json(&json!({
-            "caller": caller, "call": method.to_string(), "may": may, "allowed_by": allowed, "denied_by": denied
+            "caller": caller, "call": method.to_string(), "may": is_allowed,
+            "allowed_by": allowed, "denied_by": denied
         }))?;
     } else {
         let reason = match (allowed, denied) {
@@ -68,7 +69,10 @@ pub(crate) fn check(
             (Some(number), None) => format!("[[allow]] number {number} allows it"),
             (None, None) => "no [[allow]] allows it".to_owned(),
         };
-        output::line(format!("{caller} may{} call {method}: {reason}", if may { "" } else { " not" }))?;
+        output::line(format!(
+            "{caller} may{} call {method}: {reason}",
+            if is_allowed { "" } else { " not" }
+        ))?;
     }
-    Ok(if may { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if is_allowed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -15,13 +15,13 @@ pub(crate) struct SessionPath<'a> {
 }
 
 impl SessionPath<'_> {
-    pub(crate) fn sentence(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         let Self { node, peer, path, blocked } = self;
-        let talks = format!("{node} talks to {peer} over {path}");
+        let summary = format!("{node} talks to {peer} over {path}");
         if blocked.is_empty() {
-            return talks;
+            return summary;
         }
         let why = blocked.values().map(String::as_str).collect::<Vec<_>>().join("; ");
-        format!("{talks}, as a better path does not work: {why}")
+        format!("{summary}, as a better path does not work: {why}")
     }
 }

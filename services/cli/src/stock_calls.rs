@@ -1,4 +1,4 @@
-//! Helpers for calling the built-in services that have their own commands.
+//! Helpers for calling the built-in ("stock") services that have their own commands.
 
 use std::time::Duration;
 
@@ -12,11 +12,11 @@ use crate::exit::{Exit, Problem};
 /// How long to wait for a service that the node does not know yet.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Response timeout for streaming calls.
-pub(crate) const TIMES: StreamTimes = StreamTimes { answer: Duration::from_secs(15), idle: None };
+pub(crate) const TIMEOUTS: StreamTimes = StreamTimes { answer: Duration::from_secs(15), idle: None };
 
 /// Makes an error's hint suggest `start`, the command that runs a node with the service.
-pub(crate) fn advise(error: anyhow::Error, start: &str) -> anyhow::Error {
-    error.downcast::<Problem>().map_or_else(|other| other, |problem| problem.started_by(start).into())
+pub(crate) fn suggest_start_command(error: anyhow::Error, start: &str) -> anyhow::Error {
+    error.downcast::<Problem>().map_or_else(|other| other, |problem| problem.suggest_command(start).into())
 }
 
 /// The nodes that serve a service. `start` is the command that runs one.
@@ -28,14 +28,14 @@ pub(crate) async fn serving_nodes(
     service: &str,
     start: &str,
 ) -> anyhow::Result<Vec<String>> {
-    let until = Instant::now() + DISCOVERY_TIMEOUT;
+    let deadline = Instant::now() + DISCOVERY_TIMEOUT;
     loop {
         let known = client.services().await?.into_iter().find(|known| known.name == service);
         match known {
             Some(known) if !known.nodes.is_empty() => return Ok(known.nodes),
             // Wait longer for a service that is warming up, since its store may be recovering from a crash.
-            Some(known) if !known.warming.is_empty() && Instant::now() < until + TIMES.answer => {}
-            _ if Instant::now() < until => {}
+            Some(known) if !known.warming.is_empty() && Instant::now() < deadline + TIMEOUTS.answer => {}
+            _ if Instant::now() < deadline => {}
             _ => {
                 let hint =
                     format!("start one with `{start}`; if one runs, `qmesh doctor` says what is wrong");
@@ -48,7 +48,7 @@ pub(crate) async fn serving_nodes(
     }
 }
 
-/// A method, as its service describes it.
+/// Fetches the description of a service's method.
 ///
 /// # Errors
 /// The node or the service does not answer.
@@ -57,7 +57,7 @@ pub(crate) async fn describe(
     service: &str,
     method: &str,
 ) -> anyhow::Result<MethodInfo> {
-    let methods = client.methods(service, TIMES.answer).await?.map_err(Problem::from)?;
+    let methods = client.methods(service, TIMEOUTS.answer).await?.map_err(Problem::from)?;
     methods
         .into_iter()
         .find(|known| known.name == method)
@@ -75,7 +75,7 @@ pub(crate) async fn open_stream(
     arguments: &Value,
 ) -> anyhow::Result<Result<Receiver<Value>, DynamicError>> {
     let described = describe(client, service, method).await?;
-    match client.call_with_streams(&described, arguments, None, TIMES).await {
+    match client.call_with_streams(&described, arguments, None, TIMEOUTS).await {
         Ok(StreamAnswer::Items(items)) => Ok(Ok(items)),
         Ok(StreamAnswer::Value(_)) => anyhow::bail!("{service}/{method} returns no stream"),
         Err(error) => Ok(Err(error)),

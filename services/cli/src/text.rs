@@ -8,8 +8,8 @@ use qmesh::HumanDuration;
 pub(crate) const TRACE_CHARS: usize = 12;
 
 /// A count with its noun: `1 node`, `2 nodes`.
-pub(crate) fn count(count: usize, one: &str) -> String {
-    if count == 1 { format!("1 {one}") } else { format!("{count} {one}s") }
+pub(crate) fn count(count: usize, singular: &str) -> String {
+    if count == 1 { format!("1 {singular}") } else { format!("{count} {singular}s") }
 }
 
 /// Formats a duration in milliseconds.
@@ -27,9 +27,10 @@ pub(crate) fn duration_us(us: u64) -> String {
 pub(crate) fn addresses(addresses: &[String]) -> Vec<&str> {
     let port = |address: &str| address.split_once("://").map(|(_, port)| port.to_owned());
     let is_shown = |address: &&String| {
-        let is_twin = |other: &String| other.starts_with("quic://") && port(other) == port(address);
-        let is_implied =
-            address.starts_with("unix:") || (address.starts_with("tcp://") && addresses.iter().any(is_twin));
+        let is_quic_on_same_port =
+            |other: &String| other.starts_with("quic://") && port(other) == port(address);
+        let is_implied = address.starts_with("unix:")
+            || (address.starts_with("tcp://") && addresses.iter().any(is_quic_on_same_port));
         !is_implied
     };
     let shown: Vec<_> = addresses.iter().filter(is_shown).map(String::as_str).collect();
@@ -43,7 +44,7 @@ pub(crate) fn program() -> String {
 
 /// Replaces `qmesh` in a hint's backquoted commands with the name that this program was invoked by, so that
 /// they can be pasted.
-pub(crate) fn as_typed(hint: &str) -> String {
+pub(crate) fn with_program_name(hint: &str) -> String {
     hint.replace("`qmesh ", &format!("`{} ", program()))
 }
 

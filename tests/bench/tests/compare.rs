@@ -63,8 +63,8 @@ fn cells_are_measured_and_the_json_comes_last() {
 
 fn check(cell: &Value) {
     let scenario = cell["scenario"].as_str().unwrap_or_default();
-    let done = if scenario.starts_with("idle") { "idle_kb" } else { "ops_per_s" };
-    assert!(cell[done].as_f64() > Some(0.0), "{cell}");
+    let main_figure = if scenario.starts_with("idle") { "idle_kb" } else { "ops_per_s" };
+    assert!(cell[main_figure].as_f64() > Some(0.0), "{cell}");
     assert!(cell["rss_mb"].as_f64() > Some(0.0), "{cell}");
     assert_eq!(cell["p99_us"].is_number(), ["latency", "mixed", "balanced"].contains(&scenario), "{cell}");
     if let Some(sent) = cell["sent"].as_u64() {

@@ -300,7 +300,7 @@ const CLI: Crate = Crate {
         "session_path",
         "output",
         "exit",
-        "held_log",
+        "buffered_log",
         "top",
         // Helpers of the commands.
         "parse",

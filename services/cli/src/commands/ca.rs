@@ -91,14 +91,14 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     match args.action {
         Action::Revoke(args) => return revoke::run(args, output).await,
         Action::List { authority } => revoke::list(&authority, output)?,
-        Action::Init { mesh, authority } => init(&names::get(&mesh, output), &authority, output)?,
+        Action::Init { mesh, authority } => init(&names::get_with_notice(&mesh, output), &authority, output)?,
         Action::Invite(invite) => invite::run(&invite, output)?,
         Action::Delegate(delegate) => delegate::run(&delegate, output)?,
         Action::Issue { name, client, renew, out, authority } => {
-            let name = &names::get(&name, output);
+            let name = &names::get_with_notice(&name, output);
             let out = out.unwrap_or_else(|| PathBuf::from(name));
             let options = if renew {
-                read_renewal(name, &out, &authority)?
+                renewal_options(name, &out, &authority)?
             } else {
                 IssueOptions::new(name, if client { Role::Client } else { Role::Node })
             };
@@ -140,7 +140,7 @@ fn init(mesh: &str, authority: &AuthorityArgs, output: OutputFormat) -> anyhow::
 }
 
 /// Returns the options for renewing the certificate in `out`: the same role and the same key.
-fn read_renewal(name: &str, out: &Path, authority: &AuthorityArgs) -> anyhow::Result<IssueOptions> {
+fn renewal_options(name: &str, out: &Path, authority: &AuthorityArgs) -> anyhow::Result<IssueOptions> {
     let revoked = authority.open()?.revocations()?;
     let files = [format!("{name}.pem"), format!("{name}.key.pem"), "authority.pem".to_owned()];
     let [certificate, key, authority] = files.map(|file| out.join(file));
@@ -154,15 +154,15 @@ fn read_renewal(name: &str, out: &Path, authority: &AuthorityArgs) -> anyhow::Re
         })
     };
     let key_pem = read(&key)?;
-    let before = Credentials::from_pem(&read(&certificate)?, &key_pem, &read(&authority)?)
+    let current = Credentials::from_pem(&read(&certificate)?, &key_pem, &read(&authority)?)
         .map_err(|error| identity::name_certificate_file(error, &certificate, &key, &authority))?;
-    if revoked.is_some_and(|list| list.revokes(&before.peer_identity())) {
+    if revoked.is_some_and(|list| list.revokes(&current.peer_identity())) {
         let what = format!("the certificate in {} was revoked, and its key with it", certificate.display());
         return Err(Problem::new(Exit::Failed, what)
             .hint("issue one with a new key, in a new directory: `qmesh ca issue NAME --out DIR`")
             .into());
     }
-    let mut options = IssueOptions::renewal_of(&before.peer_identity())?;
+    let mut options = IssueOptions::renewal_of(&current.peer_identity())?;
     options.key = Some(PrivateKey::from_pem(&key_pem)?);
     Ok(options)
 }
@@ -178,13 +178,13 @@ fn issue(
     let issued = authority.issue_with(options)?;
     let (name, role) = (&options.name, options.role);
     let id = issued.credentials()?.id().to_string();
-    let [certificate, key, trusted] = issued.write(out).map_err(|error| {
+    let [certificate, key, authority_file] = issued.write(out).map_err(|error| {
         let exists = matches!(error, IdentityError::KeyExists(_));
         let problem = Problem::new(Exit::Failed, error.to_string());
         if exists { problem.hint("or renew its certificate and keep the key: --renew") } else { problem }
     })?;
     if output == OutputFormat::Json {
-        let files = json!({"certificate": certificate, "key": key, "authority": trusted});
+        let files = json!({"certificate": certificate, "key": key, "authority": authority_file});
         let report = json!({
             "name": name, "role": role.to_string(), "mesh": authority.mesh(), "id": id, "files": files,
         });
@@ -197,7 +197,7 @@ fn issue(
         ("id", id),
         ("certificate", text::path(&certificate)),
         ("private key", text::path(&key)),
-        ("authority", text::path(&trusted)),
+        ("authority", text::path(&authority_file)),
     ] {
         files.row([TableCell::new(format!("  {what}"), Shade::Faint), TableCell::new(value, Shade::Plain)]);
     }

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use self::input::Arguments;
 use crate::{
-    commands::services::{self, Missing},
+    commands::services::{self, UnknownService},
     connect::Target,
     exit::{Exit, Problem},
     output::{self, OutputFormat},
@@ -50,7 +50,7 @@ pub(crate) struct Args {
     /// The method to call, for example echo.Echo/Say or echo.Echo/say. For a qtalk peer:
     /// tcp://HOST:PORT/SELECTOR (also tls, ws, wss or quic), or `unix:///PATH#SELECTOR`.
     #[arg(value_name = "SERVICE/METHOD")]
-    called: Called,
+    called: CallTarget,
     /// A JSON object with a field for each non-stream parameter. Use @FILE to read a file, or `-` for
     /// standard input (default: standard input, if the method needs arguments).
     #[arg(value_name = "JSON")]
@@ -69,7 +69,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     target: Target,
     #[command(flatten)]
-    speech: PeerFormat,
+    peer_format: PeerFormat,
     /// Exchange raw bytes instead of frames with a qtalk peer after Continue.
     #[arg(long)]
     raw: bool,
@@ -83,7 +83,7 @@ pub(crate) struct Args {
 
 /// The target of a call.
 #[derive(Clone, Debug)]
-enum Called {
+enum CallTarget {
     Method(Method),
     Function(qmesh_qtalk::Target),
 }
@@ -94,8 +94,8 @@ enum Called {
 /// A [`Problem`] whose exit code reflects the outcome of the call.
 pub(crate) async fn run(args: Args, telemetry: Telemetry, output: OutputFormat) -> anyhow::Result<ExitCode> {
     match &args.called {
-        Called::Method(method) => Box::pin(call_service(method.clone(), &args, telemetry, output)).await,
-        Called::Function(target) => {
+        CallTarget::Method(method) => Box::pin(call_service(method.clone(), &args, telemetry, output)).await,
+        CallTarget::Function(target) => {
             Box::pin(direct::run(target, &args, output)).await.map(|()| ExitCode::SUCCESS)
         }
     }
@@ -107,11 +107,11 @@ async fn call_service(
     telemetry: Telemetry,
     output: OutputFormat,
 ) -> anyhow::Result<ExitCode> {
-    if args.speech.is_given() || args.raw || args.server_ca.is_some() || args.server_token.is_some() {
+    if args.peer_format.is_given() || args.raw || args.server_ca.is_some() || args.server_token.is_some() {
         let what = "--codec, --dialect, --raw, --server-ca and --server-token apply only to a qtalk peer";
         return Err(Problem::usage(what).hint("name the peer: tcp://HOST:PORT/SELECTOR").into());
     }
-    let typed = Arguments::new(args.arguments.as_deref())?;
+    let given_arguments = Arguments::new(args.arguments.as_deref())?;
     let mut client = args.target.connect().await?;
     client.set_telemetry(telemetry);
     client.set_key(args.by_key.clone());
@@ -119,16 +119,19 @@ async fn call_service(
     let started = Instant::now();
     let known = client.methods(&wanted.service, args.timeout).await?;
     let known = known.map_err(|failure| match failure.reason() {
-        // An invalid service name is rejected immediately, without waiting.
-        Reason::NoEndpoint if started.elapsed() > args.timeout / 2 => unserved(failure, args.timeout),
+        // Mention the wait only if there was one: an invalid service name fails immediately with the same
+        // reason.
+        Reason::NoEndpoint if started.elapsed() > args.timeout / 2 => {
+            no_endpoint_error(failure, args.timeout)
+        }
         _ => failure.into(),
     })?;
     // An unknown method is left for the service to reject.
     let method = find_method(&mut wanted, known);
     let time_limit = args.timeout.saturating_sub(started.elapsed());
-    let arguments = typed.complete(method.as_ref(), args.timeout).await?;
-    let wrong = method.as_ref().and_then(|method| input::explain(&arguments, method));
-    let called = match method {
+    let arguments = given_arguments.resolve(method.as_ref(), args.timeout).await?;
+    let argument_hint = method.as_ref().and_then(|method| input::explain(&arguments, method));
+    let result = match method {
         Some(method) if method.upload || method.download => {
             check_key(args.by_key.as_ref(), &method)?;
             let times = StreamTimes { answer: time_limit, idle: args.idle };
@@ -143,13 +146,13 @@ async fn call_service(
     };
     let trace = client.last_trace();
     client.close().await;
-    called.map(|()| ExitCode::SUCCESS).map_err(|error| explain(error, wrong, trace))
+    result.map(|()| ExitCode::SUCCESS).map_err(|error| explain(error, argument_hint, trace))
 }
 
 /// Adds an explanation of invalid arguments, and the trace id, to a call's error.
-fn explain(error: anyhow::Error, wrong: Option<String>, trace: Option<String>) -> anyhow::Error {
+fn explain(error: anyhow::Error, argument_hint: Option<String>, trace: Option<String>) -> anyhow::Error {
     let problem = match error.downcast::<Problem>() {
-        Ok(problem) => problem.explain_arguments(wrong),
+        Ok(problem) => problem.explain_arguments(argument_hint),
         Err(error) => return error,
     };
     match trace {
@@ -184,11 +187,11 @@ fn print_result(
     method: &Method,
     output: OutputFormat,
 ) -> anyhow::Result<()> {
-    let called = answer.map_err(|error| {
+    let result = answer.map_err(|error| {
         Problem::new(Exit::Unknown, error.to_string())
             .hint("the call may have run: retry only if running it twice does no harm")
     })?;
-    print_answer(&called.map_err(|error| problem(&method.service, &method.name, error))?, output)
+    print_answer(&result.map_err(|error| problem(&method.service, &method.name, error))?, output)
 }
 
 fn print_answer(answer: &Json, output: OutputFormat) -> anyhow::Result<()> {
@@ -201,7 +204,7 @@ fn print_answer(answer: &Json, output: OutputFormat) -> anyhow::Result<()> {
 
 /// How long to wait for a service whose name is similar to a known one, before it counts as
 /// mistyped.
-const GRACE: Duration = Duration::from_secs(1);
+const TYPO_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Resolves the full name of the service. If it is unknown, prints a notice, because the call will wait for
 /// it until the timeout.
@@ -214,34 +217,34 @@ async fn find_service(
     args: &Args,
     output: OutputFormat,
 ) -> anyhow::Result<String> {
-    let Missing { known, near } = match services::find(client, typed).await? {
+    let UnknownService { known, similar } = match services::find(client, typed).await? {
         Ok(name) => return Ok(name),
         Err(missing) => missing,
     };
-    if near.is_some() {
-        sleep(GRACE.min(args.timeout)).await;
+    if similar.is_some() {
+        sleep(TYPO_GRACE_PERIOD.min(args.timeout)).await;
         return Ok(services::find(client, typed)
             .await?
-            .map_err(|missing| missing.mistyped(typed, Exit::Usage))?);
+            .map_err(|missing| missing.typo_error(typed, Exit::Usage))?);
     }
-    // With JSON output, only the final error reports this.
+    // Print the notice only in table mode. With JSON output, the final error is the only report.
     if output == OutputFormat::Table {
         let time_limit = HumanDuration(args.timeout);
-        let is_alone = client.nodes().await?.len() == 1;
-        let alone =
-            if is_alone { format!("; {} has found no other node", client.node()) } else { String::new() };
-        let waits = format!(
-            "waiting up to {time_limit} for a node that serves {typed}; known services: {known}{alone}"
+        let is_only_node = client.nodes().await?.len() == 1;
+        let remark =
+            if is_only_node { format!("; {} has found no other node", client.node()) } else { String::new() };
+        let message = format!(
+            "waiting up to {time_limit} for a node that serves {typed}; known services: {known}{remark}"
         );
-        output::notice(&waits, output);
+        output::notice(&message, output);
     }
     Ok(typed.to_owned())
 }
 
 /// The error for a service that no node served. It omits what [`find_service`] already printed.
-fn unserved(failure: Failure, waited: Duration) -> Problem {
+fn no_endpoint_error(failure: Failure, waited: Duration) -> Problem {
     let what = format!("no node serves {}; waited {} for one", failure.service(), HumanDuration(waited));
-    Problem::from(failure).reworded(what)
+    Problem::from(failure).with_message(what)
 }
 
 /// Looks up the method in `known`, and corrects the case of its name.
@@ -262,9 +265,9 @@ fn problem(service: &str, name: &str, error: CallError<ServiceError<Json>>) -> P
     }
 }
 
-// === impl Called ===
+// === impl CallTarget ===
 
-impl FromStr for Called {
+impl FromStr for CallTarget {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> anyhow::Result<Self> {

@@ -9,7 +9,7 @@ use qmesh_services::Stock;
 use crate::{
     connect::identity::DataDir,
     exit::Problem,
-    hosting::{self, Hosting, Plan, Started},
+    hosting::{self, Hosting, Plan, StartupSummary},
     next_steps::{self, NextStep},
     output::{self, OutputFormat},
     parse::names::{self, Name},
@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// Commands to suggest once the node is running.
-const NEXT: [NextStep; 4] = [
+const NEXT_STEPS: [NextStep; 4] = [
     NextStep { command: r#"call echo.Echo/Say '{"text":"hello"}'"#, shows: "a first call" },
     NextStep { command: r#"call clock.Clock/Ticks '{"every_ms":1000}'"#, shows: "a stream" },
     NextStep { command: "nodes", shows: "all nodes" },
@@ -64,7 +64,7 @@ struct DevNode {
 pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let mut signals = Signals::listen()?;
     let identity = args.data_dir.identity()?;
-    let name = names::get(&args.name, output);
+    let name = names::get_with_notice(&args.name, output);
     let plan = Plan {
         name: &name,
         is_numbered: false,
@@ -78,7 +78,7 @@ pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> a
     let console = (!args.no_console).then(|| args.console.by_default());
     let DevNode { node, console: _console, gateway } =
         start(plan, console.as_ref(), &args.gateway, &args.data_dir, output).await?;
-    hosting::finish_announcement(&process.log.held, output)?;
+    hosting::finish_announcement(&process.log.buffer, output)?;
     tokio::select! {
         () = signals::work_until_signal(&node, &mut signals, || {}, pending()) => {}
         () = hosting::input_ended(gateway.as_ref()) => {}
@@ -105,11 +105,11 @@ async fn start(
     let node = started.map_err(Problem::from)?;
     let console = console.map(|console| console.open(&node)).transpose()?.flatten();
     let gateway = gateway.open(&node, true).await?;
-    Started::new(&plan, &Stock::ALL.map(Stock::name), &node, console.as_ref(), gateway.as_ref())
+    StartupSummary::new(&plan, &Stock::ALL.map(Stock::name), &node, console.as_ref(), gateway.as_ref())
         .announce(output)?;
     if output == OutputFormat::Table {
-        let available = usize::from(output::terminal_width().unwrap_or(80));
-        let commands = next_steps::format(data_dir, available, &NEXT, output::has_colours(&io::stdout()));
+        let width = usize::from(output::terminal_width().unwrap_or(80));
+        let commands = next_steps::format(data_dir, width, &NEXT_STEPS, output::has_colours(&io::stdout()));
         output::line(format!(
             "\nIn another terminal, in this directory (Ctrl-C ends a command):\n\n{commands}"
         ))?;

@@ -57,7 +57,7 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
         }
         OutputFormat::Table => {
             for path in paths.iter().flatten() {
-                output::prose(path.sentence())?;
+                output::prose(path.describe())?;
             }
             print(&diagnosis)?;
         }
@@ -68,25 +68,29 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
 async fn forget(mut client: ControlClient, name: &str, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let answers = client.forget(name).await?;
     client.close().await;
-    let by: Vec<_> =
+    let forgotten_by: Vec<_> =
         answers.iter().filter(|(_, was_known)| matches!(was_known, Ok(true))).map(|(node, _)| node).collect();
-    if by.is_empty() {
+    if forgotten_by.is_empty() {
         let what = if answers.contains_key(name) {
             format!("{name} is still a member of the mesh")
         } else {
             format!("no node remembers a dead node `{name}`")
         };
-        return Err(Problem::usage(what).hint(text::as_typed("`qmesh doctor` names the dead nodes")).into());
+        return Err(Problem::usage(what)
+            .hint(text::with_program_name("`qmesh doctor` names the dead nodes"))
+            .into());
     }
-    let silent: BTreeMap<_, _> = answers
+    let unresponsive: BTreeMap<_, _> = answers
         .iter()
         .filter_map(|(node, answer)| Some((node, answer.as_ref().err()?.to_string())))
         .collect();
     match output {
-        OutputFormat::Json => output::json(&json!({ "forgotten": name, "by": by, "silent": silent }))?,
+        OutputFormat::Json => {
+            output::json(&json!({ "forgotten": name, "by": forgotten_by, "silent": unresponsive }))?
+        }
         OutputFormat::Table => {
-            output::line(format!("{} forgot {name}", text::count(by.len(), "node")))?;
-            for (node, why) in silent {
+            output::line(format!("{} forgot {name}", text::count(forgotten_by.len(), "node")))?;
+            for (node, why) in unresponsive {
                 output::prose(format!("{node} may still list it: {why}"))?;
             }
         }
@@ -112,13 +116,13 @@ fn paths(diagnosis: &Diagnosis) -> Vec<SessionPath<'_>> {
 fn print(diagnosis: &Diagnosis) -> anyhow::Result<()> {
     let (colours, width) = (has_colours(&std::io::stdout()), output::terminal_width());
     for finding in &diagnosis.findings {
-        let (word, shade) = match finding.severity {
+        let (label, shade) = match finding.severity {
             Severity::Error => ("error", Shade::Bad),
-            _ => ("warning", Shade::Odd),
+            _ => ("warning", Shade::Warning),
         };
-        let word = coloured(&format!("{word:<8}"), shade, colours);
-        let what = output::wrap(&format!("{word} {}", finding.what), INDENT, width);
-        let advice = format!("{}{}", " ".repeat(INDENT), text::as_typed(&finding.advice));
+        let label = coloured(&format!("{label:<8}"), shade, colours);
+        let what = output::wrap(&format!("{label} {}", finding.what), INDENT, width);
+        let advice = format!("{}{}", " ".repeat(INDENT), text::with_program_name(&finding.advice));
         output::line(format!("{what}\n{}", faint(&output::wrap(&advice, INDENT, width))))?;
     }
     let nodes = text::count(diagnosis.nodes.len(), "node");

@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use qmesh::{__cli::local_time, ControlClient, ControlError, Happened, MeshEvent, Severity};
 use tokio::time::sleep;
 
-use self::merge::Merge;
+use self::merge::EventMerger;
 use crate::{
     connect::Target,
     output::{self, Columns, OutputFormat, Shade, coloured, has_colours, notice},
@@ -46,9 +46,9 @@ pub(crate) struct Args {
 /// Interval between polls for new events.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of consecutive queries while events keep arriving.
-const ROUNDS_MAX: usize = 64;
+const QUERIES_MAX: usize = 64;
 /// Maximum number of unresponsive nodes to name. The rest are only counted.
-const NAMED_MAX: usize = 8;
+const UNRESPONSIVE_NAMES_MAX: usize = 8;
 
 /// Prints the events of all nodes in chronological order.
 ///
@@ -56,11 +56,11 @@ const NAMED_MAX: usize = 8;
 /// No node answers.
 pub(crate) async fn run(mut args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let mut client = args.target.connect().await?;
-    let (mut merge, mut columns) = (Merge::new(), Columns::default());
+    let (mut merge, mut columns) = (EventMerger::new(), Columns::default());
     let mut known = read_new(&mut client, &mut merge, output).await?;
     warn_of_unresponsive(&merge, output);
-    args.find_names(&mut client, &known, output).await?;
-    known.retain(|happened| args.wants(happened));
+    args.resolve_names(&mut client, &known, output).await?;
+    known.retain(|logged| args.matches_filters(logged));
     let skipped = args.count.map_or(0, |last| known.len().saturating_sub(last));
     print(&known[skipped..], output, &mut columns)?;
     if known.len() == skipped {
@@ -72,12 +72,12 @@ pub(crate) async fn run(mut args: Args, output: OutputFormat) -> anyhow::Result<
             sleep(POLL_INTERVAL).await;
             let mut unread = match read_new(&mut client, &mut merge, output).await {
                 Ok(unread) => unread,
-                Err(lost) => {
-                    client = args.target.reconnect(lost, output).await?;
+                Err(error) => {
+                    client = args.target.reconnect(error, output).await?;
                     read_new(&mut client, &mut merge, output).await?
                 }
             };
-            unread.retain(|happened| args.wants(happened));
+            unread.retain(|logged| args.matches_filters(logged));
             print(&unread, output, &mut columns)?;
         }
     }
@@ -91,16 +91,17 @@ pub(crate) async fn run(mut args: Args, output: OutputFormat) -> anyhow::Result<
 /// The first query fails.
 async fn read_new(
     client: &mut ControlClient,
-    merge: &mut Merge,
+    merge: &mut EventMerger,
     output: OutputFormat,
 ) -> Result<Vec<Happened>, ControlError> {
     let mut unread = Vec::new();
-    // Limit the rounds, since events may arrive as fast as they are read. The next call reads the rest.
-    for _round in 0..ROUNDS_MAX {
-        let more = match client.events_everywhere(merge.read(), merge.batch_size()).await {
-            Ok(answers) => merge.absorb(answers),
-            Err(lost) if unread.is_empty() => return Err(lost),
-            // Print what was read. The next call will hit the same error.
+    // Limit the number of queries, since events may arrive as fast as they are read. The next call reads the
+    // rest.
+    for _query in 0..QUERIES_MAX {
+        let more = match client.events_everywhere(merge.cursors(), merge.batch_size()).await {
+            Ok(answers) => merge.record_responses(answers),
+            Err(error) if unread.is_empty() => return Err(error),
+            // Return the events read so far. The next call will report the error.
             Err(_) => break,
         };
         if more.is_empty() {
@@ -108,60 +109,63 @@ async fn read_new(
         }
         unread.extend(more);
     }
-    for (node, missed) in merge.missed() {
+    for (node, missed) in merge.take_missed() {
         notice(&format!("{missed} events of {node} were lost: the node keeps only the latest"), output);
     }
-    merge::by_time(&mut unread);
+    merge::sort_by_time(&mut unread);
     Ok(unread)
 }
 
-fn warn_of_unresponsive(merge: &Merge, output: OutputFormat) {
+fn warn_of_unresponsive(merge: &EventMerger, output: OutputFormat) {
     let unresponsive = merge.unresponsive();
-    for (node, why) in unresponsive.iter().take(NAMED_MAX) {
+    for (node, why) in unresponsive.iter().take(UNRESPONSIVE_NAMES_MAX) {
         notice(&format!("{node} does not answer: {why}"), output);
     }
-    if unresponsive.len() > NAMED_MAX {
-        notice(&format!("{} other nodes do not answer either", unresponsive.len() - NAMED_MAX), output);
+    if unresponsive.len() > UNRESPONSIVE_NAMES_MAX {
+        notice(
+            &format!("{} other nodes do not answer either", unresponsive.len() - UNRESPONSIVE_NAMES_MAX),
+            output,
+        );
     }
 }
 
 fn print(events: &[Happened], output: OutputFormat, columns: &mut Columns) -> anyhow::Result<()> {
-    for happened in events {
-        columns.widen(0, &happened.node);
+    for logged in events {
+        columns.widen(0, &logged.node);
     }
-    for happened in events {
+    for logged in events {
         match output {
-            OutputFormat::Json => output::json(&happened.described())?,
-            OutputFormat::Table => output::prose(line(happened, columns, has_colours(&io::stdout())))?,
+            OutputFormat::Json => output::json(&logged.described())?,
+            OutputFormat::Table => output::prose(line(logged, columns, has_colours(&io::stdout())))?,
         }
     }
     Ok(())
 }
 
 /// Formats an event as one line: time, node and description.
-fn line(happened: &Happened, columns: &Columns, colours: bool) -> String {
-    let at = local_time::date_and_time(happened.unix_ms);
-    let shade = match happened.event.severity() {
+fn line(logged: &Happened, columns: &Columns, colours: bool) -> String {
+    let at = local_time::date_and_time(logged.unix_ms);
+    let shade = match logged.event.severity() {
         Severity::Error => Shade::Bad,
-        Severity::Warning => Shade::Odd,
-        _ if is_good(&happened.event) => Shade::Good,
+        Severity::Warning => Shade::Warning,
+        _ if is_good_news(&logged.event) => Shade::Good,
         _ => Shade::Plain,
     };
     let mut line = format!(
         "{}  {}{}  {}",
         coloured(&at, Shade::Faint, colours),
-        coloured(&happened.node, Shade::Name, colours),
-        columns.gap(0, &happened.node),
-        coloured(&happened.event.to_string(), shade, colours)
+        coloured(&logged.node, Shade::Name, colours),
+        columns.gap(0, &logged.node),
+        coloured(&logged.event.to_string(), shade, colours)
     );
-    if happened.left_out > 0 {
-        let left_out = format!(" (and {} more of this kind before)", happened.left_out);
+    if logged.left_out > 0 {
+        let left_out = format!(" (and {} more of this kind before)", logged.left_out);
         line.push_str(&coloured(&left_out, Shade::Faint, colours));
     }
     line
 }
 
-const fn is_good(event: &MeshEvent) -> bool {
+const fn is_good_news(event: &MeshEvent) -> bool {
     matches!(
         event,
         MeshEvent::Started { .. }
@@ -180,7 +184,7 @@ impl Args {
     ///
     /// # Errors
     /// There is no node or service of that name.
-    async fn find_names(
+    async fn resolve_names(
         &mut self,
         client: &mut ControlClient,
         known: &[Happened],
@@ -196,16 +200,16 @@ impl Args {
         let mut nodes: BTreeSet<String> = client.nodes().await?.into_iter().map(|node| node.name).collect();
         let mut services: BTreeSet<String> =
             client.services().await?.into_iter().map(|known| known.name).collect();
-        for happened in known {
-            nodes.insert(happened.node.clone());
-            nodes.extend(happened.event.peer().map(str::to_owned));
-            services.extend(happened.event.service().map(str::to_owned));
+        for logged in known {
+            nodes.insert(logged.node.clone());
+            nodes.extend(logged.event.peer().map(str::to_owned));
+            services.extend(logged.event.service().map(str::to_owned));
         }
         for (kind, typed, known) in [("node", &mut self.of, nodes), ("service", &mut self.service, services)]
         {
             let Some(name) = typed else { continue };
             match names::resolve(kind, name, &known) {
-                Ok(meant) => *name = meant,
+                Ok(resolved) => *name = resolved,
                 Err(unknown) if self.follow => notice(&format!("{unknown} so far"), output),
                 // With JSON output, an unknown name gives an empty result instead of an error.
                 Err(unknown) if output == OutputFormat::Json => notice(&unknown.to_string(), output),
@@ -215,14 +219,14 @@ impl Args {
         Ok(())
     }
 
-    fn wants(&self, happened: &Happened) -> bool {
-        let event = &happened.event;
+    fn matches_filters(&self, logged: &Happened) -> bool {
+        let event = &logged.event;
         let since = self.since.map_or(0, |since| u64::try_from(since.as_millisecond()).unwrap_or_default());
         let of = self.of.as_deref();
         (self.kind.is_empty() || self.kind.iter().any(|kind| kind == event.kind()))
-            && of.is_none_or(|name| happened.node == name || event.peer() == Some(name))
+            && of.is_none_or(|name| logged.node == name || event.peer() == Some(name))
             && self.service.as_deref().is_none_or(|service| event.service() == Some(service))
-            && happened.unix_ms >= since
+            && logged.unix_ms >= since
             && (!self.warnings || event.severity() != Severity::Info)
     }
 }
@@ -235,12 +239,12 @@ mod tests {
     use super::*;
 
     #[derive(Parser)]
-    struct Typed {
+    struct TestCommand {
         #[command(flatten)]
         args: Args,
     }
 
-    fn happened(event: serde_json::Value) -> Happened {
+    fn logged(event: serde_json::Value) -> Happened {
         let mut all = json!({"seq": 1, "unix_ms": 1_764_137_525_250_u64, "node": "cellar"});
         all.as_object_mut().unwrap().extend(event.as_object().unwrap().clone());
         serde_json::from_value(all).unwrap()
@@ -248,9 +252,9 @@ mod tests {
 
     #[test]
     fn filters_are_combined() {
-        let died = happened(json!({"event": "died", "peer": "attic"}));
-        let ready = happened(json!({"event": "service_ready", "service": "echo.Echo"}));
-        for (typed, wants_died, wants_ready) in [
+        let died = logged(json!({"event": "died", "peer": "attic"}));
+        let ready = logged(json!({"event": "service_ready", "service": "echo.Echo"}));
+        for (typed, matches_died, matches_ready) in [
             (&["events"][..], true, true),
             (&["events", "--kind", "died,left"], true, false),
             (&["events", "--kind", "Service-Ready, left"], false, true),
@@ -262,15 +266,19 @@ mod tests {
             (&["events", "-w"], true, false),
             (&["events", "--of", "attic", "--kind", "left"], false, false),
         ] {
-            let Typed { args } = Typed::parse_from(typed);
-            assert_eq!((args.wants(&died), args.wants(&ready)), (wants_died, wants_ready), "{typed:?}");
+            let TestCommand { args } = TestCommand::parse_from(typed);
+            assert_eq!(
+                (args.matches_filters(&died), args.matches_filters(&ready)),
+                (matches_died, matches_ready),
+                "{typed:?}"
+            );
         }
-        assert!(Typed::try_parse_from(["events", "--kind", "dead"]).is_err());
+        assert!(TestCommand::try_parse_from(["events", "--kind", "dead"]).is_err());
     }
 
     #[test]
     fn an_event_is_one_line_with_time_node_and_description() {
-        let mut died = happened(json!({"event": "died", "peer": "attic"}));
+        let mut died = logged(json!({"event": "died", "peer": "attic"}));
         let mut columns = Columns::default();
         columns.widen(0, "lighthouse");
         let printed = line(&died, &columns, false);

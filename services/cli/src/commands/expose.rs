@@ -8,7 +8,7 @@ use qmesh_gateway::__cli::GatewayArgs;
 use qmesh_services::tunnel::{DRAIN_MAX, Exposure};
 
 use crate::{
-    hosted_node::{HostedNode, Offer},
+    hosted_node::{HostedNode, NodeSpec},
     output::OutputFormat,
     parse::{durations, plain},
     process::Process,
@@ -52,9 +52,9 @@ enum ProxyProtocol {
 pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let Args { server, tunnel, proxy_protocol, check_every, node, gateway } = args;
     let exposure = Exposure::of(server).proxy_header(proxy_protocol.is_some()).check_every(check_every);
-    let offer = Offer { name: &tunnel, services: &[tunnel.as_str()], gateway: &gateway };
+    let spec = NodeSpec { name: &tunnel, services: &[tunnel.as_str()], gateway: &gateway };
     let serve = |node: qmesh::NodeBuilder| {
         node.configure(|config| config.drain_timeout = DRAIN_MAX).serve(exposure.server(&tunnel))
     };
-    Box::pin(HostedNode::start(node, process, offer, output, serve)).await?.run().await
+    Box::pin(HostedNode::start(node, process, spec, output, serve)).await?.run().await
 }

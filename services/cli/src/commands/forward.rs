@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 
 use crate::{
     exit::Problem,
-    hosted_node::{HostedNode, Offer},
+    hosted_node::{HostedNode, NodeSpec},
     output::{self, OutputFormat, bold},
     parse::plain,
     process::Process,
@@ -61,18 +61,18 @@ struct PortReport<'a> {
 /// The node does not start, or a port cannot be opened.
 pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let Args { tunnel, port, protocol, socks, node, gateway } = args;
-    let offer = Offer { name: "forward", services: &[], gateway: &gateway };
-    let mut node = Box::pin(HostedNode::start(node, process, offer, output, |node| node)).await?;
+    let spec = NodeSpec { name: "forward", services: &[], gateway: &gateway };
+    let mut node = Box::pin(HostedNode::start(node, process, spec, output, |node| node)).await?;
     let protocol = protocol.map_or(Protocol::Any, |ClientProtocol::Postgres| Protocol::Postgres);
-    let mut wanted = Vec::new();
+    let mut requested = Vec::new();
     if let Some(tunnel) = &tunnel {
-        wanted.push((Some(tunnel.as_str()), Forwarding::to(tunnel).protocol(protocol), port));
+        requested.push((Some(tunnel.as_str()), Forwarding::to(tunnel).protocol(protocol), port));
     }
     if let Some(port) = socks {
-        wanted.push((None, Forwarding::socks(), port));
+        requested.push((None, Forwarding::socks(), port));
     }
     let mut ports = Vec::new();
-    for (tunnel, forwarding, port) in wanted {
+    for (tunnel, forwarding, port) in requested {
         let opened = open(&node.node, forwarding, &port).await;
         if opened.is_err() {
             // Shut down gracefully, or peers would report the node as dead.
@@ -86,7 +86,7 @@ pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> a
     }
     node.wait_for_signal().await?;
     let closing: JoinSet<()> = ports.into_iter().map(|(_, forwarder)| forwarder.close()).collect();
-    Ok(node.end_after(async { drop(closing.join_all().await) }).await)
+    Ok(node.shut_down_after(async { drop(closing.join_all().await) }).await)
 }
 
 async fn open(node: &Node, forwarding: Forwarding, port: &Address) -> Result<Forwarder, Problem> {

@@ -9,7 +9,7 @@ use qmesh::__cli::args::NodeArgs;
 use qmesh_gateway::__cli::{GatewayArgs, parse_address};
 
 use crate::{
-    hosted_node::{HostedNode, Offer},
+    hosted_node::{HostedNode, NodeSpec},
     output::OutputFormat,
     process::Process,
 };
@@ -47,6 +47,6 @@ pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> a
     if gateway.addresses().is_empty() {
         gateway.gateway = Some((Ipv4Addr::LOCALHOST, PORT).into());
     }
-    let offer = Offer { name: "gateway", services: &[], gateway: &gateway };
-    Box::pin(HostedNode::start(node, process, offer, output, |node| node)).await?.run().await
+    let spec = NodeSpec { name: "gateway", services: &[], gateway: &gateway };
+    Box::pin(HostedNode::start(node, process, spec, output, |node| node)).await?.run().await
 }

@@ -32,9 +32,9 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     let name = client.node().to_owned();
     client.close().await;
     let (nodes, tree, about) = (nodes?, tree?, about?);
-    let own = nodes.iter().find(|node| node.name == name);
-    let state = own.map_or("gone", |node| node.state.as_str());
-    let (wanted, reasons): (_, Vec<_>) = if args.live {
+    let own_node = nodes.iter().find(|node| node.name == name);
+    let state = own_node.map_or("gone", |node| node.state.as_str());
+    let (expected, reasons): (_, Vec<_>) = if args.live {
         (
             "alive",
             about
@@ -49,12 +49,13 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     };
     if !reasons.is_empty() {
         let facts = json!({ "node": name, "state": state, "complaints": reasons });
-        let problem = Problem::new(Exit::Failed, format!("{name} is not {wanted}")).hint(reasons.join("\n"));
+        let problem =
+            Problem::new(Exit::Failed, format!("{name} is not {expected}")).hint(reasons.join("\n"));
         return Err(problem.facts(facts).into());
     }
     match output {
         OutputFormat::Json => output::json(&json!({ "node": name, "state": state }))?,
-        OutputFormat::Table => output::line(format!("{name} is {wanted}"))?,
+        OutputFormat::Table => output::line(format!("{name} is {expected}"))?,
     }
     Ok(ExitCode::SUCCESS)
 }

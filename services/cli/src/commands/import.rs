@@ -13,10 +13,10 @@ use qmesh_gateway::{
 };
 use qmesh_qtalk::Address;
 
-use self::qtalk::Program;
+use self::qtalk::QtalkProgram;
 use crate::{
     exit::Problem,
-    hosted_node::{HostedNode, Offer},
+    hosted_node::{HostedNode, NodeSpec},
     output::OutputFormat,
     parse::durations,
     peer::PeerFormat,
@@ -45,7 +45,7 @@ pub(crate) struct Args {
     #[arg(long = "method", value_name = "METHOD")]
     methods: Vec<PeerMethod>,
     #[command(flatten)]
-    speech: PeerFormat,
+    peer_format: PeerFormat,
     /// The service's name in the mesh [default: its name at the gRPC server].
     #[arg(long = "as", value_name = "NAME")]
     service: Option<String>,
@@ -78,8 +78,8 @@ enum Source {
 pub(crate) async fn run(mut args: Args, process: Process, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let program = match args.source.take() {
         Some(Source::Grpc(target)) => return Box::pin(run_grpc(target, args, process, output)).await,
-        Some(Source::Qtalk(address)) => Program::Listening(address),
-        None => Program::Child(args.command.remove(0), std::mem::take(&mut args.command)),
+        Some(Source::Qtalk(address)) => QtalkProgram::Listening(address),
+        None => QtalkProgram::Child(args.command.remove(0), std::mem::take(&mut args.command)),
     };
     Box::pin(qtalk::run(program, args, process, output)).await
 }
@@ -90,8 +90,9 @@ async fn run_grpc(
     process: Process,
     output: OutputFormat,
 ) -> anyhow::Result<ExitCode> {
-    let Args { service, methods, speech, server_ca, server_token, check_every, node, gateway, .. } = args;
-    if !methods.is_empty() || speech.is_given() {
+    let Args { service, methods, peer_format, server_ca, server_token, check_every, node, gateway, .. } =
+        args;
+    if !methods.is_empty() || peer_format.is_given() {
         return Err(Problem::usage(
             "--method, --codec and --dialect apply only to a qtalk program, not to gRPC",
         )
@@ -110,8 +111,8 @@ async fn run_grpc(
         import = import.token_file(path);
     }
     let server = import.server(&name).await.with_context(|| format!("cannot import {target}"))?;
-    let offer = Offer { name: "import", services: &[name.as_str()], gateway: &gateway };
-    Box::pin(HostedNode::start(node, process, offer, output, |node| node.serve(server))).await?.run().await
+    let spec = NodeSpec { name: "import", services: &[name.as_str()], gateway: &gateway };
+    Box::pin(HostedNode::start(node, process, spec, output, |node| node.serve(server))).await?.run().await
 }
 
 // === impl Source ===

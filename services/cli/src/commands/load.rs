@@ -36,7 +36,7 @@ pub(crate) struct Args {
     services: Vec<Stock>,
     /// Total calls per second; 0.5 is one call every two seconds.
     #[arg(long, default_value = "10", value_name = "CALLS", value_parser = parse_rate)]
-    rate: Duration,
+    rate: Duration, // parsed into the interval between two calls
     /// The node's name (default: the name in its certificate, or else `load`). Invalid characters are
     /// replaced.
     #[arg(long, value_parser = Name::parse)]
@@ -51,24 +51,24 @@ pub(crate) struct Args {
 const CALLS_MAX: usize = 1024;
 
 /// Failures of one kind are logged at most this often.
-const LOG_EVERY: Duration = Duration::from_mins(1);
+const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Interval between checks, during shutdown, that the services are still available.
-const CHECK_EVERY: Duration = Duration::from_millis(100);
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The load generator and its results.
-struct Load<'a> {
+struct LoadGenerator<'a> {
     node: &'a Node,
     services: Vec<Stock>,
     calls: JoinSet<Option<Result<(), Failure>>>,
     /// Set to true once no more calls will start.
     stopping: watch::Sender<bool>,
-    outcomes: Outcomes,
+    outcomes: OutcomeCounts,
 }
 
 /// Counts of call outcomes.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
-struct Outcomes {
+struct OutcomeCounts {
     answered: u64,
     failed: u64,
     /// The number of failed calls by outcome and reason.
@@ -110,9 +110,12 @@ fn describe_failure(kind: &str) -> String {
 /// The node does not start.
 pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let mut signals = Signals::listen()?;
-    let NodeIdentity { identity, name: certified } = args.identity.of_node()?;
-    let name =
-        args.name.map(|name| names::get(&name, output)).or(certified).unwrap_or_else(|| "load".to_owned());
+    let NodeIdentity { identity, name: certificate_name } = args.identity.of_node()?;
+    let name = args
+        .name
+        .map(|name| names::get_with_notice(&name, output))
+        .or(certificate_name)
+        .unwrap_or_else(|| "load".to_owned());
     let plan = Plan {
         name: &name,
         is_numbered: false,
@@ -124,15 +127,16 @@ pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> a
         telemetry: &process.telemetry,
     };
     let node = plan.start(|node| node).await.map_err(Problem::from)?;
-    hosting::Started::new(&plan, &[], &node, None, None).announce(output)?;
+    hosting::StartupSummary::new(&plan, &[], &node, None, None).announce(output)?;
     if output == OutputFormat::Table {
         let services: Vec<_> = args.services.iter().map(|stock| stock.name()).collect();
         output::line(format!("\ncalling {}, {}", services.join(", "), describe_rate(args.rate)))?;
     }
-    hosting::finish_announcement(&process.log.held, output)?;
-    let (stopping, outcomes) = (watch::Sender::new(false), Outcomes::default());
-    let mut load = Load { node: &node, services: args.services, calls: JoinSet::new(), stopping, outcomes };
-    signals::work_until_signal(&node, &mut signals, || {}, load.keep_calling(args.rate)).await;
+    hosting::finish_announcement(&process.log.buffer, output)?;
+    let (stopping, outcomes) = (watch::Sender::new(false), OutcomeCounts::default());
+    let mut load =
+        LoadGenerator { node: &node, services: args.services, calls: JoinSet::new(), stopping, outcomes };
+    signals::work_until_signal(&node, &mut signals, || {}, load.call_forever(args.rate)).await;
     let outcomes = tokio::select! {
         outcomes = load.finish() => outcomes,
         // A second signal exits without shutting the node down.
@@ -143,10 +147,10 @@ pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> a
     Ok(if outcomes.failed == 0 { code } else { ExitCode::FAILURE })
 }
 
-// === impl Load ===
+// === impl LoadGenerator ===
 
-impl Load<'_> {
-    async fn keep_calling(&mut self, interval: Duration) -> Infallible {
+impl LoadGenerator<'_> {
+    async fn call_forever(&mut self, interval: Duration) -> Infallible {
         // Missed ticks fire immediately, which preserves the average rate.
         let mut ticks = time::interval(interval);
         loop {
@@ -162,7 +166,7 @@ impl Load<'_> {
                 self.calls.spawn(async move {
                     tokio::select! {
                         answer = service.call(&node) => Some(answer),
-                        () = no_node_serves(&node, service, stopping) => None,
+                        () = wait_until_unserved(&node, service, stopping) => None,
                     }
                 });
             }
@@ -170,7 +174,7 @@ impl Load<'_> {
     }
 
     /// Waits for the calls in flight.
-    async fn finish(&mut self) -> Outcomes {
+    async fn finish(&mut self) -> OutcomeCounts {
         self.stopping.send_replace(true);
         while !self.calls.is_empty() {
             self.wait_for_one().await;
@@ -185,21 +189,21 @@ impl Load<'_> {
     }
 }
 
-/// Resolves once the load is stopping and no node serves the service. Its calls would otherwise wait until
-/// they time out.
-async fn no_node_serves(node: &Node, service: Stock, mut stopping: watch::Receiver<bool>) {
-    // This fails only when the load, and with it this call, is dropped.
+/// Resolves once the load generator is stopping and no node serves the service. The caller then cancels its
+/// call, which would otherwise wait until it times out.
+async fn wait_until_unserved(node: &Node, service: Stock, mut stopping: watch::Receiver<bool>) {
+    // Ignore the error: it occurs only when the load generator is dropped, which drops this call too.
     drop(stopping.wait_for(|is_stopping| *is_stopping).await);
     let is_served =
         || node.services().iter().any(|known| known.name == service.name() && !known.nodes.is_empty());
     while is_served() {
-        sleep(CHECK_EVERY).await;
+        sleep(CHECK_INTERVAL).await;
     }
 }
 
-// === impl Outcomes ===
+// === impl OutcomeCounts ===
 
-impl Outcomes {
+impl OutcomeCounts {
     fn count(&mut self, call: Result<Option<Result<(), Failure>>, JoinError>) {
         let failure = match call {
             Ok(Some(Ok(()))) => {
@@ -221,7 +225,7 @@ impl Outcomes {
     /// Logs a failure, unless the same kind was logged recently.
     fn log(&mut self, kind: &str, failure: &Failure) {
         let now = Instant::now();
-        if self.logged.get(kind).is_none_or(|last| now.duration_since(*last) >= LOG_EVERY) {
+        if self.logged.get(kind).is_none_or(|last| now.duration_since(*last) >= LOG_INTERVAL) {
             self.logged.insert(kind.to_owned(), now);
             tracing::warn!(target: "qmesh::cli", %failure, "a call failed; failures of this kind are logged once a minute");
         }
@@ -271,7 +275,7 @@ mod tests {
             "endpoint": null
         });
         let failure: Failure = serde_json::from_value(json).unwrap();
-        let mut outcomes = Outcomes::default();
+        let mut outcomes = OutcomeCounts::default();
         for call in [Ok(()), Err(failure.clone()), Err(failure)] {
             outcomes.count(Ok(Some(call)));
         }

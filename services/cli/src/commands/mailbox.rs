@@ -55,7 +55,7 @@ pub(crate) enum Action {
     /// Requeue a mailbox's dead letters.
     Retry(Retry),
     /// Delete all messages in a mailbox. Use NAME.dead for its dead letters.
-    Purge(Named),
+    Purge(MailboxArgs),
     /// Show or set a mailbox's allowed receivers and senders, and its topic subscriptions.
     Set(Set),
     /// List the mailboxes of all nodes.
@@ -73,7 +73,7 @@ pub(crate) enum Action {
 
 /// A mailbox, and the node to connect to.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Named {
+pub(crate) struct MailboxArgs {
     /// The name of the mailbox.
     mailbox: String,
     #[command(flatten)]
@@ -86,7 +86,7 @@ pub(crate) struct Retry {
     #[arg(long)]
     id: Option<String>,
     #[command(flatten)]
-    named: Named,
+    named: MailboxArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -104,7 +104,7 @@ pub(crate) struct Set {
     #[arg(long, value_name = "FILTER")]
     topic: Vec<String>,
     #[command(flatten)]
-    named: Named,
+    named: MailboxArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -147,7 +147,7 @@ async fn run_action(action: Action, output: OutputFormat) -> anyhow::Result<()> 
                 (count, _) => print_count(count, "sent again", output),
             }
         }
-        Action::Purge(Named { mailbox, target }) => print_count(
+        Action::Purge(MailboxArgs { mailbox, target }) => print_count(
             Box::pin(call_once(target, "purge", json!({ "mailbox": mailbox }))).await?,
             "deleted",
             output,
@@ -185,10 +185,10 @@ async fn call_once<T: serde::de::DeserializeOwned>(
     answer
 }
 
-fn print_count(count: usize, done: &str, output: OutputFormat) -> anyhow::Result<()> {
+fn print_count(count: usize, verb: &str, output: OutputFormat) -> anyhow::Result<()> {
     match output {
         OutputFormat::Json => output::json(&json!({ "messages": count }))?,
-        OutputFormat::Table => output::line(format!("{} {done}", text::count(count, "message")))?,
+        OutputFormat::Table => output::line(format!("{} {verb}", text::count(count, "message")))?,
     }
     Ok(())
 }
@@ -213,11 +213,12 @@ async fn set(Set { receiver, sender, topic, named }: Set, output: OutputFormat) 
     if output == OutputFormat::Json {
         return Ok(output::json(&settings)?);
     }
-    let or = |list: &[String], none: &str| if list.is_empty() { none.to_owned() } else { list.join(", ") };
+    let list_or =
+        |list: &[String], none: &str| if list.is_empty() { none.to_owned() } else { list.join(", ") };
     let (receivers, senders) =
-        (or(&settings.receivers, "only the owner"), or(&settings.senders, "everybody"));
+        (list_or(&settings.receivers, "only the owner"), list_or(&settings.senders, "everybody"));
     Ok(output::line(format!(
         "receivers  {receivers}\nsenders    {senders}\ntopics     {}",
-        or(&settings.topics, "none")
+        list_or(&settings.topics, "none")
     ))?)
 }

@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// Timeout for collecting other nodes' reports of the nodes that they refuse.
-const OTHERS_MAX: Duration = Duration::from_millis(500);
+const OTHER_REPORTS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Lists the nodes.
 ///
@@ -29,13 +29,14 @@ pub(crate) async fn run(target: Target, output: OutputFormat) -> anyhow::Result<
         output::json(&nodes)?;
         return Ok(ExitCode::SUCCESS);
     }
-    // Errors here are not fatal, since the main query succeeded.
+    // Ignore errors in these extra queries, since the main query succeeded.
     let about = client.about().await.ok();
-    let others = timeout(OTHERS_MAX, client.abouts()).await.ok().and_then(Result::ok).unwrap_or_default();
+    let other_reports =
+        timeout(OTHER_REPORTS_TIMEOUT, client.abouts()).await.ok().and_then(Result::ok).unwrap_or_default();
     let connected_node = client.node().to_owned();
     client.close().await;
-    let others: Vec<_> = others.into_values().filter_map(Result::ok).collect();
-    let refused = health::count_refused(about.iter().chain(&others));
+    let other_reports: Vec<_> = other_reports.into_values().filter_map(Result::ok).collect();
+    let refused = health::count_refused(about.iter().chain(&other_reports));
     nodes.extend(about.map(|about| about.gone).unwrap_or_default());
     let headings = ["NODE", "STATE", "ID", "ADDRESS", "SERVICES", "ZONE", "PATH", "RTT"];
     let mut table = Table::new(headings).droppable(&["ID", "ZONE", "RTT", "PATH", "ADDRESS", "SERVICES"]);
@@ -63,19 +64,19 @@ fn explain_path(node: &NodeInfo, connected_node: &str) -> Option<String> {
         return None;
     }
     let path = node.path.as_deref()?;
-    Some(SessionPath { node: connected_node, peer: &node.name, path, blocked: &node.blocked }.sentence())
+    Some(SessionPath { node: connected_node, peer: &node.name, path, blocked: &node.blocked }.describe())
 }
 
 fn row(node: &NodeInfo, connected_node: &str) -> [TableCell; 8] {
     let state = match node.state.as_str() {
         "ready" => Shade::Good,
         "gone" => Shade::Bad,
-        _ => Shade::Odd,
+        _ => Shade::Warning,
     };
     let round_trip = match node.round_trip_us {
         _ if node.name == connected_node => TableCell::new("-".to_owned(), Shade::Faint),
         _ if node.gone_ms.is_some() => TableCell::new("-".to_owned(), Shade::Faint),
-        _ if !node.connected => TableCell::new("no session".to_owned(), Shade::Odd),
+        _ if !node.connected => TableCell::new("no session".to_owned(), Shade::Warning),
         Some(us) => TableCell::new(text::duration_us(us), Shade::Plain),
         None => TableCell::new("-".to_owned(), Shade::Faint),
     };
@@ -96,7 +97,7 @@ fn row(node: &NodeInfo, connected_node: &str) -> [TableCell; 8] {
         TableCell::new(node.zone.clone().unwrap_or_default(), Shade::Plain),
         TableCell::new(
             path.unwrap_or_else(|| "-".to_owned()),
-            if node.blocked.is_empty() { Shade::Plain } else { Shade::Odd },
+            if node.blocked.is_empty() { Shade::Plain } else { Shade::Warning },
         ),
         round_trip,
     ]

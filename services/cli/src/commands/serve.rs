@@ -8,7 +8,7 @@ use qmesh_services::Stock;
 
 use crate::{
     exit::Problem,
-    hosted_node::{HostedNode, Offer},
+    hosted_node::{HostedNode, NodeSpec},
     hosting,
     output::OutputFormat,
     parse::stock,
@@ -47,14 +47,15 @@ pub(crate) async fn run(mut args: Args, process: Process, output: OutputFormat) 
     args.services.sort_unstable();
     args.services.dedup();
     let services: Vec<_> = args.services.iter().map(|stock| stock.name()).collect();
-    let offer = Offer { name: &name_of(&args.services), services: &services, gateway: &args.gateway };
+    let spec =
+        NodeSpec { name: &default_node_name(&args.services), services: &services, gateway: &args.gateway };
     let serve = |node| hosting::serve(&args.services, node);
-    Box::pin(HostedNode::start(args.node, process, offer, output, serve)).await?.run().await
+    Box::pin(HostedNode::start(args.node, process, spec, output, serve)).await?.run().await
 }
 
 /// Derives a node name from the first service: `echo`, or `echo-2` if `echo` is already running. A restarted
 /// node gets the same name, and so keeps its id.
-fn name_of(services: &[Stock]) -> String {
+fn default_node_name(services: &[Stock]) -> String {
     let service = services.first().map_or("node", |stock| stock.name());
     service.rsplit('.').next().unwrap_or(service).to_lowercase()
 }

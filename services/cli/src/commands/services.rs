@@ -65,11 +65,11 @@ async fn services(mut client: ControlClient, output: OutputFormat) -> anyhow::Re
 
 /// The error for a service name that no node serves.
 #[derive(Debug)]
-pub(crate) struct Missing {
+pub(crate) struct UnknownService {
     /// The names of the known services.
     pub(crate) known: String,
     /// The most similar known name.
-    pub(crate) near: Option<String>,
+    pub(crate) similar: Option<String>,
 }
 
 /// Finds the full name of a service from the typed one.
@@ -80,21 +80,23 @@ pub(crate) struct Missing {
 pub(crate) async fn find(
     client: &mut ControlClient,
     typed: &str,
-) -> Result<Result<String, Missing>, ControlError> {
+) -> Result<Result<String, UnknownService>, ControlError> {
     let services = client.services().await?;
     let known = || services.iter().map(|known| known.name.as_str());
-    let near = match names::find(typed, known()) {
+    let similar = match names::find(typed, known()) {
         Match::Same(name) => return Ok(Ok(name.to_owned())),
         Match::Close(name) => Some(name.to_owned()),
         Match::None => None,
     };
-    Ok(Err(Missing { known: names::join(known()), near }))
+    Ok(Err(UnknownService { known: names::join(known()), similar }))
 }
 
 async fn methods(mut client: ControlClient, typed: &str, output: OutputFormat) -> anyhow::Result<()> {
     let (service, time_limit) = match find(&mut client, typed).await? {
         Ok(name) => (name, DESCRIBE_TIMEOUT),
-        Err(missing) if missing.near.is_some() => return Err(missing.mistyped(typed, Exit::NotSent).into()),
+        Err(missing) if missing.similar.is_some() => {
+            return Err(missing.typo_error(typed, Exit::NotSent).into());
+        }
         Err(_) => (typed.to_owned(), DISCOVERY_TIMEOUT),
     };
     let described = client.methods(&service, time_limit).await;
@@ -114,11 +116,11 @@ async fn methods(mut client: ControlClient, typed: &str, output: OutputFormat) -
     Ok(table.print()?)
 }
 
-// === impl Missing ===
+// === impl UnknownService ===
 
-impl Missing {
+impl UnknownService {
     /// The error for a likely typo of a known name.
-    pub(crate) fn mistyped(&self, typed: &str, exit: Exit) -> Problem {
+    pub(crate) fn typo_error(&self, typed: &str, exit: Exit) -> Problem {
         Problem::new(exit, format!("no node serves {typed}{}", self.did_you_mean()))
             .hint(format!("known services: {}", self.known))
     }
@@ -129,7 +131,7 @@ impl Missing {
     }
 
     fn did_you_mean(&self) -> String {
-        names::did_you_mean(self.near.as_deref().map_or(Match::None, Match::Close))
+        names::did_you_mean(self.similar.as_deref().map_or(Match::None, Match::Close))
     }
 }
 

@@ -45,11 +45,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The read position on each node.
 #[derive(Debug, Default)]
-struct Position {
+struct TapState {
     /// The sequence number to resume after, by node.
     cursors: BTreeMap<String, u64>,
-    /// Nodes that showed no calls, with the reason that was printed.
-    silent: BTreeMap<String, String>,
+    /// Nodes whose query failed, with the reason. Each reason is printed once.
+    unavailable: BTreeMap<String, String>,
 }
 
 /// Prints the calls of all nodes until interrupted, or until the count is reached.
@@ -65,22 +65,22 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
             Err(missing) => notice(&missing.describe(&service), output),
         }
     }
-    let (mut position, mut printer, mut remaining) = (Position::default(), Printer::new(), args.count);
+    let (mut state, mut printer, mut remaining) = (TapState::default(), Printer::new(), args.count);
     let mut columns = Columns::default();
     let waiting =
         format!("waiting for calls; press Ctrl-C to stop; to explain one: {} why TRACE", text::program());
     output::notice_on_terminal(&waiting, output);
     let mut has_headings = !io::stdout().is_terminal();
     loop {
-        let query = || Query { service: &service, cursors: position.cursors.clone(), payload: args.payload };
+        let query = || Query { service: &service, cursors: state.cursors.clone(), payload: args.payload };
         let taps = match poll(&mut client, query()).await {
             Ok(taps) => taps,
-            Err(lost) => {
-                client = args.target.reconnect(lost, output).await?;
+            Err(error) => {
+                client = args.target.reconnect(error, output).await?;
                 poll(&mut client, query()).await?
             }
         };
-        let update = position.take(taps)?;
+        let update = state.record_responses(taps)?;
         for (node, missed) in &update.missed {
             if !print(&mut printer, output, &json!({ "node": node, "missed": missed }), || {
                 missed_line(node, *missed)
@@ -90,10 +90,10 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
                 return Ok(ExitCode::SUCCESS);
             }
         }
-        for (node, why) in &update.silent {
-            let silent = json!({ "node": node, "silent": why });
-            if !print(&mut printer, output, &silent, || {
-                output::shaded(&format!("{node} shows no calls: {why}"), Shade::Odd)
+        for (node, why) in &update.unavailable {
+            let unavailable = json!({ "node": node, "silent": why });
+            if !print(&mut printer, output, &unavailable, || {
+                output::shaded(&format!("{node} shows no calls: {why}"), Shade::Warning)
             })
             .await?
             {
@@ -161,22 +161,22 @@ struct Update {
     /// The number of calls that each node dropped.
     missed: Vec<(String, u64)>,
     /// Nodes that have stopped reporting calls, with the reason.
-    silent: Vec<(String, String)>,
+    unavailable: Vec<(String, String)>,
 }
 
-impl Position {
+impl TapState {
     /// Processes the responses of all nodes, and returns the changes.
     ///
     /// # Errors
     /// All nodes refuse.
-    fn take(&mut self, taps: Taps) -> Result<Update, Problem> {
+    fn record_responses(&mut self, taps: Taps) -> Result<Update, Problem> {
         let mut update = Update::default();
         let all = taps.len();
         let mut refusals = Vec::new();
         for (node, tap) in taps {
             match tap {
                 Ok(tap) => {
-                    self.silent.remove(&node);
+                    self.unavailable.remove(&node);
                     if tap.missed > 0 {
                         update.missed.push((node.clone(), tap.missed));
                     }
@@ -185,8 +185,8 @@ impl Position {
                 }
                 Err(failure) => {
                     let why = failure.detail().to_owned();
-                    if self.silent.insert(node.clone(), why.clone()).as_ref() != Some(&why) {
-                        update.silent.push((node, why));
+                    if self.unavailable.insert(node.clone(), why.clone()).as_ref() != Some(&why) {
+                        update.unavailable.push((node, why));
                     }
                     refusals.push(failure);
                 }
@@ -196,7 +196,7 @@ impl Position {
         if let Some(refusal) = refusals.first().filter(|_| refusals.len() == all && is_refused) {
             return Err(Problem::new(Exit::NotExecuted, refusal.detail().to_owned())
                 .hint("to show arguments, start the nodes with --show-payloads")
-                .more("calls without their arguments can always be shown: omit --payload"));
+                .add_hint("calls without their arguments can always be shown: omit --payload"));
         }
         update.calls.sort_by_key(|call| call.unix_ms);
         Ok(update)
@@ -207,7 +207,7 @@ fn missed_line(node: &str, missed: u64) -> String {
     output::shaded(&format!("{missed} more calls on {node} arrived too quickly to be shown"), Shade::Faint)
 }
 
-/// The cells of a call up to its duration, as in the list of `qmesh trace`.
+/// Returns the cells that precede the duration in a call's row. The columns match those of `qmesh trace`.
 fn cells(call: &Tapped) -> [String; 5] {
     let trace = call.trace.iter().flat_map(|trace| trace.chars().take(text::TRACE_CHARS)).collect();
     let from = match &*call.from {
@@ -243,8 +243,8 @@ fn line(call: &Tapped, columns: &Columns) -> String {
         line.push_str(&format!("{}{}  ", output::shaded(cell, shade), columns.gap(column, cell)));
     }
     let shade = if call.status == "ok" { Shade::Good } else { Shade::Bad };
-    let ended = output::shaded(&call.status.replace('_', " "), shade);
-    line.push_str(&format!("{:>6}  {ended}", text::duration_us(call.duration_us)));
+    let outcome = output::shaded(&call.status.replace('_', " "), shade);
+    line.push_str(&format!("{:>6}  {outcome}", text::duration_us(call.duration_us)));
     if let Some(payload) = &call.payload {
         line.push_str(&format!("  {payload}"));
     }
@@ -279,36 +279,40 @@ mod tests {
     }
 
     #[test]
-    fn calls_of_all_nodes_come_in_the_order_of_time() {
-        let mut position = Position::default();
+    fn calls_of_all_nodes_are_sorted_by_time() {
+        let mut state = TapState::default();
         let taps =
             [("a", Ok(tap(7, 0, &[10, 30]))), ("b", Ok(tap(9, 4, &[20]))), ("c", refused(Reason::Refused))];
         let taps = taps.map(|(node, tap)| (node.to_owned(), tap));
-        let update = position.take(taps.clone().into()).unwrap();
+        let update = state.record_responses(taps.clone().into()).unwrap();
         assert_eq!(update.calls.iter().map(|call| call.unix_ms).collect::<Vec<_>>(), [10, 20, 30]);
         assert_eq!(update.missed, [("b".to_owned(), 4)]);
-        assert_eq!(update.silent, [("c".to_owned(), "no".to_owned())]);
-        assert_eq!(position.cursors, BTreeMap::from([("a".to_owned(), 7), ("b".to_owned(), 9)]));
-        assert_eq!(position.take(taps.into()).unwrap().silent, [], "a refusal is reported once");
+        assert_eq!(update.unavailable, [("c".to_owned(), "no".to_owned())]);
+        assert_eq!(state.cursors, BTreeMap::from([("a".to_owned(), 7), ("b".to_owned(), 9)]));
+        assert_eq!(
+            state.record_responses(taps.into()).unwrap().unavailable,
+            [],
+            "a refusal is reported once"
+        );
     }
 
     #[test]
-    fn a_tap_does_not_wait_if_all_nodes_reject_it() {
-        let mut position = Position::default();
-        assert!(position.take([("a".to_owned(), refused(Reason::Refused))].into()).is_err());
-        assert!(position.take([("a".to_owned(), refused(Reason::Overloaded))].into()).is_ok());
+    fn a_tap_fails_if_all_nodes_reject_it() {
+        let mut state = TapState::default();
+        assert!(state.record_responses([("a".to_owned(), refused(Reason::Refused))].into()).is_err());
+        assert!(state.record_responses([("a".to_owned(), refused(Reason::Overloaded))].into()).is_ok());
     }
 
     #[test]
     fn a_call_is_one_line() {
         let call = &tap(1, 0, &[1_000]).calls[0];
         // Strip the colours, which are present if the test runs on a terminal.
-        let mut parts = line(call, &Columns::default());
-        while let Some((before, rest)) = parts.split_once('\u{1b}') {
+        let mut plain = line(call, &Columns::default());
+        while let Some((before, rest)) = plain.split_once('\u{1b}') {
             let (_, rest) = rest.split_once('m').unwrap();
-            parts = format!("{before}{rest}");
+            plain = format!("{before}{rest}");
         }
         let at = local_time::time_of_day(1000);
-        assert_eq!(parts, format!(r#"  {at}  s.S/m  a s.R  b   1.2ms  ok  {{"n":1}}"#));
+        assert_eq!(plain, format!(r#"  {at}  s.S/m  a s.R  b   1.2ms  ok  {{"n":1}}"#));
     }
 }

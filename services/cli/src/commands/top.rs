@@ -43,7 +43,7 @@ const KEY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// No node answers, or there is no terminal.
 pub(crate) async fn run(target: Target, output: OutputFormat) -> anyhow::Result<ExitCode> {
     if output == OutputFormat::Json {
-        return print(&target).await;
+        return print_snapshot(&target).await;
     }
     if !output::is_drawn_on(&io::stdout()) || !io::stdin().is_terminal() {
         let hint = format!("for a one-second snapshot as JSON: {} top -o json", text::program());
@@ -56,21 +56,21 @@ pub(crate) async fn run(target: Target, output: OutputFormat) -> anyhow::Result<
     let mut client = target.connect().await?;
     let mut window = Window::new();
     let first = client.rates(&mut window).await?;
-    let mut screen = Screen(ratatui::try_init()?);
-    let follow_both = async |sender: mpsc::Sender<Update>| {
+    let mut screen = TerminalGuard(ratatui::try_init()?);
+    let poll_both = async |sender: mpsc::Sender<Update>| {
         tokio::join!(
-            follow(client, window, &target, sender.clone()),
-            Box::pin(follow_findings(&target, sender))
+            poll_rates(client, window, &target, sender.clone()),
+            Box::pin(poll_findings(&target, sender))
         );
     };
-    show(&mut screen.0, follow_both, first).await?;
+    show(&mut screen.0, poll_both, first).await?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// A guard that restores the terminal on drop.
-struct Screen(DefaultTerminal);
+struct TerminalGuard(DefaultTerminal);
 
-impl Drop for Screen {
+impl Drop for TerminalGuard {
     fn drop(&mut self) {
         ratatui::restore();
     }
@@ -84,7 +84,7 @@ struct SnapshotJson {
     findings: Vec<Finding>,
 }
 
-async fn print(target: &Target) -> anyhow::Result<ExitCode> {
+async fn print_snapshot(target: &Target) -> anyhow::Result<ExitCode> {
     let mut client = target.connect().await?;
     let mut window = Window::new();
     client.rates(&mut window).await?;
@@ -105,14 +105,14 @@ enum Update {
 
 async fn show(
     terminal: &mut DefaultTerminal,
-    follow: impl AsyncFnOnce(mpsc::Sender<Update>),
+    poller: impl AsyncFnOnce(mpsc::Sender<Update>),
     mut rates: MeshRates,
 ) -> anyhow::Result<()> {
     let (sender, mut updates) = mpsc::channel(UPDATES_MAX);
     let keys = sender.clone();
     thread::spawn(move || read_keys(&keys));
-    let follow = follow(sender);
-    tokio::pin!(follow);
+    let poller = poller(sender);
+    tokio::pin!(poller);
     let mut view = ViewState::new();
     let has_colours = output::has_colours(&io::stdout());
     loop {
@@ -125,7 +125,7 @@ async fn show(
         let next = tokio::select! {
             biased;
             next = updates.recv() => next,
-            () = &mut follow => None,
+            () = &mut poller => None,
         };
         match next {
             None => return Ok(()),
@@ -147,7 +147,7 @@ async fn show(
 }
 
 /// Polls the mesh every second, and switches to another node if the connection is lost.
-async fn follow(
+async fn poll_rates(
     mut client: ControlClient,
     mut window: Window,
     target: &Target,
@@ -170,7 +170,7 @@ async fn follow(
 }
 
 /// Diagnoses the mesh periodically. A diagnosis can take seconds, so it uses its own session.
-async fn follow_findings(target: &Target, sender: mpsc::Sender<Update>) {
+async fn poll_findings(target: &Target, sender: mpsc::Sender<Update>) {
     let mut cached = None;
     loop {
         let found = async {
@@ -197,7 +197,7 @@ fn read_keys(to: &mpsc::Sender<Update>) {
             Ok(true) => event::read(),
             Err(error) => Err(error),
         };
-        // The terminal is gone, so there is no user left.
+        // Exit if the terminal is gone.
         let Ok(event) = event else { return };
         if to.blocking_send(Update::Key(event)).is_err() {
             return;

@@ -15,13 +15,13 @@ use serde_json::json;
 use crate::{
     connect::Target,
     exit::{Exit, Problem},
-    hosted_node::{HostedNode, Offer},
+    hosted_node::{HostedNode, NodeSpec},
     listeners::{self, ListenerArgs},
     output::{self, OutputFormat, Printer, Shade, Table, TableCell},
     payload::{PayloadArgs, one_line},
     process::Process,
     signals::run_until_interrupted,
-    stock_calls::{advise, open_stream, serving_nodes},
+    stock_calls::{open_stream, serving_nodes, suggest_start_command},
     text,
 };
 
@@ -48,7 +48,7 @@ pub(crate) enum Action {
     Publish(Publish),
     /// Print the messages of the topics that match a filter.
     #[command(name = "sub")]
-    Subscribe(Sub),
+    Subscribe(SubscribeArgs),
     /// List the topics and the subscribers of all nodes.
     List(Target),
 }
@@ -75,7 +75,7 @@ pub(crate) struct Publish {
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Sub {
+pub(crate) struct SubscribeArgs {
     /// The topic filter: `*` matches one level, and `>` all remaining levels. Quote it in a shell.
     filter: String,
     /// Join this queue group. Each message goes to one member.
@@ -122,18 +122,18 @@ async fn serve(
     output: OutputFormat,
 ) -> anyhow::Result<ExitCode> {
     let (callers, topics) = (listeners.callers(false)?, Topics::new());
-    let (offer, serve) =
-        (Offer { name: "topics", services: &[SERVICE], gateway: &listeners.gateway }, |node: NodeBuilder| {
-            node.serve(topics.server())
-        });
-    let node = Box::pin(HostedNode::start(node, process, offer, output, serve)).await?;
+    let (spec, serve) = (
+        NodeSpec { name: "topics", services: &[SERVICE], gateway: &listeners.gateway },
+        |node: NodeBuilder| node.serve(topics.server()),
+    );
+    let node = Box::pin(HostedNode::start(node, process, spec, output, serve)).await?;
     let ports = listeners.open_nats(callers, &node.node, &topics).await.map(Vec::from_iter);
     listeners::run(node, ports, output).await
 }
 
 async fn connect(target: &Target) -> anyhow::Result<ControlClient> {
     let start = "qmesh topic serve";
-    let mut client = target.connect().await.map_err(|error| advise(error, start))?;
+    let mut client = target.connect().await.map_err(|error| suggest_start_command(error, start))?;
     serving_nodes(&mut client, SERVICE, start).await?;
     Ok(client)
 }
@@ -141,10 +141,10 @@ async fn connect(target: &Target) -> anyhow::Result<ControlClient> {
 fn problem(error: DynamicError) -> Problem {
     match error {
         CallError::Failed(failure) => failure.into(),
-        CallError::Service(ServiceError(own)) => match serde_json::from_value(own.clone()) {
+        CallError::Service(ServiceError(encoded)) => match serde_json::from_value(encoded.clone()) {
             Ok(TopicError::Invalid(why)) => Problem::usage(why),
             Ok(error) => Problem::new(Exit::NotExecuted, error.to_string()),
-            Err(_later_version) => Problem::new(Exit::ServiceError, own.to_string()),
+            Err(_later_version) => Problem::new(Exit::ServiceError, encoded.to_string()),
         },
     }
 }
@@ -161,7 +161,7 @@ async fn publish(args: Publish, output: OutputFormat) -> anyhow::Result<ExitCode
     let answer = client.call(SERVICE, "publish", arguments, CALL_TIMEOUT).await;
     client.close().await;
     let published: Published = serde_json::from_value(answer?.map_err(problem)?)?;
-    let count = |number: u32, one| text::count(number as usize, one);
+    let count = |number: u32, singular| text::count(number as usize, singular);
     match output {
         OutputFormat::Json => output::json(&published)?,
         OutputFormat::Table if published.subscribers == 0 => output::line("published; no subscribers")?,
@@ -176,7 +176,7 @@ async fn publish(args: Publish, output: OutputFormat) -> anyhow::Result<ExitCode
     Ok(ExitCode::SUCCESS)
 }
 
-async fn subscribe(args: Sub, output: OutputFormat) -> anyhow::Result<ExitCode> {
+async fn subscribe(args: SubscribeArgs, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let request = Subscribe::to(&args.filter).when_slow(match args.when_slow {
         Policy::DropOldest => WhenSlow::DropOldest,
         Policy::Newest => WhenSlow::Newest,
@@ -194,7 +194,7 @@ async fn subscribe(args: Sub, output: OutputFormat) -> anyhow::Result<ExitCode> 
     let mut events = open_stream(&mut client, SERVICE, "subscribe", &request).await?.map_err(problem)?;
     let (mut printer, mut remaining) = (Printer::new(), args.count.unwrap_or(u64::MAX));
     while remaining > 0
-        && let Some(value) = events.recv().await.map_err(ended)?
+        && let Some(value) = events.recv().await.map_err(subscription_error)?
     {
         let event = serde_json::from_value(value)?;
         remaining -= u64::from(matches!(event, Event::Message { .. }));
@@ -204,7 +204,7 @@ async fn subscribe(args: Sub, output: OutputFormat) -> anyhow::Result<ExitCode> 
                 printer.line(&format!("{} {}", output::bold(topic), one_line(payload))).await?
             }
             (_, other) => {
-                output::notice(&remark(other, &args.filter), output);
+                output::notice(&describe_event(other, &args.filter), output);
                 true
             }
         };
@@ -217,12 +217,12 @@ async fn subscribe(args: Sub, output: OutputFormat) -> anyhow::Result<ExitCode> 
     Ok(ExitCode::SUCCESS)
 }
 
-fn ended(failure: Failure) -> Problem {
+fn subscription_error(failure: Failure) -> Problem {
     Problem::new(Exit::Failed, format!("the subscription has ended: {}", failure.detail()))
         .hint("subscribe again; to avoid gaps, subscribe a mailbox: `qmesh mailbox set NAME --topic FILTER`")
 }
 
-fn remark(event: &Event, filter: &str) -> String {
+fn describe_event(event: &Event, filter: &str) -> String {
     match event {
         Event::Subscribed { unconfirmed } if !unconfirmed.is_empty() => {
             format!("subscribed to {filter}; not confirmed by {}", unconfirmed.join(", "))

@@ -1,6 +1,6 @@
 //! `qmesh trace`: lists retained slow and failed calls, or shows one trace as a waterfall across all nodes.
 
-pub(super) mod kept;
+pub(super) mod retained;
 mod selection;
 mod waterfall;
 
@@ -33,7 +33,7 @@ Nodes keep a sample of all traces in memory for a while. Slow and failed traces 
 FROM is the node that made the call. `qmesh call` asks a node to call for it; `qmesh why` names both.")]
 pub(crate) struct Args {
     /// A trace id, or a prefix of one.
-    #[arg(value_name = "ID", value_parser = kept::parse_id)]
+    #[arg(value_name = "ID", value_parser = retained::parse_id)]
     id: Option<String>,
     /// Only calls of this service.
     #[arg(long, conflicts_with = "id")]
@@ -81,7 +81,7 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
 }
 
 async fn show(client: &mut ControlClient, id: &str, output: OutputFormat) -> anyhow::Result<()> {
-    let spans = kept::spans(client, id, output).await?;
+    let spans = retained::spans(client, id, output).await?;
     match output {
         OutputFormat::Json => output::json(&spans)?,
         OutputFormat::Table => waterfall::print(&spans)?,
@@ -92,7 +92,7 @@ async fn show(client: &mut ControlClient, id: &str, output: OutputFormat) -> any
 async fn list(client: &mut ControlClient, args: &Args, output: OutputFormat) -> anyhow::Result<()> {
     let mut filter = TraceFilter::default();
     filter.service = match args.service.as_deref().filter(|typed| !typed.is_empty()) {
-        Some(typed) => Some(service(client, typed, output).await?),
+        Some(typed) => Some(resolve_service(client, typed, output).await?),
         None => None,
     };
     filter.outcome.clone_from(&args.outcome);
@@ -102,15 +102,16 @@ async fn list(client: &mut ControlClient, args: &Args, output: OutputFormat) -> 
     // Request one extra, to detect whether there are more.
     filter.max = args.count.saturating_add(1);
     let filters = if has_filter { vec![filter] } else { filter.failed_or_slow().into() };
-    let mut kept = Vec::new();
+    let mut reports = Vec::new();
     for filter in &filters {
-        kept.extend(kept::traces(client, filter, output).await?);
+        reports.extend(retained::traces(client, filter, output).await?);
     }
-    kept.retain(|call| call.unix_us >= since);
+    reports.retain(|call| call.unix_us >= since);
     let count = usize::try_from(args.count).unwrap_or(usize::MAX);
-    let selection = select(TraceRow::merge(kept), count, !has_filter);
+    let selection = select(TraceRow::merge(reports), count, !has_filter);
     if output == OutputFormat::Json {
-        // JSON output includes all reports of these traces, with the callers' reports first.
+        // JSON output includes every node's report of these traces. If the list is truncated, the callers'
+        // reports take priority.
         let calls = selection.traces.iter().map(|row| &row.call);
         let mut all: Vec<_> = calls.chain(selection.traces.iter().flat_map(|row| &row.others)).collect();
         all.truncate(count);
@@ -140,16 +141,20 @@ async fn list(client: &mut ControlClient, args: &Args, output: OutputFormat) -> 
 }
 
 /// Resolves the full name of a service that is running or appears in a retained call.
-async fn service(client: &mut ControlClient, typed: &str, output: OutputFormat) -> anyhow::Result<String> {
+async fn resolve_service(
+    client: &mut ControlClient,
+    typed: &str,
+    output: OutputFormat,
+) -> anyhow::Result<String> {
     let mut known: BTreeSet<_> = client.services().await?.into_iter().map(|service| service.name).collect();
     if let Ok(name) = names::resolve("service", typed, &known) {
         return Ok(name);
     }
     let mut all = TraceFilter::default();
     all.max = u32::MAX;
-    known.extend(kept::traces(client, &all, output).await?.into_iter().map(|call| call.service));
+    known.extend(retained::traces(client, &all, output).await?.into_iter().map(|call| call.service));
     match names::resolve("service", typed, &known) {
-        // JSON output is an empty list in this case.
+        // With JSON output, an unknown service gives an empty list instead of an error.
         Err(unknown) if output == OutputFormat::Json => {
             notice(&unknown.to_string(), output);
             Ok(typed.to_owned())
@@ -161,7 +166,7 @@ async fn service(client: &mut ControlClient, typed: &str, output: OutputFormat) 
 fn row(call: &TraceInfo) -> [TableCell; 7] {
     let shade = match &*call.status {
         "ok" => Shade::Good,
-        "service_error" => Shade::Odd,
+        "service_error" => Shade::Warning,
         _ => Shade::Bad,
     };
     let (node, peer) = (call.node.clone(), call.peer.clone().unwrap_or_default());

@@ -67,14 +67,16 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
         None => (connected_node, client.tree().await.map(Ok)),
         Some(typed) => {
             let nodes = client.nodes().await?;
-            // For an unknown name, the node's error lists the nodes that it knows.
+            // Pass an unknown name on unchanged: the connected node's error then lists the nodes that it
+            // knows.
             let other = connect::find_node(&nodes, &typed).map_or(typed, |node| node.name.clone());
             let mut actors = client.tree_of(&other).await;
             if let Ok(Err(unknown)) = &actors
                 && unknown.reason() == Reason::NoEndpoint
                 && let Some(found) = args.target.connect_to_unknown(&other).await
             {
-                // Connect to the node directly. It may have been killed, or may refuse other nodes.
+                // The mesh does not know this node, so connect to it directly. It may have been killed, or
+                // may reject other nodes.
                 client.close().await;
                 client = found?;
                 actors = client.tree().await.map(Ok);
@@ -83,7 +85,7 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
         }
     };
     client.close().await;
-    let actors = actors?.map_err(|failure| unanswered(&of, &failure))?;
+    let actors = actors?.map_err(|failure| no_response_error(&of, &failure))?;
     if output == OutputFormat::Json {
         output::json(&actors)?;
         return Ok(ExitCode::SUCCESS);
@@ -98,13 +100,15 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     Ok(ExitCode::SUCCESS)
 }
 
-fn unanswered(node: &str, failure: &Failure) -> Problem {
+fn no_response_error(node: &str, failure: &Failure) -> Problem {
     let hint = "list the nodes: `qmesh nodes`";
-    let silent = || Problem::new(Exit::NoNode, format!("{node} does not answer"));
+    let no_response = || Problem::new(Exit::NoNode, format!("{node} does not answer"));
     match failure.reason() {
-        Reason::ConnectionLost | Reason::DeadlineExceeded => silent().hint(hint),
+        Reason::ConnectionLost | Reason::DeadlineExceeded => no_response().hint(hint),
         // The node is still listed, but the connected node failed to reach it.
-        Reason::Unreachable if failure.endpoint().is_some() => silent().hint(failure.detail()).more(hint),
+        Reason::Unreachable if failure.endpoint().is_some() => {
+            no_response().hint(failure.detail()).add_hint(hint)
+        }
         _ => Problem::new(Exit::NoNode, failure.detail()).hint(hint),
     }
 }
@@ -159,9 +163,9 @@ fn row(line: String, row: &ActorRow) -> [TableCell; 7] {
     let shade = match actor.state {
         ActorState::Running if actor.connected != Some(false) => Shade::Good,
         ActorState::Failed => Shade::Bad,
-        _ => Shade::Odd,
+        _ => Shade::Warning,
     };
-    let restarts = if actor.restarts == 0 { Shade::Faint } else { Shade::Odd };
+    let restarts = if actor.restarts == 0 { Shade::Faint } else { Shade::Warning };
     let queue = actor.queue_depth.map(|depth| depth.to_string());
     // An empty queue has no oldest call.
     let oldest = actor.oldest_ms.filter(|_| actor.queue_depth.is_some_and(|depth| depth > 0));
@@ -172,7 +176,7 @@ fn row(line: String, row: &ActorRow) -> [TableCell; 7] {
         TableCell::new(actor.restarts.to_string(), restarts),
         TableCell::new(queue.unwrap_or_default(), Shade::Plain),
         TableCell::new(oldest.map(text::duration_ms).unwrap_or_default(), Shade::Plain),
-        TableCell::new(actor.last_failure.clone().unwrap_or_default(), Shade::Odd),
+        TableCell::new(actor.last_failure.clone().unwrap_or_default(), Shade::Warning),
     ]
 }
 
@@ -191,15 +195,16 @@ mod tests {
     }
 
     #[test]
-    fn a_node_without_an_answer_is_named() {
-        let render =
-            |reason, detail| unanswered("b", &Failure::new(Outcome::Unknown, reason, detail)).to_string();
+    fn the_error_names_the_unresponsive_node() {
+        let render = |reason, detail| {
+            no_response_error("b", &Failure::new(Outcome::Unknown, reason, detail)).to_string()
+        };
         assert_eq!(render(Reason::ConnectionLost, "the peer stopped responding"), "b does not answer");
         assert_eq!(render(Reason::Unreachable, "b stopped responding 3s ago"), "b stopped responding 3s ago");
     }
 
     #[test]
-    fn a_tree_is_indented_also_where_names_hold_slashes() {
+    fn slashes_in_a_name_do_not_affect_indentation() {
         let actors = [
             "node",
             "node/connection/b",

@@ -5,7 +5,7 @@ mod story;
 use std::process::ExitCode;
 
 use crate::{
-    commands::trace::kept,
+    commands::trace::retained,
     connect::Target,
     output::{self, OutputFormat, Shade, Table, TableCell, bold, faint, shaded},
     text,
@@ -24,7 +24,7 @@ one was chosen, and how it was reached; how each attempt ended; how many retries
 The trace of a call with streams ends when the method returns. It does not show how a stream ended later.")]
 pub(crate) struct Args {
     /// The call's trace id, or a prefix of it.
-    #[arg(value_name = "ID", value_parser = kept::parse_id)]
+    #[arg(value_name = "ID", value_parser = retained::parse_id)]
     id: String,
     #[command(flatten)]
     target: Target,
@@ -36,7 +36,7 @@ pub(crate) struct Args {
 /// No node answers, or none keeps the trace.
 pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let mut client = args.target.connect().await?;
-    let spans = kept::spans(&mut client, &args.id, output).await;
+    let spans = retained::spans(&mut client, &args.id, output).await;
     client.close().await;
     let spans = spans?;
     let calls = calls(&spans);
@@ -55,12 +55,13 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
 fn explain(call: &Call) -> anyhow::Result<()> {
     let caller = describe_caller(call);
     let method = &call.method;
-    let ended = ended(&call.status, call.duration_us);
-    output::prose(format!("\n{} {caller}: {ended}", bold(method)))?;
+    let outcome = format_outcome(&call.status, call.duration_us);
+    output::prose(format!("\n{} {caller}: {outcome}", bold(method)))?;
     if !call.detail.is_empty() {
         output::prose(format!("  {}", call.detail))?;
     }
-    // Streaming calls from the CLI are reported only by the serving node.
+    // This may be a streaming call from the CLI, which only the serving node reports. Its status does not
+    // cover the stream.
     if call.status == "ok" && call.node.is_none() && call.guest.is_some() {
         output::prose("  ok means that the method returned; a stream may have failed afterwards")?;
     }
@@ -81,12 +82,12 @@ fn explain(call: &Call) -> anyhow::Result<()> {
 
 /// Describes the caller.
 fn describe_caller(call: &Call) -> String {
-    let by_itself =
+    let is_direct_client =
         |caller: &String| call.guest.as_ref().is_some_and(|guest| *guest == format!("client/{caller}"));
     let guest = call.guest.as_ref().map(|guest| format!(" for {guest}")).unwrap_or_default();
     match (&call.node, &call.caller) {
         (Some(node), _) => format!("called by {node}{guest}"),
-        (None, Some(caller)) if by_itself(caller) => format!("called by client/{caller}"),
+        (None, Some(caller)) if is_direct_client(caller) => format!("called by client/{caller}"),
         (None, Some(caller)) => format!("called by {caller}{guest} ({caller} has no trace of it)"),
         (None, None) => "called by an unknown node".to_owned(),
     }
@@ -102,8 +103,8 @@ fn explain_attempt(attempt: &Attempt, call: &Call) -> anyhow::Result<()> {
             round_trip.map(|us| format!(", round trip {}", text::duration_us(us))).unwrap_or_default();
         format!("{}{path}{round_trip}", attempt.peer)
     };
-    let ended = ended(&attempt.status, attempt.duration_us);
-    output::prose(format!("\n  attempt {} at {}: {ended}", attempt.number, bold(&at)))?;
+    let outcome = format_outcome(&attempt.status, attempt.duration_us);
+    output::prose(format!("\n  attempt {} at {}: {outcome}", attempt.number, bold(&at)))?;
     if !attempt.detail.is_empty() && attempt.detail != call.detail {
         output::prose(format!("    {}", attempt.detail))?;
     }
@@ -114,7 +115,7 @@ fn explain_attempt(attempt: &Attempt, call: &Call) -> anyhow::Result<()> {
     for why in &attempt.blocked {
         output::prose(faint(&format!("    no cheaper path: {why}")))?;
     }
-    output::prose(format!("    {}", reason(attempt)))?;
+    output::prose(format!("    {}", explain_selection(attempt)))?;
     if attempt.candidates.len() > 1 {
         let mut table = Table::new(["    CANDIDATE", "LATENCY", "STATE", ""]).droppable(&["LATENCY"]);
         for candidate in &attempt.candidates {
@@ -133,7 +134,7 @@ fn explain_attempt(attempt: &Attempt, call: &Call) -> anyhow::Result<()> {
 }
 
 /// Prints where the time of a call or an attempt was spent.
-fn print_times(served: &story::Served, took: u64, indent: &str) -> anyhow::Result<()> {
+fn print_times(served: &story::ServerReport, took_us: u64, indent: &str) -> anyhow::Result<()> {
     let Some((queue, handler)) = served.queue_us.zip(served.handler_us) else {
         let why = if served.is_known {
             "it was refused or cancelled before its handler began"
@@ -142,14 +143,14 @@ fn print_times(served: &story::Served, took: u64, indent: &str) -> anyhow::Resul
         };
         return Ok(output::prose(faint(&format!("{indent}{why}")))?);
     };
-    let rest = took.saturating_sub(queue).saturating_sub(handler);
+    let rest = took_us.saturating_sub(queue).saturating_sub(handler);
     let times = [("queue", queue), ("handler", handler), ("network and rest", rest)];
     let times = times.map(|(what, us)| format!("{what} {}", text::duration_us(us)));
     Ok(output::prose(format!("{indent}time: {}", times.join(", ")))?)
 }
 
 /// Explains why an attempt's endpoint was chosen.
-fn reason(attempt: &Attempt) -> String {
+fn explain_selection(attempt: &Attempt) -> String {
     let others = attempt.candidates.iter().filter(|candidate| !candidate.chosen);
     let connected = others.clone().filter(|other| other.state == "connected").count();
     let tried = attempt.tried.join(", ");
@@ -194,7 +195,7 @@ fn explain_choice(choice: &str) -> Option<&'static str> {
 }
 
 fn row(candidate: &Candidate, attempt: &Attempt) -> [TableCell; 4] {
-    let shade = if candidate.state == "connected" { Shade::Good } else { Shade::Odd };
+    let shade = if candidate.state == "connected" { Shade::Good } else { Shade::Warning };
     let is_known = attempt.choice.is_some() && candidate.score > 0;
     let latency = if is_known { text::duration_us(candidate.score) } else { String::new() };
     let chosen = if candidate.chosen { "chosen" } else { "" };
@@ -206,11 +207,11 @@ fn row(candidate: &Candidate, attempt: &Attempt) -> [TableCell; 4] {
     ]
 }
 
-fn ended(status: &str, took: u64) -> String {
+fn format_outcome(status: &str, took_us: u64) -> String {
     let shade = match status {
         "ok" => Shade::Good,
-        "service_error" => Shade::Odd,
+        "service_error" => Shade::Warning,
         _ => Shade::Bad,
     };
-    format!("{} after {}", shaded(&status.replace('_', " "), shade), text::duration_us(took))
+    format!("{} after {}", shaded(&status.replace('_', " "), shade), text::duration_us(took_us))
 }

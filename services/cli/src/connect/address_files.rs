@@ -13,7 +13,7 @@ const NODES_MAX: usize = 64;
 
 /// When a node started, and where it listens.
 struct AddressFile {
-    since: Duration,
+    modified_at: Duration,
     candidates: Vec<Candidate>,
 }
 
@@ -24,23 +24,23 @@ pub(super) fn read(data_dir: &Path, name: Option<&str>) -> Vec<Candidate> {
     let mut found: Vec<_> = entries
         .filter_map(|entry| {
             let node = entry.file_name().into_string().ok()?;
-            let wanted = name.is_none_or(|name| name == node);
-            wanted.then(|| read_node(&entry.path(), &node))?
+            let is_match = name.is_none_or(|name| name == node);
+            is_match.then(|| read_node(&entry.path(), &node))?
         })
         .collect();
-    found.sort_by_key(|file| file.since);
+    found.sort_by_key(|file| file.modified_at);
     found.truncate(NODES_MAX);
     found.into_iter().flat_map(|file| file.candidates).collect()
 }
 
-fn read_node(folder: &Path, node: &str) -> Option<AddressFile> {
-    let path = folder.join("address");
+fn read_node(directory: &Path, node: &str) -> Option<AddressFile> {
+    let path = directory.join("address");
     let text = fs::read_to_string(&path).ok()?;
-    let since = fs::metadata(&path).and_then(|file| file.modified()).unwrap_or(SystemTime::UNIX_EPOCH);
-    let since = since.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    let modified_at = fs::metadata(&path).and_then(|file| file.modified()).unwrap_or(SystemTime::UNIX_EPOCH);
+    let modified_at = modified_at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let addresses = text.lines().filter_map(|line| line.trim().parse().ok());
     let candidates = addresses.map(|address| Candidate { name: Some(node.to_owned()), address }).collect();
-    Some(AddressFile { since, candidates })
+    Some(AddressFile { modified_at, candidates })
 }
 
 #[cfg(test)]
@@ -52,9 +52,9 @@ mod tests {
         let data_dir = tempfile::tempdir().unwrap();
         for (node, text) in [("a", "quic://127.0.0.1:1\nquic://127.0.0.1:2\n"), ("b", "half writ"), ("c", "")]
         {
-            let folder = data_dir.path().join("nodes").join(node);
-            fs::create_dir_all(&folder).unwrap();
-            fs::write(folder.join("address"), text).unwrap();
+            let directory = data_dir.path().join("nodes").join(node);
+            fs::create_dir_all(&directory).unwrap();
+            fs::write(directory.join("address"), text).unwrap();
         }
         let found: Vec<_> =
             read(data_dir.path(), None).into_iter().map(|candidate| candidate.address.to_string()).collect();

@@ -26,14 +26,14 @@ pub(crate) struct NamedIdentity {
 }
 
 /// Loads the identity of a client, which queries nodes and serves nothing.
-pub(crate) fn of_client(args: &IdentityArgs) -> anyhow::Result<NamedIdentity> {
+pub(crate) fn client_identity(args: &IdentityArgs) -> anyhow::Result<NamedIdentity> {
     let Some(certified) = args.certificate()? else {
-        expect_authority(&args.data_dir)?;
+        require_authority(&args.data_dir)?;
         let identity = args.data_dir.identity()?;
         // A host that joined by token has certificates only for the clients that were invited.
         let invited = identity.joined_as(Role::Client).into_iter().next();
         if let (None, Some(node)) = (&invited, identity.joined_as(Role::Node).first()) {
-            return Err(uninvited(node, identity.mesh()).into());
+            return Err(no_client_certificate_error(node, identity.mesh()).into());
         }
         let name = invited.unwrap_or_else(|| CLIENT_NAME.to_owned());
         return Ok(NamedIdentity { identity, name });
@@ -49,7 +49,7 @@ pub(crate) fn of_client(args: &IdentityArgs) -> anyhow::Result<NamedIdentity> {
 }
 
 /// The error for a host that has a node certificate but no client certificate.
-fn uninvited(node: &str, mesh: &str) -> Problem {
+fn no_client_certificate_error(node: &str, mesh: &str) -> Problem {
     let what = format!("this host is the node {node} of mesh {mesh}, and has no certificate for commands");
     Problem::new(Exit::NoNode, what).hint(
         "get one: run `qmesh ca invite ops --client` where the authority is, and `qmesh join TOKEN` here",
@@ -57,7 +57,7 @@ fn uninvited(node: &str, mesh: &str) -> Problem {
 }
 
 /// Checks that a CA exists. A client never creates one, because no running node would trust it.
-fn expect_authority(data_dir: &DataDir) -> anyhow::Result<()> {
+fn require_authority(data_dir: &DataDir) -> anyhow::Result<()> {
     let certificate = data_dir.authority().join("authority.pem");
     match certificate.try_exists() {
         Ok(true) => return Ok(()),

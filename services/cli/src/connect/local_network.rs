@@ -8,15 +8,15 @@ use tokio::time::{Instant, sleep};
 use super::{identity::NamedIdentity, race::Candidate};
 
 /// How often to check for answers.
-const CHECK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Waits up to `time_limit` for nodes of the client's mesh, and returns the first batch found.
 pub(super) async fn search(caller: &NamedIdentity, time_limit: Duration) -> Result<Vec<Candidate>, String> {
     let credentials = caller.identity.client_credentials(&caller.name).map_err(|error| error.to_string())?;
     let mdns = Mdns::start(&credentials).map_err(|error| error.to_string())?;
-    let (source, end) = (SeedSource::Mdns(mdns), Instant::now() + time_limit);
-    while Instant::now() < end {
-        sleep(CHECK_EVERY).await;
+    let (source, deadline) = (SeedSource::Mdns(mdns), Instant::now() + time_limit);
+    while Instant::now() < deadline {
+        sleep(POLL_INTERVAL).await;
         let found = source.resolve().await.map_err(|error| error.to_string())?;
         if !found.is_empty() {
             return Ok(found.into_iter().map(|address| Candidate { name: None, address }).collect());

@@ -19,11 +19,11 @@ pub(crate) struct Candidate {
 }
 
 /// Attempts to reach a node. An attempt that fails returns the candidates that it tried.
-pub(super) type Attempts = JoinSet<Result<ControlClient, Vec<Tried>>>;
+pub(super) type Attempts = JoinSet<Result<ControlClient, Vec<FailedAttempt>>>;
 
-/// A candidate that failed. It displays as one human-readable line.
+/// A failed connection attempt. It displays as one human-readable line.
 #[derive(Clone, Debug)]
-pub(super) struct Tried {
+pub(super) struct FailedAttempt {
     pub(super) candidate: Candidate,
     why: Cause,
 }
@@ -44,7 +44,7 @@ enum Cause {
 ///
 /// # Cancel safety
 /// Cancelling aborts all attempts.
-pub(super) async fn first_success(mut attempts: Attempts) -> Result<ControlClient, Vec<Tried>> {
+pub(super) async fn first_success(mut attempts: Attempts) -> Result<ControlClient, Vec<FailedAttempt>> {
     let mut tried = Vec::new();
     while let Some(attempt) = attempts.join_next().await {
         match attempt {
@@ -69,7 +69,7 @@ pub(super) async fn connect(
     caller: NamedIdentity,
     candidates: Vec<Candidate>,
     time_limit: Duration,
-) -> Result<ControlClient, Vec<Tried>> {
+) -> Result<ControlClient, Vec<FailedAttempt>> {
     let (mut attempts, mut tried) = (Attempts::new(), Vec::new());
     for candidate in candidates {
         attempts.spawn(attempt(caller.clone(), candidate, time_limit));
@@ -87,7 +87,7 @@ async fn attempt(
     caller: NamedIdentity,
     candidate: Candidate,
     time_limit: Duration,
-) -> Result<ControlClient, Vec<Tried>> {
+) -> Result<ControlClient, Vec<FailedAttempt>> {
     let address = &candidate.address;
     let dialled = timeout(time_limit, ControlClient::connect(address, &caller.identity, &caller.name));
     let why = tokio::select! {
@@ -96,21 +96,21 @@ async fn attempt(
             Ok(Err(error)) => Cause::of(error, address),
             Err(_late) => Cause::Other("no answer".to_owned()),
         },
-        () = vacancy::confirm(address) => Cause::Other("nothing is listening there".to_owned()),
+        () = vacancy::wait_for_closed_port(address) => Cause::Other("nothing is listening there".to_owned()),
     };
-    Err(vec![Tried { candidate, why }])
+    Err(vec![FailedAttempt { candidate, why }])
 }
 
-// === impl Tried ===
+// === impl FailedAttempt ===
 
-impl Tried {
+impl FailedAttempt {
     /// Describes which side refused the connection and why, if the node responded.
     pub(super) fn refusal(&self) -> Option<String> {
         matches!(self.why, Cause::RefusedByNode(_) | Cause::RefusedByCommand(_)).then(|| self.why.to_string())
     }
 }
 
-impl fmt::Display for Tried {
+impl fmt::Display for FailedAttempt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Candidate { name, address } = &self.candidate;
         match name {

@@ -13,7 +13,7 @@ use tokio::net::{TcpStream, UdpSocket};
 ///
 /// # Cancel safety
 /// Cancel safe.
-pub(super) async fn confirm(address: &Address) {
+pub(super) async fn wait_for_closed_port(address: &Address) {
     if !is_refused(address).await {
         pending::<()>().await;
     }
@@ -49,9 +49,9 @@ mod tests {
     async fn a_port_without_a_socket_is_vacant() {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = Address::quic(socket.local_addr().unwrap());
-        let taken = timeout(Duration::from_millis(100), confirm(&address)).await;
+        let taken = timeout(Duration::from_millis(100), wait_for_closed_port(&address)).await;
         assert!(taken.is_err(), "a bound port is not vacant");
         drop(socket);
-        timeout(Duration::from_secs(5), confirm(&address)).await.unwrap();
+        timeout(Duration::from_secs(5), wait_for_closed_port(&address)).await.unwrap();
     }
 }

@@ -7,20 +7,20 @@ use tokio::{task::JoinSet, time::interval};
 
 use crate::demo::words::CounterClient;
 
-/// How many batches are sent in turn.
-pub(crate) const SAMPLE: usize = 64;
+/// Number of batches to replay in a loop.
+pub(crate) const SAMPLE_BATCHES: usize = 64;
 /// The time between two calls.
-const PACE: Duration = Duration::from_millis(50);
+const CALL_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum number of calls in flight.
 const CALLS_MAX: usize = 32;
 
 /// Makes calls until cancelled. Their outcomes are visible in the console.
-pub(crate) async fn keep_calling(node: &Node, sample: &[Vec<String>]) -> Infallible {
+pub(crate) async fn call_forever(node: &Node, sample: &[Vec<String>]) -> Infallible {
     let client: CounterClient = node.client();
-    let (mut pace, mut calls) = (interval(PACE), JoinSet::new());
+    let (mut ticks, mut calls) = (interval(CALL_INTERVAL), JoinSet::new());
     let mut batches = (0..).zip(sample.iter().cycle());
     loop {
-        pace.tick().await;
+        ticks.tick().await;
         while calls.try_join_next().is_some() {}
         if calls.len() < CALLS_MAX
             && let Some((batch, lines)) = batches.next()

@@ -20,9 +20,10 @@ pub(crate) struct GrayFailure {
     pub(crate) name: String,
     pub(crate) since: Instant,
     pub(crate) ejected_after: Option<Duration>,
-    /// The batches that it failed, probes included. The demo sent them again.
+    /// The number of batches that the worker failed, probes included. The demo resent them.
     pub(crate) resent: u64,
-    /// The number of empty calls. Only calls reveal an unhealthy worker, and a short text yields too few.
+    /// The number of calls with an empty batch. The caller detects an unhealthy worker only through calls, so
+    /// the demo adds empty ones when the text runs out.
     pub(crate) empty_calls: u64,
 }
 

@@ -10,13 +10,13 @@ use crate::{
 };
 
 /// The text that is used if no file is named.
-const NOTES: &str = include_str!("../../demo/notes.txt");
+const DEFAULT_TEXT: &str = include_str!("../../demo/notes.txt");
 
 /// The text is repeated until it has this many lines.
 const LINES_MIN: usize = 20_000;
 
 /// A text is cut into about this many batches.
-const BATCHES: usize = 1000;
+const TARGET_BATCHES: usize = 1000;
 
 /// Minimum number of batches. With fewer, the work would be done before a worker could be killed and
 /// replaced.
@@ -47,16 +47,16 @@ impl Input {
                 (path.display().to_string(), bytes)
             }
             None => {
-                let times = LINES_MIN.div_ceil(NOTES.lines().count());
-                ("the text that comes with qmesh".to_owned(), NOTES.repeat(times).into_bytes())
+                let times = LINES_MIN.div_ceil(DEFAULT_TEXT.lines().count());
+                ("the text that comes with qmesh".to_owned(), DEFAULT_TEXT.repeat(times).into_bytes())
             }
         };
-        Self::cut(title, &text, batch)
+        Self::split(title, &text, batch)
     }
 
     /// Splits a text into batches. Line ends survive the lossy conversion, so the number of lines is right
     /// even if the file is not UTF-8.
-    fn cut(title: String, text: &[u8], batch: Option<usize>) -> anyhow::Result<Self> {
+    fn split(title: String, text: &[u8], batch: Option<usize>) -> anyhow::Result<Self> {
         let text = String::from_utf8_lossy(text);
         let lines: Vec<_> = text.split_inclusive('\n').map(str::to_owned).collect();
         if lines.is_empty() {
@@ -70,7 +70,7 @@ impl Input {
             );
         }
         let count = lines.len();
-        let batches = cut_batches(lines, batch.unwrap_or(count / BATCHES).max(1));
+        let batches = split_into_batches(lines, batch.unwrap_or(count / TARGET_BATCHES).max(1));
         if batches.len() < BATCHES_MIN {
             bail!(
                 "{title} has {count} lines, which make {} calls; the demo needs {BATCHES_MIN} to kill a process in the middle of them: \
@@ -89,7 +89,7 @@ impl Input {
 }
 
 /// Cuts lines into batches of `lines_max` lines, or fewer if the lines are long.
-fn cut_batches(lines: Vec<String>, lines_max: usize) -> Vec<Vec<String>> {
+fn split_into_batches(lines: Vec<String>, lines_max: usize) -> Vec<Vec<String>> {
     let mut batches: Vec<Vec<String>> = Vec::new();
     let mut bytes = 0;
     for line in lines {
@@ -109,42 +109,42 @@ fn cut_batches(lines: Vec<String>, lines_max: usize) -> Vec<Vec<String>> {
 mod tests {
     use super::*;
 
-    fn cut(text: &[u8], batch: Option<usize>) -> anyhow::Result<Input> {
-        Input::cut("text".to_owned(), text, batch)
+    fn split(text: &[u8], batch: Option<usize>) -> anyhow::Result<Input> {
+        Input::split("text".to_owned(), text, batch)
     }
 
     #[test]
-    fn the_notes_make_about_a_thousand_calls() {
+    fn the_default_text_yields_about_a_thousand_batches() {
         let input = Input::read(None, None).unwrap();
         assert!((1000..1100).contains(&input.batches.len()), "{}", input.batches.len());
         assert!(input.count().lines >= 20_000);
     }
 
     #[test]
-    fn nothing_of_a_file_is_lost_or_added() {
+    fn the_batches_concatenate_to_the_original_text() {
         let text = "a\r\n\nb \n".repeat(100) + "no end of line";
-        let input = cut(text.as_bytes(), Some(3)).unwrap();
+        let input = split(text.as_bytes(), Some(3)).unwrap();
         assert_eq!(input.batches.concat().concat(), text);
         assert_eq!(input.count().lines, 301);
     }
 
     #[test]
     fn invalid_utf8_keeps_its_lines() {
-        let input = cut(&b"\xff\xfe \x00\n".repeat(150), None).unwrap();
+        let input = split(&b"\xff\xfe \x00\n".repeat(150), None).unwrap();
         assert_eq!(input.count().lines, 150);
     }
 
     #[test]
     fn long_lines_make_smaller_batches() {
         let line = "x".repeat(BATCH_BYTES_MAX / 2 - 1) + "\n";
-        let batches = cut_batches(vec![line; 5], 20);
+        let batches = split_into_batches(vec![line; 5], 20);
         assert_eq!(batches.iter().map(Vec::len).collect::<Vec<_>>(), [2, 2, 1]);
     }
 
     #[test]
     fn unsuitable_input_is_rejected_with_the_reason() {
         let check = |text: &[u8], batch, expected: &str| {
-            let error = cut(text, batch).unwrap_err().to_string();
+            let error = split(text, batch).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
         };
         check(b"", None, "text is empty");

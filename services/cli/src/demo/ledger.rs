@@ -48,7 +48,7 @@ impl Ledger {
     }
 
     /// How many calls have ended, with or without success.
-    pub(crate) fn settled(&self) -> usize {
+    pub(crate) fn finished_calls(&self) -> usize {
         self.answered.len() + self.failures.len()
     }
 
@@ -104,6 +104,6 @@ mod tests {
         assert!(ledger.record_response(1, counted("a")));
         assert!(!ledger.record_response(1, counted("b")));
         ledger.record_failure(2, "no".into());
-        assert_eq!((ledger.sum().lines, ledger.settled()), (1, 2));
+        assert_eq!((ledger.sum().lines, ledger.finished_calls()), (1, 2));
     }
 }

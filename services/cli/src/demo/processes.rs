@@ -26,9 +26,9 @@ const MESSAGES_MAX: usize = 1024;
 /// Timeout for a worker to start or shut down.
 const START_STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// A message from a worker.
+/// A message from a worker, or its exit.
 #[derive(Debug)]
-pub(crate) struct Received {
+pub(crate) struct WorkerEvent {
     pub(crate) from: String,
     /// `None` if the worker has exited.
     pub(crate) message: Option<Message>,
@@ -41,16 +41,16 @@ pub(crate) struct Processes {
     data: PathBuf,
     pace: u64,
     seed: Option<Address>,
-    messages: mpsc::Receiver<Received>,
-    to_messages: mpsc::Sender<Received>,
+    messages: mpsc::Receiver<WorkerEvent>,
+    message_sender: mpsc::Sender<WorkerEvent>,
     readers: JoinSet<()>,
 }
 
 impl Processes {
     pub(crate) fn new(data: &Path, pace: u64) -> Self {
-        let (to_messages, messages) = mpsc::channel(MESSAGES_MAX);
+        let (message_sender, messages) = mpsc::channel(MESSAGES_MAX);
         let (children, readers) = (BTreeMap::new(), JoinSet::new());
-        Self { children, data: data.to_owned(), pace, seed: None, messages, to_messages, readers }
+        Self { children, data: data.to_owned(), pace, seed: None, messages, message_sender, readers }
     }
 
     /// Starts the worker that is the seed of all others, and waits until it listens.
@@ -60,7 +60,7 @@ impl Processes {
         let received = received.with_context(|| {
             format!("{name} failed to start; its log ends with: {}", self.last_log_lines(name))
         })?;
-        let Received { message: Some(Message::Listening(address)), .. } = received else {
+        let WorkerEvent { message: Some(Message::Listening(address)), .. } = received else {
             bail!(self.describe_exit(name))
         };
         self.seed = Some(address.clone());
@@ -86,7 +86,7 @@ impl Processes {
         command.process_group(0);
         let mut child = command.spawn().with_context(|| format!("cannot start {}", program.display()))?;
         let stdout = child.stdout.take().context("a service process has no standard output")?;
-        self.readers.spawn(listen(name.to_owned(), stdout, self.to_messages.clone()));
+        self.readers.spawn(forward_messages(name.to_owned(), stdout, self.message_sender.clone()));
         self.children.insert(name.to_owned(), child);
         Ok(())
     }
@@ -95,7 +95,7 @@ impl Processes {
     ///
     /// # Cancel safety
     /// Cancelling loses no message.
-    pub(crate) async fn receive(&mut self) -> Received {
+    pub(crate) async fn receive(&mut self) -> WorkerEvent {
         loop {
             // The channel never closes, since this value holds a sender.
             if let Some(received) = self.messages.recv().await {
@@ -123,13 +123,13 @@ impl Processes {
     }
 
     /// Shuts all workers down, and kills those that take too long.
-    pub(crate) async fn end(mut self) -> anyhow::Result<()> {
+    pub(crate) async fn shut_down(mut self) -> anyhow::Result<()> {
         for child in self.children.values_mut() {
             drop(child.stdin.take());
         }
         for (name, child) in &mut self.children {
-            let ended = timeout(START_STOP_TIMEOUT, child.wait()).await;
-            if ended.is_err() {
+            let stopped = timeout(START_STOP_TIMEOUT, child.wait()).await;
+            if stopped.is_err() {
                 child.kill().await.with_context(|| format!("cannot end {name}"))?;
             }
         }
@@ -149,15 +149,15 @@ impl Processes {
 }
 
 /// Forwards a worker's messages, and finally reports its exit.
-async fn listen(from: String, stdout: ChildStdout, to: mpsc::Sender<Received>) {
+async fn forward_messages(from: String, stdout: ChildStdout, to: mpsc::Sender<WorkerEvent>) {
     let mut lines = BufReader::new(stdout).lines();
     while let Ok(Some(line)) = lines.next_line().await {
         let Ok(message) = line.parse() else { continue };
-        if to.send(Received { from: from.clone(), message: Some(message) }).await.is_err() {
+        if to.send(WorkerEvent { from: from.clone(), message: Some(message) }).await.is_err() {
             return;
         }
     }
-    drop(to.send(Received { from, message: None }).await);
+    drop(to.send(WorkerEvent { from, message: None }).await);
 }
 
 fn log_path(data: &Path, name: &str) -> PathBuf {

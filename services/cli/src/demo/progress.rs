@@ -9,13 +9,13 @@ use tokio::time::Instant;
 
 use crate::{output, text};
 
-/// From this width on, there is room for text after the bars.
-const WIDE: u16 = 64;
+/// Minimum terminal width for a label after the bars.
+const WIDE_TERMINAL_MIN: u16 = 64;
 /// The width of the text after a bar: a count and, if it fits, a label.
-const TAIL: usize = 14;
+const NARROW_TAIL: usize = 14;
 const WIDE_TAIL: usize = 37;
 /// Without bars, how many times the counts are printed during a run.
-const REPORTS: u64 = 5;
+const PROGRESS_LINES: u64 = 5;
 
 /// The display of a run.
 #[derive(Debug)]
@@ -55,7 +55,7 @@ impl Progress {
     pub(crate) fn new(total: usize, bars: MultiProgress) -> Self {
         let total = total as u64;
         let view = if output::is_drawn_on(&io::stderr()) {
-            let columns = output::terminal_width().unwrap_or(WIDE);
+            let columns = output::terminal_width().unwrap_or(WIDE_TERMINAL_MIN);
             View::Bars(Bars::new(bars, total, columns, output::has_colours(&io::stderr())))
         } else {
             View::Lines
@@ -64,12 +64,12 @@ impl Progress {
     }
 
     /// Prints an event about `who`.
-    pub(crate) fn event(&self, tone: Tone, who: &str, what: &str, more: &str) {
+    pub(crate) fn event(&self, tone: Tone, who: &str, what: &str, detail: &str) {
         let text = format!("{who:<8} {what:<9}");
-        self.line(&format!("{} {more}", self.paint(tone, &text)));
+        self.line(&format!("{} {detail}", self.paint(tone, &text)));
     }
 
-    /// Counts an answer of a worker.
+    /// Counts a response from the worker `by`.
     pub(crate) fn answered(&mut self, by: &str) {
         if !self.answered.contains_key(by) {
             self.event(Tone::Good, by, "answers", "its first call");
@@ -79,7 +79,7 @@ impl Progress {
         let (count, sum) = (*count, self.answered.values().sum::<u64>());
         match &mut self.view {
             View::Bars(bars) => bars.answered(by, count, sum),
-            View::Lines if sum * REPORTS / self.total > (sum - 1) * REPORTS / self.total => {
+            View::Lines if sum * PROGRESS_LINES / self.total > (sum - 1) * PROGRESS_LINES / self.total => {
                 let each: Vec<_> =
                     self.answered.iter().map(|(who, count)| format!("{who} {count}")).collect();
                 let (sum, total) = (number(sum), number(self.total));
@@ -90,9 +90,9 @@ impl Progress {
     }
 
     /// Marks a worker as killed.
-    pub(crate) fn ended(&self, who: &str) {
+    pub(crate) fn mark_killed(&self, who: &str) {
         if let View::Bars(bars) = &self.view {
-            bars.ended(who);
+            bars.mark_killed(who);
         }
     }
 
@@ -134,7 +134,7 @@ impl Progress {
 
 impl Bars {
     fn new(all: MultiProgress, total: u64, columns: u16, colours: bool) -> Self {
-        let tail = if columns < WIDE { TAIL } else { WIDE_TAIL };
+        let tail = if columns < WIDE_TERMINAL_MIN { NARROW_TAIL } else { WIDE_TAIL };
         let calls = ProgressBar::new(total).with_style(style("", "cyan", tail, |state, tail| match tail {
             WIDE_TAIL => {
                 let (done, all) = (number(state.pos()), number(state.len().unwrap_or_default()));
@@ -153,14 +153,15 @@ impl Bars {
         self.calls.set_position(sum);
         let bar = self.workers.entry(by.to_owned()).or_insert_with(|| {
             let style = style("{prefix:<8} ", "green", self.tail, |state, _| format!("{:>6}", state.pos()));
-            // Scale the bar to half of all calls. It only compares workers, and no worker answers that many.
+            // Make the bar's length half of all calls. It only serves to compare workers, and no worker
+            // answers that many.
             let total = self.calls.length().unwrap_or_default().div_ceil(2);
             self.all.add(ProgressBar::new(total).with_style(style).with_prefix(by.to_owned()))
         });
         bar.set_position(count);
     }
 
-    fn ended(&self, who: &str) {
+    fn mark_killed(&self, who: &str) {
         if let Some(bar) = self.workers.get(who) {
             let killed = |state: &ProgressState, _| format!("{:>6}  killed", state.pos());
             bar.set_style(style("{prefix:<8} ", "red", self.tail, killed));
@@ -199,8 +200,8 @@ pub(crate) fn number(number: impl TryInto<u64>) -> String {
 }
 
 /// Formats a number with its noun.
-pub(crate) fn with_noun(count: usize, thing: &str) -> String {
-    format!("{} {thing}{}", number(count), if count == 1 { "" } else { "s" })
+pub(crate) fn with_noun(count: usize, noun: &str) -> String {
+    format!("{} {noun}{}", number(count), if count == 1 { "" } else { "s" })
 }
 
 #[cfg(test)]

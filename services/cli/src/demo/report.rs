@@ -14,7 +14,7 @@ use crate::{
         REPLACEMENT, WORKERS,
         progress::{number, with_noun},
         record,
-        run::Outcome,
+        run::RunOutcome,
         words::{Counts, WordFrequency},
     },
     output::{self, OutputFormat, Shade, Table, TableCell},
@@ -23,7 +23,7 @@ use crate::{
 
 /// The statistics of a run, for JSON output.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct Figures {
+pub(crate) struct Statistics {
     lines: u64,
     calls: usize,
     failed: usize,
@@ -33,6 +33,7 @@ pub(crate) struct Figures {
     answered_by_killed: usize,
     dead_in_directory_ms: u64,
     verified: bool,
+    /// The worker that was made unhealthy.
     sick: String,
     ejected_after_ms: u64,
     resent: u64,
@@ -42,7 +43,7 @@ pub(crate) struct Figures {
 /// The checked result of a run.
 #[derive(Debug)]
 pub(crate) struct Report {
-    figures: Figures,
+    statistics: Statistics,
     /// The text as counted in this process.
     expected: Counts,
     in_flight_at_kill: usize,
@@ -61,9 +62,9 @@ struct Row {
 }
 
 impl Report {
-    /// Compares the answers with the count of this process, and with the records of the workers.
+    /// Verifies the responses against the local count and the workers' records.
     pub(crate) fn new(
-        outcome: &Outcome,
+        outcome: &RunOutcome,
         expected: Counts,
         data: &Path,
         names: &[String],
@@ -74,12 +75,12 @@ impl Report {
         };
         let rows: Vec<_> = names.iter().map(row).collect::<anyhow::Result<_>>()?;
         let problems = find_problems(outcome, &expected, &rows);
-        let Outcome { ledger, kill, gray_failure, .. } = outcome;
+        let RunOutcome { ledger, kill, gray_failure, .. } = outcome;
         let ejected_after = gray_failure.ejected_after.unwrap_or_default().as_millis();
         let dead_in_directory = kill.gone_after.unwrap_or_default().as_millis();
-        let figures = Figures {
+        let statistics = Statistics {
             lines: expected.lines,
-            calls: ledger.settled(),
+            calls: ledger.finished_calls(),
             failed: ledger.failures().len(),
             retried: outcome.retried,
             executed_twice: count_executed_twice(&rows),
@@ -93,12 +94,12 @@ impl Report {
             empty_calls: gray_failure.empty_calls,
         };
         let (in_flight_at_kill, took) = (kill.in_flight, outcome.took);
-        Ok(Self { figures, expected, in_flight_at_kill, took, rows, problems })
+        Ok(Self { statistics, expected, in_flight_at_kill, took, rows, problems })
     }
 
     /// Whether no call failed and the result is right.
     pub(crate) const fn is_success(&self) -> bool {
-        self.figures.verified && self.figures.failed == 0
+        self.statistics.verified && self.statistics.failed == 0
     }
 
     /// Prints the report. As JSON, it is one line.
@@ -118,7 +119,7 @@ impl Report {
                 self.problems
                     .iter()
                     .for_each(|problem| output::error_line(format!("not verified: {problem}")));
-                output::json(&self.figures)?;
+                output::json(&self.statistics)?;
             }
         }
         Ok(())
@@ -128,11 +129,13 @@ impl Report {
         let mut table = Table::new(["PROCESS", "ANSWERED", "EXECUTED", "NOTE"]).droppable(&["EXECUTED"]);
         for row in &self.rows {
             let (note, shade) = match row.name.as_str() {
-                name if name == self.figures.killed => (
+                name if name == self.statistics.killed => (
                     format!("killed with {} in flight", with_noun(self.in_flight_at_kill, "call")),
                     Shade::Bad,
                 ),
-                name if name == self.figures.sick => ("made unhealthy, and ejected".to_owned(), Shade::Odd),
+                name if name == self.statistics.sick => {
+                    ("made unhealthy, and ejected".to_owned(), Shade::Warning)
+                }
                 REPLACEMENT => ("started after the kill".to_owned(), Shade::Good),
                 name if name == WORKERS[0] => {
                     ("the seed, through which all others joined".to_owned(), Shade::Faint)
@@ -151,35 +154,38 @@ impl Report {
     }
 
     fn summary(&self) -> Table {
-        let (figures, expected) = (&self.figures, &self.expected);
+        let (statistics, expected) = (&self.statistics, &self.expected);
         let WordFrequency { word, times } = expected.most_frequent().unwrap_or_default();
         let different = number(expected.frequencies.len() as u64);
         let words = number(expected.words);
-        let dead = text::duration_ms(figures.dead_in_directory_ms);
-        let ejected = text::duration_ms(figures.ejected_after_ms);
-        let padded = match figures.empty_calls {
+        let dead = text::duration_ms(statistics.dead_in_directory_ms);
+        let ejected = text::duration_ms(statistics.ejected_after_ms);
+        let empty_calls_note = match statistics.empty_calls {
             0 => String::new(),
             calls => format!("; empty calls added: {calls}"),
         };
         let mut table = Table::new(["", ""]);
-        for (figure, value) in [
+        for (label, value) in [
             ("lines", number(expected.lines)),
             (
                 "words",
                 format!("{words} ({different} different); most frequent: “{word}”, {} times", number(times)),
             ),
-            ("calls", format!("{} in {}", number(figures.calls as u64), HumanDuration(self.took))),
-            ("failed", number(figures.failed as u64)),
-            ("retried", format!("{}, since {} no longer answered", number(figures.retried), figures.killed)),
-            ("executed twice", format!("{}, counted once", number(figures.executed_twice as u64))),
-            ("death noticed", format!("{dead} after {} was killed", figures.killed)),
-            ("ejected", format!("{ejected} after {} became unhealthy{padded}", figures.sick)),
+            ("calls", format!("{} in {}", number(statistics.calls as u64), HumanDuration(self.took))),
+            ("failed", number(statistics.failed as u64)),
+            (
+                "retried",
+                format!("{}, since {} no longer answered", number(statistics.retried), statistics.killed),
+            ),
+            ("executed twice", format!("{}, counted once", number(statistics.executed_twice as u64))),
+            ("death noticed", format!("{dead} after {} was killed", statistics.killed)),
+            ("ejected", format!("{ejected} after {} became unhealthy{empty_calls_note}", statistics.sick)),
             (
                 "sent again",
-                format!("{}, which {} answered with Unavailable", number(figures.resent), figures.sick),
+                format!("{}, which {} answered with Unavailable", number(statistics.resent), statistics.sick),
             ),
         ] {
-            table.row([TableCell::new(figure.to_owned(), Shade::Faint), TableCell::new(value, Shade::Plain)]);
+            table.row([TableCell::new(label.to_owned(), Shade::Faint), TableCell::new(value, Shade::Plain)]);
         }
         table
     }
@@ -193,7 +199,7 @@ impl Report {
 }
 
 /// Returns the discrepancies in the responses, if any.
-fn find_problems(outcome: &Outcome, expected: &Counts, rows: &[Row]) -> Vec<String> {
+fn find_problems(outcome: &RunOutcome, expected: &Counts, rows: &[Row]) -> Vec<String> {
     let mut problems = Vec::new();
     if outcome.ledger.sum() != expected {
         let (sum, expected) = (outcome.ledger.sum(), expected);
@@ -241,8 +247,8 @@ mod tests {
     }
 
     #[test]
-    fn programs_get_the_figures_in_the_documented_order() {
-        let figures = Figures {
+    fn json_fields_are_in_the_documented_order() {
+        let statistics = Statistics {
             lines: 20_000,
             calls: 1000,
             failed: 0,
@@ -258,7 +264,7 @@ mod tests {
             empty_calls: 0,
         };
         assert_eq!(
-            serde_json::to_string(&figures).unwrap(),
+            serde_json::to_string(&statistics).unwrap(),
             r#"{"lines":20000,"calls":1000,"failed":0,"retried":21,"executed_twice":9,"killed":"words-2","answered_by_killed":84,"dead_in_directory_ms":1600,"verified":true,"sick":"words-3","ejected_after_ms":400,"resent":12,"empty_calls":0}"#
         );
     }

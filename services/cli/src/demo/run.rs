@@ -18,13 +18,13 @@ use crate::demo::{
     SERVICE,
     gray_failure::GrayFailure,
     ledger::Ledger,
-    processes::{Processes, Received},
+    processes::{Processes, WorkerEvent},
     progress::{Progress, Tone, with_noun},
     words::{CountError, Counted, CounterClient},
     worker::Message,
 };
 
-/// How many calls are in flight at most. A run with few calls has fewer.
+/// Maximum number of calls in flight. A run with few calls uses a lower limit.
 const IN_FLIGHT_MAX: usize = 64;
 
 /// Interval between empty calls.
@@ -48,7 +48,7 @@ pub(crate) struct Setup {
 
 /// The outcome of a run.
 #[derive(Debug)]
-pub(crate) struct Outcome {
+pub(crate) struct RunOutcome {
     pub(crate) ledger: Ledger,
     pub(crate) kill: Kill,
     pub(crate) gray_failure: GrayFailure,
@@ -58,7 +58,7 @@ pub(crate) struct Outcome {
     pub(crate) retried: u64,
 }
 
-/// The kill of a worker.
+/// The killed worker, and what happened after the kill.
 #[derive(Clone, Debug)]
 pub(crate) struct Kill {
     pub(crate) name: String,
@@ -89,9 +89,9 @@ struct BatchAnswer {
 
 /// An event that the main loop handles.
 enum Event {
-    Ended(BatchAnswer),
-    Received(Received),
-    Changed(Vec<Change>),
+    CallFinished(BatchAnswer),
+    WorkerEvent(WorkerEvent),
+    DirectoryChanged(Vec<Change>),
     Mesh(MeshEvent),
     /// All batches are done, but the unhealthy worker is not ejected yet.
     OutOfWork,
@@ -106,7 +106,7 @@ pub(crate) struct Run<'a> {
     watch: Watch,
     events: Events,
     /// The batches that are still to be sent.
-    waiting: VecDeque<(u64, Vec<String>)>,
+    unsent: VecDeque<(u64, Vec<String>)>,
     total: usize,
     calls: JoinSet<BatchAnswer>,
     ledger: Ledger,
@@ -119,13 +119,13 @@ pub(crate) struct Run<'a> {
 
 impl<'a> Run<'a> {
     pub(crate) fn new(setup: &'a mut Setup, progress: &'a mut Progress) -> Self {
-        let waiting: VecDeque<_> = (0..).zip(std::mem::take(&mut setup.batches)).collect();
+        let unsent: VecDeque<_> = (0..).zip(std::mem::take(&mut setup.batches)).collect();
         Self {
             client: setup.node.client(),
             watch: setup.node.directory().watch(),
             events: setup.node.events(),
-            total: waiting.len(),
-            waiting,
+            total: unsent.len(),
+            unsent,
             setup,
             progress,
             calls: JoinSet::new(),
@@ -143,13 +143,15 @@ impl<'a> Run<'a> {
     ///
     /// # Errors
     /// The run did not demonstrate the expected behavior.
-    pub(crate) async fn finish(mut self) -> anyhow::Result<Outcome> {
-        while !self.is_over() {
+    pub(crate) async fn finish(mut self) -> anyhow::Result<RunOutcome> {
+        while !self.is_finished() {
             match self.next().await {
-                Event::Ended(ended) => self.settle(ended)?,
-                Event::Received(received) => self.receive(received)?,
-                Event::Changed(changes) => changes.iter().for_each(|change| self.change(change)),
-                Event::Mesh(event) => self.note_ejection(&event),
+                Event::CallFinished(finished) => self.record_answer(finished)?,
+                Event::WorkerEvent(received) => self.receive(received)?,
+                Event::DirectoryChanged(changes) => {
+                    changes.iter().for_each(|change| self.report_change(change))
+                }
+                Event::Mesh(event) => self.record_ejection(&event),
                 Event::OutOfWork => {
                     if let Some(gray_failure) = &mut self.gray_failure {
                         gray_failure.call_empty(&self.client).await?;
@@ -165,20 +167,21 @@ impl<'a> Run<'a> {
     }
 
     async fn next(&mut self) -> Event {
-        let is_out_of_work = self.ledger.settled() == self.total && self.awaits_ejection();
+        let is_out_of_work = self.ledger.finished_calls() == self.total && self.awaits_ejection();
         tokio::select! {
-            Some(Ok(settled)) = self.calls.join_next() => Event::Ended(settled),
-            received = self.setup.processes.receive() => Event::Received(received),
-            changes = self.watch.next() => Event::Changed(changes),
+            Some(Ok(finished_calls)) = self.calls.join_next() => Event::CallFinished(finished_calls),
+            received = self.setup.processes.receive() => Event::WorkerEvent(received),
+            changes = self.watch.next() => Event::DirectoryChanged(changes),
             Some(happened) = self.events.next() => Event::Mesh(happened.event),
             () = sleep(EMPTY_CALL_INTERVAL), if is_out_of_work => Event::OutOfWork,
             () = sleep(STALL_TIMEOUT) => Event::Stuck,
         }
     }
 
-    fn is_over(&self) -> bool {
-        let is_noticed = self.kill.as_ref().is_some_and(|kill| kill.has_exited && kill.gone_after.is_some());
-        self.ledger.settled() == self.total && is_noticed && !self.awaits_ejection()
+    fn is_finished(&self) -> bool {
+        let is_death_detected =
+            self.kill.as_ref().is_some_and(|kill| kill.has_exited && kill.gone_after.is_some());
+        self.ledger.finished_calls() == self.total && is_death_detected && !self.awaits_ejection()
     }
 
     fn awaits_ejection(&self) -> bool {
@@ -187,7 +190,7 @@ impl<'a> Run<'a> {
 
     // === what happens ===
 
-    fn settle(&mut self, BatchAnswer { batch, lines, answer }: BatchAnswer) -> anyhow::Result<()> {
+    fn record_answer(&mut self, BatchAnswer { batch, lines, answer }: BatchAnswer) -> anyhow::Result<()> {
         self.took = self.started_at.elapsed();
         match (answer, &mut self.gray_failure) {
             (Ok(counted), _) => {
@@ -197,7 +200,7 @@ impl<'a> Run<'a> {
             // The mesh does not retry application errors, so the program must.
             (Err(CallError::Service(CountError::Unavailable { .. })), Some(gray_failure)) => {
                 gray_failure.count_failure()?;
-                self.waiting.push_front((batch, lines));
+                self.unsent.push_front((batch, lines));
             }
             (Err(error), _) => {
                 self.progress.event(Tone::Bad, "", "failed", &format!("batch {batch}: {error}"));
@@ -207,7 +210,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    fn note_ejection(&mut self, event: &MeshEvent) {
+    fn record_ejection(&mut self, event: &MeshEvent) {
         if let (MeshEvent::InstanceEjected { peer, .. }, Some(gray_failure)) = (event, &mut self.gray_failure)
             && *peer == gray_failure.name
         {
@@ -216,7 +219,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    fn receive(&mut self, received: Received) -> anyhow::Result<()> {
+    fn receive(&mut self, received: WorkerEvent) -> anyhow::Result<()> {
         match (received.message, &mut self.kill) {
             (Some(Message::Started(batch)), _) => self.ledger.record_start(received.from, batch),
             (Some(Message::Listening(_)), _) => {}
@@ -226,7 +229,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    fn change(&mut self, change: &Change) {
+    fn report_change(&mut self, change: &Change) {
         match change {
             Change::Joined(node) if node.id == self.setup.node.id() => {}
             Change::Joined(node) => {
@@ -239,12 +242,12 @@ impl<'a> Run<'a> {
             Change::Died(node) => {
                 let kill =
                     self.kill.as_mut().filter(|kill| kill.name == node.name && kill.gone_after.is_none());
-                let more = kill.map(|kill| {
+                let detail = kill.map(|kill| {
                     let after = kill.at.elapsed();
                     kill.gone_after = Some(after);
                     format!("from the list of nodes, {} after the kill", HumanDuration(after))
                 });
-                self.progress.event(Tone::Bad, &node.name, "gone", &more.unwrap_or_default());
+                self.progress.event(Tone::Bad, &node.name, "gone", &detail.unwrap_or_default());
             }
             Change::Updated { .. } => {}
         }
@@ -262,7 +265,7 @@ impl<'a> Run<'a> {
             Phase::Working => match self.find_process_to_kill() {
                 Some(name) => self.kill(name)?,
                 None => ensure!(
-                    !self.calls.is_empty() || self.ledger.settled() == 0,
+                    !self.calls.is_empty() || self.ledger.finished_calls() == 0,
                     "the calls ended too fast to kill a process during one: try a larger --pace",
                 ),
             },
@@ -272,8 +275,8 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Picks a worker to kill. It must not be the seed, must have done its share of a quarter of the work,
-    /// and must have calls in flight.
+    /// Picks a worker to kill. It must not be the seed, must have answered a quarter of its share of the
+    /// batches, and must have calls in flight.
     fn find_process_to_kill(&self) -> Option<String> {
         let batches_min = self.total / (4 * self.setup.workers.len());
         let is_eligible = |name: &&String| {
@@ -288,7 +291,7 @@ impl<'a> Run<'a> {
         self.setup.processes.kill(&name)?;
         let in_flight = self.ledger.in_flight_at(&name);
         self.progress.event(Tone::Bad, &name, "killed", "with SIGKILL, in the middle of its calls");
-        self.progress.ended(&name);
+        self.progress.mark_killed(&name);
         self.kill = Some(Kill { name, in_flight, gone_after: None, at, has_exited: false });
         self.setup.processes.start(&self.setup.replacement)?;
         self.progress.event(Tone::Plain, &self.setup.replacement, "started", "");
@@ -319,19 +322,19 @@ impl<'a> Run<'a> {
             Phase::Finishing => 0,
         };
         let mut in_flight_max = IN_FLIGHT_MAX.min(self.total / 8);
-        if self.phase == Phase::Finishing && !self.has_begun_a_call(&self.setup.replacement) {
-            // Slow down until the new worker has a session. It gets no call before that, and the last calls
-            // must not be used up.
+        if self.phase == Phase::Finishing && !self.has_started_a_call(&self.setup.replacement) {
+            // Slow down until the replacement gets its first call. It needs a session first, and the
+            // remaining batches must not run out before then.
             in_flight_max = in_flight_max.min(self.setup.workers.len());
         }
-        while self.waiting.len() > held_back && self.calls.len() < in_flight_max {
-            let Some((batch, lines)) = self.waiting.pop_front() else { return };
+        while self.unsent.len() > held_back && self.calls.len() < in_flight_max {
+            let Some((batch, lines)) = self.unsent.pop_front() else { return };
             let call = self.client.count(batch, lines.clone());
             self.calls.spawn(async move { BatchAnswer { batch, lines, answer: call.await } });
         }
     }
 
-    fn outcome(self) -> anyhow::Result<Outcome> {
+    fn outcome(self) -> anyhow::Result<RunOutcome> {
         let Some(mut kill) = self.kill else { bail!("no process was killed") };
         kill.in_flight = self.ledger.in_flight_at(&kill.name);
         ensure!(
@@ -343,10 +346,10 @@ impl<'a> Run<'a> {
         ensure!(self.ledger.answered_by(replacement).len() > 0, "{replacement} joined, but got no call");
         let Some(gray_failure) = self.gray_failure else { bail!("no process was made unhealthy") };
         let retried = self.setup.node.counts().retries;
-        Ok(Outcome { ledger: self.ledger, kill, gray_failure, took: self.took, retried })
+        Ok(RunOutcome { ledger: self.ledger, kill, gray_failure, took: self.took, retried })
     }
 
-    fn has_begun_a_call(&self, name: &str) -> bool {
+    fn has_started_a_call(&self, name: &str) -> bool {
         self.ledger.in_flight_at(name) > 0 || self.ledger.answered_by(name).len() > 0
     }
 

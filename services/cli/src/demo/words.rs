@@ -34,7 +34,7 @@ pub(crate) enum CountError {
     Unavailable { by: String },
 }
 
-/// These codes blame the worker, so they count towards its ejection.
+/// These status codes indicate a fault of the worker, so they count towards its ejection.
 impl ErrorCode for CountError {
     fn code(&self) -> Code {
         match self {

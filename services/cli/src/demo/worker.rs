@@ -97,7 +97,8 @@ fn call_time(pace: Duration, batch: u64) -> Duration {
     pace.mul_f64(0.5 + (batch * 37 % 101) as f64 / 100.0)
 }
 
-/// Sends a message to the demo. If the demo is gone, standard input ends as well.
+/// Sends a message to the demo. A write error is ignored: if the demo is gone, standard input ends too, which
+/// stops the worker.
 fn send(message: &Message) {
     writeln!(io::stdout(), "{message}").ok();
 }

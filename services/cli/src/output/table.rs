@@ -116,11 +116,11 @@ impl Table {
     fn widths(&self, shown: &[usize], available: u16) -> Option<Vec<u16>> {
         let mut widths: Vec<_> = shown.iter().map(|column| self.widest(*column, *column == 0)).collect();
         // The last column has no gap after it.
-        let least: u16 = widths.iter().map(|width| width + GAP).sum();
-        let mut rest = available.saturating_add(GAP).checked_sub(least)?;
+        let min_total: u16 = widths.iter().map(|width| width + GAP).sum();
+        let mut spare = available.saturating_add(GAP).checked_sub(min_total)?;
         for (column, width) in shown.iter().zip(&mut widths) {
-            let more = self.widest(*column, true).saturating_sub(*width).min(rest);
-            (*width, rest) = (*width + more, rest - more);
+            let extra = self.widest(*column, true).saturating_sub(*width).min(spare);
+            (*width, spare) = (*width + extra, spare - extra);
         }
         Some(widths)
     }
@@ -151,7 +151,7 @@ fn cell(text: &str, shade: Shade, colours: bool) -> Cell {
         Shade::Plain => cell,
         Shade::Name => cell.add_attribute(Attribute::Bold),
         Shade::Good => cell.fg(Color::Green),
-        Shade::Odd => cell.fg(Color::Yellow),
+        Shade::Warning => cell.fg(Color::Yellow),
         Shade::Bad => cell.fg(Color::Red),
         Shade::Faint => cell.add_attribute(Attribute::Dim),
     }
@@ -197,9 +197,10 @@ mod tests {
     }
 
     #[test]
-    fn a_table_with_colours_has_no_blanks_that_break_its_lines() {
+    fn colours_do_not_push_lines_past_the_terminal_width() {
         let plain = |text: &str| {
-            let parts = text.split('\u{1b}').map(|part| part.split_once('m').map_or(part, |(_, rest)| rest));
+            let parts =
+                text.split('\u{1b}').map(|part| part.split_once('m').map_or(part, |(_, spare)| spare));
             parts.collect::<String>()
         };
         let coloured = nodes().render(true, Some(80));

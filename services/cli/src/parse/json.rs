@@ -17,15 +17,15 @@ use serde_json::{StreamDeserializer, de::IoRead};
 pub(crate) const VALUE_MAX: usize = 4 << 20;
 /// The byte-order mark of UTF-8.
 const BOM: [u8; 3] = [0xef, 0xbb, 0xbf];
-/// How many characters of a wrong input are shown.
+/// Maximum number of characters of an invalid input to quote in an error.
 const SHOWN_CHARS: usize = 40;
 
 /// Iterates over the JSON values of an input, yielding the source text of each.
 pub(crate) struct Values<R: Read> {
     parsed: StreamDeserializer<'static, IoRead<Recorder<Utf8Reader<R>>>, UniqueKeys>,
-    text: Rc<RefCell<Text>>,
+    text: Rc<RefCell<PendingText>>,
     /// Set after invalid JSON, which ends the iteration.
-    is_broken: bool,
+    has_failed: bool,
 }
 
 /// The error of an input that is not JSON, or not accepted.
@@ -38,16 +38,16 @@ pub(crate) struct NotJson {
 
 /// The text that was read since the last value.
 #[derive(Debug, Default)]
-struct Text {
+struct PendingText {
     bytes: Vec<u8>,
-    /// Its position in the input.
+    /// The offset of `bytes` in the input.
     start: usize,
 }
 
 /// Reads from a source, and keeps the text that was read.
 struct Recorder<R> {
     from: R,
-    text: Rc<RefCell<Text>>,
+    text: Rc<RefCell<PendingText>>,
 }
 
 /// Accepts any value except an object with duplicate keys, which would be ambiguous.
@@ -57,9 +57,9 @@ struct UniqueKeys;
 
 impl<R: Read> Values<R> {
     pub(crate) fn new(from: R) -> Self {
-        let text = Rc::<RefCell<Text>>::default();
+        let text = Rc::<RefCell<PendingText>>::default();
         let recorder = Recorder { from: Utf8Reader::new(from), text: Rc::clone(&text) };
-        Self { parsed: StreamDeserializer::new(IoRead::new(recorder)), text, is_broken: false }
+        Self { parsed: StreamDeserializer::new(IoRead::new(recorder)), text, has_failed: false }
     }
 }
 
@@ -67,11 +67,11 @@ impl<R: Read> Iterator for Values<R> {
     type Item = Result<String, NotJson>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if self.is_broken {
+        if self.has_failed {
             return None;
         }
         let parsed = self.parsed.next()?;
-        self.is_broken = parsed.is_err();
+        self.has_failed = parsed.is_err();
         let mut text = self.text.borrow_mut();
         Some(match parsed {
             Ok(UniqueKeys) => {
@@ -119,9 +119,9 @@ pub(crate) fn shorten(text: &str) -> String {
     shown
 }
 
-// === impl Text ===
+// === impl PendingText ===
 
-impl Text {
+impl PendingText {
     fn push(&mut self, bytes: &[u8]) -> io::Result<()> {
         for &byte in bytes {
             if self.bytes.is_empty() && byte.is_ascii_whitespace() {
@@ -217,8 +217,8 @@ impl<'de> Visitor<'de> for UniqueKeys {
         let mut seen = HashSet::new();
         while let Some(key) = fields.next_key::<String>()? {
             fields.next_value::<Self>()?;
-            if let Some(twice) = seen.replace(key) {
-                return Err(A::Error::custom(format!("`{twice}` appears twice")));
+            if let Some(duplicate) = seen.replace(key) {
+                return Err(A::Error::custom(format!("`{duplicate}` appears twice")));
             }
         }
         Ok(self)
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn values_need_no_lines_of_their_own() {
+    fn values_are_split_regardless_of_line_breaks() {
         assert_eq!(texts("\"one\" \"two\"\"three\""), [r#""one""#, r#""two""#, r#""three""#]);
         assert_eq!(texts("\u{feff}1\r\n\r\n[2,\r\n 3]\r\n"), ["1", "[2,\r\n 3]"]);
         assert_eq!(texts("\u{feff}[1]\n\u{feff}[2]"), ["[1]", "[2]"], "two files that were joined");
@@ -255,16 +255,16 @@ mod tests {
     }
 
     #[test]
-    fn errors_say_where_the_input_is_wrong() {
+    fn errors_report_the_line_and_column() {
         for (text, line, what) in [
             ("1\n\n2\nthree\n4", 4, "a word without quotes at column 2"),
             ("{\"a\":1\n{\"a\":2}", 2, "expected `,` or `}` at column 1"),
             ("{\"a\":{\"b\":1,\"b\":2}}", 1, "`b` appears twice"),
             ("\"half", 1, "EOF while parsing a string"),
         ] {
-            let wrong = Values::new(text.as_bytes()).find_map(Result::err).unwrap();
-            assert_eq!(wrong.line, line, "{text}");
-            assert!(wrong.to_string().contains(what), "{text}: {wrong}");
+            let invalid = Values::new(text.as_bytes()).find_map(Result::err).unwrap();
+            assert_eq!(invalid.line, line, "{text}");
+            assert!(invalid.to_string().contains(what), "{text}: {invalid}");
         }
         assert!(values(b"\"caf\xe9\"")[0].clone().unwrap_err().contains("not UTF-8"));
         let long = format!("\"{}\"", "x".repeat(VALUE_MAX));

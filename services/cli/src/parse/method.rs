@@ -27,8 +27,8 @@ impl FromStr for Method {
             Some((service, method)) if is_name(service) && is_name(method) => {
                 // Convert to snake case: Rust methods have no capitals, while other systems write `Say`.
                 let method = method.replace('-', "_");
-                let capitals = method.contains(|c: char| c.is_ascii_uppercase());
-                let name = if capitals { method.to_snake_case() } else { method };
+                let has_capitals = method.contains(|c: char| c.is_ascii_uppercase());
+                let name = if has_capitals { method.to_snake_case() } else { method };
                 Ok(Self { service: service.to_owned(), name })
             }
             _ => Err("write SERVICE/METHOD, for example echo.Echo/Say"),

@@ -23,7 +23,7 @@ pub(crate) fn parse_moment(text: &str) -> Result<Timestamp, String> {
 
 fn parse_past(text: &str, now: &Zoned) -> Option<Timestamp> {
     let text = text.trim();
-    // A text with a colon is a time of day.
+    // Try a duration only without a colon, since `14:30` is a time of day.
     if !text.contains(':')
         && let Ok(ago) = parse_seconds(text)
     {
@@ -32,8 +32,8 @@ fn parse_past(text: &str, now: &Zoned) -> Option<Timestamp> {
     if let Ok(moment) = text.parse::<Timestamp>() {
         return Some(moment);
     }
-    // A time of day with a UTC offset, as shown in lists and logs. At that offset, it may already be
-    // tomorrow.
+    // A time of day with a UTC offset, as shown in lists and logs. Start from tomorrow and step back, since
+    // the date at that offset may be ahead of the local date.
     if let Ok(mut last) = format!("{}T{text}", now.date().tomorrow().ok()?).parse::<Timestamp>() {
         while last > now.timestamp() {
             last = last.checked_sub(DAY).ok()?;
@@ -41,7 +41,7 @@ fn parse_past(text: &str, now: &Zoned) -> Option<Timestamp> {
         return Some(last);
     }
     let local = |time: civil::DateTime| time.to_zoned(now.time_zone().clone()).ok();
-    // A time alone comes last, since its parser also accepts a date and time.
+    // Try a date and time before a bare time, since the parser for times also accepts a date and time.
     if let Ok(time) = text.parse() {
         return local(time).map(|time| time.timestamp());
     }

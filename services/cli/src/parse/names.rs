@@ -15,11 +15,11 @@ use crate::{
 /// # Errors
 /// No name matches. The error lists the known names.
 pub(crate) fn resolve(kind: &str, typed: &str, known: &BTreeSet<String>) -> Result<String, Problem> {
-    let meant = find(typed, known.iter().map(String::as_str));
-    if let Match::Same(name) = meant {
+    let matched = find(typed, known.iter().map(String::as_str));
+    if let Match::Same(name) = matched {
         return Ok(name.to_owned());
     }
-    let what = format!("there is no {kind} `{typed}`{}", did_you_mean(meant));
+    let what = format!("there is no {kind} `{typed}`{}", did_you_mean(matched));
     Err(Problem::usage(what).hint(format!("known {kind}s: {}", join(known.iter().map(String::as_str)))))
 }
 
@@ -41,8 +41,8 @@ pub(crate) fn parse_exact(typed: &str) -> Result<Name, String> {
     Ok(name)
 }
 
-/// Returns the name. Prints a notice if it is not the typed one.
-pub(crate) fn get(name: &Name, output: OutputFormat) -> String {
+/// Returns the name as a string. Prints a notice if it had to be corrected from what the user typed.
+pub(crate) fn get_with_notice(name: &Name, output: OutputFormat) -> String {
     if let Some(changed) = name.notice() {
         notice(&changed, output);
     }

@@ -20,11 +20,11 @@ impl TypedValueParser for OneOf {
 
     fn parse_ref(&self, command: &Command, arg: Option<&Arg>, value: &OsStr) -> Result<String, Error> {
         let typed = value.to_string_lossy();
-        let meant = match names::find(&typed, self.0.iter().copied()) {
+        let matched = match names::find(&typed, self.0.iter().copied()) {
             Match::Same(name) => OsStr::new(name),
             Match::Close(_) | Match::None => value,
         };
-        PossibleValuesParser::new(self.0).parse_ref(command, arg, meant)
+        PossibleValuesParser::new(self.0).parse_ref(command, arg, matched)
     }
 
     fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {

@@ -8,7 +8,7 @@ use qmesh::Address;
 /// The input is invalid. The message lists the accepted formats.
 pub(crate) fn parse(typed: &str) -> Result<Address, String> {
     let typed = typed.trim();
-    let whole = if typed.parse::<u16>().is_ok() {
+    let url = if typed.parse::<u16>().is_ok() {
         format!("tcp://127.0.0.1:{typed}")
     } else if typed.starts_with('/') {
         format!("unix://{typed}")
@@ -18,7 +18,7 @@ pub(crate) fn parse(typed: &str) -> Result<Address, String> {
         format!("tcp://{typed}")
     };
     let address =
-        whole.parse().ok().filter(|address| matches!(address, Address::Tcp { .. } | Address::Unix(_)));
+        url.parse().ok().filter(|address| matches!(address, Address::Tcp { .. } | Address::Unix(_)));
     address.ok_or_else(|| "write a port, tcp://HOST:PORT or unix:///PATH".to_owned())
 }
 
@@ -30,7 +30,7 @@ mod tests {
 
     #[test]
     fn the_defaults_are_loopback_and_tcp() {
-        for (typed, read) in [
+        for (typed, expected) in [
             ("5432", "tcp://127.0.0.1:5432"),
             (" tcp://db.example:5432 ", "tcp://db.example:5432"),
             ("db.example:5432", "tcp://db.example:5432"),
@@ -38,7 +38,7 @@ mod tests {
             ("/run/db.sock", "unix:///run/db.sock"),
             ("unix:///run/db.sock", "unix:///run/db.sock"),
         ] {
-            assert_eq!(parse(typed).map(|address| address.to_string()), Ok(read.to_owned()), "{typed}");
+            assert_eq!(parse(typed).map(|address| address.to_string()), Ok(expected.to_owned()), "{typed}");
         }
         for wrong in ["", "db", "70000", "http://a:80", "quic://127.0.0.1:1", "memory://db"] {
             assert!(parse(wrong).unwrap_err().contains("write a port"), "{wrong}");
@@ -46,7 +46,7 @@ mod tests {
     }
 
     #[test]
-    fn a_parsed_address_is_read_again() {
+    fn a_parsed_address_round_trips() {
         seeded::run(&"(tcp://|unix://|/)?[a-z0-9.:/\\[\\]%-]{0,20}", |typed| {
             if let Ok(address) = parse(&typed) {
                 assert_eq!(parse(&address.to_string()), Ok(address), "{typed}");

@@ -1,4 +1,4 @@
-//! Parses the names of built-in services.
+//! Parses the names of built-in ("stock") services.
 
 use qmesh_services::Stock;
 
@@ -9,14 +9,14 @@ use crate::parse::names::{self, Match};
 /// # Errors
 /// No service matches. The error lists all built-in services.
 pub(crate) fn parse(typed: &str) -> Result<Stock, String> {
-    let meant = names::find(typed, Stock::ALL.map(Stock::name));
-    match meant {
+    let matched = names::find(typed, Stock::ALL.map(Stock::name));
+    match matched {
         Match::Same(name) => name.parse().map_err(|error: qmesh_services::UnknownService| error.to_string()),
         Match::Close(_) | Match::None => {
             let known = names::join(Stock::ALL.map(Stock::name));
             Err(format!(
                 "there is no built-in service `{typed}`; the built-in services are {known}{}",
-                names::did_you_mean(meant)
+                names::did_you_mean(matched)
             ))
         }
     }

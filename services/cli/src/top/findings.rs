@@ -1,4 +1,5 @@
-//! The findings on the screen of `qmesh top`: the first ones above the tables, and all on a page of their own.
+//! Draws the findings of `qmesh doctor` in `qmesh top`: the first few in a banner above the tables, and all
+//! on a separate page.
 
 use qmesh::{Finding, Severity};
 use ratatui::{

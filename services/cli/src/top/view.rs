@@ -12,17 +12,18 @@ use ratatui::{
 use crate::{
     text,
     top::{
-        columns::{Column, Listed, Tone},
+        columns::{Column, TableRow, Tone},
         findings,
         view_state::{self, Detail, HISTORY_MAX, Pane, Table, ViewState},
     },
 };
 
-/// Below this height or width, only one table is shown.
-const LINES_FOR_ALL: u16 = 24;
-const COLUMNS_FOR_TWO: u16 = 120;
+/// Below this height, only one table is shown. Below this width, the two lower tables are stacked instead of
+/// side by side.
+const ALL_TABLES_HEIGHT_MIN: u16 = 24;
+const SIDE_BY_SIDE_WIDTH_MIN: u16 = 120;
 /// The width of the trend column.
-const TREND: u16 = 12;
+const TREND_WIDTH: u16 = 12;
 
 /// A visible column, and its index among all columns.
 struct ShownColumn<R: 'static> {
@@ -34,7 +35,7 @@ struct ShownColumn<R: 'static> {
 pub(crate) fn draw(frame: &mut Frame<'_>, view: &ViewState, snapshot: &MeshRates) {
     let deadlocks = u16::try_from(snapshot.deadlocks.len().min(3)).unwrap_or(0);
     let banner = findings::banner(view);
-    let [head, alarm, found, body, foot] = Layout::vertical([
+    let [header, deadlock_area, banner_area, body, footer] = Layout::vertical([
         Constraint::Length(1),
         Constraint::Length(deadlocks),
         Constraint::Length(u16::try_from(banner.len()).unwrap_or(0)),
@@ -42,9 +43,9 @@ pub(crate) fn draw(frame: &mut Frame<'_>, view: &ViewState, snapshot: &MeshRates
         Constraint::Length(1),
     ])
     .areas(frame.area());
-    draw_head(frame, head, view, snapshot);
-    draw_deadlocks(frame, alarm, snapshot);
-    frame.render_widget(Paragraph::new(banner), found);
+    draw_header(frame, header, view, snapshot);
+    draw_deadlocks(frame, deadlock_area, snapshot);
+    frame.render_widget(Paragraph::new(banner), banner_area);
     match &view.detail {
         Some(Detail::Findings) => findings::draw(frame, body, view),
         Some(Detail::Service(name)) => draw_service(frame, body, name, snapshot),
@@ -54,7 +55,7 @@ pub(crate) fn draw(frame: &mut Frame<'_>, view: &ViewState, snapshot: &MeshRates
     if view.last_error.is_some() {
         frame.buffer_mut().set_style(body, Style::new().dim());
     }
-    draw_foot(frame, foot, view);
+    draw_footer(frame, footer, view);
     if view.shows_help {
         draw_help(frame);
     }
@@ -68,11 +69,11 @@ pub(crate) fn strip_colours(frame: &mut Frame<'_>) {
     }
 }
 
-fn draw_head(frame: &mut Frame<'_>, area: Rect, view: &ViewState, snapshot: &MeshRates) {
+fn draw_header(frame: &mut Frame<'_>, area: Rect, view: &ViewState, snapshot: &MeshRates) {
     let dot = || Span::from(" · ").dim();
     let mut line = vec![Span::from(" qmesh top ").bold().reversed(), Span::from(" ")];
     if view.is_paused {
-        line.extend([Span::from("paused").style(tone(Tone::Odd)).bold(), dot()]);
+        line.extend([Span::from("paused").style(tone(Tone::Warning)).bold(), dot()]);
     }
     if let Some(last_error) = &view.last_error {
         line.push(Span::from(format!("old numbers: {last_error}")).style(tone(Tone::Bad)));
@@ -116,14 +117,14 @@ fn draw_deadlocks(frame: &mut Frame<'_>, area: Rect, snapshot: &MeshRates) {
 }
 
 fn draw_tables(frame: &mut Frame<'_>, area: Rect, view: &ViewState, snapshot: &MeshRates) {
-    if area.height < LINES_FOR_ALL {
+    if area.height < ALL_TABLES_HEIGHT_MIN {
         return draw_pane(frame, area, view, snapshot, view.pane, true);
     }
     let wanted = u16::try_from(snapshot.services.len()).unwrap_or(u16::MAX).saturating_add(4);
     let top = wanted.clamp(8, area.height / 2);
     let [services, below] = Layout::vertical([Constraint::Length(top), Constraint::Min(8)]).areas(area);
     draw_pane(frame, services, view, snapshot, Pane::Services, false);
-    let [nodes, edges] = if area.width >= COLUMNS_FOR_TWO {
+    let [nodes, edges] = if area.width >= SIDE_BY_SIDE_WIDTH_MIN {
         Layout::horizontal([Constraint::Percentage(38), Constraint::Percentage(62)]).areas(below)
     } else {
         let wanted = u16::try_from(snapshot.nodes.len()).unwrap_or(u16::MAX).saturating_add(3);
@@ -140,12 +141,12 @@ fn draw_pane(
     view: &ViewState,
     snapshot: &MeshRates,
     pane: Pane,
-    is_alone: bool,
+    is_only_table: bool,
 ) {
     let focus = if pane == view.pane { Focus::Here } else { Focus::Elsewhere };
     let title = |name: &str, number: u8, shown: usize, all: usize| {
         let of = if shown == all { all.to_string() } else { format!("{shown} of {all}") };
-        let others = if is_alone { "  (Tab: the other tables)" } else { "" };
+        let others = if is_only_table { "  (Tab: the other tables)" } else { "" };
         format!(" [{number}] {name} ({of}){others} ")
     };
     let table = view.table(pane);
@@ -190,7 +191,7 @@ struct TableContents<'a, R> {
     trend: Option<Trend<'a, R>>,
 }
 
-fn draw_table<R: Listed>(frame: &mut Frame<'_>, area: Rect, shown: &TableContents<'_, R>) {
+fn draw_table<R: TableRow>(frame: &mut Frame<'_>, area: Rect, shown: &TableContents<'_, R>) {
     let TableContents { title, rows, table, focus, trend } = *shown;
     let has_focus = focus == Focus::Here;
     let border = if has_focus { Style::new().cyan() } else { Style::new().dim() };
@@ -198,11 +199,11 @@ fn draw_table<R: Listed>(frame: &mut Frame<'_>, area: Rect, shown: &TableContent
         Span::from(title.to_owned()).style(if has_focus { Style::new().bold() } else { Style::new() });
     let block = Block::bordered().border_type(BorderType::Rounded).border_style(border).title(title);
     let available = block.inner(area).width;
-    let columns = fitting::<R>(available);
+    let columns = fitting_columns::<R>(available);
     let used: u16 = columns.iter().map(|shown| shown.column.width + 1).sum();
-    let trend = trend.filter(|_| available.saturating_sub(used) >= TREND + 16);
+    let trend = trend.filter(|_| available.saturating_sub(used) >= TREND_WIDTH + 16);
     let mut widths: Vec<_> = columns.iter().map(|shown| width(shown.column)).collect();
-    let mut head: Vec<_> = columns
+    let mut header: Vec<_> = columns
         .iter()
         .map(|ShownColumn { at, column }| {
             let arrow = if *at != table.sort || focus == Focus::Nowhere {
@@ -217,8 +218,8 @@ fn draw_table<R: Listed>(frame: &mut Frame<'_>, area: Rect, shown: &TableContent
         })
         .collect();
     if trend.is_some() {
-        widths.push(Constraint::Length(TREND));
-        head.push(Cell::from("TREND"));
+        widths.push(Constraint::Length(TREND_WIDTH));
+        header.push(Cell::from("TREND"));
     }
     let lines = rows.iter().map(|row| {
         let mut cells: Vec<_> = columns.iter().map(|shown| cell(shown.column, row)).collect();
@@ -233,22 +234,22 @@ fn draw_table<R: Listed>(frame: &mut Frame<'_>, area: Rect, shown: &TableContent
         state.select(Some(selected));
     }
     let widget = Widget::new(lines, widths)
-        .header(Row::new(head).style(Style::new().dim()))
+        .header(Row::new(header).style(Style::new().dim()))
         .row_highlight_style(Style::new().add_modifier(Modifier::REVERSED))
         .block(block);
     frame.render_stateful_widget(widget, area, &mut state);
 }
 
 /// Returns the columns that fit, dropping the least important first.
-fn fitting<R: Listed>(available: u16) -> Vec<ShownColumn<R>> {
+fn fitting_columns<R: TableRow>(available: u16) -> Vec<ShownColumn<R>> {
     let mut shown: Vec<_> =
         R::COLUMNS.iter().enumerate().map(|(at, column)| ShownColumn { at, column }).collect();
     while shown.iter().map(|shown| shown.column.width + 1).sum::<u16>() > available + 1 {
-        let least = shown
+        let least_important = shown
             .iter()
             .enumerate()
             .max_by_key(|(at, ShownColumn { column, .. })| (column.drop_priority, *at));
-        match least {
+        match least_important {
             Some((at, ShownColumn { column, .. })) if column.drop_priority > 0 => drop(shown.remove(at)),
             _ => break,
         }
@@ -270,7 +271,7 @@ const fn tone(tone: Tone) -> Style {
     match tone {
         Tone::Plain => Style::new(),
         Tone::Good => Style::new().fg(Color::Green),
-        Tone::Odd => Style::new().fg(Color::Yellow),
+        Tone::Warning => Style::new().fg(Color::Yellow),
         Tone::Bad => Style::new().fg(Color::Red),
         Tone::Faint => Style::new().add_modifier(Modifier::DIM),
     }
@@ -280,7 +281,7 @@ const fn tone(tone: Tone) -> Style {
 fn trend<'a>(rates: impl IntoIterator<Item = &'a f64>) -> String {
     const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
     let rates: Vec<_> = rates.into_iter().copied().collect();
-    let rates = &rates[rates.len().saturating_sub(usize::from(TREND).min(HISTORY_MAX))..];
+    let rates = &rates[rates.len().saturating_sub(usize::from(TREND_WIDTH).min(HISTORY_MAX))..];
     let highest = rates.iter().copied().fold(0.0, f64::max);
     let bar = |rate: &f64| {
         let eighth =
@@ -293,7 +294,7 @@ fn trend<'a>(rates: impl IntoIterator<Item = &'a f64>) -> String {
 /// Draws the detail view of a service.
 fn draw_service(frame: &mut Frame<'_>, area: Rect, name: &str, snapshot: &MeshRates) {
     let Some(row) = snapshot.services.iter().find(|row| row.service == name) else {
-        return draw_gone(frame, area, &format!("{name} has no instances and no callers"));
+        return draw_message(frame, area, &format!("{name} has no instances and no callers"));
     };
     let lines =
         |count: usize| u16::try_from(count).unwrap_or(u16::MAX).saturating_add(3).min(area.height / 3);
@@ -311,11 +312,11 @@ fn draw_service(frame: &mut Frame<'_>, area: Rect, name: &str, snapshot: &MeshRa
 /// Draws the detail view of a node.
 fn draw_node(frame: &mut Frame<'_>, area: Rect, name: &str, snapshot: &MeshRates) {
     let Some(row) = snapshot.nodes.iter().find(|row| row.node == name) else {
-        return draw_gone(frame, area, &format!("node {name} is no longer in the mesh"));
+        return draw_message(frame, area, &format!("node {name} is no longer in the mesh"));
     };
     let NodeRow { silent, sessions, .. } = row;
     if let Some(why) = silent {
-        return draw_gone(frame, area, &format!("{name} sent no report: {why}"));
+        return draw_message(frame, area, &format!("{name} sent no report: {why}"));
     }
     let served = snapshot.services.iter().flat_map(|service| &service.endpoints);
     let served: Vec<EndpointRow> = served.filter(|endpoint| endpoint.node == name).cloned().collect();
@@ -325,7 +326,7 @@ fn draw_node(frame: &mut Frame<'_>, area: Rect, name: &str, snapshot: &MeshRates
     draw_list(frame, below, " sessions ", sessions, 0);
 }
 
-fn draw_list<R: Listed>(frame: &mut Frame<'_>, area: Rect, title: &str, rows: &[R], sort: usize) {
+fn draw_list<R: TableRow>(frame: &mut Frame<'_>, area: Rect, title: &str, rows: &[R], sort: usize) {
     let table = Table { sort, ..Table::default() };
     let mut rows: Vec<_> = rows.iter().collect();
     view_state::sort(&mut rows, &table);
@@ -333,12 +334,12 @@ fn draw_list<R: Listed>(frame: &mut Frame<'_>, area: Rect, title: &str, rows: &[
     draw_table(frame, area, &shown);
 }
 
-fn draw_gone(frame: &mut Frame<'_>, area: Rect, why: &str) {
+fn draw_message(frame: &mut Frame<'_>, area: Rect, why: &str) {
     let block = Block::bordered().border_type(BorderType::Rounded).border_style(Style::new().dim());
-    frame.render_widget(Paragraph::new(why.to_owned()).style(tone(Tone::Odd)).block(block), area);
+    frame.render_widget(Paragraph::new(why.to_owned()).style(tone(Tone::Warning)).block(block), area);
 }
 
-fn draw_foot(frame: &mut Frame<'_>, area: Rect, view: &ViewState) {
+fn draw_footer(frame: &mut Frame<'_>, area: Rect, view: &ViewState) {
     let key = |key: &'static str, what: &'static str| [Span::from(key).bold().cyan(), Span::from(what).dim()];
     let line = if view.is_typing {
         vec![Span::from(" /").bold(), Span::from(view.filter.as_str()), Span::from("▏").bold()]
@@ -356,7 +357,7 @@ fn draw_foot(frame: &mut Frame<'_>, area: Rect, view: &ViewState) {
         ]
         .concat();
         if !view.filter.is_empty() {
-            line.insert(0, Span::from(format!(" /{} ", view.filter)).style(tone(Tone::Odd)).bold());
+            line.insert(0, Span::from(format!(" /{} ", view.filter)).style(tone(Tone::Warning)).bold());
         }
         line
     };

@@ -9,7 +9,7 @@ use qmesh::{
 };
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
-use crate::top::columns::{Listed, Order};
+use crate::top::columns::{SortKey, TableRow};
 
 /// The view state of one table.
 #[derive(Clone, Debug, Default)]
@@ -62,7 +62,7 @@ pub(crate) struct ViewState {
 /// The action that a key press requests from the main loop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum KeyAction {
-    Stay,
+    Continue,
     Quit,
 }
 
@@ -130,10 +130,10 @@ impl ViewState {
         }
         if self.is_typing {
             self.type_filter(key.code);
-            return KeyAction::Stay;
+            return KeyAction::Continue;
         }
         if std::mem::take(&mut self.shows_help) {
-            return KeyAction::Stay;
+            return KeyAction::Continue;
         }
         match key.code {
             KeyCode::Char('q') => return KeyAction::Quit,
@@ -163,7 +163,7 @@ impl ViewState {
             KeyCode::End | KeyCode::Char('G') => self.select(snapshot, isize::MAX),
             _ => {}
         }
-        KeyAction::Stay
+        KeyAction::Continue
     }
 
     fn type_filter(&mut self, key: KeyCode) {
@@ -204,7 +204,7 @@ impl ViewState {
     }
 
     /// Returns the filtered and sorted rows of a table.
-    pub(super) fn rows<'a, R: Listed>(&self, pane: Pane, rows: &'a [R]) -> Vec<&'a R> {
+    pub(super) fn rows<'a, R: TableRow>(&self, pane: Pane, rows: &'a [R]) -> Vec<&'a R> {
         let filter = self.filter.to_lowercase();
         let passes = |row: &&R| row.key().to_lowercase().contains(&filter);
         let mut rows: Vec<_> = rows.iter().filter(passes).collect();
@@ -213,7 +213,7 @@ impl ViewState {
     }
 
     fn keys(&self, snapshot: &MeshRates) -> Vec<String> {
-        fn keys<R: Listed>(rows: &[&R]) -> Vec<String> {
+        fn keys<R: TableRow>(rows: &[&R]) -> Vec<String> {
             rows.iter().map(|row| row.key()).collect()
         }
         match self.pane {
@@ -250,26 +250,28 @@ impl ViewState {
 
 impl Table {
     /// Updates the moving averages.
-    fn update_averages<R: Listed>(&mut self, rows: &[R]) {
+    fn update_averages<R: TableRow>(&mut self, rows: &[R]) {
         let Some(column) = R::COLUMNS.get(self.sort) else { return };
-        let mean = |row: &R| {
-            let (key, Order::Number(now)) = (row.key(), (column.order)(row)) else { return None };
-            let mean = self.averages.get(&key).map_or(now, |before| before + (now - before) * SMOOTHING);
-            Some((key, mean))
+        let average = |row: &R| {
+            let (key, SortKey::Number(now)) = (row.key(), (column.sort_key)(row)) else { return None };
+            let average = self.averages.get(&key).map_or(now, |before| before + (now - before) * SMOOTHING);
+            Some((key, average))
         };
-        self.averages = rows.iter().filter_map(mean).collect();
+        self.averages = rows.iter().filter_map(average).collect();
     }
 }
 
 /// Sorts numbers in descending order and names in ascending order. Nearly equal numbers are ordered by key.
-pub(super) fn sort<R: Listed>(rows: &mut [&R], table: &Table) {
+pub(super) fn sort<R: TableRow>(rows: &mut [&R], table: &Table) {
     let Some(column) = R::COLUMNS.get(table.sort) else { return };
-    let number = |row: &R, now| coarse(table.averages.get(&row.key()).copied().unwrap_or(now));
+    let number = |row: &R, now| round_for_sorting(table.averages.get(&row.key()).copied().unwrap_or(now));
     rows.sort_by(|one, other| {
-        let ordering = match ((column.order)(one), (column.order)(other)) {
-            (Order::Number(left), Order::Number(right)) => number(other, right).total_cmp(&number(one, left)),
-            (Order::Name(one), Order::Name(other)) => one.cmp(&other),
-            (Order::Number(_), Order::Name(_)) | (Order::Name(_), Order::Number(_)) => {
+        let ordering = match ((column.sort_key)(one), (column.sort_key)(other)) {
+            (SortKey::Number(left), SortKey::Number(right)) => {
+                number(other, right).total_cmp(&number(one, left))
+            }
+            (SortKey::Name(one), SortKey::Name(other)) => one.cmp(&other),
+            (SortKey::Number(_), SortKey::Name(_)) | (SortKey::Name(_), SortKey::Number(_)) => {
                 std::cmp::Ordering::Equal
             }
         };
@@ -279,7 +281,7 @@ pub(super) fn sort<R: Listed>(rows: &mut [&R], table: &Table) {
 }
 
 /// Reduces a number to a whole number with two significant digits. Small positive values stay above zero.
-fn coarse(number: f64) -> f64 {
+fn round_for_sorting(number: f64) -> f64 {
     let step = 10_f64.powf(number.max(10.0).log10().floor() - 1.0);
     let rounded = (number / step).round() * step;
     if rounded == 0.0 && number > 0.05 { 0.5 } else { rounded }

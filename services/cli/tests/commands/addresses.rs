@@ -3,7 +3,7 @@
 use crate::host::{Host, names};
 
 #[tokio::test]
-async fn a_node_is_reached_by_what_people_type() {
+async fn common_spellings_of_a_node_address_are_accepted() {
     let host = Host::new();
     let node = host
         .start(&[
@@ -42,15 +42,15 @@ async fn an_invalid_address_gets_a_suggestion() {
         Some("node")
     );
     drop(named);
-    for (typed, meant) in [
+    for (typed, suggestion) in [
         ("127.0.0.1", "quic://127.0.0.1:4433"),
         ("::1:4433", "quic://[::1]:4433"),
         ("::1", "quic://[::1]:4433"),
         ("http://127.0.0.1:4433", "quic://127.0.0.1:4433"),
     ] {
         for args in [&["nodes", "--node", typed][..], &["serve", "echo.Echo", "--seed", typed]] {
-            let ran = host.run(args).await;
-            assert!(ran.code == 2 && ran.stderr.contains(meant), "{args:?}: {ran:?}");
+            let run = host.run(args).await;
+            assert!(run.code == 2 && run.stderr.contains(suggestion), "{args:?}: {run:?}");
         }
     }
 }
@@ -71,6 +71,6 @@ async fn one_argument_names_several_seeds() {
     let third =
         host.start(&["serve", "clock.Clock", "--cert", "third.pem", "--seed", &seeds, "--seed", ""]).await;
     host.json(&["ca", "issue", "me", "--client", "--dir", &dir, "--out", "."]).await;
-    let ask = ["nodes", "--cert", "me.pem", "--node", third.url()];
-    host.eventually(&ask, |nodes| names(nodes, "name") == ["one", "third", "two"]).await;
+    let list_nodes = ["nodes", "--cert", "me.pem", "--node", third.url()];
+    host.eventually(&list_nodes, |nodes| names(nodes, "name") == ["one", "third", "two"]).await;
 }

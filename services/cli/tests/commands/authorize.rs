@@ -15,7 +15,7 @@ calls = ["echo.Echo/fail"]
 "#;
 
 #[tokio::test]
-async fn a_file_says_who_may_call_what() {
+async fn rules_from_a_file_allow_and_deny_calls() {
     let host = Host::new();
     fs::write(host.path().join("rules.toml"), RULES).unwrap();
     let _guarded = host.start(&["serve", "echo.Echo", "--name", "b", "--authorize", "rules.toml"]).await;
@@ -26,20 +26,20 @@ async fn a_file_says_who_may_call_what() {
     let identity = host.json(&["call", "echo.Echo/WhoAmI", "--node", "c"]).await;
     assert_eq!((&identity["caller"], &identity["on_behalf_of"]), (&"c".into(), &"cli".into()));
     for method in ["echo.Echo/Say", "echo.Echo/Fail"] {
-        let ran = host.run(&["call", method, r#"{"text":"hello","reason":"x"}"#, "--node", "b"]).await;
-        assert_eq!(ran.code, 6, "{ran:?}");
+        let run = host.run(&["call", method, r#"{"text":"hello","reason":"x"}"#, "--node", "b"]).await;
+        assert_eq!(run.code, 6, "{run:?}");
         assert!(
-            ran.stderr.contains("client/cli") && ran.stderr.contains("may not call echo.Echo/"),
-            "{ran:?}"
+            run.stderr.contains("client/cli") && run.stderr.contains("may not call echo.Echo/"),
+            "{run:?}"
         );
-        assert!(!ran.stderr.contains("a retry is safe"), "{ran:?}");
+        assert!(!run.stderr.contains("a retry is safe"), "{run:?}");
     }
 }
 
 #[tokio::test]
 async fn invalid_rules_are_reported_with_their_line() {
     let host = Host::new();
-    for (rules, parts) in [
+    for (rules, fragments) in [
         (
             "[[allow]]\ncallers = [\"billing\"]\ncalls = [\"*\"]\n",
             &["line 2", "`billing` names no callers", "node/"] as &[&str],
@@ -52,13 +52,13 @@ async fn invalid_rules_are_reported_with_their_line() {
         ("", &["allow no call at all", "[[allow]]"]),
     ] {
         fs::write(host.path().join("rules.toml"), rules).unwrap();
-        let ran = host.run(&["serve", "echo.Echo", "--authorize", "rules.toml"]).await;
-        assert_eq!(ran.code, 2, "{ran:?}");
-        for part in parts.iter().chain(&["rules.toml", "qmesh serve --help"]) {
-            assert!(ran.stderr.contains(part), "`{part}` is not in: {}", ran.stderr);
+        let run = host.run(&["serve", "echo.Echo", "--authorize", "rules.toml"]).await;
+        assert_eq!(run.code, 2, "{run:?}");
+        for fragment in fragments.iter().chain(&["rules.toml", "qmesh serve --help"]) {
+            assert!(run.stderr.contains(fragment), "`{fragment}` is not in: {}", run.stderr);
         }
     }
-    let ran = host.run(&["serve", "echo.Echo", "--authorize", "none.toml"]).await;
-    assert!(ran.code == 2 && ran.stderr.contains("cannot read the rules in none.toml"), "{ran:?}");
+    let run = host.run(&["serve", "echo.Echo", "--authorize", "none.toml"]).await;
+    assert!(run.code == 2 && run.stderr.contains("cannot read the rules in none.toml"), "{run:?}");
     assert!(!host.path().join(".qmesh").exists(), "no node was started");
 }

@@ -8,8 +8,8 @@ use crate::host::{Host, names};
 async fn the_first_call_takes_two_commands() {
     let host = Host::new();
     let _dev = host.dev().await;
-    let said = host.run(&["call", "echo.Echo/Say", r#"{"text":"hello"}"#]).await;
-    assert_eq!((said.code, said.stdout.as_str()), (0, "\"hello\"\n"), "{said:?}");
+    let reply = host.run(&["call", "echo.Echo/Say", r#"{"text":"hello"}"#]).await;
+    assert_eq!((reply.code, reply.stdout.as_str()), (0, "\"hello\"\n"), "{reply:?}");
     let piped = host.run_with_input(&["call", "echo.Echo/say", "-"], r#"{"text":"piped"}"#).await;
     assert_eq!((piped.code, piped.stdout.as_str()), (0, "\"piped\"\n"), "{piped:?}");
     let now = host.json(&["call", "clock.Clock/Now", "--timeout", "30s"]).await;
@@ -21,12 +21,12 @@ async fn a_second_node_is_found_without_configuration() {
     let host = Host::new();
     let dev = host.dev().await;
     let second = host.start(&["serve", "echo.Echo"]).await;
-    assert_eq!(second.about["node"], "echo", "named after its service");
+    assert_eq!(second.summary["node"], "echo", "named after its service");
     let third = host.start(&["serve", "echo.Echo", "--zone", "west"]).await;
-    assert_eq!(third.about["node"], "echo-2");
+    assert_eq!(third.summary["node"], "echo-2");
     let nodes = host.eventually(&["nodes"], |nodes| names(nodes, "name").len() == 3).await;
     assert_eq!(names(&nodes, "name"), ["dev", "echo", "echo-2"]);
-    assert_eq!(nodes[0]["id"], dev.about["id"]);
+    assert_eq!(nodes[0]["id"], dev.summary["id"]);
     assert_eq!(nodes[2]["zone"], "west");
     let all = json!([
         {"name": "clock.Clock", "nodes": ["dev"], "versions": [env!("CARGO_PKG_VERSION")], "warming": []},
@@ -36,7 +36,7 @@ async fn a_second_node_is_found_without_configuration() {
 }
 
 #[tokio::test]
-async fn any_node_can_be_asked_by_url_or_name() {
+async fn any_node_can_be_queried_by_url_or_name() {
     let host = Host::new();
     let _dev = host.dev().await;
     let second = host.start(&["serve", "echo.Echo", "--name", "b"]).await;
@@ -46,11 +46,11 @@ async fn any_node_can_be_asked_by_url_or_name() {
         let paths = names(&tree, "path");
         assert!(paths.contains(&"node/service/echo.Echo".to_owned()), "{paths:?}");
         assert!(!paths.contains(&"node/service/clock.Clock".to_owned()), "{paths:?}");
-        // The first node forwards the query.
+        // `dev` forwards the query to `b`.
         let relayed = host.json(&["tree", "b", "--node", "dev"]).await;
         let paths = names(&relayed, "path");
         assert!(!paths.contains(&"node/service/clock.Clock".to_owned()), "{paths:?}");
-        // The other node serves it.
+        // `b` does not serve the clock, so it forwards the call to `dev`.
         let now = host.json(&["call", "clock.Clock/now", "--node", node]).await;
         assert_eq!(now["node"], "dev");
     }
@@ -67,12 +67,12 @@ async fn one_node_reports_the_trees_of_all_nodes() {
     let all = all.await;
     assert!(names(&all["dev"]["actors"], "path").contains(&"node/service/clock.Clock".to_owned()), "{all}");
     assert!(names(&all["b"]["actors"], "path").contains(&"node/service/echo.Echo".to_owned()), "{all}");
-    let ran = host.run(&["tree", "nobody"]).await;
+    let run = host.run(&["tree", "nobody"]).await;
     assert!(
-        ran.code != 0
-            && ran.stderr.contains("knows no node `nobody`")
-            && ran.stderr.contains("it knows b, dev"),
-        "{ran:?}"
+        run.code != 0
+            && run.stderr.contains("knows no node `nobody`")
+            && run.stderr.contains("it knows b, dev"),
+        "{run:?}"
     );
     // A stopped node delays the combined response by at most its own timeout.
     second.signal("STOP");
@@ -107,8 +107,8 @@ async fn a_killed_node_does_not_fail_the_next_command() {
     first.signal("KILL");
     assert_eq!(first.ended().await, -1);
     assert!(host.path().join(".qmesh/nodes/dev/address").exists(), "a killed node leaves its address file");
-    let said = host.json(&["call", "echo.Echo/Say", r#"{"text":"still"}"#]).await;
-    assert_eq!(said, "still");
+    let reply = host.json(&["call", "echo.Echo/Say", r#"{"text":"still"}"#]).await;
+    assert_eq!(reply, "still");
     host.eventually(&["nodes"], |nodes| names(nodes, "name") == ["b"]).await;
 }
 

@@ -18,9 +18,9 @@ trait Tally {
     async fn unlock(&self, key: Key);
 }
 
-struct Idle;
+struct StubTally;
 
-impl Tally for Idle {
+impl Tally for StubTally {
     async fn add(&mut self, number: u64) -> u64 {
         number
     }
@@ -28,18 +28,18 @@ impl Tally for Idle {
     async fn unlock(&self, _key: Key) {}
 }
 
-async fn tally(host: &Host) -> Node {
+async fn start_tally_node(host: &Host) -> Node {
     let data_dir = host.path().join(".qmesh");
     let builder = Node::builder("tally").identity(Identity::dev(&data_dir).unwrap()).data_dir(&data_dir);
-    builder.serve(TallyServer::new(|| Idle)).start().await.unwrap()
+    builder.serve(TallyServer::new(|| StubTally)).start().await.unwrap()
 }
 
-/// Runs a command with the words of a line.
+/// Runs a command line, splitting it at spaces.
 async fn run(host: &Host, line: &str) -> crate::host::ProcessOutput {
     host.run(&line.split(' ').collect::<Vec<_>>()).await
 }
 
-fn edit(host: &Host, change: impl FnOnce(&mut Value)) {
+fn edit_lock_file(host: &Host, change: impl FnOnce(&mut Value)) {
     let path = host.path().join("contracts.lock");
     let mut file = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
     change(&mut file);
@@ -49,7 +49,7 @@ fn edit(host: &Host, change: impl FnOnce(&mut Value)) {
 #[tokio::test]
 async fn a_contract_is_shown_in_each_language_from_a_node_and_from_a_file() {
     let host = Host::new();
-    let node = tally(&host).await;
+    let node = start_tally_node(&host).await;
     assert_eq!(run(&host, "contract export --lock saved.lock").await.code, 0);
     for (language, wanted) in [
         ("", "  /// Adds a number.\n  add(number: u64) -> u64  [&mut self]"),
@@ -84,12 +84,12 @@ async fn a_contract_is_shown_in_each_language_from_a_node_and_from_a_file() {
 }
 
 #[tokio::test]
-async fn an_export_keeps_numbers_other_contracts_links_and_permissions() {
+async fn an_export_preserves_field_numbers_other_contracts_symlinks_and_permissions() {
     let host = Host::new();
-    let node = tally(&host).await;
+    let node = start_tally_node(&host).await;
     let exported = host.json(&["contract", "export"]).await;
     assert_eq!(exported, json!([{ "service": "tests.Tally", "state": "new", "rust_only": ["unlock"] }]));
-    edit(&host, |file| {
+    edit_lock_file(&host, |file| {
         file["numbers"]["tests.Tally"]["add()"]["used"] = json!({ "number": 1, "gone": 2 });
         file["contracts"]["tests.Asleep"] = file["contracts"]["tests.Tally"].clone();
     });
@@ -114,14 +114,16 @@ async fn an_export_keeps_numbers_other_contracts_links_and_permissions() {
 #[tokio::test]
 async fn a_check_fails_if_old_callers_break() {
     let host = Host::new();
-    let node = tally(&host).await;
+    let node = start_tally_node(&host).await;
     let missing = run(&host, "contract check").await;
     assert!(missing.code == 1 && missing.stderr.contains("contract export"), "{missing:?}");
     host.json(&["contract", "export"]).await;
     fs::copy(host.path().join("contracts.lock"), host.path().join("running.lock")).unwrap();
     assert_eq!(host.json(&["contract", "check", "--both-ways"]).await, json!([]));
 
-    edit(&host, |file| drop(file["contracts"]["tests.Tally"]["methods"].as_array_mut().unwrap().remove(0)));
+    edit_lock_file(&host, |file| {
+        drop(file["contracts"]["tests.Tally"]["methods"].as_array_mut().unwrap().remove(0))
+    });
     let added = json!([{
         "service": "tests.Tally", "place": "add", "change": "is new",
         "old_callers": [], "new_callers": ["rust", "grpc", "json", "graphql", "typescript"],
@@ -131,9 +133,11 @@ async fn a_check_fails_if_old_callers_break() {
     let removed = run(&host, "contract check running.lock contracts.lock").await;
     assert!(removed.code == 1 && removed.stdout.contains("is removed"), "{removed:?}");
 
-    edit(&host, |file| file["contracts"]["tests.Asleep"] = file["contracts"]["tests.Tally"].clone());
-    let asleep = run(&host, "contract check").await;
-    assert!(asleep.code == 1 && asleep.stdout.contains("is served by no node"), "{asleep:?}");
+    edit_lock_file(&host, |file| {
+        file["contracts"]["tests.Asleep"] = file["contracts"]["tests.Tally"].clone()
+    });
+    let unserved = run(&host, "contract check").await;
+    assert!(unserved.code == 1 && unserved.stdout.contains("is served by no node"), "{unserved:?}");
     assert_eq!(run(&host, "contract check --service tests.Tally").await.code, 0);
     node.shutdown().await;
 }

@@ -2,23 +2,24 @@
 
 use serde_json::{Value, json};
 
-use crate::host::{Host, Running};
+use crate::host::{Host, NodeProcess};
 
-async fn post(host: &Host, file: &str) -> Running {
-    let post = host.start(&["mailbox", "serve", "--name", "post", "--file", file]).await;
+async fn start_mailbox_node(host: &Host, file: &str) -> NodeProcess {
+    let node = host.start(&["mailbox", "serve", "--name", "post", "--file", file]).await;
     host.eventually(&["services"], |services| services.to_string().contains("mailbox.Mailbox")).await;
-    post
+    node
 }
 
+/// Runs a `mailbox` subcommand on the mailbox `cli`, and counts the messages that it prints.
 async fn count(host: &Host, args: &[&str]) -> usize {
-    let ran = host.run(&[&["mailbox"], args, &["cli", "-o", "json"]].concat()).await;
-    assert_eq!(ran.code, 0, "{ran:?}");
-    ran.stdout.lines().count()
+    let run = host.run(&[&["mailbox"], args, &["cli", "-o", "json"]].concat()).await;
+    assert_eq!(run.code, 0, "{run:?}");
+    run.stdout.lines().count()
 }
 
 async fn verify(host: &Host, args: &[&str]) -> (i32, Value) {
-    let ran = host.run(&[&["mailbox", "verify", "-o", "json"], args].concat()).await;
-    (ran.code, serde_json::from_str(&ran.stdout).unwrap())
+    let run = host.run(&[&["mailbox", "verify", "-o", "json"], args].concat()).await;
+    (run.code, serde_json::from_str(&run.stdout).unwrap())
 }
 
 #[tokio::test]
@@ -26,7 +27,7 @@ async fn a_flipped_bit_loses_one_message_and_a_lost_page_needs_salvage() {
     let host = Host::new();
     let path = |name| host.path().join(name).to_str().unwrap().to_owned();
     let (file, truncated, new) = (path("file"), path("cut"), path("new"));
-    let first = post(&host, &file).await;
+    let first = start_mailbox_node(&host, &file).await;
     for number in 1..=20 {
         host.json(&["mailbox", "send", "cli", &format!("payload-{number:02}")]).await;
     }
@@ -42,7 +43,7 @@ async fn a_flipped_bit_loses_one_message_and_a_lost_page_needs_salvage() {
     std::fs::write(&file, &bytes).unwrap();
     let (code, found) = verify(&host, &[&file]).await;
     assert_eq!((code, &found["damaged_rows"], &found["problems"]), (1, &json!(1), &json!([])));
-    let second = post(&host, &file).await;
+    let second = start_mailbox_node(&host, &file).await;
     assert_eq!(count(&host, &["receive", "--count", "19"]).await, 19);
     assert_eq!((count(&host, &["peek"]).await, count(&host, &["dead"]).await), (0, 1));
     second.signal("TERM");
@@ -57,7 +58,7 @@ async fn a_flipped_bit_loses_one_message_and_a_lost_page_needs_salvage() {
     assert!(std::fs::read(&truncated).unwrap() == bytes);
     let again = host.run(&["mailbox", "verify", &truncated, "--salvage", &new]).await;
     assert!(again.code == 1 && again.stderr.contains("exists already"), "{again:?}");
-    let _third = post(&host, &new).await;
+    let _third = start_mailbox_node(&host, &new).await;
     let forgotten = host.run(&["mailbox", "forget", "post"]).await;
     assert_eq!(forgotten.code, 0, "{forgotten:?}");
     assert_eq!(count(&host, &["peek", "--max", "99"]).await, 19);

@@ -1,4 +1,4 @@
-//! `qmesh demo`, as people and programs run it.
+//! `qmesh demo`, with human-readable and with JSON output.
 
 use std::{
     fs,
@@ -29,19 +29,19 @@ fn no_call_fails_despite_a_killed_and_an_unhealthy_worker() {
     let output = demo(directory.path(), &["text", "--batch", "2", "--pace", "60", "-o", "json"]);
     let (out, err) = (text(&output.stdout), text(&output.stderr));
     assert!(output.status.success(), "{out}{err}");
-    let figures: Value = serde_json::from_str(out.lines().last().unwrap()).unwrap();
-    for (figure, expected) in
+    let statistics: Value = serde_json::from_str(out.lines().last().unwrap()).unwrap();
+    for (key, expected) in
         [("lines", Value::from(402)), ("calls", 201.into()), ("failed", 0.into()), ("verified", true.into())]
     {
-        assert_eq!(figures[figure], expected, "{figure} in {figures}");
+        assert_eq!(statistics[key], expected, "{key} in {statistics}");
     }
-    let number = |figure: &str| figures[figure].as_u64().unwrap_or_else(|| panic!("{figure} in {figures}"));
-    assert!(number("retried") >= 1, "calls in flight at the kill are retried: {figures}");
-    assert!(number("answered_by_killed") >= 201 / 12, "{figures}");
-    assert!((1..20_000).contains(&number("dead_in_directory_ms")), "{figures}");
-    assert!(number("executed_twice") <= number("retried"), "{figures}");
-    let killed = figures["killed"].as_str().unwrap();
-    let unhealthy = figures["sick"].as_str().unwrap();
+    let number = |key: &str| statistics[key].as_u64().unwrap_or_else(|| panic!("{key} in {statistics}"));
+    assert!(number("retried") >= 1, "calls in flight at the kill are retried: {statistics}");
+    assert!(number("answered_by_killed") >= 201 / 12, "{statistics}");
+    assert!((1..20_000).contains(&number("dead_in_directory_ms")), "{statistics}");
+    assert!(number("executed_twice") <= number("retried"), "{statistics}");
+    let killed = statistics["killed"].as_str().unwrap();
+    let unhealthy = statistics["sick"].as_str().unwrap();
     for event in [
         format!("{unhealthy}  failing"),
         format!("{unhealthy}  ejected"),
@@ -52,13 +52,13 @@ fn no_call_fails_despite_a_killed_and_an_unhealthy_worker() {
     ] {
         assert!(err.contains(&event), "`{event}` in {err}");
     }
-    let left: Vec<_> =
+    let remaining: Vec<_> =
         fs::read_dir(directory.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
-    assert_eq!(left, ["text"], "the demo removes its files");
+    assert_eq!(remaining, ["text"], "the demo removes its files");
 }
 
 #[test]
-fn the_suggested_commands_reach_the_mesh_of_stay() {
+fn the_commands_suggested_by_the_stay_flag_reach_the_mesh() {
     let directory = tempfile::tempdir().unwrap();
     fs::write(directory.path().join("text"), "to be or not to be\n".repeat(400)).unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_qmesh"));
@@ -71,8 +71,8 @@ fn the_suggested_commands_reach_the_mesh_of_stay() {
     let top = commands.iter().position(|line| line.contains(" top")).expect("a command is printed");
     let shell =
         format!("{}\n{} -o json", commands[..top].join("\n"), commands[top].split(" # ").next().unwrap());
-    let ran = Command::new("sh").args(["-c", &shell]).output().unwrap();
-    let snapshot: Value = serde_json::from_slice(&ran.stdout).unwrap_or_else(|_| panic!("{shell}: {ran:?}"));
+    let run = Command::new("sh").args(["-c", &shell]).output().unwrap();
+    let snapshot: Value = serde_json::from_slice(&run.stdout).unwrap_or_else(|_| panic!("{shell}: {run:?}"));
     assert!(snapshot["nodes"].as_array().unwrap().iter().any(|node| node["node"] == "caller"), "{snapshot}");
     assert!(
         snapshot["findings"].as_array().unwrap().iter().any(|one| one["kind"] == "ejected"),

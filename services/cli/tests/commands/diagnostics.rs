@@ -9,21 +9,21 @@ use tokio::{
 use crate::host::{Host, ProcessOutput, names};
 
 /// The events that a command printed as JSON.
-fn events(ran: &ProcessOutput) -> Vec<Value> {
-    ran.stdout.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+fn events(run: &ProcessOutput) -> Vec<Value> {
+    run.stdout.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
-fn has(events: &[Value], wanted: &Value) -> bool {
+fn has_event(events: &[Value], wanted: &Value) -> bool {
     let wanted = wanted.as_object().unwrap();
     events.iter().any(|event| wanted.iter().all(|(key, value)| event[key] == *value))
 }
 
 /// Waits until `qmesh events --follow -o json` prints an event with the `wanted` fields.
-async fn next(child: &mut crate::host::Subprocess, wanted: &Value) -> Value {
+async fn wait_for_event(child: &mut crate::host::Subprocess, wanted: &Value) -> Value {
     loop {
         let line = child.read_line().await.expect("the command keeps running");
         let event: Value = serde_json::from_str(&line).unwrap();
-        if has(std::slice::from_ref(&event), wanted) {
+        if has_event(std::slice::from_ref(&event), wanted) {
             return event;
         }
     }
@@ -37,16 +37,16 @@ async fn events_of_all_nodes_are_listed_and_followed() {
     host.eventually(&["nodes"], |nodes| names(nodes, "name").len() == 2).await;
     host.eventually(&["nodes", "--node", "b"], |nodes| names(nodes, "name").len() == 2).await;
 
-    let ran = host.run(&["events", "-o", "json"]).await;
-    let all = events(&ran);
-    assert_eq!(ran.code, 0, "{ran:?}");
+    let run = host.run(&["events", "-o", "json"]).await;
+    let all = events(&run);
+    assert_eq!(run.code, 0, "{run:?}");
     for wanted in [
-        json!({"node": "dev", "event": "joined", "peer": "b", "id": second.about["id"]}),
+        json!({"node": "dev", "event": "joined", "peer": "b", "id": second.summary["id"]}),
         json!({"node": "b", "event": "joined", "peer": "dev"}),
         json!({"node": "b", "event": "session_up", "peer": "dev", "path": "unix"}),
         json!({"node": "b", "event": "service_ready", "service": "echo.Echo"}),
     ] {
-        assert!(has(&all, &wanted), "no {wanted} in {all:#?}");
+        assert!(has_event(&all, &wanted), "no {wanted} in {all:#?}");
     }
     let times: Vec<_> = all.iter().map(|event| event["unix_ms"].as_u64().unwrap()).collect();
     assert!(times.is_sorted(), "{times:?}");
@@ -59,10 +59,10 @@ async fn events_of_all_nodes_are_listed_and_followed() {
     let mut follower = host.spawn(&["events", "--follow", "-o", "json", "--node", "dev", "--of", "b"]);
     second.signal("KILL");
     second.ended().await;
-    next(&mut follower, &json!({"node": "dev", "event": "died", "peer": "b"})).await;
+    wait_for_event(&mut follower, &json!({"node": "dev", "event": "died", "peer": "b"})).await;
     // Event sequence numbers continue after the node's restart.
     let _again = host.start(&["serve", "echo.Echo", "--name", "b"]).await;
-    let started = next(&mut follower, &json!({"node": "b", "event": "started"})).await;
+    let started = wait_for_event(&mut follower, &json!({"node": "b", "event": "started"})).await;
     let before = all.iter().filter(|event| event["node"] == "b").map(|event| event["seq"].as_u64().unwrap());
     assert!(started["seq"].as_u64() > before.max(), "{started}");
     follower.signal("INT");
@@ -70,7 +70,7 @@ async fn events_of_all_nodes_are_listed_and_followed() {
 }
 
 /// Calls `node` until `qmesh tap -o json` prints one of the calls.
-async fn tapped(host: &Host, tap: &mut crate::host::Subprocess, node: &str) {
+async fn call_until_tapped(host: &Host, tap: &mut crate::host::Subprocess, node: &str) {
     let calls = async {
         loop {
             host.run(&["call", "echo.Echo/say", r#"{"text":"x"}"#, "--node", node]).await;
@@ -90,28 +90,28 @@ async fn tapped(host: &Host, tap: &mut crate::host::Subprocess, node: &str) {
 }
 
 #[tokio::test]
-async fn following_commands_fail_over_when_their_node_dies() {
+async fn events_and_tap_fail_over_when_their_node_dies() {
     let host = Host::new();
     let dev = host.dev().await;
     let mut events = host.spawn(&["events", "--follow", "-o", "json"]);
     let mut calls = host.spawn(&["tap", "echo.Echo", "-o", "json"]);
     let named = host.spawn(&["events", "--follow", "--node", "dev", "-o", "json"]);
-    // Both commands must connect to `dev`, since no other node runs yet.
-    next(&mut events, &json!({"node": "dev", "event": "started"})).await;
-    tapped(&host, &mut calls, "dev").await;
+    // Wait until both commands are connected. They connect to `dev`, since no other node runs yet.
+    wait_for_event(&mut events, &json!({"node": "dev", "event": "started"})).await;
+    call_until_tapped(&host, &mut calls, "dev").await;
     let _second = host.start(&["serve", "echo.Echo", "--name", "b"]).await;
-    next(&mut events, &json!({"node": "b", "event": "joined", "peer": "dev"})).await;
+    wait_for_event(&mut events, &json!({"node": "b", "event": "joined", "peer": "dev"})).await;
     dev.signal("KILL");
     dev.ended().await;
-    next(&mut events, &json!({"node": "b", "event": "died", "peer": "dev"})).await;
-    tapped(&host, &mut calls, "b").await;
+    wait_for_event(&mut events, &json!({"node": "b", "event": "died", "peer": "dev"})).await;
+    call_until_tapped(&host, &mut calls, "b").await;
     for follower in [events, calls] {
         follower.signal("INT");
-        let ran = follower.ended().await;
-        assert!(ran.stderr.contains("; asking b instead"), "{ran:?}");
+        let run = follower.ended().await;
+        assert!(run.stderr.contains("; asking b instead"), "{run:?}");
     }
-    let ran = named.ended().await;
-    assert!(ran.code == 1 && ran.stderr.contains("dev gave no answer"), "{ran:?}");
+    let run = named.ended().await;
+    assert!(run.code == 1 && run.stderr.contains("dev gave no answer"), "{run:?}");
 }
 
 #[tokio::test]
@@ -144,8 +144,8 @@ async fn doctor_passes_a_healthy_mesh_and_reports_an_unreachable_seed() {
 
     let _third = host.start(&["serve", "echo.Echo", "--name", "c", "--seed", "quic://127.0.0.1:9"]).await;
     host.eventually(&["nodes", "--node", "c"], |nodes| names(nodes, "name").len() == 2).await;
-    let finds = |found: &Value| found["findings"].as_array().is_some_and(|found| !found.is_empty());
-    let (code, found) = host.eventually_with_code(&["doctor"], finds).await;
+    let has_findings = |found: &Value| found["findings"].as_array().is_some_and(|found| !found.is_empty());
+    let (code, found) = host.eventually_with_code(&["doctor"], has_findings).await;
     assert_eq!((code, &found["nodes"]), (1, &json!(["c", "dev"])), "{found:#}");
     let [finding] = &found["findings"].as_array().unwrap()[..] else { panic!("{found:#}") };
     assert_eq!(
@@ -164,7 +164,7 @@ async fn doctor_passes_a_healthy_mesh_and_reports_an_unreachable_seed() {
 async fn a_node_prints_its_metrics_url() {
     let host = Host::new();
     let dev = host.start(&["dev", "--no-mdns", "--metrics", "0"]).await;
-    let url = dev.about["metrics"].as_str().unwrap();
+    let url = dev.summary["metrics"].as_str().unwrap();
     let address = url.strip_prefix("http://").unwrap().strip_suffix("/metrics").unwrap();
     let answer = async |method| {
         let mut stream = TcpStream::connect(address).await.unwrap();
@@ -183,5 +183,5 @@ async fn a_node_prints_its_metrics_url() {
         refused.starts_with("HTTP/1.1 405") && refused.to_lowercase().contains("allow: get, head"),
         "{refused}"
     );
-    assert!(host.start(&["serve", "echo.Echo"]).await.about.get("metrics").is_none());
+    assert!(host.start(&["serve", "echo.Echo"]).await.summary.get("metrics").is_none());
 }

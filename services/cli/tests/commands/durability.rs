@@ -20,10 +20,10 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use crate::host::{Host, Running};
+use crate::host::{Host, NodeProcess};
 
 /// The time limit for each step of progress.
-const PROGRESS_MAX: Duration = Duration::from_secs(90);
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(90);
 
 const SERVE: [&str; 4] = ["mailbox", "serve", "--name", "post"];
 
@@ -57,8 +57,8 @@ impl Drop for SmallDisk {
     }
 }
 
-/// The node that owns the mailbox `bob`.
-async fn bob(host: &Host) -> Node {
+/// The node that owns the mailbox `start_bob`.
+async fn start_bob(host: &Host) -> Node {
     let data_dir = host.path().join(".qmesh");
     Node::builder("bob")
         .identity(Identity::dev(&data_dir).unwrap())
@@ -72,7 +72,7 @@ fn payload(id: &str) -> String {
     id.repeat(id.bytes().map(usize::from).product::<usize>() % 500)
 }
 
-async fn send_for_ever(mail: Mailboxes, sender: char, ledger: Arc<Mutex<Ledger>>) {
+async fn send_forever(mail: Mailboxes, sender: char, ledger: Arc<Mutex<Ledger>>) {
     for number in 0.. {
         let id = format!("{sender}{number}");
         match mail.send(Message::to("bob", payload(&id)).id(&id)).await {
@@ -86,7 +86,7 @@ async fn send_for_ever(mail: Mailboxes, sender: char, ledger: Arc<Mutex<Ledger>>
     }
 }
 
-async fn receive_for_ever(mail: Mailboxes, ledger: Arc<Mutex<Ledger>>) {
+async fn receive_forever(mail: Mailboxes, ledger: Arc<Mutex<Ledger>>) {
     loop {
         let Ok(batch) = mail.fetch("bob", Duration::from_secs(1)).await else {
             sleep(Duration::from_millis(20)).await;
@@ -121,19 +121,19 @@ async fn run_with_kills(
         (number("QMESH_KILL_SECONDS", 10), StdRng::seed_from_u64(number("QMESH_SEED", 1)));
     let serve = [&SERVE, flags, &["--attempts", "1000", "--first-pause", "0"]].concat();
     let mut post = host.start(&serve).await;
-    let (node, ledger) = (bob(host).await, Arc::<Mutex<Ledger>>::default());
+    let (node, ledger) = (start_bob(host).await, Arc::<Mutex<Ledger>>::default());
     let mail = Mailboxes::new(&node);
     let senders: JoinSet<_> =
-        ('a'..='h').map(|sender| send_for_ever(mail.clone(), sender, Arc::clone(&ledger))).collect();
+        ('a'..='h').map(|sender| send_forever(mail.clone(), sender, Arc::clone(&ledger))).collect();
     let mut receivers: JoinSet<_> =
-        (0..2).map(|_| receive_for_ever(mail.clone(), Arc::clone(&ledger))).collect();
+        (0..2).map(|_| receive_forever(mail.clone(), Arc::clone(&ledger))).collect();
     let acknowledged = || ledger.lock().unwrap().acknowledged.len();
-    let (end, mut kills) = (Instant::now() + Duration::from_secs(seconds), 0);
-    while Instant::now() < end || kills < 5 {
+    let (deadline, mut kills) = (Instant::now() + Duration::from_secs(seconds), 0);
+    while Instant::now() < deadline || kills < 5 {
         // Most kills come under load, and some while the node opens its file.
         if random.random_ratio(4, 5) {
             let earlier = acknowledged();
-            until(PROGRESS_MAX, || acknowledged() > earlier).await;
+            until(PROGRESS_TIMEOUT, || acknowledged() > earlier).await;
         }
         sleep(Duration::from_millis(random.random_range(0..300))).await;
         before(&mut random).await;
@@ -147,7 +147,7 @@ async fn run_with_kills(
         let ledger = ledger.lock().unwrap();
         ledger.synced.difference(&ledger.delivered).count()
     };
-    until(PROGRESS_MAX, || missing() == 0).await;
+    until(PROGRESS_TIMEOUT, || missing() == 0).await;
     assert!(receivers.try_join_next().is_none(), "a receiver has failed");
     let ledger = ledger.lock().unwrap();
 
@@ -159,13 +159,13 @@ async fn run_with_kills(
 #[tokio::test]
 async fn kills_with_torn_tails_lose_nothing_synced_and_repeat_nothing_acknowledged() {
     let host = Host::new();
-    let tear = |random: &mut StdRng| {
+    let append_garbage = |random: &mut StdRng| {
         let tail: Vec<u8> = (0..random.random_range(0..2) * random.random_range(1..10_000))
             .map(|_| random.random())
             .collect();
         OpenOptions::new().append(true).open(host.path().join("mail")).unwrap().write_all(&tail).unwrap();
     };
-    run_with_kills(&host, &["--file", "mail"], async |_| (), tear).await;
+    run_with_kills(&host, &["--file", "mail"], async |_| (), append_garbage).await;
 }
 
 /// Fills the remaining disk space.
@@ -176,16 +176,16 @@ fn fill(file: &Path) {
 
 #[tokio::test]
 #[ignore = "mounts a file system, which needs root"]
-async fn on_a_full_disk_it_loses_nothing_synced_and_repeats_nothing_acknowledged() {
+async fn a_full_disk_loses_no_synced_message_and_redelivers_no_acknowledged_one() {
     let host = Host::new();
     let disk = SmallDisk::mount(&host);
     let filler = disk.0.join("filler");
-    let fill_it = async |random: &mut StdRng| {
+    let fill_disk = async |random: &mut StdRng| {
         fill(&filler);
         sleep(Duration::from_millis(random.random_range(100..600))).await;
     };
-    // Without a reserve, the writes themselves fail.
-    run_with_kills(&host, &["--file", "disk/mail", "--disk-reserve", "0"], fill_it, |_| {
+    // With no disk reserve, the node does not reject sends early, so its writes fail.
+    run_with_kills(&host, &["--file", "disk/mail", "--disk-reserve", "0"], fill_disk, |_| {
         fs::remove_file(&filler).unwrap()
     })
     .await;
@@ -193,11 +193,11 @@ async fn on_a_full_disk_it_loses_nothing_synced_and_repeats_nothing_acknowledged
 
 #[tokio::test]
 #[ignore = "mounts a file system, which needs root"]
-async fn a_nearly_full_disk_refuses_sends_and_takes_acks() {
+async fn a_nearly_full_disk_rejects_sends_but_accepts_acks() {
     let host = Host::new();
     let _disk = SmallDisk::mount(&host);
     let _post = host.start(&[&SERVE[..], &["--file", "disk/mail", "--disk-reserve", "32"]].concat()).await;
-    let node = bob(&host).await;
+    let node = start_bob(&host).await;
     let (mail, mut stored) = (Mailboxes::new(&node), 0);
     let error = loop {
         match mail.send(Message::to("bob", vec![1; 100_000])).await {
@@ -211,15 +211,15 @@ async fn a_nearly_full_disk_refuses_sends_and_takes_acks() {
         deliveries.next().await.unwrap().ack().await.unwrap();
     }
     // The space of the acknowledged messages is reclaimed.
-    let end = Instant::now() + Duration::from_secs(30);
+    let deadline = Instant::now() + Duration::from_secs(30);
     while let Err(error) = mail.send(Message::to("bob", vec![1; 100_000])).await {
-        assert!(Instant::now() < end, "{error}");
+        assert!(Instant::now() < deadline, "{error}");
         sleep(Duration::from_millis(100)).await;
     }
 }
 
-/// Uses bodies of two sizes, since changing an entry rewrites its block, which includes small bodies and the
-/// tails of large ones.
+/// Uses payloads of two sizes. Updating an entry rewrites its block, which holds all of a small payload but
+/// only the tail of a large one.
 #[tokio::test]
 #[ignore = "mounts a file system, which needs root"]
 async fn on_a_nearly_full_disk_all_messages_can_become_dead_letters() {
@@ -227,7 +227,7 @@ async fn on_a_nearly_full_disk_all_messages_can_become_dead_letters() {
         let host = Host::new();
         let _disk = SmallDisk::mount(&host);
         let _post = host.start(&[&SERVE[..], &["--file", "disk/mail", "--disk-reserve", "8"]].concat()).await;
-        let node = bob(&host).await;
+        let node = start_bob(&host).await;
         let (mail, mut stored) = (Mailboxes::new(&node), 0);
         let error = loop {
             let send = |mail: Mailboxes| async move { mail.send(Message::to("bob", vec![1; bytes])).await };
@@ -238,11 +238,11 @@ async fn on_a_nearly_full_disk_all_messages_can_become_dead_letters() {
             }
         };
         assert!(matches!(error, MailboxError::Full(_)) && stored > 5000, "{error} after {stored} messages");
-        let mut left = stored;
-        while left > 0 {
+        let mut remaining = stored;
+        while remaining > 0 {
             let batch = mail.fetch(Receive::of("bob").prefetch(256), Duration::ZERO).await.unwrap();
-            assert!(!batch.is_empty(), "{left} messages are missing");
-            left -= batch.len() as u64;
+            assert!(!batch.is_empty(), "{remaining} messages are missing");
+            remaining -= batch.len() as u64;
             let rejected = JoinSet::from_iter(batch.into_iter().map(|one| one.reject("no"))).join_all().await;
             rejected.into_iter().for_each(Result::unwrap);
         }
@@ -253,26 +253,28 @@ async fn on_a_nearly_full_disk_all_messages_can_become_dead_letters() {
 /// Counts receipts that were sent before their messages were synced.
 #[derive(Debug, Default, PartialEq)]
 struct EarlyReceipts {
+    /// Receipts for messages that were sent in a call of their own.
     alone: usize,
+    /// Receipts for messages that were batched into one call.
     in_shared_calls: usize,
 }
 
-/// Sends messages to a node under strace.
+/// Sends messages to a node that runs under strace, and counts the receipts that were sent before their sync.
 async fn receipts_before_their_sync(prepare: fn(Message) -> Message) -> EarlyReceipts {
     // `Ok(false)` in MessagePack, as strace writes it.
     const SHARED_RECEIPT: &str = r"\242Ok\302";
     let host = Host::new();
     let calls = "trace=pwrite64,pwritev,fsync,fdatasync,write,writev,sendto,sendmsg";
-    let post: Running =
+    let post: NodeProcess =
         host.start_traced(&SERVE, &["-f", "-y", "-s", "1000000", "-o", "trace", "-e", calls]).await;
     // Nodes of one data directory talk over a Unix socket, where strace sees the receipts.
-    let node = bob(&host).await;
+    let node = start_bob(&host).await;
     let (mail, ids) =
         (Mailboxes::new(&node), (0..200).map(|number| format!("id-{number}-end")).collect::<Vec<_>>());
     mail.send(Message::to("bob", "first")).await.unwrap();
-    until(PROGRESS_MAX, || node.traffic().sessions.iter().any(|session| session.path == "unix")).await;
-    for wave in ids.chunks(8) {
-        let sends = wave.iter().map(|id| (mail.clone(), prepare(Message::to("bob", "text").id(id))));
+    until(PROGRESS_TIMEOUT, || node.traffic().sessions.iter().any(|session| session.path == "unix")).await;
+    for group in ids.chunks(8) {
+        let sends = group.iter().map(|id| (mail.clone(), prepare(Message::to("bob", "text").id(id))));
         let sends: JoinSet<_> =
             sends.map(|(mail, message)| async move { mail.send(message).await.unwrap() }).collect();
         sends.join_all().await;
@@ -294,7 +296,8 @@ async fn receipts_before_their_sync(prepare: fn(Message) -> Message) -> EarlyRec
                 let (alone, shared) = (named(line), line.matches(SHARED_RECEIPT).count());
                 receipts += alone.len() + shared;
                 early.alone += alone.iter().filter(|id| !synced.contains(*id)).count();
-                // These receipts have no ids, but all earlier waves are answered, so counting them is enough.
+                // Receipts in a batched call carry no ids. Counting them is enough, since all earlier groups
+                // of sends are complete.
                 early.in_shared_calls += if receipts > synced.len() { shared } else { 0 };
             }
         }
@@ -316,7 +319,7 @@ async fn receipts_before_their_sync(prepare: fn(Message) -> Message) -> EarlyRec
 #[ignore = "needs strace"]
 async fn strace_shows_no_receipt_before_the_sync_that_covers_it() {
     assert_eq!(receipts_before_their_sync(|message| message).await, EarlyReceipts::default());
-    // The same check notices receipts that do not wait.
+    // As a control, buffered sends do not wait for the sync, and the check detects that.
     let early = receipts_before_their_sync(Message::buffered).await;
     assert!(early.alone > 0 && early.in_shared_calls > 0, "{early:?}");
 }

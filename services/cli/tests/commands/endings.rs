@@ -13,12 +13,12 @@ async fn sigterm_lets_calls_in_flight_finish() {
     let host = Host::new();
     let dev = host.dev().await;
     let call = host.json(&["call", "clock.Clock/wait", r#"{"millis":10000}"#, "--timeout", "60s"]);
-    let end = async {
+    let stop_node = async {
         host.eventually(&["tree"], is_busy).await;
         dev.signal("TERM");
         dev.ended().await
     };
-    let (answer, code) = tokio::join!(call, end);
+    let (answer, code) = tokio::join!(call, stop_node);
     assert_eq!(answer["node"], "dev");
     assert_eq!(code, 0);
     assert!(!host.path().join(".qmesh/nodes/dev/address").exists(), "shutdown removes the address file");
@@ -29,7 +29,7 @@ async fn sigterm_lets_calls_in_flight_finish() {
 async fn sigterm_lets_streams_finish() {
     let host = Host::new();
     let dev = host.dev().await;
-    let between = host.start(&["serve", "echo.Echo", "--name", "between"]).await;
+    let forwarder = host.start(&["serve", "echo.Echo", "--name", "between"]).await;
     host.eventually(&["services", "--node", "between"], |services| {
         services.to_string().contains("clock.Clock")
     })
@@ -42,27 +42,27 @@ async fn sigterm_lets_streams_finish() {
             child
         }
     };
-    let (near, far) = tokio::join!(ticks("dev"), ticks("between"));
+    let (direct, forwarded) = tokio::join!(ticks("dev"), ticks("between"));
     let mut endless = host.spawn(&["call", "clock.Clock/ticks", r#"{"every_ms":100}"#, "--node", "between"]);
     endless.read_line().await.expect("a first tick");
-    between.signal("TERM");
+    forwarder.signal("TERM");
     tokio::time::sleep(std::time::Duration::from_millis(300)).await;
     dev.signal("TERM");
-    for child in [near, far] {
-        let ran = child.wait_for_exit().await;
-        assert_eq!((ran.code, ran.stdout.lines().count()), (0, 29), "{ran:?}");
+    for child in [direct, forwarded] {
+        let run = child.wait_for_exit().await;
+        assert_eq!((run.code, run.stdout.lines().count()), (0, 29), "{run:?}");
     }
-    let ran = endless.wait_for_exit().await;
-    assert_eq!((ran.code, ran.stderr.as_str()), (0, ""), "the clock finishes the stream");
-    assert_eq!((dev.ended().await, between.ended().await), (0, 0));
+    let run = endless.wait_for_exit().await;
+    assert_eq!((run.code, run.stderr.as_str()), (0, ""), "the clock finishes the stream");
+    assert_eq!((dev.ended().await, forwarder.ended().await), (0, 0));
 }
 
 #[tokio::test]
-async fn a_second_signal_ends_a_node_at_once() {
+async fn a_second_signal_stops_a_node_immediately() {
     let host = Host::new();
     let dev = host.dev().await;
     let call = host.run(&["call", "clock.Clock/wait", r#"{"millis":50000}"#, "--timeout", "50s"]);
-    let end = async {
+    let stop_node = async {
         host.eventually(&["tree"], is_busy).await;
         dev.signal("INT");
         // Wait before the second signal, since signals merge if they arrive faster than they are handled.
@@ -70,7 +70,7 @@ async fn a_second_signal_ends_a_node_at_once() {
         dev.signal("TERM");
         dev.ended().await
     };
-    let (call, code) = tokio::join!(call, end);
+    let (call, code) = tokio::join!(call, stop_node);
     assert_eq!(code, 130);
     assert_eq!(call.code, 7, "the outcome is unknown: {call:?}");
 }
@@ -79,10 +79,10 @@ async fn a_second_signal_ends_a_node_at_once() {
 async fn a_node_keeps_its_id_across_restarts() {
     let host = Host::new();
     let first = host.dev().await;
-    let id = first.about["id"].clone();
+    let id = first.summary["id"].clone();
     first.signal("KILL");
     first.ended().await;
     let second = host.dev().await;
-    assert_eq!(second.about["id"], id);
+    assert_eq!(second.summary["id"], id);
     assert_eq!(names(&host.json(&["nodes"]).await, "name"), ["dev"]);
 }

@@ -4,30 +4,30 @@ use serde_json::Value;
 
 use crate::host::{Host, ProcessOutput};
 
-fn assert_error(ran: &ProcessOutput, code: i32, parts: &[&str]) {
-    assert_eq!(ran.code, code, "{ran:?}");
-    assert!(ran.stdout.is_empty(), "{ran:?}");
-    for part in parts {
-        assert!(ran.stderr.contains(part), "`{part}` is not in: {}", ran.stderr);
+fn assert_error(run: &ProcessOutput, code: i32, fragments: &[&str]) {
+    assert_eq!(run.code, code, "{run:?}");
+    assert!(run.stdout.is_empty(), "{run:?}");
+    for fragment in fragments {
+        assert!(run.stderr.contains(fragment), "`{fragment}` is not in: {}", run.stderr);
     }
 }
 
 #[tokio::test]
 async fn without_a_node_the_error_suggests_the_next_step() {
     let host = Host::new();
-    let ran = host.run(&["nodes"]).await;
-    assert_error(&ran, 3, &["error: no node has run here", "start one with `", "qmesh dev`"]);
+    let run = host.run(&["nodes"]).await;
+    assert_error(&run, 3, &["error: no node has run here", "start one with `", "qmesh dev`"]);
     assert!(!host.path().join(".qmesh").exists(), "a client creates no data directory");
     host.json(&["ca", "init", "--mesh", "lonely"]).await;
     assert_error(&host.run(&["tree"]).await, 3, &["no node of mesh `lonely` answers", "qmesh dev`"]);
-    let ran = host.run(&["nodes", "--node", "quic://127.0.0.1:1"]).await;
-    assert_error(&ran, 3, &["at quic://127.0.0.1:1", "tried quic://127.0.0.1:1: "]);
+    let run = host.run(&["nodes", "--node", "quic://127.0.0.1:1"]).await;
+    assert_error(&run, 3, &["at quic://127.0.0.1:1", "tried quic://127.0.0.1:1: "]);
 }
 
 #[tokio::test]
 async fn usage_errors_are_reported_before_connecting() {
     let host = Host::new();
-    for (args, parts) in [
+    for (args, fragments) in [
         (&["call", "echo.Echo"] as &[&str], &["SERVICE/METHOD", "echo.Echo/Say"] as &[&str]),
         (&["call", "echo.Echo/Say", "{"], &["not JSON", r#"'{"text":"hello"}'"#]),
         (&["call", "echo.Echo/Say", "[1]"], &["not a JSON object: [1]"]),
@@ -40,15 +40,15 @@ async fn usage_errors_are_reported_before_connecting() {
         (&["serve", "echo.Echo", "--seed", "10.0.0.1"], &["quic://10.0.0.1:4433"]),
         (&["serve", "echo.Echo", "--dns", "mesh"], &["HOST:PORT"]),
     ] {
-        assert_error(&host.run(args).await, 2, parts);
+        assert_error(&host.run(args).await, 2, fragments);
     }
 }
 
 #[tokio::test]
-async fn a_call_that_fails_says_whether_it_may_be_repeated() {
+async fn a_failed_call_reports_whether_a_retry_is_safe() {
     let host = Host::new();
     let _dev = host.dev().await;
-    for (args, code, parts) in [
+    for (args, code, fragments) in [
         (
             &["call", "echo.Echo/Fail", r#"{"reason":"a test"}"#] as &[&str],
             4,
@@ -87,7 +87,7 @@ async fn a_call_that_fails_says_whether_it_may_be_repeated() {
             &["outcome unknown", "it may have run"],
         ),
     ] {
-        assert_error(&host.run(args).await, code, parts);
+        assert_error(&host.run(args).await, code, fragments);
     }
 }
 
@@ -95,49 +95,49 @@ async fn a_call_that_fails_says_whether_it_may_be_repeated() {
 async fn errors_are_json_with_json_output() {
     let host = Host::new();
     let _dev = host.dev().await;
-    let ran = host.run(&["-o", "json", "call", "echo.Echo/Fail", r#"{"reason":"a test"}"#]).await;
-    let report: Value = serde_json::from_str(&ran.stderr).unwrap();
-    assert_eq!((ran.code, &report["error"]["exit"]), (4, &Value::from(4)));
+    let run = host.run(&["-o", "json", "call", "echo.Echo/Fail", r#"{"reason":"a test"}"#]).await;
+    let report: Value = serde_json::from_str(&run.stderr).unwrap();
+    assert_eq!((run.code, &report["error"]["exit"]), (4, &Value::from(4)));
     assert_eq!(report["error"]["service_error"]["asked"], "a test");
-    let ran = host.run(&["-o", "json", "call", "echo.Echo/Shout"]).await;
-    let report: Value = serde_json::from_str(&ran.stderr).unwrap();
+    let run = host.run(&["-o", "json", "call", "echo.Echo/Shout"]).await;
+    let report: Value = serde_json::from_str(&run.stderr).unwrap();
     assert_eq!(report["error"]["failure"]["outcome"], "NotExecuted");
 }
 
 #[tokio::test]
-async fn a_node_runs_once_in_a_data_directory() {
+async fn a_second_node_with_the_same_name_and_data_directory_is_rejected() {
     let host = Host::new();
     let _dev = host.dev().await;
     assert_error(&host.run(&["dev", "--no-mdns"]).await, 1, &["`dev` is already running", "--name NAME"]);
 }
 
 #[tokio::test]
-async fn a_wildcard_is_no_address_to_advertise() {
+async fn advertising_a_wildcard_address_is_rejected() {
     let host = Host::new();
-    let ran = host.run(&["serve", "echo.Echo", "--advertise", "quic://0.0.0.0:4433"]).await;
-    assert_error(&ran, 1, &["--advertise quic://HOST:PORT"]);
+    let run = host.run(&["serve", "echo.Echo", "--advertise", "quic://0.0.0.0:4433"]).await;
+    assert_error(&run, 1, &["--advertise quic://HOST:PORT"]);
 }
 
 #[tokio::test]
 async fn an_unusable_directory_or_port_gets_a_suggestion() {
     let host = Host::new();
     std::fs::write(host.path().join("file"), "").unwrap();
-    let ran = host.run(&["dev", "--no-mdns", "--data-dir", "file"]).await;
-    assert_error(&ran, 1, &["file/authority", "--data-dir DIR"]);
+    let run = host.run(&["dev", "--no-mdns", "--data-dir", "file"]).await;
+    assert_error(&run, 1, &["file/authority", "--data-dir DIR"]);
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port().to_string();
-    let ran = host.run(&["dev", "--no-mdns", "--metrics", &port]).await;
-    assert_error(&ran, 1, &["cannot listen on 127.0.0.1:", "for metrics", "--metrics 0"]);
-    let ran = host.run(&["dev", "--no-mdns", "--console", &port]).await;
-    assert_error(&ran, 1, &[&port, "--console alone"]);
+    let run = host.run(&["dev", "--no-mdns", "--metrics", &port]).await;
+    assert_error(&run, 1, &["cannot listen on 127.0.0.1:", "for metrics", "--metrics 0"]);
+    let run = host.run(&["dev", "--no-mdns", "--console", &port]).await;
+    assert_error(&run, 1, &[&port, "--console alone"]);
 }
 
 #[tokio::test]
 async fn invalid_web_settings_are_named_by_their_flags() {
     let host = Host::new();
-    let ran = host.run(&["serve", "echo.Echo", "--listen", "wss://127.0.0.1:0/mesh"]).await;
-    assert_error(&ran, 2, &["--web-cert is needed", "--web-key FILE"]);
+    let run = host.run(&["serve", "echo.Echo", "--listen", "wss://127.0.0.1:0/mesh"]).await;
+    assert_error(&run, 2, &["--web-cert is needed", "--web-key FILE"]);
     std::fs::write(host.path().join("notes.txt"), "no certificate").unwrap();
-    let ran = host.run(&["serve", "echo.Echo", "--web-authority", "notes.txt"]).await;
-    assert_error(&ran, 2, &["--web-authority must be certificates as PEM"]);
+    let run = host.run(&["serve", "echo.Echo", "--web-authority", "notes.txt"]).await;
+    assert_error(&run, 2, &["--web-authority must be certificates as PEM"]);
 }

@@ -8,13 +8,13 @@ use tokio::{
     net::TcpStream,
 };
 
-use crate::host::{Host, Running};
+use crate::host::{Host, NodeProcess};
 
 const TOKEN: &str = "5f1c0e7a9b3d4e2f8a6c";
 
-/// The status and the body of the answer to a call by HTTP.
-async fn post(node: &Running, path: &str, token: Option<&str>, json: &str) -> (u16, String) {
-    let address = node.about["gateway"].as_str().unwrap().strip_prefix("http://").unwrap();
+/// Makes an HTTP call, and returns the status and the body of the response.
+async fn post(node: &NodeProcess, path: &str, token: Option<&str>, json: &str) -> (u16, String) {
+    let address = node.summary["gateway"].as_str().unwrap().strip_prefix("http://").unwrap();
     let bearer = token.map(|token| format!("authorization: Bearer {token}\r\n")).unwrap_or_default();
     let head = format!("host: {address}\r\nconnection: close\r\ncontent-type: application/json\r\n{bearer}");
     let request = format!("POST {path} HTTP/1.1\r\n{head}content-length: {}\r\n\r\n{json}", json.len());
@@ -24,7 +24,7 @@ async fn post(node: &Running, path: &str, token: Option<&str>, json: &str) -> (u
     (answer[9..12].parse().unwrap(), answer.split_once("\r\n\r\n").unwrap().1.to_owned())
 }
 
-async fn say(node: &Running, token: Option<&str>) -> (u16, String) {
+async fn say(node: &NodeProcess, token: Option<&str>) -> (u16, String) {
     post(node, "/echo.Echo/Say", token, r#"{"text":"hello"}"#).await
 }
 
@@ -63,8 +63,9 @@ async fn a_gateway_enforces_tokens_and_rules_and_counts_calls() {
         ("qmesh_gateway_requests_refused_total", ""),
         ("qmesh_gateway_services", ""),
     ] {
-        let is_one = |line: &str| line.starts_with(name) && line.contains(label) && line.ends_with(" 1");
-        assert!(metrics.lines().any(is_one), "{name} {label}: {metrics}");
+        let has_value_one =
+            |line: &str| line.starts_with(name) && line.contains(label) && line.ends_with(" 1");
+        assert!(metrics.lines().any(has_value_one), "{name} {label}: {metrics}");
     }
 }
 
@@ -84,7 +85,7 @@ async fn the_gateway_of_a_serving_node_uses_the_rules_of_that_node() {
 }
 
 #[tokio::test]
-async fn a_gateway_that_cannot_work_does_not_start_and_says_what_to_do() {
+async fn a_misconfigured_gateway_fails_to_start_with_a_hint() {
     let host = Host::new();
     fs::write(host.path().join("text"), "no certificate").unwrap();
     for (words, hint) in [
@@ -97,7 +98,7 @@ async fn a_gateway_that_cannot_work_does_not_start_and_says_what_to_do() {
         ("serve echo.Echo --gateway-allow *", "add --gateway ADDRESS"),
         ("dev --no-mdns --gateway 0 --without-proof guest", "leave out --without-proof"),
     ] {
-        let ran = host.run(&words.split(' ').collect::<Vec<_>>()).await;
-        assert!(ran.code == 2 && ran.stderr.contains(hint), "{words}: {ran:?}");
+        let run = host.run(&words.split(' ').collect::<Vec<_>>()).await;
+        assert!(run.code == 2 && run.stderr.contains(hint), "{words}: {run:?}");
     }
 }

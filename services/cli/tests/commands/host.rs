@@ -1,4 +1,4 @@
-//! A host for a test: a directory, and the processes that run in it.
+//! A simulated host for a test: a temporary directory, and the processes that run in it.
 
 use std::{path::Path, process::Stdio, time::Duration};
 
@@ -23,10 +23,10 @@ const NO_NODE: i32 = 3;
 pub(crate) struct Host(TempDir);
 
 /// A node in a process of its own. Dropping this kills it.
-pub(crate) struct Running {
+pub(crate) struct NodeProcess {
     process: Subprocess,
     /// The node's startup summary.
-    pub(crate) about: Value,
+    pub(crate) summary: Value,
 }
 
 // === impl Host ===
@@ -65,20 +65,20 @@ impl Host {
         Subprocess::start(self.command(args).stdin(Stdio::piped()).stderr(Stdio::piped()))
     }
 
-    /// Runs a command that must succeed, and reads its answer as JSON.
+    /// Runs a command that must succeed, and parses its output as JSON.
     pub(crate) async fn json(&self, args: &[&str]) -> Value {
-        let ran = self.run(&[args, &["-o", "json"]].concat()).await;
-        assert_eq!(ran.code, 0, "{args:?}: {ran:?}");
-        serde_json::from_str(&ran.stdout).unwrap()
+        let run = self.run(&[args, &["-o", "json"]].concat()).await;
+        assert_eq!(run.code, 0, "{args:?}: {run:?}");
+        serde_json::from_str(&run.stdout).unwrap()
     }
 
     /// Starts a node with the preset `LAN_PRESET`, and waits until it runs.
-    pub(crate) async fn start(&self, args: &[&str]) -> Running {
+    pub(crate) async fn start(&self, args: &[&str]) -> NodeProcess {
         self.start_with(args, &[]).await
     }
 
     /// Starts a node as `start` does, with environment variables.
-    pub(crate) async fn start_with(&self, args: &[&str], variables: &[(&str, &str)]) -> Running {
+    pub(crate) async fn start_with(&self, args: &[&str], variables: &[(&str, &str)]) -> NodeProcess {
         let mut command = self.command(&[args, &LAN_PRESET, &["-o", "json"]].concat());
         command.envs(variables.iter().copied());
         Self::start_node(command).await
@@ -86,7 +86,7 @@ impl Host {
 
     /// Starts a node as `start` does, under strace with these options.
     #[cfg(target_os = "linux")]
-    pub(crate) async fn start_traced(&self, args: &[&str], options: &[&str]) -> Running {
+    pub(crate) async fn start_traced(&self, args: &[&str], options: &[&str]) -> NodeProcess {
         let mut command = self.environment(Command::new("strace"));
         // With `-D` the node is the child, so signals and the kill at the end reach the node.
         command.arg("-D").args(options).arg(env!("CARGO_BIN_EXE_qmesh"));
@@ -94,17 +94,17 @@ impl Host {
         Self::start_node(command).await
     }
 
-    async fn start_node(mut command: Command) -> Running {
+    async fn start_node(mut command: Command) -> NodeProcess {
         let mut process = Subprocess::start(command.stdin(Stdio::null()));
         let first = process
             .read_line()
             .await
             .unwrap_or_else(|| panic!("{command:?} exited without printing anything"));
-        Running { process, about: serde_json::from_str(&first).unwrap() }
+        NodeProcess { process, summary: serde_json::from_str(&first).unwrap() }
     }
 
     /// Starts `qmesh dev`, without announcing it in the local network.
-    pub(crate) async fn dev(&self) -> Running {
+    pub(crate) async fn dev(&self) -> NodeProcess {
         self.start(&["dev", "--no-mdns"]).await
     }
 
@@ -121,17 +121,17 @@ impl Host {
         args: &[&str],
         wanted: impl Fn(&Value) -> bool,
     ) -> (i32, Value) {
-        let end = Instant::now() + STEP_TIMEOUT;
+        let deadline = Instant::now() + STEP_TIMEOUT;
         loop {
-            let ran = self.run(&[args, &["-o", "json"]].concat()).await;
-            if ran.code != NO_NODE {
+            let run = self.run(&[args, &["-o", "json"]].concat()).await;
+            if run.code != NO_NODE {
                 let answer =
-                    serde_json::from_str(&ran.stdout).unwrap_or_else(|_| panic!("{args:?}: {ran:?}"));
+                    serde_json::from_str(&run.stdout).unwrap_or_else(|_| panic!("{args:?}: {run:?}"));
                 if wanted(&answer) {
-                    return (ran.code, answer);
+                    return (run.code, answer);
                 }
             }
-            assert!(Instant::now() < end, "timed out repeating {args:?}; last result: {ran:?}");
+            assert!(Instant::now() < deadline, "timed out repeating {args:?}; last result: {run:?}");
             sleep(Duration::from_millis(100)).await;
         }
     }
@@ -167,11 +167,11 @@ impl Host {
     }
 }
 
-// === impl Running ===
+// === impl NodeProcess ===
 
-impl Running {
+impl NodeProcess {
     pub(crate) fn url(&self) -> &str {
-        self.about["addresses"][0].as_str().unwrap()
+        self.summary["addresses"][0].as_str().unwrap()
     }
 
     /// Sends a signal, for example `TERM`.
@@ -181,7 +181,7 @@ impl Running {
 
     /// Scrapes the node's metrics.
     pub(crate) async fn metrics(&self) -> String {
-        let url = self.about["metrics"].as_str().unwrap();
+        let url = self.summary["metrics"].as_str().unwrap();
         let address = url.strip_prefix("http://").unwrap().strip_suffix("/metrics").unwrap();
         let mut stream = TcpStream::connect(address).await.unwrap();
         stream.write_all(b"GET /metrics HTTP/1.1\r\nhost: here\r\nconnection: close\r\n\r\n").await.unwrap();
@@ -202,12 +202,12 @@ impl Running {
 
     /// Waits until the node exits, and returns the exit code and the standard output.
     pub(crate) async fn wait_with_output(self) -> (i32, String) {
-        let ran = self.process.ended().await;
-        (ran.code, ran.stdout)
+        let run = self.process.ended().await;
+        (run.code, run.stdout)
     }
 }
 
-/// The values of a field in a list, in order.
+/// Returns the value of `field` for each object in a JSON array.
 pub(crate) fn names(list: &Value, field: &str) -> Vec<String> {
     list.as_array().unwrap().iter().map(|item| item[field].as_str().unwrap().to_owned()).collect()
 }

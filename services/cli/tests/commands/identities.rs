@@ -1,40 +1,40 @@
-//! Certificates: for hosts that share only the mesh's authority.
+//! Certificates for hosts that share a CA, but no data directory.
 
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
 use crate::host::{Host, names};
 
-/// A host that holds the authority of mesh `prod`.
-pub(crate) async fn office() -> Host {
-    let office = Host::new();
-    let made = office.json(&["ca", "init", "--mesh", "prod"]).await;
-    assert_eq!(made["mesh"], "prod");
-    office
+/// Creates a host with the CA of mesh `prod`.
+pub(crate) async fn ca_host() -> Host {
+    let ca_host = Host::new();
+    let created = ca_host.json(&["ca", "init", "--mesh", "prod"]).await;
+    assert_eq!(created["mesh"], "prod");
+    ca_host
 }
 
 /// Issues a certificate into the directory of another host.
-pub(crate) async fn issue(office: &Host, name: &str, more: &[&str], to: &Host) -> String {
+pub(crate) async fn issue(ca_host: &Host, name: &str, flags: &[&str], to: &Host) -> String {
     let out = to.path().display().to_string();
-    let issued = office.json(&[&["ca", "issue", name, "--out", &out], more].concat()).await;
+    let issued = ca_host.json(&[&["ca", "issue", name, "--out", &out], flags].concat()).await;
     assert_eq!(issued["name"], name);
     issued["id"].as_str().unwrap().to_owned()
 }
 
 #[tokio::test]
 async fn nodes_of_two_hosts_find_each_other_by_a_seed() {
-    let (office, west, east, client) = (office().await, Host::new(), Host::new(), Host::new());
-    let id = issue(&office, "alpha", &[], &west).await;
-    issue(&office, "beta", &[], &east).await;
-    issue(&office, "me", &["--client"], &client).await;
+    let (ca_host, west, east, client) = (ca_host().await, Host::new(), Host::new(), Host::new());
+    let id = issue(&ca_host, "alpha", &[], &west).await;
+    issue(&ca_host, "beta", &[], &east).await;
+    issue(&ca_host, "me", &["--client"], &client).await;
     let alpha = west.start(&["serve", "echo.Echo", "--cert", "alpha.pem"]).await;
-    assert_eq!((&alpha.about["node"], &alpha.about["id"]), (&"alpha".into(), &id.into()));
+    assert_eq!((&alpha.summary["node"], &alpha.summary["id"]), (&"alpha".into(), &id.into()));
     let seed = alpha.url();
     let beta = east.start(&["serve", "clock.Clock", "--cert", "beta.pem", "--seed", seed]).await;
-    let ask = ["--cert", "me.pem", "--node", seed];
+    let query = ["--cert", "me.pem", "--node", seed];
     client
-        .eventually(&[&["nodes"], &ask[..]].concat(), |nodes| names(nodes, "name") == ["alpha", "beta"])
+        .eventually(&[&["nodes"], &query[..]].concat(), |nodes| names(nodes, "name") == ["alpha", "beta"])
         .await;
-    let now = client.json(&[&["call", "clock.Clock/now"], &ask[..]].concat()).await;
+    let now = client.json(&[&["call", "clock.Clock/now"], &query[..]].concat()).await;
     assert_eq!(now["node"], "beta", "reached through the other node");
     for node in [alpha, beta] {
         node.signal("TERM");
@@ -43,69 +43,69 @@ async fn nodes_of_two_hosts_find_each_other_by_a_seed() {
 }
 
 #[tokio::test]
-async fn a_client_of_another_mesh_learns_why_it_is_refused() {
-    let (office, west, stranger) = (office().await, Host::new(), Host::new());
-    issue(&office, "alpha", &[], &west).await;
+async fn a_client_of_another_mesh_is_refused_with_the_reason() {
+    let (ca_host, west, stranger) = (ca_host().await, Host::new(), Host::new());
+    issue(&ca_host, "alpha", &[], &west).await;
     let alpha = west.start(&["serve", "echo.Echo", "--cert", "alpha.pem"]).await;
     stranger.json(&["ca", "init", "--mesh", "elsewhere"]).await;
-    let ran = stranger.run(&["nodes", "--node", alpha.url()]).await;
-    assert_eq!(ran.code, 3);
-    assert!(ran.stderr.contains("it belongs to mesh `prod`, we belong to `elsewhere`"), "{}", ran.stderr);
+    let run = stranger.run(&["nodes", "--node", alpha.url()]).await;
+    assert_eq!(run.code, 3);
+    assert!(run.stderr.contains("it belongs to mesh `prod`, we belong to `elsewhere`"), "{}", run.stderr);
 }
 
 #[tokio::test]
 async fn keys_are_private_and_never_overwritten() {
-    let (office, host) = (office().await, Host::new());
-    let id = issue(&office, "alpha", &[], &host).await;
+    let (ca_host, host) = (ca_host().await, Host::new());
+    let id = issue(&ca_host, "alpha", &[], &host).await;
     let mode = fs::metadata(host.path().join("alpha.key.pem")).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
     let out = host.path().display().to_string();
-    let again = office.run(&["ca", "issue", "alpha", "--out", &out]).await;
+    let again = ca_host.run(&["ca", "issue", "alpha", "--out", &out]).await;
     assert!(again.code == 1 && again.stderr.contains("--renew"), "{again:?}");
-    assert_eq!(issue(&office, "alpha", &["--renew"], &host).await, id, "a renewed certificate keeps the id");
-    let again = office.run(&["ca", "init"]).await;
+    assert_eq!(issue(&ca_host, "alpha", &["--renew"], &host).await, id, "a renewed certificate keeps the id");
+    let again = ca_host.run(&["ca", "init"]).await;
     assert!(again.code == 1 && again.stderr.contains("qmesh ca issue NAME"), "{again:?}");
 }
 
 #[tokio::test]
 async fn a_certificate_is_for_a_node_or_for_a_client() {
-    let (office, host) = (office().await, Host::new());
-    issue(&office, "alpha", &[], &host).await;
-    issue(&office, "me", &["--client"], &host).await;
-    let ran = host.run(&["nodes", "--cert", "alpha.pem"]).await;
-    assert!(ran.code == 2 && ran.stderr.contains("qmesh ca issue NAME --client"), "{ran:?}");
-    let ran = host.run(&["serve", "echo.Echo", "--cert", "me.pem"]).await;
-    assert!(ran.code == 2 && ran.stderr.contains("a client cannot serve"), "{ran:?}");
-    let ran = host.run(&["serve", "echo.Echo", "--cert", "nobody.pem"]).await;
-    assert!(ran.code == 1 && ran.stderr.contains("nobody.pem: "), "{ran:?}");
+    let (ca_host, host) = (ca_host().await, Host::new());
+    issue(&ca_host, "alpha", &[], &host).await;
+    issue(&ca_host, "me", &["--client"], &host).await;
+    let run = host.run(&["nodes", "--cert", "alpha.pem"]).await;
+    assert!(run.code == 2 && run.stderr.contains("qmesh ca issue NAME --client"), "{run:?}");
+    let run = host.run(&["serve", "echo.Echo", "--cert", "me.pem"]).await;
+    assert!(run.code == 2 && run.stderr.contains("a client cannot serve"), "{run:?}");
+    let run = host.run(&["serve", "echo.Echo", "--cert", "nobody.pem"]).await;
+    assert!(run.code == 1 && run.stderr.contains("nobody.pem: "), "{run:?}");
 }
 
 #[tokio::test]
 async fn an_empty_certificate_variable_logs_which_authority_is_used() {
     let host = Host::new();
     let wildcard = ["serve", "echo.Echo", "--advertise", "quic://0.0.0.0:4433"];
-    let ran = host.run_with(&wildcard, &[("QMESH_CERT", "")]).await;
+    let run = host.run_with(&wildcard, &[("QMESH_CERT", "")]).await;
     let warning = "QMESH_CERT is empty: this node uses the authority in ./.qmesh/authority";
-    assert_eq!(ran.stderr.matches(warning).count(), 1, "{ran:?}");
+    assert_eq!(run.stderr.matches(warning).count(), 1, "{run:?}");
 }
 
 #[tokio::test]
 async fn a_renewed_certificate_keeps_its_role_and_id() {
-    let (office, host) = (office().await, Host::new());
-    for (name, role, more) in [("alpha", "node", &[][..]), ("me", "client", &["--client"][..])] {
-        let id = issue(&office, name, more, &host).await;
+    let (ca_host, host) = (ca_host().await, Host::new());
+    for (name, role, flags) in [("alpha", "node", &[][..]), ("me", "client", &["--client"][..])] {
+        let id = issue(&ca_host, name, flags, &host).await;
         let out = host.path().display().to_string();
-        let renewed = office.json(&["ca", "issue", name, "--renew", "--out", &out]).await;
+        let renewed = ca_host.json(&["ca", "issue", name, "--renew", "--out", &out]).await;
         assert_eq!((&renewed["role"], &renewed["id"]), (&role.into(), &id.into()));
     }
     // Windows shells save UTF-16.
     let (key, out) = (host.path().join("me.key.pem"), host.path().display().to_string());
     let pem = format!("\u{feff}{}", fs::read_to_string(&key).unwrap());
     fs::write(&key, pem.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>()).unwrap();
-    office.json(&["ca", "issue", "me", "--renew", "--out", &out]).await;
-    let nothing = office.run(&["ca", "issue", "nobody", "--renew"]).await;
+    ca_host.json(&["ca", "issue", "me", "--renew", "--out", &out]).await;
+    let nothing = ca_host.run(&["ca", "issue", "nobody", "--renew"]).await;
     assert!(nothing.code == 1 && nothing.stderr.contains("--out DIR"), "{}", nothing.stderr);
-    let both = office.run(&["ca", "issue", "alpha", "--renew", "--client"]).await;
+    let both = ca_host.run(&["ca", "issue", "alpha", "--renew", "--client"]).await;
     assert_eq!(both.code, 2);
 }
 
@@ -113,9 +113,9 @@ async fn a_renewed_certificate_keeps_its_role_and_id() {
 type Encoder = fn(&str) -> Vec<u8>;
 
 #[tokio::test]
-async fn certificates_are_read_as_people_save_them() {
-    let (office, host) = (office().await, Host::new());
-    issue(&office, "me", &["--client"], &host).await;
+async fn certificates_are_read_in_common_text_encodings() {
+    let (ca_host, host) = (ca_host().await, Host::new());
+    issue(&ca_host, "me", &["--client"], &host).await;
     let saved: [(&str, Encoder); 5] = [
         ("a byte-order mark", |pem| [&b"\xef\xbb\xbf"[..], pem.as_bytes()].concat()),
         ("line ends of Windows", |pem| pem.replace('\n', "\r\n").into_bytes()),
@@ -130,16 +130,17 @@ async fn certificates_are_read_as_people_save_them() {
         }
         let files =
             ["--cert", "saved.me.pem", "--key", "saved.me.key.pem", "--authority", "saved.authority.pem"];
-        // The files are accepted, since the command dials port 1 of this host. No node runs there.
-        let ran = host.run(&[&["nodes", "--node", "127.0.0.1:1"], &files[..]].concat()).await;
-        assert!(ran.code == 3 && ran.stderr.contains("no node of mesh `prod` answers"), "{how}: {ran:?}");
+        // Exit code 3 shows that the files were accepted: the command got as far as dialling port 1, where no
+        // node runs.
+        let run = host.run(&[&["nodes", "--node", "127.0.0.1:1"], &files[..]].concat()).await;
+        assert!(run.code == 3 && run.stderr.contains("no node of mesh `prod` answers"), "{how}: {run:?}");
     }
 }
 
 #[tokio::test]
-async fn a_mismatched_file_is_named() {
-    let (office, host, elsewhere) = (office().await, Host::new(), Host::new());
-    issue(&office, "me", &["--client"], &host).await;
+async fn the_error_names_the_mismatched_file() {
+    let (ca_host, host, elsewhere) = (ca_host().await, Host::new(), Host::new());
+    issue(&ca_host, "me", &["--client"], &host).await;
     let out = host.path().join("other").display().to_string();
     elsewhere.json(&["ca", "init", "--mesh", "prod"]).await;
     elsewhere.json(&["ca", "issue", "me", "--client", "--out", &out]).await;
@@ -160,8 +161,8 @@ async fn a_mismatched_file_is_named() {
         ),
         (["--cert", "me.key.pem", "--key", "me.key.pem"], "me.key.pem: the certificate is not readable PEM"),
     ] {
-        let ran = host.run(&[&["nodes"], &args[..]].concat()).await;
-        assert!(ran.code == 1 && ran.stderr.contains(expected), "{args:?}: {ran:?}");
+        let run = host.run(&[&["nodes"], &args[..]].concat()).await;
+        assert!(run.code == 1 && run.stderr.contains(expected), "{args:?}: {run:?}");
     }
 }
 

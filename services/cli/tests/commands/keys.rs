@@ -1,4 +1,4 @@
-//! Calls for a key.
+//! `qmesh call --by-key`: calls to entities.
 
 use qmesh::{Identity, Node};
 
@@ -23,7 +23,7 @@ impl Tally for Sum {
 const TWO: &str = r#"{"number":2}"#;
 
 #[tokio::test]
-async fn a_call_names_its_entity() {
+async fn by_key_selects_the_entity() {
     let host = Host::new();
     let _dev = host.dev().await;
     let data_dir = host.path().join(".qmesh");
@@ -34,11 +34,11 @@ async fn a_call_names_its_entity() {
     host.eventually(&["services", "--node", "dev"], |services| services.to_string().contains("tests.Tally"))
         .await;
     // The connected node either serves the key or forwards the call.
-    for (asked, key, sum) in [("dev", "ada", "2\n"), ("tally", "ada", "4\n"), ("dev", "bob", "2\n")] {
-        let ran = host.run(&["call", "tests.Tally/add", TWO, "--by-key", key, "--node", asked]).await;
-        assert_eq!((ran.code, ran.stdout.as_str()), (0, sum), "{asked}, {key}: {ran:?}");
+    for (connected, key, sum) in [("dev", "ada", "2\n"), ("tally", "ada", "4\n"), ("dev", "bob", "2\n")] {
+        let run = host.run(&["call", "tests.Tally/add", TWO, "--by-key", key, "--node", connected]).await;
+        assert_eq!((run.code, run.stdout.as_str()), (0, sum), "{connected}, {key}: {run:?}");
     }
-    let ran = host.run(&["call", "tests.Tally/add", TWO, "--node", "dev"]).await;
-    assert!(ran.code == 2 && ran.stderr.contains("--by-key"), "{ran:?}");
+    let run = host.run(&["call", "tests.Tally/add", TWO, "--node", "dev"]).await;
+    assert!(run.code == 2 && run.stderr.contains("--by-key"), "{run:?}");
     node.shutdown().await;
 }

@@ -8,13 +8,13 @@ use crate::host::Host;
 async fn load_calls_at_its_rate_and_counts_the_outcomes() {
     let host = Host::new();
     let _dev = host.dev().await;
-    let began = tokio::time::Instant::now();
+    let started = tokio::time::Instant::now();
     let load = host.start(&["load", "echo.Echo", "clock.Clock", "--rate", "100"]).await;
-    assert_eq!(load.about["node"], "load");
+    assert_eq!(load.summary["node"], "load");
     host.eventually(&["nodes", "--node", "dev"], |nodes| nodes.to_string().contains("\"load\"")).await;
     tokio::time::sleep(std::time::Duration::from_secs(2)).await;
     load.signal("TERM");
-    let (least, most) = (200, (began.elapsed().as_millis() / 10 + 1).try_into().unwrap());
+    let (least, most) = (200, (started.elapsed().as_millis() / 10 + 1).try_into().unwrap());
     let (code, printed) = load.wait_with_output().await;
     let outcomes: Value = serde_json::from_str(&printed).unwrap();
     assert_eq!((code, &outcomes["failed"], &outcomes["failures"]), (0, &json!(0), &json!({})), "{printed}");

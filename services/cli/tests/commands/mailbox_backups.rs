@@ -4,17 +4,17 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use crate::host::{Host, Running};
+use crate::host::{Host, NodeProcess};
 
-/// Starts nodes that keep mailboxes, and waits until they share them.
-async fn start_mailbox_nodes(host: &Host, names: &[&str]) -> Vec<Running> {
+/// Starts mailbox nodes, and waits until they have discovered each other.
+async fn start_mailbox_nodes(host: &Host, names: &[&str]) -> Vec<NodeProcess> {
     let mut nodes = Vec::new();
     for name in names {
         nodes.push(host.start(&["mailbox", "serve", "--name", name, "--owner", "client/cli=*"]).await);
     }
-    let knows_all =
+    let has_all_members =
         |report: &Value| report["members"].as_object().is_some_and(|all| all.len() == names.len());
-    host.eventually(&["mailbox", "list"], |reports| knows_all(&reports[0])).await;
+    host.eventually(&["mailbox", "list"], |reports| has_all_members(&reports[0])).await;
     nodes
 }
 
@@ -26,6 +26,7 @@ async fn send(host: &Host) {
     }
 }
 
+/// Lists the backups and the temporary export files in the host's directory.
 fn files(host: &Host) -> Vec<String> {
     let names =
         fs::read_dir(host.path()).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
@@ -51,9 +52,9 @@ async fn a_backup_of_two_nodes_restores_another_mesh_from_a_file_or_a_pipe() {
     assert!(piped.code == 0 && piped.stderr.contains("exported 5 messages"), "{}", piped.stderr);
     assert_eq!(old.json(&["mailbox", "export", "mail.jsonl", "--force"]).await, contents);
 
-    let (backup, away) = (fs::read(&file).unwrap(), nodes.remove(1));
-    away.signal("KILL");
-    away.ended().await;
+    let (backup, killed) = (fs::read(&file).unwrap(), nodes.remove(1));
+    killed.signal("KILL");
+    killed.ended().await;
     let failed = old.run(&["mailbox", "export", "mail.jsonl", "--force", "--wait", "1s"]).await;
     assert!(failed.code == 1 && failed.stderr.starts_with("error: b"), "{failed:?}");
     assert!(files(&old) == ["mail.jsonl"] && fs::read(&file).unwrap() == backup);
@@ -83,10 +84,10 @@ async fn damage_in_a_backup_or_in_the_store_is_reported() {
         (backup.replace("backup\":1", "backup\":2"), "use a later version"),
     ] {
         fs::write(host.path().join("wrong"), wrong).unwrap();
-        let ran = host.run(&["mailbox", "import", "wrong"]).await;
+        let run = host.run(&["mailbox", "import", "wrong"]).await;
         assert!(
-            ran.code == 1 && ran.stderr.contains(why) && ran.stderr.contains("nothing was imported"),
-            "{ran:?}"
+            run.code == 1 && run.stderr.contains(why) && run.stderr.contains("nothing was imported"),
+            "{run:?}"
         );
     }
 
@@ -97,8 +98,8 @@ async fn damage_in_a_backup_or_in_the_store_is_reported() {
     }
     fs::write(&store, bytes).unwrap();
     let _node = host.start(&serve).await;
-    let ran = host.run(&["mailbox", "export", "mail.jsonl"]).await;
-    assert!(ran.code == 1 && ran.stderr.contains("lacks 1 message"), "{ran:?}");
+    let run = host.run(&["mailbox", "export", "mail.jsonl"]).await;
+    assert!(run.code == 1 && run.stderr.contains("lacks 1 message"), "{run:?}");
     let backup = fs::read_to_string(host.path().join("mail.jsonl")).unwrap();
     assert!(backup.contains(r#"{"damaged":{"mailbox":"box3""#) && !backup.contains("900-EUR"), "{backup}");
     let imported = host.json(&["mailbox", "import", "mail.jsonl"]).await;

@@ -3,22 +3,22 @@
 
 use serde_json::{Value, json};
 
-use crate::host::{Host, Running};
+use crate::host::{Host, NodeProcess};
 
-async fn serve(host: &Host, name: &str, flags: &[&str]) -> Running {
+async fn serve(host: &Host, name: &str, flags: &[&str]) -> NodeProcess {
     let node = host.start(&[&["mailbox", "serve", "--name", name], flags].concat()).await;
     host.eventually(&["services"], |services| services.to_string().contains("mailbox.Mailbox")).await;
     node
 }
 
-fn has_both(report: &Value) -> bool {
+fn has_two_members(report: &Value) -> bool {
     report["members"].as_object().is_some_and(|members| members.len() == 2)
 }
 
 /// Waits until `doctor` has a finding with this text.
-async fn finding(host: &Host, text: &str) {
+async fn wait_for_finding(host: &Host, text: &str) {
     let (code, _) =
-        host.eventually_with_code(&["doctor"], |seen| seen["findings"].to_string().contains(text)).await;
+        host.eventually_with_code(&["doctor"], |status| status["findings"].to_string().contains(text)).await;
     assert_ne!(code, 0);
 }
 
@@ -34,7 +34,7 @@ async fn a_single_node_distinguishes_a_missing_file_from_a_first_start() {
     let _second = serve(&host, "post", &["--file", "mail.db"]).await;
     let refused = host.run(&["mailbox", "send", "bob", "hello"]).await;
     assert!(refused.code == 6 && refused.stderr.contains("forget"), "{refused:?}");
-    finding(&host, "mailbox_store_lost").await;
+    wait_for_finding(&host, "mailbox_store_lost").await;
     assert_eq!(host.run(&["mailbox", "forget", "post"]).await.code, 0);
     host.json(&["mailbox", "send", "bob", "hello"]).await;
     assert_eq!(host.json(&["doctor"]).await["findings"], json!([]));
@@ -45,7 +45,8 @@ async fn an_unfinished_handover_exits_with_an_error_but_on_stop_keep_does_not() 
     let host = Host::new();
     let keeping = serve(&host, "north", &["--on-stop", "keep"]).await;
     let leaving = host.spawn(&["mailbox", "serve", "--name", "south"]);
-    host.eventually(&["mailbox", "list"], |reports| reports.as_array().unwrap().iter().all(has_both)).await;
+    host.eventually(&["mailbox", "list"], |reports| reports.as_array().unwrap().iter().all(has_two_members))
+        .await;
     keeping.signal("TERM");
     assert_eq!(keeping.ended().await, 0);
     leaving.signal("TERM");
@@ -54,10 +55,11 @@ async fn an_unfinished_handover_exits_with_an_error_but_on_stop_keep_does_not() 
 }
 
 #[tokio::test]
-async fn a_second_node_takes_a_send_just_after_the_first_one_was_paused() {
+async fn a_send_fails_over_to_a_second_node_when_the_first_is_paused() {
     let host = Host::new();
     let nodes = [serve(&host, "north", &[]).await, serve(&host, "south", &[]).await];
-    host.eventually(&["mailbox", "list"], |reports| reports.as_array().unwrap().iter().all(has_both)).await;
+    host.eventually(&["mailbox", "list"], |reports| reports.as_array().unwrap().iter().all(has_two_members))
+        .await;
     let first = host.json(&["mailbox", "send", "bob", "1", "--delay", "30d"]).await;
     assert!(host.run(&["mailbox", "peek", "bob", "--as", "bob"]).await.stdout.contains("delayed by 30d"));
     let owner = &nodes[usize::from(first["node"] == "south")];
@@ -68,7 +70,7 @@ async fn a_second_node_takes_a_send_just_after_the_first_one_was_paused() {
 }
 
 #[tokio::test]
-async fn a_worker_goes_on_when_its_node_restarts_during_its_first_command() {
+async fn a_worker_continues_when_its_node_restarts_during_its_first_command() {
     let host = Host::new();
     let first = serve(&host, "post", &[]).await;
     host.json(&["mailbox", "send", "bob", "job"]).await;
@@ -85,12 +87,12 @@ async fn a_worker_goes_on_when_its_node_restarts_during_its_first_command() {
 }
 
 #[tokio::test]
-async fn a_node_whose_file_is_deleted_gives_no_more_receipts_and_can_still_export() {
+async fn a_node_whose_file_is_deleted_rejects_sends_but_can_still_export() {
     let host = Host::new();
     let _post = serve(&host, "post", &["--file", "mail.db"]).await;
     host.json(&["mailbox", "send", "bob", "hello"]).await;
     std::fs::remove_file(host.path().join("mail.db")).unwrap();
-    finding(&host, "mailboxes_full").await;
+    wait_for_finding(&host, "mailboxes_full").await;
     assert_eq!(host.run(&["mailbox", "send", "bob", "hello"]).await.code, 6);
     assert_eq!(host.json(&["mailbox", "export", "mail.jsonl"]).await["messages"], 1);
 }
@@ -102,5 +104,5 @@ async fn doctor_reports_that_postgres_is_unavailable() {
     let _post = serve(&host, "post", &["--postgres", &database.url()]).await;
     host.json(&["mailbox", "send", "bob", "hello"]).await;
     database.crash();
-    finding(&host, "mailbox").await;
+    wait_for_finding(&host, "mailbox").await;
 }

@@ -2,19 +2,19 @@
 
 use serde_json::{Value, json};
 
-use crate::host::{Host, Running, names};
+use crate::host::{Host, NodeProcess, names};
 
-async fn post(host: &Host, flags: &[&str]) -> Running {
+async fn post(host: &Host, flags: &[&str]) -> NodeProcess {
     let post = host.start(&[&["mailbox", "serve", "--name", "post"], flags].concat()).await;
     host.eventually(&["services"], |services| services.to_string().contains("mailbox.Mailbox")).await;
     post
 }
 
-/// The messages that a command prints for bob.
+/// Runs a `mailbox` subcommand on the mailbox `bob`, and returns the printed messages.
 async fn read(host: &Host, args: &[&str]) -> Value {
-    let ran = host.run(&[&["mailbox"], args, &["bob", "--as", "bob", "-o", "json"]].concat()).await;
-    assert_eq!(ran.code, 0, "{ran:?}");
-    ran.stdout.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()).collect()
+    let run = host.run(&[&["mailbox"], args, &["bob", "--as", "bob", "-o", "json"]].concat()).await;
+    assert_eq!(run.code, 0, "{run:?}");
+    run.stdout.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()).collect()
 }
 
 #[tokio::test]
@@ -62,8 +62,9 @@ async fn dead_letters_are_shown_and_retried_and_doctor_reports_when_they_are_ful
     assert_eq!(names(&read(&host, &["fetch", "--then", "reject"]).await, "id"), ["1", "2"]);
     assert_eq!(names(&read(&host, &["dead"]).await, "id"), ["1"]);
     assert_eq!(read(&host, &["fetch"]).await, json!([]));
-    let (code, _) =
-        host.eventually_with_code(&["doctor"], |seen| seen.to_string().contains("dead_letters_full")).await;
+    let (code, _) = host
+        .eventually_with_code(&["doctor"], |status| status.to_string().contains("dead_letters_full"))
+        .await;
     assert_ne!(code, 0);
     let metrics = post.metrics().await;
     let has = |name: &str, label: &str, value: &str| {
@@ -79,23 +80,23 @@ async fn dead_letters_are_shown_and_retried_and_doctor_reports_when_they_are_ful
 }
 
 #[tokio::test]
-async fn a_file_of_another_kind_is_refused_and_stays_as_it_is() {
+async fn a_file_that_is_not_a_mailbox_store_is_rejected_and_left_unchanged() {
     let host = Host::new();
     let (file, text) = (host.path().join("notes.txt"), "not a mailbox\n".repeat(1000));
     std::fs::write(&file, &text).unwrap();
-    let ran = host.run(&["mailbox", "serve", "--file", "notes.txt"]).await;
-    assert!(ran.code != 0 && ran.stderr.contains("notes.txt"), "{ran:?}");
+    let run = host.run(&["mailbox", "serve", "--file", "notes.txt"]).await;
+    assert!(run.code != 0 && run.stderr.contains("notes.txt"), "{run:?}");
     assert_eq!(std::fs::read_to_string(file).unwrap(), text);
 }
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/run runs it"]
-async fn a_file_beside_postgres_is_reported_by_the_log_and_by_doctor() {
+async fn mixing_file_and_postgres_stores_is_reported_by_the_log_and_by_doctor() {
     let (host, database) = (Host::new(), qmesh_test_support::postgres::Server::start());
     let _other = post(&host, &["--postgres", &database.url()]).await;
     let file = host.spawn(&["mailbox", "serve", "--name", "file", "--preset", "lan"]);
     let (code, _) = host
-        .eventually_with_code(&["doctor"], |seen| seen.to_string().contains("mailbox_stores_differ"))
+        .eventually_with_code(&["doctor"], |status| status.to_string().contains("mailbox_stores_differ"))
         .await;
     assert_ne!(code, 0);
     file.signal("TERM");

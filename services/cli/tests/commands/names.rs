@@ -8,9 +8,9 @@ use crate::host::Host;
 async fn capitals_and_spaces_do_not_matter() {
     let host = Host::new();
     let node = host.start(&["serve", " ECHO.echo,clock.clock", "--name", "MacBook-Pro.local"]).await;
-    assert_eq!(node.about["node"], "macbook-pro.local");
-    assert_eq!(node.about["services"], json!(["clock.Clock", "echo.Echo"]));
-    let id = node.about["id"].as_str().unwrap();
+    assert_eq!(node.summary["node"], "macbook-pro.local");
+    assert_eq!(node.summary["services"], json!(["clock.Clock", "echo.Echo"]));
+    let id = node.summary["id"].as_str().unwrap();
     for args in [
         &["call", " echo.echo/SAY/ ", "{\"text\":\"x\"}\n", "--timeout", "5S"] as &[&str],
         &["tree", &id[..6]],
@@ -25,9 +25,9 @@ async fn capitals_and_spaces_do_not_matter() {
         &["services", "echo.echo"],
         &["completions", "Bash"],
     ] {
-        let ran = host.run(&[args, &["-o", "JSON"]].concat()).await;
-        assert_eq!(ran.code, 0, "{args:?}: {ran:?}");
-        assert!(!ran.stdout.is_empty(), "{args:?}");
+        let run = host.run(&[args, &["-o", "JSON"]].concat()).await;
+        assert_eq!(run.code, 0, "{args:?}: {run:?}");
+        assert!(!run.stdout.is_empty(), "{args:?}");
     }
 }
 
@@ -35,7 +35,7 @@ async fn capitals_and_spaces_do_not_matter() {
 async fn an_unknown_name_is_rejected_with_the_known_names() {
     let host = Host::new();
     let _dev = host.dev().await;
-    for (args, code, parts) in [
+    for (args, code, fragments) in [
         (
             &["call", "ecoh.Echo/say", r#"{"text":"x"}"#, "--timeout", "1h"] as &[&str],
             2,
@@ -48,21 +48,21 @@ async fn an_unknown_name_is_rejected_with_the_known_names() {
         (&["events", "--of", "nope"], 2, &["no node `nope`", "known nodes: dev"]),
         (&["nodes", "--node", "nope"], 3, &["no node `nope`", "knows dev"]),
     ] {
-        let ran = host.run(args).await;
-        assert_eq!(ran.code, code, "{args:?}: {ran:?}");
-        for part in parts {
-            assert!(ran.stderr.contains(part), "`{part}` is not in: {}", ran.stderr);
+        let run = host.run(args).await;
+        assert_eq!(run.code, code, "{args:?}: {run:?}");
+        for fragment in fragments {
+            assert!(run.stderr.contains(fragment), "`{fragment}` is not in: {}", run.stderr);
         }
     }
-    // Programs get an empty list, and a notice with the reason.
+    // With JSON output, an unknown name gives an empty list and a notice with the reason.
     for args in [
         &["trace", "--service", "nope.Nope"] as &[&str],
         &["events", "--service", "nope.Nope"],
         &["events", "--of", "nope"],
     ] {
-        let ran = host.run(&[args, &["-o", "json"]].concat()).await;
-        assert!(ran.code == 0 && matches!(ran.stdout.trim(), "" | "[]"), "{args:?}: {ran:?}");
-        assert!(ran.stderr.contains("notice") && ran.stderr.contains("nope"), "{args:?}: {ran:?}");
+        let run = host.run(&[args, &["-o", "json"]].concat()).await;
+        assert!(run.code == 0 && matches!(run.stdout.trim(), "" | "[]"), "{args:?}: {run:?}");
+        assert!(run.stderr.contains("notice") && run.stderr.contains("nope"), "{args:?}: {run:?}");
     }
 }
 
@@ -75,7 +75,7 @@ async fn another_node_at_the_same_address_is_not_mistaken_for_a_dead_one() {
     down.ended().await;
     // Another node listens at the same address.
     let _other = host.start(&["serve", "echo.Echo", "--name", "rack-1-12", "--listen", &listen]).await;
-    let ran = host.run(&["health", "--node", "rack-11-2"]).await;
-    assert!(ran.code == 3 && ran.stderr.contains("rack-11-2"), "{ran:?}");
+    let run = host.run(&["health", "--node", "rack-11-2"]).await;
+    assert!(run.code == 3 && run.stderr.contains("rack-11-2"), "{run:?}");
     assert_eq!(host.run(&["health", "--node", "rack-1-12"]).await.code, 0);
 }

@@ -1,4 +1,4 @@
-//! Probes and service managers, which watch nodes.
+//! Health probes, and notifications to a service manager such as systemd.
 
 use std::{os::unix::net::UnixDatagram, time::Duration};
 
@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::host::Host;
 
-/// A service manager: the socket where it listens, and its path.
+/// A fake service manager: its notification socket, and the socket's path.
 struct Manager(UnixDatagram, String);
 
 impl Manager {
@@ -25,14 +25,14 @@ impl Manager {
 
     /// Collects the notifications that come within `time`.
     fn collect_for(&self, time: Duration) -> Vec<String> {
-        let end = Instant::now() + time;
+        let deadline = Instant::now() + time;
         let mut notifications = Vec::new();
         loop {
-            let left = end.saturating_duration_since(Instant::now());
-            if left.is_zero() {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            if remaining.is_zero() {
                 return notifications;
             }
-            self.0.set_read_timeout(Some(left)).unwrap();
+            self.0.set_read_timeout(Some(remaining)).unwrap();
             let mut datagram = [0; 256];
             if let Ok(length) = self.0.recv(&mut datagram) {
                 notifications.push(String::from_utf8(datagram[..length].to_vec()).unwrap().trim().to_owned());
@@ -77,7 +77,7 @@ async fn a_service_manager_gets_ready_watchdog_and_stopping_notifications() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_watchdog_a_node_says_only_that_it_is_ready() {
+async fn without_a_watchdog_a_node_sends_no_periodic_notifications() {
     let host = Host::new();
     let manager = Manager::listen(&host);
     let node = host.start_with(&["serve", "clock.Clock"], &[("NOTIFY_SOCKET", &manager.1)]).await;
@@ -88,26 +88,26 @@ async fn without_a_watchdog_a_node_says_only_that_it_is_ready() {
 }
 
 #[tokio::test]
-async fn a_probe_tells_a_ready_node_from_one_that_drains_or_is_gone() {
+async fn a_probe_distinguishes_ready_draining_and_stopped_nodes() {
     let host = Host::new();
     let dev = host.dev().await;
     let _other = host.start(&["serve", "echo.Echo", "--name", "other"]).await;
     let health = ["health", "--node", dev.url()];
     let report = host.json(&health).await;
     assert_eq!((&report["node"], &report["state"]), (&"dev".into(), &"ready".into()));
-    // The node drains until the stream ends.
+    // An open stream keeps the node in the draining state.
     let mut stream = host.spawn(&["call", "echo.Echo/repeat", "--node", "dev"]);
     stream.write_line("\"hello\"").await;
     assert_eq!(stream.read_line().await.as_deref(), Some("\"hello\""));
     dev.signal("TERM");
     host.eventually(&["nodes", "--node", "other"], |nodes| nodes.to_string().contains("draining")).await;
-    let drains = host.run(&health).await;
+    let draining = host.run(&health).await;
     assert_eq!(host.run(&[&health[..], &["--live"]].concat()).await.code, 0, "a drain needs no restart");
     let in_json = host.run(&[&health[..], &["-o", "json"]].concat()).await;
     let stream = stream.ended().await;
     assert_eq!(stream.code, 0, "{stream:?}");
-    assert_eq!(drains.code, 1, "{drains:?}");
-    assert!(drains.stderr.contains("the node is draining"), "{drains:?}");
+    assert_eq!(draining.code, 1, "{draining:?}");
+    assert!(draining.stderr.contains("the node is draining"), "{draining:?}");
     assert!(in_json.stderr.contains(r#""complaints":["the node is draining"]"#), "{in_json:?}");
     let url = dev.url().to_owned();
     assert_eq!(dev.ended().await, 0);
@@ -119,9 +119,9 @@ trait Divider {
     async fn share(&mut self, parts: u32) -> u32;
 }
 
-struct Hundred;
+struct DividesHundred;
 
-impl Divider for Hundred {
+impl Divider for DividesHundred {
     async fn share(&mut self, parts: u32) -> u32 {
         100 / parts
     }
@@ -131,8 +131,8 @@ impl Divider for Hundred {
 async fn the_liveness_probe_fails_when_a_service_has_failed_permanently() {
     let host = Host::new();
     let data_dir = host.path().join(".qmesh");
-    let server =
-        DividerServer::new(|| Hundred).restart(RestartPolicy { intensity: 0, ..RestartPolicy::default() });
+    let server = DividerServer::new(|| DividesHundred)
+        .restart(RestartPolicy { intensity: 0, ..RestartPolicy::default() });
     let node = Node::builder("strict").identity(Identity::dev(&data_dir).unwrap()).data_dir(&data_dir);
     let node = node.serve(server).start().await.unwrap();
     let alive = host.run(&["health", "--live"]).await;

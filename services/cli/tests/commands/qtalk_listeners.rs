@@ -7,8 +7,8 @@ use serde_json::Value;
 use tokio::{process::Command, time::timeout};
 
 use crate::{
-    host::{Host, Running},
-    identities::{issue, office},
+    host::{Host, NodeProcess},
+    identities::{ca_host, issue},
 };
 
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -23,14 +23,14 @@ async fn caller_of(peer: &Peer) -> Value {
 }
 
 /// The address of the next listener that the node prints.
-async fn next_address(node: &mut Running) -> String {
+async fn next_address(node: &mut NodeProcess) -> String {
     let line = node.next().await;
     assert_eq!(line["protocol"], "qtalk");
     line["address"].as_str().unwrap().to_owned()
 }
 
 #[tokio::test]
-async fn a_node_for_development_prints_its_listeners_and_counts_their_sessions_once() {
+async fn a_dev_node_prints_its_listeners_and_counts_their_sessions_in_one_metric() {
     let host = Host::new();
     let words =
         "dev --no-mdns --metrics 0 --gateway 0 --qtalk tcp://127.0.0.1:0 --qtalk ws://127.0.0.1:0?codec=cbor";
@@ -50,7 +50,7 @@ async fn a_node_for_development_prints_its_listeners_and_counts_their_sessions_o
 }
 
 #[tokio::test]
-async fn a_node_on_standard_input_prints_nothing_else_there_and_ends_with_its_input() {
+async fn a_stdio_listener_owns_standard_output_and_the_node_exits_when_input_closes() {
     let host = Host::new();
     let serve = "serve echo.Echo --without-proof parent --gateway-allow client/parent=echo.Echo/*";
     for (words, caller) in [(serve, "parent"), ("dev --no-mdns --no-console", "anonymous")] {
@@ -65,10 +65,10 @@ async fn a_node_on_standard_input_prints_nothing_else_there_and_ends_with_its_in
 }
 
 #[tokio::test]
-async fn a_certificate_names_a_peer_until_it_is_revoked() {
-    let (office, host) = (office().await, Host::new());
-    issue(&office, "alpha", &[], &host).await;
-    issue(&office, "tool", &["--client"], &host).await;
+async fn a_certificate_authenticates_a_peer_until_it_is_revoked() {
+    let (ca_host, host) = (ca_host().await, Host::new());
+    issue(&ca_host, "alpha", &[], &host).await;
+    issue(&ca_host, "tool", &["--client"], &host).await;
     let words = "serve echo.Echo --cert alpha.pem --qtalk tls://127.0.0.1:0 --gateway-allow client/tool=*";
     let mut node = host.start(&words.split(' ').collect::<Vec<_>>()).await;
     let address = next_address(&mut node).await.replace("tls://", "");
@@ -77,13 +77,13 @@ async fn a_certificate_names_a_peer_until_it_is_revoked() {
     tls.args(["s_client", "-quiet", "-cert", "tool.pem", "-key", "tool.key.pem", "-connect", &address]);
     let peer = peer(Dialer::new().spawn(tls).unwrap(), "json");
     assert_eq!(caller_of(&peer).await, "tool");
-    office.json(&["ca", "revoke", "tool", "--client", "--node", node.url()]).await;
+    ca_host.json(&["ca", "revoke", "tool", "--client", "--node", node.url()]).await;
     assert!(peer.call::<Value>("echo.Echo.WhoAmI", &()).await.is_err());
     timeout(STEP_TIMEOUT, peer.closed()).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_listener_that_cannot_work_does_not_start_and_says_what_to_do() {
+async fn a_misconfigured_listener_fails_to_start_with_a_hint() {
     let host = Host::new();
     for (words, hint) in [
         ("tcp://127.0.0.1:0 --gateway-allow *", "--without-proof NAME"),
@@ -93,8 +93,8 @@ async fn a_listener_that_cannot_work_does_not_start_and_says_what_to_do() {
         ("tls://127.0.0.1:0 --qtalk-publish tools/upper", "such as tools.Upper"),
         ("stdio: --qtalk stdio:", "leave one out"),
     ] {
-        let ran =
+        let run =
             host.run(&["gateway", "--qtalk"].into_iter().chain(words.split(' ')).collect::<Vec<_>>()).await;
-        assert!(ran.code == 2 && ran.stderr.contains(hint), "{words}: {ran:?}");
+        assert!(run.code == 2 && run.stderr.contains(hint), "{words}: {run:?}");
     }
 }

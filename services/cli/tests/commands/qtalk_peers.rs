@@ -10,7 +10,7 @@ use tokio::{process::Command, task::JoinSet};
 use crate::host::{Host, names};
 
 /// A listening qtalk program. Dropping this closes its sessions.
-struct Program {
+struct QtalkServer {
     address: String,
     _serving: JoinSet<()>,
 }
@@ -46,22 +46,22 @@ fn functions() -> Handlers {
         })
 }
 
-impl Program {
+impl QtalkServer {
     async fn listen(address: &str, codec: Codec) -> Self {
         let mut listener =
             Box::pin(Listener::bind(&address.parse().unwrap(), ListenOptions::default())).await.unwrap();
         let (address, mut serving) = (listener.address().to_string(), JoinSet::new());
         serving.spawn(async move {
             let mut peers = Vec::new();
-            while let Some(arrival) = listener.accept().await {
-                let session = Box::pin(arrival.handshake(None)).await.unwrap().session;
+            while let Some(incoming) = listener.accept().await {
+                let session = Box::pin(incoming.handshake(None)).await.unwrap().session;
                 peers.push(Peer::new(session, PeerConfig::new(codec), functions()));
             }
         });
         Self { address, _serving: serving }
     }
 
-    fn at(&self, selector: &str) -> String {
+    fn url(&self, selector: &str) -> String {
         format!("{}{}{selector}", self.address, if self.address.starts_with("unix") { '#' } else { '/' })
     }
 }
@@ -71,15 +71,15 @@ async fn a_peer_is_called_without_a_node_on_every_plain_carrier_and_quic() {
     let host = Host::new();
     let socket = format!("unix://{}", host.path().join("peer.sock").display());
     for address in ["tcp://127.0.0.1:0", &socket, "ws://127.0.0.1:0", "quic://127.0.0.1:0"] {
-        let program = Program::listen(address, Codec::Json).await;
-        let ran = host.run(&["call", &program.at("svc/Upper"), r#"["hi"]"#]).await;
-        assert_eq!((ran.code, ran.stdout.as_str()), (0, "\"HI\"\n"), "{address}: {ran:?}");
+        let program = QtalkServer::listen(address, Codec::Json).await;
+        let run = host.run(&["call", &program.url("svc/Upper"), r#"["hi"]"#]).await;
+        assert_eq!((run.code, run.stdout.as_str()), (0, "\"HI\"\n"), "{address}: {run:?}");
     }
     assert!(!host.path().join(".qmesh").exists(), "no certificate was made");
 }
 
 #[tokio::test]
-async fn a_peer_with_tls_needs_an_authority_that_vouches_for_it() {
+async fn a_tls_peer_must_be_verified_by_a_trusted_ca() {
     let host = Host::new();
     let certify = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 1 -subj /CN=peer \
                    -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE -keyout web.key -out web.pem";
@@ -91,63 +91,63 @@ async fn a_peer_with_tls_needs_an_authority_that_vouches_for_it() {
     let mut dev = host.start(&words.split(' ').collect::<Vec<_>>()).await;
     for _ in ["tls", "wss"] {
         let say = format!("{}/echo.Echo/Say", dev.next().await["address"].as_str().unwrap());
-        let ran = host.run(&["call", &say, r#"["hi"]"#]).await;
-        assert!(ran.code == 5 && ran.stderr.contains("certificate"), "{ran:?}");
+        let run = host.run(&["call", &say, r#"["hi"]"#]).await;
+        assert!(run.code == 5 && run.stderr.contains("certificate"), "{run:?}");
         assert_eq!(host.json(&["call", &say, r#"["hi"]"#, "--server-ca", "web.pem"]).await, "hi");
     }
 }
 
 #[tokio::test]
-async fn codec_dialect_several_values_and_streams() {
-    let (host, program) = (Host::new(), Program::listen("tcp://127.0.0.1:0", Codec::Cbor).await);
-    let call = async |selector, more: &[&str], input| {
-        let target = program.at(selector);
-        host.run_with_input(&[&["call", &target, "--codec", "cbor", "-o", "json"], more].concat(), input)
+async fn a_call_supports_codecs_dialects_multiple_values_and_streams() {
+    let (host, program) = (Host::new(), QtalkServer::listen("tcp://127.0.0.1:0", Codec::Cbor).await);
+    let call = async |selector, flags: &[&str], input| {
+        let target = program.url(selector);
+        host.run_with_input(&[&["call", &target, "--codec", "cbor", "-o", "json"], flags].concat(), input)
             .await
     };
     let value = r#"[null,{"a":18446744073709551615},1.5]"#;
     for dialect in [Dialect::Selector, Dialect::Short].map(|dialect| dialect.to_string()) {
-        let ran = call("svc.Describe", &["-", "--dialect", &dialect], value).await;
-        assert_eq!(ran.stdout, format!("\"{dialect}\"\n{value}\n"), "{ran:?}");
+        let run = call("svc.Describe", &["-", "--dialect", &dialect], value).await;
+        assert_eq!(run.stdout, format!("\"{dialect}\"\n{value}\n"), "{run:?}");
     }
-    for (selector, more, input, code, printed) in [
+    for (selector, flags, input, code, printed) in [
         ("svc.Double", &[][..], "1 2\n3", 0, "2\n4\n6\n"),
         ("svc.Double", &[], "1 0", 7, "2\n"),
         ("svc.Copy", &["--raw"], "any\0bytes", 0, "any\0bytes"),
     ] {
-        let ran = call(selector, more, input).await;
-        assert_eq!((ran.code, ran.stdout.as_str()), (code, printed), "{ran:?}");
+        let run = call(selector, flags, input).await;
+        assert_eq!((run.code, run.stdout.as_str()), (code, printed), "{run:?}");
     }
     assert_eq!(call("svc.Double", &[], "1 oops").await.code, 2);
-    let silent = host.spawn(&["call", &program.at("svc.Double"), "--codec", "cbor", "--idle", "100ms"]);
+    let silent = host.spawn(&["call", &program.url("svc.Double"), "--codec", "cbor", "--idle", "100ms"]);
     assert_eq!(silent.wait_for_exit().await.code, 7);
 }
 
 #[tokio::test]
 async fn the_exit_code_reflects_the_outcome_of_the_call() {
-    let (host, program) = (Host::new(), Program::listen("tcp://127.0.0.1:0", Codec::Json).await);
-    let nobody = format!("unix://{}#svc.Upper", host.path().join("nobody.sock").display());
-    for (words, code, part) in [
-        (&[&*program.at("svc.Lower")][..], 4, "not found: /svc/Lower"),
-        (&[&nobody], 5, "cannot reach unix://"),
-        (&[&program.at("svc.Wait"), "--timeout", "1s"], 7, "has not answered within 1"),
-        (&[&program.at("svc.Die")], 7, "it may have run"),
-        (&[&program.at("svc.Upper"), "[hi]"], 2, "write one JSON array"),
+    let (host, program) = (Host::new(), QtalkServer::listen("tcp://127.0.0.1:0", Codec::Json).await);
+    let unbound = format!("unix://{}#svc.Upper", host.path().join("nobody.sock").display());
+    for (words, code, fragment) in [
+        (&[&*program.url("svc.Lower")][..], 4, "not found: /svc/Lower"),
+        (&[&unbound], 5, "cannot reach unix://"),
+        (&[&program.url("svc.Wait"), "--timeout", "1s"], 7, "has not answered within 1"),
+        (&[&program.url("svc.Die")], 7, "it may have run"),
+        (&[&program.url("svc.Upper"), "[hi]"], 2, "write one JSON array"),
         (&[&program.address], 2, "names no function"),
-        (&[&program.at("svc.Upper"), "--codec", "xml"], 2, "`json` or `cbor`"),
-        (&[&program.at("svc.Upper"), "--server-ca", "ca.pem"], 2, "has no TLS"),
+        (&[&program.url("svc.Upper"), "--codec", "xml"], 2, "`json` or `cbor`"),
+        (&[&program.url("svc.Upper"), "--server-ca", "ca.pem"], 2, "has no TLS"),
         (&["echo.Echo/say", "--codec", "cbor"], 2, "apply only to a qtalk peer"),
     ] {
-        let ran = host.run(&[&["call"], words].concat()).await;
-        assert!(ran.code == code && ran.stderr.contains(part), "{words:?}: {ran:?}");
+        let run = host.run(&[&["call"], words].concat()).await;
+        assert!(run.code == code && run.stderr.contains(fragment), "{words:?}: {run:?}");
     }
 }
 
 #[tokio::test]
-async fn an_imported_program_is_a_service_whenever_it_listens() {
+async fn an_imported_program_is_published_only_while_it_is_reachable() {
     let host = Host::new();
     let socket = format!("unix://{}", host.path().join("peer.sock").display());
-    let program = Program::listen(&socket, Codec::Cbor).await;
+    let program = QtalkServer::listen(&socket, Codec::Cbor).await;
     let methods = ["--method", "svc.Upper(text)", "--method", "twice=svc.Double:both"];
     let node = host
         .start(&[&["import", &socket, "--as", "text.Tools", "--codec", "cbor"], &methods[..]].concat())
@@ -158,7 +158,7 @@ async fn an_imported_program_is_a_service_whenever_it_listens() {
 
     drop(program);
     host.eventually(&["services"], |services| names(services, "name").is_empty()).await;
-    let _program = Program::listen(&socket, Codec::Cbor).await;
+    let _program = QtalkServer::listen(&socket, Codec::Cbor).await;
     host.eventually(&["services"], |services| names(services, "name") == ["text.Tools"]).await;
     assert_eq!(host.json(&upper).await, "HI");
     node.signal("INT");
@@ -170,9 +170,10 @@ async fn an_imported_child_is_started_again_after_it_was_killed() {
     let host = Host::new();
     // The child is a node of another mesh, which serves qtalk on its standard input and output.
     let child = r#"echo $$ > pid; exec "$0" dev --no-mdns --data-dir other --qtalk stdio:"#;
-    let own = ["import", "--as", "child.Echo", "--method", "echo.Echo.Say", "--preset", "lan", "-o", "json"];
+    let import_args =
+        ["import", "--as", "child.Echo", "--method", "echo.Echo.Say", "--preset", "lan", "-o", "json"];
     let mut import =
-        host.spawn(&[&own[..], &["--", "sh", "-c", child, env!("CARGO_BIN_EXE_qmesh")]].concat());
+        host.spawn(&[&import_args[..], &["--", "sh", "-c", child, env!("CARGO_BIN_EXE_qmesh")]].concat());
     import.read_line().await.unwrap();
     let say = ["call", "child.Echo/say", r#"{"args":["hi"]}"#, "--timeout", "60s"];
     assert_eq!(host.json(&say).await, json!("hi"));
@@ -184,21 +185,21 @@ async fn an_imported_child_is_started_again_after_it_was_killed() {
     host.eventually(&["services"], |services| names(services, "name") == ["child.Echo"]).await;
     assert_eq!(host.json(&say).await, json!("hi"));
     import.signal("INT");
-    // The child shares the standard error, so this also waits for the child's end.
+    // The child inherits standard error, so this also waits for the child to exit.
     assert_eq!(import.wait_for_exit().await.code, 0);
 }
 
 #[tokio::test]
-async fn an_import_that_cannot_work_says_what_to_do() {
+async fn a_misconfigured_import_fails_with_a_hint() {
     let host = Host::new();
-    let nobody = format!("unix://{}", host.path().join("nobody.sock").display());
-    for (words, code, part) in [
-        (&[&*nobody][..], 2, "needs --as and --method"),
-        (&[&nobody, "--as", "a.B", "--method", "a(b"], 2, "do not end with `)`"),
-        (&[&nobody, "--as", "a.B", "--method", "a"], 1, "start the qtalk program"),
+    let unbound = format!("unix://{}", host.path().join("nobody.sock").display());
+    for (words, code, fragment) in [
+        (&[&*unbound][..], 2, "needs --as and --method"),
+        (&[&unbound, "--as", "a.B", "--method", "a(b"], 2, "do not end with `)`"),
+        (&[&unbound, "--as", "a.B", "--method", "a"], 1, "start the qtalk program"),
         (&["--as", "a.B", "--method", "a", "--", "./missing"], 1, "cannot reach ./missing"),
     ] {
-        let ran = host.run(&[&["import"], words].concat()).await;
-        assert!(ran.code == code && ran.stderr.contains(part), "{words:?}: {ran:?}");
+        let run = host.run(&[&["import"], words].concat()).await;
+        assert!(run.code == code && run.stderr.contains(fragment), "{words:?}: {run:?}");
     }
 }

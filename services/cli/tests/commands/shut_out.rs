@@ -2,18 +2,18 @@
 
 use serde_json::Value;
 
-use crate::host::{Host, Running, names};
+use crate::host::{Host, NodeProcess, names};
 
 /// The kinds of the findings of `qmesh doctor`.
-fn kinds(found: &Value) -> Vec<String> {
-    found.get("findings").map(|found| names(found, "kind")).unwrap_or_default()
+fn kinds(report: &Value) -> Vec<String> {
+    report.get("findings").map(|report| names(report, "kind")).unwrap_or_default()
 }
 
 /// How many events of these kinds a node has reported.
-async fn count_events(host: &Host, node: &Running, kinds: &str) -> usize {
-    let ran = host.run(&["events", "--node", node.url(), "--kind", kinds, "-n", "1000", "-o", "json"]).await;
-    assert_eq!(ran.code, 0, "{ran:?}");
-    ran.stdout.lines().filter(|line| line.contains(node.about["node"].as_str().unwrap())).count()
+async fn count_events(host: &Host, node: &NodeProcess, kinds: &str) -> usize {
+    let run = host.run(&["events", "--node", node.url(), "--kind", kinds, "-n", "1000", "-o", "json"]).await;
+    assert_eq!(run.code, 0, "{run:?}");
+    run.stdout.lines().filter(|line| line.contains(node.summary["node"].as_str().unwrap())).count()
 }
 
 #[tokio::test]
@@ -32,16 +32,16 @@ async fn a_killed_node_is_reported_as_gone_and_one_that_left_is_not() {
     // JSON output lists only live nodes.
     host.eventually(&nodes, |nodes| names(nodes, "name") == ["dev"]).await;
     for command in [&["tree", "killed", "--node", dev.url()][..], &["nodes", "--node", "killed"]] {
-        let ran = host.run(command).await;
-        assert_eq!(ran.code, 3, "{ran:?}");
+        let run = host.run(command).await;
+        assert_eq!(run.code, 3, "{run:?}");
         assert!(
-            ran.stderr.starts_with("error: killed stopped responding ") && ran.stderr.contains(" ago\n"),
-            "{ran:?}"
+            run.stderr.starts_with("error: killed stopped responding ") && run.stderr.contains(" ago\n"),
+            "{run:?}"
         );
     }
-    let (code, found) = host.eventually_with_code(&["doctor"], |found| !kinds(found).is_empty()).await;
-    assert_eq!((code, kinds(&found)), (1, vec!["gone".to_owned()]), "{found:#}");
-    assert!(found["findings"][0]["what"].as_str().unwrap().ends_with("it served clock.Clock"), "{found:#}");
+    let (code, report) = host.eventually_with_code(&["doctor"], |report| !kinds(report).is_empty()).await;
+    assert_eq!((code, kinds(&report)), (1, vec!["gone".to_owned()]), "{report:#}");
+    assert!(report["findings"][0]["what"].as_str().unwrap().ends_with("it served clock.Clock"), "{report:#}");
     let table = host.run(&nodes).await.stdout;
     assert!(table.lines().any(|line| line.starts_with("killed ") && line.contains(" gone ")), "{table}");
     assert!(!table.contains("left"), "{table}");
@@ -50,15 +50,15 @@ async fn a_killed_node_is_reported_as_gone_and_one_that_left_is_not() {
     for (name, expected) in
         [("dev", "dev is still a member"), ("left", "no node remembers a dead node `left`")]
     {
-        let ran = host.run(&["doctor", "--forget", name]).await;
-        assert!(ran.code == 2 && ran.stderr.contains(expected), "{ran:?}");
+        let run = host.run(&["doctor", "--forget", name]).await;
+        assert!(run.code == 2 && run.stderr.contains(expected), "{run:?}");
     }
     assert_eq!(host.run(&["doctor", "--forget", "killed"]).await.stdout, "1 node forgot killed\n");
     assert_eq!(host.run(&["doctor"]).await.stdout, "1 node checked, nothing is wrong\n");
 }
 
 #[tokio::test]
-async fn two_processes_with_one_certificate_are_found() {
+async fn doctor_detects_two_processes_with_one_certificate() {
     let host = Host::new();
     let hub = host.dev().await;
     assert_eq!(host.run(&["ca", "issue", "attic"]).await.code, 0);
@@ -71,16 +71,16 @@ async fn two_processes_with_one_certificate_are_found() {
     host.eventually(&["nodes", "--node", hub.url()], |nodes| names(nodes, "name") == ["attic", "dev"]).await;
     assert_eq!(host.run(&["health", "--node", first.url()]).await.code, 0);
     let second = start("d2").await;
-    let (code, found) = host
-        .eventually_with_code(&["doctor", "--node", hub.url()], |found| {
-            kinds(found).contains(&"same_key".into())
+    let (code, report) = host
+        .eventually_with_code(&["doctor", "--node", hub.url()], |report| {
+            kinds(report).contains(&"same_key".into())
         })
         .await;
-    assert_eq!(code, 1, "{found:#}");
-    let (_, found) = host
-        .eventually_with_code(&["doctor", "--node", first.url()], |found| kinds(found) == ["shut_out"])
+    assert_eq!(code, 1, "{report:#}");
+    let (_, report) = host
+        .eventually_with_code(&["doctor", "--node", first.url()], |report| kinds(report) == ["shut_out"])
         .await;
-    assert!(found.to_string().contains("two processes use the certificate of attic"), "{found:#}");
+    assert!(report.to_string().contains("two processes use the certificate of attic"), "{report:#}");
     let health = host.run(&["health", "--node", first.url()]).await;
     assert_eq!(health.code, 1, "{health:?}");
     assert_eq!(host.run(&["health", "--node", second.url()]).await.code, 0);
@@ -99,14 +99,14 @@ async fn a_refused_node_is_unhealthy_but_an_isolated_node_is_healthy() {
     alone.ended().await;
 
     let refused = host.start(&["serve", "echo.Echo", "--name", "refused", "--seed", stranger.url()]).await;
-    let found = host.eventually_with_code(&["doctor"], |found| kinds(found) == ["shut_out"]).await;
-    assert_eq!(found.0, 1);
+    let report = host.eventually_with_code(&["doctor"], |report| kinds(report) == ["shut_out"]).await;
+    assert_eq!(report.0, 1);
     let health = host.run(&["health", "--node", refused.url()]).await;
     assert_eq!(health.code, 1, "{health:?}");
     assert!(health.stderr.contains("the node is shut out: "), "{health:?}");
     assert_eq!(count_events(&host, &refused, "seed_silent").await, 1, "each reason is reported once");
     // The refusing node reports the refusal too.
-    others.eventually_with_code(&["doctor"], |found| kinds(found) == ["refused"]).await;
+    others.eventually_with_code(&["doctor"], |report| kinds(report) == ["refused"]).await;
     for (host, node) in [(&host, &refused), (&others, &stranger)] {
         let table = host.run(&["nodes", "--node", node.url()]).await.stdout;
         assert!(table.contains("\n1 node is refused by others: "), "{table}");
@@ -114,25 +114,25 @@ async fn a_refused_node_is_unhealthy_but_an_isolated_node_is_healthy() {
 }
 
 #[tokio::test]
-async fn a_node_that_refuses_the_command_line_is_not_called_unknown() {
+async fn a_node_of_another_mesh_is_reported_as_refused_instead_of_unknown() {
     let host = Host::new();
     let _dev = host.dev().await;
     assert_eq!(host.run(&["ca", "init", "--mesh", "prod", "--dir", "prod"]).await.code, 0);
     assert_eq!(host.run(&["ca", "issue", "late", "--dir", "prod"]).await.code, 0);
     let _late = host.start(&["serve", "echo.Echo", "--cert", "late/late.pem"]).await;
-    // Leave the address open, since any of the node's addresses may respond first.
+    // Do not check the address in the message, since any of the node's addresses may respond first.
     let prefix = "error: late runs here, at ";
     let expected = ", but this command refused it: it belongs to mesh `prod`, we belong to `dev`\n";
     for command in [&["nodes", "--node", "late"][..], &["tree", "late"]] {
-        let ran = host.run(command).await;
-        assert_eq!(ran.code, 3, "{ran:?}");
-        assert!(ran.stderr.starts_with(prefix) && ran.stderr.contains(expected), "{ran:?}");
-        assert!(ran.stderr.contains("--cert FILE"), "{ran:?}");
+        let run = host.run(command).await;
+        assert_eq!(run.code, 3, "{run:?}");
+        assert!(run.stderr.starts_with(prefix) && run.stderr.contains(expected), "{run:?}");
+        assert!(run.stderr.contains("--cert FILE"), "{run:?}");
     }
 }
 
 #[tokio::test]
-async fn a_node_that_was_killed_before_the_others_came_is_not_called_unknown() {
+async fn a_node_killed_before_others_started_is_reported_as_dead_instead_of_unknown() {
     let host = Host::new();
     let killed = host.start(&["serve", "echo.Echo", "--name", "killed"]).await;
     let expected = format!("error: killed ran here, at {}, and no longer answers\n", killed.url());
@@ -140,9 +140,9 @@ async fn a_node_that_was_killed_before_the_others_came_is_not_called_unknown() {
     killed.ended().await;
     let _dev = host.dev().await;
     for command in [&["nodes", "--node", "killed"][..], &["tree", "killed"]] {
-        let ran = host.run(command).await;
-        assert_eq!(ran.code, 3, "{ran:?}");
-        assert!(ran.stderr.starts_with(&expected), "{ran:?}");
+        let run = host.run(command).await;
+        assert_eq!(run.code, 3, "{run:?}");
+        assert!(run.stderr.starts_with(&expected), "{run:?}");
     }
 }
 
@@ -152,7 +152,7 @@ async fn a_refused_node_is_counted_through_any_node() {
     let dev = host.dev().await;
     let second = host.start(&["serve", "echo.Echo", "--name", "second"]).await;
     let _stranger = others.start(&["serve", "echo.Echo", "--name", "stranger", "--seed", second.url()]).await;
-    host.eventually_with_code(&["doctor"], |found| kinds(found) == ["refused"]).await;
+    host.eventually_with_code(&["doctor"], |report| kinds(report) == ["refused"]).await;
     let table = host.run(&["nodes", "--node", dev.url()]).await.stdout;
     assert!(table.contains("\n1 node is refused by others: "), "{table}");
 }
@@ -161,13 +161,13 @@ async fn a_refused_node_is_counted_through_any_node() {
 async fn load_exits_promptly_when_no_node_serves_its_service() {
     let host = Host::new();
     let load = host.start(&["load", "echo.Echo"]).await;
-    let finds = |found: &Value| kinds(found) == ["unserved"];
-    let (_, found) = host.eventually_with_code(&["doctor"], finds).await;
-    assert_eq!(found["findings"][0]["what"], "load calls echo.Echo, which no node serves");
+    let is_unserved = |report: &Value| kinds(report) == ["unserved"];
+    let (_, report) = host.eventually_with_code(&["doctor"], is_unserved).await;
+    assert_eq!(report["findings"][0]["what"], "load calls echo.Echo, which no node serves");
     let signalled_at = tokio::time::Instant::now();
     load.signal("TERM");
-    let (code, expected) = load.wait_with_output().await;
-    assert_eq!(code, 1, "{expected}");
+    let (code, printed) = load.wait_with_output().await;
+    assert_eq!(code, 1, "{printed}");
     assert!(
         signalled_at.elapsed().as_secs() < 8,
         "the load waited for its calls to time out: {:?}",

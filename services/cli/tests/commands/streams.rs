@@ -13,13 +13,13 @@ use crate::host::Host;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Observed {
     taken: Vec<u64>,
-    /// How the caller's stream ended.
+    /// How the caller's latest stream ended.
     end: Option<Result<(), String>>,
     /// How many streams have ended.
-    ends: u64,
-    given: u64,
+    end_count: u64,
+    sent: u64,
     /// Whether the receiver of the service's stream was dropped.
-    gone: bool,
+    is_receiver_dropped: bool,
 }
 
 #[qmesh::service(name = "tests.Flow")]
@@ -29,9 +29,9 @@ trait Flow {
     async fn hold(&self, numbers: Receiver<u64>) -> u64;
 }
 
-struct Watched(watch::Sender<Observed>);
+struct ObservedFlow(watch::Sender<Observed>);
 
-impl Flow for Watched {
+impl Flow for ObservedFlow {
     async fn take(&mut self, mut numbers: Receiver<u64>) -> u64 {
         let end = loop {
             match numbers.recv().await {
@@ -40,7 +40,8 @@ impl Flow for Watched {
                 Err(failure) => break Err(failure.detail().to_owned()),
             }
         };
-        self.0.send_modify(|observed| (observed.end, observed.ends) = (Some(end), observed.ends + 1));
+        self.0
+            .send_modify(|observed| (observed.end, observed.end_count) = (Some(end), observed.end_count + 1));
         self.0.borrow().taken.iter().sum()
     }
 
@@ -60,10 +61,10 @@ impl Flow for Watched {
 async fn give_all(sender: &Sender<u64>, observed: &watch::Sender<Observed>) {
     for number in 0.. {
         if sender.send(number).await.is_err() {
-            observed.send_modify(|observed| observed.gone = true);
+            observed.send_modify(|observed| observed.is_receiver_dropped = true);
             return;
         }
-        observed.send_modify(|observed| observed.given += 1);
+        observed.send_modify(|observed| observed.sent += 1);
     }
 }
 
@@ -72,7 +73,7 @@ struct Fixture {
     host: Host,
     node: Node,
     observed: watch::Receiver<Observed>,
-    _dev: crate::host::Running,
+    _dev: crate::host::NodeProcess,
 }
 
 impl Fixture {
@@ -82,7 +83,7 @@ impl Fixture {
         let (sender, observed) = watch::channel(Observed::default());
         let data_dir = host.path().join(".qmesh");
         let identity = Identity::dev(&data_dir).unwrap();
-        let server = FlowServer::new(move || Watched(sender.clone()));
+        let server = FlowServer::new(move || ObservedFlow(sender.clone()));
         let node =
             Node::builder("flow").identity(identity).data_dir(&data_dir).serve(server).start().await.unwrap();
         host.eventually(&["services", "--node", "dev"], |services| {
@@ -92,9 +93,9 @@ impl Fixture {
         Self { host, node, observed, _dev: dev }
     }
 
-    async fn until(&mut self, holds: impl Fn(&Observed) -> bool) {
+    async fn until(&mut self, condition: impl Fn(&Observed) -> bool) {
         let wanted =
-            timeout(Duration::from_secs(60), self.observed.wait_for(|observed| holds(observed))).await;
+            timeout(Duration::from_secs(60), self.observed.wait_for(|observed| condition(observed))).await;
         drop(wanted.expect("the condition holds within a minute").unwrap());
     }
 }
@@ -120,8 +121,8 @@ async fn a_bidirectional_stream_is_interactive() {
                 );
             }
         }
-        let ran = child.ended().await;
-        assert_eq!((ran.code, ran.stdout.as_str(), ran.stderr.as_str()), (0, "", ""), "{node}: {ran:?}");
+        let run = child.ended().await;
+        assert_eq!((run.code, run.stdout.as_str(), run.stderr.as_str()), (0, "", ""), "{node}: {run:?}");
         let counted = host.run_with_input(&["call", "echo.Echo/count", "--node", node], "\"a\"\n\"b\"").await;
         assert_eq!((counted.code, counted.stdout.as_str()), (0, "2\n"), "{node}: {counted:?}");
         let ticks =
@@ -134,7 +135,7 @@ async fn a_bidirectional_stream_is_interactive() {
 }
 
 #[tokio::test]
-async fn a_service_says_which_of_its_methods_have_streams() {
+async fn services_lists_which_methods_have_streams() {
     let host = Host::new();
     let _dev = host.dev().await;
     let methods = host.json(&["services", "echo.Echo"]).await;
@@ -160,12 +161,12 @@ async fn a_service_says_which_of_its_methods_have_streams() {
 async fn invalid_json_aborts_the_stream_and_reports_its_line() {
     let mut fixture = Fixture::new().await;
     let input = "1\n\n2\nthree\n4\n";
-    let ran = fixture.host.run_with_input(&["call", "tests.Flow/take", "--node", "dev"], input).await;
-    assert_eq!(ran.code, 2, "{ran:?}");
-    for part in
+    let run = fixture.host.run_with_input(&["call", "tests.Flow/take", "--node", "dev"], input).await;
+    assert_eq!(run.code, 2, "{run:?}");
+    for fragment in
         ["line 4 of standard input is not JSON", "at column 2", "write JSON values", "the stream was aborted"]
     {
-        assert!(ran.stderr.contains(part), "`{part}` is not in {}", ran.stderr);
+        assert!(run.stderr.contains(fragment), "`{fragment}` is not in {}", run.stderr);
     }
     fixture.until(|observed| observed.end.is_some()).await;
     let observed = fixture.observed.borrow().clone();
@@ -173,8 +174,8 @@ async fn invalid_json_aborts_the_stream_and_reports_its_line() {
     let reason = observed.end.unwrap().unwrap_err();
     assert!(reason.contains("line 4 of standard input"), "the service receives the reason: {reason}");
 
-    let ran = fixture.host.run_with_input(&["call", "tests.Flow/take", "-", "--node", "dev"], "{}").await;
-    assert!(ran.code == 2 && ran.stderr.contains("write the arguments on the command line"), "{ran:?}");
+    let run = fixture.host.run_with_input(&["call", "tests.Flow/take", "-", "--node", "dev"], "{}").await;
+    assert!(run.code == 2 && run.stderr.contains("write the arguments on the command line"), "{run:?}");
     fixture.node.shutdown().await;
 }
 
@@ -190,7 +191,7 @@ async fn an_interrupted_call_is_cancelled_and_its_stream_is_aborted() {
         assert_eq!(child.wait_for_exit().await.code, code);
         fixture
             .until(|observed| {
-                observed.end.as_ref().is_some_and(|end| end.is_err() && observed.ends == number - 6)
+                observed.end.as_ref().is_some_and(|end| end.is_err() && observed.end_count == number - 6)
             })
             .await;
     }
@@ -205,9 +206,9 @@ async fn closing_the_output_cancels_the_call_without_an_error() {
         assert_eq!(child.read_line().await, Some(number.to_string()));
     }
     child.close_stdout();
-    let ran = child.wait_for_exit().await;
-    assert_eq!((ran.code, ran.stderr.as_str()), (0, ""));
-    fixture.until(|observed| observed.gone).await;
+    let run = child.wait_for_exit().await;
+    assert_eq!((run.code, run.stderr.as_str()), (0, ""));
+    fixture.until(|observed| observed.is_receiver_dropped).await;
     fixture.node.shutdown().await;
 }
 
@@ -224,9 +225,9 @@ async fn a_broken_stream_prints_its_items_and_the_error() {
         assert_eq!(line["node"], "far", "a node prefers its local instance");
     }
     far.signal("KILL");
-    let ran = child.wait_for_exit().await;
-    assert_eq!(ran.code, 7, "{ran:?}");
-    let report: Value = serde_json::from_str(&ran.stderr).unwrap();
+    let run = child.wait_for_exit().await;
+    assert_eq!(run.code, 7, "{run:?}");
+    let report: Value = serde_json::from_str(&run.stderr).unwrap();
     assert_eq!(report["error"]["failure"]["outcome"], "Unknown", "{report}");
     assert!(report["error"]["hint"].as_str().unwrap().contains("the stream is not complete"), "{report}");
 }
@@ -243,21 +244,21 @@ async fn backpressure_works_in_both_directions() {
 
     // If the output is not read, the service waits.
     let child = fixture.host.spawn(&["call", "tests.Flow/give", "--node", "dev"]);
-    fixture.until(|observed| observed.given > 10_000).await;
+    fixture.until(|observed| observed.sent > 10_000).await;
     let mut before = 0;
     loop {
         tokio::time::sleep(Duration::from_secs(2)).await;
-        let given = fixture.observed.borrow().given;
-        if given == before {
+        let sent = fixture.observed.borrow().sent;
+        if sent == before {
             break;
         }
-        before = given;
-        assert!(given < 5_000_000, "{given} items were sent without a reader");
+        before = sent;
+        assert!(sent < 5_000_000, "{sent} items were sent without a reader");
     }
     // The command handles the signal although it cannot print.
     child.signal("INT");
     assert_eq!(child.wait_for_exit().await.code, 130);
-    fixture.until(|observed| observed.gone).await;
+    fixture.until(|observed| observed.is_receiver_dropped).await;
     fixture.node.shutdown().await;
 }
 
@@ -267,22 +268,23 @@ async fn a_call_with_idle_streams_times_out() {
     let _clock = fixture.host.start(&["serve", "clock.Clock", "--name", "far"]).await;
     let far = |services: &Value| services.to_string().contains("\"far\"");
     fixture.host.eventually(&["services", "--node", "dev"], far).await;
-    // A download: one tick, then none for an hour. `far` serves it, and `flow` passes it on.
+    // A response stream with one tick, then none for an hour. `far` serves it directly, and `flow` forwards
+    // it.
     for node in ["far", "flow"] {
         let arguments = r#"{"every_ms":3600000}"#;
-        let ran =
+        let run =
             fixture.host.run(&["call", "clock.Clock/ticks", arguments, "--idle", "3", "--node", node]).await;
-        assert_eq!((ran.code, ran.stdout.lines().count()), (7, 1), "{node}: {ran:?}");
-        assert!(ran.stderr.contains("no item was sent or received for 3s"), "{node}: {}", ran.stderr);
+        assert_eq!((run.code, run.stdout.lines().count()), (7, 1), "{node}: {run:?}");
+        assert!(run.stderr.contains("no item was sent or received for 3s"), "{node}: {}", run.stderr);
     }
-    // An upload is aborted, and the service is notified.
+    // An idle upload is aborted, and the service is notified.
     let mut child = fixture.host.spawn(&["call", "tests.Flow/take", "--idle", "3", "--node", "dev"]);
     for number in 1..=10 {
         child.write_line(&number.to_string()).await;
         tokio::time::sleep(Duration::from_millis(400)).await;
     }
-    let ran = child.wait_for_exit().await;
-    assert!(ran.code == 7 && ran.stderr.contains("no item was sent or received for 3s"), "{ran:?}");
+    let run = child.wait_for_exit().await;
+    assert!(run.code == 7 && run.stderr.contains("no item was sent or received for 3s"), "{run:?}");
     fixture.until(|observed| observed.end.is_some()).await;
     let observed = fixture.observed.borrow().clone();
     assert!(
@@ -290,8 +292,8 @@ async fn a_call_with_idle_streams_times_out() {
         "each item resets the idle timeout"
     );
 
-    let ran = fixture.host.run(&["call", "clock.Clock/now", "--idle", "1", "--node", "far"]).await;
-    assert!(ran.code == 2 && ran.stderr.contains("has no streams"), "{ran:?}");
+    let run = fixture.host.run(&["call", "clock.Clock/now", "--idle", "1", "--node", "far"]).await;
+    assert!(run.code == 2 && run.stderr.contains("has no streams"), "{run:?}");
     fixture.node.shutdown().await;
 }
 

@@ -1,10 +1,10 @@
 //! Telemetry: the variables `OTEL_*`, which may be meant for other programs, and the metrics of a
 //! node.
 
-use crate::host::{Host, Running};
+use crate::host::{Host, NodeProcess};
 
-/// Variables of each kind that are meant for other programs.
-const FOR_OTHERS: [(&str, &str); 11] = [
+/// `OTEL_*` variables with values that qmesh does not support, but other programs may.
+const UNSUPPORTED: [(&str, &str); 11] = [
     ("OTEL_PROPAGATORS", "tracecontext,baggage,b3"),
     ("OTEL_TRACES_EXPORTER", "zipkin,OTLP"),
     ("OTEL_METRICS_EXPORTER", "prometheus"),
@@ -18,28 +18,28 @@ const FOR_OTHERS: [(&str, &str); 11] = [
     ("OTEL_SDK_DISABLED", "no"),
 ];
 
-/// The metric that describes the node's program.
-async fn about(node: &Running) -> String {
+/// Returns the `target_info` metric, which describes the node's program.
+async fn target_info(node: &NodeProcess) -> String {
     let text = node.metrics().await;
     text.lines().find(|line| line.starts_with("target_info{")).unwrap_or_else(|| panic!("{text}")).to_owned()
 }
 
 #[tokio::test]
-async fn variables_that_are_meant_for_other_programs_stop_neither_a_node_nor_a_call() {
+async fn unsupported_otel_variables_do_not_break_a_node_or_a_call() {
     let host = Host::new();
-    let _node = host.start_with(&["serve", "echo.Echo"], &FOR_OTHERS).await;
-    let ran = host.run_with(&["call", "echo.Echo/Say", r#"{"text":"x"}"#], &FOR_OTHERS).await;
-    assert_eq!((ran.code, ran.stdout.trim()), (0, r#""x""#), "{ran:?}");
+    let _node = host.start_with(&["serve", "echo.Echo"], &UNSUPPORTED).await;
+    let run = host.run_with(&["call", "echo.Echo/Say", r#"{"text":"x"}"#], &UNSUPPORTED).await;
+    assert_eq!((run.code, run.stdout.trim()), (0, r#""x""#), "{run:?}");
     for warning in [
         "OTEL_PROPAGATORS=tracecontext,baggage,b3 is ignored: ",
         "OTEL_METRICS_EXPORTER=prometheus is ignored: ",
     ] {
-        assert_eq!(ran.stderr.matches(warning).count(), 1, "{}", ran.stderr);
+        assert_eq!(run.stderr.matches(warning).count(), 1, "{}", run.stderr);
     }
     assert!(
-        ran.stderr.contains("=https://localhost:4317 is ignored: only http:// is supported"),
+        run.stderr.contains("=https://localhost:4317 is ignored: only http:// is supported"),
         "{}",
-        ran.stderr
+        run.stderr
     );
 }
 
@@ -51,13 +51,14 @@ async fn nodes_have_distinct_instance_ids_and_honour_resource_attributes() {
         [("OTEL_RESOURCE_ATTRIBUTES", "service.name=shop,deployment.environment=test,service.version=")];
     let one = host.start_with(&serve, &attributes).await;
     let other = host.start(&serve).await;
-    let (one, other) = (about(&one).await, about(&other).await);
+    let (one, other) = (target_info(&one).await, target_info(&other).await);
     let version = concat!("service_version=\"", env!("CARGO_PKG_VERSION"), "\"");
-    for part in ["service_name=\"shop\"", "deployment_environment=\"test\"", version] {
-        assert!(one.contains(part), "{part}: {one}");
+    for fragment in ["service_name=\"shop\"", "deployment_environment=\"test\"", version] {
+        assert!(one.contains(fragment), "{fragment}: {one}");
     }
     assert!(other.contains("service_name=\"qmesh\"") && other.contains(version), "{other}");
-    let instance = |about: &str| about.split("service_instance_id=\"").nth(1).unwrap()[..36].to_owned();
+    let instance =
+        |target_info: &str| target_info.split("service_instance_id=\"").nth(1).unwrap()[..36].to_owned();
     assert_ne!(instance(&one), instance(&other));
 }
 

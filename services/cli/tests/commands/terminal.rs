@@ -22,9 +22,12 @@ async fn the_demo_removes_its_progress_bars() {
     std::fs::write(host.path().join("text"), "to be or not to be\n".repeat(400)).unwrap();
     let shown = screen(&host, 80, "$qmesh demo text --batch 2 --pace 60").await;
     assert!(!shown.iter().any(|line| line.contains('━') || line.contains('─')), "{shown:#?}");
-    assert!(shown.iter().any(|line| line.contains("WARN")), "a line of the log, beside the bars: {shown:#?}");
-    let is_ours = |line: &&String| !line.contains("WARN") && !line.starts_with("to look at");
-    assert!(shown.iter().filter(is_ours).all(|line| line.chars().count() < 80), "{shown:#?}");
+    assert!(
+        shown.iter().any(|line| line.contains("WARN")),
+        "the log is printed as well as the bars: {shown:#?}"
+    );
+    let is_wrapped_by_demo = |line: &&String| !line.contains("WARN") && !line.starts_with("to look at");
+    assert!(shown.iter().filter(is_wrapped_by_demo).all(|line| line.chars().count() < 80), "{shown:#?}");
     assert!(shown.iter().any(|line| line.starts_with("verified")), "{shown:#?}");
 }
 
@@ -52,7 +55,7 @@ async fn the_startup_summary_precedes_the_log() {
 
 #[tokio::test]
 #[ignore = "needs `script` of util-linux"]
-async fn tables_fit_and_keep_their_words() {
+async fn tables_fit_without_splitting_words() {
     let host = Host::new();
     let dev = host.dev().await;
     let address = dev.url();
@@ -72,7 +75,7 @@ async fn tables_fit_and_keep_their_words() {
 
 #[tokio::test]
 #[ignore = "needs `script` of util-linux"]
-async fn errors_are_broken_between_words() {
+async fn errors_are_wrapped_at_word_boundaries() {
     let host = Host::new();
     let call = "$qmesh call echo.Echo/Say hello";
     let all = screen(&host, 0, call).await.join(" ");

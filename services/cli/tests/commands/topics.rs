@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::host::Host;
 
 #[tokio::test]
-async fn a_subscriber_gets_the_last_value_and_what_another_node_publishes() {
+async fn a_subscriber_gets_retained_and_live_messages_from_another_node() {
     let host = Host::new();
     let ada = host.start(&["topic", "serve", "--name", "ada", "--metrics", "0"]).await;
     let _bob = host.start(&["topic", "serve", "--name", "bob"]).await;
@@ -44,9 +44,9 @@ async fn the_nats_port_warns_unless_rules_restrict_its_clients() {
         let mut node = host.spawn(&[&serve[..], flags].concat());
         while !node.read_line().await.unwrap().contains(r#""protocol":"nats""#) {}
         node.signal("INT");
-        let ran = node.ended().await;
-        assert_eq!(ran.stderr.contains("--nats-allow"), warns, "{flags:?}: {ran:?}");
+        let run = node.ended().await;
+        assert_eq!(run.stderr.contains("--nats-allow"), warns, "{flags:?}: {run:?}");
     }
-    let ran = host.run(&[&serve[..], &["--nats-allow", "echo.Echo"]].concat()).await;
-    assert!(ran.code == 2 && ran.stderr.contains("--nats-allow: "), "{ran:?}");
+    let run = host.run(&[&serve[..], &["--nats-allow", "echo.Echo"]].concat()).await;
+    assert!(run.code == 2 && run.stderr.contains("--nats-allow: "), "{run:?}");
 }

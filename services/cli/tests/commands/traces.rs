@@ -19,7 +19,7 @@ async fn a_failed_call_names_its_trace_which_has_spans_from_every_node() {
     let _dev = host.dev().await;
     let _far = host.start(&["serve", "clock.Clock", "--name", "far"]).await;
     host.eventually(&["nodes"], |nodes| names(nodes, "name").len() == 2).await;
-    // `far` does not serve the echo itself.
+    // `far` does not serve `echo.Echo`, so it forwards the call to `dev`.
     let wrong = ["call", "echo.Echo/say", r#"{"txt":"x"}"#, "--node", "far"];
     let failed = host.run(&wrong).await;
     assert_ne!(failed.code, 0, "{failed:?}");
@@ -62,7 +62,7 @@ async fn a_failed_call_names_its_trace_which_has_spans_from_every_node() {
 }
 
 #[tokio::test]
-async fn slow_and_failed_calls_are_listed_and_others_if_asked_for() {
+async fn slow_and_failed_calls_are_listed_by_default_and_others_on_request() {
     let host = Host::new();
     let _dev = host.dev().await;
     let succeeded = host.run(&["call", "echo.Echo/say", r#"{"text":"x"}"#]).await;
@@ -87,7 +87,7 @@ async fn slow_and_failed_calls_are_listed_and_others_if_asked_for() {
     let table = host.run(&["trace"]).await.stdout;
     assert!(table.starts_with("TRACE") && table.contains(&id[..12]), "{table}");
     for (wrong, code) in [(["trace", "abc"], 2), (["why", "xyzxyz"], 2), (["why", "000000"], 1)] {
-        let ran = host.run(&wrong).await;
-        assert_eq!(ran.code, code, "{wrong:?}: {ran:?}");
+        let run = host.run(&wrong).await;
+        assert_eq!(run.code, code, "{wrong:?}: {run:?}");
     }
 }

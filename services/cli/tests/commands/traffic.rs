@@ -47,13 +47,13 @@ async fn top_prints_a_snapshot_as_json() {
 #[tokio::test]
 async fn top_needs_a_terminal() {
     let host = Host::new();
-    let ran = host.run(&["top"]).await;
-    assert_eq!(ran.code, 2, "{ran:?}");
-    assert!(ran.stderr.contains("top -o json"), "{ran:?}");
+    let run = host.run(&["top"]).await;
+    assert_eq!(run.code, 2, "{run:?}");
+    assert!(run.stderr.contains("top -o json"), "{run:?}");
 }
 
 #[tokio::test]
-async fn calls_are_printed_as_they_pass() {
+async fn tap_prints_calls_live() {
     let host = Host::new();
     let _dev = host.start(&["dev", "--no-mdns", "--show-payloads"]).await;
     let mut tap = host.spawn(&["tap", "echo.Echo", "--payload", "-n", "2", "-o", "json"]);
@@ -64,11 +64,11 @@ async fn calls_are_printed_as_they_pass() {
             sleep(Duration::from_millis(50)).await;
         }
     };
-    let heard = async {
+    let printed = async {
         (tap.read_line().await.unwrap(), tap.read_line().await.unwrap(), table_tap.read_line().await.unwrap())
     };
     let (first, second, line) = tokio::select! {
-        heard = heard => heard,
+        printed = printed => printed,
         () = load => unreachable!("the loop is endless"),
     };
     let [first, second] = [first, second].map(|line| serde_json::from_str::<Value>(&line).unwrap());
@@ -89,7 +89,7 @@ async fn calls_are_printed_as_they_pass() {
 async fn arguments_are_shown_only_if_the_node_allows_it() {
     let host = Host::new();
     let _dev = host.dev().await;
-    let ran = host.run(&["tap", "echo.Echo", "--payload"]).await;
-    assert_ne!(ran.code, 0, "{ran:?}");
-    assert!(ran.stderr.contains("shows no arguments") && ran.stderr.contains("omit --payload"), "{ran:?}");
+    let run = host.run(&["tap", "echo.Echo", "--payload"]).await;
+    assert_ne!(run.code, 0, "{run:?}");
+    assert!(run.stderr.contains("shows no arguments") && run.stderr.contains("omit --payload"), "{run:?}");
 }

@@ -10,12 +10,12 @@ use tokio::{
 use crate::host::Host;
 
 #[tokio::test]
-async fn a_server_is_reached_by_its_name_and_its_connections_may_finish() {
+async fn a_server_is_reached_by_name_and_shutdown_lets_open_connections_finish() {
     let host = Host::new();
     let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = server.local_addr().unwrap().to_string();
     let exposer = host.start(&["expose", &address, "--as", "db"]).await;
-    assert_eq!((&exposer.about["node"], &exposer.about["services"]), (&json!("db"), &json!(["db"])));
+    assert_eq!((&exposer.summary["node"], &exposer.summary["services"]), (&json!("db"), &json!(["db"])));
     let mut forwarder = host.start(&["forward", "db"]).await;
     let port = forwarder.next().await;
     assert_eq!(port["tunnel"], "db");
@@ -31,7 +31,7 @@ async fn a_server_is_reached_by_its_name_and_its_connections_may_finish() {
         }
     };
     forwarder.signal("TERM");
-    // The port is free again, while its connection goes on.
+    // The forwarder releases its port, while the open connection keeps working.
     eventually(STEP_TIMEOUT, "the port is free", async || TcpListener::bind(&port).await.is_ok()).await;
     stream.write_all(b"bye").await.unwrap();
     drop(stream);
@@ -45,7 +45,7 @@ async fn a_server_is_reached_by_its_name_and_its_connections_may_finish() {
 }
 
 #[tokio::test]
-async fn wrong_addresses_and_missing_names_are_refused_with_what_to_write() {
+async fn invalid_addresses_and_missing_names_are_rejected_with_a_hint() {
     let host = Host::new();
     for (typed, expected) in [
         (
@@ -56,21 +56,21 @@ async fn wrong_addresses_and_missing_names_are_refused_with_what_to_write() {
         (&["forward"], "<NAME>"),
         (&["forward", "--socks", "0", "--protocol", "postgres"], "<NAME>"),
     ] {
-        let ran = host.run(typed).await;
-        assert_eq!(ran.code, 2, "{typed:?}: {ran:?}");
-        assert!(ran.stderr.contains(expected), "{typed:?}: {ran:?}");
+        let run = host.run(typed).await;
+        assert_eq!(run.code, 2, "{typed:?}: {run:?}");
+        assert!(run.stderr.contains(expected), "{typed:?}: {run:?}");
     }
 }
 
 #[tokio::test]
-async fn a_forwarder_whose_port_is_taken_does_not_say_that_it_runs() {
+async fn a_forwarder_whose_port_is_in_use_prints_no_startup_summary() {
     let host = Host::new();
     let taken = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = taken.local_addr().unwrap().port().to_string();
     for flag in ["--port", "--socks"] {
-        let ran = host.run(&["forward", "db", flag, &port]).await;
-        assert_eq!((ran.code, ran.stdout.as_str()), (2, ""), "{flag}: {ran:?}");
-        assert!(ran.stderr.contains("cannot be opened"), "{flag}: {ran:?}");
+        let run = host.run(&["forward", "db", flag, &port]).await;
+        assert_eq!((run.code, run.stdout.as_str()), (2, ""), "{flag}: {run:?}");
+        assert!(run.stderr.contains("cannot be opened"), "{flag}: {run:?}");
     }
 }
 
@@ -98,8 +98,8 @@ async fn connections_of_a_tunnel_are_counted_and_explained_as_calls() {
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         }
     };
-    let has_rate = |seen: &Value| {
-        seen["edges"].as_array().unwrap().iter().any(|edge| {
+    let has_rate = |status: &Value| {
+        status["edges"].as_array().unwrap().iter().any(|edge| {
             edge["from_node"] == "forward" && edge["service"] == "db" && edge["rate"].as_f64() > Some(0.0)
         })
     };

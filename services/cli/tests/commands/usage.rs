@@ -1,26 +1,26 @@
-//! Flags and environment variables, right and wrong ones.
+//! Valid and invalid flags and environment variables.
 
 use serde_json::Value;
 
 use crate::host::Host;
 
 #[tokio::test]
-async fn an_empty_variable_is_none() {
+async fn an_empty_variable_counts_as_unset() {
     let host = Host::new();
     let empty = [("QMESH_CERT", ""), ("QMESH_NODE", ""), ("QMESH_DATA_DIR", " ")];
     let _dev = host.start_with(&["dev", "--no-mdns"], &empty).await;
     // The second set comes from a file with Windows line ends.
     for variables in [empty, [("QMESH_CERT", "\r"), ("QMESH_NODE", "dev\r"), ("QMESH_DATA_DIR", ".qmesh\r")]]
     {
-        let ran = host.run_with(&["nodes", "-o", "json"], &variables).await;
-        assert_eq!(ran.code, 0, "{ran:?}");
+        let run = host.run_with(&["nodes", "-o", "json"], &variables).await;
+        assert_eq!(run.code, 0, "{run:?}");
     }
 }
 
 #[tokio::test]
-async fn wrong_values_are_refused_by_name() {
+async fn invalid_values_are_rejected_with_a_specific_message() {
     let host = Host::new();
-    for (args, parts) in [
+    for (args, fragments) in [
         (&["call", "clock.Clock/now", "--timeout", "0"] as &[&str], &["0 is too short"] as &[&str]),
         (&["call", "clock.Clock/now", "--timeout", "1,000ms"], &["1000ms or 1.5s"]),
         (&["call", "clock.Clock/now", "--timeout", "-5"], &["'-5'", "cannot be negative"]),
@@ -33,15 +33,15 @@ async fn wrong_values_are_refused_by_name() {
             &["--timeout", "Usage: qmesh call [OPTIONS] <SERVICE/METHOD> [JSON]"],
         ),
     ] {
-        let ran = host.run_with(args, &[("QMESH_DATA_DIR", "elsewhere")]).await;
-        assert_eq!(ran.code, 2, "{ran:?}");
-        for part in parts {
-            assert!(ran.stderr.contains(part), "`{part}` is not in: {}", ran.stderr);
+        let run = host.run_with(args, &[("QMESH_DATA_DIR", "elsewhere")]).await;
+        assert_eq!(run.code, 2, "{run:?}");
+        for fragment in fragments {
+            assert!(run.stderr.contains(fragment), "`{fragment}` is not in: {}", run.stderr);
         }
-        assert!(!ran.stderr.contains("use '-- "), "{}", ran.stderr);
-        let ran = host.run(&[args, &["-o", "json"]].concat()).await;
-        let report: Value = serde_json::from_str(&ran.stderr).unwrap_or_else(|_| panic!("{ran:?}"));
-        assert_eq!((ran.code, &report["error"]["exit"]), (2, &2.into()), "{report}");
+        assert!(!run.stderr.contains("use '-- "), "{}", run.stderr);
+        let run = host.run(&[args, &["-o", "json"]].concat()).await;
+        let report: Value = serde_json::from_str(&run.stderr).unwrap_or_else(|_| panic!("{run:?}"));
+        assert_eq!((run.code, &report["error"]["exit"]), (2, &2.into()), "{report}");
     }
 }
 
@@ -50,14 +50,14 @@ async fn rules_can_be_tried_without_a_node() {
     let host = Host::new();
     let rules = "[[allow]]\ncallers = [\"client/*\"]\ncalls = [\"*\"]\n[[deny]]\ncallers = [\"*\"]\ncalls = [\"echo.Echo/say\"]\n";
     std::fs::write(host.path().join("rules.toml"), rules).unwrap();
-    for (caller, call, code, part) in [
+    for (caller, call, code, fragment) in [
         ("client/ops", "echo.Echo/fail", 0, "may call echo.Echo/fail: [[allow]] number 1 allows it"),
         ("client/Ops", "echo.echo/Say", 1, "may not call echo.Echo/say: [[deny]] number 1 denies it"),
         ("node/a", "echo.Echo/fail", 1, "no [[allow]] allows it"),
     ] {
-        let ran =
+        let run =
             host.run(&["serve", "echo.Echo", "--authorize", "rules.toml", "--check", caller, call]).await;
-        assert!(ran.code == code && ran.stdout.contains(part), "{ran:?}");
+        assert!(run.code == code && run.stdout.contains(fragment), "{run:?}");
     }
     let check =
         |service| ["serve", "echo.Echo", "--authorize", "rules.toml", "--check", "client/ops", service];
@@ -69,7 +69,7 @@ async fn rules_can_be_tried_without_a_node() {
         rules.replace("client/*\"", &format!("client/*\", \"id/{id}\"")),
     )
     .unwrap();
-    let ran = host.run(&check("echo.Echo/fail")).await;
-    assert!(ran.code == 0 && ran.stderr.contains("rules for id/ID"), "{ran:?}");
+    let run = host.run(&check("echo.Echo/fail")).await;
+    assert!(run.code == 0 && run.stderr.contains("rules for id/ID"), "{run:?}");
     assert!(!host.path().join(".qmesh").exists(), "no node was started");
 }

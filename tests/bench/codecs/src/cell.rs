@@ -41,11 +41,11 @@ impl Cell {
     /// Measures one round. Encoding reuses one buffer, as a node does. Decoding includes dropping the order.
     pub(crate) fn measure(&mut self, time: Duration) -> Result<()> {
         let mut buffer = self.encoded.clone();
-        self.encode_ns.push(nanos_each(time, || {
+        self.encode_ns.push(nanos_per_call(time, || {
             buffer.clear();
             (self.system.encode)(black_box(&self.order), black_box(&mut buffer))
         })?);
-        self.decode_ns.push(nanos_each(time, || (self.system.decode)(black_box(&self.encoded)))?);
+        self.decode_ns.push(nanos_per_call(time, || (self.system.decode)(black_box(&self.encoded)))?);
         Ok(())
     }
 
@@ -62,7 +62,7 @@ impl Cell {
 }
 
 /// Repeats `work` for about `time`, in growing batches so that reading the clock adds almost no overhead.
-fn nanos_each<T>(time: Duration, mut work: impl FnMut() -> Result<T>) -> Result<f64> {
+fn nanos_per_call<T>(time: Duration, mut work: impl FnMut() -> Result<T>) -> Result<f64> {
     let (start, mut done) = (Instant::now(), 0_u64);
     loop {
         let batch = done / 8 + 1;

@@ -112,16 +112,16 @@ fn chosen_systems(systems: &'static [Entry], names: &[String]) -> Result<Vec<&'s
 /// at half speed for several seconds, which would otherwise penalize a single system.
 async fn measure_rounds(contenders: &mut [Contender], options: &Compare) {
     for round in 1..=options.rounds.get() {
-        for rivals in contenders.chunk_by_mut(|one, next| one.scenario.id == next.scenario.id) {
-            let scenario = rivals[0].scenario;
+        for same_scenario in contenders.chunk_by_mut(|one, next| one.scenario.id == next.scenario.id) {
+            let scenario = same_scenario[0].scenario;
             eprintln!("round {round} of {}: {}", options.rounds, scenario.id);
             let is_timed = !matches!(scenario.shape, Shape::Flood(_) | Shape::Idle(_));
             for _ in 0..if is_timed { options.secs.get() } else { 1 } {
-                for contender in rivals.iter_mut().filter(|contender| !contender.failed) {
+                for contender in same_scenario.iter_mut().filter(|contender| !contender.failed) {
                     contender.measure().await;
                 }
             }
-            for contender in rivals {
+            for contender in same_scenario {
                 contender.samples.extend(Sample::mean(&std::mem::take(&mut contender.round_samples)));
             }
         }

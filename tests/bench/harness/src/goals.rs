@@ -29,10 +29,10 @@ const FRACTIONS_OF_BASELINE: [(&str, f64, f64); 8] = [
     ("oneway8", 0.6, 0.8),
     ("balanced", 0.8, 0.9),
 ];
-/// The scenarios in which [`UNIX`] must outperform [`GRPC`]: all that measure a rate between processes,
-/// except the packet-size variants (neither system has that setting) and the flood (the receiver sets the
-/// rate).
-const AHEAD_ON_ONE_HOST: [&str; 11] = [
+/// The scenarios in which [`UNIX`] must outperform [`GRPC`]. These are all that measure a rate between
+/// processes, except the packet-size variants (neither system has that setting) and the flood (the receiver
+/// sets the rate).
+const UNIX_BEATS_GRPC_IN: [&str; 11] = [
     "latency",
     "calls64",
     "calls256",
@@ -54,7 +54,7 @@ pub(crate) struct Goal {
     bound: Bound,
 }
 
-/// A figure of a cell.
+/// A measured quantity in a cell.
 #[derive(Clone, Copy)]
 enum Figure {
     Rate,
@@ -115,9 +115,10 @@ fn goals() -> Vec<Goal> {
         goal("latency", P50, MaxRatio(1.1, peer(BASELINE, "latency", P50))),
         goal("latency", Cpu, MaxRatio(1.15, peer(BASELINE, "latency", Cpu))),
     ];
-    for (scenario, least, aim) in FRACTIONS_OF_BASELINE {
+    for (scenario, least, target) in FRACTIONS_OF_BASELINE {
         goals.extend(
-            [least, aim].map(|share| goal(scenario, Rate, MinRatio(share, peer(BASELINE, scenario, Rate)))),
+            [least, target]
+                .map(|fraction| goal(scenario, Rate, MinRatio(fraction, peer(BASELINE, scenario, Rate)))),
         );
     }
     for (scenario, above_tonic) in [("calls64", 6.0), ("calls256", 8.0)] {
@@ -156,12 +157,12 @@ fn goals() -> Vec<Goal> {
         goal("bulk", Rate, MinRatio(0.7, peer("tcp-pipelined", "bulk", Rate))),
     ];
     let ahead =
-        AHEAD_ON_ONE_HOST.map(|scenario| goal(scenario, Rate, MinRatio(1.0, peer(GRPC, scenario, Rate))));
+        UNIX_BEATS_GRPC_IN.map(|scenario| goal(scenario, Rate, MinRatio(1.0, peer(GRPC, scenario, Rate))));
     goals.extend(on_one_host.into_iter().chain(ahead).map(|goal| Goal { system: UNIX, ..goal }));
     for system in GATEWAYS {
-        let share =
+        let fraction =
             |scenario| Goal { system, ..goal(scenario, Rate, MinRatio(0.7, peer(GRPC, scenario, Rate))) };
-        goals.extend(["latency", "calls64", "calls256", "calls16k"].map(share));
+        goals.extend(["latency", "calls64", "calls256", "calls16k"].map(fraction));
     }
     goals.push(Goal { system: GRAPHQL, ..goal("calls64", Rate, MinValue(20_000.0)) });
     goals.push(Goal { system: QTALK, ..goal("calls64", Rate, MinValue(50_000.0)) });
@@ -319,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn a_single_lost_message_misses_the_flood_goal() {
+    fn one_lost_message_fails_the_flood_goal() {
         let delivery = Some(Delivery { sent: 10, received: 9, order_breaks: 0 });
         let flood = verdicts(&[Cell { delivery, ..cell(SUBJECT, "flood", Figures::default()) }], "flood");
         assert_eq!(flood[2].1, Some((1.0, false)));

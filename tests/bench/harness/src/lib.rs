@@ -44,7 +44,7 @@ use crate::{
 pub fn run(systems: &'static [Entry]) -> Result<()> {
     match Args::parse().command {
         Command::Compare(options) => compare::run(systems, &options),
-        Command::Serve(options) => system::here(systems, &options.system)?.serve(&options),
-        Command::Drive(options) => system::here(systems, &options.system)?.drive(&options),
+        Command::Serve(options) => system::find_local(systems, &options.system)?.serve(&options),
+        Command::Drive(options) => system::find_local(systems, &options.system)?.drive(&options),
     }
 }

@@ -13,5 +13,5 @@ pub(crate) use self::{
 pub use self::{
     counter::{Counter, Tally},
     flow::{Flow, Order},
-    lifetimes::{Life, Lifetimes},
+    lifetimes::{LifetimeGuard, Lifetimes},
 };

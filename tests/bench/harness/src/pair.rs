@@ -38,13 +38,13 @@ const WARM_UP: Duration = Duration::from_millis(500);
 /// Interval at which the driver polls a server for its counts.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// If nothing arrives for this long, the remaining messages count as lost.
-const SILENCE_MAX: Duration = Duration::from_secs(2);
+const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs the driver and prints its results.
 pub(crate) fn drive<S: System>(options: &Drive) -> Result<()> {
     let scenario = scenarios::find(&options.scenario)?;
     if scenario.placement == Placement::OneCore {
-        usage::stay_on_one_core()?;
+        usage::pin_to_one_core()?;
     }
     let sample = S::THREADS.runtime()?.block_on(measure::<S>(scenario))?;
     Ok(writeln!(io::stdout(), "{}", serde_json::to_string(&sample)?)?)
@@ -62,7 +62,7 @@ async fn measure<S: System>(scenario: &'static Scenario) -> Result<Sample> {
                 _ => messages::measure(client, &mut pair).await,
             };
             // Stop the servers first, so that the clients need no graceful shutdown.
-            pair.end().await?;
+            pair.stop().await?;
             sample
         }
     }
@@ -116,10 +116,10 @@ impl Pair {
         Ok((Self { scenario, location, driver: Process::this()?, _certificates: folder }, client))
     }
 
-    async fn end(self) -> Result<()> {
+    async fn stop(self) -> Result<()> {
         if let ServerLocation::OtherProcesses(servers) = self.location {
             for server in servers {
-                server.end().await?;
+                server.stop().await?;
             }
         }
         Ok(())
@@ -164,7 +164,7 @@ impl Pair {
     /// time of the last arrival, with a resolution of [`POLL_INTERVAL`].
     async fn received(&mut self, sent: u64) -> Result<(Tally, Instant)> {
         let mut last = (self.tally().await?, Instant::now());
-        while last.0.received < sent && last.1.elapsed() < SILENCE_MAX {
+        while last.0.received < sent && last.1.elapsed() < ARRIVAL_TIMEOUT {
             sleep(POLL_INTERVAL).await;
             let tally = self.tally().await?;
             if tally.received > last.0.received {

@@ -1,5 +1,5 @@
-//! Writes the results as text: tables of figures, ratios and goals, and how many one-way messages arrived. A
-//! cell holds the figures of one system in one scenario.
+//! Writes the results as text: tables of measured figures, ratios and goals, and how many one-way messages
+//! arrived. A cell holds the figures of one system in one scenario.
 
 use std::{
     fmt::Write as _,
@@ -100,8 +100,8 @@ fn ratios(cells: &[Cell]) -> Option<Table> {
 fn goals(verdicts: &[Verdict]) -> Option<Table> {
     let mut table = empty_table(&["", "goal"], &["measured", ""]);
     for Verdict { scenario, goal, reached } in verdicts {
-        if let Some((value, enough)) = *reached {
-            let verdict = if enough { "reached" } else { "NOT REACHED" };
+        if let Some((value, is_reached)) = *reached {
+            let verdict = if is_reached { "reached" } else { "NOT REACHED" };
             table.add_row([*scenario, goal, &amount(value), verdict]);
         }
     }

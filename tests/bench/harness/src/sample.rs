@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_is_the_mean_of_its_seconds() {
+    fn a_round_is_the_mean_of_its_one_second_samples() {
         let seconds = [sample(1.0, None), sample(2.0, None), sample(6.0, None)];
         assert_eq!(Sample::mean(&seconds), Some(sample(3.0, None)));
         assert_eq!(Sample::mean(&[]), None);

@@ -273,7 +273,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_means_a_scenario_or_its_whole_group() {
+    fn a_name_selects_a_scenario_or_its_whole_group() {
         let named = |name: &str| -> Vec<_> {
             SCENARIOS.iter().filter(|scenario| scenario.is_named(name)).map(|scenario| scenario.id).collect()
         };

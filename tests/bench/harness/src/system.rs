@@ -132,36 +132,36 @@ pub enum Threads {
 pub struct Entry {
     pub(crate) name: &'static str,
     pub(crate) scenarios: [&'static [&'static str]; 2],
-    pub(crate) program: Program,
+    pub(crate) program: Binary,
     /// A command that must be installed.
     pub(crate) needs: Option<&'static str>,
 }
 
 /// The binary that runs a system.
 #[derive(Debug)]
-pub(crate) enum Program {
+pub(crate) enum Binary {
     /// This binary.
-    Here(Here),
+    Local(Local),
     /// The binary of another package of this workspace, built on demand.
     Package(&'static str),
 }
 
 /// The functions of a system in this binary.
 #[derive(Debug)]
-pub(crate) struct Here {
+pub(crate) struct Local {
     serve: fn(&args::Serve) -> Result<()>,
     drive: fn(&args::Drive) -> Result<()>,
 }
 
-/// The system of this name in this binary.
-pub(crate) fn here(systems: &'static [Entry], name: &str) -> Result<&'static Here> {
+/// Finds a system by name. Fails unless it runs in this binary.
+pub(crate) fn find_local(systems: &'static [Entry], name: &str) -> Result<&'static Local> {
     match &find(systems, name)?.program {
-        Program::Here(here) => Ok(here),
-        Program::Package(package) => Err(anyhow!("{name} is in the package {package}")),
+        Binary::Local(functions) => Ok(functions),
+        Binary::Package(package) => Err(anyhow!("{name} is in the package {package}")),
     }
 }
 
-/// The system of this name.
+/// Finds a system by name.
 pub(crate) fn find(systems: &'static [Entry], name: &str) -> Result<&'static Entry> {
     let names = || systems.iter().map(|system| system.name).collect::<Vec<_>>().join(", ");
     systems
@@ -194,7 +194,7 @@ impl Entry {
     /// A system in this binary.
     #[must_use]
     pub const fn of<S: System>() -> Self {
-        let program = Program::Here(Here { serve: host::serve::<S>, drive: pair::drive::<S> });
+        let program = Binary::Local(Local { serve: host::serve::<S>, drive: pair::drive::<S> });
         Self { name: S::NAME, scenarios: [S::SCENARIOS, S::MORE_SCENARIOS], program, needs: None }
     }
 
@@ -205,7 +205,7 @@ impl Entry {
         name: &'static str,
         scenarios: &'static [&'static str],
     ) -> Self {
-        Self { name, scenarios: [scenarios, &[]], program: Program::Package(package), needs: None }
+        Self { name, scenarios: [scenarios, &[]], program: Binary::Package(package), needs: None }
     }
 
     /// Skips the system by default if this command is not installed.
@@ -215,9 +215,9 @@ impl Entry {
     }
 }
 
-// === impl Here ===
+// === impl Local ===
 
-impl Here {
+impl Local {
     pub(crate) fn serve(&self, options: &args::Serve) -> Result<()> {
         (self.serve)(options)
     }

@@ -17,7 +17,7 @@ pub struct Process {
 }
 
 /// Pins this process and its future children to one core.
-pub(crate) fn stay_on_one_core() -> Result<()> {
+pub(crate) fn pin_to_one_core() -> Result<()> {
     let this = Pid::from_raw(0);
     let allowed = sched_getaffinity(this)?;
     // Use the last core, since interrupts usually go to the first one.
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn work_shows_in_the_processor_time() {
+    fn cpu_time_grows_with_work() {
         let process = Process::this().unwrap();
         let before = process.cpu().unwrap();
         let sum: u64 = std::hint::black_box((0..5_000_000u64).map(std::hint::black_box).sum());

@@ -36,7 +36,7 @@ pub(crate) struct Child {
 }
 
 /// Runs a child's role until its input is closed.
-pub(crate) fn play(role: Role) -> Result<()> {
+pub(crate) fn run_role(role: Role) -> Result<()> {
     thread::spawn(|| {
         let _closed = io::copy(&mut io::stdin(), &mut io::sink());
         process::exit(0)
@@ -46,12 +46,14 @@ pub(crate) fn play(role: Role) -> Result<()> {
         Role::Subscribers { system, folder, load, port } => {
             block_on(topics::subscribe(&system, &folder, load, port))
         }
-        Role::Store { system, folder, load, time } => tell(&stores::work(&system, &folder, load, time)?),
+        Role::Store { system, folder, load, time } => {
+            send_report(&stores::work(&system, &folder, load, time)?)
+        }
     }
 }
 
 /// Sends a message to the driver.
-pub(crate) fn tell(what: &impl Serialize) -> Result<()> {
+pub(crate) fn send_report(what: &impl Serialize) -> Result<()> {
     Ok(writeln!(io::stdout(), "{}", serde_json::to_string(what)?)?)
 }
 
@@ -70,8 +72,8 @@ impl Child {
         Ok(Self { usage, lines, _process: process })
     }
 
-    /// Receives the next message that the child sent with [`tell`].
-    pub(crate) async fn hear<T: DeserializeOwned>(&mut self) -> Result<T> {
+    /// Receives the next message that the child sent with [`send_report`].
+    pub(crate) async fn receive_report<T: DeserializeOwned>(&mut self) -> Result<T> {
         let line = self.lines.next_line().await?.context("a child has ended; see its error above")?;
         Ok(serde_json::from_str(&line)?)
     }

@@ -25,7 +25,7 @@ pub(crate) use self::{qmesh::serve, redis::PROGRAM as REDIS};
 use crate::{
     compare::Trial,
     figures::{self, Figure, Figures},
-    payload::{self, Head, LARGE_BYTES, Payload, now_ns},
+    payload::{self, Header, LARGE_BYTES, Payload, now_ns},
 };
 
 /// The name of the mailbox or stream.
@@ -44,7 +44,7 @@ const WARM_UP: Duration = Duration::from_millis(100);
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Load {
     /// Full speed: each sender sends its next message as soon as it has a receipt. There is no receiver.
-    Flat { senders: usize, bytes: usize },
+    FullSpeed { senders: usize, bytes: usize },
     /// One message is sent per [`PERIOD`], and one receiver acknowledges every message.
     Paced { bytes: usize },
 }
@@ -79,13 +79,14 @@ trait Receiver {
 
 pub(crate) fn loads() -> impl Iterator<Item = Load> {
     let sizes = [100, LARGE_BYTES].into_iter();
-    let flat = sizes.clone().flat_map(|bytes| [1, 64, 256].map(|senders| Load::Flat { senders, bytes }));
-    flat.chain(sizes.map(|bytes| Load::Paced { bytes }))
+    let full_speed =
+        sizes.clone().flat_map(|bytes| [1, 64, 256].map(|senders| Load::FullSpeed { senders, bytes }));
+    full_speed.chain(sizes.map(|bytes| Load::Paced { bytes }))
 }
 
 pub(crate) async fn measure(load: Load, trial: Trial<'_>) -> Result<Figures> {
     match (trial.system, load) {
-        ("disk", Load::Flat { senders, bytes }) => disk::measure(senders, bytes, trial),
+        ("disk", Load::FullSpeed { senders, bytes }) => disk::measure(senders, bytes, trial),
         ("nats", _) => Box::pin(run::<jetstream::JetStream>(load, trial)).await,
         ("redis", _) => Box::pin(run::<redis::Redis>(load, trial)).await,
         _ => Box::pin(run::<qmesh::Qmesh>(load, trial)).await,
@@ -95,7 +96,9 @@ pub(crate) async fn measure(load: Load, trial: Trial<'_>) -> Result<Figures> {
 async fn run<S: System>(load: Load, trial: Trial<'_>) -> Result<Figures> {
     let system = S::start(trial).await?;
     match load {
-        Load::Flat { senders, bytes } => flat(&system, &connect(&system, senders).await?, bytes, trial).await,
+        Load::FullSpeed { senders, bytes } => {
+            full_speed(&system, &connect(&system, senders).await?, bytes, trial).await
+        }
         Load::Paced { bytes } => paced(&system, bytes, trial.time).await,
     }
 }
@@ -108,19 +111,23 @@ async fn connect<S: System>(system: &S, count: usize) -> Result<Vec<Rc<S::Sender
     Ok(senders)
 }
 
-async fn flat<S: System>(
+async fn full_speed<S: System>(
     system: &S,
     senders: &[Rc<S::Sender>],
     bytes: usize,
     trial: Trial<'_>,
 ) -> Result<Figures> {
-    let payload = Bytes::copy_from_slice(Payload::new(bytes).with(Head::default()));
-    let before = send_for(WARM_UP, senders, &payload).await?;
+    let payload = Bytes::copy_from_slice(Payload::new(bytes).with(Header::default()));
+    let warm_up_sent = send_for(WARM_UP, senders, &payload).await?;
     let (begin, cpu) = (Instant::now(), system.usage().cpu()?);
     let sent = send_for(trial.time, senders, &payload).await?;
     let (time, cpu) = (begin.elapsed(), system.usage().cpu()? - cpu);
     let (stored, disk) = (system.stored().await?, figures::disk_bytes(&data(trial.folder)));
-    ensure!(stored == before + sent, "{} receipts, but the server holds {stored} messages", before + sent);
+    ensure!(
+        stored == warm_up_sent + sent,
+        "{} receipts, but the server holds {stored} messages",
+        warm_up_sent + sent
+    );
     ensure!(disk >= stored * bytes as u64, "{stored} messages cannot be in {disk} bytes of files");
     Ok(Figures::from([
         (Figure::SyncedPerS, figures::per_second(sent, time)),
@@ -132,12 +139,12 @@ async fn flat<S: System>(
 
 /// Sends from all senders for `time`, waits for the last receipt, and returns the number of receipts.
 async fn send_for(time: Duration, senders: &[Rc<impl Sender>], payload: &Bytes) -> Result<u64> {
-    let (until, mut tasks) = (Instant::now() + time, JoinSet::new());
+    let (deadline, mut tasks) = (Instant::now() + time, JoinSet::new());
     for sender in senders {
         let (sender, payload) = (Rc::clone(sender), payload.clone());
         tasks.spawn_local(async move {
             let mut sent = 0;
-            while Instant::now() < until {
+            while Instant::now() < deadline {
                 sender.send(payload.clone()).await?;
                 sent += 1;
             }
@@ -155,8 +162,8 @@ async fn paced(system: &impl System, bytes: usize, time: Duration) -> Result<Fig
         let (mut ticks, mut payload, mut sends) = (interval(PERIOD), Payload::new(bytes), JoinSet::new());
         for (number, sender) in (0..count).zip(senders.iter().cycle().cloned()) {
             ticks.tick().await;
-            let head = Head { sender: 0, number, sent_ns: if number < untimed { 0 } else { now_ns() } };
-            let payload = Bytes::copy_from_slice(payload.with(head));
+            let header = Header { sender: 0, number, sent_ns: if number < untimed { 0 } else { now_ns() } };
+            let payload = Bytes::copy_from_slice(payload.with(header));
             // No send waits for an earlier one, so a slow server cannot slow the load.
             sends.spawn_local(async move { sender.send(payload).await });
         }
@@ -166,10 +173,10 @@ async fn paced(system: &impl System, bytes: usize, time: Duration) -> Result<Fig
         let (mut missing, mut times_ns, mut acks) = (Vec::from_iter(0..count), Vec::new(), JoinSet::new());
         while !missing.is_empty() {
             let Delivered { payload, ack } = receiver.next().await?;
-            let head = Head::of(&payload, bytes)?;
-            times_ns.extend(head.age_ns());
-            let Ok(at) = missing.binary_search(&head.number) else {
-                bail!("message {} came twice", head.number)
+            let header = Header::of(&payload, bytes)?;
+            times_ns.extend(header.age_ns());
+            let Ok(at) = missing.binary_search(&header.number) else {
+                bail!("message {} came twice", header.number)
             };
             missing.remove(at);
             acks.spawn_local(ack);
@@ -189,8 +196,8 @@ fn data(folder: &Path) -> PathBuf {
 impl Load {
     pub(crate) fn name(self) -> String {
         match self {
-            Self::Flat { senders: 1, bytes } => format!("1 sender, {}", payload::size(bytes)),
-            Self::Flat { senders, bytes } => format!("{senders} senders, {}", payload::size(bytes)),
+            Self::FullSpeed { senders: 1, bytes } => format!("1 sender, {}", payload::size(bytes)),
+            Self::FullSpeed { senders, bytes } => format!("{senders} senders, {}", payload::size(bytes)),
             Self::Paced { bytes } => {
                 format!("{} a second, {}", 1000 / PERIOD.as_millis(), payload::size(bytes))
             }
@@ -199,7 +206,7 @@ impl Load {
 
     pub(crate) const fn systems(self) -> &'static [&'static str] {
         match self {
-            Self::Flat { .. } => &["qmesh", "qmesh-unix", "nats", "redis", "disk"],
+            Self::FullSpeed { .. } => &["qmesh", "qmesh-unix", "nats", "redis", "disk"],
             Self::Paced { .. } => &["qmesh", "qmesh-unix", "nats", "redis"],
         }
     }

@@ -26,7 +26,7 @@ use tokio::{runtime::Builder, task::LocalSet};
 fn main() -> Result<()> {
     let args = args::Args::parse();
     match &args.role {
-        Some(role) => child::play(serde_json::from_str(role)?),
+        Some(role) => child::run_role(serde_json::from_str(role)?),
         None => compare::run(&args),
     }
 }

@@ -12,7 +12,7 @@ pub(crate) const LARGE_BYTES: usize = 16 << 10;
 
 /// The first bytes of a payload.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Head {
+pub(crate) struct Header {
     pub(crate) sender: u64,
     /// The sender's sequence number, starting at 0.
     pub(crate) number: u64,
@@ -35,10 +35,10 @@ pub(crate) fn size(bytes: usize) -> String {
     if bytes < 1024 { format!("{bytes} bytes") } else { format!("{} KiB", bytes >> 10) }
 }
 
-// === impl Head, Payload ===
+// === impl Header, Payload ===
 
-impl Head {
-    /// Parses the head of a payload, and checks that the payload has the expected size.
+impl Header {
+    /// Parses the header of a payload, and checks that the payload has the expected size.
     pub(crate) fn of(payload: &[u8], bytes: usize) -> Result<Self> {
         ensure!(payload.len() == bytes, "a message of {bytes} bytes came with {}", payload.len());
         let word = |at: usize| u64::from_le_bytes(payload.as_chunks().0[at]);
@@ -57,9 +57,9 @@ impl Payload {
         Self((0u64..).flat_map(|at| noise.hash_one(at).to_le_bytes()).take(bytes).collect())
     }
 
-    pub(crate) fn with(&mut self, head: Head) -> &[u8] {
-        let words = [head.sender, head.number, head.sent_ns].map(u64::to_le_bytes);
-        self.0[..size_of::<Head>()].copy_from_slice(words.as_flattened());
+    pub(crate) fn with(&mut self, header: Header) -> &[u8] {
+        let words = [header.sender, header.number, header.sent_ns].map(u64::to_le_bytes);
+        self.0[..size_of::<Header>()].copy_from_slice(words.as_flattened());
         &self.0
     }
 }

@@ -19,12 +19,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A program on `PATH`.
 #[derive(Debug)]
-pub(crate) struct Program {
+pub(crate) struct ServerProgram {
     pub(crate) name: &'static str,
     /// How to install it.
-    pub(crate) source: &'static str,
+    pub(crate) install_hint: &'static str,
     /// The text that it logs once it is listening.
-    pub(crate) ready: &'static str,
+    pub(crate) ready_text: &'static str,
 }
 
 /// A running server. It is stopped on drop.
@@ -35,12 +35,14 @@ pub(crate) struct Server {
     _process: Child,
 }
 
-impl Program {
+impl ServerProgram {
     /// Returns the version that the program reports. The error explains how to install the program.
     pub(crate) fn version(&self) -> Result<String> {
-        let Self { name, source, .. } = self;
+        let Self { name, install_hint, .. } = self;
         let output = std::process::Command::new(name).arg("--version").output().with_context(|| {
-            format!("{name} is not on PATH. Install it ({source}), or name the other systems with --only")
+            format!(
+                "{name} is not on PATH. Install it ({install_hint}), or name the other systems with --only"
+            )
         })?;
         Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
     }
@@ -62,7 +64,7 @@ impl Program {
             let has_ended = process.try_wait()?.is_some();
             let log = fs::read_to_string(&path)?;
             ensure!(!has_ended, "{} has ended: {log}", self.name);
-            if log.contains(self.ready) {
+            if log.contains(self.ready_text) {
                 return Ok(Server { usage, log, _process: process });
             }
             sleep(POLL_INTERVAL).await;

@@ -14,7 +14,7 @@ use crate::{
     child::{Child, Role},
     compare::Trial,
     figures::{self, Figure, Figures},
-    payload::{self, Head, LARGE_BYTES, Payload},
+    payload::{self, Header, LARGE_BYTES, Payload},
 };
 
 pub(crate) const SYSTEMS: &[&str] = &["redb", "fjall"];
@@ -59,7 +59,9 @@ trait Store: Sized {
 
 /// Measures in a separate process, to isolate the store's memory use.
 pub(crate) async fn measure(load: Load, Trial { system, time, folder }: Trial<'_>) -> Result<Figures> {
-    Child::start(&Role::Store { system: system.into(), folder: folder.into(), load, time })?.hear().await
+    Child::start(&Role::Store { system: system.into(), folder: folder.into(), load, time })?
+        .receive_report()
+        .await
 }
 
 /// Runs the measurement in the child process.
@@ -72,7 +74,7 @@ pub(crate) fn work(system: &str, folder: &Path, load: Load, time: Duration) -> R
 
 fn run<S: Store>(folder: &Path, Load { batch, bytes }: Load, time: Duration) -> Result<Figures> {
     let (store, mut payload) = (S::open(folder)?, Payload::new(bytes));
-    let [sent, leased, done] = [(); 3].map(|()| Payload::new(ENTRY_BYTES).with(Head::default()).to_vec());
+    let [sent, leased, done] = [(); 3].map(|()| Payload::new(ENTRY_BYTES).with(Header::default()).to_vec());
     store.commit(0..BACKLOG, &sent, Bodies::Insert(&mut payload))?;
     let (begin, mut first) = (Instant::now(), 0);
     while begin.elapsed() < time {
@@ -80,7 +82,7 @@ fn run<S: Store>(folder: &Path, Load { batch, bytes }: Load, time: Duration) -> 
         store.commit(oldest.start + BACKLOG..oldest.end + BACKLOG, &sent, Bodies::Insert(&mut payload))?;
         store.commit(oldest.clone(), &leased, Bodies::Keep)?;
         for (number, body) in oldest.clone().zip(store.read(oldest.clone())?) {
-            ensure!(Head::of(&body, bytes)?.number == number, "message {number} has another body");
+            ensure!(Header::of(&body, bytes)?.number == number, "message {number} has another body");
         }
         store.commit(oldest, &done, Bodies::Remove)?;
         first += batch;

@@ -19,14 +19,14 @@ use tokio::{
 
 pub(crate) use self::subscribers::subscribe;
 use self::{
-    subscribers::{Tally, Word},
+    subscribers::{Report, Tally},
     window::Window,
 };
 use crate::{
     child::{Child, Role},
     compare::Trial,
     figures::{self, Figure, Figures},
-    payload::{self, Head, LARGE_BYTES, Payload, now_ns},
+    payload::{self, Header, LARGE_BYTES, Payload, now_ns},
 };
 
 pub(crate) const SYSTEMS: &[&str] = &["qmesh", "qmesh-unix", "nats"];
@@ -68,8 +68,8 @@ trait Publisher: Sized + 'static {
 }
 
 trait Subscription: 'static {
-    /// Returns the head of the next message, and checks the message's size.
-    async fn next(&mut self, bytes: usize) -> Result<Head>;
+    /// Returns the header of the next message, and checks the message's size.
+    async fn next(&mut self, bytes: usize) -> Result<Header>;
 }
 
 /// One of the load's publishers.
@@ -77,14 +77,15 @@ struct Source<P> {
     publisher: Rc<P>,
     window: Rc<Window>,
     payload: Payload,
-    next: Head,
+    next: Header,
 }
 
-/// The start time and message count of the full-speed phase.
-struct Flood {
+/// The measurements of the full-speed phase, which follows the paced phase.
+struct FullSpeedPhase {
     begin: Instant,
     cpu_before: Duration,
-    before: u64,
+    /// The number of messages published earlier, in the paced phase.
+    paced_messages: u64,
     messages: u64,
 }
 
@@ -101,7 +102,7 @@ async fn run<P: Publisher>(load: Load, trial: Trial<'_>) -> Result<Figures> {
     let role = Role::Subscribers { system, folder, load, port: publisher.port()? };
     let mut children = (0..load.processes).map(|_| Child::start(&role)).collect::<Result<Vec<_>>>()?;
     for child in &mut children {
-        ensure!(matches!(child.hear().await?, Word::Ready), "the subscribers are not ready");
+        ensure!(matches!(child.receive_report().await?, Report::Ready), "the subscribers are not ready");
     }
     publisher.settle(trial.system, load.processes).await;
 
@@ -112,26 +113,26 @@ async fn run<P: Publisher>(load: Load, trial: Trial<'_>) -> Result<Figures> {
         publisher: Rc::clone(&publisher),
         window: Rc::clone(&window),
         payload: Payload::new(load.bytes),
-        next: Head { sender, ..Head::default() },
+        next: Header { sender, ..Header::default() },
     };
     let publish = async {
         let mut sources: Vec<_> = (0..load.publishers as u64).map(source).collect();
-        let before = paced(&mut sources, Duration::from_millis(load.period_ms), trial.time).await?;
+        let paced_messages = paced(&mut sources, Duration::from_millis(load.period_ms), trial.time).await?;
         let (begin, cpu_before) = (Instant::now(), cpu()?);
-        let messages = flat(sources, trial.time).await? - before;
+        let messages = full_speed(sources, trial.time).await? - paced_messages;
         source(LAST).publish(0).await?;
-        Ok(Flood { begin, cpu_before, before, messages })
+        Ok(FullSpeedPhase { begin, cpu_before, paced_messages, messages })
     };
     let collect_reports =
         try_join_all(children.iter_mut().enumerate().map(|(at, child)| collect_reports(child, at, &window)));
-    let (flood, tallies) = try_join!(publish, collect_reports)?;
-    let (time, cpu) = (flood.begin.elapsed(), cpu()? - flood.cpu_before);
+    let (phase, tallies) = try_join!(publish, collect_reports)?;
+    let (time, cpu) = (phase.begin.elapsed(), cpu()? - phase.cpu_before);
 
-    let published = flood.before + flood.messages;
+    let published = phase.paced_messages + phase.messages;
     for Tally { received, .. } in tallies.iter().flatten() {
         ensure!(*received == published, "a subscriber got {received} of {published} messages");
     }
-    let deliveries = flood.messages * (load.processes * load.subscribers_each) as u64;
+    let deliveries = phase.messages * (load.processes * load.subscribers_each) as u64;
     let mut figures =
         figures::latencies(tallies.into_iter().flatten().flat_map(|tally| tally.times_ns).collect())?;
     figures.insert(Figure::DeliveredPerS, figures::per_second(deliveries, time));
@@ -154,7 +155,7 @@ async fn paced(sources: &mut [Source<impl Publisher>], period: Duration, time: D
 }
 
 /// Publishes from every source at full speed, and returns the total message count, including earlier phases.
-async fn flat(sources: Vec<Source<impl Publisher>>, time: Duration) -> Result<u64> {
+async fn full_speed(sources: Vec<Source<impl Publisher>>, time: Duration) -> Result<u64> {
     let (is_over, mut tasks) = (Rc::new(Cell::new(false)), JoinSet::new());
     for mut source in sources {
         let is_over = Rc::clone(&is_over);
@@ -173,10 +174,10 @@ async fn flat(sources: Vec<Source<impl Publisher>>, time: Duration) -> Result<u6
 /// Advances the window as one process's subscribers make progress, until they receive the last message.
 async fn collect_reports(child: &mut Child, process: usize, window: &Window) -> Result<Vec<Tally>> {
     loop {
-        match child.hear().await? {
-            Word::Steps(steps) => window.advance(process, steps),
-            Word::Done(tallies) => return Ok(tallies),
-            Word::Ready => bail!("the subscribers began twice"),
+        match child.receive_report().await? {
+            Report::Steps(steps) => window.advance(process, steps),
+            Report::Done(tallies) => return Ok(tallies),
+            Report::Ready => bail!("the subscribers began twice"),
         }
     }
 }
@@ -193,7 +194,7 @@ impl Load {
 impl<P: Publisher> Source<P> {
     async fn publish(&mut self, sent_ns: u64) -> Result<()> {
         self.window.take().await?;
-        self.publisher.publish(self.payload.with(Head { sent_ns, ..self.next })).await?;
+        self.publisher.publish(self.payload.with(Header { sent_ns, ..self.next })).await?;
         self.next.number += 1;
         Ok(())
     }

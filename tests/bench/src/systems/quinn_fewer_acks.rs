@@ -32,10 +32,10 @@ impl System for QuinnFewerAcks {
     type Client = Pipelines<Link>;
 
     async fn serve(host: Host) -> Result<()> {
-        quinn::serve(host, Handling::InReader, AckPolicy::AsQmesh).await
+        quinn::serve(host, Handling::InReader, AckPolicy::QmeshDefault).await
     }
 
     async fn connect(target: Target) -> Result<Pipelines<Link>> {
-        quinn::connect(target, AckPolicy::AsQmesh).await
+        quinn::connect(target, AckPolicy::QmeshDefault).await
     }
 }

@@ -25,10 +25,10 @@ impl System for QuinnPipelined {
     type Client = Pipelines<Link>;
 
     async fn serve(host: Host) -> Result<()> {
-        quinn::serve(host, Handling::InReader, AckPolicy::AsQuinn).await
+        quinn::serve(host, Handling::InReader, AckPolicy::QuinnDefault).await
     }
 
     async fn connect(target: Target) -> Result<Pipelines<Link>> {
-        quinn::connect(target, AckPolicy::AsQuinn).await
+        quinn::connect(target, AckPolicy::QuinnDefault).await
     }
 }

@@ -22,10 +22,10 @@ impl System for QuinnSpawn {
     type Client = Pipelines<Link>;
 
     async fn serve(host: Host) -> Result<()> {
-        quinn::serve(host, Handling::InTask, AckPolicy::AsQuinn).await
+        quinn::serve(host, Handling::InTask, AckPolicy::QuinnDefault).await
     }
 
     async fn connect(target: Target) -> Result<Pipelines<Link>> {
-        quinn::connect(target, AckPolicy::AsQuinn).await
+        quinn::connect(target, AckPolicy::QuinnDefault).await
     }
 }

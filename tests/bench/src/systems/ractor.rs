@@ -4,7 +4,7 @@ use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use qmesh_bench_harness::{
     host::Host,
-    load::{Counter, Flow, Life, Lifetimes},
+    load::{Counter, Flow, LifetimeGuard, Lifetimes},
     system::{Client, System, Target, Threads},
 };
 use ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort, concurrency::JoinHandle, rpc::CallResult};
@@ -109,10 +109,14 @@ struct Idle;
 
 impl Actor for Idle {
     type Msg = ();
-    type State = Life;
+    type State = LifetimeGuard;
     type Arguments = Lifetimes;
 
-    async fn pre_start(&self, _: ActorRef<()>, lifetimes: Lifetimes) -> Result<Life, ActorProcessingErr> {
+    async fn pre_start(
+        &self,
+        _: ActorRef<()>,
+        lifetimes: Lifetimes,
+    ) -> Result<LifetimeGuard, ActorProcessingErr> {
         Ok(lifetimes.begin())
     }
 }

@@ -32,7 +32,7 @@ pub(super) struct Args {
 /// # Errors
 /// The files cannot be read or written, or the issuing CA is itself an intermediate.
 pub(super) fn run(args: &Args, output: OutputFormat) -> anyhow::Result<()> {
-    let (name, dir) = (names::get(&args.name, output), args.authority.dir());
+    let (name, dir) = (names::get_with_notice(&args.name, output), args.authority.dir());
     let out = args.out.clone().unwrap_or_else(|| PathBuf::from(format!("{name}-authority")));
     let root = Authority::open(&dir).map_err(|error| identity::name_authority_file(error, &dir))?;
     root.delegate(&name, &out).map_err(|error| {

@@ -35,7 +35,7 @@ pub(super) struct Args {
 /// # Errors
 /// This host has no CA, or there is no node for the new host to contact.
 pub(super) fn run(args: &Args, output: OutputFormat) -> anyhow::Result<()> {
-    let (name, dir) = (names::get(&args.name, output), args.authority.dir());
+    let (name, dir) = (names::get_with_notice(&args.name, output), args.authority.dir());
     let issuer = Issuer::open(&dir).map_err(|error| identity::name_authority_file(error, &dir))?;
     let addresses: Vec<Address> = match &args.node {
         Some(given) => given.into_iter().cloned().collect(),

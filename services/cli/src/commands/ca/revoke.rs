@@ -36,7 +36,7 @@ pub(super) struct Args {
 /// The client name that this command connects with.
 const CLIENT_NAME: &str = "ca";
 /// Time to wait until all nodes have the revocation list. After it, the command lists the nodes that lack it.
-const SPREAD_MAX: Duration = Duration::from_secs(5);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between polls for whether the nodes have the list.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -45,7 +45,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 struct Propagation {
     enforcing: Vec<String>,
     /// The nodes that do not enforce the list yet, with the reason.
-    behind: Vec<(String, String)>,
+    lagging: Vec<(String, String)>,
 }
 
 /// The result of a revocation, including its propagation.
@@ -73,10 +73,10 @@ pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
         adopt_newer_list(&authority, node, output).await?;
     }
     let role = if args.client { Role::Client } else { Role::Node };
-    let name = args.name.as_ref().map(|name| names::get(name, output));
+    let name = args.name.as_ref().map(|name| names::get_with_notice(name, output));
     let also_revoked = match (&mut node, &name) {
         (Ok(node), Some(name)) if role == Role::Node => {
-            depending_on(node, name).await.unwrap_or_else(|error| {
+            nodes_issued_by(node, name).await.unwrap_or_else(|error| {
                 notice(&format!("cannot determine which other nodes this revokes: {error}"), output);
                 Vec::new()
             })
@@ -90,11 +90,11 @@ pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
                 .hint("name a node or client: `qmesh ca revoke NAME`")
         })?,
     };
-    let mut node = node.map_err(|error| not_distributed(&error, name.as_deref()))?;
-    node.revoke(&list).await.map_err(|error| not_distributed(&error.into(), name.as_deref()))?;
+    let mut node = node.map_err(|error| distribution_error(&error, name.as_deref()))?;
+    node.revoke(&list).await.map_err(|error| distribution_error(&error.into(), name.as_deref()))?;
     let propagation = wait_for_all(&mut node, &list).await?;
     node.close().await;
-    let done = Revocation {
+    let revocation = Revocation {
         name,
         also_revoked,
         role,
@@ -102,12 +102,12 @@ pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
         list: &list,
         propagation: &propagation,
     };
-    done.print(output)?;
-    Ok(if propagation.behind.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(Exit::Failed as u8) })
+    revocation.print(output)?;
+    Ok(if propagation.lagging.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(Exit::Failed as u8) })
 }
 
-/// Adopts the mesh's list if it is newer, as when another copy of the CA issued it. Otherwise the next list
-/// would drop its revocations.
+/// Adopts the mesh's revocation list if it is newer, which happens when another copy of the CA issued it.
+/// Otherwise the next list from this CA would omit those revocations.
 async fn adopt_newer_list(
     authority: &Authority,
     node: &mut ControlClient,
@@ -125,9 +125,9 @@ async fn adopt_newer_list(
     Ok(())
 }
 
-/// Returns the nodes that revoking `name` also revokes. Query them first, since they are unreachable
-/// afterwards.
-async fn depending_on(node: &mut ControlClient, name: &str) -> Result<Vec<String>, ControlError> {
+/// Returns the nodes whose certificates were issued by the intermediate CA on host `name`. Call this before
+/// revoking `name`, since these nodes are unreachable afterwards.
+async fn nodes_issued_by(node: &mut ControlClient, name: &str) -> Result<Vec<String>, ControlError> {
     let abouts = node.abouts().await?.into_iter();
     let depends =
         |about: &qmesh::About| about.node != name && about.issuing_hosts.iter().any(|host| host == name);
@@ -136,7 +136,7 @@ async fn depending_on(node: &mut ControlClient, name: &str) -> Result<Vec<String
 
 /// Waits, with a timeout, until all nodes enforce the list.
 async fn wait_for_all(node: &mut ControlClient, list: &RevocationList) -> anyhow::Result<Propagation> {
-    let (end, authority) = (Instant::now() + SPREAD_MAX, list.authority().to_string());
+    let (deadline, authority) = (Instant::now() + PROPAGATION_TIMEOUT, list.authority().to_string());
     loop {
         let mut propagation = Propagation::default();
         for (name, about) in node.abouts().await? {
@@ -149,9 +149,9 @@ async fn wait_for_all(node: &mut ControlClient, list: &RevocationList) -> anyhow
                 Ok(None) => "its version of qmesh does not enforce revocations: upgrade it".to_owned(),
                 Err(failure) => failure.to_string(),
             };
-            propagation.behind.push((name, why));
+            propagation.lagging.push((name, why));
         }
-        if propagation.behind.is_empty() || Instant::now() >= end {
+        if propagation.lagging.is_empty() || Instant::now() >= deadline {
             return Ok(propagation);
         }
         sleep(POLL_INTERVAL).await;
@@ -164,12 +164,12 @@ impl Revocation<'_> {
     fn print(&self, output: OutputFormat) -> anyhow::Result<()> {
         let Self { name, also_revoked, role, mesh, list, propagation } = self;
         if output == OutputFormat::Json {
-            let behind: serde_json::Map<_, _> =
-                propagation.behind.iter().map(|(node, why)| (node.clone(), why.clone().into())).collect();
+            let lagging: serde_json::Map<_, _> =
+                propagation.lagging.iter().map(|(node, why)| (node.clone(), why.clone().into())).collect();
             output::json(&json!({
                 "name": name, "role": name.as_ref().map(|_| role.to_string()), "mesh": mesh,
                 "also_revoked": also_revoked,
-                "number": list.number(), "refused_by": propagation.enforcing, "not_by": behind,
+                "number": list.number(), "refused_by": propagation.enforcing, "not_by": lagging,
             }))?;
             return Ok(());
         }
@@ -185,17 +185,17 @@ impl Revocation<'_> {
             }
         }
         let (enforcing, all) =
-            (propagation.enforcing.len(), propagation.enforcing.len() + propagation.behind.len());
+            (propagation.enforcing.len(), propagation.enforcing.len() + propagation.lagging.len());
         let by = format!("{enforcing} of {}", text::count(all, "node"));
         output::line(format!("revoked certificates are refused by {by}"))?;
-        for (node, why) in &propagation.behind {
+        for (node, why) in &propagation.lagging {
             output::line(format!("  {node} does not: {why}"))?;
         }
         Ok(())
     }
 }
 
-/// Lists the owners whose certificates were revoked.
+/// Lists the nodes and clients whose certificates were revoked.
 ///
 /// # Errors
 /// The list cannot be read.
@@ -228,7 +228,7 @@ pub(super) fn list(authority: &AuthorityArgs, output: OutputFormat) -> anyhow::R
 }
 
 /// The error for a revocation that did not reach the mesh.
-fn not_distributed(error: &anyhow::Error, name: Option<&str>) -> Problem {
+fn distribution_error(error: &anyhow::Error, name: Option<&str>) -> Problem {
     let what = match name {
         Some(name) => format!("{name} is revoked here, but no node knows it yet: {error}"),
         None => format!("no node got the list: {error}"),

@@ -28,7 +28,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Size of each read from standard input, in bytes.
 const RAW_CHUNK_BYTES: usize = 32 << 10;
 
-const MAY_HAVE_RUN: &str = "it may have run: retry only if running it twice does no harm";
+const MAY_HAVE_RUN_HINT: &str = "it may have run: retry only if running it twice does no harm";
 
 /// Calls the function, and prints its values and its stream.
 ///
@@ -39,16 +39,18 @@ pub(super) async fn run(target: &Target, args: &Args, output: OutputFormat) -> a
         return Err(Problem::usage("a qtalk peer has no keys, so --by-key does not apply").into());
     }
     let dialer = peer::dialer(&target.address, args.server_ca.as_deref(), args.server_token.as_deref())?;
-    let arguments = input::positional(args.arguments.as_deref()).await?;
+    let arguments = input::qtalk_arguments(args.arguments.as_deref()).await?;
     let deadline = Instant::now() + args.timeout;
-    let session =
-        timeout_at(deadline, dialer.dial(&target.address)).await.unwrap_or_else(|late| Err(late.into()));
-    let peer =
-        args.speech.peer(session.map_err(|error| peer::unreachable(&target.address, &error, Exit::NotSent))?);
-    let called = call(&peer, target, &arguments, deadline, args, output).await;
+    let session = timeout_at(deadline, dialer.dial(&target.address))
+        .await
+        .unwrap_or_else(|timed_out| Err(timed_out.into()));
+    let peer = args
+        .peer_format
+        .peer(session.map_err(|error| peer::unreachable(&target.address, &error, Exit::NotSent))?);
+    let call_result = call(&peer, target, &arguments, deadline, args, output).await;
     peer.session().close();
     let _late = timeout(CLOSE_TIMEOUT, peer.closed()).await;
-    called
+    call_result
 }
 
 async fn call(
@@ -60,9 +62,9 @@ async fn call(
     output: OutputFormat,
 ) -> anyhow::Result<()> {
     let (codec, selector, waited) = (peer.codec(), &target.selector, HumanDuration(args.timeout));
-    let late = |_| {
+    let timed_out = |_| {
         unknown_outcome(format!("{selector} has not answered within {waited}"))
-            .more(format!("check that the peer speaks {codec}: see --codec"))
+            .add_hint(format!("check that the peer speaks {codec}: see --codec"))
     };
     let arguments = frame(codec, arguments)?;
     let opened = timeout_at(deadline, peer.open(selector)).await;
@@ -73,24 +75,25 @@ async fn call(
         request.send(arguments).await?;
         request.reply().await
     };
-    let replied = timeout_at(deadline, replied).await.map_err(late)?;
-    let Reply { value, continues, mut reader, writer } = replied.map_err(|error| failed(selector, error))?;
+    let replied = timeout_at(deadline, replied).await.map_err(timed_out)?;
+    let Reply { value, continues, mut reader, writer } =
+        replied.map_err(|error| call_error(selector, error))?;
     let first = json(codec, &value)?;
     if continues {
-        // Continue always comes with a value. Skip it if it is null.
+        // A `Continue` reply, which starts a stream, always has a value. Skip that value if it is null.
         let first = Some(first).filter(|first| first.as_str() != "null");
         return Box::pin(relay(first, reader, writer, codec, args)).await;
     }
     print_answer(&first, output)?;
     while let Some(value) =
-        timeout_at(deadline, reader.receive()).await.map_err(late)?.map_err(|why| interrupted(&why))?
+        timeout_at(deadline, reader.receive()).await.map_err(timed_out)?.map_err(|why| interrupted(&why))?
     {
         print_answer(&json(codec, &value)?, output)?;
     }
     Ok(())
 }
 
-/// Runs the stream after Continue.
+/// Runs the bidirectional stream that follows a `Continue` reply.
 async fn relay(
     first: Option<Json>,
     reader: FrameReader,
@@ -98,13 +101,13 @@ async fn relay(
     codec: Codec,
     args: &Args,
 ) -> anyhow::Result<()> {
-    let ended = Box::pin(exchange(first, reader, &mut writer, codec, args)).await;
-    if ended.is_err() && !args.raw {
-        // Abort the stream, since a plain half-close would make it look complete. This fails harmlessly if it
-        // is complete.
+    let result = Box::pin(exchange(first, reader, &mut writer, codec, args)).await;
+    if result.is_err() && !args.raw {
+        // Abort the stream, since a plain half-close would make it look complete. If the stream has already
+        // finished, the abort fails harmlessly.
         let _complete = timeout(CLOSE_TIMEOUT, writer.fail("the caller abandoned the call")).await;
     }
-    ended
+    result
 }
 
 /// Sends standard input, and prints what the peer sends, until both directions have ended or the peer closes the
@@ -161,7 +164,7 @@ async fn print(
             None => next.await,
         };
         is_output_open = match next
-            .map_err(|why| interrupted(&why).more("the stream is not complete; raw bytes need --raw"))?
+            .map_err(|why| interrupted(&why).add_hint("the stream is not complete; raw bytes need --raw"))?
         {
             Some(bytes) if args.raw => printer.bytes(&bytes).await?,
             Some(frame) => printer.json(&json(codec, &frame)?).await?,
@@ -173,7 +176,7 @@ async fn print(
 
 /// Sends each JSON value on standard input as a frame, then half-closes.
 async fn send_values(writer: &mut FrameWriter, codec: Codec) -> anyhow::Result<()> {
-    let ((sender, mut items), is_list) = (stream(1), Cell::new(false));
+    let ((sender, mut items), first_is_array) = (stream(1), Cell::new(false));
     let forwarding = async move {
         let sent = loop {
             let item = match items.recv().await {
@@ -196,7 +199,7 @@ async fn send_values(writer: &mut FrameWriter, codec: Codec) -> anyhow::Result<(
         // Ignore send errors: the peer may stop accepting items, and the reader reports a broken session.
         sent.inspect(|()| writer.close_write()).or(Ok(()))
     };
-    let (read, forwarded) = tokio::join!(input::send(sender, &is_list), forwarding);
+    let (read, forwarded) = tokio::join!(input::send(sender, &first_is_array), forwarding);
     read?;
     Ok(forwarded?)
 }
@@ -223,7 +226,7 @@ fn json(codec: Codec, frame: &Bytes) -> Result<Json, Problem> {
         .map_err(|why| unknown_outcome(format!("cannot decode a value from the peer: {why}")))
 }
 
-fn failed(selector: &str, error: CallError) -> Problem {
+fn call_error(selector: &str, error: CallError) -> Problem {
     match error {
         CallError::NotSent(why) => not_sent(format!("{selector} was not sent: {why}")),
         CallError::Remote(text) => {
@@ -235,7 +238,7 @@ fn failed(selector: &str, error: CallError) -> Problem {
             }
         }
         CallError::Unknown(why) => {
-            interrupted(&why).more("this also happens if --codec or --dialect does not match the peer")
+            interrupted(&why).add_hint("this also happens if --codec or --dialect does not match the peer")
         }
     }
 }
@@ -249,5 +252,5 @@ fn interrupted(why: &FrameError) -> Problem {
 }
 
 fn unknown_outcome(what: String) -> Problem {
-    Problem::new(Exit::Unknown, what).hint(MAY_HAVE_RUN)
+    Problem::new(Exit::Unknown, what).hint(MAY_HAVE_RUN_HINT)
 }

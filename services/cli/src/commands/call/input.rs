@@ -53,10 +53,10 @@ const OBJECT_HINT: &str = r#"write an object with a field for each parameter: {"
 // === impl Origin ===
 
 impl Origin {
-    /// Returns `lead` followed by the text, if the text is safe to show.
-    fn quote(self, lead: &str, text: &str) -> String {
+    /// Returns `prefix` followed by the text, if the text is safe to show.
+    fn quote(self, prefix: &str, text: &str) -> String {
         match self {
-            Self::CommandLine => format!("{lead}{}", shorten(text)),
+            Self::CommandLine => format!("{prefix}{}", shorten(text)),
             Self::FileOrPipe => String::new(),
         }
     }
@@ -88,12 +88,12 @@ impl Arguments {
         }
     }
 
-    /// The arguments for a call of `method`. Reads them from standard input after a `-`, or if the
-    /// method needs arguments and there are none.
+    /// Returns the arguments for a call of `method`. Reads them from standard input if `-` was given, or if
+    /// none were given and the method needs some.
     ///
     /// # Errors
     /// The arguments are not a JSON object, or contain a stream, which has to be sent on its own.
-    pub(super) async fn complete(
+    pub(super) async fn resolve(
         self,
         method: Option<&MethodInfo>,
         time_limit: Duration,
@@ -102,11 +102,11 @@ impl Arguments {
             Self::Object(arguments) => arguments,
             Self::Piped => read_piped(method).await?,
             Self::Missing => {
-                let needs_some = method.is_some_and(|method| {
+                let needs_arguments = method.is_some_and(|method| {
                     !method.upload
                         && parameters(&method.signature).iter().any(|parameter| parameter.is_required())
                 });
-                if !needs_some || stdin().is_terminal() {
+                if !needs_arguments || stdin().is_terminal() {
                     return parse_object("{}", Origin::CommandLine);
                 }
                 let piped = timeout(time_limit, read_piped(method)).await;
@@ -116,7 +116,7 @@ impl Arguments {
                 })??
             }
         };
-        method.map_or(Ok(()), |method| refuse_streams(&arguments, method))?;
+        method.map_or(Ok(()), |method| reject_stream_arguments(&arguments, method))?;
         Ok(arguments)
     }
 }
@@ -125,7 +125,7 @@ impl Arguments {
 ///
 /// # Errors
 /// The text is not one JSON value, or cannot be read.
-pub(super) async fn positional(typed: Option<&str>) -> Result<Json, Problem> {
+pub(super) async fn qtalk_arguments(typed: Option<&str>) -> Result<Json, Problem> {
     let (text, origin) = match typed.unwrap_or_default().trim() {
         "-" | "@-" => (read_input().await?, Origin::FileOrPipe),
         text => match text.strip_prefix('@') {
@@ -133,16 +133,16 @@ pub(super) async fn positional(typed: Option<&str>) -> Result<Json, Problem> {
             None => (text.to_owned(), Origin::CommandLine),
         },
     };
-    let wrong = |what: &dyn std::fmt::Display| {
+    let invalid = |what: &dyn std::fmt::Display| {
         Problem::usage(format!("the arguments are {what}{}", origin.quote("; what arrived is ", &text)))
             .hint(r#"write one JSON array, on a command line in single quotes: '["hi", 2]'"#)
     };
     let mut values = Values::new(text.as_bytes());
-    let first = values.next().transpose().map_err(|error| wrong(&error))?;
+    let first = values.next().transpose().map_err(|error| invalid(&error))?;
     if values.next().is_some() {
-        return Err(wrong(&"a JSON value, but more text follows it"));
+        return Err(invalid(&"a JSON value, but more text follows it"));
     }
-    first.as_deref().unwrap_or("[]").parse().map_err(|error| wrong(&format!("not JSON: {error}")))
+    first.as_deref().unwrap_or("[]").parse().map_err(|error| invalid(&format!("not JSON: {error}")))
 }
 
 fn read_file(file: &str) -> Result<String, Problem> {
@@ -237,7 +237,7 @@ pub(super) fn explain(arguments: &Json, method: &MethodInfo) -> Option<String> {
 }
 
 /// Rejects arguments that include a stream parameter.
-fn refuse_streams(arguments: &Json, method: &MethodInfo) -> Result<(), Problem> {
+fn reject_stream_arguments(arguments: &Json, method: &MethodInfo) -> Result<(), Problem> {
     let given = names(arguments);
     let streams = parameters(&method.signature).into_iter().filter(|parameter| parameter.is_stream());
     let Some(stream) = streams.into_iter().find(|stream| given.contains_key(stream.name)) else {
@@ -263,12 +263,12 @@ fn read_values() -> mpsc::Receiver<Result<String, NotJson>> {
     receiver
 }
 
-/// Sends each value on standard input as an item, then ends the stream. Sets `is_list` if the first value is
-/// an array.
+/// Sends each value on standard input as an item, then ends the stream. Sets `first_is_array` if the first
+/// value is an array.
 ///
 /// # Errors
 /// The input is not JSON, or cannot be read. The stream is then aborted, and the service receives the reason.
-pub(super) async fn send(items: Sender<Json>, is_list: &Cell<bool>) -> anyhow::Result<()> {
+pub(super) async fn send(items: Sender<Json>, first_is_array: &Cell<bool>) -> anyhow::Result<()> {
     if stdin().is_terminal() {
         output::error_line("Type JSON values, such as \"hello\". Ctrl-D ends the stream, Ctrl-C the call.");
     }
@@ -279,15 +279,15 @@ pub(super) async fn send(items: Sender<Json>, is_list: &Cell<bool>) -> anyhow::R
         {
             Ok(item) => {
                 if std::mem::take(&mut is_first) {
-                    is_list.set(item.as_str().starts_with('['));
+                    first_is_array.set(item.as_str().starts_with('['));
                 }
                 if items.send(item).await.is_err() {
                     // The service has stopped accepting items. Its response gives the reason.
                     return Ok(());
                 }
             }
-            Err(wrong) => {
-                let what = format!("line {} of standard input is {wrong}", wrong.line);
+            Err(invalid) => {
+                let what = format!("line {} of standard input is {invalid}", invalid.line);
                 items.fail(Failure::new(Outcome::Unknown, Reason::BadArguments, what.clone()));
                 let hint = "write JSON values, with strings in quotes: \"hello\"; `jq -R .` converts lines of text\n\
                             the stream was aborted; the service may have processed the earlier values";
@@ -303,7 +303,7 @@ pub(super) async fn send(items: Sender<Json>, is_list: &Cell<bool>) -> anyhow::R
 mod tests {
     use super::*;
 
-    fn refused(text: &str) -> String {
+    fn error_message(text: &str) -> String {
         format!("{:?}", Arguments::new(Some(text)).unwrap_err())
     }
 
@@ -314,14 +314,14 @@ mod tests {
         assert_eq!(Arguments::new(Some("\u{feff}{\"a\":1.50}\r\n")).unwrap(), object("{\"a\":1.50}"));
         assert_eq!(Arguments::new(Some("-")).unwrap(), Arguments::Piped);
         assert_eq!(Arguments::new(Some("")).unwrap(), object("{}"));
-        for wrong in ["hello", "[1]", "\"text\"", "{\"text\":}", "{} {}", "@/no/such/file"] {
-            assert!(Arguments::new(Some(wrong)).is_err(), "{wrong}");
+        for invalid in ["hello", "[1]", "\"text\"", "{\"text\":}", "{} {}", "@/no/such/file"] {
+            assert!(Arguments::new(Some(invalid)).is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn missing_and_needless_arguments_are_named() {
-        let explained = |signature: &str, arguments: &str| {
+    fn missing_and_unexpected_arguments_are_reported() {
+        let explanation = |signature: &str, arguments: &str| {
             let name = signature.split('(').next();
             let method = serde_json::json!({
                 "service": "a.B", "name": name, "signature": signature, "one_way": false, "idempotent": false,
@@ -330,14 +330,14 @@ mod tests {
             explain(&arguments.parse().unwrap(), &serde_json::from_value(method).unwrap())
         };
         let put = "put(key: String, times: u64, at: Place, note: Option<String>) -> bool";
-        let message = explained(put, r#"{"key":"x"}"#).unwrap();
+        let message = explanation(put, r#"{"key":"x"}"#).unwrap();
         assert!(message.starts_with("put needs `times` (u64), `at` (Place): "), "{message}");
         assert!(message.ends_with(r#" call a.B/put '{"key":"…","times":1,"at":…}'`"#), "{message}");
-        assert_eq!(explained("now() -> Reading", "{\"a\":1}").unwrap(), "`now` takes no arguments");
-        assert_eq!(explained("now() -> Reading", "{}"), None);
+        assert_eq!(explanation("now() -> Reading", "{\"a\":1}").unwrap(), "`now` takes no arguments");
+        assert_eq!(explanation("now() -> Reading", "{}"), None);
         // Unknown fields and wrong types are left to the service, whose error is more helpful.
-        assert_eq!(explained(put, r#"{"kee":"x"}"#), None);
-        assert_eq!(explained(put, r#"{"key":1,"times":"x","at":0}"#), None);
+        assert_eq!(explanation(put, r#"{"kee":"x"}"#), None);
+        assert_eq!(explanation(put, r#"{"key":1,"times":"x","at":0}"#), None);
     }
 
     #[test]
@@ -345,23 +345,23 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         for secret in ["DB_PASSWORD=hunter2", "\"hunter2\"", "{\"a\":\"hunter2\"} {}", "{hunter2}"] {
             std::fs::write(file.path(), secret).unwrap();
-            let message = refused(&format!("@{}", file.path().display()));
+            let message = error_message(&format!("@{}", file.path().display()));
             assert!(message.contains("the arguments are ") && !message.contains("hunter2"), "{message}");
         }
     }
 
     #[test]
     fn json_mangled_by_a_shell_or_an_editor_is_diagnosed() {
-        for (arrived, part) in [
+        for (mangled, expected) in [
             ("'{text:hello}'", "passes it on"),
             ("{text:hello}", "removed them"),
             ("{“text”:“hello”}", "as quotes"),
             ("{'text':'hello'}", "as quotes"),
             ("{\"text\":\"a\",\"text\":\"b\"}", "`text` appears twice"),
         ] {
-            let message = refused(arrived);
-            assert!(message.contains(part) && message.contains("@FILE"), "{message}");
-            assert!(message.contains(&format!("{arrived:?}")[1..8]), "{message}");
+            let message = error_message(mangled);
+            assert!(message.contains(expected) && message.contains("@FILE"), "{message}");
+            assert!(message.contains(&format!("{mangled:?}")[1..8]), "{message}");
         }
     }
 }

@@ -5,19 +5,19 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Parameter<'a> {
     pub(super) name: &'a str,
-    /// Its type, as the service writes it.
+    /// The parameter's type, as written in the signature.
     pub(super) kind: &'a str,
 }
 
 /// The parameters, in order.
 pub(super) fn parameters(signature: &str) -> Vec<Parameter<'_>> {
     let inside = signature.split_once('(').map_or("", |(_, rest)| rest);
-    let (mut depth, mut begin, mut found) = (0_usize, 0, Vec::new());
+    let (mut depth, mut start, mut found) = (0_usize, 0, Vec::new());
     for (at, c) in inside.char_indices() {
         match c {
             ')' | ',' if depth == 0 => {
-                found.extend(Parameter::parse(&inside[begin..at]));
-                begin = at + 1;
+                found.extend(Parameter::parse(&inside[start..at]));
+                start = at + 1;
                 if c == ')' {
                     break;
                 }
@@ -38,7 +38,7 @@ impl<'a> Parameter<'a> {
         Some(Self { name: name.trim(), kind: kind.trim() })
     }
 
-    /// Whether it is a stream that the caller sends.
+    /// Whether the parameter is a stream that the caller sends.
     pub(super) fn is_stream(self) -> bool {
         self.kind.split('<').next().is_some_and(|outer| outer.trim_end().ends_with("Receiver"))
     }

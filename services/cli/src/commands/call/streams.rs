@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// Time for the service to reply after standard input failed. After it, the call is cancelled.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+const REPLY_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Hint for items that were passed as one array.
 const ARRAY_HINT: &str = "an array is a single item; `jq -c '.[]'` turns each element into an item";
@@ -33,10 +33,10 @@ pub(super) async fn run(
 ) -> anyhow::Result<()> {
     // A capacity of one applies backpressure to standard input.
     let (items, upload) = stream(1);
-    let is_list = Cell::new(false);
+    let first_is_array = Cell::new(false);
     let reading = async {
         if method.upload {
-            return input::send(items, &is_list).await;
+            return input::send(items, &first_is_array).await;
         }
         items.finish();
         Ok(())
@@ -45,20 +45,20 @@ pub(super) async fn run(
         let called = client.call_text_with_streams(method, arguments, Some(upload), times).await;
         match called {
             Ok(StreamAnswer::Value(value)) => print_answer(&value, output),
-            Ok(StreamAnswer::Items(items)) => print(items, &is_list).await,
-            Err(CallError::Failed(failure)) => Err(failed(failure, &is_list).into()),
+            Ok(StreamAnswer::Items(items)) => print(items, &first_is_array).await,
+            Err(CallError::Failed(failure)) => Err(failure_with_hint(failure, &first_is_array).into()),
             Err(error) => Err(problem(&method.service, &method.name, error).into()),
         }
     };
     tokio::pin!(reading, calling);
     tokio::select! {
-        ended = &mut calling => ended,
+        result = &mut calling => result,
         read = &mut reading => match read {
             Ok(()) => calling.await,
-            Err(broken) => {
+            Err(input_error) => {
                 // Print the response if it arrives in time, but return the input error.
-                drop(timeout(ANSWER_MAX, calling).await);
-                Err(broken)
+                drop(timeout(REPLY_GRACE_PERIOD, calling).await);
+                Err(input_error)
             }
         }
     }
@@ -66,11 +66,12 @@ pub(super) async fn run(
 
 /// Prints one line of JSON per item, in either output format. If standard output is closed, the call is
 /// cancelled without an error.
-async fn print(mut items: Receiver<Json>, is_list: &Cell<bool>) -> anyhow::Result<()> {
+async fn print(mut items: Receiver<Json>, first_is_array: &Cell<bool>) -> anyhow::Result<()> {
     let (mut printer, mut count) = (Printer::new(), 0_u64);
     while let Some(item) = items.recv().await.map_err(|failure| {
         let items = if count == 1 { "item" } else { "items" };
-        failed(failure, is_list).more(format!("the stream is not complete: it broke after {count} {items}"))
+        failure_with_hint(failure, first_is_array)
+            .add_hint(format!("the stream is not complete: it broke after {count} {items}"))
     })? {
         if !printer.json(&item).await? {
             break;
@@ -81,8 +82,8 @@ async fn print(mut items: Receiver<Json>, is_list: &Cell<bool>) -> anyhow::Resul
 }
 
 /// The failure of the call, with a hint if the input was an array instead of its elements.
-fn failed(failure: Failure, is_list: &Cell<bool>) -> Problem {
-    let is_wrong = failure.reason() == Reason::BadArguments;
+fn failure_with_hint(failure: Failure, first_is_array: &Cell<bool>) -> Problem {
+    let is_bad_arguments = failure.reason() == Reason::BadArguments;
     let problem = Problem::from(failure);
-    if is_wrong && is_list.get() { problem.more(ARRAY_HINT) } else { problem }
+    if is_bad_arguments && first_is_array.get() { problem.add_hint(ARRAY_HINT) } else { problem }
 }

@@ -6,7 +6,7 @@ use qmesh_schema::{Break, Client};
 
 use super::{
     lock_file,
-    running::{self, Wanted},
+    running::{self, ServiceSelection},
 };
 use crate::{
     connect::Target,
@@ -51,28 +51,30 @@ pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     let mut new = if let Some(path) = &args.new {
         lock_file::read(path)?
     } else {
-        // Assign the field numbers that an export would assign.
+        // Start from the old lock file, so that the running contracts get the field numbers that an export
+        // would assign.
         let (mut new, running) =
-            (old.clone(), running::fetch(&args.target, Wanted::IfRunning(&checked), output).await?);
+            (old.clone(), running::fetch(&args.target, ServiceSelection::IfRunning(&checked), output).await?);
         new.retain(|_| false);
         new.update(&running.descriptions)?;
         new
     };
     new.retain(is_checked);
     let mut breaks = qmesh_schema::check(&old, &new)?;
-    for removed in
-        breaks.iter_mut().filter(|found| args.new.is_none() && new.description(&found.service).is_none())
+    for removed in breaks
+        .iter_mut()
+        .filter(|breakage| args.new.is_none() && new.description(&breakage.service).is_none())
     {
         "is served by no node".clone_into(&mut removed.change);
     }
     print(&breaks, checked.len(), output)?;
-    let fails = breaks.iter().any(|found| args.both_ways || !found.old_callers.is_empty());
+    let fails = breaks.iter().any(|breakage| args.both_ways || !breakage.old_callers.is_empty());
     Ok(if fails { ExitCode::from(Exit::Failed as u8) } else { ExitCode::SUCCESS })
 }
 
 /// Describes a change, and the old callers that it breaks, in one line.
-pub(super) fn describe_break(found: &Break) -> String {
-    format!("{} {} ({})", place(found), found.change, clients(&found.old_callers))
+pub(super) fn describe_break(breakage: &Break) -> String {
+    format!("{} {} ({})", location(breakage), breakage.change, format_clients(&breakage.old_callers))
 }
 
 fn print(breaks: &[Break], contracts: usize, output: OutputFormat) -> std::io::Result<()> {
@@ -84,27 +86,27 @@ fn print(breaks: &[Break], contracts: usize, output: OutputFormat) -> std::io::R
         return output::line(format!("no change in {contracts} breaks a caller"));
     }
     let mut table = Table::new(["WHERE", "CHANGE", "BREAKS OLD CALLERS", "BREAKS NEW CALLERS"]);
-    for found in breaks {
+    for breakage in breaks {
         table.row([
-            TableCell::new(place(found), Shade::Name),
-            TableCell::new(found.change.clone(), Shade::Plain),
-            TableCell::new(clients(&found.old_callers), Shade::Bad),
-            TableCell::new(clients(&found.new_callers), Shade::Odd),
+            TableCell::new(location(breakage), Shade::Name),
+            TableCell::new(breakage.change.clone(), Shade::Plain),
+            TableCell::new(format_clients(&breakage.old_callers), Shade::Bad),
+            TableCell::new(format_clients(&breakage.new_callers), Shade::Warning),
         ]);
     }
     table.print()?;
-    output::prose(if breaks.iter().any(|found| !found.old_callers.is_empty()) {
+    output::prose(if breaks.iter().any(|breakage| !breakage.old_callers.is_empty()) {
         "\nold callers break when they call the new service; new callers break when they call the old service"
     } else {
         "\nno old caller breaks: update the services first, and their callers afterwards"
     })
 }
 
-fn place(found: &Break) -> String {
-    format!("{} {}", found.service, found.place).trim_end().to_owned()
+fn location(breakage: &Break) -> String {
+    format!("{} {}", breakage.service, breakage.place).trim_end().to_owned()
 }
 
-fn clients(clients: &[Client]) -> String {
+fn format_clients(clients: &[Client]) -> String {
     match clients {
         [Client::Rust, Client::Grpc, Client::Json, Client::GraphQl, Client::TypeScript] => "all".to_owned(),
         some => some.iter().map(Client::to_string).collect::<Vec<_>>().join(", "),

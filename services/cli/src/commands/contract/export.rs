@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::{
     lock_file::{self, Guard},
-    running::{self, Wanted},
+    running::{self, ServiceSelection},
 };
 use crate::{
     connect::Target,
@@ -43,7 +43,7 @@ struct Exported {
 }
 
 pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
-    let running = running::fetch(&args.target, Wanted::Typed(&args.services), output).await?;
+    let running = running::fetch(&args.target, ServiceSelection::Named(&args.services), output).await?;
     if running.descriptions.is_empty() {
         let problem = Problem::new(Exit::NotSent, "no running service has a contract");
         return Err(problem.hint("start the services, then export them").into());
@@ -101,7 +101,7 @@ fn print(exported: &[Exported], output: OutputFormat) -> std::io::Result<()> {
         table.row([
             TableCell::new(service.clone(), Shade::Name),
             TableCell::new((*state).to_owned(), Shade::Plain),
-            TableCell::new(rust_only.join(", "), Shade::Odd),
+            TableCell::new(rust_only.join(", "), Shade::Warning),
         ]);
     }
     table.print()

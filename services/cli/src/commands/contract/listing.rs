@@ -10,21 +10,22 @@ use crate::output::{Shade, bold, faint, shaded};
 #[derive(Default)]
 struct Lines(Vec<String>);
 
-pub(super) fn of(contract: &Contract) -> String {
+pub(super) fn render(contract: &Contract) -> String {
     let mut lines = Lines::default();
     lines.add("", contract.docs(), &format!("service {}", bold(contract.name())));
     for described in &contract.description().methods {
-        let mut notes = Vec::new();
-        notes.extend(described.exclusive.then(|| faint("&mut self")));
-        notes.extend(described.idempotent.then(|| faint("idempotent")));
+        let mut annotations = Vec::new();
+        annotations.extend(described.exclusive.then(|| faint("&mut self")));
+        annotations.extend(described.idempotent.then(|| faint("idempotent")));
         if let Some(method) = contract.rust_only().iter().find(|method| method.name == described.name) {
-            notes.push(shaded(
+            annotations.push(shaded(
                 &format!("Rust only: derive `Describe` for {}", method.lacking.join(" and ")),
-                Shade::Odd,
+                Shade::Warning,
             ));
         }
-        let notes = if notes.is_empty() { String::new() } else { format!("  [{}]", notes.join(", ")) };
-        lines.add("  ", &described.docs, &format!("{}{notes}", described.signature));
+        let annotations =
+            if annotations.is_empty() { String::new() } else { format!("  [{}]", annotations.join(", ")) };
+        lines.add("  ", &described.docs, &format!("{}{annotations}", described.signature));
     }
     for definition in contract.types().iter() {
         lines.0.push(String::new());
@@ -60,8 +61,8 @@ impl Lines {
 
     fn field(&mut self, field: &Field) {
         let has_default = !field.always_sent && !matches!(field.ty, Type::Optional(_));
-        let note = if has_default { faint("  [may be left out]") } else { String::new() };
-        self.add("  ", &field.docs, &format!("{}: {}{note}", field.name, field.ty));
+        let annotation = if has_default { faint("  [may be left out]") } else { String::new() };
+        self.add("  ", &field.docs, &format!("{}: {}{annotation}", field.name, field.ty));
     }
 
     fn add(&mut self, indent: &str, docs: &str, line: &str) {

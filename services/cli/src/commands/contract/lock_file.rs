@@ -43,19 +43,19 @@ pub(super) fn read_if_present(path: &Path) -> Result<Option<Lock>, Problem> {
         }
         Ok(_) => {}
     }
-    let text = text(bytes).ok_or_else(|| unreadable(&"it is not UTF-8").hint("save it as UTF-8"))?;
+    let text = decode_text(bytes).ok_or_else(|| unreadable(&"it is not UTF-8").hint("save it as UTF-8"))?;
     Lock::parse(&text).map(Some).map_err(|error| unreadable(&error))
 }
 
 /// Decodes UTF-8, or UTF-16 with a byte order mark, which `git show … > FILE` produces in PowerShell.
-fn text(bytes: Vec<u8>) -> Option<String> {
-    let unit = match bytes[..] {
+fn decode_text(bytes: Vec<u8>) -> Option<String> {
+    let decode_unit = match bytes[..] {
         [0xff, 0xfe, ..] => u16::from_le_bytes,
         [0xfe, 0xff, ..] => u16::from_be_bytes,
         _ => return String::from_utf8(bytes).ok(),
     };
     let (pairs, []) = bytes.as_chunks() else { return None };
-    char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<_, _>>().ok()
+    char::decode_utf16(pairs.iter().copied().map(decode_unit)).collect::<Result<_, _>>().ok()
 }
 
 impl Guard {
@@ -75,14 +75,14 @@ impl Guard {
     /// Replaces the file atomically, preserving its permissions.
     pub(super) fn replace(&self, lock: &Lock) -> io::Result<()> {
         let directory = self.path.parent().unwrap_or(&self.path);
-        let mut draft = tempfile::Builder::new()
+        let mut temporary = tempfile::Builder::new()
             .prefix(".contracts")
             .make_in(directory, |path| File::create_new(path))?;
         if let Ok(old) = fs::metadata(&self.path) {
-            draft.as_file().set_permissions(old.permissions())?;
+            temporary.as_file().set_permissions(old.permissions())?;
         }
-        draft.write_all(lock.to_string().as_bytes())?;
-        draft.as_file().sync_all()?;
-        draft.persist(&self.path).map(drop).map_err(|failed| failed.error)
+        temporary.write_all(lock.to_string().as_bytes())?;
+        temporary.as_file().sync_all()?;
+        temporary.persist(&self.path).map(drop).map_err(|failed| failed.error)
     }
 }

@@ -23,40 +23,40 @@ pub(super) struct Running {
 
 /// The services to query.
 #[derive(Clone, Copy)]
-pub(super) enum Wanted<'a> {
+pub(super) enum ServiceSelection<'a> {
     /// The services that the user named, or all if the list is empty.
-    Typed(&'a [String]),
+    Named(&'a [String]),
     /// Each of these services, if it is running.
     IfRunning(&'a [String]),
 }
 
 pub(super) async fn fetch(
     target: &Target,
-    wanted: Wanted<'_>,
+    selection: ServiceSelection<'_>,
     output: OutputFormat,
 ) -> anyhow::Result<Running> {
     let mut client = target.connect().await?;
-    let running = Box::pin(fetch_through(&mut client, wanted, output)).await;
+    let running = Box::pin(fetch_through(&mut client, selection, output)).await;
     client.close().await;
     running
 }
 
 async fn fetch_through(
     client: &mut ControlClient,
-    wanted: Wanted<'_>,
+    selection: ServiceSelection<'_>,
     output: OutputFormat,
 ) -> anyhow::Result<Running> {
     let services: Vec<_> = client.services().await?.into_iter().map(|service| service.name).collect();
     let mut names = Vec::new();
-    match wanted {
-        Wanted::Typed([]) => names.clone_from(&services),
-        Wanted::IfRunning(known) => names.extend(known.iter().cloned()),
-        Wanted::Typed(all_typed) => {
-            for typed in all_typed {
+    match selection {
+        ServiceSelection::Named([]) => names.clone_from(&services),
+        ServiceSelection::IfRunning(known) => names.extend(known.iter().cloned()),
+        ServiceSelection::Named(typed_names) => {
+            for typed in typed_names {
                 names.push(match services::find(client, typed).await? {
                     Ok(name) => name,
-                    Err(missing) if missing.near.is_some() => {
-                        return Err(missing.mistyped(typed, Exit::NotSent).into());
+                    Err(missing) if missing.similar.is_some() => {
+                        return Err(missing.typo_error(typed, Exit::NotSent).into());
                     }
                     // Keep the name as typed, since the node may discover the service shortly.
                     Err(_) => typed.clone(),
@@ -68,11 +68,11 @@ async fn fetch_through(
     names.dedup();
     let mut descriptions = Vec::new();
     for name in names {
-        match (client.describe(&name, DESCRIBE_TIMEOUT).await?, wanted) {
+        match (client.describe(&name, DESCRIBE_TIMEOUT).await?, selection) {
             (Ok(description), _) => descriptions.push(description),
-            (Err(failure), Wanted::IfRunning(_))
+            (Err(failure), ServiceSelection::IfRunning(_))
                 if failure.reason() == Reason::NoEndpoint && !services.contains(&name) => {}
-            (Err(failure), Wanted::Typed([])) if failure.reason() == Reason::Incompatible => {
+            (Err(failure), ServiceSelection::Named([])) if failure.reason() == Reason::Incompatible => {
                 notice(&format!("skipping {name}: {}", failure.detail()), output);
             }
             (Err(failure), _) => return Err(Problem::from(failure).into()),

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::{
     listing, lock_file,
-    running::{self, Wanted},
+    running::{self, ServiceSelection},
 };
 use crate::{
     connect::Target,
@@ -74,7 +74,7 @@ pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
             output::json(&contracts.iter().map(|contract| contract.description()).collect::<Vec<_>>())?;
         } else {
             output::line(
-                contracts.iter().map(|contract| listing::of(contract)).collect::<Vec<_>>().join("\n\n"),
+                contracts.iter().map(|contract| listing::render(contract)).collect::<Vec<_>>().join("\n\n"),
             )?;
         }
         return Ok(ExitCode::SUCCESS);
@@ -87,11 +87,13 @@ pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     }
     match (language, &args.out_dir) {
         (Language::Proto, Some(directory)) => write_protos(&contracts, directory, output)?,
-        (Language::Proto, None) => print_text(&qmesh_schema::proto(only(&contracts)?), output)?,
+        (Language::Proto, None) => print_text(&qmesh_schema::proto(single_contract(&contracts)?), output)?,
         (Language::Openapi, _) => print_json(&qmesh_schema::openapi(&contracts), output)?,
         (Language::Graphql, _) => print_text(&qmesh_schema::graphql(&contracts), output)?,
         (Language::Ts, _) => print_text(&qmesh_schema::typescript(&contracts), output)?,
-        (Language::JsonSchema, _) => print_json(&qmesh_schema::json_schema(only(&contracts)?), output)?,
+        (Language::JsonSchema, _) => {
+            print_json(&qmesh_schema::json_schema(single_contract(&contracts)?), output)?
+        }
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -102,8 +104,10 @@ async fn contracts(args: &Args, output: OutputFormat) -> anyhow::Result<Vec<Cont
         None => lock_file::read_if_present(Path::new(lock_file::DEFAULT_NAME))?.unwrap_or_default(),
     };
     let descriptions = match &args.from {
-        Some(path) => stored(&lock, path, &args.services)?,
-        None => running::fetch(&args.target, Wanted::Typed(&args.services), output).await?.descriptions,
+        Some(path) => descriptions_in_lock(&lock, path, &args.services)?,
+        None => {
+            running::fetch(&args.target, ServiceSelection::Named(&args.services), output).await?.descriptions
+        }
     };
     if descriptions.is_empty() {
         let problem = Problem::new(Exit::Failed, "there is no contract to show");
@@ -117,10 +121,14 @@ async fn contracts(args: &Args, output: OutputFormat) -> anyhow::Result<Vec<Cont
 }
 
 /// Returns the named descriptions from a lock file, or all of them if none is named.
-fn stored(lock: &Lock, path: &Path, all_typed: &[String]) -> Result<Vec<Description>, Problem> {
+fn descriptions_in_lock(
+    lock: &Lock,
+    path: &Path,
+    typed_names: &[String],
+) -> Result<Vec<Description>, Problem> {
     let known = || lock.descriptions().map(|description| description.service.as_str());
     let mut wanted = Vec::new();
-    for typed in all_typed {
+    for typed in typed_names {
         match names::find(typed, known()) {
             Match::Same(name) => wanted.push(name),
             other => {
@@ -135,12 +143,12 @@ fn stored(lock: &Lock, path: &Path, all_typed: &[String]) -> Result<Vec<Descript
     Ok(lock.descriptions().filter(is_wanted).cloned().collect())
 }
 
-fn only<'a>(contracts: &[&'a Contract]) -> Result<&'a Contract, Problem> {
+fn single_contract<'a>(contracts: &[&'a Contract]) -> Result<&'a Contract, Problem> {
     let [contract] = contracts else {
         let all = names::join(contracts.iter().map(|contract| contract.name()));
         return Err(Problem::usage("this language has a file for each contract")
             .hint(format!("name one of {all}"))
-            .more("or write all .proto files: --as proto --out-dir DIR"));
+            .add_hint("or write all .proto files: --as proto --out-dir DIR"));
     };
     Ok(contract)
 }

@@ -13,43 +13,43 @@ const BATCH_MAX: usize = 1024;
 
 /// The read position in each node's event log.
 #[derive(Debug, Default)]
-pub(super) struct Merge {
+pub(super) struct EventMerger {
     /// The sequence number of the last event read, by node.
-    read: BTreeMap<String, u64>,
+    cursors: BTreeMap<String, u64>,
     missed: BTreeMap<String, u64>,
     unresponsive: BTreeMap<String, String>,
-    nodes: usize,
+    node_count: usize,
 }
 
 /// Sorts events by time, preserving the order of each node's events.
-pub(super) fn by_time(events: &mut [Happened]) {
+pub(super) fn sort_by_time(events: &mut [Happened]) {
     events.sort_by(|one, other| {
         (one.unix_ms, &one.node, one.seq).cmp(&(other.unix_ms, &other.node, other.seq))
     });
 }
 
-impl Merge {
+impl EventMerger {
     pub(super) fn new() -> Self {
         Self::default()
     }
 
     /// The sequence number of the last event read, by node.
-    pub(super) const fn read(&self) -> &BTreeMap<String, u64> {
-        &self.read
+    pub(super) const fn cursors(&self) -> &BTreeMap<String, u64> {
+        &self.cursors
     }
 
     /// Returns how many events to request from each node, so that the combined response stays small.
     pub(super) fn batch_size(&self) -> u32 {
-        let batch_size = (REQUESTED_MAX / self.nodes.max(64)).clamp(BATCH_MIN, BATCH_MAX);
+        let batch_size = (REQUESTED_MAX / self.node_count.max(64)).clamp(BATCH_MIN, BATCH_MAX);
         u32::try_from(batch_size).unwrap_or(u32::MAX)
     }
 
     /// Processes the responses of all nodes, and returns their events.
-    pub(super) fn absorb(
+    pub(super) fn record_responses(
         &mut self,
         answers: BTreeMap<String, Result<EventsAnswer, Failure>>,
     ) -> Vec<Happened> {
-        self.nodes = answers.len();
+        self.node_count = answers.len();
         let mut unread = Vec::new();
         for (node, answer) in answers {
             match answer {
@@ -59,7 +59,7 @@ impl Merge {
                         *self.missed.entry(node.clone()).or_default() += missed;
                     }
                     if let Some(last) = events.last() {
-                        self.read.insert(node, last.seq);
+                        self.cursors.insert(node, last.seq);
                     }
                     unread.extend(events);
                 }
@@ -71,8 +71,8 @@ impl Merge {
         unread
     }
 
-    /// How many events each node dropped before they were read, since the last call.
-    pub(super) fn missed(&mut self) -> BTreeMap<String, u64> {
+    /// Returns and resets the number of events that each node dropped before they were read.
+    pub(super) fn take_missed(&mut self) -> BTreeMap<String, u64> {
         std::mem::take(&mut self.missed)
     }
 
@@ -88,7 +88,7 @@ mod tests {
 
     use super::*;
 
-    fn happened(node: &str, seq: u64, unix_ms: u64) -> Happened {
+    fn logged(node: &str, seq: u64, unix_ms: u64) -> Happened {
         let event = json!({"seq": seq, "unix_ms": unix_ms, "node": node, "event": "stopping"});
         serde_json::from_value(event).unwrap()
     }
@@ -99,24 +99,24 @@ mod tests {
 
     #[test]
     fn events_are_merged_by_time_and_keep_their_per_node_order() {
-        let mut merge = Merge::new();
-        let mut unread = merge.absorb(BTreeMap::from([
-            ("a".to_owned(), answer(&[happened("a", 7, 20), happened("a", 8, 20)], 0)),
-            ("b".to_owned(), answer(&[happened("b", 1, 15)], 5)),
+        let mut merge = EventMerger::new();
+        let mut unread = merge.record_responses(BTreeMap::from([
+            ("a".to_owned(), answer(&[logged("a", 7, 20), logged("a", 8, 20)], 0)),
+            ("b".to_owned(), answer(&[logged("b", 1, 15)], 5)),
         ]));
-        by_time(&mut unread);
+        sort_by_time(&mut unread);
         let order: Vec<_> = unread.iter().map(|event| (event.node.as_str(), event.seq)).collect();
         assert_eq!(order, [("b", 1), ("a", 7), ("a", 8)]);
-        assert_eq!(merge.read(), &BTreeMap::from([("a".to_owned(), 8), ("b".to_owned(), 1)]));
-        assert_eq!(merge.missed(), BTreeMap::from([("b".to_owned(), 5)]));
-        assert!(merge.missed().is_empty());
-        assert!(merge.absorb(BTreeMap::from([("a".to_owned(), answer(&[], 0))])).is_empty());
-        assert_eq!(merge.read()["a"], 8);
+        assert_eq!(merge.cursors(), &BTreeMap::from([("a".to_owned(), 8), ("b".to_owned(), 1)]));
+        assert_eq!(merge.take_missed(), BTreeMap::from([("b".to_owned(), 5)]));
+        assert!(merge.take_missed().is_empty());
+        assert!(merge.record_responses(BTreeMap::from([("a".to_owned(), answer(&[], 0))])).is_empty());
+        assert_eq!(merge.cursors()["a"], 8);
     }
 
     #[test]
     fn the_per_node_batch_shrinks_as_nodes_are_added() {
-        let batch_size = |nodes| Merge { nodes, ..Merge::default() }.batch_size();
+        let batch_size = |node_count| EventMerger { node_count, ..EventMerger::default() }.batch_size();
         assert_eq!([0, 3, 100, 1000].map(batch_size), [128, 128, 81, 16]);
     }
 }

@@ -13,7 +13,7 @@ use tokio::{
 use super::Args;
 use crate::{
     exit::{Exit, Problem},
-    hosted_node::{HostedNode, Offer},
+    hosted_node::{HostedNode, NodeSpec},
     output::OutputFormat,
     peer::{self, PeerFormat},
     process::Process,
@@ -22,20 +22,20 @@ use crate::{
 /// Initial backoff before reconnecting. It doubles while sessions fail or last less than the maximum backoff.
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 /// Maximum backoff before reconnecting.
-const REDIAL_PAUSE_MAX: Duration = Duration::from_secs(5);
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
 /// How to reach the program.
-pub(super) enum Program {
+pub(super) enum QtalkProgram {
     Listening(Address),
-    /// The command of a child, with its arguments.
+    /// A command to run as a child process, with its arguments.
     Child(OsString, Vec<OsString>),
 }
 
-/// A program, and the service that it becomes.
-struct Imported {
-    program: Program,
+/// A qtalk program, and the name and methods under which it is published.
+struct ImportedProgram {
+    program: QtalkProgram,
     dialer: Dialer,
-    speech: PeerFormat,
+    peer_format: PeerFormat,
     name: String,
     methods: Vec<PeerMethod>,
 }
@@ -45,12 +45,13 @@ struct Imported {
 /// # Errors
 /// The first connection fails, the methods cannot be published, or the node does not start.
 pub(super) async fn run(
-    program: Program,
+    program: QtalkProgram,
     args: Args,
     process: Process,
     output: OutputFormat,
 ) -> anyhow::Result<ExitCode> {
-    let Args { service, methods, speech, server_ca, server_token, check_every, node, gateway, .. } = args;
+    let Args { service, methods, peer_format, server_ca, server_token, check_every, node, gateway, .. } =
+        args;
     let Some(name) = service.filter(|_| !methods.is_empty()) else {
         let what = "a qtalk program does not describe itself, so it needs --as and --method";
         return Err(Problem::usage(what)
@@ -61,21 +62,23 @@ pub(super) async fn run(
         return Err(Problem::usage("--check-every applies only to gRPC; qtalk has no health checks").into());
     }
     let dialer = match &program {
-        Program::Listening(address) => peer::dialer(address, server_ca.as_deref(), server_token.as_deref())?,
-        Program::Child(..) if server_ca.is_none() && server_token.is_none() => Dialer::new(),
-        Program::Child(..) => {
+        QtalkProgram::Listening(address) => {
+            peer::dialer(address, server_ca.as_deref(), server_token.as_deref())?
+        }
+        QtalkProgram::Child(..) if server_ca.is_none() && server_token.is_none() => Dialer::new(),
+        QtalkProgram::Child(..) => {
             return Err(
                 Problem::usage("--server-ca and --server-token do not apply to a child process").into()
             );
         }
     };
-    let imported = Imported { program, dialer, speech, name, methods };
+    let imported = ImportedProgram { program, dialer, peer_format, name, methods };
     let peer = imported
         .connect()
         .await
         .map_err(|error| peer::unreachable(&imported.program, &error, Exit::Failed))?;
-    let offer = Offer { name: "import", services: &[imported.name.as_str()], gateway: &gateway };
-    let hosted = Box::pin(HostedNode::start(node, process, offer, output, |node| node)).await?;
+    let spec = NodeSpec { name: "import", services: &[imported.name.as_str()], gateway: &gateway };
+    let hosted = Box::pin(HostedNode::start(node, process, spec, output, |node| node)).await?;
     let publisher = Publisher::new(&hosted.node);
     let publication = imported.publish(&publisher, &peer).await.map_err(|error| match error {
         PublishError::SessionEnded => {
@@ -85,15 +88,15 @@ pub(super) async fn run(
     })?;
     tokio::select! {
         ended = Box::pin(hosted.run()) => ended,
-        never = imported.keep_published(&publisher, peer, publication) => match never {},
+        never = imported.republish_forever(&publisher, peer, publication) => match never {},
     }
 }
 
-impl Imported {
+impl ImportedProgram {
     async fn connect(&self) -> io::Result<Peer> {
         let session = match &self.program {
-            Program::Listening(address) => self.dialer.dial(address).await?,
-            Program::Child(program, arguments) => {
+            QtalkProgram::Listening(address) => self.dialer.dial(address).await?,
+            QtalkProgram::Child(program, arguments) => {
                 let mut command = Command::new(program);
                 command.args(arguments);
                 // Use a separate process group, so that Ctrl-C does not kill the child before its calls in
@@ -103,7 +106,7 @@ impl Imported {
                 self.dialer.spawn(command)?
             }
         };
-        Ok(self.speech.peer(session))
+        Ok(self.peer_format.peer(session))
     }
 
     async fn publish(&self, publisher: &Publisher, peer: &Peer) -> Result<Publication, PublishError> {
@@ -111,7 +114,7 @@ impl Imported {
     }
 
     /// Reconnects and republishes the program whenever its session ends, until the node stops.
-    async fn keep_published(
+    async fn republish_forever(
         &self,
         publisher: &Publisher,
         mut peer: Peer,
@@ -119,16 +122,16 @@ impl Imported {
     ) -> std::convert::Infallible {
         let (program, mut backoff) = (&self.program, BACKOFF_MIN);
         loop {
-            let since = Instant::now();
+            let connected_at = Instant::now();
             publication.ended().await;
             let why = peer.closed().await;
             tracing::warn!(target: "qmesh::import", %program, %why, "the session has ended; reconnecting");
-            if since.elapsed() >= REDIAL_PAUSE_MAX {
+            if connected_at.elapsed() >= BACKOFF_MAX {
                 backoff = BACKOFF_MIN;
             }
             (peer, publication) = loop {
                 sleep(backoff).await;
-                backoff = (backoff * 2).min(REDIAL_PAUSE_MAX);
+                backoff = (backoff * 2).min(BACKOFF_MAX);
                 let why = match self.connect().await {
                     Ok(peer) => match self.publish(publisher, &peer).await {
                         Ok(publication) => break (peer, publication),
@@ -143,10 +146,10 @@ impl Imported {
     }
 }
 
-// === impl Program ===
+// === impl QtalkProgram ===
 
 /// Omits a child's arguments, which may hold secrets.
-impl fmt::Display for Program {
+impl fmt::Display for QtalkProgram {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Listening(address) => address.fmt(f),

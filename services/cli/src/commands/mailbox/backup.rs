@@ -28,11 +28,11 @@ use crate::{
 };
 
 /// Response timeout for an instance.
-const TIMES: StreamTimes = StreamTimes { answer: Duration::from_secs(60), idle: None };
+const TIMEOUTS: StreamTimes = StreamTimes { answer: Duration::from_secs(60), idle: None };
 
 /// Flags for connecting to the instances.
 #[derive(Debug, clap::Args)]
-pub(super) struct Instances {
+pub(super) struct InstanceArgs {
     /// How long to wait for an unavailable node or a stalled handover (default: 30s).
     #[arg(long, value_name = "DURATION", value_parser = durations::parse_seconds)]
     wait: Option<Duration>,
@@ -50,15 +50,15 @@ pub(super) struct Connections {
 }
 
 /// A progress bar on a terminal. Dropping it removes the bar.
-pub(super) struct Bar(ProgressBar);
+pub(super) struct ProgressBarGuard(ProgressBar);
 
-impl Instances {
+impl InstanceArgs {
     /// Connects to the mesh. `total` is the number of messages, if it is known.
     pub(super) async fn open(
         self,
         total: Option<u64>,
         output: OutputFormat,
-    ) -> anyhow::Result<(Backups<Connections>, Bar)> {
+    ) -> anyhow::Result<(Backups<Connections>, ProgressBarGuard)> {
         let (target, caller, client) = MailboxConnection::open(self.target).await?.into_parts();
         let open = BTreeMap::from([(client.node().to_owned(), client)]);
         let backups = Backups::over(Connections { target, caller, open, methods: Vec::new() });
@@ -69,16 +69,16 @@ impl Instances {
         let with_total = style("{wide_bar:.cyan/8} {human_pos} of {human_len} messages")?;
         bar.set_style(style("{spinner} {human_pos} messages")?);
         bar.tick();
-        let shown = bar.clone();
+        let bar_handle = bar.clone();
         let backups =
             self.wait.into_iter().fold(backups, Backups::retry_deadline).on_progress(move |progress| {
                 if let Some(total) = progress.expected.or(total) {
-                    shown.set_length(total.max(progress.done));
-                    shown.set_style(with_total.clone());
+                    bar_handle.set_length(total.max(progress.done));
+                    bar_handle.set_style(with_total.clone());
                 }
-                shown.set_position(progress.done);
+                bar_handle.set_position(progress.done);
             });
-        Ok((backups, Bar(bar)))
+        Ok((backups, ProgressBarGuard(bar)))
     }
 }
 
@@ -97,7 +97,8 @@ impl Connections {
             return Ok(client);
         }
         let mut any = self.take_any().await?;
-        let client = Box::pin(connect::through(&mut any, &self.caller, node)).await.map_err(unreachable)?;
+        let client =
+            Box::pin(connect::to_node_known_by(&mut any, &self.caller, node)).await.map_err(unreachable)?;
         self.put_back(any);
         Ok(client)
     }
@@ -115,11 +116,11 @@ impl Connections {
     ) -> Result<StreamAnswer, MailboxError> {
         let mut client = self.take(node).await?;
         if self.methods.is_empty() {
-            self.methods = client.methods(SERVICE, TIMES.answer).await.map_err(unreachable)??;
+            self.methods = client.methods(SERVICE, TIMEOUTS.answer).await.map_err(unreachable)??;
         }
         let method = self.methods.iter().find(|known| known.name == method).ok_or_else(bad_reply)?;
         let answer =
-            client.call_with_streams(method, &arguments, upload, TIMES).await.map_err(service_error)?;
+            client.call_with_streams(method, &arguments, upload, TIMEOUTS).await.map_err(service_error)?;
         self.put_back(client);
         Ok(answer)
     }
@@ -134,24 +135,25 @@ fn bad_reply() -> MailboxError {
     Failure::new(Outcome::Unknown, Reason::BadReply, why).into()
 }
 
-fn typed<T: DeserializeOwned>(answer: Value) -> Result<T, MailboxError> {
+fn decode<T: DeserializeOwned>(answer: Value) -> Result<T, MailboxError> {
     serde_json::from_value(answer).map_err(|_other_shape| bad_reply())
 }
 
 fn service_error(error: DynamicError) -> MailboxError {
     match error {
         CallError::Failed(failure) => failure.into(),
-        CallError::Service(ServiceError(own)) => typed(own).unwrap_or_else(|bad| bad),
+        CallError::Service(ServiceError(encoded)) => decode(encoded).unwrap_or_else(|bad| bad),
     }
 }
 
-/// Builds the error for the user. `aftermath` describes the state that the command leaves behind.
-pub(super) fn explain(error: &BackupError, aftermath: &str) -> Problem {
+/// Builds the error for the user. `resulting_state` describes the state that the failed command leaves
+/// behind.
+pub(super) fn explain(error: &BackupError, resulting_state: &str) -> Problem {
     let (exit, hint) = match error {
         BackupError::Away(_) => {
             (Exit::Failed, Some("start that node; if it is lost for good: qmesh mailbox forget NODE"))
         }
-        BackupError::Directory(error) => return problem(error.clone()).more(aftermath),
+        BackupError::Directory(error) => return problem(error.clone()).add_hint(resulting_state),
         BackupError::Instance { error: MailboxError::Refused(_), .. } => (
             Exit::NotExecuted,
             Some("grant access on each node with `qmesh mailbox serve --owner 'client/NAME=*'`"),
@@ -166,12 +168,12 @@ pub(super) fn explain(error: &BackupError, aftermath: &str) -> Problem {
         _ => (Exit::Failed, None),
     };
     let problem = Problem::new(exit, error.to_string()).facts(json!({ "node": error.node() }));
-    hint.into_iter().fold(problem, Problem::hint).more(aftermath)
+    hint.into_iter().fold(problem, Problem::hint).add_hint(resulting_state)
 }
 
 /// Formats a count with its noun.
-pub(super) fn count(count: u64, one: &str) -> String {
-    text::count(usize::try_from(count).unwrap_or(usize::MAX), one)
+pub(super) fn count(count: u64, singular: &str) -> String {
+    text::count(usize::try_from(count).unwrap_or(usize::MAX), singular)
 }
 
 /// Summarizes the contents of a backup.
@@ -187,7 +189,7 @@ pub(super) fn describe_damage(damaged: u64) -> String {
     format!("the backup lacks {} damaged in the store", count(damaged, "message"))
 }
 
-// === impl Connections, Bar ===
+// === impl Connections, ProgressBarGuard ===
 
 impl Transport for Connections {
     async fn instances(&mut self) -> Result<BTreeMap<String, bool>, MailboxError> {
@@ -205,10 +207,10 @@ impl Transport for Connections {
     async fn status(&mut self, node: &str, after: Option<String>) -> Result<Status, MailboxError> {
         let mut client = self.take(node).await?;
         let answer =
-            client.call(SERVICE, "status", json!({ "node": node, "after": after }), TIMES.answer).await;
+            client.call(SERVICE, "status", json!({ "node": node, "after": after }), TIMEOUTS.answer).await;
         let status = answer.map_err(unreachable)?.map_err(service_error)?;
         self.put_back(client);
-        typed(status)
+        decode(status)
     }
 
     async fn export(&mut self, node: &str, wanted: Wanted) -> Result<Receiver<String>, MailboxError> {
@@ -230,13 +232,13 @@ impl Transport for Connections {
     ) -> Result<Written, MailboxError> {
         let (arguments, upload) = (json!({ "node": node, "run": run }), records.map(Value::String));
         match self.call_with_streams(node, "import", arguments, Some(upload)).await? {
-            StreamAnswer::Value(written) => typed(written),
+            StreamAnswer::Value(written) => decode(written),
             StreamAnswer::Items(_) => Err(bad_reply()),
         }
     }
 }
 
-impl Drop for Bar {
+impl Drop for ProgressBarGuard {
     fn drop(&mut self) {
         self.0.finish_and_clear();
     }

@@ -14,14 +14,14 @@ use tokio::time::{Instant, sleep};
 use crate::{
     connect::{
         self, Target,
-        identity::{NamedIdentity, of_client},
+        identity::{NamedIdentity, client_identity},
     },
     exit::{Exit, Problem},
-    stock_calls::{TIMES, advise, describe, open_stream, serving_nodes},
+    stock_calls::{TIMEOUTS, describe, open_stream, serving_nodes, suggest_start_command},
 };
 
 /// The command that runs a node with mailboxes.
-const START: &str = "qmesh mailbox serve";
+const SERVE_COMMAND: &str = "qmesh mailbox serve";
 /// Timeout for following a mailbox that is moving between nodes.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// Delay before a mailbox that is moving is queried again.
@@ -48,7 +48,8 @@ pub(super) struct MailboxConnection {
 
 impl MailboxConnection {
     pub(super) async fn open(MailboxTarget { client, target }: MailboxTarget) -> anyhow::Result<Self> {
-        let mut caller = of_client(&target.identity).map_err(|error| advise(error, START))?;
+        let mut caller =
+            client_identity(&target.identity).map_err(|error| suggest_start_command(error, SERVE_COMMAND))?;
         if let Some(name) = client {
             caller.name = name.strip_prefix("client/").unwrap_or(&name).to_owned();
             caller
@@ -79,11 +80,11 @@ impl MailboxConnection {
         method: &str,
         arguments: &Value,
     ) -> anyhow::Result<T> {
-        let until = Instant::now() + CALL_TIMEOUT;
+        let deadline = Instant::now() + CALL_TIMEOUT;
         loop {
             match self.client.call(SERVICE, method, arguments.clone(), CALL_TIMEOUT).await? {
                 Ok(answer) => return Ok(serde_json::from_value(answer)?),
-                Err(error) => self.follow(error, until).await?,
+                Err(error) => self.follow_redirect(error, deadline).await?,
             }
         }
     }
@@ -95,13 +96,13 @@ impl MailboxConnection {
         arguments: &Value,
         items: impl Fn() -> Receiver<Value>,
     ) -> anyhow::Result<T> {
-        let (described, until) =
+        let (method_info, deadline) =
             (describe(&mut self.client, SERVICE, method).await?, Instant::now() + CALL_TIMEOUT);
         loop {
-            match self.client.call_with_streams(&described, arguments, Some(items()), TIMES).await {
+            match self.client.call_with_streams(&method_info, arguments, Some(items()), TIMEOUTS).await {
                 Ok(StreamAnswer::Value(answer)) => return Ok(serde_json::from_value(answer)?),
                 Ok(StreamAnswer::Items(_)) => anyhow::bail!("{SERVICE}/{method} returns a stream"),
-                Err(error) => self.follow(error, until).await?,
+                Err(error) => self.follow_redirect(error, deadline).await?,
             }
         }
     }
@@ -112,27 +113,27 @@ impl MailboxConnection {
         method: &str,
         arguments: &Value,
     ) -> anyhow::Result<Receiver<Value>> {
-        let until = Instant::now() + CALL_TIMEOUT;
+        let deadline = Instant::now() + CALL_TIMEOUT;
         loop {
             match open_stream(&mut self.client, SERVICE, method, arguments).await? {
                 Ok(items) => return Ok(items),
-                Err(error) => self.follow(error, until).await?,
+                Err(error) => self.follow_redirect(error, deadline).await?,
             }
         }
     }
 
     /// Follows a redirect to the mailbox's node. Any other error is returned.
-    async fn follow(&mut self, error: DynamicError, until: Instant) -> anyhow::Result<()> {
+    async fn follow_redirect(&mut self, error: DynamicError, deadline: Instant) -> anyhow::Result<()> {
         let error = match error {
             CallError::Failed(failure) => MailboxError::Failed(failure),
-            CallError::Service(ServiceError(own)) => serde_json::from_value(own)?,
+            CallError::Service(ServiceError(encoded)) => serde_json::from_value(encoded)?,
         };
         match error {
-            MailboxError::Elsewhere(node) if Instant::now() < until => {
-                let next = Box::pin(connect::through(&mut self.client, &self.caller, &node)).await?;
+            MailboxError::Elsewhere(node) if Instant::now() < deadline => {
+                let next = Box::pin(connect::to_node_known_by(&mut self.client, &self.caller, &node)).await?;
                 std::mem::replace(&mut self.client, next).close().await;
             }
-            MailboxError::Moving if Instant::now() < until => sleep(MOVE_RETRY_DELAY).await,
+            MailboxError::Moving if Instant::now() < deadline => sleep(MOVE_RETRY_DELAY).await,
             error => {
                 self.was_refused = !matches!(error, MailboxError::Failed(_));
                 return Err(problem(error).into());
@@ -147,12 +148,13 @@ impl MailboxConnection {
 }
 
 async fn connect(target: &Target, caller: &NamedIdentity) -> anyhow::Result<ControlClient> {
-    let mut client = target.connect_as(caller).await.map_err(|error| advise(error, START))?;
-    let nodes = serving_nodes(&mut client, SERVICE, START).await?;
+    let mut client =
+        target.connect_as(caller).await.map_err(|error| suggest_start_command(error, SERVE_COMMAND))?;
+    let nodes = serving_nodes(&mut client, SERVICE, SERVE_COMMAND).await?;
     let Some(node) = nodes.first().filter(|_| !nodes.iter().any(|node| node == client.node())) else {
         return Ok(client);
     };
-    let serving = connect::through(&mut client, caller, node).await;
+    let serving = connect::to_node_known_by(&mut client, caller, node).await;
     client.close().await;
     serving
 }

@@ -21,13 +21,13 @@ use tokio::{
 use crate::exit::Problem;
 
 /// The exit code that rejects a message: `EX_DATAERR` of `sysexits.h`.
-const REJECT: i32 = 65;
+const EXIT_REJECT: i32 = 65;
 /// The exit codes of a shell that cannot run a command, or does not find it.
-const NOT_RUN: [i32; 2] = [126, 127];
+const EXIT_CANNOT_RUN: [i32; 2] = [126, 127];
 /// Grace period between SIGTERM and SIGKILL.
-const GRACE: Duration = Duration::from_secs(5);
-/// Delay before a failure is recorded, in case a signal follows. A service manager sends SIGTERM to the
-/// command too, possibly first.
+const KILL_GRACE_PERIOD: Duration = Duration::from_secs(5);
+/// Delay before a command's failure is recorded, in case this process is about to be signalled. A service
+/// manager sends SIGTERM to both, and may reach the command first.
 const SIGNAL_DELAY: Duration = Duration::from_millis(100);
 
 /// A shell command.
@@ -35,12 +35,12 @@ pub(super) struct Exec {
     command: String,
     running: Option<Child>,
     /// Whether the shell could not run the command for the last message.
-    was_not_run: bool,
+    last_could_not_run: bool,
 }
 
 impl Exec {
     pub(super) const fn new(command: String) -> Self {
-        Self { command, running: None, was_not_run: false }
+        Self { command, running: None, last_could_not_run: false }
     }
 
     /// Runs the command to completion.
@@ -83,16 +83,16 @@ impl Exec {
         if !status.success() {
             sleep(SIGNAL_DELAY).await;
         }
-        // Stop only if the shell cannot run the command twice in a row. A single message's payload can cause
-        // these exit codes, and that message must use up its attempts rather than stop every worker.
-        let is_not_run = status.code().is_some_and(|code| NOT_RUN.contains(&code));
-        if std::mem::replace(&mut self.was_not_run, is_not_run) && is_not_run {
+        // Stop only if the shell cannot run the command twice in a row. One bad payload can also cause these
+        // exit codes. That message should exhaust its attempts instead of stopping every worker.
+        let could_not_run = status.code().is_some_and(|code| EXIT_CANNOT_RUN.contains(&code));
+        if std::mem::replace(&mut self.last_could_not_run, could_not_run) && could_not_run {
             let problem = Problem::usage(format!("the shell cannot run the command of --exec: {status}"));
             return Err(problem
                 .hint("the message stays in the mailbox; check the command's name and its permissions")
                 .into());
         }
-        Ok(ending(status))
+        Ok(settlement_for(status))
     }
 
     /// Terminates the running command and its descendants.
@@ -101,15 +101,15 @@ impl Exec {
         if let Some(group) = child.id().filter(|_| cfg!(unix)) {
             signal(group, "TERM").await?;
             // Wait for the whole group, since the shell may exit before its children do.
-            let ended = async {
+            let exited = async {
                 child.wait().await?;
                 while signal(group, "0").await? {
                     sleep(SIGNAL_DELAY).await;
                 }
                 anyhow::Ok(())
             };
-            match timeout(GRACE, ended).await {
-                Ok(ended) => return ended,
+            match timeout(KILL_GRACE_PERIOD, exited).await {
+                Ok(exited) => return exited,
                 Err(_late) => signal(group, "KILL").await?,
             };
         }
@@ -138,7 +138,7 @@ fn shell(text: &str) -> Command {
     command
 }
 
-/// Sends a signal to a process group. Returns whether the group has a process.
+/// Sends a signal to a process group. Returns whether the group still has a process.
 async fn signal(group: u32, name: &str) -> anyhow::Result<bool> {
     let mut kill = shell(&format!("kill -s {name} -- -{group}"));
     Ok(kill.stderr(Stdio::null()).status().await.context("the command cannot be stopped")?.success())
@@ -164,11 +164,11 @@ fn variables(
     ])
 }
 
-fn ending(status: ExitStatus) -> Ending {
+fn settlement_for(status: ExitStatus) -> Ending {
     let why = format!("the command ended with {status}");
     match status.code() {
         Some(0) => Ending::Ack,
-        Some(REJECT) => Ending::Reject(why),
+        Some(EXIT_REJECT) => Ending::Reject(why),
         _ => Ending::Fail(why),
     }
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use tempfile::NamedTempFile;
 
-use super::backup::{Instances, describe_damage, explain, summarize};
+use super::backup::{InstanceArgs, describe_damage, explain, summarize};
 use crate::{
     exit::{Exit, Problem},
     output::{self, OutputFormat},
@@ -27,30 +27,30 @@ pub(crate) struct Args {
     #[arg(long)]
     force: bool,
     #[command(flatten)]
-    instances: Instances,
+    instances: InstanceArgs,
 }
 
-/// Writes the backup, and prints what it holds.
+/// Writes the backup, and prints a summary of its contents.
 pub(super) async fn run(Args { file, force, instances }: Args, output: OutputFormat) -> anyhow::Result<()> {
-    let partial = (file != Path::new("-")).then(|| create(&file, force)).transpose()?;
+    let temporary = (file != Path::new("-")).then(|| create_temporary(&file, force)).transpose()?;
     let (mut backups, bar) = Box::pin(instances.open(None, output)).await?;
-    let exported = match &partial {
-        Some(partial) => {
-            Box::pin(backups.export(tokio::fs::File::from_std(partial.as_file().try_clone()?))).await
+    let exported = match &temporary {
+        Some(temporary) => {
+            Box::pin(backups.export(tokio::fs::File::from_std(temporary.as_file().try_clone()?))).await
         }
         None => Box::pin(backups.export(tokio::io::stdout())).await,
     };
     drop(bar);
-    let aftermath =
-        if partial.is_some() { "no backup was written" } else { "the output is an incomplete backup" };
-    let contents = exported.map_err(|error| explain(&error, aftermath))?;
+    let resulting_state =
+        if temporary.is_some() { "no backup was written" } else { "the output is an incomplete backup" };
+    let contents = exported.map_err(|error| explain(&error, resulting_state))?;
     let summary = match output {
         OutputFormat::Json => output::json_text(&contents)?,
         OutputFormat::Table => format!("exported {}", summarize(&contents)),
     };
-    match partial {
-        Some(partial) => {
-            persist(partial, &file, force)
+    match temporary {
+        Some(temporary) => {
+            persist(temporary, &file, force)
                 .with_context(|| format!("{} cannot be written", text::path(&file)))?;
             output::line(summary)?;
         }
@@ -65,7 +65,7 @@ pub(super) async fn run(Args { file, force, instances }: Args, output: OutputFor
 }
 
 /// Creates a private temporary file next to `file`. It is removed on drop.
-fn create(file: &Path, force: bool) -> Result<NamedTempFile, Problem> {
+fn create_temporary(file: &Path, force: bool) -> Result<NamedTempFile, Problem> {
     let name = text::path(file);
     match file.symlink_metadata() {
         Ok(found) if !found.is_file() => {
@@ -74,19 +74,21 @@ fn create(file: &Path, force: bool) -> Result<NamedTempFile, Problem> {
         Ok(_) if !force => Err(Problem::usage(format!("{name} exists")).hint("use --force to overwrite it")),
         _ => tempfile::Builder::new()
             .prefix(".qmesh-export-")
-            .tempfile_in(folder(file))
+            .tempfile_in(parent_directory(file))
             .map_err(|why| Problem::usage(format!("{name} cannot be written: {why}"))),
     }
 }
 
 /// Syncs the temporary file, and renames it to `file`.
-fn persist(partial: NamedTempFile, file: &Path, force: bool) -> std::io::Result<()> {
-    partial.as_file().sync_all()?;
-    if force { partial.persist(file) } else { partial.persist_noclobber(file) }?;
+fn persist(temporary: NamedTempFile, file: &Path, force: bool) -> std::io::Result<()> {
+    temporary.as_file().sync_all()?;
+    if force { temporary.persist(file) } else { temporary.persist_noclobber(file) }?;
     // Sync the directory too. Only Unix can open one.
-    if cfg!(unix) { std::fs::File::open(folder(file))?.sync_all() } else { Ok(()) }
+    if cfg!(unix) { std::fs::File::open(parent_directory(file))?.sync_all() } else { Ok(()) }
 }
 
-fn folder(file: &Path) -> &Path {
-    file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."))
+fn parent_directory(file: &Path) -> &Path {
+    file.parent()
+        .filter(|parent_directory| !parent_directory.as_os_str().is_empty())
+        .unwrap_or_else(|| Path::new("."))
 }

@@ -8,7 +8,7 @@ use tokio::{
     io::{AsyncRead, AsyncSeekExt as _},
 };
 
-use super::backup::{Instances, count, describe_damage, explain, summarize};
+use super::backup::{InstanceArgs, count, describe_damage, explain, summarize};
 use crate::{
     exit::Problem,
     output::{self, OutputFormat},
@@ -34,7 +34,7 @@ pub(crate) struct Args {
     #[arg(long)]
     again: bool,
     #[command(flatten)]
-    instances: Instances,
+    instances: InstanceArgs,
 }
 
 /// Imports the backup, and prints the result.
@@ -61,8 +61,8 @@ pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<()> 
         Box::pin(backups.import(input)).await
     };
     drop(bar);
-    let aftermath = "the backup may be partly imported; it is safe to repeat the import";
-    print(&imported.map_err(|error| explain(&error, aftermath))?, output)
+    let resulting_state = "the backup may be partly imported; it is safe to repeat the import";
+    print(&imported.map_err(|error| explain(&error, resulting_state))?, output)
 }
 
 async fn check(input: impl AsyncRead + Unpin) -> Result<Contents, Problem> {

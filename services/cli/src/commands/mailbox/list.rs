@@ -26,7 +26,7 @@ pub(super) fn print(reports: &[NodeReport], output: OutputFormat) -> anyhow::Res
             TableCell::new(row.name.clone(), Shade::Name),
             TableCell::new(report.node.clone(), Shade::Plain),
             if row.full.is_some() {
-                TableCell::new(format!("{} (full)", row.messages), Shade::Odd)
+                TableCell::new(format!("{} (full)", row.messages), Shade::Warning)
             } else {
                 number(row.messages)
             },
@@ -35,7 +35,7 @@ pub(super) fn print(reports: &[NodeReport], output: OutputFormat) -> anyhow::Res
             number(row.leased),
             number(row.sent_per_second),
             number(row.acked_per_second),
-            TableCell::new(dead, if row.dead > 0 { Shade::Odd } else { Shade::Plain }),
+            TableCell::new(dead, if row.dead > 0 { Shade::Warning } else { Shade::Plain }),
         ]);
     }
     table.print()?;

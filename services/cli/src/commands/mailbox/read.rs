@@ -14,7 +14,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{
-    Named,
+    MailboxArgs,
     connection::{MailboxConnection, problem},
     exec::{Exec, parse_command},
 };
@@ -27,13 +27,13 @@ use crate::{
 };
 
 /// Long-poll timeout of one fetch.
-const WAIT: Duration = Duration::from_secs(30);
+const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Default prefetch of `receive` when it prints messages.
-const PREFETCH: u32 = 16;
+const DEFAULT_PREFETCH: u32 = 16;
 /// Delay before `receive` retries an unavailable mailbox.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Timeout for returning leased messages to the mailbox on exit.
-const GIVE_BACK_TIME: Duration = Duration::from_secs(3);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A mailbox, and how to print its messages.
 #[derive(Debug, clap::Args)]
@@ -42,7 +42,7 @@ struct ReadArgs {
     #[arg(long)]
     raw: bool,
     #[command(flatten)]
-    named: Named,
+    named: MailboxArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -79,7 +79,7 @@ pub(crate) struct FetchArgs {
     wait: Duration,
     /// What to do with the messages after printing them.
     #[arg(long, value_enum, default_value = "ack", value_name = "ENDING", ignore_case = true)]
-    then: Then,
+    then: AfterFetch,
     #[command(flatten)]
     reading: ReadArgs,
 }
@@ -94,7 +94,7 @@ pub(crate) struct PeekArgs {
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum Then {
+enum AfterFetch {
     /// Acknowledge and delete them.
     Ack,
     /// Redeliver them without counting the attempt.
@@ -142,12 +142,12 @@ struct Batch {
     /// The receiver id of the fetch, until all its leases are settled.
     receiver: Option<u64>,
     leases: Vec<Lease>,
-    /// The outcomes of the messages finished so far, in lease order.
+    /// How to settle each finished message (acknowledge, reject and so on), in lease order.
     endings: Vec<Ending>,
 }
 
 /// The result of handling a message.
-struct Verdict {
+struct HandlingResult {
     ending: Ending,
     /// Whether the message was printed, or its command has run.
     is_handled: bool,
@@ -165,8 +165,9 @@ struct MessagePrinter {
 
 pub(super) async fn receive(args: ReceiveArgs, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let ReceiveArgs { count, exec, prefetch, lease, reading } = args;
-    // A command may be slow, so leave the other messages to idle workers.
-    let prefetch = prefetch.unwrap_or_else(|| if exec.is_some() { 1 } else { PREFETCH });
+    // With `--exec`, lease one message at a time: the command may be slow, and idle workers can take the
+    // other messages.
+    let prefetch = prefetch.unwrap_or_else(|| if exec.is_some() { 1 } else { DEFAULT_PREFETCH });
     let request = Receive::of(&reading.named.mailbox).lease(lease);
     let receive = async |reader: &mut Reader| {
         reader.exec = exec.map(Exec::new);
@@ -176,20 +177,20 @@ pub(super) async fn receive(args: ReceiveArgs, output: OutputFormat) -> anyhow::
 }
 
 pub(super) async fn fetch(args: FetchArgs, output: OutputFormat) -> anyhow::Result<ExitCode> {
-    let by = || "by `qmesh mailbox fetch`".to_owned();
+    let reason = || "by `qmesh mailbox fetch`".to_owned();
     let ending = match args.then {
-        Then::Ack => Ending::Ack,
-        Then::Release => Ending::Release,
-        Then::Fail => Ending::Fail(by()),
-        Then::Reject => Ending::Reject(by()),
+        AfterFetch::Ack => Ending::Ack,
+        AfterFetch::Release => Ending::Release,
+        AfterFetch::Fail => Ending::Fail(reason()),
+        AfterFetch::Reject => Ending::Reject(reason()),
     };
     let request = Receive::of(&args.reading.named.mailbox).prefetch(args.max);
     let fetch = async |reader: &mut Reader| {
-        let until = Instant::now() + args.wait;
-        let wait = || until.saturating_duration_since(Instant::now()).min(WAIT);
+        let deadline = Instant::now() + args.wait;
+        let wait = || deadline.saturating_duration_since(Instant::now()).min(LONG_POLL_TIMEOUT);
         // Fetch again until the deadline, since a fetch also returns early when its mailbox moves.
-        while reader.batch(&request, wait(), &ending).await? == 0 {
-            if Instant::now() >= until || reader.sink.is_closed {
+        while reader.process_batch(&request, wait(), &ending).await? == 0 {
+            if Instant::now() >= deadline || reader.sink.is_closed {
                 output::notice_on_terminal("no message is ready", output);
                 break;
             }
@@ -252,7 +253,7 @@ impl Reader {
             signal = signals.next() => return Ok(exit_code(signal)),
             reader = Self::open(reading, output) => reader?,
         };
-        let ended = tokio::select! {
+        let result = tokio::select! {
             biased;
             signal = signals.next() => Ok(exit_code(signal)),
             worked = Box::pin(work(&mut reader)) => worked.map(|()| ExitCode::SUCCESS),
@@ -263,7 +264,7 @@ impl Reader {
             () = reader.release_leases() => {}
         }
         reader.connection.close().await;
-        ended
+        result
     }
 
     async fn receive(
@@ -273,10 +274,10 @@ impl Reader {
         mut remaining: Option<u32>,
     ) -> anyhow::Result<()> {
         while remaining != Some(0) && !self.sink.is_closed {
-            let wait = if self.has_fetched { WAIT } else { Duration::ZERO };
+            let wait = if self.has_fetched { LONG_POLL_TIMEOUT } else { Duration::ZERO };
             let request =
                 request.clone().prefetch(remaining.map_or(prefetch, |remaining| remaining.min(prefetch)));
-            match self.batch(&request, wait, &Ending::Ack).await {
+            match self.process_batch(&request, wait, &Ending::Ack).await {
                 Ok(count) => remaining = remaining.map(|remaining| remaining.saturating_sub(count)),
                 Err(error)
                     if self.has_fetched
@@ -300,7 +301,7 @@ impl Reader {
     ///
     /// After an error or a cancellation, [`release_leases`](Self::release_leases) settles the remaining
     /// leases.
-    async fn batch(
+    async fn process_batch(
         &mut self,
         request: &Receive,
         wait: Duration,
@@ -320,20 +321,20 @@ impl Reader {
         current.leases = batch.iter().map(|(_, lease)| *lease).collect();
         let (mut renew_at, mut count) = (Instant::now() + request.renewal_period(), 0);
         for (envelope, _) in &batch {
-            let (verdict, renewed) = {
+            let (handled, renewed) = {
                 let mut handling = pin!(handle(sink, exec.as_mut(), mailbox, envelope, after_printing));
                 let mut renewed = Ok(());
                 // Finish handling a started message even if its lease is lost.
                 loop {
                     match timeout_at(renew_at, &mut handling).await {
-                        Ok(verdict) => break (verdict?, renewed),
+                        Ok(handled) => break (handled?, renewed),
                         Err(_slow) => renewed = current.renew(connection, mailbox).await,
                     }
                     renew_at = Instant::now() + request.renewal_period();
                 }
             };
-            count += u32::from(verdict.is_handled);
-            current.endings.push(verdict.ending);
+            count += u32::from(handled.is_handled);
+            current.endings.push(handled.ending);
             renewed?;
             if exec.is_some() {
                 current.settle(connection, mailbox).await?;
@@ -357,14 +358,15 @@ impl Reader {
         let had_leases = !current.leases.is_empty();
         let release = async {
             let settled = current.settle(connection, mailbox).await;
-            // This also releases messages that were still in flight.
+            // Closing the receiver also releases messages that the mailbox had sent, but that had not arrived
+            // here.
             connection
                 .call::<()>("close", &json!({ "mailbox": mailbox, "receiver": receiver, "kept": [] }))
                 .await?;
             settled
         };
         let released =
-            timeout(GIVE_BACK_TIME, release).await.context("the mailbox does not answer").flatten();
+            timeout(RELEASE_TIMEOUT, release).await.context("the mailbox does not answer").flatten();
         if let (Err(error), true) = (released, had_leases) {
             output::notice(
                 &format!("{error}; messages are redelivered when their leases expire"),
@@ -381,11 +383,11 @@ async fn handle(
     mailbox: &str,
     envelope: &Envelope,
     after_printing: &Ending,
-) -> anyhow::Result<Verdict> {
+) -> anyhow::Result<HandlingResult> {
     let signer = match envelope.verify(&sink.credentials) {
         Err(why) if !mailbox.ends_with(".dead") => {
             output::notice(&format!("{} is rejected: {why}", envelope.id), sink.output);
-            return Ok(Verdict { ending: Ending::Reject(why), is_handled: false });
+            return Ok(HandlingResult { ending: Ending::Reject(why), is_handled: false });
         }
         signer => signer.unwrap_or_default().map(|signer| Caller::from(signer).to_string()),
     };
@@ -393,7 +395,7 @@ async fn handle(
         let is_handled = sink.print(envelope).await;
         let is_handled =
             is_handled.context("the output cannot be written; the messages stay in the mailbox")?;
-        return Ok(Verdict {
+        return Ok(HandlingResult {
             ending: if is_handled { after_printing.clone() } else { Ending::Release },
             is_handled,
         });
@@ -404,10 +406,11 @@ async fn handle(
         Ending::Reject(why) => output::notice(&format!("{} is rejected: {why}", envelope.id), sink.output),
         _ => {}
     }
-    Ok(Verdict { ending, is_handled: true })
+    Ok(HandlingResult { ending, is_handled: true })
 }
 
 impl Batch {
+    /// Extends the leases. The protocol expresses this as a settlement with [`Ending::Renew`].
     async fn renew(&self, connection: &mut MailboxConnection, mailbox: &str) -> anyhow::Result<()> {
         settle(connection, mailbox, self.leases.iter().zip(std::iter::repeat(&Ending::Renew))).await
     }

@@ -77,13 +77,13 @@ pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<()> 
     connection.close().await;
     let id_hint = format!("the id of the message is {}", message.id);
     let receipt = receipt.map_err(|error| match error.downcast::<Problem>() {
-        Ok(problem) if problem.may_have_run() => problem.more(id_hint).into(),
+        Ok(problem) if problem.may_have_run() => problem.add_hint(id_hint).into(),
         Ok(problem) => problem.into(),
         Err(error) => error.context(id_hint),
     })?;
     match output {
         OutputFormat::Json => output::json(&receipt)?,
-        OutputFormat::Table => output::prose(sentence(&receipt))?,
+        OutputFormat::Table => output::prose(describe_receipt(&receipt))?,
     }
     Ok(())
 }
@@ -94,24 +94,24 @@ async fn upload(
     message: &Message,
     items: impl Fn() -> Receiver<Value>,
 ) -> anyhow::Result<Receipt> {
-    let (arguments, until) = (json!({ "message": message }), Instant::now() + CALL_TIMEOUT);
-    let mut unknown = None;
+    let (arguments, deadline) = (json!({ "message": message }), Instant::now() + CALL_TIMEOUT);
+    let mut unknown_outcome = None;
     loop {
         let error = match connection.upload("send_large", &arguments, &items).await {
             Ok(receipt) => return Ok(receipt),
             Err(error) => error,
         };
-        let is = |test: fn(&Problem) -> bool| error.downcast_ref().is_some_and(test);
+        let problem_is = |test: fn(&Problem) -> bool| error.downcast_ref().is_some_and(test);
         if !message.allows_second_node
             || connection.was_refused
-            || is(Problem::is_permanent)
-            || Instant::now() >= until
+            || problem_is(Problem::is_permanent)
+            || Instant::now() >= deadline
         {
             // An earlier unknown outcome takes precedence over later errors.
-            return Err(unknown.unwrap_or(error));
+            return Err(unknown_outcome.unwrap_or(error));
         }
-        if is(Problem::may_have_run) {
-            unknown = Some(error);
+        if problem_is(Problem::may_have_run) {
+            unknown_outcome = Some(error);
         }
         sleep(MOVE_RETRY_DELAY).await;
         if let Err(error) = connection.reopen().await {
@@ -120,12 +120,12 @@ async fn upload(
     }
 }
 
-fn sentence(Receipt { id, durability, node, is_repeat, is_on_second_node, .. }: &Receipt) -> String {
+fn describe_receipt(Receipt { id, durability, node, is_repeat, is_on_second_node, .. }: &Receipt) -> String {
     let what = match durability {
         _ if *is_repeat => "was accepted before",
         Durability::Synced => "is stored and synced",
         _ => "is buffered",
     };
-    let until = if *is_on_second_node { ", until the node of its mailbox is back" } else { "" };
-    format!("{id} {what} on {node}{until}")
+    let suffix = if *is_on_second_node { ", until the node of its mailbox is back" } else { "" };
+    format!("{id} {what} on {node}{suffix}")
 }

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 use crate::{
     exit::{Exit, Problem},
-    hosted_node::{HostedNode, Offer},
+    hosted_node::{HostedNode, NodeSpec},
     listeners::{self, ListenerArgs, OpenPort},
     output::OutputFormat,
     parse::{durations, paths},
@@ -112,12 +112,12 @@ pub(super) async fn run(args: Args, process: Process, output: OutputFormat) -> a
     let (callers, topics) = (args.listeners.callers(args.qight.is_some())?, Topics::new());
     let service = args.service()?.topics(&topics);
     let serve = |node: NodeBuilder| node.serve(topics.server()).serve(service.server());
-    let offer = Offer {
+    let spec = NodeSpec {
         name: "mailbox",
         services: &[mailbox::SERVICE, topics::SERVICE],
         gateway: &args.listeners.gateway,
     };
-    let node = Box::pin(HostedNode::start(args.node.clone(), process, offer, output, serve)).await?;
+    let node = Box::pin(HostedNode::start(args.node.clone(), process, spec, output, serve)).await?;
     let ports = async {
         wait_for_store(&node.node).await?;
         let nats = args.listeners.open_nats(callers.clone(), &node.node, &topics).await?;
@@ -133,7 +133,7 @@ async fn wait_for_store(node: &Node) -> Result<(), Problem> {
     {
         let is_service = |actor: &ActorInfo| actor.path.ends_with(mailbox::SERVICE);
         if let Some(why) = node.tree().into_iter().filter(is_service).find_map(|actor| actor.last_failure) {
-            let why = why.split_once("at the start failed: ").map_or(&*why, |(_, own)| own);
+            let why = why.split_once("at the start failed: ").map_or(&*why, |(_, cause)| cause);
             return Err(Problem::new(Exit::Failed, format!("the mailboxes cannot be opened: {why}")));
         }
         sleep(Duration::from_millis(10)).await;
@@ -176,14 +176,14 @@ impl Args {
     fn open_qight(&self, callers: Callers, node: &Node) -> Result<Option<OpenPort>, Problem> {
         let Some(address) = self.qight else { return Ok(None) };
         let (certificate, key) = (self.qight_dir.join("server_cert"), self.qight_dir.join("server_key"));
-        let read = PortCertificate::self_signed(&certificate, &key);
-        let read = read.map_err(|why| {
+        let port_certificate = PortCertificate::self_signed(&certificate, &key);
+        let port_certificate = port_certificate.map_err(|why| {
             Problem::usage(format!("{} with {}: {why}", certificate.display(), key.display()))
         })?;
         let port = self
             .qight_reads
             .iter()
-            .fold(QightListener::new(callers, read), QightListener::reads)
+            .fold(QightListener::new(callers, port_certificate), QightListener::reads)
             .listen(node, address);
         let port =
             port.map_err(|why| Problem::usage(format!("the port {address} cannot be opened: {why}")))?;

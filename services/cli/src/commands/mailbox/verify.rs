@@ -32,15 +32,15 @@ struct Report {
     salvaged_to: Option<String>,
     is_sound: bool,
     #[serde(flatten)]
-    found: Verification,
+    verification: Verification,
 }
 
 pub(super) async fn run(Args { file, salvage, data_dir }: Args, output: OutputFormat) -> anyhow::Result<()> {
-    let file = file.map_or_else(|| only_file(&data_dir.path), Ok)?;
+    let file = file.map_or_else(|| find_only_file(&data_dir.path), Ok)?;
     let (name, salvaged_to) = (text::path(&file), salvage.as_deref().map(text::path));
     let check = move || salvage.map_or_else(|| Embedded::verify(&file), |new| Embedded::salvage(&file, &new));
-    let found = tokio::task::spawn_blocking(check).await??;
-    let report = Report { file: name, salvaged_to, is_sound: found.is_sound(), found };
+    let verification = tokio::task::spawn_blocking(check).await??;
+    let report = Report { file: name, salvaged_to, is_sound: verification.is_sound(), verification };
     match output {
         OutputFormat::Json => output::json(&report)?,
         OutputFormat::Table => report.lines().into_iter().try_for_each(output::prose)?,
@@ -51,12 +51,15 @@ pub(super) async fn run(Args { file, salvage, data_dir }: Args, output: OutputFo
     Err(Problem::new(Exit::Failed, format!("{} is damaged", report.file)).hint(report.advice()).into())
 }
 
-fn only_file(data_dir: &Path) -> Result<PathBuf, Problem> {
+fn find_only_file(data_dir: &Path) -> Result<PathBuf, Problem> {
     let (nodes, hint) = (data_dir.join("nodes"), "name the file: qmesh mailbox verify FILE");
-    let folders = nodes.read_dir().and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let folders =
-        folders.map_err(|why| Problem::usage(format!("{}: {why}", text::path(&nodes))).hint(hint))?;
-    let files = folders.iter().map(|folder| folder.path().join("mailboxes.db")).filter(|file| file.exists());
+    let directories = nodes.read_dir().and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let directories =
+        directories.map_err(|why| Problem::usage(format!("{}: {why}", text::path(&nodes))).hint(hint))?;
+    let files = directories
+        .iter()
+        .map(|directory| directory.path().join("mailboxes.db"))
+        .filter(|file| file.exists());
     let files = Vec::from_iter(files);
     if let [file] = &files[..] {
         return Ok(file.clone());
@@ -65,7 +68,7 @@ fn only_file(data_dir: &Path) -> Result<PathBuf, Problem> {
     Err(Problem::usage(format!("{} has {files}", text::path(&nodes))).hint(hint))
 }
 
-fn rows(count: u64, kind: &str) -> String {
+fn format_rows(count: u64, kind: &str) -> String {
     text::count(usize::try_from(count).unwrap_or(usize::MAX), &format!("{kind} row"))
 }
 
@@ -81,23 +84,29 @@ fn describe(DamagedRow { mailbox, at, .. }: &DamagedRow) -> String {
 
 impl Report {
     fn lines(&self) -> Vec<String> {
-        let Self { file, salvaged_to, is_sound, found } = self;
-        let (sound, damaged) = (rows(found.sound_rows, "sound"), rows(found.damaged_rows, "damaged"));
+        let Self { file, salvaged_to, is_sound, verification } = self;
+        let (sound, damaged) = (
+            format_rows(verification.sound_rows, "sound"),
+            format_rows(verification.damaged_rows, "damaged"),
+        );
         let mut lines = vec![format!("{file}: {sound}, {damaged}")];
-        lines.extend(found.damaged.iter().map(describe));
-        lines.extend(found.problems.iter().map(|problem| format!("damaged: {problem}")));
-        if !found.problems.is_empty() {
+        lines.extend(verification.damaged.iter().map(describe));
+        lines.extend(verification.problems.iter().map(|problem| format!("damaged: {problem}")));
+        if !verification.problems.is_empty() {
             lines.push(
                 "Further messages and acknowledgements may be lost, and settings may be among the losses."
                     .to_owned(),
             );
         }
-        if found.stray_rows > 0 {
-            let stray = rows(found.stray_rows, "sound");
+        if verification.stray_rows > 0 {
+            let stray = format_rows(verification.stray_rows, "sound");
             lines.push(format!("{stray} may be out of date, so acknowledged messages may be redelivered."));
         }
         lines.extend(
-            found.stray_settings.iter().map(|name| format!("The settings of {name} may be out of date.")),
+            verification
+                .stray_settings
+                .iter()
+                .map(|name| format!("The settings of {name} may be out of date.")),
         );
         if let Some(new_file) = salvaged_to {
             let lost = if *is_sound {
@@ -116,7 +125,7 @@ impl Report {
                 "start the node with {new_file} in its place, confirm the loss with `qmesh mailbox forget NODE`, \
                  and check the settings with `qmesh mailbox set`"
             ),
-            None if self.found.problems.is_empty() => {
+            None if self.verification.problems.is_empty() => {
                 "a node opens the file, and sets the damaged rows aside as dead letters".to_owned()
             }
             None => {

@@ -11,9 +11,9 @@ use crate::{
 };
 
 /// Fallback width for a terminal that does not report its size.
-const WIDTH: usize = 80;
+const DEFAULT_WIDTH: usize = 80;
 /// Below this width, the bars and node names are omitted.
-const NARROW: usize = 60;
+const NARROW_WIDTH: usize = 60;
 /// Maximum width of the span tree, in columns.
 const LABEL_MAX: usize = 34;
 /// Maximum width of node names, in columns.
@@ -27,10 +27,10 @@ struct Line {
     /// The tree connector and the span's label.
     label: String,
     node: String,
-    /// Microseconds from the beginning of the trace.
+    /// The span's start, in microseconds since the start of the trace.
     from: u64,
-    took: u64,
-    failed: String,
+    took_us: u64,
+    failure: String,
 }
 
 /// Prints the trace.
@@ -45,9 +45,9 @@ pub(super) fn print(spans: &[SpanInfo]) -> anyhow::Result<()> {
     let (spans_shown, nodes) = (text::count(lines.len(), "span"), text::count(nodes.len(), "node"));
     let about = format!("{spans_shown} on {nodes}, {}", text::duration_us(waterfall.took_us));
     output::line(format!("trace {}  {}\n", bold(&first.trace), faint(&about)))?;
-    let width = output::terminal_width().map_or(WIDTH, usize::from);
+    let width = output::terminal_width().map_or(DEFAULT_WIDTH, usize::from);
     for (line, has_failed) in
-        rendered(&lines, width).into_iter().zip(lines.iter().map(|line| !line.failed.is_empty()))
+        render(&lines, width).into_iter().zip(lines.iter().map(|line| !line.failure.is_empty()))
     {
         output::line(if has_failed { shaded(&line, Shade::Bad) } else { line })?;
     }
@@ -62,7 +62,7 @@ pub(super) fn print(spans: &[SpanInfo]) -> anyhow::Result<()> {
 fn lines(waterfall: &Waterfall) -> Vec<Line> {
     let rows = &waterfall.rows;
     let branches = branches(rows.iter().map(|row| row.depth));
-    // The last span of each depth.
+    // The ancestors of the current span, indexed by depth.
     let mut ancestors: Vec<&SpanInfo> = Vec::new();
     let lines = rows.iter().zip(branches).map(|(row, branch)| {
         ancestors.truncate(row.depth);
@@ -72,8 +72,8 @@ fn lines(waterfall: &Waterfall) -> Vec<Line> {
             label: format!("{branch}{label}"),
             node: row.span.node.clone(),
             from: row.from_us,
-            took: row.span.duration_us,
-            failed: failed(&row.span),
+            took_us: row.span.duration_us,
+            failure: failure_text(&row.span),
         }
     });
     lines.collect()
@@ -92,43 +92,43 @@ fn label(span: &SpanInfo, parent: Option<&SpanInfo>) -> String {
     }
 }
 
-fn failed(span: &SpanInfo) -> String {
+fn failure_text(span: &SpanInfo) -> String {
     if matches!(&*span.status, "" | "ok") { String::new() } else { span.status.replace('_', " ") }
 }
 
-fn rendered(lines: &[Line], width: usize) -> Vec<String> {
+fn render(lines: &[Line], width: usize) -> Vec<String> {
     let widest =
         |of: fn(&Line) -> &str| lines.iter().map(|line| of(line).chars().count()).max().unwrap_or_default();
     let label = widest(|line| &line.label).min(LABEL_MAX);
-    if width < NARROW {
+    if width < NARROW_WIDTH {
         let row = |line: &Line| {
-            let (name, took) = (fitted(&line.label, label), text::duration_us(line.took));
-            format!("{name}  {took:>6}  {}", line.failed).trim_end().to_owned()
+            let (name, took_us) = (fit_to_width(&line.label, label), text::duration_us(line.took_us));
+            format!("{name}  {took_us:>6}  {}", line.failure).trim_end().to_owned()
         };
         return lines.iter().map(row).collect();
     }
     let node = widest(|line| &line.node).min(NODE_MAX);
-    let failed = widest(|line| &line.failed);
-    let rest = label + 2 + node + 2 + 6 + 2 + if failed > 0 { failed + 2 } else { 0 };
-    let bars = width.saturating_sub(rest).max(BARS_MIN);
-    let whole = whole(lines);
+    let failure = widest(|line| &line.failure);
+    let other_columns = label + 2 + node + 2 + 6 + 2 + if failure > 0 { failure + 2 } else { 0 };
+    let bars = width.saturating_sub(other_columns).max(BARS_MIN);
+    let total_us = end_us(lines);
     let row = |line: &Line| {
-        let Line { from, took, failed, .. } = line;
-        let bar = bar(*from, *took, whole, bars);
-        let (name, at) = (fitted(&line.label, label), fitted(&line.node, node));
-        let row = format!("{name}  {at}  {:>6}  {bar}  {failed}", text::duration_us(*took));
+        let Line { from, took_us, failure, .. } = line;
+        let bar = bar(*from, *took_us, total_us, bars);
+        let (name, at) = (fit_to_width(&line.label, label), fit_to_width(&line.node, node));
+        let row = format!("{name}  {at}  {:>6}  {bar}  {failure}", text::duration_us(*took_us));
         row.trim_end().to_owned()
     };
     lines.iter().map(row).collect()
 }
 
 /// Draws a span's bar within `width` columns. The bar is never empty.
-fn bar(from: u64, took: u64, whole: u64, width: usize) -> String {
+fn bar(from: u64, took_us: u64, total_us: u64, width: usize) -> String {
     let column = |time: u64| {
-        let column = u128::from(time) * width as u128 / u128::from(whole.max(1));
+        let column = u128::from(time) * width as u128 / u128::from(total_us.max(1));
         usize::try_from(column).unwrap_or(width).min(width)
     };
-    let (begin, end) = (column(from), column(from.saturating_add(took)));
+    let (begin, end) = (column(from), column(from.saturating_add(took_us)));
     let start = begin.min(width - 1);
     let bar = if end > begin { "█".repeat(end - start) } else { "▏".to_owned() };
     let after = width - start - bar.chars().count();
@@ -136,7 +136,7 @@ fn bar(from: u64, took: u64, whole: u64, width: usize) -> String {
 }
 
 /// Pads or truncates a string to exactly `width` characters.
-fn fitted(text: &str, width: usize) -> String {
+fn fit_to_width(text: &str, width: usize) -> String {
     if text.chars().count() <= width {
         return format!("{text:width$}");
     }
@@ -145,8 +145,8 @@ fn fitted(text: &str, width: usize) -> String {
 }
 
 /// Returns the end time of the last span.
-fn whole(lines: &[Line]) -> u64 {
-    lines.iter().map(|line| line.from.saturating_add(line.took)).max().unwrap_or_default()
+fn end_us(lines: &[Line]) -> u64 {
+    lines.iter().map(|line| line.from.saturating_add(line.took_us)).max().unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -166,7 +166,7 @@ mod tests {
         serde_json::from_value::<SpanInfo>(info).unwrap()
     }
 
-    fn a_call() -> Vec<SpanInfo> {
+    fn spans_of_one_call() -> Vec<SpanInfo> {
         let mut spans = vec![
             span("4", Some("3"), "far", ("internal", "queue"), (1020, 20)),
             span("5", Some("3"), "far", ("internal", "handler"), (1040, 40)),
@@ -180,19 +180,19 @@ mod tests {
 
     #[test]
     fn spans_of_all_nodes_are_one_tree_and_fit_on_a_terminal() {
-        let lines = lines(&Waterfall::new(&a_call()));
+        let lines = lines(&Waterfall::new(&spans_of_one_call()));
         let labels: Vec<_> = lines.iter().map(|line| line.label.as_str()).collect();
         assert_eq!(
             labels,
             ["a.B/c", "└─ attempt 1 at far", "   └─ served", "      ├─ queue", "      └─ handler"]
         );
-        let narrow = rendered(&lines, 40);
+        let narrow = render(&lines, 40);
         assert!(narrow.iter().all(|row| row.chars().count() <= 40), "{narrow:#?}");
-        let rows = rendered(&lines, WIDTH);
-        assert!(rows.iter().all(|row| row.chars().count() <= WIDTH), "{rows:#?}");
-        let whole = rows[0].chars().filter(|letter| *letter == '█').count();
-        let half = rows[2].chars().filter(|letter| *letter == '█').count();
-        assert!(whole >= BARS_MIN && half.abs_diff(whole * 6 / 10) <= 1, "{rows:#?}");
+        let rows = render(&lines, DEFAULT_WIDTH);
+        assert!(rows.iter().all(|row| row.chars().count() <= DEFAULT_WIDTH), "{rows:#?}");
+        let root_width = rows[0].chars().filter(|letter| *letter == '█').count();
+        let server_width = rows[2].chars().filter(|letter| *letter == '█').count();
+        assert!(root_width >= BARS_MIN && server_width.abs_diff(root_width * 6 / 10) <= 1, "{rows:#?}");
         assert!(rows[2].ends_with("panicked") && rows[2].contains("  far "), "{rows:#?}");
     }
 
@@ -207,6 +207,9 @@ mod tests {
 
     #[test]
     fn long_text_is_truncated() {
-        assert_eq!((fitted("abc", 5), fitted("abcdef", 5)), ("abc  ".to_owned(), "abcd…".to_owned()));
+        assert_eq!(
+            (fit_to_width("abc", 5), fit_to_width("abcdef", 5)),
+            ("abc  ".to_owned(), "abcd…".to_owned())
+        );
     }
 }

@@ -22,7 +22,7 @@ pub(super) struct Call {
     pub(super) is_alone: bool,
     pub(super) attempts: Vec<Attempt>,
     /// The serving node's report, used if there are no attempts.
-    pub(super) served: Served,
+    pub(super) served: ServerReport,
 }
 
 /// An attempt of a call.
@@ -31,7 +31,7 @@ pub(super) struct Attempt {
     pub(super) number: u64,
     pub(super) peer: String,
     pub(super) path: Option<String>,
-    /// Why the session took no cheaper path.
+    /// Why the session does not use a better path.
     pub(super) blocked: Vec<String>,
     pub(super) round_trip_us: Option<u64>,
     pub(super) status: String,
@@ -46,14 +46,14 @@ pub(super) struct Attempt {
     /// The load balancer step that chose the endpoint. Older nodes do not report it.
     pub(super) choice: Option<String>,
     pub(super) retries_left: Option<u64>,
-    pub(super) served: Served,
+    pub(super) served: ServerReport,
 }
 
 /// An endpoint that the load balancer considered.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Candidate {
     pub(super) node: String,
-    /// Its latency in microseconds, or 0 if that is not known. Older nodes give a number without a unit.
+    /// The endpoint's latency in microseconds, or 0 if unknown. Older nodes report a unitless score instead.
     pub(super) score: u64,
     pub(super) state: String,
     pub(super) chosen: bool,
@@ -61,7 +61,7 @@ pub(super) struct Candidate {
 
 /// The serving node's report of a call.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
-pub(super) struct Served {
+pub(super) struct ServerReport {
     pub(super) is_known: bool,
     pub(super) queue_us: Option<u64>,
     pub(super) handler_us: Option<u64>,
@@ -88,13 +88,13 @@ fn is_call(spans: &[SpanInfo], span: &SpanInfo) -> bool {
 
 fn call(spans: &[SpanInfo], root: &SpanInfo) -> Call {
     let is_caller = matches!(&*root.kind, "client" | "producer");
-    let mut tries: Vec<_> =
+    let mut attempt_spans: Vec<_> =
         children(spans, root).filter(|span| span.attributes.contains_key("qmesh.attempt")).collect();
-    tries.sort_by_key(|span| span.unix_us);
-    let mut before = root.unix_us;
-    let attempts = tries.into_iter().map(|span| {
-        let after_us = span.unix_us.saturating_sub(before);
-        before = span.unix_us.saturating_add(span.duration_us);
+    attempt_spans.sort_by_key(|span| span.unix_us);
+    let mut previous_end_us = root.unix_us;
+    let attempts = attempt_spans.into_iter().map(|span| {
+        let after_us = span.unix_us.saturating_sub(previous_end_us);
+        previous_end_us = span.unix_us.saturating_add(span.duration_us);
         attempt(spans, span, after_us)
     });
     Call {
@@ -114,7 +114,7 @@ fn call(spans: &[SpanInfo], root: &SpanInfo) -> Call {
 
 fn attempt(spans: &[SpanInfo], span: &SpanInfo, after_us: u64) -> Attempt {
     let peer = text(span, "qmesh.peer").unwrap_or_default();
-    let candidates = texts(span, "qmesh.candidates");
+    let candidates = string_list(span, "qmesh.candidates");
     let candidates = candidates.iter().filter_map(|candidate| {
         let mut words = candidate.split(' ');
         let (node, score, state) = (words.next()?.to_owned(), words.next()?, words.next()?.to_owned());
@@ -125,14 +125,14 @@ fn attempt(spans: &[SpanInfo], span: &SpanInfo, after_us: u64) -> Attempt {
         candidates: candidates.collect(),
         peer,
         path: text(span, "qmesh.path"),
-        blocked: texts(span, "qmesh.path.blocked"),
+        blocked: string_list(span, "qmesh.path.blocked"),
         round_trip_us: number(span, "qmesh.round_trip_us"),
         status: span.status.clone(),
         detail: span.detail.clone(),
         duration_us: span.duration_us,
         after_us,
         candidates_left_out: number(span, "qmesh.candidates.left_out").unwrap_or_default(),
-        tried: texts(span, "qmesh.tried"),
+        tried: string_list(span, "qmesh.tried"),
         choice: text(span, "qmesh.choice"),
         pinned: flag(span, "qmesh.pinned"),
         retries_left: number(span, "qmesh.retries.left"),
@@ -141,17 +141,17 @@ fn attempt(spans: &[SpanInfo], span: &SpanInfo, after_us: u64) -> Attempt {
 }
 
 /// Returns the serving node's report of an attempt or a one-way call.
-fn served(spans: &[SpanInfo], span: &SpanInfo) -> Served {
+fn served(spans: &[SpanInfo], span: &SpanInfo) -> ServerReport {
     let mut servers = children(spans, span).filter(|child| matches!(&*child.kind, "server" | "consumer"));
-    servers.next().map_or_else(Served::default, |server_span| server_times(spans, server_span))
+    servers.next().map_or_else(ServerReport::default, |server_span| server_times(spans, server_span))
 }
 
 /// Reads the queue and handler times from the serving node's span.
-fn server_times(spans: &[SpanInfo], server_span: &SpanInfo) -> Served {
+fn server_times(spans: &[SpanInfo], server_span: &SpanInfo) -> ServerReport {
     let took = |name: &str| {
         children(spans, server_span).find(|phase| phase.name == name).map(|phase| phase.duration_us)
     };
-    Served { is_known: true, queue_us: took("queue"), handler_us: took("handler") }
+    ServerReport { is_known: true, queue_us: took("queue"), handler_us: took("handler") }
 }
 
 fn children<'a>(spans: &'a [SpanInfo], parent: &'a SpanInfo) -> impl Iterator<Item = &'a SpanInfo> {
@@ -162,7 +162,7 @@ fn text(span: &SpanInfo, key: &str) -> Option<String> {
     span.attributes.get(key)?.as_str().map(str::to_owned)
 }
 
-fn texts(span: &SpanInfo, key: &str) -> Vec<String> {
+fn string_list(span: &SpanInfo, key: &str) -> Vec<String> {
     let all = span.attributes.get(key).and_then(Value::as_array);
     all.into_iter().flatten().filter_map(|text| text.as_str().map(str::to_owned)).collect()
 }
@@ -191,10 +191,10 @@ mod tests {
     }
 
     #[test]
-    fn a_call_has_its_attempts_and_where_their_time_went() {
-        let attempt = |number: u64, peer: &str, begun: u64| {
+    fn a_call_lists_its_attempts_with_their_timings() {
+        let attempt = |number: u64, peer: &str, start_us: u64| {
             let candidates = ["a 3 tried", "b 4000 connected", "c 0 lost"];
-            json!({ "unix_us": begun, "duration_us": 20, "attributes": {
+            json!({ "unix_us": start_us, "duration_us": 20, "attributes": {
                 "qmesh.attempt": number, "qmesh.peer": peer, "qmesh.candidates": candidates, "qmesh.path": "quic",
                 "qmesh.round_trip_us": 250, "qmesh.retries.left": 7, "qmesh.tried": ["a"], "qmesh.candidates.left_out": 2,
             }})
@@ -214,8 +214,8 @@ mod tests {
         assert_eq!(summary, [("a.B/c", Some("near"), "ok"), ("d.E/f", Some("b"), "no_endpoint")]);
         let [first, second] = &calls[0].attempts[..] else { panic!("{calls:#?}") };
         assert_eq!((first.number, first.after_us, second.number, second.after_us), (1, 10, 2, 20));
-        assert_eq!(first.served, Served::default());
-        assert_eq!(second.served, Served { is_known: true, queue_us: Some(2), handler_us: Some(7) });
+        assert_eq!(first.served, ServerReport::default());
+        assert_eq!(second.served, ServerReport { is_known: true, queue_us: Some(2), handler_us: Some(7) });
         let candidate = |node: &str, score, state: &str, chosen| Candidate {
             node: node.to_owned(),
             score,

@@ -38,7 +38,7 @@ fn has_in_order(line: &str, words: &[&str]) -> bool {
 }
 
 #[test]
-fn a_wide_screen_shows_all_at_once() {
+fn a_large_screen_shows_all_tables() {
     let mut view = ViewState::new();
     view.record_snapshot(&shop());
     let rendered = screen(&view, &shop(), (140, 40));
@@ -65,7 +65,7 @@ fn a_wide_screen_shows_all_at_once() {
 }
 
 #[test]
-fn a_small_screen_shows_one_table_and_what_matters_most_of_it() {
+fn a_small_screen_shows_one_table_with_its_main_columns() {
     let mut view = ViewState::new();
     let rendered = screen(&view, &shop(), (44, 14));
     assert!(has_in_order(line(&rendered, "SERVICE"), &["CALLS/S", "ERRORS", "P99"]), "{rendered:#?}");

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::*;
 
-/// Calls that take this many microseconds.
+/// Call statistics with these rates, and a latency of `us` microseconds.
 fn calls(rate: f64, refused: f64, us: u64) -> Value {
     json!({
         "rate": rate, "errors": refused / rate, "failed": { "refused": refused }, "p50_us": us, "p99_us": us,
@@ -12,7 +12,7 @@ fn calls(rate: f64, refused: f64, us: u64) -> Value {
     })
 }
 
-/// An object with further fields.
+/// Merges the fields of `more` into `object`.
 fn with(mut object: Value, more: Value) -> Value {
     let more = more.as_object().unwrap().clone();
     object.as_object_mut().unwrap().extend(more);
@@ -69,7 +69,7 @@ pub(crate) fn shop() -> MeshRates {
 }
 
 fn press(view: &mut ViewState, keys: &str, snapshot: &MeshRates) -> KeyAction {
-    let mut action = KeyAction::Stay;
+    let mut action = KeyAction::Continue;
     for key in keys.chars() {
         let code = match key {
             '\n' => KeyCode::Enter,
@@ -100,7 +100,7 @@ fn services_are_sorted_by_rate_or_by_the_chosen_column() {
 }
 
 #[test]
-fn services_with_about_the_same_rate_keep_their_places() {
+fn services_with_similar_rates_keep_their_order() {
     let (mut view, mut shop) = (ViewState::new(), shop());
     for second in 0..60 {
         for (index, row) in shop.services.iter_mut().enumerate() {
@@ -119,7 +119,7 @@ fn services_with_about_the_same_rate_keep_their_places() {
 
 #[test]
 fn numbers_are_compared_by_two_digits() {
-    let numbers = [0.0, 0.01, 0.2, 1.4, 9.6, 19.7, 20.3, 1234.0, 1260.0].map(coarse);
+    let numbers = [0.0, 0.01, 0.2, 1.4, 9.6, 19.7, 20.3, 1234.0, 1260.0].map(round_for_sorting);
     assert_eq!(
         numbers.map(|number| format!("{number:.1}")),
         ["0.0", "0.0", "0.5", "1.0", "10.0", "20.0", "20.0", "1200.0", "1300.0"]
@@ -162,11 +162,11 @@ fn the_selection_follows_its_row_when_rows_move() {
 }
 
 #[test]
-fn two_keys_quit_and_the_help_lists_the_keys() {
+fn q_and_ctrl_c_quit_and_any_key_closes_the_help() {
     let (mut view, shop) = (ViewState::new(), shop());
-    assert_eq!(press(&mut view, "?", &shop), KeyAction::Stay);
+    assert_eq!(press(&mut view, "?", &shop), KeyAction::Continue);
     assert!(view.shows_help);
-    assert_eq!(press(&mut view, "q", &shop), KeyAction::Stay, "any key ends the help");
+    assert_eq!(press(&mut view, "q", &shop), KeyAction::Continue, "any key ends the help");
     assert_eq!(press(&mut view, "q", &shop), KeyAction::Quit);
     let interrupt = KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL);
     press(&mut view, "/", &shop);

@@ -9,14 +9,14 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 
-use crate::system::{Entry, Program};
+use crate::system::{Binary, Entry};
 
 /// The binary that runs this system. Builds it if it belongs to another package.
 pub(super) fn of(system: &Entry) -> Result<PathBuf> {
-    let this = env::current_exe()?;
+    let current_exe = env::current_exe()?;
     match system.program {
-        Program::Here(_) => Ok(this),
-        Program::Package(package) => built(package, &this),
+        Binary::Local(_) => Ok(current_exe),
+        Binary::Package(package) => built(package, &current_exe),
     }
 }
 
@@ -28,8 +28,8 @@ pub(super) fn is_installed(command: &str) -> bool {
 
 /// Builds another package's binary next to this one, with the same profile. Cargo does nothing if the binary
 /// is up to date.
-fn built(package: &str, this: &Path) -> Result<PathBuf> {
-    let folder = this.parent().context("the binary is in no directory")?;
+fn built(package: &str, current_exe: &Path) -> Result<PathBuf> {
+    let folder = current_exe.parent().context("the binary is in no directory")?;
     let target = folder.parent().context("the binary is in no target directory")?;
     let release = folder.file_name().is_some_and(|profile| profile == "release");
     let built = Command::new(env!("CARGO"))

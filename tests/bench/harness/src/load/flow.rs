@@ -65,11 +65,11 @@ impl Flow {
     #[inline]
     #[expect(clippy::should_implement_trait, reason = "an item borrows from the flow")]
     pub fn next(&mut self) -> Option<&[u8]> {
-        let over = match self.end {
+        let is_finished = match self.end {
             End::At(end) => self.next.is_multiple_of(self.messages_per_clock_read) && Instant::now() >= end,
             End::After(count) => self.next == count,
         };
-        if over {
+        if is_finished {
             return None;
         }
         *self.message.first_chunk_mut()? = self.next.to_le_bytes();

@@ -14,7 +14,7 @@ pub struct Lifetimes {
 
 /// A guard that an actor holds while it runs.
 #[derive(Debug)]
-pub struct Life(Lifetimes);
+pub struct LifetimeGuard(Lifetimes);
 
 #[derive(Debug, Default)]
 struct Timings {
@@ -34,9 +34,9 @@ struct EventTimes {
 impl Lifetimes {
     /// Records the start of an actor.
     #[must_use]
-    pub fn begin(&self) -> Life {
+    pub fn begin(&self) -> LifetimeGuard {
         self.timings.lock().starts.add();
-        Life(self.clone())
+        LifetimeGuard(self.clone())
     }
 
     /// Waits until every started actor has stopped.
@@ -63,9 +63,9 @@ impl Lifetimes {
     }
 }
 
-// === impl Life ===
+// === impl LifetimeGuard ===
 
-impl Drop for Life {
+impl Drop for LifetimeGuard {
     fn drop(&mut self) {
         self.0.timings.lock().stops.add();
         self.0.ended.notify_waiters();

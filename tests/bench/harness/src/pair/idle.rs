@@ -25,7 +25,11 @@ const SETTLE_DELAY: Duration = Duration::from_secs(3);
 
 pub(super) async fn measure<S: System>(scenario: &'static Scenario, resource: Resource) -> Result<Sample> {
     let folder = tempfile::tempdir()?;
-    let idle = Idle { scenario, folder: folder.path(), certificates: Certificates::create(folder.path())? };
+    let idle = IdleMeasurement {
+        scenario,
+        folder: folder.path(),
+        certificates: Certificates::create(folder.path())?,
+    };
     let (before, after, count) = match resource {
         Resource::Session => idle.sessions::<S>().await?,
         Resource::Channel => idle.channels::<S>().await?,
@@ -44,7 +48,7 @@ pub(super) async fn measure<S: System>(scenario: &'static Scenario, resource: Re
 }
 
 /// The settings of one measurement.
-struct Idle<'a> {
+struct IdleMeasurement<'a> {
     scenario: &'static Scenario,
     folder: &'a Path,
     certificates: Certificates,
@@ -53,9 +57,9 @@ struct Idle<'a> {
 /// The server's memory before and after, and the number of resources that were added.
 type Growth = (u64, u64, usize);
 
-// === impl Idle ===
+// === impl IdleMeasurement ===
 
-impl Idle<'_> {
+impl IdleMeasurement<'_> {
     async fn sessions<S: System>(&self) -> Result<Growth> {
         let server = self.server::<S>(0).await?;
         // The first session also allocates memory that all sessions share, so it is not counted.
@@ -65,7 +69,7 @@ impl Idle<'_> {
             clients.push(self.connect::<S>(&server, index).await?);
         }
         let after = idle_memory(&server).await?;
-        server.end().await?;
+        server.stop().await?;
         Ok((before, after, SESSIONS))
     }
 
@@ -81,7 +85,7 @@ impl Idle<'_> {
             opened += client.open_channels().await?;
         }
         let after = idle_memory(&server).await?;
-        server.end().await?;
+        server.stop().await?;
         Ok((before, after, opened))
     }
 
@@ -90,7 +94,7 @@ impl Idle<'_> {
         for (bytes, services) in bytes.iter_mut().zip([0, SERVICES]) {
             let server = self.server::<S>(services).await?;
             *bytes = idle_memory(&server).await?;
-            server.end().await?;
+            server.stop().await?;
         }
         let [before, after] = bytes;
         Ok((before, after, SERVICES))

@@ -16,7 +16,7 @@ use crate::{
 
 pub(super) async fn measure(client: impl Client, pair: &mut Pair) -> Result<Sample> {
     let scenario = pair.scenario;
-    let before = Resident::of(pair)?;
+    let before = ResidentMemory::of(pair)?;
     let (cpu_before, begin) = (pair.cpu()?, Instant::now());
     let end = match scenario.shape {
         Shape::Flood(count) => End::After(count),
@@ -25,7 +25,7 @@ pub(super) async fn measure(client: impl Client, pair: &mut Pair) -> Result<Samp
     let sent = send(&client, scenario, end).await?;
     let (tally, last) = pair.received(sent).await?;
     let (elapsed, cpu) = (last - begin, pair.cpu()? - cpu_before);
-    let growth = Resident::peak_of(pair)?.above(&before);
+    let growth = ResidentMemory::peak_of(pair)?.growth_since(&before);
     let figures = pair.figures(&Work { operations: tally.received, elapsed, cpu }, None)?;
     let figures = match scenario.shape {
         Shape::Flood(_) => Figures {
@@ -57,14 +57,14 @@ async fn send(client: &impl Client, scenario: &Scenario, end: End) -> Result<u64
 }
 
 /// The resident memory of both sides.
-struct Resident {
+struct ResidentMemory {
     sender: u64,
     receiver: u64,
 }
 
-// === impl Resident ===
+// === impl ResidentMemory ===
 
-impl Resident {
+impl ResidentMemory {
     fn of(pair: &Pair) -> Result<Self> {
         let receiver = pair.servers().map(Process::resident_bytes).sum::<Result<_>>()?;
         Ok(Self { sender: pair.driver.resident_bytes()?, receiver })
@@ -75,7 +75,7 @@ impl Resident {
         Ok(Self { sender: pair.driver.peak_resident_bytes()?, receiver })
     }
 
-    const fn above(&self, before: &Self) -> Self {
+    const fn growth_since(&self, before: &Self) -> Self {
         Self {
             sender: self.sender.saturating_sub(before.sender),
             receiver: self.receiver.saturating_sub(before.receiver),

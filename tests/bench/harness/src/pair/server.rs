@@ -66,7 +66,7 @@ impl Server {
     }
 
     /// Stops the server by closing its input, so that it can stop its helpers.
-    pub(super) async fn end(self) -> Result<()> {
+    pub(super) async fn stop(self) -> Result<()> {
         let Self { mut child, requests, .. } = self;
         drop(requests);
         match timeout(EXIT_TIMEOUT, child.wait()).await {

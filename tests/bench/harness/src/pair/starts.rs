@@ -23,8 +23,8 @@ pub(super) async fn measure<S: System>() -> Result<Sample> {
         let lifetimes = Lifetimes::default();
         S::start_and_stop(lifetimes.clone()).await?;
         lifetimes.all_ended().await;
-        let (more, took) = lifetimes.took();
-        actors += more;
+        let (batch_actors, took) = lifetimes.took();
+        actors += batch_actors;
         elapsed += took;
         sleep(BATCH_DELAY).await;
     }

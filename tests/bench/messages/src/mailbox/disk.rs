@@ -8,11 +8,11 @@ use tokio::time::Instant;
 use crate::{
     compare::Trial,
     figures::{self, Figure, Figures},
-    payload::{Head, Payload},
+    payload::{Header, Payload},
 };
 
 pub(super) fn measure(senders: usize, bytes: usize, trial: Trial<'_>) -> Result<Figures> {
-    let batch = Payload::new(bytes).with(Head::default()).repeat(senders);
+    let batch = Payload::new(bytes).with(Header::default()).repeat(senders);
     let mut file = File::create(trial.folder.join("batches"))?;
     file.sync_all()?;
     let (begin, mut synced) = (Instant::now(), 0);

@@ -31,7 +31,7 @@ pub(crate) async fn serve(system: &str, folder: &Path) -> Result<()> {
         (limits.bytes, limits.sender_bytes) = (1 << 40, 1 << 40);
     });
     let node = node::builder("post", system, folder)?.serve(service.server()).start().await?;
-    child::tell(&node::port(&node)?)?;
+    child::send_report(&node::port(&node)?)?;
     pending().await
 }
 
@@ -42,7 +42,7 @@ impl System for Qmesh {
 
     async fn start(Trial { system, folder, .. }: Trial<'_>) -> Result<Self> {
         let mut server = Child::start(&Role::Mailbox { system: system.into(), folder: folder.into() })?;
-        let port = server.hear().await?;
+        let port = server.receive_report().await?;
         // A mailbox belongs to the node with the same name.
         let node = node::joining(NAME, system, folder, port)?.start().await?;
         node::wait_for(&node, system, SERVICE, 1).await;

@@ -19,13 +19,13 @@ use tokio::{
 use super::{Delivered, NAME, PREFETCH, Receiver, Sender, System};
 use crate::{
     compare::Trial,
-    server::{Program, Server},
+    server::{Server, ServerProgram},
 };
 
-pub(crate) const PROGRAM: Program = Program {
+pub(crate) const PROGRAM: ServerProgram = ServerProgram {
     name: "redis-server",
-    source: "`apt install redis-server`",
-    ready: "Ready to accept connections",
+    install_hint: "`apt install redis-server`",
+    ready_text: "Ready to accept connections",
 };
 
 /// The server's arguments. Snapshots and log rewrites are disabled, since they would only slow Redis down.
@@ -46,7 +46,7 @@ struct Consumer {
     reads: Connection,
     acks: Rc<Connection>,
     /// The id, field and value of each entry that was read ahead.
-    ahead: VecDeque<Bytes>,
+    read_ahead: VecDeque<Bytes>,
 }
 
 impl Connection {
@@ -111,7 +111,7 @@ impl System for Redis {
     async fn receiver(&self) -> Result<impl Receiver> {
         let reads = self.sender().await?;
         reads.execute(&[&[b"XGROUP", b"CREATE", KEY, KEY, b"0", b"MKSTREAM"]]).await?;
-        Ok(Consumer { reads, acks: Rc::new(self.sender().await?), ahead: VecDeque::new() })
+        Ok(Consumer { reads, acks: Rc::new(self.sender().await?), read_ahead: VecDeque::new() })
     }
 
     async fn stored(&self) -> Result<u64> {
@@ -128,13 +128,13 @@ impl Sender for Connection {
 
 impl Receiver for Consumer {
     async fn next(&mut self) -> Result<Delivered> {
-        if self.ahead.is_empty() {
+        if self.read_ahead.is_empty() {
             let read = format!("XREADGROUP GROUP {NAME} {NAME} COUNT {PREFETCH} BLOCK 0 STREAMS {NAME} >");
-            self.ahead =
+            self.read_ahead =
                 self.reads.execute(&[&read.split(' ').map(str::as_bytes).collect::<Vec<_>>()]).await?;
-            let _stream = self.ahead.pop_front();
+            let _stream = self.read_ahead.pop_front();
         }
-        let [Some(id), _field, Some(payload)] = [(); 3].map(|()| self.ahead.pop_front()) else {
+        let [Some(id), _field, Some(payload)] = [(); 3].map(|()| self.read_ahead.pop_front()) else {
             bail!("Redis delivers a part of an entry")
         };
         let acks = Rc::clone(&self.acks);

@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, KvSeparationOptions, PersistMode};
 
 use super::{Bodies, CACHE_BYTES, MAILBOX, Store};
-use crate::payload::Head;
+use crate::payload::Header;
 
 pub(super) struct Fjall {
     entries: Keyspace,
@@ -36,7 +36,7 @@ impl Store for Fjall {
             batch.insert(&self.entries, &key[..], entry);
             match &mut change {
                 Bodies::Insert(payload) => {
-                    batch.insert(&self.bodies, key, payload.with(Head { number, ..Head::default() }));
+                    batch.insert(&self.bodies, key, payload.with(Header { number, ..Header::default() }));
                 }
                 Bodies::Keep => {}
                 Bodies::Remove => batch.remove(&self.bodies, key),

@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use redb::{Builder, Database, Durability, ReadableDatabase, ReadableTable, TableDefinition};
 
 use super::{Bodies, CACHE_BYTES, MAILBOX, Store};
-use crate::payload::Head;
+use crate::payload::Header;
 
 const ENTRIES: TableDefinition<'_, (&str, u64, u32), &[u8]> = TableDefinition::new("entries");
 const BODIES: TableDefinition<'_, (&str, u64, u32, u8), &[u8]> = TableDefinition::new("bodies");
@@ -41,7 +41,8 @@ impl Store for Redb {
             entries.insert((MAILBOX, number, 0), entry)?;
             match &mut change {
                 Bodies::Insert(payload) => {
-                    for (at, piece) in (0..).zip(pieces(payload.with(Head { number, ..Head::default() }))) {
+                    for (at, piece) in (0..).zip(pieces(payload.with(Header { number, ..Header::default() })))
+                    {
                         bodies.insert((MAILBOX, number, 0, at), piece)?;
                     }
                 }

@@ -7,7 +7,7 @@ use futures_util::StreamExt;
 use qmesh_bench_harness::usage::Process;
 
 use super::{Load, Publisher, Subscription, TOPIC};
-use crate::{compare::Trial, nats, payload::Head, server::Server};
+use crate::{compare::Trial, nats, payload::Header, server::Server};
 
 pub(super) struct Nats {
     client: Client,
@@ -52,7 +52,7 @@ impl Publisher for Nats {
 }
 
 impl Subscription for Subscriber {
-    async fn next(&mut self, bytes: usize) -> Result<Head> {
-        Head::of(&StreamExt::next(self).await.context("the subscription has ended")?.payload, bytes)
+    async fn next(&mut self, bytes: usize) -> Result<Header> {
+        Header::of(&StreamExt::next(self).await.context("the subscription has ended")?.payload, bytes)
     }
 }

@@ -8,7 +8,7 @@ use qmesh_bench_harness::usage::Process;
 use qmesh_services::topics::{self, Item, SERVICE, Subscribe, Topics, WhenSlow};
 
 use super::{Load, Publisher, Subscription, TOPIC, window};
-use crate::{compare::Trial, node, payload::Head};
+use crate::{compare::Trial, node, payload::Header};
 
 pub(super) struct Qmesh {
     topics: Topics,
@@ -66,9 +66,9 @@ impl Publisher for Qmesh {
 }
 
 impl Subscription for topics::Subscription {
-    async fn next(&mut self, bytes: usize) -> Result<Head> {
+    async fn next(&mut self, bytes: usize) -> Result<Header> {
         match Self::next(self).await? {
-            Item::Message(message) => Head::of(message.payload(), bytes),
+            Item::Message(message) => Header::of(message.payload(), bytes),
             gap => bail!("a subscription got {gap:?}"),
         }
     }

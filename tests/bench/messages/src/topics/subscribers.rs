@@ -10,11 +10,11 @@ use super::{
     LAST, Load, Subscription, nats, qmesh,
     window::{self, Progress},
 };
-use crate::child::tell;
+use crate::child::send_report;
 
 /// A report from the process to its driver.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Word {
+pub(super) enum Report {
     Ready,
     /// All subscribers have completed this many more steps. A step is a fixed fraction of the flow control
     /// window.
@@ -45,12 +45,12 @@ async fn read_all(subscriptions: Vec<impl Subscription>, load: Load) -> Result<(
     for (reader, subscription) in subscriptions.into_iter().enumerate() {
         tasks.spawn_local(read(subscription, load, reader, Rc::clone(&progress)));
     }
-    tell(&Word::Ready)?;
+    send_report(&Report::Ready)?;
     let mut tallies = Vec::new();
     while let Some(tally) = tasks.join_next().await {
         tallies.push(tally??);
     }
-    tell(&Word::Done(tallies))?;
+    send_report(&Report::Done(tallies))?;
     // Stay alive, because the driver still has to read this process's CPU clock.
     pending().await
 }
@@ -64,19 +64,19 @@ async fn read(
     let (mut tally, mut numbers) = (Tally::default(), vec![0; load.publishers]);
     loop {
         for _ in 0..window::step(load) {
-            let head = subscription.next(load.bytes).await?;
-            if head.sender == LAST {
+            let header = subscription.next(load.bytes).await?;
+            if header.sender == LAST {
                 return Ok(tally);
             }
-            tally.times_ns.extend(head.age_ns());
-            let next = numbers.get_mut(usize::try_from(head.sender)?).context("an unknown publisher")?;
-            ensure!(head.number == *next, "message {} came in the place of {next}", head.number);
+            tally.times_ns.extend(header.age_ns());
+            let next = numbers.get_mut(usize::try_from(header.sender)?).context("an unknown publisher")?;
+            ensure!(header.number == *next, "message {} came in the place of {next}", header.number);
             *next += 1;
             tally.received += 1;
         }
         let steps = progress.borrow_mut().advance(reader, 1);
         if steps > 0 {
-            tell(&Word::Steps(steps))?;
+            send_report(&Report::Steps(steps))?;
         }
     }
 }

@@ -38,16 +38,16 @@ pub(in crate::systems) async fn serve(
     handling: Handling,
 ) {
     let frames = Frames::new(reader);
-    let ended = match handling {
-        Handling::InReader => in_reader(frames, writer, host).await,
-        Handling::InTask => in_tasks(frames, writer).await,
+    let result = match handling {
+        Handling::InReader => handle_in_reader(frames, writer, host).await,
+        Handling::InTask => handle_in_tasks(frames, writer).await,
     };
-    if let Err(error) = ended {
+    if let Err(error) = result {
         eprintln!("a stream ended: {error:#}");
     }
 }
 
-async fn in_reader<R>(mut frames: Frames<R>, mut writer: impl Writer, host: Host) -> Result<()>
+async fn handle_in_reader<R>(mut frames: Frames<R>, mut writer: impl Writer, host: Host) -> Result<()>
 where
     R: AsyncRead + Unpin,
 {
@@ -82,7 +82,7 @@ async fn deliver(order: Order, mut writer: impl Writer) -> Result<()> {
 }
 
 #[expect(clippy::disallowed_methods, reason = "this measures the least cost of a task for each call")]
-async fn in_tasks<R>(mut frames: Frames<R>, writer: impl Writer) -> Result<()>
+async fn handle_in_tasks<R>(mut frames: Frames<R>, writer: impl Writer) -> Result<()>
 where
     R: AsyncRead + Unpin,
 {

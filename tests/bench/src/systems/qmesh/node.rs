@@ -78,7 +78,7 @@ pub(super) async fn wait_for(node: &Node, service: &str, endpoints: usize) -> Re
 /// Waits until every session uses `path`.
 pub(super) async fn wait_for_path(node: &Node, path: &str) -> Result<()> {
     let moved = async {
-        while node.nodes().into_iter().filter_map(|peer| peer.path).any(|taken| taken != path) {
+        while node.nodes().into_iter().filter_map(|peer| peer.path).any(|current| current != path) {
             sleep(Duration::from_millis(10)).await;
         }
     };

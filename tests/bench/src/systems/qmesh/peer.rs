@@ -46,7 +46,7 @@ pub(super) fn serve(builder: NodeBuilder, host: &Host) -> NodeBuilder {
     builder.serve(PeerServer::new(once(host.counter(), |counter| Service { counter })).on_shard())
 }
 
-/// The bytes of a message.
+/// Returns the first 64 bytes, which form a [`Message`].
 #[inline]
 pub(super) fn message(bytes: &[u8]) -> Result<&[u8; 64]> {
     bytes.first_chunk().context("the message is shorter than 64 bytes")

@@ -11,7 +11,7 @@ pub(crate) trait Placement: Send + Sync + 'static {
     const SHARDS: usize;
     /// The path of the sessions, as `qmesh nodes` names it.
     const PATH: &'static str = "quic";
-    /// Whether the traffic of each node is watched.
+    /// Whether each node's traffic report is read every second, as `qmesh top` does.
     const IS_WATCHED: bool = false;
     const SCENARIOS: &'static [&'static str];
     const MORE_SCENARIOS: &'static [&'static str] = &[];
@@ -39,7 +39,7 @@ pub(crate) enum Shard {}
 pub(crate) enum Watched {}
 
 /// The scenarios that show how placements differ.
-const COMPARED: &[&str] =
+const PLACEMENT_SCENARIOS: &[&str] =
     &["calls64", "calls256", "oneway", "items", "mixed-alone", "mixed", "oneway8", "balanced"];
 
 impl Placement for OneThread {
@@ -92,12 +92,12 @@ impl Placement for Workers {
     const NAME: &'static str = "qmesh-workers";
     const THREADS: Threads = Threads::PerCore;
     const SHARDS: usize = 0;
-    const SCENARIOS: &'static [&'static str] = COMPARED;
+    const SCENARIOS: &'static [&'static str] = PLACEMENT_SCENARIOS;
 }
 
 impl Placement for Shard {
     const NAME: &'static str = "qmesh-shard";
     const THREADS: Threads = Threads::PerCore;
     const SHARDS: usize = 1;
-    const SCENARIOS: &'static [&'static str] = COMPARED;
+    const SCENARIOS: &'static [&'static str] = PLACEMENT_SCENARIOS;
 }

@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use qmesh::{Node, NodeBuilder};
 use qmesh_bench_harness::{
     host::Host,
-    load::{Counter, Flow, Life, Lifetimes},
+    load::{Counter, Flow, LifetimeGuard, Lifetimes},
 };
 
 use super::peer::{Message, message, once};
@@ -24,7 +24,7 @@ type Add = fn(NodeBuilder, Factory) -> NodeBuilder;
 #[derive(Default)]
 pub(super) struct SmallService {
     counter: Option<Counter>,
-    _life: Option<Life>,
+    _life: Option<LifetimeGuard>,
 }
 
 /// Generates a contract for each name, and tables of functions that use the services.

@@ -38,9 +38,9 @@ pub(super) struct Tuning {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::systems) enum AckPolicy {
     /// Every second packet.
-    AsQuinn,
+    QuinnDefault,
     /// At the frequency that qmesh requests by default.
-    AsQmesh,
+    QmeshDefault,
 }
 
 /// A listening endpoint.
@@ -85,7 +85,7 @@ fn transport(tuning: Tuning) -> Arc<TransportConfig> {
     }
     let mut config = TransportConfig::default();
     config.mtu_discovery_config(Some(discovery));
-    if tuning.ack_policy == AckPolicy::AsQmesh {
+    if tuning.ack_policy == AckPolicy::QmeshDefault {
         let mut fewer = AckFrequencyConfig::default();
         fewer
             .ack_eliciting_threshold(qmesh::QuicConfig::default().unacknowledged_packets.into())

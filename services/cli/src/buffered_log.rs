@@ -11,66 +11,66 @@ use std::{
 use tokio::time::sleep;
 
 /// Maximum time that a node on a terminal buffers its log, so that its summary appears first.
-const HELD_FOR_MAX: Duration = Duration::from_secs(5);
+const BUFFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of the buffered log. Beyond it, the log is printed.
-const HELD_BYTES_MAX: usize = 64 * 1024;
+const BUFFER_BYTES_MAX: usize = 64 * 1024;
 
 /// A log writer that buffers until released, and then writes to standard error.
 #[derive(Clone, Debug)]
-pub(crate) struct HeldLog(Arc<Mutex<State>>);
+pub(crate) struct BufferedLog(Arc<Mutex<State>>);
 
 #[derive(Debug)]
 enum State {
     /// The lines so far.
-    Held(Vec<u8>),
+    Buffering(Vec<u8>),
     Released,
 }
 
-// === impl HeldLog ===
+// === impl BufferedLog ===
 
-impl HeldLog {
+impl BufferedLog {
     /// Creates the log writer for a command. It buffers only for a node whose log and summary share a
     /// terminal.
     pub(crate) fn of(runs_a_node: bool) -> Self {
-        let is_held = runs_a_node && io::stderr().is_terminal();
-        let state = if is_held { State::Held(Vec::new()) } else { State::Released };
+        let is_buffering = runs_a_node && io::stderr().is_terminal();
+        let state = if is_buffering { State::Buffering(Vec::new()) } else { State::Released };
         Self(Arc::new(Mutex::new(state)))
     }
 
     /// Flushes the buffer. Later lines are written immediately.
     pub(crate) fn release(&self) {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let State::Held(lines) = mem::replace(&mut *state, State::Released) {
+        if let State::Buffering(lines) = mem::replace(&mut *state, State::Released) {
             // If standard error is closed, there is nowhere to report that.
             io::stderr().write_all(&lines).ok();
         }
     }
 
     /// Runs a command, and releases the log when it finishes or after a timeout.
-    pub(crate) async fn release_in_time<T>(&self, command: impl Future<Output = T>) -> T {
+    pub(crate) async fn run_then_release<T>(&self, command: impl Future<Output = T>) -> T {
         let mut command = pin!(command);
-        let ended = tokio::select! {
+        let finished = tokio::select! {
             biased;
             outcome = &mut command => Some(outcome),
-            () = sleep(HELD_FOR_MAX) => None,
+            () = sleep(BUFFER_TIMEOUT) => None,
         };
         self.release();
-        match ended {
+        match finished {
             Some(outcome) => outcome,
             None => command.await,
         }
     }
 }
 
-impl io::Write for HeldLog {
+impl io::Write for BufferedLog {
     fn write(&mut self, text: &[u8]) -> io::Result<usize> {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match &mut *state {
-            State::Held(lines) if lines.len() + text.len() <= HELD_BYTES_MAX => {
+            State::Buffering(lines) if lines.len() + text.len() <= BUFFER_BYTES_MAX => {
                 lines.extend_from_slice(text);
                 Ok(text.len())
             }
-            State::Held(_) => {
+            State::Buffering(_) => {
                 drop(state);
                 self.release();
                 io::stderr().write(text)

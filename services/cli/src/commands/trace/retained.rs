@@ -12,7 +12,7 @@ use crate::{
 /// Minimum length of a trace id prefix.
 const PREFIX_MIN: usize = 6;
 /// Length of a full trace id.
-const DIGITS: usize = 32;
+const ID_DIGITS: usize = 32;
 
 /// Parses the id of a trace, or its first digits.
 ///
@@ -20,11 +20,11 @@ const DIGITS: usize = 32;
 /// The text is not an id, or has too few digits.
 pub(crate) fn parse_id(text: &str) -> Result<String, String> {
     let text = text.trim();
-    let is_id = (PREFIX_MIN..=DIGITS).contains(&text.len()) && text.chars().all(|c| c.is_ascii_hexdigit());
+    let is_id = (PREFIX_MIN..=ID_DIGITS).contains(&text.len()) && text.chars().all(|c| c.is_ascii_hexdigit());
     if is_id {
         Ok(text.to_ascii_lowercase())
     } else {
-        Err(format!("a trace id has {DIGITS} hexadecimal digits; the first {PREFIX_MIN} are enough"))
+        Err(format!("a trace id has {ID_DIGITS} hexadecimal digits; the first {PREFIX_MIN} are enough"))
     }
 }
 
@@ -37,19 +37,19 @@ pub(crate) async fn traces(
     filter: &TraceFilter,
     output: OutputFormat,
 ) -> anyhow::Result<Vec<TraceInfo>> {
-    Ok(join_answers(client.traces(filter).await?, output))
+    Ok(merge_responses(client.traces(filter).await?, output))
 }
 
 /// Fetches the spans of the trace whose id starts with `id`.
 ///
 /// # Errors
-/// No node keeps such a trace, or there are several.
+/// No node has retained a matching trace, or several traces match.
 pub(crate) async fn spans(
     client: &mut ControlClient,
     id: &str,
     output: OutputFormat,
 ) -> anyhow::Result<Vec<SpanInfo>> {
-    let spans = join_answers(client.trace(id).await?, output);
+    let spans = merge_responses(client.trace(id).await?, output);
     let ids: BTreeSet<_> = spans.iter().map(|span| span.trace.as_str()).collect();
     match ids.len() {
         0 => {
@@ -67,7 +67,7 @@ pub(crate) async fn spans(
 }
 
 /// Merges the responses of all nodes, and reports the nodes that did not respond.
-fn join_answers<T>(answers: BTreeMap<String, Result<Vec<T>, Failure>>, output: OutputFormat) -> Vec<T> {
+fn merge_responses<T>(answers: BTreeMap<String, Result<Vec<T>, Failure>>, output: OutputFormat) -> Vec<T> {
     let answers = answers.into_iter().filter_map(|(node, answer)| {
         answer.inspect_err(|failure| notice(&format!("no answer from {node}: {failure}"), output)).ok()
     });
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_is_typed_in_part_or_whole() {
+    fn a_full_id_or_a_prefix_is_accepted() {
         assert_eq!(parse_id("3F2a91"), Ok("3f2a91".to_owned()));
         assert!(parse_id(&"0".repeat(32)).is_ok());
         for wrong in ["", "3f2a9", "3f2a9x", &"0".repeat(33), "3f2a-91"] {
