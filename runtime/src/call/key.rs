@@ -117,6 +117,11 @@ impl Owners {
         owner(key, both) == Some(one)
     }
 
+    /// Whether any instance accepts calls. If none does, each node treats itself as the owner of every key.
+    pub(crate) fn has_candidate(&self) -> bool {
+        self.candidates.iter().any(|candidate| candidate.weight > 0)
+    }
+
     /// The fingerprint of these instances. See [`view`].
     pub(crate) fn view(&self) -> u64 {
         view(self.candidates.iter().copied())
@@ -131,7 +136,8 @@ pub(crate) fn owner(key: &str, candidates: impl IntoIterator<Item = Candidate>) 
     scores.max_by(Score::compare).map(|score| score.candidate.node)
 }
 
-/// A fingerprint of a set of instances. Two nodes with the same fingerprint agree on the owner of every key.
+/// A fingerprint of a set of instances. Two nodes with the same fingerprint agree on the owner of every key,
+/// unless the set is empty.
 pub(crate) fn view(candidates: impl IntoIterator<Item = Candidate>) -> u64 {
     let candidates = candidates.into_iter().filter(|candidate| candidate.weight > 0);
     let mut candidates: Vec<_> = candidates.map(|candidate| (candidate.node, candidate.weight)).collect();

@@ -256,7 +256,11 @@ impl KeyTable {
         }
         match self.held.get_mut(key) {
             Some(held) => Release::Held(Arc::clone(held.ended.get_or_insert_default())),
-            None => Release::Free { is_clear: self.foreign_keys == 0 && self.view.hash == view },
+            None => {
+                // Without candidates, this instance can become an owner although the view stays the same.
+                let agrees_on_owners = self.view.hash == view && self.instances.owners.has_candidate();
+                Release::Free { is_clear: self.foreign_keys == 0 && agrees_on_owners }
+            }
         }
     }
 

@@ -206,6 +206,35 @@ fn a_change_that_moves_no_key_does_not_scan_the_keys() {
     assert!(!mesh.tables[at].held[&key].is_foreign);
 }
 
+#[test]
+fn draining_instances_that_restart_in_turn_do_not_share_a_key() {
+    let mut mesh = Mesh::new();
+    let announce = |mesh: &mut Mesh, at: usize, is_offered| {
+        let listing = Listing { is_ready: false, is_offered, ..mesh.directories[at][at] };
+        (0..3).for_each(|to| mesh.apply_update(to, listing));
+    };
+    (0..3).for_each(|at| announce(&mut mesh, at, false));
+    // While the others restart, each of two instances claims a key and finishes its call.
+    for at in [0, 1] {
+        announce(&mut mesh, at, true);
+        mesh.call(at, "ada");
+        mesh.advance_claim(0);
+        while !mesh.requests.is_empty() {
+            mesh.answer(0);
+            mesh.receive_reply(0);
+        }
+        mesh.advance_claim(0);
+        let finished = mesh.running.pop().expect("the call has started");
+        mesh.tables[at].leave(&finished.key.into());
+        announce(&mut mesh, at, false);
+    }
+    for at in [0, 1] {
+        announce(&mut mesh, at, true);
+        mesh.call(at, "bob");
+    }
+    assert!(mesh.running.len() < 2, "the key is on two instances");
+}
+
 proptest! {
     #[test]
     fn a_key_is_at_one_instance_at_a_time(steps in vec(any::<[u8; 3]>(), 300)) {
