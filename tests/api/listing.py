@@ -92,7 +92,7 @@ class Api:
             (name, summary["kind"], *summary["path"]): int(number)
             for name, crate in self.crates.items()
             for number, summary in crate["paths"].items()
-            if summary["crate_id"] == 0
+            if number in crate["index"]
         }
 
     def lines(self, *, every_path: bool) -> list[str]:
