@@ -55,7 +55,8 @@ def type_of(value: Json | str | None) -> str:
         case "array":
             return f"[{type_of(inner['type'])}; {inner['len']}]"
         case "borrowed_ref":
-            return "&" + "'static " * (inner["lifetime"] == "'static") + "mut " * inner["is_mutable"] + type_of(inner["type"])
+            lifetime = "'static " if inner["lifetime"] == "'static" else ""
+            return f"&{lifetime}{'mut ' if inner['is_mutable'] else ''}{type_of(inner['type'])}"
         case "impl_trait":
             return f"impl {bounds_of(inner)}"
         case "dyn_trait":

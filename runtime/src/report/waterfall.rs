@@ -162,9 +162,9 @@ impl PositionedSpan<'_> {
     }
 }
 
-/// Converts a time to a signed number. Timestamps from other nodes are untrusted, so it is clamped to an
-/// eighth of the range, which keeps sums from overflowing.
+/// Converts a time to a signed number. Timestamps from other nodes are untrusted, so it is clamped.
 const fn signed(time: u64) -> i64 {
+    /// An eighth of the range, which keeps sums from overflowing.
     const TIME_MAX: u64 = u64::MAX >> 3;
     (if time < TIME_MAX { time } else { TIME_MAX }).cast_signed()
 }

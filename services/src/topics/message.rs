@@ -1,6 +1,6 @@
 //! Topic messages, in the form that publishers build and the form that subscribers share.
 
-use std::{collections::BTreeSet, fmt, sync::Arc};
+use std::{collections::BTreeSet, fmt, panic::RefUnwindSafe, sync::Arc};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -43,6 +43,9 @@ struct Shared {
     publisher: Arc<str>,
     marks: Mutex<BTreeSet<Arc<str>>>,
 }
+
+// Released programs may pass a message across `catch_unwind`. A panic cannot leave `marks` half updated.
+impl RefUnwindSafe for Shared {}
 
 /// The parts of a message. Absent parts are empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -18,9 +18,9 @@ use crate::{
     },
 };
 
-/// Below this height, only one table is shown. Below this width, the two lower tables are stacked instead of
-/// side by side.
+/// Below this height, only one table is shown.
 const ALL_TABLES_HEIGHT_MIN: u16 = 24;
+/// Below this width, the two lower tables are stacked instead of side by side.
 const SIDE_BY_SIDE_WIDTH_MIN: u16 = 120;
 /// The width of the trend column.
 const TREND_WIDTH: u16 = 12;
