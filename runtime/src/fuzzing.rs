@@ -57,6 +57,7 @@ pub(crate) struct Peer {
     bytes: Bytes,
     /// The chunk sizes, used cyclically.
     pieces: Vec<usize>,
+    /// The number of chunks sent so far.
     sent: usize,
 }
 
@@ -83,8 +84,8 @@ impl Peer {
     }
 }
 
-/// Reads a channel's frames twice: in chunks whose size is the first byte, and in one piece. The results must
-/// match.
+/// Reads a channel's frames twice: once in chunks, and once in one piece. The results must match. The first
+/// byte of the input sets the chunk size.
 pub fn runtime_frames(bytes: &[u8]) {
     let Some((piece, bytes)) = bytes.split_first() else { return };
     let chunked = run(all_frames(Peer::frames(bytes, (*piece).into())));
@@ -364,7 +365,7 @@ pub fn runtime_msgpack(bytes: &[u8]) {
 pub fn runtime_exact(bytes: &[u8]) {
     value::<Value>(Codec::Exact, bytes);
     value::<Exact>(Codec::Exact, bytes);
-    // Any value can be an argument that a service reorders.
+    // A service must be able to reorder its arguments, whatever values they hold.
     let (sent, moved) = ([&[0x92, 7], bytes].concat(), [&[0x92], bytes, &[7]].concat());
     match Codec::Exact.rearrange(&sent, 2, &[Some(1), Some(0)]) {
         Ok(arranged) => assert_eq!(arranged, moved),
@@ -487,7 +488,8 @@ qmesh_test_support::fuzz_test! {
     runtime_hello: 8 << 10,
     runtime_items: 2 << 20,
     runtime_json: 16 << 10,
-    // A claimed length allocates at most 1 MiB, and only while the value is decoded.
+    // A forged length prefix causes an allocation of at most 1 MiB, which lasts only while the value is
+    // decoded.
     runtime_msgpack: 2 << 20,
     runtime_open: 8 << 10,
     runtime_head: 64 << 10,

@@ -90,7 +90,8 @@ struct Seed<'a>(ReadCallback<'a>);
 /// Holds the functions of a codec as a constant.
 struct FunctionsOf<C>(PhantomData<C>);
 
-/// Reads the arguments of a call from a binary format, in which they are written without their names.
+/// Wraps the deserializer of a binary format to read a call's arguments by position, because such a format
+/// stores them without their names.
 struct Positional<D>(D);
 
 impl<C: CustomCodec> FunctionsOf<C> {

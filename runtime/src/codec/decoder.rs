@@ -113,7 +113,9 @@ enum Token<'de> {
     Array(usize),
     /// A map with this number of entries.
     Map(usize),
+    /// A sequence of `u8`, stored with one byte per element.
     Octets(&'de [u8]),
+    /// This number of nested `Some`s around an empty value, as in `Some(None)`.
     Somes(u16),
 }
 
@@ -586,8 +588,8 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         }
     }
 
-    /// Also accepts an array, which is how a call's arguments are encoded: both sides have agreed on their
-    /// names.
+    /// Also accepts an array, because a call's arguments are encoded as one. They need no names, since the
+    /// caller and the service have already agreed on the parameters.
     #[inline]
     fn deserialize_struct<V: Visitor<'de>>(
         self,
@@ -601,8 +603,8 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         }
     }
 
-    /// Also accepts a variant that a manual `Serialize` wrote as a number, as derived `Deserialize`
-    /// implementations do.
+    /// Also accepts a variant index in place of a variant name, as derived `Deserialize` implementations do.
+    /// A manual `Serialize` implementation may write such an index.
     fn deserialize_enum<V: Visitor<'de>>(
         self,
         _: &'static str,

@@ -57,7 +57,8 @@ impl Encoder {
         self.out.into_vec()
     }
 
-    /// Appends one value. If it contains a 128-bit integer, returns the name of the enclosing type.
+    /// Appends one value. If the value contains a 128-bit integer, returns the name of the type that encloses
+    /// the integer, or an empty string if that name is not known.
     #[inline]
     pub(super) fn append<T: Serialize + ?Sized>(
         &mut self,
@@ -138,6 +139,7 @@ impl Encoder {
         Ok(())
     }
 
+    /// Writes a 128-bit integer. `kind` is its extension type, which only the exact form uses.
     fn wide(&mut self, kind: i8, bytes: [u8; 16]) -> WriteResult {
         match self.form {
             MessagePackForm::Exact => self.extension(kind, bytes.len())?,
@@ -193,7 +195,7 @@ fn wrong_length(declared: usize, count: usize) -> EncodeError {
 #[derive(Debug)]
 pub(crate) struct Sequence<'a> {
     to: &'a mut Encoder,
-    /// Where the sequence begins, and its length, if known in advance.
+    /// The offset in the output at which the sequence begins.
     start: usize,
     length: Option<usize>,
     elements: ElementKind,
@@ -220,7 +222,7 @@ pub(crate) struct Fields<'a> {
 #[derive(Debug)]
 pub(crate) struct Entries<'a> {
     to: &'a mut Encoder,
-    /// Where the map begins, and its length, if known in advance.
+    /// The offset in the output at which the map begins.
     start: usize,
     length: Option<usize>,
     count: usize,
@@ -314,8 +316,9 @@ impl<'a> Fields<'a> {
         let before = self.to.wide.take();
         self.to.write_element(value)?;
         self.to.wide = match (before, self.to.wide) {
-            // Track the name of the argument type that contains a 128-bit integer. An argument that is itself
-            // such an integer always decodes, so it does not replace an earlier name.
+            // Track the name of the argument type that contains a 128-bit integer, because such a type may
+            // fail to decode. A bare `i128` or `u128` argument always decodes, so keep the name recorded for
+            // an earlier argument in that case.
             (Some(before), Some(_)) if ["i128", "u128"].contains(&type_name::<T>()) => Some(before),
             (_, Some(_)) => Some(type_name::<T>()),
             (before, None) => before,

@@ -14,8 +14,8 @@ use crate::codec::{
     unreadable::{DecodeFailed, DecodeResult},
 };
 
-/// Maximum options and newtypes around a `u8`, which stops infinitely recursive types. Beyond it, decoding
-/// fails.
+/// Maximum number of options and newtypes around a `u8`. Decoding fails beyond this limit, so that a
+/// recursive type cannot recurse forever.
 const WRAPPERS_MAX: u8 = 32;
 
 /// Deserializes one element. A newer version of the element type may wrap the number in options or newtypes,

@@ -81,7 +81,7 @@ mod tests {
         let encoded = Codec::Exact.encode(&large).unwrap();
         assert_eq!(share(Codec::Exact.encode(&small).unwrap()), None);
         assert_eq!(share(Codec::Exact.encode(&"x".repeat(1 << 17)).unwrap()), None, "a string");
-        assert_eq!(share(encoded[..encoded.len() - 1].to_vec()), None, "cut");
+        assert_eq!(share(encoded[..encoded.len() - 1].to_vec()), None, "a truncated value");
         assert_eq!(share([&encoded[..], &[0]].concat()), None, "a trailing byte");
         let encoded = Bytes::from(encoded);
         assert_eq!(Codec::Exact.share::<Vec<u8>>(&encoded, &encoded), None);

@@ -430,9 +430,9 @@ const MANY_SOMES: [u8; 4] = [0xd5, 1, 0x10, 0];
 fn small_inputs_cannot_exhaust_memory_or_abort() {
     // Use a small stack, because a normal thread may have only this much left when it decodes a message.
     let decoding_thread = thread::Builder::new().stack_size(512 << 10).spawn(|| {
-        let open: ExtraFields =
+        let with_extra_fields: ExtraFields =
             Codec::Exact.decode(&[&[0x81, 0xa1, b'x'][..], &MANY_SOMES].concat()).unwrap();
-        assert!(open.extra["x"].is_null());
+        assert!(with_extra_fields.extra["x"].is_null());
         let Some(UntaggedJson::Json(json)) = Codec::Exact.decode(&MANY_SOMES).unwrap() else {
             panic!("the value must decode as `Some`")
         };

@@ -72,7 +72,8 @@ pub(super) async fn answer(node: &Arc<NodeInner>, query: Query) -> JsonAnswer {
     JsonAnswer { trace: Some(id), ..JsonAnswer::of(&server::call(node, &caller, call, trace).await) }
 }
 
-/// Returns the raw traffic measurements of all nodes, for API clients. Pages show [`rates`] instead.
+/// Returns the raw traffic measurements of all nodes, for API clients. The console's pages show [`rates`]
+/// instead.
 pub(super) async fn traffic(node: &Arc<NodeInner>) -> JsonAnswer {
     JsonAnswer::of(&MeshTraffic::of(questions::everywhere(node, &Query::Traffic).await))
 }
@@ -91,7 +92,7 @@ pub(super) async fn trace_list(node: &Arc<NodeInner>, filter: traces::ListFilter
     JsonAnswer::with_texts(&traces::list(node, filter).await)
 }
 
-/// Returns the retained traces whose id starts with `id`.
+/// Returns the retained traces whose id starts with `id`, each as a waterfall (a timeline of its spans).
 pub(super) async fn waterfalls(node: &Arc<NodeInner>, id: String) -> JsonAnswer {
     let mut traces: BTreeMap<String, Vec<SpanInfo>> = BTreeMap::new();
     for answer in questions::everywhere(node, &Query::Trace { trace: id }).await.into_values() {

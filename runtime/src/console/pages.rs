@@ -108,8 +108,8 @@ mod tests {
             {
                 assert!(!text.contains(forbidden), "{path} has {forbidden}");
             }
-            let names = text.matches("http://").count() - text.matches("http://www.w3.org/2000/svg").count();
-            assert_eq!(names, 0, "{path} refers to another site");
+            let links = text.matches("http://").count() - text.matches("http://www.w3.org/2000/svg").count();
+            assert_eq!(links, 0, "{path} refers to another site");
         }
     }
 }

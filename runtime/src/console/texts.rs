@@ -54,6 +54,7 @@ fn text(name: &str, value: &Value) -> Option<TextField> {
         (_, Some(("unix", _))) => return None,
         (_, Some((stem, "us"))) => (stem, duration(Duration::from_micros)?),
         (_, Some((stem, "ms"))) => (stem, duration(Duration::from_millis)?),
+        // `serves` and `makes` are the rates of a node's incoming and outgoing calls.
         ("rate" | "serves" | "makes", _) => (name, HumanRate(value.as_f64()?).to_string()),
         ("errors", _) => (name, HumanShare(value.as_f64()?).to_string()),
         ("failed", _) => (name, failures(&rates(value)?)),

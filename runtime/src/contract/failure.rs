@@ -337,8 +337,8 @@ impl fmt::Display for Outcome {
 }
 
 impl fmt::Display for Failure {
-    /// Formats the failure. It may be embedded in its caller's error, so the message must not suggest that
-    /// the caller did not run.
+    /// Formats the failure. The failure of a nested call may be embedded in the error of the handler that
+    /// made the call, so the message must not suggest that this handler did not run.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let FailureInner { outcome, detail, service, caller, code, .. } = &*self.0;
         let with_code = code.map(|code| format!("{code}: {}", detail.replace(char::is_control, " ")));

@@ -36,6 +36,7 @@ impl NodeInner {
         let connected: Vec<_> =
             self.links().iter().map(|link| link.session().remote_address().to_string()).collect();
         refused.retain(|peer| peer.peer.is_some() || !connected.contains(&peer.address));
+        // GopherMap is the gossip component. It counts the announcements that it has rejected, by reason.
         let rejected = self.gopher_map().stats().rejected.into_iter();
         let lists = self.revocations().lists().into_iter();
         let gone = self.dead_nodes().into_iter().map(|dead| dead.node).collect();

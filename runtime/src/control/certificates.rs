@@ -63,7 +63,8 @@ pub(crate) async fn admit(
     let check = |certificate: &str| check(node, certificate, request);
     let others = search.run(node, &|_any| Some(0), &check).await;
     others.map_err(|others| {
-        // If other nodes can issue certificates, their refusal is more useful than this node's lack of a CA.
+        // If another node refused too, prefer its refusal to a local one that only says that this node has no
+        // CA.
         let refusal = if local.may_change { others.unwrap_or(local) } else { local.or(others) };
         refusal.into_reason()
     })
@@ -255,6 +256,7 @@ fn extract_certificate(answer: Answer) -> Result<String, Refusal> {
 #[derive(Debug)]
 struct Refusal {
     why: String,
+    /// Whether another node may be able to issue the certificate.
     ask_others: bool,
     /// Whether a retry may succeed.
     may_change: bool,
@@ -280,8 +282,9 @@ impl Refusal {
         Self { why: why.to_string(), ask_others: false, may_change: false }
     }
 
-    /// Returns the more informative of two refusals: first a final one, then one that will not change. The
-    /// result is retryable if either refusal is.
+    /// Returns the more informative of two refusals. A final refusal (`ask_others` is false) is the most
+    /// informative, followed by one that a retry cannot change. Unless the result is final, it is retryable
+    /// if either refusal is.
     fn or(self, other: Option<Self>) -> Self {
         let Some(other) = other else { return self };
         let vagueness = |refusal: &Self| (refusal.ask_others, refusal.may_change);

@@ -40,8 +40,8 @@ struct Watch {
     notifications: Sender<()>,
 }
 
-/// Held for each initially known endpoint until its first query completes. [`watch`] returns once all guards
-/// are dropped.
+/// A guard that the poll of each initially known endpoint holds until its first query completes. [`watch`]
+/// returns once all guards are dropped.
 type StartupGuard = mpsc::Sender<()>;
 
 /// Returns a stream of a service's changes, once every currently known endpoint has been queried.
@@ -103,7 +103,8 @@ impl Watch {
         }
     }
 
-    /// Whether this directory change may route reads of the service to a different state.
+    /// Whether this directory change affects the service's endpoints, so that a call may now reach an
+    /// instance with different state.
     fn is_affected_by(&self, change: &Change) -> bool {
         let Change::Updated { before, after } = change else { return true };
         let endpoint = |record: &NodeRecord| {

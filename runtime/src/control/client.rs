@@ -272,7 +272,7 @@ impl ControlClient {
     pub async fn rates(&mut self, window: &mut Window) -> Result<MeshRates, ControlError> {
         let traffic = self.traffic_everywhere().await?;
         let nodes = self.nodes().await?;
-        Ok(window.add(Answers { tap_query: self.node.clone(), nodes, traffic }))
+        Ok(window.add(Answers { asked: self.node.clone(), nodes, traffic }))
     }
 
     /// Returns the trace id of the latest call, as 32 hexadecimal digits. Every node that the call reaches
@@ -383,8 +383,8 @@ impl ControlClient {
         Ok(answer.map_err(CallError::Failed).and_then(|answer| answer.map_err(CallError::Service)))
     }
 
-    /// Returns the calls to a service that each node has made, or that node's failure, by calling node. An
-    /// empty service name selects all services.
+    /// Returns the calls to `service` that each node has made. The map has a result or a failure for the name
+    /// of each calling node. An empty service name selects all services.
     ///
     /// `after_of` maps each node name to the `next` value from that node's last response, and the node
     /// returns up to 1000 later calls. A node without an entry returns all calls that it still has. A node

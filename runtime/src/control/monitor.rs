@@ -89,6 +89,7 @@ async fn wait_for_service_end(node: &NodeInner, watched: &Watched, target: Monit
             }
         }
         match (serving.is_empty(), declared_dead.is_empty()) {
+            // Cancelling the `established` token signals that the monitor is now in place.
             (false, _) => watched.established.cancel(),
             (true, true) => return Ended::proven(target, why),
             (true, false) => return Ended::presumed(target, EndReason::Silent),
@@ -169,8 +170,8 @@ async fn wait_for_end_in_directory(
     }
 }
 
-/// Waits until the node itself reports that the run of its service has ended. Returns `None` if the node's
-/// version does not support this.
+/// Waits until the node that hosts the instance reports that the run of the service has ended. Returns `None`
+/// if that node's version does not support this.
 async fn wait_for_end_from_host(
     node: &Arc<NodeInner>,
     watched: &Watched,

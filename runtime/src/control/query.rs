@@ -64,7 +64,8 @@ pub(crate) enum Query {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         head: Vec<u8>,
         /// Set by a console page that repeats this call periodically. The value is used as the call's key, so
-        /// all repetitions go to the same endpoint. Their traces are not forced to be retained.
+        /// all repetitions go to the same endpoint. Unlike other calls from the console, such a call does not
+        /// force the retention of its trace.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         poll: Option<String>,
     },

@@ -1,4 +1,5 @@
-//! Queries that nodes send to each other on behalf of a control client.
+//! Queries that nodes send to each other on behalf of a control client. The wire protocol calls such a query
+//! a *question*.
 //!
 //! Each query uses its own channel, so that a large response does not delay pings or calls. A node responds
 //! only about itself, and never forwards a peer's query.

@@ -103,6 +103,7 @@ async fn route(
     if node.is_draining() {
         return accept::refuse(node, &mut writer, &accept::draining_failure(node)).await;
     }
+    // The guest is the control client on whose behalf this node makes the call.
     let guest = Caller::proven(link.session().peer().clone());
     let method = request.methods.first().map(|method| method.name.clone()).unwrap_or_default();
     let stream = ServedStream {

@@ -133,7 +133,7 @@ pub(crate) async fn answer_to(node: &Arc<NodeInner>, control_client: &Caller, qu
     }
 }
 
-/// Calls a method for a control client, in a new trace.
+/// Calls a method on behalf of a control client, as part of `trace`.
 pub(crate) async fn call(
     node: &Arc<NodeInner>,
     control_client: &Caller,

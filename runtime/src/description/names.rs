@@ -20,7 +20,7 @@ const ORIGIN: &str = "x-qmesh-origin";
 /// The prefix of a schema reference.
 const REFERENCE: &str = "#/$defs/";
 
-/// Maps the names that schemars assigned in one generator to the new names.
+/// Maps the definition names that one schemars generator assigned to the stable names that replace them.
 pub(super) struct Names(BTreeMap<String, String>);
 
 /// The Rust type that a definition represents.
@@ -39,7 +39,8 @@ pub fn origin<T: JsonSchema + ?Sized>() -> [Cow<'static, str>; 2] {
 }
 
 impl Names {
-    /// Assigns names to the definitions of both generators. A type has the same name in both.
+    /// Assigns stable names to the definitions of the two schema generators, one for deserialization and one
+    /// for serialization. A type gets the same name in both.
     pub(super) fn of(generators: [&Map<String, Value>; 2]) -> [Self; 2] {
         let (mut origins, mut used_names) = (BTreeSet::new(), BTreeSet::new());
         for (name, schema) in generators.into_iter().flatten() {
@@ -50,13 +51,13 @@ impl Names {
         }
         let mut chosen = BTreeMap::new();
         for &origin in &origins {
-            let is_own = |modules: usize, name: &String| {
+            let is_unambiguous = |modules: usize, name: &String| {
                 let mut same_name =
                     origins.iter().filter(|other| other.name == origin.name && **other != origin);
                 same_name.all(|other| other.qualified_name(modules) != *name)
             };
             let qualified = (0..=origin.id.matches("::").count()).filter_map(|modules| {
-                Some(origin.qualified_name(modules)).filter(|name| is_own(modules, name))
+                Some(origin.qualified_name(modules)).filter(|name| is_unambiguous(modules, name))
             });
             // Fall back to numbered names for ids that differ only in their punctuation.
             let numbered = (1..=origins.len() + used_names.len())
