@@ -466,7 +466,7 @@ impl<C: Contract> Client<C> {
     }
 
     /// Like [`local_endpoint`](Self::local_endpoint), for a one-way send. A send stays local unless the
-    /// balancer avoids this node.
+    /// balancer gives another instance a better tier than the local one.
     #[inline]
     fn local_for_send(table: &EndpointTable) -> Result<Option<Arc<LocalEndpoint<C>>>, Failure> {
         if table.local.is_none() || table.avoids_local() { Ok(None) } else { Self::local_endpoint(table) }
@@ -483,7 +483,8 @@ impl<C: Contract> Client<C> {
         if skips_local { attempts.remote_only() } else { attempts }
     }
 
-    /// Creates a call of the method with this index. `make` builds the typed call for a local endpoint.
+    /// Creates a call of the method with index `method`. `make` builds the typed call for a local endpoint.
+    /// `forms` holds the functions that decode the method's value and error.
     #[inline]
     pub fn call<A, R: Returns>(
         &self,

@@ -295,8 +295,9 @@ impl Codec {
         self == Self::Json || self.form().is_some()
     }
 
-    /// Reorders an array of `sent` arguments. For each output argument, `positions` has its index in the
-    /// input, or `None` to insert nil. JSON arguments are named, and are left unchanged.
+    /// Reorders the encoded array `arguments`, which has `sent` elements. For each output argument,
+    /// `positions` has its index in the input, or `None` to insert nil. JSON arguments are named, and are
+    /// left unchanged.
     ///
     /// # Errors
     /// The bytes are not an array of `sent` values.

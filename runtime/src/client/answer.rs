@@ -1,4 +1,5 @@
-//! Decodes and classifies replies. The caller derives an error's code itself, so the code need not be sent.
+//! Decodes and classifies replies. A caller that knows the error type derives the error's code from the
+//! decoded error, so the service need not send the code.
 
 use crate::{
     call::{Failure, Reason},
@@ -18,7 +19,8 @@ pub(super) fn of_result<C: Contract, T, E: 'static>(answer: &Result<T, E>) -> An
     answer.as_ref().map_or_else(|error| AnswerKind::Error(C::error_code(error)), |_| AnswerKind::Value)
 }
 
-/// Classifies a reply for a caller that knows the error type.
+/// Classifies a reply for a caller that knows the error type. `error` holds the function that decodes that
+/// type.
 #[inline]
 pub(super) fn typed<C: Contract, E>(error: Form<E>, codec: Codec, reply: &RawReply) -> AnswerKind {
     if status::is_value(reply.status) {
@@ -27,8 +29,8 @@ pub(super) fn typed<C: Contract, E>(error: Form<E>, codec: Codec, reply: &RawRep
     AnswerKind::Error(error.read(codec, &reply.body).ok().and_then(|error| C::error_code(&error)))
 }
 
-/// Classifies a reply for a caller without a contract. The code is in the response metadata, or the error is
-/// a [`Status`].
+/// Classifies a reply for a caller without a contract. If the reply has response metadata (the `NOTED` flag),
+/// the error's code is read from there. Otherwise the error is decoded as a [`Status`].
 pub(crate) fn untyped(codec: Codec, reply: &RawReply) -> AnswerKind {
     if status::is_value(reply.status) {
         AnswerKind::Value

@@ -39,6 +39,7 @@ pub(crate) struct CallAttempts {
     /// Nodes where the call has failed since its last backoff. They are skipped until after the next backoff.
     pub(super) failed_nodes: Vec<NodeId>,
     pub(super) last_failure: Option<Failure>,
+    /// The number of backoffs so far, which determines the length of the next one.
     pub(super) backoffs: u32,
     /// The end of the backoff, after which the failed nodes are tried again.
     pub(super) backoff_end: Option<Instant>,
@@ -46,7 +47,7 @@ pub(crate) struct CallAttempts {
     pub(super) is_remote_only: bool,
     /// Nodes excluded for the rest of the call.
     pub(super) excluded_nodes: Vec<NodeId>,
-    /// Whether the call was hedged, or retried after a panic. A call is repeated in these ways at most once.
+    /// Whether the call was hedged, or retried after a panic. Once this is set, neither happens again.
     pub(super) was_repeated: bool,
     /// The endpoint of the first attempt, if it was picked already.
     pub(super) picked: Option<PickedEndpoint>,
@@ -64,6 +65,7 @@ pub(super) struct SentAttempt {
 pub(super) enum Purpose {
     /// A call. The balancer records its result.
     Call,
+    /// A one-way send, a pin or a reference. The balancer records no result.
     Other,
 }
 

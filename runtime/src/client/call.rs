@@ -44,7 +44,9 @@ use crate::{
 #[must_use = "a call does nothing until it is awaited"]
 pub struct Call<C: Contract, A, R: Returns> {
     invocation: Invocation<C>,
+    /// Builds the typed call for a local endpoint.
     make: Make<C, A, R>,
+    /// The functions that decode the method's value and error.
     forms: Forms<R>,
     state: State<A, R>,
 }
@@ -102,7 +104,8 @@ impl<C: Contract, A, R: Returns> Call<C, A, R>
 where
     A: Serialize + DeserializeOwned + Send + 'static,
 {
-    /// Starts the call without layers. If the call is [sent](State::Sent), its result wakes `caller`.
+    /// Starts the call without layers. If the call is [sent](State::Sent), the waker `caller` is woken when
+    /// the result arrives.
     fn start(&mut self, arguments: A, caller: &Waker) -> State<A, R> {
         let now = Instant::now();
         self.invocation.started_at = Some(now);

@@ -85,7 +85,8 @@ pub(crate) struct JsonCall<'a> {
     pub(crate) key: Option<&'a str>,
 }
 
-/// Calls a method by name, for this node or for a control client (`guest`), whose trace the call then joins.
+/// Calls a method by name. `guest` is the control client on whose behalf this node calls, or `None` if the
+/// node calls for itself. The call joins the trace `parent`.
 pub(crate) async fn call_json(
     node: &Arc<NodeInner>,
     guest: Option<Caller>,

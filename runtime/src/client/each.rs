@@ -23,7 +23,7 @@ pub struct FromNode<T> {
 pub(crate) fn each<T, F, A>(
     node: &NodeInner,
     route: &Route,
-    ask: A,
+    call_instance: A,
 ) -> impl Future<Output = Vec<FromNode<T>>> + Send + use<T, F, A>
 where
     T: Send,
@@ -33,7 +33,8 @@ where
     let snapshot = node.snapshot();
     let instances = route.records(node, &snapshot);
     let selected = instances.iter().filter(|record| route.selection.admits(&record.name, record.id));
-    let calls: Vec<_> = selected.map(|record| (record.name.clone(), record.id, ask(record))).collect();
+    let calls: Vec<_> =
+        selected.map(|record| (record.name.clone(), record.id, call_instance(record))).collect();
     async move {
         let calls = calls.into_iter().map(|(node, id, call)| async move {
             let answer = call.await;

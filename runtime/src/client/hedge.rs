@@ -1,7 +1,7 @@
 //! Hedging: repeats an idempotent call at another instance if the first stalls or reports a server fault.
 //!
-//! A stalled attempt continues alongside the hedge, and the first reply wins, so a call that is merely long
-//! is not harmed. A call is hedged at most once.
+//! A stalled attempt continues alongside the hedge, and the first reply wins, so a call that is merely slow
+//! can still complete at the first instance. A call is hedged at most once.
 
 use std::{future::pending, pin::Pin};
 

@@ -13,8 +13,8 @@ pub(super) const QUICK_CALL_MAX: Duration = Duration::from_millis(1);
 /// After a slower call, the method no longer counts as quick.
 const LATE_CALL_MAX: Duration = Duration::from_millis(10);
 /// A method stops being quick after this many consecutive channel reads that contain late replies. With a
-/// limit of one, a brief pause would spread the calls over all endpoints. They would then need more packets,
-/// and stay late as a result.
+/// limit of one, a brief pause would spread the calls over all endpoints. The calls would then need more
+/// packets, and their replies would stay late as a result.
 const LATE_READS_MAX: u8 = 8;
 
 /// An endpoint's load, estimated from the replies on a channel.
@@ -76,7 +76,8 @@ impl ReplyTimes {
 }
 
 impl Load {
-    /// Records call durations. One late or slow call outweighs the quick calls of its method.
+    /// Records call durations. If a method has both quick replies and late or slow ones in `times`, only its
+    /// slowest reply counts.
     pub(super) fn record_reply_times(&self, times: &ReplyTimes) {
         let mut methods = times.quick | times.late | times.slow;
         // Plain loads and stores suffice: an endpoint has only one channel that accepts calls, so only one

@@ -158,8 +158,8 @@ fn result<C: Contract, T>(local: &LocalEndpoint<C>, ended: Result<Settled<T>, El
     }
 }
 
-/// Awaits a pinned client's local call or send. Its first poll delivers it to the service's queue or layers.
-/// `turn` is then dropped, which lets the client's next call start.
+/// Awaits a pinned client's local call or send. The first poll of `call` delivers the request to the
+/// service's queue or layers. `turn` is then dropped, which lets the client's next call start.
 pub(super) async fn in_turn<T>(turn: impl Send, call: impl Future<Output = T>) -> T {
     let mut call = pin!(call);
     let first = task::poll_once(call.as_mut()).await;

@@ -39,7 +39,7 @@ use crate::{
 /// Dropping it before it resolves sends nothing, unless layers have forwarded it by then.
 #[must_use = "a send does nothing until it is awaited"]
 pub struct OneWay<C: Contract, A> {
-    /// Its `started_at` is set only when the send has to wait for a slot or an endpoint.
+    /// `invocation.started_at` is set only when the send has to wait for a slot or an endpoint.
     invocation: Invocation<C>,
     make: fn(A) -> C::Call,
     state: SendState<A>,
@@ -183,8 +183,9 @@ where
         }
     }
 
-    /// Fast path: sends with the default head on an open channel to another node. Returns whether it
-    /// succeeded; if not, [`send_now`](Self::send_now) handles the send.
+    /// Fast path: sends on an open channel to another node, if the send's `Head` (its hop limit, metadata,
+    /// key and trace) has the default value. Returns whether it succeeded; if not,
+    /// [`send_now`](Self::send_now) handles the send.
     #[inline]
     fn send_fast_path(&self, arguments: &A) -> bool {
         let Invocation { client, method, options, .. } = &self.invocation;

@@ -1,5 +1,5 @@
 //! Tracks the one-way methods that the service refuses on a channel. A one-way send has no reply, so the
-//! service reports them when the channel opens and whenever the caller's permissions change.
+//! service reports the refused methods when the channel opens and whenever the caller's permissions change.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 

@@ -33,7 +33,8 @@ pub(crate) struct OpenChannel {
 /// Timeout for opening a channel. After it, the call is *not sent*.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Opens a call channel. A node passes the session's `link`, whose limits all its channels share.
+/// Opens a call channel. If the caller is a node, it passes the session's `link`, which holds the limits that
+/// all channels of the session share.
 ///
 /// A failure is *not sent* or *not executed*, because no call has started.
 pub(crate) async fn open(
@@ -43,7 +44,8 @@ pub(crate) async fn open(
     link: Option<&Link>,
     deadline: Instant,
 ) -> Result<OpenChannel, Failure> {
-    // Before the deadline, report `Unreachable`, which allows a retry at another endpoint.
+    // If `OPEN_TIMEOUT` expires before the call's deadline, report `Unreachable`, which allows a retry at
+    // another endpoint.
     let timed_out = |_| {
         let reason = if Instant::now() < deadline { Reason::Unreachable } else { Reason::DeadlineExceeded };
         Failure::not_sent(reason, "the channel was not opened in time")
@@ -75,8 +77,8 @@ pub(crate) async fn open(
             None => Err(lost(&"the peer closed the channel")),
         }
     };
-    // A control client's request (`patience_ms` > 0) lets the node wait for an endpoint first, so only the
-    // deadline limits it.
+    // For a control client's request (`patience_ms` > 0), the node may wait for an endpoint before it
+    // responds. `OPEN_TIMEOUT` therefore does not apply, only the deadline.
     let soon = Instant::now() + OPEN_TIMEOUT;
     let until = if request.patience_ms > 0 { deadline } else { deadline.min(soon) };
     timeout_at(until, opening).await.map_err(timed_out)?

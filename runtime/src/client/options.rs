@@ -49,7 +49,8 @@ pub(crate) struct CallTerms {
     watched: Option<Arc<WatchedCall>>,
 }
 
-/// The span and the balancer ticket of the attempt in flight, which both receive its result.
+/// The tracing span and the balancer's record (`Ticket`) of the attempt in flight. Both receive the attempt's
+/// result.
 #[derive(Debug, Default)]
 pub(crate) struct AttemptRecord {
     span: Option<Box<Attempt>>,
@@ -215,14 +216,15 @@ impl CallTerms {
         &mut self.attempt.ticket
     }
 
-    /// Detaches the attempt in flight, so that it can run alongside the next. It keeps the retries that it
-    /// was granted.
+    /// Detaches the attempt in flight, so that it can run alongside the next attempt. The detached attempt
+    /// keeps the retries that it was granted.
     pub(crate) fn detach_attempt(&mut self) -> AttemptRecord {
         self.limits.settle(None);
         std::mem::take(&mut self.attempt)
     }
 
-    /// Starts the next attempt in its own span. Returns its head, which carries its portion of the retries.
+    /// Starts the next attempt, with a span for it if the call is recorded. Returns the `Head` to send with
+    /// the attempt, which carries the attempt's share of the call's retries.
     #[inline]
     pub(crate) fn begin_attempt(&mut self, choice: Choice<'_>) -> Head {
         if let Some(called) = &self.watched {

@@ -91,7 +91,9 @@ pub(crate) struct ChannelCaller {
     /// Notified when one-way sends were acknowledged, when a retired channel has answered its last
     /// call, and when the channel has ended.
     progress: Notify,
+    /// Flow control for one-way sends.
     credit: OneWayCredit,
+    /// The service's response to the request that opened the channel: its methods and limits.
     opened: Opened,
     /// One bit for each of the first 64 methods, set if the service accepts the method.
     accepted_methods: u64,
@@ -239,8 +241,8 @@ impl ChannelCaller {
         open::check_size(&self.opened, head, length).map(drop)
     }
 
-    /// Sends a call: it is in the outbox when this returns. Its result wakes `caller`, unless another task
-    /// has polled the call by then.
+    /// Sends a call: it is in the outbox when this function returns. The waker `caller` is woken when the
+    /// result arrives, unless another task has polled the call by then.
     pub(crate) fn start(
         self: &Arc<Self>,
         call: Outbound<'_>,

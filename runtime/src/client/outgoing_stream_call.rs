@@ -25,7 +25,9 @@ pub(crate) struct StreamCaller {
     pub(crate) frames: Frames,
     pub(crate) writer: ChannelWriter,
     pub(crate) pace: Option<Arc<StreamPace>>,
+    /// The stream that the caller sends, if any.
     pub(crate) outgoing: Option<Box<dyn Outgoing>>,
+    /// The destination of the stream that the service sends, if any.
     pub(crate) incoming: Option<Incoming>,
     pub(crate) answer: oneshot::Sender<AttemptResult>,
 }

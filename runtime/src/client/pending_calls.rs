@@ -134,7 +134,7 @@ impl PendingCalls {
         }
     }
 
-    /// Stores the reply to a call, and frees its id. Unless the call was abandoned, passes it to
+    /// Stores the reply to a call, and frees the call's id. Unless the call was abandoned, passes the call to
     /// `was_awaited` and returns the caller's waker.
     ///
     /// # Errors
@@ -155,7 +155,7 @@ impl PendingCalls {
     }
 
     /// Fails the calls whose deadline has passed, and passes their ids to `cancel`. Returns the wakers of
-    /// these calls, and of calls whose check is due.
+    /// these calls, and of calls whose `check_at` time has come.
     pub(super) fn expire(&mut self, now: Instant, mut cancel: impl FnMut(usize)) -> Vec<Waker> {
         let mut callers = Vec::new();
         self.earliest_deadline = None;
@@ -180,7 +180,8 @@ impl PendingCalls {
         callers
     }
 
-    /// Fails all calls, each with the failure for its offset. Returns their wakers.
+    /// Fails all calls. `failure` maps a call's offset in the outbox's byte stream to the failure for that
+    /// call. Returns the callers' wakers.
     pub(super) fn fail_all(&mut self, failure: impl Fn(u64) -> Failure) -> Vec<Waker> {
         let calls = std::mem::take(&mut self.calls).into_iter().filter_map(|(_, call)| call);
         calls

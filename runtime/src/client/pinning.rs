@@ -28,8 +28,8 @@ use crate::{
 #[derive(Debug, Default)]
 pub(crate) struct Pinning {
     /// The endpoint, once the first call has picked it. For a remote endpoint, a single channel preserves
-    /// call order. A call that can start immediately holds this lock until it has started. No thread sleeps
-    /// on the lock, which makes it half as expensive as a mutex.
+    /// call order. A call that can start immediately holds this lock until it has started. No thread ever
+    /// sleeps on a `TryLock`, so it costs half as much as a mutex.
     endpoint: TryLock<Option<ReachedEndpoint>>,
     /// FIFO queue for calls that cannot start immediately. Each holds this lock until it has started.
     queue: Arc<tokio::sync::Mutex<()>>,

@@ -141,7 +141,9 @@ impl CallAttempts {
                 return Err(Failure::not_sent(Reason::NoEndpoint, wrong));
             }
             // `qmesh doctor` lists a missing service only if this node's program calls it, not if a user
-            // typed its name on the command line. A route without methods belongs to a tool that lists them.
+            // typed its name on the command line. A route belongs to a tool if it calls on behalf of a
+            // control client (`guest`), or if it has no methods because the tool only asks for the service's
+            // method list.
             let is_by_tool = self.route.spec.guest.is_some() || self.route.spec.methods.is_empty();
             if !is_by_tool && !is_offered && referred.is_none() {
                 let caller = self.node.telemetry().calling_service();

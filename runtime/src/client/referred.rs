@@ -10,8 +10,9 @@ use crate::{
     node::{NodeInner, Target, TargetLiveness, stale},
 };
 
-/// A call by reference waits for an unknown incarnation that started less than this long ago, since gossip
-/// may be late or clocks may differ. A call to an older unknown incarnation is *not executed: stale*.
+/// If a reference names an incarnation of a node that this node does not know, a call waits if that
+/// incarnation started less than this long ago, since gossip may be late or clocks may differ. A call to an
+/// older unknown incarnation is *not executed: stale*.
 const UNKNOWN_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// The target of a route that was created from a reference.
@@ -67,7 +68,9 @@ impl Referred<'_> {
         })
     }
 
-    /// Presumes an unknown incarnation dead if it is not recent and this node has learned the membership.
+    /// Returns a *stale* failure if the target's incarnation, which this node does not know, is presumed
+    /// dead: it did not start recently, it has no session with this node, and this node has learned the full
+    /// membership.
     fn failure_if_stale(self, node: &NodeInner) -> Option<Failure> {
         // An incarnation number is the node's start time.
         let age = Duration::from_millis(node.clock().now_ms().saturating_sub(self.target.incarnation));

@@ -66,7 +66,7 @@ impl PeerEndpoint {
         &self.name
     }
 
-    /// Whether this is the endpoint of that record: the same peer with the same incarnation.
+    /// Whether this endpoint belongs to `peer`, and has the same incarnation as `record`.
     pub(crate) fn matches_record(&self, record: &NodeRecord, peer: &Arc<Peer>) -> bool {
         Arc::ptr_eq(&self.peer, peer) && self.incarnation == record.incarnation
     }

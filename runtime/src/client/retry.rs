@@ -18,7 +18,8 @@ use crate::{
     task::ChangeSubscription,
 };
 
-/// Maximum instances that may deny a call by their rules before it fails as *not executed: refused*.
+/// Once this many instances have denied a call by their access rules, the call fails as *not executed:
+/// refused*.
 const REFUSALS_MAX: usize = 3;
 
 impl CallAttempts {
@@ -58,8 +59,8 @@ impl CallAttempts {
         // load.
         let spends_retry =
             outcome != Outcome::NotSent && reason != Reason::Moving && !self.waits_for_warm_up(&failure);
-        // Retries after the reasons below bypass the route's budget. During a rollout, instances differ in
-        // rules and methods for more calls than that budget covers.
+        // Retries after the reasons below bypass the route's retry budget. During a rollout, instances differ
+        // in their rules and methods, so more calls need a retry than that budget allows.
         let adds_load = !matches!(reason, Reason::Refused | Reason::Incompatible | Reason::UnknownMethod);
         let mut failure = failure.at(at.name).after(self.last_failure.as_ref());
         if !may_retry || Instant::now() >= self.deadline() {
@@ -80,7 +81,7 @@ impl CallAttempts {
         Ok(())
     }
 
-    /// Whether another attempt, or another endpoint than the one on `node`, may succeed.
+    /// Whether a retry may succeed, after an attempt at `node` has failed for `reason`.
     fn may_succeed_later(&self, node: NodeId, reason: Reason) -> bool {
         match reason {
             // Retry a panic sparingly: the request may have caused it, and each panic loses an instance's
@@ -121,8 +122,8 @@ impl CallAttempts {
         ranked_members.find(|one| one.member.instance.node() != node).map_or(Tier::Lost, |one| one.tier)
     }
 
-    /// Whether the target of a reference is still warming up. Such a retry is free, because calls without a
-    /// reference also wait for the warm-up without spending a retry.
+    /// Whether the call failed because the target of a reference is still warming up. A retry is then free,
+    /// because calls without a reference also wait for the warm-up without spending a retry.
     fn waits_for_warm_up(&self, failure: &Failure) -> bool {
         let Some(target) = self.route.spec.target.filter(|target| target.callback.is_none()) else {
             return false;
@@ -138,7 +139,7 @@ impl CallAttempts {
         self.route.spec.idempotent.get(self.terms.method).copied().unwrap_or(false)
     }
 
-    /// Spends one retry from the call tree's budget and, if the retry adds load, from the route's.
+    /// Spends one retry from the call tree's budget and, if the retry adds load, one from the route's budget.
     ///
     /// # Errors
     /// Returns the name of the exhausted budget, for an error message.

@@ -55,7 +55,7 @@ pub(crate) struct RouteSpec {
     /// The control client on whose behalf this node calls, if any.
     pub(crate) guest: Option<Caller>,
     /// The only endpoint, if the route was created from a reference. Such a route does not share channels
-    /// with the service's route, because those may lead to a later incarnation of the node.
+    /// with the service's route, because that route's channels may lead to a later incarnation of the node.
     pub(crate) target: Option<Target>,
 }
 

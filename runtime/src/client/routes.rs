@@ -18,8 +18,8 @@ use crate::{
 /// Maximum idle service routes to cache, since a program may create clients for any number of names. Evicted
 /// routes are resolved again.
 const UNUSED_MAX: usize = 256;
-/// Maximum idle routes to cache for references. Beyond it, idle routes are dropped, and the next call opens a
-/// new channel.
+/// Maximum idle routes to cache for references. When this limit is reached, idle routes are dropped, and the
+/// next call opens a new channel.
 const UNUSED_REFERENCES_MAX: usize = 2048;
 
 /// The routes, by the name of the service, the codec, and the target of a reference.

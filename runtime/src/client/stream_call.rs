@@ -194,6 +194,7 @@ async fn call_local<C: Contract, A, U: Upload, R: Answers>(
 ) -> StreamResult<R> {
     local.inbox.admit(attempts.deadline(), Instant::now()).await?;
     let (to, answer) = oneshot::channel();
+    // Aborts the call and its streams if the service's policies revoke the caller's permission.
     let withdrawal = local.own_withdrawal(attempts.terms.method);
     let call = make(arguments, upload.cut_by(&withdrawal), StreamReply::local(to));
     let conditions = Conditions {

@@ -43,6 +43,7 @@ pub(crate) struct EndpointTable {
 pub(super) struct CallGroup {
     /// The endpoint's index in [`EndpointTable::remotes`].
     index: usize,
+    /// How many more calls may join the group.
     followers_left: usize,
     /// No call joins the group after this time, even if the channel has not yet written the first call.
     until: Instant,
@@ -76,8 +77,8 @@ impl EndpointTable {
     /// Picks an endpoint for the first attempt of a typed call.
     ///
     /// Simultaneous quick calls go to one endpoint, in one write. Spreading them over all endpoints would
-    /// take more time in packets and wake-ups than running them does. Calls of a method that was slow, or has
-    /// had no reply yet, are [picked](Self::pick) individually.
+    /// cost more time in packets and wake-ups than the calls take to run. Calls of a method that was slow, or
+    /// has had no reply yet, are [picked](Self::pick) individually.
     #[inline]
     pub(crate) fn pick_for(&self, method: usize, call: CountedCall, skips_local: bool) -> Option<Picked<'_>> {
         let request = PickRequest { excluded: &[], skips_local, call: Some(call) };
@@ -85,8 +86,8 @@ impl EndpointTable {
         if let Some(own) = pool.pick_local(call).filter(|_| !skips_local) {
             return Some(self.member(pool, own.index, own.basis));
         }
-        // Pick individually if another thread holds the lock, or if weights are unequal, which groups would
-        // distort.
+        // Pick individually if another thread holds the lock, or if the pool is not uniform. For example,
+        // grouping calls would distort unequal weights.
         let Some(mut group) = self.group.try_lock().filter(|_| pool.is_uniform()) else {
             return self.pick(&request);
         };
@@ -159,7 +160,7 @@ impl EndpointTable {
         self.remotes.iter().map(|target| &*target.remote)
     }
 
-    /// Whether any endpoint is known, reachable or not.
+    /// Whether no endpoint is known, not even an unreachable one.
     pub(crate) fn is_empty(&self) -> bool {
         self.local.is_none() && self.remotes.is_empty()
     }

@@ -54,8 +54,9 @@ impl Turns {
     }
 
     /// Returns the number of replies in the next turn. Each turn needs a packet, and two turns suffice to
-    /// keep both nodes busy, so a turn covers half of the calls. With several endpoints, the others work in
-    /// the meantime, so a turn can hold a whole group of quick calls.
+    /// keep both nodes busy, so a turn covers half of the unanswered calls. If calls are balanced over
+    /// several endpoints, the other endpoints work in the meantime, so a turn can hold a whole group of quick
+    /// calls.
     pub(super) fn length(&self, unanswered: usize) -> usize {
         let is_load_balanced = self.is_load_balanced.load(Relaxed);
         let least = if is_load_balanced { 1 + FOLLOWERS_MAX } else { *REPLIES_PER_TURN.start() };

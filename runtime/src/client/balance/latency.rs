@@ -38,9 +38,12 @@ pub(super) struct Latency {
     pub(super) in_flight: u32,
     /// The time of the last sampled reply, or of a call that started while none was in flight.
     pub(super) progress: Instant,
+    /// The number of latency samples so far. It saturates.
     samples: u8,
+    /// A wrapping count of attempts, which selects the quick calls to sample.
     calls: u8,
-    losses: u8,
+    /// The comparisons with other instances that this instance has lost since its last attempt.
+    lost_comparisons: u8,
     errors_in_a_row: u8,
     /// Whether the instance was avoided for so long that the average is out of date.
     is_stale: bool,
@@ -68,14 +71,14 @@ pub(super) fn micros(time: Duration) -> u32 {
 
 impl Latency {
     pub(super) const fn new(progress: Instant) -> Self {
-        let (samples, calls, losses, errors_in_a_row) = (0, 0, 0, 0);
+        let (samples, calls, lost_comparisons, errors_in_a_row) = (0, 0, 0, 0);
         Self {
             average_us: 0,
             in_flight: 0,
             progress,
             samples,
             calls,
-            losses,
+            lost_comparisons,
             errors_in_a_row,
             is_stale: false,
         }
@@ -87,8 +90,9 @@ impl Latency {
         if self.in_flight == 0 {
             self.progress = now;
         }
-        self.is_stale |= self.losses >= LOSSES_MAX;
-        (self.in_flight, self.calls, self.losses) = (self.in_flight + 1, self.calls.wrapping_add(1), 0);
+        self.is_stale |= self.lost_comparisons >= LOSSES_MAX;
+        (self.in_flight, self.calls, self.lost_comparisons) =
+            (self.in_flight + 1, self.calls.wrapping_add(1), 0);
         !self.is_quick() || self.calls.is_multiple_of(QUICK_CALLS_PER_SAMPLE)
     }
 
@@ -115,11 +119,11 @@ impl Latency {
 
     /// Records that another instance won a comparison.
     pub(super) const fn record_lost_comparison(&mut self) {
-        self.losses = self.losses.saturating_add(1);
+        self.lost_comparisons = self.lost_comparisons.saturating_add(1);
     }
 
     pub(super) const fn is_sample_due(&self) -> bool {
-        self.losses >= LOSSES_MAX && self.in_flight == 0
+        self.lost_comparisons >= LOSSES_MAX && self.in_flight == 0
     }
 
     #[inline]

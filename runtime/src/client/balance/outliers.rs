@@ -51,7 +51,8 @@ struct History {
 #[derive(Debug)]
 struct Probation {
     since: Instant,
-    /// Probes during which a healthy instance also replied.
+    /// The results of the probes that can be compared with the control group: those for which a healthy
+    /// instance replied in the preceding round, and those that followed a successful probe.
     probes: Tally,
     /// The control group: attempts at healthy instances over the same period.
     control: Tally,

@@ -62,6 +62,7 @@ pub(crate) enum MemberEndpoint {
 #[derive(Debug)]
 struct Ranking {
     ranks: Vec<Rank>,
+    /// Counts picks modulo `PICKS_PER_MEASUREMENT`. Round-trip times are read again when it is 0.
     picks: u32,
 }
 
@@ -269,8 +270,9 @@ impl Pool {
             return self.sample_loser(near, call).or(Some(spillover));
         }
         if far.method.average_us == 0 && !far.method.has_only_errors() {
-            // Comparisons are spread over the other instances. Count extra losses, so that a large pool does
-            // not delay the first measurement.
+            // Each call is compared with only one of the other instances, so in a large pool `far` would wait
+            // long for its first latency sample. Record extra lost comparisons to make that sample due
+            // sooner.
             let mut activity = self.members[far.index].instance.activity.lock();
             (2..self.members.len())
                 .for_each(|_| activity.methods[call.slot.index()].record_lost_comparison());

@@ -22,16 +22,19 @@ use crate::{
 /// evidence than avoiding a stalled instance does.
 const HEDGE_MIN: Duration = Duration::from_millis(500);
 
-/// The balancer's record of an attempt in flight. Dropping it unfinished counts as a failure if the instance
-/// has stalled, and is ignored otherwise.
+/// The balancer's record of an attempt in flight. If a ticket is dropped before the attempt has a result, the
+/// attempt counts as a failure if the instance has stalled, and is ignored otherwise.
 #[derive(Debug)]
 pub(crate) struct Ticket {
     instance: Arc<Instance>,
     started_at: Instant,
     slot: MethodSlot,
+    /// Why the instance was chosen, if the balancer chose it.
     basis: Option<Basis>,
     is_probe: bool,
+    /// Whether the method usually takes less than a millisecond at this instance.
     is_quick: bool,
+    /// Whether this attempt's latency is measured.
     is_sampled: bool,
     has_ended: bool,
 }
@@ -124,8 +127,9 @@ impl Ticket {
         self.started_at + self.half_timeout(deadline).min(HEDGE_MIN)
     }
 
-    /// Returns when to hedge the call. Any reply from the instance for this method postpones that time. If
-    /// the call is overdue by then, the hedge still gets half of the timeout.
+    /// Returns when to hedge the call. Any reply from the instance for this method postpones that time. The
+    /// wait is capped at half of the timeout, which leaves the other half for the hedge, unless the method's
+    /// usual latency needs a longer wait.
     pub(crate) fn hedge_at(&self, deadline: Instant) -> Instant {
         let method = self.instance.activity.lock().methods[self.slot.index()];
         let half = self.half_timeout(deadline);

@@ -14,8 +14,8 @@ use crate::{
     wire::messages::OpenMethod,
 };
 
-/// Maximum methods for which an untyped client keeps channels open. Beyond it, all are closed and reopened on
-/// demand.
+/// Maximum methods for which an untyped client keeps channels open. When this limit is exceeded, all the
+/// channels are closed, and each is reopened on demand.
 const METHODS_MAX: usize = 256;
 
 /// Routes by the names of their methods.
@@ -55,7 +55,8 @@ pub(crate) fn attempts_by_name(
     CallAttempts::new(Arc::clone(node), route(node, guest, service, None, Codec::Json, methods), terms)
 }
 
-/// Creates a route for calls of one method, on behalf of this node or `guest`.
+/// Creates a route for calls of one method. `guest` is the external caller on whose behalf this node calls,
+/// or `None` if the node calls for itself.
 pub(crate) fn route_to_method(
     node: &NodeInner,
     guest: Option<Caller>,

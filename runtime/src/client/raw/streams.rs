@@ -33,7 +33,7 @@ pub(crate) struct ReplyWithStream<T> {
     pub(crate) items: Option<Receiver<T>>,
 }
 
-/// The streams and timeouts of a call that is about to start.
+/// The streams and timeouts of a call by method name that is about to start.
 pub(crate) struct NamedStreams<T: 'static> {
     pub(crate) codec: Codec,
     /// The encoding of the items of both streams.
@@ -50,7 +50,7 @@ pub(crate) struct NamedStreams<T: 'static> {
     pub(crate) idle: Option<IdleClock>,
 }
 
-/// A call that starts when `running` is first polled.
+/// A call by method name with streams. It starts when `running` is first polled.
 pub(crate) struct NamedStreamCall<T> {
     /// Drives the streams for as long as it is polled.
     pub(crate) running: BoxFuture<'static, ()>,
@@ -69,7 +69,7 @@ pub(crate) struct PendingReply<T> {
 struct StreamEnds<T> {
     outgoing: Option<Box<dyn Outgoing>>,
     incoming: Option<Incoming>,
-    to: oneshot::Sender<AttemptResult>,
+    reply_sender: oneshot::Sender<AttemptResult>,
     answer: PendingReply<T>,
 }
 
@@ -86,10 +86,10 @@ impl<T: Send + 'static> NamedStreams<T> {
     ) -> Result<NamedStreamCall<T>, Failure> {
         let OpenChannel { opened, frames, writer, pace } = open;
         let limit = open::check_size(&opened, head, arguments.len())?;
-        let StreamEnds { outgoing, incoming, to, answer } = self.ends(limit);
+        let StreamEnds { outgoing, incoming, reply_sender, answer } = self.into_stream_ends(limit);
         let begin =
             outgoing_stream_call::begin(&opened, head, answer.reply_timeout.handler_deadline(), arguments);
-        let caller = StreamCaller { frames, writer, pace, outgoing, incoming, answer: to };
+        let caller = StreamCaller { frames, writer, pace, outgoing, incoming, answer: reply_sender };
         Ok(NamedStreamCall { running: Box::pin(caller.run(begin)), answer })
     }
 
@@ -103,15 +103,16 @@ impl<T: Send + 'static> NamedStreams<T> {
         head: Head,
         request: StreamsByName<'_>,
     ) -> Result<NamedStreamCall<T>, Failure> {
-        let StreamEnds { outgoing, incoming, to, answer } = self.ends(request.item_bytes_max);
+        let StreamEnds { outgoing, incoming, reply_sender, answer } =
+            self.into_stream_ends(request.item_bytes_max);
         let deadline = answer.reply_timeout.handler_deadline();
         let conditions = Conditions { deadline, cancel: Some(Arc::default()), head };
         let service = endpoint.call_with_streams(request, conditions).await?;
-        let running = run_local(service, outgoing, incoming, to);
+        let running = run_local(service, outgoing, incoming, reply_sender);
         Ok(NamedStreamCall { running: Box::pin(running), answer })
     }
 
-    fn ends(self, item_bytes_max: usize) -> StreamEnds<T> {
+    fn into_stream_ends(self, item_bytes_max: usize) -> StreamEnds<T> {
         let Self { codec, form, upload, has_items, deadline, handler_deadline, timeout, idle } = self;
         let (reply_timeout, outgoing) = match upload {
             Some(mut upload) => {
@@ -124,18 +125,19 @@ impl<T: Send + 'static> NamedStreams<T> {
             Some((incoming, items)) => (Some(incoming), Some(items)),
             None => (None, None),
         };
-        let (to, reply) = oneshot::channel();
+        let (reply_sender, reply) = oneshot::channel();
         let answer = PendingReply { reply_timeout: reply_timeout.within(handler_deadline), reply, items };
-        StreamEnds { outgoing, incoming, to, answer }
+        StreamEnds { outgoing, incoming, reply_sender, answer }
     }
 }
 
-/// Drives the streams of a call that a local service has accepted, and sends its reply through `to`.
+/// Drives the streams of a call that a local service has accepted, and sends the service's reply through
+/// `reply_sender`.
 pub(crate) async fn run_local(
     service: LocalStreams,
     outgoing: Option<Box<dyn Outgoing>>,
     incoming: Option<Incoming>,
-    mut to: oneshot::Sender<AttemptResult>,
+    mut reply_sender: oneshot::Sender<AttemptResult>,
 ) {
     let LocalStreams { incoming: upload, answer: settled, withdrawal } = service;
 
@@ -150,14 +152,15 @@ pub(crate) async fn run_local(
             biased;
             settled = settled => settled,
             // The caller has dropped the call.
-            () = to.closed() => return false,
+            () = reply_sender.closed() => return false,
         };
         let (result, items) = match result {
             Ok(RawStreamReply { status, body, items }) => (Ok(RawReply { status, body: body.into() }), items),
             Err(failure) => (Err(failure), None),
         };
         let is_answer = result.is_ok();
-        let is_wanted = to.send(AttemptResult { result, retries_spent: Some(retries_spent) }).is_ok();
+        let is_wanted =
+            reply_sender.send(AttemptResult { result, retries_spent: Some(retries_spent) }).is_ok();
         if let (Some(from), Some(incoming), true) = (items, incoming, is_wanted) {
             pipe::pass(from, incoming, withdrawal.revoked()).await;
         }
