@@ -291,7 +291,7 @@ fn trace() -> Trace {
     Trace::take(&mut wire_head)
 }
 
-/// A position in a trace that is retained by nodes but not sampled.
+/// A position in a trace that is not sampled for export, but whose spans the nodes keep in memory.
 fn kept() -> Trace {
     let kept = Some((1..=24).collect());
     Trace::take(&mut CallHead { trace: Some(Vec::new()), kept, ..CallHead::default() })
@@ -303,6 +303,7 @@ async fn replies() -> Vec<Vector> {
         Arc::new(Replies::new(Arc::new(1000.into()), &limits, Arc::new(Unread::new(&Limits::default()))));
     let mut vectors = Vec::new();
     for (name, answer) in [("reply_value", Ok(7_u8)), ("reply_service_error", Err("no".to_owned()))] {
+        // `form()` supplies the serde encoding: one for the value type, and one for the error type.
         Reply::wire(Responder::call(Arc::clone(&replies), 0), Codec::MessagePack)
             .answer(answer, (form(), form()));
         vectors.push((name, take_written(&replies).await));

@@ -116,7 +116,7 @@ impl Request {
 }
 
 impl Response {
-    /// Whether the service returned its own error.
+    /// Whether the service's method returned an `Err`, as opposed to a successful value.
     #[must_use]
     pub const fn is_service_error(&self) -> bool {
         self.is_service_error

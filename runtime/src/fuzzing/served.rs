@@ -35,15 +35,15 @@ use crate::{
 trait Shapes {
     async fn echo(&self, value: Value) -> Result<Value, String>;
     async fn add(&mut self, amount: u64) -> u64;
-    /// After 0 to 9 ms.
+    /// Replies after a delay of 0 to 9 ms.
     async fn pause(&self, millis: u64) -> u64;
     #[oneway]
     async fn note(&mut self, amount: u64);
     async fn sum(&self, numbers: Receiver<u64>) -> u64;
-    /// Up to nine numbers.
+    /// Streams up to nine numbers.
     async fn count(&self, to: u64) -> Receiver<u64>;
     async fn both(&self, values: Receiver<Value>) -> Receiver<Value>;
-    /// Not for this caller.
+    /// The fixture's policy denies every call to this method.
     async fn secret(&self) -> u64;
 }
 
@@ -109,8 +109,8 @@ thread_local! {
 /// A caller's bytes on an established channel.
 pub fn runtime_served(bytes: &[u8]) {
     let fixture = FIXTURE.with(|fixture| *fixture.get_or_init(|| Box::leak(Box::new(Fixture::new()))));
-    let (ended, sent_bytes) = fixture.serve(bytes);
-    let (requested, broken) = run(all_frames(Peer::frames(bytes, bytes.len())));
+    let (channel_result, sent_bytes) = fixture.serve(bytes);
+    let (requested, request_error) = run(all_frames(Peer::frames(bytes, bytes.len())));
     let (sent_bytes, frame_error) = run(all_frames(Peer::frames(&sent_bytes, sent_bytes.len())));
     assert_eq!(frame_error, None, "the service writes only complete frames");
     match requested.first() {
@@ -118,8 +118,11 @@ pub fn runtime_served(bytes: &[u8]) {
         // not validated.
         Some((kind::STREAM, _)) => check_stream(&sent_bytes),
         _ => {
-            assert!(broken.is_none() || ended.is_err(), "the service did not report {broken:?}");
-            check_calls(&requested, &sent_bytes, ended.is_ok());
+            assert!(
+                request_error.is_none() || channel_result.is_err(),
+                "the service did not report {request_error:?}"
+            );
+            check_calls(&requested, &sent_bytes, channel_result.is_ok());
         }
     }
 }
@@ -232,8 +235,8 @@ impl Fixture {
             },
         };
         let serving = Arc::clone(&self.endpoint).serve(channel);
-        let ended = self.runtime.block_on(async { timeout(Duration::from_secs(60), serving).await });
+        let channel_result = self.runtime.block_on(async { timeout(Duration::from_secs(60), serving).await });
         let sent_bytes = sent_bytes.lock().split().freeze();
-        (ended.expect("the channel closes at the end of the input"), sent_bytes)
+        (channel_result.expect("the channel closes at the end of the input"), sent_bytes)
     }
 }

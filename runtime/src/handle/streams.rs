@@ -35,8 +35,9 @@ impl Node {
     /// nodes authenticate, as for a session.
     ///
     /// # Errors
-    /// *Not sent*: the node is unknown, is not reachable over a byte stream, or does not serve the protocol.
-    /// If it rejects this node, the first read fails.
+    /// *Not sent*: the other node is unknown, is not reachable over a byte stream, or does not serve the
+    /// protocol. If the other node rejects this node, the connection is still returned, and its first read
+    /// fails.
     ///
     /// # Cancel safety
     /// Cancelling abandons the connection attempt.

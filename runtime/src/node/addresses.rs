@@ -37,6 +37,7 @@ pub(crate) async fn run(node: Arc<NodeInner>, first: InitialAddresses) -> Result
         if after == before || node.is_draining() {
             continue;
         }
+        // Update this node's record in `GopherMap`, the component that gossips the directory.
         let announced = node.gopher_map().announce(|own| {
             own.addresses.retain(|address| !before.contains(address) && !after.contains(address));
             own.addresses.splice(..0, after.iter().cloned());

@@ -32,6 +32,7 @@ pub(crate) struct Callbacks(Mutex<Table>);
 struct Table {
     /// Includes closed callbacks that still have calls in flight.
     running: BTreeMap<CallbackId, Arc<RunningCallback>>,
+    /// How many callbacks have been started so far. It provides their sequence numbers.
     started: u64,
 }
 
@@ -163,15 +164,15 @@ impl NodeInner {
 
     /// Returns the endpoint of the named callback, if it accepts calls.
     pub(crate) fn callback(&self, service: &str, id: CallbackId) -> Option<Arc<dyn Endpoint>> {
-        self.open_callback(service, id).map(|callback| Arc::clone(&callback.endpoint))
+        self.active_callback(service, id).map(|callback| Arc::clone(&callback.endpoint))
     }
 
-    /// The path of that callback's actor in the supervision tree.
+    /// Returns the path of the named callback's actor in the supervision tree, if the callback accepts calls.
     pub(crate) fn callback_path(&self, service: &str, id: CallbackId) -> Option<String> {
-        self.open_callback(service, id).map(|callback| format!("{ROOT}/{}", callback.actor_name()))
+        self.active_callback(service, id).map(|callback| format!("{ROOT}/{}", callback.actor_name()))
     }
 
-    fn open_callback(&self, service: &str, id: CallbackId) -> Option<Arc<RunningCallback>> {
+    fn active_callback(&self, service: &str, id: CallbackId) -> Option<Arc<RunningCallback>> {
         let callback = self.callbacks.0.lock().running.get(&id).cloned();
         callback.filter(|callback| !callback.ended.is_cancelled() && callback.endpoint.name() == service)
     }

@@ -42,8 +42,8 @@ impl DataDir {
     pub(crate) fn open(root: &Path, name: &str) -> Result<Self, DataDirError> {
         let folder = root.join("nodes").join(name);
         fs::create_dir_all(&folder).map_err(|source| DataDirError::Io { path: folder.clone(), source })?;
-        // Lock a file named `running`. The file `lock` is taken: the identity locks it while it reads or
-        // generates the node's key.
+        // Lock a file named `running`. The name `lock` is already in use: the identity code locks that file
+        // while it reads or generates the node's key.
         let path = folder.join("running");
         let lock = File::options().create(true).truncate(false).write(true).open(&path);
         let lock = lock.map_err(|source| DataDirError::Io { path: path.clone(), source })?;

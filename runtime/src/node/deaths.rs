@@ -42,7 +42,8 @@ impl NodeInner {
             NodeInfo { state, connected: false, path: None, round_trip_us: None, ..self.node_info(record) };
         node.blocked.clear();
         // Estimate the time of death, because a replacement may start before the death is detected. Members
-        // that started later count as new; an incarnation number is a start time.
+        // that started after that time count as new, so they may be the replacement. A member's incarnation
+        // number is its start time.
         let idle_timeout = self.config().quic.idle_timeout;
         let died_ms = self.clock().now_ms().saturating_sub(millis(idle_timeout.max(DETECTION_MIN)));
         let new_from_ms = died_ms.max(record.incarnation.saturating_add(millis(idle_timeout)));

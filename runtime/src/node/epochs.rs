@@ -19,14 +19,16 @@ pub(super) struct Epochs {
     /// The nodes that have served keys. Unresponsive nodes are retained, because they may be alive across a
     /// partition.
     nodes: BTreeSet<NodeId>,
+    /// The remainder of this node's epochs modulo `SLOTS`.
     slot: u64,
-    issued: u64,
+    highest_issued: u64,
+    /// The highest epoch received from another node.
     observed: u64,
 }
 
 impl Epochs {
     pub(super) fn new(own: NodeId) -> Self {
-        Self { own, nodes: BTreeSet::from([own]), slot: preferred_slot(own), issued: 0, observed: 0 }
+        Self { own, nodes: BTreeSet::from([own]), slot: preferred_slot(own), highest_issued: 0, observed: 0 }
     }
 
     /// Records nodes that serve keys. Nodes with the same set of known nodes get different slots.
@@ -48,22 +50,22 @@ impl Epochs {
     /// Records another node's epoch. This node's later epochs are higher.
     pub(super) fn observe(&mut self, epoch: u64) {
         // Ignore epochs up to this node's latest. Peers echo them, and they must not push the clock ahead.
-        if epoch > self.issued {
+        if epoch > self.highest_issued {
             self.observed = self.observed.max(epoch.min(LAST_EPOCH));
         }
     }
 
     pub(super) fn latest(&self) -> u64 {
-        self.issued.max(self.observed)
+        self.highest_issued.max(self.observed)
     }
 
     /// Returns an epoch above `after`. Different keys may get the same epoch, because otherwise a burst of
     /// activations would outrun the clock.
     pub(super) fn next(&mut self, now_ms: u64, after: u64) -> u64 {
         let now = now_ms.saturating_mul(1000).min(LAST_EPOCH);
-        let least = now.max(self.issued).max(self.observed.max(after) + 1);
-        self.issued = least + self.slot.wrapping_sub(least) % SLOTS;
-        self.issued
+        let least = now.max(self.highest_issued).max(self.observed.max(after) + 1);
+        self.highest_issued = least + self.slot.wrapping_sub(least) % SLOTS;
+        self.highest_issued
     }
 }
 

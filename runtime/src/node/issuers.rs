@@ -38,8 +38,9 @@ impl NodeInner {
         self.connect_all(known.filter(|id| snapshot.node(*id).is_some())).await;
     }
 
-    /// Opens sessions with some members that have no session yet, starting with `name`.
-    /// Unauthenticated peers can trigger this, so it is rate limited.
+    /// Opens sessions with up to `count` members that have no session yet, to learn whether they issue
+    /// certificates. The member called `name` is tried first. Unauthenticated peers can trigger this search,
+    /// so it is rate limited.
     pub(crate) async fn search_for_issuers(&self, name: Option<&str>, count: usize) {
         if !self.issuers.may_search(SEARCH_INTERVAL) {
             return;

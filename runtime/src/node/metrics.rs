@@ -175,6 +175,7 @@ const OBSERVED: &[Observed] = &[
         Seconds,
         "Time since this node last saw a sign of life from any other node.",
         |node| {
+            // `GopherMap` is the component that gossips the directory.
             let heard = node.gopher_map().stats().heard_ago;
             heard.map_or_else(Vec::new, |ago| unlabelled(millis(ago)))
         },

@@ -27,7 +27,7 @@ pub(crate) struct DeadNodes {
     dead: VecDeque<(Instant, DeadNode)>,
     departures: VecDeque<(Instant, Departure)>,
     /// The names of the latest nodes that restarted without leaving gracefully.
-    returned: VecDeque<String>,
+    restarted: VecDeque<String>,
 }
 
 /// A dead node, with everything that another node needs to track it too.
@@ -36,8 +36,8 @@ pub(crate) struct DeadNode {
     pub(crate) node: NodeInfo,
     /// Whether the node issued certificates.
     issued: bool,
-    /// Name hashes of the nodes that cannot count as its replacement: nodes that predate its death, and nodes
-    /// that already replaced another.
+    /// Name hashes of the nodes that cannot count as this node's replacement: nodes that existed before this
+    /// node died, and nodes that have already replaced another dead node.
     others: Vec<u64>,
 }
 
@@ -51,7 +51,7 @@ impl DeadNodes {
     ) {
         let dead = self.dead.iter().map(|(_, dead)| &dead.node.name);
         let departed = self.departures.iter().map(|(_, departure)| &departure.name);
-        let known = dead.chain(departed).chain(&self.returned).map(|name| hash(name));
+        let known = dead.chain(departed).chain(&self.restarted).map(|name| hash(name));
         let others = members.map(hash).chain(known).collect();
         self.add(DeadNode { node, issued, others });
     }
@@ -75,16 +75,16 @@ impl DeadNodes {
 
     /// Records that a member has restarted, so that it is not mistaken for a new node.
     pub(crate) fn record_return(&mut self, name: &str) {
-        self.returned.retain(|earlier| earlier != name);
-        push(&mut self.returned, name.to_owned(), DEPARTURES_MAX);
+        self.restarted.retain(|earlier| earlier != name);
+        push(&mut self.restarted, name.to_owned(), DEPARTURES_MAX);
     }
 
-    /// Records a live node, and removes the dead entry for that node or for the node that it replaces.
-    /// `has_issuer` returns whether the mesh can issue certificates; if it cannot, a dead issuer is never
-    /// considered replaced.
+    /// Records a live node, and removes the dead entry for that node or for the node that it replaces. `own`
+    /// is the id of the local node. `has_issuer` returns whether the mesh can issue certificates; if it
+    /// cannot, a dead issuer is never considered replaced.
     pub(crate) fn record_alive(&mut self, record: &NodeRecord, own: NodeId, has_issuer: impl Fn() -> bool) {
-        // Drop the departure of a node that is still alive. It may have been forgotten during a partition,
-        // and may die later.
+        // If this incarnation is listed as departed although it is alive, remove that entry. An operator may
+        // have made this node forget it during a partition, and the entry would hide a later death.
         self.departures.retain(|(_, departed)| {
             departed.name != record.name || departed.incarnation != record.incarnation
         });
@@ -123,6 +123,7 @@ impl DeadNodes {
         self.dead.iter().map(aged).collect()
     }
 
+    /// Returns the departed nodes. Those that left at least `RESTART_TIME` ago have no addresses.
     pub(crate) fn departures(&mut self) -> Vec<Departure> {
         for (_, old) in self.departures.iter_mut().filter(|(since, _)| since.elapsed() >= RESTART_TIME) {
             old.addresses.clear();

@@ -18,7 +18,7 @@ const LISTED_FOR: Duration = Duration::from_secs(30);
 /// Maximum instances with failing calls that are listed for `doctor`. The rest are omitted.
 const INSTANCES_MAX: usize = 64;
 
-/// The failures, by the names of service and node.
+/// The recent failures, keyed by the service's name and, if known, the name of the node that was called.
 #[derive(Debug, Default)]
 pub(crate) struct FailedCalls(Mutex<BTreeMap<(String, Option<String>), Failures>>);
 

@@ -13,7 +13,7 @@ const KNOWN_MAX: usize = 16;
 #[derive(Clone, Debug)]
 pub(crate) struct IssuerInfo {
     pub(crate) name: String,
-    /// The signing key. Older versions do not report it.
+    /// The id of the key that signs the certificates. Older versions do not report it.
     pub(crate) signer: Option<NodeId>,
 }
 

@@ -134,6 +134,7 @@ pub(crate) async fn negotiate_channel(
         let agreed = negotiate(&request, &*endpoint, &limits, callers)?;
         Ok((endpoint, guest, agreed))
     });
+    // Whether the caller accepts updates of its permissions while the channel is open.
     let takes_news = request.takes_news;
     // Drop the request before writing the response, which the peer may be slow to read. A decoded request can
     // be 25 times its wire size.
@@ -175,7 +176,7 @@ pub(crate) async fn refuse(node: &NodeInner, writer: &mut ChannelWriter, failure
     }
 }
 
-/// Returns the control client on whose behalf the peer calls, if any.
+/// Returns the control client on whose behalf the peer calls, if any. The protocol calls it the `guest`.
 fn delegated_caller_of(request: &Open) -> Result<Option<Caller>, Failure> {
     let invalid = || Failure::not_executed(Reason::Protocol, "the request names an invalid delegated caller");
     let named = request.guest.clone();

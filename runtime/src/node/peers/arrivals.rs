@@ -25,6 +25,7 @@ pub(crate) async fn report(node: &NodeInner) -> Infallible {
             counts.insert(peer, received);
             // Any change counts as traffic, because a new session may have a lower count.
             if before.get(&peer).is_some_and(|before| *before != received) {
+                // `GopherMap`, the gossip component, contains the failure detector.
                 node.gopher_map().heard(peer, sampled_at);
             }
         }

@@ -29,7 +29,7 @@ pub(crate) struct FailedAddress<E> {
     pub(crate) error: Option<E>,
 }
 
-/// An error that may come from a node, rather than from the path to it.
+/// A dial error that may be a refusal by a node, rather than a failure of the network path to that node.
 pub(crate) trait MaybeRefusal {
     /// Whether the node has answered, and one side refuses the other.
     fn is_refusal(&self) -> bool;

@@ -37,8 +37,8 @@ const RETIREMENT_MIN: Duration = Duration::from_millis(500);
 /// If a session lasted less than this, the next dial is delayed, because the same cause may end the next
 /// session too.
 const SHORT_LIVED: Duration = Duration::from_secs(1);
-/// When both nodes dial simultaneously, the session dialled by the lower id wins. That node waits this long
-/// for its own dial after the other node's session arrives.
+/// When both nodes dial simultaneously, the session dialled by the node with the lower id wins. After the
+/// other node's session arrives, the node with the lower id waits this long for its own dial to finish.
 const OWN_DIAL_GRACE: Duration = Duration::from_millis(300);
 /// A peer that is not in the directory and has not been heard from is removed after this time.
 const FORGET_AFTER: Duration = Duration::from_secs(30);
@@ -98,6 +98,7 @@ pub(crate) async fn run(node: Arc<NodeInner>, peer: Arc<Peer>) -> Result<(), Str
             ConnectionEnd::ClosedIdle => {
                 peer.clear_idle_session();
                 node.invalidate_routes();
+                // Tell the gossip component that the session was closed on purpose, and not lost.
                 node.gopher_map().part(peer.id());
             }
             ConnectionEnd::ClosedForAnother(why) => peer.clear_session(&why),
@@ -201,8 +202,8 @@ fn report_dial_failure(node: &NodeInner, peer: &Peer, problem: &DialProblem) {
 ///
 /// If both nodes dialled simultaneously and each abandoned its dial for the other's session, both sessions
 /// would close. So the node with the lower id, whose session wins, waits briefly for its own dial. A node
-/// also waits if the adopted session turns out to be its own dial to a seed address, because the peer may
-/// have preferred the later dial that is still in flight.
+/// also waits if it dialled the adopted session itself, through a seed address. In that case the peer may
+/// prefer this function's dial, which is newer and still in flight.
 async fn dial_or_adopt(
     node: &Arc<NodeInner>,
     peer: &Peer,
@@ -294,13 +295,13 @@ async fn hold_session(
             emit(MeshEvent::SessionReplaced { peer: name.clone(), why: DUPLICATE_SESSION.to_owned() });
             // A session replaced only by a path upgrade still works, so it may finish all its calls.
             let calls_timeout = (newer.link.rank().path >= link.rank().path).then_some(RETIREMENT);
-            let retired = Retirement { calls_timeout, why: DUPLICATE_SESSION };
-            retire_session(node, peer, GreetedSession { link, name, frames, writer }, retired);
+            let retirement = Retirement { calls_timeout, why: DUPLICATE_SESSION };
+            retire_session(node, peer, GreetedSession { link, name, frames, writer }, retirement);
         }
         ConnectionEnd::ClosedIdle => {
             emit(MeshEvent::SessionDown { peer: name.clone(), why: NOT_NEEDED.to_owned() });
-            let retired = Retirement { calls_timeout: None, why: NOT_NEEDED };
-            retire_session(node, peer, GreetedSession { link, name, frames, writer }, retired);
+            let retirement = Retirement { calls_timeout: None, why: NOT_NEEDED };
+            retire_session(node, peer, GreetedSession { link, name, frames, writer }, retirement);
         }
     }
     ended
@@ -324,7 +325,7 @@ async fn wait_for_replacement(
 
 /// Keeps a replaced or idle session open in a background task, until its calls in both directions have
 /// finished.
-fn retire_session(node: &Arc<NodeInner>, peer: &Arc<Peer>, replaced: GreetedSession, retired: Retirement) {
+fn retire_session(node: &Arc<NodeInner>, peer: &Arc<Peer>, replaced: GreetedSession, retirement: Retirement) {
     node.counters().retired_session();
     if peer.retire_session(&replaced.link) {
         node.counters().cut_session();
@@ -340,9 +341,9 @@ fn retire_session(node: &Arc<NodeInner>, peer: &Arc<Peer>, replaced: GreetedSess
             _ = link.session().closed() => {}
             _ = accept::run(&node, &peer, &link) => {}
             _ = control_channel::run(&node, Some(&peer), &link, &mut frames, &mut writer) => {}
-            () = wait_until_unused(&peer, &link, retired.calls_timeout) => {}
+            () = wait_until_unused(&peer, &link, retirement.calls_timeout) => {}
         }
-        link.close(CloseCode::REPLACED, retired.why);
+        link.close(CloseCode::REPLACED, retirement.why);
     });
 }
 

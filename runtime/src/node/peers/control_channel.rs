@@ -25,7 +25,7 @@ use crate::{
 /// Serves queries about the mesh, and makes calls for control clients. The builder injects the handler to
 /// break a dependency cycle: the handler needs clients, and clients need nodes.
 pub(crate) trait ControlHandler: fmt::Debug + Send + Sync {
-    /// Serves a control client.
+    /// Answers one request from a control client. `guest` is the identity of that client.
     fn answer<'a>(
         &'a self,
         node: &'a Arc<NodeInner>,

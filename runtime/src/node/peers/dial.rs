@@ -126,6 +126,7 @@ impl NodeInner {
         }
     }
 
+    /// Exchanges hellos on a session that this node has dialled.
     async fn introduce(
         &self,
         address: Address,
@@ -135,13 +136,13 @@ impl NodeInner {
         let incarnation = self.snapshot().node(id).map(|record| record.incarnation);
         let lost = self.known_peer(id).map(|peer| peer.lost_dials(incarnation)).unwrap_or_default();
         let own = LocalHello { dial: self.dials.fetch_add(1, Relaxed) + 1, lost, ..self.local_hello() };
-        let closed = Arc::clone(&session);
+        let session_handle = Arc::clone(&session);
         hello::introduce(own, session).await.map_err(|error| match error {
             HelloError::Itself => DialProblem::Itself,
             HelloError::Refused(_) | HelloError::RefusedByPeer(_) => {
                 DialProblem::Refused(format!("{address}: {error}"))
             }
-            _ if is_replaced(&*closed) => DialProblem::HasSession,
+            _ if is_replaced(&*session_handle) => DialProblem::HasSession,
             other => DialProblem::Other(format!("{address}: {other}")),
         })
     }

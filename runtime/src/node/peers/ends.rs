@@ -1,6 +1,7 @@
-//! Spreads reports of lost nodes. In a large mesh, few nodes have a session with a node that dies. They
-//! notify their peers, and each node verifies the report itself. The operating system confirms a process exit
-//! on the same host immediately; otherwise gossip confirms it shortly after the last heartbeat.
+//! Spreads reports of lost nodes (`Ended` messages). In a large mesh, few nodes have a session with a node
+//! that dies. Those nodes notify their peers, and each recipient verifies the report itself. If the lost node
+//! ran on the same host, the operating system confirms its exit immediately; otherwise gossip confirms it
+//! shortly after the last heartbeat.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -30,8 +31,11 @@ const UNCONFIRMED_INTERVAL: Duration = Duration::from_secs(30);
 /// The reports of lost nodes that this node has received.
 #[derive(Debug)]
 pub(crate) struct LossReports {
+    /// Limits how many reports are verified concurrently.
     checks: Arc<Semaphore>,
+    /// The nodes that were reported recently, to detect duplicate reports.
     received: ExpiringSet,
+    /// The nodes about which an unconfirmed report was forwarded recently.
     forwarded: ExpiringSet,
 }
 
@@ -76,8 +80,9 @@ impl NodeInner {
         task::spawn_in(self.tasks(), async move {
             let _permit = permit;
             for address in &record.addresses {
+                // If nothing listens on its Unix socket any more, the process has exited.
                 if is_deserted(address).await {
-                    node.bury(&record);
+                    node.declare_dead(&record);
                     return node.forward_report(&record, reported_by);
                 }
             }
@@ -87,7 +92,7 @@ impl NodeInner {
         });
     }
 
-    fn bury(&self, record: &NodeRecord) {
+    fn declare_dead(&self, record: &NodeRecord) {
         // Declare only this incarnation dead, because the node may have restarted in the meantime.
         if self.snapshot().node(record.id).is_some_and(|now| now.incarnation == record.incarnation) {
             self.gopher_map().bury(record.id);

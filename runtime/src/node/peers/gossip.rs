@@ -113,7 +113,8 @@ pub(crate) async fn read(node: Arc<NodeInner>, peer: NodeId, mut frames: Frames)
     Ok(())
 }
 
-/// Restarts gossip whenever it stops, until it stops gracefully (`InOrder`) because the node leaves.
+/// Restarts the gossip component (`GopherMap`) whenever it stops, until it stops gracefully (`InOrder`)
+/// because the node leaves.
 pub(crate) async fn supervise(node: Arc<NodeInner>) -> Result<(), String> {
     loop {
         let stopped = tokio::select! {

@@ -65,7 +65,7 @@ pub(crate) struct LocalHello<'a> {
     pub(crate) lost: LostDials,
     /// `None` for a control client.
     pub(crate) gossip: Option<GossipProtocol>,
-    /// The key with which this node signs certificates, if it has a CA.
+    /// The id of the key with which this node issues certificates. `None` if the node has no CA.
     pub(crate) issues: Option<NodeId>,
     pub(crate) timeout: Duration,
 }

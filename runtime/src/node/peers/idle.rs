@@ -24,9 +24,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const TEST_DIAL_INTERVAL: Duration = Duration::from_mins(5);
 
 impl NodeInner {
-    /// Recomputes which members are persistent peers, and requests the missing sessions with them. `dials`
-    /// returns whether this node should dial a member immediately; otherwise the member dials.
-    pub(super) fn update_persistent_peers(self: &Arc<Self>, dials: impl Fn(NodeId) -> bool) {
+    /// Recomputes which members are persistent peers, and requests the missing sessions with them.
+    /// `should_dial` returns whether this node should dial a member immediately; otherwise the member dials.
+    pub(super) fn update_persistent_peers(self: &Arc<Self>, should_dial: impl Fn(NodeId) -> bool) {
         let snapshot = self.snapshot();
         let members = || snapshot.nodes().map(|record| record.id).filter(|id| *id != self.id());
         let persistent: BTreeSet<_> = if snapshot.nodes().len() <= FULL_MESH_MAX {
@@ -41,7 +41,7 @@ impl NodeInner {
                 continue;
             };
             peer.set_persistent(is_persistent);
-            if is_persistent && !self.is_draining() && peer.is_usable() && dials(id) {
+            if is_persistent && !self.is_draining() && peer.is_usable() && should_dial(id) {
                 peer.request_session(self);
             }
         }
@@ -83,6 +83,7 @@ pub(super) async fn wait_for_agreement(node: &NodeInner, peer: &Peer, link: &Lin
             return;
         }
         if used_at.elapsed() >= IDLE_TIMEOUT {
+            // Offer to close the session. `Rest(false)` is the offer, and `Rest(true)` accepts it.
             control::send(&link.control, Kind::Rest(false));
             used_at = Instant::now();
         }

@@ -32,6 +32,7 @@ const FORMAT: u32 = 1;
 pub(crate) struct KnownPeers {
     own: NodeId,
     peers: BTreeMap<NodeId, KnownPeer>,
+    /// The number of the current redial round.
     round: u64,
 }
 

@@ -28,7 +28,7 @@ pub(crate) struct PeerNat {
     /// This node's source address as the peer sees it in the current session.
     pub(crate) observed: Mutex<Option<Address>>,
     pub(crate) backoff: Mutex<PunchBackoff>,
-    /// Locked while the peer is dialled through a hole.
+    /// Locked while a hole-punching dial to the peer is in progress.
     pub(crate) dialling: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -36,6 +36,7 @@ pub(crate) struct PeerNat {
 #[derive(Debug, Default)]
 pub(crate) struct PunchBackoff {
     attempts: usize,
+    /// The earliest time of the next attempt. `None` before the first attempt.
     due: Option<Instant>,
 }
 

@@ -87,7 +87,7 @@ impl NodeInner {
         counts.into_iter().take(OBSERVED_MAX).map(|(address, _)| address).collect()
     }
 
-    /// Returns the observed addresses of a node that it does not announce.
+    /// Returns the observed addresses of the node in `record` that differ from the addresses it announces.
     pub(crate) fn translated_addresses(&self, record: &NodeRecord, link: Option<&Link>) -> Vec<String> {
         let own = if record.id == self.id() { self.observed_addresses() } else { Vec::new() };
         let observed = own.into_iter().chain(link.and_then(observed_on));

@@ -10,7 +10,7 @@ use crate::{
     wire::path_kind::PathKind,
 };
 
-/// Initial backoff for a blocked path. It doubles with each further failure.
+/// The base of the backoff for a blocked path. It is doubled once per consecutive failure.
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 /// Maximum backoff for a blocked path.
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
@@ -69,8 +69,8 @@ impl Paths {
         }
     }
 
-    /// Records the loss of a session. A previously blocked path whose session was short-lived backs off
-    /// again.
+    /// Records the loss of a session on the path `used`. If the session was short-lived and that path was
+    /// blocked before, the path's backoff starts again.
     pub(crate) fn record_lost_session(
         &mut self,
         used: PathKind,

@@ -42,7 +42,8 @@ const RETIRED_MAX: usize = 8;
 /// `LIMIT`.
 const ADOPTIONS: usize = 4;
 
-/// The state of another node. It outlives the sessions with that node, and the actor that owns them.
+/// The state that this node keeps for a peer. It outlives both the sessions with the peer and the connection
+/// actor that owns those sessions.
 #[derive(Debug)]
 pub(crate) struct Peer {
     id: NodeId,
@@ -50,8 +51,8 @@ pub(crate) struct Peer {
     /// Replaced sessions with calls in flight, oldest first.
     retired: Mutex<VecDeque<Weak<Link>>>,
     connected: AtomicBool,
-    /// The last session was lost, or the last dial failed. No call goes here until there is a
-    /// session.
+    /// Set if the last session was lost, the last dial failed, or the peer is draining. No call is routed to
+    /// the peer while this is set.
     lost: AtomicBool,
     /// Whether a session request is pending.
     requested: AtomicBool,
@@ -71,6 +72,7 @@ pub(crate) struct Peer {
     /// The number of channels started, used to number them.
     channels: AtomicU64,
     channel_ended: Arc<Notify>,
+    /// The reason given to calls that fail while `lost` is set.
     last_error: Mutex<String>,
     /// Why the last dial failed, if it did and there was no session since.
     dial_failure: Mutex<Option<DialFailure>>,
@@ -155,7 +157,7 @@ impl Peer {
         self.id
     }
 
-    /// Whether calls may go here: the session is up, or was not tried yet.
+    /// Whether calls may be routed to this peer: its session is up, or no dial has been tried yet.
     #[inline]
     pub(crate) fn is_usable(&self) -> bool {
         !self.lost.load(Relaxed)

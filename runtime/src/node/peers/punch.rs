@@ -34,7 +34,8 @@ use crate::{
     },
 };
 
-/// Delay before a pending dial starts hole punching, and the time that a failed dial waits for the result.
+/// How long a dial may be pending before hole punching starts. If the dial fails sooner, hole punching starts
+/// at once, and is given this long before the failure is reported.
 const PUNCH_DELAY: Duration = Duration::from_secs(1);
 /// After the rendezvous, the responder waits this long before it dials, so that the initiator dials first.
 const HEAD_START: Duration = Duration::from_millis(500);
@@ -141,8 +142,8 @@ impl NodeInner {
         let snapshot = self.snapshot();
         let Some(record) = snapshot.node(from).filter(|_| !self.is_draining()) else { return };
         let peer = self.peer(from);
-        // Withhold this node's observed addresses from a peer that sent none. This node cannot open its NAT
-        // for such a peer, so the peer must not send to it yet.
+        // Withhold this node's observed addresses from a peer that sent no observed addresses. This node
+        // cannot open its NAT for such a peer, so the peer must not send packets to this node yet.
         let own = if addresses.is_empty() { Vec::new() } else { self.observed_addresses() };
         let mut announced = peer.paths.lock().order(&record.addresses, Instant::now());
         announced.retain(|address| !addresses.contains(address));

@@ -16,7 +16,7 @@ use crate::{
     wire::path_kind::PathKind,
 };
 
-/// Delay before the first redial, which gives the seeds a head start, and between successive redials.
+/// Delay between successive redials. The first redial is delayed by as much, to give the seeds a head start.
 const STAGGER: Duration = Duration::from_millis(100);
 /// Maximum concurrent dials to missing peers. The rest wait.
 const IN_FLIGHT_MAX: usize = 32;

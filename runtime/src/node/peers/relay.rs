@@ -43,7 +43,7 @@ fn is_relay(record: &NodeRecord) -> bool {
 }
 
 impl NodeInner {
-    /// The relays with which every node keeps a session, so that any two nodes share one.
+    /// The relays with which every node keeps a session, so that any two nodes have a relay in common.
     pub(super) fn persistent_relays(&self) -> Vec<NodeId> {
         self.snapshot()
             .nodes()

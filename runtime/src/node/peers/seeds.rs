@@ -37,10 +37,12 @@ const SESSIONS_ENOUGH: usize = 2;
 const ADOPTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay before the next address is dialled in parallel. Live nodes respond within this time.
 const STAGGER: Duration = Duration::from_millis(100);
-/// On average, one in this many members dials its seeds per interval. From 16 members on, each node's
-/// interval therefore grows with the mesh. An isolated node uses an eighth of the interval.
+/// Roughly how many members of a large mesh dial their seeds per seed interval. To achieve that, each node's
+/// own interval grows with the mesh, from 16 members on. An isolated node starts with an eighth of the
+/// interval.
 const MEMBERS_PER_ROUND: usize = 8;
-/// Maximum unresponsive seeds to track, so that each is reported once. Further ones are reported repeatedly.
+/// Maximum unresponsive seeds to track, so that each is reported once. Further ones are only logged at debug
+/// level.
 const UNRESPONSIVE_MAX: usize = 256;
 
 pub(crate) async fn run(node: Arc<NodeInner>, sources: Arc<Vec<SeedSource>>) -> Result<(), String> {
@@ -269,7 +271,8 @@ fn is_member(node: &NodeInner, id: NodeId) -> bool {
         || (node.snapshot().node(id).is_some() && peer.is_none_or(|peer| peer.is_usable()))
 }
 
-/// Starts gossip with the node, if there is a session.
+/// Tells the gossip component (`GopherMap`) to start gossip with the node `id`, if there is a session with
+/// it.
 fn greet(node: &NodeInner, id: NodeId) {
     if node.known_peer(id).is_some_and(|peer| peer.is_connected()) {
         node.gopher_map().greet(id);
