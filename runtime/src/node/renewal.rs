@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// Interval between checks for a newer certificate. A CA on this host or in the mesh issues one after half of
-/// the current certificate's lifetime. Certificate files are reread.
+/// the current certificate's lifetime. If the certificate comes from files, each check rereads them.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60 * 60);
 /// Time after startup to find a node that can issue certificates, before logging a warning.
 const FIRST_WAIT: Duration = Duration::from_secs(60);
@@ -86,7 +86,7 @@ async fn renew_by_mesh(node: &Arc<NodeInner>, identity: &Identity) -> Result<Cre
 }
 
 impl NodeInner {
-    /// Applies the mesh's response, if there is one.
+    /// Applies the mesh's response to a renewal request. `answered` is `None` if no response arrived in time.
     fn apply_renewal(&self, answered: Option<Result<Credentials, String>>) -> Result<(), String> {
         match answered {
             Some(Ok(newer)) => self.use_if_newer(newer),

@@ -31,7 +31,7 @@ use crate::{
 
 /// Time that one peer has to return a newer revocation list before the next peer is also queried.
 const HEAD_START: Duration = Duration::from_millis(200);
-/// Maximum peers whose queries for a revocation list are staggered. The rest are queried together.
+/// Maximum multiple of `HEAD_START` by which a query is delayed. Queries beyond this number start together.
 const TURNS_MAX: u32 = 8;
 /// Initial backoff for a peer that announced a revocation list and failed to return it.
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
@@ -138,8 +138,8 @@ impl NodeInner {
         Ok(())
     }
 
-    /// Stores a list. If its CA's key is on this host, returns a merged list of the revocations from all
-    /// copies of that CA.
+    /// Stores a list. If this host has the key of the list's CA, first merges the list with the revocations
+    /// that the CA has stored here, and returns the merged list.
     fn store_list(&self, list: &RevocationList) -> Option<RevocationList> {
         let failed = |error: &dyn std::fmt::Display| {
             tracing::error!(target: "qmesh::runtime", %error, "a list of revoked certificates was not stored");
@@ -156,6 +156,7 @@ impl NodeInner {
         union
     }
 
+    /// Emits an event if this node's own certificate is on a revocation list. `revoke` is only a query.
     fn check_own_certificate(&self) {
         if self.revocations().revoke(&self.current_credentials().peer_identity()) {
             self.events().emit(MeshEvent::CertificateRevoked {});

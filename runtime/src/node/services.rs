@@ -30,6 +30,7 @@ use crate::{
 /// The services of a node.
 #[derive(Debug)]
 pub(crate) struct Services {
+    /// The services that are running or warming up, by name.
     offers: DashMap<String, OfferedService>,
     /// Services that failed too often and are no longer restarted. Their last `&self` calls may still be in
     /// flight and hold keys.
@@ -210,7 +211,7 @@ impl NodeInner {
         self.notify_change();
     }
 
-    /// Invalidates the clients' routes, so that the next call on each requests any missing sessions.
+    /// Invalidates the clients' routes, so that the next call on each route requests any missing sessions.
     pub(super) fn invalidate_routes(&self) {
         self.services.version.fetch_add(1, Relaxed);
     }
@@ -220,7 +221,8 @@ impl NodeInner {
     fn remove_failed_service(&self, name: &str, reason: &str) {
         let endpoint = self.services.offers.get(name).map(|offer| Arc::clone(&offer.endpoint));
         let Some(endpoint) = endpoint else { return };
-        // Insert before removing, so that a claim for its keys always finds it.
+        // Insert into `given_up` before removing from `offers`, so that a claim for the service's keys always
+        // finds the endpoint in one of the two maps.
         self.services.given_up.insert(name.to_owned(), Arc::clone(&endpoint));
         self.services.offers.remove(name);
         endpoint.close(&format!(

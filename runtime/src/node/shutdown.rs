@@ -47,7 +47,8 @@ const LISTED_MAX: usize = 5;
 /// pending dial to a dead peer would take three seconds.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Time for `stopping` hooks when the drain timeout has already expired. After it, they are dropped.
+/// Minimum time for `stopping` hooks, even if the drain timeout has already expired. Hooks that have not
+/// finished in time are dropped.
 const STOPPING_HOOKS_MIN: Duration = Duration::from_secs(2);
 
 /// Time for aborted streams to notify their callers at the end of a drain, before the session closes.
@@ -97,15 +98,16 @@ impl NodeInner {
     pub(crate) fn shutdown(self: &Arc<Self>) -> BoxFuture<'_, ()> {
         Box::pin(async {
             self.shut_down_gracefully().await;
-            // Stop the tasks and shards last, since the caller may be one of these tasks, or run on a shard.
+            // Stop the application's tasks (`entrusted`) and the shards last, since the caller may be one of
+            // these tasks, or run on a shard.
             self.entrusted().end();
             self.shards().end().await;
         })
     }
 
     async fn shut_down_gracefully(self: &Arc<Self>) {
-        let mut ended = self.end.is_complete.lock().await;
-        if *ended {
+        let mut has_shut_down = self.end.is_complete.lock().await;
+        if *has_shut_down {
             return;
         }
         tokio::select! {
@@ -115,7 +117,7 @@ impl NodeInner {
             () = self.leave_mesh() => {}
         }
         self.close_sockets();
-        *ended = true;
+        *has_shut_down = true;
     }
 
     /// Drains the node, leaves the mesh, and closes all sessions.
@@ -142,8 +144,8 @@ impl NodeInner {
         self.entrusted().end();
     }
 
-    /// Begins the drain, and waits for the calls on this node, their streams, and its own one-way
-    /// sends.
+    /// Begins the drain, and waits for the calls that this node serves, their streams, and the one-way sends
+    /// that this node has made.
     async fn wait_for_calls(&self) {
         self.events().emit(MeshEvent::Stopping {});
         self.drain().begin();
@@ -208,8 +210,8 @@ impl NodeInner {
         self.events().emit(MeshEvent::Waiting { what: events::why(what.join(", ")), up_to_s });
     }
 
-    /// Releases the sockets, and the sessions that hold them: clients and handles of the node may
-    /// exist for longer.
+    /// Releases the sockets, and the sessions that hold them. This is done explicitly, because clients and
+    /// handles of the node may outlive its shutdown.
     pub(crate) fn close_sockets(&self) {
         self.peers.close_waiting_sessions();
         let sockets = std::mem::take(&mut *self.sockets.lock());
@@ -256,8 +258,8 @@ impl NodeInner {
     }
 }
 
-/// Runs the `stopping` hooks of all services. An entity's hook may activate entities of a service that had
-/// already finished.
+/// Runs the `stopping` hooks of all services, and then waits until no entity is active. The wait is needed
+/// because an entity's hook may activate entities of a service whose hooks have already run.
 async fn run_stopping_hooks(endpoints: &[Arc<dyn Endpoint>]) {
     join_all(endpoints.iter().map(|endpoint| endpoint.finish())).await;
     let has_entities = |endpoint: &Arc<dyn Endpoint>| {

@@ -50,6 +50,7 @@ pub(crate) struct Parts {
     pub(crate) credentials: Credentials,
     pub(crate) config: Config,
     pub(crate) incarnation: u64,
+    /// The discovery component, which gossips this node's record and maintains the directory.
     pub(crate) gopher_map: GopherMap,
     pub(crate) sockets: Sockets,
     pub(crate) addresses: Mutex<Vec<Address>>,
@@ -62,6 +63,7 @@ pub(crate) struct Parts {
     /// Where the lists of revoked certificates are stored, if anywhere.
     pub(crate) revocations_dir: Option<PathBuf>,
     pub(crate) supervisor: SupervisorRef,
+    /// The supervision tree: all actors of the node, by path.
     pub(crate) tree: Arc<Tree>,
     pub(crate) events: Arc<EventLog>,
     pub(crate) peer_events: mpsc::Sender<PeerEvent>,
@@ -75,6 +77,7 @@ pub(crate) struct Parts {
     pub(crate) telemetry: Telemetry,
     /// The routes of the node's clients.
     pub(crate) routes: Box<dyn ClientRoutes>,
+    /// The handler that serves and sends queries about the mesh.
     pub(crate) control: &'static dyn ControlHandler,
     /// Whether the node has no discovery and no listeners, as in a unit test.
     pub(crate) is_alone: bool,
@@ -86,7 +89,7 @@ pub(crate) trait ClientRoutes: Send + Sync {
     /// The smallest remaining retry budget among the services that this node calls, if any.
     #[cfg_attr(not(feature = "opentelemetry"), expect(dead_code, reason = "only a metric reads this"))]
     fn retries_left(&self) -> Option<u64>;
-    /// Whether calls have begun within this time on a route that leads to the peer.
+    /// Whether a call began within the last `time` on a route that leads to `peer`.
     fn were_used_for_peer(&self, peer: NodeId, time: Duration) -> bool;
     /// The instances in the directory that this node has ejected.
     fn ejections(&self, snapshot: &Snapshot) -> Vec<Ejection>;
@@ -106,7 +109,9 @@ pub(crate) struct NodeInner {
     pub(super) changes: Arc<Changes>,
     counters: Counters,
     drain: Arc<Drain>,
+    /// How far the node's shutdown has progressed.
     pub(super) end: ShutdownProgress,
+    /// The limits for join requests from hosts that have no certificate yet.
     pub(super) admissions: Admissions,
     pub(super) issuers: KnownIssuers,
     /// The number of control clients that have connected.
@@ -114,15 +119,19 @@ pub(crate) struct NodeInner {
     /// How many sessions this node has dialled.
     pub(super) dials: AtomicU64,
     pub(super) handshakes: Handshakes,
+    /// The reports of lost nodes that this node has received.
     pub(super) ends: LossReports,
+    /// The generator of epochs, which are the fencing tokens of entities.
     pub(super) epochs: Mutex<Epochs>,
     pub(super) entity_waits: Arc<EntityWaits>,
+    /// The rendezvous messages for NAT hole punching that this node has received.
     pub(super) rendezvous: SeenMessages,
     pub(super) relay_usage: Arc<RelayUsage>,
     unresponsive_seeds: UnresponsiveSeeds,
     /// When the node became isolated.
     pub(super) isolated_since: Mutex<Option<Instant>>,
     diagnostics: Diagnostics,
+    /// When the node started.
     since: Instant,
     /// The renewed certificate, once there is one.
     pub(super) renewed: Mutex<Option<Credentials>>,
@@ -133,6 +142,7 @@ pub(crate) struct NodeInner {
     tasks: Arc<Tasks>,
     /// Application tasks that stop with the node.
     entrusted: AwaitedTasks,
+    /// The simulated process of this node. Outside a simulation it has no effect.
     pub(crate) process: Process,
 }
 
@@ -200,6 +210,7 @@ impl NodeInner {
         self.parts.addresses.lock().clone()
     }
 
+    /// The discovery component, which gossips this node's record and maintains the directory.
     pub(crate) const fn gopher_map(&self) -> &GopherMap {
         &self.parts.gopher_map
     }
@@ -253,6 +264,7 @@ impl NodeInner {
         &self.tasks
     }
 
+    /// The application tasks that stop with the node.
     pub(crate) const fn entrusted(&self) -> &AwaitedTasks {
         &self.entrusted
     }
@@ -267,6 +279,7 @@ impl NodeInner {
         task
     }
 
+    /// When the node started.
     pub(crate) const fn since(&self) -> Instant {
         self.since
     }

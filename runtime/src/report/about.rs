@@ -174,6 +174,6 @@ pub struct RefusedInfo {
     pub why: String,
     /// The number of rejections.
     pub times: u64,
-    /// Whether another process that started later uses the same certificate.
+    /// Whether the node is rejected because another process, which started later, uses the same certificate.
     pub same_key: bool,
 }

@@ -77,9 +77,11 @@ struct Blockers<'a> {
 /// The stuck handlers of one service.
 #[derive(Default)]
 struct ServiceBlockers {
-    /// The first stuck wait of the service. `exclusive` is the first stuck wait of a `&mut self` handler.
+    /// The first stuck wait of any handler of the service.
     any: Option<usize>,
+    /// The first stuck wait of a `&mut self` handler.
     exclusive: Option<usize>,
+    /// The ids of the stuck handlers.
     handlers: HashSet<u64>,
 }
 
@@ -136,15 +138,16 @@ impl<'a> WaitGraph<'a> {
 
     /// Returns each cycle once, with the number of other calls that it blocks.
     fn cycles(&self, stuck: &BTreeSet<usize>, blockers: &Blockers<'a>) -> Vec<Deadlock> {
-        // The cycle that each stuck call leads to. Every stuck call leads to a cycle.
+        // For each stuck call, the index in `cycles` of the cycle that it leads to. Every stuck call leads to
+        // a cycle.
         let mut cycle_of: HashMap<usize, usize> = HashMap::new();
         let mut cycles: Vec<(Vec<usize>, u64)> = Vec::new();
         for start in stuck.iter().copied() {
             let (mut path, mut index) = (Vec::new(), HashMap::new());
             let mut at = start;
-            let circle = loop {
-                if let Some(circle) = cycle_of.get(&at) {
-                    break *circle;
+            let cycle_index = loop {
+                if let Some(cycle_index) = cycle_of.get(&at) {
+                    break *cycle_index;
                 }
                 if let Some(cycle_start) = index.insert(at, path.len()) {
                     cycles.push((path.split_off(cycle_start), 0));
@@ -155,16 +158,16 @@ impl<'a> WaitGraph<'a> {
                 path.push(at);
                 at = self.blocker(at, blockers).unwrap_or(at);
             };
-            cycles[circle].1 += path.len() as u64;
-            cycle_of.extend(path.into_iter().map(|wait| (wait, circle)));
+            cycles[cycle_index].1 += path.len() as u64;
+            cycle_of.extend(path.into_iter().map(|wait| (wait, cycle_index)));
         }
-        let deadlocks = cycles.into_iter().map(|(mut circle, held_up)| {
-            let first = circle.iter().enumerate().min_by_key(|(_, wait)| **wait).map_or(0, |(at, _)| at);
-            circle.rotate_left(first);
-            let for_ms = circle.iter().map(|wait| self.waits[*wait].1.for_ms).min().unwrap_or(0);
-            let circle =
-                circle.into_iter().map(|wait| (self.waits[wait].0.to_owned(), self.waits[wait].1.clone()));
-            Deadlock { circle: circle.collect(), held_up, for_ms }
+        let deadlocks = cycles.into_iter().map(|(mut cycle, blocked_calls)| {
+            let first = cycle.iter().enumerate().min_by_key(|(_, wait)| **wait).map_or(0, |(at, _)| at);
+            cycle.rotate_left(first);
+            let for_ms = cycle.iter().map(|wait| self.waits[*wait].1.for_ms).min().unwrap_or(0);
+            let handlers =
+                cycle.into_iter().map(|wait| (self.waits[wait].0.to_owned(), self.waits[wait].1.clone()));
+            Deadlock { circle: handlers.collect(), held_up: blocked_calls, for_ms }
         });
         deadlocks.collect()
     }

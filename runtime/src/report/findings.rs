@@ -113,14 +113,14 @@ pub(crate) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
 
 /// Returns the findings of the second round of reports that were also present in the first.
 pub(crate) fn confirmed(first: &[Finding], second: Vec<Finding>) -> Vec<Finding> {
-    // Treat these kinds as one finding, because a node that was just killed or partitioned passes through
-    // each of them.
+    // Treat the following kinds as the same finding, because a node that was just killed or partitioned is
+    // reported as each of them in turn.
     let is_unreachable =
         |finding: &Finding| matches!(finding.kind, "no_answer" | "no_path" | "unreachable" | "gone");
     let same = |one: &Finding, other: &Finding| {
         one.about == other.about && (one.kind == other.kind || (is_unreachable(one) && is_unreachable(other)))
     };
-    // These kinds count past failures, so they need no confirmation.
+    // Findings of the following kinds count past failures, so they need not appear in both rounds.
     let needs_no_confirmation = |finding: &Finding| matches!(finding.kind, "failing_calls" | "restart_loop");
     let is_confirmed =
         |later: &Finding| needs_no_confirmation(later) || first.iter().any(|earlier| same(earlier, later));

@@ -32,10 +32,11 @@ pub struct Traffic {
     pub services: Vec<ServiceLoad>,
     /// The node's sessions with other nodes, by peer.
     pub sessions: Vec<SessionLoad>,
-    /// The instances that it has ejected.
+    /// The instances that the node has ejected.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ejections: Vec<super::Ejection>,
-    /// The calls that the node's handlers are waiting for, if they started after the measurement did.
+    /// The calls that the node's handlers are waiting for. Calls that began before the measurement are
+    /// omitted.
     pub waiting: Vec<Waiting>,
     /// The number of further waiting calls that the node could not record.
     #[serde(default)]
@@ -242,7 +243,7 @@ pub(crate) struct TapQuery {
     /// The value of `next` from the last response.
     #[serde(default)]
     pub(crate) after: u64,
-    /// `after` by node name, for a query to several nodes.
+    /// The value of `after` for each node, by node name. Used in a query to several nodes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) after_of: BTreeMap<String, u64>,
     /// The maximum number of calls per response.

@@ -43,7 +43,8 @@ pub struct WaterfallRow {
     pub from_us: u64,
 }
 
-/// A positioned span. Times are in microseconds, by the first node's clock.
+/// A span with its position in the waterfall. `from` is its start in microseconds, by the clock of the node
+/// that started the trace.
 #[derive(Clone, Copy)]
 struct PositionedSpan<'a> {
     span: &'a SpanInfo,
@@ -72,8 +73,8 @@ impl Waterfall {
             tree.by_parent.entry(parent).or_default().push(span);
         }
         for children in tree.by_parent.values_mut() {
-            // Sort by start time, but put a span without a parent first. If spans were lost, the trace has
-            // several roots, and that span is its first call.
+            // Sort by start time, but put a span that has no parent id first. If spans were lost, the tree
+            // has several roots, and the root without a parent id is the call that started the trace.
             children.sort_by_key(|span| (span.parent.is_some(), span.unix_us));
         }
         for root in tree.children(None) {
@@ -88,8 +89,8 @@ impl<'a> Tree<'a> {
         self.by_parent.get(&parent).cloned().unwrap_or_default()
     }
 
-    /// Positions a span and its descendants. `shift` is how far its node's clock is behind the first node's
-    /// clock.
+    /// Positions a span and its descendants. `shift` is how far the clock of the span's node is behind the
+    /// clock of the node that started the trace.
     fn position(&mut self, span: &'a SpanInfo, ancestor: Option<PositionedSpan<'a>>, mut shift: i64) {
         let depth = ancestor.map_or(0, |ancestor| ancestor.depth + 1);
         if depth > DEPTH_MAX {

@@ -134,7 +134,7 @@ impl Plan<'_> {
     /// Returns [`StartError`] if the node fails to start. Nothing is left running.
     pub async fn start(&self, serve: impl FnOnce(NodeBuilder) -> NodeBuilder) -> Result<Node, StartError> {
         let node = serve(self.builder()).start().await.map_err(|error| match error {
-            // Name the key file in the error. A node without a certificate of its own has its key in the data
+            // Name the key file in the error. Unless `--cert` is given, the node's key is in the data
             // directory.
             StartError::Identity(error @ IdentityError::Pem(_)) if self.identity.data_dir().is_some() => {
                 let key = self.data_dir.join("nodes").join(self.name).join("key.pem");
@@ -160,6 +160,7 @@ impl Plan<'_> {
             .config(hosting.config())
             .telemetry(self.telemetry.clone())
             .mdns(self.mdns)
+            // Also listen on a Unix socket and on TCP, even if addresses are given.
             .on_all_paths();
         if self.is_numbered {
             node = node.numbered();

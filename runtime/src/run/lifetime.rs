@@ -82,8 +82,8 @@ async fn supervise(
     if shutdown_code == ExitCode::SUCCESS { code } else { shutdown_code }
 }
 
-/// Drains the node while the work continues. Work that opted in to draining keeps the node in the mesh, up to
-/// the drain timeout.
+/// Drains the node while the work continues. If the work has called `Program::draining`
+/// (`opted_in_to_drain`), the node stays in the mesh until the work finishes or the drain timeout expires.
 async fn drain_with_work(
     node: &Node,
     work: Pin<&mut impl Future<Output = ProgramResult>>,

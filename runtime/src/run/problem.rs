@@ -12,7 +12,9 @@ use crate::{builder::StartError, node::DataDirError, run::terminal};
 pub struct ProgramError {
     what: String,
     hint: Option<String>,
+    /// Whether the cause is an invalid flag, variable or file.
     is_usage: bool,
+    /// The underlying error, if the node failed to start.
     start: Option<StartError>,
 }
 

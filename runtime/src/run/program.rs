@@ -159,7 +159,7 @@ impl Program {
         self.0.started.wait().await.node.clone()
     }
 
-    /// The command line, with the values of all sources.
+    /// The parsed command line, including the values from the environment and the settings file.
     pub(super) fn matches(&self) -> &clap::ArgMatches {
         &self.0.start.settings.matches
     }

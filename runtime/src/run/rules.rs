@@ -10,7 +10,7 @@ use crate::{
 
 const EXAMPLE: &str = "`qmesh serve --help` shows an example";
 
-/// Reads the file.
+/// Reads the authorization rules from a file.
 ///
 /// # Errors
 /// Fails if the file is unreadable or invalid. The error gives the location and a fix.

@@ -19,7 +19,7 @@ const SECRET_KEYWORDS: [&str; 12] = [
 ];
 /// The characters that can separate values within one string.
 const SEPARATORS: &[char] = &['&', ';', ',', ' ', '\t', '\n'];
-/// A user name without a password is treated as a token if it has at least this length.
+/// In a URL, a user name without a password is treated as a secret token if it has at least this length.
 const TOKEN_CHARS_MIN: usize = 20;
 
 /// Redacts the secrets in the value of the setting `key`.

@@ -47,7 +47,7 @@ pub struct Settings {
     file: Option<SettingsFile>,
     /// All settings, in the order of [`SETTINGS`].
     pub applied: Vec<Applied>,
-    /// The flags of the command, with the values of all sources.
+    /// The command's parsed flags, including the values from the environment and the settings file.
     pub matches: ArgMatches,
     /// The names of the settings file's tables that the program has read with `Program::settings`.
     tables: Arc<Mutex<BTreeSet<String>>>,
@@ -176,7 +176,8 @@ impl<'a> ActiveCommand<'a> {
         innermost.or_else(|| has_settings().then_some(Self { command, matches }))
     }
 
-    /// The values from the environment and the file, for settings without a flag on the command line.
+    /// The values from the environment and the file, for the settings that were not given on the command
+    /// line.
     fn given(self, file: Option<&SettingsFile>) -> Result<Vec<ExternalValue>, ProgramError> {
         let mut given = Vec::new();
         for setting in SETTINGS {

@@ -23,6 +23,7 @@ fn node(name: &str, waits: &[&str]) -> Traffic {
     Traffic { node: name.to_owned(), waiting: waiting.collect(), ..Traffic::default() }
 }
 
+/// Builds a service's load. `held_up` means that a `&mut self` call is queued behind `&self` calls.
 fn load(service: &str, capacity: u64, held_up: bool) -> ServiceLoad {
     let held_up = held_up.then(|| "alter".to_owned());
     ServiceLoad { service: service.to_owned(), capacity, held_up, ..ServiceLoad::default() }

@@ -16,7 +16,8 @@ const ISSUER_DAYS: Thresholds = Thresholds { warning: 90, error: 14 };
 /// renewed by then.
 const RENEWED_DAYS: u64 = 30;
 
-/// The days before expiry at which a finding becomes a warning, and an error.
+/// How many days before expiry a finding is reported as a warning, and how many days before expiry as an
+/// error.
 #[derive(Clone, Copy, Debug)]
 struct Thresholds {
     warning: u64,

@@ -17,12 +17,18 @@ const STALLED_MS: u64 = 3000;
 pub(crate) struct MailboxReport {
     node: String,
     mailboxes: Vec<MailboxRow>,
+    /// The reason, if the instance is full and rejects all sends.
     full: Option<String>,
+    /// Whether the instance is full of deduplication ids rather than messages.
     is_full_of_ids: bool,
+    /// Whether all instances share this node's store. `None` if the node did not report this.
     is_shared: Option<bool>,
+    /// The identity of the node's store, if the store has one.
     store: Option<String>,
     has_lost_store: bool,
+    /// How long the current store operation has been running.
     store_wait_ms: u64,
+    /// The nodes that hold mailboxes and are unavailable.
     away: Vec<String>,
 }
 
@@ -30,9 +36,12 @@ pub(crate) struct MailboxReport {
 #[serde(default)]
 struct MailboxRow {
     name: String,
+    /// The number of undeliverable messages that wait for space in the dead-letter queue.
     stuck: u64,
+    /// The number of dead letters that represent corrupt rows of the store.
     damaged: u64,
     has_lost_settings: bool,
+    /// The reason, if the mailbox has rejected a message because it is full.
     full: Option<String>,
 }
 

@@ -11,8 +11,8 @@ const DIALLED_MAX: usize = 4;
 const NO_PATH: &str = "nothing comes back: check that it runs, that UDP or TCP passes both ways, and what it \
                        advertises; or start a node that both sides reach with --relay";
 
-/// Finds live nodes that do not respond to pings. Skips a node that a dial has also failed to reach, because
-/// [`unreachable()`] reports that with a reason.
+/// Finds live nodes that do not respond to pings. Skips a node if dialling it has also failed, because
+/// [`unreachable()`] reports such a node together with the reason.
 pub(super) fn unresponsive(mesh_reports: &MeshReports) -> Vec<Finding> {
     let mut targets: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (node, about) in mesh_reports.by_node.iter().filter(|(_, about)| about.reason_shut_out().is_none()) {
@@ -29,8 +29,8 @@ pub(super) fn unresponsive(mesh_reports: &MeshReports) -> Vec<Finding> {
     targets.into_iter().map(finding).collect()
 }
 
-/// Whether a dial fails only because of a graceful restart: the node is draining, has just left, or is back
-/// but has not been redialled.
+/// Whether a dial fails only because of a graceful restart: the target node is draining, has just left, or is
+/// back but has not been redialled.
 fn is_restarting(mesh_reports: &MeshReports, target: &UnreachableInfo) -> bool {
     if let Some(peer) = &target.peer {
         return mesh_reports.is_draining(peer);

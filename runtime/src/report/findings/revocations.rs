@@ -1,4 +1,5 @@
-//! Findings about revoked certificates: the nodes that use one, and the nodes that still accept them.
+//! Findings about revoked certificates: nodes whose own certificate was revoked, and nodes that still accept
+//! revoked certificates.
 
 use std::collections::BTreeMap;
 

@@ -309,7 +309,7 @@ fn versions_queues_services_bad_gossip_and_silent_nodes_are_reported() {
 }
 
 #[test]
-fn a_handler_that_all_others_wait_for_is_named() {
+fn the_advice_names_the_handler_that_blocks_the_queue() {
     let unhealthy = mesh_reports(|all| {
         let queue = &mut all.get_mut("hall").unwrap()["queues"][0];
         (queue["oldest_ms"], queue["running"], queue["running_ms"]) =

@@ -18,7 +18,7 @@ use crate::{
 const WINDOW_US: u64 = 5_000_000;
 /// Minimum interval between retained samples, in microseconds, so that a window holds about ten.
 const SPACING_US: u64 = 500_000;
-/// Minimum measurement time before a node has rates, in microseconds.
+/// Minimum time for which a node must have measured before its rates are computed, in microseconds.
 const MEASURED_US_MIN: u64 = 100_000;
 /// Number of missed queries for which an unresponsive node keeps its rates.
 const MISSED_MAX: u32 = 3;

@@ -12,16 +12,16 @@ use qmesh_transport::Utf8Reader;
 /// Reads the text of a file.
 ///
 /// # Errors
-/// The file cannot be read, or is neither UTF-8 nor UTF-16.
+/// Fails if the file cannot be read, or is neither UTF-8 nor UTF-16.
 pub fn read_file(path: &Path) -> io::Result<String> {
     read(BufReader::new(File::open(path)?))
 }
 
-/// Reads a file with keys or certificates. PEM data is ASCII, so undecodable bytes lie outside it, and are
-/// replaced instead of rejected.
+/// Reads a file with keys or certificates. Undecodable bytes are replaced instead of rejected: PEM blocks are
+/// ASCII, so such bytes can only be in the text around the blocks.
 ///
 /// # Errors
-/// The file cannot be read.
+/// Fails if the file cannot be read.
 pub fn read_pem(path: &Path) -> io::Result<String> {
     let mut bytes = Vec::new();
     Utf8Reader::new(BufReader::new(File::open(path)?)).read_to_end(&mut bytes)?;

@@ -6,7 +6,7 @@ pub use crate::report::names::{Match, did_you_mean, find};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Name {
     name: String,
-    /// The original input, if it differs.
+    /// The original input, if it differs from `name`.
     typed: Option<String>,
 }
 

@@ -82,7 +82,7 @@ impl SettingsFile {
     /// Reads the named file, or else the default one if it exists.
     ///
     /// # Errors
-    /// The file cannot be read, is not TOML, or has an unknown key.
+    /// Fails if the file cannot be read, is not TOML, or has an unknown key.
     pub(super) fn find(named: Option<&Path>) -> Result<Option<Self>, ProgramError> {
         let path = named.unwrap_or_else(|| Path::new(DEFAULT_PATH));
         match encoding::read_file(path) {
@@ -122,24 +122,24 @@ impl SettingsFile {
 
     fn add(&mut self, key: String, entry: Entry) -> Result<(), ProgramError> {
         let line = entry.line;
-        let wrong = |file: &Self, what: String| {
+        let error_at_line = |file: &Self, what: String| {
             Err(ProgramError::usage(format!("{}, line {line}: {what}", file.path.display())))
         };
         let is_table = entry.value.is_table();
         let matched = names::find(&key, Setting::keys());
         match (matched, Setting::of(matched)) {
             (Match::Same(_), Some(setting)) if is_table => {
-                wrong(self, format!("`{key}` is a setting, not a table: write {} = …", setting.key))
+                error_at_line(self, format!("`{key}` is a setting, not a table: write {} = …", setting.key))
             }
             (Match::Same(_), Some(setting)) => match self.settings.insert(setting.key, entry) {
                 None => Ok(()),
-                Some(first) => wrong(self, format!("`{key}` is already set in line {}", first.line)),
+                Some(first) => error_at_line(self, format!("`{key}` is already set in line {}", first.line)),
             },
             _ if is_table => {
                 self.tables.insert(key, entry);
                 Ok(())
             }
-            _ => wrong(self, format!("there is no setting `{key}`{}", names::did_you_mean(matched)))
+            _ => error_at_line(self, format!("there is no setting `{key}`{}", names::did_you_mean(matched)))
                 .map_err(|error| error.hint(format!("the settings are {}", names::join(Setting::keys())))),
         }
     }

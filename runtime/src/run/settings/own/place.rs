@@ -42,13 +42,13 @@ pub(super) enum RawValue<'a> {
 // === impl KeyValue ===
 
 impl<'a> KeyValue<'a> {
-    /// A whole table.
+    /// The top-level table `name`. `entry` is the table's entry in the file, if it has one.
     pub(super) fn table(name: &str, file: Option<&'a Path>, entry: Option<&'a Entry>) -> Self {
         let value = entry.map_or(RawValue::Nothing, |entry| RawValue::Entry(&entry.value));
         Self { key: name.to_owned(), file, line: entry.map_or(0, |entry| entry.line), value }
     }
 
-    /// Whether the program's table is not in the file.
+    /// Whether this key is the program's top-level table, and the file does not contain that table.
     pub(super) fn is_missing_table(&self) -> bool {
         matches!(self.value, RawValue::Nothing) && !self.key.contains('.')
     }

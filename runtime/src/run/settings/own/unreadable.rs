@@ -17,6 +17,7 @@ pub(super) struct DeserializeError {
 pub(super) enum ErrorKind {
     /// A field has no value.
     Missing(&'static str),
+    /// A value or key is invalid, for the given reason.
     Wrong(String),
 }
 
