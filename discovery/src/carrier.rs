@@ -14,8 +14,9 @@ pub trait Carrier: Send + Sync + 'static {
     /// replaces any message still queued for the same peer. Without a session, the message is queued or
     /// dropped.
     ///
-    /// The receiving side passes the bytes to [`GopherMap::received`](crate::GopherMap::received), with the
-    /// id authenticated by *its* session.
+    /// The receiving node passes the bytes to its membership handle,
+    /// [`GopherMap::received`](crate::GopherMap::received), together with the sender's id as authenticated by
+    /// the session.
     fn send(&self, to: NodeId, message: Bytes);
 
     /// Sends a message that any live node may respond to. It goes to `preferred` if there is a session with

@@ -50,7 +50,7 @@ struct Shared {
 }
 
 impl Directory {
-    /// An empty directory for the node `own`.
+    /// Creates an empty directory. `own` is the id of the local node.
     pub(crate) fn new(own: NodeId) -> Self {
         let shared = Shared {
             newest: ArcSwap::default(),

@@ -93,6 +93,7 @@ struct Node {
     membership: Arc<dyn Membership>,
     own: Mutex<OwnRecord>,
     restart_lock: tokio::sync::Mutex<()>,
+    /// How often `suspect` was called, for the statistics.
     suspicions: AtomicU64,
 }
 

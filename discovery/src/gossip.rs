@@ -72,6 +72,7 @@ pub(crate) struct Gossip {
 /// State that survives gossip restarts, shared by [`Gossip`] and its [`Driver`].
 struct Shared {
     config: Config,
+    /// The id of the local node.
     own: NodeId,
     mesh: String,
     carrier: Arc<dyn Carrier>,
@@ -84,10 +85,12 @@ struct Shared {
     /// When data last arrived from each peer. An entry is removed once it is too old to prove that the peer
     /// is alive.
     heard: Mutex<BTreeMap<NodeId, Instant>>,
+    /// Limits the rate at which this node starts exchanges.
     pace: Mutex<Pace>,
     relay_queue: Mutex<RelayQueue>,
     /// Wakes the driver to check which nodes are alive.
     recheck_alive: Notify,
+    /// The counters of messages and rejections.
     tally: Tally,
 }
 
@@ -170,9 +173,10 @@ impl Membership for Gossip {
 
     async fn acknowledged(&self) {
         let peers = self.shared.connected_peers();
-        // Never resolve in two cases, so that the caller's timeout ends the wait. If the record was not
-        // pushed to all peers, polling them is more expensive than waiting. If this node knows peers but none
-        // appears alive, it was probably paused itself.
+        // In two cases, never resolve, and let the caller's timeout end the wait. First, if there are too
+        // many peers to push the record to all of them, polling them costs more than waiting. Second, if this
+        // node knows peers but none appears alive, this node was probably paused, and the peers may still
+        // need the record.
         if peers.len() > PUSH_PEERS_MAX || (peers.is_empty() && self.shared.knows_other_nodes()) {
             return std::future::pending().await;
         }
@@ -398,8 +402,8 @@ impl Shared {
         }
     }
 
-    /// The minimum silence before a node is declared dead. It grows by `delays` times the
-    /// [delay](Self::extra_delay) that a large mesh adds between exchanges.
+    /// The minimum silence before a node is declared dead: the configured minimum, plus `delays` times the
+    /// [extra delay](Self::extra_delay) that a large mesh adds between exchanges.
     fn silence_min(&self, delays: u32) -> Duration {
         self.config.silence_min + self.extra_delay() * delays
     }

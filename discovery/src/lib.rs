@@ -32,9 +32,9 @@
 //! - `membership`: the interface to a membership protocol
 //! - `neighbours`, `suspicions`: the peers that a node stays connected to in a large mesh, and the nodes that
 //!   are suspected or known to be dead
-//! - `gossip`: chitchat behind that interface, its driver, its wire format and the filter in front
-//!   of it
-//! - `pulse`: our own protocol behind that interface, which is much cheaper for large meshes
+//! - `gossip`: the implementation of `membership` with the chitchat crate, including its driver, wire format
+//!   and message filter
+//! - `pulse`: our own implementation of `membership`, which is much cheaper for large meshes
 //! - `gopher_map`: the public handle, which ties the other modules together
 //! - `seeds`: the addresses to dial first
 //! - `fuzzing`: one function for each decoder, in tests and under fuzzers only

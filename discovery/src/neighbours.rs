@@ -31,10 +31,15 @@ pub fn neighbours(own: NodeId, nodes: impl IntoIterator<Item = NodeId>) -> Vec<N
 
 /// The state needed to find a node's two neighbours on one ring.
 struct Ring<P> {
+    /// This node's position on the ring.
     own: P,
+    /// The lowest position above `own`.
     next: Option<P>,
+    /// The lowest position of any other node.
     first: Option<P>,
+    /// The highest position below `own`.
     previous: Option<P>,
+    /// The highest position of any other node.
     last: Option<P>,
 }
 

@@ -59,6 +59,7 @@ pub(crate) struct Pulses {
     machine: Mutex<Machine>,
     /// Wakes the timer loop in `stopped`, because its next deadline may have changed or gossip has stopped.
     wake_loop: Notify,
+    /// The counters of messages and rejections.
     tally: Tally,
 }
 

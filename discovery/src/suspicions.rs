@@ -13,6 +13,7 @@ use tokio::time::Instant;
 pub(crate) struct Suspicions {
     /// Until when each node is suspected.
     suspects: BTreeMap<NodeId, Instant>,
+    /// The buried nodes, whose processes have exited.
     exits: BTreeMap<NodeId, Exit>,
 }
 

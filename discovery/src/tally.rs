@@ -18,8 +18,11 @@ pub(crate) struct Tally {
     bytes_in: AtomicU64,
     last_received_at: Mutex<Option<Instant>>,
     inbox_full: AtomicU64,
+    /// How many nodes were reported by others before their signed record arrived.
     unproven: AtomicU64,
+    /// How often our heartbeat was raised above a higher one that others reported for us.
     heartbeats_overtaken: AtomicU64,
+    /// The highest heartbeat that others reported for us since the value was last taken; 0 if none.
     own_heartbeat_reported: AtomicU64,
     rejected: Mutex<BTreeMap<Rejection, u64>>,
 }

@@ -16,6 +16,7 @@ use crate::{NodeRecord, NodeState, membership::Event};
 /// so the directory never shows two generations of one node. A node is visible if any of its generations is
 /// alive, so a new generation becomes visible with its first record, before its heartbeats arrive.
 pub(super) struct Reducer {
+    /// The id of the local node.
     own: NodeId,
     records: BTreeMap<NodeId, Arc<NodeRecord>>,
     alive: BTreeSet<NodeId>,
@@ -50,6 +51,7 @@ impl Reducer {
         self.departures.last_for(node)
     }
 
+    /// Stores a record, unless it is already known or outdated. Returns whether the snapshot changes.
     fn record(&mut self, record: Arc<NodeRecord>) -> bool {
         let known = self.records.get(&record.id);
         if known.is_some_and(|known| known.order() >= record.order()) {
@@ -64,6 +66,7 @@ impl Reducer {
         changed
     }
 
+    /// Replaces the set of live nodes. Returns whether the snapshot changes.
     fn alive(&mut self, alive: BTreeSet<NodeId>) -> bool {
         let before = std::mem::replace(&mut self.alive, alive);
         for record in before.difference(&self.alive).filter_map(|id| self.records.get(id)) {
@@ -77,8 +80,8 @@ impl Reducer {
         if id == self.own || self.alive.contains(&id) {
             return false;
         }
-        // The snapshot does not count as changed: the node was already invisible, and removing its record
-        // only loses whether it left or died.
+        // Report no change: the node was already invisible. Removing its record only discards the information
+        // whether the node left gracefully or died.
         self.records.remove(&id);
         false
     }

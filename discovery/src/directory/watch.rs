@@ -41,6 +41,7 @@ impl Change {
 /// the latest one. A watch holds one snapshot, regardless of how much has changed.
 pub struct Watch {
     directory: Directory,
+    /// The snapshot up to which changes have been reported.
     reported: Arc<Snapshot>,
 }
 

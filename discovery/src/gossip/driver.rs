@@ -60,7 +60,7 @@ pub(super) struct Driver {
     ran_at: Instant,
     /// The latest time for the next check of which nodes are alive.
     check_at: Instant,
-    /// When the filter next drops the nodes that chitchat has dropped.
+    /// When to next remove from the filter the nodes that chitchat has dropped.
     clean_at: Instant,
     /// The earliest time for the next eviction.
     evict_at: Instant,

@@ -91,6 +91,7 @@ pub(super) struct Filter {
 struct EvictedNode {
     generation: u64,
     heartbeat: u64,
+    /// When the node was evicted.
     at: Instant,
 }
 
@@ -117,6 +118,7 @@ struct KnownNode {
     newest: Option<VerifiedRecord>,
     /// The version of our record that this node has acknowledged.
     acked_version: u64,
+    /// The node's runs, by generation.
     runs: BTreeMap<u64, Run>,
 }
 
@@ -246,8 +248,8 @@ impl Filter {
         filtered
     }
 
-    /// Forgets the runs that chitchat has forgotten: those absent from `kept` in this call and the one
-    /// before. Returns the nodes that have no run left.
+    /// Forgets the runs that chitchat has forgotten, which are the runs absent from `kept` in both this call
+    /// and the previous call. Returns the nodes that have no run left.
     pub(super) fn forget_all_but(&mut self, kept: &BTreeSet<RunId>) -> Vec<NodeId> {
         for (id, known) in &mut self.nodes {
             // Remove a run only when it is missing twice, because the message that introduced it may still be
@@ -299,7 +301,8 @@ impl Filter {
         (self.runs < before).then(|| Eviction { remaining_runs: remaining_runs.collect(), evicted_nodes })
     }
 
-    /// Whether a run must wait until earlier runs are evicted. If so, requests an eviction.
+    /// Whether this generation of the node can be admitted only after earlier runs are evicted. If so,
+    /// requests an eviction.
     fn needs_eviction_first(&mut self, id: NodeId, generation: u64) -> bool {
         let known = self.nodes.get(&id);
         if known.is_some_and(|known| known.runs.contains_key(&generation)) {
@@ -474,8 +477,8 @@ impl Filter {
         }
         self.admit(id, generation, now.instant)?.has_verified_record = true;
         let (text, record) = (entry.value.clone(), Arc::new(record));
-        let proven = VerifiedRecord { text, record: Arc::clone(&record) };
-        self.nodes.get_mut(&id).expect("the node was just admitted").newest = Some(proven);
+        let verified = VerifiedRecord { text, record: Arc::clone(&record) };
+        self.nodes.get_mut(&id).expect("the node was just admitted").newest = Some(verified);
         // Set `from` to 0: the single entry is the node's whole state, so the delta applies regardless of
         // chitchat's earlier state.
         Ok(Some(PassedDelta { node: NodeDelta { from: 0, ..node }, new_record: Some(record) }))
@@ -525,7 +528,8 @@ enum DigestVerdict {
     Ourselves,
     /// A run that a newer one has replaced.
     Superseded,
-    /// A run that is not proven yet. Either its record follows, or the run does not exist.
+    /// A run for which no signed record has been verified yet. Either its record arrives later, or the run
+    /// does not exist.
     Unproven,
 }
 
@@ -599,13 +603,13 @@ impl Run {
 impl KnownNode {
     /// Removes all runs except the newest one and the run of the newest record.
     fn forget_superseded(&mut self) {
-        let proven = self.newest.as_ref().map(|newest| newest.record.generation);
+        let verified = self.newest.as_ref().map(|newest| newest.record.generation);
         let newest = self.runs.last_key_value().map(|(generation, _)| *generation);
-        self.runs.retain(|generation, _| Some(*generation) == proven || Some(*generation) == newest);
+        self.runs.retain(|generation, _| Some(*generation) == verified || Some(*generation) == newest);
     }
 
-    /// Whether the node has reached its limit of runs, and more than one of them is proven. Invented runs are
-    /// unproven, so they alone cannot make this true.
+    /// Whether the node has reached its limit of runs, and more than one of these runs has a verified record.
+    /// Forged runs have no verified record, so they alone cannot make this true.
     fn has_too_many_runs(&self) -> bool {
         self.runs.len() >= RUNS_PER_NODE_MAX
             && self.runs.values().filter(|run| run.has_verified_record).count() > 1

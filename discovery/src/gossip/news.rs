@@ -28,6 +28,7 @@ pub(super) struct RelayQueue {
     pending: BTreeSet<NodeId>,
     /// The peer that sent all pending records, if they have a single source.
     from: Option<NodeId>,
+    /// The earliest time for the next message.
     next_at: Option<Instant>,
 }
 

@@ -28,6 +28,7 @@ pub(super) struct Pace {
     spacing: Duration,
     tokens: f64,
     refilled_at: Instant,
+    /// When the mesh starts to count as idle, unless another change occurs first.
     idle_at: Instant,
     /// Peers whose next exchange bypasses the limit, because their session is new or an update is due.
     exempt: BTreeSet<NodeId>,
@@ -72,9 +73,9 @@ impl Pace {
         self.spacing_for(nodes, IDLE_FACTOR).saturating_sub(self.spacing)
     }
 
-    /// The mean time between two exchanges in a mesh of this many nodes. It grows with the square of the
-    /// size, up to `SPACING_MAX`, so traffic per node falls as the mesh grows. `factor` multiplies the part
-    /// that exceeds a small mesh's spacing.
+    /// The mean time between two exchanges in a mesh of `nodes` nodes. It grows with the square of the mesh's
+    /// size, up to `SPACING_MAX`, so traffic per node falls as the mesh grows. `factor` multiplies only the
+    /// extra time, compared to a small mesh.
     fn spacing_for(&self, nodes: usize, factor: u32) -> Duration {
         let size = (nodes as f64 / SMALL_MESH).max(1.0);
         (self.spacing + self.spacing.mul_f64(size.mul_add(size, -1.0)) * factor)

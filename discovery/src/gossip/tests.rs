@@ -69,7 +69,7 @@ async fn the_chitchat_version_equals_the_record_version() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_newer_incarnation_of_this_node_stops_gossip() {
+async fn a_newer_generation_of_this_node_stops_gossip() {
     let fixture = fixture();
     fixture.gossip.start(fixture.seal(10, 1)).await;
     let higher_generation = encode_record_push(&fixture.seal(500, 1));

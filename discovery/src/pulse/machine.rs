@@ -31,13 +31,14 @@ const TRAVEL_INTERVALS: u32 = 1;
 /// The grace period after a start or a pause, in intervals. During it, no silent node is declared dead.
 const GRACE_INTERVALS: u32 = 5;
 
-/// One in this many pulses to non-neighbours goes to a dead node, which may be alive again or behind a
-/// partition that has healed.
+/// Of the pulses that go to non-neighbours, one in this many goes to a dead node. That node may be alive
+/// again, or behind a partition that has healed.
 const ROUNDS_PER_DEAD_PROBE: usize = 4;
 
 /// The protocol state of one node.
 pub(super) struct Machine {
     credentials: Credentials,
+    /// The id of the local node.
     own: NodeId,
     interval: Duration,
     nodes_max: usize,
@@ -64,6 +65,7 @@ pub(super) struct Machine {
 struct Run {
     generation: u64,
     next_pulse: Instant,
+    /// When the next live node will be declared dead, unless it is heard from first.
     next_death: Option<Instant>,
     grace: GracePeriod,
     is_superseded: bool,
@@ -78,10 +80,13 @@ struct GracePeriod {
 
 /// Tracks which peer gets the next pulse.
 struct PeerRotation {
+    /// How many times a recipient has been picked.
     pulses: usize,
     /// The number of completed rounds. A round sends a pulse to each neighbour and to one other peer.
     rounds: usize,
+    /// The connected non-neighbour that was picked most recently.
     last_connected: NodeId,
+    /// The dead node that was picked most recently.
     dead: NodeId,
 }
 

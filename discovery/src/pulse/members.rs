@@ -20,6 +20,7 @@ const BUCKET_NODES: usize = 64;
 
 /// All known nodes. This node is included while its gossip runs.
 pub(super) struct Members {
+    /// The id of the local node.
     own: NodeId,
     timeouts: Timeouts,
     known: BTreeMap<NodeId, Member>,
@@ -48,6 +49,7 @@ pub(super) struct Timeouts {
 /// The state of one member.
 pub(super) struct Member {
     pub(super) record: Arc<NodeRecord>,
+    /// The record in its signed and encoded form.
     pub(super) text: Arc<str>,
     /// The latest time at which the node is known to have sent something.
     heard_at: Option<Instant>,
@@ -197,7 +199,9 @@ impl Members {
         }
     }
 
-    /// Determines which nodes are alive at `as_of`, and drops nodes that are long dead at `now`.
+    /// Determines which nodes are alive, measuring their silence up to `as_of`, which is earlier than `now`
+    /// during a grace period. Also forgets the nodes that have been silent for longer than the retention time
+    /// at `now`.
     pub(super) fn check_alive(&mut self, now: Instant, as_of: Instant) -> AliveCheck {
         let (own, timeouts, suspicions) = (self.own, self.timeouts, &self.suspicions);
         let (mut has_changed, mut next_death) = (false, None);
@@ -262,8 +266,8 @@ impl Members {
         let mut buckets = vec![empty; 1 << prefix_bits];
         for (id, member) in self.living() {
             let bucket = &mut buckets[bucket_of(*id, prefix_bits)];
-            bucket.members_hash = bucket.members_hash.wrapping_add(low(member.members_hash));
-            bucket.records_hash = bucket.records_hash.wrapping_add(low(member.records_hash));
+            bucket.members_hash = bucket.members_hash.wrapping_add(low_32_bits(member.members_hash));
+            bucket.records_hash = bucket.records_hash.wrapping_add(low_32_bits(member.records_hash));
             bucket.ages.push(self.age(*id, member, unit, now));
         }
         buckets
@@ -321,7 +325,7 @@ fn bucket_of(id: NodeId, prefix_bits: u8) -> usize {
     usize::from(id.as_bytes()[0]) >> (8 - prefix_bits)
 }
 
-fn low(hash: u64) -> u32 {
+fn low_32_bits(hash: u64) -> u32 {
     let [_, _, _, _, low @ ..] = hash.to_be_bytes();
     u32::from_be_bytes(low)
 }

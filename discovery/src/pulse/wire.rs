@@ -59,6 +59,7 @@ pub(super) struct Detail {
     pub(super) unit: AgeUnit,
     /// How many leading bits of an id determine its bucket.
     pub(super) prefix_bits: u8,
+    /// The indices of the buckets that `entries` covers, in ascending order.
     pub(super) buckets: Vec<u8>,
     pub(super) entries: Vec<Entry>,
 }
@@ -67,6 +68,7 @@ pub(super) struct Detail {
 pub(super) struct Records {
     pub(super) unit: AgeUnit,
     pub(super) purpose: Purpose,
+    /// The nodes whose records the sender requests.
     pub(super) wanted: Vec<NodeId>,
     pub(super) records: Vec<SentRecord>,
 }
@@ -75,6 +77,7 @@ pub(super) struct Records {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct SentRecord {
     pub(super) entry: Entry,
+    /// The record in its signed and encoded form.
     pub(super) text: Arc<str>,
 }
 
@@ -269,7 +272,8 @@ impl Entry {
 // === impl Records ===
 
 impl Records {
-    /// Collects the records that fit into one message, after reserving space for `wanted` ids.
+    /// Collects the records that fit into one message. `wanted` is the number of requested node ids that the
+    /// message also contains.
     pub(super) fn fit(wanted: usize, records: impl Iterator<Item = SentRecord>) -> RecordBatch {
         let mut free_bytes = MESSAGE_BYTES_MAX - RECORDS_HEADER_BYTES - wanted * 16;
         let mut batch = RecordBatch { records: Vec::new(), is_complete: true };

@@ -207,7 +207,7 @@ fn any_announcement() -> impl Strategy<Value = Announcement> {
     ]);
     let address = prop_oneof![
         any::<std::net::SocketAddr>().prop_map(|socket| Address::quic(match socket {
-            // An address cannot carry a scope here.
+            // Drop the IPv6 scope id, which the address would not preserve.
             std::net::SocketAddr::V6(socket) => (*socket.ip(), socket.port()).into(),
             socket @ std::net::SocketAddr::V4(_) => socket,
         })),

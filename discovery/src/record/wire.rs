@@ -11,7 +11,8 @@ pub(super) struct Envelope {
     pub(super) certificates: Vec<Vec<u8>>,
 }
 
-/// The signed part. The certificate contains the mesh, the id and the name.
+/// The signed part of a record. It omits the mesh and the node's id and name, because these come from the
+/// certificate.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Record {
     #[prost(uint64, tag = "1")]

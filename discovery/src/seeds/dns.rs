@@ -92,8 +92,9 @@ mod tests {
 
     #[test]
     fn a_link_local_name_server_is_left_to_the_system_resolver() {
-        let needs = |server: &str| has_link_local_server(&config_for(server.parse().unwrap()));
-        assert!(needs("[fe80::1]:53"));
-        assert!(!needs("[2001:db8::1]:53") && !needs("127.0.0.53:53"));
+        let needs_system_resolver =
+            |server: &str| has_link_local_server(&config_for(server.parse().unwrap()));
+        assert!(needs_system_resolver("[fe80::1]:53"));
+        assert!(!needs_system_resolver("[2001:db8::1]:53") && !needs_system_resolver("127.0.0.53:53"));
     }
 }

@@ -36,9 +36,9 @@ fn read_all(data: &Path) -> io::Result<Vec<Address>> {
     Ok(addresses)
 }
 
-/// Selects the addresses to dial for a node. Returns only its local Unix socket, if the `owner` of the data
-/// directory can open it. Otherwise returns its network addresses, except a TCP address with the same port as
-/// a QUIC address, since dialling QUIC also tries TCP.
+/// Selects the addresses to dial for a node. If the node has a Unix socket that belongs to `owner`, the user
+/// who owns the data directory, returns only that socket. Otherwise returns the node's network addresses. A
+/// TCP address with the same host and port as a QUIC address is omitted, since dialling QUIC also tries TCP.
 fn addresses_to_dial(addresses: Vec<Address>, owner: Option<u32>) -> Vec<Address> {
     let can_open =
         |path: &str| owner.is_some() && fs::metadata(path).is_ok_and(|socket| owner_of(&socket) == owner);

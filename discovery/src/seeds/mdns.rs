@@ -27,6 +27,7 @@ pub struct Mdns {
 
 struct Inner {
     daemon: ServiceDaemon,
+    /// The hashes that identify our mesh. There are several during a CA rotation.
     meshes: Vec<String>,
     id: NodeId,
     found: Mutex<Discovered>,
@@ -34,6 +35,7 @@ struct Inner {
 
 struct Discovered {
     events: Receiver<ServiceEvent>,
+    /// The addresses of each discovered node, by its full mDNS service name.
     nodes: BTreeMap<String, Vec<Address>>,
 }
 

@@ -22,8 +22,8 @@ const KEY: &str = "r";
 /// The generation of all nodes in these tests.
 const GENERATION: u64 = 1;
 
-/// Sends a false report about a victim to another node and to the victim itself, and checks that it
-/// is rejected for this reason and does no harm.
+/// Sends the false report that `lie` builds about a victim, both to another node and to the victim itself.
+/// Checks that the report is counted under `rejection` and does no harm.
 async fn check(rejection: Rejection, lie: impl Fn(NodeId) -> Vec<u8>) {
     let (mesh, ids) = Mesh::of(Protocol::Chitchat, 4).await;
     let [viewer, liar, victim, _] = ids[..] else { panic!("four nodes") };
@@ -34,7 +34,8 @@ async fn check(rejection: Rejection, lie: impl Fn(NodeId) -> Vec<u8>) {
     assert_stays_healthy(mesh, &ids).await;
 }
 
-/// Checks that the mesh still works after the first node got a false report about the third.
+/// Checks that the mesh still works after `ids[0]` (the viewer) received a false report about `ids[2]` (the
+/// victim).
 async fn assert_stays_healthy(mut mesh: Mesh, ids: &[NodeId]) {
     let [viewer, _, victim, _] = ids[..] else { panic!("four nodes") };
     mesh.throughout("all nodes see each other", Duration::from_secs(3), |mesh| mesh.all_see_exactly(ids))
@@ -150,7 +151,7 @@ async fn nonexistent_nodes_take_no_slots() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn unlimited_incarnations_of_one_node_take_few_slots() {
+async fn unlimited_generations_of_one_node_take_few_slots() {
     let (mesh, ids) = Mesh::of(Protocol::Chitchat, 4).await;
     for generation in 2..500 {
         mesh.map(ids[0]).received(ids[1], forge::syn("test", ids[1], generation, [5, 0, 1]).into());

@@ -2,7 +2,7 @@
 
 use qmesh_transport::NodeId;
 
-/// A builder for a delta about one incarnation of a node.
+/// A builder for a delta about one generation of a node.
 pub(crate) struct Delta(Vec<u8>);
 
 pub(crate) const SET: u8 = 0;
@@ -44,7 +44,7 @@ impl Delta {
     }
 }
 
-/// A SYN whose digest contains one incarnation of a node.
+/// A SYN whose digest contains one generation of a node.
 pub(crate) fn syn(
     mesh: &str,
     id: NodeId,

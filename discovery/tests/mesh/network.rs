@@ -40,6 +40,7 @@ pub(crate) struct Mesh {
 }
 
 struct Node {
+    /// The node's membership handle.
     map: GopherMap,
     supervisor: AbortHandle,
 }
@@ -47,16 +48,20 @@ struct Node {
 /// The network: messages in flight, and which nodes can reach each other.
 #[derive(Default)]
 struct Links {
+    /// The messages in flight: arrival time, sender, recipient and content.
     queue: Mutex<VecDeque<(Instant, NodeId, NodeId, Bytes)>>,
+    /// Wakes the delivery task when a message is queued.
     queued: Notify,
     running: Mutex<BTreeMap<NodeId, GopherMap>>,
+    /// The nodes on one side of a partition.
     isolated: Mutex<BTreeSet<NodeId>>,
-    /// Nodes that have a session with only one other node.
+    /// Maps each node that has only one session to the peer of that session, its gateway.
     gateways: Mutex<BTreeMap<NodeId, NodeId>>,
     /// One in this many messages is lost; none if it is 0.
     loss_one_in: AtomicU64,
     /// Extra latency of each message, in milliseconds.
     extra_latency_ms: AtomicU64,
+    /// How many messages were sent so far, including lost ones.
     sent: AtomicU64,
 }
 
@@ -202,6 +207,7 @@ impl Mesh {
         self.links.extra_latency_ms.store(millis, Relaxed);
     }
 
+    /// The membership handle of a running node.
     pub(crate) fn map(&self, id: NodeId) -> &GopherMap {
         &self.nodes[&id].map
     }

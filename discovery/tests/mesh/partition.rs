@@ -8,8 +8,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::network::Mesh;
 
-/// Partitions the first `count` nodes for `time`, then heals the partition and reconnects one pair, as the
-/// seed actor would.
+/// Partitions the first `count` nodes from the others for `time`. Then heals the partition and reconnects one
+/// pair of nodes, as the runtime does when it redials its seeds.
 async fn partition_and_heal(mesh: &Mesh, ids: &[NodeId], count: usize, time: Duration) {
     let (isolated, rest) = ids.split_at(count);
     mesh.isolate(isolated);

@@ -217,7 +217,7 @@ fn a_record_validates_its_digest_entry_in_the_same_message() {
 }
 
 #[test]
-fn an_earlier_incarnation_is_not_accepted_again() {
+fn an_earlier_generation_is_not_accepted_again() {
     let mut fixture = fixture();
     let peer = fixture.credentials("peer");
     fixture.ack(delta_for(&seal(&peer, 5, 3)));
@@ -253,7 +253,7 @@ fn our_heartbeat_as_reported_by_peers_is_forwarded_and_recorded() {
 }
 
 #[test]
-fn a_heartbeat_is_checked_against_the_age_of_its_incarnation() {
+fn a_heartbeat_is_checked_against_the_age_of_its_generation() {
     let wall = UnixTime::since_unix_epoch(Duration::from_hours(24 * 365 * 50));
     let now = wall.as_secs() * 1_000;
     let day = 24 * 3_600 * 1_000;

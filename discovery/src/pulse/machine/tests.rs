@@ -21,6 +21,7 @@ struct World {
     now: Instant,
     nodes: BTreeMap<NodeId, Node>,
     ids: Vec<NodeId>,
+    /// The messages in flight: arrival time, sender, recipient and content.
     queue: VecDeque<(Instant, NodeId, NodeId, Bytes)>,
     /// The nodes on one side of a partition.
     partitioned: BTreeSet<NodeId>,
@@ -36,6 +37,7 @@ struct World {
     loss: u64,
     /// How many messages were sent so far.
     sent: u64,
+    /// How many bytes were sent so far.
     bytes: usize,
     /// Nodes whose own messages are suppressed, so that a test can send messages in their name.
     scripted_nodes: BTreeSet<NodeId>,

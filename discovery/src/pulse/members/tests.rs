@@ -48,8 +48,8 @@ fn sealed(id: NodeId, generation: u64, version: u64) -> Sealed {
     Sealed { text: "".into(), record: Arc::new(record) }
 }
 
-/// How many of `all` receive an update from `from` if `silent` forwards nothing, and the maximum number of
-/// hops.
+/// Floods an update from the node `from`, while the node `silent` forwards nothing. Returns how many nodes
+/// receive the update, and the maximum number of hops.
 fn flood_reach(all: &[Members], from: NodeId, silent: NodeId) -> (usize, usize) {
     let neighbours: BTreeMap<_, _> = all.iter().map(|members| (members.own, members.neighbours())).collect();
     let mut distances = BTreeMap::from([(from, 0)]);

@@ -241,7 +241,7 @@ fn repeatedly_reviving_dead_nodes_adds_little_traffic() {
     let (before, mut lies) = (world.bytes, 0);
     for _ in 0..100 {
         let unit = AgeUnit::new(MILLIS * 200, MILLIS * 1_800);
-        // Report the oldest possible age, so that the next report is soon urgent again.
+        // Claim that the dead node was heard from 575 ms ago (23 units of 25 ms), so that it appears alive.
         let reported = |id: &NodeId| if *id == dead { Age(23) } else { Age::NEVER };
         let entry = |id: &NodeId| Entry { id: *id, generation: 1, version: 1, age: reported(id) };
         let lie = Detail { unit, prefix_bits: 0, buckets: vec![0], entries: all.iter().map(entry).collect() };
