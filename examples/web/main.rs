@@ -57,7 +57,8 @@ async fn keep_running(name: &'static str, address: String, directory: String) ->
     let run = move || loop {
         let mut command = process::Command::new(env::current_exe()?);
         let mut child = command.args(["--node", name, &address, &directory]).stdin(Stdio::piped()).spawn()?;
-        // Hold the pipe open: the child exits when it closes, and `wait` would close it.
+        // Hold the pipe open, because the child exits when the pipe closes. `wait` would close the pipe if it
+        // were left in `child`.
         let _stdin_pipe = child.stdin.take();
         let status = child.wait()?;
         ensure!(status.code() != Some(1), "{name} has failed");

@@ -49,8 +49,8 @@ use crate::{
     time::wall_clock::WallClock,
 };
 
-/// Maximum automatically numbered nodes of one program or service in a data directory. A further node needs
-/// an explicit name to start.
+/// Maximum number that is appended to a node's name to make it unique in a data directory (`echo-2`,
+/// `echo-3`, …). If all numbers are in use, a further node needs an explicit name to start.
 const NUMBERS_MAX: usize = 100;
 
 /// Builds a node. [`Node::builder`] creates it.
@@ -251,8 +251,8 @@ impl NodeBuilder {
         self
     }
 
-    /// Like [`authorize_by`](Self::authorize_by), for the rules from the settings, which are replaced
-    /// independently.
+    /// Like [`authorize_by`](Self::authorize_by), but for rules from the program's settings. These rules can
+    /// be replaced independently of the rules that are set in code.
     #[cfg(feature = "run")]
     pub(crate) fn authorize_by_settings(mut self, rules: Rules) -> Self {
         self.rules.insert(RuleSource::Settings, vec![rules]);
@@ -309,15 +309,15 @@ impl NodeBuilder {
         let incarnation = data_dir.as_ref().map_or(Ok(now), |data_dir| data_dir.next_incarnation(now))?;
         let shards = Shards::start("qmesh-shard", self.config.shards).map_err(StartError::Shards)?;
         let bound = self.bind(&credentials, &shards, data_dir.as_ref())?;
-        let first = self.addresses(&bound)?;
+        let initial = self.addresses(&bound)?;
         let issuer = root.as_deref().and_then(|root| issuer(root, &credentials));
         let revocations_dir = identity.authority_dir().or_else(|| root.clone());
         let mut seeds = std::mem::take(&mut self.seeds);
         seeds.extend(root.map(SeedSource::Files));
         #[cfg(feature = "mdns")]
-        seeds.extend(self.local_network(&credentials, &first.announced, &bound)?);
+        seeds.extend(self.local_network(&credentials, &initial.announced, &bound)?);
         let gossip_carrier = Arc::new(GossipCarrier::default());
-        let announcement = self.startup_announcement(first.announced.clone());
+        let announcement = self.startup_announcement(initial.announced.clone());
         let config = self.config.clone();
         let gopher_map = self.gopher_map(&credentials, incarnation, announcement, &gossip_carrier).await?;
         let event_log = Arc::new(EventLog::new(&self.name, self.clock.clone(), incarnation));
@@ -337,7 +337,7 @@ impl NodeBuilder {
             incarnation,
             gopher_map,
             sockets: bound,
-            addresses: first.announced.clone().into(),
+            addresses: initial.announced.clone().into(),
             data_dir,
             issuer,
             revocations_dir,
@@ -368,7 +368,7 @@ impl NodeBuilder {
         })
         .await?;
         crate::control::dead_nodes::fetch(&inner);
-        publish_addresses(&inner, first).await?;
+        publish_addresses(&inner, initial).await?;
         Ok(node)
     }
 
@@ -394,14 +394,14 @@ impl NodeBuilder {
     /// Opens the node's own subdirectory of `root`, which locks the node's name. If the name is in use and
     /// may be numbered, tries the next number.
     fn claim_name(&mut self, identity: &Identity, root: Option<&Path>) -> Result<ClaimedName, StartError> {
-        let first = self.name.clone();
+        let base_name = self.name.clone();
         let mut number = 1;
         loop {
             let credentials = identity.credentials(&self.name)?;
             match root.map(|root| DataDir::open(root, &self.name)).transpose() {
                 Err(DataDirError::InUse { .. }) if self.may_number_name && number < NUMBERS_MAX => {
                     number += 1;
-                    self.name = format!("{first}-{number}");
+                    self.name = format!("{base_name}-{number}");
                 }
                 data_dir => return Ok(ClaimedName { credentials, data_dir: data_dir? }),
             }
@@ -483,12 +483,12 @@ impl NodeBuilder {
 }
 
 /// Publishes the node's addresses to other processes on the host, and keeps them up to date.
-async fn publish_addresses(node: &Arc<NodeInner>, first: InitialAddresses) -> Result<(), StartError> {
-    node.publish(&first.announced)?;
-    if !first.may_change() {
+async fn publish_addresses(node: &Arc<NodeInner>, initial: InitialAddresses) -> Result<(), StartError> {
+    node.publish(&initial.announced)?;
+    if !initial.may_change() {
         return Ok(());
     }
-    start(node, "addresses", ActorKind::Peers, move |node| Box::pin(addresses::run(node, first.clone())))
+    start(node, "addresses", ActorKind::Peers, move |node| Box::pin(addresses::run(node, initial.clone())))
         .await
 }
 

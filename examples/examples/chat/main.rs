@@ -73,7 +73,8 @@ async fn run_members(directory: &Path) -> Result<()> {
 
     grace.send("hello".to_owned()).await?;
     println!("ada hears {:?}", to_ada.recv().await?.context("ada's stream ended early")?);
-    // Long lines, so that the backlog of `mute` fills every buffer between it and the room.
+    // Send long lines, so that they fill every buffer between the room and `mute`, the member that does not
+    // read.
     for number in 0..600 {
         let text = format!("{number} {}", "la".repeat(8000));
         ada.send(text.clone()).await?;

@@ -16,6 +16,7 @@ const DATAGRAM_MAX: usize = 65_536;
 /// All cables of a mesh.
 #[derive(Debug, Default)]
 pub(crate) struct Cables {
+    /// The listen addresses of the nodes whose cables are unplugged.
     unplugged: Arc<Mutex<HashSet<SocketAddr>>>,
     proxies: JoinSet<()>,
 }

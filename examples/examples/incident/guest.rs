@@ -44,7 +44,8 @@ impl Guest {
             };
             let spans = guest.trace(&order.trace).await?;
             let spans: Vec<_> = spans.into_values().filter_map(Result::ok).flatten().collect();
-            // The span from `cellar` may be recorded a moment after the others, so poll until it is there.
+            // The span from the slow node `cellar` may be recorded a moment after the others, so poll until
+            // it is there.
             let is_complete = spans.iter().any(|span| span.node == "cellar");
             Ok(is_complete.then_some((order, spans)))
         })

@@ -1,8 +1,8 @@
 //! Three things go wrong in a small mesh. A control client connected to one node diagnoses each of them.
 //!
-//! One of two stock instances is slow, billing and the ledger deadlock, and a node's cable is pulled. With
-//! `-- --stay`, the first two faults persist, so that you can inspect them from another terminal with `qmesh
-//! top`, `qmesh trace`, `qmesh why` and the console.
+//! One of two stock instances is slow, the billing and ledger services deadlock, and a node's simulated
+//! network cable is unplugged. With `-- --stay`, the first two faults persist, so that you can inspect them
+//! from another terminal with `qmesh top`, `qmesh trace`, `qmesh why` and the console.
 
 #![expect(clippy::print_stdout, reason = "examples print their results")]
 
@@ -35,6 +35,7 @@ async fn find_slow_stock(shop: &mut Shop, guest: &mut Guest) -> Result<()> {
 async fn find_deadlock(shop: &mut Shop, guest: &mut Guest) -> Result<()> {
     shop.start_paying();
     let found = guest.deadlock().await?;
+    // `circle` lists the calls that wait for each other in a cycle.
     for (node, wait) in &found.circle {
         println!(
             "{}/{} on {node} waits for {}/{} on {}",

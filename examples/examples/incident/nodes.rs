@@ -21,7 +21,9 @@ const SLOW: Duration = Duration::from_millis(250);
 pub(crate) struct Shop {
     pub(crate) nodes: Vec<Node>,
     pub(crate) cables: Cables,
+    /// The cable of the node `cellar`, which runs the slow stock and the ledger.
     pub(crate) cellar: Cable,
+    /// The tasks that place orders and pay.
     customers: Vec<JoinHandle<()>>,
 }
 

@@ -44,6 +44,7 @@ async fn call_back(call: &Call, selector: &str) -> Result<Reply, HandlerError> {
     }
 }
 
+/// Calls back the caller's function `selector`, then forwards data between the two calls in both directions.
 async fn relay(call: Call, selector: &str, stream: Stream) -> Result<(), HandlerError> {
     let Reply { value, reader: from_callback, writer: to_callback, .. } = call_back(&call, selector).await?;
     let (from_caller, to_caller) = call.proceed(value).await?;

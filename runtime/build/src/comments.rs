@@ -27,6 +27,7 @@ pub(crate) fn mark_code_as_text(file: &mut FileDescriptorProto) {
     }
 }
 
+/// Returns the comment with every code block fenced and tagged as `text`.
 fn marked(comment: &str) -> String {
     let (mut marked, mut block) = (String::new(), Block::Gap);
     for line in comment.lines() {

@@ -31,7 +31,7 @@ pub(crate) fn descriptor_set(file: &FileDescriptor) -> Vec<u8> {
     set
 }
 
-/// The transitive closure of these files under `next`.
+/// Returns the files in `first`, and all files that are reachable from them by applying `next` repeatedly.
 fn closure(
     first: &[FileDescriptor],
     next: impl Fn(&FileDescriptor) -> Vec<FileDescriptor>,

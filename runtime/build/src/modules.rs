@@ -50,6 +50,7 @@ pub(crate) fn nest(packages: BTreeMap<Module, String>, files: &[FileDescriptor])
 }
 
 impl Tree {
+    /// Returns the module at `path`, and creates it if it does not exist.
     fn at<'a>(&mut self, path: impl Iterator<Item = &'a str>) -> &mut Self {
         path.fold(self, |tree, name| tree.children.entry(name.to_owned()).or_default())
     }

@@ -59,8 +59,9 @@ impl Protos {
         self
     }
 
-    /// Writes the code that `qmesh::include_protos!` includes by this name, and tells cargo to run the build
-    /// script again when a file changes. A build script may write several names.
+    /// Writes the generated code under `name`, for `qmesh::include_protos!` to include. Also tells cargo to
+    /// run the build script again when a `.proto` file changes. A build script may call this several times
+    /// with different names.
     ///
     /// # Errors
     /// A file is missing or invalid, or the code cannot be written.

@@ -20,8 +20,8 @@ pub(crate) use self::{method::Method, output::Output, parameter::Parameter};
 use crate::options::{Options, Protobuf};
 use crate::problems::Problems;
 
-/// Maximum methods in a contract, because opening a call channel lists them all. A larger contract does not
-/// compile.
+/// Maximum methods in a contract. The number is limited because the message that opens a call channel lists
+/// all methods. A larger contract does not compile.
 const METHODS_MAX: usize = 256;
 
 /// A trait that names the methods of a service.

@@ -1,9 +1,9 @@
 //! Generates the items of a contract. Each kind of item has its own file.
 //!
-//! Two rules hold for all generated items. Their tokens carry the macro's hygiene ([`hygienic`],
+//! Two rules hold for all generated items. First, their tokens carry the macro's hygiene ([`hygienic`],
 //! `generate!`), so they never clash with the user's names, and the lints of the user's crate do not report
-//! them. All paths are absolute, so they mean the same in every module. Type parameters have no hygiene: if
-//! the user's types appear in their scope, their names begin with `__`.
+//! them. Second, all paths are absolute, so they mean the same in every module. Hygiene does not apply to
+//! type parameters, so a generated type parameter begins with `__` if the user's types appear in its scope.
 
 /// Creates tokens with the macro's hygiene. Tokens from `quote!` would have the user's.
 macro_rules! generate {
@@ -102,8 +102,9 @@ impl<'a> Expansion<'a> {
         }
     }
 
-    /// Generates all items. Only the trait and the proof that its types can be sent work without a node.
-    /// Without the feature `node`, `with_node` drops the other items, leaving only the client's name.
+    /// Generates all items. Only the trait and the compile-time check that its types can be sent work without
+    /// the feature `node`. If that feature is off, `with_node` drops the other items, and a placeholder type
+    /// takes the client's name.
     fn expand(&self) -> TokenStream {
         let Self { private, .. } = self;
         let mut items = self.declare_trait();

@@ -42,7 +42,8 @@ struct Entry {
 // === impl Options ===
 
 impl Options {
-    /// Reads the tokens in the attribute's parentheses. Error messages suggest the name `example`.
+    /// Reads the tokens in the attribute's parentheses. `example` is the service name that error messages
+    /// suggest.
     pub(crate) fn parse(tokens: TokenStream, example: &str, problems: &mut Problems) -> Self {
         let mut name = None;
         let mut runtime = None;

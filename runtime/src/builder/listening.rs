@@ -76,7 +76,8 @@ impl NodeBuilder {
         let has_wildcard = listening.iter().any(Address::is_unspecified);
         let interfaces = if has_wildcard { list_interfaces() } else { Interfaces::default() };
         if self.advertise.is_empty() {
-            listening = listening.into_iter().flat_map(|own| without_wildcard(own, &interfaces)).collect();
+            listening =
+                listening.into_iter().flat_map(|local| without_wildcard(local, &interfaces)).collect();
         }
         Ok(InitialAddresses {
             announced: announced(&listening, std::mem::take(&mut self.advertise))?,
@@ -96,9 +97,9 @@ fn list_interfaces() -> Interfaces {
 }
 
 /// Replaces a wildcard with the addresses of the host's network interface, if it has exactly one.
-fn without_wildcard(own: Address, interfaces: &Interfaces) -> Vec<Address> {
-    let found = if own.is_unspecified() { interfaces.for_wildcard(&own) } else { Vec::new() };
-    if found.is_empty() { vec![own] } else { found }
+fn without_wildcard(local: Address, interfaces: &Interfaces) -> Vec<Address> {
+    let found = if local.is_unspecified() { interfaces.for_wildcard(&local) } else { Vec::new() };
+    if found.is_empty() { vec![local] } else { found }
 }
 
 /// Listens on TCP at the port of each UDP socket, unless a TCP address is configured. With `any_port`, falls
@@ -130,7 +131,7 @@ fn bind_unix(
     data_dir: Option<&DataDir>,
 ) {
     let is_unix = |listener: &Arc<dyn Listener>| matches!(listener.local_address(), Address::Unix(_));
-    let folder = data_dir.and_then(|own| std::path::absolute(own.folder()).ok());
+    let folder = data_dir.and_then(|dir| std::path::absolute(dir.folder()).ok());
     let path = folder.and_then(|folder| folder.join("socket").into_os_string().into_string().ok());
     let Some(path) = path.filter(|_| !bound.listeners.iter().any(is_unix)) else { return };
     match bind(&Address::Unix(path)) {
@@ -153,12 +154,14 @@ fn announced(listening: &[Address], advertised: Vec<Address>) -> Result<Vec<Addr
     if let Some(address) = unusable {
         return Err(StartError::NothingToAdvertise(address));
     }
-    let replaces = |listed: &Address, own: &Address| {
+    let replaces = |external: &Address, local: &Address| {
         // A reverse proxy in front of the node terminates TLS for `wss`.
-        listed.scheme() == own.scheme() || (listed.scheme(), own.scheme()) == ("wss", "ws")
+        external.scheme() == local.scheme() || (external.scheme(), local.scheme()) == ("wss", "ws")
     };
-    let not_replaced = listening.iter().filter(|own| !advertised.iter().any(|listed| replaces(listed, own)));
-    let derived: Vec<_> = not_replaced.flat_map(|own| as_advertised(own, listening, &advertised)).collect();
+    let not_replaced =
+        listening.iter().filter(|local| !advertised.iter().any(|external| replaces(external, local)));
+    let derived: Vec<_> =
+        not_replaced.flat_map(|local| as_advertised(local, listening, &advertised)).collect();
     let mut announced = advertised;
     for address in derived {
         if !announced.contains(&address) {
@@ -168,20 +171,20 @@ fn announced(listening: &[Address], advertised: Vec<Address>) -> Result<Vec<Addr
     Ok(announced)
 }
 
-/// Returns one copy of the listen address `own` for each advertised host. Returns `own` unchanged if there is
-/// no such host.
-fn as_advertised(own: &Address, listening: &[Address], advertised: &[Address]) -> Vec<Address> {
-    let Some((_, own_port)) = own.host_and_port() else { return vec![own.clone()] };
-    let hosts = advertised.iter().filter_map(|listed| {
-        let (host, port) = listed.host_and_port()?;
+/// Returns one copy of the listen address `local` for each advertised host. Returns `local` unchanged if
+/// there is no such host.
+fn as_advertised(local: &Address, listening: &[Address], advertised: &[Address]) -> Vec<Address> {
+    let Some((_, local_port)) = local.host_and_port() else { return vec![local.clone()] };
+    let hosts = advertised.iter().filter_map(|external| {
+        let (host, port) = external.host_and_port()?;
         let is_mapped = listening.iter().any(|other| {
-            other.scheme() == listed.scheme()
-                && other.host_and_port().is_some_and(|(_, port)| port == own_port)
+            other.scheme() == external.scheme()
+                && other.host_and_port().is_some_and(|(_, port)| port == local_port)
         });
-        Some(at(own, host, if is_mapped { port } else { own_port }))
+        Some(at(local, host, if is_mapped { port } else { local_port }))
     });
     let hosts: Vec<_> = hosts.collect();
-    if hosts.is_empty() { vec![own.clone()] } else { hosts }
+    if hosts.is_empty() { vec![local.clone()] } else { hosts }
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ struct CallerInner {
     id: NodeId,
     role: Role,
     name: String,
+    /// The identity that this node verified in a handshake with the caller, if there was one.
     proven: Option<PeerIdentity>,
 }
 
@@ -27,8 +28,8 @@ impl Caller {
         Self(Arc::new(CallerInner { id, role, name, proven: Some(identity) }))
     }
 
-    /// Creates a caller for a client that is connected to another node, which alone vouches for the name.
-    /// Returns `None` if the name is invalid.
+    /// Creates a caller for a client that is connected to another node. Only that node has verified the
+    /// client's name. Returns `None` if the name is invalid.
     pub(crate) fn client_of_other_node(id: NodeId, name: String) -> Option<Self> {
         let is_name = (1..=NAME_CHARS_MAX).contains(&name.len());
         is_name.then(|| Self(Arc::new(CallerInner { id, role: Role::Client, name, proven: None })))
@@ -66,8 +67,8 @@ impl Caller {
         &self.0.name
     }
 
-    /// The identity verified in the handshake. `None` for a client of another node, which only that node
-    /// vouches for.
+    /// The identity that this node verified in the handshake. `None` if the caller made no handshake with
+    /// this node, such as a client that is connected to another node.
     #[must_use]
     pub fn identity(&self) -> Option<&PeerIdentity> {
         self.0.proven.as_ref()

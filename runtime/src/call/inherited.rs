@@ -8,8 +8,8 @@
 //! has time to report why they failed.
 //!
 //! **Retries do not multiply.** A caller grants each attempt half of its remaining retries, and reclaims any
-//! that the reply reports as unused. An attempt without a reply keeps its grant. The total number of retries
-//! in a call tree therefore never exceeds the budget of the root call.
+//! that the reply reports as unused. If no reply arrives, all granted retries count as used. The total number
+//! of retries in a call tree therefore never exceeds the budget of the root call.
 
 use std::{cell::Cell, fmt, task::Poll, time::Duration};
 
@@ -33,8 +33,8 @@ impl Allowance {
     /// The default allowance of a first attempt. It is omitted on the wire.
     pub(crate) const USUAL: Self = Self { hops: HOPS, retries: RETRIES / 2 };
 
-    /// The allowance of a one-way send. No reply would report unused retries, so the sender grants
-    /// none.
+    /// The allowance of a one-way send. It has the default number of retries. They are not taken from the
+    /// sender's budget, because no reply would report the unused ones.
     pub(crate) const fn one_way(hops: u32) -> Self {
         Self { hops, ..Self::USUAL }
     }
@@ -72,10 +72,12 @@ struct HandlerState {
     deadline: Option<Instant>,
     hops: u32,
     retries: u32,
+    /// The retries that the handler's calls have used, or have granted to attempts in flight.
     spent: u32,
     traced: Traced,
     /// Whether the handler's result is reported to telemetry.
     is_observed: bool,
+    /// How the handler finished. Stays `Dropped` until a result is recorded.
     ended: HandlerEnd,
 }
 
@@ -245,8 +247,8 @@ fn poll_observed<T>(observer: &dyn Observer, poll: impl FnOnce() -> T) -> T {
     polled.expect("the observer must run the poll")
 }
 
-/// Resets the current handler's budget to `allowance`. Used between consecutive one-way sends, so that a send
-/// is not charged for the retries of the previous one.
+/// Resets the current handler's budget to `allowance`. Used when a service handles consecutive one-way sends,
+/// so that a send is not charged for the retries of the previous one.
 #[inline]
 pub(crate) fn reset_budget(allowance: Allowance) {
     if read(|current| current.spent != 0 || current.handler.is_some_and(|it| it.number != 0)) == Some(true) {
@@ -323,6 +325,7 @@ pub(crate) fn failed(reason: Reason) {
 }
 
 #[inline]
+/// Records the result of the current handler and the time of its response, if telemetry observes it.
 fn ended(ended: HandlerEnd) {
     if read(|current| current.is_observed) == Some(true) {
         with_current(|current| current.ended = ended);

@@ -28,6 +28,7 @@ pub(crate) struct CallKey(Arc<Inner>);
 
 struct Inner {
     text: Arc<str>,
+    /// Set once the call may run at this instance.
     hold: Option<KeyHold>,
 }
 
@@ -111,7 +112,7 @@ impl Owners {
         owner(key, self.candidates.iter().copied().filter(|candidate| candidate.node != first))
     }
 
-    /// Whether the key would belong to `one` if there were only these two instances.
+    /// Whether `one` would own the key if `one` and `other` were the only instances.
     pub(crate) fn prefers(&self, key: &str, one: NodeId, other: NodeId) -> bool {
         let both = self.candidates.iter().copied().filter(|candidate| [one, other].contains(&candidate.node));
         owner(key, both) == Some(one)

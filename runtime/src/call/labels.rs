@@ -53,8 +53,8 @@ impl Labels {
         self.0.as_ref()?.key.as_ref()
     }
 
-    /// Copies the labels for a new call. If the call has a key and an entity makes it, the copy also
-    /// identifies that entity.
+    /// Copies the labels for a new call. If the call has a key and is made by an entity's handler, the copy
+    /// also identifies that entity as the `waiter`.
     #[inline]
     pub(crate) fn for_new_call(&self) -> Self {
         if self.is_empty() { Self::NONE } else { self.with_current_waiter() }

@@ -1,5 +1,5 @@
 //! Response metadata for untyped callers: headers, trailers, and the message and code of the service's own
-//! error. The wire protocol calls it "notes".
+//! error. The wire protocol calls this metadata "notes", hence the name of this module.
 //!
 //! The metadata is only collected if the caller requests it. Typed callers never do, so they have no
 //! overhead.

@@ -314,8 +314,8 @@ impl<T> Sender<T> {
         self.finished = true;
     }
 
-    /// Records why the stream is aborted, unless this sender has finished. The first reason wins. The
-    /// receiver gets it when the last sender is dropped.
+    /// Records why the stream is aborted, unless this sender has finished. Only the first recorded failure is
+    /// kept. The receiver gets that failure when the last sender is dropped.
     pub(crate) fn cut(&self, failure: Failure) {
         if !self.finished {
             drop(self.end.abort_reason.set(failure));
@@ -333,10 +333,10 @@ impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
         let is_complete = self.end.force_complete.as_ref().is_some_and(|flag| flag.is_cancelled());
         if !self.finished && !is_complete {
-            let cut = || {
+            let dropped_early = || {
                 Failure::unknown(Reason::Cancelled, "the sender was dropped before it finished the stream")
             };
-            self.end.abort_reason.get_or_init(cut);
+            self.end.abort_reason.get_or_init(dropped_early);
         }
     }
 }

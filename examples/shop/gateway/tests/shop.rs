@@ -16,6 +16,7 @@ const RESERVATION: Duration = Duration::from_secs(15 * 60);
 async fn open(seed: u64, folder: &Path, reserve: Duration) -> Mesh {
     let orders = orders::Settings { database: folder.join("orders.db") };
     let stock = stock::Settings { database: folder.join("stock.db"), reserve };
+    // `furnish` configures each node. `site.number()` is the index of that node.
     let mesh = Mesh::builder().nodes(5).seed(seed).furnish(move |site, node| match site.number() {
         0 | 1 => node.serve(customer::server()),
         2 => node.serve(orders::server(orders.clone())),
@@ -106,6 +107,7 @@ fn no_order_is_lost_under_faults() {
         }
         // Nodes 0 to 3 are killed, stopped, partitioned and slowed down.
         mesh.play(&FaultPlan::draw(seed, 4, 10, Duration::from_secs(10))).await;
+        // Undo all faults.
         mesh.mend().await;
         customers.join_all().await;
         assert_eq!(lamps_left(&mesh).await, 50);

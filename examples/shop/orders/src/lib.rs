@@ -91,6 +91,7 @@ impl Book {
         order.optional()
     }
 
+    /// Queries articles and their quantities. `of` is the customer or order id that `sql` takes.
     fn lines(&self, sql: &str, of: &str) -> rusqlite::Result<Basket> {
         let mut lines = self.0.prepare(sql)?;
         lines.query_map([of], |row| Ok((row.get(0)?, row.get(1)?)))?.collect()

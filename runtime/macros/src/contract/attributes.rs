@@ -41,6 +41,7 @@ impl MethodAttributes {
     }
 }
 
+/// Stores a helper attribute in `slot`. Reports the attribute if it has arguments or is given twice.
 fn set(slot: &mut Option<Attribute>, attribute: Attribute, problems: &mut Problems) {
     let Some(name) = attribute.path().get_ident() else { return };
     if !matches!(attribute.meta, Meta::Path(_)) {
@@ -62,8 +63,8 @@ fn refuse_condition(attribute: &Attribute, problems: &mut Problems) {
     }
 }
 
-/// Whether an attribute depends on how the crate is built. The compiler evaluates such attributes
-/// on the trait before it calls the macro, but not those inside the trait.
+/// Whether an attribute is `cfg` or `cfg_attr`. Before the compiler calls the macro, it evaluates such
+/// attributes on the trait itself, but not on the trait's methods.
 fn is_conditional(attribute: &Attribute) -> bool {
     attribute.path().is_ident("cfg") || attribute.path().is_ident("cfg_attr")
 }

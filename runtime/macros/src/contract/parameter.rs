@@ -112,6 +112,7 @@ fn check_pattern(typed: &PatType, problems: &mut Problems) -> Option<Ident> {
     }
 }
 
+/// The identifier of a pattern that is only a name, without `ref`, `mut` or a subpattern.
 fn plain(pattern: &Pat) -> Option<&Ident> {
     match pattern {
         Pat::Ident(PatIdent { attrs, by_ref: None, mutability: None, ident, subpat: None })

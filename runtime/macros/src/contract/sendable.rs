@@ -36,7 +36,7 @@ impl Position {
         }
     }
 
-    fn noun(self) -> &'static str {
+    fn subject_clause(self) -> &'static str {
         match self {
             Self::Parameter => "arguments are sent",
             Self::Return => "answers are sent",
@@ -81,7 +81,7 @@ impl<'ast> Visit<'ast> for SendableCheck<'_> {
             );
         } else if path.is_ident("str") {
             self.refuse_borrowed(ty, "`str`", "String");
-        } else if is_service(path) {
+        } else if starts_with_self(path) {
             self.refuse_service(ty);
         } else {
             visit::visit_type_path(self, ty);
@@ -93,7 +93,7 @@ impl<'ast> Visit<'ast> for SendableCheck<'_> {
             lifetime,
             format!(
                 "{}, so they cannot borrow: {} a type without lifetimes",
-                self.position.noun(),
+                self.position.subject_clause(),
                 self.position.verb()
             ),
         );
@@ -109,7 +109,7 @@ impl SendableCheck<'_> {
         let owned = match signature::peel(&reference.elem) {
             Type::Path(ty) if ty.path.is_ident("str") => "String".to_owned(),
             Type::Slice(slice) => format!("Vec<{}>", signature::of(&slice.elem)),
-            Type::Path(ty) if is_service(&ty.path) => return self.refuse_service(reference),
+            Type::Path(ty) if starts_with_self(&ty.path) => return self.refuse_service(reference),
             other => signature::of(other),
         };
         self.refuse_borrowed(reference, &format!("`{written}`"), &owned);
@@ -122,10 +122,10 @@ impl SendableCheck<'_> {
 
     /// Reports a type that refers to data outside itself.
     fn refuse_borrowed(&mut self, tokens: impl ToTokens, written: &str, owned: &str) {
-        let (noun, verb) = (self.position.noun(), self.position.verb());
+        let (subject_clause, verb) = (self.position.subject_clause(), self.position.verb());
         self.problems.at(
             tokens,
-            format!("{noun}, so they must own their data: {verb} `{owned}` instead of {written}"),
+            format!("{subject_clause}, so they must own their data: {verb} `{owned}` instead of {written}"),
         );
     }
 
@@ -155,6 +155,6 @@ fn is_stream(path: &Path) -> bool {
 }
 
 /// Whether a path begins with `Self`.
-fn is_service(path: &Path) -> bool {
+fn starts_with_self(path: &Path) -> bool {
     path.segments.first().is_some_and(|segment| segment.ident == "Self")
 }

@@ -53,9 +53,10 @@ impl Expansion<'_> {
         }
     }
 
-    /// `impl Deserialize for ChatHistoryArguments`, for arguments whose types may not implement that trait.
-    /// It derives the implementation for a struct with wrapper fields. Each wrapper contains the proof (see
-    /// the `proof` module) for one of the user's types.
+    /// `impl Deserialize for ChatHistoryArguments`, for arguments whose types may not implement
+    /// `Deserialize`. It delegates to a derived implementation for a helper struct, in which each argument
+    /// has a wrapper type. Each wrapper's `deserialize` contains the compile-time check (see the `proof`
+    /// module) for that argument's type.
     fn deserialise(&self, method: &Method) -> TokenStream {
         let Self { private, .. } = self;
         let (ident, serde) = (&method.arguments, self.serde_path());

@@ -131,7 +131,8 @@ impl Expansion<'_> {
     /// Generates the return type of a client method, such as `Call<ChatContract, ChatHistoryArguments,
     /// Fallible<Vec<Line>, ChatError>>`.
     ///
-    /// It gets the location of the return type, so that errors about that type are reported there.
+    /// The generated type gets the span of the return type in the user's trait, so that errors are reported
+    /// there.
     fn returned(&self, method: &Method) -> TokenStream {
         let Self { private, contract_type, .. } = self;
         let Method { arguments, output, .. } = method;

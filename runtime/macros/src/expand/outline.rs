@@ -1,4 +1,5 @@
-//! The outline of a contract: its doc comments and its types, from which a node describes it.
+//! Generates the outline of a contract: the doc comments and types from which a node builds the contract's
+//! description.
 
 use proc_macro2::TokenStream;
 use syn::{Attribute, Meta, Type};
@@ -55,7 +56,8 @@ impl Expansion<'_> {
         }
     }
 
-    /// `probe::<Vec<Line>>().outline("Vec<Line>")`, which compiles with and without a schema.
+    /// Generates an expression such as `probe::<Vec<Line>>().outline("Vec<Line>")`, which compiles whether or
+    /// not the type has a schema.
     fn outline_type(&self, ty: &Type) -> TokenStream {
         let Self { private, .. } = self;
         let rust = signature::of(ty);

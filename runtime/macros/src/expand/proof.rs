@@ -46,14 +46,16 @@ impl Expansion<'_> {
         hygienic_span(self.locations.0.get(&key(ty)).copied().unwrap_or_else(|| ty.span()))
     }
 
-    /// `travels::<Line>();` for each type in `ty` that may not be sendable.
+    /// Generates a call such as `travels::<Line>();` for each type in `ty` that may not be sendable.
+    /// `travels` is an empty function that compiles only for types that can be sent.
     pub(super) fn proof(&self, ty: &Type) -> TokenStream {
         let Self { private, .. } = self;
         let unproven_types = unproven_types(ty);
         located(&generate!(#(#private::travels::<#unproven_types>();)*), self.error_span(ty))
     }
 
-    /// `form::<Vec<Line>>()`, or `stream_form` for the items of a stream.
+    /// Generates the expression that selects how `ty` is encoded: `form::<Vec<Line>>()`, or `stream_form` for
+    /// the items of a stream.
     pub(super) fn form(&self, ty: &Type, is_stream: bool) -> TokenStream {
         let Self { private, .. } = self;
         let form = if is_stream { generate!(stream_form) } else { generate!(form) };

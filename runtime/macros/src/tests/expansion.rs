@@ -20,8 +20,8 @@ const CHAT: &str = r#"
     }
 "#;
 
-/// Compares with `tests/<name>`. Writes the file instead if the variable `TRYBUILD` is `overwrite`,
-/// as for the compile failures.
+/// Compares `expansion` with the golden file `src/tests/<name>`. Overwrites the file instead if the
+/// environment variable `TRYBUILD` is `overwrite`, the same switch that the compile-fail tests use.
 #[track_caller]
 fn golden(name: &str, expansion: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/tests").join(name);
@@ -55,6 +55,7 @@ fn the_crate_qmesh_itself_can_have_contracts() {
 fn everything_generated_has_the_visibility_of_the_trait() {
     let expansion =
         expand(r#"name = "c""#, "pub(crate) trait Clock { async fn now(&self, zone: String) -> u64; }");
+    // The trait, five generated types, and four generated functions.
     assert_eq!(expansion.matches("pub(crate) ").count(), 1 + 5 + 4, "{expansion}");
     assert_eq!(expansion.matches("pub ").count(), 0, "{expansion}");
     let private = expand(r#"name = "c""#, "trait Clock { async fn now(&self, zone: String) -> u64; }");
