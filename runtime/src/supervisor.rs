@@ -77,7 +77,8 @@ struct State {
     path: String,
     tree: Arc<Tree>,
     children: BTreeMap<String, Child>,
-    generations: u64,
+    /// The generation of the child that was started most recently.
+    last_generation: u64,
     process: Process,
 }
 
@@ -174,7 +175,7 @@ impl Actor for Supervisor {
         _: ActorRef<Message>,
         SupervisorArguments { path, tree }: Self::Arguments,
     ) -> Result<State, ActorProcessingErr> {
-        Ok(State { path, tree, children: BTreeMap::new(), generations: 0, process: Process::current() })
+        Ok(State { path, tree, children: BTreeMap::new(), last_generation: 0, process: Process::current() })
     }
 
     async fn handle(
@@ -231,8 +232,8 @@ impl State {
         }
         let cell = self.process.run(async { (spec.spawn)(myself.get_cell()).await }).await.map_err(reason)?;
         self.tree.started(&path, spec.kind, spec.probe.clone());
-        self.generations += 1;
-        let generation = self.generations;
+        self.last_generation += 1;
+        let generation = self.last_generation;
         let child =
             Child { spec, cell: Some(cell), history: RestartHistory::default(), backoff: None, generation };
         self.children.insert(name, child);
@@ -293,7 +294,7 @@ impl State {
         );
     }
 
-    /// Removes a child that has no policy or exited without a failure.
+    /// Removes a child that has exited without a failure.
     fn ended(&mut self, cell: &ActorCell) {
         if let Some(name) = self.name_of(cell) {
             self.children.remove(&name);

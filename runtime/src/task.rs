@@ -124,9 +124,9 @@ pub(crate) fn offload<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'stat
     })
 }
 
-/// Like [`offload`], but for an owner that may stop polling: the work waits for its permit in a separate
-/// task. A future that is not polled would keep its permit, and could block all other work. Resolves to
-/// `None` if the work panics.
+/// Like [`offload`], but for a caller that may stop polling the returned future. With `offload`, such a
+/// future would keep its permit for the blocking pool, and could block all other work. Here, a separate task
+/// acquires the permit and runs the work. Resolves to `None` if the work panics.
 #[must_use]
 pub(crate) fn spawn_offloaded<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static) -> Offloaded<R> {
     let (to_owner, result) = oneshot::channel();

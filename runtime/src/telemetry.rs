@@ -73,7 +73,8 @@ pub struct Telemetry {
     /// The program's meter, before it is bound to a node.
     instruments: Option<Instruments>,
     meter: Option<Arc<Meter>>,
-    /// The metrics of calls whose methods are known only by name, which share the label `_OTHER`.
+    /// The metrics of calls whose method is given as a string at run time. All these calls share the method
+    /// label `_OTHER`.
     by_name_metrics: Option<Arc<CallMetrics>>,
     /// Measures the node's calls while a control client is watching them, as `qmesh top` and `qmesh tap` do.
     watch: Option<Arc<Watch>>,

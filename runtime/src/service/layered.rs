@@ -24,13 +24,16 @@ struct AdmittedCall<C: Contract> {
 
 /// A call on its way through the layers.
 pub(super) struct LayeredCall<T> {
+    /// Whether the layers have forwarded the call to the service.
     forward_state: Arc<ForwardState>,
+    /// Runs the call through the layers, and resolves to its result.
     pub(super) settled: BoxFuture<'static, Settled<T>>,
 }
 
 /// A one-way send on its way through the layers.
 pub(crate) struct LayeredSend {
     forward_state: Arc<ForwardState>,
+    /// Runs the send through the layers, and resolves to the layers' response.
     sent: BoxFuture<'static, Result<(), Failure>>,
 }
 
@@ -123,7 +126,8 @@ impl LayeredSend {
         sent.unwrap_or_else(|| Self::succeed_if_forwarded(&self.forward_state, Reason::Overloaded))
     }
 
-    /// Succeeds if the layers have forwarded the send. Otherwise abandons it, so that they never will.
+    /// Succeeds if the layers have forwarded the send. Otherwise abandons the send, so that the layers can no
+    /// longer forward it, and fails with `reason`.
     fn succeed_if_forwarded(forward_state: &ForwardState, reason: Reason) -> Result<(), Failure> {
         if forward_state.give_up() { Err(not_forwarded(reason)) } else { Ok(()) }
     }

@@ -33,6 +33,7 @@ struct ArrivedCall<C: Contract> {
 /// The pending response to the call with the given id.
 struct PendingAnswer {
     call: u32,
+    /// Receives the call's result from the handler.
     settled: oneshot::Receiver<Settled<RawReply>>,
 }
 
@@ -121,10 +122,10 @@ impl<C: Contract> LayeredCalls<C> {
         };
         let settled = endpoint.run(&self.scope, envelope, settled, now);
         let mut answer = AnswerGuard { replies: Arc::clone(&self.replies), call: Some(call) };
-        let drained = endpoint.core.host.drain().track(None);
+        let drain_guard = endpoint.core.host.drain().track(None);
         Some(Box::pin(async move {
             answer.send(settled.await);
-            drop(drained);
+            drop(drain_guard);
         }))
     }
 }

@@ -1,5 +1,6 @@
-//! The methods of a running service, and the decoding of its calls. Decoding uses the Rust contract, or the
-//! description if there is none. The choice is made at compile time, so contracts have no overhead.
+//! The methods of a running service, and the decoding of its calls. Decoding uses the service's Rust
+//! contract, or its description if it has no Rust contract. The choice is made at compile time, so it adds no
+//! overhead to services with a Rust contract.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -41,7 +42,8 @@ impl ServiceCore {
     }
 
     /// Like [`Contract::decode_one_way`], but a panic in `Deserialize` also becomes an error. The actor
-    /// decodes some sends itself, and a peer must not be able to restart the service with one.
+    /// decodes some sends itself, and a peer must not be able to restart the service with a send whose
+    /// decoding panics.
     #[inline(always)]
     pub(crate) fn decode_one_way<C: Contract>(
         &self,

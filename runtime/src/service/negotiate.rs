@@ -36,6 +36,7 @@ pub(crate) struct Negotiated {
     pub(crate) codec: Codec,
     /// The callers' permissions for each requested method.
     pub(crate) rights: ChannelRights,
+    /// How to rearrange the arguments of each method whose parameters differ from the caller's.
     pub(crate) orders: ArgumentOrders,
     /// The response to the callers.
     pub(crate) opened: Opened,
@@ -108,8 +109,8 @@ pub(crate) fn rights_update(endpoint: &dyn Endpoint, rights: &Rights) -> Opened 
 }
 
 /// For each of the callers' method numbers, the reason that the method is denied. The reason is empty for an
-/// allowed method. It is also empty for a method that is not one-way, because the response reports the
-/// denial.
+/// allowed method. It is also empty for a method that is not one-way, because the response to each call of
+/// such a method reports the denial.
 fn forbidden(endpoint: &dyn Endpoint, rights: &Rights) -> impl Iterator<Item = String> {
     let ChannelCallers { caller, guest } = &rights.callers;
     rights.methods().map(move |agreed| {

@@ -1,5 +1,5 @@
-//! Collects a handler's response metadata: headers and trailers from the context, and an error's message and
-//! code from the traits that its type implements.
+//! Collects a handler's response metadata, which the code also calls *notes*: headers and trailers from the
+//! context, and an error's message and code from the traits that the error's type implements.
 
 use std::{fmt::Display, ops::Deref};
 
@@ -9,8 +9,8 @@ use crate::{
     service::Context,
 };
 
-/// Extracts the message and code of an error. If the type lacks the trait for either, method resolution falls
-/// back to `Unexplained`.
+/// Extracts the message and code of an error. If `E` does not implement `Display` (for the message) or
+/// `ErrorCode` (for the code), method resolution falls back to `Unexplained`.
 #[derive(Debug)]
 pub struct ErrorProbe<'a, E>(pub &'a E);
 

@@ -36,6 +36,7 @@ pub(crate) struct Replies {
     /// this value.
     queue_age: Arc<AtomicU64>,
     body_bytes_max: usize,
+    /// Counts the finished one-way sends that have not been acknowledged yet.
     pub(crate) one_way: Acknowledgement,
     /// Responses that the peer has not read yet, on all channels of its session.
     pub(crate) unread: Arc<Unread>,
@@ -67,7 +68,7 @@ impl Replies {
         }
     }
 
-    /// As [`CallTable::enter`]. The call leaves the table with its reply.
+    /// As [`CallTable::enter`]. The call is removed from the table when its reply is sent.
     #[inline]
     pub(crate) fn enter(&self, call: u32, limit: usize) -> Option<Arc<Cancel>> {
         self.outbox.with(|_, outstanding| outstanding.calls.enter(call, limit))

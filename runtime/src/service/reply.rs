@@ -200,8 +200,9 @@ impl<T, E> Drop for Reply<T, E> {
     }
 }
 
-/// The number of retries that the dropped handler used. A handler that never started may be dropped while
-/// another handler is polled, and must not be charged for that handler's retries.
+/// The number of retries that a dropped handler used, which is 0 if it never started. The count is read from
+/// the handler that is being polled, and a handler that never started may be dropped while a different
+/// handler is polled.
 pub(super) fn retries_spent_by(has_begun: bool) -> u32 {
     if has_begun { inherited::spent() } else { 0 }
 }

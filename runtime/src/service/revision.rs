@@ -31,6 +31,7 @@ pub(crate) struct Revision {
     /// The revision number, with [`SEEN`] as its lowest bit. They share one atomic word, so that both are
     /// read and written together.
     number: AtomicU64,
+    /// Notified when the revision number increases.
     advanced: Notify,
 }
 
@@ -42,7 +43,8 @@ pub(crate) struct StateChanges {
     is_fresh_entity: AtomicBool,
 }
 
-/// A guard that signals a change when it is dropped along with a service's state.
+/// A guard that is dropped together with a service's state, and then signals the loss of that state as a
+/// change.
 #[derive(Debug)]
 pub(super) struct StateLoss(pub(super) Arc<StateChanges>);
 

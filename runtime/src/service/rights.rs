@@ -24,6 +24,7 @@ use crate::{call::Caller, service::Replies, task::Changes, wire::messages::Opene
 #[derive(Clone, Debug)]
 pub(crate) struct ChannelCallers {
     pub(crate) caller: Caller,
+    /// The CLI client on whose behalf `caller` calls, if any.
     pub(crate) guest: Option<Caller>,
 }
 
@@ -39,7 +40,7 @@ pub(crate) struct AgreedMethod {
 #[derive(Debug)]
 pub(crate) struct Rights {
     pub(crate) callers: ChannelCallers,
-    /// For each method number of the caller, the service's method.
+    /// For each method number of the caller, the service's method. `None` if negotiation rejected the method.
     methods: Vec<Option<MethodRight>>,
     /// Sends the caller permission updates for its one-way methods. Unset if the caller does not accept
     /// updates.
@@ -67,6 +68,7 @@ pub(crate) struct OpenChannels {
 pub(crate) struct ChannelRights {
     rights: Arc<Rights>,
     channels: Arc<OpenChannels>,
+    /// The key of this channel's entry in `channels.rights`.
     key: usize,
     /// The round in which the channel was opened.
     opened_in_round: u64,
@@ -117,7 +119,8 @@ impl OpenChannels {
                     && guest.as_ref().is_none_or(|guest| admits(guest, method.number));
                 method.is_allowed.store(is_allowed, Relaxed);
             }
-            // Repeat if another re-evaluation has started, because this one may have overwritten its results.
+            // Repeat if another re-evaluation has started meanwhile, because the loop above may have
+            // overwritten the newer results.
             if self.rounds.load(SeqCst) == round {
                 return round;
             }

@@ -55,9 +55,10 @@ pub struct Server<C, S> {
     factory: Factory<S>,
     /// The limits for entities. Unused if the service has one state for all calls.
     entities: EntityLimits,
-    /// Creates the actor or the entity manager. A function pointer lets the compiler omit the code of the
-    /// unused variant.
+    /// Creates the actor or the entity manager. It is a function pointer, so that the compiler can omit the
+    /// code of whichever of the two the program does not use.
     spawnable: fn(Self, Arc<dyn Host>) -> SpawnableService,
+    /// The maximum number of queued and running calls.
     queue: usize,
     restart: Option<RestartPolicy>,
     version: String,
@@ -116,7 +117,8 @@ pub(crate) trait AnyServer: Send + Sync + 'static {
     fn restart(&self) -> RestartPolicy;
     /// Turns the service into a callback, which is not listed in the directory.
     fn make_callback(&mut self, id: CallbackId);
-    /// Takes the companions, after linking them to this service and giving them its policies.
+    /// Takes the companion services out of this server. Each one gets this service as its main service, and a
+    /// copy of this service's policies.
     fn take_companions(&mut self) -> Vec<Box<dyn AnyServer>>;
     /// Turns the service into a companion of `main`.
     fn make_companion_of(&mut self, main: &Arc<str>, policies: &[Policy]);

@@ -21,7 +21,7 @@ pub trait Answers: Sized + 'static {
     type Output;
     /// The state that the client keeps until the response arrives: the stream's receiver, if any.
     type Coming: Send + 'static;
-    /// The functions that encode and decode the value.
+    /// The functions that encode and decode the value, or its items if the value is a stream.
     type Form: Copy + Send + Unpin + 'static;
 
     /// Converts the response into the client method's return type.
@@ -38,8 +38,8 @@ pub trait Answers: Sized + 'static {
         item_bytes_max: usize,
     ) -> Result<EncodedValue, EncodeError>;
 
-    /// Prepares the client for the service's stream, if any. Returns the destination of its items, and the
-    /// state that the client keeps.
+    /// Prepares the client for the service's stream, if any. Returns the destination of the stream's items,
+    /// and the state that the client keeps until the response arrives.
     fn expect(form: Self::Form, codec: Codec) -> (Option<IncomingItems>, Self::Coming);
 
     /// Applies the call's idle limit to the value, if the value is a stream.
@@ -48,7 +48,8 @@ pub trait Answers: Sized + 'static {
     /// If the value is a local stream, aborts it when the policies revoke the call's permission.
     fn cut_by(value: Self::Value, withdrawal: &Withdrawal) -> Self::Value;
 
-    /// Decodes the value at the client, or returns the stream that the client kept.
+    /// Produces the client's value once the response has arrived. Decodes `body`, or returns `coming` if the
+    /// value is a stream.
     ///
     /// # Errors
     /// The bytes are not a valid value of the type.

@@ -13,8 +13,8 @@ pub(crate) fn is_untyped(method: &Method) -> bool {
     matches!(method.output, "_" | "Receiver<_>")
 }
 
-/// Whether an untyped method accepts a caller with this signature. The streams must match. The parameter
-/// names must match in order, unless the method accepts any arguments.
+/// Whether `method` is untyped and accepts a caller whose method has this `signature`. Both must send streams
+/// in the same directions. The parameter names must match in order, unless `method` accepts any arguments.
 pub(super) fn takes(method: &Method, signature: &str) -> bool {
     let rest = signature.strip_prefix(method.name).and_then(|rest| rest.strip_prefix('('));
     let Some((list, output)) = rest.and_then(|rest| rest.split_once(") -> ")) else { return false };

@@ -24,9 +24,10 @@ impl Context {
     pub fn spawn_vital(&self, work: impl Future<Output: JobResult> + Send + 'static) {
         let actor = self.core().actor.lock().clone();
         self.spawn(async move {
-            let ended = AssertUnwindSafe(work).catch_unwind().await;
-            let ended = ended.map_or_else(|_panic| Err("a task panicked".to_owned()), JobResult::into_result);
-            if let (Err(why), Some(actor)) = (ended, actor) {
+            let result = AssertUnwindSafe(work).catch_unwind().await;
+            let result =
+                result.map_or_else(|_panic| Err("a task panicked".to_owned()), JobResult::into_result);
+            if let (Err(why), Some(actor)) = (result, actor) {
                 // Ignore a send error, since the actor may have stopped.
                 let _is_delivered = actor.cast(ServiceMessage::Failed(why));
             }

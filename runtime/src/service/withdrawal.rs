@@ -36,15 +36,16 @@ impl Withdrawal {
         Self(Arc::new(Inner { scope, rights, method, name, why: OnceLock::new() }))
     }
 
-    /// Resolves when the policies forbid the call, with the failure for the streams' other ends. Cancel safe.
+    /// Resolves when the policies forbid the call. Returns the failure to report to the other end of each of
+    /// the call's streams. Cancel safe.
     pub(crate) async fn revoked(&self) -> Failure {
         let Inner { scope, rights, method, name, why } = &*self.0;
         rights.withdrawn(*method).await;
         why.get_or_init(|| scope.refuse(name).with_outcome(Outcome::Unknown)).clone()
     }
 
-    /// Resolves when the policies or a drain abort the streams, with the failure for their other ends. Cancel
-    /// safe.
+    /// Resolves when the policies forbid the call, or when a drain aborts its streams. Returns the failure to
+    /// report to the other end of each stream. Cancel safe.
     pub(super) async fn revoked_or_drained(&self, drained: &DrainCallGuard) -> Failure {
         tokio::select! {
             biased;

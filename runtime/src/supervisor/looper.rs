@@ -40,26 +40,27 @@ impl Actor for Looper {
         LooperArguments { executor, work }: LooperArguments,
     ) -> Result<Owned, ActorProcessingErr> {
         Ok(task::spawn_at(&executor, async move {
-            let ended = AssertUnwindSafe(work).catch_unwind().await;
-            let ended = ended.unwrap_or_else(|_panic| Err("it panicked".to_owned()));
+            let result = AssertUnwindSafe(work).catch_unwind().await;
+            let result = result.unwrap_or_else(|_panic| Err("it panicked".to_owned()));
             // Ignore a send error, since the actor may have been stopped.
-            drop(myself.cast(LoopEnded(ended)));
+            drop(myself.cast(LoopEnded(result)));
         }))
     }
 
     async fn handle(
         &self,
         myself: ActorRef<LoopEnded>,
-        LoopEnded(ended): LoopEnded,
+        LoopEnded(result): LoopEnded,
         _: &mut Owned,
     ) -> Result<(), ActorProcessingErr> {
-        ended?;
+        result?;
         myself.stop(None);
         Ok(())
     }
 }
 
-/// Runs the loop that `work` creates on `executor`, initially and after each failure.
+/// Returns the function that starts a looper actor. On each start and restart, it calls `work` to create a
+/// new loop, and runs that loop on `executor`.
 pub(crate) fn looper(executor: Executor, work: impl Fn() -> Work + Send + Sync + 'static) -> Spawn {
     let work = Arc::new(work);
     Box::new(move |supervisor| {

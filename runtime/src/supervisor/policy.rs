@@ -8,7 +8,7 @@ use tokio::time::Instant;
 /// A restart policy that allows up to `intensity` restarts within `period`. The backoff before a restart
 /// doubles from `backoff_min` to `backoff_max`, and resets once the child has run for `period`.
 ///
-/// A service has such a limit only if its program [sets a policy](crate::Server::restart).
+/// A service has a restart limit only if its program [sets a policy](crate::Server::restart).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RestartPolicy {
     /// The number of restarts allowed within `period`. One more failure stops the child permanently. Default
@@ -25,6 +25,7 @@ pub struct RestartPolicy {
 /// The restarts of a child.
 #[derive(Debug, Default)]
 pub(crate) struct RestartHistory {
+    /// The times of the restarts within the policy's `period`, oldest first.
     recent: VecDeque<Instant>,
 }
 

@@ -23,7 +23,7 @@ pub(crate) enum ActorReport {
     Queue {
         /// How many calls wait or run.
         depth: usize,
-        /// How long the oldest has waited.
+        /// How long the oldest queued call has waited.
         oldest: Duration,
         is_warming: bool,
         /// How many entities there are, if the service has entities.
@@ -81,6 +81,7 @@ struct TreeEntry {
     restarts: u64,
     failures: u64,
     streak: FailureStreak,
+    /// When the actor entered its current state.
     since: Instant,
     last_failure: Option<String>,
     probe: Option<ActorProbe>,
@@ -208,7 +209,8 @@ impl Tree {
         self.failures.follow()
     }
 
-    /// Wakes the failure subscribers because a callback has stopped.
+    /// Wakes the subscribers of `follow_failures` although no actor has failed. Called when a callback
+    /// service has stopped.
     pub(crate) fn wake_followers(&self) {
         self.failures.bump();
     }

@@ -24,6 +24,7 @@ pub(crate) struct Changes {
 #[derive(Debug)]
 pub(crate) struct ChangeSubscription {
     changes: Arc<Changes>,
+    /// The change count that this subscriber saw last.
     seen: u64,
 }
 

@@ -36,17 +36,18 @@ pub(crate) enum Executor {
     Shard(Handle),
 }
 
-/// The shards of a node. When they are dropped, their sessions still close gracefully.
+/// The shards of a node. When this value is dropped, the sessions on the shards still close gracefully.
 #[derive(Debug, Default)]
 pub(crate) struct Shards {
     executors: Vec<Executor>,
+    /// The round-robin counter for choosing a shard.
     next: AtomicU64,
-    /// Set when the node was dropped.
+    /// Cancelled when the node is dropped.
     dropped: CancellationToken,
-    /// Set when the node has shut down, to stop the shards' threads.
+    /// Cancelled when the node has shut down, to stop the shards' threads.
     end: CancellationToken,
     /// One token per thread, cancelled when the thread has exited.
-    ended: Vec<CancellationToken>,
+    threads_exited: Vec<CancellationToken>,
 }
 
 /// The runtime of a shard. Dropping it never blocks, not even on a pending DNS lookup. Unlike tokio's own
@@ -95,7 +96,7 @@ impl Executor {
         let Self::Shard(_) = self else { return work.await };
         match AbortOnDropHandle::new(self.start(work)).await {
             Ok(done) => done,
-            Err(ended) => match ended.try_into_panic() {
+            Err(error) => match error.try_into_panic() {
                 Ok(panic) => resume_unwind(panic),
                 Err(_shard_ended) => std::future::pending().await,
             },
@@ -135,8 +136,8 @@ impl Shards {
             let executor = Executor::Shard(runtime.handle().clone());
             let runtime = ShardRuntime(Some(runtime));
             let (dropped, end) = (shards.dropped.clone(), shards.end.clone());
-            let ended = CancellationToken::new();
-            let exit_guard = ended.clone().drop_guard();
+            let thread_exited = CancellationToken::new();
+            let exit_guard = thread_exited.clone().drop_guard();
             let here = executor.clone();
             thread::Builder::new().name(format!("{name}-{number}")).spawn(move || {
                 CURRENT_SHARD.with(|cell| drop(cell.set(here)));
@@ -147,7 +148,7 @@ impl Shards {
                 drop(exit_guard);
             })?;
             shards.executors.push(executor);
-            shards.ended.push(ended);
+            shards.threads_exited.push(thread_exited);
         }
         Ok(shards)
     }
@@ -171,7 +172,7 @@ impl Shards {
     /// Drops all tasks on the shards, and resolves when their threads have exited. Cancel safe.
     pub(crate) async fn end(&self) {
         self.end.cancel();
-        join_all(self.ended.iter().map(CancellationToken::cancelled)).await;
+        join_all(self.threads_exited.iter().map(CancellationToken::cancelled)).await;
     }
 }
 
@@ -240,7 +241,8 @@ mod tests {
         shards.end().await;
     }
 
-    /// A shard's runtime is dropped like this when the system cannot create its thread.
+    /// `Shards::start` drops a runtime inside async code, as this test does, if the system cannot create the
+    /// shard's thread.
     #[tokio::test]
     async fn a_runtime_that_has_no_thread_is_dropped_without_a_panic() {
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();

@@ -37,6 +37,7 @@ use crate::{
 /// cancellation.
 pub(crate) struct RecordedCall {
     span: Option<Box<Span>>,
+    /// If the call is measured: its start time, the service's metrics, and the index of its method.
     measured: Option<(Instant, Arc<CallMetrics>, usize)>,
     /// Set while a control client is watching the node's calls.
     watched_call: Option<Arc<WatchedCall>>,
@@ -60,7 +61,7 @@ struct CallSpan {
     span: Option<Box<Span>>,
 }
 
-/// The trace context sent with a call, and its record if the call is traced or measured.
+/// The trace context sent with a call, and the call's `RecordedCall` if it is traced or measured.
 pub(crate) struct CallTrace {
     pub(crate) trace: Trace,
     pub(crate) recorded: Option<RecordedCall>,
@@ -104,7 +105,7 @@ pub(crate) enum TraceDecision {
     Recorded(SpanParent, bool),
 }
 
-/// The metrics of a service's client side, and the index of the called method in them.
+/// The metrics of a service's client side, and the index of the called method in those metrics.
 pub(crate) struct MeasuredMethod<'a> {
     pub(crate) metrics: &'a Arc<CallMetrics>,
     pub(crate) number: usize,

@@ -56,7 +56,7 @@ pub struct Counts {
     pub cut_sessions: u64,
 }
 
-/// The results of one-way sends to other nodes. `accepted` is the sum of the others.
+/// The results of one-way sends to other nodes. `accepted` is the sum of the other fields.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct OneWayCounts {

@@ -53,13 +53,15 @@ use variables::Variables;
 /// unsupported value is not an error: it is ignored and listed by [`ignored`](Self::ignored).
 ///
 /// All telemetry identifies its sender with `service.name`, `service.version`, and a random UUID as
-/// `service.instance_uuid.id`, which differs for each `Export`. `qmesh.node` distinguishes the nodes of one
+/// `service.instance.id`, which differs for each `Export`. `qmesh.node` distinguishes the nodes of one
 /// process. Logs are not exported; use `tracing`.
 #[derive(Clone)]
 #[must_use = "buffered telemetry is lost unless `shutdown` is called"]
 pub struct Export {
     traces: Option<(SdkTracerProvider, Sampling)>,
+    /// The provider of all metrics, whether they are sent over OTLP or scraped.
     meters: Option<SdkMeterProvider>,
+    /// The metrics for Prometheus, if they were requested.
     metrics: Option<Metrics>,
     ignored: Vec<ExportError>,
 }

@@ -1,4 +1,4 @@
-//! The program's tracer, which exports spans, and its sampling rate.
+//! The program's tracer, which exports spans, and the sampling policy for that tracer.
 
 use std::sync::Arc;
 

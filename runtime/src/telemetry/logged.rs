@@ -27,8 +27,8 @@ pub(super) struct LoggedHandler {
 }
 
 impl LoggedHandler {
-    /// Creates the span for a handler that starts now. Returns the observer unchanged if no subscriber is
-    /// interested in the span.
+    /// Creates the span for a handler that starts now, and returns an observer that wraps `observer` and runs
+    /// the handler in that span. Returns `observer` unchanged if no subscriber is interested in the span.
     #[cold]
     pub(super) fn begin(
         call: &QueuedCall<'_>,

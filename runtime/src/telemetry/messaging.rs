@@ -43,6 +43,7 @@ pub struct MessageOperation<'a> {
     name: &'static str,
     destination: &'a str,
     id: Option<&'a str>,
+    /// The creation context: the trace context that the message carries from its producer.
     created: TraceParent,
 }
 

@@ -27,7 +27,9 @@ pub(crate) struct Meter {
     pub(crate) meter: Instruments,
     /// The name of the node.
     pub(crate) node: StringValue,
+    /// The durations of outgoing calls.
     client: Histogram<f64>,
+    /// The durations of incoming calls.
     server: Histogram<f64>,
     pub(crate) totals: CallTotals,
 }
@@ -36,6 +38,7 @@ pub(crate) struct Meter {
 #[derive(Debug, Default)]
 pub(crate) struct CallTotals {
     started: AtomicU64,
+    /// The number of finished calls for each result in `names::ENDS`.
     ended: [AtomicU64; names::ENDS.len()],
 }
 

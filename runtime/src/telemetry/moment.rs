@@ -10,6 +10,7 @@ use crate::telemetry::open_telemetry::time;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Moment {
     pub(crate) wall: SystemTime,
+    /// The monotonic time.
     at: Instant,
 }
 
@@ -25,6 +26,7 @@ impl Moment {
         Self { wall, at: past }
     }
 
+    /// Returns the earlier of the two moments.
     pub(crate) fn earlier(self, other: Self) -> Self {
         if other.at < self.at { other } else { self }
     }

@@ -62,7 +62,7 @@ pub(crate) const DURATIONS: [f64; 18] = [
     7.5, 10.0,
 ];
 
-/// How a call or send of a node ended.
+/// The attribute for the result of a call or send that a node made.
 pub(crate) const END: &str = "qmesh.end";
 /// The values of [`END`].
 pub(crate) const ENDS: [&str; 6] =

@@ -73,7 +73,8 @@ pub(crate) fn adopt<T>(parent: &Context, work: impl FnOnce() -> T) -> T {
 
 impl TraceParent {
     /// Returns the current span: a handler's span, the one set by [`within`], or OpenTelemetry's current
-    /// span. A trace that is only retained by nodes has no such span.
+    /// span. A trace that exists only in the nodes' flight recorders, and not in OpenTelemetry, has no such
+    /// span.
     #[must_use]
     #[inline]
     pub fn current() -> Self {

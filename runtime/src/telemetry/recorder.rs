@@ -47,8 +47,11 @@ const ANSWER_TRACES_MAX: usize = 1024;
 /// The recorder of a node.
 pub(crate) struct Recorder {
     node: String,
+    /// A call that takes at least this long counts as slow, and its trace is retained for longer.
     slow: Duration,
+    /// Limits the rate of new retained traces.
     new_traces: Bucket,
+    /// Limits the rate of spans for failed calls whose trace was not retained.
     failures: Bucket,
     ids: Random,
     store: Mutex<TraceStore>,
@@ -96,7 +99,8 @@ pub(crate) struct UnretainedFailure<'a> {
 }
 
 impl TracePosition {
-    /// The position in the trace of a context: the recorder's own, or a sampled span's.
+    /// The position that the recorder has stored in `context`, or else the position of the context's span if
+    /// that span is sampled.
     pub(crate) fn of(context: &Context) -> Option<Self> {
         context.get::<Self>().copied().or_else(|| Self::sampled(context))
     }
@@ -141,7 +145,8 @@ impl Recorder {
         }
     }
 
-    /// Returns the position of a new child span of `parent_position`, or of the root of a new trace.
+    /// Returns the position of a new child span of `parent_position`. If that is `None`, returns the position
+    /// of the root span of a new trace.
     pub(crate) fn child_position(&self, parent_position: Option<TracePosition>) -> TracePosition {
         let trace =
             parent_position.map_or_else(|| new_trace(&self.ids), |parent_position| parent_position.trace);

@@ -37,9 +37,10 @@ pub(crate) struct HandlerObserver {
     /// The spans of the whole call and of the handler, if the call is recorded here.
     spans: Option<(Span, Span)>,
     one_way: bool,
+    /// If the call is measured: its arrival time, the service's metrics, and the index of its method.
     measured: Option<(Instant, Arc<CallMetrics>, usize)>,
     /// Set if a control client has been watching the node's traffic since the call arrived.
-    served: Option<ServedFlow>,
+    served_flow: Option<ServedFlow>,
     /// When the handler produced its reply.
     answered: Option<Instant>,
 }
@@ -49,6 +50,7 @@ pub(crate) struct HandlerObserver {
 pub(crate) struct ServiceTelemetry {
     pub(crate) service: Arc<str>,
     pub(crate) node: String,
+    /// The node's telemetry, to which the service reports.
     pub(crate) sink: Telemetry,
     /// The metrics of its calls, if calls are measured.
     pub(crate) metrics: Option<Arc<CallMetrics>>,
@@ -65,8 +67,8 @@ pub(crate) struct QueuedCall<'a> {
     pub(crate) method: (usize, &'a Method),
     pub(crate) trace: &'a Trace,
     pub(crate) queued_at: Instant,
-    /// The number of calls that this sampled call stands for, if a control client is watching the node's
-    /// traffic.
+    /// Set if a control client is watching the node's traffic, and this call was sampled for the traffic
+    /// statistics. It is the number of calls that this call stands for.
     pub(crate) weight: Option<u64>,
 }
 
@@ -76,7 +78,8 @@ pub(crate) struct HandlerTrace {
     pub(crate) observer: Option<Box<dyn Observer>>,
 }
 
-/// The flow of a watched call, and when the call arrived.
+/// The guard that counts a call in the traffic statistics that a control client is watching, and the call's
+/// arrival time.
 struct ServedFlow {
     since: Instant,
     flow: FlowGuard,
@@ -108,10 +111,10 @@ impl HandlerObserver {
         let (number, method) = call.method;
         let metrics = call.service.metrics.as_ref();
         let measured = metrics.map(|metrics| (call.queued_at, Arc::clone(metrics), number));
-        let served = call.served();
-        let is_measured = measured.is_some() || served.is_some();
+        let served_flow = call.served_flow();
+        let is_measured = measured.is_some() || served_flow.is_some();
         let observer_with = |context, spans| -> Box<dyn Observer> {
-            Box::new(Self { context, spans, one_way: method.one_way, measured, served, answered: None })
+            Box::new(Self { context, spans, one_way: method.one_way, measured, served_flow, answered: None })
         };
         let ServerSpan { tracer, span: server } = match call.server_span() {
             Ok(recorded) => recorded,
@@ -122,9 +125,12 @@ impl HandlerObserver {
                 };
             }
             Err(None) if is_measured => {
-                return HandlerTrace { traced: call.undecided(), observer: Some(observer_with(None, None)) };
+                return HandlerTrace {
+                    traced: call.unrecorded_trace_state(),
+                    observer: Some(observer_with(None, None)),
+                };
             }
-            Err(None) => return HandlerTrace { traced: call.undecided(), observer: None },
+            Err(None) => return HandlerTrace { traced: call.unrecorded_trace_state(), observer: None },
         };
         let (queued, now) = (Moment::of(call.queued_at), Moment::now());
         let start_child = |name: &'static str, since| {
@@ -171,7 +177,7 @@ impl Observer for HandlerObserver {
         if let Some((since, metrics, method)) = &self.measured {
             metrics.record_duration(*method, status, ended_at.saturating_duration_since(*since));
         }
-        if let Some(ServedFlow { since, flow }) = self.served {
+        if let Some(ServedFlow { since, flow }) = self.served_flow {
             flow.end(status, ended_at.saturating_duration_since(since));
         }
         let Some((mut server, mut handler)) = self.spans else { return };
@@ -192,7 +198,7 @@ impl QueuedCall<'_> {
                 self.queued_at.elapsed(),
             );
         }
-        if let Some(ServedFlow { since, flow }) = self.served() {
+        if let Some(ServedFlow { since, flow }) = self.served_flow() {
             flow.end(Status::Failed(failure.reason()), since.elapsed());
         }
         match self.server_span() {
@@ -202,14 +208,14 @@ impl QueuedCall<'_> {
     }
 
     /// Starts counting the call in its traffic flow, if a control client is watching.
-    fn served(&self) -> Option<ServedFlow> {
+    fn served_flow(&self) -> Option<ServedFlow> {
         let (weight, service) = (self.weight?, self.service);
         let watch = service.sink.watched()?;
         let from = self.guest().map(Caller::to_string).unwrap_or_default();
         // A control client's call through this node is attributed to this node.
         let node = if self.caller.role() == Role::Client { &service.node } else { self.caller.name() };
-        let served = watch.serve(from, node, &service.service, self.method.1.name, weight);
-        Some(ServedFlow { since: self.queued_at, flow: served })
+        let served_flow = watch.serve(from, node, &service.service, self.method.1.name, weight);
+        Some(ServedFlow { since: self.queued_at, flow: served_flow })
     }
 
     /// The control client that requested the call, directly or through another node.
@@ -272,7 +278,7 @@ impl QueuedCall<'_> {
     }
 
     /// The trace state for the handler of a call that is not recorded here.
-    fn undecided(&self) -> Traced {
+    fn unrecorded_trace_state(&self) -> Traced {
         if self.trace.is_undecided() && self.tracer().is_none_or(|tracer| !tracer.exports()) {
             Traced::Undecided
         } else {

@@ -21,7 +21,8 @@ use crate::{
 pub(crate) struct SpanParent {
     /// The OpenTelemetry context.
     pub(crate) context: Context,
-    /// The position in the recorder's trace, if it differs from the context's.
+    /// The position in the recorder's trace. If `None`, the position of the span in `context` is used,
+    /// provided that the span is sampled.
     pub(crate) retained: Option<TracePosition>,
 }
 
@@ -43,7 +44,8 @@ pub(crate) struct RecorderSpan {
 }
 
 impl SpanParent {
-    /// Creates the parent for the children of an OpenTelemetry context in this process.
+    /// Creates a parent from an OpenTelemetry context of this process, including any recorder position that
+    /// is stored in the context.
     pub(crate) fn of(context: Context) -> Self {
         Self { retained: context.get().copied(), context }
     }

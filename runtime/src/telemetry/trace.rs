@@ -1,8 +1,8 @@
 //! Trace context propagation: with a call, and from a handler to the calls that it makes.
 //!
 //! Within a process, the OpenTelemetry context carries the trace. While the handler of a traced call is
-//! polled, its context is the current one, so that `tracing` spans and the handler's own calls become its
-//! children. Nodes without telemetry do this, too: they propagate the trace that they received.
+//! polled, the call's context is the current one, so that `tracing` spans and the handler's own calls become
+//! children of the call. Nodes without telemetry do this, too: they propagate the trace that they received.
 
 use std::{
     collections::BTreeMap,
@@ -34,6 +34,7 @@ pub(crate) enum Trace {
     Undecided,
     /// The first caller decided not to sample the trace.
     Unsampled,
+    /// The call carries a trace context or baggage.
     Of(Arc<TraceContext>),
 }
 
@@ -51,8 +52,8 @@ pub(crate) struct TraceContext {
 /// The trace context of a call, before it is encoded as Protobuf (`wire/trace.rs`).
 #[derive(Debug, Default)]
 pub(crate) struct TraceHeader {
-    /// The ids of the trace and its span, and the flags, as in W3C's `traceparent`. Empty if there
-    /// is no trace.
+    /// The ids of the trace and its span, and the flags, as in W3C's `traceparent`. `None` if no sampling
+    /// decision has been made, and empty if the decision was not to start a trace.
     pub(crate) ids: Option<Vec<u8>>,
     /// W3C's `tracestate`.
     pub(crate) state: String,
@@ -90,8 +91,9 @@ const IDS_BYTES: usize = 16 + 8 + 1;
 /// metadata entry. A call's head may use this much in addition to its metadata, regardless of the peer's
 /// metadata limit.
 const STATE_BYTES_MAX: usize = 1000;
-/// Additional bytes that may be taken from the unused part of the peer's metadata limit. The total covers the
-/// amount of baggage that W3C requires to be propagated.
+/// Maximum bytes that trace state and baggage may additionally take from the unused part of the peer's
+/// metadata limit. Together with `STATE_BYTES_MAX`, this covers the amount of baggage that W3C requires to be
+/// propagated.
 const SPARE_BYTES_MAX: usize = 8192;
 /// The bytes of the budget that are reserved for encoding each metadata entry.
 const METADATA_ENTRY_BYTES: usize = 10;

@@ -116,8 +116,8 @@ impl Tracer {
             return Span::new(SpanParent { context, retained: span_parent.retained }, is_exported, None);
         };
         let parent_position = span_parent.position();
-        // An exported trace has the same ids in the tracer and the recorder, unless it started elsewhere as a
-        // retained-only trace.
+        // The recorder reuses the ids of the exported span, unless the trace started on another node as a
+        // trace that is retained but not exported, and so already has a different id.
         let sampled = TracePosition::sampled(&context).filter(|own| {
             is_exported && parent_position.is_none_or(|parent_position| parent_position.trace == own.trace)
         });

@@ -24,6 +24,7 @@ pub struct QueuedRawCall {
     pub(super) number: usize,
     pub(super) codec: Codec,
     pub(super) arguments: Bytes,
+    /// The caller's stream, if the method takes one.
     pub(super) upload: Option<Receiver<Bytes>>,
     pub(super) reply: AnyReply,
 }

@@ -28,8 +28,11 @@ pub(super) struct ExportTarget {
 /// The batching settings for spans.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Batches {
+    /// The maximum number of spans that wait to be exported.
     pub(super) queue: usize,
+    /// The maximum number of spans in one export.
     pub(super) batch: usize,
+    /// The time between two exports.
     pub(super) delay: Duration,
 }
 

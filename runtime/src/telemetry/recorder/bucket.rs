@@ -17,6 +17,7 @@ const REQUESTS_PER_CLOCK_READ: u32 = 16;
 #[derive(Debug)]
 pub(crate) struct Bucket {
     limit: RateLimit,
+    /// The number of requests to reject before the clock is read again.
     skips_left: AtomicU32,
 }
 

@@ -37,10 +37,12 @@ pub(crate) struct RetainedSpan {
     pub(crate) kind: SpanKind,
     /// Whether the span has no ancestor on this node.
     pub(crate) is_root: bool,
+    /// When the span started.
     pub(crate) since: Moment,
     pub(crate) took: Duration,
     /// The call's result, if the span represents a call.
     pub(crate) status: Option<Status>,
+    /// The explanation of the failure, or empty.
     pub(crate) detail: String,
     pub(crate) attributes: Vec<KeyValue>,
 }

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, HashMap};
 
 use crate::telemetry::{open_telemetry::trace::TraceId, recorder::kept::RetainedSpan};
 
-/// Maximum spans of recent traces, and separately of slow or failed traces. Beyond it, the least recently
-/// updated trace is evicted.
+/// Maximum total number of spans of the recent traces. The notable traces have a separate limit of the same
+/// size. Beyond a limit, the least recently updated trace of that group is evicted.
 const SPANS_MAX: usize = 4096;
 /// The maximum number of spans of one trace. Further ones are only counted, unless they are root
 /// spans.
@@ -26,6 +26,7 @@ pub(crate) struct TraceStore {
 #[derive(Debug)]
 pub(crate) struct RetainedTrace {
     pub(crate) spans: Vec<RetainedSpan>,
+    /// The number of spans that were dropped because the trace had reached `SPANS_PER_TRACE_MAX`.
     pub(crate) left_out: usize,
     is_notable: bool,
     /// The trace's position in the eviction order.
@@ -36,6 +37,7 @@ pub(crate) struct RetainedTrace {
 #[derive(Debug, Default)]
 struct TraceOrder {
     order: BTreeMap<u64, TraceId>,
+    /// The total number of spans in these traces.
     spans: usize,
 }
 

@@ -13,15 +13,19 @@ const SESSION: SessionId = SessionId { incarnation: 1, dial: Dial::Ours(1) };
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Call {
     number: usize,
+    /// The index of the instance that received the call.
     at: usize,
     key: &'static str,
 }
 
-/// A request from one instance to another, and its reply once there is one.
+/// A request from one instance to another to release a key, and its reply once there is one.
 struct Request {
+    /// The waiting call that needs the key.
     by: Call,
+    /// The index of the instance that is asked.
     to: usize,
     view: View,
+    /// The reply, once there is one: whether the asked instance holds no keys that belong to other instances.
     is_clear: Option<bool>,
 }
 
@@ -48,6 +52,7 @@ struct Mesh {
     waiting: Vec<Call>,
     requests: Vec<Request>,
     updates: Vec<Update>,
+    /// The number of calls so far.
     calls: usize,
 }
 
@@ -173,7 +178,7 @@ impl Mesh {
     }
 }
 
-/// The instances according to this node's directory.
+/// The instances according to the directory of the node with the index `own`.
 fn instances(own: usize, directory: &[Listing]) -> Instances {
     let offered = || directory.iter().filter(|listed| listed.is_offered);
     let ready = offered().filter(|listed| listed.is_ready).map(|listed| listed.instance.candidate);
