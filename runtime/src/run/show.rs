@@ -15,6 +15,7 @@ use crate::run::{
 struct Row {
     key: String,
     value: Option<String>,
+    /// Where the value comes from: the command line, a variable, the file or the default.
     from: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     flag: Option<String>,
@@ -52,11 +53,11 @@ fn rows(settings: &Settings) -> Vec<Row> {
         variable: Some(applied.setting.variable()),
         restart: Some(!applied.setting.is_live),
     });
-    let program_rows = settings.table_values().into_iter().map(|own| Row {
-        value: Some(secrets::hide(&own.key, &own.value)),
-        variable: if let Origin::Variable(name) = &own.origin { Some(name.clone()) } else { None },
-        from: own.origin.to_string(),
-        key: own.key,
+    let program_rows = settings.table_values().into_iter().map(|entry| Row {
+        value: Some(secrets::hide(&entry.key, &entry.value)),
+        variable: if let Origin::Variable(name) = &entry.origin { Some(name.clone()) } else { None },
+        from: entry.origin.to_string(),
+        key: entry.key,
         flag: None,
         restart: None,
     });

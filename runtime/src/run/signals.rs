@@ -132,8 +132,8 @@ impl Signals {
         }
     }
 
-    /// Waits for the next shutdown signal, and returns its name. SIGHUP counts as one if the terminal was
-    /// closed, and otherwise calls `reload`.
+    /// Waits for the next shutdown signal, and returns its name. SIGHUP counts as a shutdown signal if the
+    /// terminal was closed. Any other SIGHUP calls `reload`.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -169,7 +169,7 @@ impl Signals {
     /// # Errors
     /// Fails if the handler cannot be installed.
     pub fn with_reload(mut self) -> Result<Self, ProgramError> {
-        // Check first, because installing the handler hides whether SIGHUP was ignored.
+        // Call `can_hang_up` first, because installing the handler hides whether SIGHUP was ignored.
         self.can_hang_up = terminal::can_hang_up();
         self.hangup = Some(listen(tokio::signal::unix::SignalKind::hangup(), HANGUP)?);
         Ok(self)

@@ -40,6 +40,7 @@ pub(super) fn read(add_flags: fn(Command) -> Command) -> Result<ParsedArgs, Exit
 fn report_parse_error(refused: Refused) -> ExitCode {
     match refused {
         Refused::Settings(error) => problem::report(&error),
+        // The arguments are invalid, or ask for help. clap prints the message.
         Refused::Words(error) => {
             // Ignore write errors, because the output may be closed.
             drop(error.print());

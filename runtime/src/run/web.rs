@@ -29,7 +29,7 @@ pub(super) struct WebArgs {
 #[derive(Clone)]
 struct Pem(String);
 
-/// Reads a file while flags are parsed, so that its error names the flag.
+/// Reads a PEM file. This runs while the flags are parsed, so that a read error names the flag.
 fn parse_pem_file(typed: &str) -> Result<Pem, String> {
     let path = paths::trimmed(typed.into());
     encoding::read_pem(path.as_ref()).map(Pem).map_err(|error| format!("the file cannot be read: {error}"))

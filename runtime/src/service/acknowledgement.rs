@@ -26,10 +26,10 @@ pub(crate) struct Acknowledgement {
     refused: AtomicU64,
     unknown: AtomicU64,
     /// `handled + refused + unknown`.
-    ended: AtomicU64,
-    /// The value of `ended` in the last acknowledgement.
+    finished: AtomicU64,
+    /// The value of `finished` in the last acknowledgement.
     acknowledged: AtomicU64,
-    /// When the last step finished. A step is [`ACKNOWLEDGE_EVERY`] sends.
+    /// When the last step finished. A *step* is a group of [`ACKNOWLEDGE_EVERY`] consecutive finished sends.
     step_finished_at: Mutex<Option<Instant>>,
     /// The number of sends per acknowledgement while steps are faster than [`QUICK_STEP`]. A multiple of
     /// [`ACKNOWLEDGE_EVERY`].
@@ -54,7 +54,7 @@ impl Acknowledgement {
             received: AtomicU64::new(0),
             refused: AtomicU64::new(0),
             unknown: AtomicU64::new(0),
-            ended: AtomicU64::new(0),
+            finished: AtomicU64::new(0),
             acknowledged: AtomicU64::new(0),
             step_finished_at: Mutex::new(None),
             quick_every: steps.max(1) * ACKNOWLEDGE_EVERY,
@@ -68,8 +68,8 @@ impl Acknowledgement {
 
     /// Counts finished one-way sends. Returns whether an acknowledgement is due, which is at regular counts
     /// and whenever no send is outstanding.
-    pub(crate) fn finish(&self, ended: OneWays) -> bool {
-        let OneWays { handled, refused, unknown } = ended;
+    pub(crate) fn finish(&self, finished: OneWays) -> bool {
+        let OneWays { handled, refused, unknown } = finished;
         let count = handled + refused + unknown;
         if count == 0 {
             return false;
@@ -78,12 +78,12 @@ impl Acknowledgement {
             self.refused.fetch_add(refused, Release);
             self.unknown.fetch_add(unknown, Release);
         }
-        let before = self.ended.fetch_add(count, AcqRel);
-        let ended = before + count;
-        let crosses_multiple_of = |step: u64| before / step != ended / step;
+        let before = self.finished.fetch_add(count, AcqRel);
+        let finished = before + count;
+        let crosses_multiple_of = |step: u64| before / step != finished / step;
         let is_step_due = crosses_multiple_of(ACKNOWLEDGE_EVERY)
             && (!self.was_step_quick() || crosses_multiple_of(self.quick_every));
-        is_step_due || ended == self.received.load(Acquire)
+        is_step_due || finished == self.received.load(Acquire)
     }
 
     /// Records the end of a step. Returns whether it took less than [`QUICK_STEP`].
@@ -95,9 +95,9 @@ impl Acknowledgement {
     /// Returns the counts for the next acknowledgement. The caller must hold the lock of the channel's
     /// outbox, so that the acknowledged counts never decrease.
     pub(crate) fn take(&self) -> OneWays {
-        let ended = self.ended.load(Acquire);
+        let finished = self.finished.load(Acquire);
         let (refused, unknown) = (self.refused.load(Acquire), self.unknown.load(Acquire));
-        let handled = ended.saturating_sub(refused + unknown);
+        let handled = finished.saturating_sub(refused + unknown);
         self.acknowledged.store(handled + refused + unknown, Release);
         OneWays { handled, refused, unknown }
     }
@@ -118,10 +118,10 @@ mod tests {
     async fn counts_when_due(interval: Duration, window: u64) -> Vec<u64> {
         let (acknowledgement, mut due) = (Acknowledgement::new(window), Vec::new());
         acknowledgement.enter(8192);
-        for ended in (64..=4096).step_by(64) {
+        for finished in (64..=4096).step_by(64) {
             tokio::time::advance(interval).await;
             if acknowledgement.finish(OneWays { handled: 64, ..OneWays::default() }) {
-                due.push(ended);
+                due.push(finished);
             }
         }
         due

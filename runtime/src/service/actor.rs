@@ -120,7 +120,7 @@ impl<C: Serve<S>, S: Send + 'static> Actor for ServiceActor<C, S> {
 }
 
 impl<C: Serve<S>, S: Send + 'static> ServiceState<C, S> {
-    /// Wraps a newly created state, whose messages go to `actor`.
+    /// Wraps `service`, a newly created state. Messages for this state are sent to `actor`.
     pub(super) fn new(
         service: S,
         inbox: Arc<Inbox<C>>,
@@ -330,8 +330,9 @@ fn reject_queued_calls<C: Contract>(inbox: &Inbox<C>, core: &ServiceCore) {
     });
 }
 
-/// Runs one startup step. A restarting service leaves the directory only if the step is slow or fails,
-/// because announcing it again by gossip takes longer than its calls would wait in the queue.
+/// Runs one startup step, and takes the restarting service out of the directory only if the step is slow or
+/// fails. After a fast step, announcing the service again by gossip would take longer than its calls wait in
+/// the queue.
 async fn unlist_if_slow<E>(
     core: &ServiceCore,
     mut step: impl Future<Output = Result<(), E>> + Unpin,

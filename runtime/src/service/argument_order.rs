@@ -24,8 +24,8 @@ pub(crate) struct ArgumentOrder {
 }
 
 impl ArgumentOrder {
-    /// Computes the order for a caller with this signature. Returns `None` if the signatures differ in any
-    /// other way.
+    /// Computes the argument order for a caller that declares `method` with `signature`. Returns `None` if
+    /// the two signatures differ in more than the order of the parameters and omitted `Option` parameters.
     pub(crate) fn of(signature: &str, method: &Method) -> Option<Self> {
         let list = signature.strip_prefix(method.name)?.strip_prefix('(')?;
         let list = match method.one_way {

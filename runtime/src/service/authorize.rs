@@ -113,7 +113,7 @@ impl NodeRules {
 }
 
 /// The error message for a denied call. It names the caller and the method, but reveals nothing about the
-/// policies.
+/// policies. `guest` is the CLI client on whose behalf `caller` calls, if any.
 pub(crate) fn refusal(caller: &Caller, guest: Option<&Caller>, service: &str, method: &str) -> String {
     match guest {
         Some(guest) => format!("{caller:?} may not call {service}/{method} on behalf of {guest:?}"),

@@ -157,8 +157,8 @@ impl<C: Contract> Batch<C> {
         C::refuse(envelope.call, failure);
     }
 
-    /// Describes the call for telemetry. Returns `None` if the call is not traced, no live watcher sampled
-    /// it, and `observes_all` is false.
+    /// Describes the call for telemetry. Returns `None` if nothing observes the call: it is not traced, no
+    /// live watcher sampled it, and `observes_all` is false.
     #[inline]
     fn observed<'a>(&'a self, envelope: &'a Envelope<C>, observes_all: bool) -> Option<QueuedCall<'a>> {
         let (trace, scope) = (&envelope.conditions.head.trace, &*self.scope);

@@ -286,9 +286,10 @@ impl Context {
     /// Returns the fencing token of this entity activation, or 0 in a service without entities. It increases
     /// with each activation of the key, and differs between nodes.
     ///
-    /// Write it to the store in the transaction that [loads](crate::Server::started) the state, and save only
-    /// while the store still has the same value. A superseded activation then cannot write. Writing the epoch
-    /// only on each save is not enough: the successor would overwrite anything saved after its load.
+    /// Write the token to the store in the transaction that [loads](crate::Server::started) the state, and
+    /// save only while the store still has the same token. A superseded activation then cannot write. Writing
+    /// the token only on each save is not enough: the old activation could still save after its successor has
+    /// loaded the state, and the successor would then overwrite that change.
     ///
     /// An entity that reads its epoch during activation is reloaded whenever it might have been superseded.
     #[must_use]
@@ -499,8 +500,8 @@ impl ServiceCore {
             .map_or_else(|| std::ptr::from_ref(self).addr(), |activation| activation.service)
     }
 
-    /// The [address](Self::address) of the entity with this key. It is sent to other nodes, so it is not a
-    /// pointer.
+    /// The [address](Self::address) of the entity with this key. The address is sent to other nodes, so it is
+    /// a hash instead of a pointer.
     pub(super) fn address_of(&self, key: &str) -> usize {
         let service = xxh3_64_with_seed(self.name.as_bytes(), xxh3_64(self.host.id().as_bytes()));
         let hash = xxh3_64_with_seed(key.as_bytes(), service);
@@ -551,7 +552,8 @@ impl ServiceCore {
         self.activation.as_ref().is_some_and(|activation| activation.is_discarded.load(Acquire))
     }
 
-    /// Marks a `&mut self` call as blocking all other calls, until the guard is dropped.
+    /// Marks a `&mut self` call as blocking all other calls, until the guard is dropped. `runs` is `false` if
+    /// the call is still waiting for `&self` handlers to finish.
     pub(crate) fn block(&self, method: &'static str, runs: bool) -> BlockingGuard<'_> {
         *self.blocking_call.lock() = Some(BlockingCall { method, since: Instant::now(), runs });
         BlockingGuard(self)

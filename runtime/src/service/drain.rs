@@ -17,14 +17,15 @@ use tokio::time::{Duration, Instant};
 
 use crate::call::{Caller, Cancel, Failure, Reason};
 
-/// How long the drain waits for an outgoing stream that transfers no item. The program that opened the stream
-/// is then busy with something else, and may itself be waiting for the drain.
+/// How long the drain waits for an outgoing stream that transfers no item. After this time, the program that
+/// opened the stream is assumed to be busy with something else, and may itself be waiting for the drain.
 const STREAM_IDLE_MAX: Duration = Duration::from_millis(500);
 
 /// The drain of a node, from its announcement until the remaining streams are aborted.
 #[derive(Debug)]
 pub(crate) struct Drain {
     node: String,
+    /// A flag that is set when the drain begins.
     begun: Arc<Cancel>,
     streams_aborted: Cancel,
     /// The number of incoming calls that the drain waits for: streaming calls, and calls inside a service's
@@ -166,7 +167,8 @@ pub(crate) fn counted(count: usize, noun: &str) -> String {
 }
 
 impl DrainCallGuard {
-    /// Resolves when the streams are aborted, with the failure for their other ends. Cancel safe.
+    /// Resolves when the drain aborts the remaining streams. Returns the failure to report to the other end
+    /// of each stream. Cancel safe.
     pub(crate) async fn aborted(&self) -> Failure {
         self.drain.streams_aborted.cancelled().await;
         let detail =

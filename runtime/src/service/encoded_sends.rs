@@ -20,8 +20,8 @@ use crate::{
 
 /// Minimum length of a run. The channel decodes shorter runs itself, which needs no allocation.
 const RUN_MIN: usize = 8;
-/// Maximum small one-way sends in a run. The actor takes a whole run as one message, so only a fast service
-/// with free capacity gets runs this long. Further sends go into the next run.
+/// Maximum small one-way sends in a run. Further sends go into the next run. The actor takes a whole run as
+/// one message, so only a fast service with free capacity gets runs of this length.
 const RUN_MAX: usize = 256;
 /// After this time the actor requeues the rest of a long run, so that slow handlers delay neither the actor's
 /// other messages nor the release of slots. The time is checked at least every 64 sends.
@@ -59,9 +59,9 @@ pub(crate) struct EncodedSends {
 impl SendRun {
     /// The maximum length of a long run, given the queue's capacity and the service's recent speed.
     ///
-    /// A long run has more sends than a batch. It must leave capacity to queue the next runs while the actor
-    /// works. It must also finish quickly, because the wait estimate ignores the run that the actor is
-    /// processing.
+    /// A run is *long* if it has more sends than a batch. A long run must leave enough free slots to queue
+    /// the next runs while the actor works. It must also finish quickly, because the inbox's estimate of the
+    /// queueing time ignores the run that the actor is processing.
     pub(super) fn long_count_max(capacity: usize, free_slots: usize, nanos_per_call: u64) -> usize {
         let count_within_time_limit = RUN_TIME_MAX.as_nanos() / u128::from(nanos_per_call.max(1));
         let count_within_time_limit = usize::try_from(count_within_time_limit).unwrap_or(usize::MAX);

@@ -95,9 +95,9 @@ pub(crate) trait Endpoint: fmt::Debug + Send + Sync + 'static {
     ) -> BoxFuture<'a, Result<LocalStreams, Failure>>;
     /// The entities; none if the service has one state for all calls.
     fn entities(&self) -> Option<&Arc<Activations>>;
-    /// Releases a key to the instance `to` after the key's last call has finished. `view` is that instance's
-    /// fingerprint of the set of instances. Resolves to `true` if this instance then holds no keys that other
-    /// instances own.
+    /// Releases a key to the instance `to` after the key's last call has finished. `view` is the fingerprint
+    /// of the set of instances that `to` knows. Resolves to `true` if this instance then holds no keys that
+    /// other instances own.
     fn yield_key(self: Arc<Self>, to: NodeId, key: Arc<str>, view: u64) -> BoxFuture<'static, bool>;
     /// Lists the keys owned by the instance `requester` whose entities were activated here. `was_absent`
     /// means that `requester` may also have activated entities for this instance's keys.
@@ -215,15 +215,16 @@ impl<C: Contract> LocalEndpoint<C> {
         Withdrawal::new(&self.own_scope, &self.own_rights, method, self.core.method_name::<C>(method))
     }
 
-    /// Like [`own_withdrawal`](Self::own_withdrawal), but on behalf of the caller of `scope`.
+    /// Like [`own_withdrawal`](Self::own_withdrawal), but for a call by the CLI client that is the caller in
+    /// `scope`.
     pub(super) fn guest_withdrawal(&self, scope: &Arc<CallScope>, method: usize) -> Withdrawal {
         let callers = ChannelCallers { caller: scope.caller.clone(), guest: None };
         let rights = Arc::new(self.rights(callers, vec![Some(method)]));
         Withdrawal::new(scope, &rights, method, self.core.method_name::<C>(method))
     }
 
-    /// Queues a one-way send that holds a slot, or passes it to the layers. Returns `None` if it was queued,
-    /// because there is nothing to wait for.
+    /// Queues a one-way send that holds a slot, or passes it to the layers. Returns `None` if the send was
+    /// queued directly, because the sender then has nothing to wait for.
     pub(crate) fn send(
         self: &Arc<Self>,
         scope: &Arc<CallScope>,
@@ -270,7 +271,7 @@ impl<C: Contract> LocalEndpoint<C> {
         Either::Left(layered::call(layers, inbox, Arc::clone(scope), envelope, answer))
     }
 
-    /// Fails if a policy denies this node the method.
+    /// Fails if a policy forbids this node to call the method.
     #[inline]
     fn check_own_policy(&self, method: usize) -> Result<(), Failure> {
         if self.own_rights.method(method).is_some_and(|method| method.is_allowed) {
@@ -279,9 +280,9 @@ impl<C: Contract> LocalEndpoint<C> {
         Err(self.own_scope.refuse(self.core.method_name::<C>(method)))
     }
 
-    /// Fails if the calling handler belongs to this service and would deadlock, because either it or the
-    /// called method takes `&mut self`. Skipped for a service with layers, which may answer the call
-    /// themselves.
+    /// Fails if the call comes from a handler of this same service and would deadlock, because the calling
+    /// method or the called method takes `&mut self`. The check is skipped for a service with layers, because
+    /// a layer may answer the call itself.
     #[inline]
     fn check_deadlock(&self, method: usize, key: Option<&CallKey>) -> Result<(), Failure> {
         let Some(handler) = inherited::handler() else { return Ok(()) };
@@ -318,7 +319,7 @@ impl<C: Contract> LocalEndpoint<C> {
         failure
     }
 
-    /// Notifies the caller of an open channel of the one-way methods that it may not use now.
+    /// Tells the caller on an open channel which one-way methods it is currently not allowed to call.
     pub(super) fn send_rights_update(&self, rights: &Rights) {
         if let Some(replies) = rights.rights_update()
             && self.core.methods::<C>().iter().any(|method| method.one_way)
@@ -327,7 +328,8 @@ impl<C: Contract> LocalEndpoint<C> {
         }
     }
 
-    /// The scope of a call without a channel.
+    /// Returns the scope for a call that does not arrive on a channel. The caller is the CLI client `guest`,
+    /// or this node if `guest` is `None`.
     ///
     /// # Errors
     /// A policy denies the call, or the calling handler would deadlock.

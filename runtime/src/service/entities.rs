@@ -2,8 +2,9 @@
 //! first call for its key.
 //!
 //! The *entity manager* owns the list of entities. It moves each call from the service's queue to the queue
-//! of its entity. Only the manager adds calls there, and only the manager passivates entities. Each call
-//! therefore either reaches an entity before it stops, or waits for the next activation.
+//! of the call's entity. Only the manager adds calls to an entity's queue, and only the manager passivates
+//! entities. Each call therefore either reaches an entity before the entity stops, or waits for the next
+//! activation.
 //!
 //! ```text
 //!            the first call            its key is free here
@@ -107,7 +108,9 @@ enum Event {
 /// stopping.
 #[derive(Debug, Default)]
 struct ManagerSignals {
+    /// Wakes the manager when it has work to do.
     called: Notify,
+    /// Blocks the entities while their state may be stale.
     gate: Gate,
     /// The keys of entities that are waiting to stop and whose last calls have finished.
     unused: Mutex<Vec<Arc<str>>>,
@@ -116,7 +119,8 @@ struct ManagerSignals {
 }
 
 impl<S> EntityDefinition<S> {
-    /// Whether a new activation can load saved state. If not, a reload would only lose the state in memory.
+    /// Whether the entity has a `started` or `stopping` hook, and so is assumed to keep its state in a store.
+    /// Without a store, a reload would only lose the state in memory.
     const fn has_store(&self) -> bool {
         self.lifecycle.started.is_some() || self.lifecycle.stopping.is_some()
     }

@@ -20,8 +20,8 @@ use crate::{
     wire::key_messages::{Waiters, WaitingCall},
 };
 
-/// Maximum calls per entity that cycle detection follows, oldest first. A cycle through a further call may
-/// last until a deadline expires.
+/// Maximum calls per entity that cycle detection follows, oldest first. A cycle that involves a call beyond
+/// this limit may last until a deadline expires.
 const LISTED_MAX: usize = 256;
 
 /// The calls from entities that are queued or running at this node's entities. Each holds a slot of its
@@ -29,11 +29,12 @@ const LISTED_MAX: usize = 256;
 #[derive(Debug, Default)]
 pub(crate) struct EntityWaits {
     calls: Mutex<BTreeMap<WaitId, Wait>>,
-    count: AtomicU64,
+    next_number: AtomicU64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct WaitId {
+    /// The address of the called entity.
     called: u64,
     number: u64,
 }
@@ -41,10 +42,14 @@ struct WaitId {
 /// A call from one entity to another.
 #[derive(Clone, Debug)]
 pub(super) struct Wait {
+    /// The node of the calling entity.
     pub(super) node: NodeId,
+    /// The calling entity.
     pub(super) waiter: Waiter,
+    /// The service of the called entity.
     pub(super) service: Arc<str>,
     pub(super) called: Arc<dyn CalledEntity>,
+    /// Whether the called method takes `&mut self`.
     pub(super) is_exclusive: bool,
     pub(super) cancel: Arc<Cancel>,
 }
@@ -64,7 +69,7 @@ pub(super) struct WaitGuard {
 
 impl EntityWaits {
     pub(super) fn add(self: &Arc<Self>, called: u64, wait: Wait) -> WaitGuard {
-        let id = WaitId { called, number: self.count.fetch_add(1, Relaxed) };
+        let id = WaitId { called, number: self.next_number.fetch_add(1, Relaxed) };
         self.calls.lock().insert(id, wait);
         WaitGuard { waits: Arc::clone(self), id }
     }

@@ -88,6 +88,7 @@ struct RecentWork {
 /// The batch that the actor is processing.
 #[derive(Clone, Copy, Debug)]
 struct CurrentBatch {
+    /// When the actor dequeued the batch.
     at: Instant,
     calls: usize,
 }
@@ -104,8 +105,10 @@ struct Queue<C: Contract> {
     actor: Option<Mailbox>,
     /// Whether the actor has been notified of work, and has not found the queue empty since.
     is_actor_notified: bool,
-    /// Set between a panic and the restart. The next queued call fires it to end the restart backoff early.
+    /// Set between a panic and the restart. Queuing a call sends on this channel, which ends the restart
+    /// backoff early.
     demand: Option<oneshot::Sender<()>>,
+    /// Once the inbox is closed, the failure with which it rejects all calls.
     closed: Option<Failure>,
 }
 
@@ -115,7 +118,8 @@ impl<C: Contract> Inbox<C> {
         Self::with_slots(name, Arc::new(Semaphore::new(capacity)), capacity, events)
     }
 
-    /// Creates the inbox of an entity. Its calls keep the slots that they hold in this inbox.
+    /// Creates the inbox of an entity. It shares the slots of `self`, so a call keeps its slot when it moves
+    /// to the entity's inbox.
     pub(super) fn of_entity(&self) -> Self {
         let (name, events) = (Arc::clone(&self.name), Arc::clone(&self.events));
         Self::with_slots(name, Arc::clone(&self.slots), self.capacity, events)
@@ -221,8 +225,8 @@ impl<C: Contract> Inbox<C> {
     }
 
     /// Waits for one free slot, then acquires slots for `count` one-way sends. Returns `false` and acquires
-    /// none if the rest are not free by then. It does not wait for the rest, because long-running handlers
-    /// may hold them.
+    /// none if the remaining slots are not free by then. It does not wait for the remaining slots, because
+    /// long-running handlers may hold them.
     pub(super) async fn admit_after_wait(&self, count: usize) -> bool {
         let Ok(first) = self.slots.acquire().await else { return false };
         let is_admitted = self.admit_now(count - 1);
@@ -350,7 +354,8 @@ impl<C: Contract> Inbox<C> {
         self.age.store(0, Relaxed);
     }
 
-    /// Returns calls that the actor dequeued but did not start to the front of the queue, in order.
+    /// Puts calls back at the front of the queue, in order. The actor dequeued these calls but did not start
+    /// them.
     pub(crate) fn put_back(&self, batch: Batch<C>) {
         let mut queue = self.queue.lock();
         let Some(failure) = queue.closed.clone() else {

@@ -62,7 +62,7 @@ struct CallReceiver<C: Contract> {
     replies: Arc<Replies>,
     scope: Arc<CallScope>,
     agreed: Agreed,
-    /// Collects the calls instead of `batch` if the service has layers.
+    /// If the service has layers, calls are collected here instead of in `batch`.
     layered: Option<LayeredCalls<C>>,
     /// Whether sends may be queued undecoded. This requires a typed service without layers, entities or
     /// argument reordering.
@@ -439,8 +439,8 @@ impl<C: Contract> CallReceiver<C> {
         }
     }
 
-    /// Queues the whole batch if the service has enough free slots. Otherwise its first call waits for a
-    /// slot, and the rest is tried again.
+    /// Queues the whole batch if the service has enough free slots. Otherwise the first call waits for a slot
+    /// on its own, and this repeats with the rest of the batch.
     async fn admit(&mut self, now: Instant) {
         let inbox = &self.endpoint.inbox;
         self.replies.one_way.enter(std::mem::take(&mut self.one_way));
@@ -489,7 +489,7 @@ impl Agreed {
     /// The arguments of a call of the service's method `number`, in the service's order.
     ///
     /// # Errors
-    /// The caller uses a different order, and the arguments do not match its own signature.
+    /// The caller uses a different argument order, and `sent` does not match the caller's signature.
     #[inline]
     pub(crate) fn arguments<'a>(&self, number: usize, sent: &'a [u8]) -> Result<Cow<'a, [u8]>, BadArguments> {
         match self.orders.get(&number) {
@@ -501,7 +501,7 @@ impl Agreed {
     /// Takes the method and the head of a call off the front of `payload`.
     ///
     /// # Errors
-    /// They are malformed, or the method was not agreed on when the channel was opened.
+    /// The method or the head is malformed, or the method was not agreed on when the channel was opened.
     #[inline]
     pub(crate) fn take_call(&self, payload: &mut &[u8], kind: u8) -> Result<AgreedCall, FrameError> {
         let MethodHead { method: theirs, mut head } = Head::take(payload, kind, &self.limits)?;

@@ -123,8 +123,8 @@ async fn serve<C: Contract>(
         send_answer(answer, &unread, writer, throttle, withdrawal.revoked_or_drained(&drained)),
     );
     tokio::select! {
-        // Poll the streams first: if they detect the closed session themselves, they report it to their other
-        // ends.
+        // Poll the streams first: a stream that detects the closed session itself reports the failure to its
+        // other end.
         biased;
         ended = streams => ended,
         // Watch the session too, because a stream that is waiting for the service does not detect that the
@@ -148,8 +148,8 @@ async fn run_both_directions(
         }
         is_answered = &mut answering => is_answered,
     };
-    // Keep receiving, because the handler may still read the rest of the caller's stream, unless the caller
-    // abandoned the call.
+    // If the call was answered, keep receiving, because the handler may still read the rest of the caller's
+    // stream. Otherwise the caller has abandoned the call.
     if is_answered { receiving.await } else { Ok(()) }
 }
 

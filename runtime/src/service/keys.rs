@@ -68,7 +68,8 @@ pub(crate) trait KeyHost: Send + Sync {
     fn follow_changes(&self) -> ChangeSubscription;
     /// Resolves when the node has discovered the other nodes, or has found none for long enough. Cancel safe.
     fn wait_for_discovery(self: Arc<Self>) -> BoxFuture<'static, ()>;
-    /// Sends a request to another node. Never resolves if no node can reach it. Cancel safe.
+    /// Sends a request to another node. Never resolves while that node is unreachable, both directly and
+    /// through other nodes. Cancel safe.
     fn ask(self: Arc<Self>, node: NodeId, body: KeyQuestionBody) -> BoxFuture<'static, Answered>;
     /// Returns an epoch above `after`, and above all epochs that this node has seen from other nodes.
     fn next_epoch(&self, after: u64) -> u64;
@@ -99,6 +100,7 @@ pub(crate) struct Keys {
     service: Arc<str>,
     host: Arc<dyn KeyHost>,
     table: Mutex<VersionedTable>,
+    /// The number of claims in progress.
     claims: AtomicUsize,
     /// Whether the node has discovered the other nodes. Until then, any of them may hold any key.
     is_mesh_discovered: AtomicBool,
@@ -152,7 +154,8 @@ impl Keys {
             Entry::Held => Ok(Some(self.held(key))),
             Entry::Elsewhere(owner) => Err(self.wrong_owner_failure(key, owner)),
             Entry::Pending(_) => {
-                // Undo the count that `enter` added, because a waiting caller enters again.
+                // Undo the count that `KeyTable::enter` added, by creating and dropping a guard. A caller
+                // that goes on to wait for the key is counted again.
                 drop(self.held(key));
                 Ok(None)
             }
@@ -273,8 +276,8 @@ impl Keys {
         self.host.follow_changes()
     }
 
-    /// Discards the other instances' reports that they hold none of this instance's keys. They go stale while
-    /// this instance accepts no calls.
+    /// Discards the other instances' reports that they hold none of this instance's keys. The reports go
+    /// stale while this instance accepts no calls.
     pub(crate) fn forget(&self) {
         self.table().table.forget();
     }

@@ -106,8 +106,8 @@ pub(in crate::run) fn variable(key: &str) -> String {
 }
 
 /// Reads an environment variable, and trims white space left by another system's line endings. An empty
-/// variable counts as unset. So does one that starts with `--`, because some systemd units use such variables
-/// to hold whole flags.
+/// variable counts as unset. A value that starts with `--` also counts as unset, because some systemd units
+/// use such variables to hold whole flags.
 pub(in crate::run) fn read_variable(name: &str) -> Option<OsString> {
     let value = env::var_os(name)?;
     let value = value.to_str().map(|text| text.trim().into()).unwrap_or(value);

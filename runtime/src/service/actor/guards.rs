@@ -29,7 +29,9 @@ pub(super) struct SharedStateGuard<C: Contract, H> {
 /// One-way sends whose handlers have started. Any still unhandled on drop are reported as *unknown*.
 pub(super) struct StartedOneWays<'a> {
     scope: &'a CallScope,
+    /// The number of started sends that have not been reported to the sender yet.
     pub(super) started: u64,
+    /// How many of the `started` sends have been handled.
     pub(super) handled: u64,
 }
 

@@ -94,7 +94,7 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
                 }
             };
             // Ignore a send error: if the actor has stopped, the calls are back in the queue, and the next
-            // one claims the key.
+            // call for this key claims it again.
             let _is_delivered = actor.cast(ServiceMessage::Claimed(key, claimed));
         });
     }

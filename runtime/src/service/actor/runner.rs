@@ -58,8 +58,9 @@ pub(crate) struct CallRunner<C: Serve<S>, S> {
     _loss: StateLoss,
 }
 
-/// A turn of `&mut self` handlers, with the resources that it releases when a handler has to wait.
+/// A turn of `&mut self` handlers, with the resources that the turn releases when a handler has to wait.
 struct ExclusiveTurn<'a, 'scope, C: Contract> {
+    /// The batch whose calls the turn runs.
     taken: &'a mut TakenBatch<C>,
     one_way: &'a mut StartedOneWays<'scope>,
     core: &'a ServiceCore,
@@ -243,7 +244,8 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
     /// Runs a lifecycle job on the state, after all `&self` handlers have finished.
     ///
     /// # Errors
-    /// The job or a handler panicked. The inner error is the job's own.
+    /// The outer error means that the job or a handler panicked. The inner error is the one that the job
+    /// returned.
     pub(super) async fn run_job(
         &mut self,
         name: &'static str,
@@ -257,6 +259,7 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
             return Err(panicked());
         }
         let (caller, core) = (self.core.host.as_caller(), Arc::clone(&self.core));
+        // A job runs as this node itself, not on behalf of a CLI client (`guest`).
         let scope = CallScope { caller, guest: None, core, replies: None };
         let context = Context::new(Arc::new(scope), Conditions::one_way(Head::USUAL));
         let _blocking = self.core.block(name, true);

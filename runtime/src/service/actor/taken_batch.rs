@@ -30,7 +30,8 @@ impl<C: Contract> TakenBatch<C> {
         Self { inbox, batch, slots_to_release: 0, taken_at: now, is_unstarted: true }
     }
 
-    /// Returns the next call, decoding it if necessary. Rejects any earlier sends that fail to decode.
+    /// Returns the next call, decoding it if necessary. One-way sends that fail to decode are rejected and
+    /// skipped.
     #[inline]
     pub(super) fn next_call(&mut self) -> Option<&Envelope<C>> {
         if self.batch.calls.is_empty() && self.batch.encoded_len() > 0 {
@@ -64,9 +65,9 @@ impl<C: Contract> TakenBatch<C> {
         }
     }
 
-    /// Returns the method of the next runnable call, if its receiver (`&mut self` or `&self`) matches
-    /// `is_exclusive` and the call holds its key. On the way, rejects calls that are cancelled or expired, or
-    /// whose caller has too many unread responses.
+    /// Returns the method of the next runnable call. Returns `None` if that method's receiver (`&mut self` or
+    /// `&self`) does not match `is_exclusive`, or if the call does not hold its key yet. Rejects and skips
+    /// calls that are cancelled or expired, or whose caller has too many unread responses.
     #[inline]
     pub(super) fn next_method(&mut self, is_exclusive: bool) -> Option<&'static Method> {
         loop {

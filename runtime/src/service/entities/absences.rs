@@ -43,17 +43,18 @@ struct KnownNode {
 #[derive(Debug, Default)]
 pub(super) struct Review {
     pub(super) queries: Vec<Query>,
-    /// The staleness of all entities, regardless of the replies.
+    /// The staleness to apply to all entities, regardless of the replies to `queries`.
     pub(super) staleness: Staleness,
 }
 
-/// A query to send to an instance for the keys that it took over.
+/// A *takeover query* to send to another instance. It asks which of this instance's keys the other instance
+/// took over.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Query {
     pub(super) node: NodeId,
     /// Whether the instance has just entered the directory.
     pub(super) has_arrived: bool,
-    /// The staleness of all entities if the instance does not reply.
+    /// The staleness to apply to all entities if the queried instance does not reply.
     pub(super) staleness_without_reply: Staleness,
 }
 
@@ -149,8 +150,8 @@ impl Absences {
         })
     }
 
-    /// Handles the return of an unresponsive node. That node may have seen writes at instances that are still
-    /// unreachable, so entities become possibly stale if any such instance remains.
+    /// Handles the return of an unresponsive node. Marks the entities as possibly stale if any instance is
+    /// still unreachable, because the returning node may have seen writes that were made at that instance.
     fn end_partition(&mut self, review: &mut Review, retention: Duration, now: Instant) {
         self.0.retain(|node, known| {
             let Some(since) = known.unresponsive_since else { return true };

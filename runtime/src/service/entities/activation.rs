@@ -138,8 +138,8 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
         self.task_state.lock().must_reload()
     }
 
-    /// Schedules a reload before the next call or job, or immediately if the state is certainly stale.
-    /// Returns whether the mark is new.
+    /// Marks the state as stale. This schedules a reload before the next call or job, or immediately if the
+    /// state is certainly stale. Returns whether `staleness` is higher than the staleness recorded before.
     pub(super) fn mark_stale(self: &Arc<Self>, staleness: Staleness) -> bool {
         {
             let mut task_state = self.task_state.lock();

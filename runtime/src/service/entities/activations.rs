@@ -31,8 +31,8 @@ pub(crate) struct Activations {
     last_save_error: Mutex<String>,
     list: Mutex<ActivationList>,
     history: Mutex<History>,
-    /// The keys of active entities that other instances have claimed. The entity manager has not handled them
-    /// yet.
+    /// The keys of active entities that other instances have claimed. The entity manager has not handled
+    /// these claims yet.
     claims: Mutex<BTreeSet<Arc<str>>>,
     /// The instances that reported having run entities while unaware of this instance. The entity manager has
     /// not queried them yet.
@@ -68,7 +68,7 @@ struct FailedActivation {
 struct ActiveEntry {
     number: u64,
     activity: Activity,
-    /// Set when the activation stops, if it is monitored.
+    /// A flag that is set when the activation stops. `None` if the activation is not monitored.
     end: Option<Arc<Cancel>>,
 }
 
@@ -136,8 +136,8 @@ impl Activations {
         self.list.lock().active.get(key).map(|activation| activation.activity.last_epoch(now))
     }
 
-    /// Records that another instance is waiting for a key. Returns whether the claim is new to the entity
-    /// manager.
+    /// Records that another instance is waiting for a key. Returns `true` if the key has an active entity and
+    /// the claim was not already recorded.
     pub(crate) fn record_claim(&self, key: &Arc<str>) -> bool {
         self.has(key) && self.claims.lock().insert(Arc::clone(key))
     }

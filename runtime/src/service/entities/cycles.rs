@@ -30,12 +30,12 @@ const NAMED_MAX: usize = 8;
 /// A call that transitively waits for the call that started the search.
 struct Step {
     call: WaitingCall,
-    /// The names of the first entities on the path between the two calls.
+    /// The names of the first entities on the path from `call` to the call that started the search.
     names: Vec<String>,
 }
 
-/// Rejects the call if it is still queued after a delay and closes a cycle. `inbox` belongs to the entity
-/// `called`.
+/// Rejects the call that `wait` describes if, after a delay, it is still queued and closes a cycle. `called`
+/// is the address of the called entity, and `inbox` is that entity's queue.
 pub(super) async fn watch<C: Contract>(host: Arc<dyn Host>, inbox: Arc<Inbox<C>>, called: u64, wait: Wait) {
     sleep(SEARCH_AFTER).await;
     if inbox.waiting() == 0 {
@@ -44,7 +44,7 @@ pub(super) async fn watch<C: Contract>(host: Arc<dyn Host>, inbox: Arc<Inbox<C>>
     // If no cycle is found, the call waits until its deadline.
     let Ok(Some(names)) = timeout(SEARCH_TIMEOUT, search(&host, called, wait.call())).await else { return };
     // Decide whether a retry would deadlock again. A cycle of several `stopping` hooks resolves when one of
-    // them is retried later, but other cycles always recur.
+    // the hooks is retried later, but other cycles always recur.
     let will_recur = names.is_empty() || wait.waiter.work != EntityWork::StoppingHook;
     if let Some(job) = wait.waiter.stopping_hook.as_ref().filter(|_| will_recur) {
         job.is_refused.store(true, Relaxed);
@@ -58,8 +58,8 @@ pub(super) async fn watch<C: Contract>(host: Arc<dyn Host>, inbox: Arc<Inbox<C>>
     inbox.refuse_where(|call, _| is_watched_call(call).then(|| failure.clone()));
 }
 
-/// Searches for a path on which the entity `called` waits for `call`. Returns the names of the entities on
-/// it.
+/// Searches for a chain of calls through which the entity `called` waits for `call`. Returns the names of the
+/// entities in that chain.
 async fn search(host: &Arc<dyn Host>, called: u64, call: WaitingCall) -> Option<Vec<String>> {
     let mut seen = BTreeSet::from([call.entity]);
     let mut steps = VecDeque::from([Step { call, names: Vec::new() }]);

@@ -33,11 +33,11 @@ const ONE_WAYS_MAX: usize = 8192;
 const SAVE_BACKOFF_MIN: Duration = Duration::from_secs(1);
 /// Maximum backoff after a failed `stopping` hook.
 const SAVE_BACKOFF_MAX: Duration = Duration::from_secs(30);
-/// How long a `stopping` hook may keep failing while the key moves or there are too many entities. After this
-/// time, the state is lost, and the node emits `entity_failed`.
+/// How long a `stopping` hook may keep failing when the entity has to stop, because its key is moving or
+/// there are too many entities. After this time, the state is lost, and the node emits `entity_failed`.
 const UNSAVED_MAX: Duration = Duration::from_mins(5);
-/// Maximum runs of a `stopping` hook during shutdown, if each run has a permanently rejected call. After
-/// that, the state is lost, and the node emits `entity_failed`.
+/// Maximum runs of a `stopping` hook during shutdown in which one of the hook's calls is permanently
+/// rejected. After that, the state is lost, and the node emits `entity_failed`.
 const REFUSED_RUNS_MAX: u32 = 3;
 /// Initial timeout of the `started` hook. It doubles after each timeout.
 const FIRST_START_TIMEOUT: Duration = Duration::from_secs(10);
@@ -60,6 +60,7 @@ pub(super) struct Entity<C: Serve<S>, S> {
     pub(super) check_at: Option<Instant>,
     /// The length of the chain of `stopping` hooks that activated this entity. See [`StoppingHook::depth`].
     pub(super) depth: u32,
+    /// The number of `stopping` hook runs during shutdown in which a call was permanently rejected.
     refused_runs: u32,
     /// The ongoing attempts to activate the entity. `None` from a successful activation until the next
     /// attempt.
@@ -67,6 +68,7 @@ pub(super) struct Entity<C: Serve<S>, S> {
     activation: Option<Arc<Activation<C, S>>>,
     usage: Arc<Usage>,
     failures: RestartHistory,
+    /// Set while the `stopping` hook keeps failing.
     unsaved: Option<SaveRetries>,
     /// The reason for discarding unsaved state, once that is decided.
     loss_reason: Option<String>,
@@ -77,10 +79,13 @@ pub(super) struct Entity<C: Serve<S>, S> {
 /// The attempts to activate an entity.
 #[derive(Debug)]
 struct StartAttempts {
-    /// When the latest attempt started, and its timeout.
+    /// When the latest attempt started.
     since: Instant,
+    /// The timeout of the `started` hook. It doubles after each timeout.
     limit: Duration,
+    /// The number of consecutive failed attempts.
     failed: u32,
+    /// The error of the latest failed attempt.
     why: String,
 }
 
@@ -211,7 +216,8 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
         Arc::<Usage>::clone(&self.usage)
     }
 
-    /// Marks the activation as stale if it started before the given epoch. Returns whether the mark is new.
+    /// Marks the activation as stale if its epoch is lower than `before`. Returns whether this raised the
+    /// activation's staleness.
     pub(super) fn mark_stale(&mut self, staleness: Staleness, before: u64) -> bool {
         if self.activation.as_ref().is_some_and(|activation| activation.epoch() >= before) {
             return false;
@@ -363,9 +369,10 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
 // === impl Activity, Usage, UseGuard ===
 
 impl Activity {
-    /// The time of the last call as an epoch, but at least the epoch of the activation. `now` is the current
-    /// epoch, and epochs count microseconds. Idle time is excluded, so that an activation that was merely
-    /// idle during a process pause does not supersede a later one.
+    /// Returns the time at which a call last used the entity, expressed as an epoch (epochs count
+    /// microseconds). The result is never lower than the activation's own epoch. `now` is the current epoch.
+    /// Idle time is excluded, so that an activation that was merely idle during a process pause does not
+    /// supersede a later activation.
     pub(super) fn last_epoch(&self, now: u64) -> u64 {
         let idle =
             self.usage.upgrade().map_or(Duration::ZERO, |usage| usage.calls.lock().idle_since.elapsed());

@@ -1,5 +1,5 @@
-//! The entities that were active on this instance, with their last epochs. An instance that was declared dead
-//! uses this history to find out which of its own entities are stale.
+//! The entities that were active on this instance, with their last epochs. Another instance that was declared
+//! dead queries this history to find out which of its entities are stale.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -13,7 +13,9 @@ const HISTORY_MAX: usize = 4096;
 
 #[derive(Debug, Default)]
 pub(super) struct History {
+    /// The last epoch of each recently stopped entity, by key.
     recent: BTreeMap<Arc<str>, u64>,
+    /// The previous contents of `recent`. They are evicted when `recent` is full again.
     older: BTreeMap<Arc<str>, u64>,
     /// The highest epoch among the entries that were evicted from both maps.
     forgotten: u64,
@@ -35,7 +37,8 @@ impl History {
         self.recent.get(key).or_else(|| self.older.get(key)).copied().unwrap_or(self.forgotten)
     }
 
-    /// Lists the stopped and `active` activations whose keys the requester owns, each with its last epoch.
+    /// Lists the keys that `requester` owns and that had an activation here, each with its last epoch. The
+    /// list covers the stopped activations in this history and the running ones in `active`.
     pub(super) fn takeovers(
         &self,
         requester: NodeId,

@@ -47,13 +47,14 @@ const EVENTS: usize = 1024;
 const SWEEP_MAX: Duration = Duration::from_secs(10);
 /// The number of sweeps per idle timeout.
 const SWEEPS_PER_TIMEOUT: u32 = 4;
-/// When there are too many entities, an additional `1 / HEADROOM_DIVISOR` of them is passivated. Until that
-/// completes, the limit may be exceeded by the same fraction, and by at least 256. Beyond that, calls for new
-/// keys are *not executed: overloaded*.
+/// When there are too many entities, the manager passivates the surplus plus a headroom of `entities_max /
+/// HEADROOM_DIVISOR`. Until those passivations complete, the limit may be exceeded by the headroom or by 256,
+/// whichever is larger. Beyond that, calls for new keys are *not executed: overloaded*.
 const HEADROOM_DIVISOR: usize = 16;
 /// Delay between searches for entities to passivate while all of them are in use.
 const PASSIVATION_RETRY: Duration = Duration::from_millis(100);
-/// Minimum interval between events about failed entities. Each event includes the number suppressed.
+/// Minimum interval between events about failed entities. Each event includes the number of suppressed
+/// events.
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 
 /// Owns the entities of a service.
@@ -62,12 +63,14 @@ pub(super) struct EntityManager<C: Serve<S>, S> {
     signals: Arc<ManagerSignals>,
     entities: BTreeMap<Arc<str>, Entity<C, S>>,
     events: mpsc::Receiver<Event>,
+    /// The sending end of `events`.
     sender: mpsc::Sender<Event>,
     passivations: Passivations,
     /// The entities whose keys belong to other instances now.
     leaving: BTreeSet<Arc<str>>,
     /// Searches for entities to passivate are skipped until this time, because all were in use.
     skip_search_until: Instant,
+    /// Tracks whether other instances took over keys, so that stale entities can be reloaded.
     reloads: Reloads,
     /// The scheduled deadline checks, by time and entity.
     checks: BTreeSet<(Instant, Arc<str>)>,
@@ -264,7 +267,8 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
     /// Passivates the least recently used entities if there are too many.
     ///
     /// # Errors
-    /// The limit is exceeded by too much while earlier passivations are still running: *not executed*.
+    /// The call is *not executed* if the number of entities already exceeds the limit by the allowed margin,
+    /// because earlier passivations are still running.
     fn evict_if_full(&mut self) -> Result<(), Failure> {
         let allowed = self.parts.settings.entities_max;
         let headroom = allowed / HEADROOM_DIVISOR;
@@ -412,8 +416,8 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         }
     }
 
-    /// Stops the entities whose keys other instances now own. An entity whose key this instance owns again
-    /// stays active.
+    /// Stops the entities whose keys other instances now own. If the key of such an entity has since returned
+    /// to this instance, the entity stays active.
     fn stop_foreign_entities(&mut self) {
         let foreign_keys: BTreeSet<_> = self.parts.core.keys().foreign_keys().into_iter().collect();
         for key in std::mem::take(&mut self.leaving).difference(&foreign_keys) {

@@ -11,8 +11,9 @@ use tokio::time::Instant;
 
 /// Maximum `stopping` hooks that run concurrently. The rest wait.
 pub(super) const PASSIVATIONS_MAX: usize = 256;
-/// Maximum additional concurrent hooks for entities whose keys other instances are waiting for. They have
-/// their own slots, because the hooks in the regular slots may be waiting for them.
+/// Maximum additional concurrent hooks for entities whose keys other instances are waiting for. These urgent
+/// hooks have their own slots, because the hooks in the regular slots may be waiting for the same keys to
+/// move.
 const URGENT_MAX: usize = 256;
 /// Maximum concurrent retries of failed hooks. They do not count against the other limits.
 const RETRIES_MAX: usize = 64;
@@ -26,7 +27,9 @@ pub(super) struct Passivations {
     /// The entities waiting for a slot or for a retry. Each appears once. Entries in the three lists below
     /// that disagree with this map are stale.
     waiting: BTreeMap<Arc<str>, Schedule>,
+    /// The entities waiting for a regular slot, in order.
     next: VecDeque<Arc<str>>,
+    /// The waiting entities whose keys other instances have claimed, in order.
     urgent: VecDeque<Arc<str>>,
     retries: BTreeSet<(Instant, Arc<str>)>,
     /// The keys for which other instances wait.

@@ -1,5 +1,5 @@
-//! The key table of one service instance. It tracks the keys that the instance holds, which of them other
-//! instances now own (*foreign* keys), and which instances hold none of its keys.
+//! The key table of one service instance. It tracks the keys that this instance holds, which of those keys
+//! other instances now own (*foreign* keys), and which other instances hold none of this instance's keys.
 //!
 //! A keyed call starts on an instance only if three conditions hold:
 //!
@@ -13,7 +13,8 @@
 //!
 //! Usually no request is needed: an instance that holds no foreign keys reports that it is *clear*, and is
 //! not queried again. The report is valid only within the same session, and while both nodes know the same
-//! instances. With different instances, any key may have another owner, which may still hold it.
+//! set of instances. If the sets differ, any key may have another owner, and that owner may still hold the
+//! key.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -66,6 +67,7 @@ pub(super) struct KeyTable {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct View {
     pub(super) hash: u64,
+    /// Increases whenever the *clear* reports are discarded, so that a late report can be ignored.
     changes: u64,
 }
 
@@ -82,7 +84,8 @@ struct Held {
     is_foreign: bool,
     /// Locked by the call that claims the key on behalf of all waiting calls.
     claim_lock: Option<Arc<Mutex<()>>>,
-    /// Set when the last call has left, if another instance is waiting for that.
+    /// A flag that is set when the key's last call has finished. `None` unless another instance is waiting
+    /// for the key.
     ended: Option<Arc<Cancel>>,
 }
 
@@ -163,8 +166,8 @@ impl KeyTable {
         self.instances.owners.of(key)
     }
 
-    /// Discards the other instances' reports that they are clear. They may take over this instance's keys
-    /// while it accepts no calls.
+    /// Discards the other instances' reports that they are clear. Those instances may take over this
+    /// instance's keys while this instance accepts no calls.
     pub(super) fn forget(&mut self) {
         self.view.changes += 1;
         self.clear.clear();
@@ -257,7 +260,8 @@ impl KeyTable {
         match self.held.get_mut(key) {
             Some(held) => Release::Held(Arc::clone(held.ended.get_or_insert_default())),
             None => {
-                // Without candidates, this instance can become an owner although the view stays the same.
+                // An instance that knows no candidate owners never reports that it is clear, because it can
+                // become an owner without a change of the view.
                 let agrees_on_owners = self.view.hash == view && self.instances.owners.has_candidate();
                 Release::Free { is_clear: self.foreign_keys == 0 && agrees_on_owners }
             }

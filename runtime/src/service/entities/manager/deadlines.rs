@@ -33,8 +33,8 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         {
             let mut next = None;
             if let (Some(why), Some(entity)) = (self.reason_not_ready(&key), self.entities.get(&key)) {
-                // Use a reason that callers do not retry, because an attempt with no time left would have an
-                // unknown outcome.
+                // Use a failure reason that callers do not retry, because a retry with no time left would end
+                // with an unknown outcome.
                 let failure = Failure::not_executed(Reason::DeadlineExceeded, why);
                 entity.inbox.refuse_where(|call, queued_at| {
                     let at = nested_deadline(call.conditions.deadline?, queued_at);

@@ -26,7 +26,8 @@ pub(super) const DEPTH_MAX: u32 = 8;
 const OTHER_INSTANCES_WAIT_MAX: Duration = Duration::from_secs(2);
 
 impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
-    /// The calling entity, and the `stopping` hook on whose behalf it runs.
+    /// Returns the entity that made this call, if any, together with the `stopping` hook on whose behalf the
+    /// call is made.
     pub(super) fn waiter_of(&self, envelope: &Envelope<C>) -> Option<Waiter> {
         let mut waiter = envelope.conditions.head.labels.waiter()?.clone();
         if waiter.stopping_hook.is_none() && self.is_stopping {
@@ -60,8 +61,8 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
     }
 
     /// Adds an entity for a call from a `stopping` hook, even though the node is draining. The entity stops
-    /// after its calls. It does not claim its key, because a draining node owns a key only if all instances
-    /// are draining, and then each considers itself the owner.
+    /// after its calls. It does not claim its key from the other instances: a draining node owns a key only
+    /// if all instances are draining, and in that case each instance considers itself the owner.
     pub(super) fn add_entity_while_draining(
         &mut self,
         key: &Arc<str>,

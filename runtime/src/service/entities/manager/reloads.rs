@@ -34,7 +34,7 @@ pub(super) struct Reloads {
     next_at: Option<Instant>,
     pending: BTreeMap<NodeId, PendingQuery>,
     /// The number of queries so far, used to assign sequence numbers.
-    count: u64,
+    queries_sent: u64,
 }
 
 /// A query in flight.
@@ -134,12 +134,12 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
             query.staleness_without_reply =
                 query.staleness_without_reply.max(earlier.query.staleness_without_reply);
         }
-        self.reloads.count += 1;
+        self.reloads.queries_sent += 1;
         let (service, epoch) = (core.name.to_string(), core.host.latest_epoch());
         let body =
             KeyQuestionBody::Takeovers(TakeoverQuestion { service, epoch, was_absent: query.has_arrived });
         let (request, sender, number) =
-            (Arc::clone(&core.host).ask(node, body), self.sender.clone(), self.reloads.count);
+            (Arc::clone(&core.host).ask(node, body), self.sender.clone(), self.reloads.queries_sent);
         let task = task::spawn_at(&Executor::Ambient, async move {
             let takeovers = request.await.answer.takeovers;
             // Ignore a send error, which means that the service has stopped.
