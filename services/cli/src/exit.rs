@@ -52,15 +52,17 @@ pub(crate) enum Exit {
     Unknown = 7,
 }
 
-/// The exit code of a command that SIGTERM ended, as shells report it.
+/// The exit code of a command that was terminated by SIGTERM, as shells report it.
 pub(crate) const TERMINATED: u8 = 143;
 
 /// An error with an exit code and a hint.
 #[derive(Debug)]
 pub(crate) struct Problem {
     exit: Exit,
+    /// The error message.
     what: String,
     hint: Option<String>,
+    /// Extra fields for the error's JSON output.
     facts: Value,
     /// The application error, exactly as the service returned it.
     service_error: Option<Json>,

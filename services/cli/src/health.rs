@@ -1,5 +1,4 @@
-//! Decides whether a node is healthy from what it reports about itself, and whether others refuse
-//! it.
+//! Decides from a node's own report whether the node is healthy, and whether other nodes refuse it.
 
 use std::collections::BTreeSet;
 

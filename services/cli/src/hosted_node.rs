@@ -36,7 +36,7 @@ pub(crate) struct HostedNode {
     summary: StartupSummary,
     signals: Signals,
     reloader: Reloader,
-    /// Open as long as the node runs.
+    /// Keeps the web console open as long as the node runs.
     _console: Option<OpenConsole>,
     /// The node drains the gateway when it shuts down.
     gateway: Option<Ports>,
@@ -104,8 +104,8 @@ impl HostedNode {
         Ok(signals::shut_down(&self.node, self.signals).await)
     }
 
-    /// Runs the node until a signal arrives, or its session on standard input ends. SIGHUP reloads the
-    /// settings.
+    /// Runs the node until a signal arrives, or until the qtalk peer on standard input disconnects. SIGHUP
+    /// reloads the settings instead.
     ///
     /// # Errors
     /// As [`run`](Self::run).

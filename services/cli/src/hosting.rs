@@ -53,7 +53,7 @@ pub(crate) fn serve(services: &[Stock], node: NodeBuilder) -> NodeBuilder {
     services.iter().fold(node, |node, stock| stock.serve(node))
 }
 
-/// Prints how to stop the node, and releases its log.
+/// Prints how to stop the node, and then the log lines that were buffered during startup.
 ///
 /// # Errors
 /// Standard output cannot be written to.

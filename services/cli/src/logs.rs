@@ -24,7 +24,7 @@ pub(crate) fn install(command: &Command) -> Log {
     } else {
         "warn,mdns_sd=off"
     };
-    // An empty variable counts as none.
+    // An empty variable counts as unset.
     let from_env = env::var(EnvFilter::DEFAULT_ENV).ok().filter(|from_env| !from_env.trim().is_empty());
     let from_env = from_env.filter(|from_env| EnvFilter::try_new(from_env).is_ok());
     let filter = command.log_filter().map(str::to_owned).or(from_env);

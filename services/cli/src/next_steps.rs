@@ -6,7 +6,7 @@ use crate::{
     text,
 };
 
-/// A command without the name of the program, and what it shows.
+/// A suggested command without the program name, and a description of what the command shows.
 pub(crate) struct NextStep {
     pub(crate) command: &'static str,
     pub(crate) shows: &'static str,

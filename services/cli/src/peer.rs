@@ -61,7 +61,8 @@ pub(crate) fn dialer(
     Ok(dialer)
 }
 
-/// The error for a failed connection. Its code is `exit`, unless a retry would fail in the same way.
+/// Builds the error for a failed connection. The exit code is `exit`, unless the input is invalid, which is a
+/// usage error.
 pub(crate) fn unreachable(peer: impl std::fmt::Display, error: &io::Error, exit: Exit) -> Problem {
     let what = format!("cannot reach {peer}: {error}");
     if error.kind() == io::ErrorKind::InvalidInput {

@@ -22,7 +22,7 @@ pub(crate) fn suggest_start_command(error: anyhow::Error, start: &str) -> anyhow
 /// The nodes that serve a service. `start` is the command that runs one.
 ///
 /// # Errors
-/// There is none, or the node does not answer.
+/// No node serves the service, or the connected node does not answer.
 pub(crate) async fn serving_nodes(
     client: &mut ControlClient,
     service: &str,

@@ -22,8 +22,8 @@ pub(crate) fn duration_us(us: u64) -> String {
     HumanDuration(Duration::from_micros(us)).to_string()
 }
 
-/// Selects the addresses of a node that are worth showing. It omits Unix sockets, and TCP on the same port as
-/// another address.
+/// Selects the addresses of a node that are worth showing. It omits Unix sockets, and a TCP address with the
+/// same host and port as a QUIC address. If that leaves nothing, it returns all addresses.
 pub(crate) fn addresses(addresses: &[String]) -> Vec<&str> {
     let port = |address: &str| address.split_once("://").map(|(_, port)| port.to_owned());
     let is_shown = |address: &&String| {

@@ -120,8 +120,8 @@ impl GatewayArgs {
         self.gateway.map(PortAddress::Http).into_iter().chain(qtalk).chain(self.gopherpipe.clone()).collect()
     }
 
-    /// Opens the gateway, if the flags specify a port. On failure, shuts the node down so that its peers do
-    /// not declare it dead.
+    /// Opens the gateway, if the flags specify a port. With `trusts_loopback`, callers on this host need no
+    /// credentials. On failure, shuts the node down so that its peers do not declare it dead.
     ///
     /// # Errors
     /// A flag or a file is wrong, no rule allows anything, or the port cannot be opened.

@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::Context as _;
 
-/// The record of this worker, to append to.
+/// The record file of this worker, opened for appending.
 #[derive(Debug)]
 pub(crate) struct Record(File);
 

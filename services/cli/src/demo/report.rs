@@ -27,16 +27,21 @@ pub(crate) struct Statistics {
     lines: u64,
     calls: usize,
     failed: usize,
+    /// The attempts that the mesh made beyond the first of each call.
     retried: u64,
     executed_twice: usize,
+    /// The name of the worker that was killed.
     killed: String,
     answered_by_killed: usize,
+    /// The time from the kill until the caller's directory dropped the worker.
     dead_in_directory_ms: u64,
     verified: bool,
     /// The worker that was made unhealthy.
     sick: String,
     ejected_after_ms: u64,
+    /// The batches that the demo sent again because the unhealthy worker failed them.
     resent: u64,
+    /// The calls with an empty batch, made after the text ran out so that the ejection could still happen.
     empty_calls: u64,
 }
 
@@ -44,7 +49,7 @@ pub(crate) struct Statistics {
 #[derive(Debug)]
 pub(crate) struct Report {
     statistics: Statistics,
-    /// The text as counted in this process.
+    /// The counts of the whole text, computed in this process without the mesh.
     expected: Counts,
     in_flight_at_kill: usize,
     took: Duration,

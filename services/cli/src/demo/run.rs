@@ -62,12 +62,12 @@ pub(crate) struct RunOutcome {
 #[derive(Clone, Debug)]
 pub(crate) struct Kill {
     pub(crate) name: String,
-    /// The number of its calls that were in flight. Other workers answered them.
+    /// The number of calls that were in flight to the worker when it was killed. Other workers answered them.
     pub(crate) in_flight: usize,
     /// The time from the kill until the caller's directory dropped the node.
     pub(crate) gone_after: Option<Duration>,
     at: Instant,
-    /// Whether all of its messages were received.
+    /// Whether the worker's standard output has closed, so that all of its messages have been received.
     has_exited: bool,
 }
 
@@ -107,6 +107,7 @@ pub(crate) struct Run<'a> {
     events: Events,
     /// The batches that are still to be sent.
     unsent: VecDeque<(u64, Vec<String>)>,
+    /// The number of batches in the whole run.
     total: usize,
     calls: JoinSet<BatchAnswer>,
     ledger: Ledger,
@@ -114,6 +115,7 @@ pub(crate) struct Run<'a> {
     kill: Option<Kill>,
     gray_failure: Option<GrayFailure>,
     started_at: Instant,
+    /// The time from the first call to the latest answer.
     took: Duration,
 }
 
@@ -312,8 +314,8 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Sends batches up to the in-flight limit. Some are held back until after the kill, and some until the
-    /// replacement is serving, however fast the workers are.
+    /// Sends batches up to the in-flight limit. However fast the workers are, some batches are held back
+    /// until after the kill, and some until the replacement is serving.
     fn send(&mut self) {
         let held_back = match self.phase {
             Phase::Joining => self.total,

@@ -89,7 +89,7 @@ impl Counts {
         }
     }
 
-    /// The most frequent word, the first by alphabet among equals.
+    /// Returns the most frequent word. A tie goes to the word that comes first alphabetically.
     pub(crate) fn most_frequent(&self) -> Option<WordFrequency<'_>> {
         let most = self.frequencies.iter().rev().max_by_key(|(_, times)| **times);
         most.map(|(word, times)| WordFrequency { word: word.as_str(), times: *times })

@@ -25,6 +25,7 @@ struct Layout {
     /// The column widths. `None` if lines are unlimited, because there is no terminal or the terminal wraps
     /// them itself.
     widths: Option<Vec<u16>>,
+    /// The headings of the columns that were dropped because they do not fit.
     left_out: Vec<&'static str>,
 }
 
@@ -125,8 +126,8 @@ impl Table {
         Some(widths)
     }
 
-    /// Returns the length of a column's longest line or longest word. The first column holds names, so it is
-    /// never wrapped.
+    /// Returns the length of a column's longest line if `whole_lines` is set, and otherwise of its longest
+    /// word. The first column holds names, so it is always measured by whole lines and never wrapped.
     fn widest(&self, column: usize, whole_lines: bool) -> u16 {
         let texts = self.rows.iter().map(|row| row[column].text.as_str()).chain([self.headings[column]]);
         let length = |text: &str| text.chars().count();

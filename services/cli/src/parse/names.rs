@@ -1,4 +1,4 @@
-//! Resolves typed names against known names, and validates new names.
+//! Resolves names that the user typed against known names, and validates new names.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Parses the addresses of plain TCP and Unix socket programs.
+//! Parses the address of an ordinary server, which listens on TCP or on a Unix socket.
 
 use qmesh::Address;
 

@@ -368,7 +368,8 @@ impl TableRow for qmesh::SessionLoad {
     }
 }
 
-/// Describes the current activity of a service.
+/// Describes the current activity of a service. `held_up` is a `&mut self` method that is waiting for running
+/// `&self` methods to finish.
 fn activity(row: &EndpointRow) -> String {
     match (&row.load.running, &row.load.held_up) {
         _ if !row.load.ready => "not ready".to_owned(),

@@ -97,6 +97,8 @@ fn draw_header(frame: &mut Frame<'_>, area: Rect, view: &ViewState, snapshot: &M
     frame.render_widget(Line::from(line), area);
 }
 
+/// Draws a line for each deadlock: its cycle of calls (`circle`), and how many other calls the cycle blocks
+/// (`held_up`).
 fn draw_deadlocks(frame: &mut Frame<'_>, area: Rect, snapshot: &MeshRates) {
     let lines = snapshot.deadlocks.iter().take(usize::from(area.height)).map(|deadlock| {
         let mut line = vec![Span::from(" DEADLOCK ").bold().white().on_red(), Span::from(" ")];
@@ -180,6 +182,7 @@ enum Focus {
     Nowhere,
 }
 
+/// Returns the sparkline of a row, if the row has one.
 type Trend<'a, R> = &'a dyn Fn(&R) -> Option<String>;
 
 /// The contents of a table.

@@ -1,5 +1,5 @@
-//! The view state of `qmesh top`: the active table, sort order, filter and detail view. Only key presses
-//! change it.
+//! The view state of `qmesh top`: the active table, sort order, filter and detail view, and the recent data
+//! that the screen shows.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -23,7 +23,7 @@ pub(super) struct Table {
     pub(super) averages: HashMap<String, f64>,
 }
 
-/// The tables.
+/// Identifies one of the three tables. An edge is a pair of a caller and the service that it calls.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Pane {
     #[default]
@@ -43,6 +43,7 @@ pub(super) enum Detail {
 /// The view state.
 #[derive(Clone, Debug)]
 pub(crate) struct ViewState {
+    /// The table that has the keyboard focus.
     pub(super) pane: Pane,
     pub(super) tables: [Table; 3],
     pub(super) filter: String,

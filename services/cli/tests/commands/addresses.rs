@@ -58,7 +58,8 @@ async fn an_invalid_address_gets_a_suggestion() {
 #[tokio::test]
 async fn one_argument_names_several_seeds() {
     let (one, two, host) = (Host::new(), Host::new(), Host::new());
-    // The hosts share an authority. With an authority each, there would be three meshes.
+    // The hosts share one certificate authority. With a separate authority each, they would form three
+    // meshes.
     let dir = host.path().join("authority").display().to_string();
     host.json(&["ca", "init", "--dir", &dir]).await;
     for (name, to) in [("one", &one), ("two", &two), ("third", &host)] {

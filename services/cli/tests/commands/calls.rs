@@ -74,7 +74,7 @@ async fn one_node_reports_the_trees_of_all_nodes() {
             && run.stderr.contains("it knows b, dev"),
         "{run:?}"
     );
-    // A stopped node delays the combined response by at most its own timeout.
+    // A node that is paused by SIGSTOP delays the combined response by at most the timeout for one node.
     second.signal("STOP");
     let all = host.json(&["tree", "--all"]).await;
     second.signal("CONT");

@@ -30,7 +30,9 @@ const SERVE: [&str; 4] = ["mailbox", "serve", "--name", "post"];
 /// The results that senders and receivers observed, by message id.
 #[derive(Default)]
 struct Ledger {
+    /// Messages whose send succeeded, which means that they were synced to disk.
     synced: BTreeSet<String>,
+    /// Messages whose send failed as not executed. They must never be delivered.
     refused: BTreeSet<String>,
     delivered: BTreeSet<String>,
     acknowledged: BTreeSet<String>,
@@ -57,7 +59,7 @@ impl Drop for SmallDisk {
     }
 }
 
-/// The node that owns the mailbox `start_bob`.
+/// Starts the node `bob`, which owns the mailbox of the same name.
 async fn start_bob(host: &Host) -> Node {
     let data_dir = host.path().join(".qmesh");
     Node::builder("bob")
@@ -107,8 +109,8 @@ async fn receive_forever(mail: Mailboxes, ledger: Arc<Mutex<Ledger>>) {
     }
 }
 
-/// Kills the node repeatedly while eight senders and two receivers run, and checks the ledger. `before` and
-/// `after` run around each kill.
+/// Kills the mailbox node repeatedly while eight senders and two receivers run, and checks the ledger.
+/// `before` runs before each kill, and `after` runs between the kill and the restart.
 #[expect(clippy::print_stdout, reason = "says how much was tested")]
 async fn run_with_kills(
     host: &Host,

@@ -2,7 +2,7 @@
 
 use crate::host::{Host, names};
 
-/// Whether the clock is handling a call.
+/// Whether the service `clock.Clock` is handling a call, according to the output of `qmesh tree`.
 fn is_busy(tree: &serde_json::Value) -> bool {
     let clock = tree.as_array().unwrap().iter().find(|actor| actor["path"] == "node/service/clock.Clock");
     clock.is_some_and(|clock| clock["queue_depth"] == 1)

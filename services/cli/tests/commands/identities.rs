@@ -109,7 +109,7 @@ async fn a_renewed_certificate_keeps_its_role_and_id() {
     assert_eq!(both.code, 2);
 }
 
-/// Returns a PEM file in the form in which some editor or shell saves it.
+/// Converts PEM text to the bytes that a particular editor or shell would save.
 type Encoder = fn(&str) -> Vec<u8>;
 
 #[tokio::test]

@@ -19,7 +19,7 @@ impl Manager {
         Self(socket, path.to_str().unwrap().to_owned())
     }
 
-    fn hear(&self) -> String {
+    fn receive_one(&self) -> String {
         service_manager::next_notification(&self.0).expect("a notification arrives").trim().to_owned()
     }
 
@@ -48,12 +48,12 @@ async fn a_service_manager_gets_ready_watchdog_and_stopping_notifications() {
     let variables = [("NOTIFY_SOCKET", manager.1.as_str()), ("WATCHDOG_USEC", "300000")];
     let since = Instant::now();
     let node = host.start_with(&["serve", "clock.Clock"], &variables).await;
-    assert_eq!(manager.hear(), "READY=1");
+    assert_eq!(manager.receive_one(), "READY=1");
     // A notification comes every 0.1 s. After a pause of the machine, several come at once.
     let mut gaps = Vec::new();
     for _ in 0..20 {
         let before = Instant::now();
-        assert_eq!(manager.hear(), "WATCHDOG=1");
+        assert_eq!(manager.receive_one(), "WATCHDOG=1");
         gaps.push(before.elapsed());
     }
     assert!(since.elapsed() > Duration::from_secs(1), "20 notifications in {:?}", since.elapsed());
@@ -65,10 +65,10 @@ async fn a_service_manager_gets_ready_watchdog_and_stopping_notifications() {
     assert_eq!(manager.collect_for(Duration::from_secs(1)), [""; 0]);
     node.signal("CONT");
     manager.0.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-    assert_eq!(manager.hear(), "WATCHDOG=1");
+    assert_eq!(manager.receive_one(), "WATCHDOG=1");
     node.signal("TERM");
     loop {
-        match manager.hear().as_str() {
+        match manager.receive_one().as_str() {
             "WATCHDOG=1" => {}
             last => break assert_eq!(last, "STOPPING=1"),
         }
@@ -81,7 +81,7 @@ async fn without_a_watchdog_a_node_sends_no_periodic_notifications() {
     let host = Host::new();
     let manager = Manager::listen(&host);
     let node = host.start_with(&["serve", "clock.Clock"], &[("NOTIFY_SOCKET", &manager.1)]).await;
-    assert_eq!(manager.hear(), "READY=1");
+    assert_eq!(manager.receive_one(), "READY=1");
     assert_eq!(manager.collect_for(Duration::from_secs(1)), [""; 0]);
     node.signal("TERM");
     assert_eq!(node.ended().await, 0);

@@ -67,7 +67,7 @@ impl QtalkServer {
 }
 
 #[tokio::test]
-async fn a_peer_is_called_without_a_node_on_every_plain_carrier_and_quic() {
+async fn a_peer_is_called_without_a_node_over_tcp_unix_websocket_and_quic() {
     let host = Host::new();
     let socket = format!("unix://{}", host.path().join("peer.sock").display());
     for address in ["tcp://127.0.0.1:0", &socket, "ws://127.0.0.1:0", "quic://127.0.0.1:0"] {

@@ -9,7 +9,7 @@ fn kinds(report: &Value) -> Vec<String> {
     report.get("findings").map(|report| names(report, "kind")).unwrap_or_default()
 }
 
-/// How many events of these kinds a node has reported.
+/// Counts the events that `node` has reported whose kind is in `kinds`, a comma-separated list.
 async fn count_events(host: &Host, node: &NodeProcess, kinds: &str) -> usize {
     let run = host.run(&["events", "--node", node.url(), "--kind", kinds, "-n", "1000", "-o", "json"]).await;
     assert_eq!(run.code, 0, "{run:?}");

@@ -12,11 +12,13 @@ use crate::host::Host;
 /// The state of the test service's streams.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Observed {
+    /// The numbers that `take` has received from callers.
     taken: Vec<u64>,
     /// How the caller's latest stream ended.
     end: Option<Result<(), String>>,
     /// How many streams have ended.
     end_count: u64,
+    /// How many numbers `give` has sent.
     sent: u64,
     /// Whether the receiver of the service's stream was dropped.
     is_receiver_dropped: bool,
@@ -68,7 +70,7 @@ async fn give_all(sender: &Sender<u64>, observed: &watch::Sender<Observed>) {
     }
 }
 
-/// A host with a node in the test's own process. Commands reach it through another node.
+/// A host with two nodes: `flow` runs in the test's own process, and commands reach it through `dev`.
 struct Fixture {
     host: Host,
     node: Node,

@@ -9,7 +9,7 @@ async fn an_empty_variable_counts_as_unset() {
     let host = Host::new();
     let empty = [("QMESH_CERT", ""), ("QMESH_NODE", ""), ("QMESH_DATA_DIR", " ")];
     let _dev = host.start_with(&["dev", "--no-mdns"], &empty).await;
-    // The second set comes from a file with Windows line ends.
+    // The second set of values ends in `\r`, as if it came from a file with Windows line endings.
     for variables in [empty, [("QMESH_CERT", "\r"), ("QMESH_NODE", "dev\r"), ("QMESH_DATA_DIR", ".qmesh\r")]]
     {
         let run = host.run_with(&["nodes", "-o", "json"], &variables).await;

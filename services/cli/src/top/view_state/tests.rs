@@ -4,7 +4,8 @@ use serde_json::{Value, json};
 
 use super::*;
 
-/// Call statistics with these rates, and a latency of `us` microseconds.
+/// Call statistics with `rate` calls per second, of which `refused` are refused, and a latency of `us`
+/// microseconds.
 fn calls(rate: f64, refused: f64, us: u64) -> Value {
     json!({
         "rate": rate, "errors": refused / rate, "failed": { "refused": refused }, "p50_us": us, "p99_us": us,
