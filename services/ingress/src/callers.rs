@@ -48,7 +48,7 @@ struct Claims {
 pub struct Named {
     /// The caller's identity, which rules match on.
     pub caller: Caller,
-    /// When its token or its certificate expires.
+    /// When the caller's token or certificate expires.
     pub until: Option<SystemTime>,
 }
 
@@ -176,7 +176,8 @@ impl Callers {
         }
     }
 
-    /// Whether a listener should ask for credentials: they are required, or tokens are accepted.
+    /// Whether a listener should ask clients for credentials. It should if anonymous clients are rejected, or
+    /// if tokens or JWTs are configured.
     #[must_use]
     pub fn asks_for_proof(&self) -> bool {
         self.without_proof.is_none() || !self.tokens.is_empty() || self.jwt.is_some()

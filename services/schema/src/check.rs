@@ -130,7 +130,8 @@ impl Findings {
         }
     }
 
-    /// Compares type names as written in the contract, which a Rust caller and a service check at run time.
+    /// Compares two versions of a method's signature as Rust callers see it. Types are compared by their
+    /// names as written in the contract, because a Rust caller and a service compare those names at run time.
     fn signatures(&mut self, old: &MethodDescription, new: &MethodDescription) {
         let name = &old.name;
         self.record_if_differs(name, call_kind(old), call_kind(new), Clients::RUST);

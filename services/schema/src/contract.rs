@@ -20,8 +20,8 @@ use crate::{
 
 /// Maximum methods in a described contract. A larger contract is rejected.
 const CONTRACT_METHODS_MAX: usize = 4096;
-/// Maximum nesting of arrays and objects in a schema. A deeper contract is rejected, since `contracts.lock`
-/// could not hold much more.
+/// Maximum nesting of arrays and objects in a schema. A deeper contract is rejected, because `contracts.lock`
+/// cannot store much deeper nesting.
 const SCHEMA_DEPTH_MAX: usize = 100;
 
 /// A contract with its description resolved into methods, types and a Protobuf service.
@@ -157,7 +157,7 @@ impl Contract {
         &self.methods
     }
 
-    /// Looks up one of the [`methods`](Self::methods) by any of its three names.
+    /// Looks up one of the [`methods`](Self::methods) by its `name`, `pascal_name` or `camel_name`.
     pub fn method(&self, name: &str) -> Option<&Method> {
         let methods = || self.methods.iter();
         methods()

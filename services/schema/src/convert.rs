@@ -46,7 +46,7 @@ pub enum Part {
 pub enum Form {
     /// A binary message of [`Contract::protobuf`].
     Protobuf,
-    /// That message in Protobuf's JSON.
+    /// The same message in Protobuf's JSON mapping.
     ProtoJson,
     /// JSON as [`types`](crate::types) shows it, on one line. Wide integers are strings, and are
     /// also read as numbers. Bytes are base64.
@@ -168,7 +168,8 @@ fn message(method: &Method, part: Part) -> Result<&MessageDescriptor, ValueError
     message.ok_or_else(|| no_such_part(method, part))
 }
 
-/// The request field that holds the part, if the request holds either arguments or an item.
+/// If the method takes both parameters and a stream, its request message wraps either the arguments or one
+/// item. Returns the number of the field that holds `part` in that case.
 fn envelope(method: &Method, part: Part) -> Option<u32> {
     match part {
         Part::Arguments if method.opens_with_arguments => Some(ARGUMENTS),

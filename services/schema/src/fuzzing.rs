@@ -38,7 +38,8 @@ pub fn schema_values(bytes: &[u8]) {
         && contract.description().protobuf.is_none()
     {
         assert_json(&mesh_value);
-        // Only a nesting error is acceptable, because Protobuf and JSON count levels differently.
+        // Converting back may fail only on the nesting limit, because Protobuf and JSON count levels
+        // differently.
         if let Err(error) = contract.from_mesh(method, part, Form::Json, mesh_value) {
             assert!(error.problem.contains("nest"), "{error}");
         }

@@ -145,7 +145,7 @@ impl Schema {
         }
     }
 
-    /// A type as GraphQL writes it, such as `[Int!]!`.
+    /// Formats a type in GraphQL syntax, such as `[Int!]!`.
     pub fn written(&self, ty: &Type) -> String {
         let mark = if ty.is_nullable() { "" } else { "!" };
         match ty.non_null() {
@@ -154,7 +154,7 @@ impl Schema {
         }
     }
 
-    /// The type of this name, if a variable can have that type.
+    /// Looks up a type by name. Returns `None` for an output object, which cannot be the type of a variable.
     pub fn input_type(&self, name: &str) -> Option<Type> {
         let built_in = [Scalar::Boolean, Scalar::Int, Scalar::Float, Scalar::String];
         let scalar = built_in.iter().chain(&self.scalars).find(|scalar| scalar.name() == name);

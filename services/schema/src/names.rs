@@ -1,4 +1,4 @@
-//! Derives identifiers that are valid in every output from arbitrary strings.
+//! Turns arbitrary strings into identifiers that are valid in every output format.
 
 use std::collections::BTreeMap;
 

@@ -11,7 +11,8 @@ use crate::{
 };
 
 const SCHEMAS: &str = "#/components/schemas/";
-/// OpenAPI 3.1 cannot describe the items of a stream. This extension stands for `itemSchema` of 3.2.
+/// OpenAPI 3.1 cannot describe the items of a stream. This extension replaces the `itemSchema` keyword of
+/// OpenAPI 3.2.
 const ITEM_SCHEMA: &str = "x-oai-itemSchema";
 
 /// The document for all methods of the contracts.
@@ -19,7 +20,8 @@ pub fn openapi(contracts: &[&Contract]) -> Value {
     document(contracts, |_, _| true, true)
 }
 
-/// The document for one caller: it has the methods that `allows` accepts, and only their types.
+/// The document for one caller. It contains only the methods that `allows` accepts, and the types that they
+/// use.
 pub fn openapi_of(contracts: &[&Contract], allows: impl Fn(&Contract, &Method) -> bool) -> Value {
     document(contracts, allows, false)
 }

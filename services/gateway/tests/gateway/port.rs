@@ -22,6 +22,7 @@ const SHORT: Duration = Duration::from_millis(300);
 /// The first bytes of HTTP/2, with empty settings.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
+/// Starts a mesh whose gateway has the default limits, as modified by `change`.
 async fn limited(change: impl FnOnce(&mut Limits)) -> (Fixture, Signals) {
     let (mut limits, signals) = (Limits::default(), Signals::new());
     change(&mut limits);

@@ -25,8 +25,11 @@ pub(crate) trait Probe {
 /// State shared between a test and the service.
 #[derive(Clone)]
 pub(crate) struct Signals {
+    /// Gains a permit when a call of `wait` begins.
     begun: Arc<Semaphore>,
+    /// Each permit lets one call of `wait` return.
     allowed: Arc<Semaphore>,
+    /// Gains a permit when a call of `wait` or a stream of `endless` is dropped.
     dropped: Arc<Semaphore>,
 }
 

@@ -1,4 +1,5 @@
-//! The functions of qtalk peers as services and callbacks of the mesh.
+//! Tests in which a qtalk peer offers its functions to the mesh, either as a published service or as
+//! callbacks.
 
 mod callbacks;
 mod calls;

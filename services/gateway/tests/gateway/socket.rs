@@ -72,7 +72,7 @@ async fn start() -> (Fixture, GateService) {
     });
     let mut limits = Limits::default();
     limits.message_bytes_max = 100;
-    // Enough for one parked session per caller.
+    // Enough for each caller to have one parked session: one that is disconnected but can still be resumed.
     limits.sessions_bytes_max = 200_000;
     let callers = Callers::new().tokens(&format!("ada {ADA}\nbob {BOB}")).unwrap();
     let gateway = Gateway::new(callers).authorize_by(Rules::new().allow(["client/ada"], ["*"]).unwrap());
@@ -94,7 +94,7 @@ fn call(id: u8, method: &str) -> Vec<u8> {
         .concat()
 }
 
-/// The head of a binary message of this length.
+/// The WebSocket frame header of a binary message of `length` bytes.
 fn long_head(length: u64) -> Vec<u8> {
     [&[0x80 | BINARY, 0xff][..], &length.to_be_bytes(), &[0; 4]].concat()
 }

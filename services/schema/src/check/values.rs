@@ -16,7 +16,7 @@ use crate::{
 pub(super) enum Flow {
     ToService,
     ToCaller,
-    /// To the caller, as the service's own error. gRPC carries only its text.
+    /// To the caller, as the service's own error. gRPC carries only the error's text.
     Error,
 }
 
@@ -143,8 +143,8 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    /// Compares the variants of an enum. With an internal tag, a variant without a payload equals a variant
-    /// without fields.
+    /// Compares the variants of an enum. If both versions are internally tagged, a variant without a payload
+    /// is treated as a variant whose payload has no fields.
     fn variants(
         &mut self,
         owner: &str,
@@ -315,15 +315,15 @@ impl<'a> Comparison<'a> {
 // === impl Flow ===
 
 impl Flow {
-    /// Computes a change's impact. Calls `breaks` with the writer's and the reader's version, once for old
-    /// and once for new callers.
+    /// Computes a change's impact. `breaks` takes the writer's version and the reader's version, and returns
+    /// the clients that break. It is called once for old callers and once for new callers.
     fn impact_of<T: Copy>(self, old: T, new: T, breaks: impl Fn(T, T) -> Clients) -> Impact {
         let impact = Impact { old_callers: breaks(old, new), new_callers: breaks(new, old) };
         if self == Self::ToService { impact } else { impact.reversed() }
     }
 }
 
-/// The impact of a field that is in the old record but not in `other`.
+/// The impact of removing `field`. `other` is the version of the record that lacks the field.
 fn removal_impact(field: &Field, other: &Record, flow: Flow) -> Impact {
     let mut impact = flow.impact_of(true, false, |is_written, _| match is_written {
         true if other.closed && flow == Flow::ToService => Clients::ALL - Clients::GRPC,
@@ -347,8 +347,8 @@ fn broken_by_integer_change(written: Integer, read: Integer, flow: Flow) -> Clie
     let scalar = |integer: Integer| {
         (integer.unrestricted().max > i32::MAX as u128).then_some((integer.bits, integer.signed))
     };
-    // A narrow integer still works as an argument for a wide one, because the gateway also accepts numbers
-    // where it writes strings.
+    // JSON has wide integers as strings and narrow ones as numbers. A caller that sends a number to a wide
+    // parameter does not break, because the gateway accepts both forms there.
     let spelling_differs =
         written.is_wide() != read.is_wide() && (written.is_wide() || flow != Flow::ToService);
     Clients::ALL.when(written.min < read.min || written.max > read.max)

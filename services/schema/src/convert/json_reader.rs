@@ -18,8 +18,8 @@ use super::{
 };
 use crate::types::{Field, Integer, Key, Length, Record, Shape, Tagging, Text, Type, Types, Variant};
 
-/// Maximum average number of reads of each byte of a value. A byte is read once per nesting level, and once
-/// per attempted variant of an untagged enum. Values that exceed the limit are rejected.
+/// How many times, on average, each byte of a value may be read. A byte is read once per nesting level, and
+/// once per attempted variant of an untagged enum. Values that exceed the limit are rejected.
 const READS_OF_A_BYTE_MAX: usize = 128;
 /// The base work budget of every value, regardless of its length.
 const BASE_WORK_BUDGET: usize = 1 << 20;
@@ -38,7 +38,7 @@ static LENIENT_BASE64: LazyLock<Encoding> = LazyLock::new(|| {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Direction {
-    /// Reads [`Form::Json`](super::Form::Json), with all restrictions that were declared.
+    /// Reads a client's [`Form::Json`](super::Form::Json), and checks the declared ranges and lengths.
     ToMesh,
     /// Reads serde's output. Declared ranges and lengths are not checked: that is left to the service.
     FromMesh,
@@ -50,6 +50,7 @@ pub(super) struct Reader<'a> {
     pub(super) types: &'a Types,
     pub(super) direction: Direction,
     depth: Cell<usize>,
+    /// The remaining work budget, in bytes read. Reading fails when it reaches zero.
     work_left: Cell<usize>,
     /// If set, all records reject unknown fields.
     exact: Cell<bool>,
@@ -59,7 +60,8 @@ pub(super) struct Reader<'a> {
 #[derive(Deserialize)]
 struct Borrowed<'a>(#[serde(borrow)] Cow<'a, str>);
 
-/// Passes each member to a function, and stores the function's error.
+/// A visitor that passes each member of an array or object to `each`. If `each` fails, the visitor stores the
+/// error in `error`.
 struct Members<'f, 'j> {
     each: &'f mut dyn FnMut(&str, &'j str) -> Result<(), ValueError>,
     error: &'f mut Option<ValueError>,
@@ -213,7 +215,8 @@ impl<'a> Reader<'a> {
     }
 
     /// Calls `each` with the variant and its payload. With an internal tag, the payload is the whole object.
-    /// For an untagged enum, `each` is tried until it succeeds, and must undo its previous attempt.
+    /// For an untagged enum, `each` is called with one variant after another until it succeeds, so it must
+    /// discard any output of its previous call.
     pub(super) fn union<'j>(
         &self,
         tagging: &Tagging,
@@ -269,7 +272,8 @@ impl<'a> Reader<'a> {
         each: &mut dyn FnMut(&Variant, &'j str) -> Result<(), ValueError>,
     ) -> Result<(), ValueError> {
         let was_exact = self.exact.get();
-        // For a reply, prefer a variant that has all of its fields, so that no field is lost.
+        // For a reply, first look for a variant that declares every field in `json`, so that no field is
+        // dropped.
         let passes: &[bool] =
             if self.direction == Direction::FromMesh && !was_exact { &[true, false] } else { &[was_exact] };
         for (exact, variant) in

@@ -170,7 +170,8 @@ fn nested(
     Ok(())
 }
 
-/// Any JSON as `google.protobuf.Value`. An integer that a double would round becomes a string.
+/// Converts any JSON to a `google.protobuf.Value`. An integer that a double cannot represent exactly becomes
+/// a string.
 fn any(json: Value) -> prost_types::Value {
     let kind = match json {
         Value::Null => Kind::NullValue(0),

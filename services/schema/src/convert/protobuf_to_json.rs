@@ -329,7 +329,8 @@ fn finite(number: f64) -> Result<f64, ValueError> {
     }
 }
 
-/// Writes a `google.protobuf.Value`, whose depth prost has bounded. A whole number becomes an integer.
+/// Writes a `google.protobuf.Value`. The recursion is bounded, because prost limited the depth while
+/// decoding. A whole number becomes an integer.
 fn any(value: &prost_types::Value, out: &mut Output) -> Result<(), ValueError> {
     match &value.kind {
         None | Some(Kind::NullValue(_)) => out.raw("null"),

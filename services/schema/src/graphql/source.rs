@@ -16,8 +16,8 @@ pub enum Source {
     },
     /// At an array index.
     Position(usize),
-    /// In the payload of a variant, if the enum has that variant. A value of an enum is an
-    /// external variant without a payload.
+    /// In the payload of a variant, if the enum's value is that variant. A value of a GraphQL enum is treated
+    /// as an externally tagged variant without a payload.
     Variant {
         /// How JSON names the variant.
         tagging: Tagging,
@@ -26,7 +26,7 @@ pub enum Source {
         /// Whether the variant has a payload.
         carries: bool,
     },
-    /// The JSON of the object is the value of its only field.
+    /// The field is the only one of its object, and its value is the object's whole JSON.
     Whole,
     /// In the reply of a method.
     Method {

@@ -182,8 +182,8 @@ impl<'a> Translation<'a> {
         if scalar == Scalar::Json { Type::Optional(Box::new(ty)) } else { ty }
     }
 
-    /// Returns the definition for `ty`, creating it if necessary. A named type, a tuple and a map's entries
-    /// each get their own. Any other type is wrapped in an object with one field.
+    /// Returns the definition for `ty`, creating it if necessary. A named type, a tuple and the entry type of
+    /// a map each become a definition directly. Any other type is wrapped in an object with one field.
     fn named(&mut self, ty: &types::Type, side: Side) -> Type {
         let key = (format!("{ty:?}"), side);
         if let Some(&index) = self.indexes.get(&key) {

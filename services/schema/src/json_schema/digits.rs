@@ -1,4 +1,5 @@
-//! A regular expression for the integers of a range, since JSON Schema has no range for strings.
+//! Builds a regular expression that matches the integers in a range. Wide integers are strings, to which JSON
+//! Schema's `minimum` and `maximum` do not apply.
 
 use crate::types::Integer;
 

@@ -99,7 +99,7 @@ impl Numbers {
     }
 }
 
-/// The owner of the numbers of a method's parameters.
+/// The owner key under which a method's parameter numbers are stored, such as `add_item()`.
 pub(crate) fn parameters_of(method: &Method) -> String {
     format!("{}()", method.name)
 }
@@ -107,8 +107,8 @@ pub(crate) fn parameters_of(method: &Method) -> String {
 fn hashed(name: &str) -> u32 {
     let hash = xxh3_64(name.as_bytes()) % u64::from(THREE_BYTE_NUMBERS);
     let number = 1 + u32::try_from(hash).expect("the hash has at most 18 bits");
-    // Shift a forbidden number instead of probing: the next allowed number would be the same for all
-    // forbidden hashes.
+    // Move a forbidden number up by a fixed offset. Searching for the next allowed number instead would make
+    // all forbidden hashes collide.
     if FORBIDDEN.contains(&number) { number + THREE_BYTE_NUMBERS } else { number }
 }
 

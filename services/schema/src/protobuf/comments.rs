@@ -1,10 +1,10 @@
-//! The comments in the files of a pool.
+//! Looks up the source comments in the files of a Protobuf descriptor pool.
 
 use std::collections::BTreeMap;
 
 use prost_reflect::{DescriptorPool, FileDescriptor};
 
-/// The comments by the name of the file and the path of the element.
+/// The comments, keyed by file name and then by the element's path in `SourceCodeInfo`.
 pub(crate) struct Comments<'a>(BTreeMap<&'a str, BTreeMap<&'a [i32], &'a str>>);
 
 impl<'a> Comments<'a> {

@@ -49,6 +49,7 @@ struct Builder<'a> {
     messages: Vec<DescriptorProto>,
     enums: Vec<EnumDescriptorProto>,
     comments: Vec<Location>,
+    /// Whether any field is a `google.protobuf.Value`, so that the file must import `STRUCT_FILE`.
     uses_any: bool,
 }
 

@@ -76,8 +76,7 @@ impl Call {
         Self::open(fixture, path, headers, Receiver::of([frame(&message)])).await
     }
 
-    /// Calls a method with `body` as the raw request body. If that stream is aborted, the client resets the
-    /// call.
+    /// Calls a method with `body` as the raw request body. If `body` is aborted, the client resets the call.
     pub(super) async fn open(
         fixture: &Fixture,
         path: &str,
@@ -148,7 +147,7 @@ impl Call {
 }
 
 impl Error {
-    /// The code, and the outcome that the details name.
+    /// The status code, and the outcome, which the gateway reports as the `reason` of the `ErrorInfo`.
     pub(super) fn code_and_outcome(&self) -> (Code, &str) {
         (self.code, &self.info.reason)
     }

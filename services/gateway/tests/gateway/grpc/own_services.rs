@@ -19,7 +19,7 @@ const CHECK: &str = "/grpc.health.v1.Health/Check";
 const WATCH: &str = "/grpc.health.v1.Health/Watch";
 const ADA: (&str, &str) = ("authorization", "Bearer 0123456789abcdef");
 
-/// One stream of reflection.
+/// An open stream to the gRPC reflection service.
 struct Reflection {
     requests: Sender<Bytes>,
     answers: Call,
@@ -169,11 +169,11 @@ async fn a_draining_gateway_notifies_watchers_and_ends_their_streams() {
     let mut reflection = Reflection::open(&fixture, "v1", &[]).await;
     let mut watch = Call::with(&fixture, WATCH, &[], json!({})).await;
     assert_eq!(watch.next().await, Some(status("SERVING")));
-    let ends = async {
+    let streams_end = async {
         assert_eq!(watch.rest().await, [status("NOT_SERVING")]);
         assert_eq!(reflection.answers.error().await.code, Code::Unavailable);
     };
-    tokio::join!(fixture.front.shutdown(), ends);
+    tokio::join!(fixture.front.shutdown(), streams_end);
 }
 
 #[tokio::test]

@@ -37,7 +37,7 @@ pub(super) struct EventLog(watch::Sender<Vec<&'static str>>);
 struct DropSignal(EventLog);
 
 impl EventLog {
-    /// The probe and the cart behind a gateway that allows everything.
+    /// Starts a mesh in which the `Probe` and `Cart` services run behind a gateway that allows every call.
     pub(super) async fn start() -> (Fixture, Self) {
         Self::with_gateway(open_gateway()).await
     }
@@ -47,7 +47,7 @@ impl EventLog {
         (Box::pin(Fixture::start(gateway, |node| with_cart(events.serve(node)))).await, events)
     }
 
-    /// Starts a further node with the probe.
+    /// Starts another node that serves `Probe` and records to this log.
     pub(super) async fn join(&self, fixture: &Fixture) -> Node {
         fixture.join("more", |node| self.serve(node)).await
     }

@@ -159,8 +159,8 @@ async fn callbacks_per_session_are_limited_and_can_be_released() {
     keep(job(0..127)).await.unwrap();
     let refused = keep(job(127..129)).await.unwrap_err();
     assert!(refused.contains("at most 128 callbacks") && desk.0.lock().len() == 127, "{refused}");
-    // This call succeeds because the rejected call leaked no slot, and the known function 0 does not count
-    // again.
+    // This call fits into the last free slot: the rejected call leaked no slot, and function 0 already has
+    // one.
     keep(job([200, 0])).await.unwrap();
 
     let other = harness.listeners.dial(Codec::Json, adders()).await;

@@ -94,8 +94,8 @@ fn functions() -> Handlers {
         })
 }
 
-/// Adds the handler `sum`. It sends an error to `events_tx` when its stream fails, and for each zero item,
-/// which tests use to see that the call has started.
+/// Adds the handler `sum`, which sends the error to `events_tx` if its input stream fails. For an item that
+/// is zero, it sends `FrameError::Missing` as a signal to the test that the call has started.
 fn with_sum(handlers: Handlers, events_tx: mpsc::Sender<FrameError>) -> Handlers {
     handlers.raw("sum", move |call: Call| {
         let events_tx = events_tx.clone();

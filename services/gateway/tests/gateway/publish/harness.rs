@@ -9,7 +9,7 @@ use crate::fixture::{Fixture, eventually, open_gateway};
 
 pub(super) const CODECS: [Codec; 2] = [Codec::Json, Codec::Cbor];
 
-/// The node `front` has a listener for each codec, beside its port for HTTP.
+/// A mesh whose node `front` has a qtalk listener for each codec, in addition to its HTTP port.
 pub(super) struct Harness {
     pub(super) mesh: Fixture,
     pub(super) listeners: Listeners,
@@ -27,7 +27,8 @@ impl Harness {
         Self { listeners: Listeners::open(gateway, &mesh.front).await, mesh }
     }
 
-    /// Connects a peer, publishes these methods, and waits until both nodes see them.
+    /// Connects a peer, publishes its `methods` as the service `name`, and waits until both nodes see the
+    /// service.
     pub(super) async fn published(
         &self,
         codec: Codec,

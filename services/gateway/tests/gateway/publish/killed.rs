@@ -35,7 +35,7 @@ const ADDRESS: &str = "TEST_PEER_ADDRESS";
 const LEDGER: &str = "TEST_PEER_LEDGER";
 const TEST: &str = "publish::killed::callers_of_a_killed_peer_fail_over_or_get_a_true_outcome";
 
-/// Calls with smaller ids never finish at the first peer.
+/// The first peer never answers a call whose id is below this number.
 const BLOCKED_CALLS: u64 = 4;
 /// Number of concurrent callers on each node.
 const CALLERS: usize = 4;
@@ -143,7 +143,8 @@ async fn kill_under_load(second: SecondPeer) {
             while after_the_kill < 20 {
                 after_the_kill += u32::from(is_killed.load(SeqCst));
                 answers.push(call(client.clone(), next_id.fetch_add(1, SeqCst), second).await);
-                // Yield, because a call that fails fast never does, and would monopolize the thread.
+                // Yield explicitly: a call that fails fast never yields, so this loop would monopolize the
+                // thread.
                 tokio::task::yield_now().await;
             }
             assert_eq!(
@@ -196,7 +197,7 @@ fn check(second: SecondPeer, answers: &BTreeMap<u64, Result<u64, Failure>>, exec
                 "{second:?}: {id}: {answer:?}"
             );
         }
-        // With a second peer, only a call that may have run and must not run twice is lost.
+        // If there is a second peer, a call may fail only if it is not idempotent and its outcome is unknown.
         if let Err(failure) = answer
             && second != SecondPeer::Missing
         {

@@ -23,7 +23,8 @@ pub(super) trait Who {
     async fn hold(&self) -> String;
 }
 
-/// Handlers for `peer.Who`. `name` returns `name`. `hold` adds a permit to `held`, and never returns.
+/// Handlers for `peer.Who`. The method `name` returns the `name` given here. The method `hold` adds a permit
+/// to `held`, and never returns.
 fn who_handlers(name: &'static str, held: &Arc<Semaphore>) -> Handlers {
     let held = Arc::clone(held);
     Handlers::new().function("name", move |_, _: Value| async move { Ok(name) }).function(

@@ -126,8 +126,8 @@ async fn buffered_large_frames_are_limited_in_total_and_small_calls_succeed() {
     let refusal =
         async |selector, arguments| call(&other, selector, arguments).await.err().unwrap_or_default();
 
-    // Use up the memory budget with incomplete arguments. The other peer's call may hold the budget at the
-    // wrong moment, so each attempt sends new arguments.
+    // Use up the memory budget with calls whose arguments never finish arriving. The gateway may refuse such
+    // a call while a call from `other` holds part of the budget, so each attempt starts a new one.
     let hoarder = harness.peer().await;
     let unfinished = Bytes::from([SAY_HEADER, &99_000_u32.to_be_bytes(), &[b' '; 90_000]].concat());
     let held = parking_lot::Mutex::new(Vec::new());

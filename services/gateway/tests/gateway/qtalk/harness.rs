@@ -61,7 +61,7 @@ pub(super) struct Harness {
 }
 
 impl Harness {
-    /// `client/anonymous` may call everything.
+    /// Starts a harness whose gateway lets `client/anonymous` call everything.
     pub(super) async fn open(addresses: &[&str]) -> Self {
         Self::start(open_gateway(), addresses).await
     }
@@ -125,7 +125,8 @@ pub(super) async fn call(peer: &Peer, selector: &str, arguments: Value) -> Resul
     })
 }
 
-/// Makes a call, and asserts that the response is `Continue` with null.
+/// Makes a streaming call, and asserts that the response has the value null and qtalk's `Continue` flag,
+/// which keeps the channel open for the stream.
 pub(super) async fn proceed(peer: &Peer, selector: &str, arguments: Value) -> Reply {
     let reply =
         with_timeout(peer.call_frame(selector, peer.codec().encode(&arguments).unwrap())).await.unwrap();

@@ -99,7 +99,8 @@ async fn json_writes_integers_as_numbers_and_accepts_go_nil() {
 async fn cbor_writes_byte_strings_and_plain_integers_and_accepts_javascript_encodings() {
     let harness = Harness::open(&[CBOR]).await;
     let same = [("by_number", "a1074103"), ("digits", "623132"), ("list", "82201b7fffffffffffffff")];
-    // A `Uint8Array` has a tag, `undefined` differs from null, and 2^40 is a float.
+    // Encode as a JavaScript client does: a `Uint8Array` has a CBOR tag, `undefined` differs from null, and
+    // 2^40 is a float.
     let sent = [("bytes", "d840420102"), ("maybe", "f7"), ("wide", "fb4270000000000000"), ("widest", "05")];
     let sent = format!("81{}", map(&[&same[..], &sent].concat()));
     let sent = Bytes::from(HEXLOWER.decode(sent.as_bytes()).unwrap());
