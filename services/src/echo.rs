@@ -84,7 +84,7 @@ impl Echo for EchoService {
         Introduction {
             caller: caller.name().to_owned(),
             caller_id: caller.id().to_string(),
-            on_behalf_of: cx.on_behalf_of().map(|guest| guest.name().to_owned()),
+            on_behalf_of: cx.on_behalf_of().map(|client| client.name().to_owned()),
             node: cx.node().to_owned(),
         }
     }

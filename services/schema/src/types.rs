@@ -30,7 +30,7 @@ pub enum Type {
     Bytes,
     /// `null` or a value. The inner type is never `Optional`, `Unit` or `Any`.
     Optional(Box<Self>),
-    /// An array: a list, a set or an array of Rust.
+    /// A JSON array. In Rust, it is a list, a set or an array.
     List(Box<Self>, Length),
     /// An array with a type for each position.
     Tuple(Vec<Self>),
@@ -89,7 +89,8 @@ pub struct Types(pub(crate) BTreeMap<String, Definition>);
 /// A type with a name.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Definition {
-    /// ASCII letters and digits, with a capital first. Another contract may have the same name.
+    /// The name: ASCII letters and digits, starting with a capital. A type in another contract may have the
+    /// same name.
     pub name: String,
     /// The doc comment.
     pub docs: String,
@@ -141,7 +142,7 @@ pub struct Variant {
     pub name: String,
     /// The doc comment.
     pub docs: String,
-    /// The payload of the variant. Named fields are a record of their own.
+    /// The payload of the variant. If the variant has named fields, they form a separate record type.
     pub payload: Option<Type>,
     /// The number in Protobuf.
     pub number: u32,

@@ -222,7 +222,8 @@ impl Service<'_> {
     }
 }
 
-/// The input types that differ from their output form, directly or through a nested type.
+/// Returns the names of the types that callers send and that need a separate `Input` form: callers may omit a
+/// field that replies always include, in the type itself or in a nested type.
 fn inputs(contract: &Contract) -> BTreeSet<&str> {
     let mut reached = Vec::new();
     for method in contract.methods() {

@@ -32,6 +32,7 @@ pub(super) struct Accepted {
 struct Submission<'a> {
     mailbox: &'a str,
     messages: &'a [Message],
+    /// The encoded body of each message.
     bodies: Vec<Bytes>,
     rights: &'a Rights,
 }
@@ -41,6 +42,7 @@ struct Admission {
     /// Whether each message was a duplicate.
     results: Vec<Result<bool, MailboxError>>,
     commit: Commit,
+    /// Whether this instance accepted the messages as the fallback for an unavailable owner.
     is_on_second_node: bool,
 }
 

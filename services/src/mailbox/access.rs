@@ -58,6 +58,7 @@ pub(super) struct Rights {
     /// `node/NAME` or `client/NAME`.
     pub(super) caller: String,
     is_owner: bool,
+    /// Whether a listener's rule lets the caller receive, regardless of the mailbox's settings.
     may_receive: bool,
 }
 
@@ -124,7 +125,7 @@ impl Instances {
         if !is_node || cx.on_behalf_of().is_some() || !self.allow(name) {
             return Err(MailboxError::Refused(format!("only the instances of {SERVICE} may call this")));
         }
-        // The caller may not be in the directory yet, so return an error that it retries.
+        // A real instance may not be in the directory yet, so return an error that makes the caller retry.
         if self.is_caller_an_instance(cx) { Ok(name) } else { Err(MailboxError::Moving) }
     }
 }
@@ -153,8 +154,8 @@ impl Gateways {
     }
 }
 
-/// The error for a node that acts for another caller but is not an instance. A real instance also gets this
-/// error while it is missing from the called node's directory.
+/// The error for a node that acts for another caller but is not a mailbox instance. A real instance also gets
+/// this error until it appears in the called node's directory.
 pub(super) fn unverified_caller_error(caller: &str, instance: &str) -> MailboxError {
     MailboxError::Refused(format!(
         "{caller} calls for another caller, whom a mailbox cannot verify; connect to {instance} itself"

@@ -17,9 +17,9 @@ use crate::mailbox::{
 const MESSAGES_PER_STEP: usize = 4096;
 
 impl Instance {
-    /// If `check` passes, calls `step` for each message currently in one queue (live or dead letters).
-    /// Returns the number changed. Stops when `step` fails, but returns that error only if nothing was
-    /// changed.
+    /// If `check` passes, calls `step` for each message currently in the queue `side` (live messages or dead
+    /// letters). Returns the number of messages changed. Stops at the first error from `step`, and returns
+    /// that error only if no message was changed.
     pub(super) async fn change_all(
         self: &Arc<Self>,
         mailbox: &str,

@@ -41,6 +41,7 @@ pub struct Mailboxes {
     /// The last known owner of each mailbox.
     cached_owners: Arc<Mutex<BTreeMap<String, Arc<Outbox>>>>,
     is_signing: bool,
+    /// The external client on whose behalf the calls are made, if any.
     acting: Option<Acting>,
 }
 
@@ -350,7 +351,8 @@ impl Mailboxes {
         client
     }
 
-    /// Returns the last known owner, or any instance. Waits for an instance only if no owner was cached.
+    /// Returns a client for the mailbox's last known owner, or else for its likely owner. If no instance is
+    /// live, waits for one, unless an owner was cached: that owner is then reported as unavailable.
     async fn instance(&self, mailbox: &str, until: Instant) -> Result<MailboxClient, MailboxError> {
         let mut changes = None;
         loop {

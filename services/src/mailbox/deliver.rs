@@ -37,7 +37,7 @@ struct ReceiverGuard {
 
 /// The next step for a receiver.
 enum NextStep {
-    /// Deliver these messages, once their attempts are on disk.
+    /// Deliver these messages, once their incremented attempt counts are on disk.
     Leased(Vec<Lease>, Commit),
     Wait(OwnedNotified),
     Closed,
@@ -150,7 +150,8 @@ impl ReceiverGuard {
         for (lease, row) in leases.iter().zip(rows) {
             let Some(row) = row else {
                 self.step(|queues, ctx| {
-                    // Renewing checks that the lease is still valid, so the row should exist.
+                    // The row is missing. That is damage only if the lease is still valid, which renewing it
+                    // checks.
                     if queues.settle(&Settlement { lease: *lease, ending: Ending::Renew }, ctx) {
                         queues.quarantine(lease.seq, &StoreError::new("its row is missing"), ctx);
                     }

@@ -34,17 +34,18 @@ pub(super) struct Entry {
     pub(super) key: Option<Arc<str>>,
     /// When the message was accepted.
     pub(super) at: u64,
-    /// The size of its body.
+    /// The size of the message's body.
     pub(super) bytes: u64,
-    /// Its time to live.
+    /// The message's time to live.
     pub(super) ttl: u64,
-    /// When it expires.
+    /// When the message expires.
     pub(super) ends: u64,
     /// The earliest delivery time.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) due: u64,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) attempts: u32,
+    /// Whether the message is live, stuck, a dead letter or deleted.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) fate: MessageState,
     /// Whether the message was accepted by a second (fallback) node, which could not authorize its sender.

@@ -33,14 +33,15 @@ const ARRIVAL_MAX: Duration = Duration::from_secs(5);
 /// The delay before a request to another instance is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// A handle to the store, which survives restarts of the service. Unrelated to whether several instances
-/// share the store.
+/// A handle to the store. The handle is shared across restarts of the service; the name does not mean that
+/// several instances share the store.
 pub(super) type SharedStore = Arc<tokio::sync::Mutex<Box<dyn Store>>>;
 
 /// One run of an instance.
 pub(super) struct Instance {
     pub(super) node: NodeRef,
     pub(super) client: MailboxClient,
+    /// The nodes that the operator allows to host mailboxes.
     pub(super) instances: Instances,
     state: Mutex<InstanceState>,
     pub(super) store: SharedStore,

@@ -31,9 +31,11 @@ const TIMED_CHANGES: usize = 16_384;
 pub(super) struct InstanceState {
     pub(super) name: String,
     pub(super) limits: Limits,
+    /// Whether all instances use the same store.
     pub(super) is_shared: bool,
     pub(super) phase: InstancePhase,
     pub(super) members: Members,
+    /// Records which mailboxes this instance holds only in part, such as during a handover.
     pub(super) marks: Marks,
     pub(super) store: Option<StoreRecord>,
     /// Whether the shared store differs from the store that the node used before.
@@ -50,6 +52,7 @@ pub(super) struct InstanceState {
     /// The highest [`Seq::at`] assigned or loaded so far.
     last_at: u64,
     pub(super) counts: Counts,
+    /// The free disk space that the store last reported.
     pub(super) free_bytes: Option<u64>,
     /// The bytes of the bodies that the store has not confirmed.
     unstored_bytes: u64,
@@ -78,6 +81,7 @@ pub(super) struct Work {
 #[derive(Debug)]
 struct Waiter {
     mailbox: Arc<str>,
+    /// The positions of this caller's rows among the batch's reads.
     reads: Range<usize>,
     done: oneshot::Sender<Result<Vec<Option<Row>>, MailboxError>>,
 }
@@ -242,7 +246,7 @@ impl InstanceState {
         if self.rows >= self.limits.rows { Err(self.row_limit_error()) } else { self.check_disk(bytes) }
     }
 
-    /// Whether the row limit is reached, mostly with rows kept only for deduplication.
+    /// Whether the row limit is reached, and more than half of the rows are kept only for deduplication.
     pub(super) fn is_full_of_ids(&self) -> bool {
         self.rows >= self.limits.rows
             && self.mailboxes.values().map(|queues| queues.tombstones).sum::<usize>() > self.rows / 2

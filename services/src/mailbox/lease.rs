@@ -28,6 +28,7 @@ pub struct Receive {
     pub(super) prefetch: u32,
     #[serde(default = "lease_ms")]
     pub(super) lease_ms: u64,
+    /// The external client on whose behalf a listener receives, if any.
     #[serde(default)]
     pub(super) acting: Option<Acting>,
 }

@@ -34,9 +34,9 @@ impl Instance {
             return;
         }
         let why = if let Some(away) = away {
-            // Do not leave while a member is unavailable. Changing this instance's entry would invalidate
-            // that member's last report of holding no rows, so empty mailboxes would be unavailable after a
-            // restart.
+            // Do not leave while a member is unavailable. That member last reported that it holds no rows,
+            // and the report is valid only while this instance's entry in the member list is unchanged.
+            // Without the report, empty mailboxes would be unavailable after a restart.
             format!("{away} is unavailable")
         } else {
             let time_left = self.node.time_to_stop().saturating_sub(TIME_TO_CLOSE);

@@ -56,6 +56,7 @@ pub(super) struct MailboxState {
     /// The stuck messages: undeliverable, but still in the live queue because the dead-letter queue is full.
     stuck: BTreeSet<Seq>,
     senders: BTreeMap<Arc<str>, Usage>,
+    /// The ids of recently accepted messages, for deduplication.
     recent: RecentIds,
     /// The number of rows of deleted messages that are kept only for deduplication.
     pub(super) tombstones: usize,
@@ -206,8 +207,8 @@ impl MailboxState {
         self.dead_letter_stuck(ctx);
     }
 
-    /// Requeues a dead letter if it has this id, resetting its attempts and time to live. Returns whether it
-    /// was requeued.
+    /// Requeues a dead letter, resetting its attempts and time to live. Skips it if it is damaged, or if `id`
+    /// is given and does not match. Returns whether it was requeued.
     pub(super) fn retry(
         &mut self,
         seq: Seq,
@@ -218,8 +219,8 @@ impl MailboxState {
         if entry.damaged || id.is_some_and(|id| *entry.id != *id) {
             return Ok(false);
         }
-        // A stuck message will take the freed dead-letter slot and free a live slot. Skipping the check
-        // avoids a deadlock when both queues are full.
+        // If a message is stuck, skip the capacity check: that message will move into the freed dead-letter
+        // slot and so free a live slot. Checking would deadlock when both queues are full.
         if self.stuck.is_empty() {
             self.check_capacity(entry, ctx.limits)?;
         }
@@ -289,6 +290,7 @@ impl MailboxState {
     fn schedule(&mut self, side: Side, seq: Seq, ctx: &mut StepContext<'_>) {
         self.unlease(side, seq);
         let Entry { due, ends, attempts, .. } = self.queue(side).items[seq].entry;
+        // `ends` is the expiry time. Dead letters do not expire.
         let ends = (side == Side::Live).then_some(ends);
         if side == Side::Live && attempts >= ctx.limits.attempts {
             return self.dead_letter(

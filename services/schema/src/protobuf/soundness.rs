@@ -11,8 +11,8 @@ use crate::ContractError;
 /// Maximum size of a contract's encoded descriptors. A larger contract is rejected.
 const DESCRIPTOR_BYTES_MAX: usize = 16 << 20;
 
-/// Maximum chains of public imports in a contract's descriptors, since prost-reflect follows each chain, even
-/// a cyclic one. A contract with more is rejected.
+/// Maximum number of public import chains in a contract's descriptors. prost-reflect follows every chain,
+/// even a cyclic one, so a contract with more chains is rejected.
 const PUBLIC_IMPORTS_MAX: usize = 1000;
 
 /// The pool of an encoded `FileDescriptorSet`.

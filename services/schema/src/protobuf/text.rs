@@ -17,8 +17,8 @@ use crate::Contract;
 /// One `.proto` file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProtoFile {
-    /// The name by which other files import it. It comes from the description: check it before you
-    /// use it as a path.
+    /// The name by which other files import this file. The name comes from the contract's description, so
+    /// validate it before you use it as a path.
     pub name: String,
     /// The contents.
     pub text: String,
@@ -45,7 +45,7 @@ pub fn proto(contract: &Contract) -> String {
     }
 }
 
-/// The file of the contract, and then the files that it imports, without Protobuf's own.
+/// Returns the contract's file, followed by the files that it imports, except those in `google/protobuf/`.
 pub fn proto_files(contract: &Contract) -> Vec<ProtoFile> {
     let pool = contract.protobuf().parent_pool();
     let comments = Comments::of(pool);

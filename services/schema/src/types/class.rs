@@ -38,6 +38,7 @@ pub(super) enum Members<'a> {
 #[derive(Default)]
 pub(super) struct Properties<'a> {
     pub(super) fields: Vec<Property<'a>>,
+    /// Whether unknown fields are rejected.
     pub(super) closed: bool,
 }
 
@@ -82,7 +83,7 @@ impl<'a> Classifier<'a> {
         self.steps_left.get() == 0
     }
 
-    /// The class of the values other than `null`.
+    /// Classifies a schema, ignoring whether it also allows `null`.
     pub(super) fn class(&self, schema: &'a Value) -> Class<'a> {
         self.known_class(schema).unwrap_or(ANY)
     }
@@ -202,6 +203,7 @@ impl<'a> Classifier<'a> {
         variants(Tagging::Internal { tag: tag.to_owned() }, choices)
     }
 
+    /// The payload of an internally tagged newtype variant, whose inner struct's fields sit beside the tag.
     fn newtype_beside_tag(
         &self,
         option: &Value,

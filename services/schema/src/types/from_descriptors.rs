@@ -13,6 +13,7 @@ use crate::{
 /// Reads the messages of one pool.
 pub(crate) struct Reader<'a> {
     comments: Comments<'a>,
+    /// The type names already in use in the model.
     names: Scope,
     /// Maps each full name encountered to its name in the model.
     named: BTreeMap<String, String>,

@@ -23,6 +23,7 @@ pub(crate) const TYPE_STEPS_MAX: usize = 200_000;
 /// Reads the schemas of one description. Fields and variants have no numbers yet.
 pub(crate) struct Reader<'a> {
     classifier: Classifier<'a>,
+    /// The type names already in use in the model.
     names: Scope,
     /// The names reserved for definitions, keyed by schema address.
     reserved_names: BTreeMap<*const Value, String>,
@@ -133,7 +134,8 @@ impl<'a> Reader<'a> {
     fn field(&mut self, Property { name, schema, required }: Property<'a>, owner: &str) -> Field {
         let ty = self.ty(schema, &format!("{owner}{}", pascal_case(name, "Field")));
         let mut text = docs(schema);
-        // A newtype has no definition, so a field of that type without a doc comment inherits the newtype's.
+        // A newtype gets no definition in the model. If a field of that type has no doc comment, use the
+        // newtype's doc comment.
         if text.is_empty()
             && !matches!(ty, Type::Named(_))
             && !self.classifier.is_exhausted()

@@ -1,4 +1,4 @@
-//! `Form::Json`: its encoding, and the input that it rejects.
+//! The JSON encoding for external clients (`Form::Json`), and the input that it rejects.
 
 use qmesh_schema::{Form, Part};
 use serde_json::{Value, json};

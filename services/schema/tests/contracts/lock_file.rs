@@ -70,8 +70,11 @@ fn numbers_are_independent_of_order_and_of_the_lock() {
 
 #[test]
 fn names_that_hash_into_the_forbidden_range_do_not_collide() {
-    let number_on_its_own = numbers(with_parameters(["node"]), &Lock::default())["node"];
-    assert_eq!(numbers(with_parameters(["caller", "node"]), &Lock::default())["node"], number_on_its_own);
+    let number_without_other_parameters = numbers(with_parameters(["node"]), &Lock::default())["node"];
+    assert_eq!(
+        numbers(with_parameters(["caller", "node"]), &Lock::default())["node"],
+        number_without_other_parameters
+    );
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Random values round-trip through each form.
+//! Random values round-trip through each encoding for external clients (each `Form`).
 
 use std::fmt::Debug;
 

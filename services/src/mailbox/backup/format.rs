@@ -1,7 +1,7 @@
 //! The lines of a backup: a header, records, and a trailer. `docs/protocol/formats.md` specifies them.
 //!
-//! Each line's checksum seeds the next. Before it uses a record, a reader has therefore verified that no line
-//! so far was changed, dropped or reordered.
+//! Each line's checksum seeds the checksum of the next line. Before a reader uses a record, it has therefore
+//! verified that no line so far was changed, dropped or reordered.
 
 use std::collections::BTreeSet;
 

@@ -9,7 +9,8 @@ use crate::mailbox::backup::{
     record::{Record, Restored},
 };
 
-/// Parses the bytes as a backup, then again with valid line checksums added, which a fuzzer would not find.
+/// Parses the bytes as a backup. Then adds valid line checksums, which a fuzzer could not guess, and parses
+/// the result too.
 ///
 /// # Panics
 /// If a record that the reader accepted cannot be stored, or changes when it is stored and exported.

@@ -22,7 +22,7 @@ pub struct Imported {
     pub stored: u64,
     /// The number of messages that were already in their mailbox.
     pub present: u64,
-    /// The number of messages skipped because their mailbox has already had them, and they were since
+    /// The number of messages skipped because their mailbox received them earlier, and they have since been
     /// acknowledged or purged.
     pub handled: u64,
     /// The number of mailboxes whose settings now match the backup.
@@ -46,8 +46,9 @@ impl<T: Transport> Backups<T> {
     /// Adds the messages, dead letters and settings of a backup to the mailboxes. Existing messages and
     /// settings are left unchanged.
     ///
-    /// Until it stops, each instance keeps checkpoints of the most recently imported backup. Importing that
-    /// backup again therefore skips messages that were acknowledged or purged since the first import.
+    /// Each instance keeps checkpoints of the most recently imported backup for as long as the instance runs.
+    /// Importing that backup again therefore skips messages that were acknowledged or purged since the first
+    /// import.
     ///
     /// # Errors
     /// [`BackupError`]. The records before a damaged line are stored. Call [`verify`](super::verify) first to

@@ -22,8 +22,8 @@ const PAGE_TEXT_BYTES_MAX: usize = 32 << 20;
 const PIECE_BYTES: usize = 256 << 10;
 /// Timeout for one page. After it, the page is requested again.
 pub(super) const CALL_MAX: Duration = Duration::from_secs(60);
-/// After this time, no more mailboxes are added to a page: each may have to be loaded from a shared store
-/// first.
+/// Time limit for reading or writing a page, after which no further mailbox is started. It is needed because
+/// each mailbox may first have to be loaded from a shared store.
 pub(super) const PAGE_TIME: Duration = Duration::from_secs(1);
 
 /// Reads and writes the mailboxes of one instance. Only operators may call it.
@@ -89,8 +89,8 @@ pub struct Wanted {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Cursor {
     pub(super) after: Seq,
-    /// The last message at the time the export reached the mailbox. Without this limit, senders could keep an
-    /// export from finishing.
+    /// The mailbox's last message at the time the export reached the mailbox. The export stops there, or else
+    /// senders could keep it from finishing.
     pub(super) until: Seq,
 }
 

@@ -32,8 +32,8 @@ struct Selection {
 }
 
 impl Instance {
-    /// Reads a page: the first requested mailbox, and as many others as are local and fit. Their reads share
-    /// one store batch.
+    /// Reads a page: the first requested mailbox, and as many of the following ones as this instance holds
+    /// and the page has room for. All their rows are read in one store batch.
     pub(super) async fn read_page(self: &Arc<Self>, wanted: Wanted) -> Result<Page, MailboxError> {
         let Wanted { mailboxes, mut cursor } = wanted;
         let (mut budget, started_at) =

@@ -35,7 +35,9 @@ const NAMES_MAX: usize = 8192;
 struct Handler {
     instance: CurrentInstance,
     owners: Vec<Owners>,
+    /// Whether mailboxes on this node can subscribe to topics.
     has_topics: bool,
+    /// Limits how many pages are read or written concurrently.
     pages: Arc<Semaphore>,
     checkpoints: Arc<Mutex<Checkpoints>>,
 }

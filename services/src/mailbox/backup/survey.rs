@@ -1,8 +1,9 @@
 //! Finds the mailbox instances of a mesh, and waits until their membership is stable.
 //!
-//! Rows only ever move to the owner of their mailbox. Once all instances agree on the member list and none
-//! holds another's rows, every earlier message is at its owner, and stays there until the list changes.
-//! Messages held by a second (fallback) node also count as another instance's rows.
+//! Rows only ever move to the owner of their mailbox. Once all instances agree on the member list and no
+//! instance holds rows that another instance owns, every earlier message is at its owner, and stays there
+//! until the list changes. Messages that a second (fallback) node holds also count as rows that another
+//! instance owns.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -19,8 +20,8 @@ use crate::mailbox::{
     members::rank,
 };
 
-/// Time to wait for an instance that serves mailboxes but no backups yet. After it, the operation fails with
-/// an error that names the node.
+/// Time to wait for an instance that serves mailboxes to start serving backups too. After this time, the
+/// operation fails with an error that names the node.
 const LAG_MAX: Duration = Duration::from_secs(3);
 /// The delay before the instances are queried again.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -120,7 +121,8 @@ impl View {
         self.owners.iter().max_by_key(|node| rank(mailbox, node)).expect("a survey has found an owner")
     }
 
-    /// Finds a node that has lost the messages it held in an earlier view, without handing them over.
+    /// Finds a node that held messages in the view `earlier`, and has since lost them without handing them
+    /// over.
     pub(super) fn lost_since<'a>(&'a self, earlier: &'a Self) -> Option<&'a String> {
         if self.shared_store != earlier.shared_store {
             return self.owners.first();

@@ -54,6 +54,7 @@ struct Shared {
     mailboxes: Mailboxes,
     mailbox: String,
     state: Mutex<State>,
+    /// Wakes the renewal task.
     changed: Notify,
     /// Held while reporting to the mailbox, so that a concurrent caller waits until everything is reported.
     reporting: tokio::sync::Mutex<()>,
@@ -61,6 +62,7 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
+    /// The leases of outstanding deliveries, which the renewal task renews.
     held: BTreeSet<Lease>,
     /// The leases of deliveries that were dropped.
     dropped: Vec<Settlement>,
@@ -74,6 +76,7 @@ pub(super) struct LeaseStream {
     receiver: u64,
     parts: Option<Receiver<Part>>,
     assembler: Assembler,
+    /// Whether the mailbox has no open receiver for this call, so dropping the stream need not close one.
     is_complete: bool,
 }
 

@@ -1,8 +1,8 @@
 //! Batches concurrent sends to one mailbox.
 //!
 //! If no other send is in flight, a send makes its own call. Otherwise it is queued until the batching task
-//! runs. No send waits for a timer or for another send's receipt. A handler always makes its own calls,
-//! because they inherit its deadline, retries and trace.
+//! runs. No send waits for a timer or for another send's receipt. A send from a handler is never batched,
+//! because its call must inherit the handler's deadline, retries and trace.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -16,13 +16,13 @@ use tokio::{
 
 use crate::mailbox::{MailboxClient, MailboxError, Message, Receipt};
 
-/// Maximum concurrent sends batched into one call. With several small calls, the sender, the instance and the
-/// disk work in parallel.
+/// Maximum concurrent sends batched into one call. Several small calls, unlike one large call, let the
+/// sender, the instance and the disk work in parallel.
 const CALL_MESSAGES: usize = 64;
 /// Maximum bytes of concurrent sends batched into one call.
 const CALL_BYTES: usize = 64 << 10;
-/// Maximum batched calls in flight from a client to one mailbox, since dropping a send does not cancel its
-/// batch. Further sends use calls of their own.
+/// Maximum batched calls in flight from a client to one mailbox. The limit is needed because dropping a send
+/// does not cancel its batch. Beyond it, sends are not batched.
 const SHARED_CALLS_MAX: usize = 256;
 
 /// The sends to one mailbox at one instance.

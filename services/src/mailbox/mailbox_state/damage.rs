@@ -49,8 +49,8 @@ impl MailboxState {
         Settings::default().sender(format!("node/{}", self.name.split('/').next().unwrap_or_default()))
     }
 
-    /// Adds a damaged message to the dead letters. Their limit does not apply, because the row is already
-    /// stored.
+    /// Adds a damaged message to the dead letters. The dead-letter limits do not apply, because the row is
+    /// already stored.
     fn add_damaged(&mut self, seq: Seq, entry: Entry, why: &str, ctx: &mut StepContext<'_>) {
         if self.damaged == 0 {
             let mailbox = &*self.name;
