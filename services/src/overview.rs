@@ -1,4 +1,4 @@
-//! Collects the reports of all instances of a stock service.
+//! Collects the reports of all instances of a built-in service.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A listener for clients of Qight's relay. Their messages are stored in the mesh's
+//! A listener for clients of Qight, a message relay over QUIC. Their messages are stored in the mesh's
 //! [mailboxes](crate::mailbox).
 //!
 //! ```no_run

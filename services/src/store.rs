@@ -1,6 +1,7 @@
 //! Durable rows of bytes, in a file ([`Embedded`]) or in a database ([`Postgres`]), changed in atomic batches.
 //!
-//! Rows are ordered within a partition, which is called *mailbox* after the first user of the store.
+//! Rows are ordered within a partition. A partition is called a *mailbox*, because the store was first
+//! written for the mailbox service.
 
 mod embedded;
 pub(crate) mod encoding;

@@ -40,7 +40,7 @@ pub struct Member {
 #[serde(rename_all = "snake_case")]
 #[doc(alias = "MemberStatus")]
 pub enum Standing {
-    /// It owns its share.
+    /// The instance owns its share of the mailboxes.
     Serving,
     /// It owns no mailboxes, and is handing its messages over.
     Leaving,
@@ -84,7 +84,8 @@ pub(super) struct Members {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct StoredMembers {
     pub(super) members: BTreeMap<String, Member>,
-    /// The entry versions at which each member last reported that it is clear.
+    /// For each other member, the versions of its entry and of this instance's entry when that member last
+    /// reported that it is clear.
     settled: BTreeMap<String, Versions>,
     /// Whether every partially held mailbox in the store has a mark (see `partial`). Older versions wrote no
     /// marks.
@@ -94,7 +95,9 @@ pub(super) struct StoredMembers {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Versions {
+    /// The version of this instance's entry.
     own: u64,
+    /// The version of the peer's entry.
     theirs: u64,
 }
 
@@ -104,7 +107,9 @@ struct Peer {
     /// Whether the peer has reported that it is clear. A stored report is not enough, since the peer may have
     /// accepted messages for this instance while this instance was away.
     is_clear: bool,
+    /// The mailboxes that the peer has finished handing over to this instance.
     handed_over: BTreeSet<String>,
+    /// Whether the peer has reported that it lost its store.
     is_lost: bool,
     /// The peer's last [`Meeting::kept`].
     stands_in_for: BTreeSet<u64>,
@@ -179,8 +184,8 @@ impl Members {
 
     /// Updates the peers from the directory: `live` peers accept calls, and `present` lists all peers.
     pub(super) fn update_peers(&mut self, live: BTreeSet<String>, present: BTreeSet<String>) {
-        // Discard the state of absent peers, and of any that drained and now accept calls again, since those
-        // have restarted.
+        // Discard the state of absent peers. Also discard the state of peers that were draining and now
+        // accept calls again, because they have restarted.
         self.peers
             .retain(|name, _| present.contains(name) && (self.live.contains(name) || !live.contains(name)));
         (self.live, self.present) = (live, present);
@@ -275,7 +280,8 @@ impl Members {
         }
     }
 
-    /// The location of a mailbox that `node` holds, depending on whether that node is available.
+    /// The location of a mailbox that `node` holds. `if_live` builds the result if that node accepts calls
+    /// and still has its store.
     fn location_at(&self, node: &str, if_live: fn(String) -> Location) -> Location {
         match (self.live.contains(node), self.present.contains(node)) {
             _ if self.has_lost_store(node) => Location::Away(node.to_owned()),
@@ -300,10 +306,10 @@ impl Members {
         // A member that starts to leave holds only the rows it had while serving.
         let has_begun_to_leave =
             member.standing == Standing::Leaving && reported.theirs + 1 == current.theirs;
-        let is_settled = reported.own == current.own
+        let is_report_valid = reported.own == current.own
             && (reported.theirs == current.theirs
                 || (has_begun_to_leave && rank(mailbox, &self.own_name) > rank(mailbox, name)));
-        !is_settled || (self.is_live(name) && !peer.is_some_and(|peer| peer.is_clear))
+        !is_report_valid || (self.is_live(name) && !peer.is_some_and(|peer| peer.is_clear))
     }
 
     fn versions(&self, peer: &str) -> Option<Versions> {
@@ -398,7 +404,8 @@ impl Members {
         self.peers.entry(peer.to_owned()).or_default().last_sent = Some(meeting);
     }
 
-    /// Records whether a peer still has rows of a mailbox, as of its member list.
+    /// Records whether a peer still has rows of a mailbox. A report of no rows counts only if the member list
+    /// in `meeting` agrees with the local list.
     pub(super) fn record_has_rows(&mut self, peer: &str, meeting: &Meeting, mailbox: &str, has_rows: bool) {
         let lists_agree = self.agreed_versions(peer, meeting).is_some();
         let peer = self.peers.entry(peer.to_owned()).or_default();

@@ -14,7 +14,7 @@ pub(super) struct Name<'a> {
     pub(super) side: Side,
 }
 
-/// One of the two queues of a mailbox.
+/// One of the two queues of a mailbox: its live messages, or its dead letters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Side {
     Live,

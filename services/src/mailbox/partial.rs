@@ -1,8 +1,9 @@
 //! Marks the mailboxes that an instance holds only in part. Pure.
 //!
-//! A mark is stored before the first row of a mailbox leaves, and together with the first row that arrives.
-//! An instance that has rows of an unmarked mailbox therefore has all of them, and is the only such instance.
-//! It serves the mailbox even while the owner, or a member that has not reported, is away.
+//! An instance stores a mark before it sends the first row of a mailbox to another instance, and together
+//! with the first row that it receives from one. An instance that has rows of an unmarked mailbox therefore
+//! has all of them, and is the only such instance. It serves the mailbox even while the owner, or a member
+//! that has not reported, is away.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -190,8 +191,8 @@ impl InstanceState {
         }
     }
 
-    /// Records that a peer has no rows of a mailbox left. `is_whole` is whether it reported the mailbox as
-    /// complete here.
+    /// Records that a peer has no rows of a mailbox left. `is_whole` is whether the peer reported that this
+    /// instance now holds the whole mailbox.
     pub(super) fn finish_transfer_in(&mut self, mailbox: &str, peer: &str, is_whole: bool) {
         let is_whole = is_whole && self.marks.is_split_with(mailbox, peer);
         let Some(mark) = self.marks.by_mailbox.get_mut(mailbox) else { return };

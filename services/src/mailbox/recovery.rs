@@ -44,8 +44,9 @@ impl Instance {
         };
         self.flush(store, true).await?;
         self.with(|state| (state.store, state.has_lost_database) = (record.clone(), is_lost));
-        // Remember this store for the next start, unless it is the wrong database. A wrong file is remembered
-        // too, because this instance's member entry already records the mismatch.
+        // Remember this store for the next start, unless it is a shared database that replaces a lost one. A
+        // replaced file is still remembered, because this instance's member entry already records the
+        // mismatch.
         match record.filter(|_| !is_lost) {
             Some(record) => last_store.set(&self.node, record).await,
             None => Ok(()),

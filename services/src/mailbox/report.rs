@@ -71,7 +71,7 @@ pub struct MailboxRow {
     pub receivers: u64,
     /// How long its first message has been due, in milliseconds.
     pub oldest_ms: u64,
-    /// The same duration in human-readable form.
+    /// `oldest_ms` in human-readable form.
     pub oldest_text: String,
     /// The number of messages received in the last second.
     pub sent_per_second: u64,

@@ -57,6 +57,7 @@ struct Binding {
 struct Forwarded {
     publisher: String,
     message: Message,
+    /// The original topic message, or `None` for a gap marker that replaces no single message.
     published: Option<topics::Message>,
 }
 
@@ -65,9 +66,10 @@ impl Subscriptions {
         Self { topics, running: Mutex::default() }
     }
 
-    /// Changes the settings of the mailbox `configured` through `configure`, then starts and stops
-    /// subscriptions to match the settings of all mailboxes. A subscription that this change did not add may
-    /// have missed messages, so it starts with a gap marker.
+    /// Awaits `configure`, which changes the settings of the mailbox named by `configured`, if any. Then
+    /// starts and stops subscriptions to match the settings of all mailboxes. If a subscription is started
+    /// for a filter that `configure` did not add, it may have missed messages, so it starts with a gap
+    /// marker.
     pub(super) async fn update(
         &self,
         instance: &Arc<Instance>,

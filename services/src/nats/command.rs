@@ -119,7 +119,7 @@ fn parse_other<'a>(verb_is: impl Fn(&str) -> bool, words: &[&'a str]) -> Result<
     })
 }
 
-fn publish<'a>(
+fn take_publish<'a>(
     topic: &'a str,
     reply_to: &'a str,
     headers: &str,

@@ -78,6 +78,7 @@ struct Client {
     origin: u64,
     certificate: Option<PeerIdentity>,
     options: Options,
+    /// The client's identity, once it has authenticated.
     authenticated: Option<Named>,
     may_publish: bool,
     subscriptions: BTreeMap<String, ClientSubscription>,
@@ -87,9 +88,10 @@ struct Client {
     last_received_at: Instant,
     /// The id of the latest subscription, if the client has not yet waited for other nodes to confirm it.
     unconfirmed: Option<u64>,
-    /// Whether a node failed to confirm the previous subscription. The next wait is then shorter, since
-    /// waiting a full second each time would add up.
+    /// Whether a node failed to confirm the previous subscription. The next wait is then shorter, so that an
+    /// unresponsive node does not delay every subscription by a full second.
     has_confirmation_failed: bool,
+    /// Whether a `PING` was sent since the client last sent anything.
     is_pinged: bool,
 }
 

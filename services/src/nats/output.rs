@@ -34,6 +34,7 @@ pub(super) struct Output {
 #[derive(Default)]
 struct State {
     bytes: Vec<u8>,
+    /// The ids of the subscriptions that have reached their message limit.
     exhausted: Vec<String>,
     is_closed: bool,
 }
@@ -84,7 +85,7 @@ impl Output {
         std::mem::take(&mut self.state.lock().exhausted)
     }
 
-    /// Closes the output. Only the reason, if any, is still appended.
+    /// Closes the output. If there is a `reason`, it is appended as a final `-ERR` line.
     pub(super) fn end(&self, reason: Option<impl std::fmt::Display>) {
         let mut state = self.state.lock();
         if self.has_overflowed.load(Relaxed) {

@@ -55,7 +55,9 @@ pub struct Embedded {
     path: Option<PathBuf>,
     /// The path and store identity of the most recently opened file.
     opened: Option<(PathBuf, u64)>,
+    /// The rows of the open file, or `None` while the store is closed.
     open: Arc<Mutex<Option<Rows>>>,
+    /// The error that closed the store permanently, if any.
     failure: Option<StoreError>,
 }
 

@@ -65,7 +65,7 @@ impl Postgres {
     /// ```
     ///
     /// # Errors
-    /// As for [`at`](Self::at), also for the variables.
+    /// As for [`at`](Self::at). The same checks apply to the variables.
     pub fn with_variables(
         url: &str,
         variables: impl IntoIterator<Item = (impl Into<OsString>, impl Into<OsString>)>,

@@ -109,8 +109,8 @@ impl MailboxState {
         rows
     }
 
-    /// Deletes rows that another instance has stored. The settings restrict access to the other rows, so they
-    /// are deleted last.
+    /// Deletes rows that another instance has stored. The settings row is deleted only when no other row
+    /// remains, because the settings restrict access to the other rows.
     pub(in crate::mailbox) fn delete_moved_rows(&mut self, rows: &[Seq], ctx: &mut StepContext<'_>) {
         let message_rows = rows.strip_prefix(&[SETTINGS]);
         self.delete_rows(message_rows.unwrap_or(rows), ctx);

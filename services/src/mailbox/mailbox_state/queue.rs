@@ -62,7 +62,7 @@ pub(super) struct Usage {
 #[derive(Debug, Default)]
 struct KeyQueue {
     waiting: BTreeSet<Seq>,
-    /// The number of these messages that are leased or backing off.
+    /// The number of messages with this key that are leased or backing off.
     in_progress: usize,
 }
 

@@ -19,6 +19,7 @@ const ROUND_BYTES: u64 = 8 << 20;
 /// A receiver: one call of `receive` or `fetch`.
 #[derive(Debug)]
 pub(super) struct ReceiverState {
+    /// The number and size of the messages that the receiver holds.
     pub(super) usage: Usage,
     /// Whether it accepts more messages.
     pub(super) is_open: bool,
@@ -164,8 +165,8 @@ impl MailboxState {
     fn release(&mut self, side: Side, seq: Seq, ctx: &mut StepContext<'_>) {
         self.change(side, seq, ctx, |entry| {
             entry.attempts -= 1;
-            // Set a past due time, because an attempt without a due time counts as lost when the mailbox is
-            // loaded.
+            // If earlier attempts remain counted, set a due time in the past. Without a due time, loading the
+            // mailbox would assume that the node stopped during an attempt.
             entry.due = u64::from(entry.attempts > 0);
         });
         self.schedule(side, seq, ctx);

@@ -14,6 +14,7 @@ use crate::{
 /// another sender's id.
 #[derive(Debug, Default)]
 pub(super) struct RecentIds {
+    /// The secret key of the hash.
     key: RandomState,
     hashes: HashSet<IdHash, BuildHasherDefault<AlreadyHashed>>,
     rows: Sorted<Seq, Id>,

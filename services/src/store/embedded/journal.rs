@@ -79,7 +79,8 @@ impl Journal {
 
     /// Blanks all sectors. For a new file, this also preallocates the journal.
     pub(super) fn erase(disk: &Disk) -> io::Result<()> {
-        // Write page by page: after one large write, the OS would write back that much for each small change.
+        // Write page by page. After a single large write, the OS would write back the same large range for
+        // each later small change.
         JOURNAL.step_by(PAGE_BYTES).try_for_each(|offset| disk.write(offset, &[BLANK; PAGE_BYTES]))?;
         Ok(disk.sync_data()?)
     }
@@ -122,7 +123,8 @@ impl Journal {
         Ok(())
     }
 
-    /// Empties the journal, once the tables have stored all batches in `commit` and the head records that.
+    /// Empties the journal. Call it once the tables have stored all batches in `commit`, and the head of the
+    /// file records that commit.
     pub(super) fn restart(&mut self, commit: u64) {
         self.tail.clear();
         (self.epoch.commit, self.length, self.synced, self.is_dirty) = (commit, 0, 0, true);

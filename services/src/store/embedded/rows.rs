@@ -78,7 +78,8 @@ impl Rows {
     ) -> Result<Self, redb::Error> {
         let (mut tables, mut memtable) = (Tables::open(pages, head.salt)?, Memtable::default());
         memtable.record(changes, false);
-        // Commit even without changes: complete records may follow a torn record.
+        // Commit even without changes, to start a new epoch: the old journal may have complete records after
+        // a torn record, and they must never be replayed.
         let commit = tables.commit(&memtable)?;
         if needs_erasing {
             Journal::erase(&disk)?;

@@ -24,7 +24,8 @@ const MAGIC: &[u8] = b"redb\x1a\n\xa9\r\n";
 const SECOND_IS_PRIMARY: u8 = 1;
 const RECOVERY_REQUIRED: u8 = 2;
 const TWO_PHASE: u8 = 4;
-/// A page number has the index of a region, and of a page in that region.
+/// The number of pages in a redb region. A page number consists of a region's index and the page's index in
+/// that region.
 const REGION_PAGES: u32 = 1 << 20;
 /// Where the two slots of the header begin.
 const SLOTS_AT: usize = 64;

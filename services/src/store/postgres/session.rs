@@ -27,7 +27,7 @@ use crate::store::StoreError;
 
 /// Timeout for one transaction. After it, the node reconnects.
 pub(super) const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time after its first failure for which a transaction is retried. After it, the service restarts.
+/// How long a transaction is retried after its first failure. After this time, the service restarts.
 const OUTAGE_MAX: Duration = Duration::from_secs(30);
 /// The first retry is immediate. After that, the backoff starts at this value and doubles.
 const FIRST_BACKOFF: Duration = Duration::from_millis(25);

@@ -19,7 +19,8 @@ pub(super) const DEFAULT_HOST: &str =
 const DEFAULT_PORT: u16 = 5432;
 /// The default of `connect_timeout`.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The default of `tcp_user_timeout`. The defaults of keepalive add up to about the same.
+/// The default of `tcp_user_timeout`. The default keepalive settings detect a dead connection in about the
+/// same time.
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Default idle time before the first TCP keepalive probe.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(4);
