@@ -102,7 +102,7 @@ thread_local! {
 }
 
 impl Watch {
-    /// The watch of a named node.
+    /// Creates the watch for the node with the name `node`.
     pub(crate) fn new(node: &str) -> Self {
         let now = Instant::now();
         Self {
@@ -134,12 +134,12 @@ impl Watch {
         self.names.remove(address);
     }
 
-    /// The name of the service whose handler this is.
+    /// Returns the name of the service that `handler` belongs to.
     pub(crate) fn service_of(&self, handler: Handler) -> String {
         self.names.of(handler)
     }
 
-    /// Whether a client is watching.
+    /// Whether a control client is watching: measuring traffic or tapping calls.
     #[inline]
     pub(crate) fn is_open(&self) -> bool {
         self.active.load(Relaxed) != 0
@@ -297,8 +297,9 @@ impl SampleRate {
     }
 }
 
-/// Returns the sampling weight, a power of two, at which between `allowed` and `2 * allowed` of `calls` are
-/// sampled. At the smallest weight, only half as many may be sampled.
+/// Returns the sampling weight for `calls` calls per window. It is 1 below `allowed` calls. Otherwise it is a
+/// power of two from 2 to `WEIGHT_MAX`, chosen so that about `allowed` calls are sampled (from half to twice
+/// as many).
 fn weight_of(calls: u64, allowed: u64) -> u64 {
     match calls / allowed {
         0 => 1,

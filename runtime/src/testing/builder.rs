@@ -31,6 +31,7 @@ pub struct MeshBuilder {
     link: Link,
     listen: Option<Listen>,
     ledger: Ledger,
+    /// The callback that configures each node's builder.
     furnish: Configure,
 }
 

@@ -27,8 +27,8 @@ pub struct Report {
     pub violations: Vec<String>,
     /// The results of one-way sends between surviving nodes, as reported by the receivers.
     pub one_way: OneWayCounts,
-    /// The number of stopped nodes that are still in memory. Unless the test still holds clients or handles
-    /// for them, this indicates a leak.
+    /// The number of stopped node incarnations that are still in memory. Unless the test still holds clients
+    /// or handles for them, this indicates a leak.
     pub lives_held: usize,
 }
 

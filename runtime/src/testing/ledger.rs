@@ -49,8 +49,11 @@ pub enum CallKind {
 struct LedgerEntry {
     kind: CallKind,
     started: Instant,
+    /// The time within which the call must finish.
     limit: Duration,
+    /// How many times a handler started this call.
     began: u32,
+    /// How the call finished. `None` while it is in flight.
     end: Option<CallEnd>,
 }
 
@@ -61,7 +64,8 @@ enum CallEnd {
     Cancelled,
 }
 
-/// A call in flight. If it is dropped before it finishes, the call counts as cancelled.
+/// A handle for recording the result of a call in flight. If the ticket is dropped without a result, the call
+/// counts as cancelled.
 #[derive(Debug)]
 pub struct Ticket {
     ledger: Ledger,

@@ -49,8 +49,8 @@ impl Log {
         Self(Arc::new(Mutex::new(Inner { start: None, entries, count: 0, fingerprint: 0 })))
     }
 
-    /// The log of the running [`simulate`](super::simulate), or a new one that receives nothing
-    /// from nodes.
+    /// Returns the log of the running [`simulate`](super::simulate). Outside a simulation, returns a new log
+    /// that receives no log lines from nodes.
     pub(super) fn current() -> Self {
         let current = tracing::dispatcher::get_default(|current| current.downcast_ref::<Self>().cloned());
         current.unwrap_or_default()

@@ -48,11 +48,13 @@ pub struct Mesh {
     pub(super) start: Instant,
     /// The number of tasks that were running before the mesh started, for the leak check.
     pub(super) tasks_before: usize,
+    /// The task that periodically checks the services' queues.
     pub(super) watcher: Option<task::Owned>,
     pub(super) identity: Identity,
     pub(super) config: Config,
     pub(super) gossip: GossipProtocol,
     pub(super) listen: Option<Listen>,
+    /// The callback that configures each node's builder.
     pub(super) furnish: Configure,
 }
 

@@ -22,8 +22,8 @@ pub enum Sickness {
     Hangs,
     /// [`Site::before_read`] waits.
     StalledReader,
-    /// The node's callers send a request that makes a handler panic. They check [`Site::sickness`] to decide
-    /// when.
+    /// Calls made from this node carry a request that makes the handler panic. The test's calling code must
+    /// check [`Site::sickness`] and send such requests itself.
     PoisonCalls,
 }
 

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 #[derive(Debug)]
 pub(crate) struct RateLimit {
     created_at: Instant,
+    /// The interval between events at the regular rate, in nanoseconds.
     every: u64,
     burst_nanos: u64,
     /// The time at which all events so far would have passed at the regular rate, in nanoseconds since

@@ -92,8 +92,8 @@ pub(crate) mod status {
     pub(crate) const FAILURE: u8 = 2;
     /// A flag, combined with any other status: the number of retries spent follows.
     pub(crate) const SPENT: u8 = 0x80;
-    /// A flag, combined with a value or a service error: the body starts with response metadata. It is set
-    /// only if the call requested response metadata.
+    /// A flag, combined with `VALUE` or `SERVICE_ERROR`: the body starts with response metadata (called
+    /// *notes* on the wire). The flag is set only if the call requested response metadata.
     pub(crate) const NOTED: u8 = 0x40;
 
     /// Whether a reply's status indicates a value rather than a service error.
@@ -270,7 +270,7 @@ pub(crate) struct Chunk {
     pub(crate) bytes: Bytes,
     /// Where the next frame begins.
     at: usize,
-    /// The memory that a large frame among them holds.
+    /// The memory permit, if one of these frames is large.
     permit: Option<OwnedSemaphorePermit>,
 }
 
@@ -317,7 +317,8 @@ impl Frames {
         }
     }
 
-    /// Reads until this many bytes are buffered, or the channel ends. The next read reports that end again.
+    /// Reads until `bytes` bytes are buffered, or the channel ends. If the channel has ended or failed, the
+    /// next read reports it.
     ///
     /// # Cancel safety
     /// Cancel safe.

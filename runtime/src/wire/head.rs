@@ -24,12 +24,14 @@ use crate::{
 /// The parts of a call that usually have their default value.
 #[derive(Clone, Debug)]
 pub(crate) struct Head {
+    /// The call's nesting limit and retry budget.
     pub(crate) allowance: Allowance,
+    /// The call's metadata, routing key and other optional parts.
     pub(crate) labels: Labels,
     pub(crate) trace: Trace,
 }
 
-/// The head of a call, and the caller's number for its method.
+/// The head of a call, and the index of its method on the channel.
 pub(crate) struct MethodHead {
     pub(crate) method: u64,
     pub(crate) head: Head,

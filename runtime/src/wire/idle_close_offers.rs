@@ -9,8 +9,11 @@ use tokio::sync::Notify;
 
 #[derive(Debug, Default)]
 pub(crate) struct IdleCloseOffers {
+    /// Whether the peer has offered to close the session.
     offered: AtomicBool,
+    /// Whether the peer has accepted this node's offer.
     agreed: AtomicBool,
+    /// Notified when an offer or an agreement arrives.
     received: Notify,
 }
 

@@ -58,7 +58,7 @@ pub(crate) struct Takeovers {
     /// For each key, the epoch until which its entity was active at the queried instance.
     #[prost(btree_map = "string, uint64", tag = "1")]
     pub(crate) keys: std::collections::BTreeMap<String, u64>,
-    /// Entities of unlisted keys may have been active there until this epoch.
+    /// Entities whose keys are not in `keys` may have been active at the queried instance until this epoch.
     #[prost(uint64, tag = "2")]
     pub(crate) forgotten: u64,
 }

@@ -51,6 +51,7 @@ pub(crate) struct Link {
     /// The executor for the tasks of the session and its channels.
     executor: Executor,
     rank: Rank,
+    /// When this link was created.
     since: Instant,
     pub(crate) features: PeerFeatures,
     pub(crate) gossip: GossipSlot,
@@ -66,8 +67,8 @@ pub(crate) struct Link {
     streams: AtomicUsize,
     /// Memory for the peer's large calls and streams.
     large_frames: OnceLock<Arc<LargeFrames>>,
-    /// Memory for the peer's large replies. It is separate, so that the peer's queued calls cannot block
-    /// replies that this node is waiting for.
+    /// Memory for the peer's large replies. It is separate from `large_frames`, so that the peer's queued
+    /// calls cannot block replies that this node is waiting for.
     large_answers: OnceLock<Arc<LargeFrames>>,
     /// Answers that the peer has not read yet.
     unread: OnceLock<Arc<Unread>>,
@@ -130,6 +131,7 @@ pub(crate) struct SessionId {
 #[derive(Debug, Default)]
 struct CallingEnds {
     channels: Vec<Weak<dyn CallingEnd>>,
+    /// Whether the session accepts no new calls from this node.
     retired: bool,
 }
 

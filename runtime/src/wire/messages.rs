@@ -114,6 +114,7 @@ pub(crate) struct Rendezvous {
     pub(crate) hops: u32,
 }
 
+/// The steps of hole punching. `node/peers/punch.rs` shows their sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
 pub(crate) enum Step {
@@ -126,7 +127,7 @@ pub(crate) enum Step {
 /// Asks a relay for a channel to another node.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct Relay {
-    /// The 16 bytes of the id of that node.
+    /// The 16-byte id of the node that the sender wants to reach.
     #[prost(bytes = "vec", tag = "1")]
     pub(crate) node: Vec<u8>,
 }
@@ -246,6 +247,7 @@ pub(crate) struct OpenedMethod {
     /// Why the method cannot be called; empty if it can.
     #[prost(string, tag = "1")]
     pub(crate) refused: String,
+    /// Whether the method is refused because the service has no method with this name.
     #[prost(bool, tag = "2")]
     pub(crate) unknown: bool,
     #[prost(bool, tag = "3")]
@@ -372,7 +374,7 @@ pub(crate) struct Yielded {
 /// A control client, as identified by the node that it is connected to.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct DelegatedCaller {
-    /// The 16 bytes of its id.
+    /// The 16-byte id of the control client.
     #[prost(bytes = "vec", tag = "1")]
     pub(crate) id: Vec<u8>,
     #[prost(string, tag = "2")]

@@ -1,5 +1,5 @@
-//! Encodes response metadata as a length (varint) and a Protobuf message. It precedes the body of a
-//! reply whose status has the `NOTED` flag.
+//! Encodes response metadata (called *notes* on the wire) as a length (varint) and a Protobuf message. The
+//! metadata precedes the body of a reply whose status has the `NOTED` flag.
 
 use bytes::Bytes;
 use prost::Message;
@@ -38,7 +38,8 @@ pub(crate) fn put(notes: ResponseMetadata, body: &[u8]) -> Vec<u8> {
 /// Takes the response metadata off the front of `body`.
 ///
 /// # Errors
-/// The metadata is malformed or exceeds its limits: *unknown*, because the service ran.
+/// Fails if the metadata is malformed or exceeds its limits. The outcome is *unknown*, because the service
+/// ran.
 pub(crate) fn take(body: &mut Bytes) -> Result<ResponseMetadata, Failure> {
     let unreadable = |why: &dyn std::fmt::Display| {
         let detail = format!("the service ran, but its response metadata cannot be read: {why}");

@@ -13,7 +13,7 @@ use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use qmesh_transport::{ChannelWriter, WriteError};
 use tokio::sync::Notify;
 
-/// The channel has ended. Nothing was appended.
+/// The error for a frame that was not appended because the channel has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct OutboxClosed;
 
@@ -43,7 +43,9 @@ pub(crate) struct Queued {
     /// The size of the last batch in bytes. The same size is reserved for the next batch, which is
     /// probably similar.
     last_batch: usize,
+    /// Set by `Outbox::end`: no new frames are accepted, but queued frames are still written.
     ending: bool,
+    /// Set by `Outbox::close`: the channel has ended, and queued frames were dropped.
     closed: bool,
 }
 

@@ -30,10 +30,11 @@ pub(crate) struct LostDials {
 }
 
 impl Rank {
-    /// Whether another session with the same peer replaces this one.
+    /// Whether `newer`, another session with the same peer, replaces this session. The first rule that
+    /// applies decides:
     ///
-    /// - A session with a newer incarnation of the peer always does.
-    /// - So does a session that a node has dialled after it had lost this one.
+    /// - The session with the newer incarnation of the peer wins.
+    /// - If a node dialled one session after it had lost the other, the newly dialled session wins.
     /// - Otherwise the session on the cheaper [path](PathKind) wins.
     /// - If both sides dialled simultaneously, the session dialled by the lower id wins, so both sides keep
     ///   the same session.

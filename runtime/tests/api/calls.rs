@@ -183,9 +183,9 @@ mod capitals {
         async fn get_all(&self) -> u32;
     }
 
-    pub(crate) struct Two;
+    pub(crate) struct FixedUsers;
 
-    impl Users for Two {
+    impl Users for FixedUsers {
         async fn getUser(&self) -> u32 {
             1
         }
@@ -199,7 +199,8 @@ mod capitals {
 #[tokio::test(start_paused = true)]
 async fn call_json_accepts_the_declared_method_name_or_camel_case() {
     let mesh = Mesh::builder().nodes(1);
-    let mesh = mesh.furnish(|_, node| node.serve(capitals::UsersServer::new(|| capitals::Two))).build().await;
+    let mesh =
+        mesh.furnish(|_, node| node.serve(capitals::UsersServer::new(|| capitals::FixedUsers))).build().await;
     let node = mesh.node(0);
     for (name, answer) in [("getUser", 1), ("get_all", 2), ("GetAll", 2)] {
         let result = node.call_json("tests.Users", name, &serde_json::json!({}), secs(5)).await.unwrap();

@@ -95,8 +95,8 @@ async fn mesh_of(hosts: usize, server: fn() -> Server<CounterContract, Count>) -
     mesh.build().await
 }
 
-/// Counts items until the stream has been idle for longer than one long poll.
-async fn items(changes: &mut Receiver<()>) -> usize {
+/// Counts the change notifications that arrive until the stream has been idle for longer than one long poll.
+async fn count_changes(changes: &mut Receiver<()>) -> usize {
     for count in 0..100 {
         match timeout(secs(100), changes.recv()).await {
             Ok(item) => assert_eq!(item, Ok(Some(()))),
@@ -112,16 +112,16 @@ async fn each_change_yields_one_item_and_a_read_yields_none() {
     for node in mesh.nodes() {
         let (counter, mut changes) = (node.client::<CounterClient>(), node.changes(NAME).await.unwrap());
         counter.read().await.unwrap();
-        assert_eq!(items(&mut changes).await, 0);
+        assert_eq!(count_changes(&mut changes).await, 0);
         counter.add().await.unwrap();
-        assert_eq!(items(&mut changes).await, 1);
+        assert_eq!(count_changes(&mut changes).await, 1);
         counter.nudge().await.unwrap();
-        assert_eq!(items(&mut changes).await, 1);
+        assert_eq!(count_changes(&mut changes).await, 1);
         counter.add_shared().await.unwrap();
-        assert_eq!(items(&mut changes).await, 1);
+        assert_eq!(count_changes(&mut changes).await, 1);
         counter.add_later().await.unwrap();
-        assert_eq!(items(&mut changes).await, 1);
-        let (added, notified) = tokio::join!(counter.add_slowly(), items(&mut changes));
+        assert_eq!(count_changes(&mut changes).await, 1);
+        let (added, notified) = tokio::join!(counter.add_slowly(), count_changes(&mut changes));
         assert_eq!((added, notified), (Ok(()), 1), "`cx.changed()` adds nothing to a `&mut self` call");
     }
 }
@@ -135,7 +135,7 @@ async fn unread_changes_are_merged_into_one_item_per_watcher() {
         counter.add().await.unwrap();
     }
     sleep(secs(1)).await;
-    assert_eq!((items(&mut first).await, items(&mut second).await), (1, 1));
+    assert_eq!((count_changes(&mut first).await, count_changes(&mut second).await), (1, 1));
 }
 
 #[tokio::test(start_paused = true)]
@@ -146,7 +146,7 @@ async fn a_job_is_a_change_only_if_it_calls_changed() {
         }
     }
     let mesh = mesh_of(1, || counter_server().every(secs(20), tick)).await;
-    assert_eq!(items(&mut mesh.node(0).changes(NAME).await.unwrap()).await, 1);
+    assert_eq!(count_changes(&mut mesh.node(0).changes(NAME).await.unwrap()).await, 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -154,9 +154,9 @@ async fn a_restart_is_a_change_and_the_watch_continues() {
     let mesh = mesh_of(1, counter_server).await;
     let (counter, mut changes) = (mesh.client::<CounterClient>(0), mesh.node(0).changes(NAME).await.unwrap());
     counter.explode().await.unwrap_err();
-    assert_eq!(items(&mut changes).await, 1);
+    assert_eq!(count_changes(&mut changes).await, 1);
     counter.add().await.unwrap();
-    assert_eq!(items(&mut changes).await, 1);
+    assert_eq!(count_changes(&mut changes).await, 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -165,16 +165,16 @@ async fn all_instances_are_watched_as_they_come_and_go() {
     let (counter, mut changes) = (mesh.client::<CounterClient>(0), mesh.node(0).changes(NAME).await.unwrap());
     for host in ["node-1", "node-2"] {
         counter.at(host).add().await.unwrap();
-        assert_eq!(items(&mut changes).await, 1);
+        assert_eq!(count_changes(&mut changes).await, 1);
     }
     mesh.stop(1).await;
-    assert_ne!(items(&mut changes).await, 0);
+    assert_ne!(count_changes(&mut changes).await, 0);
     mesh.crash(2);
-    assert_ne!(items(&mut changes).await, 0);
+    assert_ne!(count_changes(&mut changes).await, 0);
     mesh.restart(2).await;
-    assert_ne!(items(&mut changes).await, 0);
+    assert_ne!(count_changes(&mut changes).await, 0);
     counter.add().await.unwrap();
-    assert_eq!(items(&mut changes).await, 1);
+    assert_eq!(count_changes(&mut changes).await, 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -186,9 +186,9 @@ async fn entities_are_watched_and_reading_them_is_no_change() {
     for key in ["a", "b", "c", "d"] {
         let entity = counter.by_key(key);
         entity.read().await.unwrap();
-        assert_eq!(items(&mut changes).await, 0, "activation and passivation are no changes");
+        assert_eq!(count_changes(&mut changes).await, 0, "activation and passivation are no changes");
         entity.add().await.unwrap();
-        assert_eq!(items(&mut changes).await, 2, "the call and the passivation are changes");
+        assert_eq!(count_changes(&mut changes).await, 2, "the call and the passivation are changes");
         assert_eq!(entity.read().await, Ok(0));
     }
 }
@@ -199,7 +199,7 @@ async fn a_change_is_reported_while_the_streams_of_its_call_are_open() {
     let (counter, mut changes) = (mesh.client::<CounterClient>(0), mesh.node(0).changes(NAME).await.unwrap());
     let (_sender, sent) = qmesh::stream(1);
     let _echoed = counter.add_and_echo(sent).await.unwrap();
-    assert_eq!(items(&mut changes).await, 1);
+    assert_eq!(count_changes(&mut changes).await, 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -208,7 +208,7 @@ async fn a_panic_in_the_first_change_of_an_entity_is_a_change() {
     sleep(secs(30)).await;
     let (counter, mut changes) = (mesh.client::<CounterClient>(0), mesh.node(0).changes(NAME).await.unwrap());
     counter.by_key("a").add_and_explode().await.unwrap_err();
-    assert_eq!(items(&mut changes).await, 1);
+    assert_eq!(count_changes(&mut changes).await, 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -233,7 +233,7 @@ async fn dropped_watches_free_their_slots() {
         sleep(Duration::from_millis(5)).await;
         drop(changes);
     }
-    assert_eq!(items(&mut node.changes(NAME).await.unwrap()).await, 0);
+    assert_eq!(count_changes(&mut node.changes(NAME).await.unwrap()).await, 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -243,9 +243,9 @@ async fn a_change_during_a_partition_is_reported_after_it_heals() {
     for outage in [1, 5, 60] {
         mesh.cut(0, 1);
         mesh.client::<CounterClient>(1).add().await.unwrap();
-        let _while_cut = timeout(secs(outage), items(&mut changes)).await;
+        let _while_cut = timeout(secs(outage), count_changes(&mut changes)).await;
         mesh.heal();
-        assert_ne!(items(&mut changes).await, 0, "after {outage} s");
+        assert_ne!(count_changes(&mut changes).await, 0, "after {outage} s");
     }
 }
 

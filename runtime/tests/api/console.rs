@@ -18,9 +18,9 @@ trait Hall {
     async fn who(&self, cx: &Context) -> String;
 }
 
-struct Here;
+struct HallService;
 
-impl Hall for Here {
+impl Hall for HallService {
     async fn who(&self, cx: &Context) -> String {
         cx.caller().to_string()
     }
@@ -29,7 +29,7 @@ impl Hall for Here {
 async fn node(rules: Option<Rules>) -> Node {
     let identity = Identity::issued_by(&Authority::ephemeral("home").expect("the CA is created"));
     let node = Node::builder("lobby").identity(identity).memory(&MemoryNetwork::new(1));
-    let node = node.serve(HallServer::new(|| Here));
+    let node = node.serve(HallServer::new(|| HallService));
     let node = match rules {
         Some(rules) => node.authorize_by(rules),
         None => node,

@@ -39,9 +39,9 @@ trait Echo {
     async fn note(&self, text: String);
 }
 
-struct Parrot;
+struct EchoService;
 
-impl Echo for Parrot {
+impl Echo for EchoService {
     async fn say(&self, text: String) -> String {
         text
     }
@@ -74,9 +74,9 @@ fn calls_fail_immediately_once_the_runtime_of_their_node_is_gone() {
             node.seed(Address::memory("far"))
         };
         let (surviving, dropped) = (runtime(), runtime());
-        let far = surviving.block_on(node("far").serve(EchoServer::new(|| Parrot)).start()).unwrap();
+        let far = surviving.block_on(node("far").serve(EchoServer::new(|| EchoService)).start()).unwrap();
         let caller_node = dropped.block_on(node("guest").start()).unwrap();
-        let near = dropped.block_on(node("near").serve(EchoServer::new(|| Parrot)).start()).unwrap();
+        let near = dropped.block_on(node("near").serve(EchoServer::new(|| EchoService)).start()).unwrap();
         let clients = [caller_node.client::<EchoClient>(), near.client()];
         let (pinned, waiting) = (clients[0].pinned(), clients[1].clone());
         surviving.block_on(async {

@@ -30,7 +30,7 @@ pub(crate) struct Parsed {
 /// Parses the command line of this process.
 ///
 /// # Errors
-/// The exit code, after the help or an error was printed.
+/// Returns the exit code if the command must not run, after printing the help or an error.
 pub(crate) fn parse() -> Result<Parsed, ExitCode> {
     let words = normalize(env::args_os().collect());
     let command = lenient(Args::command());

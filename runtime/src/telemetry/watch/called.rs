@@ -30,9 +30,11 @@ const PAYLOAD_BYTES_MAX: usize = 2048;
 /// A watched outgoing call, from its first poll to its completion.
 pub(crate) struct WatchedCall {
     watch: Arc<Watch>,
+    /// The calling service or control client. Empty if the call comes from neither.
     from: String,
     service: String,
     method: String,
+    /// When the call started.
     since: Instant,
     trace: Option<String>,
     /// The number of calls that this call stands for, if it is sampled for measurement.
@@ -63,7 +65,7 @@ pub(crate) type Payload = Result<Value, String>;
 pub(crate) struct CalledMethod<'a> {
     pub(crate) service: &'a str,
     pub(crate) method: &'a str,
-    /// The control client on whose behalf this node calls.
+    /// The control client on whose behalf this node calls. `None` for the node's own calls.
     pub(crate) guest: Option<&'a crate::call::Caller>,
 }
 
@@ -190,7 +192,7 @@ pub(crate) fn tap_payload(arguments: &impl Serialize) -> Payload {
     }
 }
 
-/// A writer that fails after a number of bytes.
+/// A writer that fails when its content would exceed `PAYLOAD_BYTES_MAX` bytes.
 struct LimitedWriter(Vec<u8>);
 
 // === impl LimitedWriter, WatchedCall ===

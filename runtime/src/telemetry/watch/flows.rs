@@ -103,7 +103,7 @@ impl Flows {
         flows
     }
 
-    /// Removes all flows. Calls in flight keep a reference to theirs until they finish.
+    /// Removes all flows. A call in flight keeps the counters of its flow alive until it finishes.
     pub(super) fn clear(&self) {
         for direction in &self.tables {
             *direction.write() = FlowTable::default();

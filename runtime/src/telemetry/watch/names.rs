@@ -19,7 +19,7 @@ impl ServiceNames {
         self.0.lock().remove(&address);
     }
 
-    /// The name of the service whose handler this is.
+    /// Returns the name of the service that `handler` belongs to.
     pub(super) fn of(&self, handler: Handler) -> String {
         let names = self.0.lock();
         names.get(&handler.service).map_or_else(handler.contract, AsRef::as_ref).to_owned()

@@ -32,7 +32,7 @@ pub(super) struct Taps(RwLock<Vec<Arc<ServiceTap>>>);
 /// The tap of one service, or of all services.
 #[derive(Debug)]
 pub(super) struct ServiceTap {
-    /// Empty for all services.
+    /// The name of the tapped service. Empty if all services are tapped.
     service: String,
     buffer: Mutex<TapBuffer>,
     new_call: Notify,
@@ -55,10 +55,10 @@ impl Taps {
     /// The taps that apply to a call of `service`.
     pub(super) fn of(&self, service: &str, now: Instant) -> Vec<Arc<ServiceTap>> {
         let service_taps = self.0.read();
-        let passed = service_taps
+        let admitting_taps = service_taps
             .iter()
             .filter(|service_tap| service_tap.applies_to(service) && service_tap.try_admit(now));
-        passed.cloned().collect()
+        admitting_taps.cloned().collect()
     }
 
     /// Opens a tap on a service or extends its lease, and returns its new calls. Waits if there is none yet.
@@ -175,7 +175,7 @@ impl ServiceTap {
         let is_truncated = calls.len() < buffer.calls.iter().filter(|call| call.seq > after).count();
         let next = if is_truncated { calls.last().map_or(after, |last| last.seq) } else { buffer.last };
         // A new reader has missed nothing.
-        let passed = if after == 0 { 0 } else { next.saturating_sub(after) };
-        Tap { missed: passed.saturating_sub(calls.len() as u64), calls, next }
+        let calls_seen = if after == 0 { 0 } else { next.saturating_sub(after) };
+        Tap { missed: calls_seen.saturating_sub(calls.len() as u64), calls, next }
     }
 }

@@ -32,7 +32,7 @@ pub(super) struct Wait {
     pub(super) trace: Option<String>,
 }
 
-/// The recorded waits, and how many more there are.
+/// The recorded waits, and the number of waits that were left out because the table was full.
 pub(super) struct WaitList {
     pub(super) waiting: Vec<Waiting>,
     pub(super) left_out: u64,
@@ -71,7 +71,7 @@ impl Waits {
         }
     }
 
-    /// All recorded waits, and how many more there are.
+    /// Returns the recorded waits, and the number of waits that were left out because the table was full.
     pub(super) fn read(&self, now: Instant) -> WaitList {
         let table = self.0.lock();
         let waiting = table.calls.iter().map(|(_, wait)| Waiting {

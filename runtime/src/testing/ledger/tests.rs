@@ -5,7 +5,8 @@ use crate::call::Reason;
 
 const LIMIT: Duration = Duration::from_secs(1);
 
-/// The violations for a call of this kind whose handler starts `began` times, and that has the given result.
+/// Returns the violations for one call of the given `kind`, whose handler starts `began` times and whose
+/// caller gets `answer`.
 fn violations_of(kind: CallKind, began: u32, answer: Result<(), &Failure>) -> Vec<String> {
     let ledger = Ledger::default();
     let ticket = ledger.start(kind, LIMIT);

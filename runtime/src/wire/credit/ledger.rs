@@ -9,8 +9,9 @@ use qmesh_transport::ChannelId;
 
 use super::OWN_WINDOW_BYTES;
 
-/// Until this much of a stream is consumed, it may borrow only from the first half of the budget. A receiver
-/// that never reads buffers less than this, so the second half stays free for active streams.
+/// Until the receiver has consumed this many bytes of a stream, the stream may borrow only from the first
+/// half of the budget. A receiver that never reads buffers fewer bytes than this, so the second half stays
+/// free for active streams.
 const PROBATION_BYTES: u64 = 2 << 20;
 
 #[derive(Debug, Default)]
@@ -99,7 +100,7 @@ mod tests {
     const BUDGET: u64 = 32 << 20;
     const CX: Context<'static> = Context::from_waker(Waker::noop());
 
-    /// Sends until the stream has no credit, and returns how much that was.
+    /// Sends until the stream has no credit left, and returns the number of bytes sent.
     fn fill(ledger: &mut Ledger, channel: u64) -> u64 {
         let mut sent = 0;
         while let Poll::Ready(taken) = ledger.poll_take(&CX, ChannelId(channel), u64::MAX) {

@@ -41,6 +41,7 @@ pub(crate) struct Incoming {
     runs: Sender<Bytes>,
     /// Bytes of large runs queued since the queue was last empty.
     waiting_bytes: usize,
+    /// The failure reason for an item that cannot be decoded.
     unreadable: Reason,
 }
 

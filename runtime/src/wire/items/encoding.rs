@@ -197,7 +197,8 @@ impl ItemFormat {
 // === impl ItemFrames ===
 
 impl ItemFrames {
-    /// Returns these frames plus the stream's final frame, which is `CUT` if there is a failure.
+    /// Returns the frames in `bytes`, followed by the stream's final frame: `CUT` if `cut` holds a failure,
+    /// and `END` otherwise.
     pub(super) fn last(mut bytes: Vec<u8>, cut: Option<&Failure>) -> Self {
         let (kind, payload) = match cut {
             Some(failure) => (kind::CUT, failure_code::to_wire(failure).encode_to_vec()),

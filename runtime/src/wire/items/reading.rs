@@ -21,6 +21,7 @@ pub(crate) struct StreamReader<'a> {
     credit: Option<ChannelCredit>,
     /// The bytes of all complete frames so far.
     taken: u64,
+    /// The number of consumed bytes that was last reported to the sender.
     reported: u64,
 }
 

@@ -18,7 +18,7 @@ use crate::{
 
 /// The way in which an incoming stream ended.
 pub(in crate::wire) enum IncomingEnd {
-    /// The sender ended it: completely, or early with a reason. No frame may follow.
+    /// The sender ended the stream: completely, or early with a reason. No frame may follow.
     Ended(Result<(), Failure>),
     /// We stopped reading. The code goes to the sender; the failure, if any, to the receiver.
     Stopped(ResetCode, Option<Failure>),

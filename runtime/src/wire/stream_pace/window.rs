@@ -45,10 +45,14 @@ pub(super) struct StreamWindow {
     cycle: Cycle,
 }
 
+/// The state of the current measurement cycle.
 #[derive(Clone, Copy, Debug)]
 struct Cycle {
+    /// The current window in bytes.
     window: u64,
+    /// The number of pings answered in this cycle.
     pings: u32,
+    /// The shortest round-trip time in this cycle.
     fastest: Duration,
 }
 
@@ -90,7 +94,8 @@ impl StreamWindow {
         (self.written - self.pinged >= self.cycle.window / 2).then(|| self.ping(now))
     }
 
-    /// Returns a ping number if a stream is waiting on bytes that no ping covers.
+    /// If no ping is outstanding, records a new ping and returns its number. Called when a stream has to
+    /// wait, so that a pong will wake it.
     pub(super) fn ping_if_none(&mut self, now: Instant) -> Option<u64> {
         self.pings.is_empty().then(|| self.ping(now))
     }
