@@ -37,6 +37,7 @@ pub struct Gateway {
     callers: Callers,
     access: Access,
     certificate: Source,
+    /// The Protobuf field numbers from `contracts.lock`. Not a mutex.
     lock: Lock,
     origins: Vec<String>,
     hosts: Vec<String>,

@@ -56,7 +56,7 @@ pub enum ImportError {
     /// CA certificates were given for a server without TLS.
     #[error("grpc:// has no TLS, so it needs no authority: write grpcs://")]
     AuthoritiesWithoutTls,
-    /// The file of the token cannot be read, or has no token.
+    /// The token file cannot be read, or contains no valid token.
     #[error("{} has no token that can be used", path.display())]
     Token {
         /// The file.

@@ -18,7 +18,7 @@
 //! - `protocols`: one adapter each for gRPC, JSON, GraphQL, browsers, [`qtalk`] and GopherPipe
 //! - `port`, `gateway`: the open ports, and the builder that opens them
 //! - [`import`]: the opposite direction, a service of a gRPC server as an endpoint of the mesh
-//! - `args`, `run`: command-line flags, and a `main` that has them
+//! - `args`, `run`: command-line flags, and a ready-made `main` that parses them
 
 #![expect(clippy::result_large_err, reason = "a `Status` is as large as the answer that it replaces")]
 

@@ -19,16 +19,18 @@ pub(crate) const CHECK_EVERY: Duration = Duration::from_secs(1);
 const TLS_HANDSHAKE: u8 = 0x16;
 /// Silence after which a connection with open requests is pinged. It is closed if the ping goes unanswered.
 pub(crate) const PING_EVERY: Duration = Duration::from_secs(60);
-/// Age after which a connection with a client certificate accepts no further requests. It stops earlier if
-/// the certificate expires.
+/// Age after which a connection with a client certificate accepts no further requests. If the certificate
+/// expires earlier, the connection stops accepting requests then.
 pub(crate) const CERTIFIED_AGE_MAX: Duration = Duration::from_hours(1);
 
-/// The gateway's own rules.
+/// The access rules that are configured on the gateway, as opposed to those of its node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Access {
+    /// Rules for calls. If `None`, only the node's rules apply.
     pub(crate) rules: Option<Rules>,
     /// Rules for publishing services. They match on the service name only.
     pub(crate) publishing: Rules,
+    /// Whether loopback callers without credentials are admitted, and need no gateway rule.
     pub(crate) trusts_loopback: bool,
 }
 

@@ -69,8 +69,8 @@ impl ExternalCall {
     }
 }
 
-/// Calls a method on behalf of `caller`. Arguments, items and the response are encoded in `form`. Dropping
-/// the future or the response stream cancels the call.
+/// Calls a method on behalf of `caller`. `form` is the caller's encoding of arguments, items and the
+/// response: Protobuf or a kind of JSON. Dropping the future or the response stream cancels the call.
 ///
 /// # Errors
 /// The call is rejected or fails, or the service returns its own error.

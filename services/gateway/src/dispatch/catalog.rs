@@ -20,12 +20,13 @@ use crate::dispatch::status::Status;
 /// How long a request waits for the contract of a service that has just appeared. It then fails with
 /// `UNAVAILABLE`.
 const DESCRIPTION_WAIT_MAX: Duration = Duration::from_secs(2);
-/// Maximum callers for which a service caches routes and channels. Beyond it, the cache is cleared.
+/// Maximum number of callers for which a `Service` caches a client. When the cache is full, it is cleared.
 const CLIENTS_MAX: usize = 1024;
 
 /// The gateway's cache of service contracts.
 pub(crate) struct Catalog {
     node: NodeRef,
+    /// The Protobuf field numbers from `contracts.lock`. Not a mutex.
     lock: Lock,
     /// The latest snapshot, which requests read without locking.
     newest: ArcSwap<Services>,

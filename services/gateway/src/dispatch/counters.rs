@@ -20,6 +20,7 @@ pub(crate) struct Counters {
     pub(crate) qtalk_sessions: Usage,
     pub(crate) gopherpipe_connections: Usage,
     pub(crate) qtalk_callbacks: Usage,
+    /// Each caller's share of the qtalk callbacks.
     pub(crate) qtalk_callback_shares: Shares<PEER_CALLBACKS_MAX>,
     pub(crate) calls: Usage,
     pub(crate) streams: Usage,

@@ -1,7 +1,8 @@
 //! Divides the session memory limit among callers.
 //!
-//! A caller's sessions may use at most as much memory as remains free afterwards. The first caller therefore
-//! gets at most half of the limit and the next gets half of the rest, so capacity remains for small callers.
+//! A caller's sessions may grow only while their total size is at most the memory that would still be free.
+//! The first caller therefore gets at most half of the limit and the next gets half of the rest, so capacity
+//! remains for small callers.
 
 use std::sync::Arc;
 

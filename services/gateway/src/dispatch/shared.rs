@@ -44,8 +44,9 @@ impl Shared {
         self.drain_started.cancelled().await;
     }
 
-    /// Authenticates a caller by the first that applies: its certificate, `token`, its bearer token, or the
-    /// rule for callers without credentials.
+    /// Authenticates a caller. Uses the first of these that is present: the peer's certificate, the `token`
+    /// argument, the bearer token in `auth`, or the rule for callers without credentials. Returns the caller
+    /// and the expiry time of its credentials, as a `Named`.
     ///
     /// # Errors
     /// Authentication failed.

@@ -50,8 +50,8 @@ impl Status {
         Self { code, text, outcome, reason, error: None, metadata: AnswerMetadata::default() }
     }
 
-    /// The message for protocols whose errors are plain strings. It starts with the outcome, unless it is the
-    /// service's own error.
+    /// The message for protocols whose errors are plain strings. The message starts with the outcome, unless
+    /// the error was returned by the service itself.
     pub(crate) fn message_with_outcome(&self) -> String {
         let Some(outcome) = self.outcome else {
             // Add a prefix if the service's message starts like an outcome. A service may propagate the

@@ -159,7 +159,7 @@ async fn serve_http(
             }),
             () = &mut draining, if !is_closing => true,
             () = &mut idle_check => {
-                // Never treat HTTP/1 as idle here, because hyper enforces that timeout itself.
+                // Never treat an HTTP/1 connection as idle here, because hyper enforces its idle timeout.
                 let is_used = state.was_used.swap(false, Relaxed) || state.is_http1.load(Relaxed);
                 let is_idle = !is_used && requests.are_done();
                 if is_idle && is_closing {
@@ -171,8 +171,8 @@ async fn serve_http(
         if must_close && !std::mem::replace(&mut is_closing, true) {
             connection.as_mut().graceful_shutdown();
         }
-        // Count running requests as use at the next check, because their responses may then still be in the
-        // HTTP/2 buffers.
+        // If requests are still running, mark the connection as used, so that the next idle check does not
+        // close it while their responses may still be in the HTTP/2 buffers.
         state.was_used.fetch_or(!requests.are_done(), Relaxed);
         idle_check.as_mut().reset(if is_closing {
             Instant::now() + GRACEFUL_CLOSE_MAX

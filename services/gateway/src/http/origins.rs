@@ -76,8 +76,8 @@ impl Origins {
         let in_header = || headers.get(HOST).and_then(|host| host.to_str().ok());
         let authority =
             request.uri().authority().map(Authority::as_str).or_else(in_header).unwrap_or_default();
-        // Check the host of plaintext requests against DNS rebinding, in which a site points its own name at
-        // 127.0.0.1. With TLS, the browser would reject the certificate.
+        // Check the host of plaintext requests to prevent DNS rebinding, in which a site points its own name
+        // at 127.0.0.1. TLS requests need no check, because the browser would reject the certificate.
         if is_plaintext && !self.is_allowed_host(authority) {
             return Err(refused(format!(
                 "this port takes plaintext only for localhost and IP addresses, not for `{authority}`; \
@@ -116,8 +116,8 @@ impl Origins {
     }
 }
 
-/// Rejects the requests of other sites' images, scripts and links, which send no `Origin`. A link to the
-/// OpenAPI document is harmless, and is allowed.
+/// Rejects requests that another site's page triggers through an image, a script or a link. Browsers send no
+/// `Origin` with these. A link to the OpenAPI document is harmless, and is allowed.
 fn check_without_origin<B>(request: &Request<B>) -> Result<(), Status> {
     let headers = request.headers();
     let Some(site) = headers.get(SEC_FETCH_SITE) else { return Ok(()) };

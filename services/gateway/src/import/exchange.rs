@@ -95,6 +95,7 @@ pub(super) fn broken(error: &dyn Error) -> Failure {
     )
 }
 
+/// The failure of a call whose response cannot be decoded.
 fn bad_reply(why: &str) -> Failure {
     Failure::new(
         Outcome::Unknown,

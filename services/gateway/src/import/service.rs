@@ -36,9 +36,9 @@ struct ImportedMethod {
     descriptor: MethodDescriptor,
 }
 
-/// Notifies the service's watchers of possible state changes during a response stream. The server keeps
-/// working after the handler has returned the stream, so its state may have changed before each message and
-/// before the end.
+/// Notifies the service's watchers that its state may have changed. The gRPC server keeps working after the
+/// handler has returned the response stream, so watchers are notified at each message, and when the stream
+/// ends and drops this value. Holds `None` if the method has no side effects.
 #[derive(Debug)]
 struct ChangeNotifier(Option<ChangeSignal>);
 
@@ -142,8 +142,8 @@ impl RawService for ImportedService {
     async fn call(&self, cx: &Context, call: RawCall) -> Result<RawAnswer, RawError> {
         let (ImportedMethod { path, descriptor }, codec) = (&self.methods[call.method], call.codec);
         let has_download = descriptor.is_server_streaming();
-        // Send no deadline with a streaming call: the mesh deadline covers only the response, but gRPC's
-        // would also cover the items.
+        // Send no deadline if the response is a stream: the mesh deadline covers only the start of the
+        // response, but a gRPC deadline would also cover all its items.
         let headers = headers::for_request(cx.metadata(), &call, cx.remaining().filter(|_| !has_download))?;
         let messages = messages(call, Converter::new(codec, || descriptor.input()))?;
         let request = self.link.request(path, headers, messages)?;

@@ -52,6 +52,7 @@ pub(crate) struct Browser {
 struct Entry {
     /// The caller's name. Sessions are matched by name, because a caller's token or certificate may change.
     caller: String,
+    /// Passes a new connection to the session's task.
     links: mpsc::Sender<Link>,
 }
 
@@ -144,8 +145,8 @@ impl Browser {
         Ok((hello, named))
     }
 
-    /// Attaches a connection to the requested session, or else to a new session. Another caller's session is
-    /// treated as expired.
+    /// Attaches a connection to the requested session, or else to a new session. If the requested session
+    /// belongs to another caller, it is treated as expired.
     async fn attach(&self, mut link: Link) {
         let caller = link.named.caller.to_string();
         let existing_session = link.hello.session.and_then(|id| {

@@ -51,6 +51,7 @@ const UNAUTHENTICATED_REJECTION: &str = "the caller has no name: present a certi
 /// An authenticated connection.
 struct Connection<'a, S> {
     shared: &'a Arc<Shared>,
+    /// The authenticated caller, and the expiry time of its credentials.
     named: Named,
     frames: Frames<S>,
     /// Session memory reserved for the frame being read or written.
@@ -84,8 +85,8 @@ async fn handshake_and_serve(
 ) -> Result<(), FrameError> {
     let time = shared.limits.handshake_time;
     let is_on_loopback = Peer::is_on_loopback(&stream, remote)?;
-    // A local program may connect long before its first call, so time it out only when slots run low. Other
-    // hosts must use TLS, whose handshake starts immediately.
+    // A local program may connect long before its first call, so time it out only when more than half of the
+    // connection slots are in use. Other hosts must use TLS, whose handshake starts immediately.
     let timed_out =
         async { if is_on_loopback { slots_run_low(shared, time).await } else { sleep(time).await } };
     let detected = tokio::select! {

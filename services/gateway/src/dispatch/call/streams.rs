@@ -28,9 +28,11 @@ use crate::dispatch::{
 pub(super) struct Streams {
     pub(super) shared: Arc<Shared>,
     pub(super) caller: Caller,
+    /// Expiry time of the caller's token or certificate.
     pub(super) until: Option<SystemTime>,
     pub(super) service: Arc<Service>,
     pub(super) method: Method,
+    /// The caller's encoding: Protobuf or a kind of JSON.
     pub(super) form: Form,
 }
 
@@ -86,8 +88,9 @@ impl Streams {
         answer
     }
 
-    /// Whether the handler may block other calls while it reads the upload. This holds for any service with a
-    /// `&mut self` method: that method runs exclusively, so it also waits for `&self` handlers.
+    /// Whether the handler may block other calls while it reads the upload. This is the case if the service
+    /// has any `&mut self` method: such a method runs exclusively, so calls to it must wait even for a
+    /// `&self` handler to finish.
     fn may_block_other_calls(&self) -> bool {
         self.method.upload
             && self.service.contract.description().methods.iter().any(|method| method.exclusive)
@@ -152,8 +155,8 @@ impl Streams {
     }
 }
 
-/// Changes a failure's outcome to *unknown*, because the call has started. Otherwise a stream could report
-/// the *not sent* of a nested call that its handler made.
+/// Changes a failure's outcome to *unknown*, because the call has started. Otherwise, if the handler made a
+/// nested call that was *not sent*, the stream could report that outcome as the outcome of the outer call.
 fn with_unknown_outcome(failure: Failure) -> Failure {
     if failure.outcome() == Outcome::Unknown || failure.code().is_some() {
         return failure;

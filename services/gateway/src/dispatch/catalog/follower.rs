@@ -17,7 +17,7 @@ use super::{Catalog, Progress, Service};
 const SERVICES_MAX: usize = 4096;
 /// Maximum concurrent contract queries.
 const QUERIES_MAX: usize = 8;
-/// Time that a service stays in the catalog after its last endpoint. Until then calls fail with
+/// Time that a service stays in the catalog after its last endpoint is gone. During that time calls fail with
 /// `UNAVAILABLE`, and afterwards with `UNIMPLEMENTED`.
 const GONE_MAX: Duration = Duration::from_mins(5);
 /// Initial backoff after a failed query. It doubles with each failure.
@@ -45,7 +45,9 @@ struct Entry {
     /// Whether the contract must be fetched again at `due`.
     is_outdated: bool,
     has_query_in_flight: bool,
+    /// Number of consecutive failed queries.
     failures: u32,
+    /// The error of the latest query, if it failed.
     failure: Option<String>,
     /// Time of the next query or, if there are no endpoints, of the service's removal.
     due: Option<Instant>,

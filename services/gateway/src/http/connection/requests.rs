@@ -20,6 +20,7 @@ const WAITING_MAX: usize = 256;
 /// The requests in flight.
 #[derive(Default)]
 pub(super) struct Requests {
+    /// Requests that hyper has handed over, and that have not started yet.
     new: Spawner,
     running: FuturesUnordered<BoxFuture<'static, ()>>,
 }

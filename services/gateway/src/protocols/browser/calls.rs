@@ -43,8 +43,10 @@ struct Running {
     has_response_stream: bool,
     download: Option<Receiver<Bytes>>,
     upload: Option<Sender<Bytes>>,
-    reading: Option<AbortGuard>,
-    uploading: Option<AbortGuard>,
+    /// The latest step that waits for the response, or for its next item.
+    response_step: Option<AbortGuard>,
+    /// The latest step that passes an uploaded item to the service.
+    upload_step: Option<AbortGuard>,
 }
 
 /// Aborts a step on drop.
@@ -79,15 +81,15 @@ impl Calls {
         let (upload, items) = call.upload.then(|| qmesh::stream(1)).unzip();
         let begun =
             async move { begin(&shared, &named, call, items).await.unwrap_or_else(|status| failed(&status)) };
-        let reading = Some(start_step(&self.steps, id, begun));
-        self.running.insert(id, Running { upload, reading, ..Running::default() });
+        let response_step = Some(start_step(&self.steps, id, begun));
+        self.running.insert(id, Running { upload, response_step, ..Running::default() });
     }
 
     /// Starts the steps that the session allows now.
     pub(super) fn advance(&mut self, session: &mut Session) {
         for (&id, call) in &mut self.running {
             if let Some(items) = call.download.take_if(|_| session.wants_item(id)) {
-                call.reading = Some(start_step(&self.steps, id, read(items)));
+                call.response_step = Some(start_step(&self.steps, id, read(items)));
             }
             if call.upload.is_some()
                 && let Some(upload_event) = session.take_upload(id)
@@ -95,7 +97,7 @@ impl Calls {
             {
                 match upload_event {
                     UploadEvent::Item(item) => {
-                        call.uploading = Some(start_step(&self.steps, id, upload_item(sender, item)))
+                        call.upload_step = Some(start_step(&self.steps, id, upload_item(sender, item)))
                     }
                     UploadEvent::End => sender.finish(),
                 }

@@ -11,8 +11,8 @@ use crate::protocols::cbor::{Malformed, Reader, Writer};
 
 /// The version of the protocol that this gateway speaks.
 const VERSION: u64 = 1;
-/// Maximum metadata entries per call. More close the session, so the JavaScript client rejects such a call
-/// itself.
+/// Maximum metadata entries per call. A call with more entries closes the session, so the JavaScript client
+/// rejects such a call before sending it.
 const METADATA_ENTRIES_MAX: u64 = 64;
 
 const HELLO: u64 = 0;

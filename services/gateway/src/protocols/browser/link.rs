@@ -21,6 +21,7 @@ const CLOSE_REASON_BYTES: usize = 123;
 /// An authenticated connection. Dropping it aborts the connection.
 pub(super) struct Link {
     pub hello: Hello,
+    /// The authenticated caller, and the expiry time of its credentials.
     pub named: Named,
     /// The welcome frame, until it is written. It precedes the frames of the session.
     pub welcome: Option<Bytes>,
@@ -69,13 +70,14 @@ impl Link {
         drop(self.return_socket.send((self.socket, close_reason)));
     }
 
-    /// Whether bytes have arrived since the last call.
+    /// Whether bytes have arrived since this method was last called.
     pub(super) fn has_read_more(&mut self) -> bool {
         let before = std::mem::replace(&mut self.bytes_read, self.socket.bytes_read());
         before < self.bytes_read
     }
 
-    /// Polls for a message, and writes while there is none, so that ready frames share a write.
+    /// Polls for a message from the client. Writes the session's frames only when no message is ready, so
+    /// that several frames can share one write.
     pub(super) fn poll_exchange(&mut self, cx: &mut Context<'_>, session: &mut Session) -> Poll<LinkEvent> {
         while let Poll::Ready(message) = self.socket.poll_next_unpin(cx) {
             return Poll::Ready(match message {
@@ -120,6 +122,7 @@ impl CloseReason {
         Self::new(1001, "the gateway is stopping")
     }
 
+    /// The client violated the protocol, as `rule` describes.
     pub(super) fn broken(rule: &impl ToString) -> Self {
         Self::new(1002, &rule.to_string())
     }
@@ -128,6 +131,7 @@ impl CloseReason {
         Self::new(1008, "refused")
     }
 
+    /// The session exceeds the session memory limit.
     pub(super) fn full() -> Self {
         Self::new(1013, "the gateway has no room for what the session holds")
     }

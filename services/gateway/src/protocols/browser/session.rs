@@ -47,6 +47,7 @@ pub(super) struct Session {
     /// The attempt number in the hello of the newest connection.
     attempt: u64,
     calls: BTreeMap<u64, OpenCall>,
+    /// The highest call id that the client has used.
     last_id: u64,
     /// Number of counted frames received.
     received: u64,
@@ -57,8 +58,14 @@ pub(super) struct Session {
 
 #[derive(Clone, Copy, Debug)]
 enum ConnectionState {
-    Connected { last_activity: Instant, last_ping: Instant },
-    Parked { since: Instant },
+    Connected {
+        last_activity: Instant,
+        last_ping: Instant,
+    },
+    /// Disconnected, and waiting for the client to resume the session.
+    Parked {
+        since: Instant,
+    },
 }
 
 /// A call in flight.
@@ -399,8 +406,9 @@ impl Backlog {
         self.frames.push_back(UnackedFrame { frame, is_last });
     }
 
-    /// Drops the frames that the client's total count `received` acknowledges. Fails if that is more than the
-    /// first `sent` of `frames`.
+    /// Drops the frames that the client has acknowledged. `received` is the client's total count of received
+    /// frames. `sent` is the number of entries in `frames` that may have reached the client, and
+    /// acknowledging more than that is a violation.
     fn acknowledge(&mut self, received: u64, sent: usize) -> Result<(), Violation> {
         let count = received.checked_sub(self.acknowledged).and_then(|count| usize::try_from(count).ok());
         let count = count.filter(|count| *count <= sent).ok_or(Violation::WrongCount)?;

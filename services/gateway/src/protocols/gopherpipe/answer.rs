@@ -18,9 +18,9 @@ use serde_json::value::RawValue;
 use self::layout::{FieldNumbers, Layout, field_type, is_byte};
 use super::gob::{self, Writer};
 
-/// Maximum reads of each byte of a response. It is read once per nesting level, per field spelling, and per
-/// attempted variant of an untagged enum. Beyond it, the caller gets an Error frame, and the outcome is
-/// *unknown*.
+/// Limits the work of converting a response, as the average number of times that each byte may be read. A
+/// byte is read once per nesting level, per field spelling, and per attempted variant of an untagged enum. If
+/// the limit is exceeded, the caller gets an Error frame, and the outcome is *unknown*.
 const ANSWER_READS_MAX: usize = 256;
 /// Additional fixed work budget per response.
 const BASE_WORK_BUDGET: usize = 1 << 20;

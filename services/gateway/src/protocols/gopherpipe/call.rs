@@ -128,8 +128,9 @@ async fn prepare(shared: &Shared, caller: &Caller, payload: Vec<u8>) -> Result<P
     Ok(Prepared { resolved, arguments, service: service.to_owned(), method: method.to_owned(), call_id })
 }
 
-/// Resolves a name without a dot. An exact match wins. Otherwise, returns every service whose last segment is
-/// the name, with or without its `Service` suffix. Services that the rules hide from the caller are ignored.
+/// Returns the services that a short `name` (one without a dot) may refer to: those whose last segment is
+/// `name`, with or without its `Service` suffix. Services that the rules hide from the caller are ignored.
+/// The result is empty if `name` should be used as it is, because it has a dot or matches a service exactly.
 fn candidates(shared: &Shared, caller: &Caller, name: &str, method: &str) -> Vec<String> {
     if name.contains('.') {
         return Vec::new();

@@ -17,14 +17,15 @@ use crate::dispatch::{limits::Limits, quota::Quota, status::Status};
 /// Maximum bytes read ahead during a call, to detect a disconnect. Beyond it, a disconnect is detected only
 /// after the call.
 const READ_AHEAD_BYTES_MAX: usize = 16 << 10;
-/// Frames up to this size reserve no session memory, so that large calls cannot starve small ones. One
-/// caller's larger frames may use half of the `sessions_bytes_max` that other sessions leave free. Beyond
-/// that, the caller gets an Error frame. If the frame was a reply, the outcome is *unknown*.
+/// Frames up to this size reserve no session memory, so that large calls cannot starve small ones. Larger
+/// frames count against `sessions_bytes_max`, and one caller may use half of what other sessions leave free.
+/// If a frame does not fit, the caller gets an Error frame. If the frame that did not fit was a reply, the
+/// outcome is *unknown*.
 const FREE_FRAME_BYTES: usize = 16 << 10;
 /// Maximum length of the message in an Error frame. Longer messages are truncated.
 const ERROR_TEXT_BYTES_MAX: usize = 4 << 10;
-/// Grace period for calls after the caller has stopped sending, and for the caller to read the last frame.
-/// The connection is then closed, and the call is cancelled.
+/// Time that calls get to finish after the caller has stopped sending. Also the time that the caller gets to
+/// read the last frame. After it, the connection is closed, and a running call is cancelled.
 const CLOSE_GRACE_MAX: Duration = Duration::from_millis(500);
 
 /// The frames of one connection.

@@ -72,6 +72,7 @@ trait Mirror {
     async fn several(&self, id: i64, from: String, body: Option<String>);
 }
 
+/// The contract of the `Mirror` service.
 pub(super) static MIRROR: LazyLock<Contract> = LazyLock::new(|| {
     Contract::new(Description::of::<MirrorContract>(), &Lock::default()).expect("the contract is valid")
 });

@@ -41,7 +41,9 @@ struct World {
     /// All counted frames of the client.
     sent: Vec<Incoming>,
     received: u64,
+    /// The client's state of each call, by call id.
     clients: BTreeMap<u64, ClientCall>,
+    /// The service's state of each call, by call id.
     served: BTreeMap<u64, ServedCall>,
 }
 
@@ -151,7 +153,7 @@ impl World {
         for (&id, call) in &mut self.served {
             match self.session.take_upload(id) {
                 Some(UploadEvent::Item(value)) => {
-                    assert!(value == item(id, call.uploaded), "an upload lost or doubled an item");
+                    assert!(value == item(id, call.uploaded), "an upload lost or duplicated an item");
                     call.uploaded += 1;
                 }
                 Some(UploadEvent::End) => call.is_upload_complete = true,
@@ -188,7 +190,7 @@ impl World {
             7 => call.credit += i64::try_from(reader.unsigned().unwrap()).unwrap(),
             8 => {
                 let value = item(id, call.downloaded);
-                assert!(reader.rest() == value, "a download lost or doubled an item");
+                assert!(reader.rest() == value, "a download lost or duplicated an item");
                 call.downloaded += 1;
                 self.send(Incoming::Credit { id, bytes: cost(&value) as u64 });
             }

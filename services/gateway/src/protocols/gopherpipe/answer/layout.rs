@@ -56,7 +56,7 @@ pub(super) fn field_type(ty: &Type) -> &Type {
     if let Type::Optional(inner) = ty { inner } else { ty }
 }
 
-/// Whether the items of a slice make it a `[]byte`.
+/// Whether `item` is `u8`, so that a slice of it is a `[]byte` in Go.
 pub(super) const fn is_byte(item: &Type) -> bool {
     matches!(item, Type::Integer(Integer { bits: 8, signed: false, .. }))
 }

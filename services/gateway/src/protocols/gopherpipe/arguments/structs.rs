@@ -42,8 +42,8 @@ impl<'a> Conversion<'a> {
         are_parameters: bool,
     ) -> ConvertResult {
         let matching = self.matcher.record(id, go, record)?;
-        // Gob ignores unknown fields, and treats missing fields as zero. A struct with both kinds probably
-        // has a misspelled name, so reject it.
+        // Gob ignores unknown fields, and treats missing fields as zero. If a struct has both an unknown
+        // field and a missing field, a name is probably misspelled, so reject the struct.
         let is_misspelled =
             !matching.missing.is_empty() || (matching.indexes.is_empty() && !record.fields.is_empty());
         if let Some(unknown) = matching.unknown.filter(|_| are_parameters || record.closed || is_misspelled) {

@@ -27,6 +27,7 @@ pub(in crate::protocols::gopherpipe) struct Decoder<'a> {
 /// A struct that is being read.
 pub(in crate::protocols::gopherpipe) struct Fields<'a> {
     all: &'a [GoField],
+    /// The previous field's number plus one, initially 0.
     next: usize,
 }
 
@@ -98,7 +99,8 @@ fn definition(mut message: Reader<'_>) -> Result<GoType, GobError> {
     })
 }
 
-/// Reads a field, or the name and the id that each definition begins with.
+/// Reads a name and a type id. Gob uses this pair both for a struct's field and at the start of each type
+/// definition.
 fn name_and_id(message: &mut Reader<'_>) -> Result<GoField, GobError> {
     let (mut read, mut next) = (GoField::new("", TypeId(0)), 0);
     while let Some(field) = message.field(&mut next, 2)? {
