@@ -38,7 +38,7 @@ pub fn run(serve: impl FnOnce(NodeBuilder) -> NodeBuilder) -> ExitCode {
 /// }
 /// ```
 ///
-/// The work is dropped if a port cannot be opened, or when the input of `--qtalk stdio:` ends.
+/// The future of `work` is dropped if a port cannot be opened, or when the input of `--qtalk stdio:` ends.
 ///
 /// # Panics
 /// As [`qmesh::run`].

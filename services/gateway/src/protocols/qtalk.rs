@@ -47,8 +47,9 @@ struct ListenerState {
     certificate: Arc<Certificate>,
     publisher: Publisher,
     settings: ListenAddress,
-    /// The identity of peers without credentials, if the listener has its own rule.
+    /// The identity of peers without credentials, if the listener's address sets one with `as=NAME`.
     without_proof: Option<Named>,
+    /// Counts this listener's open sessions.
     sessions: Usage,
     /// The memory budget for large frames from peers.
     frame_budget: Room,

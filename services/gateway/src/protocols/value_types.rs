@@ -1,5 +1,5 @@
-//! Infers the types of the values nested in a `Form::Json` value. A value that does not match its type gets
-//! `Type::Any`.
+//! Infers the types of the values nested in a JSON value (`Form::Json`). A value that does not match its type
+//! gets `Type::Any`.
 
 use data_encoding::BASE64;
 use qmesh_schema::types::{Record, Shape, Tagging, Type, Types, Variant};

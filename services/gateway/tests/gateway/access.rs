@@ -50,7 +50,8 @@ async fn a_token_identifies_its_caller_and_an_invalid_token_is_not_anonymous() {
 
 #[tokio::test]
 async fn without_a_rule_nothing_can_be_called_or_seen() {
-    // A policy function does not count as a rule, because it may only be meant to exclude individual members.
+    // The node's `authorize` function does not count as a rule that admits external callers, because it may
+    // only be meant to exclude individual mesh members.
     let front = |node: qmesh::NodeBuilder| node.authorize(|_, _, _| Decision::Allow);
     let mesh = Fixture::start_with(Gateway::new(callers()), front, with_cart).await;
     assert_eq!(mesh.post("/shop.Cart/Total", "{}").await.status, StatusCode::UNAUTHORIZED);

@@ -66,7 +66,7 @@ impl Fixture {
         Self::start_with(gateway, |front| front, serve).await
     }
 
-    /// Like [`start`](Self::start), and `front` configures the gateway's node.
+    /// Like [`start`](Self::start), but `front` also configures the gateway's node.
     pub(crate) async fn start_with(
         gateway: Gateway,
         front: impl FnOnce(NodeBuilder) -> NodeBuilder,

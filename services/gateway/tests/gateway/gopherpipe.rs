@@ -62,6 +62,7 @@ fn login_response(id: u8) -> Vec<u8> {
     call("ChatService", "Login", id, TRUE)
 }
 
+/// Identifies callers without credentials as `client/gopher`.
 fn gopher() -> Callers {
     Callers::new().without_proof("gopher").unwrap()
 }

@@ -31,10 +31,12 @@ const SELECTION_WEIGHT: usize = 32;
 pub(super) struct Cache {
     /// The catalog version that the views were built from.
     version: Option<u64>,
+    /// Number of views built so far. It supplies the id of each new view.
     views_built: u64,
     callers: LruCache<(NodeId, String), CachedView>,
     views: LruCache<Permissions, Arc<View>>,
     documents: LruCache<Document, CachedOperation>,
+    /// The total weight of the entries in `documents`.
     weight: usize,
 }
 

@@ -27,8 +27,8 @@ const ALIAS_BYTES_MAX: usize = 128;
 /// whole schema, and an introspection's size is only known once it is built. An operation with more is
 /// rejected.
 const INTROSPECTION_ALIASES_MAX: usize = 16;
-/// Maximum nesting, in an introspection, of the lists that lead from a type to other types. Each such list
-/// multiplies the response. Deeper introspections are rejected.
+/// Maximum nesting, in an introspection, of list fields such as `fields` and `interfaces`, which lead from a
+/// type to other types. Each such list multiplies the response size. Deeper introspections are rejected.
 const TYPE_LISTS_MAX: usize = 2;
 
 /// A document that is within the limits.
@@ -41,7 +41,9 @@ pub(super) struct CostedDocument {
 struct CostCounter<'a> {
     document: &'a ExecutableDocument,
     limits: &'a Limits,
+    /// Number of fields, fragments and directives counted so far.
     selections: usize,
+    /// Number of argument values counted so far.
     values: usize,
     used_fragments: BTreeSet<&'a Name>,
     /// The fragments that enclose the current selection.
@@ -50,7 +52,7 @@ struct CostCounter<'a> {
     calls: BTreeSet<&'a Name>,
     /// The aliases of each field, in this operation.
     aliases: BTreeMap<&'a Name, BTreeSet<&'a Name>>,
-    /// The fields with an alias in the introspections of this operation.
+    /// Number of aliased fields in this operation's introspections.
     introspection_aliases: usize,
 }
 
@@ -61,9 +63,10 @@ struct Location {
     nesting: usize,
     /// Number of enclosing fields.
     depth: usize,
-    /// Whether the selection is at the root of a subscription.
+    /// Whether the selection is at the root of a subscription, where the field `live` starts a live query.
     may_be_live: bool,
-    /// Inside an introspection, the number of enclosing type lists.
+    /// Inside an introspection, the number of enclosing list fields that count towards `TYPE_LISTS_MAX`.
+    /// `None` outside an introspection.
     type_lists: Option<usize>,
 }
 

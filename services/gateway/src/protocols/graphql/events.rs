@@ -1,4 +1,4 @@
-//! An operation of any kind as a stream of events, for a socket.
+//! Runs a query, mutation or subscription as a stream of events to send over a WebSocket.
 
 use std::{future::ready, sync::Arc};
 
@@ -30,7 +30,7 @@ pub(super) fn events(
     parameters: Parameters,
     closing: CancellationToken,
 ) -> BoxStream<'static, Event> {
-    let begun = async move {
+    let start_stream = async move {
         let operation = match Operation::new(&engine.cache, &context, parameters).await {
             Ok(operation) => operation,
             Err(refusal) => return stream::iter([Event::Error(refusal)]).boxed(),
@@ -53,7 +53,7 @@ pub(super) fn events(
             stream::iter([Event::Next(operation.run(&context).await), Event::Complete]).boxed()
         }
     };
-    begun.flatten_stream().boxed()
+    start_stream.flatten_stream().boxed()
 }
 
 /// Stops a subscription when `closing` is cancelled. If the caller's credentials are no longer valid, cancels

@@ -16,12 +16,12 @@ pub(super) struct Input<'a> {
     pub(super) variables: &'a Values,
 }
 
-/// A method's arguments, in `Form::Json`.
+/// A method's arguments, encoded as the gateway's plain JSON (`Form::Json`).
 #[derive(Default)]
 pub(super) struct Arguments {
     pub(super) json: Bytes,
     pub(super) upload: Option<Vec<Bytes>>,
-    /// The key of the entity, if the field names one.
+    /// The entity key, if the GraphQL field was given one as an argument.
     pub(super) key: Option<String>,
 }
 

@@ -1,5 +1,5 @@
-//! A live query: reruns a part (one top-level field) when its service changes, and sends the response if it
-//! differs.
+//! A live query: reruns a part (one top-level field) when its service changes, and sends the new response if
+//! it differs from the previous one.
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -35,10 +35,12 @@ use crate::dispatch::{
 /// The caller, and the context passed to each call of the request.
 pub(super) struct RequestContext {
     pub(super) shared: Arc<Shared>,
+    /// The authenticated caller, and when its credentials expire.
     pub(super) named: Named,
     metadata: Vec<(String, String)>,
     traceparent: Option<String>,
     tracestate: Option<String>,
+    /// The entity key from the request headers, used for fields that do not specify a key.
     key: Option<String>,
 }
 
@@ -55,7 +57,9 @@ enum Part {
     /// The JSON is known without a call.
     Known(Bytes),
     Call {
+        /// An index into the view's services.
         service: usize,
+        /// An index into the methods of the service's contract.
         method: usize,
         arguments: Arguments,
     },

@@ -1,4 +1,5 @@
-//! The fields that an operation selects, with fragments expanded and equal keys merged.
+//! The fields that an operation selects. Fragments are expanded, and fields with the same response key are
+//! merged.
 
 use async_graphql::{
     Name, Pos, Positioned,
@@ -14,6 +15,7 @@ pub(super) type Arguments = Vec<(Positioned<Name>, Positioned<Value>)>;
 /// One key of an object in the response.
 pub(super) struct PlannedField {
     pub(super) key: Name,
+    /// The field's position in the document.
     pub(super) at: Pos,
     /// The index of the object's type in the schema.
     pub(super) parent: usize,
@@ -40,13 +42,13 @@ pub(super) struct Planner<'a> {
     pub(super) is_included: &'a mut dyn FnMut(&Directive) -> bool,
 }
 
-/// The fields of one object by their keys, in the order in which the keys first appear.
+/// The fields of one object, grouped by response key, in the order in which the keys first appear.
 type Groups<'a> = Vec<Vec<&'a Positioned<Field>>>;
 
 // === impl PlannedField ===
 
 impl PlannedField {
-    /// The field of the schema, unless GraphQL itself defines the field.
+    /// The field's definition in the schema. `None` for `__typename`, `__schema` and `__type`.
     pub(super) fn field<'a>(&self, schema: &'a Schema) -> Option<&'a graphql::Field> {
         let Target::Field(index) = self.target else { return None };
         Some(&schema.definitions[self.parent].fields[index])

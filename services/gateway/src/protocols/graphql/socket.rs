@@ -29,8 +29,8 @@ use crate::{
 
 /// Timeout for `connection_init`. After it, the socket is closed with 4408.
 const INITIALISATION_MAX: Duration = Duration::from_secs(5);
-/// Ping interval. Proxies drop a socket that is idle for a minute. An unanswered ping closes the socket with
-/// 1001 after the same time.
+/// Ping interval. Proxies drop a socket that is idle for a minute. If a ping is still unanswered when the
+/// next one is due, the socket is closed with 1001.
 const PING_EVERY: Duration = Duration::from_secs(25);
 /// Time for a client to reply to the close frame.
 const CLOSING_MAX: Duration = Duration::from_secs(2);
@@ -107,9 +107,9 @@ impl Socket {
         }
     }
 
-    /// Runs operations. Returns once the gateway is stopping or the caller's credentials are no longer valid,
-    /// and no operation is left. Clients resend unfinished operations, so a mutation must finish before the
-    /// socket closes.
+    /// Runs operations. Returns when no operation is left and either the gateway is stopping or the caller's
+    /// credentials are no longer valid. Clients resend unfinished operations, so a mutation must finish
+    /// before the socket closes.
     async fn run_operations(&mut self, context: &Arc<RequestContext>) -> Result<(), End> {
         let mut operations = Operations::new();
         let mut pings = interval_at(Instant::now() + PING_EVERY, PING_EVERY);
@@ -191,7 +191,8 @@ impl Socket {
         if let End::Close(close) = end {
             let _gone =
                 self.socket.send(Message::Close { code: close.code(), reason: close.to_string() }).await;
-            // The rest of an oversized message cannot be read, so delay the reset until `CLOSING_MAX`.
+            // The rest of an oversized message cannot be read, so closing will reset the connection. Wait
+            // until the `CLOSING_MAX` timeout in `open` cancels this future.
             if close == Close::TooLong {
                 std::future::pending::<()>().await;
             }

@@ -26,7 +26,9 @@ pub(super) struct Variables(BTreeMap<Name, Variable>);
 struct Variable {
     ty: Type,
     default: Option<ConstValue>,
+    /// The position of the declaration in the document.
     at: Pos,
+    /// How many times the operation uses the variable.
     uses: usize,
 }
 

@@ -76,7 +76,7 @@ async fn count(node: NodeRef, service: String, state: watch::Sender<State>) {
 // === impl Watcher ===
 
 impl Watcher {
-    /// Waits until the service is watched, and may have changed since the last
+    /// Waits until the watch has started and the service may have changed since the last
     /// [`take_change`](Self::take_change).
     pub(super) async fn changed(&mut self) -> Result<(), Status> {
         let seen = self.seen;

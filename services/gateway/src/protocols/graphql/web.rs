@@ -1,4 +1,4 @@
-//! GraphQL over HTTP: media types, methods and status codes, following its specification.
+//! GraphQL over HTTP: media types, methods and status codes, following the GraphQL-over-HTTP specification.
 
 use async_graphql::parser::types::OperationType;
 use http::{

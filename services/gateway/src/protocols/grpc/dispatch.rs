@@ -29,8 +29,8 @@ use crate::dispatch::{
     status::Status,
 };
 
-/// Maximum deadline margin. The mesh call's deadline is earlier than the client's by a sixteenth of the
-/// timeout, at most this much, so that the client receives the outcome.
+/// Maximum deadline margin. The mesh call times out before the client does, so that the client still receives
+/// the outcome. The margin is a sixteenth of the remaining time, capped at this value.
 const DEADLINE_MARGIN_MAX: Duration = Duration::from_millis(200);
 /// The header that names a gRPC call's message compression. Handlers read it and may set it.
 const ENCODING: &str = "grpc-encoding";
@@ -54,8 +54,10 @@ pub(super) struct Admitted {
 struct Call {
     shared: Arc<Shared>,
     target: Target,
+    /// The authenticated caller, and when its credentials expire.
     named: Named,
     context: RequestContext,
+    /// The client's encoding: binary Protobuf or Protobuf JSON.
     form: Form,
 }
 
@@ -97,7 +99,8 @@ fn admitted(context: &mut RequestContext, kind: MethodKind) -> Option<(Route, Op
     (route.descriptor().kind == kind).then_some((route, named))
 }
 
-/// The error for a streaming method that was called as unary, or a method that has just changed.
+/// The error for a request whose kind (unary or streaming) does not match the method. Either the client
+/// called it incorrectly, or the method has just changed.
 fn wrong_method_kind<T: Send + 'static>(path: &str) -> BoxFuture<'static, ServiceResult<T>> {
     let text = format!(
         "{path} has other streams than the request; Connect has the content type application/connect+proto for streams"

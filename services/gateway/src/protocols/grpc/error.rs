@@ -21,9 +21,9 @@ use crate::{
     http::body::Body,
 };
 
-/// Maximum length of an error message, and of the JSON of a service's own error. Both are sent in trailers,
-/// the message twice, and gRPC clients reject more than 8 KiB of trailers. A longer message is truncated, and
-/// longer JSON is omitted.
+/// Maximum length of an error message, and of the JSON of a service's own error. The trailers carry the
+/// message twice and the JSON once, and gRPC clients reject more than 8 KiB of trailers. A longer message is
+/// truncated, and longer JSON is omitted.
 const ERROR_BYTES_MAX: usize = 1024;
 /// Delay in milliseconds before a client retries a call that hit a limit.
 const PUSHBACK_MS: Range<u32> = 100..300;

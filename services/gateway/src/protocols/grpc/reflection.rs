@@ -22,7 +22,7 @@ use crate::dispatch::{catalog::Services, shared::Shared, status::Status};
 struct Reflection {
     shared: Arc<Shared>,
     caller: Caller,
-    /// The path of the version that the client speaks.
+    /// The request path, which selects the reflection version (v1 or v1alpha).
     path: String,
     format: CodecFormat,
     cached: Option<CachedReflector>,
@@ -105,7 +105,8 @@ fn reflector(services: &Services, callable: &BTreeSet<String>) -> Result<Reflect
             tracing::debug!(target: "qmesh::gateway", service, %error, "reflection leaves out a service whose names clash");
         }
     }
-    // Add the file of `ErrorInfo` last, because a service may supply the complete file of that name.
+    // Add the file that declares `ErrorInfo` last. It is only an excerpt, and a service may supply the
+    // complete file under the same name.
     if pool.get_message_by_name("google.rpc.ErrorInfo").is_none()
         && let Err(error) = pool.add_file_descriptor_proto(error::file())
     {

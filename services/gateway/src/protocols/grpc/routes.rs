@@ -27,6 +27,7 @@ pub(super) enum Route {
 #[derive(Clone)]
 pub(super) struct Target {
     pub(super) service: Arc<Service>,
+    /// The method's index in the service's contract.
     index: usize,
 }
 

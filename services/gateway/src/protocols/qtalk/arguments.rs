@@ -1,4 +1,4 @@
-//! Converts a peer's arguments and upload items to `Form::Json`.
+//! Converts a peer's arguments and upload items to the gateway's plain JSON (`Form::Json`).
 
 use bytes::Bytes;
 use qmesh::Code;
@@ -12,9 +12,9 @@ use crate::{
     protocols::value_types::{field_type, item_type},
 };
 
-/// Converts a call's arguments. The frame is an array of arguments, or null for none. Any other value is the
-/// only argument, with one exception: an object that the first parameter cannot accept holds the parameters
-/// by name.
+/// Converts a call's arguments. The frame is an array of arguments, or null for none. Any other value is
+/// treated as a single argument, with one exception: if the value is an object and the first parameter does
+/// not accept objects, the object is read as a map from parameter names to arguments.
 pub(super) fn parameters(resolved: &ResolvedMethod, codec: Codec, frame: &Bytes) -> Result<Bytes, Status> {
     let malformed =
         |why| Status::refusal(Code::InvalidArgument, format!("the arguments are malformed: {why}"));

@@ -50,10 +50,13 @@ struct Function {
     contract: String,
 }
 
+/// A started callback, with the reservations that count it against the limits.
 #[derive(Debug)]
 struct Running {
     callback: Callback<RawClient>,
+    /// Counts against the gateway's limit on callbacks.
     _counted: Reservation,
+    /// Counts against the caller's share of that limit.
     _share: Share,
 }
 
@@ -75,8 +78,9 @@ struct CallbackMethod {
 }
 
 impl Callbacks {
-    /// Replaces each function in a `Remote` position with a callback reference. The arguments are a
-    /// `Form::Json` object. The session waits for every call of the function.
+    /// Replaces each function that is passed where the contract expects a `Remote` with a callback reference.
+    /// `arguments` is a JSON object (`Form::Json`). During a drain, the session stays open until the calls to
+    /// these functions have finished.
     ///
     /// # Errors
     /// There are too many callbacks, or the service does not describe their contract.
@@ -146,7 +150,8 @@ impl Callbacks {
     }
 }
 
-/// Parses the arguments, and calls `each` for every function in a reference position.
+/// Parses the arguments, and calls `each` for every function that is passed where the contract expects a
+/// `Remote`.
 fn visit_arguments(
     resolved: &ResolvedMethod,
     arguments: &[u8],
@@ -232,8 +237,8 @@ impl Running {
 }
 
 impl PeerCallback {
-    /// Creates the handler for the function `id`. A contract's only method uses the id as its selector. With
-    /// several methods, each uses `id.method`.
+    /// Creates the handler for the function `id`. If the contract has one method, its selector is `id`.
+    /// Otherwise, each method's selector is `id.method`.
     fn new(id: &str, contract: &Description, peer: &Peer, calls: &TaskTracker) -> Self {
         let methods = contract.methods.iter().map(|method| {
             let selector =

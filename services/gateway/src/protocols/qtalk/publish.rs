@@ -43,8 +43,9 @@ use self::{
     pool::{Member, Pool},
 };
 
-/// Maximum bytes of published services in a node's record, which has 4 KiB for all services. One caller may
-/// use half of what other callers leave free. Each name counts 16 bytes extra. Further services are rejected.
+/// Maximum bytes of published services in a node's record, which has 4 KiB for all services. A service counts
+/// as the length of its name plus 16 bytes. One caller may use half of what other callers leave free. Further
+/// services are rejected.
 const PUBLISHED_BYTES_MAX: usize = 2048;
 /// A service's overhead in the node's directory record, in addition to its name.
 const RECORD_OVERHEAD_BYTES: usize = 16;
@@ -61,13 +62,16 @@ pub struct Publisher {
 #[derive(Default)]
 struct State {
     services: BTreeMap<String, Published>,
+    /// Limits the distinct service descriptions that callers may publish.
     budget: Budget,
+    /// Each caller's share of the space in the node's directory record.
     record_shares: Shares<PUBLISHED_BYTES_MAX>,
 }
 
 struct Published {
     description: Description,
     pool: Pool,
+    /// The handle of the running mesh service.
     served: Served,
     /// The service's reservation in the node's directory record, if an external client published it first.
     _share: Option<Share>,
@@ -86,6 +90,7 @@ struct Offer {
 #[derive(Debug)]
 #[must_use = "the peer is withdrawn when this is dropped"]
 pub struct Publication {
+    /// Cancelled once the peer is no longer an endpoint.
     ended: CancellationToken,
     _withdraw_on_drop: DropGuard,
 }

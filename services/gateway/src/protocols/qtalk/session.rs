@@ -20,14 +20,15 @@ use crate::dispatch::{
 /// Maximum frame size for an unauthenticated peer. A larger call is not read.
 const UNAUTHENTICATED_FRAME_BYTES_MAX: usize = 16 << 10;
 
-/// Each session is guaranteed `bodies_bytes_max` divided by this number, even when frames above 16 KiB have
-/// used up the listener's `bodies_bytes_max`. Beyond that, the call fails. A session never holds more than
-/// four times `message_bytes_max`.
+/// Frames above 16 KiB share the listener's budget of `bodies_bytes_max`. Even when that budget is used up,
+/// each session may hold `bodies_bytes_max` divided by this number. A call that needs more then fails. A
+/// session never holds more than four times `message_bytes_max`.
 const RESERVE_DIVISOR: usize = 256;
 
 /// State shared by the calls of one session.
 pub(super) struct SessionState {
     pub(super) listener_state: Arc<ListenerState>,
+    /// The authenticated caller, and when its credentials expire.
     pub(super) named: Named,
     /// The calls in flight. The drain waits for them.
     pub(super) calls: TaskTracker,

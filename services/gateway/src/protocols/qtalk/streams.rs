@@ -2,7 +2,7 @@
 //!
 //! A Go or JavaScript peer can only use the channel after `Continue`, so it cannot send or end an upload
 //! earlier. If the service's response may depend on the upload, the gateway therefore sends `Continue`
-//! without waiting for it.
+//! without waiting for the response.
 
 use std::{future::pending, pin::pin, sync::Arc, time::Duration};
 
@@ -24,8 +24,8 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use super::{arguments, exchange::Exchange, values};
 use crate::dispatch::{call::ExternalCall, status::Status};
 
-/// How long `Continue` is delayed for the response of a bidirectional method. An error within that time is a
-/// plain error. A later error arrives as the last frame.
+/// Maximum time that `Continue` is delayed while the gateway waits for a bidirectional method's response. An
+/// error within that time is sent instead of `Continue`. A later error arrives as the last frame.
 const ANSWER_WAIT_MAX: Duration = Duration::from_millis(100);
 /// Like [`ANSWER_WAIT_MAX`], for methods that return raw bytes. These cannot carry an error, so a later error
 /// looks like an empty stream.
@@ -39,6 +39,7 @@ struct Upload {
     reader: FrameReader,
     /// Raw bytes that did not fit into the last item.
     rest: Bytes,
+    /// Resolves when the peer cancels the call.
     cancelled: BoxFuture<'static, ()>,
     /// Keeps the session open during a drain, because an upload may continue after the download has ended.
     _in_flight: TaskTrackerToken,

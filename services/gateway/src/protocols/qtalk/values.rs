@@ -1,4 +1,4 @@
-//! Converts between the frames of a peer and `Form::Json`.
+//! Converts between a peer's frames and the gateway's plain JSON (`Form::Json`).
 //!
 //! `Form::Json` encodes wide integers and bytes as strings. Go only decodes integers from numbers, and CBOR
 //! has byte strings, so the contract's types determine how each value is written.

@@ -10,6 +10,7 @@ use tokio::{
 
 use crate::fixture::STEP_TIMEOUT;
 
+// The frame types: the first byte of each frame.
 pub(super) const DATA: u8 = 1;
 pub(super) const HEARTBEAT: u8 = 2;
 pub(super) const ERROR: u8 = 3;

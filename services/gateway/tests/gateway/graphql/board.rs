@@ -105,7 +105,9 @@ pub(super) struct Internals {
     /// Number of items that `flood` has produced.
     pub(super) flooded: Arc<AtomicU64>,
     pub(super) notes: Mutex<Vec<String>>,
+    /// Each call of `held_total` waits for one permit.
     pub(super) gate: Semaphore,
+    /// Blocks calls of `meet` until three are in flight.
     barrier: Barrier,
 }
 
@@ -149,6 +151,7 @@ impl Board for Instance {
 
     async fn add_shared(&self, cx: &Context, tell: bool) {
         *self.total.lock() += 1;
+        // `tell` selects whether live queries are notified of the change.
         if tell {
             cx.changed();
         }
@@ -195,6 +198,7 @@ impl Board for Instance {
     }
 
     async fn count(&self, to: i32, breaks: bool) -> Receiver<i32> {
+        // If `breaks` is set, the stream ends with an error.
         let end = breaks.then(|| Err(Status::new(Code::DataLoss, "the rest is lost").into()));
         Receiver::from_stream(stream::iter((1..=to).map(Ok).chain(end)))
     }

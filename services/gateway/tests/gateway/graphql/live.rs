@@ -11,7 +11,8 @@ use super::{
 };
 use crate::fixture::eventually;
 
-/// Several times the interval between runs. An event that has not occurred by then is assumed not to occur.
+/// Several times the minimum interval between runs of a live query. An event that has not occurred within
+/// this period is assumed never to occur.
 const QUIET_PERIOD: Duration = Duration::from_millis(400);
 
 async fn watch(harness: &Harness, fields: &str) -> Client {

@@ -66,6 +66,7 @@ impl Odd for OddService {
         (item, ItemInput { nothing: Nothing {} })
     }
 
+    // Never called. It only puts an input type that contains itself into the schema.
     async fn circle(&self, _: Circle) {}
 }
 

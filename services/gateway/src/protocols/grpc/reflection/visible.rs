@@ -50,8 +50,9 @@ fn hidden(
     let messages = pool.all_messages().map(|message| (message.parent_file(), Kind::Message(message)));
     let enums = pool.all_enums().map(|values| (values.parent_file(), Kind::Enum(values)));
     let all: Vec<_> = messages.chain(enums).collect();
-    // Keep the types of handwritten files that no hidden method uses, because they may be sent in an `Any`.
-    // In a Rust contract, a type that no method uses belongs to an error, and errors are sent as JSON.
+    // Keep each type from a handwritten file unless a hidden method uses it, because it may be sent in an
+    // `Any`. This does not apply to Rust contracts: there, a type that no method uses belongs to an error,
+    // and errors are sent as JSON.
     let handwritten =
         all.iter().filter(|(file, _)| !rust_files.contains(file.name())).map(|(_, kind)| kind.clone());
     let standalone = handwritten.filter(|kind| name(kind).is_some_and(|name| !used_by_denied.contains(name)));
@@ -66,7 +67,7 @@ fn hidden(
         .collect()
 }
 
-/// The full names of these types, of the types of their fields, and of the messages in which they are nested.
+/// The full names of the types in `roots` and, recursively, of their fields' types and enclosing messages.
 fn used_by(roots: impl Iterator<Item = Kind>) -> BTreeSet<String> {
     let (mut used, mut waiting) = (BTreeSet::new(), roots.collect::<Vec<_>>());
     while let Some(kind) = waiting.pop() {

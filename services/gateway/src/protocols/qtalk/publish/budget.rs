@@ -1,7 +1,8 @@
 //! Limits the number of distinct services that external clients may publish.
 //!
-//! A process never frees a description's method table, and has a capacity of 4 MiB for tables. Each caller
-//! gets a share, and half of the capacity is reserved for the application that runs the node.
+//! Each distinct service description needs a method table. A process never frees these tables, and has room
+//! for 4 MiB of them. Each caller gets a share, and half of the capacity is reserved for the application that
+//! runs the node.
 
 use std::collections::{HashMap, HashSet};
 

@@ -83,13 +83,13 @@ async fn exchange(
         return Err(unknown_outcome(Reason::BadReply, detail).into());
     }
     let upload = call.upload.take().filter(|_| continues);
-    let ended = CancellationToken::new();
+    let call_ended = CancellationToken::new();
     // A peer may treat end of input as a cancellation, so the writer stays open even without an upload.
     let (uploading, idle_writer) = match upload {
-        Some(items) => (Some(cx.node_ref().spawn(send(items, writer, converter, ended.clone()))), None),
+        Some(items) => (Some(cx.node_ref().spawn(send(items, writer, converter, call_ended.clone()))), None),
         None => (None, Some(writer)),
     };
-    let frames = Frames { reader, uploading, _abort_upload_on_drop: ended.drop_guard() };
+    let frames = Frames { reader, uploading, _abort_upload_on_drop: call_ended.drop_guard() };
     // Continue comes with a value, which is null unless it is an item.
     let is_null = |value: &Bytes| matches!(peer.codec().decode::<Option<IgnoredAny>>(value), Ok(None));
     let first = Some(value).filter(|value| !(method.upload || method.download) || !is_null(value));
@@ -106,14 +106,15 @@ async fn exchange(
     Ok(RawBody::Value(converter.answer(&values).map_err(|why| unreadable(&why))?).into())
 }
 
-/// Sends the caller's stream. The last frame is an error frame, unless the stream completes before `ended`.
+/// Sends the caller's stream. If the stream fails, or `call_ended` is cancelled before it completes, the last
+/// frame is an error frame.
 async fn send(
     items: Receiver<Bytes>,
     mut writer: FrameWriter,
     converter: Converter,
-    ended: CancellationToken,
+    call_ended: CancellationToken,
 ) -> Result<(), Failure> {
-    let sent = ended.run_until_cancelled(send_items(items, &mut writer, converter)).await;
+    let sent = call_ended.run_until_cancelled(send_items(items, &mut writer, converter)).await;
     let sent = sent.unwrap_or_else(|| {
         Err(unknown_outcome(Reason::Cancelled, "the call has ended before the caller's stream"))
     });

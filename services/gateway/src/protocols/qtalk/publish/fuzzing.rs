@@ -12,7 +12,7 @@ use super::{
 /// Reads the bytes as a method, as the arguments of a caller, and as the return values of a peer.
 ///
 /// # Panics
-/// If a conversion writes something that its codec cannot read.
+/// A conversion produced bytes that its codec cannot decode.
 pub fn gateway_publish(bytes: &[u8]) {
     if let Ok(text) = str::from_utf8(bytes) {
         drop(text.parse::<PeerMethod>());

@@ -12,7 +12,8 @@ use tokio_util::task::TaskTracker;
 
 use super::{PeerMethod, exchange};
 
-/// Maximum peers of one node that a call is offered to before it fails as *not executed*.
+/// Maximum number of this node's peers that one call tries. If none accepts it, the call fails as *not
+/// executed*.
 const OFFERS_MAX: usize = 8;
 
 /// The handler of a published service. Clones share the pool.
