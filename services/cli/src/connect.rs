@@ -85,7 +85,7 @@ impl Target {
     /// given, since the user then asked for that node's view of the mesh.
     ///
     /// # Errors
-    /// As [`connect`](Self::connect), including what is known about the node.
+    /// As [`connect`](Self::connect). The error includes what is known about the node `name`.
     pub(crate) async fn connect_to_unknown(&self, name: &str) -> Option<anyhow::Result<ControlClient>> {
         if self.node.is_some() {
             return None;
@@ -101,7 +101,7 @@ impl Target {
     /// the user named a node.
     ///
     /// # Errors
-    /// As [`connect`](Self::connect), or the loss of the node that the user named.
+    /// As [`connect`](Self::connect). If the user named a node, the error is `lost`.
     pub(crate) async fn reconnect(
         &self,
         lost: ControlError,
@@ -210,7 +210,8 @@ pub(crate) fn local_addresses(data_dir: &Path) -> Vec<Address> {
     address_files::read(data_dir, None).into_iter().map(|candidate| candidate.address).collect()
 }
 
-/// Returns the error for a running node that refused this command, if `tried` includes one.
+/// Returns an error if one of the attempts in `tried` reached a node, but either side refused the other.
+/// `runs_at` is the wording between the node's name and its address in the message.
 fn refusal(tried: &[FailedAttempt], runs_at: &str) -> Option<Problem> {
     let (Candidate { name, address }, reason) =
         tried.iter().find_map(|tried| Some((&tried.candidate, tried.refusal()?)))?;

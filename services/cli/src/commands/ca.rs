@@ -125,7 +125,8 @@ fn init(mesh: &str, authority: &AuthorityArgs, output: OutputFormat) -> anyhow::
     output::line("Keep its key secret: anyone who has it can add members to the mesh.\n")?;
     let (qmesh, flags) = (text::program(), authority.flags());
     if authority.dir.is_some() {
-        // Do not suggest `serve`: nodes issue certificates only from a CA inside their data directory.
+        // Do not suggest `serve` for a CA that was created with `--dir`: nodes issue certificates only from a
+        // CA inside their data directory.
         output::line(format!("Next:\n\n  {}", bold(&format!("{qmesh} ca issue NAME{flags}"))))?;
         return Ok(());
     }

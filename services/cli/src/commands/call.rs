@@ -84,7 +84,9 @@ pub(crate) struct Args {
 /// The target of a call.
 #[derive(Clone, Debug)]
 enum CallTarget {
+    /// A method of a service in the mesh.
     Method(Method),
+    /// A function of a qtalk peer.
     Function(qmesh_qtalk::Target),
 }
 
@@ -119,8 +121,8 @@ async fn call_service(
     let started = Instant::now();
     let known = client.methods(&wanted.service, args.timeout).await?;
     let known = known.map_err(|failure| match failure.reason() {
-        // Mention the wait only if there was one: an invalid service name fails immediately with the same
-        // reason.
+        // Mention the wait only if the call did wait: an invalid service name also fails with `NoEndpoint`,
+        // but immediately.
         Reason::NoEndpoint if started.elapsed() > args.timeout / 2 => {
             no_endpoint_error(failure, args.timeout)
         }
@@ -149,7 +151,7 @@ async fn call_service(
     result.map(|()| ExitCode::SUCCESS).map_err(|error| explain(error, argument_hint, trace))
 }
 
-/// Adds an explanation of invalid arguments, and the trace id, to a call's error.
+/// Adds `argument_hint`, which explains invalid arguments, and the trace id to a call's error.
 fn explain(error: anyhow::Error, argument_hint: Option<String>, trace: Option<String>) -> anyhow::Error {
     let problem = match error.downcast::<Problem>() {
         Ok(problem) => problem.explain_arguments(argument_hint),
@@ -247,7 +249,8 @@ fn no_endpoint_error(failure: Failure, waited: Duration) -> Problem {
     Problem::from(failure).with_message(what)
 }
 
-/// Looks up the method in `known`, and corrects the case of its name.
+/// Looks up `method` in `known`. If the names differ only in spelling style, such as case, `method` gets the
+/// known name.
 fn find_method(method: &mut Method, known: Vec<MethodInfo>) -> Option<MethodInfo> {
     if let Match::Same(name) = names::find(&method.name, known.iter().map(|known| known.name.as_str())) {
         method.name = name.to_owned();
@@ -255,6 +258,7 @@ fn find_method(method: &mut Method, known: Vec<MethodInfo>) -> Option<MethodInfo
     known.into_iter().find(|known| known.name == method.name)
 }
 
+/// Converts the error of a call to the method `name` into an error for the user.
 fn problem(service: &str, name: &str, error: CallError<ServiceError<Json>>) -> Problem {
     match error {
         CallError::Failed(failure) => failure.into(),

@@ -93,6 +93,7 @@ async fn start(
     data_dir: &DataDir,
     output: OutputFormat,
 ) -> anyhow::Result<DevNode> {
+    // `Stock` enumerates the built-in services.
     let serve = |node| hosting::serve(&Stock::ALL, node);
     let mut started = plan.start(serve).await;
     if let Err(StartError::Seeds(error)) = &started

@@ -60,7 +60,7 @@ pub(crate) async fn run(mut args: Args, output: OutputFormat) -> anyhow::Result<
     let mut known = read_new(&mut client, &mut merge, output).await?;
     warn_of_unresponsive(&merge, output);
     args.resolve_names(&mut client, &known, output).await?;
-    known.retain(|logged| args.matches_filters(logged));
+    known.retain(|entry| args.matches_filters(entry));
     let skipped = args.count.map_or(0, |last| known.len().saturating_sub(last));
     print(&known[skipped..], output, &mut columns)?;
     if known.len() == skipped {
@@ -77,7 +77,7 @@ pub(crate) async fn run(mut args: Args, output: OutputFormat) -> anyhow::Result<
                     read_new(&mut client, &mut merge, output).await?
                 }
             };
-            unread.retain(|logged| args.matches_filters(logged));
+            unread.retain(|entry| args.matches_filters(entry));
             print(&unread, output, &mut columns)?;
         }
     }
@@ -130,36 +130,36 @@ fn warn_of_unresponsive(merge: &EventMerger, output: OutputFormat) {
 }
 
 fn print(events: &[Happened], output: OutputFormat, columns: &mut Columns) -> anyhow::Result<()> {
-    for logged in events {
-        columns.widen(0, &logged.node);
+    for entry in events {
+        columns.widen(0, &entry.node);
     }
-    for logged in events {
+    for entry in events {
         match output {
-            OutputFormat::Json => output::json(&logged.described())?,
-            OutputFormat::Table => output::prose(line(logged, columns, has_colours(&io::stdout())))?,
+            OutputFormat::Json => output::json(&entry.described())?,
+            OutputFormat::Table => output::prose(line(entry, columns, has_colours(&io::stdout())))?,
         }
     }
     Ok(())
 }
 
 /// Formats an event as one line: time, node and description.
-fn line(logged: &Happened, columns: &Columns, colours: bool) -> String {
-    let at = local_time::date_and_time(logged.unix_ms);
-    let shade = match logged.event.severity() {
+fn line(entry: &Happened, columns: &Columns, colours: bool) -> String {
+    let at = local_time::date_and_time(entry.unix_ms);
+    let shade = match entry.event.severity() {
         Severity::Error => Shade::Bad,
         Severity::Warning => Shade::Warning,
-        _ if is_good_news(&logged.event) => Shade::Good,
+        _ if is_good_news(&entry.event) => Shade::Good,
         _ => Shade::Plain,
     };
     let mut line = format!(
         "{}  {}{}  {}",
         coloured(&at, Shade::Faint, colours),
-        coloured(&logged.node, Shade::Name, colours),
-        columns.gap(0, &logged.node),
-        coloured(&logged.event.to_string(), shade, colours)
+        coloured(&entry.node, Shade::Name, colours),
+        columns.gap(0, &entry.node),
+        coloured(&entry.event.to_string(), shade, colours)
     );
-    if logged.left_out > 0 {
-        let left_out = format!(" (and {} more of this kind before)", logged.left_out);
+    if entry.left_out > 0 {
+        let left_out = format!(" (and {} more of this kind before)", entry.left_out);
         line.push_str(&coloured(&left_out, Shade::Faint, colours));
     }
     line
@@ -200,10 +200,10 @@ impl Args {
         let mut nodes: BTreeSet<String> = client.nodes().await?.into_iter().map(|node| node.name).collect();
         let mut services: BTreeSet<String> =
             client.services().await?.into_iter().map(|known| known.name).collect();
-        for logged in known {
-            nodes.insert(logged.node.clone());
-            nodes.extend(logged.event.peer().map(str::to_owned));
-            services.extend(logged.event.service().map(str::to_owned));
+        for entry in known {
+            nodes.insert(entry.node.clone());
+            nodes.extend(entry.event.peer().map(str::to_owned));
+            services.extend(entry.event.service().map(str::to_owned));
         }
         for (kind, typed, known) in [("node", &mut self.of, nodes), ("service", &mut self.service, services)]
         {
@@ -219,14 +219,14 @@ impl Args {
         Ok(())
     }
 
-    fn matches_filters(&self, logged: &Happened) -> bool {
-        let event = &logged.event;
+    fn matches_filters(&self, entry: &Happened) -> bool {
+        let event = &entry.event;
         let since = self.since.map_or(0, |since| u64::try_from(since.as_millisecond()).unwrap_or_default());
         let of = self.of.as_deref();
         (self.kind.is_empty() || self.kind.iter().any(|kind| kind == event.kind()))
-            && of.is_none_or(|name| logged.node == name || event.peer() == Some(name))
+            && of.is_none_or(|name| entry.node == name || event.peer() == Some(name))
             && self.service.as_deref().is_none_or(|service| event.service() == Some(service))
-            && logged.unix_ms >= since
+            && entry.unix_ms >= since
             && (!self.warnings || event.severity() != Severity::Info)
     }
 }
@@ -244,7 +244,7 @@ mod tests {
         args: Args,
     }
 
-    fn logged(event: serde_json::Value) -> Happened {
+    fn entry(event: serde_json::Value) -> Happened {
         let mut all = json!({"seq": 1, "unix_ms": 1_764_137_525_250_u64, "node": "cellar"});
         all.as_object_mut().unwrap().extend(event.as_object().unwrap().clone());
         serde_json::from_value(all).unwrap()
@@ -252,8 +252,8 @@ mod tests {
 
     #[test]
     fn filters_are_combined() {
-        let died = logged(json!({"event": "died", "peer": "attic"}));
-        let ready = logged(json!({"event": "service_ready", "service": "echo.Echo"}));
+        let died = entry(json!({"event": "died", "peer": "attic"}));
+        let ready = entry(json!({"event": "service_ready", "service": "echo.Echo"}));
         for (typed, matches_died, matches_ready) in [
             (&["events"][..], true, true),
             (&["events", "--kind", "died,left"], true, false),
@@ -278,7 +278,7 @@ mod tests {
 
     #[test]
     fn an_event_is_one_line_with_time_node_and_description() {
-        let mut died = logged(json!({"event": "died", "peer": "attic"}));
+        let mut died = entry(json!({"event": "died", "peer": "attic"}));
         let mut columns = Columns::default();
         columns.widen(0, "lighthouse");
         let printed = line(&died, &columns, false);

@@ -60,6 +60,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 struct LoadGenerator<'a> {
     node: &'a Node,
     services: Vec<Stock>,
+    /// The calls in flight. A task returns `None` if its call was cancelled during shutdown.
     calls: JoinSet<Option<Result<(), Failure>>>,
     /// Set to true once no more calls will start.
     stopping: watch::Sender<bool>,
@@ -151,7 +152,7 @@ pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> a
 
 impl LoadGenerator<'_> {
     async fn call_forever(&mut self, interval: Duration) -> Infallible {
-        // Missed ticks fire immediately, which preserves the average rate.
+        // By default, an interval fires missed ticks immediately, which preserves the average rate.
         let mut ticks = time::interval(interval);
         loop {
             for service in self.services.clone() {

@@ -13,7 +13,7 @@ use crate::{
     text,
 };
 
-/// Timeout for collecting other nodes' reports of the nodes that they refuse.
+/// Timeout for asking the other nodes which peers they refuse.
 const OTHER_REPORTS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Lists the nodes.
@@ -58,7 +58,7 @@ pub(crate) async fn run(target: Target, output: OutputFormat) -> anyhow::Result<
     Ok(ExitCode::SUCCESS)
 }
 
-/// Explains why a session uses a worse path than both nodes support, if it does.
+/// If the session to `node` does not use the best path that both sides support, explains why.
 fn explain_path(node: &NodeInfo, connected_node: &str) -> Option<String> {
     if node.blocked.is_empty() {
         return None;

@@ -53,8 +53,8 @@ pub(crate) async fn run(mut args: Args, process: Process, output: OutputFormat) 
     Box::pin(HostedNode::start(args.node, process, spec, output, serve)).await?.run().await
 }
 
-/// Derives a node name from the first service: `echo`, or `echo-2` if `echo` is already running. A restarted
-/// node gets the same name, and so keeps its id.
+/// Derives a node name from the first service, such as `echo` from `echo.Echo`. If that name is in use, the
+/// node later starts as `echo-2`. A restarted node gets the same name, and so keeps its id.
 fn default_node_name(services: &[Stock]) -> String {
     let service = services.first().map_or("node", |stock| stock.name());
     service.rsplit('.').next().unwrap_or(service).to_lowercase()

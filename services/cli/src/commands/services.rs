@@ -66,7 +66,7 @@ async fn services(mut client: ControlClient, output: OutputFormat) -> anyhow::Re
 /// The error for a service name that no node serves.
 #[derive(Debug)]
 pub(crate) struct UnknownService {
-    /// The names of the known services.
+    /// The names of the known services, joined for display.
     pub(crate) known: String,
     /// The most similar known name.
     pub(crate) similar: Option<String>,

@@ -156,7 +156,7 @@ async fn print(
 /// The changes since the last query.
 #[derive(Debug, Default)]
 struct Update {
-    /// In chronological order.
+    /// The new calls, in chronological order.
     calls: Vec<Tapped>,
     /// The number of calls that each node dropped.
     missed: Vec<(String, u64)>,
@@ -168,7 +168,7 @@ impl TapState {
     /// Processes the responses of all nodes, and returns the changes.
     ///
     /// # Errors
-    /// All nodes refuse.
+    /// Every node refuses the query.
     fn record_responses(&mut self, taps: Taps) -> Result<Update, Problem> {
         let mut update = Update::default();
         let all = taps.len();

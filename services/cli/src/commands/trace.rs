@@ -99,7 +99,7 @@ async fn list(client: &mut ControlClient, args: &Args, output: OutputFormat) -> 
     filter.min_ms = args.slower.map_or(0, |slower| u64::try_from(slower.as_millis()).unwrap_or(u64::MAX));
     let has_filter = args.all || args.outcome.is_some() || args.slower.is_some();
     let since = args.since.map_or(0, |since| u64::try_from(since.as_microsecond()).unwrap_or_default());
-    // Request one extra, to detect whether there are more.
+    // Request one more call than will be shown, to detect whether the list is truncated.
     filter.max = args.count.saturating_add(1);
     let filters = if has_filter { vec![filter] } else { filter.failed_or_slow().into() };
     let mut reports = Vec::new();

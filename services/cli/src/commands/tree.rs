@@ -75,8 +75,8 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
                 && unknown.reason() == Reason::NoEndpoint
                 && let Some(found) = args.target.connect_to_unknown(&other).await
             {
-                // The mesh does not know this node, so connect to it directly. It may have been killed, or
-                // may reject other nodes.
+                // The mesh does not know the requested node, so try to connect to it directly. That node may
+                // have been killed, or may be rejecting its peers.
                 client.close().await;
                 client = found?;
                 actors = client.tree().await.map(Ok);

@@ -60,8 +60,8 @@ fn explain(call: &Call) -> anyhow::Result<()> {
     if !call.detail.is_empty() {
         output::prose(format!("  {}", call.detail))?;
     }
-    // This may be a streaming call from the CLI, which only the serving node reports. Its status does not
-    // cover the stream.
+    // A call that a CLI client (`guest`) made, and that only the serving node reports, may be a streaming
+    // call. The status of such a call does not cover its stream.
     if call.status == "ok" && call.node.is_none() && call.guest.is_some() {
         output::prose("  ok means that the method returned; a stream may have failed afterwards")?;
     }

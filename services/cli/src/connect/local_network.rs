@@ -10,7 +10,7 @@ use super::{identity::NamedIdentity, race::Candidate};
 /// How often to check for answers.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Waits up to `time_limit` for nodes of the client's mesh, and returns the first batch found.
+/// Waits up to `time_limit` for nodes of the client's mesh. Returns as soon as at least one is found.
 pub(super) async fn search(caller: &NamedIdentity, time_limit: Duration) -> Result<Vec<Candidate>, String> {
     let credentials = caller.identity.client_credentials(&caller.name).map_err(|error| error.to_string())?;
     let mdns = Mdns::start(&credentials).map_err(|error| error.to_string())?;

@@ -57,8 +57,8 @@ pub(super) async fn first_success(mut attempts: Attempts) -> Result<ControlClien
     Err(tried)
 }
 
-/// Connects to the first candidate that responds. The next candidate starts as soon as one fails or is slow.
-/// `time_limit` is the timeout for each.
+/// Connects to the first candidate that responds. The next candidate is tried as soon as an attempt fails, or
+/// after `HEAD_START`. `time_limit` is the timeout for each attempt.
 ///
 /// # Errors
 /// As [`first_success`].

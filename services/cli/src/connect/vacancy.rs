@@ -46,11 +46,11 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_port_without_a_socket_is_vacant() {
+    async fn a_port_without_a_socket_is_detected_as_closed() {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = Address::quic(socket.local_addr().unwrap());
         let taken = timeout(Duration::from_millis(100), wait_for_closed_port(&address)).await;
-        assert!(taken.is_err(), "a bound port is not vacant");
+        assert!(taken.is_err(), "a bound port is not reported as closed");
         drop(socket);
         timeout(Duration::from_secs(5), wait_for_closed_port(&address)).await.unwrap();
     }

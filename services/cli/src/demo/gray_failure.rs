@@ -17,10 +17,14 @@ const EMPTY_CALLS_MAX: u64 = 3000;
 /// The state of the injected gray failure.
 #[derive(Debug)]
 pub(crate) struct GrayFailure {
+    /// The name of the unhealthy worker.
     pub(crate) name: String,
+    /// When the worker was made unhealthy.
     pub(crate) since: Instant,
+    /// The time from `since` until the caller ejected the worker, or `None` if it has not yet.
     pub(crate) ejected_after: Option<Duration>,
-    /// The number of batches that the worker failed, probes included. The demo resent them.
+    /// The number of batches that the worker failed, including those sent to it as recovery probes. The demo
+    /// resent all of them.
     pub(crate) resent: u64,
     /// The number of calls with an empty batch. The caller detects an unhealthy worker only through calls, so
     /// the demo adds empty ones when the text runs out.

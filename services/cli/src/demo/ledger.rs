@@ -9,6 +9,7 @@ use crate::demo::words::{Counted, Counts};
 pub(crate) struct Ledger {
     workers: BTreeMap<String, Worker>,
     answered: BTreeSet<u64>,
+    /// The reason for each failed call, by batch number.
     failures: BTreeMap<u64, String>,
     sum: Counts,
 }

@@ -38,11 +38,14 @@ pub(crate) struct WorkerEvent {
 #[derive(Debug)]
 pub(crate) struct Processes {
     children: BTreeMap<String, Child>,
+    /// The demo's temporary data directory.
     data: PathBuf,
+    /// The average duration of a call, in milliseconds.
     pace: u64,
     seed: Option<Address>,
     messages: mpsc::Receiver<WorkerEvent>,
     message_sender: mpsc::Sender<WorkerEvent>,
+    /// One task per worker, which forwards the messages on its standard output to `messages`.
     readers: JoinSet<()>,
 }
 

@@ -11,8 +11,9 @@ use crate::{output, text};
 
 /// Minimum terminal width for a label after the bars.
 const WIDE_TERMINAL_MIN: u16 = 64;
-/// The width of the text after a bar: a count and, if it fits, a label.
+/// The width of the text after a bar on a narrow terminal, which shows only a count.
 const NARROW_TAIL: usize = 14;
+/// The width of the text after a bar on a wide terminal, which shows a count and a label.
 const WIDE_TAIL: usize = 37;
 /// Without bars, how many times the counts are printed during a run.
 const PROGRESS_LINES: u64 = 5;
@@ -22,6 +23,7 @@ const PROGRESS_LINES: u64 = 5;
 pub(crate) struct Progress {
     started_at: Instant,
     total: u64,
+    /// The number of answered calls, by worker.
     answered: BTreeMap<String, u64>,
     view: View,
 }
@@ -35,9 +37,11 @@ enum View {
 /// A bar for all calls, and one for each worker.
 #[derive(Debug)]
 struct Bars {
+    /// The container that draws all bars.
     all: MultiProgress,
     calls: ProgressBar,
     workers: BTreeMap<String, ProgressBar>,
+    /// The width of the text after each bar, in columns.
     tail: usize,
     colours: bool,
 }
@@ -145,7 +149,7 @@ impl Bars {
         Self { calls: all.add(calls), all, workers: BTreeMap::new(), tail, colours }
     }
 
-    /// Sets the number of calls that a worker has answered, and that of all workers.
+    /// Sets the bar of the worker `by` to `count` answered calls, and the overall bar to `sum`.
     fn answered(&mut self, by: &str, count: u64, sum: u64) {
         if sum == 1 {
             self.calls.reset_eta();

@@ -35,7 +35,8 @@ pub(super) struct Args {
 
 /// The client name that this command connects with.
 const CLIENT_NAME: &str = "ca";
-/// Time to wait until all nodes have the revocation list. After it, the command lists the nodes that lack it.
+/// How long to wait until all nodes have the revocation list. When this time is up, the command names the
+/// nodes that still lack the list.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between polls for whether the nodes have the list.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -43,6 +44,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How far the revocation list has propagated.
 #[derive(Debug, Default)]
 struct Propagation {
+    /// The nodes that already enforce the list.
     enforcing: Vec<String>,
     /// The nodes that do not enforce the list yet, with the reason.
     lagging: Vec<(String, String)>,
@@ -50,7 +52,7 @@ struct Propagation {
 
 /// The result of a revocation, including its propagation.
 struct Revocation<'a> {
-    /// `None` if the list was only resent.
+    /// The name of the revoked node or client, or `None` if the list was only resent.
     name: Option<String>,
     /// Nodes that are revoked too, because the revoked host's intermediate CA issued their certificates.
     also_revoked: Vec<String>,
@@ -128,6 +130,7 @@ async fn adopt_newer_list(
 /// Returns the nodes whose certificates were issued by the intermediate CA on host `name`. Call this before
 /// revoking `name`, since these nodes are unreachable afterwards.
 async fn nodes_issued_by(node: &mut ControlClient, name: &str) -> Result<Vec<String>, ControlError> {
+    // An `About` is a node's report on itself. `abouts` collects one from every node.
     let abouts = node.abouts().await?.into_iter();
     let depends =
         |about: &qmesh::About| about.node != name && about.issuing_hosts.iter().any(|host| host == name);

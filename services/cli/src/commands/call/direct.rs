@@ -110,8 +110,8 @@ async fn relay(
     result
 }
 
-/// Sends standard input, and prints what the peer sends, until both directions have ended or the peer closes the
-/// channel. A terminal is not read.
+/// Sends standard input, and prints what the peer sends, until both directions have ended or the peer closes
+/// the channel. If standard input is a terminal, nothing is sent.
 async fn exchange(
     first: Option<Json>,
     reader: FrameReader,

@@ -212,7 +212,8 @@ fn names(arguments: &Json) -> BTreeMap<String, IgnoredAny> {
     serde_json::from_str(arguments.as_str()).unwrap_or_default()
 }
 
-/// Reports missing arguments, or that the method takes none. Returns `None` if neither applies.
+/// Returns a hint if required arguments are missing, or if arguments were given to a method that takes none.
+/// Returns `None` if some are missing but an unknown one was given, or if neither case applies.
 pub(super) fn explain(arguments: &Json, method: &MethodInfo) -> Option<String> {
     let given = names(arguments);
     let mut all = parameters(&method.signature);

@@ -13,7 +13,8 @@ use crate::{
     output::{OutputFormat, Printer},
 };
 
-/// Time for the service to reply after standard input failed. After it, the call is cancelled.
+/// How long to wait for the service's reply after reading standard input has failed. When this time is up,
+/// the call is cancelled.
 const REPLY_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Hint for items that were passed as one array.
@@ -22,8 +23,8 @@ const ARRAY_HINT: &str = "an array is a single item; `jq -c '.[]'` turns each el
 /// Calls the method, and prints its response or its items.
 ///
 /// # Errors
-/// A [`Problem`] with the exit code for the outcome of the call. Items that came before it are
-/// printed.
+/// A [`Problem`] with the exit code for the outcome of the call. Items that arrived before the failure are
+/// still printed.
 pub(super) async fn run(
     client: &ControlClient,
     method: &MethodInfo,

@@ -36,7 +36,8 @@ pub(super) struct Args {
 #[derive(Serialize)]
 struct Exported {
     service: String,
-    /// `new`, `changed`, `unchanged`, `kept` or `removed`.
+    /// `new`, `changed`, `unchanged`, `removed`, or `kept` for a contract that stays in the file but was not
+    /// part of this export.
     state: &'static str,
     /// The methods that work from Rust only.
     rust_only: Vec<String>,

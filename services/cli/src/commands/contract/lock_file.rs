@@ -19,6 +19,7 @@ const LOCK_FILE_BYTES_MAX: u64 = 256 << 20;
 pub(super) struct Guard {
     /// The path with all symlinks resolved.
     path: PathBuf,
+    /// The parent directory, which stays locked while this handle is open. `None` except on Unix.
     _directory: Option<File>,
 }
 
@@ -65,8 +66,8 @@ impl Guard {
             Err(error) if error.kind() == io::ErrorKind::NotFound => std::path::absolute(path)?,
             resolved => resolved?,
         };
-        // Lock the directory, because replacing the file would discard a lock on it. Only Unix can open
-        // directories.
+        // Take the OS lock on the directory, because a lock on the file itself would be lost when the file is
+        // replaced. Only Unix can open directories.
         let directory = path.parent().filter(|_| cfg!(unix)).map(File::open).transpose()?;
         directory.as_ref().map(File::lock).transpose()?;
         Ok(Self { path, _directory: directory })

@@ -16,7 +16,9 @@ const BATCH_MAX: usize = 1024;
 pub(super) struct EventMerger {
     /// The sequence number of the last event read, by node.
     cursors: BTreeMap<String, u64>,
+    /// The number of events that each node dropped before they were read.
     missed: BTreeMap<String, u64>,
+    /// The nodes whose last query failed, with the reason.
     unresponsive: BTreeMap<String, String>,
     node_count: usize,
 }

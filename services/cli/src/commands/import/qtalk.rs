@@ -19,7 +19,8 @@ use crate::{
     process::Process,
 };
 
-/// Initial backoff before reconnecting. It doubles while sessions fail or last less than the maximum backoff.
+/// Initial backoff before reconnecting. The backoff doubles with each attempt, and is reset once a session
+/// has lasted for `BACKOFF_MAX`.
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 /// Maximum backoff before reconnecting.
 const BACKOFF_MAX: Duration = Duration::from_secs(5);

@@ -40,12 +40,14 @@ pub(super) struct InstanceArgs {
     target: MailboxTarget,
 }
 
-/// One connection per instance, since an instance trusts only callers connected directly to its node.
+/// One connection per instance of the mailbox service, since an instance trusts only callers connected
+/// directly to its node.
 pub(super) struct Connections {
     target: Target,
     caller: NamedIdentity,
     /// The open connections, by node name. A connection is dropped when a call on it fails.
     open: BTreeMap<String, ControlClient>,
+    /// The methods of the backup service, fetched before the first streaming call.
     methods: Vec<MethodInfo>,
 }
 
@@ -83,7 +85,7 @@ impl InstanceArgs {
 }
 
 impl Connections {
-    /// Removes any connection from the pool, or opens one.
+    /// Takes an arbitrary connection out of the pool, or opens one if the pool is empty.
     async fn take_any(&mut self) -> Result<ControlClient, MailboxError> {
         match self.open.pop_first() {
             Some((_, client)) => Ok(client),
@@ -91,7 +93,7 @@ impl Connections {
         }
     }
 
-    /// Removes the connection to a node from the pool, or opens one.
+    /// Takes the connection to `node` out of the pool, or opens one if the pool has none.
     async fn take(&mut self, node: &str) -> Result<ControlClient, MailboxError> {
         if let Some(client) = self.open.remove(node) {
             return Ok(client);
@@ -215,7 +217,8 @@ impl Transport for Connections {
 
     async fn export(&mut self, node: &str, wanted: Wanted) -> Result<Receiver<String>, MailboxError> {
         match self.call_with_streams(node, "export", json!({ "node": node, "wanted": wanted }), None).await? {
-            // Replace a non-string item with NUL, so that the page fails to parse instead of having a gap.
+            // Replace a non-string item with NUL, so that the exported data fails to parse instead of
+            // silently lacking a piece.
             StreamAnswer::Items(pieces) => Ok(pieces.map(|piece| match piece {
                 Value::String(text) => text,
                 _ => "\0".to_owned(),

@@ -22,7 +22,7 @@ use crate::{
 
 /// The command that runs a node with mailboxes.
 const SERVE_COMMAND: &str = "qmesh mailbox serve";
-/// Timeout for following a mailbox that is moving between nodes.
+/// Timeout of a call, and also the time limit for following redirects while a mailbox moves between nodes.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// Delay before a mailbox that is moving is queried again.
 pub(super) const MOVE_RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -122,7 +122,8 @@ impl MailboxConnection {
         }
     }
 
-    /// Follows a redirect to the mailbox's node. Any other error is returned.
+    /// Prepares a retry if `error` says that the mailbox is on another node (by connecting to that node) or
+    /// is moving (by waiting). Returns any other error, and any error after `deadline`.
     async fn follow_redirect(&mut self, error: DynamicError, deadline: Instant) -> anyhow::Result<()> {
         let error = match error {
             CallError::Failed(failure) => MailboxError::Failed(failure),

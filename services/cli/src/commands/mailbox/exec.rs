@@ -27,7 +27,7 @@ const EXIT_CANNOT_RUN: [i32; 2] = [126, 127];
 /// Grace period between SIGTERM and SIGKILL.
 const KILL_GRACE_PERIOD: Duration = Duration::from_secs(5);
 /// Delay before a command's failure is recorded, in case this process is about to be signalled. A service
-/// manager sends SIGTERM to both, and may reach the command first.
+/// manager sends SIGTERM to both this process and the command, and the command may get it first.
 const SIGNAL_DELAY: Duration = Duration::from_millis(100);
 
 /// A shell command.
@@ -83,8 +83,9 @@ impl Exec {
         if !status.success() {
             sleep(SIGNAL_DELAY).await;
         }
-        // Stop only if the shell cannot run the command twice in a row. One bad payload can also cause these
-        // exit codes. That message should exhaust its attempts instead of stopping every worker.
+        // Give up only if the shell cannot run the command twice in a row. A single bad payload can also
+        // cause these exit codes, and such a message should exhaust its attempts instead of stopping every
+        // worker.
         let could_not_run = status.code().is_some_and(|code| EXIT_CANNOT_RUN.contains(&code));
         if std::mem::replace(&mut self.last_could_not_run, could_not_run) && could_not_run {
             let problem = Problem::usage(format!("the shell cannot run the command of --exec: {status}"));
@@ -122,8 +123,8 @@ pub(super) fn parse_command(typed: &str) -> Result<String, &'static str> {
     if typed.trim().is_empty() { Err("write a command, for example ./worker") } else { Ok(typed.to_owned()) }
 }
 
-/// Builds the command in its own process group, so that Ctrl-C reaches only this process, which then
-/// terminates the group.
+/// Builds a shell command that runs in a separate process group, so that Ctrl-C reaches only this process,
+/// which then terminates the group.
 #[cfg(unix)]
 fn shell(text: &str) -> Command {
     let mut command = Command::new("/bin/sh");

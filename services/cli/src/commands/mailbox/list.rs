@@ -17,6 +17,7 @@ pub(super) fn print(reports: &[NodeReport], output: OutputFormat) -> anyhow::Res
     rows.sort_by_key(|(row, _)| &row.name);
     for (row, report) in rows {
         let number = |number: u64| TableCell::new(number.to_string(), Shade::Plain);
+        // `stuck` counts undeliverable messages that wait for space in the full dead-letter queue.
         let dead = match (row.dead, row.stuck, row.damaged) {
             (dead, 0, 0) => dead.to_string(),
             (dead, 0, damaged) => format!("{dead} ({damaged} damaged)"),
@@ -41,6 +42,8 @@ pub(super) fn print(reports: &[NodeReport], output: OutputFormat) -> anyhow::Res
     table.print()?;
     let is_lost = |node: &str| reports.iter().any(|report| report.node == node && report.has_lost_store);
     let mut remarks = BTreeSet::new();
+    // `silent` is the error of a node that returned no report. `away` names the unavailable nodes that hold
+    // mailboxes.
     for NodeReport { node, silent, unlisted, full, away, has_lost_store, .. } in reports {
         remarks.extend(silent.as_ref().map(|why| format!("{node} gave no report: {why}")));
         remarks.extend((*unlisted > 0).then(|| format!("{node} has {unlisted} more mailboxes")));

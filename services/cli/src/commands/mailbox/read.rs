@@ -132,14 +132,16 @@ struct Reader {
     /// The command that handles the messages, if they are not printed.
     exec: Option<Exec>,
     current: Batch,
-    /// Whether the mailbox has accepted a fetch. After that, a receiver retries through outages.
+    /// Whether the mailbox has accepted a fetch. Once it has, `receive` retries during an outage instead of
+    /// failing.
     has_fetched: bool,
 }
 
 /// The batch in progress.
 #[derive(Default)]
 struct Batch {
-    /// The receiver id of the fetch, until all its leases are settled.
+    /// The receiver id that the batch was fetched with. Reset to `None` once all leases of the batch are
+    /// settled.
     receiver: Option<u64>,
     leases: Vec<Lease>,
     /// How to settle each finished message (acknowledge, reject and so on), in lease order.
@@ -200,6 +202,7 @@ pub(super) async fn fetch(args: FetchArgs, output: OutputFormat) -> anyhow::Resu
     Reader::run(args.reading, output, fetch).await
 }
 
+/// Prints messages without consuming them. `suffix` is `.dead` to read the dead letters, and otherwise empty.
 pub(super) async fn peek(args: PeekArgs, suffix: &str, output: OutputFormat) -> anyhow::Result<()> {
     let Reader { mut connection, mailbox, mut sink, .. } = Reader::open(args.reading, output).await?;
     let mailbox = format!("{}{suffix}", mailbox.strip_suffix(suffix).unwrap_or(&mailbox));

@@ -107,7 +107,8 @@ async fn upload(
             || problem_is(Problem::is_permanent)
             || Instant::now() >= deadline
         {
-            // An earlier unknown outcome takes precedence over later errors.
+            // If an earlier attempt had an unknown outcome, report that error, since the message may have
+            // been stored.
             return Err(unknown_outcome.unwrap_or(error));
         }
         if problem_is(Problem::may_have_run) {

@@ -98,6 +98,8 @@ impl Report {
                     .to_owned(),
             );
         }
+        // Stray rows are intact rows recovered from a lost part of the file. They may have been changed or
+        // deleted since.
         if verification.stray_rows > 0 {
             let stray = format_rows(verification.stray_rows, "sound");
             lines.push(format!("{stray} may be out of date, so acknowledged messages may be redelivered."));

@@ -1,4 +1,4 @@
-//! Selects the traces for a list: failed calls before slow ones. Pure.
+//! Selects the traces that `qmesh trace` lists, preferring failed calls to slow ones. Does no I/O.
 
 use std::cmp::Reverse;
 

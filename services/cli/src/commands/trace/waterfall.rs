@@ -30,6 +30,7 @@ struct Line {
     /// The span's start, in microseconds since the start of the trace.
     from: u64,
     took_us: u64,
+    /// The status of a failed span, or an empty string.
     failure: String,
 }
 

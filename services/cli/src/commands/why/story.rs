@@ -1,4 +1,4 @@
-//! Reconstructs calls and their attempts from the spans of a trace. Pure.
+//! Reconstructs calls and their attempts from the spans of a trace. Does no I/O.
 
 use qmesh::SpanInfo;
 use serde::Serialize;
@@ -18,7 +18,8 @@ pub(super) struct Call {
     pub(super) detail: String,
     pub(super) duration_us: u64,
     pub(super) is_one_way: bool,
-    /// Whether the call was unsampled, and retained only because it failed.
+    /// Whether this span is the only one known of its trace: the call was not sampled, and was retained only
+    /// because it failed.
     pub(super) is_alone: bool,
     pub(super) attempts: Vec<Attempt>,
     /// The serving node's report, used if there are no attempts.
@@ -29,7 +30,9 @@ pub(super) struct Call {
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Attempt {
     pub(super) number: u64,
+    /// The node that the attempt was sent to.
     pub(super) peer: String,
+    /// The session's transport, or `here` if the calling node served the attempt itself.
     pub(super) path: Option<String>,
     /// Why the session does not use a better path.
     pub(super) blocked: Vec<String>,
@@ -40,8 +43,11 @@ pub(super) struct Attempt {
     /// The time since the previous attempt ended, or since the call started.
     pub(super) after_us: u64,
     pub(super) candidates: Vec<Candidate>,
+    /// The number of further candidates that the span does not list.
     pub(super) candidates_left_out: u64,
+    /// The nodes that earlier attempts were sent to.
     pub(super) tried: Vec<String>,
+    /// Whether the client is pinned to one endpoint.
     pub(super) pinned: bool,
     /// The load balancer step that chose the endpoint. Older nodes do not report it.
     pub(super) choice: Option<String>,
@@ -62,6 +68,7 @@ pub(super) struct Candidate {
 /// The serving node's report of a call.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 pub(super) struct ServerReport {
+    /// Whether the serving node's span was found.
     pub(super) is_known: bool,
     pub(super) queue_us: Option<u64>,
     pub(super) handler_us: Option<u64>,
