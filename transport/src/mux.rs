@@ -70,11 +70,13 @@ pub(crate) struct Mux {
     unaccepted: VecDeque<u64>,
     outbox: Outbox,
     inbox: Inbox,
+    /// Why the session closed; `None` while it is open.
     ended: Option<SessionClosed>,
     /// Tasks waiting to open a channel, to accept one, or for the session to close.
     open_waiters: WaitQueue,
     accept_waiters: WaitQueue,
     close_waiters: WaitQueue,
+    /// The last id assigned to a waiter.
     last_wait: WaitId,
     /// Tasks that are ready to make progress. The owner of this value wakes them.
     woken: Vec<Waker>,

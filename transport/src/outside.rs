@@ -13,7 +13,7 @@ pub(crate) mod unchecked;
 mod unix;
 mod web;
 
-/// The frames of GopherPipe (`TCP_LITE`).
+/// The frames of GopherPipe (`TCP_LITE`), a protocol that external clients can speak.
 pub mod gopher_pipe {
     pub use crate::sniff::gopher_pipe::{HEADER_BYTES, Header, Kind, PAYLOAD_BYTES_MAX};
 }

@@ -99,8 +99,9 @@ impl Identity {
     }
 }
 
-/// Whether the host has a certificate for the invited name, or a CA that can issue one. A new invitation
-/// replaces a certificate from an older invitation, since that certificate may have been revoked.
+/// Whether the host has a certificate for the invited name, or a CA that can issue one. An existing
+/// certificate counts only if the host has used `invitation` or `invitation` has expired. Otherwise the host
+/// joins again, since its certificate may have been revoked.
 fn has_joined(invitation: &Invitation, dir: &Path) -> Result<bool, JoinError> {
     let Some(host) = Host::read(dir)? else { return Ok(false) };
     if host.fingerprint() != Some(invitation.fingerprint) {
@@ -124,6 +125,7 @@ struct IssuedPems {
 struct Failures {
     /// The rejections and connection errors.
     problems: BTreeSet<String>,
+    /// Whether any node responded with a rejection, temporary or not.
     was_refused: bool,
     /// Whether a retry may succeed.
     is_retryable: bool,

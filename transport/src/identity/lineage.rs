@@ -32,6 +32,7 @@ const FROM: &str = "from ";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct IssuingHost {
     pub(super) name: String,
+    /// The number of the latest revocation list when the node's CA certificate was issued.
     pub(super) issued_under: u64,
 }
 
@@ -95,7 +96,8 @@ impl IssuerLineage {
         Ok(Self { issued_under: Some(peer.issued_under()), hosts: hosts.into_iter().map(host).collect() })
     }
 
-    /// Writes the hosts into a certificate, except for `issuer`, which is already in its chain.
+    /// Writes the hosts into a certificate, except for `issuer`, which is already in that certificate's
+    /// chain.
     pub(super) fn write(&self, params: &mut CertificateParams, issuer: Option<&IssuingHost>) {
         let is_in_chain = |host: &IssuingHost| {
             issuer.is_some_and(|issuer| issuer.name == host.name && issuer.issued_under <= host.issued_under)

@@ -22,8 +22,9 @@ impl PemFiles {
         Credentials::from_files(&self.paths)
     }
 
-    /// Whether the certificate file may be replaced: it has the name that `qmesh ca issue` gives it, and this
-    /// process can write there. Other files are managed externally.
+    /// Whether the certificate file may be replaced: the certificate and key files have the names that `qmesh
+    /// ca issue` gives them, and this process can write the certificate file. Files with other names are
+    /// managed externally.
     pub(super) fn can_be_replaced(&self) -> bool {
         let [certificate, key, _] = &self.paths;
         let name = self.initial.name();

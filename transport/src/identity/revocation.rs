@@ -203,7 +203,8 @@ impl RevocationList {
                 || peer.issuing_hosts().any(is_revoked))
     }
 
-    /// Whether this list revokes certificates issued to this owner under the list `number`.
+    /// Whether this list revokes a certificate that was issued to the owner (`role`, `name`) while the latest
+    /// list had the number `number`.
     pub(super) fn revokes_since(&self, role: Role, name: &str, number: u64) -> bool {
         self.0.revoked.get(&OwnerKey { role, name: name.to_owned() }).is_some_and(|revoked| number < *revoked)
     }

@@ -380,7 +380,7 @@ fn clients_need_only_read_access_to_a_data_directory() {
     let credentials = Identity::dev(dir.path()).and_then(|identity| identity.client_credentials("cli"));
     allow(0o700);
     credentials.unwrap();
-    // Root could write despite the mode, so check that nothing was written.
+    // The root user could write despite the mode, so check that nothing was written.
     assert!(!home.join("lock").exists());
 }
 

@@ -15,7 +15,7 @@ use crate::NodeId;
 pub(super) struct Trust {
     mesh: String,
     anchors: Vec<TrustAnchor<'static>>,
-    /// The certificates of the same CAs.
+    /// The certificates of the CAs in `anchors`, in the same order.
     authorities: Vec<CertificateDer<'static>>,
 }
 
@@ -43,7 +43,8 @@ impl Trust {
         self.authorities.iter().filter_map(authority_id)
     }
 
-    /// The name of the mesh, combined with the id of each CA's key.
+    /// Returns one string per trusted CA: the name of the mesh, combined with the id of that CA's key. The
+    /// strings distinguish meshes that have the same name.
     pub(super) fn realms(&self) -> Vec<String> {
         let realm = |anchor: &TrustAnchor<'_>| {
             format!("{}/{}", self.mesh, NodeId::of_public_key(&anchor.subject_public_key_info))

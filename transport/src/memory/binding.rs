@@ -30,6 +30,7 @@ pub(super) struct BoundName {
 pub(super) struct IncomingDial {
     /// The name of the dialling endpoint.
     pub(super) dialer: String,
+    /// The binding of the dialling endpoint.
     pub(super) binding: Binding,
     /// The dialer's first frame.
     pub(super) hello: Bytes,

@@ -79,6 +79,7 @@ struct SideState {
     unreachable_since: Option<Instant>,
     /// The number of live handles: the session handle and the channel halves.
     handles: usize,
+    /// The number of bytes that this side has sent, and has received.
     sent: u64,
     received: u64,
 }
@@ -396,7 +397,8 @@ impl Network {
         true
     }
 
-    /// Sends one packet, even if another session has just filled the queue, so that sessions take turns.
+    /// Sends one packet from side `id`. It does so even if another session has just filled the bottleneck's
+    /// queue, so that sessions take turns.
     fn take_turn(&mut self, id: SideId, now: Instant) {
         let Some([dialer, acceptor]) = self.sessions.get_mut(&id.session) else { return };
         let Sides { side, peer } = id.orient(dialer, acceptor);

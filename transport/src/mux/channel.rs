@@ -28,10 +28,13 @@ pub(super) struct ReadHalf {
     pub(super) peer_credit: u32,
     /// Bytes that were read, but not yet returned to the peer as credit.
     pub(super) ungranted: u32,
+    /// How the peer ended the stream; `None` while it is open.
     pub(super) end: Option<StreamEnd>,
+    /// Whether we have stopped reading. Further data is discarded.
     pub(super) stopped: bool,
     /// The code of a stop frame that has not been sent yet.
     pub(super) stop: Option<ResetCode>,
+    /// Whether the reader handle was dropped.
     pub(super) dropped: bool,
     pub(super) reader: Option<Waker>,
 }
@@ -46,6 +49,7 @@ pub(super) enum StreamEnd {
 #[derive(Debug)]
 pub(super) struct WriteHalf {
     queue: VecDeque<Bytes>,
+    /// The number of bytes in `queue`.
     pub(super) queued: usize,
     /// How many more bytes the peer allows us to send.
     pub(super) credit: u32,
@@ -55,6 +59,7 @@ pub(super) struct WriteHalf {
     pub(super) end: WriteEnd,
     /// Set when the peer has stopped reading.
     pub(super) stopped: Option<ResetCode>,
+    /// Whether the writer handle was dropped.
     pub(super) dropped: bool,
     pub(super) delivery: Delivery,
     pub(super) writer: Option<Waker>,

@@ -23,8 +23,8 @@ pub(crate) trait Side: Clone + Send + Sync + 'static {
     fn stats(&self) -> SessionStats;
 }
 
-/// The only handle of a session. Its channels hold the side but not this handle, so dropping the handle
-/// closes the session.
+/// The only handle of a session. Dropping it closes the session, even if channels still exist: they hold only
+/// a clone of `side`.
 pub(crate) struct MuxSession<S: Side> {
     pub(crate) side: S,
     pub(crate) peer: PeerIdentity,

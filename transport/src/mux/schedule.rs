@@ -18,6 +18,7 @@ const LOWEST_PRIORITY_INTERVAL: u32 = 8;
 pub(super) struct Schedule {
     /// The priority levels, highest first. There are only a few.
     levels: Vec<Level>,
+    /// Counts calls to `next`, to decide when the lowest priority gets a turn.
     turns: u32,
 }
 

@@ -29,6 +29,7 @@ pub(super) struct Outbox {
     /// Channels whose writers are blocked on `queued` or `credit`.
     pub(super) blocked: BTreeSet<u64>,
     pub(super) pings: Pings,
+    /// The code and reason of a close frame that has not been sent yet.
     pub(super) close: Option<(CloseCode, String)>,
 }
 
@@ -64,8 +65,9 @@ impl Outbox {
         }
     }
 
-    /// How many bytes the session accepts from a channel that already has `queued` bytes. Every channel may
-    /// always queue one turn; otherwise a few bulk channels would keep all others out of the schedule.
+    /// How many more bytes the session accepts from a channel that already has `queued` bytes. Every channel
+    /// may queue up to `TURN_BYTES` even if `queued_max` is reached; otherwise a few bulk channels would keep
+    /// all others out of the schedule.
     pub(super) fn available_bytes(&self, queued: usize) -> usize {
         let credit = usize::try_from(self.credit).unwrap_or(usize::MAX);
         self.queued_max.saturating_sub(self.queued).max(TURN_BYTES.saturating_sub(queued)).min(credit)

@@ -22,6 +22,7 @@ pub(super) struct Allowance {
 #[derive(Debug)]
 struct Usage {
     channels: u32,
+    /// The peer's current channel limit.
     allowed: u32,
 }
 

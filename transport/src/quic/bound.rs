@@ -15,9 +15,11 @@ use crate::{Address, tls::Tls};
 /// A bound UDP socket with its settings.
 pub(super) struct BoundSocket {
     pub(super) endpoint: Endpoint,
+    /// Sends the packets for NAT hole punching.
     pub(super) puncher: Puncher,
     pub(super) tls: Tls,
     pub(super) config: QuicConfig,
+    /// The local address of the socket.
     pub(super) bound: SocketAddr,
     /// The transport settings of sessions that we dial.
     pub(super) dialing: Arc<TransportConfig>,

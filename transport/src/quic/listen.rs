@@ -81,7 +81,7 @@ async fn handshake(
     }
 }
 
-/// Connects, and confirms to the dialer that we have accepted it.
+/// Accepts the connection, and confirms to the dialer that we have accepted its certificate.
 async fn establish(
     incoming: quinn::Incoming,
     config: Arc<quinn::ServerConfig>,

@@ -326,7 +326,7 @@ fn a_renewed_certificate_is_revoked_with_the_authority_that_issued_the_first_one
 }
 
 #[test]
-fn an_authority_renews_its_own_certificates_and_others_only_near_expiry() {
+fn an_authority_renews_certificates_from_another_authority_only_near_expiry() {
     let dir = tempfile::tempdir().unwrap();
     let home = dir.path().join("root");
     let root = Authority::init(&home, "dev").unwrap();

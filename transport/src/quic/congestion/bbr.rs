@@ -10,8 +10,8 @@ use std::{any::Any, sync::Arc, time::Instant};
 use quinn::congestion::{BbrConfig, Controller, ControllerFactory};
 use quinn_proto::RttEstimator;
 
-/// Loss is heavy if a round trip loses more than its bytes divided by this number, and more than a few
-/// packets.
+/// Loss is heavy if the bytes lost in a round trip exceed both `FEW_PACKETS_BYTES` and the round trip's total
+/// bytes (delivered and lost) divided by this number.
 const HEAVY_LOSS_DIVISOR: u64 = 16;
 const FEW_PACKETS_BYTES: u64 = 6000;
 /// The lowest cap. It holds two of the largest packets.
@@ -29,7 +29,9 @@ struct CappedBbr {
 #[derive(Clone, Copy)]
 struct Round {
     started_at: Instant,
+    /// The number of bytes acknowledged in this round trip.
     delivered: u64,
+    /// The number of bytes lost in this round trip.
     lost: u64,
 }
 
