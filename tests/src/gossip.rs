@@ -66,8 +66,8 @@ pub struct Figures {
     pub cpu_us_per_node_s: f64,
     /// Directory changes in the steady state, across all nodes. Each one is a false alarm.
     pub changes_at_rest: u64,
-    /// Seconds from starting a node until all directories converge, including its own. The longest of three
-    /// runs.
+    /// Seconds from starting a node until all directories converge, including that of the new node. The
+    /// longest of three runs.
     pub join_s: f64,
     /// Seconds from killing a node until all directories converge without it. The longest of three runs.
     pub kill_s: f64,

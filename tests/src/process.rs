@@ -100,7 +100,7 @@ impl Process {
         resident_bytes_of(&self.child.id().to_string())
     }
 
-    /// The longest time that the process did not run since the previous call. See [`Stalls`](crate::Stalls).
+    /// The longest pause of the process since this method was last called. See [`Stalls`](crate::Stalls).
     ///
     /// # Errors
     /// Fails if the process has exited.

@@ -107,11 +107,12 @@ impl Shapes for ShapesService {
         let witness = self.0.clone();
         cx.spawn(async move {
             while let Some(number) = witness.next(&mut numbers).await {
-                // Keep reading: the caller's stream ends independently of this one.
+                // Keep reading even if the send fails: the caller's stream ends independently of the response
+                // stream.
                 witness.send(&sender, number).await;
             }
-            // Always report `DownloadAbandoned`, even if the caller was still reading when its own stream
-            // ended.
+            // Always report `DownloadAbandoned`, even if the caller was still reading the responses when its
+            // upload ended.
             sender.closed().await;
             witness.send(&sender, 0).await;
         });

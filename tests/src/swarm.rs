@@ -100,8 +100,8 @@ pub fn run(seed: u64, chitchat: bool) -> (Run, Log) {
     (Run { fingerprint: log.fingerprint(), ..run }, log)
 }
 
-/// Runs one seed in real time, over this host's sockets: `tcp` or `unix`. Link faults are omitted. Such a run
-/// is short, and cannot be replayed exactly.
+/// Runs one seed in real time, over this host's sockets. `path` is `tcp`, `unix` or `quic`. Link faults are
+/// omitted. Such a run is short, and cannot be replayed exactly.
 ///
 /// # Panics
 /// See [`run`].
@@ -154,6 +154,7 @@ async fn run_scenario(scenario: Scenario, connect: impl FnOnce(MeshBuilder) -> M
     config.limits.one_way_window = scenario.one_way_window;
     let builder = Mesh::builder().nodes(scenario.nodes).seed(scenario.seed);
     let builder = builder.link(scenario.link).config(config);
+    // `furnish` configures each node whenever it starts. `site` identifies the node across restarts.
     let builder = builder.ledger(&ledger).furnish(move |site, node| match serving.get(site.number()) {
         Some(Some(queue)) => node.serve(service::server(site, &handlers_ledger, *queue, panics)),
         _ => node,
@@ -161,6 +162,7 @@ async fn run_scenario(scenario: Scenario, connect: impl FnOnce(MeshBuilder) -> M
     let mesh = Arc::new(connect(builder).build().await);
     let callers = (0..scenario.callers).map(|number| callers::run(&mesh, &scenario, number));
     join(mesh.play(&scenario.plan), join_all(callers)).await;
+    // `mend` repairs all faults, and returns how long the directories then take to converge.
     let agreed_after = mesh.mend().await.as_secs_f64();
     // Wait for accepted one-way sends, which may still be queued.
     let mut violations = mesh.settle(SETTLE_TIMEOUT).await;

@@ -13,6 +13,7 @@ pub struct Tally(Mutex<Counts>);
 struct Counts {
     answered: u64,
     failed: BTreeMap<Outcome, u64>,
+    /// The number of failures with each message and reason.
     reasons: BTreeMap<String, u64>,
 }
 

@@ -38,8 +38,8 @@ impl TestMesh {
         builder.config(Config::local()).seed(Address::memory("node-0"))
     }
 
-    /// Starts `node-0`, configured by `configure`, and a node `guest` that serves nothing. Waits until their
-    /// directories converge.
+    /// Starts the host, `node-0`, configured by `configure`, and a node named `guest` that serves nothing and
+    /// only calls. Waits until their directories converge.
     ///
     /// # Panics
     /// If a node does not start, or they do not converge within ten seconds.

@@ -7,7 +7,8 @@ use qmesh::{Events, Happened, MeshEvent, Node, NodeState, Snapshot};
 pub use qmesh_test_support::wait::within;
 use tokio::time::{Instant, timeout};
 
-/// The age of a session after which its predecessor has closed, unless long calls keep it open.
+/// Once a session is this old, any session that it replaced has closed, unless long calls keep the old
+/// session open.
 const SETTLED_AGE: Duration = Duration::from_millis(800);
 
 /// Waits until `holds` is true for the directory of `node`, and returns how long that took.
@@ -74,8 +75,8 @@ pub fn session_age(node: &Node, peer: &str) -> Option<Duration> {
         .map(|session| Duration::from_millis(session.up_ms))
 }
 
-/// Reads events until `wanted` is true for one of them. Returns the events of these kinds up to
-/// that one.
+/// Reads events until `wanted` is true for one of them. Returns all events read, including the last, whose
+/// kind is in `kinds`.
 ///
 /// # Panics
 /// If no such event arrives within thirty seconds, or the node stops first.

@@ -60,6 +60,7 @@ struct Totals {
     mailbox_checks: u64,
     unaccounted: u64,
     virtual_seconds: f64,
+    /// The longest time, in seconds, that the directories took to converge after all faults were repaired.
     #[serde(skip)]
     agreed_after_max: f64,
 }

@@ -43,11 +43,12 @@ struct Node {
 pub(super) struct Totals {
     pub(super) bytes: u64,
     pub(super) messages: u64,
+    /// The number of directory changes.
     pub(super) changes: u64,
 }
 
 impl GossipMesh {
-    /// Starts the nodes within two intervals, and waits until they have discovered each other.
+    /// Starts the nodes, spread over two gossip intervals, and waits until they have discovered each other.
     pub(super) async fn start(config: Config, nodes: usize) -> anyhow::Result<Self> {
         let identity = Identity::seeded(&Authority::ephemeral("scale")?, SEED);
         let (network, mut tasks) = (Arc::new(Network::default()), JoinSet::new());

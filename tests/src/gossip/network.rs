@@ -22,6 +22,7 @@ const DELAY: Duration = Duration::from_millis(1);
 #[derive(Default)]
 pub(super) struct Network {
     queue: Mutex<VecDeque<Message>>,
+    /// Notified when a message is added to `queue`.
     queued: Notify,
     live_nodes: Mutex<BTreeMap<NodeId, GopherMap>>,
 }

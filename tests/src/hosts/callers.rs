@@ -100,14 +100,15 @@ async fn call_in_loop(mut client: ControlClient, calls: Arc<Mutex<Vec<Call>>>) -
 // === impl Calls ===
 
 impl Calls {
-    /// The time until the end of the last call that failed or was disturbed.
+    /// The time from `since` until the end of the last call that failed or took longer than
+    /// `NORMAL_LATENCY_MAX`.
     pub(super) fn disturbed_for(&self) -> Duration {
         let disturbed =
             self.calls.iter().filter(|call| call.served_by.is_err() || call.took() > NORMAL_LATENCY_MAX);
         disturbed.map(|call| call.ended - self.since).max().unwrap_or_default()
     }
 
-    /// Counts, per host, the successful calls that started at least `after` into this period.
+    /// Counts, per host, the successful calls that started at `since + after` or later.
     pub(super) fn served_after(&self, after: Duration) -> BTreeMap<&str, usize> {
         let later = self.calls.iter().filter(|call| call.began >= self.since + after);
         let mut served = BTreeMap::new();

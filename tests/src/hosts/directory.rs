@@ -30,7 +30,7 @@ pub(super) struct NodeEntry {
     /// Whether the node accepts calls.
     pub(super) ready: bool,
     pub(super) addresses: Vec<String>,
-    /// The path of the session.
+    /// The transport of the session, such as `quic` or `tcp`.
     pub(super) path: Option<String>,
 }
 

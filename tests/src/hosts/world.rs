@@ -162,8 +162,8 @@ impl World {
         Ok(now)
     }
 
-    /// Replaces the address of a host while its node runs. The node still listens on and announces
-    /// the old one.
+    /// Replaces the address of a host while its node runs. The node still listens on the old address, and
+    /// still announces it.
     pub(super) fn move_to(&mut self, host: usize, address: Ipv4Addr) -> Result<()> {
         self.hosts[host].network.move_to(address)?;
         let url = self.hosts[host].url().parse()?;

@@ -57,6 +57,8 @@ struct Caller<'a> {
 }
 
 impl Caller<'_> {
+    /// Makes one call. `kind` is an index into `Scenario::weights`, `limit` is the timeout, and `millis` is
+    /// the duration of the handler or, for a stream, the number of items.
     async fn call_once(
         &self,
         kind: usize,

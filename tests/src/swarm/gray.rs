@@ -101,6 +101,7 @@ async fn run_episode(mesh: &Mesh, episode: &Episode, load: &Load<'_>) -> Vec<Str
         _ = traffic => unreachable!("the traffic of a fault does not end"),
     };
     load.stop_writes();
+    // Repair all faults.
     mesh.mend().await;
     sleep(MARGIN).await;
     load.stop();

@@ -4,8 +4,8 @@
 //! - **Safety.** Every message with a receipt is delivered, first deliveries are in order, and no message is
 //!   delivered after its acknowledgement. The access rule for senders always holds.
 //! - **Availability.** A mailbox responds if all of its rows are on one healthy node. The exception is a
-//!   handover whose other node failed between a batch of rows and its confirmation: the healthy node then
-//!   cannot know that it has all rows.
+//!   handover in which the other node failed after a batch of rows was sent and before it was confirmed. The
+//!   healthy node then cannot know that it has all rows.
 //! - **Recovery.** When all members are back, no mailbox stays half moved.
 
 mod disk;
@@ -22,7 +22,8 @@ use tokio::time::sleep;
 
 use self::{disk::Disk, traffic::Traffic};
 
-/// The nodes that may serve mailboxes. `node-0` owns all mailboxes, and `node-1` may send to none.
+/// The nodes that may serve mailboxes. The other two are clients: `node-0` owns all mailboxes, and `node-1`
+/// is not authorized to send to any of them.
 const INSTANCES: [usize; 4] = [2, 3, 4, 5];
 const MAILBOXES: usize = 6;
 const EPISODES: usize = 3;
@@ -44,6 +45,7 @@ struct Cluster {
     disks: Vec<Disk>,
     /// The nodes that serve mailboxes when they start.
     members: Arc<Mutex<BTreeSet<usize>>>,
+    /// The mailbox client of `node-0`, which owns all mailboxes.
     owner: Mailboxes,
     mailboxes: Vec<Traffic>,
 }
@@ -105,6 +107,7 @@ impl Cluster {
     /// Makes a node join or leave, fails a member during the handover, checks availability, and repairs
     /// everything.
     async fn run_episode(&self, rng: &mut StdRng, result: &mut MailboxResult) {
+        // `mover` is the node that joins or leaves, and `victim` is the node that is killed or paused.
         let (mesh, mover) = (&self.mesh, INSTANCES[rng.random_range(0..INSTANCES.len())]);
         let joins = self.members.lock().insert(mover);
         let members = Vec::from_iter(self.members.lock().iter().copied());

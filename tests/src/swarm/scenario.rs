@@ -32,6 +32,7 @@ pub(super) struct Scenario {
     /// The fraction of calls that the caller abandons before the response.
     pub(super) abandoned: f64,
     pub(super) duration: Duration,
+    /// The faults, and the times at which they are injected.
     pub(super) plan: FaultPlan,
 }
 

@@ -42,6 +42,7 @@ pub trait Work {
 
 #[derive(Clone, Debug)]
 pub(super) struct Worker {
+    /// The node's place in the test mesh, through which a fault can slow down the handlers.
     site: Site,
     ledger: Ledger,
     /// One call in this many panics.

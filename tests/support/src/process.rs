@@ -24,7 +24,8 @@ pub struct ProcessOutput {
     pub stderr: String,
 }
 
-/// A running program, with the standard streams that its command pipes. Dropping this kills the program.
+/// A running program, with those of its standard streams that were configured as pipes. Dropping this kills
+/// the program.
 #[derive(Debug)]
 pub struct Subprocess {
     child: Child,

@@ -1,4 +1,5 @@
-//! Checks that each crate keeps the layer order of `crates`, and has only the import cycles that are listed there.
+//! Checks that each crate keeps the layer order given in `crates.rs`, and has only the import cycles that are
+//! listed there.
 
 use std::collections::BTreeSet;
 

@@ -142,8 +142,8 @@ fn requires_test(predicate: &Meta) -> bool {
 }
 
 impl Collector {
-    /// Visits a node that can have attributes, and discards its references if it is test code. Returns
-    /// whether it is.
+    /// Visits a syntax node that can have attributes, and discards its references if it is test code. Returns
+    /// whether the node is test code.
     fn node(&mut self, node: &impl Spanned, walk: impl FnOnce(&mut Self)) -> bool {
         let (outer, reference_count) = (std::mem::take(&mut self.is_test), self.references.len());
         walk(self);

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use crate::{is_isolated, run_isolated};
 
 const ITEM_BYTES: usize = 64 * 1024;
-/// The size of the whole stream: 1 GiB.
+/// The number of items in the stream, which total 1 GiB.
 const ITEMS: u64 = 16 * 1024;
 const GROWTH_MAX: u64 = 10 << 20;
 

@@ -26,6 +26,7 @@ struct Target {
     address: Address,
     identity: Identity,
     _data_dir: tempfile::TempDir,
+    /// Keeps isolated tests from running at the same time. See `MACHINE`.
     _machine: RwLockReadGuard<'static, ()>,
 }
 

@@ -66,7 +66,7 @@ fn rules(callers: &[&str], calls: &[&str]) -> Rules {
     Rules::new().allow(callers.iter().copied(), calls.iter().copied()).unwrap()
 }
 
-/// Two nodes, of which the first serves.
+/// Starts two nodes: `node-0`, which runs `server`, and a node named `guest`, which serves nothing.
 async fn nodes(mesh: &TestMesh, server: qmesh::Server<VaultContract, CountingVault>) -> [Node; 2] {
     mesh.host_and_guest(|host| host.serve(server)).await
 }

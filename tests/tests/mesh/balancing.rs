@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use self::fixture::{CALLER, Cluster, Condition, Method};
 
 const CALLS: usize = 20_000;
-/// 0.3 % of the calls.
+/// The maximum number of calls that may fail: 0.3 % of `CALLS`.
 const FAILED_MAX: usize = 60;
 
 /// Puts node 0 into `condition`, calls from the node `caller_node`, and checks that few calls fail.

@@ -128,7 +128,8 @@ impl Faulty for Recorder {
     }
 }
 
-/// A host, a guest, and the guest's client, whose channel is open.
+/// Starts a node that serves `tests.Steps` (the host) and a node that calls it (the guest). Returns both, and
+/// the guest's client, whose channel is already open.
 async fn host_and_guest(mesh: &TestMesh, recorder: &Recorder) -> ([Node; 2], StepsClient) {
     host_and_guest_with(mesh, recorder, |server| server).await
 }

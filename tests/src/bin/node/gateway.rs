@@ -10,7 +10,9 @@ use serde::Deserialize;
 /// The settings of this program.
 #[derive(Debug, Deserialize)]
 struct GatewaySettings {
+    /// The line that the program prints once its node has started.
     greeting: String,
+    /// When and how the work ends.
     ends: Ends,
     /// The duration of the call that the work makes during shutdown, with `Ends::Asked`.
     #[serde(default)]
@@ -27,7 +29,7 @@ enum Ends {
     Now,
     /// Immediately, with an error.
     Failing,
-    /// On shutdown, after one more call.
+    /// When the program is asked to shut down. The work makes one more call first.
     Asked,
     /// Never.
     Never,

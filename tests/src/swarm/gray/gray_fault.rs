@@ -42,7 +42,7 @@ pub(super) enum GrayFault {
     Hangs(usize),
     /// The node repeats a request on which handlers panic.
     PoisonCalls(usize),
-    /// The only seed dies, and this node restarts without it.
+    /// The only seed dies, and the node `restarted` then restarts without a seed to contact.
     SeedLost {
         restarted: usize,
     },
@@ -68,7 +68,7 @@ impl GrayFault {
         }
     }
 
-    /// The faults of the test mesh that together cause this one.
+    /// The faults to inject into the test mesh to cause this gray fault.
     pub(super) fn faults(self) -> Vec<Fault> {
         vec![match self {
             Self::Paused(node) => Fault::Pause(node),

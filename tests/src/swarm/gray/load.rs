@@ -146,7 +146,7 @@ impl<'a> Load<'a> {
         self.tallies.borrow().values().map(|tally| tally.calls).sum()
     }
 
-    /// Returns the violations.
+    /// Returns a violation for each service that failed too many of the calls that had to succeed.
     pub(super) fn check_availability(&self) -> Vec<String> {
         let tallies = self.tallies.borrow();
         let violations = tallies.iter().filter_map(|(service, Tally { calls, failures })| {

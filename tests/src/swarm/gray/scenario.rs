@@ -59,15 +59,15 @@ impl Scenario {
         }
     }
 
-    /// Whether this node is running and can reach a healthy instance.
+    /// Whether the node `caller` is running and can reach a healthy instance.
     pub(super) fn reaches_an_instance(&self, episode: &Episode, caller: usize) -> bool {
         let is_healthy =
             |node| episode.gray_faults.iter().all(|gray_fault| !gray_fault.makes_unhealthy(node));
         self.instances.iter().any(|node| episode.connects(caller, *node) && is_healthy(*node))
     }
 
-    /// Whether this node is running and can reach the owner of every key. A key has one owner, which is not
-    /// replaced until the failure detector declares it dead.
+    /// Whether the node `caller` is running and can reach the owner of every key. A key has one owner, which
+    /// is not replaced until the failure detector declares it dead.
     pub(super) fn reaches_all_keys(&self, episode: &Episode, caller: usize) -> bool {
         self.instances.iter().all(|node| episode.connects(caller, *node))
     }

@@ -27,7 +27,9 @@ pub(super) trait Stock {
 
 #[derive(Clone, Debug)]
 pub(super) struct StockService {
+    /// The node's place in the test mesh, through which faults are injected into the handlers.
     site: Site,
+    /// How long `level` takes.
     work: Duration,
 }
 

@@ -30,7 +30,7 @@ pub(crate) trait Barn {
     async fn stream(&self) -> Result<Receiver<usize>, Status>;
 }
 
-/// The method of `Barn` to call.
+/// The method of the test service, `Barn`, to call.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Method {
     Read,
@@ -53,6 +53,7 @@ pub(super) enum Condition {
     /// Fails 40 % of the calls.
     Flaky,
     Hangs,
+    /// Its authorization policy denies every call.
     Refuses,
     Paused,
 }
@@ -66,6 +67,7 @@ struct Instance {
 
 pub(super) struct Cluster {
     pub(super) mesh: Mesh,
+    /// Shares its conditions and its handler count with all three instances.
     shared: Instance,
 }
 
