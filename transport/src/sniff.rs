@@ -46,17 +46,21 @@ const UNDECIDED_MAX: usize = 1024;
 pub(crate) struct Acceptor {
     dispatcher: Arc<Dispatcher>,
     undecided: FuturesUnordered<Abortable<BoxFuture<'static, Dispatched>>>,
-    /// The abort handles of these connections, oldest first.
+    /// The abort handles of the connections in `undecided`, keyed by connection number, so the oldest is
+    /// first.
     abort_handles: BTreeMap<u64, AbortHandle>,
+    /// The number to assign to the next connection.
     next_number: u64,
 }
 
 /// A peer that requests a session. The next bytes on its stream are a complete TLS ClientHello.
 pub(crate) struct SessionRequest {
     pub(crate) stream: Box<dyn ByteStream>,
+    /// The local and remote addresses of the stream.
     pub(crate) ends: Ends,
 }
 
+/// The result of dispatching the connection with this `number`: a session request, if the peer made one.
 struct Dispatched {
     number: u64,
     session_request: Option<SessionRequest>,

@@ -188,6 +188,7 @@ fn bind_error(source: io::Error) -> BindError {
     BindError::Socket { address: Address::Stdio, source }
 }
 
+/// Returns the local and remote addresses of a stream over pipes.
 fn ends() -> Ends {
     Ends { local: Address::Stdio, remote: Address::Stdio, process: None }
 }

@@ -60,6 +60,7 @@ pub(crate) type Verdict = Arc<OnceLock<Result<PeerIdentity, Refusal>>>;
 struct MeshVerifier {
     credentials: Credentials,
     provider: Arc<CryptoProvider>,
+    /// The id that the peer must have, if the dialer expects a specific node.
     expected: Option<NodeId>,
     verdict: Verdict,
 }

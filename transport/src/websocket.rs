@@ -53,8 +53,10 @@ const PING_EVERY: Duration = Duration::from_secs(25);
 /// The configuration with which an endpoint dials and accepts WebSocket connections.
 pub(crate) struct Web {
     proxy: Option<HttpProxy>,
+    /// The client configuration for the outer TLS, used to dial `wss` addresses.
     dialing: Arc<ClientConfig>,
-    /// Set if the listener terminates the TLS of `wss` itself.
+    /// The server configuration for the outer TLS. `None` unless the listener terminates the TLS of `wss`
+    /// itself.
     accepting: Option<Arc<ServerConfig>>,
 }
 

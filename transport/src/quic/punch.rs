@@ -2,8 +2,8 @@
 //!
 //! A NAT router that receives an unexpected packet from the peer records it as a connection to the router
 //! itself. While that entry exists, the router uses a different public port for its host's packets to the
-//! peer, and hole punching fails. Our first packet therefore has a low hop limit, so that it passes the local
-//! router without reaching the peer's router.
+//! peer, and hole punching fails. To avoid creating such an entry in the peer's router, our first packet has
+//! a low hop limit: it passes the local router, but expires before it reaches the peer's router.
 
 use std::{
     io,

@@ -18,8 +18,8 @@ const QUANTUM_BYTES: usize = 4096;
 
 pub(super) struct SendBuffer {
     connection: Connection,
-    /// The buffer size without the reserve. Locked during each write, so that no write sees the limit raised
-    /// for another.
+    /// The buffer size without the reserve. It is locked during each write, so that a write cannot use a
+    /// limit that was temporarily raised for a different write.
     window: Mutex<u64>,
 }
 

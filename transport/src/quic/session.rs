@@ -21,7 +21,9 @@ use crate::{
 pub(super) struct QuicSession {
     shared: Arc<SharedConnection>,
     peer: PeerIdentity,
+    /// The address to which the local socket is bound.
     bound: SocketAddr,
+    /// The peer's channel limit, and the number of channels that the peer has open.
     allowance: Arc<Allowance>,
 }
 

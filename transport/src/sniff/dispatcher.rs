@@ -86,6 +86,7 @@ struct Detection {
 enum Layer {
     /// A web layer (outer TLS or WebSocket), with the stream that it carries.
     Web(Box<dyn ByteStream>),
+    /// The innermost protocol, which has no further layer to unwrap.
     Last(Detection),
 }
 
@@ -108,7 +109,8 @@ impl Dispatcher {
         }
     }
 
-    /// Checks that a listener can serve `requested`, and combines that address with the bound socket address.
+    /// Checks that a listener can serve `requested`. Returns the listener's address: the host and port of
+    /// `bound`, with the scheme and path of `requested`.
     #[cfg(feature = "websocket")]
     pub(crate) fn local_address(&self, requested: &Address, bound: &Address) -> Result<Address, BindError> {
         match requested {
@@ -124,7 +126,7 @@ impl Dispatcher {
         }
     }
 
-    /// Checks that a listener can serve `requested`, and combines that address with the bound socket address.
+    /// Checks that a listener can serve `requested`, and returns `bound` as the listener's address.
     #[cfg(not(feature = "websocket"))]
     pub(crate) fn local_address(&self, requested: &Address, bound: &Address) -> Result<Address, BindError> {
         match requested {

@@ -1,6 +1,8 @@
-//! Frames of GopherPipe (`TCP_LITE`): a type, a length (u32, big-endian) and a payload.
+//! Frames of GopherPipe, a third-party RPC protocol. In its `TCP_LITE` format, a frame has a type, a length
+//! (u32, big-endian) and a payload.
 //!
-//! This port does not serve GopherPipe calls. Its clients get an error instead of no response.
+//! A mesh port does not serve GopherPipe calls. It responds to them with an error, so that the client does
+//! not keep waiting.
 
 use std::io;
 

@@ -81,6 +81,7 @@ async fn a_browser_gets_a_notice_with_the_console_url() {
 
 #[tokio::test(start_paused = true)]
 async fn gopher_pipe_gets_a_heartbeat_reply_and_an_error_for_calls() {
+    // `golden::vector` loads a frame from the stored test vectors of the protocol.
     let heartbeat = golden::vector("gopher_pipe", "gopher_heartbeat");
     let no_calls = golden::vector("gopher_pipe", "gopher_no_calls");
     let call = golden::vector("gopher_pipe", "gopher_call");

@@ -32,8 +32,8 @@ pub struct StreamConfig {
     /// open channel.
     pub channels_max: u32,
     /// Maximum number of in-flight or unread bytes per channel. Default 1,250,000 (wan 6,000,000). Set it to
-    /// the bandwidth-delay product of the path. If a reader stalls, its writer blocks at this limit and
-    /// `send_window`.
+    /// the bandwidth-delay product of the path. If a reader stalls, its writer blocks once it reaches this
+    /// limit or `send_window`.
     pub channel_window: u32,
     /// Maximum number of in-flight or unread bytes across all channels of a session. Default 64 MiB (wan 256
     /// MiB). Cost: the memory that a peer can make us hold. Each stalled reader occupies up to one

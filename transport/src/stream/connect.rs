@@ -17,6 +17,7 @@ use crate::{
 /// A stream to a peer that is not authenticated yet.
 pub(super) struct Connected {
     pub(super) stream: Box<dyn ByteStream>,
+    /// The local and remote addresses of the stream.
     pub(super) ends: Ends,
 }
 

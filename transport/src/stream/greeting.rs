@@ -13,6 +13,7 @@ use crate::mux::{Hello, Limits, get_plain, put_plain};
 
 /// The result of the hello exchange.
 pub(super) struct HelloOutcome {
+    /// The limits that the peer announced.
     pub(super) theirs: Limits,
     /// Bytes that the peer sent after the exchange.
     pub(super) early_bytes: BytesMut,
@@ -39,11 +40,11 @@ pub(super) async fn exchange_as_dialer(
     send_hello(wire, limits, process, false);
     let hello = receive_hello(wire, &mut received).await?;
     if hello.has_verified_process {
-        let ends_tls = process.is_some() && hello.process == process;
+        let switches_to_plaintext = process.is_some() && hello.process == process;
         let mut answer = BytesMut::new();
-        put_plain(&mut answer, ends_tls);
+        put_plain(&mut answer, switches_to_plaintext);
         wire.write(&answer);
-        if ends_tls {
+        if switches_to_plaintext {
             wire.switch_to_plaintext();
         }
     }
@@ -64,14 +65,14 @@ pub(super) async fn exchange_as_acceptor(
     if has_verified_process {
         // Read one TLS record at a time, because the bytes after the dialer's reply may be plaintext.
         wire.read_one_record_at_a_time();
-        let ends_tls = loop {
+        let switches_to_plaintext = loop {
             match get_plain(&received)? {
-                Some(ends_tls) => break ends_tls,
+                Some(switches_to_plaintext) => break switches_to_plaintext,
                 None => wire.send_and_receive(&mut received).await?,
             }
         };
         received.clear();
-        if ends_tls { wire.switch_to_plaintext() } else { wire.stay_encrypted() }
+        if switches_to_plaintext { wire.switch_to_plaintext() } else { wire.stay_encrypted() }
     }
     Ok(HelloOutcome { theirs: hello.limits, early_bytes: received })
 }

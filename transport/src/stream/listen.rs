@@ -109,8 +109,8 @@ impl Listening {
 
     pub(super) fn close(&self) {
         self.closed.cancel();
-        // Release the socket. If a task is waiting in `accept`, it holds the acceptor's lock, and closes the
-        // connections that are in protocol detection itself.
+        // Release the socket. If a task is waiting in `accept`, that task holds the acceptor's lock, so
+        // `try_lock` fails. That task then closes the connections that are still in protocol detection.
         *self.socket.lock() = None;
         if let Ok(mut acceptor) = self.acceptor.try_lock() {
             acceptor.close();

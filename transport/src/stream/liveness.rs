@@ -22,7 +22,7 @@ pub(super) struct Liveness {
     is_response_due: bool,
     /// Whether we have pinged the peer since `silent_since`.
     has_pinged: bool,
-    measured_at: Instant,
+    last_ping_at: Instant,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +48,7 @@ impl Liveness {
             silent_since: now,
             is_response_due: false,
             has_pinged: false,
-            measured_at: now,
+            last_ping_at: now,
         }
     }
 
@@ -79,9 +79,9 @@ impl Liveness {
         } else if self.has_pinged && now >= deadline {
             Check::Silent
         } else if silence >= self.keep_alive
-            || now >= self.measured_at + INTERVALS_PER_MEASUREMENT * self.keep_alive
+            || now >= self.last_ping_at + INTERVALS_PER_MEASUREMENT * self.keep_alive
         {
-            self.measured_at = now;
+            self.last_ping_at = now;
             self.has_pinged = true;
             let next = now + self.keep_alive;
             // Even if this process was suspended past the deadline, give the peer time to respond.

@@ -234,7 +234,8 @@ impl fmt::Debug for Sessions {
 // === impl OpenSessions ===
 
 impl OpenSessions {
-    /// Adds a session. Returns whether it must be closed immediately.
+    /// Adds a session. Returns `true` if the endpoint is already closed, in which case the caller must close
+    /// the session.
     fn add(&mut self, side: &StreamSide) -> bool {
         if self.sides.len() > 2 * self.pruned_len {
             self.sides.retain(|side| !side.is_dropped());

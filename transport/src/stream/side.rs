@@ -25,7 +25,9 @@ pub(super) struct WeakSide(Weak<Shared>);
 struct Shared {
     state: Mutex<State>,
     round_trip_us: AtomicU64,
+    /// The number of bytes sent on the stream.
     sent: AtomicU64,
+    /// The number of bytes received on the stream.
     received: AtomicU64,
 }
 

@@ -135,8 +135,9 @@ fn open(path: &Path) -> io::Result<Socket> {
 
 /// Returns `true` if no process has a socket bound to `path`.
 ///
-/// A refused stream connection does not prove that, because macOS also refuses when the backlog is
-/// full. A datagram socket never reaches the backlog: a bound stream socket fails it with `EPROTOTYPE`.
+/// A refused stream connection does not prove this, because macOS also refuses connections when the backlog
+/// is full. So the probe is a datagram socket, which never reaches the backlog: if a stream socket is bound
+/// to `path`, connecting fails with `EPROTOTYPE`.
 pub(crate) fn is_unbound(path: &Path) -> bool {
     UnixDatagram::unbound()
         .and_then(|probe| probe.connect(path))

@@ -22,6 +22,7 @@ const SEND_BUFFER_BYTES: usize = 1 << 20;
 const BULK_BYTES: usize = 16 << 10;
 
 pub(super) struct QuietStream {
+    /// The socket, registered for read readiness only.
     reading: AsyncFd<Arc<UnixStream>>,
     /// A duplicate descriptor of the socket, since each descriptor can only be registered once.
     writing: Arc<UnixStream>,

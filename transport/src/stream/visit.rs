@@ -34,6 +34,8 @@ pub(super) async fn dial(
         let connecting = TlsConnector::from(Arc::new(config)).connect(name, stream);
         let connected = timeout(sessions.config.handshake_timeout, connecting).await;
         let connected = connected.map_err(|_elapsed| DialError::Unreachable(address.clone()))?;
+        // The number of received bytes is unknown here. Pass 1, because with 0 a closed connection would be
+        // reported as a peer that is not accepting sessions.
         let refused = |error| reason::dial_error(&setup_error(error), &verdict, 1, address);
         let stream = VisitorStream::new(Box::new(connected.map_err(refused)?));
         let peer = verdict.get().and_then(|verdict| verdict.clone().ok());

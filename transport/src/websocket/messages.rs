@@ -56,7 +56,8 @@ impl<S: ByteStream> MessageBytes<S> {
         Self { messages, unread: Bytes::new(), ping }
     }
 
-    /// Sends a ping if one is due. The reading task does this, because it is always polling.
+    /// Sends a ping if one is due. It is called from `poll_read`, because a read is always pending, even on
+    /// an idle connection.
     fn ping(&mut self, cx: &mut Context<'_>) {
         while self.ping.poll_tick(cx).is_ready() {
             // Ignore errors. If the connection is broken or full, the next read or write reports it.

@@ -13,7 +13,8 @@ use rustls::{
 };
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
-/// A TLS 1.3 configuration that lacks only the client's certificate.
+/// Returns a builder for a TLS 1.3 configuration. The caller still has to choose the client certificate, or
+/// none.
 pub(crate) fn client() -> ConfigBuilder<ClientConfig, WantsClientCert> {
     ClientConfig::builder_with_provider(Arc::new(default_provider()))
         .with_protocol_versions(&[&TLS13])

@@ -67,7 +67,8 @@ async fn a_new_host_joins_and_stores_its_key_privately() {
     let identity = ca_host.join(&ca_host.invite("attic"), attic.path()).await.unwrap();
     assert_eq!((identity.mesh(), identity.owner()), ("home", Some(("attic", Role::Node))));
     let credentials = Identity::open(attic.path()).unwrap().credentials("attic").unwrap();
-    let verdict = ca_host.cellar_credentials().verify_peer(credentials.certificate_chain(), UnixTime::now());
+    let verdict =
+        ca_host.verifier_credentials().verify_peer(credentials.certificate_chain(), UnixTime::now());
     assert_eq!(verdict.unwrap().name(), "attic");
     let refused = identity.credentials("hall").unwrap_err();
     assert!(matches!(&refused, IdentityError::NoCertificate { .. }), "{refused}");
@@ -244,7 +245,7 @@ async fn an_intermediate_authority_admits_and_renews_but_cannot_delegate() {
     assert!(matches!(further, IdentityError::NotTheRoot), "{further}");
 
     let issued = intermediate.issue("hall", Role::Node).unwrap().credentials().unwrap();
-    let verifier = ca_host.cellar_credentials();
+    let verifier = ca_host.verifier_credentials();
     let peer = verifier.verify_peer(issued.certificate_chain(), UnixTime::now()).unwrap();
     assert_eq!((peer.name(), issued.certificate_chain().len()), ("hall", 2));
     let renewed = Issuer::open(&home).unwrap().renew(&peer).unwrap();
@@ -256,7 +257,7 @@ async fn an_intermediate_authority_admits_and_renews_but_cannot_delegate() {
 async fn an_expired_certificate_is_renewed_only_within_the_grace_period() {
     let ca_host = CaHost::open();
     let (now, day) = (SystemTime::now(), Duration::from_hours(24));
-    let verifier = ca_host.cellar_credentials();
+    let verifier = ca_host.verifier_credentials();
     for (days_ago, is_renewed) in [(29, true), (31, false)] {
         let mut options = IssueOptions::new("attic", Role::Node);
         (options.not_before, options.not_after) = (now - 120 * day, now - days_ago * day);
@@ -342,7 +343,8 @@ async fn a_node_buffers_little_from_an_unauthenticated_peer() {
 }
 
 impl CaHost {
-    fn cellar_credentials(&self) -> Credentials {
+    /// Issues credentials for a node of the mesh, with which a test verifies other certificates.
+    fn verifier_credentials(&self) -> Credentials {
         self.issuer.authority().issue("judge", Role::Node).unwrap().credentials().unwrap()
     }
 }

@@ -74,7 +74,7 @@ async fn transfer(from: &Arc<dyn Session>, to: &Arc<dyn Session>, bytes: Bytes) 
     assert_eq!(received, bytes);
 }
 
-/// Measures how long something takes.
+/// Measures how long `work` takes, in simulated time.
 async fn duration_of(work: impl Future<Output = ()>) -> Duration {
     let start = Instant::now();
     work.await;
@@ -262,8 +262,8 @@ async fn a_refusal_is_reported_on_both_sides() {
     assert!(refused.contains("memory://a refused us: it does not trust our authority"), "{refused}");
 }
 
-/// Simulated time must pass much faster than real time: idle sessions run no timers, and messages run no
-/// tasks.
+/// Simulated time must pass much faster than real time. It does, because an idle session needs no timer, and
+/// delivering a message needs no task.
 #[tokio::test(start_paused = true)]
 async fn ten_minutes_of_fifty_nodes_are_simulated_in_seconds() {
     const NODES: usize = 50;

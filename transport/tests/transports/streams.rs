@@ -84,8 +84,8 @@ async fn a_half_open_connection_is_detected_by_the_idle_timeout() {
         tokio::time::sleep(config.idle_timeout * 2).await;
         silence.cancel();
         let start = Instant::now();
-        let ends = tokio::join!(dialed.closed(), accepted.closed());
-        assert_eq!(ends, (SessionClosed::Silent, SessionClosed::Silent));
+        let close_reasons = tokio::join!(dialed.closed(), accepted.closed());
+        assert_eq!(close_reasons, (SessionClosed::Silent, SessionClosed::Silent));
         let took = start.elapsed();
         // The limit leaves slack for a paused machine. Without the idle timeout, the kernel would take
         // minutes to notice.

@@ -17,8 +17,9 @@ pub(crate) trait Fixture: Default {
     const STALL_BYTES_MAX: usize;
     /// The idle timeout of a session.
     const IDLE_TIMEOUT: Duration;
-    /// The close reasons of a session whose peer was killed, and of one whose peer has since restarted.
+    /// The close reason of a session whose peer was killed.
     const KILLED: SessionClosed = SessionClosed::Silent;
+    /// The close reason of a session whose peer was killed and has since restarted.
     const RESTARTED: SessionClosed = SessionClosed::Restarted;
     /// Whether a session reports the dialer's listening address.
     const SHOWS_DIALERS_ADDRESS: bool = true;
@@ -54,9 +55,9 @@ pub(crate) struct Endpoint {
 pub(crate) struct Pair {
     pub(crate) a: Endpoint,
     pub(crate) b: Endpoint,
-    /// The side of `a`, which dialled.
+    /// The session handle of `a`, which dialled.
     pub(crate) dialed: Arc<dyn Session>,
-    /// The side of `b`.
+    /// The session handle of `b`, which accepted.
     pub(crate) accepted: Arc<dyn Session>,
 }
 
@@ -117,7 +118,7 @@ impl Pair {
     }
 }
 
-/// Identities of a new mesh.
+/// Creates a new mesh, and returns an identity that issues credentials for any node name in it.
 pub(crate) fn mesh() -> Identity {
     Identity::issued_by(&Authority::ephemeral("test").unwrap())
 }

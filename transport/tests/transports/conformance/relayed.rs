@@ -12,6 +12,7 @@ use super::{Endpoint, Fixture, MemoryFixture, TcpFixture, mesh, tcp::config, web
 
 pub(crate) struct RelayedFixture {
     network: MemoryFixture,
+    /// Issues the credentials of the carrier sessions.
     carriers: Identity,
 }
 

@@ -113,7 +113,7 @@ pub(crate) async fn a_cancelled_wait_releases_its_waker(fixture: &impl Fixture) 
     assert!(pair.dialed.accept().as_mut().poll(&mut cx).is_pending());
     assert_eq!(Arc::strong_count(&task), 2, "the session still has the task's waker");
 
-    // Cancelling one wait does not affect another wait of the same task.
+    // Cancelling one `closed()` future does not affect another `closed()` future of the same task.
     let mut closed = pair.dialed.closed();
     assert!(closed.as_mut().poll(&mut cx).is_pending());
     assert!(pair.dialed.closed().as_mut().poll(&mut cx).is_pending());

@@ -40,6 +40,7 @@ struct PipeListener {
 #[derive(Debug)]
 struct PipeDialer {
     credentials: Credentials,
+    /// The index of this dialer's own endpoint in `endpoints`.
     number: usize,
     endpoints: Arc<Mutex<Vec<mpsc::Sender<Pipes>>>>,
 }

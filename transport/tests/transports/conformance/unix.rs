@@ -48,11 +48,12 @@ impl Fixture for UnixFixture {
 
     async fn stall_handshake(&self, address: &Address) {
         let Address::Unix(path) = address else { panic!("{address} is no Unix socket") };
-        let middle = self.address("middle");
-        let Address::Unix(middle_path) = &middle else { unreachable!() };
-        let listener = UnixListener::bind(middle_path).unwrap();
+        // Intercept the dialer's first bytes and forward only those.
+        let interceptor = self.address("middle");
+        let Address::Unix(interceptor_path) = &interceptor else { unreachable!() };
+        let listener = UnixListener::bind(interceptor_path).unwrap();
         let dialer = self.bind("silent", mesh().credentials("silent").unwrap());
-        let dialing = dialer.dial(&middle, None);
+        let dialing = dialer.dial(&interceptor, None);
         let (mut from, _) = listener.accept().await.unwrap();
         let mut client_hello = [0; 4096];
         let length = from.read(&mut client_hello).await.unwrap();
