@@ -245,9 +245,9 @@ impl Identity {
         self.issue(Role::Client, name)
     }
 
-    /// Whether the mesh renews the certificate of the node `name`, so that it can be
-    /// [replaced](Self::replace_certificate). This is not the case if a CA on this host renews it (until that
-    /// CA expires), or if the files are managed externally.
+    /// Whether the mesh renews the certificate of the node `name`, so that the certificate can be
+    /// [replaced](Self::replace_certificate). Returns false if the files are managed externally, or if this
+    /// host has a CA that outlives the certificate and can therefore renew it.
     #[must_use]
     pub fn is_renewed_by_mesh(&self, name: &str) -> bool {
         match &*self.0 {

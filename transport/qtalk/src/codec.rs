@@ -73,7 +73,7 @@ pub struct UnknownName {
     pub(crate) choices: &'static str,
 }
 
-/// A JSON formatter that writes bytes as base64.
+/// A JSON formatter that writes bytes as base64, as Go does.
 struct GoJson;
 
 /// Normalizes CBOR from any peer so that a strict decoder accepts it.

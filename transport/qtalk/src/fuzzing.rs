@@ -1,5 +1,5 @@
 //! Fuzz targets: one function for each decoder of this crate. The module exists only in tests and with the
-//! feature `__fuzzing`, which is for `fuzz/` alone.
+//! `__fuzzing` feature, which only `fuzz/` uses.
 
 pub use crate::{
     call::fuzzing::qtalk_frames,

@@ -174,7 +174,7 @@ fn parse_error(text: &str, problem: &'static str, example: Address) -> ParseAddr
     ParseAddressError { text: text.to_owned(), problem, example }
 }
 
-/// Returns the text after a prefix of ASCII letters, ignoring their case.
+/// Returns the text after `prefix`, which is matched case-insensitively (ASCII only).
 fn strip_prefix<'a>(text: &'a str, prefix: &str) -> Option<&'a str> {
     let (head, rest) = text.split_at_checked(prefix.len())?;
     head.eq_ignore_ascii_case(prefix).then_some(rest)

@@ -43,10 +43,12 @@ struct Inner {
     /// The root certificate.
     certificate_pem: String,
     certificate: CertificateDer<'static>,
+    /// The id of the root CA's key.
     id: NodeId,
     issuer: Issuer<'static, KeyPair>,
     /// This CA's own certificate, if it is an intermediate CA.
     intermediate: Option<Intermediate>,
+    /// Where the latest revocation list is stored.
     revoked: StoredRevocations,
 }
 

@@ -36,7 +36,9 @@ pub struct Credentials {
 }
 
 struct Inner {
+    /// Our own identity, as our peers see it.
     peer: PeerIdentity,
+    /// Our certificate chain and signing key.
     certified: Arc<CertifiedKey>,
     trust: Trust,
     validity: Validity,
@@ -204,8 +206,8 @@ impl Credentials {
         self.inner.validity.not_after
     }
 
-    /// The latest expiry time among the trusted CAs. After it, peers still accept certificates that the CA
-    /// has issued, but the CA cannot issue any that are valid for longer.
+    /// The latest expiry time among the trusted CAs. After this time, peers still accept the certificates
+    /// that the CA has already issued, but the CA cannot issue any that are valid for longer.
     #[must_use]
     pub fn authority_expires_at(&self) -> SystemTime {
         self.inner.authority_not_after
@@ -291,7 +293,7 @@ impl Credentials {
     }
 
     /// Whether at most a third of the certificate's lifetime is left. From then on, any CA of the mesh
-    /// [renews](super::Issuer::renews) it.
+    /// [renews](super::Issuer::renews) the certificate.
     #[must_use]
     pub fn is_near_end(&self, now: SystemTime) -> bool {
         self.inner.validity.is_near_end(now)

@@ -55,8 +55,8 @@ impl Authority {
         if let Some(list) = self.revocations()? {
             files::write(&revocation::path(dir, self.trusted().id), list.text())?;
         }
-        // Write the root certificate last: if it exists, the CA is complete. On a host that has joined the
-        // mesh it already exists, and writing the key completes the CA.
+        // Write the root certificate last, because its presence marks the CA as complete. On a host that has
+        // joined the mesh, the root certificate already exists, so writing the key completes the CA.
         files::write(&dir.join(INTERMEDIATE_FILE), &certificate_pem)?;
         files::write(&dir.join(INTERMEDIATE_KEY_FILE), &key.serialize_pem())?;
         files::write(&dir.join(CERTIFICATE_FILE), self.certificate_pem())?;

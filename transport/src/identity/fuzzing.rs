@@ -55,8 +55,8 @@ pub fn transport_pem(bytes: &[u8]) {
     drop(Credentials::from_pem(&certificate, &key, &authority));
 }
 
-/// Fuzzes invitation tokens. The input is used as the decoded contents, and as the token itself if it is a
-/// string.
+/// Fuzzes invitation tokens. An input that is valid UTF-8 is parsed twice: as a token, and as the binary
+/// contents of a token.
 pub fn transport_invitation(bytes: &[u8]) {
     let Ok(text) = str::from_utf8(bytes) else { return };
     for invitation in [text.parse::<Invitation>().ok(), Invitation::from_content(bytes)].into_iter().flatten()

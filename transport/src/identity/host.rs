@@ -300,8 +300,8 @@ fn read_or_issue(dir: &Path, authority: &Authority, name: &str) -> Result<Creden
         if !needs_renewal(&existing, authority, name)? {
             return Ok(existing);
         }
-        // Drop the old lineage: this CA vouches for the nodes on its own host, regardless of which CA issued
-        // the old certificate.
+        // Drop the old lineage (the hosts whose CAs the old certificate depends on). This CA vouches for the
+        // nodes on its own host, regardless of which CA issued the old certificate.
         options.lineage = IssuerLineage::since(existing.peer_identity().issued_under());
     }
     let issued = authority.issue_with(&options)?;

@@ -24,7 +24,8 @@ pub struct IssueOptions {
     pub not_after: SystemTime,
     /// The owner's key. Reusing an existing key keeps the owner's id. Default: a new key.
     pub key: Option<PrivateKey>,
-    /// The lineage inherited from the certificate that this one replaces.
+    /// The lineage inherited from the certificate that this one replaces. It determines which revocations
+    /// apply to the new certificate.
     pub(super) lineage: IssuerLineage,
 }
 

@@ -28,6 +28,7 @@ use crate::{Address, NodeId};
 #[derive(Clone, Debug)]
 pub struct Issuer {
     authority: Authority,
+    /// The directory that holds one file per invitation.
     invitations: PathBuf,
 }
 
@@ -99,8 +100,8 @@ impl Issuer {
     }
 
     /// Creates an invitation for a new node or client, valid for [`INVITATION_LIFETIME`]. `addresses` lists
-    /// up to eight nodes for the joining host to contact. One of them, or another node of their mesh, must
-    /// hold this directory.
+    /// up to eight nodes for the joining host to contact. Some node of the mesh, not necessarily one of those
+    /// listed, must use this issuer's directory, because the invitation is stored there.
     ///
     /// # Errors
     /// [`IdentityError::Name`] if `name` is not valid.

@@ -16,7 +16,7 @@ type DecodeResult<T> = Result<T, CodecError>;
 /// Reads one value.
 pub(super) struct Deserializer<'de> {
     reader: Reader<'de>,
-    /// The codec that the peer used. JSON encodes bytes as strings.
+    /// The codec that the peer used. If it is JSON, bytes arrive as base64 strings.
     source: Codec,
     depth: usize,
     /// Whether the next item is a map key. In JSON and JavaScript, all keys are strings.

@@ -12,7 +12,7 @@ pub(super) struct Transcoder<'a>(pub(super) &'a mut Writer);
 /// Transcodes a map key to a string.
 struct KeyTranscoder<'a>(&'a mut Writer);
 
-/// Generates visitor methods whose body is a single expression.
+/// Generates visitor methods that each pass their value to one method of the writer.
 macro_rules! visit {
     ($($method:ident($value:ident: $ty:ty) => $write:ident($written:expr);)*) => {$(
         fn $method<E>(self, $value: $ty) -> Result<(), E> {

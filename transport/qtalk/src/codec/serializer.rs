@@ -1,7 +1,7 @@
 //! A serde serializer for CBOR that uses the same data layout as JSON.
 //!
-//! cbor4ii is unsuitable: it writes `()`, and hence the null of `serde_json::Value`, as an empty list, where
-//! peers expect null.
+//! The `cbor4ii` crate is unsuitable. It writes `()` as an empty list, but peers expect null. The null of
+//! `serde_json::Value` has the same problem, because it is serialized as `()`.
 
 use serde::ser::{self, Serialize};
 

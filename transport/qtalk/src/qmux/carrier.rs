@@ -38,6 +38,7 @@ pub(crate) struct Items<T> {
     io: Pin<Box<T>>,
     /// The unread remainder of the last item.
     rest: Bytes,
+    /// The bytes that `poll_receive` returned last. They are kept here because the caller borrows them.
     received: Bytes,
 }
 

@@ -13,6 +13,7 @@ pub struct Decoder {
     header_filled: usize,
     /// The channel of the last DATA.
     recipient: u32,
+    /// The number of payload bytes of the last DATA that have not arrived yet.
     payload_missing: usize,
 }
 

@@ -116,8 +116,9 @@ impl<C: Carrier> Driver<C> {
     }
 
     /// Waits until the peer has finished or is idle, before the socket is closed. A message that arrives at a
-    /// closed TCP socket resets the connection, and the OS then drops unsent data. A peer behind a slow link
-    /// keeps sending WINDOW_ADJUST while that data arrives.
+    /// closed TCP socket resets the connection, and the OS then drops the data that it has not sent yet. Such
+    /// messages are likely on a slow link, where the peer keeps sending WINDOW_ADJUST while it receives our
+    /// last data.
     async fn wait_for_peer(&mut self) {
         loop {
             self.has_received = false;
@@ -234,7 +235,8 @@ impl<C: Carrier> Driver<C> {
         if let SendState::Ended(Err(failure)) = &self.sending { Some(failure.clone()) } else { None }
     }
 
-    /// Ends the session, and returns the effective reason, which may be an earlier one.
+    /// Ends the session, and returns the recorded reason. If the session had already ended, this may differ
+    /// from `reason`.
     fn end(&self, reason: SessionError) -> SessionError {
         self.shared.update(|state| state.machine.end(reason));
         self.reason()

@@ -88,7 +88,7 @@ struct Harness {
 struct PeerModel {
     /// Indexed by the peer's channel id, which is never reused.
     channels: Vec<ChannelModel>,
-    /// The sum of WINDOW_ADJUST, by the machine's id.
+    /// The total bytes that the peer has granted with WINDOW_ADJUST, keyed by the machine's channel id.
     adjusted: BTreeMap<u32, u32>,
 }
 
@@ -97,6 +97,7 @@ struct ChannelModel {
     id_in_machine: Option<u32>,
     window: u32,
     packet_max: u32,
+    /// The total payload bytes that the peer has received on this channel.
     received: u32,
     has_received_eof: bool,
     is_closed: bool,

@@ -48,7 +48,8 @@ use crate::Config;
 pub struct Machine {
     config: Config,
     decoder: Decoder,
-    /// Whether the incoming payload was charged to a channel's window.
+    /// Whether the payload of the current DATA message was deducted from a channel's receive window. If not,
+    /// the payload is discarded.
     is_payload_charged: bool,
     output: Output,
     events: VecDeque<Event>,
@@ -59,6 +60,7 @@ pub struct Machine {
     opened_here: usize,
     /// The number of channels for which the peer has yet to send CLOSE.
     awaiting_peer_close: u64,
+    /// Incoming channels that are waiting for `accept`, oldest first.
     unaccepted: VecDeque<ChannelId>,
     /// Channels waiting for space in the output, in round-robin order.
     send_queue: VecDeque<ChannelId>,
@@ -68,6 +70,7 @@ pub struct Machine {
     unaccepted_for: Duration,
     /// How long the output has been too full for replies.
     output_full_for: Duration,
+    /// Why the session ended, or `None` while it is open.
     reason: Option<SessionError>,
     /// Whether the session has stopped receiving and generating messages. `shut_down` does not set this,
     /// because queued data is still sent.
@@ -213,7 +216,7 @@ impl Machine {
         self.reason.as_ref()
     }
 
-    /// Whether the peer has sent CLOSE for every channel. It has then received all data that it wants.
+    /// Whether the peer has sent CLOSE for every channel. If so, the peer needs no more data from this side.
     pub const fn is_settled(&self) -> bool {
         self.awaiting_peer_close == 0
     }

@@ -34,7 +34,9 @@ pub(super) struct State {
 pub(super) struct Waiters {
     pub(super) reader: Option<Waker>,
     pub(super) writer: Option<Waker>,
+    /// Cancelled when the channel closes or the session ends.
     pub(super) closed: Option<CancellationToken>,
+    /// Whether the channel's reader or writer has been dropped.
     pub(super) is_half_dropped: bool,
 }
 
@@ -51,6 +53,7 @@ pub(super) struct ParkedDriver {
 struct Wakeups {
     tasks: Vec<Waker>,
     tokens: Vec<CancellationToken>,
+    /// Whether to wake the tasks that are waiting in `accept`.
     acceptors: bool,
 }
 

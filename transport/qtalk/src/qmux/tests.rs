@@ -15,7 +15,7 @@ use bytes::Bytes;
 use super::{ChannelId, Machine, Message, SessionError, Violation};
 use crate::Config;
 
-/// The OPEN of qtalk-go and qtalk-js, for their channel 7.
+/// The OPEN message that qtalk-go and qtalk-js send to open a channel with the id 7.
 const OPEN_7: &str = "64 00000007 40000000 01000000";
 /// The confirmation of `OPEN_7`. This side's first channel has a window of 2 MiB and packets of 1 MiB.
 const CONFIRM_7: &str = "65 00000007 00000000 00200000 00100000";

@@ -45,6 +45,7 @@ pub(super) struct ReceiveWindow {
 /// The send window of one channel.
 #[derive(Debug, Default)]
 pub(super) struct SendWindow {
+    /// The window size that the peer advertised in OPEN or OPEN_CONFIRMATION.
     initial: u32,
     packet_max: u32,
     available: u32,
@@ -77,8 +78,8 @@ impl Pool {
         let rank = u32::try_from(others + 1).unwrap_or(u32::MAX);
         let wanted = (self.total / 16 / rank).clamp(self.per_channel, self.window_max);
         let size = self.per_channel + self.take(wanted - self.per_channel);
-        // Limit packets to half the window. This side never withholds credit for half the window or more, so
-        // a peer that waits until a full packet fits cannot deadlock.
+        // Limit packets to half the window. This side sends WINDOW_ADJUST at the latest when half the window
+        // has been read, so a peer that waits until a full packet fits cannot deadlock.
         let packet_max = self.packet_max.min(size / 2);
         ReceiveWindow { size, packet_max, available: size, unread: 0, peer_may_be_waiting: false }
     }
@@ -189,7 +190,8 @@ impl SendWindow {
     }
 
     /// Records how long a write has been blocked. A peer may withhold credit until its window is exhausted,
-    /// so the write is eventually split. Writes to qtalk-js are exempt, because its window holds 64 packets.
+    /// so the write is eventually split. Writes to qtalk-js are exempt, because its window is large enough
+    /// for 64 packets of the maximum size.
     pub(super) fn record_wait(&mut self, time: Duration) {
         self.always_splits |= time >= WHOLE_WAIT_MAX && self.available > 0 && self.initial < JS_WINDOW_BYTES;
     }

@@ -19,7 +19,7 @@ impl Machine {
     }
 
     /// Whether the caller should read from the byte stream. Returns false while the peer leaves too many
-    /// replies unread. It never depends on what the application reads or accepts.
+    /// replies unread. The result never depends on what the application reads or accepts.
     pub const fn wants_input(&self) -> bool {
         !self.is_terminated && self.output.has_room_for_control()
     }

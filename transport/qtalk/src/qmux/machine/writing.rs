@@ -15,8 +15,8 @@ use super::{
 use crate::qmux::{ChannelError, ChannelId, Message};
 
 impl Machine {
-    /// Takes all of `data`, unless the previous write is not [`flushed`](Self::flushed) yet. The data is sent
-    /// as one DATA message if it fits the peer's packet size and initial window.
+    /// Takes all of `data`, or returns `Pending` if the previous write is not [`flushed`](Self::flushed) yet.
+    /// The data is sent as one DATA message if it fits the peer's packet size and initial window.
     ///
     /// # Errors
     /// The channel is closed for writing, or the session has ended.

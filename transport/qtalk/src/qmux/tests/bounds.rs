@@ -30,7 +30,8 @@ fn filling_all_windows_uses_64_mib() {
                 refused += 1;
                 continue;
             };
-            // The program reads a packet from the first channels, so that their windows grow.
+            // The application reads one packet from each of the first 200 channels, so that their windows
+            // grow.
             if sender < 200 {
                 let id = ready(machine.accept());
                 machine.receive(&bytes_of(Message::Data { recipient: sender, length: packet_max }));

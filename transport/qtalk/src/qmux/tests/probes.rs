@@ -1,6 +1,6 @@
 //! Replays probes: byte sequences that were sent to a qtalk-go echo server to record its behavior. Comments
-//! note where this side deliberately differs. It also advertises a window of 2 MiB and packets of 1 MiB,
-//! where Go uses 1 GiB and 16 MiB.
+//! note where this side deliberately differs. One difference applies throughout: this side advertises a
+//! window of 2 MiB and packets of 1 MiB, where Go uses 1 GiB and 16 MiB.
 
 use std::{task::Poll, time::Duration};
 
@@ -8,7 +8,7 @@ use super::{CONFIRM_7, FIRST, OPEN_7, ready};
 use crate::qmux::{Machine, Violation};
 
 impl Machine {
-    /// Echoes the available data on the first channel, like the echo peer.
+    /// Echoes the available data on the first channel, as the qtalk-go echo server does.
     fn echoes(&mut self) -> &mut Self {
         while self.flushed(FIRST).is_ready()
             && let Poll::Ready(data) = self.read(FIRST)
@@ -58,7 +58,7 @@ fn close_is_answered_with_close() {
     Machine::accepted(OPEN_7).receives("6a 00000000").echoes().assert_sent("6a 00000007");
 }
 
-/// Go reuses id 0. This side quarantines it.
+/// Go reuses id 0. This side does not reuse an id until the ids wrap around.
 #[test]
 fn the_channel_after_a_closed_one_has_a_new_id() {
     let mut machine = Machine::accepted(OPEN_7);

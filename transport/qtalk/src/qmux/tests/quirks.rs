@@ -49,7 +49,7 @@ fn data_after_our_close_is_ignored_and_never_reaches_the_next_channel() {
 }
 
 #[test]
-fn a_channel_that_is_closed_within_a_payload_leaves_the_stream_readable() {
+fn closing_a_channel_in_the_middle_of_a_payload_leaves_the_stream_readable() {
     let mut machine = Machine::accepted(OPEN_7);
     machine.receives("68 00000000 00000004 6a6a").close(FIRST);
     machine.receives("6a6a").assert_sent("69 00000007 6a 00000007");
@@ -179,8 +179,8 @@ fn a_write_to_a_javascript_peer_is_never_split() {
     assert_eq!(window.next_data_length(4, window.should_send_unsplit(4)), 0);
 }
 
-/// qtalk-js sends one packet of a long write, and the next one only after a WINDOW_ADJUST that
-/// arrives when the first one is completely written.
+/// qtalk-js sends a long write one packet at a time. Before it sends the next packet, it waits for a
+/// WINDOW_ADJUST, which must arrive after the previous packet has been completely written.
 #[test]
 fn each_full_packet_is_followed_by_an_adjust_even_if_the_window_is_far_from_empty() {
     let mut machine = Machine::new(Config { packet_bytes_max: 1000, ..Config::default() });

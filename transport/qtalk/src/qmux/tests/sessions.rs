@@ -34,7 +34,8 @@ pub(super) async fn channel(opener: &Session, acceptor: &Session) -> (Channel, C
     (opener.open().await.unwrap(), acceptor.accept().await.unwrap())
 }
 
-/// A session whose peer is the test, and the channel that the test has opened with `open`.
+/// Returns a session, its accepted channel, and the stream on which the test acts as the peer. `open` is the
+/// OPEN message for the channel, in hexadecimal.
 pub(super) async fn accepted(open: &str) -> (Session, Channel, DuplexStream) {
     let (ours, mut peer) = duplex(1024);
     let session = Session::new(ours, Config::default());
@@ -183,7 +184,7 @@ async fn the_driver_sends_small_window_adjustments_on_a_timer() {
     expect(&mut peer, "67 00000007 00000002").await;
 }
 
-/// Records each write.
+/// A writer that records the messages in each write.
 struct Recorder(DuplexStream, Arc<Mutex<Vec<Vec<Message>>>>);
 
 impl AsyncWrite for Recorder {
@@ -219,7 +220,7 @@ async fn concurrent_calls_are_batched_into_few_writes_without_window_adjusts() {
     assert!(!writes.concat().iter().any(|message| matches!(message, Message::WindowAdjust { .. })));
 }
 
-/// A carrier of items, made of two queues.
+/// A message-based carrier, made of an incoming and an outgoing queue.
 struct Queues(mpsc::Receiver<Bytes>, mpsc::Sender<Bytes>);
 
 impl Stream for Queues {

@@ -27,11 +27,14 @@ struct Pair {
     writer: Machine,
     reader: Machine,
     in_flight: Vec<u8>,
+    /// The bytes written so far to each of the two channels.
     written: [Vec<u8>; 2],
+    /// The bytes read so far from each of the two channels.
     read: [Vec<u8>; 2],
 }
 
 impl Pair {
+    /// Runs one step: 0 writes, 1 delivers to the reader, 2 delivers to the writer, and 3 and 4 read.
     fn step(&mut self, step: u8, channel: u8, amount: usize) {
         let (id, index) = (ChannelId(channel.into()), usize::from(channel));
         match step {
@@ -96,18 +99,18 @@ fn two_machines_deliver_every_byte_in_order_without_deadlock() {
 #[test]
 fn writes_that_fit_are_not_split_and_data_respects_window_and_packet_size() {
     let steps = vec((any::<bool>(), 1..80_u32), 0..40);
-    seeded::run(&(0..100_u32, 9..60_u32, steps), |(first, packet_max, steps)| {
+    seeded::run(&(0..100_u32, 9..60_u32, steps), |(initial_window, packet_max, steps)| {
         let mut machine = Machine::fresh();
-        machine.receive(&bytes_of(Message::Open { sender: 7, window: first, packet_max }));
+        machine.receive(&bytes_of(Message::Open { sender: 7, window: initial_window, packet_max }));
         machine.take_output();
-        let (mut window, mut unsent, mut fits) = (first, 0, false);
+        let (mut window, mut unsent, mut fits) = (initial_window, 0, false);
         for (is_write, amount) in steps {
             if !is_write {
                 machine.receive(&bytes_of(Message::WindowAdjust { recipient: 0, bytes: amount }));
                 window += amount;
             } else if unsent == 0 {
                 machine.writes(FIRST, vec![0; amount as usize]);
-                (unsent, fits) = (amount, amount <= first.min(packet_max));
+                (unsent, fits) = (amount, amount <= initial_window.min(packet_max));
             }
             for message in messages(&machine.take_output()) {
                 let Message::Data { length, .. } = message else { panic!("{message:?}") };
