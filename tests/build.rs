@@ -1,4 +1,4 @@
-//! Makes the contracts of the tests that begin with a `.proto` file.
+//! Generates the test contracts that are defined in `.proto` files.
 
 use qmesh_build::{BuildError, Protos};
 

@@ -47,7 +47,7 @@ struct StoreState {
     accounts: BTreeMap<String, SavedAccount>,
     /// The current activations by key, as node and epoch.
     active: BTreeMap<String, BTreeSet<(String, u64)>>,
-    /// Activations of one entity that overlapped.
+    /// A description of each case in which two activations of one entity were active at the same time.
     overlaps: Vec<String>,
     /// Number of writes rejected because a later activation had already written.
     rejected_writes: usize,
@@ -61,6 +61,7 @@ struct StoreState {
 
 #[derive(Clone, Debug, Default)]
 struct SavedAccount {
+    /// The highest epoch of any activation that has loaded or written this account.
     epoch: u64,
     receipts: BTreeSet<u64>,
 }
@@ -96,7 +97,8 @@ impl Store {
         self.0.lock().active.values().map(BTreeSet::len).sum()
     }
 
-    /// Returns the activations of one entity that overlapped.
+    /// Returns a description of each case in which two activations of one entity were active at the same
+    /// time.
     #[must_use]
     pub fn overlaps(&self) -> Vec<String> {
         self.0.lock().overlaps.clone()

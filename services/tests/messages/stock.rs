@@ -1,4 +1,4 @@
-//! The built-in services, called by ordinary clients.
+//! The built-in services, which the enum `Stock` lists, called by ordinary clients.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ impl Mesh {
         node.seed(Address::memory("lobby"))
     }
 
-    /// A node with all built-in services, and a node that calls them.
+    /// Starts the node `lobby`, which serves all built-in services, and the node `guest`, which calls them.
     async fn lobby_and_guest(&self) -> (Node, Node) {
         let lobby = Stock::ALL.into_iter().fold(self.node("lobby"), |node, stock| stock.serve(node));
         (lobby.start().await.unwrap(), self.node("guest").start().await.unwrap())

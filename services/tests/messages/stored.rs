@@ -122,6 +122,7 @@ async fn a_clock_that_jumps_loses_and_reorders_nothing() {
     const YEAR_MS: i64 = 365 * 24 * 60 * 60 * 1000;
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("file");
+    // `furnish` configures each node. Only node 0 serves mailboxes.
     let mesh = Mesh::builder().nodes(2).furnish(move |site, node| match site.number() {
         0 => node.serve(MailboxService::new(Embedded::file(&file)).server()),
         _ => node,

@@ -9,6 +9,7 @@ use tokio::time::sleep;
 
 use crate::scene::{Scene, secs, text};
 
+/// Starts the node `post`, which serves topics and mailboxes. `Scene` is the shared test fixture.
 async fn start_instance(scene: &Scene) -> Node {
     let topics = Topics::new();
     let service = scene.service("post").topics(&topics).limits(|limits| limits.messages = 100);

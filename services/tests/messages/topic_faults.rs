@@ -10,8 +10,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::scene::{Scene, secs};
 
-/// The number of nodes that publish and subscribe, and get every fault except crashes. One additional node
-/// also crashes.
+/// The number of nodes that publish and subscribe. They suffer every kind of fault, but never crash, stop or
+/// restart. The mesh has one more node, which may suffer those faults too.
 const STEADY: usize = 3;
 const MESSAGES: u64 = 400;
 
@@ -46,20 +46,22 @@ async fn read(mut subscription: Subscription, read_delay: Duration) -> Tally {
 
 #[test]
 fn every_message_is_delivered_or_counted_as_dropped() {
+    // The number of messages that the first reader, which has no read delay, missed over all seeds.
     let missed_by_fast = std::cell::Cell::new(0);
     let replay = std::env::var("QMESH_SEED").ok();
     each_seed(seeds(0..8, replay.clone()), |seed| {
         let missed_by_fast = &missed_by_fast;
         async move {
-            let hubs = Arc::<Mutex<BTreeMap<usize, Topics>>>::default();
-            let created = Arc::clone(&hubs);
+            let topics_by_node = Arc::<Mutex<BTreeMap<usize, Topics>>>::default();
+            let created = Arc::clone(&topics_by_node);
+            // `furnish` configures each node. Every node serves topics.
             let mesh = Mesh::builder().nodes(STEADY + 1).seed(seed).furnish(move |site, node| {
                 let topics = Topics::new();
                 created.lock().insert(site.number(), topics.clone());
                 node.serve(topics.server())
             });
             let mesh = mesh.build().await;
-            let steady: Vec<_> = hubs.lock().values().take(STEADY).cloned().collect();
+            let steady: Vec<_> = topics_by_node.lock().values().take(STEADY).cloned().collect();
             let mut readers = Vec::new();
             for topics in &steady {
                 for (policy, read_delay) in [

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-/// The systems and scenarios of this test: one of each shape.
+/// The systems and scenarios of this test. The scenarios cover each kind of load (`Shape`).
 const CELLS: [(&str, &[&str]); 4] = [
     ("qtalk", &["latency"]),
     ("qmesh-unix", &["latency", "oneway", "items", "mixed", "oneway8", "balanced", "flood"]),

@@ -37,7 +37,8 @@ fn instruction_limit(limit: u64) -> LibraryBenchmarkConfig {
     config
 }
 
-/// Both nodes serve, and the first one calls itself.
+/// Both nodes serve, and the first one calls itself. Here and below, `furnish` takes a closure that
+/// configures each node, for example by adding services.
 fn local_service() -> World {
     World::new(false, |mesh| mesh.furnish(|_, node| node.serve(PeerServer::new(Sum::default))))
 }
@@ -83,7 +84,7 @@ fn unsampled() -> World {
     })
 }
 
-/// One node calls the other. Both retain either no traces or all traces.
+/// One node calls the other. Each retains up to `per_second` traces per second.
 fn retaining_traces(per_second: u32) -> World {
     World::retaining_traces(per_second, true, |mesh| {
         mesh.furnish(|site, node| match site.number() {

@@ -96,7 +96,7 @@ impl World {
         Self { client: configure(self.client), ..self }
     }
 
-    /// Runs a path in this mesh.
+    /// Runs the measured code `path` in this mesh, and returns its result together with the mesh.
     pub fn count<T>(self, path: impl FnOnce(&Self) -> T) -> Counted<T> {
         Counted { result: path(&self), world: self }
     }

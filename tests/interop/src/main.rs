@@ -1,7 +1,8 @@
 //! Serves `grpc.testing.TestService` on one node, with a gateway on another. Prints the gateway's address,
 //! and exits when its standard input closes.
 //!
-//! With the flags of `qmesh gateway`, the program is one node of a mesh instead, and also serves `tests.Mirror`.
+//! If the program is given arguments, it parses them as the flags of `qmesh gateway`. It then runs as a
+//! single node of a mesh, and also serves `tests.Mirror`.
 
 #[cfg(has_protos)]
 mod mirror;

@@ -1,4 +1,5 @@
-//! ORCA load reports, which gRPC's interop cases `orca_per_rpc` and `orca_oob` set and read back.
+//! ORCA (Open Request Cost Aggregation) load reports, which gRPC's interop cases `orca_per_rpc` and
+//! `orca_oob` set and read back.
 
 use data_encoding::BASE64;
 use futures_util::stream;

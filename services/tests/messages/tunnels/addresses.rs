@@ -80,5 +80,6 @@ async fn a_quic_address_is_rejected_with_advice() {
     let app = scene.node("app").start().await.unwrap();
     let refused = Forwarding::to("db").listen(&app, &wrong).await.unwrap_err();
     assert!(refused.to_string().contains("write tcp://HOST:PORT"), "{refused}");
+    // A TCP address is accepted.
     drop(Forwarding::to("db").listen(&app, &any_port()).await.unwrap());
 }

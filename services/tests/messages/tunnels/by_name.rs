@@ -1,4 +1,4 @@
-//! Clients that name their tunnel, by SOCKS 5.
+//! Clients that use SOCKS 5 to choose a tunnel by its name.
 
 use qmesh_services::tunnel::Forwarding;
 use tokio::{
@@ -8,6 +8,7 @@ use tokio::{
 
 use super::scene::{Scene, accept, any_port, in_time, socket};
 
+/// Builds a SOCKS 5 CONNECT request for port 5432 of `host`.
 fn request(host: &str) -> Vec<u8> {
     let length = u8::try_from(host.len()).unwrap();
     [&[5, 1, 0, 3, length][..], host.as_bytes(), &[0x15, 0x38]].concat()

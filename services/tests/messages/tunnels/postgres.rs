@@ -1,5 +1,5 @@
-//! Requests to cancel a query, with two servers behind the name. The servers here speak just enough of
-//! PostgreSQL's protocol.
+//! Requests to cancel a query, when two servers share one tunnel name. The test servers implement just enough
+//! of PostgreSQL's protocol.
 
 use qmesh::Node;
 use qmesh_services::tunnel::{Exposure, Forwarder, Forwarding, Protocol};
@@ -10,6 +10,7 @@ use tokio::{
 
 use super::scene::{Scene, accept, any_port, in_time, listener, socket, wait_for_exposers};
 
+/// The startup message that a client sends first.
 const START: &[u8] = b"\0\0\0\x0a\0\x03\0\0x\0";
 const TLS_REQUEST: &[u8] = b"\0\0\0\x08\x04\xd2\x16\x2f";
 /// The messages AuthenticationOk, BackendKeyData and ReadyForQuery. The `N` in the key is a placeholder for
@@ -36,7 +37,8 @@ async fn servers(scene: &Scene) -> Servers {
 }
 
 impl Servers {
-    /// Connects and sends `first`. Returns the client, the index of the server, and the server's connection.
+    /// Connects and sends the bytes `first`. Returns the client's socket, the index of the server that
+    /// received the bytes, and that server's socket.
     async fn connect(&self, first: &[u8]) -> (TcpStream, usize, TcpStream) {
         let mut client = TcpStream::connect(socket(self.port.address())).await.unwrap();
         client.write_all(first).await.unwrap();
@@ -58,7 +60,8 @@ async fn expect(stream: &mut TcpStream, bytes: &[u8]) {
     assert_eq!(read, bytes);
 }
 
-/// The request to cancel the query of server 0 or 1.
+/// Builds a request to cancel a query. Its key ends with the digit `number`, the index of the server that
+/// runs the query.
 fn cancel(number: usize) -> Vec<u8> {
     [b"\0\0\0\x10\x04\xd2\x16\x2e\0\0\0\x07key", &[b'0' + u8::try_from(number).unwrap()][..]].concat()
 }
@@ -113,14 +116,14 @@ async fn encrypted_sessions_stay_with_one_server() {
 async fn a_server_without_encryption_gets_the_rest_in_plaintext() {
     let scene = Scene::new();
     let servers = servers(&scene).await;
-    let mut server_indices = Vec::new();
+    let mut sessions = Vec::new();
     for _ in 0..2 {
         let (mut client, number, mut server) = servers.connect(TLS_REQUEST).await;
         server.write_all(b"N").await.unwrap();
         expect(&mut client, b"N").await;
         client.write_all(START).await.unwrap();
         expect(&mut server, START).await;
-        server_indices.push((number, client, server));
+        sessions.push((number, client, server));
     }
-    assert_ne!(server_indices[0].0, server_indices[1].0, "sessions are spread over both servers");
+    assert_ne!(sessions[0].0, sessions[1].0, "sessions are spread over both servers");
 }

@@ -14,12 +14,13 @@ use tokio::{
 /// The timeout for every step. It is long enough for a busy machine.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(30);
 
+/// The fixture of the tunnel tests: the in-memory network and the CA that all nodes of a test share.
 pub(crate) struct Scene {
     network: MemoryNetwork,
     authority: Authority,
 }
 
-/// The address to which a client of a port connects.
+/// Converts an `Address` to the socket address that a TCP client connects to.
 pub(crate) fn socket(address: &Address) -> std::net::SocketAddr {
     address.socket().unwrap()
 }
@@ -67,8 +68,8 @@ impl Scene {
         self.node(name).serve(exposure.server("db")).start().await.unwrap()
     }
 
-    /// Starts the node `app` with a port forwarded to `db`. Waits until it has discovered `exposers`
-    /// exposers.
+    /// Starts the node `app` with a port forwarded to `db`, once that node has discovered the given number of
+    /// exposers (nodes that expose a server as `db`).
     pub(crate) async fn port(&self, exposers: usize) -> (Node, Forwarder) {
         let app = self.node("app").start().await.unwrap();
         wait_for_exposers(&app, exposers).await;
@@ -76,7 +77,8 @@ impl Scene {
         (app, port)
     }
 
-    /// Exposes a listener as `db`, and forwards a port to it. The caller accepts the connections.
+    /// Exposes a listener as `db`, and forwards a port to it. Returns the listener, the exposing node, the
+    /// forwarding node and the port. The test must accept the connections on the listener.
     pub(crate) async fn tunnel(&self) -> (TcpListener, Node, Node, Forwarder) {
         let (server, address) = listener().await;
         let host = self.exposer("host", Exposure::of(address)).await;

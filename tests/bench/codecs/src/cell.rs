@@ -1,4 +1,4 @@
-//! A cell (one system with one message) and its timing loop.
+//! A cell of the results table (one system measured with one message), and its timing loop.
 
 use std::{hint::black_box, time::Duration};
 
@@ -12,6 +12,7 @@ use crate::{orders::Order, systems::System};
 #[derive(Debug)]
 pub(crate) struct Cell {
     system: &'static System,
+    /// The name of the message: `small` or `large`.
     message: &'static str,
     order: Order,
     encoded: Vec<u8>,

@@ -61,8 +61,8 @@ struct Contender {
     failed: bool,
 }
 
-/// Returns the contenders of all scenarios. Systems in the same scenario are adjacent, so that they run under
-/// similar machine conditions.
+/// Returns a contender for each chosen system in each chosen scenario that it supports. Contenders of the
+/// same scenario are adjacent, so that they run under similar machine conditions.
 fn contenders(systems: &'static [Entry], options: &Compare) -> Result<Vec<Contender>> {
     let scenarios = chosen_scenarios(&options.scenarios)?;
     let systems = chosen_systems(systems, &options.only)?;

@@ -13,9 +13,9 @@ const GATEWAYS: [&str; 2] = ["qmesh-gateway", "qmesh-gateway-proto"];
 const GRAPHQL: &str = "qmesh-graphql";
 /// qtalk's qmux and calls, without a mesh.
 const QTALK: &str = "qtalk";
-/// The baseline that shows the best achievable rate on this network.
+/// The baseline: the system that shows the best achievable rate on this network.
 const BASELINE: &str = "quinn-pipelined";
-/// The system that most programs use today.
+/// gRPC, which most programs use today.
 const GRPC: &str = "tonic-mtls";
 
 /// For each scenario, two fractions of the rate of [`BASELINE`]: qmesh's minimum, and its target.
@@ -29,9 +29,9 @@ const FRACTIONS_OF_BASELINE: [(&str, f64, f64); 8] = [
     ("oneway8", 0.6, 0.8),
     ("balanced", 0.8, 0.9),
 ];
-/// The scenarios in which [`UNIX`] must outperform [`GRPC`]. These are all that measure a rate between
-/// processes, except the packet-size variants (neither system has that setting) and the flood (the receiver
-/// sets the rate).
+/// The scenarios in which [`UNIX`] must outperform [`GRPC`]: every scenario that measures a rate between
+/// processes, with two exceptions. The packet-size variants are omitted because neither system has that
+/// setting, and `flood` because its slow receiver sets the rate.
 const UNIX_BEATS_GRPC_IN: [&str; 11] = [
     "latency",
     "calls64",

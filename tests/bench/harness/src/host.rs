@@ -33,6 +33,7 @@ pub struct Host {
     pub index: usize,
     /// The number of idle services in addition to the one that is called.
     pub idle_services: usize,
+    /// The counts of each counter that this server has created.
     shared_counts: Arc<Mutex<Vec<Arc<SharedCounts>>>>,
 }
 

@@ -1,14 +1,13 @@
 //! Measures several systems in the same scenarios, each in its own processes on loopback, and shows
 //! the results.
 //!
-//! Each cell of a comparison is one system in one scenario. It runs as a driver process and, unless the
-//! scenario is single-process, one or more server processes. These processes run the binary that calls
-//! [`run`], or a binary named in the table of systems. The modules, in reading order:
+//! Each cell of a comparison is one system in one scenario. A cell runs as a driver process, which generates
+//! the load, and one or more server processes (none in a single-process scenario). These processes run the
+//! binary that calls [`run`], or a binary named in the table of systems. The modules, in reading order:
 //!
 //! - [`args`]: the command line;
 //! - [`scenarios`], [`system`]: the scenarios, and the trait that a system implements for them;
-//! - [`compare`]: runs all cells in each round, `A B C, A B C`, and collects what each driver
-//!   measured;
+//! - [`compare`]: runs the rounds, in which the systems take turns, and collects what each driver measured;
 //! - [`pair`], [`host`]: the driver side and the server side;
 //! - [`load`]: the load of a driver: calls in a closed loop, or numbered messages at full speed;
 //! - [`usage`], [`certificates`]: CPU time, memory and cores; the certificates of both sides;

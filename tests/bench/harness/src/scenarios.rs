@@ -258,8 +258,8 @@ impl Scenario {
         if self.shape == Shape::OneWay { self.callers } else { 1 }
     }
 
-    /// Whether `name` on the command line selects this scenario. It can be the id, the part of the id before
-    /// the dash, or that part's alias.
+    /// Whether `name` on the command line selects this scenario. `name` can be the scenario's id, its group
+    /// (the part of the id before the dash), or the group's alias.
     pub(crate) fn is_named(&self, name: &str) -> bool {
         let group = self.id.split('-').next().unwrap_or(self.id);
         let alias = ALIASES.iter().find(|(of, _)| *of == group).map_or(group, |(_, alias)| *alias);

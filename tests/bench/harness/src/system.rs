@@ -1,4 +1,4 @@
-//! The trait that a system implements, and the row of a system in the table of systems.
+//! The traits that a measured system implements, and `Entry`, which registers a system with the harness.
 
 use std::{future::Future, net::SocketAddr};
 
@@ -127,7 +127,7 @@ pub enum Threads {
     PerCore,
 }
 
-/// A row of the table of systems.
+/// Describes one system in the list that a benchmark binary passes to `run`.
 #[derive(Debug)]
 pub struct Entry {
     pub(crate) name: &'static str,

@@ -69,7 +69,7 @@ trait System: Sized {
 }
 
 trait Sender: 'static {
-    /// Resolves when the server confirms that the message is synced.
+    /// Sends a message, and waits until the server confirms that it is synced to disk.
     async fn send(&self, payload: Bytes) -> Result<()>;
 }
 

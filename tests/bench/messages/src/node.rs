@@ -33,7 +33,8 @@ pub(crate) fn port(node: &Node) -> Result<u16> {
     node.addresses().iter().find_map(|address| Some(address.host_and_port()?.1)).context("no socket")
 }
 
-/// Waits until a service has this many endpoints, and all sessions use the system's path.
+/// Waits until `node` knows at least `endpoints` endpoints of `service`, and all its sessions use the
+/// transport that `system` is meant to measure.
 pub(crate) async fn wait_for(node: &Node, system: &str, service: &str, endpoints: usize) {
     let path = if system == UNIX { "unix" } else { "quic" };
     while node.directory().snapshot().endpoints(service).len() < endpoints

@@ -31,7 +31,7 @@ pub(crate) fn tables(cells: &[Cell]) -> String {
     text
 }
 
-/// The figures of one measurement.
+/// Formats the figures of one measurement as one line.
 pub(crate) fn line(figures: &Figures) -> String {
     let texts = figures.iter().map(|(figure, value)| format!("{figure:?} {}", number(*value)));
     texts.collect::<Vec<_>>().join(", ")

@@ -90,6 +90,7 @@ fn run<S: Store>(folder: &Path, Load { batch, bytes }: Load, time: Duration) -> 
     let time = begin.elapsed();
     ensure!(store.read(first - batch..first)?.iter().all(Vec::is_empty), "a deleted body is still there");
     Ok(Figures::from([
+        // Each message takes three operations: it is inserted, leased and removed.
         (Figure::OpsPerS, figures::per_second(first * 3, time)),
         (Figure::RssMb, Process::new(process::id())?.peak_resident_bytes()? as f64 / 1e6),
         (Figure::DiskMb, figures::disk_bytes(folder) as f64 / 1e6),

@@ -50,6 +50,7 @@ const WARM_UP: Duration = Duration::from_millis(50);
 pub(crate) struct Load {
     publishers: usize,
     processes: usize,
+    /// The number of subscribers in each subscriber process.
     subscribers_each: usize,
     bytes: usize,
     /// The interval between messages, across all publishers, in the latency measurement.
@@ -62,7 +63,8 @@ trait Publisher: Sized + 'static {
     /// Returns the port that subscribers connect to.
     fn port(&self) -> Result<u16>;
     fn broker(&self) -> Option<Process>;
-    /// Waits until messages use the path to be measured.
+    /// Waits until the connections to all subscriber processes use the transport that `system` is meant to
+    /// measure.
     async fn settle(&self, system: &str, processes: usize);
     async fn publish(&self, payload: &[u8]) -> Result<()>;
 }
@@ -77,6 +79,7 @@ struct Source<P> {
     publisher: Rc<P>,
     window: Rc<Window>,
     payload: Payload,
+    /// The header of the next message to publish.
     next: Header,
 }
 

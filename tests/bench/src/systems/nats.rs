@@ -27,8 +27,8 @@ pub(super) struct Caller {
 
 const ECHO: &str = "bench.echo";
 /// A one-way sender requests an acknowledgement after this many messages, and keeps at most two requests
-/// outstanding. NATS has no backpressure: it drops messages for a slow subscriber. The window is smaller than
-/// the 65,536 messages that async-nats buffers.
+/// outstanding. This is needed because NATS has no backpressure: it drops messages for a slow subscriber. The
+/// resulting number of messages in flight is below the 65,536 that async-nats buffers.
 const MESSAGES_PER_ACK: u64 = 25_000;
 
 impl System for Nats {

@@ -2,8 +2,8 @@
 //!
 //! The callers append frames to an [`outbox`], and one task writes all queued frames in a batch. The server
 //! either handles requests in the reading task and batches the responses to each read, or spawns a task per
-//! request. There are no contracts, deadlines, outcomes or supervision. A good runtime with these features
-//! comes close to this baseline.
+//! request. There are no contracts, deadlines, outcomes or supervision, so this is a baseline: a good runtime
+//! that adds those features should come close to its speed.
 
 mod client;
 mod frames;

@@ -1,5 +1,5 @@
-//! Like `quinn_pipelined`, with a task for each call. The difference is the cost of handlers that
-//! can wait.
+//! Like `quinn_pipelined`, with a task for each call. The difference between their results is the cost of
+//! allowing handlers to await.
 
 use anyhow::Result;
 use qmesh_bench_harness::{

@@ -1,4 +1,4 @@
-//! The actors of ractor in one process, for comparison in `local`.
+//! The actors of ractor in one process, for comparison in the `local` scenarios.
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;

@@ -1,5 +1,5 @@
-//! tarpc over TCP with bincode, as in its examples, but without Nagle's algorithm. tarpc has no
-//! TLS, and only calls.
+//! tarpc over TCP with bincode, as in its examples, but without Nagle's algorithm. tarpc has no TLS, and
+//! supports only unary calls.
 
 use std::net::Ipv4Addr;
 

@@ -1,4 +1,5 @@
-//! The same pipelines over TCP without TLS, as the cheapest comparison. Each stream is a separate connection.
+//! The `pipeline` module over TCP without TLS, which is the transport with the least overhead. Each stream is
+//! a separate connection.
 
 use std::net::{Ipv4Addr, SocketAddr};
 

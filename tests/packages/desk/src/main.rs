@@ -1,4 +1,4 @@
-//! Two nodes that talk over QUIC: one serves the book, the other one signs it.
+//! Two nodes that talk over QUIC: `desk` serves a guest book, and `porch` signs it.
 
 use std::error::Error;
 

@@ -1,4 +1,4 @@
-//! Finds the binary that runs a system: this one, or the binary of another package in the
+//! Finds the binary that runs a system: the current executable, or the binary of another package in the
 //! workspace.
 
 use std::{
@@ -26,8 +26,8 @@ pub(super) fn is_installed(command: &str) -> bool {
     env::split_paths(&path).any(|folder| folder.join(command).is_file())
 }
 
-/// Builds another package's binary next to this one, with the same profile. Cargo does nothing if the binary
-/// is up to date.
+/// Builds the binary of `package` into the directory of `current_exe`, with the same profile, and returns its
+/// path. Cargo does nothing if the binary is up to date.
 fn built(package: &str, current_exe: &Path) -> Result<PathBuf> {
     let folder = current_exe.parent().context("the binary is in no directory")?;
     let target = folder.parent().context("the binary is in no target directory")?;

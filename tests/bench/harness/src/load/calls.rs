@@ -48,6 +48,7 @@ pub(crate) async fn closed_loop(
 /// One caller.
 struct Caller {
     latencies: Arc<Mutex<Histogram<u64>>>,
+    /// Latencies in nanoseconds that have not yet been added to the histogram.
     buffered: Vec<u64>,
 }
 

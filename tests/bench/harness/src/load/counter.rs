@@ -23,7 +23,9 @@ const PAUSE: Duration = Duration::from_millis(1);
 pub struct Counter {
     shared_counts: Arc<SharedCounts>,
     tally: Tally,
+    /// The sequence number that the next message should have.
     expected: u64,
+    /// Whether `handle` pauses periodically, to simulate a slow receiver.
     slow: bool,
 }
 

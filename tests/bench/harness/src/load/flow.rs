@@ -21,9 +21,11 @@ const LARGE_BYTES: usize = 16 << 10;
 #[derive(Debug)]
 pub struct Flow {
     end: End,
+    /// The sequence number of the next message.
     next: u64,
     message: Vec<u8>,
     messages_per_clock_read: u64,
+    /// The number of messages generated so far, shared with the creator of the flow.
     generated: Arc<AtomicU64>,
 }
 
@@ -34,7 +36,8 @@ pub(crate) enum End {
     After(u64),
 }
 
-/// An order for items: a driver's request that a server stream items of a given size for a given duration.
+/// A driver's request that a server stream items of a given size for a given duration. "Order" means a
+/// request here, not a sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Order {
     /// The size of an item.

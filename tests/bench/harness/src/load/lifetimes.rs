@@ -9,6 +9,7 @@ use tokio::{sync::Notify, time::Instant};
 #[derive(Clone, Debug, Default)]
 pub struct Lifetimes {
     timings: Arc<Mutex<Timings>>,
+    /// Notified whenever an actor stops.
     ended: Arc<Notify>,
 }
 
@@ -55,8 +56,9 @@ impl Lifetimes {
         timings.stops.count == timings.starts.count
     }
 
-    /// Returns the number of actors after the first, and the time to start and stop them: the time from the
-    /// first to the last start, plus the time from the first to the last stop.
+    /// Returns a number of actors, and the time that it took to start and stop them. The time is the span
+    /// from the first to the last start, plus the span from the first to the last stop. These spans do not
+    /// cover the work for the first actor, so the number excludes it.
     pub(crate) fn took(&self) -> (u64, Duration) {
         let timings = self.timings.lock();
         (timings.starts.count.saturating_sub(1), timings.starts.span() + timings.stops.span())

@@ -23,8 +23,8 @@ pub(super) async fn measure(client: &impl Client, pair: &Pair) -> Result<Sample>
     Ok(Sample { figures, delivery: None })
 }
 
-/// Sends messages of this size for `length`, if the scenario has a bulk stream. Returns their
-/// throughput.
+/// Receives a bulk stream of messages of size `bytes` for the duration `length`, and returns its throughput
+/// in MB/s. Returns `None` if `bytes` is `None`, which means that the scenario has no bulk stream.
 async fn bulk(mut client: impl Client, bytes: Option<usize>, length: Duration) -> Result<Option<f64>> {
     let Some(bytes) = bytes else { return Ok(None) };
     let begin = Instant::now();

@@ -43,7 +43,9 @@ pub(super) struct Connection(Mutex<BufReader<TcpStream>>);
 
 /// A member of a consumer group.
 struct Consumer {
+    /// The connection that reads entries.
     reads: Connection,
+    /// The connection that acknowledges and deletes entries.
     acks: Rc<Connection>,
     /// The id, field and value of each entry that was read ahead.
     read_ahead: VecDeque<Bytes>,

@@ -26,6 +26,7 @@ pub(super) enum Report {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Tally {
     pub(super) received: u64,
+    /// The latency of each timed message.
     pub(super) times_ns: Vec<u64>,
 }
 

@@ -17,6 +17,7 @@ const STEPS: usize = 8;
 /// Limits the number of messages that have not yet reached every subscriber.
 pub(super) struct Window {
     permits: Semaphore,
+    /// The number of messages in a step.
     step: usize,
     progress: RefCell<Progress>,
 }

@@ -21,6 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// A running server. It is stopped on drop.
 pub(super) struct Broker {
     pub(super) port: u16,
+    /// The process id.
     pub(super) process: u32,
     _child: Child,
 }

@@ -14,11 +14,13 @@ const QUEUED_BYTES_MAX: usize = 256 * 1024;
 #[derive(Default)]
 pub(super) struct Outbox {
     queued: Mutex<BytesMut>,
+    /// Wakes the writing task when a frame is appended to the empty queue.
     filled: Notify,
+    /// Wakes a waiting sender when the writing task has taken the queued frames.
     emptied: Notify,
 }
 
-/// Takes the bytes out of a buffer, and leaves it with the same capacity.
+/// Takes the bytes out of `buffer`, and leaves an empty buffer with capacity for the same number of bytes.
 pub(super) fn take(buffer: &mut BytesMut) -> Bytes {
     let replacement = BytesMut::with_capacity(buffer.len());
     std::mem::replace(buffer, replacement).freeze()

@@ -1,4 +1,5 @@
-//! The threads that qmesh runs on. Each placement is measured as a separate system.
+//! The threads and the transport that qmesh runs on. Each combination, called a placement, is measured as a
+//! separate system.
 
 use qmesh_bench_harness::{scenarios::OVER_A_NETWORK, system::Threads};
 

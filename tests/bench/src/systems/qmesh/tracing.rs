@@ -14,7 +14,7 @@ use super::placement::Placement;
 pub(crate) enum Tracing {
     /// The default: the node retains some traces itself.
     ByDefault,
-    /// No calls.
+    /// No calls are traced.
     Off,
     /// This fraction of the calls, with the OpenTelemetry SDK. The node itself retains no traces.
     Sampled(f64),
