@@ -47,8 +47,9 @@ pub use self::{
     ledger::{Connection, Connections, End},
 };
 
-/// Default limit of concurrent connections at each end of a tunnel. An exposer (server side) at its limit is
-/// skipped for the next one. A forwarder (client side) at its limit leaves clients waiting.
+/// Default limit of concurrent connections at each end of a tunnel. When an exposer (server side) is at its
+/// limit, connections go to another exposer. When a forwarder (client side) is at its limit, new clients
+/// wait.
 const CONNECTIONS_MAX: usize = 1024;
 
 /// How long open connections may take to finish when their node shuts down gracefully. [`Forwarder::close`]

@@ -263,7 +263,9 @@ struct Disk(Arc<Mutex<DiskState>>);
 
 #[derive(Debug, Default)]
 struct DiskState {
+    /// The contents that reads see, including writes that are not yet synced.
     cached: Vec<u8>,
+    /// The contents at the last successful sync.
     synced: Vec<u8>,
     /// The number of the sync that fails.
     fails_at: Option<u32>,

@@ -1,4 +1,4 @@
-//! Names of topics, filters with wildcards, and the tree that finds the filters of a topic.
+//! Topic names, filters with wildcards, and a trie that finds the filters that match a topic.
 
 use std::collections::BTreeMap;
 
@@ -8,9 +8,9 @@ use crate::topics::TopicError;
 const NAME_BYTES_MAX: usize = 4096;
 /// Maximum levels in a topic name or filter. Deeper ones are rejected.
 const LEVELS_MAX: usize = 128;
-/// Maximum length in bytes of a *short* name: a mailbox's filter, or any name sent to a node of protocol
-/// revision 1. Longer mailbox filters are rejected. Messages with longer names are dropped for those nodes,
-/// and counted.
+/// Maximum length in bytes of a *short* name. A mailbox's filter must be short, or it is rejected. Nodes of
+/// protocol revision 1 accept only short names, so a message with a longer name is not sent to them, and
+/// counts as dropped.
 pub(super) const SHORT_BYTES_MAX: usize = 256;
 /// Maximum levels wherever [`SHORT_BYTES_MAX`] applies.
 const SHORT_LEVELS_MAX: usize = 32;
@@ -96,12 +96,12 @@ impl<T> FilterTree<T> {
     /// Removes the values of a filter for which `should_remove` returns `true`.
     pub(super) fn remove(&mut self, filter: &str, should_remove: &impl Fn(&T) -> bool) {
         let (level, rest) = first_level(filter);
-        let Some(children) = self.children.get_mut(level) else { return };
+        let Some(child) = self.children.get_mut(level) else { return };
         match rest {
-            Some(rest) => children.remove(rest, should_remove),
-            None => children.values.retain(|value| !should_remove(value)),
+            Some(rest) => child.remove(rest, should_remove),
+            None => child.values.retain(|value| !should_remove(value)),
         }
-        if children.values.is_empty() && children.children.is_empty() {
+        if child.values.is_empty() && child.children.is_empty() {
             self.children.remove(level);
         }
     }
@@ -110,10 +110,10 @@ impl<T> FilterTree<T> {
     pub(super) fn find(&self, topic: &str, found: &mut impl FnMut(&T)) {
         let (level, rest) = first_level(topic);
         self.children.get(REMAINING_LEVELS).into_iter().flat_map(|all| &all.values).for_each(&mut *found);
-        for children in [level, ANY_LEVEL].into_iter().filter_map(|level| self.children.get(level)) {
+        for child in [level, ANY_LEVEL].into_iter().filter_map(|level| self.children.get(level)) {
             match rest {
-                Some(rest) => children.find(rest, found),
-                None => children.values.iter().for_each(&mut *found),
+                Some(rest) => child.find(rest, found),
+                None => child.values.iter().for_each(&mut *found),
             }
         }
     }

@@ -11,21 +11,23 @@ const MESSAGE: u8 = 3;
 const LAST: u8 = 4;
 const PASSED: u8 = 5;
 
-/// The revision of the protocol between nodes. 2 has long names, more subscriptions, and [`Frame::Passed`].
+/// The revision of the protocol between nodes. Revision 2 adds long names, a higher subscription limit, and
+/// [`Frame::Passed`].
 pub(super) const REVISION: u8 = 2;
-/// A reserved subscription id. Nodes announce their revision as a count for this id, which revision 1
-/// ignores.
+/// A reserved subscription id. A node announces its revision by sending it as the message count or the credit
+/// of this id. Nodes of revision 1 ignore the id.
 pub(super) const REVISION_ID: u64 = 0;
 
 /// One frame. `id` is the follower's id for a subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Frame<'a> {
-    /// Precedes all subscriptions. Counts carry over from an earlier stream with the same `epoch`.
+    /// Precedes all frames about subscriptions. If an earlier stream had the same `epoch`, its message counts
+    /// continue on this stream. `has_published` says whether the sender has published any message yet.
     Hello { epoch: u64, has_published: bool },
     /// Confirms a subscription, and reports how many messages were offered to it so far.
     Count { id: u64, offered: u64 },
-    /// A message for all matching confirmed subscriptions outside groups, and for the `picked` group members
-    /// (eight bytes per id).
+    /// A message. It goes to every confirmed subscription that matches and is not in a queue group, and to
+    /// the group members whose ids are in `picked` (eight bytes per id).
     Message { picked: &'a [u8], parts: Parts<'a> },
     /// The last value of a topic, for one subscription.
     Last { id: u64, unix_ms: u64, parts: Parts<'a> },

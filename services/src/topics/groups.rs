@@ -38,7 +38,8 @@ impl DepartedMembers {
 }
 
 impl Hub {
-    /// Redirects a message for member `id` to another member. `hops` nodes have already redirected it.
+    /// Redirects a message that was meant for the group member `id` to another member. `hops` is the number
+    /// of nodes that have already redirected the message.
     pub(super) fn redirect(&self, id: u64, message: &Message, hops: u8) {
         let current_group = self.subscriber(id).and_then(|member| member.request.group.clone());
         let mut subscribers = self.subscribers.lock();

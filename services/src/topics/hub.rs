@@ -54,6 +54,7 @@ pub(super) struct Hub {
     pub(super) changed: Notify,
     /// The total number of subscriptions that have ended. Links use it to decide when to prune.
     pub(super) ended: AtomicU64,
+    /// Divides the node's subscription limit fairly among the owners of subscriptions.
     shares: Shares<SUBSCRIPTIONS_MAX>,
 }
 
@@ -142,9 +143,9 @@ impl Topics {
         self.subscribe_for(request.into(), "the program".to_owned(), None).await
     }
 
-    /// Publishes a message. `origin` identifies the client connection, and is passed to the [`Sink`]s on this
-    /// node. Such a client has more commands queued, so publishing does not wait for a subscriber that has
-    /// already caused a timeout.
+    /// Publishes a message. `origin` identifies the external client's connection (0 if there is none), and is
+    /// passed to the [`Sink`]s on this node. An external client has more commands queued behind this one, so
+    /// its message fails immediately if the blocking subscriber has already caused a timeout.
     pub(crate) async fn publish_parts(&self, parts: Parts<'_>, origin: u64) -> Result<Published, TopicError> {
         self.0.publish(Offer { parts, retained_at: None, origin }).await
     }
@@ -175,11 +176,11 @@ impl Topics {
         Ok(subscription)
     }
 
-    /// Waits until the other nodes have confirmed a subscription, and with it all earlier ones. Returns the
-    /// nodes that have not done so in time.
+    /// Waits until the other nodes have confirmed the subscription `id`, which implies that they have
+    /// confirmed all earlier subscriptions. Returns the nodes that have not confirmed within `limit`.
     pub(crate) async fn confirm(&self, id: u64, limit: Duration) -> Vec<String> {
         let mut unconfirmed = Vec::new();
-        // If the topics have stopped, there are no nodes to wait for.
+        // If the topics service has stopped, there are no nodes to wait for.
         let Ok(node) = self.0.node().await else { return unconfirmed };
         let all_confirmed = || {
             let links = &self.0.subscribers.lock().links;
@@ -348,8 +349,8 @@ impl Hub {
         self.subscribers.lock().all.values().cloned().collect()
     }
 
-    /// Starts sending all subscriptions to a node. `has_last_values` selects the subscriptions that have
-    /// already received that node's last values.
+    /// Starts sending all of this node's subscriptions to the node behind `link`. `has_last_values` says
+    /// whether the subscription with a given id has already received that node's last values.
     pub(super) fn open(
         &self,
         link: &Link,

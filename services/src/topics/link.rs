@@ -1,5 +1,5 @@
-//! The subscribing side of a node. It follows one peer: sends it this node's subscriptions, and delivers the
-//! peer's messages.
+//! The subscribing side of a node. A link follows one peer: it sends this node's subscriptions to the peer,
+//! and delivers the peer's messages to local subscribers.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -31,8 +31,8 @@ use crate::topics::{
 
 /// Maximum subscription changes queued for a node. Beyond it, the stream to that node restarts.
 const CHANGES_MAX: usize = 262_144;
-/// Maximum subscriptions that a node of revision 1 accepts from another node. It does not confirm further
-/// ones, which causes a warning.
+/// Maximum subscriptions that a node of protocol revision 1 accepts from another node. Further subscriptions
+/// are not sent to such a node, so they stay unconfirmed, and a warning is logged.
 const OLD_SUBSCRIPTIONS_MAX: usize = 10_000;
 /// Timeout for a node's response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -80,9 +80,12 @@ pub(super) struct Link {
 pub(super) struct ChangeStream {
     node: Arc<str>,
     sender: Sender<Vec<Interest>>,
-    /// Whether the node has announced revision 2 or later. The other fields apply only to older nodes.
+    /// Whether the followed node has announced revision 2 or later. The fields below apply only to older
+    /// nodes.
     has_revision_2: bool,
+    /// The number of active subscriptions that were sent to the followed node.
     announced: usize,
+    /// The ids of the subscriptions that were not sent, because they exceed the followed node's limits.
     withheld: BTreeSet<u64>,
     has_warned: bool,
 }
@@ -92,15 +95,18 @@ struct Reader {
     hub: Arc<Hub>,
     link: Arc<Link>,
     node: Arc<str>,
-    /// The new change stream. It is not used until the followed node's hello, by which time that node's
-    /// revision is known.
+    /// The new change stream. It is not used until the followed node's `Hello` frame arrives, by which time
+    /// that node's revision is known.
     pending_stream: Option<ChangeStream>,
+    /// The epoch in the latest `Hello` frame. It changes when the followed node resets its message counts.
     epoch: Option<u64>,
+    /// Whether the followed node had published any message before its latest `Hello` frame.
     has_published: bool,
     /// The subscriptions that the node has confirmed in this epoch.
     feeds: BTreeMap<u64, Arc<Feed>>,
     /// The subscriptions outside groups that the node has confirmed on the current stream.
     tree: FilterTree<Arc<Feed>>,
+    /// A cache of the lookups in `tree`, by topic.
     routes: HashMap<Box<str>, Vec<Arc<Feed>>>,
     /// How many subscriptions had ended when `feeds` was last pruned.
     ended_at_last_prune: u64,
@@ -147,8 +153,8 @@ impl Link {
 }
 
 impl ChangeStream {
-    /// Returns whether to send a change, and tracks it. Some subscriptions are withheld from a revision 1
-    /// node, because it would close the stream.
+    /// Returns whether to send a change, and tracks it. A subscription that exceeds the limits of a revision
+    /// 1 node is withheld, because that node would close the stream on receiving it.
     fn should_send(&mut self, interest: &Interest) -> bool {
         match interest {
             _ if self.has_revision_2 => {}
@@ -172,7 +178,8 @@ impl ChangeStream {
     }
 }
 
-/// Follows a node until it has been unreachable for too long. `run` identifies this run of the hub.
+/// Follows `node` until it has been unreachable for too long. `run` is a random id that changes whenever the
+/// local topics service restarts.
 pub(super) async fn follow(hub: Arc<Hub>, own_node: NodeRef, link: Arc<Link>, node: Arc<str>, run: u64) {
     let client = own_node.client::<TopicExchangeClient>().at(&node);
     let (feeds, tree, routes) = Default::default();

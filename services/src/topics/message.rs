@@ -12,7 +12,8 @@ use crate::topics::{
 
 /// Maximum total size of headers and payload in bytes. Larger messages are rejected.
 pub(crate) const PAYLOAD_BYTES_MAX: usize = 1 << 20;
-/// For queue limits, each full multiple of this size counts as one more message.
+/// A message's *weight* is how much it counts towards queue limits: 1, plus 1 for each full multiple of this
+/// size.
 pub(super) const WEIGHT_BYTES: usize = 64 << 10;
 /// The first line of the headers. Headers use the NATS format, so they pass through the NATS listener
 /// unchanged.
@@ -41,10 +42,12 @@ struct Shared {
     reply_end: usize,
     headers_end: usize,
     publisher: Arc<str>,
+    /// The marks that readers have set with `Message::mark`, to recognize duplicates.
     marks: Mutex<BTreeSet<Arc<str>>>,
 }
 
-// Released programs may pass a message across `catch_unwind`. A panic cannot leave `marks` half updated.
+// Earlier releases allowed passing a message across `catch_unwind`, so this must stay possible. It is safe
+// because a panic cannot leave `marks` half updated.
 impl RefUnwindSafe for Shared {}
 
 /// The parts of a message. Absent parts are empty.

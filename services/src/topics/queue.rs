@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::topics::{Item, Message, TopicError, WhenSlow};
 
-/// A blocking subscriber's queue holds its full capacity for each of up to this many publishing nodes.
-/// Further messages are dropped and counted.
+/// A blocking subscriber's capacity applies per publishing node, so its queue may hold up to this many times
+/// the capacity. Further messages are dropped and counted.
 const PUBLISHERS_MAX: usize = 64;
 
 /// The items of one subscriber. `C` is the credit returned to a publisher when its message leaves the queue.
@@ -20,9 +20,11 @@ pub(super) struct Queue<C> {
     missed: u64,
     /// Messages that were dropped after the last entry.
     missed_after_last: u64,
+    /// The nodes for which the subscriber has yet to receive an `Item::Interrupted`.
     interrupted: BTreeSet<String>,
     /// For each topic, the publication time of the last value that this subscriber got.
     last_values: BTreeMap<Vec<u8>, u64>,
+    /// Why the subscription has ended, or `None` while it is active.
     pub(super) end: Option<TopicError>,
     pub(super) delivered: u64,
     pub(super) dropped: u64,

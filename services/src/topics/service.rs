@@ -48,6 +48,7 @@ const WATCH_IDLE: Duration = Duration::from_secs(10);
 struct Exchange {
     topics: Topics,
     watches: Arc<Mutex<BTreeMap<WatchKey, Watch>>>,
+    /// Divides the limit on watches fairly among callers.
     shares: Shares<WATCHES_MAX>,
     register_metrics: Arc<Once>,
 }
@@ -58,6 +59,7 @@ struct WatchKey {
     number: u64,
 }
 
+/// A polling subscription, which lives across calls of `poll`.
 struct Watch {
     subscription: Subscription,
     used_at: Instant,
@@ -67,7 +69,7 @@ struct Watch {
 /// Stops the hub when the service exits for any reason.
 struct StopGuard(Arc<Hub>);
 
-/// Detaches a follower's stream as aborted when dropped.
+/// A guard for a follower's stream. Dropping it detaches the stream and records it as aborted.
 struct FollowerGuard {
     hub: Arc<Hub>,
     stream: FollowerStream,
@@ -282,7 +284,8 @@ impl FollowerGuard {
         let hub = Arc::clone(&self.hub);
         let draining = async move {
             draining.await;
-            // Wait for the hub to stop, since it redirects the messages of its queue groups until then.
+            // Wait for the hub to stop, because until then it may still redirect the messages of its queue
+            // groups over this stream.
             let has_stopped = || matches!(hub.publishing.lock().phase, Phase::Stopped).then_some(());
             hub.wait_for(2 * CONFIRMATION_MAX, has_stopped).await;
         };

@@ -17,7 +17,8 @@ use crate::topics::{
 
 /// Receives a subscription's messages synchronously, instead of a queue.
 pub(crate) trait Sink: Send + Sync {
-    /// Whether the sink wants a message that was published with this origin. 0 is no origin.
+    /// Whether the sink wants a message that was published by the client connection `origin`. 0 means that
+    /// the message did not come from a client connection.
     fn wants(&self, origin: u64) -> bool;
     /// Accepts a message. Returns whether there was capacity. Must not call the hub.
     fn take(&self, message: &Message) -> bool;
@@ -44,7 +45,9 @@ struct State {
 
 /// Returns flow-control credit to one publisher, a quarter of the capacity at a time.
 pub(super) struct Credit {
+    /// The weight of the messages that were consumed since credit was last sent.
     owed: AtomicUsize,
+    /// Credit is sent once `owed` reaches this weight.
     step: usize,
     send_credit: Box<dyn Fn(usize) + Send + Sync>,
 }

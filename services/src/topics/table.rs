@@ -42,10 +42,12 @@ const COUNTED_MAX: usize = 1000;
 #[derive(Default)]
 pub(super) struct Table {
     targets: Slab<Target>,
+    /// The keys of `targets`, by filter.
     tree: FilterTree<usize>,
     /// The targets on this node, by the ids of their subscriptions.
     local_targets: BTreeMap<u64, usize>,
     followers: Slab<Follower>,
+    /// A cache of the targets of each topic.
     routes: HashMap<Box<str>, Route>,
     counters: Slab<TopicCounter>,
     last_values: LastValues,
@@ -250,8 +252,8 @@ impl Table {
         self.routes.clear();
     }
 
-    /// Starts a stream to a node. If this is the same `run` of a known node, its counts carry over. Otherwise
-    /// they restart under this `epoch`.
+    /// Starts a stream to the follower `node`. If the follower is known and has not restarted (its `run` is
+    /// unchanged), its message counts carry over. Otherwise they start from zero under the new `epoch`.
     pub(super) fn attach(&mut self, node: &str, run: u64, epoch: u64) -> FollowerStream {
         let known = self.followers.iter().find(|(_, follower)| follower.node == node).map(|(key, _)| key);
         let follower = match known {
@@ -414,14 +416,16 @@ impl Table {
 }
 
 impl Offer<'_> {
-    /// The publisher's id. 0 is the application, including callers of its service.
+    /// The id of the external caller that published the message. It is 0 for the application itself and for
+    /// callers of the topics service.
     const fn publisher(&self) -> u64 {
         self.origin >> 32
     }
 }
 
 impl Route {
-    /// Picks a member of each group. The error is a target that makes the publisher wait.
+    /// Picks a member of each group and stores the members in `picked`. If a target makes the publisher wait,
+    /// returns that target's key as the error.
     fn pick(
         &self,
         offer: Offer<'_>,
@@ -439,8 +443,8 @@ impl Route {
             match members.iter().filter(wants).min_by_key(|key| (is_full(key), targets[**key].picked_at)) {
                 Some(key) if targets[*key].is_blocking() && is_full(key) => return Err(*key),
                 Some(key) => picked.push(*key),
-                // Pick a member whose stream was aborted, so that it gets the count of messages that the
-                // group missed.
+                // No member can take the message. Pick a remote member anyway (for example, one whose stream
+                // was aborted), so that it later learns how many messages the group missed.
                 None => picked.extend(
                     members.iter().find(|key| matches!(targets[**key].location, Location::Remote(_))),
                 ),

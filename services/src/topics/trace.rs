@@ -8,8 +8,9 @@ use crate::topics::{
 };
 
 impl Topics {
-    /// Publishes in a child of the current span. The new span becomes the message's creation context, unless
-    /// the message already has one or has no space for the headers.
+    /// Publishes a message inside a new child of the current span, and writes the new span into the message's
+    /// trace headers. The headers stay unchanged if the message already has a `traceparent`, or would become
+    /// too large.
     pub(super) async fn publish_in_trace(&self, publication: &Publication) -> Result<Published, TopicError> {
         let (parts, node) = (publication.parts()?, self.0.node().await?);
         let operation = MessageOperation::new(OperationType::Send, "publish", parts.topic);
@@ -34,7 +35,7 @@ impl Message {
 }
 
 impl Hub {
-    /// Records that a subscriber gets an item, if that is a message with a creation context.
+    /// Records a receive span if the item is a message with a `traceparent` header.
     pub(super) fn trace_receipt(&self, item: &Item) {
         let Item::Message(message) = item else { return };
         if !message.has_headers() {

@@ -104,7 +104,7 @@ impl Exposers {
         }
     }
 
-    /// Whether this node exposes the tunnel now.
+    /// Whether the node `exposer` currently exposes the tunnel.
     pub(super) fn is_exposed_by(&self, tunnel: &str, exposer: NodeId) -> bool {
         self.node.directory().snapshot().endpoints(tunnel).iter().any(|record| record.id == exposer)
     }

@@ -78,7 +78,9 @@ struct Entries {
     /// In the order in which they were opened.
     open: BTreeMap<u64, Arc<Entry>>,
     next_number: u64,
+    /// The most recently closed connections, latest first.
     ended: VecDeque<Connection>,
+    /// The number of closed connections by close reason.
     ends: BTreeMap<End, u64>,
     /// The byte totals of the closed connections.
     sent_bytes: u64,

@@ -98,7 +98,7 @@ pub(super) async fn join(socket: Socket, streams: Streams, side: Side, stats: &C
         (Err(Abort::Local), Side::Server) => End::ServerReset,
         (Err(Abort::HalfOpen), _) => End::HalfOpen,
         (Err(Abort::Remote(why)), _) => match (why.map(|why| why.reason()), side) {
-            // A cancelled stream means a reset at the other end, which drops its streams in that case.
+            // When the socket at the other end is reset, that end drops its streams, which cancels them.
             (None | Some(Reason::Cancelled), Side::Client) => End::ServerReset,
             (None | Some(Reason::Cancelled), Side::Server) => End::ClientReset,
             (Some(_), _) => End::Cut,

@@ -8,8 +8,8 @@ const CONNECT: u8 = 1;
 const IPV4: u8 = 1;
 const NAME: u8 = 3;
 const IPV6: u8 = 4;
-/// The method "no authentication", and the reply "no acceptable methods" to a greeting that does not offer
-/// it.
+/// The code of the method "no authentication", and the code "no acceptable methods", which is the reply if a
+/// client does not offer that method.
 const NO_AUTHENTICATION: u8 = 0;
 const NO_METHOD: u8 = 0xFF;
 /// The suffix that distinguishes tunnel names from other hosts.

@@ -9,6 +9,7 @@ use tokio::time::sleep;
 
 use crate::scene::{Scene, User, secs, text};
 
+/// Returns the first mailbox's row in the overview.
 async fn row(user: &User) -> MailboxRow {
     user.mail.overview().await.unwrap().remove(0).mailboxes.remove(0)
 }

@@ -50,7 +50,7 @@ impl User {
     }
 }
 
-/// The records of a backup without their checksums, by mailbox.
+/// The records of a backup without their checksums, sorted by mailbox.
 fn records(backup: &[u8]) -> Vec<Value> {
     let lines =
         str::from_utf8(backup).unwrap().lines().map(|line| serde_json::from_str::<Value>(line).unwrap());

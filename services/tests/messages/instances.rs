@@ -94,7 +94,7 @@ async fn messages_stay_in_order_when_nodes_join_leave_and_crash_under_load() {
     }
 }
 
-/// Starts two instances, and returns them with one mailbox owned by each.
+/// Starts the instances `post` and `north`. Returns them, and for each the name of a mailbox that it owns.
 async fn two_instances(scene: &Scene, ada: &User) -> ([Node; 2], [String; 2]) {
     let nodes = [scene.instance("post", |_| {}).await, scene.instance("north", |_| {}).await];
     sleep(secs(3)).await;
@@ -124,7 +124,7 @@ async fn receive_waits_up_to_ten_seconds_for_an_unavailable_owner() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn sends_to_an_unavailable_owner_fail_fast_or_use_the_second_node() {
+async fn sends_to_an_unavailable_owner_fail_fast_or_use_the_fallback_node() {
     let scene = Scene::new();
     let (ada, bob) = (scene.user("ada").await, scene.user("bob").await);
     let ([_post, north], [on_post, on_north]) = two_instances(&scene, &ada).await;
@@ -154,7 +154,7 @@ async fn sends_to_an_unavailable_owner_fail_fast_or_use_the_second_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_crash_while_a_second_node_hands_its_messages_back_loses_and_repeats_none() {
+async fn a_crash_while_a_fallback_node_hands_messages_back_loses_and_duplicates_none() {
     let mut crashes_mid_transfer = 0;
     for crash_after_ms in [0, 10, 25, 40] {
         let scene = Scene::new();

@@ -1,4 +1,5 @@
-//! The NATS listener, tested over a raw socket. `tests/messages` tests it with the public clients.
+//! The NATS listener, tested over a raw socket. The scripts in the repository's top-level `tests/messages`
+//! test it with the public clients.
 
 use futures_util::FutureExt as _;
 use qmesh::{Rules, prelude::*};
@@ -46,7 +47,8 @@ async fn a_request_continues_the_trace_of_its_header() {
     }
 }
 
-/// The status code of a request to `test.Traced/trace` as `client/NAME`, at a port with these rules.
+/// Starts a listener with `rules`, calls `test.Traced/trace` through it as the client `name`, and returns the
+/// status code.
 async fn status(name: &str, rules: Option<Rules>) -> u16 {
     let (scene, topics) = (Scene::new(), Topics::new());
     let node = scene.builder("ada").serve(topics.server()).serve(TracedServer::new(|| Tracer));

@@ -39,6 +39,7 @@ async fn write(store: &mut Postgres, at: u64) {
     assert!(applied.lost.is_empty() && applied.rows[0].is_some(), "{applied:?}");
 }
 
+/// Returns the `at` values of all stored rows, in order and separated by spaces.
 fn written(server: &Server) -> String {
     server.query("SELECT string_agg(at::text, ' ' ORDER BY at) FROM qmesh_rows")
 }

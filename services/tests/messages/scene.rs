@@ -9,6 +9,7 @@ use qmesh_services::{
 };
 use tempfile::TempDir;
 
+/// The environment of one test: an in-memory network, a CA for its nodes, and a temporary directory.
 pub(crate) struct Scene {
     pub(crate) network: MemoryNetwork,
     pub(crate) identity: Identity,
@@ -54,11 +55,13 @@ impl Scene {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 
+    /// Starts a node that uses mailboxes but does not serve them.
     pub(crate) async fn user(&self, name: &str) -> User {
         let node = self.builder(name).start().await.unwrap();
         User { mail: Mailboxes::new(&node), node }
     }
 
+    /// Starts a node that serves topics.
     pub(crate) async fn topics(&self, name: &str) -> (Node, Topics) {
         let topics = Topics::new();
         (self.builder(name).serve(topics.server()).start().await.unwrap(), topics)

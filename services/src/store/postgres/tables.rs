@@ -7,8 +7,9 @@ use crate::store::check_format;
 
 /// The format version that this build writes. Later versions of qmesh must still be able to read it.
 const FORMAT: u32 = 1;
-/// The row of `qmesh_mailboxes` whose `holder` is the store's identity. Mailbox names cannot contain spaces,
-/// and no version deletes a row whose `since` is `infinity`.
+/// The name of a special row of `qmesh_mailboxes`, whose `holder` column stores the store's identity. The
+/// name cannot collide with a mailbox, because mailbox names contain no spaces. The row is never cleaned up,
+/// because its `since` is `infinity`, and no version of qmesh deletes such a row.
 pub(super) const ID_ROW: &str = "qmesh store id";
 
 /// Prevents instances that start at the same time from racing to create the tables.
@@ -26,8 +27,9 @@ const CREATE: &str = "
 const NEW_ID: &str = "INSERT INTO qmesh_mailboxes VALUES ($1, $2, 'infinity') ON CONFLICT DO NOTHING";
 const ID: &str = "SELECT holder FROM qmesh_mailboxes WHERE name = $1";
 
-/// Checks the tables within a transaction and returns their identity. If no identity is `known`, also creates
-/// the tables in an empty database, and assigns an identity if they have none.
+/// Checks the tables within a transaction and returns the store's identity. `known` is the identity from an
+/// earlier connection. If it is `None`, this also creates the tables in an empty database, and assigns an
+/// identity if the store has none.
 pub(super) async fn open(client: &Client, known: Option<u64>) -> Result<u64, Failure> {
     client.batch_execute(LOCK).await?;
     let missing = client.query_typed(MISSING, &[(&TABLES.as_slice(), Type::TEXT_ARRAY)]).await?;

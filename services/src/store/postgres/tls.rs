@@ -67,7 +67,8 @@ struct Verifier {
 #[derive(Debug)]
 struct Authorities {
     roots: RootCertStore,
-    /// A server may present one of these as its own certificate, as with a self-signed certificate.
+    /// The trusted certificates themselves. A server may present one of them directly, as it does with a
+    /// self-signed certificate.
     certificates: Vec<CertificateDer<'static>>,
 }
 

@@ -60,7 +60,8 @@ async fn salvaged(bytes: Vec<u8>) -> (Verification, Rows) {
     (verification, rows_on(&new).await.unwrap())
 }
 
-/// Three files: killed after a table commit, killed after journal writes, and closed cleanly.
+/// Returns three sample files: as a crash leaves it after a table commit, as a crash leaves it after journal
+/// writes, and after a clean shutdown.
 async fn samples() -> Vec<Sample> {
     let (disk, mut rng) = (disk_with(Vec::new()), StdRng::seed_from_u64(5));
     let (node, mut unacked, mut samples) = (node_on(&disk).await, BTreeMap::new(), Vec::new());
@@ -91,6 +92,7 @@ impl Sample {
     async fn new(bytes: Vec<u8>, unacked: &BTreeMap<String, Bytes>) -> Self {
         let is_used = |start: &usize| {
             let (page, commit) = (&bytes[*start..][..PAGE], &bytes[40..48]);
+            // A journal sector records which table commit it follows. Sectors of earlier commits are unused.
             let is_old_journal = (2 * PAGE..TABLES).contains(start) && page[492..500] != *commit;
             !is_old_journal && page != [0; PAGE] && page != [0xff; PAGE]
         };
@@ -133,8 +135,8 @@ impl Sample {
         bytes
     }
 
-    /// Checks that a node either delivers each message unchanged or has a marked dead letter for it. Returns
-    /// the number of those dead letters.
+    /// Checks that a node either delivers each message unchanged or has a dead letter for it that is marked
+    /// as damaged. Returns the number of those dead letters.
     async fn count_quarantined(&self, disk: &Disk) -> usize {
         let (node, mut unacked, mut marked) = (node_on(disk).await, self.unacked.clone(), 0);
         let mail = Mailboxes::new(&node);
@@ -156,7 +158,8 @@ impl Sample {
     }
 }
 
-/// Without a power cut, corruption cannot be mistaken for a torn write, so this test allows no exceptions.
+/// This test has no power cuts, so corruption cannot be mistaken for a torn write. Every loss must therefore
+/// be reported.
 #[tokio::test(start_paused = true)]
 async fn after_any_damage_each_message_is_unchanged_or_its_loss_is_reported() {
     let (samples, mut rng) = (samples().await, StdRng::seed_from_u64(6));
@@ -206,8 +209,9 @@ async fn salvage_loses_only_the_rows_in_a_zeroed_page_or_truncated_tail() {
         let contains_payload = |row: &&Row| row.body.windows(20).take(100).any(|part| part == &payload[..20]);
         sample.rows.values().find(contains_payload).unwrap()
     }));
+    // The first byte of a redb branch page is 2.
     let pages = Vec::from_iter(sample.used.iter().copied().filter(|page| sample.bytes[*page] == 2));
-    assert!(pages.iter().any(|page| *page > TABLES), "the tables have a branch");
+    assert!(pages.iter().any(|page| *page > TABLES), "the tables must contain a B-tree branch page");
     let pages = pages.into_iter().chain([TABLES]).chain(sample.used.iter().copied().step_by(4));
     let zeroed = pages.map(|page| (Corruption::Zero(page..page + PAGE), payloads.len() - 12));
     let last = sample.used[sample.used.len() - 2];
@@ -320,7 +324,7 @@ async fn a_page_that_changes_under_an_open_store_fails_its_read_and_the_store_op
     store.open(None).await.unwrap();
     let rows = apply(&mut store, Vec::new(), &[first, key("b", 0)]).await;
     let entries = Vec::from_iter(rows.into_iter().map(|row| row.unwrap().0));
-    assert_eq!(entries, ["", "\u{1}"], "a row without checksums of its own loses its entry");
+    assert_eq!(entries, ["", "\u{1}"], "a damaged row that has no checksum must be read with an empty entry");
 }
 
 #[tokio::test]

@@ -18,9 +18,10 @@ use crate::topics::{
 const ITEM_BYTES: usize = 64 << 10;
 /// When this many bytes are queued for a node, publishers wait for its blocking subscribers.
 const CONGESTED_BYTES: usize = 1 << 20;
-/// When this many bytes are queued for a node, its messages are dropped and counted.
+/// When this many bytes are queued for a node, further messages for it are dropped and counted.
 const WAITING_BYTES_MAX: usize = 16 << 20;
-/// The extra capacity that is reserved for publishers that did not fill the queue.
+/// The size of the *reserve*: extra capacity beyond a full queue, for publishers that did not cause it to
+/// fill up.
 const RESERVE_BYTES_MAX: usize = 8 << 20;
 /// A publisher may no longer use the reserve once it has added this many bytes to a half-full queue.
 const RESERVE_SHARE_BYTES: usize = 1 << 20;
@@ -30,10 +31,13 @@ const RESERVE_USERS_MAX: usize = 1024;
 /// A node that follows this one.
 pub(super) struct Follower {
     pub(super) node: String,
+    /// A random id that changes when the follower's topics service restarts.
     pub(super) run: u64,
+    /// A random id for this follower's message counts. A new epoch tells the follower that they were reset.
     epoch: u64,
     /// The number of the current stream. `None` while the node is unreachable.
     pub(super) stream: Option<u64>,
+    /// When the node's stream was aborted. `None` while the node is connected.
     pub(super) lost_at: Option<Instant>,
     /// Whether the node has sent all its subscriptions on the current stream.
     pub(super) is_complete: bool,
@@ -41,8 +45,10 @@ pub(super) struct Follower {
     pub(super) has_revision_2: bool,
     /// Maps the node's subscription ids to the keys of their targets.
     pub(super) targets: BTreeMap<u64, usize>,
+    /// The stream items that have reached `ITEM_BYTES` and are waiting to be sent.
     full_items: VecDeque<Bytes>,
     full_item_bytes: usize,
+    /// The stream item to which frames are currently appended.
     partial_item: Vec<u8>,
     /// Whether the queue was full, and has not been half empty since.
     has_overflowed: bool,
@@ -50,8 +56,9 @@ pub(super) struct Follower {
     added: BTreeMap<u64, usize>,
     /// Whether messages were dropped that have not yet been reported to the node.
     owes_counts: bool,
-    /// Whether the message being published goes to this node. `picked` lists the group members that get it.
+    /// Whether the message being published goes to this node.
     is_reached: bool,
+    /// The ids of the follower's group members that get the message being published (eight bytes per id).
     picked: Vec<u8>,
     pub(super) waker: Option<Waker>,
 }

@@ -58,8 +58,9 @@ impl Sessions {
             };
             let connection_lost = |why| connection_lost(tunnel, &server.exposer.name, why);
             server.streams.to.send(received.clone().freeze()).await.map_err(connection_lost)?;
-            // If the exposer of the encrypted sessions is only full or slow, this one is a temporary stand-in
-            // and must not take them over.
+            // If the `wanted` exposer still exposes the tunnel, it was only full or slow. The exposer that
+            // was reached instead is then a temporary stand-in, and must not take over the encrypted
+            // sessions.
             let is_stand_in =
                 wanted.is_some_and(|id| id != server.exposer.id && exposers.is_exposed_by(tunnel, id));
             match first_message {
@@ -94,13 +95,13 @@ impl Sessions {
         }
     }
 
-    /// Assigns an encrypted session to this exposer. Returns `false` if another exposer has the encrypted
-    /// sessions.
+    /// Pins the encrypted sessions to `exposer`. `wanted` is the exposer that was pinned when the connection
+    /// attempt began. Returns `false` if a different exposer has been pinned in the meantime.
     fn pin_encrypted_to(&self, exposer: NodeId, wanted: Option<NodeId>) -> bool {
         let mut pinned = self.encrypted_exposer.lock();
         if pinned.is_none() || *pinned == wanted {
-            // Pin this exposer. If it is not the wanted one, the wanted one has left the directory, so
-            // replacing it is safe.
+            // Pin `exposer`. If it differs from `wanted`, then `wanted` has left the directory and can safely
+            // be replaced.
             *pinned = Some(exposer);
         }
         *pinned == Some(exposer)

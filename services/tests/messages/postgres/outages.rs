@@ -98,8 +98,8 @@ async fn the_outcome_of_an_unanswered_postgres_commit_is_resolved() {
     use Cut::{AfterCommit, BeforeCommit};
     let server = Server::start();
     let relay = Relay::to(&server);
-    // Each case: where each attempt is interrupted, whether another store then takes the mailbox, and whether
-    // the row is written.
+    // Each case lists where each attempt is interrupted, whether another store then takes over the mailbox,
+    // and whether the row is expected to be written.
     let cases: [(&[Cut], bool, bool); 5] = [
         (&[BeforeCommit], false, true),
         (&[BeforeCommit], true, false),
