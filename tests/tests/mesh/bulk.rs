@@ -20,16 +20,16 @@ pub(crate) trait Bulk {
     /// Sends one text of 300,000 bytes.
     async fn text(&self) -> Receiver<String>;
     /// Receives until the stream ends, and returns whether it has failed.
-    async fn has_failed(&self, items: Receiver<Explosive>) -> bool;
+    async fn has_failed(&self, items: Receiver<PanicsOnDecode>) -> bool;
     async fn ping(&self);
 }
 
 /// A value whose `Deserialize` panics.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(from = "u8")]
-pub(crate) struct Explosive(u8);
+pub(crate) struct PanicsOnDecode(u8);
 
-impl From<u8> for Explosive {
+impl From<u8> for PanicsOnDecode {
     fn from(number: u8) -> Self {
         assert!(number == 0, "{EXPECTED_PANIC}");
         Self(number)
@@ -77,7 +77,7 @@ impl Bulk for BulkService {
         Receiver::of(["x".repeat(300_000)])
     }
 
-    async fn has_failed(&self, items: Receiver<Explosive>) -> bool {
+    async fn has_failed(&self, items: Receiver<PanicsOnDecode>) -> bool {
         items.collect().await.is_err()
     }
 
@@ -89,6 +89,7 @@ fn chunk(size: usize) -> Bytes {
     (0..251).cycle().skip(size % 251).take(size).collect()
 }
 
+/// A serving node and a calling node, with a client on the calling node.
 struct Pair {
     nodes: [Node; 2],
     client: BulkClient,
@@ -109,9 +110,9 @@ async fn bytes_of_all_sizes_come_back_whole_and_in_order() {
     let echoed = client.echo(Receiver::of(sizes.map(chunk))).await.unwrap().collect().await.unwrap();
     assert!(echoed == sizes.map(chunk), "the echoed bytes differ");
 
-    let mut cut = client.chunks(vec![65_536, 5 << 20]).await.unwrap();
-    assert!(cut.recv().await.unwrap() == Some(chunk(65_536)));
-    assert_eq!(cut.recv().await.unwrap_err().reason(), Reason::TooLarge);
+    let mut with_oversized_item = client.chunks(vec![65_536, 5 << 20]).await.unwrap();
+    assert!(with_oversized_item.recv().await.unwrap() == Some(chunk(65_536)));
+    assert_eq!(with_oversized_item.recv().await.unwrap_err().reason(), Reason::TooLarge);
     TestMesh::shut_down(nodes).await;
 }
 
@@ -133,7 +134,7 @@ async fn an_item_that_cannot_be_read_ends_the_stream_after_the_items_before_it()
 async fn an_item_that_makes_its_reader_panic_ends_the_stream_and_not_the_handler() {
     expect_panics();
     let Pair { nodes, client, .. } = pair(&TestMesh::new(), Config::local()).await;
-    assert!(client.has_failed(Receiver::of([Explosive(0), Explosive(1)])).await.unwrap());
+    assert!(client.has_failed(Receiver::of([PanicsOnDecode(0), PanicsOnDecode(1)])).await.unwrap());
     TestMesh::shut_down(nodes).await;
 }
 
@@ -145,7 +146,7 @@ async fn receivers_abandoned_while_decoding_a_large_item_block_no_other_stream()
         unfinished.push(client.text().await.unwrap());
     }
     sleep(secs(1)).await;
-    // Each receiver starts to decode its item. There are more of them than the blocking pool runs at once.
+    // Each receiver starts to decode its item. The blocking pool cannot decode that many items at once.
     unfinished.retain_mut(|texts| texts.recv().now_or_never().is_none());
     let mut other = client.text().await.unwrap();
     assert_eq!(timeout(secs(5), other.recv()).await.unwrap().unwrap().unwrap().len(), 300_000);

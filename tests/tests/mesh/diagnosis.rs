@@ -40,6 +40,7 @@ impl Stock for StockService {
 
 /// Three nodes that serve, and node 3, which calls.
 async fn mesh(config: Config) -> Mesh {
+    // `furnish` configures each node whenever that node starts or restarts.
     let mesh = Mesh::builder().nodes(4).config(config).furnish(|site, node| match site.number() {
         3 => node,
         _ => node
@@ -224,7 +225,8 @@ async fn a_node_that_starts_without_its_peers_is_alone_until_they_are_forgotten(
     assert_eq!(findings_of_kind(&node, "alone").await, []);
 }
 
-/// Makes 500 calls, which fail on the nodes whose names begin with `broken`.
+/// Makes 500 calls, which fail on the nodes whose names begin with the prefix `broken`. Returns how many
+/// calls failed.
 async fn call_levels(mesh: &Mesh, broken: &str) -> usize {
     let (stock, mut failed) = (mesh.client::<StockClient>(3), 0);
     for _ in 0..500 {

@@ -10,6 +10,7 @@ use qmesh_tests::{TestMesh, millis, secs, spawn, watch};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
+/// The error that `fill` returns if its upload stream fails.
 #[derive(Debug, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[error(transparent)]
 pub(crate) struct Broken(#[from] Failure);
@@ -241,13 +242,13 @@ async fn a_drain_waits_for_outgoing_calls_while_their_streams_make_progress() {
     assert_eq!(filled.await.unwrap(), Ok(15));
     assert!((1400..2400).contains(&took), "{took} ms");
 
-    // These streams make no progress, since the guest holds them while it shuts down. The shutdown does not
-    // wait for them.
+    // These streams make no progress, since the calling node neither writes to them nor reads from them while
+    // it shuts down. The shutdown does not wait for them.
     let guest = mesh.node("guest").start().await.unwrap();
     watch::endpoints(&guest, "tests.Tap", 1).await;
     let (_upload, uploaded) = stream(1);
     let client = guest.client::<TapClient>();
-    let (_echo, _filled) = (client.pipe(uploaded).await.unwrap(), client.drops(0).await.unwrap());
+    let (_echo, _download) = (client.pipe(uploaded).await.unwrap(), client.drops(0).await.unwrap());
     let took = shut_down(guest).await;
     assert!(took < 1100, "{took} ms");
     TestMesh::shut_down([host]).await;

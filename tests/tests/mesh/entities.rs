@@ -62,6 +62,7 @@ async fn an_idle_entity_is_saved_and_passivated_and_the_next_call_finds_its_stat
     let (node, account) = single_node(accounts::server(&store).idle_timeout(secs(60))).await;
     let ada = account.by_key("ada");
     ada.pay(1).await.unwrap();
+    // `life` returns the node and the epoch of the current activation.
     let (_, first) = ada.life().await.unwrap();
     sleep(secs(50)).await;
     ada.pay(2).await.unwrap();
@@ -121,12 +122,12 @@ impl LatePayer {
 
 #[tokio::test(start_paused = true)]
 async fn a_change_that_an_entity_confirms_during_shutdown_is_saved() {
-    let (store, last) = (Store::default(), LatePayer::default());
-    let factory = last.clone();
+    let (store, late_payer) = (Store::default(), LatePayer::default());
+    let factory = late_payer.clone();
     let till = TillServer::new(move || factory.clone()).stopping(LatePayer::close);
     let node = TestMesh::new().node("node-0").serve(accounts::server(&store)).serve(till);
     node.start().await.unwrap().shutdown().await;
-    let was_paid = *last.0.get().unwrap();
+    let was_paid = *late_payer.0.get().unwrap();
     assert_eq!(store.receipts("late").len(), usize::from(was_paid), "paid: {was_paid}");
     assert_eq!(store.active(), 0);
 }
@@ -155,6 +156,7 @@ async fn a_panic_loses_the_state_of_only_one_entity() {
     let mut events = node.events();
     ada.pay(1).await.unwrap();
     bob.pay(1).await.unwrap();
+    // The handler of `fall` panics.
     assert_eq!(ada.fall().await.unwrap_err().outcome(), Outcome::Unknown);
     assert_eq!((ada.count().await.unwrap(), bob.count().await.unwrap()), (0, 1));
     let reported = watch::events_until(&mut events, &["entity_failed", "service_restarted"], |event| {
@@ -200,6 +202,7 @@ async fn an_entity_may_call_others_but_a_call_to_itself_fails_immediately() {
     let (node, account) = single_node(accounts::server(&Store::default())).await;
     account.by_key("bob").pay(1).await.unwrap();
     let ada = account.by_key("ada");
+    // `ask` calls `count` on the account with the given key.
     assert_eq!(ada.ask("bob").await.unwrap(), 1);
     let start = Instant::now();
     let refused = ada.ask("ada").await.unwrap_err().to_string();
@@ -224,6 +227,7 @@ async fn the_tree_counts_entities_and_does_not_list_them() {
 async fn with_three_instances(scenario: impl AsyncFnOnce(&Mesh, &Store)) {
     let store = Store::default();
     let served = store.clone();
+    // `furnish` configures each node whenever that node starts or restarts.
     let mesh = Mesh::builder().nodes(4).furnish(move |site, node| match site.number() {
         0 => node,
         _ => node.serve(accounts::server(&served)),

@@ -27,8 +27,10 @@ trait Purse {
 
 #[derive(Clone, Default)]
 struct PurseEntity {
-    taken: usize,
+    balance: usize,
+    /// The service name and the key of the entity that the `stopping` hook pays one coin to.
     debt: Option<(String, String)>,
+    /// The saved balance of each key, shared by all entities.
     store: Arc<Mutex<BTreeMap<String, usize>>>,
 }
 
@@ -38,11 +40,11 @@ impl Purse for PurseEntity {
     }
 
     async fn take(&mut self) {
-        self.taken += 1;
+        self.balance += 1;
     }
 
     async fn take_unasked(&mut self) {
-        self.taken += 1;
+        self.balance += 1;
     }
 
     async fn visit(&mut self, cx: &Context, keys: Vec<String>, time: u64) -> Result<(), String> {
@@ -56,8 +58,8 @@ impl Purse for PurseEntity {
 impl PurseEntity {
     async fn load(&mut self, cx: &Context) {
         sleep(millis(2)).await;
-        self.taken = self.store.lock().get(cx.key()).copied().unwrap_or_default();
-        // Each activation of these two entities calls the other entity.
+        self.balance = self.store.lock().get(cx.key()).copied().unwrap_or_default();
+        // Each activation of `ping` calls `pong` in its `stopping` hook, and vice versa.
         let other = [("ping", "pong"), ("pong", "ping")].into_iter().find(|(key, _)| *key == cx.key());
         self.debt = other.map(|(_, other)| (PURSE.to_owned(), other.to_owned()));
     }
@@ -71,14 +73,14 @@ impl PurseEntity {
             None => {}
         }
         sleep(millis(2)).await;
-        self.store.lock().insert(cx.key().to_owned(), self.taken);
+        self.store.lock().insert(cx.key().to_owned(), self.balance);
         Ok(())
     }
 }
 
 const PURSE: &str = "tests.Purse";
 const BANK: &str = "tests.Bank";
-/// A pseudo service name: the coin goes to a purse by a one-way send.
+/// A pseudo service name. A debt to this service is paid to a `tests.Purse` entity by a one-way send.
 const ONE_WAY: &str = "one-way";
 /// Enough keys that each of two nodes has more entities than it may passivate at once.
 const KEYS: usize = 700;
@@ -94,6 +96,7 @@ async fn start_mesh(nodes: usize) -> (Mesh, PurseEntity) {
     let coins = PurseEntity::default();
     let served = coins.clone();
     let mesh = Mesh::builder().nodes(nodes).link(Link { delay: millis(1), ..Link::default() });
+    // `furnish` configures each node whenever that node starts or restarts.
     let mesh = mesh.furnish(move |_, node| {
         [PURSE, BANK].into_iter().fold(node, |node, name| {
             let coins = served.clone();

@@ -34,6 +34,7 @@ async fn run_with_faults(
     saves_each_payment: bool,
 ) -> Vec<BTreeSet<u64>> {
     let served = store.clone();
+    // `furnish` configures each node whenever that node starts or restarts.
     let mesh = Mesh::builder().nodes(4).seed(seed).furnish(move |site, node| match site.number() {
         0 => node,
         _ => node.serve(accounts::server(&served).idle_timeout(secs(2))),

@@ -180,6 +180,7 @@ async fn refusal_events_are_rate_limited_and_count_the_suppressed_ones() {
         caller: "node/guest".to_owned(),
         guest: None,
     };
+    // `left_out` is the number of events that the rate limit suppressed before each reported one.
     let mut left_out = Vec::new();
     while left_out.len() < 2 {
         let happened = timeout(secs(1), events.next()).await.unwrap().unwrap();

@@ -32,6 +32,7 @@ struct Tables {
 enum Outage {
     Refuses,
     Hangs,
+    /// The transaction commits, but its caller gets an error.
     LosesAnswers,
 }
 
@@ -66,6 +67,7 @@ async fn start_mesh(builder: MeshBuilder) -> (Mesh, Database) {
     let database = Database::default();
     let served = database.clone();
     let builder = builder.nodes(4).link(Link { delay: millis(2), jitter: millis(2), loss: 0.0 });
+    // `furnish` configures each node whenever that node starts or restarts.
     let builder = builder.furnish(move |site, node| match site.number() {
         3 => node,
         _ => node.serve(recipe::server(served.clone())),
@@ -224,9 +226,12 @@ fn random_faults_lose_no_acknowledged_write_and_leave_no_stale_cart() {
         let (mut plan, mut rng) = (FaultPlan::draw(seed, 4, 10, secs(20)), StdRng::seed_from_u64(seed));
         let pause: [fn(usize) -> Fault; 2] = [Fault::Pause, Fault::Resume];
         let kinds = [pause, [Fault::Isolate, Fault::Rejoin]];
-        for [begins, ends] in kinds.repeat(2) {
+        for [start_fault, end_fault] in kinds.repeat(2) {
             let (node, at) = (rng.random_range(0..3), millis(rng.random_range(0..18_000)));
-            plan.steps.extend([(at, begins(node)), (at + millis(rng.random_range(500..6000)), ends(node))]);
+            plan.steps.extend([
+                (at, start_fault(node)),
+                (at + millis(rng.random_range(500..6000)), end_fault(node)),
+            ]);
         }
         let filling = join_all((0..4).map(|node| add_items(&mesh, node, secs(20))));
         let (added, ()) = tokio::join!(filling, mesh.play(&plan));

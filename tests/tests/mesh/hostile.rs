@@ -370,7 +370,7 @@ async fn unfinished_handshakes_block_no_other_peer() {
     let relay = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let identity = TestMesh::new().identity;
     let through = qmesh::Address::quic(relay.local_addr().unwrap());
-    let stuck = Stranger::over_quic(&identity, through).unwrap();
+    let stranger_behind_relay = Stranger::over_quic(&identity, through).unwrap();
     for length in 1..200 {
         relay.send_to(&vec![0xa5; length * 7], host).await.unwrap();
     }
@@ -381,7 +381,7 @@ async fn unfinished_handshakes_block_no_other_peer() {
             relay.send_to(&buffer[..length], host).await.unwrap();
         }
     };
-    let dials = join_all((0..16).map(|_| stuck.dial()));
+    let dials = join_all((0..16).map(|_| stranger_behind_relay.dial()));
     let (_, dialled) = tokio::join!(forward, dials);
     assert!(dialled.iter().all(Result::is_err), "a handshake completed without responses");
     let (session, _control) = scene.stranger.introduce("tests").await.unwrap();

@@ -126,7 +126,8 @@ async fn a_host_joins_although_one_ca_node_rejects_it_permanently() {
     let attic = Node::builder("attic").identity(attic).config(TestMesh::quic_config()).seed(seed);
     let attic = attic.start().await.unwrap();
     let token = issuer.invite("hall", Role::Node, attic.addresses()).unwrap().token();
-    // Give both CA nodes the invitation, and mark it as used by another key on the node with the lower id.
+    // Give both CA nodes the invitation. On the CA node with the lower id, mark the invitation as already
+    // used by another key.
     let [original, copied] = homes.map(|home| home.join("invitations"));
     fs::create_dir(&copied).unwrap();
     let file = fs::read_dir(&original).unwrap().map(|file| file.unwrap().file_name());
@@ -188,14 +189,18 @@ async fn a_certificate_is_renewed_by_its_issuer_unless_that_issuer_stays_unreach
         certificate_of_age(issuer.authority(), "young", 50, homes[0].path()),
         certificate_of_age(issuer.authority(), "old", 70, homes[1].path()),
     );
-    let hosts = |identity: &Identity, name: &str| -> Vec<String> {
+    let delegated_issuers = |identity: &Identity, name: &str| -> Vec<String> {
         identity.credentials(name).unwrap().peer_identity().depends_on().map(str::to_owned).collect()
     };
     let [first, second] = [("young", &young), ("old", &old)]
         .map(|(name, identity)| quiet_node(&mesh, name).identity(identity.clone()).start());
     let (first, second) = (first.await.unwrap(), second.await.unwrap());
     wait_for_event(&second, "certificate_renewed").await;
-    assert_eq!(hosts(&old, "old"), ["node-0"], "the certificate depends on the host that renewed it");
+    assert_eq!(
+        delegated_issuers(&old, "old"),
+        ["node-0"],
+        "the certificate depends on the host that renewed it"
+    );
     tokio::time::sleep(Duration::from_hours(5)).await;
     let before = young.credentials("young").unwrap().expires_at();
     assert!(before < SystemTime::now() + 41 * DAY, "renewal waits for the original CA");
@@ -203,7 +208,10 @@ async fn a_certificate_is_renewed_by_its_issuer_unless_that_issuer_stays_unreach
     let cellar =
         quiet_node(&mesh, "cellar").identity(Identity::open(ca_dir.path()).unwrap()).start().await.unwrap();
     wait_for_event(&first, "certificate_renewed").await;
-    assert!(young.credentials("young").unwrap().expires_at() > before && hosts(&young, "young").is_empty());
+    assert!(
+        young.credentials("young").unwrap().expires_at() > before
+            && delegated_issuers(&young, "young").is_empty()
+    );
     TestMesh::shut_down([first, second, attic, cellar]).await;
 }
 
@@ -253,7 +261,7 @@ async fn an_intermediate_ca_is_renewed_while_the_first_ca_is_reachable() {
     let home = attic.path().join("authority");
     let intermediate = issuer.authority().delegate("attic", &home).unwrap();
     let end = intermediate.intermediate_expires_at().unwrap();
-    // Leave the intermediate CA's certificate one month, as if it had been issued eleven months ago.
+    // Make the intermediate CA's certificate expire in one month, as if it had been issued eleven months ago.
     let current_pem = fs::read_to_string(home.join("intermediate.pem")).unwrap();
     let aged = issuer.authority().extend(&current_pem, "attic", SystemTime::now() - 335 * DAY).unwrap();
     fs::write(home.join("intermediate.pem"), aged).unwrap();

@@ -25,6 +25,7 @@ async fn owners(node: &Node) -> Vec<String> {
 
 #[tokio::test(start_paused = true)]
 async fn all_calls_for_a_key_go_to_one_instance_and_few_keys_move_when_the_set_changes() {
+    // `furnish` configures each node whenever that node starts or restarts.
     let mesh = Mesh::builder().nodes(5).furnish(|site, node| match site.number() {
         0 => node,
         _ => node.serve(work::server()),
@@ -127,7 +128,7 @@ impl Drop for HandlerGuard {
 }
 
 #[test]
-fn a_key_begins_at_its_new_instance_after_the_calls_at_the_old_one() {
+fn a_new_instance_serves_a_key_only_after_its_calls_at_the_old_instance_finish() {
     each_seed(seeds(0..2, std::env::var("QMESH_SEED").ok()), async |seed| {
         let desk_service = DeskService::default();
         let served = desk_service.clone();
@@ -163,7 +164,7 @@ fn a_key_begins_at_its_new_instance_after_the_calls_at_the_old_one() {
         assert_eq!(
             desk_service.0.lock().overlaps,
             Vec::<String>::new(),
-            "two instances served one key at a time"
+            "two instances served one key at the same time"
         );
         drop(client);
         mesh.shutdown().await;
@@ -260,8 +261,8 @@ impl Journal for Notes {
     }
 }
 
-/// Twenty keys have a 3 s call running on `node-0`. Some of them belong to `new`, whose queue has `queue`
-/// slots.
+/// Starts a 3 s call for each of twenty keys on `node-0`. Then starts the node `new`, which takes over some
+/// of these keys, and whose queue has `queue` slots. Returns `node-0`, the calling node and `new`.
 async fn moving_keys(mesh: &TestMesh, queue: usize) -> [Node; 3] {
     let old = mesh.node("node-0").serve(JournalServer::new(Notes::default)).start().await.unwrap();
     let guest = mesh.node("guest").start().await.unwrap();

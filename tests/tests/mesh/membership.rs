@@ -16,7 +16,7 @@ async fn fifty_nodes(mesh: &TestMesh) -> Vec<Node> {
         nodes.push(mesh.node(&format!("node-{number}")).serve(work::server()).start().await.unwrap());
     }
     watch::converged(&nodes, secs(10)).await;
-    // Wait for the startup grace period, during which a node declares no peer dead.
+    // Wait until the end of the startup grace period, during which a node declares no peer dead.
     sleep(secs(4)).await;
     nodes
 }

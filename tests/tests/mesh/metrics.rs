@@ -196,16 +196,16 @@ async fn calls_are_measured_on_both_sides_and_the_counts_match() {
     assert_eq!(server_durations.sum_with_label("rpc.method", "tests.Measured/ask"), 4.0);
     assert_eq!(client_durations.sum_with_label("rpc.method", "_OTHER"), 1.0);
     assert_eq!(server_durations.sum_with_label("rpc.method", "_OTHER"), 0.0);
-    let statuses = |took: &Exported| {
+    let statuses = |durations: &Exported| {
         let codes = ["ok", "service_error", "panicked", "refused", "deadline_exceeded", "cancelled"];
-        codes.map(|code| took.sum_with_label("rpc.response.status_code", code))
+        codes.map(|code| durations.sum_with_label("rpc.response.status_code", code))
     };
     assert_eq!(statuses(client_durations), [6.0, 1.0, 1.0, 1.0, 1.0, 1.0]);
     // The handlers of abandoned calls were dropped.
     assert_eq!(statuses(server_durations), [6.0, 1.0, 1.0, 1.0, 0.0, 2.0]);
     let ended = &caller["qmesh.calls.ended"];
-    let ends = ["answered", "service_error", "not_executed", "unknown", "given_up", "not_sent"];
-    assert_eq!(ends.map(|end| ended.sum_with_label("qmesh.end", end)), [6.0, 1.0, 1.0, 2.0, 1.0, 0.0]);
+    let end_labels = ["answered", "service_error", "not_executed", "unknown", "given_up", "not_sent"];
+    assert_eq!(end_labels.map(|end| ended.sum_with_label("qmesh.end", end)), [6.0, 1.0, 1.0, 2.0, 1.0, 0.0]);
     assert_eq!(ended.sum(), caller["qmesh.calls.started"].sum());
     assert_eq!(client_durations.sum(), ended.sum());
 
@@ -230,8 +230,8 @@ async fn calls_are_measured_on_both_sides_and_the_counts_match() {
     assert!(!last.contains_key("qmesh.sessions"), "a stopped node exports no sessions");
 }
 
-/// The table of `docs/reference/metrics.md`: by name, the kind, the unit, the labels, and whether it may be
-/// absent.
+/// Parses the table of `docs/reference/metrics.md`. Maps the name of each metric to its kind, its unit, its
+/// labels, and whether the metric may be absent.
 fn documented() -> BTreeMap<String, (String, String, Vec<String>, bool)> {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/metrics.md");
     let text = fs::read_to_string(path).unwrap();

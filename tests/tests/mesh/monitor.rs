@@ -111,6 +111,7 @@ async fn the_termination_of_a_node_is_reported_with_its_reason() {
     let mut monitor = mortal.at("two").monitor();
     monitor.ready().await;
     drop(two);
+    // `Silent` means that the node was declared dead.
     assert_ended(&monitor.await, Some("two"), &EndReason::Silent, Certainty::Presumed);
     guest.shutdown().await;
 }
@@ -185,6 +186,7 @@ async fn a_monitor_ends_with_its_own_node() {
     remote.ready().await;
     local.ready().await;
     guest.shutdown().await;
+    // `Unwatched` means that the monitoring node itself has stopped.
     assert_ended(&remote.await, Some("one"), &EndReason::Unwatched, Certainty::Presumed);
     one.shutdown().await;
     assert_ended(&local.await, Some("one"), &EndReason::Left, Certainty::Proven);

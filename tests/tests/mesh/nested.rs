@@ -44,7 +44,9 @@ struct Chain {
     last: Last,
     executions_of_last: Arc<AtomicU64>,
     executions: Arc<AtomicU64>,
+    /// Whether the last handler was dropped while it was hanging.
     was_dropped: Arc<AtomicBool>,
+    /// The first failure of a nested call.
     failure: Arc<parking_lot::Mutex<Option<Failure>>>,
     /// Whether the services are wrapped in a layer.
     layered: bool,
@@ -194,7 +196,7 @@ async fn retries_of_nested_calls_do_not_multiply() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn services_that_call_each_other_in_a_circle_are_stopped() {
+async fn services_that_call_each_other_in_a_cycle_are_stopped() {
     let mesh = TestMesh::new();
     let chain = Chain::default();
     let nodes = start_nodes(&mesh, &chain).await;
@@ -238,7 +240,7 @@ pub(crate) trait Well {
 /// that its handler had left.
 #[derive(Clone, Default)]
 struct UploadRecorder {
-    ended: Arc<parking_lot::Mutex<Option<(Duration, Failure)>>>,
+    duration_and_failure: Arc<parking_lot::Mutex<Option<(Duration, Failure)>>>,
     time_left: Arc<parking_lot::Mutex<Option<Duration>>>,
     was_dropped: Arc<AtomicBool>,
 }
@@ -248,7 +250,7 @@ impl Pump for UploadRecorder {
         let start = Instant::now();
         let (_open, drops) = stream(1);
         let failure = cx.client::<WellClient>().fill(drops).timeout(secs(60)).await.unwrap_err();
-        *self.ended.lock() = Some((start.elapsed(), failure));
+        *self.duration_and_failure.lock() = Some((start.elapsed(), failure));
     }
 }
 
@@ -277,13 +279,13 @@ async fn a_nested_upload_times_out_before_the_outer_call() {
         let nodes = [host.start().await.unwrap(), other.start().await.unwrap()];
         watch::converged(&nodes, secs(10)).await;
         nodes[1].client::<PumpClient>().pump().timeout(millis(500)).await.unwrap();
-        let (after, failure) = recorder.ended.lock().clone().unwrap();
+        let (after, failure) = recorder.duration_and_failure.lock().clone().unwrap();
         let outcome_and_reason = (failure.outcome(), failure.reason());
         assert_eq!(outcome_and_reason, (Outcome::Unknown, Reason::DeadlineExceeded), "{failure}");
         assert!((millis(450)..millis(500)).contains(&after), "{after:?}");
         assert!(
             recorder.time_left.lock().is_some_and(|time_left| time_left <= millis(500)),
-            "the well inherits the deadline"
+            "the handler of `fill` inherits the deadline"
         );
         watch::within(millis(100), "the well stops", || recorder.was_dropped.load(Relaxed)).await;
         TestMesh::shut_down(nodes).await;
@@ -351,8 +353,8 @@ async fn a_call_that_would_deadlock_its_own_service_fails_immediately() {
                 panic!("expected the handler's own error")
             };
             assert_eq!((failure.outcome(), failure.reason()), (Outcome::NotSent, Reason::TooManyHops));
-            let circle = format!("waits for tests.Mirror/{called}, which cannot begin before");
-            assert!(failure.detail().contains(&circle), "{failure}");
+            let expected_detail = format!("waits for tests.Mirror/{called}, which cannot begin before");
+            assert!(failure.detail().contains(&expected_detail), "{failure}");
         }
         assert_eq!(mirror.beside("count").await, Ok(1), "two `&self` calls may overlap");
         assert_eq!(mirror.alone("note").await, Ok(0), "a one-way send does not wait for its handler");

@@ -34,7 +34,7 @@ async fn a_node_that_is_dropped_is_like_a_killed_one() {
         let client = client.clone();
         async move { client.add(1, 60_000).await }
     });
-    // Wait for the startup grace period, during which a node declares no peer dead.
+    // Wait until the end of the startup grace period, during which a node declares no peer dead.
     tokio::time::sleep(secs(4)).await;
 
     let start = Instant::now();
@@ -115,8 +115,8 @@ async fn two_nodes_on_one_address_are_refused_with_a_reason() {
     first.shutdown().await;
 }
 
-/// Compares the actors of a guest beside a node without services and beside a node with an unused
-/// service.
+/// Compares the actors of two meshes: one without any service, and one in which `node-0` has a service that
+/// has not been called yet.
 #[tokio::test(start_paused = true)]
 async fn an_unused_remote_service_needs_no_actor_and_no_channel() {
     let paths = |node: &Node| node.tree().into_iter().map(|actor| actor.path).collect::<Vec<_>>();

@@ -192,8 +192,8 @@ async fn a_sender_waits_for_a_slow_service_that_is_still_warming_up() {
     TestMesh::shut_down([host]).await;
 }
 
-/// Makes ten one-way sends, and gracefully shuts down the sending or the serving node. Returns the counts
-/// `accepted`, `handled` and `lost`.
+/// Makes ten one-way sends, then runs `drains`, which receives the serving and the sending node and
+/// gracefully shuts down one of them. Returns the sender's counts `accepted`, `handled` and `lost`.
 async fn counts_after_a_drain(handler_delay: Duration, drains: impl AsyncFnOnce(&Node, &Node)) -> [u64; 3] {
     let (mesh, notes) = (TestMesh::new(), NotesService { handler_delay, ..NotesService::default() });
     let mut config = Config::local();

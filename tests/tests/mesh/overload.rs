@@ -41,10 +41,11 @@ struct LoadResult {
     /// The median latency of answered calls.
     latency_p50: Duration,
     latency_p99: Duration,
+    /// The number of calls that were rejected because the service was overloaded.
     refused: usize,
     /// The median time until a refused call fails.
     refused_p50: Duration,
-    /// Calls that failed for another reason.
+    /// The number of calls that failed for a reason other than overload, such as a timeout.
     late: usize,
 }
 
@@ -98,10 +99,10 @@ async fn curve(queue: usize, is_local: bool) -> Vec<(u32, LoadResult)> {
     let server = CrankServer::new(SlowService::default).queue(queue);
     let nodes = mesh.host_and_guest(|host| host.serve(server)).await;
     let mut curve = Vec::new();
-    for factor in [50, 90, 120, 200, 400] {
+    for load_percent in [50, 90, 120, 200, 400] {
         let point =
-            load(&nodes[usize::from(!is_local)], u32::try_from(CAPACITY).unwrap() * factor / 100).await;
-        curve.push((factor, point));
+            load(&nodes[usize::from(!is_local)], u32::try_from(CAPACITY).unwrap() * load_percent / 100).await;
+        curve.push((load_percent, point));
         sleep(secs(5)).await;
     }
     TestMesh::shut_down(nodes).await;

@@ -25,14 +25,14 @@ pub(crate) trait Shaky {
 #[derive(Clone, Default)]
 struct Log {
     started_calls: Arc<Mutex<Vec<u64>>>,
-    starts: Arc<AtomicU64>,
+    factory_calls: Arc<AtomicU64>,
 }
 
 struct ShakyService(Log);
 
 impl ShakyService {
     fn new(log: &Log) -> Self {
-        log.starts.fetch_add(1, Relaxed);
+        log.factory_calls.fetch_add(1, Relaxed);
         Self(log.clone())
     }
 }
@@ -49,16 +49,16 @@ impl Shaky for ShakyService {
     }
 }
 
-/// A node with the panicking service and a healthy one, and a guest that calls both.
-struct Scene {
+/// A node with the panicking service and a healthy service (`host`), and a node that calls both (`guest`).
+struct Fixture {
     log: Log,
     host: Node,
     guest: Node,
     /// Continuous calls to the healthy service.
-    steady: Background,
+    healthy_load: Background,
 }
 
-impl Scene {
+impl Fixture {
     async fn start(restart: RestartPolicy) -> Self {
         expect_panics();
         let mesh = TestMesh::new();
@@ -67,12 +67,12 @@ impl Scene {
         let shaky = ShakyServer::new(move || ShakyService::new(&factory_log)).restart(restart);
         let [host, guest] = mesh.host_and_guest(|host| host.serve(shaky).serve(work::server())).await;
         let client = guest.client::<work::WorkClient>();
-        let steady = Background::start(4, millis(1), move || {
+        let healthy_load = Background::start(4, millis(1), move || {
             let client = client.clone();
             async move { client.whoami().await }
         });
-        steady.wait_for_answers(10).await;
-        Self { log, host, guest, steady }
+        healthy_load.wait_for_answers(10).await;
+        Self { log, host, guest, healthy_load }
     }
 
     /// Every caller makes all of its calls at once. Half of the callers are on the node that
@@ -91,8 +91,8 @@ impl Scene {
     }
 
     async fn finish(self) -> Log {
-        self.steady.wait_for_answers(100).await;
-        self.steady.stop().await.assert_no_failure();
+        self.healthy_load.wait_for_answers(100).await;
+        self.healthy_load.stop().await.assert_no_failure();
         TestMesh::shut_down([self.guest, self.host]).await;
         self.log
     }
@@ -114,33 +114,33 @@ fn tally(answers: Vec<Result<u64, Failure>>) -> Tally {
 #[tokio::test(start_paused = true)]
 async fn within_its_restart_limit_a_panicking_service_runs_all_queued_calls() {
     let restart = RestartPolicy { intensity: 1000, backoff_max: millis(20), ..RestartPolicy::default() };
-    let scene = Scene::start(restart).await;
-    let tally = tally(scene.call_all_at_once().await);
+    let fixture = Fixture::start(restart).await;
+    let tally = tally(fixture.call_all_at_once().await);
     assert_eq!(
         tally.failed(Outcome::Unknown),
         CALLS / 10,
         "only calls that panicked have an unknown outcome: {tally}"
     );
     assert_eq!(tally.answered(), CALLS - CALLS / 10, "{tally}");
-    let log = scene.finish().await;
+    let log = fixture.finish().await;
     let mut started_calls = log.started_calls.lock().clone();
     started_calls.sort_unstable();
     assert!(started_calls.into_iter().eq(0..CALLS), "every call began exactly once");
-    assert_eq!(log.starts.load(Relaxed), CALLS / 10 + 1, "the factory ran for each restart");
+    assert_eq!(log.factory_calls.load(Relaxed), CALLS / 10 + 1, "the factory ran for each restart");
 }
 
 #[tokio::test(start_paused = true)]
 async fn beyond_its_restart_limit_a_panicking_service_runs_no_more_queued_calls() {
     let restart = RestartPolicy { intensity: 3, ..RestartPolicy::default() };
-    let scene = Scene::start(restart).await;
-    let tally = tally(scene.call_all_at_once().await);
+    let fixture = Fixture::start(restart).await;
+    let tally = tally(fixture.call_all_at_once().await);
     assert_eq!(tally.failed(Outcome::Unknown), 4, "three restarts and the final panic: {tally}");
     assert_eq!(tally.answered(), 36, "{tally}");
     assert_eq!(tally.failed(Outcome::NotExecuted), CALLS - 40, "{tally}");
-    watch::endpoints(&scene.guest, "tests.Shaky", 0).await;
-    let log = scene.finish().await;
+    watch::endpoints(&fixture.guest, "tests.Shaky", 0).await;
+    let log = fixture.finish().await;
     assert_eq!(log.started_calls.lock().len(), 40, "no queued call started");
-    assert_eq!(log.starts.load(Relaxed), 4);
+    assert_eq!(log.factory_calls.load(Relaxed), 4);
 }
 
 /// A value that panics when it is encoded, after its first field.

@@ -42,6 +42,7 @@ impl Ticks {
 async fn paused() -> (Mesh, Ticks) {
     let ticks = Ticks::default();
     let served = ticks.clone();
+    // `furnish` configures each node whenever that node starts or restarts.
     let mesh = Mesh::builder().furnish(move |_, node| {
         let (one, other) = (served.clone(), served.clone());
         let entities = TickerServer::per_key(move |_| other.clone()).named("tests.Tickers");

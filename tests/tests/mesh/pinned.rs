@@ -108,7 +108,8 @@ async fn one_endpoint_serves_all_calls_of_a_pinned_client() {
     TestMesh::shut_down(nodes).await;
 }
 
-/// Checks the order of calls that start before the node knows an endpoint, then shuts the serving node down.
+/// Checks the order of calls that start before the calling node knows an endpoint, then shuts the serving
+/// node down.
 async fn assert_order_and_shut_down(serving: Node, client: DiaryClient) {
     assert_order(&client.pinned()).await;
     serving.shutdown().await;

@@ -26,7 +26,9 @@ pub(crate) trait Cake {
 
 #[derive(Clone, Default)]
 struct CakeService {
+    /// How many times a handler has run.
     runs: Arc<AtomicU32>,
+    /// How many times the `started` hook has run.
     starts: Arc<AtomicU32>,
     cannot_start: Arc<AtomicBool>,
 }
@@ -52,6 +54,7 @@ impl CakeService {
     }
 }
 
+/// Configures the server of each instance.
 type Settings = fn(Server<CakeContract, CakeService>) -> Server<CakeContract, CakeService>;
 
 /// Nodes 0 and 1 call, and the others serve.
@@ -59,6 +62,7 @@ async fn start(instances: usize, cake: &CakeService, settings: Settings) -> Mesh
     expect_panics();
     let cake = cake.clone();
     let mesh = Mesh::builder().nodes(instances + 2).config(Config::lan()).link(Link::with_delay(millis(1)));
+    // `furnish` configures each node whenever that node starts or restarts.
     let mesh = mesh.furnish(move |site, node| {
         let cake = cake.clone();
         if site.number() < 2 { node } else { node.serve(settings(CakeServer::new(move || cake.clone()))) }

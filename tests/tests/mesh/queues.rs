@@ -138,7 +138,7 @@ pub(crate) trait Blocker {
 struct Counter(u32);
 
 impl Blocker for Counter {
-    /// Blocks the thread, so that the actor holds on to the calls that it has dequeued.
+    /// Blocks the thread, so that the calls which the actor has already dequeued cannot start.
     async fn block(&mut self, ms: u64) {
         std::thread::sleep(millis(ms));
     }

@@ -36,7 +36,7 @@ impl ErrorCode for SoldOut {
 
 /// An error without `Display` and without a code.
 #[derive(Debug, Serialize, Deserialize)]
-struct Mute {
+struct OpaqueError {
     left: u8,
 }
 
@@ -45,7 +45,7 @@ trait Shop {
     /// Returns the external caller, the key, the metadata `tenant`, and the trace id.
     async fn about(&self, cx: &Context) -> [String; 4];
     async fn buy(&mut self, cx: &Context, item: String) -> Result<u32, SoldOut>;
-    async fn mute(&self) -> Result<(), Mute>;
+    async fn mute(&self) -> Result<(), OpaqueError>;
     async fn refuse(&self, message: String) -> Result<Receiver<u8>, Status>;
     #[oneway]
     async fn reset(&mut self);
@@ -74,8 +74,8 @@ impl Shop for ShopService {
         if item == "fig" { Err(SoldOut(item)) } else { Ok(self.0) }
     }
 
-    async fn mute(&self) -> Result<(), Mute> {
-        Err(Mute { left: 3 })
+    async fn mute(&self) -> Result<(), OpaqueError> {
+        Err(OpaqueError { left: 3 })
     }
 
     async fn refuse(&self, message: String) -> Result<Receiver<u8>, Status> {

@@ -182,6 +182,7 @@ async fn a_call_whose_channel_is_closed_for_lack_of_memory_is_overloaded() {
         let mut channel = impostor.call_channel(&*session).await;
         let (kind, _call) = read_frame(&mut channel).await.unwrap().unwrap();
         assert_eq!(kind, kind::CALL);
+        // `CROWDED` means that this side has no capacity for more large messages.
         channel.reader.stop(ResetCode::CROWDED);
         channel.writer.reset(ResetCode::CROWDED);
     };
@@ -191,7 +192,8 @@ async fn a_call_whose_channel_is_closed_for_lack_of_memory_is_overloaded() {
     caller.shutdown().await;
 }
 
-/// A peer that closes its sessions is alive. But if it always closes them, the dial backoff must grow.
+/// A peer that closes its sessions is alive, so it must not be suspected. But if it closes every session, the
+/// caller's dial backoff must grow.
 #[tokio::test(start_paused = true)]
 async fn a_peer_that_closes_every_session_is_redialled_with_backoff_and_not_suspected() {
     let mesh = TestMesh::new();

@@ -48,7 +48,7 @@ async fn a_caller_that_never_reads_gets_backpressure(scene: Scene) {
             Ok(Err(_)) => return scene.finish().await,
             Ok(Ok(())) => written += calls.len(),
         }
-        assert!(written < 32 << 20, "{written} bytes of calls were taken, and their answers are not read");
+        assert!(written < 32 << 20, "{written} bytes of calls were accepted although no response is read");
         // Gives the service time to send the answers.
         scene.healthy_load.wait_for_answers(1).await;
     }

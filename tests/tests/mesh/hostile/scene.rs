@@ -1,4 +1,4 @@
-//! A node under attack, and a healthy guest that keeps calling it.
+//! The fixture of the attack tests: a node under attack, and a healthy node that keeps calling it.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use super::{
 pub(crate) struct TimeLimits {
     /// How long a peer may take for its first frame.
     pub(crate) opening: Duration,
-    /// How much longer any reaction may take.
+    /// The extra time that a test allows for any reaction of the node.
     pub(crate) slack: Duration,
 }
 
@@ -35,7 +35,8 @@ pub(crate) const CHANNELS_MAX: u32 = 300;
 /// How many one-way sends may be unacknowledged.
 pub(crate) const ONE_WAY_WINDOW: u64 = 16;
 
-/// A node under attack, and a healthy guest that keeps calling it.
+/// The fixture of an attack test: a node under attack (`host`), and a healthy node that keeps calling it
+/// (`guest`).
 pub(crate) struct Scene {
     pub(crate) host: Node,
     guest: Node,

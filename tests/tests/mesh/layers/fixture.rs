@@ -87,8 +87,8 @@ pub(crate) fn outcome_and_reason(failure: &Failure) -> (Outcome, Reason) {
 pub(crate) const SHAPES: [(&str, bool); 6] =
     [("fail", true), ("take", false), ("list", false), ("note", false), ("note", false), ("note", false)];
 
-/// Calls methods of each shape: with an error of the service, a stream in either direction, and
-/// one-way sends of 1, 2 and 3 that wait, do not wait, and are pinned.
+/// Calls methods of each shape: one that returns a service error, an upload and a download. Then makes three
+/// one-way sends: the number 1 is awaited, 2 uses `try_send`, and 3 uses a pinned client.
 pub(crate) async fn call_each_shape(desk: &DeskClient) {
     assert_eq!(desk.fail().await.unwrap_err().to_string(), "as asked");
     let (sender, items) = qmesh::stream(2);
