@@ -82,7 +82,7 @@ async fn a_permission_can_be_revoked_and_granted_again_on_an_open_channel() {
         assert!(short_calls(node).await.iter().all(Result::is_ok));
     }
     nodes[0].authorize_by(rules(&["tests.Desk/follow"]));
-    // Wait for the frame that tells the sender of one-way sends its new permissions.
+    // Wait until the node that makes one-way sends has received the frame with its new permissions.
     sleep(millis(5)).await;
     for node in &nodes {
         for called in short_calls(node).await {

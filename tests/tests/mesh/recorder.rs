@@ -131,8 +131,9 @@ async fn a_failed_call_across_three_nodes_is_retained_by_each_node() {
     ];
     assert_eq!(tree(&all), expected);
     assert!(nodes.iter().all(|node| !node.trace(&call.trace[..6]).is_empty()));
-    let of_caller = |span: &&SpanInfo| span.node == "caller" && span.attributes.contains_key("qmesh.attempt");
-    let attempt = all.iter().find(of_caller).unwrap();
+    let is_callers_attempt =
+        |span: &&SpanInfo| span.node == "caller" && span.attributes.contains_key("qmesh.attempt");
+    let attempt = all.iter().find(is_callers_attempt).unwrap();
     assert_eq!(attempt.attributes["qmesh.candidates"], serde_json::json!(["front 0 connected"]));
     assert_eq!(attempt.attributes["qmesh.path"], "memory");
     assert_eq!(attempt.attributes["qmesh.retries.left"], 8);
@@ -176,8 +177,8 @@ async fn whole_traces_are_retained_at_the_configured_rate() {
         sleep(millis(1)).await;
     }
     let retained = nodes[2].traces(&TraceFilter::default());
-    // An initial burst of one second's traces, plus the traces of the three seconds or so that the calls
-    // took.
+    // The node retains an initial burst of 10 traces, and 10 more for each of the roughly three seconds that
+    // the calls took.
     assert!((38..=42).contains(&retained.len()), "{}", retained.len());
     assert_eq!(nodes[1].traces(&TraceFilter::default()).len(), retained.len());
     for call in &retained {
@@ -244,10 +245,10 @@ async fn one_way_streaming_and_local_calls_are_retained() {
         let count = if call.method == "tell" { 4 } else { 5 };
         assert_eq!(tree(&spans(&nodes, &call.trace)).len(), count, "{call:?}");
     }
-    let here = &nodes[1].traces(&TraceFilter::default())[1];
-    let here = spans(&nodes, &here.trace);
-    assert_eq!(tree(&here).len(), 5);
-    assert!(here.iter().any(|span| span.attributes.get("qmesh.path") == Some(&"here".into())));
+    let local_call = &nodes[1].traces(&TraceFilter::default())[1];
+    let local_spans = spans(&nodes, &local_call.trace);
+    assert_eq!(tree(&local_spans).len(), 5);
+    assert!(local_spans.iter().any(|span| span.attributes.get("qmesh.path") == Some(&"here".into())));
     TestMesh::shut_down(nodes).await;
 }
 
@@ -267,6 +268,7 @@ async fn a_failed_call_that_was_not_sampled_leaves_one_span() {
     assert!((60_000..=70_000).contains(&call.duration_us), "{call:?}");
     let retained = nodes[2].trace(&call.trace);
     assert_eq!(retained.len(), 1);
+    // `qmesh.alone` marks the only retained span of a trace that was not sampled.
     assert_eq!(retained[0].attributes["qmesh.alone"], true);
     // Further failures replace the oldest ones: the node keeps at most 100 of them.
     for _ in 0..5000 {

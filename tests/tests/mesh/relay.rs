@@ -12,7 +12,8 @@ use qmesh_tests::{
 };
 use tokio::time::sleep;
 
-/// A mesh in which the nodes `relays` each relay up to `sessions` sessions. Node 1 has the service.
+/// A mesh in which each node listed in `relays` relays up to `sessions` sessions. `furnish` configures each
+/// node, and only node 1 runs the service.
 fn with_relays(relays: &'static [usize], sessions: usize) -> MeshBuilder {
     Mesh::builder().furnish(move |site, node| {
         let node = node.configure(|config| {
@@ -112,7 +113,7 @@ fn in_a_large_mesh_every_node_finds_the_relay_and_unused_sessions_end() {
         }
         sleep(secs(100)).await;
         let open_sessions = (2..19).filter(|caller| path(&mesh.node(*caller)).is_some()).count();
-        assert!(open_sessions <= 4, "{open_sessions} sessions stay, and a node has four neighbours");
+        assert!(open_sessions <= 4, "{open_sessions} sessions are open, but only four neighbours need one");
         mesh.shutdown().await;
     });
 }

@@ -150,7 +150,7 @@ async fn a_budget_bounds_the_retries() {
         let failure = client.read().timeout(secs(5)).await.unwrap_err();
         assert_eq!(failure.outcome(), Outcome::Unknown, "{failure}");
     }
-    // The budget is a tenth of the calls, and one retry a second for the last ten seconds.
+    // The budget is a tenth of the calls, plus one retry per second over a window of ten seconds.
     let (retries, bound) = (nodes[2].counts().retries, CALLS / 10 + 10 + 10);
     assert!((1..=bound).contains(&retries), "{retries} retries; the budget grants {bound}");
     assert_eq!(bad.runs.load(Relaxed), CALLS + retries, "each attempt ran once");
@@ -179,7 +179,7 @@ async fn a_node_that_drains_under_load_fails_no_call() {
     let mesh = TestMesh::new();
     let seed_node = mesh.node("node-0").start().await.unwrap();
     let serve = async |name: &str| mesh.node(name).serve(work::server()).start().await.unwrap();
-    let stay = [serve("one").await, serve("two").await];
+    let staying_nodes = [serve("one").await, serve("two").await];
     let guest = mesh.node("guest").start().await.unwrap();
     let client = guest.client::<WorkClient>();
     // No call may fail, idempotent or not, `&self` or `&mut self`: a refused call was not executed, and an
@@ -193,9 +193,9 @@ async fn a_node_that_drains_under_load_fails_no_call() {
     });
     for round in 0..5 {
         let name = format!("drains-{round}");
-        let drains = serve(&name).await;
+        let draining_node = serve(&name).await;
         load.wait_until_served_by(&name).await;
-        timeout(secs(5), drains.shutdown()).await.expect("a drain ends");
+        timeout(secs(5), draining_node.shutdown()).await.expect("a drain ends");
         watch::until(&guest, secs(1), "the node has left", |view| view.nodes().all(|node| node.name != name))
             .await;
         load.wait_for_answers(100).await;
@@ -203,14 +203,14 @@ async fn a_node_that_drains_under_load_fails_no_call() {
     let tally = load.stop().await;
     println!("5 drains: {} calls", tally.answered());
     tally.assert_no_failure();
-    TestMesh::shut_down(stay.into_iter().chain([guest, seed_node])).await;
+    TestMesh::shut_down(staying_nodes.into_iter().chain([guest, seed_node])).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_unreachable_endpoint_fails_no_call() {
     let mesh = TestMesh::new();
     let seed_node = mesh.node("node-0").start().await.unwrap();
-    // The guest knows both endpoints through gossip, but cannot reach `behind`.
+    // The node `guest` knows both endpoints through gossip, but cannot reach the node `behind`.
     mesh.network.cut("guest", "behind");
     let serve = async |name: &str| mesh.node(name).serve(work::server()).start().await.unwrap();
     let nodes =

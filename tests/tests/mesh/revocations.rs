@@ -163,7 +163,7 @@ async fn a_member_that_announces_lists_and_withholds_them_causes_no_delay() {
     TestMesh::shut_down([host, guest]).await;
 }
 
-/// A CA, and a copy of its directory on another host.
+/// Creates a CA, and a copy of its directory that stands for the same CA on another host.
 fn two_copies(dir: &std::path::Path) -> [Authority; 2] {
     let homes = ["office/authority", "safe/authority"].map(|home| dir.join(home));
     Authority::init(&homes[0], "tests").unwrap();

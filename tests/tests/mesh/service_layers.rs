@@ -25,7 +25,7 @@ use crate::layers::{
 };
 
 #[tokio::test(start_paused = true)]
-async fn calls_of_every_shape_pass_the_layers_and_may_be_labelled() {
+async fn calls_of_every_shape_pass_through_layers_that_may_set_metadata() {
     let (mesh, service_state) = (TestMesh::new(), DeskService::default());
     let (seen, answers) = (Arc::new(Mutex::new(Vec::new())), Arc::new(Mutex::new(Vec::new())));
     let (seen_by_layer, answers_by_layer) = (Arc::clone(&seen), Arc::clone(&answers));
@@ -47,8 +47,8 @@ async fn calls_of_every_shape_pass_the_layers_and_may_be_labelled() {
         let desk = node.client::<DeskClient>();
         assert_eq!(desk.label().metadata("label", "dark ").await.unwrap(), "dark blue");
         call_each_shape(&desk).await;
-        // The pinned call below follows the last one-way send on the same channel, so the layers have seen
-        // that send too.
+        // The pinned call below uses the same channel as the last one-way send. Once the call returns, the
+        // layers have therefore seen that send too.
         let label = node.call_json("tests.Desk", "label", &serde_json::json!({}), secs(1)).await.unwrap();
         assert_eq!(label, "blue");
         desk.pinned().label().await.unwrap();
@@ -83,18 +83,18 @@ async fn a_call_that_is_not_forwarded_is_not_executed_and_frees_its_slot() {
                 for failure in failures {
                     let late = [(Outcome::Unknown, Reason::DeadlineExceeded)];
                     let stopped = (Outcome::NotExecuted, reason);
-                    // From another node, the caller may notice the deadline first, and then the
+                    // A caller on another node may notice the deadline before the service does, and then the
                     // outcome is unknown.
-                    let is_right = outcome_and_reason(&failure) == stopped
+                    let is_expected = outcome_and_reason(&failure) == stopped
                         || (reason == Reason::DeadlineExceeded
                             && late.contains(&outcome_and_reason(&failure)));
-                    assert!(is_right, "{failure}");
+                    assert!(is_expected, "{failure}");
                 }
                 if reason == Reason::Unavailable {
                     let failure = desk.take(items).await.unwrap_err();
                     assert_eq!(outcome_and_reason(&failure), (Outcome::NotExecuted, reason), "{failure}");
-                    // From another node, the send itself succeeds. The counts of the node show its
-                    // result.
+                    // On another node (`guest`), the send itself succeeds. Only that node's counters show the
+                    // refusal.
                     assert_eq!(desk.note(1).await.is_ok(), node.name() == "guest");
                 }
             }

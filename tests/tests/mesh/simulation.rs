@@ -45,7 +45,7 @@ async fn a_mesh_that_loses_a_node_and_is_cut_for_ten_minutes_heals_with_either_g
 /// record.
 #[test]
 fn nodes_that_start_together_keep_the_same_sessions() {
-    let all = (0..64_u64).filter(|seed| {
+    let failing_seeds = (0..64_u64).filter(|seed| {
         let (built, log) = simulate(async {
             let jittery = Link { delay: millis(2), jitter: millis(10), loss: 0.0 };
             let link = if seed.is_multiple_of(2) { Link::default() } else { jittery };
@@ -59,7 +59,11 @@ fn nodes_that_start_together_keep_the_same_sessions() {
         let settled = |entry: &&LogEntry| entry.at > built + millis(400) && entry.at < built + secs(7);
         log.entries().iter().filter(settled).any(|entry| entry.what.contains("session_down"))
     });
-    assert_eq!(all.collect::<Vec<_>>(), Vec::<u64>::new(), "these seeds lost sessions without a fault");
+    assert_eq!(
+        failing_seeds.collect::<Vec<_>>(),
+        Vec::<u64>::new(),
+        "these seeds lost sessions without a fault"
+    );
 }
 
 #[test]
@@ -115,11 +119,13 @@ async fn leaks_are_reported_at_shutdown() {
     let mesh = mesh(1).build().await;
     let client = mesh.client::<work::WorkClient>(0);
     let forgotten = spawn(std::future::pending::<()>());
+    // Record a call in the ledger of calls, and never record its result.
     let ticket = mesh.ledger().start(CallKind::Once, secs(1));
     let report = mesh.finish().await;
     let message = report.violations.join("; ");
     assert!(message.contains("1 tasks are still running, and 0 ran before"), "{message}");
     assert!(message.contains("it never finished"), "{message}");
+    // `lives_held` counts the stopped nodes that are still in memory.
     assert_eq!(report.lives_held, 1, "the client still holds the node's state");
     forgotten.abort();
     drop((client, ticket));

@@ -400,6 +400,7 @@ async fn large_items_pass_and_too_large_ones_cut_the_stream() {
 async fn a_stream_outlives_the_replacement_of_its_session() {
     let mesh = TestMesh::new();
     let nodes = host_and_guest(&mesh).await;
+    // A hand-driven peer. Each `introduce` opens a session, which replaces the previous one.
     let stranger = Stranger::in_memory(&mesh.network, &mesh.identity, "node-0").unwrap();
     let (session, _control) = stranger.introduce("tests").await.unwrap();
     let request = open_request("tests.Streams", "json", &[("stall", "")]);
@@ -495,8 +496,8 @@ async fn a_peer_that_dies_cuts_streams_in_both_directions() {
     TestMesh::shut_down([guest]).await;
 }
 
-/// Large frames that wait for memory fill the session's window. They must leave enough of it for the frames
-/// that already have memory.
+/// Large frames that are waiting for memory use up the session's flow control window. They must leave enough
+/// of the window for the frames whose memory is already reserved.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_concurrent_large_uploads_complete_over_quic() {
     let mesh = TestMesh::new();

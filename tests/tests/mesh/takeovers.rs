@@ -105,6 +105,7 @@ async fn only_entities_that_were_activated_elsewhere_are_reloaded() {
         mesh.inject(fault).await;
         sleep(secs(8)).await;
         assert_eq!(counter(&mesh, 1, &keys[0]).add().await.unwrap(), 1);
+        // `mend` repairs all faults, and waits for the membership to converge.
         mesh.mend().await;
         assert_eq!(counter(&mesh, 0, &keys[0]).get().await.unwrap(), 1, "{fault:?}");
         mesh.crash(2);
@@ -158,7 +159,8 @@ async fn simultaneous_activations_on_three_nodes_have_three_epochs() {
     mesh.inject(Fault::Isolate(0)).await;
     mesh.cut(1, 2);
     sleep(secs(5)).await;
-    // The epoch that an earlier qmesh release would store at this time.
+    // The epoch that an earlier qmesh release would store at this moment: the simulated Unix time in
+    // microseconds.
     let stored = (1_700_000_000_000 + u64::try_from(mesh.elapsed().as_millis()).unwrap()) * 1000;
     let activations = join_all((0..3).map(|node| counter(&mesh, node, "ada").life())).await;
     let mut epochs: Vec<_> = activations.into_iter().map(|life| life.unwrap().1).collect();

@@ -90,8 +90,8 @@ impl Below for Service {
     }
 }
 
-/// The nodes `caller`, `far` with `tests.Traced`, and `below` with `tests.Below`. All of them
-/// record spans.
+/// Starts the nodes `below` (registered in the mesh as `node-0`) with `tests.Below`, `far` with
+/// `tests.Traced`, and `caller`. All of them record spans, and `sampling` applies to `caller`.
 async fn three_nodes(mesh: &TestMesh, sampling: Sampling) -> (Spans, [Node; 3]) {
     let mut spans = Spans::default();
     let below = mesh.node("node-0").serve(BelowServer::new(Service::default));
@@ -105,7 +105,8 @@ async fn three_nodes(mesh: &TestMesh, sampling: Sampling) -> (Spans, [Node; 3]) 
     (spans, nodes)
 }
 
-/// Waits until `count` spans have ended and no more follow. Returns them as a tree.
+/// Waits until `count` spans have ended and no more follow. Returns them as a tree, with one line per span.
+/// In a line, `#` marks the attempt, `@` the peer, `=` the status, `!` the error type and `?` the outcome.
 async fn tree(spans: &Spans, count: usize) -> Vec<String> {
     let all = timeout(secs(10), async {
         while spans.all().len() < count {
@@ -236,7 +237,7 @@ async fn nested_calls_are_child_spans_and_propagate_baggage_and_state() {
 async fn baggage_of_the_size_that_w3c_requires_is_propagated() {
     let mesh = TestMesh::new();
     let (_spans, nodes) = three_nodes(&mesh, Sampling::Always).await;
-    // 64 members with 8 KiB together. The handler reads the one whose name comes last.
+    // The baggage has 64 members, of 8 KiB in total. The handler reads `tenant`, whose name sorts last.
     let members = (0..63).map(|at| KeyValue::new(format!("key-{at:02}"), "x".repeat(120)));
     let members = members.chain([KeyValue::new("tenant", "blue")]).collect::<Vec<_>>();
     let baggage = OtelContext::new().with_baggage(members);
@@ -338,8 +339,9 @@ async fn a_node_without_telemetry_propagates_traces() {
     );
     sleep(secs(1)).await;
     let all = spans.all();
-    let of = |node: &str| all.iter().filter(|(of, _)| of == node).map(|(_, span)| span).collect::<Vec<_>>();
-    let (caller, below) = (of("caller"), of("below"));
+    let spans_of =
+        |node: &str| all.iter().filter(|(name, _)| name == node).map(|(_, span)| span).collect::<Vec<_>>();
+    let (caller, below) = (spans_of("caller"), spans_of("below"));
     assert_eq!((caller.len(), below.len()), (2, 6));
     let attempt =
         caller.iter().find(|span| span.attributes.iter().any(|a| a.key.as_str() == "qmesh.attempt")).unwrap();

@@ -30,7 +30,7 @@ pub(crate) trait Front {
     async fn relay(&self, cx: &Context, number: u64) -> Result<u64, Failure>;
     /// Calls `tests.Back`, which calls `tests.Front`. Blocks all other calls.
     async fn forth(&mut self, cx: &Context) -> Result<u64, Failure>;
-    /// Calls `tests.Back` for `millis` milliseconds.
+    /// Calls `wait` of `tests.Back`, which sleeps for `millis` milliseconds.
     async fn relay_wait(&mut self, cx: &Context, millis: u64) -> Result<(), Failure>;
 }
 
@@ -84,7 +84,7 @@ impl Front for Service {
     }
 }
 
-/// The nodes `caller`, `front` with `tests.Front`, and `back` with `tests.Back`.
+/// Returns the nodes `caller`, `front` with `tests.Front`, and `node-0` with `tests.Back`.
 async fn three_nodes(mesh: &TestMesh) -> [Node; 3] {
     let mut config = Config::local();
     config.tap_payloads = true;
@@ -266,6 +266,7 @@ async fn services_and_sessions_report_their_activity() {
     let Traffic { services, waiting, sessions, .. } = front.traffic();
     let load = &services[0];
     assert_eq!((load.service.as_str(), load.ready, load.depth), ("tests.Front", true, 2));
+    // `held_up` would name a `&mut self` method that is waiting for `&self` methods to finish.
     assert_eq!((load.running.as_deref(), load.held_up.as_deref()), (Some("relay_wait"), None));
     assert!((1990..=2020).contains(&load.running_ms) && load.oldest_ms >= 1990, "{load:?}");
     let [wait] = waiting.as_slice() else { panic!("{waiting:?}") };
@@ -302,6 +303,7 @@ async fn two_services_that_wait_for_each_other_are_found() {
     sleep(secs(1)).await;
     let found = deadlocks(&snapshots());
     let [deadlock] = found.as_slice() else { panic!("{found:?}") };
+    // `circle` is the cycle of handlers that wait for each other.
     let circle = deadlock.circle.iter().map(|(node, wait)| {
         format!(
             "{}/{}@{node} waits for {}/{}@{}",

@@ -65,7 +65,7 @@ async fn a_state_that_is_not_sync_serves_calls_and_jobs_one_by_one() {
     assert_eq!(local_client.add("one").await.unwrap(), 1);
 }
 
-/// A program may have stricter bounds than the contract.
+/// Generic code may require `Sync` state, even though the contract does not.
 fn server_of<S: Unshared + Send + Sync + 'static>(make: fn() -> S) -> Server<UnsharedContract, S> {
     UnsharedServer::new(make)
 }

@@ -13,9 +13,9 @@ use qmesh_tests::{TestMesh, millis, secs};
 pub(crate) trait Orders {
     /// Calls a service without instances.
     async fn place(&mut self, cx: &Context) -> Result<(), OrderError>;
-    /// Sends one way to a service without instances.
+    /// Makes a one-way send to a service without instances.
     async fn tell(&self, cx: &Context) -> Result<(), OrderError>;
-    /// Calls its own service, which answers at once.
+    /// Calls its own service recursively, `below` levels deep. No level waits for anything else.
     async fn count(&self, cx: &Context, below: u32) -> Result<u32, OrderError>;
 }
 
@@ -88,8 +88,8 @@ async fn a_propagated_failure_does_not_mark_the_outer_call_as_not_sent() {
                     no node serves tests.Notifier; known services: tests.Orders";
         assert_eq!(error.to_string(), expected);
     }
-    let own = nodes[1].client::<NotifierClient>().notify().fail_fast().await.unwrap_err();
-    assert!(own.to_string().starts_with("tests.Notifier/notify: not sent: "), "{own}");
+    let direct = nodes[1].client::<NotifierClient>().notify().fail_fast().await.unwrap_err();
+    assert!(direct.to_string().starts_with("tests.Notifier/notify: not sent: "), "{direct}");
     TestMesh::shut_down(nodes).await;
 }
 

@@ -76,7 +76,7 @@ async fn a_service_is_in_no_directory_until_it_is_warm() {
         mesh.node("node-0").serve(warming_server(secs(3))).serve(work::server()).start().await.unwrap();
     let guest = mesh.node("guest").start().await.unwrap();
     watch::endpoints(&guest, "tests.Work", 1).await;
-    assert!(start.elapsed() < secs(3), "the node waits for no service");
+    assert!(start.elapsed() < secs(3), "the node starts without waiting for the warm-up");
     assert_eq!(guest.client::<WorkClient>().whoami().await.unwrap(), "node-0");
     assert_eq!((announced(&host), state(&host)), (vec!["tests.Work".to_owned()], (ActorState::Warming, 0)));
     let service = host.services().into_iter().find(|service| service.name == "tests.Cache").unwrap();
@@ -124,7 +124,7 @@ async fn calls_go_elsewhere_while_a_service_warms_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_warm_up_may_call_and_is_tried_again_when_it_fails() {
+async fn a_warm_up_may_call_services_and_is_retried_when_it_fails() {
     expect_panics();
     let (mesh, tries) = (TestMesh::new(), Arc::new(AtomicU64::new(0)));
     let counted = Arc::clone(&tries);

@@ -44,8 +44,8 @@ impl Server {
         Ok(Self { process, client, shapes, _data_dir: data_dir })
     }
 
-    /// Kills the server, and waits for the result of the call. Pauses of the machine do not count
-    /// towards the limit.
+    /// Kills the server, and waits for `outcome`, the result of the call named `what`. Time during which the
+    /// machine was paused does not count towards `OUTCOME_MAX`.
     async fn kill<T>(self, what: &str, outcome: impl Future<Output = T>) -> Result<T> {
         let (stalls, killed_at) = (Stalls::watch(), Instant::now());
         self.process.kill().await;
@@ -170,7 +170,8 @@ async fn kill_during_bidirectional(over: Over) -> Result<()> {
     Ok(())
 }
 
-/// How long a monitor may take to detect an unresponsive node. Gossip waits longer than a call does.
+/// How long a monitor may take to detect an unresponsive node. It relies on gossip, which detects the failure
+/// later than a call does.
 const DETECTION_MAX: std::time::Duration = secs(6);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -198,8 +199,8 @@ async fn kill_monitored(over: Over) -> Result<()> {
     Ok(())
 }
 
-/// Starts a process that makes a call of this shape, kills it once the handlers have seen `has_started`,
-/// and waits until they have seen `has_ended`.
+/// Starts a process that makes a call of the given `shape`. Kills it once the events that the handlers
+/// recorded satisfy `has_started`, and waits until they satisfy `has_ended`.
 async fn kill_caller(
     over: Over,
     shape: &str,

@@ -83,7 +83,8 @@ impl Fixture {
                 assert_eq!(retries_since, 0, "{name} was picked after {PICK_DELAY_MAX:?} without a session");
                 return Ok(after);
             }
-            // A long pause of either process ends their session too, and its calls are retried.
+            // A long pause of the client or the survivor also ends the session between them, and the calls on
+            // that session are retried.
             let longest = stalls.longest().max(self.survivor.longest_pause().await?);
             ensure!(
                 longest > millis(300),
@@ -98,17 +99,17 @@ impl Fixture {
         let killed_at = Instant::now();
         let mut known_at = killed_at;
         // The time of the first poll that found no session, and the machine's pauses until then.
-        let (mut ended, mut retries) = (None, None);
+        let (mut disconnected, mut retries) = (None, None);
         loop {
             let is_known = self.client.nodes().iter().any(|node| node.name == name);
             if is_known {
                 known_at = Instant::now();
             }
             if watch::session_age(&self.client, name).is_some() {
-                (ended, retries) = (None, None);
+                (disconnected, retries) = (None, None);
             } else {
                 let (ended_at, paused_before) =
-                    *ended.get_or_insert_with(|| (Instant::now(), stalls.total()));
+                    *disconnected.get_or_insert_with(|| (Instant::now(), stalls.total()));
                 // The delay must have passed in two consecutive polls, because `stalls` may detect a pause
                 // later than this loop does.
                 match retries {
@@ -151,8 +152,8 @@ async fn kills_over_byte_streams_fail_no_idempotent_call() -> Result<()> {
 
 #[expect(clippy::print_stdout, reason = "the figures of a test")]
 async fn kill_repeatedly(over: Over, kills: u32) -> Result<()> {
-    // Two meshes at the same time. In one, the same node comes back each time; in the other, it is
-    // always a new node.
+    // Run two meshes at the same time. In one, the killed node restarts under the same name. In the other,
+    // each new node has a new name.
     let run_mesh = async |names: fn(u32) -> String| -> Result<(u64, Duration)> {
         let mut fixture = Fixture::start(over).await?;
         let mut slowest = millis(0);

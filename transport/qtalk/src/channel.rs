@@ -10,6 +10,7 @@ use std::{
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+// `seam` dispatches each operation to the session's multiplexer: qtalk's qmux, or QUIC.
 use crate::{ChannelError, seam};
 
 /// A bidirectional byte stream within a [`Session`](crate::Session) of [qtalk's qmux](crate::qmux).

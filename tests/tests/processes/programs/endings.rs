@@ -57,7 +57,7 @@ async fn a_program_runs_without_a_terminal_and_with_stderr_closed() {
     let host = Host::new("");
     let mut command = host.command("detached", &["--name", "w"], &[]);
     let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-    // Close the reading end of its standard error.
+    // Close the reading end of the child's standard error.
     drop(child.stderr.take());
     let address = host.path().join(".qmesh/nodes/w/address");
     until(STEP_TIMEOUT, || address.exists()).await;

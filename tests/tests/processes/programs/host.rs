@@ -35,12 +35,13 @@ impl Host {
         fs::write(self.path().join(file), text).unwrap();
     }
 
-    /// The test program in a role, with no other variables than these.
+    /// A command that runs the test program in `role`, with `variables` as its only other environment
+    /// variables.
     pub(crate) fn command(&self, role: &str, args: &[&str], variables: &[(&str, &str)]) -> Command {
         self.program(BINARY, args, &[variables, &[(ROLE, role)]].concat())
     }
 
-    /// Any program, with no other variables than these.
+    /// A command that runs `program`, with `variables` as its only environment variables.
     pub(crate) fn program(&self, program: &str, args: &[&str], variables: &[(&str, &str)]) -> Command {
         let mut command = Command::new(program);
         command.args(args).env_clear().envs(variables.iter().copied()).current_dir(self.path());
@@ -67,7 +68,7 @@ impl Host {
         running
     }
 
-    /// A node of this process in the same mesh.
+    /// Starts a node in the test's own process, which joins the mesh of the programs.
     pub(crate) async fn client(&self, name: &str) -> Node {
         let identity = Identity::dev(self.path().join(".qmesh")).unwrap();
         Node::builder(name).identity(identity).config(Config::local()).start().await.unwrap()

@@ -7,6 +7,8 @@ use tokio::time::Instant;
 
 use super::host::{GATEWAY, Host, WORKER};
 
+/// The settings of the test program. `ends` selects when its work ends: `now`, `failing` (at once, with an
+/// error), `asked` (on shutdown, after one last call) or `never`.
 fn settings(ends: &str) -> String {
     format!("[gateway]\ngreeting = \"hello\"\nends = \"{ends}\"\nlast_call = \"2s\"\n")
 }

@@ -27,10 +27,11 @@ async fn a_flag_overrides_a_variable_which_overrides_the_file() {
     ] {
         assert_eq!(setting(&settings, key), (&value, from), "{key}");
     }
-    // A systemd unit may store whole flags in such a variable, and expand it on the command line.
+    // A systemd unit may store whole flags in a `QMESH_` variable, to expand them on the command line. Such a
+    // value is not treated as a setting.
     let flags = [("QMESH_LISTEN", "--listen=127.0.0.1:9 --advertise=127.0.0.1:9")];
     assert_eq!(setting(&host.settings(WORKER, &[], &flags).await, "listen").1, "qmesh.toml, line 3");
-    // The node runs with the same values.
+    // A running node uses the same values that `config show` printed.
     let mut worker = host.start(WORKER, &["--name", "flag", "--listen="], &variables).await;
     worker.signal("TERM");
     worker.wait_for_stderr("TERM").await;
@@ -172,7 +173,7 @@ async fn secrets_are_not_shown() {
 }
 
 #[tokio::test]
-async fn the_page_describes_every_setting() {
+async fn the_settings_reference_describes_every_setting() {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/settings.md");
     let page = fs::read_to_string(page).unwrap();
     let rows = page.lines().filter(|line| line.starts_with("| `--"));

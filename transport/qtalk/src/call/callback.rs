@@ -49,7 +49,7 @@ impl Peer {
     }
 
     fn register(&self, handler: Handler) -> Callback {
-        // Generate an id of twenty characters, like Go's, from 96 random bits.
+        // Generate the id from 96 random bits. It has twenty characters, like the ids of qtalk-go.
         let id = data_encoding::BASE32_DNSSEC.encode(&rand::random::<[u8; 12]>());
         self.0.callbacks.lock().insert(clean_selector(&id), handler);
         Callback { pointer: FunctionPointer { id }, peer: Arc::downgrade(&self.0) }

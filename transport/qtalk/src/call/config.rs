@@ -20,8 +20,8 @@ pub struct PeerConfig {
     /// arrived in several parts counts until its reader reads again or is dropped. A frame that exceeds the
     /// budget fails its call. Default: 64 MiB.
     pub held_bytes_max: usize,
-    /// A second budget for the same bytes, shared by several peers. Small frames are exempt, so they still
-    /// pass when it is exhausted. Default: none.
+    /// A second memory budget, shared by several peers, for the bytes that `held_bytes_max` limits. Small
+    /// frames are exempt, so they still pass when it is exhausted. Default: none.
     pub shared_room: Option<Room>,
     /// Bytes that this peer may hold even when the shared budget is exhausted. Default: 0.
     pub reserved_bytes: usize,

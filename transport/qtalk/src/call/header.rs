@@ -14,10 +14,10 @@ pub(super) const CALL_HEADER_BYTES_MAX: usize = 4096;
 /// The spelling of header keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Dialect {
-    /// `Selector`, `Error` and `Continue`: qtalk-go and qtalk-js.
+    /// `Selector`, `Error` and `Continue`, as used by qtalk-go and qtalk-js.
     #[default]
     Selector,
-    /// `S`, `E` and `C`: duplex.
+    /// `S`, `E` and `C`, as used by the duplex library.
     Short,
 }
 

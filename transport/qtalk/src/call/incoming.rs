@@ -16,6 +16,7 @@ use crate::{Codec, CodecError};
 pub struct Call {
     pub(super) peer: Peer,
     pub(super) selector: String,
+    /// The selector as the caller wrote it, before it was cleaned.
     pub(super) spelling: String,
     pub(super) dialect: Dialect,
     pub(super) arguments: Bytes,

@@ -39,7 +39,9 @@ pub(super) struct State {
     /// Whether the latest incoming call used the short dialect.
     pub(super) last_call_was_short: AtomicBool,
     session: Session,
+    /// The memory budget of this peer for incoming frames.
     room: Room,
+    /// The task that accepts incoming channels.
     accepting: OnceLock<AbortOnDropHandle<()>>,
 }
 

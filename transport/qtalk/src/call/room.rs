@@ -28,6 +28,7 @@ pub(super) struct Reservation {
     shared: Option<Room>,
     /// Bytes that the peer may hold even when the shared budget is exhausted.
     reserved_bytes: usize,
+    /// The size of this reservation, all of which is charged to `own`.
     bytes: usize,
     /// The part of `bytes` charged to the shared budget.
     shared_bytes: usize,

@@ -13,8 +13,8 @@ use super::{
 };
 use crate::{Channel, ChannelReader};
 
-/// Idle timeout while discarding the rest of a rejected frame, which lets a Go caller go on to read the
-/// error. The channel is closed after this timeout, or after `request_timeout`.
+/// Idle timeout while discarding the rest of a rejected frame. Discarding lets a Go caller finish its write
+/// and read the error. The channel is closed after this timeout, or after `request_timeout`.
 const DISCARD_IDLE_MAX: Duration = Duration::from_secs(1);
 /// Maximum length of a handler's error message. Longer messages are truncated.
 const ERROR_BYTES_MAX: usize = 16 << 10;

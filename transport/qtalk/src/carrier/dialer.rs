@@ -29,8 +29,8 @@ impl Dialer {
         self
     }
 
-    /// Trusts these PEM certificates instead of the public CAs. If none are set, the certificate of a QUIC
-    /// peer on loopback is not verified, since QUIC has no plaintext mode.
+    /// Trusts these PEM certificates instead of the public CAs. If this method is not called, the certificate
+    /// of a QUIC peer on loopback is not verified, since QUIC has no plaintext mode.
     pub fn authorities(mut self, pem: impl Into<String>) -> Self {
         self.authorities = Some(pem.into());
         self

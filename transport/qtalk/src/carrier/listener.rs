@@ -167,8 +167,9 @@ impl Arrival {
         self
     }
 
-    /// Performs the TLS, WebSocket or QUIC handshakes, with a timeout of 10 s. A peer can stall them, so run
-    /// each in its own task. `mesh` verifies the peer's certificate, if it presents one.
+    /// Performs the TLS, WebSocket or QUIC handshakes, with a timeout of 10 s. A peer can stall them, so
+    /// handle each connection in its own task. If the peer presents a certificate, it is verified against
+    /// `mesh`.
     ///
     /// # Errors
     /// A handshake failed or was rejected.

@@ -38,10 +38,12 @@ struct SessionState {
     connection: QuicConnection,
     /// Limits locally opened channels. QUIC itself limits the channels that the peer opens.
     outgoing_permits: Arc<Semaphore>,
+    /// Cancelled when this side starts to close the session.
     closing: CancellationToken,
     /// One task for each dropped channel whose last bytes are still in flight.
     finishing: TaskTracker,
-    /// Set if the session closed before those tasks finished, so that data may be lost.
+    /// Set if the session closed before the tasks in `finishing` completed, which means that data may be
+    /// lost.
     stalled: Arc<OnceLock<()>>,
     stall_timeout: Duration,
     runtime: runtime::Handle,

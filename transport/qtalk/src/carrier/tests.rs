@@ -66,7 +66,8 @@ async fn every_carrier_opens_channels_both_ways_and_closes() {
         echo(&ours, &theirs.session).await;
         echo(&theirs.session, &ours).await;
 
-        // The peer sees the close of a channel, and gets what was written before the end of the session.
+        // The peer notices when a channel is closed. It also receives the data that was written just before
+        // the session ended.
         let (opened, accepted) = tokio::join!(ours.open(), theirs.session.accept());
         let (_reader, writer) = accepted.unwrap().split();
         drop(opened.unwrap());

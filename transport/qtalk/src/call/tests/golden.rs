@@ -10,7 +10,9 @@ struct Encoding {
     dialect: Dialect,
     header: &'static str,
     arguments: &'static str,
+    /// The header of a successful response.
     ok: &'static str,
+    /// The header of a successful response that sets `Continue`.
     continues: &'static str,
     error_header: &'static str,
     value: &'static str,
@@ -75,7 +77,7 @@ const JS_CBOR: Encoding = Encoding {
     null: "00000001 f7",
     ..GO_CBOR
 };
-/// Pairs of another implementation's encoding and our equivalent.
+/// Each pair holds another implementation's encoding, and the encoding that this crate writes in its place.
 const ENCODINGS: [[Encoding; 2]; 6] = [
     [GO_JSON, GO_JSON],
     [GO_CBOR, GO_CBOR],

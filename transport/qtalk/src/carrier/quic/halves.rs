@@ -25,6 +25,7 @@ const CHUNK_BYTES: usize = 16 << 10;
 struct Stream {
     reader: Mutex<QuicReader>,
     session: Arc<SessionState>,
+    /// Cancelled when both halves have been dropped.
     dropped: CancellationToken,
     _permit: Option<OwnedSemaphorePermit>,
 }
@@ -47,7 +48,8 @@ pub(crate) struct Writer {
     stream: Arc<Stream>,
 }
 
-/// Wraps a stream as a channel. `permit` is the permit of a locally opened stream.
+/// Wraps a stream as a channel. `permit` is `Some` if this side opened the stream, and counts it towards the
+/// channel limit.
 pub(super) fn split(
     session: &Arc<SessionState>,
     reader: QuicReader,
