@@ -57,8 +57,8 @@ async fn serve<C: Contract>(
     let deadline = remaining.map(|remaining| deadline_after(Instant::now(), remaining));
     let conditions = Conditions { deadline, cancel: Some(Arc::default()), head };
     let _streams = link.add_streaming_call();
-    let (service, name) =
-        (endpoint.core.name.to_string().into(), endpoint.core.method_name::<C>(method.number));
+    let (core, number) = (&endpoint.core, method.number);
+    let (service, name) = (core.name.to_string().into(), core.method_name::<C>(number));
     let stream = ServedStream { service, method: name.into(), caller: caller.clone() };
     let drained = endpoint.core.host.drain().track(Some(stream));
     let unread = link.unread(&agreed.limits);
@@ -72,12 +72,9 @@ async fn serve<C: Contract>(
     let scope = Arc::new(CallScope { caller, guest, core: Arc::clone(&endpoint.core), replies: None });
     let withdrawal = Withdrawal::new(&scope, &agreed.rights, method.number, name);
     let decoded = if method.is_allowed {
-        agreed
-            .arguments(method.number, &arguments)
-            .and_then(|arguments| {
-                endpoint.core.decode_stream::<C>(method.number, codec, &arguments, &mut ports)
-            })
-            .map_err(|error| endpoint.core.unreadable::<C>(method.number, &error))
+        let arguments = agreed.arguments(number, &arguments);
+        let call = arguments.and_then(|bytes| core.decode_stream::<C>(number, codec, &bytes, &mut ports));
+        call.map_err(|error| core.unreadable::<C>(number, &error))
     } else {
         Err(scope.refuse(name))
     };
@@ -105,11 +102,10 @@ async fn serve<C: Contract>(
     drop(ports);
     let pace = link.stream_pace(&agreed.limits);
     let throttle = Throttle::new(frames, pace.as_deref());
+    let interrupted = || withdrawal.revoked_or_drained(&drained);
     let receiving = async {
         match incoming {
-            Some(items) => {
-                items::receive(chunk, frames, items, withdrawal.revoked_or_drained(&drained)).await
-            }
+            Some(items) => items::receive(chunk, frames, items, interrupted()).await,
             // Discard the stream, which the caller may send before it learns that the call was rejected.
             None if is_refused => {
                 frames.stop(ResetCode::DROPPED);
@@ -118,10 +114,8 @@ async fn serve<C: Contract>(
             None => items::expect_end(chunk, frames).await,
         }
     };
-    let streams = run_both_directions(
-        receiving,
-        send_answer(answer, &unread, writer, throttle, withdrawal.revoked_or_drained(&drained)),
-    );
+    let streams =
+        run_both_directions(receiving, send_answer(answer, &unread, writer, throttle, interrupted()));
     tokio::select! {
         // Poll the streams first: a stream that detects the closed session itself reports the failure to its
         // other end.
