@@ -29,7 +29,7 @@ use crate::{
 #[command(next_help_heading = "Network")]
 pub struct Hosting {
     /// The address to listen on, as HOST:PORT (default: only reachable from this host, on a free port). The
-    /// node listens there on UDP, and on TCP in case UDP is blocked. This flag and the next three may be
+    /// node listens there on UDP, and on TCP in case UDP is blocked. Flags for addresses may be
     /// repeated, or take several values, separated by commas.
     #[arg(long, value_name = "ADDRESS", value_parser = addresses::parse_nodes)]
     listen: Vec<List<Address>>,
@@ -47,8 +47,8 @@ pub struct Hosting {
     /// A label for the location of the node, such as a rack or a region.
     #[arg(long)]
     zone: Option<String>,
-    /// How far apart the nodes of the mesh are (default: `local` if all addresses are on this host,
-    /// else `lan`).
+    /// Timeouts and failure detection for the mesh's network (default: `local` if all addresses are on this
+    /// host, else `lan`).
     #[arg(long, value_enum, ignore_case = true)]
     preset: Option<Preset>,
     /// The congestion controller for this node's outgoing QUIC traffic (default: `bbr` with the preset `wan`,

@@ -24,8 +24,8 @@ pub(crate) struct ListenerArgs {
     /// Listen for NATS clients: PORT on 127.0.0.1, or IP:PORT.
     #[arg(long, value_name = "ADDRESS", value_parser = parse_address)]
     nats: Option<SocketAddr>,
-    /// Allow only these service calls from NATS clients, written as for --gateway-allow. May be repeated (default:
-    /// all calls that the rules of --authorize allow, or all calls if there are no rules).
+    /// Allow only these service calls from NATS clients, such as 'echo.Echo/*'. Topics are not restricted. May
+    /// be repeated (default: all calls that the rules of --authorize allow, or all calls if there are no rules).
     #[arg(long, value_name = "[CALLERS=]CALLS", requires = "nats", value_delimiter = ',')]
     nats_allow: Vec<String>,
     /// TLS certificate (PEM) for the NATS port, which makes TLS mandatory. Required unless the port is on

@@ -18,7 +18,7 @@ pub enum IdentityError {
     #[error("{} already has an authority", .0.display())]
     AuthorityExists(PathBuf),
     /// The directory has no CA.
-    #[error("{} has no authority; create one with `qmesh ca init`", .0.display())]
+    #[error("{} has no authority; create one with `qmesh ca init`, or use the data directory that has it", .0.display())]
     NoAuthority(PathBuf),
     /// The directory has a CA certificate, but not its key.
     #[error(

@@ -58,7 +58,9 @@ pub struct Invitation {
 #[non_exhaustive]
 pub enum InvitationError {
     /// The string is not a token.
-    #[error("this is not a token: a token starts with `qmesh_`, and `qmesh ca invite NAME` prints one")]
+    #[error(
+        "this is not a token: a token starts with `qmesh_`, and `qmesh ca invite NAME` prints one; to read it from a file, use `qmesh join - < FILE`"
+    )]
     NotAToken,
     /// The token is truncated or was modified.
     #[error("the token is incomplete or was changed: copy it as a whole")]

@@ -182,7 +182,8 @@ impl Authority {
 
     /// Returns the number of the latest list, to record in new certificates. If the list cannot be read,
     /// returns the current time in milliseconds. Lists are numbered by time, so no revocation made so far
-    /// applies to a certificate with that number. This is safe for an owner with a new key.
+    /// applies to a certificate with that number. That cannot readmit a revoked key, because the certificate is
+    /// for a new key.
     pub(super) fn number_for_certificates(&self) -> u64 {
         match self.revocations() {
             Ok(list) => list.map_or(0, |list| list.number()),
@@ -193,8 +194,8 @@ impl Authority {
         }
     }
 
-    /// Returns the list number for a renewed certificate. This is `first`, the number in the key's first
-    /// certificate, if there is one. A number in the future is clamped, because this CA cannot have issued
+    /// Returns the list number for a renewed certificate. A renewal keeps `first`, the number in the key's
+    /// first certificate, if it had one. A number in the future is clamped, because this CA cannot have issued
     /// that number, and a certificate with it would escape every revocation.
     pub(super) fn number_for_renewal(&self, first: Option<u64>) -> u64 {
         let newest = self.number_for_certificates();

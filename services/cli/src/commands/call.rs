@@ -43,7 +43,7 @@ items, and the end of the input ends the stream. If the method returns a stream,
 value per line. The stream is complete if the exit code is 0, unless the output pipe was closed first.
 
 A qtalk peer is called directly, without a node. The arguments are an array, and each value of the \
-response is printed. After Continue, standard input goes to the peer, unless it is a terminal.
+response is printed. If the peer keeps the channel open, piped standard input is forwarded to it.
 
 `qmesh services SERVICE` shows which methods have streams. `qmesh help` lists the exit codes.")]
 pub(crate) struct Args {

@@ -18,7 +18,7 @@ pub(crate) struct Candidate {
     pub(crate) address: Address,
 }
 
-/// Attempts to reach a node. An attempt that fails returns the candidates that it tried.
+/// The running attempts to reach a node. An attempt that fails returns the candidates that it tried.
 pub(super) type Attempts = JoinSet<Result<ControlClient, Vec<FailedAttempt>>>;
 
 /// A failed connection attempt. It displays as one human-readable line.

@@ -74,8 +74,8 @@ impl Inspection {
     }
 }
 
-/// Returns the latest intact commit. Only a commit not known to be `synced` can be torn, in which case the
-/// previous commit is used.
+/// Returns the latest intact commit. `synced` is the last commit known to be on disk. If a later commit is
+/// torn, the previous one is used.
 fn latest_snapshot(disk: &Disk, synced: u64, sums: &mut PageSums) -> io::Result<Snapshot> {
     let mut damaged = Vec::new();
     for slot in Slot::read(disk, synced == 0)? {

@@ -16,8 +16,8 @@ use crate::store::{Applied, Batch, Change, Row, RowKey, Seq};
 /// Maximum rows loaded in one transaction. The next transaction continues from there.
 pub(super) const PAGE_ROWS_MAX: usize = 4096;
 
-/// Lists mailboxes with one index step each. Also deletes the ownership rows of empty mailboxes, and the
-/// commit counters of idle sessions.
+/// Lists all mailboxes, using one index lookup per mailbox. Also deletes the rows of `qmesh_mailboxes` that are
+/// older than an hour and have no messages.
 const NAMES: &str = "
     WITH RECURSIVE names (name) AS (
         SELECT min(mailbox) FROM qmesh_rows

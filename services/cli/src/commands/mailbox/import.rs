@@ -22,7 +22,7 @@ use crate::{
   qmesh mailbox import mail.jsonl
   gunzip < mail.jsonl.gz | qmesh mailbox import -
 
-It is safe to repeat an import: no message is stored twice.")]
+It is safe to repeat an import: messages that are still stored are skipped.")]
 pub(crate) struct Args {
     /// The backup file, or - for standard input. A file is fully verified before anything is stored.
     #[arg(value_parser = paths::parser())]
