@@ -192,7 +192,7 @@ def with_json(mesh: Servers) -> None:
         ("get_order", {"note": "missing"}, (), OWN_ERROR, "NotFound"),
         ("get_order", {"colour": "red"}, (), WRONG_CALL, "colour"),
         ("get_order", {"note": "nested"}, (), UNKNOWN, "levels deep"),
-        ("get_order", {"note": "hang"}, ("--timeout", "1s"), UNKNOWN, "time"),
+        ("get_order", {"note": "hang"}, ("--timeout", "1s"), UNKNOWN, "DeadlineExceeded"),
         ("list_orders", {"note": "missing"}, (), UNKNOWN, "order ☺ 100%"),
     ]:
         found, _, text = call(mesh, f"legacy.Orders/{method}", asked, *words)
