@@ -29,7 +29,9 @@ from concurrent import futures
 from typing import Any
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "../manual"))
 from failures import check, fail
+from pages import excerpt_fault
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 SHOP = os.path.join(ROOT, "examples/shop")
@@ -58,24 +60,15 @@ def enter() -> None:
 
 
 def check_excerpts(page: str) -> None:
-    """Checks that each code block is `START`, a transcript or an excerpt. An excerpt may differ in indentation, and omit lines at `// …`."""
+    """Checks that each code block is `START`, a transcript or an excerpt."""
     blocks = re.findall(r"^(?:<!-- excerpt of: (\S+) -->\n)?```(\w*)\n(.*?)^```$", page, re.MULTILINE | re.DOTALL)
     check({language for _, language, _ in blocks} >= {"console", "rs"}, "the page needs both commands and excerpts")
     for path, language, code in blocks:
         if language == "console" or (language, code) == ("sh", START):
             continue
         check(path.startswith("examples/shop/"), f"this block needs `<!-- excerpt of: examples/shop/… -->` above it:\n{code}")
-        with open(os.path.join(ROOT, path)) as file:
-            rest = unindented(file.read())
-        for piece in re.split(r"^ *// …\n", code, flags=re.MULTILINE):
-            _, found, after = rest.partition(unindented(piece))
-            check(found, f"{path} does not have these lines of the page, or has them in another order:\n{piece}")
-            rest = "\n" + after
-
-
-def unindented(code: str) -> str:
-    """The lines without indentation, each between two newlines, so that only whole lines match."""
-    return "\n" + "".join(f"{line.strip()}\n" for line in code.splitlines())
+        if fault := excerpt_fault(path, code):
+            fail(fault)
 
 
 def shown_commands(page: str) -> Iterator[tuple[str, str]]:

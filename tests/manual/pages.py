@@ -16,16 +16,28 @@ WORDS_MAX = 42_000
 BLOCK = re.compile(r"(?:<!-- excerpt of: (?P<source>\S+) -->\n)?^```(?P<language>[^\n]*)\n(?P<block>.*?)^```$", re.DOTALL | re.MULTILINE)
 
 
+def unindented(code: str) -> str:
+    """The lines without indentation, each between two newlines, so that only whole lines match."""
+    return "\n" + "".join(f"{line.strip()}\n" for line in code.splitlines())
+
+
+def excerpt_fault(path: str, excerpt: str) -> str | None:
+    """Describes the first piece of an excerpt that the file lacks. An excerpt may differ in indentation, and omit lines at `// …`."""
+    rest = unindented((ROOT / path).read_text())
+    for piece in re.split(r"^ *// …\n", excerpt, flags=re.MULTILINE):
+        _, found, after = rest.partition(unindented(piece))
+        if not found:
+            return f"{path} does not have these lines of the page, or has them in another order:\n{piece}"
+        rest = "\n" + after
+    return None
+
+
 def faults(page: Path, doctests: str) -> Iterator[str]:
     for found in BLOCK.finditer(page.read_text()):
         language = found["language"]
         if found["source"]:
-            source = (line.strip() for line in (ROOT / found["source"]).read_text().splitlines())
-            quoted = (line.strip() for line in found["block"].splitlines())
-            # `in` consumes the iterator, which checks the order.
-            missing = next((line for line in quoted if line not in ("", "// …") and line not in source), None)
-            if missing:
-                yield f"{found['source']} does not have this line, or not in this order: {missing}"
+            if fault := excerpt_fault(found["source"], found["block"]):
+                yield fault
         elif language == "rs" or (language.startswith("rust") and language not in ("rust", "rust,no_run")):
             yield f"nothing compiles a `{language}` block"
         elif language.startswith("rust") and f'"../../{page.relative_to(ROOT)}"' not in doctests:
