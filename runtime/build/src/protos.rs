@@ -115,7 +115,7 @@ impl Protos {
         });
         let packages = Config::new()
             .prost_path("::qmesh::__private::prost")
-            // Generate the well-known types too, because those of prost-types lack serde's traits.
+            // Generate the well-known types too, because prost-types does not implement serde's traits.
             .compile_well_known_types()
             .bytes(["."])
             .type_attribute(".", "#[::qmesh::__private::protobuf_type]")

@@ -35,8 +35,8 @@ use crate::{
     },
 };
 
-/// Maximum concurrent queries from one peer or control client. Further queries of a control client wait, and
-/// those of a peer are rejected.
+/// Maximum concurrent queries from one peer or control client. At the limit, a control client's queries wait,
+/// and a peer's queries are rejected.
 pub(crate) const QUESTIONS_MAX: usize = 32;
 /// Maximum services of this node that one peer may monitor or watch for changes. Further requests are
 /// rejected and retried. Until then, `Monitor::ready` waits, and a watch reports a change every second.
