@@ -105,13 +105,13 @@ async fn main() -> Result<()> {
     wait_for_log("count: the receiver").await?;
 
     let (sender, numbers) = stream(4);
-    let (answer, ()) = tokio::try_join!(works.sum(numbers), async {
+    let (sum_result, ()) = tokio::try_join!(works.sum(numbers), async {
         sender.send(7).await?;
         drop(sender); // without `finish`, so the stream is aborted
         Ok(())
     })?;
     wait_for_log("sum: aborted, so 7").await?;
-    ensure!(answer == 7, "a caller that aborts its stream still gets the response");
+    ensure!(sum_result == 7, "a caller that aborts its stream still gets the response");
 
     here.shutdown().await;
     far.shutdown().await;

@@ -1,4 +1,5 @@
-//! The public API by topic. The crate root lists the names that most programs need, and these modules the rest.
+//! The public API by topic. The crate root exports the names that most programs need, and these modules
+//! export all other names.
 
 /// Certificates and keys: who a node is, and who may join the mesh.
 ///
@@ -62,8 +63,9 @@ pub mod codecs {
 
 /// Observability: events, reports, findings, traces, the console and telemetry export.
 ///
-/// These are the data behind `qmesh doctor`, `qmesh top` and the console. A
-/// [`ControlClient`](crate::diagnostics::ControlClient) fetches them from a running node without joining the mesh.
+/// These types hold the data that `qmesh doctor`, `qmesh top` and the console display. A
+/// [`ControlClient`](crate::diagnostics::ControlClient) fetches the data from a running node without joining
+/// the mesh.
 pub mod diagnostics {
     #[cfg(feature = "console")]
     pub use crate::console::{Console, ConsoleError, OpenConsole};

@@ -279,6 +279,7 @@ impl NodeBuilder {
     }
 
     fn add_server(&mut self, mut server: Box<dyn AnyServer>) {
+        // A companion is an additional service that is started together with its main service.
         let companions = server.take_companions();
         self.servers.push(server);
         for companion in companions {
@@ -309,16 +310,17 @@ impl NodeBuilder {
         let incarnation = data_dir.as_ref().map_or(Ok(now), |data_dir| data_dir.next_incarnation(now))?;
         let shards = Shards::start("qmesh-shard", self.config.shards).map_err(StartError::Shards)?;
         let bound = self.bind(&credentials, &shards, data_dir.as_ref())?;
-        let initial = self.addresses(&bound)?;
+        let initial_addresses = self.addresses(&bound)?;
         let issuer = root.as_deref().and_then(|root| issuer(root, &credentials));
         let revocations_dir = identity.authority_dir().or_else(|| root.clone());
         let mut seeds = std::mem::take(&mut self.seeds);
         seeds.extend(root.map(SeedSource::Files));
         #[cfg(feature = "mdns")]
-        seeds.extend(self.local_network(&credentials, &initial.announced, &bound)?);
+        seeds.extend(self.local_network(&credentials, &initial_addresses.announced, &bound)?);
         let gossip_carrier = Arc::new(GossipCarrier::default());
-        let announcement = self.startup_announcement(initial.announced.clone());
+        let announcement = self.startup_announcement(initial_addresses.announced.clone());
         let config = self.config.clone();
+        // GopherMap keeps the directory of nodes up to date by gossip.
         let gopher_map = self.gopher_map(&credentials, incarnation, announcement, &gossip_carrier).await?;
         let event_log = Arc::new(EventLog::new(&self.name, self.clock.clone(), incarnation));
         let tree = Arc::new(Tree::new(Arc::clone(&event_log)));
@@ -337,7 +339,7 @@ impl NodeBuilder {
             incarnation,
             gopher_map,
             sockets: bound,
-            addresses: initial.announced.clone().into(),
+            addresses: initial_addresses.announced.clone().into(),
             data_dir,
             issuer,
             revocations_dir,
@@ -359,6 +361,7 @@ impl NodeBuilder {
         crate::node::observe(&inner);
         gossip_carrier.connect(&inner);
         runtime_guard::watch(&inner);
+        // Load the stored certificate revocation lists.
         inner.read_stored_lists();
         // If a later step fails, dropping this handle stops the node.
         let node = Node::new(Arc::clone(&inner));
@@ -368,7 +371,7 @@ impl NodeBuilder {
         })
         .await?;
         crate::control::dead_nodes::fetch(&inner);
-        publish_addresses(&inner, initial).await?;
+        publish_addresses(&inner, initial_addresses).await?;
         Ok(node)
     }
 
@@ -483,13 +486,18 @@ impl NodeBuilder {
 }
 
 /// Publishes the node's addresses to other processes on the host, and keeps them up to date.
-async fn publish_addresses(node: &Arc<NodeInner>, initial: InitialAddresses) -> Result<(), StartError> {
-    node.publish(&initial.announced)?;
-    if !initial.may_change() {
+async fn publish_addresses(
+    node: &Arc<NodeInner>,
+    initial_addresses: InitialAddresses,
+) -> Result<(), StartError> {
+    node.publish(&initial_addresses.announced)?;
+    if !initial_addresses.may_change() {
         return Ok(());
     }
-    start(node, "addresses", ActorKind::Peers, move |node| Box::pin(addresses::run(node, initial.clone())))
-        .await
+    start(node, "addresses", ActorKind::Peers, move |node| {
+        Box::pin(addresses::run(node, initial_addresses.clone()))
+    })
+    .await
 }
 
 /// Loads the CA from a data directory, if it belongs to the node's mesh.
@@ -512,6 +520,7 @@ async fn start(
     run_loop: impl Fn(Arc<NodeInner>) -> Work + Send + Sync + 'static,
 ) -> Result<(), StartError> {
     let weak = Arc::downgrade(node);
+    // `looper` wraps the loop in an actor, and creates a new loop on each restart.
     let spawn = looper(Executor::Ambient, move || match weak.upgrade() {
         Some(node) => run_loop(node),
         None => Box::pin(std::future::ready(Ok(()))),

@@ -44,9 +44,9 @@ async fn run_standalone(serve: Option<SocketAddr>) -> Result<ExitCode> {
         tokio::signal::ctrl_c().await?;
     } else {
         let item = r#"{"item":{"id":"18446744073709551615","name":"pear","cents":"120"}}"#;
-        let answer = post(port.address(), "/shop.Cart/AddItem", item).await?;
-        println!("{answer}");
-        assert!(answer.starts_with("HTTP/1.1 200") && answer.ends_with("\r\n\r\n1"));
+        let response = post(port.address(), "/shop.Cart/AddItem", item).await?;
+        println!("{response}");
+        assert!(response.starts_with("HTTP/1.1 200") && response.ends_with("\r\n\r\n1"));
     }
     node.shutdown().await;
     Ok(ExitCode::SUCCESS)
@@ -56,8 +56,8 @@ async fn run_standalone(serve: Option<SocketAddr>) -> Result<ExitCode> {
 async fn post(address: SocketAddr, path: &str, json: &str) -> Result<String> {
     let head = format!("host: {address}\r\nconnection: close\r\ncontent-type: application/json");
     let request = format!("POST {path} HTTP/1.1\r\n{head}\r\ncontent-length: {}\r\n\r\n{json}", json.len());
-    let (mut stream, mut answer) = (TcpStream::connect(address).await?, String::new());
+    let (mut stream, mut response) = (TcpStream::connect(address).await?, String::new());
     stream.write_all(request.as_bytes()).await?;
-    stream.read_to_string(&mut answer).await?;
-    Ok(answer)
+    stream.read_to_string(&mut response).await?;
+    Ok(response)
 }

@@ -82,7 +82,7 @@ async fn forward_to_node(
     }
 }
 
-/// Forwards datagrams from the node to one peer. Unplugging blocks only the other direction, since a node
+/// Forwards datagrams from the node to one peer. Unplugging does not block this direction, because a node
 /// that receives nothing soon stops sending.
 async fn forward_to_peer(inside: Arc<UdpSocket>, (outside, peer): (Arc<UdpSocket>, SocketAddr)) {
     let mut datagram = vec![0; DATAGRAM_MAX];

@@ -44,8 +44,8 @@ impl Guest {
             };
             let spans = guest.trace(&order.trace).await?;
             let spans: Vec<_> = spans.into_values().filter_map(Result::ok).flatten().collect();
-            // The span from the slow node `cellar` may be recorded a moment after the others, so poll until
-            // it is there.
+            // The span from the slow node `cellar` may be recorded after the other spans, so poll until the
+            // trace has that span.
             let is_complete = spans.iter().any(|span| span.node == "cellar");
             Ok(is_complete.then_some((order, spans)))
         })
@@ -61,7 +61,8 @@ impl Guest {
         .await
     }
 
-    /// Returns the events of `front` that are newer than the cursor `after`.
+    /// Returns the events of `front` that are newer than the cursor `after`, and advances the cursor.
+    /// `Happened` is one entry of a node's event log.
     async fn events(&mut self, after: &mut BTreeMap<String, u64>) -> Result<Vec<Happened>> {
         let mut received = self.0.events_everywhere(after, 1000).await?;
         let events = received.remove("front").context("no response from `front`")??.events;

@@ -82,6 +82,7 @@ async fn main() -> Result<()> {
     let mut shop = Shop::open(&identity).await?;
     let front = shop.nodes[0].addresses();
     let front = front.first().context("`front` has no address")?;
+    // `Guest` wraps a control client, which inspects the mesh without joining it.
     let mut guest = Guest(ControlClient::connect(front, &identity, "guest").await?);
 
     find_slow_stock(&mut shop, &mut guest).await?;

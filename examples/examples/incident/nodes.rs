@@ -43,6 +43,7 @@ impl Shop {
                 .seeds(SeedSource::Addresses(seeds.clone()));
             seeds.push(Address::quic(cable.advertised));
             cellar = Some(cable).filter(|_| name == "cellar").or(cellar);
+            // `Counter`, `Shelves`, `Book` and `Till` implement the four services: see `shop.rs`.
             builders.push(match name {
                 "front" => builder.serve(OrdersServer::new(|| Counter)),
                 "storeroom" => builder.serve(StockServer::new(|| Shelves { search_time: Duration::ZERO })),

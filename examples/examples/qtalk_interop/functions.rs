@@ -4,7 +4,7 @@ use qmesh_qtalk::{
     Call, CallError, Dialect, FrameError, FrameReader, FrameWriter, HandlerError, Handlers, Reply,
 };
 
-/// The kind of stream that follows `Continue`.
+/// The kind of stream that follows a response with qtalk's `Continue` flag, which keeps the channel open.
 #[derive(Clone, Copy)]
 enum Stream {
     Frames,
@@ -47,6 +47,7 @@ async fn call_back(call: &Call, selector: &str) -> Result<Reply, HandlerError> {
 /// Calls back the caller's function `selector`, then forwards data between the two calls in both directions.
 async fn relay(call: Call, selector: &str, stream: Stream) -> Result<(), HandlerError> {
     let Reply { value, reader: from_callback, writer: to_callback, .. } = call_back(&call, selector).await?;
+    // `proceed` responds with `value` and the `Continue` flag.
     let (from_caller, to_caller) = call.proceed(value).await?;
     let (up, down) =
         tokio::join!(forward(from_caller, to_callback, stream), forward(from_callback, to_caller, stream));

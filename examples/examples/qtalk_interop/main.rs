@@ -39,7 +39,8 @@ async fn main() -> anyhow::Result<()> {
 fn parse(mut words: impl Iterator<Item = String>) -> anyhow::Result<(Address, PeerConfig)> {
     let (mut address, mut config) = (None, PeerConfig::default());
     config.dialect = Some(Dialect::Selector);
-    // The Go implementation has no limits, so raise ours to allow a 16 MiB value and a call on every channel.
+    // The Go implementation has no limits, so raise this program's limits to allow a 16 MiB value and a call
+    // on every channel.
     (config.frame_bytes_max, config.held_bytes_max, config.calls_max) = (32 << 20, 128 << 20, 4096);
     while let Some(word) = words.next() {
         let mut value = || words.next().with_context(|| format!("`{word}` needs a value"));

@@ -63,7 +63,7 @@ fn marked(comment: &str) -> String {
     }
 }
 
-/// The fence with which a line begins.
+/// Returns the code fence (three or more backticks or tildes) at the start of a line, if there is one.
 fn fence_of(text: &str) -> Option<&str> {
     let rest = text.trim_start_matches(['`', '~']);
     let fence = &text[..text.len() - rest.len()];

@@ -7,8 +7,8 @@ use protox::prost_reflect::{FileDescriptor, Kind, MessageDescriptor};
 const FILE_FIELD: u32 = 1;
 
 /// Returns the `named` files, which the build script lists, and the imports whose types they use. Files that
-/// are imported only for their options are skipped, or `descriptor.proto` would make up most of the generated
-/// code.
+/// are imported only for their options are skipped. Otherwise `descriptor.proto` would make up most of the
+/// generated code.
 pub(crate) fn with_used_imports(named: &[FileDescriptor]) -> Vec<FileDescriptor> {
     closure(named, |file| {
         let services = file.services().filter(|_| named.contains(file));

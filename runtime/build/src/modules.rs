@@ -37,8 +37,8 @@ pub(crate) fn nest(packages: BTreeMap<Module, String>, files: &[FileDescriptor])
     }
     let mut code = String::new();
     if !root.code.is_empty() {
-        // Wrap items without a package in a module that carries the attribute, because an included file
-        // cannot have inner attributes.
+        // Wrap the items that have no package in a module with the `ALLOW` attribute, because an included
+        // file cannot have inner attributes.
         code = format!("{ALLOW}mod without_package {{\nuse super::*;\n{}}}\n", root.code);
         code.push_str(&format!("{ALLOW}pub use without_package::*;\n"));
     }

@@ -47,7 +47,8 @@ impl Protos {
     /// that their calls run concurrently. By default only methods with `idempotency_level = NO_SIDE_EFFECTS`
     /// take `&self`. A setting for a method overrides the setting for its service.
     ///
-    /// Live queries treat such methods as reads, so one that modifies state must call `cx.changed()`.
+    /// Live queries treat `&self` methods as reads, so a `&self` method that modifies state must call
+    /// `cx.changed()`.
     pub fn shared(mut self, name: impl Into<String>) -> Self {
         self.receivers.choose(name.into(), Receiver::Shared);
         self

@@ -1,4 +1,4 @@
-//! Which methods take `&self`, and which `&mut self`.
+//! Selects the receiver of each method: `&self` or `&mut self`.
 
 use std::collections::BTreeMap;
 

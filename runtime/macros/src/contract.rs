@@ -187,7 +187,7 @@ fn refuse_item(item: &TraitItem, problems: &mut Problems) {
 }
 
 /// Converts a rejected method to a form that can stay in the trait. Returns `None` if the compiler would
-/// report it a second time.
+/// report the method's error a second time.
 fn retain_rejected_method(mut function: TraitItemFn) -> Option<TraitItemFn> {
     attributes::strip_helpers(&mut function.attrs);
     parameter::all_plain_names(&function.sig).then_some(function)

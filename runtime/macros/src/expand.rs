@@ -5,7 +5,8 @@
 //! them. Second, all paths are absolute, so they mean the same in every module. Hygiene does not apply to
 //! type parameters, so a generated type parameter begins with `__` if the user's types appear in its scope.
 
-/// Creates tokens with the macro's hygiene. Tokens from `quote!` would have the user's.
+/// Like `quote!`, but the tokens have the macro's hygiene. Tokens from `quote!` would have call-site hygiene,
+/// like the user's code.
 macro_rules! generate {
     ($($token:tt)*) => { quote::quote_spanned!(proc_macro2::Span::mixed_site()=> $($token)*) };
 }
@@ -102,9 +103,9 @@ impl<'a> Expansion<'a> {
         }
     }
 
-    /// Generates all items. Only the trait and the compile-time check that its types can be sent work without
-    /// the feature `node`. If that feature is off, `with_node` drops the other items, and a placeholder type
-    /// takes the client's name.
+    /// Generates all items. Only two items work without the feature `node`: the trait, and the compile-time
+    /// check that its types can be sent. If that feature is off, `with_node` drops the other items, and a
+    /// placeholder type takes the client's name.
     fn expand(&self) -> TokenStream {
         let Self { private, .. } = self;
         let mut items = self.declare_trait();

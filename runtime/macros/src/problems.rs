@@ -20,7 +20,7 @@ impl Problems {
         self.add(syn::Error::new_spanned(tokens, message));
     }
 
-    /// Reports `message` at a span, for missing parts, which have no tokens.
+    /// Reports `message` at a span. Use this for a missing part, which has no tokens to point to.
     pub(crate) fn at_span(&mut self, span: Span, message: impl Display) {
         self.add(syn::Error::new(span, message));
     }

@@ -55,6 +55,8 @@ impl NodeBuilder {
                 _ => bound.add(bind(address)?),
             }
         }
+        // `bound.bound` lists the operating system sockets. A node that has only in-memory listeners is done
+        // here.
         if bound.bound.is_empty() {
             return Ok(bound);
         }
@@ -145,9 +147,10 @@ fn bind_unix(
 
 /// Returns the addresses that peers can dial, in the order of the listeners.
 ///
-/// An advertised address replaces the addresses of all sockets with its scheme. Sockets with other schemes
-/// use only its host, because they may be bound to a wildcard or to a container-internal address. If the
-/// advertised port differs from the bound port, that mapping applies to sockets of every scheme on that port.
+/// An advertised address replaces the addresses of all sockets that have the same scheme. Sockets with other
+/// schemes take only the host from the advertised address, because they may be bound to a wildcard or to a
+/// container-internal address. If the advertised port differs from the bound port, that mapping applies to
+/// sockets of every scheme on the bound port.
 fn announced(listening: &[Address], advertised: Vec<Address>) -> Result<Vec<Address>, StartError> {
     let wildcard = |addresses: &[Address]| addresses.iter().find(|address| address.is_unspecified()).cloned();
     let unusable = wildcard(&advertised).or_else(|| wildcard(listening).filter(|_| advertised.is_empty()));

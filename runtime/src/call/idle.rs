@@ -90,12 +90,12 @@ impl Idle {
         &self.clock
     }
 
-    /// Watches the stream that the caller sends.
+    /// Applies the idle timeout to the stream that the caller sends.
     pub(crate) fn upload<T: Send + 'static>(&self, items: Receiver<T>) -> Receiver<T> {
         self.watch(items, WaitingFor::Service)
     }
 
-    /// Watches the stream that the service sends.
+    /// Applies the idle timeout to the stream that the service sends.
     pub(crate) fn download<T: Send + 'static>(&self, items: Receiver<T>) -> Receiver<T> {
         self.watch(items, WaitingFor::Caller)
     }
@@ -118,6 +118,7 @@ impl IdleClock {
     ) {
         let expired = self.expired();
         tokio::pin!(expired);
+        // `give_up` drops the receiver `from`, and passes the failure to the stream's senders.
         let failure = loop {
             let item = tokio::select! {
                 biased;

@@ -33,8 +33,8 @@ impl Allowance {
     /// The default allowance of a first attempt. It is omitted on the wire.
     pub(crate) const USUAL: Self = Self { hops: HOPS, retries: RETRIES / 2 };
 
-    /// The allowance of a one-way send. It has the default number of retries. They are not taken from the
-    /// sender's budget, because no reply would report the unused ones.
+    /// The allowance of a one-way send. It has the default number of retries. These retries are not taken
+    /// from the sender's budget, because no reply would report how many were unused.
     pub(crate) const fn one_way(hops: u32) -> Self {
         Self { hops, ..Self::USUAL }
     }
@@ -102,7 +102,7 @@ pub(crate) enum HandlerEnd {
     /// The handler returned the service's own error.
     ServiceError,
     Failed(Reason),
-    /// The handler finished without a response.
+    /// The handler finished without a reply.
     Done,
 }
 
@@ -114,7 +114,7 @@ const REPLY_TIME_MAX: Duration = Duration::from_millis(200);
 
 thread_local! {
     static CURRENT: Cell<Option<HandlerState>> = const { Cell::new(None) };
-    /// When the current handler produced its response. Set only if telemetry needs it.
+    /// When the current handler produced its reply. Set only if telemetry needs it.
     static RESPONDED_AT: Cell<Option<Instant>> = const { Cell::new(None) };
     /// Whether calls join the current OpenTelemetry context, regardless of the handler's trace.
     static ADOPTS_TRACE: Cell<bool> = const { Cell::new(false) };
@@ -125,7 +125,7 @@ thread_local! {
 pub(crate) trait Observer: fmt::Debug + Send + Sync {
     /// Runs one poll of the handler within the trace of the call.
     fn poll_within(&self, poll: &mut dyn FnMut());
-    /// Called with the time at which the handler produced its response.
+    /// Called with the time at which the handler produced its reply.
     fn answered(&mut self, at: Instant);
     /// Called when the handler has finished.
     fn ended(self: Box<Self>, how: HandlerEnd);
@@ -271,7 +271,8 @@ pub(crate) fn handler() -> Option<Handler> {
     read(|current| current.handler).flatten()
 }
 
-/// Returns `handler`, the current handler, after assigning it a number from `new` if it has none.
+/// Returns `handler`, which must be the current handler. If its `number` is still 0, first assigns it the
+/// number that `new` returns.
 pub(crate) fn numbered(handler: Handler, new: impl FnOnce() -> u64) -> Handler {
     if handler.number != 0 {
         return handler;
@@ -318,14 +319,14 @@ pub(crate) fn answered(is_value: bool) {
     ended(if is_value { HandlerEnd::Answered } else { HandlerEnd::ServiceError });
 }
 
-/// Records that the current handler cannot send its response.
+/// Records that the current handler cannot send its reply.
 #[cold]
 pub(crate) fn failed(reason: Reason) {
     ended(HandlerEnd::Failed(reason));
 }
 
 #[inline]
-/// Records the result of the current handler and the time of its response, if telemetry observes it.
+/// Records the result of the current handler and the time of its reply, if telemetry observes the handler.
 fn ended(ended: HandlerEnd) {
     if read(|current| current.is_observed) == Some(true) {
         with_current(|current| current.ended = ended);

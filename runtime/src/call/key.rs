@@ -28,7 +28,7 @@ pub(crate) struct CallKey(Arc<Inner>);
 
 struct Inner {
     text: Arc<str>,
-    /// Set once the call may run at this instance.
+    /// The guard that keeps the key at this instance. Set once the call may run here.
     hold: Option<KeyHold>,
 }
 
@@ -43,8 +43,8 @@ pub(crate) struct Candidate {
     pub(crate) weight: u32,
 }
 
-/// The key placement of a service according to one node's directory. Both the node's clients and its own
-/// instance use it.
+/// The key placement of a service according to one node's directory. Both the node's clients and the node's
+/// own instance of the service use this placement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Owners {
     /// The instances that accept calls.

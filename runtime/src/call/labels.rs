@@ -1,5 +1,5 @@
-//! The optional parts of a call: metadata, a key, and a buffer for response metadata. Most calls have none of
-//! these and carry only a null pointer.
+//! The labels of a call, which are its optional parts: metadata, a key, and a buffer for response metadata.
+//! Most calls have no labels and carry only a null pointer.
 
 use std::sync::Arc;
 

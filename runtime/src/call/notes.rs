@@ -11,8 +11,8 @@ use crate::{
     contract::Code,
 };
 
-/// Maximum total size in bytes of the keys and values in a response's headers and trailers. Beyond it, or
-/// beyond 64 entries, `add_header` fails.
+/// Maximum total size in bytes of the keys and values in a response's headers and trailers. `add_header`
+/// fails if an entry would exceed this size, or the limit of 64 entries.
 const ANSWER_METADATA_BYTES_MAX: usize = 8 * 1024;
 /// Maximum length of a service's error message for external clients. Longer messages are truncated.
 const ERROR_TEXT_BYTES_MAX: usize = 2 * 1024;

@@ -136,6 +136,7 @@ impl<T: Send + 'static> Sender<T> {
 
     /// Fails the stream. The receiver gets the failure after the items that were sent.
     pub fn fail(self, failure: Failure) {
+        // `cut` records the failure as the reason that the stream is aborted.
         self.cut(failure);
     }
 

@@ -26,7 +26,7 @@ impl MethodAttributes {
             } else if attribute.path().is_ident("oneway") {
                 set(&mut parsed_attributes.one_way, attribute, problems);
             } else {
-                refuse_condition(&attribute, problems);
+                reject_conditional_attribute(&attribute, problems);
                 parsed_attributes.rest.push(attribute);
             }
         }
@@ -53,7 +53,7 @@ fn set(slot: &mut Option<Attribute>, attribute: Attribute, problems: &mut Proble
     *slot = Some(attribute);
 }
 
-fn refuse_condition(attribute: &Attribute, problems: &mut Problems) {
+fn reject_conditional_attribute(attribute: &Attribute, problems: &mut Problems) {
     if is_conditional(attribute) {
         problems.at(
             attribute,

@@ -118,16 +118,16 @@ fn check_stream_conflicts(
     output: Option<&Output>,
     problems: &mut Problems,
 ) {
-    if let (Some(mark), Some(_)) = (&parsed_attributes.one_way, upload) {
+    if let (Some(attribute), Some(_)) = (&parsed_attributes.one_way, upload) {
         problems.at(
-            mark,
+            attribute,
             "a one-way method takes no stream, because the caller would not learn that it broke: remove `#[oneway]`",
         );
     }
     let streams = upload.is_some() || output.is_some_and(|output| output.item.is_some());
-    if let (Some(mark), true) = (&parsed_attributes.idempotent, streams) {
+    if let (Some(attribute), true) = (&parsed_attributes.idempotent, streams) {
         problems.at(
-            mark,
+            attribute,
             "a call with streams cannot be retried, because its items are gone: remove `#[idempotent]`",
         );
     }
@@ -213,8 +213,8 @@ fn check_name(ident: &Ident, name: &str, problems: &mut Problems) -> Option<Iden
     variant
 }
 
-/// Whether the method runs alone. Returns `None`, after reporting why, if the receiver is missing
-/// or invalid.
+/// Returns whether the receiver is `&mut self`. Returns `None`, after reporting why, if the receiver is
+/// missing or invalid.
 fn check_receiver(signature: &Signature, problems: &mut Problems) -> Option<bool> {
     const CHOICE: &str = "write `&self`, which runs beside other calls, or `&mut self`, which runs alone";
     let Some(FnArg::Receiver(receiver)) = signature.inputs.first() else {

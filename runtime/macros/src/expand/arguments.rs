@@ -21,6 +21,7 @@ impl Expansion<'_> {
         let names = method.values().map(|parameter| hygienic(&parameter.ident));
         let types = method.values().map(|parameter| &parameter.ty);
         let serialise = self.serialise(method);
+        // `proof` generates a compile-time check, which is empty for a type that is known to be sendable.
         let all_known_sendable = method.values().all(|parameter| self.proof(&parameter.ty).is_empty());
         let deserialise = (!all_known_sendable).then(|| self.deserialise(method));
         let derived = all_known_sendable.then(|| {
@@ -112,14 +113,14 @@ impl Expansion<'_> {
         let proofs = method.values().map(|parameter| self.proof(&parameter.ty));
         let named = method.values().map(|parameter| {
             let (name, place) = (&parameter.name, self.error_span(&parameter.ty));
-            let field = at(place, &parameter.ident);
+            let field = with_span(place, &parameter.ident);
             quote_spanned! { place=>
                 #private::serde::ser::SerializeStruct::serialize_field(&mut arguments, #name, &self.#field)?;
             }
         });
         let values = method.values().map(|parameter| {
             let place = self.error_span(&parameter.ty);
-            let field = at(place, &parameter.ident);
+            let field = with_span(place, &parameter.ident);
             quote_spanned! { place=>
                 #private::serde::ser::SerializeTupleStruct::serialize_field(&mut arguments, &self.#field)?;
             }
@@ -148,8 +149,8 @@ impl Expansion<'_> {
     }
 }
 
-/// Copies an identifier, with the span `place`.
-fn at(place: Span, ident: &Ident) -> Ident {
+/// Returns a copy of `ident` that has the given span.
+fn with_span(place: Span, ident: &Ident) -> Ident {
     let mut ident = ident.clone();
     ident.set_span(place);
     ident

@@ -25,7 +25,8 @@ impl Expansion<'_> {
             let reply = self.reply(method);
             (!method.one_way).then(|| generate!(, #reply))
         });
-        // Without variants, which happens when all methods were rejected, only `*self` can be matched.
+        // The enum has no variants if all methods were rejected. A `match` without arms compiles only on
+        // `*self`, not on the reference `self`.
         let place = if variants.is_empty() { generate!(*self) } else { generate!(self) };
         generate! {
             #[doc(hidden)]

@@ -90,6 +90,7 @@ impl Expansion<'_> {
         let fields = method.values().map(fill_field);
         let returned = self.returned(method);
         let place = hygienic_span(method.output.value.span());
+        // `proofs` check at compile time that the reply types can be sent. `forms` select their encodings.
         let ReplyForms { proofs, forms } = self.reply_forms(method);
         let body = if method.is_streaming() {
             let upload = method.upload().map(|upload| hygienic(&upload.ident).into_token_stream());
@@ -149,7 +150,7 @@ impl Expansion<'_> {
         quote_spanned!(place=> #private::Call<#contract_type, #arguments, #shape>)
     }
 
-    /// The generated documentation that is appended to the user's.
+    /// Generates the paragraphs that are appended to the user's documentation of a client method.
     fn note(&self, method: &Method) -> Vec<String> {
         let link = format!("[`{}::{}`]", self.service, method.name);
         let wire = format!("`{}/{}`", self.contract.name.value(), method.name);

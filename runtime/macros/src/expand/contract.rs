@@ -143,6 +143,7 @@ impl Expansion<'_> {
         let variant = &method.variant;
         let number = Literal::usize_unsuffixed(number);
         let item = method.upload().and_then(|upload| upload.item.as_ref());
+        // `proof` checks at compile time that the item type can be sent. `form` selects its encoding.
         let proof = item.map(|item| self.proof(item));
         let upload = item.map(|item| {
             let form = self.form(item, true);

@@ -15,12 +15,12 @@ use super::{Expansion, hygienic_span, located};
 use crate::contract::{Contract, Method, Output};
 use crate::signature;
 
-/// The first location of each type.
+/// The location where the contract first names each type.
 #[derive(Debug)]
 pub(super) struct TypeLocations(BTreeMap<String, Span>);
 
-/// The code for a method's reply: the proofs for its types, and their forms, which select how each type is
-/// encoded.
+/// The generated code for a method's reply: the proofs for its types, and the "forms" of those types. A form
+/// is an expression that selects how a type is encoded.
 pub(super) struct ReplyForms {
     pub(super) proofs: TokenStream,
     pub(super) forms: TokenStream,

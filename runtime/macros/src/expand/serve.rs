@@ -65,6 +65,7 @@ impl Expansion<'_> {
         if method.one_way {
             return generate!(#call::#variant(#arguments) => #handler.await,);
         }
+        // `explained` records the message and code of a handler's error for untyped callers.
         let answer = if method.output.error.is_some() {
             let private = &self.private;
             generate! {
@@ -75,6 +76,7 @@ impl Expansion<'_> {
         } else {
             generate!(::core::result::Result::Ok(#handler.await))
         };
+        // `proofs` check at compile time that the reply types can be sent. `forms` select their encodings.
         let ReplyForms { proofs, forms } = self.reply_forms(method);
         generate! {
             #call::#variant(#arguments #upload, reply) => {

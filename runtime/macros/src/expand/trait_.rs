@@ -18,7 +18,8 @@ impl Expansion<'_> {
         let (trait_token, written) = (&declaration.trait_token, declaration.supertraits.iter());
         let supplied = self.supplied_supertraits();
         let methods = self.contract.methods.iter().map(declare_method);
-        // A rejected method stays as written, so that our error is the only one reported for it.
+        // A rejected method stays as written, so that the macro's error is the only error reported for that
+        // method.
         let refused = self.contract.refused.iter().map(|item| generate!(#[allow(async_fn_in_trait)] #item));
         // Generate the braces with the macro's span, so that the trait does not look unused in a program that
         // only has clients.

@@ -8,11 +8,13 @@ fn method(source: &str, expected: &[&str]) {
     item(&format!("trait Chat {{ {source} async fn sound(&self); }}"), expected);
 }
 
+/// Checks that the item `source`, with valid options, causes exactly these errors.
 #[track_caller]
 fn item(source: &str, expected: &[&str]) {
     check(r#"name = "chat.Chat""#, source, expected);
 }
 
+/// Checks that the options in `attribute`, on a valid trait, cause exactly these errors.
 #[track_caller]
 fn options(attribute: &str, expected: &[&str]) {
     check(attribute, "pub trait Chat { async fn sound(&self); }", expected);
