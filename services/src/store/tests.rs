@@ -383,7 +383,11 @@ async fn a_failed_sync_stops_the_service_and_a_power_cut_loses_no_confirmed_chan
             }
         }
         tokio::time::sleep(std::time::Duration::from_secs(30)).await;
-        assert_eq!(node.directory().snapshot().endpoints(SERVICE), [], "the endpoint has ended");
+        assert_eq!(
+            node.directory().snapshot().endpoints(SERVICE),
+            [],
+            "the service must have left the directory"
+        );
         assert!(
             node.tree()
                 .iter()

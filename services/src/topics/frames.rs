@@ -14,8 +14,8 @@ const PASSED: u8 = 5;
 /// The revision of the protocol between nodes. Revision 2 adds long names, a higher subscription limit, and
 /// [`Frame::Passed`].
 pub(super) const REVISION: u8 = 2;
-/// A reserved subscription id. A node announces its revision by sending it as the message count or the credit
-/// of this id. Nodes of revision 1 ignore the id.
+/// A reserved subscription id. A node announces its revision by sending the revision number in place of this
+/// id's message count (`Frame::Count`) or credit (`Interest::Read`). Nodes of revision 1 ignore the id.
 pub(super) const REVISION_ID: u64 = 0;
 
 /// One frame. `id` is the follower's id for a subscription.

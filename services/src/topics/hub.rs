@@ -52,7 +52,8 @@ pub(super) struct Hub {
     pub(super) publishing: Mutex<Publishing>,
     /// Notified when the phase changes, a node confirms or announces a subscription, or capacity is freed.
     pub(super) changed: Notify,
-    /// The total number of subscriptions that have ended. Links use it to decide when to prune.
+    /// The total number of subscriptions that have ended. Each link (the task that follows one peer) uses
+    /// this count to decide when to prune its state.
     pub(super) ended: AtomicU64,
     /// Divides the node's subscription limit fairly among the owners of subscriptions.
     shares: Shares<SUBSCRIPTIONS_MAX>,
@@ -79,6 +80,7 @@ pub(super) enum Phase {
 pub(super) struct Subscribers {
     all: BTreeMap<u64, Arc<Subscriber>>,
     last_id: u64,
+    /// The queue group members that left recently.
     pub(super) departed: DepartedMembers,
     /// The nodes that this node follows.
     pub(super) links: BTreeMap<Arc<str>, Arc<Link>>,
@@ -121,6 +123,7 @@ impl Topics {
         Box::pin(self.publish_in_trace(publication)).await
     }
 
+    /// Publishes a message without adding trace headers.
     pub(super) async fn publish_unchanged(&self, publication: &Publication) -> Result<Published, TopicError> {
         let parts = publication.parts()?;
         let mut retained_at = None;
@@ -144,8 +147,9 @@ impl Topics {
     }
 
     /// Publishes a message. `origin` identifies the external client's connection (0 if there is none), and is
-    /// passed to the [`Sink`]s on this node. An external client has more commands queued behind this one, so
-    /// its message fails immediately if the blocking subscriber has already caused a timeout.
+    /// passed to the [`Sink`]s on this node. If a blocking subscriber has already made a publisher time out,
+    /// an external client's message fails without waiting, because the client's later commands would wait
+    /// too.
     pub(crate) async fn publish_parts(&self, parts: Parts<'_>, origin: u64) -> Result<Published, TopicError> {
         self.0.publish(Offer { parts, retained_at: None, origin }).await
     }
@@ -235,14 +239,14 @@ impl Hub {
         limit: Duration,
         mut probe: impl FnMut() -> Option<T>,
     ) -> Option<T> {
-        let until = Instant::now() + limit;
+        let deadline = Instant::now() + limit;
         loop {
             // Create this before checking, so that a change in between is not missed.
             let changed = pin!(self.changed.notified());
             if let Some(found) = probe() {
                 return Some(found);
             }
-            if timeout_at(until, changed).await.is_err() {
+            if timeout_at(deadline, changed).await.is_err() {
                 return probe();
             }
         }

@@ -116,7 +116,7 @@ struct Reader {
 struct Feed {
     subscriber: Arc<Subscriber>,
     credit: Option<Arc<Credit>>,
-    /// How many of the node's messages have arrived, or were reported as missed.
+    /// The number of messages from the publishing node that have arrived or were reported as missed.
     accounted: AtomicU64,
 }
 
@@ -137,6 +137,7 @@ impl Link {
         current.chain([Interest::Complete]).for_each(|interest| self.announce(interest));
     }
 
+    /// Whether the followed node has confirmed the subscription `id`.
     pub(super) fn has_confirmed(&self, id: u64) -> bool {
         self.confirmed.load(Relaxed) >= id
             && self
@@ -212,9 +213,9 @@ pub(super) async fn follow(hub: Arc<Hub>, own_node: NodeRef, link: Arc<Link>, no
 
 /// Waits until the node serves topics. Returns `false` if that takes too long.
 async fn wait_for_node(own_node: &NodeRef, node: &str) -> bool {
-    let (mut changes, until) = (own_node.directory().watch(), Instant::now() + ABSENCE_MAX);
+    let (mut changes, deadline) = (own_node.directory().watch(), Instant::now() + ABSENCE_MAX);
     while !own_node.directory().snapshot().endpoints(SERVICE).iter().any(|record| record.name == node) {
-        if timeout_at(until, changes.next()).await.is_err() {
+        if timeout_at(deadline, changes.next()).await.is_err() {
             return false;
         }
     }
@@ -396,7 +397,8 @@ impl Feed {
     /// Delivers a message. Returns whether the subscriber accepted it.
     fn push(&self, message: &Message) -> bool {
         let Self { subscriber, credit, accounted } = self;
-        // A load and a store suffice, because only the task that reads the node changes the count.
+        // A load and a store suffice, because only the task that follows the publishing node changes the
+        // count.
         accounted.store(accounted.load(Relaxed).saturating_add(1), Relaxed);
         let will_be_redirected = subscriber.request.group.is_some() && !subscriber.wants(0);
         let is_accepted = !will_be_redirected && subscriber.push(message, credit.as_ref());

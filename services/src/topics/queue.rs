@@ -22,7 +22,7 @@ pub(super) struct Queue<C> {
     missed_after_last: u64,
     /// The nodes for which the subscriber has yet to receive an `Item::Interrupted`.
     interrupted: BTreeSet<String>,
-    /// For each topic, the publication time of the last value that this subscriber got.
+    /// For each topic, the publication time of the retained message (*last value*) that this subscriber got.
     last_values: BTreeMap<Vec<u8>, u64>,
     /// Why the subscription has ended, or `None` while it is active.
     pub(super) end: Option<TopicError>,

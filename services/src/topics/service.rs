@@ -63,6 +63,7 @@ struct WatchKey {
 struct Watch {
     subscription: Subscription,
     used_at: Instant,
+    /// This watch's part of `WATCHES_MAX`, which is released on drop.
     _share: Share,
 }
 
@@ -188,8 +189,8 @@ impl TopicExchange for Exchange {
     }
 
     async fn subscribe(&self, cx: &Context, request: Subscribe) -> Result<Receiver<Event>, TopicError> {
-        // Recognize an external client by its id: a listener derives the id from the name, whereas a
-        // certificate derives it from a key.
+        // Recognize an external client by its id, which is derived from its name. The id of a caller with a
+        // certificate is derived from its key instead.
         let caller = cx.on_behalf_of().unwrap_or_else(|| cx.caller());
         let is_external =
             qmesh::Caller::outside(caller.name()).is_some_and(|outside| outside.id() == caller.id());
@@ -242,8 +243,8 @@ impl TopicExchange for Exchange {
 
     async fn overview(&self, cx: &Context) -> Vec<NodeReport> {
         let all = cx.client::<TopicExchangeClient>();
-        let answers = all.each(|one| async move { one.report().timeout(REPORT_MAX).await }).await;
-        reports(answers, |node, why| NodeReport { node, silent: Some(why), ..NodeReport::default() })
+        let replies = all.each(|one| async move { one.report().timeout(REPORT_MAX).await }).await;
+        reports(replies, |node, why| NodeReport { node, silent: Some(why), ..NodeReport::default() })
     }
 
     async fn report(&self, cx: &Context) -> NodeReport {

@@ -136,6 +136,7 @@ impl Subscriber {
 }
 
 impl Credit {
+    /// Records that messages of this weight were consumed, and sends credit if enough has accumulated.
     pub(super) fn give(&self, weight: usize) {
         if self.owed.fetch_add(weight, Relaxed) + weight >= self.step {
             (self.send_credit)(self.owed.swap(0, Relaxed));

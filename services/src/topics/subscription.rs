@@ -86,6 +86,7 @@ pub struct Subscription {
     pub(super) subscriber: Arc<Subscriber>,
     pub(super) unconfirmed: Vec<String>,
     pub(super) has_ended: bool,
+    /// This subscription's part of the node's subscription limit, which is released on drop.
     pub(super) _share: Share,
 }
 

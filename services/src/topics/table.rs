@@ -30,8 +30,8 @@ use crate::{
 /// Maximum subscriptions per node, shared fairly among callers. Further ones are rejected. A subscription
 /// counts once per 8 levels or 256 bytes of its filter.
 pub(super) const SUBSCRIPTIONS_MAX: usize = 100_000;
-/// How long messages that an unreachable node misses are still counted. After that, its subscribers learn of
-/// the gap but not of its size.
+/// How long this node keeps counting the messages that an unreachable follower misses. After that, the
+/// follower's subscribers learn of the gap but not of its size.
 pub(super) const ABSENCE_MAX: Duration = Duration::from_secs(60);
 /// Maximum topics whose subscribers are cached.
 pub(super) const ROUTES_MAX: usize = 1024;
@@ -67,21 +67,26 @@ struct Target {
     id: u64,
     request: Subscribe,
     location: Location,
-    /// The number of messages offered to it.
+    /// The number of messages routed to this target, including those that were dropped.
     offered: u64,
     /// The weight of its unread messages, if it is a blocking subscription.
     unread: usize,
-    /// Whether its node has announced it on the current stream.
+    /// Whether the target is local, or its node has announced it on the current stream.
     is_live: bool,
-    /// The value of `pick_clock` when it was last picked in its group.
+    /// The value of `pick_clock` when this target was last picked in its group.
     picked_at: u64,
-    /// Whether a publisher has timed out on it since it last accepted a message.
+    /// Whether a publisher has timed out waiting for this target since the target last accepted a message.
     is_stuck: bool,
+    /// When a warning about this target blocking publishers was last logged.
     warned_at: Option<Instant>,
 }
 
 enum Location {
-    Local { subscriber: Arc<Subscriber>, credit: Option<Arc<Credit>> },
+    Local {
+        subscriber: Arc<Subscriber>,
+        credit: Option<Arc<Credit>>,
+    },
+    /// On the follower with this key in `Table::followers`.
     Remote(usize),
 }
 
@@ -91,6 +96,7 @@ struct Route {
     groups: Vec<Vec<usize>>,
     /// The blocking targets among `ungrouped`.
     blocking_targets: Vec<usize>,
+    /// The topic's key in `Table::counters`, if its messages are counted.
     counter: Option<usize>,
 }
 
@@ -105,8 +111,9 @@ pub(super) struct Offer<'a> {
     pub(super) parts: Parts<'a>,
     /// The publication time, if the message is retained.
     pub(super) retained_at: Option<u64>,
-    /// As in [`Sink::wants`](super::Sink::wants). The upper half identifies the caller, and the lower half
-    /// its connection.
+    /// The connection of the external client that published the message, as in
+    /// [`Sink::wants`](super::Sink::wants). The upper 32 bits identify the client, and the lower 32 bits its
+    /// connection.
     pub(super) origin: u64,
 }
 

@@ -13,6 +13,7 @@ impl Topics {
     /// too large.
     pub(super) async fn publish_in_trace(&self, publication: &Publication) -> Result<Published, TopicError> {
         let (parts, node) = (publication.parts()?, self.0.node().await?);
+        // `created`, below, links the span to the trace context that the message already carries.
         let operation = MessageOperation::new(OperationType::Send, "publish", parts.topic);
         let Some(mut span) = node.message_span(operation.created(TraceParent::from_headers(parts.fields())))
         else {

@@ -50,6 +50,7 @@ struct Backend {
     exposure: Exposure,
     /// One permit per connection.
     permits: Arc<Semaphore>,
+    /// The connection statistics.
     ledger: Arc<Ledger>,
     /// Notified when the server has not accepted a connection.
     connect_failed: Notify,

@@ -32,6 +32,7 @@ type Exposer = qmesh::Candidate<TunnelClient>;
 #[derive(Debug)]
 pub(super) struct Exposers {
     node: Node,
+    /// The number of open connections through each exposer.
     open: Arc<Mutex<OpenConnections>>,
     /// The round-robin counter, incremented for each pick.
     turn: AtomicUsize,
@@ -132,9 +133,9 @@ impl Exposers {
     ) -> Result<Connected, ConnectFailure> {
         let (to, sent) = stream(CHUNKS);
         let guard = ConnectionGuard::take(&self.open, exposer.id);
-        let answer = timeout(ATTEMPT_MAX, client.connect(origin, sent).fail_fast()).await;
+        let reply = timeout(ATTEMPT_MAX, client.connect(origin, sent).fail_fast()).await;
         let (tunnel, name) = (tunnel.to_owned(), exposer.name.clone());
-        match answer {
+        match reply {
             Ok(Ok(from)) => Ok(Connected { exposer, streams: Streams { to, from }, guard }),
             Ok(Err(why)) => Err(ConnectFailure::Failed { tunnel, exposer: name, why }),
             Err(_late) => Err(ConnectFailure::TimedOut { tunnel, exposer: name }),

@@ -53,16 +53,21 @@ pub enum Protocol {
 pub struct Forwarder {
     address: Address,
     port: Arc<Port>,
+    /// The task that accepts and serves connections.
     listening: JoinHandle<()>,
 }
 
+/// The state that a forwarder shares with its connections.
 struct Port {
     forwarding: Forwarding,
     exposers: Exposers,
+    /// The PostgreSQL sessions, tracked to route cancel requests.
     sessions: Arc<Sessions>,
+    /// The connection statistics.
     ledger: Arc<Ledger>,
     /// Notified to stop accepting connections.
     closing: Notify,
+    /// When a failed connection was last logged.
     logged_at: Mutex<Option<Instant>>,
 }
 
@@ -238,8 +243,8 @@ async fn read<T>(socket: &Socket, received: &mut BytesMut, parse: fn(&[u8]) -> R
                 drop(received.split_to(length));
                 return Ok(read);
             }
-            Read::Refused(answer) => {
-                socket.write_all(&answer).await?;
+            Read::Refused(reply) => {
+                socket.write_all(&reply).await?;
                 return Err(io::ErrorKind::InvalidData.into());
             }
         }

@@ -75,7 +75,7 @@ pub(super) struct Ledger(Mutex<Entries>);
 
 #[derive(Debug, Default)]
 struct Entries {
-    /// In the order in which they were opened.
+    /// The open connections, in the order in which they were opened.
     open: BTreeMap<u64, Arc<Entry>>,
     next_number: u64,
     /// The most recently closed connections, latest first.
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_last_ended_connections_are_remembered() {
+    fn only_the_most_recently_closed_connections_are_listed() {
         let ledger = Arc::<Ledger>::default();
         for number in 0..100 {
             ledger.begin(number.to_string(), None).close(End::Finished);

@@ -42,8 +42,8 @@ pub(super) enum FirstMessage {
 }
 
 /// Whether the server's reply accepts an encryption request.
-pub(super) const fn is_encrypting(answer: u8) -> bool {
-    matches!(answer, b'S' | b'G')
+pub(super) const fn is_encrypting(reply: u8) -> bool {
+    matches!(reply, b'S' | b'G')
 }
 
 /// Classifies the bytes that a client has sent so far.
@@ -61,7 +61,8 @@ pub(super) fn first_message(bytes: &[u8]) -> FirstMessage {
         return FirstMessage::Session;
     };
     match code {
-        // The client waits for the answer. If it has sent more, leave the interpretation to the server.
+        // A client that requests encryption waits for the reply. If it has sent more, leave the
+        // interpretation to the server.
         TLS | GSS if bytes.len() == HEAD_BYTES => FirstMessage::EncryptionRequest,
         CANCEL if (KEY_BYTES_MIN..=KEY_BYTES_MAX).contains(&key_bytes) => {
             let key = bytes.get(HEAD_BYTES..HEAD_BYTES + key_bytes);

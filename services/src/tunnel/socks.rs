@@ -8,8 +8,8 @@ const CONNECT: u8 = 1;
 const IPV4: u8 = 1;
 const NAME: u8 = 3;
 const IPV6: u8 = 4;
-/// The code of the method "no authentication", and the code "no acceptable methods", which is the reply if a
-/// client does not offer that method.
+/// The code of the method "no authentication", and the code "no acceptable methods". The latter is the reply
+/// to a client that does not offer "no authentication".
 const NO_AUTHENTICATION: u8 = 0;
 const NO_METHOD: u8 = 0xFF;
 /// The suffix that distinguishes tunnel names from other hosts.
@@ -66,7 +66,7 @@ pub(super) fn request(bytes: &[u8]) -> Read<String> {
         [] | [VERSION] | [VERSION, _] | [VERSION, _, _] => return Read::More,
         _ => return Read::Refused(Vec::new()),
     };
-    let refused = |answer: ReplyCode| Read::Refused(answer.bytes().to_vec());
+    let refused = |code: ReplyCode| Read::Refused(code.bytes().to_vec());
     if command != CONNECT {
         return refused(ReplyCode::CommandNotSupported);
     }
@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn only_connect_requests_with_a_host_name_are_accepted() {
-        let refused = |answer: ReplyCode| Read::Refused(answer.bytes().to_vec());
+        let refused = |code: ReplyCode| Read::Refused(code.bytes().to_vec());
         assert_eq!(request(&[5, 2, 0, 3]), refused(ReplyCode::CommandNotSupported));
         assert_eq!(request(&[5, 1, 0, 1, 127, 0, 0, 1, 0, 80]), refused(ReplyCode::NotAllowed));
         assert_eq!(request(&[5, 1, 0, 9]), refused(ReplyCode::AddressNotSupported));
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_greeting_has_to_offer_no_authentication() {
+    fn a_greeting_must_offer_the_method_without_authentication() {
         assert_eq!(greeting(&[5, 2, 2]), Read::More);
         assert_eq!(greeting(&[5, 2, 2, 0, 5]), Read::Done((), 4));
         assert_eq!(greeting(&[5, 1, 2]), Read::Refused(vec![5, 0xFF]));

@@ -5,6 +5,8 @@ use qmesh_services::mailbox::{MailboxClient, MailboxError, Message, Settings};
 use serde_json::json;
 use tokio::time::sleep;
 
+// `Scene` is the test fixture: an in-memory mesh. Its `instance` method starts a node that serves mailboxes,
+// and `user` starts a node with a mailbox client.
 use crate::scene::{Scene, secs};
 
 fn is_refused<T>(result: Result<T, MailboxError>) -> bool {
@@ -46,9 +48,11 @@ async fn a_node_cannot_send_under_another_name_or_pose_as_an_instance() {
     let scene = Scene::new();
     let (_post, eve) = (scene.instance("post", |_| {}).await, scene.user("eve").await);
     let client = eve.node.client::<MailboxClient>();
+    // `acting` names the caller on whose behalf a call is made. Only instances may pass it.
     let acting = serde_json::from_value(json!({"caller": "node/ada", "may_receive": true})).unwrap();
     assert!(is_refused(client.send(Message::to("bob", "forged"), Some(acting)).await.map_err(Into::into)));
     eve.mail.send(Message::to("eve", "")).await.unwrap();
+    // `meet` exchanges member lists between instances. This list claims that `eve` is a member.
     let list = json!({"members": {"eve": {"version": 1, "standing": "serving"}}, "is_clear": true});
     assert!(client.meet(serde_json::from_value(list).unwrap()).await.is_err());
     assert_eq!(client.report().await.unwrap().members.len(), 1);

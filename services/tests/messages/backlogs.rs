@@ -7,6 +7,8 @@ use qmesh::ServiceClient as _;
 use qmesh_services::mailbox::{Assembler, Ending, MailboxClient, MailboxRow, Message, Receive, Settlement};
 use tokio::time::sleep;
 
+// `Scene` is the test fixture: an in-memory mesh. Its `instance` method starts a node that serves mailboxes,
+// and `user` starts a node with a mailbox client.
 use crate::scene::{Scene, User, secs, text};
 
 /// Returns the first mailbox's row in the overview.
@@ -25,6 +27,7 @@ async fn only_the_message_that_crashes_its_receiver_is_dead_lettered() {
         }
         let (client, mut handled) = (bob.node.client::<MailboxClient>().at("post"), 0);
         for receiver in 0..100 {
+            // A fetch streams its messages in parts, which an `Assembler` puts together again.
             let mut parts = client.fetch(Receive::of("bob").lease(secs(1)), receiver, 0_u64).await.unwrap();
             let mut batch = Vec::new();
             while let Some(part) = parts.recv().await.unwrap() {

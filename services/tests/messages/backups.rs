@@ -20,6 +20,8 @@ use tokio::{
 };
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+// `Scene` is the test fixture: an in-memory mesh. Its `instance` method starts a node that serves mailboxes,
+// and `user` starts a node with a mailbox client.
 use crate::scene::{Scene, User, secs, text};
 
 const FOREVER: Duration = Duration::from_secs(1000 * 365 * 24 * 60 * 60);
@@ -286,6 +288,7 @@ async fn an_export_names_an_unavailable_node_and_later_includes_fallback_message
     assert_eq!(bob.export().await.unwrap_err().node(), Some("north"));
     assert_eq!(bob.import(&old_backup(1, 1)).await.unwrap_err().node(), Some("north"));
 
+    // `or_second_node` lets a fallback node store a message while the mailbox's node is unavailable.
     let send = |number| bob.mail.send(Message::to(format!("new-{number}"), "").or_second_node());
     let receipts = try_join_all((0..8).map(send)).await.unwrap();
     assert!(receipts.iter().any(|receipt| receipt.is_on_second_node));
@@ -449,7 +452,7 @@ async fn a_backup_goes_from_a_file_to_postgres_and_back() {
     assert_eq!(bob.import(&backup).await.unwrap().stored, 1505);
     assert_eq!(bob.import(&backup).await.unwrap().present, 1505);
     join_all(nodes.iter().map(Node::shutdown)).await;
-    // This node has loaded few mailboxes when the export starts, and another node takes some over during the
+    // The node `south` has loaded few mailboxes when the export starts, and `east` takes some over during the
     // export.
     let mut nodes = vec![post("south").await];
     let join = async |step| nodes.extend(if step == 0 { Some(post("east").await) } else { None });

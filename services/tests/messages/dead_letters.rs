@@ -3,6 +3,8 @@
 use qmesh_services::mailbox::{DeadReason, Message};
 use tokio::time::{Instant, sleep};
 
+// `Scene` is the test fixture: an in-memory mesh. Its `instance` method starts a node that serves mailboxes,
+// and `user` starts a node with a mailbox client.
 use crate::scene::{Scene, secs, text, texts};
 
 #[tokio::test(start_paused = true)]

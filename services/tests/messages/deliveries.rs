@@ -6,6 +6,8 @@ use qmesh::Outcome;
 use qmesh_services::mailbox::{Durability, MailboxError, Message, PAYLOAD_BYTES_MAX, Receive};
 use tokio::time::{Instant, sleep, timeout};
 
+// `Scene` is the test fixture: an in-memory mesh. Its `instance` method starts a node that serves mailboxes,
+// and `user` starts a node with a mailbox client.
 use crate::scene::{Scene, secs, text, texts};
 
 #[tokio::test(start_paused = true)]

@@ -7,6 +7,8 @@ use qmesh::{Config, Node, ServiceClient as _, testing::Link};
 use qmesh_services::mailbox::{MailboxClient, MailboxError, Message, NodeReport, Settings};
 use tokio::time::sleep;
 
+// `Scene` is the test fixture: an in-memory mesh. Its `instance` method starts a node that serves mailboxes,
+// and `user` starts a node with a mailbox client.
 use crate::scene::{Scene, User, secs};
 
 const NODES: [&str; 3] = ["post", "north", "south"];
@@ -15,6 +17,7 @@ fn names() -> impl Iterator<Item = String> {
     (0..24).map(|number| format!("box-{number}"))
 }
 
+/// Starts an instance for each name, one after another.
 async fn start(scene: &Scene, names: &[&str]) -> Vec<Node> {
     let mut nodes = Vec::new();
     for name in names {
@@ -28,6 +31,7 @@ async fn start(scene: &Scene, names: &[&str]) -> Vec<Node> {
 async fn send_to_all(user: &User) -> Vec<(String, String)> {
     let mut accepted = Vec::new();
     for name in names() {
+        // `Away` means that the mailbox's node is unavailable.
         match user.mail.send(Message::to(&name, "x")).await {
             Ok(receipt) => accepted.push((name, receipt.node)),
             Err(error) => assert!(matches!(error, MailboxError::Away(_)), "{name}: {error}"),
@@ -92,14 +96,15 @@ async fn after_a_crash_while_joining_the_unmoved_mailboxes_stay_available() {
     try_join_all(many.iter().map(|name| bob.mail.send(Message::to(name, "x")))).await.unwrap();
     scene.network.set_link("post", "north", Link { delay: Duration::from_millis(20), ..Link::default() });
     let north = scene.instance("north", |_| {}).await;
-    let held = async || report(&bob, "post").await.mailboxes.into_iter().filter(|row| row.messages > 0);
-    while held().await.count() == many.len() {
+    let mailboxes_left_on_post =
+        async || report(&bob, "post").await.mailboxes.into_iter().filter(|row| row.messages > 0);
+    while mailboxes_left_on_post().await.count() == many.len() {
         sleep(Duration::from_millis(5)).await;
     }
     scene.crash(north).await;
     sleep(secs(20)).await;
     let (mut remaining, mut unavailable) = (0, 0);
-    for row in held().await {
+    for row in mailboxes_left_on_post().await {
         (remaining, unavailable) =
             (remaining + 1, unavailable + usize::from(bob.mail.peek(&row.name, 1).await.is_err()));
     }
@@ -109,6 +114,7 @@ async fn after_a_crash_while_joining_the_unmoved_mailboxes_stay_available() {
     );
 }
 
+/// A node is *forgotten* when an operator removes it from the member list, which reassigns its mailboxes.
 #[tokio::test(start_paused = true)]
 async fn a_forgotten_node_does_not_serve_its_old_rows_in_place_of_their_new_owner() {
     let scene = Scene::new();
@@ -165,7 +171,7 @@ async fn rows_left_by_an_interrupted_handover_keep_their_settings() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hand_over_that_outlasts_the_drain_is_reported() {
+async fn a_handover_that_outlasts_the_drain_is_reported() {
     let scene = Scene::new();
     let (_post, bob) = (start(&scene, &NODES[..1]).await, scene.user("bob").await);
     let mut config = Config::local();
@@ -235,7 +241,7 @@ async fn a_member_with_a_new_or_outdated_store_serves_nothing_until_it_is_forgot
         if is_outdated {
             std::fs::write(scene.file("north"), copy).unwrap();
         }
-        // The node still counts as having lost its store after restarts.
+        // Even after restarts, `north` still counts as having lost its store.
         for _ in 0..2 {
             start(&scene, &["north"]).await.remove(0).shutdown().await;
         }

@@ -9,6 +9,8 @@ use qmesh_services::mailbox::{
 };
 use tokio::time::{Instant, sleep, timeout};
 
+// `Scene` is the test fixture: an in-memory mesh. Its `instance` method starts a node that serves mailboxes,
+// and `user` starts a node with a mailbox client.
 use crate::scene::{Scene, User, secs, text};
 
 const MAILBOXES: usize = 8;
@@ -113,8 +115,8 @@ async fn receive_waits_up_to_ten_seconds_for_an_unavailable_owner() {
     let ([_post, north], [_, on_north]) = two_instances(&scene, &ada).await;
     drop(north);
     sleep(secs(3)).await;
-    let never = timeout(secs(12), bob.mail.receive(Receive::of(&on_north))).await.unwrap();
-    assert_eq!(never.unwrap_err(), MailboxError::Away("north".to_owned()));
+    let failed_receive = timeout(secs(12), bob.mail.receive(Receive::of(&on_north))).await.unwrap();
+    assert_eq!(failed_receive.unwrap_err(), MailboxError::Away("north".to_owned()));
     let start = async {
         sleep(secs(2)).await;
         Box::pin(scene.instance("north", |_| {})).await
@@ -131,12 +133,13 @@ async fn sends_to_an_unavailable_owner_fail_fast_or_use_the_fallback_node() {
     bob.mail.configure(&on_north, Settings::default().sender("node/ada")).await.unwrap();
     drop(north);
     sleep(secs(3)).await;
-    let asked_at = Instant::now();
+    let sent_at = Instant::now();
     assert_eq!(ada.mail.send(Message::to(&on_north, "x")).await, Err(MailboxError::Away("north".to_owned())));
-    assert!(asked_at.elapsed() < Duration::from_millis(50));
+    assert!(sent_at.elapsed() < Duration::from_millis(50));
     ada.mail.send(Message::to(&on_post, "the other mailboxes work")).await.unwrap();
     assert_eq!(bob.mail.overview().await.unwrap()[0].away, ["north"]);
 
+    // The "second node" is the fallback node, which stores the message until the owner returns.
     let fallback = Message::to(&on_north, "2").or_second_node();
     let receipt = ada.mail.send(fallback.clone()).await.unwrap();
     assert_eq!((&*receipt.node, receipt.is_on_second_node), ("post", true));
@@ -169,15 +172,15 @@ async fn a_crash_while_a_fallback_node_hands_messages_back_loses_and_duplicates_
         }
         scene.network.set_link("post", "north", Link { delay: Duration::from_millis(5), ..Link::default() });
         let north = scene.instance("north", |_| {}).await;
-        let held = async || {
+        let messages_on_north = async || {
             let report = north.client::<MailboxClient>().at("north").report().await.unwrap();
             report.mailboxes.iter().find(|row| row.name == on_north).unwrap().messages
         };
-        while held().await == 1 {
+        while messages_on_north().await == 1 {
             sleep(Duration::from_millis(1)).await;
         }
         sleep(Duration::from_millis(crash_after_ms)).await;
-        crashes_mid_transfer += u32::from(held().await < 20);
+        crashes_mid_transfer += u32::from(messages_on_north().await < 20);
         scene.crash(post).await;
         let _post = scene.instance("post", |_| {}).await;
         sleep(secs(5)).await;
@@ -193,6 +196,7 @@ async fn the_messages_of_a_forgotten_node_are_merged_when_it_returns() {
     let scene = Scene::new();
     let (ada, bob) = (scene.user("ada").await, scene.user("bob").await);
     let ([post, north], [on_post, on_north]) = two_instances(&scene, &ada).await;
+    // `forget` removes an unavailable node from the member list, which reassigns its mailboxes.
     let client = bob.node.client::<MailboxClient>();
     assert!(client.forget("north").await.is_err(), "an available node cannot be forgotten");
     drop((post, north));

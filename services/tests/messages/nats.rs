@@ -9,6 +9,7 @@ use tokio::{
     net::TcpStream,
 };
 
+// `Scene` is the test fixture: an in-memory mesh on which a test starts nodes.
 use crate::scene::Scene;
 
 #[qmesh::service(name = "test.Traced")]
@@ -29,6 +30,7 @@ async fn a_request_continues_the_trace_of_its_header() {
     let (scene, topics) = (Scene::new(), Topics::new());
     let node = scene.builder("ada").serve(topics.server()).serve(TracedServer::new(|| Tracer));
     let node = node.start().await.unwrap();
+    // `without_proof` admits clients that have neither a certificate nor a token, under this name.
     let listener = NatsListener::new(Callers::new().without_proof("anonymous").unwrap());
     let port = listener.listen(&node, &topics, "127.0.0.1:0".parse().unwrap()).await.unwrap();
     let mut client = BufReader::new(TcpStream::connect(port.address()).await.unwrap());

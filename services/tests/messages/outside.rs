@@ -5,6 +5,7 @@ use qmesh_services::mailbox::{Message, Settings};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
+// `Scene` is the test fixture: an in-memory mesh on which a test starts nodes.
 use crate::scene::{Scene, secs, text};
 
 /// Calls a method through a gateway. Returns the reply, or the service's error.
@@ -13,7 +14,7 @@ async fn call(gateway: &Node, caller: &str, method: &str, arguments: Value) -> R
         (Caller::outside(caller).unwrap(), serde_json::from_str::<Json>(&arguments.to_string()).unwrap());
     let value = |json: Json| serde_json::from_str(&json.to_string()).unwrap();
     match NodeRef::from(gateway).call_for(&caller, "mailbox.Messages", method, &arguments).await {
-        Ok(answer) => Ok(value(answer)),
+        Ok(reply) => Ok(value(reply)),
         Err(CallError::Service(ServiceError(error))) => Err(value(error)),
         Err(CallError::Failed(failure)) => panic!("{failure}"),
     }
@@ -28,7 +29,7 @@ fn job(mailbox: &str) -> Value {
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_instance_answers_for_every_mailbox_while_instances_join_and_leave() {
+async fn every_instance_accepts_calls_for_every_mailbox_while_instances_join_and_leave() {
     let scene = Scene::new();
     let (_post, gateway) = (start_instance(&scene, "post").await, scene.user("ada").await.node);
     let mut others = Vec::new();

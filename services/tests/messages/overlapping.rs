@@ -14,6 +14,8 @@ use qmesh_services::mailbox::{Durability, MailboxClient, MailboxError, Mailboxes
 use tokio::time::{sleep, timeout};
 use tower::ServiceExt as _;
 
+// `Scene` is the test fixture: an in-memory mesh. Its `instance` method starts a node that serves mailboxes,
+// and `user` starts a node with a mailbox client.
 use crate::scene::{Scene, User, secs, text};
 
 /// Sends messages with these numbers as ids and payloads, all at once.
@@ -104,7 +106,7 @@ async fn send_many_rejects_mixed_mailboxes_and_oversized_batches() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn when_the_instance_crashes_before_its_answer_arrives_each_outcome_is_unknown() {
+async fn when_the_instance_crashes_before_its_reply_arrives_each_outcome_is_unknown() {
     let scene = Scene::new();
     let (post, ada, bob) =
         (scene.instance("post", |_| {}).await, scene.user("ada").await, scene.user("bob").await);

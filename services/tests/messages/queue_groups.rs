@@ -7,6 +7,7 @@ use qmesh::testing::Link;
 use qmesh_services::topics::{Item, Subscribe, Subscription, Topics, WhenSlow};
 use tokio::time::{sleep, timeout};
 
+// `Scene` is the test fixture: an in-memory mesh on which a test starts nodes.
 use crate::scene::{Scene, secs};
 
 async fn member(topics: &Topics, policy: WhenSlow) -> Subscription {
@@ -29,10 +30,11 @@ async fn queued_and_in_flight_messages_go_to_another_member_on_any_node() {
     let nodes = [scene.topics("ada").await, scene.topics("bob").await, scene.topics("eve").await];
     sleep(secs(3)).await;
     let [ada, bob, eve] = nodes.each_ref().map(|(_, topics)| topics);
-    for (leaves, stays) in [(ada, ada), (ada, bob), (bob, bob), (bob, ada), (bob, eve)] {
+    for (leaving_node, staying_node) in [(ada, ada), (ada, bob), (bob, bob), (bob, ada), (bob, eve)] {
         for policy in [WhenSlow::DropOldest, WhenSlow::Wait] {
-            let (leaving, mut staying) = (member(leaves, policy).await, member(stays, policy).await);
-            let mut plain = stays.subscribe("jobs").await.unwrap();
+            let (leaving, mut staying) =
+                (member(leaving_node, policy).await, member(staying_node, policy).await);
+            let mut plain = staying_node.subscribe("jobs").await.unwrap();
             for number in 0..20 {
                 ada.publish("jobs", &[number]).await.unwrap();
                 if number == 9 {
@@ -50,10 +52,10 @@ async fn queued_and_in_flight_messages_go_to_another_member_on_any_node() {
 #[tokio::test(start_paused = true)]
 async fn the_publisher_of_a_redirected_message_names_both_nodes() {
     let scene = Scene::new();
-    let ((_ada, here), (_bob, there)) = (scene.topics("ada").await, scene.topics("bob").await);
-    let leaving = member(&there, WhenSlow::DropOldest).await;
-    here.publish("jobs", b"").await.unwrap();
-    let mut staying = member(&here, WhenSlow::DropOldest).await;
+    let ((_ada, ada_topics), (_bob, bob_topics)) = (scene.topics("ada").await, scene.topics("bob").await);
+    let leaving = member(&bob_topics, WhenSlow::DropOldest).await;
+    ada_topics.publish("jobs", b"").await.unwrap();
+    let mut staying = member(&ada_topics, WhenSlow::DropOldest).await;
     drop(leaving);
     let Item::Message(message) = staying.next().await.unwrap() else { panic!("expected a message") };
     assert_eq!(message.publisher(), "ada via bob");
@@ -62,13 +64,13 @@ async fn the_publisher_of_a_redirected_message_names_both_nodes() {
 #[tokio::test(start_paused = true)]
 async fn a_node_that_shuts_down_redirects_in_flight_messages() {
     let scene = Scene::new();
-    let ((_ada, here), (bob, there)) = (scene.topics("ada").await, scene.topics("bob").await);
+    let ((_ada, ada_topics), (bob, bob_topics)) = (scene.topics("ada").await, scene.topics("bob").await);
     let (mut leaving, mut staying) =
-        (member(&there, WhenSlow::DropOldest).await, member(&here, WhenSlow::DropOldest).await);
+        (member(&bob_topics, WhenSlow::DropOldest).await, member(&ada_topics, WhenSlow::DropOldest).await);
     scene.network.set_default_link(Link { delay: Duration::from_millis(20), ..Link::default() });
     let publish = async {
         for number in 0..200 {
-            here.publish("jobs", &[number]).await.unwrap();
+            ada_topics.publish("jobs", &[number]).await.unwrap();
             sleep(Duration::from_millis(1)).await;
         }
     };

@@ -9,7 +9,7 @@ use crate::store::check_format;
 const FORMAT: u32 = 1;
 /// The name of a special row of `qmesh_mailboxes`, whose `holder` column stores the store's identity. The
 /// name cannot collide with a mailbox, because mailbox names contain no spaces. The row is never cleaned up,
-/// because its `since` is `infinity`, and no version of qmesh deletes such a row.
+/// because its `since` timestamp is `infinity`, and no version of qmesh deletes such a row.
 pub(super) const ID_ROW: &str = "qmesh store id";
 
 /// Prevents instances that start at the same time from racing to create the tables.

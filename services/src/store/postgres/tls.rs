@@ -46,7 +46,7 @@ pub(super) struct Tls {
     certificate: Option<PathBuf>,
     key: Option<PathBuf>,
     /// `~/.postgresql`, the default location of files that are not configured.
-    folder: Option<PathBuf>,
+    default_directory: Option<PathBuf>,
     sends_sni: bool,
     allows_tls12: bool,
 }
@@ -133,7 +133,7 @@ impl Tls {
             authorities: path("sslrootcert")?,
             certificate: path("sslcert")?,
             key: path("sslkey")?,
-            folder: parameters.home.as_ref().map(|home| home.join(".postgresql")),
+            default_directory: parameters.home.as_ref().map(|home| home.join(".postgresql")),
             sends_sni: parameters.choice("sslsni", &[("0", false), ("1", true)])?.unwrap_or(true),
             allows_tls12: parameters.choice("ssl_min_protocol_version", &versions)?.unwrap_or(true),
         })
@@ -167,7 +167,10 @@ impl Tls {
     }
 
     fn default_file(&self, name: &str) -> Option<PathBuf> {
-        self.folder.as_ref().map(|folder| folder.join(name)).filter(|path| path.exists())
+        self.default_directory
+            .as_ref()
+            .map(|default_directory| default_directory.join(name))
+            .filter(|path| path.exists())
     }
 
     fn authorities(&self) -> Result<Option<Authorities>, String> {
@@ -194,7 +197,8 @@ impl Tls {
         Ok(Some(Authorities { roots, certificates }))
     }
 
-    /// Loads the client's certificate and key. The server validates them, so webpki need not support them.
+    /// Loads the client's certificate and key. Only the server validates the certificate, so it may be of a
+    /// kind that webpki rejects.
     fn identity(&self, provider: &CryptoProvider) -> Result<Option<CertifiedKey>, String> {
         let Some(certificate) = self.certificate.clone().or_else(|| self.default_file("postgresql.crt"))
         else {

@@ -21,7 +21,8 @@ struct Sample {
     rows: Rows,
     /// The payload of each message that has a receipt and is not acknowledged, by id.
     unacked: BTreeMap<String, Bytes>,
-    /// The offsets of the pages in use: the head, the journal's records, and the non-empty table pages.
+    /// The offsets of the pages in use: the file header, the journal's records, and the non-empty table
+    /// pages.
     used: Vec<usize>,
 }
 
@@ -54,14 +55,15 @@ async fn rows_on(disk: &Disk) -> Result<Rows, StoreError> {
     Ok(reads.into_iter().zip(rows.into_iter().map(Option::unwrap)).collect())
 }
 
+/// Salvages a file with these bytes. Returns the verification report and the rows that were recovered.
 async fn salvaged(bytes: Vec<u8>) -> (Verification, Rows) {
     let (old, new) = (embedded::Disk::new(disk_with(bytes)), disk_with(Vec::new()));
     let verification = embedded::salvage(&old, embedded::Disk::new(new.clone())).unwrap();
     (verification, rows_on(&new).await.unwrap())
 }
 
-/// Returns three sample files: as a crash leaves it after a table commit, as a crash leaves it after journal
-/// writes, and after a clean shutdown.
+/// Returns three sample files: one from a crash after a table commit, one from a crash after journal writes,
+/// and one from a clean shutdown.
 async fn samples() -> Vec<Sample> {
     let (disk, mut rng) = (disk_with(Vec::new()), StdRng::seed_from_u64(5));
     let (node, mut unacked, mut samples) = (node_on(&disk).await, BTreeMap::new(), Vec::new());
@@ -138,7 +140,7 @@ impl Sample {
     /// Checks that a node either delivers each message unchanged or has a dead letter for it that is marked
     /// as damaged. Returns the number of those dead letters.
     async fn count_quarantined(&self, disk: &Disk) -> usize {
-        let (node, mut unacked, mut marked) = (node_on(disk).await, self.unacked.clone(), 0);
+        let (node, mut unacked, mut damaged_letters) = (node_on(disk).await, self.unacked.clone(), 0);
         let mail = Mailboxes::new(&node);
         for mailbox in MAILBOXES {
             for _ in 0..2 {
@@ -150,11 +152,15 @@ impl Sample {
             }
             let dead = mail.peek(&format!("{mailbox}.dead"), u32::MAX).await.unwrap();
             assert!(dead.iter().all(|letter| letter.dead.as_ref().unwrap().detail.contains("damaged")));
-            marked += dead.len();
+            damaged_letters += dead.len();
         }
-        assert!(unacked.len() <= marked, "{} are missing, and {marked} marked", unacked.len());
+        assert!(
+            unacked.len() <= damaged_letters,
+            "{} are missing, and {damaged_letters} are marked as damaged",
+            unacked.len()
+        );
         node.shutdown().await;
-        marked
+        damaged_letters
     }
 }
 
@@ -301,8 +307,8 @@ async fn a_power_cut_during_quarantine_never_hides_a_damaged_row() {
 
 #[tokio::test]
 async fn a_page_that_changes_under_an_open_store_fails_its_read_and_the_store_opens_again() {
-    let folder = tempfile::tempdir().unwrap();
-    let (path, first) = (folder.path().join("file"), key("a", 0));
+    let directory = tempfile::tempdir().unwrap();
+    let (path, first) = (directory.path().join("file"), key("a", 0));
     let mut store = Embedded::file(&path);
     store.open(None).await.unwrap();
     // The body of the first row is larger than redb's cache.

@@ -20,8 +20,7 @@ const ITEM_BYTES: usize = 64 << 10;
 const CONGESTED_BYTES: usize = 1 << 20;
 /// When this many bytes are queued for a node, further messages for it are dropped and counted.
 const WAITING_BYTES_MAX: usize = 16 << 20;
-/// The size of the *reserve*: extra capacity beyond a full queue, for publishers that did not cause it to
-/// fill up.
+/// The size of the *reserve*: extra capacity beyond a full queue, for publishers that did not fill the queue.
 const RESERVE_BYTES_MAX: usize = 8 << 20;
 /// A publisher may no longer use the reserve once it has added this many bytes to a half-full queue.
 const RESERVE_SHARE_BYTES: usize = 1 << 20;

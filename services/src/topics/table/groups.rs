@@ -11,7 +11,7 @@ const HOPS_MAX: u8 = 16;
 
 impl Table {
     /// Gives a message to one group member, preferring a local member with capacity. Never waits. Returns
-    /// whether a member gets the message or is notified that it missed it.
+    /// whether some member either gets the message or has it counted as missed.
     pub(in crate::topics) fn redirect(
         &mut self,
         group: &str,
@@ -39,8 +39,8 @@ impl Table {
             let member = &mut self.targets[*key];
             let is_accepted = member.wants(offer, &self.followers)
                 && match &member.location {
-                    // Skip a full member: a redirected message must not close it or evict its queued
-                    // messages.
+                    // Skip a member whose queue is full: a redirected message must not close the member's
+                    // subscription or evict its queued messages.
                     Location::Local { subscriber, credit } => {
                         !subscriber.update_queue(|queue| queue.is_full())
                             && subscriber.push(message, credit.as_ref())

@@ -72,19 +72,19 @@ impl Sessions {
                     server.streams.from = server.streams.from.map(move |bytes| session.read(bytes));
                 }
                 FirstMessage::EncryptionRequest => {
-                    let answer = server
+                    let reply = server
                         .streams
                         .from
                         .recv()
                         .await
                         .map_err(connection_lost)?
-                        .ok_or_else(|| connection_lost(closed_without_answer()))?;
-                    let can_encrypt = matches!(answer[..], [byte] if is_encrypting(byte));
+                        .ok_or_else(|| connection_lost(closed_without_reply()))?;
+                    let can_encrypt = matches!(reply[..], [byte] if is_encrypting(byte));
                     if can_encrypt && !is_stand_in && !self.pin_encrypted_to(server.exposer.id, wanted) {
                         continue;
                     }
-                    socket.write_all(&answer).await?;
-                    if answer.len() == 1 && !can_encrypt {
+                    socket.write_all(&reply).await?;
+                    if reply.len() == 1 && !can_encrypt {
                         received.clear();
                         negotiated = Some(server);
                         continue;
@@ -128,7 +128,7 @@ fn connection_lost(tunnel: &str, exposer: &str, why: Failure) -> ConnectFailure 
     }
 }
 
-fn closed_without_answer() -> Failure {
+fn closed_without_reply() -> Failure {
     Failure::new(
         qmesh::Outcome::Unknown,
         Reason::Cancelled,

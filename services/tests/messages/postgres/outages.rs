@@ -17,6 +17,7 @@ use tokio::{
 };
 
 use super::{assert_fails, open, try_open, try_write, write, written};
+// `Scene` is the test fixture: an in-memory mesh on which a test starts nodes.
 use crate::scene::{Scene, secs};
 
 /// A proxy between a store and its server. It handles one connection at a time.
@@ -98,8 +99,8 @@ async fn the_outcome_of_an_unanswered_postgres_commit_is_resolved() {
     use Cut::{AfterCommit, BeforeCommit};
     let server = Server::start();
     let relay = Relay::to(&server);
-    // Each case lists where each attempt is interrupted, whether another store then takes over the mailbox,
-    // and whether the row is expected to be written.
+    // Each case lists the point at which each attempt is interrupted, whether another store then takes over
+    // the mailbox, and whether the row is expected to be written.
     let cases: [(&[Cut], bool, bool); 5] = [
         (&[BeforeCommit], false, true),
         (&[BeforeCommit], true, false),
